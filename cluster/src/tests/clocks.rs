@@ -135,3 +135,22 @@ async fn replicas_lose_the_same_when_a_majority_says_that_the_time_has_come() {
         stop(node).await;
     }
 }
+
+/// Whatever has a lower stamp stands before it in the log, or a state of some time would be none.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn stamps_go_on_after_a_stop_in_order_though_the_clock_is_set_back() {
+    let (directory, watch) = (tempfile::tempdir().expect("a directory"), Watch::new());
+    let own = member(directory.path(), 1);
+    let node = start(&LocalNetwork::new(), own.clone(), &watch).await;
+    fill(&*node.plane(), 1).await;
+    let vgroup = node.catalog().databases.values().next().expect("there").vgroups[0];
+    let stamp = |node: &Node| node.replica(vgroup).expect("it is open").shard.hlc();
+    let before = stamp(&node);
+    assert!(before > 0);
+    stop(node).await;
+    watch.set(0);
+    let node = start(&LocalNetwork::new(), own, &watch).await;
+    until(|| node.replica(vgroup).is_some()).await;
+    assert!(stamp(&node) >= before, "{} is not above {before}", stamp(&node));
+    stop(node).await;
+}

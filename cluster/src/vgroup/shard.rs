@@ -22,7 +22,7 @@ pub(crate) struct Shard {
     options: VnodeOptions,
     env: Arc<StorageEnv>,
     vnode: RwLock<Option<Arc<Vnode>>>,
-    /// The greatest stamp that was applied here since the start.
+    /// Not below any stamp that was applied here.
     hlc: AtomicU64,
 }
 
@@ -30,7 +30,9 @@ impl Shard {
     /// Opens the vnode in `directory`, or makes one.
     pub(crate) fn open(directory: PathBuf, options: VnodeOptions, env: Arc<StorageEnv>) -> Result<Arc<Self>, Halt> {
         let vnode = Vnode::open(&directory, options.clone(), env.clone())?;
-        Ok(Arc::new(Self { directory, options, env, vnode: RwLock::new(Some(vnode)), hlc: AtomicU64::new(0) }))
+        // Entries that are on disk are not applied again: what they were stamped with is known by the vnode alone.
+        let hlc = AtomicU64::new(vnode.clock());
+        Ok(Arc::new(Self { directory, options, env, vnode: RwLock::new(Some(vnode)), hlc }))
     }
 
     /// The vnode as it is now.
@@ -38,7 +40,7 @@ impl Shard {
         self.vnode.read().clone().ok_or(Halt::Closed)
     }
 
-    /// The greatest stamp that was applied here since the start.
+    /// Not below any stamp that was applied here.
     pub(crate) fn hlc(&self) -> u64 {
         self.hlc.load(Ordering::Acquire)
     }
@@ -91,6 +93,7 @@ impl Shard {
         // The log as it was at the start says nothing of what comes from a peer.
         let options = VnodeOptions { log: None, ..self.options.clone() };
         let vnode = Vnode::open(&self.directory, options, self.env.clone())?;
+        self.stamped(vnode.clock());
         *self.vnode.write() = Some(vnode);
         installed
     }
