@@ -6,7 +6,7 @@ ARGS  ?=
 # Its `c++` shortens the first build.
 export PATH := $(CURDIR)/scripts/path:$(PATH)
 
-.PHONY: package test-packages run cluster test simulate chaos faults replicas verify fix bench bench-build bench-peers bench-set bench-long setup help
+.PHONY: package test-packages run cluster test simulate chaos faults replicas drill verify fix bench bench-build bench-peers bench-set bench-long setup help
 
 help:                 ## This list.
 	@grep -E '^[a-z-]+: .*##' $(MAKEFILE_LIST) | sed 's/:.*##/ —/' | sort
@@ -36,11 +36,12 @@ chaos: setup          ## The same with others each time, until MINUTES are over;
 
 faults:               ## Three dnodes die and hang while clients write through all of them: what was lost, and how long they waited.
 replicas:             ## What three replicas cost next to one, and what 200 vgroups cost that have nothing to do.
+drill:                ## Plays a disaster of docs/recovery.md through: NAME=backup, faults, time, drop, standby or all.
 
-faults replicas:
+faults replicas drill:
 	@scripts/setup test
 	@$(CARGO) build --release -p marigraph
-	@target/venv/bin/python3 scripts/$@
+	@target/venv/bin/python3 scripts/$@ $(if $(filter drill,$@),$(NAME) $(ARGS))
 
 package: setup        ## Makes a .deb, a Python wheel and a tar in target/packages. Its build takes half an hour on two cores.
 	$(CARGO) build --profile dist -p marigraph

@@ -1,4 +1,4 @@
-"""A cluster of three dnodes on this machine, for `scripts/faults` and `scripts/replicas`. Needs `make` to have built the release."""
+"""A cluster of three dnodes on this machine, for `scripts/faults`, `scripts/replicas` and `scripts/drill`. Needs `make` to have built the release."""
 
 import os
 import pathlib
@@ -24,14 +24,17 @@ def free_ports():
         yield port
 
 
+PORTS = free_ports()
+
+
 class Cluster:
     """Three dnodes on free ports, with their data in a temporary folder."""
 
-    def __init__(self):
+    def __init__(self, environment=None):
+        self.environment = environment
         self.temporary = tempfile.TemporaryDirectory()
         self.folder = pathlib.Path(self.temporary.name)
-        free = free_ports()
-        self.ports = [[next(free) for _ in range(3)] for _ in range(3)]
+        self.ports = [[next(PORTS) for _ in range(3)] for _ in range(3)]
         self.processes = [None] * 3
 
     def __enter__(self):
@@ -57,14 +60,18 @@ class Cluster:
         if dnode:
             words += ["--first-ep", f"127.0.0.1:{self.ports[0][1]}"]
         with open(self.folder / f"{dnode}.log", "a", encoding="utf-8") as log:
-            self.processes[dnode] = subprocess.Popen([BINARY, "serve", *words], stdout=log, stderr=log)
+            self.processes[dnode] = subprocess.Popen([BINARY, "serve", *words], stdout=log, stderr=log, env=self.environment)
         while True:
             try:
                 return self.connect(dnode).close()
             except psycopg.Error:
                 if self.processes[dnode].poll() is not None:
-                    sys.exit(f"dnode {dnode + 1} has ended: see {log.name}")
+                    sys.exit(f"dnode {dnode + 1} has ended:\n{pathlib.Path(log.name).read_text()[-2000:]}")
                 time.sleep(0.05)
+
+    def kill(self, dnode):
+        self.processes[dnode].kill()
+        self.processes[dnode].wait()
 
     def connect(self, dnode):
         where = f"host=127.0.0.1 port={self.ports[dnode][0]} user=root dbname=postgres connect_timeout=2"

@@ -12,13 +12,14 @@ const FILE_LINES_MAX: usize = 700;
 const FUNCTION_LINES_MAX: usize = 70;
 
 /// Which rooms may name which rooms.
-const ARROWS: [(&str, &[&str]); 9] = [
+const ARROWS: [(&str, &[&str]); 10] = [
     ("model", &[]),
     ("storage", &["model"]),
-    ("cluster", &["model", "storage"]),
+    ("archive", &["model"]),
+    ("cluster", &["model", "storage", "archive"]),
     ("syntax", &["model"]),
     ("sql", &["model", "syntax"]),
-    ("marigraph", &["model", "storage", "cluster", "syntax", "sql"]),
+    ("marigraph", &["model", "storage", "archive", "cluster", "syntax", "sql"]),
     ("tests", &[]),
     ("sqllogictests", &["tests"]),
     ("benches", &["tests"]),
@@ -51,7 +52,8 @@ const FLOORS: [(&str, &[&str]); 2] = [
 ];
 
 /// Foreign libraries that only these rooms name.
-const HOMES: [(&str, &[&str]); 11] = [
+const HOMES: [(&str, &[&str]); 12] = [
+    ("object_store", &["archive"]),
     ("pgwire", &["marigraph"]),
     ("axum", &["marigraph"]),
     ("clap", &["marigraph"]),
@@ -268,4 +270,31 @@ fn the_check_for_long_functions_bites() {
     let body = "    x();\n".repeat(FUNCTION_LINES_MAX);
     assert_eq!(long_functions(&format!("pub fn long() {{\n{body}}}\n")).len(), 1);
     assert!(long_functions("fn short() {\n    x();\n}\n").is_empty());
+}
+
+/// What follows `make ` where a page shows a command: in code, or at the start of a line of it.
+fn make_commands(page: &str) -> Vec<String> {
+    let word = |rest: &str| rest.chars().take_while(|letter| letter.is_ascii_lowercase() || *letter == '-').collect();
+    let shown = page.match_indices("make ").filter(|(at, _)| matches!(page[..*at].chars().last(), Some('`' | '\n')));
+    shown.map(|(at, make)| word(&page[at + make.len()..])).filter(|word: &String| !word.is_empty()).collect()
+}
+
+#[test]
+fn commands_of_the_manual_are_rules_of_the_makefile() {
+    let makefile = read(&root().join("Makefile"));
+    let rule = |name: &str| {
+        makefile
+            .lines()
+            .any(|line| line.split(':').next().is_some_and(|rules| rules.split(' ').any(|rule| rule == name)))
+    };
+    let docs = std::fs::read_dir(root().join("docs")).expect("there are pages").flatten().map(|entry| entry.path());
+    let pages = docs.filter(|path| path.extension().is_some_and(|of| of == "md"));
+    let mut found = 0;
+    for page in pages.chain(["README.md", "ARCHITECTURE.md"].map(|page| root().join(page))) {
+        for name in make_commands(&read(&page)) {
+            assert!(rule(&name), "{}: `make {name}` is no rule of the Makefile", page.display());
+            found += 1;
+        }
+    }
+    assert!(found > 5, "{found} commands");
 }

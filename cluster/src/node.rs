@@ -4,7 +4,7 @@
 //! groups, `members.rs` those of the mnode group, `splitter.rs` makes two vgroups of one, `background.rs` flushes and expires,
 //! `renewal.rs` makes lost replicas anew, `space.rs` does without room on the disk, `alone.rs` and `restore.rs` change the metadata where nobody else is left to
 //! agree, `contact.rs` knows whether the metadata have a leader, `roster.rs` what the others run, `clocks.rs` what time it is, `compact.rs` is COMPACT DATABASE,
-//! `arbitrator.rs` gets one into the cluster,
+//! `arbitrator.rs` gets one into the cluster, `recovery/` is backups, archives of the log and the standby,
 //! `admission.rs` holds writers back, `service.rs` answers other dnodes, `witnesses.rs` keeps replicas that only vote; `status.rs`, `gauges.rs`, `alerts.rs` and
 //! `connections.rs` say what goes on.
 
@@ -25,6 +25,7 @@ mod members;
 pub(crate) mod mover;
 mod occupants;
 mod place;
+mod recovery;
 mod renewal;
 mod restore;
 mod roster;
@@ -148,6 +149,7 @@ pub struct Node {
     roster: roster::Roster,
     pub(crate) alerts: alerts::Alerts,
     clocks: clocks::Clocks,
+    recovery: recovery::Recovery,
     /// After a loss of power: vgroups whose replica here waits for others, and for whom.
     awaited: Mutex<BTreeMap<VgroupId, Vec<Member>>>,
     /// The sessions of this process, if it serves any.
@@ -343,7 +345,8 @@ impl Node {
     async fn expire(&self, replica: &Replica, now_ms: i64) -> Result<()> {
         let catalog = self.catalog();
         let database = catalog.vgroups.get(&replica.id()).and_then(|own| catalog.database_by_id(own.database));
-        let Some(database) = database else { return Ok(()) };
+        // A standby gets these deletes from its source.
+        let Some(database) = database.filter(|_| !catalog.is_standby()) else { return Ok(()) };
         replica.expire(database.id, database.options.keep_floor(now_ms), self.deadline()).await
     }
 

@@ -57,6 +57,16 @@ pub struct Settings {
     pub merge_bytes_per_second: u64,
     /// Bytes of one snapshot that travel to another dnode in a second; 0 is no limit.
     pub move_bytes_per_second: u64,
+    /// The folder that backups go to, which every dnode sees. Empty: there is none.
+    pub backup_dir: PathBuf,
+    /// Bytes that this dnode reads for backups in a second; 0 is no limit.
+    pub backup_bytes_per_second: u64,
+    /// The file with the key that backups and archived logs are encrypted with. Empty: they are not.
+    pub backup_key_file: PathBuf,
+    /// Seconds after which a database without a newer backup is an alert; 0: never.
+    pub backup_age_max_s: u64,
+    /// Bytes of log that are kept for archives which lag.
+    pub archive_log_bytes: u64,
     /// Whether vgroups move by themselves when a dnode joins, and missing replicas are made.
     pub balance: bool,
     /// Bytes by which the vnodes of two dnodes may differ before one of them moves by itself, if `balance` is set.
@@ -96,6 +106,11 @@ impl Default for Settings {
             merge_threads: std::thread::available_parallelism().map_or(1, |cores| cores.get().div_ceil(2)),
             merge_bytes_per_second: 64 << 20,
             move_bytes_per_second: 64 << 20,
+            backup_dir: PathBuf::new(),
+            backup_bytes_per_second: 64 << 20,
+            backup_key_file: PathBuf::new(),
+            backup_age_max_s: 0,
+            archive_log_bytes: 4 << 30,
             balance: true,
             balance_bytes: 10 << 30,
             offline_threshold_s: 864_000,

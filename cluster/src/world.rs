@@ -139,6 +139,8 @@ pub struct World {
     pub clock: Arc<dyn Clock>,
     /// Where ids that nobody gives out come from.
     pub randomness: Arc<dyn Randomness>,
+    /// The store that every URL of a backup means, if not the one that it names.
+    pub objects: Option<Arc<dyn archive::Objects>>,
     /// The newest level that this version knows ([`model::level`]): a test may make a dnode older.
     pub level: u32,
 }
@@ -152,6 +154,7 @@ impl World {
             network,
             clock: Arc::new(SystemClock),
             randomness: Arc::new(SystemRandomness),
+            objects: None,
             level: model::level::NEWEST,
         }
     }

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Parser, Subcommand};
 
+use crate::backup;
 use crate::config::Layers;
 
 /// A time-series database that any PostgreSQL client can use.
@@ -26,6 +27,12 @@ pub(crate) enum Command {
     /// Takes the settings that the dnode is started with. All other dnodes must be running. Metadata that only those had that are gone
     /// are lost, and they are refused when they come back.
     Restore(Restore),
+    /// Make, check, delete and restore backups.
+    #[command(subcommand, after_help = backup::EXIT_CODES)]
+    Backup(backup::Backup),
+    /// Have a standby take over. `marigraph backup restore --follow` makes one.
+    #[command(subcommand, after_help = backup::EXIT_CODES)]
+    Standby(backup::Standby),
     /// Print the effective configuration, with its comments.
     Config(Options),
     /// Make certificates, for encryption between dnodes and for PostgreSQL clients.

@@ -19,6 +19,8 @@ use crate::size::Size;
 const PREFIX: &str = "MARIGRAPH_";
 /// Names the configuration file; not a setting itself.
 const CONFIG_VARIABLE: &str = "MARIGRAPH_CONFIG";
+/// Names the server that commands talk to; no setting either.
+pub(crate) const URL_VARIABLE: &str = "MARIGRAPH_URL";
 
 /// A type that settings may have.
 trait Kind: Sized {
@@ -180,6 +182,16 @@ settings! {
     clock_proven: u64 = Settings::default().clock_proven_s;
     /// Bytes of one snapshot that travel to another dnode in a second. 0: no limit.
     move_bytes_per_second: u64 = Settings::default().move_bytes_per_second;
+    /// The folder below which `file://` URLs of backups must lie. All dnodes must see the same one. Empty: none.
+    backup_dir: String = String::new();
+    /// Bytes that a dnode reads for a backup in a second. 0: no limit.
+    backup_bytes_per_second: u64 = Settings::default().backup_bytes_per_second;
+    /// A file of 32 bytes or 64 hexadecimal digits, the same on all dnodes: backups and archived logs are encrypted with it.
+    backup_key_file: String = String::new();
+    /// Seconds after which a database without a newer backup is an alert. 0: never.
+    backup_age_max: u64 = Settings::default().backup_age_max_s;
+    /// Bytes of log that a dnode keeps while an archive's store cannot be reached. Beyond them the archive gets a gap.
+    archive_log_bytes: u64 = Settings::default().archive_log_bytes;
     /// Most vnodes that this dnode may carry. 0: it only votes, like an arbitrator.
     support_vnodes: u32 = Settings::default().support_vnodes;
     /// Milliseconds between two heartbeats of a leader.
@@ -237,6 +249,11 @@ impl Config {
             offline_threshold_s: self.offline_threshold,
             clock_proven_s: self.clock_proven,
             move_bytes_per_second: self.move_bytes_per_second,
+            backup_dir: PathBuf::from(&self.backup_dir),
+            backup_bytes_per_second: self.backup_bytes_per_second,
+            backup_key_file: PathBuf::from(&self.backup_key_file),
+            backup_age_max_s: self.backup_age_max,
+            archive_log_bytes: self.archive_log_bytes,
             support_vnodes: self.support_vnodes,
             heartbeat_ms: self.heartbeat_ms,
             election_min_ms: self.election_min_ms,
@@ -295,6 +312,8 @@ impl Config {
         wrong(self.election_min_ms > self.heartbeat_ms, "election_min_ms must be greater than heartbeat_ms");
         wrong(self.election_max_ms > self.election_min_ms, "election_max_ms must be greater than election_min_ms");
         wrong(self.pg_connections_max > 0, "pg_connections_max must be at least 1");
+        let backups = Path::new(&self.backup_dir);
+        wrong(self.backup_dir.is_empty() || backups.is_absolute(), "backup_dir must be a path from the root on");
         wrong(self.worker_threads > 0, "worker_threads must be at least 1");
         wrong(self.merge_threads > 0, "merge_threads must be at least 1");
         wrong(self.query_partitions > 0, "query_partitions must be at least 1");
@@ -346,7 +365,9 @@ pub(crate) fn load(layers: &Layers) -> Result<(Config, Vec<String>), Vec<String>
     }
     let mut links = Vec::new();
     for (name, text) in &layers.environment {
-        let Some(key) = name.strip_prefix(PREFIX).filter(|_| name != CONFIG_VARIABLE) else { continue };
+        let Some(key) = name.strip_prefix(PREFIX).filter(|_| name != CONFIG_VARIABLE && name != URL_VARIABLE) else {
+            continue;
+        };
         if is_service_link(key, text) {
             links.push(name.as_str());
         } else {

@@ -125,12 +125,14 @@ const GAUGES: [Gauge; 7] = [
 const VNODES: (&str, &str) = ("marigraph_vnodes", "Vnodes that this dnode carries.");
 const BROKEN: (&str, &str) = ("marigraph_vnodes_broken", "Vnodes that cannot be opened.");
 const CLOCKS: (&str, &str) = ("marigraph_clock_ahead_seconds", "How far another dnode's clock is ahead of this one's.");
+const BACKUPS: (&str, &str) = ("marigraph_backup_age_seconds", "Time since a database was backed up, or else created.");
+const ARCHIVES: (&str, &str) = ("marigraph_archive_lag_seconds", "How far the archive of a database's log is behind.");
 const ROLES: (&str, &str) = ("marigraph_vnode_role", "1 for the role that the vnode has.");
 
 /// What each of them says, for the manual.
 #[cfg(test)]
 pub(crate) fn described() -> impl Iterator<Item = (&'static str, &'static str)> {
-    GAUGES.into_iter().map(|(name, what, _)| (name, what)).chain([VNODES, BROKEN, CLOCKS, ROLES])
+    GAUGES.into_iter().map(|(name, what, _)| (name, what)).chain([VNODES, BROKEN, CLOCKS, BACKUPS, ARCHIVES, ROLES])
 }
 
 /// The gauges of this dnode's vnodes. Not by way of the recorder, which would go on telling of vnodes that have moved away.
@@ -143,10 +145,13 @@ fn vnodes(text: &mut String, own: &Gauges) {
         line(format_args!("# HELP {name} {what}\n# TYPE {name} gauge"));
         line(format_args!("{name} {value}"));
     }
-    let labels = |vnode: &VnodeGauges| {
-        let database = vnode.database.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n");
-        format!("vgroup=\"{}\",database=\"{database}\"", vnode.vgroup)
-    };
+    let database =
+        |name: &str| format!("database=\"{}\"", name.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n"));
+    let labels = |vnode: &VnodeGauges| format!("vgroup=\"{}\",{}", vnode.vgroup, database(&vnode.database));
+    for ((name, what), all) in [(BACKUPS, &own.backup_ages), (ARCHIVES, &own.archive_lags)] {
+        line(format_args!("# HELP {name} {what}\n# TYPE {name} gauge"));
+        all.iter().for_each(|(of, ms)| line(format_args!("{name}{{{}}} {}", database(of), *ms as f64 / 1000.0)));
+    }
     for (name, what, value) in GAUGES {
         line(format_args!("# HELP {name} {what}\n# TYPE {name} gauge"));
         for vnode in &own.vnodes {

@@ -6,6 +6,7 @@
 #![warn(clippy::print_stdout, clippy::print_stderr, reason = "they panic where nobody listens: see `say`")]
 
 mod allocator;
+mod backup;
 mod budget;
 mod cert;
 mod cli;
@@ -44,6 +45,8 @@ fn main() -> ExitCode {
         Command::Restore(asked) => {
             effective(asked.options).map_or_else(|code| code, |config| restore(config, &asked.gone))
         }
+        Command::Backup(what) => backup::run(what.answer()),
+        Command::Standby(what) => backup::run(what.answer()),
         Command::Config(options) => effective(options).map_or_else(|code| code, |config| say::output(&config.print())),
         Command::Completions { shell } => manual::completions(shell),
         Command::Man { out } => manual::pages(&out),

@@ -39,6 +39,16 @@ pub struct Settings {
     orders_dates: bool,
     zone: TimeZone,
     stage: Stage,
+    restraint: Option<Restraint>,
+}
+
+/// Why a session only reads, whatever it sets.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Restraint {
+    /// The cluster follows another one.
+    Standby,
+    /// The metadata have had no leader since it began.
+    Leaderless,
 }
 
 /// How far a transaction has come: some of its characteristics cannot be changed later.
@@ -59,6 +69,7 @@ impl Default for Settings {
             orders_dates: false,
             zone: TimeZone::UTC,
             stage: Stage::default(),
+            restraint: None,
         }
     }
 }
@@ -68,6 +79,11 @@ impl Settings {
     #[must_use]
     pub fn get(&self, name: &str) -> Option<&str> {
         let key = known::lowercase(name);
+        if let (Some(_), "transaction_read_only" | "default_transaction_read_only")
+        | (Some(Restraint::Standby), "in_hot_standby") = (self.restraint, &*key)
+        {
+            return Some("on");
+        }
         let layers = [&self.local, &self.session, &self.startup];
         if let Some(value) = layers.into_iter().find_map(|layer| layer.get(&*key)) {
             return Some(value);
@@ -398,6 +414,19 @@ impl LiveSettings {
         let done = change(&mut next)?;
         *now = Arc::new(next);
         Ok(done)
+    }
+
+    /// Why the session only reads.
+    pub(super) fn restraint(&self) -> Option<Restraint> {
+        self.0.lock().restraint
+    }
+
+    /// From now on.
+    pub(super) fn restrain(&self, restraint: Option<Restraint>) {
+        let mut now = self.0.lock();
+        if now.restraint != restraint {
+            Arc::make_mut(&mut now).restraint = restraint;
+        }
     }
 
     /// A copy that stays as it is.

@@ -99,7 +99,9 @@ pub fn binary() -> PathBuf {
     let binary = profile.join("marigraph");
     assert!(binary.exists(), "{} is not there: run `make test`, or build the server first", binary.display());
     let built = std::fs::metadata(&binary).and_then(|binary| binary.modified()).expect("it has a time");
-    for room in ["server/src", "sql/src", "sql/syntax/src", "cluster/src", "storage/src", "storage/model/src"] {
+    for room in
+        ["archive/src", "server/src", "sql/src", "sql/syntax/src", "cluster/src", "storage/src", "storage/model/src"]
+    {
         if let Some(newer) = changed_since(&root().join(room), built) {
             panic!("{} is newer than the server's binary: add `--test cli`, which builds it", newer.display());
         }

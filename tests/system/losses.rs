@@ -62,6 +62,7 @@ async fn one_of_three_dnodes_goes_on_when_the_others_are_gone_for_good() {
     until(&client, "SELECT count(*) FROM information_schema.ins_dnodes WHERE status = 'offline'", 2).await;
     assert_eq!(tests::column(&client, "SHOW d.ALIVE").await, ["0"]);
     assert_eq!(tests::column(&client, "SELECT server_status()").await, ["0"]);
+    assert_eq!(tests::column(&client, "SHOW default_transaction_read_only").await, ["on"]);
     drop(client);
 
     // Started again, it waits for them, and can be stopped.

@@ -11,6 +11,7 @@
 //! runs the examples of the docs.
 
 mod arbitrator;
+mod backup;
 mod bad_days;
 mod clients;
 mod cluster;

@@ -58,7 +58,8 @@ async fn every_example_of_the_manual_answers_what_it_says() {
             continue;
         }
         let folder = tempfile::tempdir().expect("a temporary folder can be made");
-        let server = Server::start(folder.path(), &Options::default()).await;
+        let options = Options::default().set(&format!("backup_dir={}/backups", folder.path().display()));
+        let server = Server::start(&folder.path().join("data"), &options).await;
         let mut answers = answers(server.port, &examples).into_iter();
         for (at, _) in fences.iter().enumerate().filter(|(_, (word, _))| word == "sql") {
             let answer = answers.next().unwrap_or_default();

@@ -52,7 +52,7 @@ async fn opens_whole(version: &str, archive: &str) {
     }
 }
 
-fn unpack(archive: &Path, folder: &Path) {
+pub(crate) fn unpack(archive: &Path, folder: &Path) {
     let status = Command::new("tar").arg("--zstd").arg("-xf").arg(archive).arg("-C").arg(folder).status();
     assert!(status.expect("tar can be run").success(), "{} cannot be unpacked", archive.display());
 }

@@ -8,6 +8,7 @@ mod limits;
 pub(crate) mod moves;
 pub(crate) mod outlive;
 pub(crate) mod placement;
+pub(crate) mod recovery;
 mod relation;
 mod serial;
 pub(crate) mod split;
@@ -26,6 +27,9 @@ use dnodes::{no_dnode, not_joined};
 /// Databases that are made of system tables.
 pub const SYSTEM_DATABASES: [&str; 3] = ["information_schema", "performance_schema", "pg_catalog"];
 
+/// A database that is there from the start, because every client of PostgreSQL expects it.
+pub(crate) const FIRST_DATABASE: &str = "postgres";
+
 /// The user that founds a cluster.
 pub const ROOT: &str = "root";
 
@@ -36,6 +40,7 @@ pub const ROOT: &str = "root";
 ///
 /// The refusal as the client is to see it; the catalog stays as it is.
 pub fn apply(catalog: &Catalog, change: &CatalogChange, stamp_ms: i64) -> Result<(Catalog, Defined)> {
+    recovery::standby::admit(catalog, change)?;
     let mut next = catalog.clone();
     let defined = match change {
         CatalogChange::Found { cluster_id, endpoint, support_vnodes } => {
@@ -92,7 +97,9 @@ pub fn apply(catalog: &Catalog, change: &CatalogChange, stamp_ms: i64) -> Result
         }
         CatalogChange::RaiseLevel { level, known_by } => dnodes::raise(&mut next, *level, known_by)?,
         CatalogChange::Outlive { vgroup, replica } => outlive::begin(&mut next, *vgroup, *replica, stamp_ms)?,
+        CatalogChange::Recovery(change) => recovery::apply(&mut next, change, stamp_ms)?,
     };
+    recovery::follow(catalog, &mut next, stamp_ms);
     if !next.serials.is_empty() {
         serial::forget(&mut next, change);
     }
@@ -146,16 +153,10 @@ fn create_database(
     if_not_exists: bool,
     stamp_ms: i64,
 ) -> Result<Defined> {
-    limits::name("database", name, limits::DATABASE_NAME_BYTES)?;
-    if SYSTEM_DATABASES.contains(&name) {
-        fail!(DuplicateDatabase, "database \"{name}\" is made of system tables and cannot be created");
+    if if_not_exists && catalog.databases.contains_key(name) {
+        return Ok(Defined::Existed);
     }
-    if catalog.databases.contains_key(name) {
-        if if_not_exists {
-            return Ok(Defined::Existed);
-        }
-        fail!(DuplicateDatabase, "database \"{name}\" already exists");
-    }
+    free_name(catalog, name, false)?;
     limits::options(options)?;
     let id = catalog.next.database;
     catalog.next.database = id.next();
@@ -180,6 +181,22 @@ fn create_database(
     Ok(Defined::Done)
 }
 
+/// Refuses the name of a new database that is none, or another one's which it may not `replace`.
+fn free_name(catalog: &Catalog, name: &str, replace: bool) -> Result<()> {
+    limits::name("database", name, limits::DATABASE_NAME_BYTES)?;
+    if SYSTEM_DATABASES.contains(&name) {
+        fail!(DuplicateDatabase, "database \"{name}\" is made of system tables and cannot be created");
+    }
+    if catalog.databases.contains_key(name) && !replace {
+        fail!(DuplicateDatabase, "database \"{name}\" already exists");
+    }
+    match recovery::restores(catalog).find(|(_, restore)| restore.slice.database.name == name) {
+        Some((id, _)) => Err(error!(DuplicateDatabase, "database \"{name}\" is being restored")
+            .with_hint(format!("SHOW TRANSACTIONS tells how far it is; KILL TRANSACTION {id} ends it"))),
+        None => Ok(()),
+    }
+}
+
 fn alter_database(catalog: &mut Catalog, id: DatabaseId, options: &DatabaseOptions, stamp_ms: i64) -> Result<Defined> {
     let old = database(catalog, id)?.options.clone();
     limits::options(options)?;
@@ -195,6 +212,7 @@ fn drop_database(catalog: &mut Catalog, id: DatabaseId) -> Result<Defined> {
     let name = database(catalog, id)?.name.clone();
     catalog.databases.remove(&name);
     catalog.vgroups.retain(|_, vgroup| vgroup.database != id);
+    recovery::forget(catalog, id);
     moves::forget_dropped(catalog);
     Ok(Defined::Done)
 }

@@ -74,12 +74,14 @@ pub(super) fn aim(catalog: &mut Catalog, transaction: u64, id: VgroupId, dnodes:
     catalog.work.moves.insert(id, Move { transaction, target, made });
 }
 
-/// Forgets a transaction that has nothing left to do. One that drops a dnode ends with the dnode.
+/// Forgets a transaction that has nothing left to do. One that drops a dnode ends with the dnode; backups and restores have no moves.
 pub(super) fn settle(catalog: &mut Catalog, transaction: u64) {
     let work = &mut catalog.work;
     let open = work.moves.values().any(|own| own.transaction == transaction);
     let Some(own) = work.transactions.get(&transaction) else { return };
-    if !open && (own.killed || !matches!(own.purpose, Purpose::DropDnode { .. })) {
+    if !open
+        && (own.killed || !matches!(own.purpose, Purpose::DropDnode { .. } | Purpose::Backup(_) | Purpose::Restore(_)))
+    {
         work.transactions.remove(&transaction);
     }
 }
@@ -195,6 +197,9 @@ pub(super) fn kill(catalog: &mut Catalog, id: u64) -> Result<Defined> {
         return Err(error!(UndefinedObject, "transaction {id} does not exist")
             .with_hint("SHOW TRANSACTIONS lists those that are under way"));
     };
+    if matches!(own.purpose, Purpose::Backup(_) | Purpose::Restore(_)) {
+        return Ok(super::recovery::end(catalog, id, Err(error!(QueryCanceled, "transaction {id} was killed"))));
+    }
     if let Purpose::Split(split) = &own.purpose {
         let vgroup = split.vgroup;
         super::split::give_up(catalog, vgroup);

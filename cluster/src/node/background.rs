@@ -71,6 +71,7 @@ pub(super) async fn run(node: Arc<Node>) {
                 report("delete what KEEP has left behind", replica.id(), node.expire(replica, now_ms).await);
             }
         }
+        node.trim_logs(&replicas);
         node.tend_witnesses(&pinning).await;
         let mut awaited = BTreeMap::new();
         for replica in &replicas {
@@ -147,7 +148,9 @@ async fn flush_some(
         total += bytes;
         sizes.push((bytes, replica));
         // Without rows there may still be created tables and blank entries that pin the log.
-        let pins = pinning.get(&replica.id()).is_some_and(|segments| *segments > PINNED_SEGMENTS_MAX);
+        // What is kept for readers no flush would free.
+        let unflushed = replica.group.store.log().backlog(vnode.durable().map_or(0, |durable| durable.index));
+        let pins = unflushed.segments > PINNED_SEGMENTS_MAX;
         let since = *ages.entry(replica.id()).or_insert_with(Instant::now);
         let deletes = vnode.holds_deletes();
         vnode.tend();

@@ -47,6 +47,7 @@ impl Node {
         tasks.push(tokio::spawn(super::contact::run(self.clone())));
         tasks.push(tokio::spawn(super::members::run(self.clone())));
         tasks.push(tokio::spawn(super::mover::run(self.clone())));
+        tasks.push(tokio::spawn(super::recovery::run(self.clone())));
         tasks.push(tokio::spawn(super::renewal::run(self.clone())));
         tasks.push(tokio::spawn(super::roster::run(self.clone())));
     }
@@ -231,7 +232,7 @@ impl Node {
         let parts = Parts {
             id: vgroup.id,
             replica,
-            store,
+            store: store.keeping(shard.floor()),
             machine: Arc::new(Machine::new(shard.clone())),
             network: self.world.network.clone(),
             // What one lacks that goes on alone is nowhere.
@@ -448,7 +449,8 @@ async fn follow(node: Arc<Node>) {
             let policies = catalog.databases.values().map(|database| database.options.fsync_policy());
             let both = |of: &Vgroup| [node.wanted(&catalog, of), node.wanted_witness(&catalog, of.id)];
             let wanted = catalog.vgroups.values().map(|vgroup| (vgroup.id, vgroup.epoch, both(vgroup)));
-            (wanted.collect(), policies.collect())
+            let parts = catalog.parts().map(|part| (part.id, part.epoch, [None; 2]));
+            (wanted.chain(parts).collect(), policies.collect())
         };
         if vgroups.as_ref() != Some(&now) {
             node.reconcile().await;

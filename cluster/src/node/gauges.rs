@@ -21,6 +21,10 @@ pub struct Gauges {
     pub broken: BTreeMap<u32, String>,
     /// By how many milliseconds the clocks of other dnodes are ahead of its own.
     pub clocks_ahead: Vec<(u32, i64)>,
+    /// Milliseconds since the last backup of each database.
+    pub backup_ages: Vec<(String, i64)>,
+    /// Milliseconds that the archive of a database's log is behind.
+    pub archive_lags: Vec<(String, i64)>,
     /// Why this dnode cannot go on until it is started again, as [`Node::failed`] tells.
     pub failure: Option<String>,
 }
@@ -61,6 +65,8 @@ impl Node {
             vnodes: self.replicas.read().values().map(|replica| self.vnode_gauges(replica)).collect(),
             broken: self.faults().into_iter().map(|(vgroup, why)| (named(vgroup).0, why)).collect(),
             clocks_ahead: self.clocks_ahead().into_iter().map(|(dnode, ms)| (dnode.0, ms)).collect(),
+            backup_ages: self.backup_ages(),
+            archive_lags: self.archive_lags(),
             failure: self.failure.borrow().clone(),
         }
     }

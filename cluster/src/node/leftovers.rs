@@ -28,7 +28,8 @@ impl Looked {
     /// Looks once in each term, when all that older terms said is applied.
     pub(super) async fn after(&mut self, node: &Arc<Node>, replica: &Arc<Replica>) {
         let (catalog, id) = (node.catalog(), replica.id());
-        let Some(term) = replica.group.leading_term() else { return };
+        // The tables of a standby change by its source's entries alone.
+        let Some(term) = replica.group.leading_term().filter(|_| !catalog.is_standby()) else { return };
         let compared = self.relations.get(&id) == Some(&(term, catalog.index));
         let searched = self.rows.get(&id) == Some(&term);
         if (compared && searched) || replica.ready().await.is_err() {

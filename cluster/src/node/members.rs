@@ -16,8 +16,7 @@ use model::{DatabaseId, DnodeId, Result, VgroupId, level};
 use tokio::time::Instant;
 
 use super::Node;
-use super::start::FIRST_DATABASE;
-use crate::catalog::{has_joined, mnode_replica, moves, placement};
+use crate::catalog::{FIRST_DATABASE, has_joined, mnode_replica, moves, placement};
 use crate::identity::GIVEN_UP;
 use crate::raft::group::{Change, Members};
 use crate::raft::types::Member;

@@ -215,6 +215,10 @@ impl Node {
         if !matches!(step, Step::Wait) {
             tracing::info!(vgroup = %replica.id(), transaction, ?step, "moving");
         }
+        if matches!(step, Step::Vote(_) | Step::Settle(_)) {
+            // New replicas have no log from before their snapshots.
+            self.cut_before_leaving(replica.id(), STEP_MAX * 3 / 4).await;
+        }
         match step {
             Step::Wait => Ok(()),
             Step::Finish => group.change(Change::Finish, &members).await,

@@ -99,6 +99,7 @@ impl Node {
         let mut wrong = self.behind(&catalog);
         wrong.extend(self.wrong_clocks());
         wrong.extend(self.missed());
+        wrong.extend(self.unprotected(&catalog));
         self.alerts.set(self.world.clock.now_ms(), wrong);
     }
 

@@ -73,6 +73,10 @@ impl Service for Node {
             },
             Request::Connections => Response::Connections(self.own_connections()),
             Request::Stop { backend, what } => Response::Stopped(self.stop_own(backend, what)),
+            Request::Recovery(task) => match self.recovery.answer(task).await {
+                Ok(report) => Response::Recovery(report),
+                Err(error) => Response::Failed(error.into()),
+            },
             // It belongs to this cluster, or it would not have been admitted.
             Request::Invite { .. } => Response::Maintained,
             Request::Join { endpoint, support_vnodes, uuid, token } => match self.may_join(&endpoint, &token) {

@@ -11,12 +11,15 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use model::VgroupId;
 use model::catalog::{Catalog, CatalogChange, Database, Vgroup};
 use model::moves::Split;
+use storage::Halt;
 use storage::vnode::Vnode;
 use storage::wal::Position;
 
@@ -32,7 +35,7 @@ use crate::vgroup::Replica;
 use crate::world::blocking;
 
 /// Where the log of a new vgroup begins: in front of everything that its leaders write.
-const BEGIN: Position = Position { term: 0, node: 0, index: 1 };
+pub(super) const BEGIN: Position = Position { term: 0, node: 0, index: 1 };
 
 /// What the copy of a vnode is called that becomes a new one.
 pub(super) const COPY: &str = "copy";
@@ -42,6 +45,9 @@ const ROWS_LEFT_MAX: u64 = 10_000;
 
 /// How long writers wait before the vgroup stays whole, in times that they wait for a leader.
 const FROZEN_MAX: u32 = 3;
+
+/// How long a split waits for an archive of the log, which has a gap otherwise.
+const ARCHIVE_MAX: Duration = Duration::from_secs(3);
 
 impl Node {
     /// Does what can be done here for the split of a vgroup, which this dnode carries.
@@ -69,6 +75,7 @@ impl Node {
         let ready = |split: &Split| are_ready(&catalog, vgroup, &split.ready);
         let done = catalog.split_of(vgroup).is_some_and(|(now, split)| now == transaction && ready(split));
         if done && replica.group.is_leader() {
+            self.cut_before_leaving(vgroup, ARCHIVE_MAX).await;
             replica.begin_epoch(own, own.epoch + EPOCHS, self.deadline()).await?;
             tracing::info!(%vgroup, transaction, "split");
             plane.define(CatalogChange::MoveDone { vgroup, transaction }).await.map_err(io::Error::other)?;
@@ -77,7 +84,7 @@ impl Node {
     }
 
     /// Begins the epoch in which the vgroup takes no rows, if this dnode leads it and no other replica has to be waited for long.
-    async fn refuse_writes(&self, replica: &Replica, (catalog, own): (&Catalog, &Vgroup)) -> io::Result<()> {
+    async fn refuse_writes(self: &Arc<Self>, replica: &Replica, (catalog, own): (&Catalog, &Vgroup)) -> io::Result<()> {
         let vnode = replica.shard.vnode()?;
         // What is on disk by then need not be written while writers wait.
         if vnode.memtable_rows() > ROWS_LEFT_MAX {
@@ -86,6 +93,7 @@ impl Node {
         let mut near = replica.group.caught_up(LAG_ENTRIES_MAX);
         near.insert(replica.group.replica);
         if replica.group.is_leader() && are_ready(catalog, own.id, &near) {
+            self.cut_before_leaving(own.id, ARCHIVE_MAX).await;
             tracing::info!(vgroup = %own.id, "splitting: writes wait");
             replica.begin_epoch(own, own.epoch + 1, self.deadline()).await?;
         }
@@ -103,43 +111,47 @@ impl Node {
         let Some(vgroup) = catalog.vgroups.get(&split.vgroup) else { return Ok(()) };
         let Some(database) = catalog.database_by_id(vgroup.database) else { return Ok(()) };
         let parts = split.parts.iter().map(|part| async {
-            let place = part.vnodes().find(|place| place.dnode == self.dnode());
-            let occupant = place.map(|place| Occupant { replica: place.id, founder: true });
-            if let Some(occupant) = occupant.filter(|wanted| self.occupants.get(part.id) != Some(*wanted)) {
-                // It takes as much again until the whole one goes.
-                self.has_space_for_vnodes(1).map_err(io::Error::other)?;
-                // What a crash has left.
-                self.erase(part.id).await?;
-                // Nobody's, until it is whole: so it is found if it is not wanted any more.
-                self.occupants.put(part.id, Occupant { replica: 0, founder: false })?;
-                self.make_part(whole, (&catalog, database, part)).await?;
-                self.occupants.put(part.id, occupant)?;
-            }
-            Ok(())
+            let (vnode, options, env) =
+                (whole.shard.vnode()?, vnode_options(&self.settings, database, part), self.env.clone());
+            let make = move |directory: &Path, begin| {
+                let copy = directory.with_extension(COPY);
+                vnode.flush()?;
+                vnode.checkpoint(&copy)?;
+                Vnode::split_off(&copy, directory, &options, begin, &env)
+            };
+            self.make_part((&catalog, database, part), make).await
         });
         // Both come to an end, whatever becomes of the other one.
         futures::future::join_all(parts).await.into_iter().collect()
     }
 
-    async fn make_part(&self, whole: &Replica, of: (&Catalog, &Database, &Vgroup)) -> io::Result<()> {
-        let (catalog, database, part) = of;
+    /// Has the replica made that this dnode is to have of a vgroup which begins with rows, unless it is there. `make` gets its
+    /// directory and the first entry of its log, and may block. The caller has `changing`.
+    pub(super) async fn make_part(
+        &self,
+        (catalog, database, part): (&Catalog, &Database, &Vgroup),
+        make: impl FnOnce(&Path, (Position, Bytes)) -> Result<(), Halt> + Send + 'static,
+    ) -> io::Result<()> {
+        let place = part.vnodes().find(|place| place.dnode == self.dnode());
+        let occupant = place.map(|place| Occupant { replica: place.id, founder: true });
+        let Some(occupant) = occupant.filter(|wanted| self.occupants.get(part.id) != Some(*wanted)) else {
+            return Ok(());
+        };
+        self.has_space_for_vnodes(1).map_err(io::Error::other)?;
+        // What a crash has left.
+        self.erase(part.id).await?;
+        // Nobody's, until it is whole: so it is found if it is not wanted any more.
+        self.occupants.put(part.id, Occupant { replica: 0, founder: false })?;
         let members: BTreeMap<_, _> = part.replicas.iter().filter_map(|place| member(catalog, place)).collect();
-        let begin = (BEGIN, founding(members));
-        let options = vnode_options(&self.settings, database, part);
-        let (directory, vnode, env) = (self.vnode_directory(part.id), whole.shard.vnode()?, self.env.clone());
-        let made = blocking(move || {
-            let copy = directory.with_extension(COPY);
-            vnode.flush()?;
-            vnode.checkpoint(&copy)?;
-            Ok::<_, io::Error>(Vnode::split_off(&copy, &directory, &options, begin, &env)?)
-        });
-        made.await.map_err(io::Error::other)??;
+        let directory = self.vnode_directory(part.id);
+        blocking(move || make(&directory, (BEGIN, founding(members)))).await.map_err(io::Error::other)??;
         let log = LogStore::open(&self.wal, part.id, database.options.fsync_policy())?;
         log.log().purge(BEGIN)?;
-        log.sync().await
+        log.sync().await?;
+        self.occupants.put(part.id, occupant)
     }
 
-    /// Erases parts of vgroups whose splits came to nothing. The caller has `changing`.
+    /// Erases parts of vgroups whose splits or restores came to nothing. The caller has `changing`.
     pub(super) async fn erase_parts(&self, catalog: &Catalog) {
         let open = |id: &VgroupId| self.replicas.read().contains_key(id) || self.leaving.lock().contains(id);
         for id in self.occupants.all() {

@@ -19,7 +19,7 @@ use tokio::sync::watch;
 
 use super::occupants::Occupants;
 use super::{Node, StartError, Waiting};
-use crate::catalog::mnode_replica;
+use crate::catalog::{FIRST_DATABASE, mnode_replica};
 use crate::hlc::Uids;
 use crate::identity::FOUNDER;
 use crate::peers::{Caller, Request, Response};
@@ -40,9 +40,6 @@ const TRY_AGAIN: Duration = Duration::from_millis(100);
 
 /// How long a start waits for one of the others to say whether it belongs to them.
 const ASK_MAX: Duration = Duration::from_millis(500);
-
-/// A database that is there from the start, because every client of PostgreSQL expects it.
-pub(super) const FIRST_DATABASE: &str = "postgres";
 
 /// Who this dnode is, and how the last run of it ended.
 pub(super) struct Boot {
@@ -155,6 +152,7 @@ pub(super) fn open_wal(
 /// Starts a dnode: as the one that its data directory says, else as a new one.
 pub(super) async fn start(world: World, settings: Settings, waiting: Waiting) -> Result<Arc<Node>, StartError> {
     check(&settings)?;
+    let recovery = super::recovery::Recovery::new(&settings).map_err(|error| StartError::Setting(explained(&error)))?;
     let directory = settings.data_dir.clone();
     let lock = lock(&directory)?;
     let space = world.disk.space(&directory);
@@ -169,7 +167,7 @@ pub(super) async fn start(world: World, settings: Settings, waiting: Waiting) ->
     let same_boot = boot.marks.lock().same_machine_boot;
     let (disk, log) = (world.disk.clone(), WalSettings { same_boot, ..WalSettings::within(settings.log_bytes) });
     let opened = blocking(move || open_wal(&*disk, wal_files, log)).await;
-    let (wal, _recovery) = opened.map_err(|error| failed("open", &directory)(io::Error::other(error)))??;
+    let (wal, _) = opened.map_err(|error| failed("open", &directory)(io::Error::other(error)))??;
     let env = world.disk.vnodes(&settings)?;
     env.lie_on(Arc::clone(&space));
     let (group, catalog) = open_mnode(&world, &settings, &wal, &marks, identity.dnode).await?;
@@ -210,6 +208,7 @@ pub(super) async fn start(world: World, settings: Settings, waiting: Waiting) ->
         alerts: super::alerts::Alerts::default(),
         clocks: super::clocks::Clocks::new(tokio::time::Instant::now(), world.clock.now_ms()),
         awaited: Mutex::default(),
+        recovery,
         sessions: std::sync::OnceLock::new(),
         changing: tokio::sync::Mutex::new(()),
         settings,

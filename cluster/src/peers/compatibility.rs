@@ -83,6 +83,7 @@ fn changes() -> Vec<CatalogChange> {
         CatalogChange::LeaderZone { database, zone: called() },
         CatalogChange::RaiseLevel { level: 300, known_by: [dnode].into() },
         CatalogChange::Outlive { vgroup, replica: 9 },
+        model::recovery::RecoveryChange::Promote.into(),
     ]
 }
 
@@ -107,6 +108,7 @@ fn requests() -> Vec<Request> {
         Request::Invite { first_ep: "h:1".to_owned() },
         Request::Heartbeats(vec![Heartbeat { group: vgroup, replica: 9, append: bytes() }]),
         Request::Hello,
+        Request::Recovery(super::recovery::Task::Progress),
     ]
 }
 
@@ -156,6 +158,7 @@ fn responses() -> Vec<Response> {
         Response::Connections(vec![connection]),
         Response::Stopped(true),
         Response::Heartbeats(vec![Response::Raft(vec![1])]),
+        Response::Recovery(super::recovery::Report::Progress(vec![Default::default()])),
         Response::Hello(Hello { version: "1.2.3".to_owned(), level: 300, now_ms: 1_700_000_000_000 }),
     ]
 }

@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{sleep, timeout};
 
+use super::recovery::Task;
 use super::{RaftCall, Request, Response, Unreachable};
 
 /// Bytes of log entries, and of snapshots, that are under way to one dnode, of all groups. More would not arrive sooner, and
@@ -78,7 +79,10 @@ fn way(request: &Request) -> (Lane, Option<Duration>) {
         | Request::Connections
         | Request::Stop { .. }
         | Request::Invite { .. }
-        | Request::Hello => 2,
+        | Request::Hello
+        | Request::Recovery(Task::Progress) => 2,
+        Request::Recovery(Task::Look(..) | Task::Hear(..)) => 5,
+        Request::Recovery(_) => return (Lane::Bulk, None),
         Request::Define(_) | Request::Join { .. } => 20,
         Request::Maintain { .. } | Request::Compact { .. } => 24 * 3600,
     };

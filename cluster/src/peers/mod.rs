@@ -7,7 +7,7 @@
 mod compatibility;
 pub(crate) mod lanes;
 pub mod local;
-mod refusal;
+pub mod recovery;
 pub mod wire;
 
 use std::sync::Weak;
@@ -22,7 +22,7 @@ use model::{DnodeId, Result, TimeRange, Value, VgroupId};
 use serde::{Deserialize, Serialize};
 
 use crate::identity::Identity;
-pub use refusal::Refusal;
+pub use model::refusal::Refusal;
 
 /// What one dnode asks of another.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -112,6 +112,8 @@ pub enum Request {
     Heartbeats(Vec<Heartbeat>),
     /// Which version that dnode runs, and what time it has. The first release does not know the question.
     Hello,
+    /// A part of a backup, an archive of the log or a standby.
+    Recovery(recovery::Task),
 }
 
 /// What the leader of a group tells a replica while there is nothing to tell.
@@ -221,6 +223,8 @@ pub enum Response {
     Heartbeats(Vec<Response>),
     /// To [`Request::Hello`].
     Hello(Hello),
+    /// To [`Request::Recovery`].
+    Recovery(recovery::Report),
 }
 
 /// What a dnode says of its version and its clock.

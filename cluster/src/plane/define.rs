@@ -44,6 +44,9 @@ impl Plane {
                 self.drop_series(owner, suid).await;
                 Ok(defined)
             }
+            CatalogChange::DropDatabase { database } => {
+                self.node.archive_to_end(*database, self.define_one(change.clone())).await
+            }
             CatalogChange::AcceptLoss(vgroup) => self.restore(*vgroup).await,
             _ => self.define_one(change).await,
         }
@@ -140,7 +143,7 @@ impl Plane {
     }
 
     /// Returns when every vgroup of a database has a leader that can be reached.
-    async fn wait_for_leaders(&self, name: &str) -> Result<()> {
+    pub(crate) async fn wait_for_leaders(&self, name: &str) -> Result<()> {
         let deadline = self.deadline();
         let catalog = self.node.catalog();
         let Some(database) = catalog.database(name) else { return Ok(()) };

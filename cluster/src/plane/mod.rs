@@ -23,6 +23,7 @@ use model::write::{Outcome, WriteBatch};
 use model::{DataPlane, DatabaseId, DnodeId, Error, Result, VgroupId, error, fail};
 use tokio::time::Instant;
 
+use crate::catalog::recovery::standby;
 use crate::catalog::split::gone;
 use crate::node::Node;
 use crate::node::compact::busy;
@@ -47,7 +48,7 @@ impl Plane {
     }
 
     /// Fails once the dnode is going down.
-    fn running(&self) -> Result<()> {
+    pub(crate) fn running(&self) -> Result<()> {
         if self.node.stopping.load(Ordering::Acquire) {
             fail!(AdminShutdown, "the server is shutting down");
         }
@@ -58,7 +59,7 @@ impl Plane {
     }
 
     /// Fails if a vgroup is no longer there: nobody will ever lead it.
-    fn present(&self, vgroup: VgroupId) -> Result<()> {
+    pub(crate) fn present(&self, vgroup: VgroupId) -> Result<()> {
         let there = vgroup == VgroupId::MNODE || self.node.catalog().vgroups.contains_key(&vgroup);
         if there { Ok(()) } else { Err(gone(vgroup)) }
     }
@@ -315,6 +316,9 @@ impl DataPlane for Plane {
 
     async fn write(&self, batch: WriteBatch) -> Result<Outcome> {
         self.running()?;
+        if self.node.catalog().is_standby() {
+            return Err(standby::read_only());
+        }
         self.write_all(batch).await
     }
 
@@ -338,6 +342,7 @@ impl DataPlane for Plane {
             Command::Status => Ok(Reply::Status(self.node.cluster_status().await)),
             Command::Versions => Ok(Reply::Versions(self.node.versions())),
             Command::Alerts => Ok(Reply::Alerts(self.node.alerts.all())),
+            Command::Recovery(order) => self.node.carry_out(order).await,
             Command::Connections => Ok(Reply::Connections(self.node.connections().await)),
             Command::Stop { dnode, backend, what } => self.node.stop(dnode, backend, what).await.map(|()| Reply::Done),
         }

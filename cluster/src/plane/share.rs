@@ -34,7 +34,7 @@ pub(crate) fn split_again(catalog: &Catalog, old: &Vgroup, part: &Part) -> Resul
     // What has travelled has its own rows in its columns, and no others.
     let part = Part::decode(&part.encode()).map_err(model::Error::internal)?;
     for step in part.steps {
-        shares.add(change(step))?;
+        shares.add(change(step)?)?;
     }
     Ok(shares.steps)
 }
@@ -44,9 +44,9 @@ fn strings(names: Vec<Name>) -> Vec<String> {
 }
 
 /// What a step was made of.
-fn change(step: Step) -> Change {
+fn change(step: Step) -> Result<Change> {
     let Step { operation, names, picked: _ } = step;
-    match operation {
+    Ok(match operation {
         Operation::Write(chunk) => {
             let table = |(name, target): (Name, Target)| match target {
                 Target::Create(creation) => TableRef { name, create: Some(creation.tags) },
@@ -78,7 +78,8 @@ fn change(step: Step) -> Change {
             names: strings(names),
             keys,
         },
-    }
+        Operation::Heard(_) | Operation::Arrived(_) => fail!(InternalError, "no session writes bookmarks"),
+    })
 }
 
 struct Shares<'a> {

@@ -3,11 +3,14 @@
 //! What openraft calls persisted is what the database's policy calls acknowledged: at level 1 after the write, at
 //! level 2 with period 0 after the sync. Votes are always synced. What a power loss may then take is what the suspect
 //! rule (`suspect`) is for.
+//!
+//! What openraft has purged may stay for readers of the log: see [`LogStore::trim`].
 
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures::{Stream, StreamExt};
 use model::VgroupId;
@@ -15,7 +18,7 @@ use model::options::FsyncPolicy;
 use openraft::entry::RaftEntry;
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{EntryPayload, OptionalSend, RaftLogReader};
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use storage::Halt;
 use storage::wal::{GroupLog, Position, Record, Wal};
 
@@ -30,7 +33,7 @@ const SEND_BYTES_MAX: usize = 1 << 20;
 
 /// [`Record::kind`] of each payload.
 const BLANK: u8 = 0;
-const NORMAL: u8 = 1;
+pub(crate) const NORMAL: u8 = 1;
 pub(super) const MEMBERSHIP: u8 = 2;
 
 /// The log of one group. Clones see the same log.
@@ -39,12 +42,61 @@ pub(crate) struct LogStore {
     wal: Wal,
     log: GroupLog,
     policy: Arc<RwLock<FsyncPolicy>>,
+    /// The last entry that all readers have.
+    floor: Arc<AtomicU64>,
+    kept: Arc<Mutex<Kept>>,
+}
+
+/// What stays though the group itself is done with it.
+#[derive(Debug, Default)]
+struct Kept {
+    /// Up to where openraft has purged.
+    unneeded: Option<Position>,
+    /// While others have this too, all stays.
+    holds: Arc<()>,
 }
 
 impl LogStore {
     /// The log of group `id`; `policy` says when its entries count as persisted.
     pub(crate) fn open(wal: &Wal, id: VgroupId, policy: FsyncPolicy) -> Result<Self, Halt> {
-        Ok(Self { wal: wal.clone(), log: wal.group(id)?, policy: Arc::new(RwLock::new(policy)) })
+        let (policy, floor) = (Arc::new(RwLock::new(policy)), Arc::new(AtomicU64::new(u64::MAX)));
+        Ok(Self { wal: wal.clone(), log: wal.group(id)?, policy, floor, kept: Arc::default() })
+    }
+
+    /// The same log, which keeps the entries behind `floor`.
+    pub(crate) fn keeping(self, floor: Arc<AtomicU64>) -> Self {
+        #[cfg(test)]
+        if crate::tests::simulation::rules::Rule::LogIsKeptForReaders.is_broken() {
+            return self;
+        }
+        Self { floor, ..self }
+    }
+
+    /// Keeps all that is there until this is dropped.
+    pub(crate) fn hold(&self) -> Arc<()> {
+        Arc::clone(&self.kept.lock().holds)
+    }
+
+    /// Purges what neither the group nor a reader needs. Gives how many entries stay for readers alone.
+    pub(crate) fn trim(&self) -> Result<u64, Halt> {
+        let kept = self.kept.lock();
+        let Some(unneeded) = kept.unneeded else { return Ok(0) };
+        let upto = match self.log.position_at(unneeded.index) {
+            // A snapshot has taken the place of this log, which must not get a hole.
+            found if found != Some(unneeded) => Some(unneeded),
+            _ if Arc::strong_count(&kept.holds) > 1 => None,
+            _ => self.log.position_at(self.floor.load(Ordering::Acquire).min(unneeded.index)),
+        };
+        let purged = || self.log.state().purged.map(|purged| purged.index);
+        if let Some(upto) = upto.filter(|upto| Some(upto.index) > purged()) {
+            self.log.purge(upto)?;
+        }
+        Ok(unneeded.index.saturating_sub(purged().unwrap_or(0)))
+    }
+
+    /// Purges what stays for readers alone.
+    pub(crate) fn let_go(&self) -> Result<(), Halt> {
+        self.kept.lock().unneeded.map_or(Ok(()), |unneeded| self.log.purge(unneeded))
     }
 
     /// Syncs; fails if `position` is not in the log then.
@@ -210,6 +262,7 @@ impl RaftLogStorage<Types> for LogStore {
     }
 
     async fn purge(&mut self, upto: LogId) -> io::Result<()> {
-        self.log.purge(position(&upto)).map_err(io::Error::from)
+        self.kept.lock().unneeded = Some(position(&upto));
+        self.trim().map(drop).map_err(io::Error::from)
     }
 }

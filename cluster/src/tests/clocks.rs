@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::{Duration, Instant};
 
+use model::backup::{Order, RestoreOrder};
 use model::options::DatabaseOptions;
 use model::plane::Command;
 use model::schema::{Relation, RelationKind};
@@ -152,5 +153,32 @@ async fn stamps_go_on_after_a_stop_in_order_though_the_clock_is_set_back() {
     let node = start(&LocalNetwork::new(), own, &watch).await;
     until(|| node.replica(vgroup).is_some()).await;
     assert!(stamp(&node) >= before, "{} is not above {before}", stamp(&node));
+    stop(node).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_archive_gets_a_base_each_day_and_keep_takes_no_restored_row_unasked() {
+    let (directory, watch) = (tempfile::tempdir().expect("a directory"), Watch::new());
+    let own = Settings { backup_dir: directory.path().join("store"), ..member(directory.path(), 1) };
+    let url = format!("file://{}", own.backup_dir.display());
+    let node = start(&LocalNetwork::new(), own, &watch).await;
+    let (database, _) = fill(&*node.plane(), 1).await;
+    let archive = |url| node.carry_out(Order::Archive { database, url: Some(url), interval_s: None });
+    archive(url).await.expect("begun");
+    let bases = || node.catalog().recovery.archives[&database].bases_ms;
+    until(|| bases().is_some()).await;
+    watch.set(RIGHT + 1);
+    until(|| bases().is_some_and(|(first, newest)| newest - first >= DAY_MS)).await;
+    archive(String::new()).await.expect("ended");
+    let floor = node.replica(node.catalog().databases["d"].vgroups[0]).expect("it is open").shard.floor();
+    until(|| floor.load(Ordering::Acquire) == u64::MAX).await;
+
+    watch.set(WRONG);
+    let mut order = RestoreOrder { database: Some(("d".to_owned(), "e".to_owned())), ..RestoreOrder::default() };
+    let refused = node.carry_out(Order::Restore(order.clone())).await.expect_err("its rows are too old");
+    assert!(refused.fields().hint.as_ref().is_some_and(|hint| hint.contains("KEEP = 34d")), "{refused:?}");
+    order.options.keep_minutes = Some([34 * 24 * 60; 3]);
+    node.carry_out(Order::Restore(order)).await.expect("restored");
+    assert_eq!(read(&*node.plane(), &node.catalog().databases["e"].relations["s"]).await.len(), 100);
     stop(node).await;
 }

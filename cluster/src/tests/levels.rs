@@ -78,6 +78,8 @@ async fn the_level_rises_when_the_last_dnode_is_new_and_older_ones_are_refused_t
     let message = held_up.await;
     assert!(message.starts_with("dnode 2 at d2:6030 runs marigraph"), "{message}");
     assert_eq!(one.catalog().level, 0);
+    let backup = model::backup::Order::BackUp { databases: Vec::new(), options: Default::default() };
+    assert!(one.carry_out(backup).await.is_err_and(|refused| refused.to_string().contains("older version")));
 
     stop(two).await;
     let two = versions.start(2, level::NEWEST).await.expect("is upgraded");

@@ -3,6 +3,7 @@
 //! clocks that are wrong, two replicas with a witness, and whole histories of
 //! a cluster from a seed.
 
+mod backups;
 mod clocks;
 mod cluster;
 mod dnode;

@@ -4,6 +4,7 @@ use std::io;
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use model::command::Operation;
 
 use super::Shard;
 use crate::raft::machine::{Described, StateMachine};
@@ -49,6 +50,9 @@ impl StateMachine for Machine {
                 let entry = storage::entry::decode(command.0).map_err(io::Error::other)?;
                 let applied = vnode.apply(at, &entry)?;
                 self.shard.stamped(entry.stamp.hlc);
+                if entry.operations.iter().any(Operation::is_bookmark) {
+                    self.shard.heard(&vnode);
+                }
                 Ok(Answer::Applied(applied))
             }
         }

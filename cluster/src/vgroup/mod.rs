@@ -14,4 +14,5 @@ pub(crate) mod witness;
 
 pub(crate) use machine::Machine;
 pub(crate) use replica::Replica;
+pub(crate) use resolve::failed;
 pub(crate) use shard::Shard;

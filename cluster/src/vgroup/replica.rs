@@ -9,7 +9,7 @@ use std::time::Duration;
 use arrow::array::RecordBatch;
 use futures::stream;
 use model::catalog::Vgroup;
-use model::command::{Applied, Stamp};
+use model::command::{Applied, Heard, Operation, Stamp};
 use model::scan::{RowStream, ScanRequest, cell_bytes};
 use model::{DatabaseId, VgroupId};
 use storage::Halt;
@@ -168,6 +168,11 @@ impl Replica {
         let items: Vec<Item<'_>> = deletes.iter().map(Item::Other).collect();
         let epoch = self.epoch.load(Ordering::Acquire);
         self.say(database, epoch, &items, deadline).await.map(drop).map_err(lost)
+    }
+
+    /// Tells all replicas how far a reader of the log has come.
+    pub(crate) async fn hear(&self, heard: Heard, deadline: Instant) -> Result<(), Lost> {
+        self.say(DatabaseId::default(), 0, &[Item::Other(&Operation::Heard(heard))], deadline).await.map(drop)
     }
 
     /// Puts an entry into the log that no client has asked for, and waits until it is applied.

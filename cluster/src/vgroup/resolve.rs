@@ -127,9 +127,11 @@ fn one(vnode: &Vnode, step: &Step, uids: &Uids) -> Result<Resolved> {
             let found = vnode.resolve_keys(*suid, &step.names, &ordinals, keys).map_err(failed)?;
             Operation::DeleteKeys { suid: *suid, sids: found.sids, keys: found.keys, counted: found.counted }
         }
-        other @ (Operation::DropTables { .. } | Operation::DropRelation { .. } | Operation::SetTags { .. }) => {
-            other.clone()
-        }
+        other @ (Operation::DropTables { .. }
+        | Operation::DropRelation { .. }
+        | Operation::SetTags { .. }
+        | Operation::Heard(_)
+        | Operation::Arrived(_)) => other.clone(),
     }))
 }
 
@@ -171,7 +173,7 @@ fn target(suid: Suid, wanted: &Target, name: &str, found: Option<TableId>, uids:
 }
 
 /// A failure of this dnode's disk as a client sees it.
-pub(super) fn failed(halt: Halt) -> model::Error {
+pub(crate) fn failed(halt: Halt) -> model::Error {
     match &halt {
         Halt::Disk { error, .. } if error.kind() == std::io::ErrorKind::StorageFull => {
             model::error!(DiskFull, "{halt}").with_hint("Free space on the data directory's disk")

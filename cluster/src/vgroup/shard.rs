@@ -24,6 +24,8 @@ pub(crate) struct Shard {
     vnode: RwLock<Option<Arc<Vnode>>>,
     /// Not below any stamp that was applied here.
     hlc: AtomicU64,
+    /// The last entry that all readers of the log have.
+    floor: Arc<AtomicU64>,
 }
 
 impl Shard {
@@ -32,7 +34,8 @@ impl Shard {
         let vnode = Vnode::open(&directory, options.clone(), env.clone())?;
         // Entries that are on disk are not applied again: what they were stamped with is known by the vnode alone.
         let hlc = AtomicU64::new(vnode.clock());
-        Ok(Arc::new(Self { directory, options, env, vnode: RwLock::new(Some(vnode)), hlc }))
+        let floor = Arc::new(AtomicU64::new(vnode.bookmarks().floor()));
+        Ok(Arc::new(Self { directory, options, env, vnode: RwLock::new(Some(vnode)), hlc, floor }))
     }
 
     /// The vnode as it is now.
@@ -48,6 +51,16 @@ impl Shard {
     /// An entry with this stamp was applied.
     pub(crate) fn stamped(&self, hlc: u64) {
         self.hlc.fetch_max(hlc, Ordering::AcqRel);
+    }
+
+    /// The last entry that all readers of the log have, now and later.
+    pub(crate) fn floor(&self) -> Arc<AtomicU64> {
+        Arc::clone(&self.floor)
+    }
+
+    /// The readers of this, its vnode, may have moved.
+    pub(crate) fn heard(&self, vnode: &Vnode) {
+        self.floor.store(vnode.bookmarks().floor(), Ordering::Release);
     }
 
     /// Closes the vnode: it does not flush, whoever wants that does it before. A merge under way is broken off.
@@ -94,6 +107,7 @@ impl Shard {
         let options = VnodeOptions { log: None, ..self.options.clone() };
         let vnode = Vnode::open(&self.directory, options, self.env.clone())?;
         self.stamped(vnode.clock());
+        self.heard(&vnode);
         *self.vnode.write() = Some(vnode);
         installed
     }

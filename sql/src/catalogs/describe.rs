@@ -93,7 +93,7 @@ pub fn show_create_table(table: &Table) -> Result<RecordBatch> {
 /// # Errors
 ///
 /// None that a caller can cause.
-pub fn show_create_database(database: &Database, zone: Option<&String>) -> Result<RecordBatch> {
+pub fn show_create_database(database: &Database, catalog: &model::Catalog) -> Result<RecordBatch> {
     let of = &database.options;
     let keep = of.keep_minutes.map(|n| format!("{n}m")).join(",");
     let mut text = format!(
@@ -123,8 +123,11 @@ pub fn show_create_database(database: &Database, zone: Option<&String>) -> Resul
     if let Some(comment) = &of.comment {
         let _ = write!(text, " COMMENT {}", quote_literal(comment));
     }
-    if let Some(zone) = zone {
+    if let Some(zone) = catalog.work.leader_zones.get(&database.id) {
         let _ = write!(text, " LEADER_ZONE {}", quote_literal(zone));
+    }
+    if let Some(own) = catalog.recovery.archives.get(&database.id) {
+        let _ = write!(text, " WAL_ARCHIVE {} ARCHIVE_INTERVAL {}", quote_literal(&own.url), own.interval_s);
     }
     pair("Database", "Create Database", &database.name, text)
 }

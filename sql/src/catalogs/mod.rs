@@ -5,6 +5,7 @@
 //! `ins_tags` have them, read from the vgroups.
 //! Start reading at [`table`]. [`relations`] has the columns, [`pg`] and its neighbours the rows, [`names`] the oids.
 
+pub(crate) mod backups;
 pub mod describe;
 pub mod information;
 pub mod names;

@@ -73,7 +73,9 @@ pub fn show(show: &Show, context: &CatalogContext) -> Result<Option<String>> {
             "SELECT * FROM information_schema.ins_compact_details WHERE compact_id = {id} ORDER BY vgroup_id, dnode_id"
         ),
         Show::Thing(thing) => thing_query(thing)?,
-        Show::CreateTable(_) | Show::CreateDatabase(_) | Show::CreateView(_) => return Ok(None),
+        Show::CreateTable(_) | Show::CreateDatabase(_) | Show::CreateView(_) | Show::Backups(_) | Show::WalArchive => {
+            return Ok(None);
+        }
     }))
 }
 

@@ -103,7 +103,11 @@ async fn script() -> String {
         tags: vec![Value::Text("it's".into()), Value::Int(-1)],
         created_ms: 0,
     });
-    for batch in [show_create_table(&child), show_create_database(power, None), show_create_view(&power.views["v1"])] {
+    for batch in [
+        show_create_table(&child),
+        show_create_database(power, &model::Catalog::default()),
+        show_create_view(&power.views["v1"]),
+    ] {
         let rows = print(&[batch.expect("it is there")], &context, "UTC");
         let _ = writeln!(out, "> SHOW CREATE\n{rows}");
     }

@@ -45,7 +45,7 @@ pub(super) async fn fill(context: &CatalogContext, rows: &mut Rows) -> Result<()
         "ins_compacts" => compacts(context, rows).await?,
         "ins_compact_details" => compact_details(context, rows).await?,
         "ins_transactions" | "perf_trans" => {
-            super::work::transactions(context, rows, &status(context.plane.as_ref()).await?)
+            super::work::transactions(context, rows, &status(context.plane.as_ref()).await?).await?
         }
         "ins_alerts" => super::work::alerts(context, rows, &status(context.plane.as_ref()).await?).await?,
         "ins_versions" => super::work::versions(context, rows).await?,

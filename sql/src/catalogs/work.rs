@@ -2,6 +2,7 @@
 //! `ins_versions`.
 
 use model::Result;
+use model::backup::{Order, Progress};
 use model::moves::{Purpose, Split, Transaction};
 use model::plane::{Command, Reply, Status};
 
@@ -9,8 +10,8 @@ use super::CatalogContext;
 use super::rows::{Cell, Rows, moment};
 
 /// One row for each transaction. A move that is done counts whole, one under way as far as its bytes are there.
-pub(super) fn transactions(context: &CatalogContext, rows: &mut Rows, status: &Status) {
-    let work = &context.catalog.work;
+pub(super) async fn transactions(context: &CatalogContext, rows: &mut Rows, status: &Status) -> Result<()> {
+    let (work, transfers) = (&context.catalog.work, transfers(context).await?);
     for (id, own) in &work.transactions {
         let open: Vec<_> = work.moves.iter().filter(|(_, of)| of.transaction == *id).map(|(of, _)| *of).collect();
         let finished = u64::from(own.moves).saturating_sub(open.len() as u64);
@@ -24,7 +25,12 @@ pub(super) fn transactions(context: &CatalogContext, rows: &mut Rows, status: &S
             done += of.done.min(of.bytes);
             stages.push(format!("vgroup {}: {}, {} entries behind", vgroup.0, of.stage, of.lag));
         }
-        let percent = share.checked_div(u64::from(own.moves)).unwrap_or(0);
+        let mut failures = 0;
+        for of in transfers.iter().filter(|of| of.transaction == *id) {
+            (bytes, done, failures) = (bytes + of.bytes, done + of.done, failures + of.failures);
+            stages.extend(of.failure.iter().map(|why| format!("tried again after: {why}")));
+        }
+        let percent = share.checked_div(u64::from(own.moves)).or((done * 99).checked_div(bytes)).unwrap_or(0);
         let number = |value: u64| Cell::Int(i64::try_from(value).unwrap_or(i64::MAX));
         rows.add([
             ("id", number(*id)),
@@ -32,7 +38,7 @@ pub(super) fn transactions(context: &CatalogContext, rows: &mut Rows, status: &S
             ("stage", if own.killed { "undo" } else { "execute" }.into()),
             ("oper", operation(&own.purpose).into()),
             ("db", database(context, own).into()),
-            ("failed_times", 0.into()),
+            ("failed_times", failures.into()),
             ("last_action_info", subject(own, &stages).into()),
             ("vgroups", own.moves.into()),
             ("finished", number(finished)),
@@ -41,6 +47,18 @@ pub(super) fn transactions(context: &CatalogContext, rows: &mut Rows, status: &S
             ("bytes_done", number(done)),
         ]);
     }
+    Ok(())
+}
+
+/// How far backups and restores are. Without any nobody is asked: older dnodes do not know the question.
+async fn transfers(context: &CatalogContext) -> Result<Vec<Progress>> {
+    let mut all = context.catalog.work.transactions.values();
+    if all.any(|own| matches!(own.purpose, Purpose::Backup(_) | Purpose::Restore(_)))
+        && let Reply::Progress(progress) = context.plane.admin(Command::Recovery(Order::Progress)).await?
+    {
+        return Ok(progress);
+    }
+    Ok(Vec::new())
 }
 
 fn operation(purpose: &Purpose) -> &'static str {
@@ -50,6 +68,8 @@ fn operation(purpose: &Purpose) -> &'static str {
         Purpose::Replica { .. } => "alter-db-replica",
         Purpose::DropDnode { .. } => "drop-dnode",
         Purpose::Split(_) => "split-vgroup",
+        Purpose::Backup(_) => "backup",
+        Purpose::Restore(_) => "restore",
     }
 }
 
@@ -59,7 +79,9 @@ fn database(context: &CatalogContext, own: &Transaction) -> Option<String> {
         Purpose::Redistribute(vgroup) | Purpose::Split(Split { vgroup, .. }) => {
             context.catalog.vgroups.get(vgroup)?.database
         }
-        Purpose::Balance | Purpose::DropDnode { .. } => return None,
+        Purpose::Backup(backup) if backup.databases.len() == 1 => backup.databases[0],
+        Purpose::Restore(restore) => return Some(restore.slice.database.name.clone()),
+        Purpose::Backup(_) | Purpose::Balance | Purpose::DropDnode { .. } => return None,
     };
     context.catalog.database_by_id(id).map(|of| of.name.clone())
 }
@@ -69,6 +91,8 @@ fn subject(own: &Transaction, stages: &[String]) -> String {
         Purpose::DropDnode { dnode, force, .. } => {
             vec![format!("dnode {}{}", dnode.0, if *force { ", by force" } else { "" })]
         }
+        Purpose::Backup(backup) => vec![format!("backup {}", backup.id)],
+        Purpose::Restore(restore) => vec![format!("from backup {}", restore.point.backup)],
         _ => Vec::new(),
     };
     parts.extend_from_slice(stages);

@@ -33,7 +33,7 @@ impl Session {
         Ok("KILL COMPACT".to_owned())
     }
 
-    fn tick(&self, bound: &TimeBound, precision: Precision) -> Result<i64> {
+    pub(super) fn tick(&self, bound: &TimeBound, precision: Precision) -> Result<i64> {
         syntax::literal::timestamp(&bound.text, precision, &self.reading()).map_err(|error| error.at(bound.position))
     }
 }

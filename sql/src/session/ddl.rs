@@ -21,11 +21,13 @@ impl Session {
         self.apply_options(&mut options, given);
         check_options(&options)?;
         self.check_zone(given).await?;
+        self.check_archive(given, false).await?;
         let change = CatalogChange::CreateDatabase { name: name.to_owned(), options, if_not_exists };
         if self.engine.plane.define(change).await? == Defined::Existed {
             self.notice("42P04", format!("database \"{name}\" already exists, skipping"));
         } else {
             self.place_leaders(name, given).await?;
+            self.set_archive(name, given).await?;
         }
         Ok("CREATE DATABASE".to_owned())
     }
@@ -51,8 +53,10 @@ impl Session {
         self.apply_options(&mut options, given);
         check_options(&options)?;
         self.check_zone(given).await?;
+        self.check_archive(given, self.plane().catalog().recovery.archives.contains_key(&database.id)).await?;
         self.engine.plane.define(CatalogChange::AlterDatabase { database: database.id, options }).await?;
         self.place_leaders(name, given).await?;
+        self.set_archive(name, given).await?;
         Ok("ALTER DATABASE".to_owned())
     }
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use datafusion::arrow::datatypes::{DataType, Field, Schema};
 use datafusion::common::ScalarValue;
+use model::backup::Order;
 use model::catalog::CatalogChange;
 use model::{Result, error, fail};
 use sqlparser::ast;
@@ -328,6 +329,9 @@ impl Session {
             Statement::DropUser { name, if_exists } => self.drop_user(&name, if_exists).await,
             Statement::Flush(name) => self.operate(&name, model::plane::Command::Flush, "FLUSH DATABASE").await,
             Statement::Compact { name, start, end } => self.compact(&name, start.as_ref(), end.as_ref()).await,
+            Statement::BackUp { databases, options } => self.back_up(&databases, options).await,
+            Statement::Restore(order, time) => self.restore_databases(*order, time).await,
+            Statement::Promote { force } => self.order(Order::Promote { force }, "PROMOTE STANDBY").await,
             Statement::KillCompact(id) => self.kill_compact(id).await,
             Statement::Cluster(statement) => self.change_cluster(&statement).await,
             Statement::Trim(name) => self.operate(&name, model::plane::Command::Trim, "TRIM DATABASE").await,

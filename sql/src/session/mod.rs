@@ -3,6 +3,7 @@
 //! Start reading at [`Session::execute`]. The server drives it: [`Session::parse`], then for each statement
 //! [`Session::prepare`] and [`Session::execute`]. Nothing here knows of sockets or protocol messages.
 
+mod backup;
 mod claims;
 mod cluster;
 mod coerce;
@@ -144,10 +145,11 @@ impl Engine {
             Some(error) if superuser => self.known_database(&login).ok_or_else(|| error.clone())?,
             Some(error) => return Err(error.clone()),
         };
+        let restraint = read_only::restraint(&*self.plane, leaderless.is_some());
         let notices = leaderless.into_iter().map(|why| Notice {
             severity: "WARNING",
             code: "57P03",
-            message: format!("{why}; what you see of databases and users may be old, and nothing can be defined"),
+            message: format!("{why}; what you see of databases and users may be old, and this session is read only"),
         });
         let settings = LiveSettings::default();
         settings.change(|settings| {
@@ -155,6 +157,7 @@ impl Engine {
             self.stated.get().into_iter().flatten().for_each(|(name, value)| settings.state(name, value));
             login.parameters.iter().try_for_each(|(name, value)| settings.set_at_startup(name, value))
         })?;
+        settings.restrain(restraint);
         Ok(Session {
             told: settings.now(),
             before: settings.now(),
@@ -337,6 +340,7 @@ impl Session {
     /// Settings that clients are told of and that changed since the last call.
     pub fn take_parameter_changes(&mut self) -> Vec<(String, String)> {
         self.end_statement();
+        self.follow_restraint();
         let now = self.settings.now();
         if Arc::ptr_eq(&now, &self.told) {
             return Vec::new();

@@ -1,10 +1,41 @@
-//! Which statements a read-only transaction refuses, by the names that PostgreSQL gives them.
+//! Which statements a read-only transaction refuses, by the names that PostgreSQL gives them, and when all
+//! transactions of a session are.
 
 use std::ops::ControlFlow;
 
+use model::{DataPlane, Result, error};
 use sqlparser::ast::{LockType, Query, Visit, Visitor};
 
+use super::Session;
+use crate::settings::Restraint;
 use syntax::statement::{Other, Statement};
+
+/// Why a session may only read now. One that began before the metadata lost their leader writes on: vgroups need none.
+pub(super) fn restraint(plane: &dyn DataPlane, began_leaderless: bool) -> Option<Restraint> {
+    if plane.catalog().is_standby() {
+        return Some(Restraint::Standby);
+    }
+    (began_leaderless && plane.leaderless().is_some()).then_some(Restraint::Leaderless)
+}
+
+impl Session {
+    /// Takes up that the cluster has become a standby, was promoted, or has a leader again.
+    pub(super) fn follow_restraint(&self) {
+        self.settings.restrain(restraint(self.plane(), self.settings.restraint() == Some(Restraint::Leaderless)));
+    }
+
+    /// Refuses to write in a transaction that only reads.
+    pub(super) fn check_read_only(&self, statement: &Statement) -> Result<()> {
+        let Some(command) = writes(statement).filter(|_| self.settings.now().is_read_only()) else { return Ok(()) };
+        let error = error!(ReadOnlySqlTransaction, "cannot execute {command} in a read-only transaction");
+        match self.settings.restraint() {
+            None => Err(error),
+            Some(_) if administers(statement) => Ok(()),
+            Some(Restraint::Standby) => Err(error.with_hint("This cluster is a standby; PROMOTE STANDBY ends that")),
+            Some(Restraint::Leaderless) => Err(self.plane().leaderless().unwrap_or(error)),
+        }
+    }
+}
 
 /// The command that a read-only transaction refuses; None for a statement that changes nothing.
 pub(super) fn writes(statement: &Statement) -> Option<&'static str> {
@@ -35,10 +66,19 @@ pub(super) fn writes(statement: &Statement) -> Option<&'static str> {
         Statement::AlterUser { .. } => "ALTER ROLE",
         Statement::DropUser { .. } => "DROP ROLE",
         Statement::Trim(_) => "TRIM DATABASE",
+        Statement::Restore(..) => "RESTORE",
+        Statement::Promote { .. } => "PROMOTE STANDBY",
         // What only moves bytes is allowed, as VACUUM is.
         Statement::Other(Other::Accept(tag)) if !matches!(*tag, "VACUUM" | "ANALYZE" | "REINDEX" | "CLUSTER") => tag,
         _ => return None,
     })
+}
+
+/// Whether a statement is about the cluster's own dnodes or users: one that takes no writes must still be run by somebody.
+fn administers(statement: &Statement) -> bool {
+    use Statement::{AlterUser, Cluster, CreateDnode, CreateMnode, CreateUser, DropUser, Promote};
+    matches!(statement, CreateDnode { .. } | CreateMnode { .. } | Cluster(_) | Promote { .. })
+        || matches!(statement, CreateUser { .. } | AlterUser { .. } | DropUser { .. })
 }
 
 /// FOR UPDATE and its kin at any depth.

@@ -4,7 +4,7 @@ use model::catalog::User;
 use model::{Catalog, Result, error, fail};
 
 use super::Session;
-use syntax::statement::{Statement, UserOptions};
+use syntax::statement::{Show, Statement, UserOptions};
 
 impl Session {
     /// Its user, as the catalog has it now. One that was dropped is gone for good, also if another has its name by now.
@@ -30,11 +30,18 @@ impl Session {
             return Ok(());
         }
         let what = match statement {
+            Statement::CreateDatabase { options, .. } if super::backup::archive_of(options).0.is_some() => {
+                "for backups"
+            }
             Statement::CreateDatabase { .. } if !user.createdb => "to create database",
             Statement::AlterDatabase { .. } | Statement::DropDatabase { .. } => "to change or drop a database",
             Statement::CreateDnode { .. } | Statement::CreateMnode { .. } | Statement::Cluster(_) => {
                 "to change the cluster"
             }
+            Statement::BackUp { .. }
+            | Statement::Restore(..)
+            | Statement::Promote { .. }
+            | Statement::Show(Show::Backups(_) | Show::WalArchive) => "for backups",
             Statement::CreateUser { .. } | Statement::DropUser { .. } => "to create or drop users",
             Statement::AlterUser { name, options } => {
                 let own =

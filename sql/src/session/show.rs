@@ -10,6 +10,7 @@ use sqlparser::ast;
 use super::execute::{text_columns, text_rows};
 use super::resolve::{self, Object};
 use super::{Rows, Session};
+use crate::catalogs::backups;
 use crate::catalogs::{self, CatalogContext, describe};
 use syntax::pgtype::OutputColumn;
 use syntax::statement::{Show, Statement};
@@ -124,9 +125,17 @@ impl Session {
                     Object::View(view) => describe::show_create_view(view)?,
                 }
             }
+            Show::Backups(url) => {
+                self.check_privilege(statement)?;
+                backups::stored(self.plane(), url).await?
+            }
+            Show::WalArchive => {
+                self.check_privilege(statement)?;
+                backups::archives(self.plane(), chrono::Utc::now().timestamp_millis()).await?
+            }
             Show::CreateDatabase(name) => {
                 let database = resolve::database(self.plane(), name).await?;
-                describe::show_create_database(&database, self.plane().catalog().work.leader_zones.get(&database.id))?
+                describe::show_create_database(&database, &self.plane().catalog())?
             }
             Show::CreateView(name) => {
                 let found = resolve::table(self.plane(), &self.database, name).await?;

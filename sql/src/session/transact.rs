@@ -57,6 +57,7 @@ impl Session {
     }
 
     pub(super) fn begin_statement(&mut self, parsed: &Parsed) {
+        self.follow_restraint();
         // The text of an INSERT may be megabytes, and only the general grammar's way asks for it.
         if !matches!(parsed.statement, Statement::InsertUnread | Statement::InsertValues) {
             self.text = Arc::from(parsed.text.as_str());
@@ -243,11 +244,7 @@ impl Session {
 
     /// Refuses to write in a transaction that only reads, and notes that the transaction has begun to work.
     pub(super) fn enter(&self, statement: &Statement) -> Result<()> {
-        if let Some(command) = super::read_only::writes(statement)
-            && self.settings.now().is_read_only()
-        {
-            fail!(ReadOnlySqlTransaction, "cannot execute {command} in a read-only transaction");
-        }
+        self.check_read_only(statement)?;
         if self.transaction.holds() && works(statement) {
             self.settings.queried();
         }

@@ -64,7 +64,7 @@ settings! {
     "geqo" = "on", Check::Bool, false, "Accepted, without effect.";
     "idle_in_transaction_session_timeout" = "0", Check::Millis, false, "Longest idling inside a transaction; the session ends after it. 0 is no limit.";
     "idle_session_timeout" = "0", Check::Millis, false, "Longest idling outside a transaction; the session ends after it. 0 is no limit.";
-    "in_hot_standby" = "off", Check::ReadOnly, true, "Always off.";
+    "in_hot_standby" = "off", Check::ReadOnly, true, "Whether the cluster is a standby.";
     "integer_datetimes" = "on", Check::ReadOnly, true, "Always on.";
     "IntervalStyle" = "postgres", Check::OneOf(&["postgres", "postgres_verbose", "sql_standard", "iso_8601"]), true, "Format of intervals.";
     "is_superuser" = "on", Check::ReadOnly, true, "Whether the user may do everything.";

@@ -2,14 +2,15 @@
 //!
 //! Values of TAGS, options and the like are kept as typed here; expressions stay sqlparser's AST.
 
-use model::Precision;
+mod database;
+
 use model::connection::Stop;
-use model::options::{CacheModel, DatabaseOptions};
 use model::schema::Column;
 use sqlparser::ast;
 
 use crate::kill::Target;
 use crate::pgvalue::CopyFormat;
+pub use database::DatabaseOption;
 
 /// One statement and where it stood.
 #[derive(Clone, Debug)]
@@ -303,6 +304,20 @@ pub enum Statement {
     Cluster(Cluster),
     /// TRIM DATABASE.
     Trim(String),
+    /// BACKUP DATABASE, BACKUP CLUSTER.
+    BackUp {
+        /// Which databases; none: the cluster.
+        databases: Vec<String>,
+        /// Where to, and how.
+        options: model::backup::BackupOptions,
+    },
+    /// RESTORE DATABASE, RESTORE CLUSTER, with the time of TO TIMESTAMP, which the session reads.
+    Restore(Box<model::backup::RestoreOrder>, Option<TimeBound>),
+    /// PROMOTE STANDBY.
+    Promote {
+        /// FORCE.
+        force: bool,
+    },
 }
 
 /// A statement about dnodes and where vgroups are.
@@ -389,65 +404,6 @@ pub struct TimeBound {
 
 /// Characteristics of a transaction, as settings: `transaction_read_only` and its kin with their values, in order.
 pub type TransactionModes = Vec<(&'static str, &'static str)>;
-
-/// One option of CREATE or ALTER DATABASE, its range checked.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(missing_docs, reason = "each is the option of its name, in the unit of DatabaseOptions")]
-pub enum DatabaseOption {
-    Vgroups(u32),
-    Replica(u8),
-    Precision(Precision),
-    KeepMinutes([u32; 3]),
-    DurationMinutes(u32),
-    BufferMb(u32),
-    MinRows(u32),
-    MaxRows(u32),
-    CacheModel(CacheModel),
-    CacheSizeMb(u32),
-    Comp(u8),
-    WalLevel(u8),
-    WalFsyncPeriodMs(u32),
-    WalRetentionPeriodS(i64),
-    WalRetentionSizeKb(i64),
-    PageSizeKb(u32),
-    Pages(u32),
-    SttTrigger(u32),
-    SingleStable(bool),
-    Comment(String),
-    /// Where its leaders are to be: no part of `DatabaseOptions`, but of where things are.
-    LeaderZone(String),
-    /// A harmless option that is accepted without effect, by name: a NOTICE says so.
-    Ignored(String),
-}
-
-impl DatabaseOption {
-    /// Puts this option into `options`.
-    pub fn apply(&self, options: &mut DatabaseOptions) {
-        match self {
-            Self::Vgroups(n) => options.vgroups = *n,
-            Self::Replica(n) => options.replica = *n,
-            Self::Precision(precision) => options.precision = *precision,
-            Self::KeepMinutes(keep) => options.keep_minutes = *keep,
-            Self::DurationMinutes(n) => options.duration_minutes = *n,
-            Self::BufferMb(n) => options.buffer_mb = *n,
-            Self::MinRows(n) => options.minrows = *n,
-            Self::MaxRows(n) => options.maxrows = *n,
-            Self::CacheModel(model) => options.cachemodel = *model,
-            Self::CacheSizeMb(n) => options.cachesize_mb = *n,
-            Self::Comp(n) => options.comp = *n,
-            Self::WalLevel(n) => options.wal_level = *n,
-            Self::WalFsyncPeriodMs(n) => options.wal_fsync_period_ms = *n,
-            Self::WalRetentionPeriodS(n) => options.wal_retention_period_s = *n,
-            Self::WalRetentionSizeKb(n) => options.wal_retention_size_kb = *n,
-            Self::PageSizeKb(n) => options.pagesize_kb = *n,
-            Self::Pages(n) => options.pages = *n,
-            Self::SttTrigger(n) => options.stt_trigger = *n,
-            Self::SingleStable(yes) => options.single_stable = *yes,
-            Self::Comment(text) => options.comment = Some(text.clone()),
-            Self::LeaderZone(_) | Self::Ignored(_) => {}
-        }
-    }
-}
 
 /// INSERT as the general parser read it. A statement may name many tables, one after another.
 #[derive(Clone, Debug)]
@@ -647,6 +603,10 @@ pub enum Show {
     Compact(i64),
     /// SHOW db.ALIVE.
     Alive(Option<String>),
+    /// SHOW BACKUPS [FROM url]; empty: the place of the server.
+    Backups(String),
+    /// SHOW WAL ARCHIVE.
+    WalArchive,
     /// SHOW DNODES, MNODES, VNODES, USERS, CLUSTER, VARIABLES, QUERIES, CONNECTIONS, VIEWS, TRANSACTIONS, COMPACTS, …: lower case.
     Thing(String),
 }

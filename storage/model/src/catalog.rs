@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::id::{ColumnId, DatabaseId, DnodeId, Suid, VgroupId};
 use crate::moves::Work;
 use crate::options::DatabaseOptions;
+use crate::recovery::{Recovery, RecoveryChange};
 use crate::schema::{Column, Relation, RelationKind};
 
 /// All metadata at one index of the mnode group's log.
@@ -43,6 +44,8 @@ pub struct Catalog {
     pub work: Work,
     /// What all dnodes understand, see [`crate::level`]. New fields go behind it, see `cluster`'s catalog file.
     pub level: u32,
+    /// Archives of the log, backups, and whom a standby follows.
+    pub recovery: Recovery,
 }
 
 /// The ids that the next created objects get.
@@ -468,6 +471,8 @@ pub enum CatalogChange {
         /// The replica that has most of those that are left.
         replica: u64,
     },
+    /// A step of a backup, a restore, an archive or a standby.
+    Recovery(Box<RecoveryChange>),
 }
 
 /// One ALTER of a relation.
@@ -510,4 +515,6 @@ pub enum Defined {
     Dnode(DnodeId),
     /// The first number of a SERIAL column that was taken.
     Serial(i64),
+    /// The transaction that was begun.
+    Transaction(u64),
 }

@@ -4,13 +4,32 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::id::{ColumnId, DatabaseId, Sid, Suid};
+use crate::id::{ColumnId, DatabaseId, Sid, Suid, VgroupId};
 use crate::time::TimeRange;
 use crate::types::Value;
 use crate::write::{Effect, Keys, WriteColumn};
 
 /// Bits of [`Stamp::hlc`] that count inside a millisecond.
 pub const COUNTER_BITS: u32 = 16;
+
+/// Where an entry stands in its group's log: which leader wrote it, and its index.
+///
+/// Ordered as Raft orders logs: by term, then node, then index.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct Position {
+    /// The term of the leader that wrote it.
+    pub term: u64,
+    /// The leader that wrote it.
+    pub node: u64,
+    /// Consecutive inside one group.
+    pub index: u64,
+}
+
+impl std::fmt::Display for Position {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "T{}-N{}-{}", self.term, self.node, self.index)
+    }
+}
 
 /// Who wrote an entry and when, stamped by the leader.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
@@ -103,6 +122,72 @@ pub enum Operation {
         /// Rows that the leader found there.
         counted: u64,
     },
+    /// A reader has the log up to here: all replicas keep what follows for it.
+    Heard(Heard),
+    /// Ends an entry that comes from another log. The entry is applied only if it is new by this.
+    Arrived(Arrived),
+}
+
+/// Who reads the log of a vgroup, or brings it entries of another one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Reader {
+    /// An archive of the log, by its number in the catalog.
+    Archive(u64),
+    /// A standby, which brings every entry of the log that it follows.
+    Standby,
+    /// Another active cluster.
+    Cluster(u64),
+    /// A stream.
+    Stream(u64),
+    /// A group of consumers of a topic.
+    Consumers(u64),
+}
+
+/// How far a reader has come.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Heard {
+    /// Who.
+    pub reader: Reader,
+    /// The last entry that it has, or [`Heard::ALL`].
+    pub index: u64,
+    /// What it wants to find again with this position, such as the time up to which windows are closed.
+    pub mark: i64,
+}
+
+impl Heard {
+    /// The reader needs nothing any more, and is forgotten.
+    pub const ALL: u64 = u64::MAX;
+}
+
+/// Where an entry stood in the log that it comes from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Arrived {
+    /// Who brings it.
+    pub source: Reader,
+    /// Whose log it was.
+    pub vgroup: VgroupId,
+    /// Its index there.
+    pub index: u64,
+    /// Which part of that entry it is.
+    pub part: u32,
+    /// Its stamp there.
+    pub hlc: u64,
+}
+
+impl Operation {
+    /// Whether it only says where somebody stands in a log.
+    #[must_use]
+    pub const fn is_bookmark(&self) -> bool {
+        matches!(self, Self::Heard(_) | Self::Arrived(_))
+    }
+}
+
+impl Entry {
+    /// Whether it consists of bookmarks and is of no epoch: it changes nothing else of a vnode, not even its clock.
+    #[must_use]
+    pub fn is_bookkeeping(&self) -> bool {
+        self.epoch == 0 && !self.operations.is_empty() && self.operations.iter().all(Operation::is_bookmark)
+    }
 }
 
 /// A table to be created by apply.

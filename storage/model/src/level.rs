@@ -25,6 +25,8 @@ levels! {
     OUTLIVE "0.2.0",
     /// Columns of `character(n)` and `jsonb`.
     TEXTS "0.2.0",
+    /// Backups, restores, archives of the log and standbys; `Heard` and `Arrived` in the logs of vgroups.
+    BACKUPS "0.2.0",
 }
 
 /// The newest level that this version knows.

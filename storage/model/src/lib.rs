@@ -4,6 +4,7 @@
 //! the language (`sql`) is written against it, the agreement (`cluster`) implements it.
 
 pub mod aggregate;
+pub mod backup;
 pub mod catalog;
 pub mod command;
 pub mod connection;
@@ -15,6 +16,8 @@ pub mod moves;
 pub mod options;
 pub mod plane;
 pub mod quick;
+pub mod recovery;
+pub mod refusal;
 pub mod scan;
 pub mod schema;
 pub mod sqlstate;

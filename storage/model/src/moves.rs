@@ -4,6 +4,7 @@
 //! far it is stands nowhere but in the membership of the vgroup's own Raft group.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
@@ -11,6 +12,7 @@ use crate::catalog::{Catalog, Replica, Vgroup};
 use crate::error;
 use crate::error::Result;
 use crate::id::{DatabaseId, DnodeId, VgroupId};
+use crate::recovery::{Backup, Restore};
 
 /// All that is under way, and what is left of dnodes that were dropped.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -92,6 +94,10 @@ pub enum Purpose {
     },
     /// SPLIT VGROUP.
     Split(Split),
+    /// BACKUP, or a base for an archive of the log.
+    Backup(Backup),
+    /// RESTORE of one database.
+    Restore(Arc<Restore>),
 }
 
 /// A vgroup that becomes two. Each of its replicas makes one of each part, on its own dnode, of what it has.
@@ -123,7 +129,7 @@ pub struct Alert {
     pub time_ms: i64,
     /// Of which dnode.
     pub dnode: DnodeId,
-    /// One word: `offline`, `online`, `dropped`, `restored`.
+    /// One word: `offline`, `online`, `dropped`, `restored`, `failed`.
     pub name: String,
     /// A sentence.
     pub message: String,
@@ -190,10 +196,11 @@ impl Catalog {
         zone.is_some_and(|zone| self.work.zones.get(&dnode) != Some(zone))
     }
 
-    /// All vgroups that are to take the place of others.
+    /// All vgroups whose files are being made: the parts of splits, and those of databases that are restored.
     pub fn parts(&self) -> impl Iterator<Item = &Vgroup> {
         self.work.transactions.values().flat_map(|transaction| match &transaction.purpose {
             Purpose::Split(split) => &split.parts[..],
+            Purpose::Restore(restore) => &restore.slice.vgroups,
             _ => &[],
         })
     }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use serde::{Deserialize, Serialize};
 
+use crate::backup::{BackupStatus, Order, Progress};
 use crate::catalog::{Catalog, CatalogChange, Defined};
 use crate::connection::{Connection, Stop};
 use crate::error::{Error, Result};
@@ -112,6 +113,8 @@ pub enum Command {
         /// What of it.
         what: Stop,
     },
+    /// A statement about backups, archives of the log or a standby.
+    Recovery(Order),
 }
 
 /// The answer to a [`Command`].
@@ -127,6 +130,12 @@ pub enum Reply {
     Alerts(Vec<Alert>),
     /// To [`Command::Connections`]: those of the dnodes that answer.
     Connections(Vec<Connection>),
+    /// To [`Order::List`], the oldest first.
+    Backups(Vec<BackupStatus>),
+    /// To [`Order::Progress`], of each dnode that answers.
+    Progress(Vec<Progress>),
+    /// Done, and the user should know this of it.
+    Notes(Vec<String>),
 }
 
 /// What the cluster looks like from this dnode.

@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use model::command::{Creation, Operation, Stamp, Target};
+use model::command::{Arrived, Creation, Heard, Operation, Stamp, Target};
 use model::time::TimeRange;
 use model::write::Keys;
 use model::{ColumnId, DataType, DatabaseId, Precision, Sid, Suid, Value};
@@ -29,6 +29,8 @@ pub(super) enum HeadOperation<C> {
     SetTags { suid: Suid, name: String, values: Vec<(ColumnId, Value)> },
     DeleteRange { suid: Suid, sids: Option<Vec<Sid>>, range: TimeRange, counted: u64 },
     DeleteKeys { suid: Suid, sids: Vec<Sid>, keys: Vec<i64>, counted: u64 },
+    Heard(Heard),
+    Arrived(Arrived),
 }
 
 /// A [`Chunk`](model::command::Chunk) without its arrays.
@@ -185,6 +187,8 @@ impl<C> HeadOperation<C> {
             Operation::SetTags { suid, name, values } => Self::SetTags { suid, name, values },
             Operation::DeleteRange { suid, sids, range, counted } => Self::DeleteRange { suid, sids, range, counted },
             Operation::DeleteKeys { suid, sids, keys, counted } => Self::DeleteKeys { suid, sids, keys, counted },
+            Operation::Heard(heard) => Self::Heard(heard),
+            Operation::Arrived(arrived) => Self::Arrived(arrived),
         })
     }
 
@@ -201,6 +205,8 @@ impl<C> HeadOperation<C> {
             Self::DeleteRange { suid, sids, range, counted } => Operation::DeleteRange { suid, sids, range, counted },
             Self::DeleteKeys { sids, keys, .. } if sids.len() != keys.len() => return None,
             Self::DeleteKeys { suid, sids, keys, counted } => Operation::DeleteKeys { suid, sids, keys, counted },
+            Self::Heard(heard) => Operation::Heard(heard),
+            Self::Arrived(arrived) => Operation::Arrived(arrived),
         })
     }
 }

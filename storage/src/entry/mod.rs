@@ -29,9 +29,10 @@ use crate::Corrupt;
 use buffers::{Source, Target};
 use head::{Head, HeadChunk, HeadKeys, HeadOperation, HeadTargets, first, second};
 
-/// The format that is written, and the newest that is read. 1 has every number in the bytes of its type, 1 and 2 list all tables
-/// in the head.
-const FORMAT: u8 = 3;
+/// The newest format: that of entries with `Heard` or `Arrived`.
+const FORMAT: u8 = 4;
+/// The format of all others. 1 has every number in the bytes of its type, 1 and 2 list all tables in the head.
+const PLAIN: u8 = 3;
 const PLACE: &str = "log entry";
 /// Format and length of the head.
 const FRONT: usize = 8;
@@ -94,7 +95,8 @@ pub fn encode_items(stamp: Stamp, database: DatabaseId, epoch: u64, items: &[Ite
     let head = Head { stamp, database, epoch, operations: items.iter().map(Item::head).collect() };
     let size: usize = head.operations.iter().map(size_of_operation).sum();
     let mut out = Vec::with_capacity(FRONT + 1024 + size);
-    out.extend_from_slice(&[FORMAT, 0, 0, 0, 0, 0, 0, 0]);
+    let marks = items.iter().any(|item| matches!(item, Item::Other(operation) if operation.is_bookmark()));
+    out.extend_from_slice(&[if marks { FORMAT } else { PLAIN }, 0, 0, 0, 0, 0, 0, 0]);
     let mut out = postcard::to_extend(&head, out).expect("a head has nothing that postcard refuses");
     let length = u32::try_from(out.len() - FRONT).expect("an entry is at most 8 MiB");
     out[4..FRONT].copy_from_slice(&length.to_le_bytes());
@@ -137,6 +139,18 @@ pub fn decode(bytes: Bytes) -> Result<Entry, Corrupt> {
             take_entry(Source::new(bytes, buffers), head)
         }
     }
+}
+
+/// The stamp of an entry, without reading the rest.
+#[must_use]
+pub fn stamp(bytes: &[u8]) -> Option<Stamp> {
+    postcard::from_bytes(bytes.get(FRONT..)?).ok()
+}
+
+/// [`Entry::is_bookkeeping`], without reading entries that cannot be.
+#[must_use]
+pub fn is_bookkeeping(bytes: &Bytes) -> bool {
+    bytes.first() == Some(&FORMAT) && decode(bytes.clone()).is_ok_and(|entry| entry.is_bookkeeping())
 }
 
 fn take_head<C: for<'de> Deserialize<'de>>(bytes: &[u8]) -> Result<Head<C>, Corrupt> {

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use crate::halt::Halt;
-use crate::kv::{BlockStore, FileWriter, Finished, MetaBatch, Stored, Visit};
+use crate::kv::{BlockStore, FileWriter, Finished, Linked, MetaBatch, Stored, Visit};
 
 type Map = BTreeMap<Vec<u8>, Arc<[u8]>>;
 
@@ -263,6 +263,24 @@ impl BlockStore for MemoryStore {
         }
         self.stores.stores.lock().insert(dir.to_path_buf(), Arc::new(Mutex::new(copy)));
         Ok(())
+    }
+
+    fn link(&self, dir: &Path, wanted: &dyn Fn(&[u8]) -> bool) -> Result<Vec<Linked>, Halt> {
+        let mut linked = Vec::new();
+        for (name, keys) in &self.content.lock().files {
+            let Some(key) = keys.keys().next().filter(|key| wanted(key)) else { continue };
+            let (path, bytes) = (dir.join(name), postcard::to_stdvec(keys).expect("its length is known"));
+            fs::write(&path, bytes).map_err(Halt::disk_at(format!("write {}", path.display())))?;
+            linked.push(Linked { key: key.clone(), path, origin: None });
+        }
+        Ok(linked)
+    }
+
+    fn take(&self, path: &Path, name: &str) -> Result<Finished, Halt> {
+        let bytes = fs::read(path).and_then(|bytes| fs::remove_file(path).map(|()| bytes));
+        let bytes = bytes.map_err(Halt::disk_at(format!("move {}", path.display())))?;
+        let keys = postcard::from_bytes(&bytes).map_err(|_| Halt::corrupt(path.display().to_string()))?;
+        Box::new(MemoryWriter { store: self, name: name.to_owned(), keys }).finish()
     }
 
     fn bytes(&self) -> u64 {

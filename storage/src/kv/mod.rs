@@ -11,7 +11,7 @@ mod records;
 mod rocks;
 
 use std::ops::Deref;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use crate::halt::Halt;
@@ -82,6 +82,21 @@ pub trait BlockStore: Send + Sync {
     /// If the disk fails.
     fn checkpoint(&self, dir: &Path) -> Result<(), Halt>;
 
+    /// Puts the files of data whose least keys are `wanted` into the directory `dir`, as hard links. Nobody may remove these
+    /// meanwhile.
+    ///
+    /// # Errors
+    ///
+    /// If the disk fails.
+    fn link(&self, dir: &Path, wanted: &dyn Fn(&[u8]) -> bool) -> Result<Vec<Linked>, Halt>;
+
+    /// Takes a file that [`BlockStore::link`] gave, of any store, as a finished one. It leaves where it was.
+    ///
+    /// # Errors
+    ///
+    /// If the disk fails.
+    fn take(&self, path: &Path, name: &str) -> Result<Finished, Halt>;
+
     /// Bytes on disk.
     fn bytes(&self) -> u64;
 }
@@ -141,6 +156,17 @@ pub struct Finished {
     pub name: String,
     /// Its size.
     pub bytes: u64,
+}
+
+/// A file of data outside of its store.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Linked {
+    /// Its least key.
+    pub key: Vec<u8>,
+    /// Where it is.
+    pub path: PathBuf,
+    /// The same each time that this file is linked, and of no other. Names would not do: they are given again.
+    pub origin: Option<String>,
 }
 
 /// Changes of meta.

@@ -4,6 +4,7 @@
 //! Automatic compactions are off for data, whose files never overlap. Meta is small and left to RocksDB.
 
 use std::collections::HashSet;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -15,7 +16,7 @@ use rocksdb::{
 };
 
 use crate::halt::Halt;
-use crate::kv::{BlockStore, End, FileWriter, Finished, MetaBatch, Stored, Visit, records};
+use crate::kv::{BlockStore, End, FileWriter, Finished, Linked, MetaBatch, Stored, Visit, records};
 
 const META: &str = "meta";
 /// Most bytes of all memtables of the meta column families of a dnode; a quarter of the cache, where that is less.
@@ -417,6 +418,27 @@ impl BlockStore for RocksStore {
         rocksdb::checkpoint::Checkpoint::new(&self.db)
             .and_then(|checkpoint| checkpoint.create_checkpoint(dir.join("db")))
             .map_err(|error| self.halt("checkpoint", &error))
+    }
+
+    fn link(&self, dir: &Path, wanted: &dyn Fn(&[u8]) -> bool) -> Result<Vec<Linked>, Halt> {
+        let files = self.db.live_files().map_err(|error| self.halt("list the files of", &error))?;
+        let mut linked = Vec::new();
+        for file in files.into_iter().filter(|file| file.column_family_name != META) {
+            let Some(key) = file.start_key.filter(|key| wanted(key)) else { continue };
+            let name = file.name.trim_start_matches('/');
+            let path = dir.join(name);
+            let made = std::fs::hard_link(self.dir.join("db").join(name), &path).and_then(|()| path.metadata());
+            let made = made.map_err(Halt::disk_at(format!("link {}", path.display())))?;
+            let origin = format!("{name} {} {} {}.{}", made.ino(), made.len(), made.mtime(), made.mtime_nsec());
+            linked.push(Linked { key, path, origin: Some(origin) });
+        }
+        Ok(linked)
+    }
+
+    fn take(&self, path: &Path, name: &str) -> Result<Finished, Halt> {
+        let moved =
+            path.metadata().and_then(|file| std::fs::rename(path, self.incoming.join(name)).map(|()| file.len()));
+        Ok(Finished { name: name.to_owned(), bytes: moved.map_err(Halt::disk_at(format!("move {}", path.display())))? })
     }
 
     fn bytes(&self) -> u64 {

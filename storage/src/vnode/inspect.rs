@@ -78,7 +78,7 @@ pub(crate) fn inspect_store(store: &Arc<dyn BlockStore>, out: &mut dyn Write) ->
 }
 
 fn runs(store: &Arc<dyn BlockStore>) -> Result<Vec<Arc<Run>>, Halt> {
-    Run::find_all(store, (&Arc::new(HeaderBudget::new(CACHE_BYTES)), 0), "the vnode")
+    Run::find_all(store, &Arc::new(HeaderBudget::new(CACHE_BYTES)), (0, &Default::default()), "the vnode")
 }
 
 fn print_state(identity: Option<&Identity>, state: &State, out: &mut dyn Write) -> io::Result<()> {
@@ -104,7 +104,7 @@ fn print_state(identity: Option<&Identity>, state: &State, out: &mut dyn Write) 
         state.next_sid
     )?;
     if state.inherited > 0 {
-        writeln!(out, "made by a split: runs below {} are of the log of another vnode", state.inherited)?;
+        writeln!(out, "made by a split or a restore: runs below {} are of the log of another vnode", state.inherited)?;
     }
     writeln!(out, "series {}", state.tables())?;
     for suid in state.relations() {

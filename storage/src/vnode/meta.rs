@@ -1,6 +1,6 @@
 //! The state as it is stored: what changed since the last flush goes into one batch, with the watermark.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -10,16 +10,20 @@ use serde::{Deserialize, Serialize};
 
 use crate::halt::Halt;
 use crate::kv::{BlockStore, MetaBatch};
-use crate::vnode::VnodeOptions;
+use crate::vnode::aliases::Aliases;
 use crate::vnode::keys;
 use crate::vnode::state::State;
 use crate::vnode::tombstones::Tombstones;
 use crate::vnode::write::registry::Series;
 use crate::vnode::write::retry::{Floor, Outcome, RetryChanges};
+use crate::vnode::{Adoption, Bookmarks, VnodeOptions};
 use crate::wal::Position;
 
-/// The newest format of meta: that of vnodes which were made by a split, and say so under `K`.
-const FORMAT: u32 = 2;
+/// The newest format of meta: that of vnodes with bookmarks (`L`), and of restored ones (`N`).
+const FORMAT: u32 = 3;
+
+/// That of vnodes which were made by a split, and say so under `K`.
+const SPLIT: u32 = 2;
 
 /// The format of all others, so that older versions read them.
 const PLAIN: u32 = 1;
@@ -79,6 +83,7 @@ pub(crate) struct Changes {
     dropped: BTreeSet<Suid>,
     gaps: BTreeSet<Suid>,
     retries: RetryChanges,
+    bookmarks: Option<Bookmarks>,
     counters: Counters,
 }
 
@@ -92,13 +97,14 @@ pub(crate) fn take_changes(state: &mut State) -> Changes {
         dropped: dirty.dropped,
         gaps: dirty.gaps,
         retries: state.retries.take_changes(),
+        bookmarks: dirty.bookmarks.then(|| state.bookmarks.clone()),
         counters: counters(state),
     }
 }
 
 impl Changes {
     /// As one batch, with the watermark, and the runs that the same flush has written.
-    pub(crate) fn encode(self, runs: &[(i32, u32)]) -> MetaBatch {
+    pub(crate) fn encode(self, options: &VnodeOptions, runs: &[(i32, u32)]) -> MetaBatch {
         let mut batch = MetaBatch::default();
         for (sid, series) in self.series {
             set(&mut batch, b'S', &sid.to_be_bytes(), series.as_deref());
@@ -116,10 +122,19 @@ impl Changes {
             set(&mut batch, b'P', &suid.0.to_be_bytes(), next.as_ref());
         }
         put_retries(&mut batch, self.retries);
+        if let Some(bookmarks) = &self.bookmarks {
+            mark(&mut batch, options);
+            set(&mut batch, b'L', &[], Some(bookmarks));
+        }
         // Behind the counters: who does not know of them still reads these.
         batch.put(keys::meta(b'A', &[]), [encode(&self.counters), encode(&runs)].concat());
         batch
     }
+}
+
+/// Says whose the store is, in the newest format.
+pub(crate) fn mark(batch: &mut MetaBatch, options: &VnodeOptions) {
+    batch.put(keys::meta(b'F', &[]), Identity::of(options).record(FORMAT));
 }
 
 /// Sets a key, or removes it.
@@ -200,6 +215,7 @@ pub(crate) fn part(
 ) -> Result<MetaBatch, Halt> {
     let own = Identity::of(options);
     let (mut batch, mut found, mut gaps) = (MetaBatch::default(), None, BTreeSet::new());
+    let mut format = SPLIT;
     // A state of all tables would take long to make, and writers wait.
     store.visit_meta(&mut |key, value| {
         match key.first() {
@@ -208,6 +224,13 @@ pub(crate) fn part(
                 let counters: Counters = decode(place, key, value)?;
                 let membership = Some((position, membership.to_vec()));
                 set(&mut batch, b'A', &[], Some(&Counters { applied: Some(position), membership, ..counters }));
+            }
+            Some(b'L') => {
+                // Readers go on with the new log, from its beginning.
+                let mut bookmarks: Bookmarks = decode(place, key, value)?;
+                bookmarks.heard.values_mut().for_each(|heard| heard.index = position.index);
+                set(&mut batch, b'L', &[], Some(&bookmarks));
+                format = FORMAT;
             }
             Some(b'S') => {
                 let series: Series = decode(place, key, value)?;
@@ -227,9 +250,60 @@ pub(crate) fn part(
     for suid in gaps {
         batch.put(keys::meta(b'G', &suid.0.to_be_bytes()), Vec::new());
     }
-    batch.put(keys::meta(b'F', &[]), own.record(FORMAT));
+    batch.put(keys::meta(b'F', &[]), own.record(format));
     set(&mut batch, b'K', &[], Some(&inherited));
     Ok(batch)
+}
+
+/// What has to change in a store to make it a vnode of another database. Its runs have these numbers.
+pub(crate) fn adopted(
+    store: &dyn BlockStore,
+    options: &VnodeOptions,
+    adoption: &Adoption,
+    runs: &[u32],
+    place: &str,
+) -> Result<(MetaBatch, Aliases), Halt> {
+    let (mut batch, mut aliases) = (MetaBatch::default(), Aliases::default());
+    if let Some(suids) = &adoption.suids {
+        let before = rename(store, suids, &mut batch, place)?;
+        let next = runs.iter().max().map_or(0, |last| last + 1);
+        aliases = before.renamed(suids, runs.iter().copied(), next);
+        set(&mut batch, b'N', &[], Some(&aliases));
+    }
+    mark(&mut batch, options);
+    set(&mut batch, b'L', &[], Some(&adoption.bookmarks));
+    Ok((batch, aliases))
+}
+
+/// Gives relations new `suids`, and forgets all others and the requests of the old database. Gives the aliases so far.
+fn rename(
+    store: &dyn BlockStore,
+    suids: &BTreeMap<Suid, Suid>,
+    batch: &mut MetaBatch,
+    place: &str,
+) -> Result<Aliases, Halt> {
+    // Behind all deletes: one's new key may be another's old one.
+    let (mut moved, mut aliases) = (MetaBatch::default(), Aliases::default());
+    store.visit_meta(&mut |key, value| {
+        match key.split_first() {
+            Some((b'N', _)) => aliases = decode(place, key, value)?,
+            Some((b'D' | b'R' | b'W', _)) => batch.delete(key.to_vec()),
+            Some((letter @ (b'G' | b'P' | b'T'), suid)) => {
+                batch.delete(key.to_vec());
+                if let Some(new) = suids.get(&Suid(u32::from_be_bytes(number(place, suid)?))) {
+                    moved.put(keys::meta(*letter, &new.0.to_be_bytes()), value.to_vec());
+                }
+            }
+            Some((b'S', sid)) => {
+                let series: Series = decode(place, key, value)?;
+                set(batch, b'S', sid, suids.get(&series.suid).map(|new| Series { suid: *new, ..series }).as_ref());
+            }
+            _ => {}
+        }
+        Ok(true)
+    })?;
+    batch.changes.extend(moved.changes);
+    Ok(aliases)
 }
 
 fn read_identity(place: &str, bytes: &[u8]) -> Result<Identity, Halt> {
@@ -272,6 +346,8 @@ fn take_up(state: &mut State, place: &str, key: &[u8], value: &[u8]) -> Result<(
         }
         b'G' => state.load_gap(suid()?),
         b'K' => state.inherited = decode(place, key, value)?,
+        b'L' => state.bookmarks = decode(place, key, value)?,
+        b'N' => state.aliases = decode(place, key, value)?,
         b'P' => {
             state.row_ids.insert(suid()?, decode(place, key, value)?);
         }

@@ -5,6 +5,9 @@
 //! runs, newest version first ([`Vnode::scan`]: [`read`]). What is no row (tables, tags, tombstones, outcomes for retries) is in `state.rs` and stored by
 //! `meta.rs`.
 
+mod aliases;
+mod bookmarks;
+mod export;
 mod inspect;
 mod keys;
 mod meta;
@@ -54,6 +57,8 @@ pub(crate) use crate::vnode::write::memtable::{as_type, some_set};
 use crate::vnode::write::registry::Series;
 use crate::vnode::write::retry::Known;
 use crate::wal::Position;
+pub use bookmarks::Bookmarks;
+pub use export::{Adoption, Export, ExportedRun};
 pub use inspect::{inspect, inspect_runs};
 pub use options::{ColumnOptions, EnvOptions, StorageEnv, VnodeOptions};
 use parking_lot::{Condvar, Mutex, RwLock};
@@ -179,6 +184,12 @@ impl Vnode {
         self.inner.read().state.epoch
     }
 
+    /// Where readers stand in its log, and where it stands in other ones.
+    #[must_use]
+    pub fn bookmarks(&self) -> Bookmarks {
+        self.inner.read().state.bookmarks.clone()
+    }
+
     /// The membership that was applied last, as the caller encoded it, and where.
     #[must_use]
     pub fn membership(&self) -> Option<(Position, Bytes)> {
@@ -209,9 +220,18 @@ impl Vnode {
             if inner.state.applied.is_some_and(|applied| position.index <= applied.index) {
                 return Ok(inner.outcome_of(entry));
             }
-            apply::plan(&inner.state, &self.options, entry)
+            inner.state.bookmarks.admit(entry).then(|| apply::plan(&inner.state, &self.options, entry))
         };
         let mut inner = self.inner.write();
+        for bookmark in entry.operations.iter().filter(|operation| verdict.is_some() && operation.is_bookmark()) {
+            inner.state.bookmarks.note(bookmark);
+            inner.state.dirty.bookmarks = true;
+        }
+        // The clock stays: a standby, whose bookmarks are others, must give the same versions.
+        let Some(verdict) = verdict.filter(|_| !entry.is_bookkeeping()) else {
+            inner.state.applied = Some(position);
+            return Ok(Applied::Done(model::write::Effect::default()));
+        };
         let version = apply::next_version(&inner.state, entry);
         let (applied, remember) = match verdict {
             Verdict::Answer(applied) => (applied, false),

@@ -34,7 +34,7 @@ struct Found {
 impl Found {
     fn read(store: &Arc<dyn BlockStore>, env: &StorageEnv, place: &str) -> Result<Self, Halt> {
         let (identity, state) = meta::read(&**store, place)?;
-        let runs = Run::find_all(store, (env.headers(), state.inherited), place)?;
+        let runs = Run::find_all(store, env.headers(), (state.inherited, &state.aliases), place)?;
         Ok(Self { identity, state, runs })
     }
 
@@ -98,7 +98,7 @@ impl Vnode {
         let Found { identity, state, runs } = found;
         meta::claim(&*store, identity.as_ref(), &options, &place)?;
         let watermark = state.applied;
-        let next_run = next_run(&runs).max(state.inherited);
+        let next_run = next_run(&runs).max(state.inherited).max(state.aliases.end());
         let share = Share::new(env.memtables());
         let vnode = Arc::new_cyclic(|me| Self {
             dir: dir.to_path_buf(),

@@ -9,6 +9,7 @@ use bytes::Bytes;
 
 use crate::halt::Halt;
 use crate::kv::End;
+use crate::vnode::aliases::Aliases;
 use crate::vnode::runs::run::Run;
 use crate::vnode::{StorageEnv, VnodeOptions, meta, opening, options};
 use crate::wal::Position;
@@ -22,6 +23,6 @@ pub(super) fn take_part(
 ) -> Result<(), Halt> {
     let place = options::place(dir);
     let store = env.open_store(dir, End::Whole)?;
-    let inherited = opening::next_run(&Run::find_all(&store, (env.headers(), 0), &place)?);
+    let inherited = opening::next_run(&Run::find_all(&store, env.headers(), (0, &Aliases::default()), &place)?);
     store.write_meta(meta::part(&*store, options, begin, inherited, &place)?)
 }

@@ -6,6 +6,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use model::{Name, Suid, TimeRange};
 
+use crate::vnode::aliases::Aliases;
+use crate::vnode::bookmarks::Bookmarks;
 use crate::vnode::tombstones::Tombstones;
 use crate::vnode::write::names::Tables;
 use crate::vnode::write::registry::{Series, SeriesList};
@@ -28,6 +30,8 @@ pub(crate) struct State {
     pub(crate) clock: u64,
     /// Runs below this number came from the vnode that this one was split off.
     pub(crate) inherited: u32,
+    pub(crate) aliases: Aliases,
+    pub(crate) bookmarks: Bookmarks,
     /// Bucket and number of the runs that the last flush before the vnode was opened has written.
     pub(crate) flushed: Vec<(i32, u32)>,
     /// The sid of the next table.
@@ -58,6 +62,7 @@ pub(crate) struct Dirty {
     pub(crate) tombstones: BTreeSet<Suid>,
     pub(crate) row_ids: BTreeSet<Suid>,
     pub(crate) gaps: BTreeSet<Suid>,
+    pub(crate) bookmarks: bool,
 }
 
 impl State {

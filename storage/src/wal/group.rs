@@ -132,6 +132,16 @@ impl Core {
         self.purged = Some(position);
     }
 
+    /// The first entry that there is behind `index`.
+    pub(crate) fn slot_behind(&self, index: u64) -> Option<&Slot> {
+        self.slots.get(self.slots.partition_point(|slot| slot.position.index <= index))
+    }
+
+    /// What stands at `index`, or stood there if it is the last that was purged.
+    pub(crate) fn position_at(&self, index: u64) -> Option<Position> {
+        self.before(index.saturating_add(1)).filter(|position| position.index == index)
+    }
+
     /// The slot at `index`, if it is still the one that was written with `serial`.
     fn slot_mut(&mut self, index: u64, serial: u64) -> Option<&mut Slot> {
         let first = self.slots.front()?.position.index;

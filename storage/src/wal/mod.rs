@@ -40,7 +40,9 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 pub use inspect::{inspect, inspect_files};
-pub use types::{Done, GroupRecovery, GroupState, Position, RECORD_PAYLOAD_BYTES_MAX, Record, Recovery, WalSettings};
+pub use types::{
+    Backlog, Done, GroupRecovery, GroupState, Position, RECORD_PAYLOAD_BYTES_MAX, Record, Recovery, WalSettings,
+};
 pub use writer::Stepper;
 
 use crate::files::LogFiles;
@@ -410,6 +412,26 @@ impl GroupLog {
             return Err(Halt::corrupt(at()));
         }
         Ok(Some(payload))
+    }
+
+    /// What stands at `index`, or stood there if it is the last that was purged.
+    #[must_use]
+    pub fn position_at(&self, index: u64) -> Option<Position> {
+        self.group.core.lock().position_at(index)
+    }
+
+    /// What it costs to keep the entries behind `index`.
+    #[must_use]
+    pub fn backlog(&self, index: u64) -> Backlog {
+        let (entries, place) = {
+            let core = self.group.core.lock();
+            let Some((first, last)) = core.slot_behind(index).zip(core.last()) else { return Backlog::default() };
+            (last.index - first.position.index + 1, first.place)
+        };
+        let all = self.shared.segments.lock();
+        let full = all.range(place.map_or(u64::MAX, |place| place.sequence)..).rev().skip(1);
+        let (segments, bytes) = full.fold((0, 0), |(count, bytes), (_, segment)| (count + 1, bytes + segment.length));
+        Backlog { entries, segments, bytes }
     }
 
     /// The last entry that is synced (or purged).

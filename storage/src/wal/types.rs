@@ -5,29 +5,22 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use model::VgroupId;
+pub use model::command::Position;
 
 use crate::halt::Halt;
 
 /// The largest payload of one record. A Raft entry is at most 8 MiB; the rest is room for what wraps it.
 pub const RECORD_PAYLOAD_BYTES_MAX: usize = 16 << 20;
 
-/// Where a record stands in its group's log: which leader wrote it, and its index.
-///
-/// Ordered as Raft orders logs: by term, then node, then index.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize, serde::Deserialize)]
-pub struct Position {
-    /// The term of the leader that wrote it.
-    pub term: u64,
-    /// The leader that wrote it.
-    pub node: u64,
-    /// Consecutive inside one group.
-    pub index: u64,
-}
-
-impl std::fmt::Display for Position {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "T{}-N{}-{}", self.term, self.node, self.index)
-    }
+/// What it costs to keep the end of a group's log.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Backlog {
+    /// Each takes about 100 bytes of memory.
+    pub entries: u64,
+    /// Full segments that cannot be reused, whatever else is in them.
+    pub segments: u64,
+    /// Their size.
+    pub bytes: u64,
 }
 
 /// One entry of a group's log.

@@ -26,12 +26,15 @@ pub(super) struct Counts {
     pub(super) splits: u64,
     /// Disks that lost something of a vnode which they had synced.
     pub(super) rotten: u64,
+    /// States that were restored and compared, and gaps of archives.
+    pub(super) restores: u64,
+    pub(super) gaps: u64,
     pub(super) acknowledged: u64,
     pub(super) compared_rows: u64,
 }
 
 impl Counts {
-    fn all(&mut self) -> [(&'static str, &mut u64); 12] {
+    fn all(&mut self) -> [(&'static str, &mut u64); 14] {
         [
             ("histories", &mut self.histories),
             ("simulated_ms", &mut self.simulated_ms),
@@ -43,6 +46,8 @@ impl Counts {
             ("moves", &mut self.moves),
             ("splits", &mut self.splits),
             ("rotten", &mut self.rotten),
+            ("restores", &mut self.restores),
+            ("gaps", &mut self.gaps),
             ("acknowledged", &mut self.acknowledged),
             ("compared_rows", &mut self.compared_rows),
         ]

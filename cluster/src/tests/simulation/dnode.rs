@@ -19,6 +19,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{Duration, Instant, sleep, sleep_until};
 
 use super::rules::Rule;
+use super::store::Store;
 use super::system;
 use crate::node::StartError;
 use crate::peers::Network;
@@ -160,6 +161,7 @@ pub(super) struct Dnode {
     disk: Arc<SimulatedDisk>,
     watch: Arc<Watch>,
     network: Arc<dyn Network>,
+    store: Arc<Store>,
     life: Option<Life>,
 }
 
@@ -170,8 +172,16 @@ struct Life {
 }
 
 impl Dnode {
-    pub(super) fn new(number: usize, settings: Settings, network: Arc<dyn Network>) -> Self {
-        Self { number, settings, disk: Arc::new(SimulatedDisk::new()), watch: Arc::default(), network, life: None }
+    pub(super) fn new(number: usize, settings: Settings, network: Arc<dyn Network>, store: Arc<Store>) -> Self {
+        Self {
+            number,
+            settings,
+            disk: Arc::new(SimulatedDisk::new()),
+            watch: Arc::default(),
+            network,
+            store,
+            life: None,
+        }
     }
 
     /// Begins to start the process.
@@ -182,8 +192,10 @@ impl Dnode {
         let node = Arc::new(Mutex::new(None));
         let randomness: Arc<dyn Randomness> = Arc::new(SystemRandomness);
         let (disk, network, clock) = (self.disk.clone(), self.network.clone(), self.watch.clone());
-        let (world, settings) =
-            (World { disk, network, clock, randomness, level: model::level::NEWEST }, self.settings.clone());
+        let (world, settings) = (
+            World { disk, network, clock, randomness, objects: Some(self.store.clone()), level: model::level::NEWEST },
+            self.settings.clone(),
+        );
         let started = node.clone();
         runtime.spawn(async move {
             let outcome = Node::start(world, settings).await;

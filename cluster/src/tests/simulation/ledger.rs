@@ -218,12 +218,25 @@ impl Ledger {
 
     /// Compares the rows that somebody found with what was written.
     pub(super) fn compare(&self, who: &str, found: &[Row]) -> Result<(), String> {
+        self.compare_as_of(who, found, (u64::MAX, u64::MAX))
+    }
+
+    /// The same of a state that has all which was acknowledged up to one time, and nothing that began after another.
+    pub(super) fn compare_as_of(
+        &self,
+        who: &str,
+        found: &[Row],
+        (least_ms, most_ms): (u64, u64),
+    ) -> Result<(), String> {
         let book = self.0.lock();
         let found: BTreeMap<(String, i64), f64> =
             found.iter().map(|(table, key, value)| ((table.clone(), *key), *value)).collect();
         for (at, written) in &book.rows {
             match (found.get(at), written.fate) {
-                (None, Fate::Acknowledged) => {
+                (Some(_), _) if written.begun_ms > most_ms => {
+                    return Err(format!("{who} has a later row: {at:?}, {written}"));
+                }
+                (None, Fate::Acknowledged) if written.ended_ms <= Some(least_ms) => {
                     return Err(format!("{who} lacks an acknowledged row: {at:?}, {written}"));
                 }
                 (Some(_), Fate::Refused) => return Err(format!("{who} has a row that was refused: {at:?}, {written}")),

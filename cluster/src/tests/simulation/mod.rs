@@ -8,9 +8,10 @@
 //! [`crate::World`] is another one. Start reading at [`run::run`].
 //!
 //! - `system.rs`: time and chance, for everything in the process. `dnode.rs`: one dnode and its disk, and how it dies.
-//!   `network.rs`: what is under way between them.
+//!   `network.rs`: what is under way between them. `store.rs`: where backups go.
 //! - `run.rs`: a history from its beginning to its end. `run/tempt.rs`, `run/narrow.rs`: the mishap that it begins with. `run/disturb.rs`: those that
-//!   follow by chance. `run/judge.rs`: what must hold then. `counts.rs`: whether enough has happened.
+//!   follow by chance. `run/judge.rs`: what must hold then.
+//!   `run/recover.rs`: backups, an archive and a standby beside all that. `counts.rs`: whether enough has happened.
 //! - `ledger.rs`: what was written and what became of it. `rules.rs`: rules that can be broken, to show that it is noticed.
 //!
 //! Each history has a process of its own, because tokio counts its runtimes per process and takes chances from that.
@@ -24,6 +25,7 @@ mod ledger;
 mod network;
 pub(crate) mod rules;
 mod run;
+mod store;
 mod system;
 mod trace;
 
@@ -204,6 +206,7 @@ fn every_broken_rule_is_noticed() {
     let noticed = |rule: Rule| {
         let violated = |seed| simulate(seed, Some(rule)).violation.map(|violation| (seed, violation));
         let (seed, violation) = (0..NOTICED_WITHIN)
+            .filter(|seed| run::has_store(*seed) == rule.needs_store())
             .find_map(violated)
             .unwrap_or_else(|| panic!("{rule:?}: nobody notices that it is broken"));
         println!("{rule:?}: seed {seed}: {violation}");

@@ -7,7 +7,7 @@ thread_local! {
 }
 
 /// What keeps acknowledged writes, and the cluster at work.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Rule {
     /// A leader that starts again is a follower first: it may have lost entries, and would give their ids to others.
     LeadersStartAsFollowers,
@@ -27,11 +27,21 @@ pub(crate) enum Rule {
     HandOversEnd,
     /// A replica whose disk has lost something begins anew (`node/renewal.rs`).
     LostReplicasBeginAnew,
+    /// What an archive has not got is not purged (`raft/log_store.rs`).
+    LogIsKeptForReaders,
+    /// Who finds the number of a cut taken goes on from the cut that has it (`node/recovery/archiver.rs`).
+    TheFirstCutCounts,
+    /// A backup has the log between its files and its moment (`node/recovery/upload.rs`).
+    BackupsReachTheirMoment,
+    /// A restore leaves out what was stamped after its time (`node/recovery/rebuild.rs`).
+    RestoresEndInTime,
+    /// A standby restores a database again whose vgroups have become others (`node/recovery/standby.rs`).
+    StandbysOutliveSplits,
 }
 
 impl Rule {
     /// Every one.
-    pub(super) const ALL: [Self; 9] = [
+    pub(super) const ALL: [Self; 14] = [
         Self::LeadersStartAsFollowers,
         Self::SuspectsDoNotVote,
         Self::WitnessesAreKeptBehind,
@@ -41,7 +51,17 @@ impl Rule {
         Self::CallsTravelAlone,
         Self::HandOversEnd,
         Self::LostReplicasBeginAnew,
+        Self::LogIsKeptForReaders,
+        Self::TheFirstCutCounts,
+        Self::BackupsReachTheirMoment,
+        Self::RestoresEndInTime,
+        Self::StandbysOutliveSplits,
     ];
+
+    /// Whether only histories with a store can notice it: the rules from the first such one on.
+    pub(super) fn needs_store(self) -> bool {
+        self >= Self::LogIsKeptForReaders
+    }
 
     /// Whether the simulation of this thread breaks it.
     pub(crate) fn is_broken(self) -> bool {

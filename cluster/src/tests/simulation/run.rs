@@ -5,6 +5,7 @@ mod clocks;
 mod disturb;
 mod judge;
 mod narrow;
+mod recover;
 mod rot;
 mod tempt;
 
@@ -24,6 +25,7 @@ use super::counts::Counts;
 use super::dnode::Dnode;
 use super::ledger::{DATABASE, Ledger, METERS};
 use super::network::{Parcel, Post, endpoint};
+use super::store::Store;
 use super::system;
 use super::trace::Trace;
 use crate::tests::dnode::create;
@@ -69,6 +71,7 @@ struct Simulation {
     /// When those that are down are started again.
     restarts: BTreeMap<usize, u64>,
     counts: Counts,
+    protection: Option<recover::Protection>,
 }
 
 /// Runs the simulation of this seed. The process must have run nothing else, and this thread must be new.
@@ -82,6 +85,11 @@ pub(super) fn run(seed: u64, directory: &Path) -> Outcome {
     simulation.counts.moves = simulation.ledger.moves();
     simulation.counts.splits = simulation.vgroups().len().saturating_sub(VGROUPS as usize) as u64;
     Outcome { counts: simulation.counts, trace: simulation.trace.clone(), violation }
+}
+
+/// Whether the history of a seed has backups, an archive and a standby.
+pub(super) fn has_store(seed: u64) -> bool {
+    seed % 3 == 1
 }
 
 fn settings(directory: &Path, number: usize) -> Settings {
@@ -106,7 +114,9 @@ impl Simulation {
         let policies = if replicas == 2 { &policies[..1] } else { &policies };
         let policy = *policies.choose(&mut chance).expect("some");
         let (post, trace, ledger) = (Post::new(chance.random()), Trace::default(), Ledger::default());
-        let dnode = |number| Dnode::new(number, settings(directory, number), post.at(number, &trace, &ledger));
+        let store = Arc::new(Store::default());
+        let dnode =
+            |number| Dnode::new(number, settings(directory, number), post.at(number, &trace, &ledger), store.clone());
         let dnodes = (1..=DNODES).map(dnode).collect();
         trace.note("seed", format!("{seed}, {replicas} replicas, {policy:?}"));
         Self {
@@ -119,14 +129,17 @@ impl Simulation {
             dnodes,
             restarts: BTreeMap::new(),
             counts: Counts::default(),
+            protection: has_store(seed).then(|| recover::Protection::new(directory, store, seed % 2 == 1)),
         }
     }
 
     fn live(&mut self) -> Checked {
         self.found()?;
+        self.protect()?;
         self.disturb()?;
         self.settle()?;
-        self.judge()
+        self.judge()?;
+        self.recover()
     }
 
     /// Founds the cluster, with a database and a super table.
@@ -186,7 +199,7 @@ impl Simulation {
                 }
             }
         }
-        self.dnodes.iter().for_each(Dnode::turn);
+        self.dnodes.iter().chain(self.protection.as_ref().map(|of| &of.standby)).for_each(Dnode::turn);
         self.start_again()?;
         match self.ledger.violation().or_else(super::panicked) {
             Some(violation) => Err(violation),
@@ -243,16 +256,21 @@ impl Simulation {
         Ok(())
     }
 
+    /// Behind those of the cluster stands the standby.
+    fn dnode(&self, at: usize) -> &Dnode {
+        self.dnodes.get(at).or(self.protection.as_ref().map(|of| &of.standby)).expect("there is one")
+    }
+
     /// Has something done by a dnode that is ready, and waits for it.
     fn ask<T, F>(&mut self, at: usize, what: &str, work: impl FnOnce(Arc<Node>) -> F) -> Checked<T>
     where
         T: Send + 'static,
         F: Future<Output = T> + Send + 'static,
     {
-        let node = self.dnodes[at].node().ok_or_else(|| format!("dnode {} is not there until {what}", at + 1))?;
+        let node = self.dnode(at).node().ok_or_else(|| format!("dnode {} is not there until {what}", at + 1))?;
         let (done, mut waits) = tokio::sync::oneshot::channel();
         let work = work(node);
-        self.dnodes[at].spawn(async move { drop(done.send(work.await)) });
+        self.dnode(at).spawn(async move { drop(done.send(work.await)) });
         let end = system::now_ms() + PATIENCE_MS;
         loop {
             match waits.try_recv() {

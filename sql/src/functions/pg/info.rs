@@ -118,7 +118,10 @@ fn server() -> Vec<Scalar> {
         Scalar::new("server_version", "", PgType::TEXT, |_, _| Ok(env!("CARGO_PKG_VERSION").into())),
         Scalar::new("client_version", "", PgType::TEXT, |_, _| Ok(env!("CARGO_PKG_VERSION").into())),
         Scalar::new("server_status", "", PgType::INT4, |_, _| Ok(1.into())),
-        Scalar::new("pg_is_in_recovery", "", PgType::BOOL, |_, _| Ok(false.into())),
+        Scalar::new("pg_is_in_recovery", "", PgType::BOOL, |call, _| {
+            Ok(call.context()?.plane.catalog().is_standby().into())
+        })
+        .volatile(),
         Scalar::new("pg_is_wal_replay_paused", "", PgType::BOOL, |_, _| Ok(false.into())),
         Scalar::new("txid_current", "", PgType::INT8, |call, _| Ok(index(call)?.into())).named(&["pg_current_xact_id"]),
         Scalar::new("pg_postmaster_start_time", "", PgType::TIMESTAMPTZ, |call, _| {

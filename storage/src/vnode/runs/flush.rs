@@ -84,7 +84,7 @@ impl Vnode {
         self.or_halt(self.store.ingest(&files))?;
         fail::fail_point!("flush.ingested", |_| std::process::abort());
         let written: Vec<(i32, u32)> = runs.iter().map(|run| (run.bucket, run.number)).collect();
-        self.or_halt(self.store.write_meta(frozen.changes.encode(&written)))?;
+        self.or_halt(self.store.write_meta(frozen.changes.encode(&self.options, &written)))?;
         fail::fail_point!("flush.meta_written", |_| std::process::abort());
         let bytes: u64 = files.iter().map(|file| file.bytes).sum();
         let memory = frozen.memtable.bytes as u64;

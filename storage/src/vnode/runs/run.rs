@@ -1,5 +1,6 @@
 //! A run: the immutable rows of one bucket that one flush or merge wrote.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use model::{Suid, TimeRange};
@@ -9,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::block::Header;
 use crate::halt::Halt;
 use crate::kv::{BlockStore, Stored};
+use crate::vnode::aliases::{self, Aliases};
 use crate::vnode::keys::{self, BlockId};
 use crate::vnode::options::HeaderBudget;
 use crate::vnode::read::segment::{Segment, Wanted};
@@ -101,6 +103,8 @@ pub(crate) struct Run {
     pub(crate) bucket: i32,
     pub(crate) number: u32,
     pub(crate) header: RunHeader,
+    /// What its blocks call relations, if it was restored. The header has the suids of today.
+    stored: Option<aliases::Stored>,
     store: Arc<dyn BlockStore>,
     budget: Arc<HeaderBudget>,
     place: String,
@@ -129,14 +133,15 @@ impl Run {
     ) -> Arc<Self> {
         let place = format!("{place}: run {number} of bucket {bucket}");
         let (store, budget) = (Arc::clone(store), Arc::clone(budget));
-        Arc::new(Self { bucket, number, header, store, budget, place, headers: Mutex::default() })
+        Arc::new(Self { bucket, number, header, stored: None, store, budget, place, headers: Mutex::default() })
     }
 
     /// Finds all runs of a store, without their blocks. Those below the number `inherited` are of another vnode's log: no
     /// position of this one is theirs.
     pub(crate) fn find_all(
         store: &Arc<dyn BlockStore>,
-        (budget, inherited): (&Arc<HeaderBudget>, u32),
+        budget: &Arc<HeaderBudget>,
+        (inherited, aliases): (u32, &Aliases),
         place: &str,
     ) -> Result<Vec<Arc<Self>>, Halt> {
         let mut runs = Vec::new();
@@ -155,9 +160,23 @@ impl Run {
                 // Rows of tables that are elsewhere now go with one more last merge.
                 (header.position, header.last) = (None, false);
             }
-            runs.push(Self::new((bucket, number), header, store, budget, place));
+            let mut run = Self::new((bucket, number), header, store, budget, place);
+            if let Some(stored) = aliases.of(number) {
+                Arc::get_mut(&mut run).expect("it is new").rename(stored);
+            }
+            runs.push(run);
             from = keys::run_end(bucket, number);
         }
+    }
+
+    fn rename(&mut self, stored: &aliases::Stored) {
+        let header = &mut self.header;
+        let sizes: BTreeMap<_, _> =
+            header.relations.iter().map(|(suid, rows, bytes)| (*suid, (*rows, *bytes))).collect();
+        let today = stored.iter().filter_map(|(suid, old)| sizes.get(old).map(|(rows, bytes)| (*suid, *rows, *bytes)));
+        header.relations = today.collect();
+        header.rows = header.relations.iter().map(|(_, rows, _)| rows).sum();
+        self.stored = Some(Arc::clone(stored));
     }
 
     /// Whether it may hold rows in `range` that a delete of version `at` hides.
@@ -231,6 +250,7 @@ impl Run {
         (sid, key): (u32, i64),
         mut see: impl FnMut(&Arc<Block>) -> bool,
     ) -> Result<(), Halt> {
+        let Some(&suid) = self.stored.as_ref().map_or(Some(&suid), |stored| stored.get(&suid)) else { return Ok(()) };
         let from = BlockId { suid, sid, key };
         let mut see = |block: &Arc<Block>| block.id.suid == suid && see(block);
         let Some(all) = self.kept()? else {

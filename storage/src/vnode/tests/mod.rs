@@ -8,6 +8,7 @@ mod busy;
 mod crash;
 mod merging;
 mod random;
+mod restoring;
 mod rows;
 mod script;
 mod splitting;

@@ -14,13 +14,13 @@ use crate::vnode::tests::{Cell, chunk, creation, lines, options, relation, reque
 use crate::vnode::{EnvOptions, StorageEnv, Vnode, VnodeOptions};
 use crate::wal::Position;
 
-const SUID: u32 = 7;
+pub(super) const SUID: u32 = 7;
 const TABLES: u32 = 12;
 /// Where the logs of the parts begin. Runs of the whole have greater positions.
 const BEGIN: Position = Position { term: 0, node: 0, index: 1 };
 
 /// A row of each table: key and value are `number`.
-fn rows(number: u64) -> Vec<Operation> {
+pub(super) fn rows(number: u64) -> Vec<Operation> {
     let targets =
         (0..TABLES).map(|table| Target::Create(creation(&format!("t{table}"), i64::from(table)).into())).collect();
     let keys = vec![number as i64; TABLES as usize];
@@ -29,7 +29,11 @@ fn rows(number: u64) -> Vec<Operation> {
 }
 
 fn all(vnode: &Vnode) -> Vec<Vec<String>> {
-    let relation = relation(SUID, RelationKind::Super);
+    all_of(vnode, SUID)
+}
+
+pub(super) fn all_of(vnode: &Vnode, suid: u32) -> Vec<Vec<String>> {
+    let relation = relation(suid, RelationKind::Super);
     let batches = vnode.scan(ScanRequest::Rows(request(&relation, Order::Any))).expect("scan");
     let mut all: Vec<Vec<String>> = batches.flat_map(|batch| lines(&batch.expect("batch"))).collect();
     all.sort();

@@ -111,6 +111,8 @@ impl Planner<'_> {
     fn operation(&mut self, operation: &Operation) -> Result<(), Rejection> {
         match operation {
             Operation::Write(chunk) => self.write(chunk),
+            // They count whatever becomes of the rest.
+            Operation::Heard(_) | Operation::Arrived(_) => Ok(()),
             Operation::CreateTables { suid, tables, if_not_exists } => {
                 self.usable(*suid)?;
                 tables.iter().try_for_each(|table| self.create_table(*suid, table, *if_not_exists))

@@ -18,6 +18,9 @@ const UNLUCKY: usize = 0;
 impl Simulation {
     /// A dnode has another time from now on.
     pub(super) fn upset_clock(&mut self, at: usize) {
+        if self.protection.as_ref().is_some_and(|of| of.true_clocks) {
+            return;
+        }
         let little_ms = self.chance.random_range(-WRONG_MS..WRONG_MS);
         let (at, ahead_ms) = match self.chance.random_range(0..6) {
             0..2 => (at, little_ms),

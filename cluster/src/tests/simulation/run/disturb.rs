@@ -32,6 +32,7 @@ impl Simulation {
             } else {
                 self.make_up()
             }
+            self.disturb_protection();
             let pause = self.chance.random_range(50..2_000);
             self.go_on(pause)?;
             if system::now_ms() > compared + COMPARED_MS {

@@ -6,7 +6,7 @@ use model::VgroupId;
 use storage::wal::Position;
 
 use super::{Checked, DNODES, Simulation};
-use crate::tests::dnode::{read, read_vnode};
+use crate::tests::dnode::read_vnode;
 use crate::tests::simulation::dnode::Dnode;
 use crate::tests::simulation::ledger::{DATABASE, METERS, Row};
 
@@ -78,11 +78,7 @@ impl Simulation {
             self.ledger.compare(&format!("replica {copy} of each vgroup"), &found)?;
         }
         for at in 0..DNODES {
-            let found = self.ask(at, "everything is read", |node| async move {
-                let plane = node.plane();
-                let catalog = plane.catalog();
-                read(&*plane, &catalog.database(DATABASE).expect("there").relations[METERS]).await
-            })?;
+            let found = self.read_all(at, DATABASE)?;
             self.ledger.compare(&format!("whoever asks d{}", at + 1), &found)?;
         }
         Ok(())

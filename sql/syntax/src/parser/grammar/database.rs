@@ -211,7 +211,8 @@ fn options(cursor: &mut Cursor<'_>, alter: bool) -> Result<Vec<DatabaseOption>> 
     Ok(options)
 }
 
-fn option(cursor: &mut Cursor<'_>, alter: bool) -> Result<DatabaseOption> {
+/// One option with its value.
+pub(super) fn option(cursor: &mut Cursor<'_>, alter: bool) -> Result<DatabaseOption> {
     let position = cursor.position();
     let Some(name) = cursor.word_ahead() else { return Err(cursor.unexpected()) };
     if REFUSED.contains(&name.as_str()) {
@@ -225,8 +226,18 @@ fn option(cursor: &mut Cursor<'_>, alter: bool) -> Result<DatabaseOption> {
         cursor.eat_token(&Token::Eq);
         return Ok((option.make)(in_range(cursor, &name, &option.range)?));
     }
-    let known =
-        ["PRECISION", "KEEP", "DURATION", "DAYS", "CACHEMODEL", "COMMENT", "LEADER_ZONE"].contains(&name.as_str());
+    let known = [
+        "PRECISION",
+        "KEEP",
+        "DURATION",
+        "DAYS",
+        "CACHEMODEL",
+        "COMMENT",
+        "LEADER_ZONE",
+        "WAL_ARCHIVE",
+        "ARCHIVE_INTERVAL",
+    ]
+    .contains(&name.as_str());
     if !known && !IGNORED.contains(&name.as_str()) && !matches!(name.as_str(), "ENCODING" | "CONNECTION") {
         return Err(cursor.unexpected());
     }
@@ -246,6 +257,8 @@ fn option(cursor: &mut Cursor<'_>, alter: bool) -> Result<DatabaseOption> {
         "CACHEMODEL" => cachemodel(cursor),
         "COMMENT" => Ok(DatabaseOption::Comment(cursor.string()?)),
         "LEADER_ZONE" => Ok(DatabaseOption::LeaderZone(cursor.string()?)),
+        "WAL_ARCHIVE" => Ok(DatabaseOption::WalArchive(cursor.string()?)),
+        "ARCHIVE_INTERVAL" => Ok(DatabaseOption::ArchiveInterval(in_range(cursor, &name, &(1..=3600))? as u32)),
         "ENCODING" => encoding(cursor),
         _ => {
             if name == "CONNECTION" {
@@ -338,7 +351,9 @@ fn keep(cursor: &mut Cursor<'_>) -> Result<DatabaseOption> {
         return tiers_of(&tiers?, position);
     }
     let mut tiers = vec![minutes(cursor, "KEEP")?];
-    while tiers.len() < TIERS_MAX && cursor.eat_token(&Token::Comma) {
+    // In a list of options the next one follows behind a comma too.
+    while tiers.len() < TIERS_MAX && !matches!(cursor.peek(1).token, Token::Word(_)) && cursor.eat_token(&Token::Comma)
+    {
         tiers.push(minutes(cursor, "KEEP")?);
     }
     tiers_of(&tiers, position)

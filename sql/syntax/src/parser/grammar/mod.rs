@@ -1,6 +1,7 @@
 //! The statements: the first word decides who reads the rest.
 
 mod alter;
+mod backup;
 mod copy;
 mod database;
 mod dnode;
@@ -57,6 +58,9 @@ fn one(cursor: &mut Cursor<'_>) -> Result<Statement> {
         "REDISTRIBUTE" if cursor.is(1, "VGROUP") => dnode::redistribute(cursor),
         "BALANCE" if cursor.is(1, "VGROUP") => dnode::balance(cursor),
         "RESTORE" if cursor.is(1, "VGROUP") => dnode::restore(cursor),
+        "RESTORE" if cursor.is(1, "DATABASE") || cursor.is(1, "CLUSTER") => backup::restore(cursor),
+        "BACKUP" => backup::back_up(cursor),
+        "PROMOTE" => backup::promote(cursor),
         "SPLIT" if cursor.is(1, "VGROUP") => dnode::split(cursor),
         "DESC" | "DESCRIBE" => show::describe(cursor),
         "SHOW" => show::show(cursor),

@@ -89,6 +89,9 @@ fn special(cursor: &mut Cursor<'_>) -> Result<Option<Show>> {
     if cursor.is_any(&["USER", "SYSTEM"]) && cursor.is(1, "DATABASES") {
         cursor.skip();
     }
+    if let Some(show) = super::backup::show(cursor)? {
+        return Ok(Some(show));
+    }
     if cursor.eat("DATABASES") {
         return Ok(Some(Show::Databases));
     }

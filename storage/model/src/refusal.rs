@@ -1,9 +1,10 @@
 //! Errors that travel between dnodes and stand in the mnode group's history.
 
-use model::SqlState;
 use serde::{Deserialize, Serialize};
 
-/// A [`model::Error`] that can travel.
+use crate::{Error, SqlState};
+
+/// A [`Error`] that can travel.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Refusal {
     state: String,
@@ -33,8 +34,8 @@ impl Refusal {
     }
 }
 
-impl From<model::Error> for Refusal {
-    fn from(error: model::Error) -> Self {
+impl From<Error> for Refusal {
+    fn from(error: Error) -> Self {
         let fields = error.fields();
         Self {
             state: fields.state.code().to_owned(),
@@ -45,7 +46,7 @@ impl From<model::Error> for Refusal {
     }
 }
 
-impl From<Refusal> for model::Error {
+impl From<Refusal> for Error {
     fn from(refusal: Refusal) -> Self {
         let state = SqlState::from_code(&refusal.state).unwrap_or(SqlState::InternalError);
         let mut error = Self::new(state, refusal.message);

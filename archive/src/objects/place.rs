@@ -1,0 +1,90 @@
+//! What a URL means.
+
+use std::path::{Component, Path, PathBuf};
+use std::sync::Arc;
+
+use model::{Result, error};
+
+use super::Objects;
+use super::bucket::Bucket;
+use super::folder::Folder;
+
+/// Bytes of a URL: S3 has names of 1,024.
+const URL_BYTES_MAX: usize = 800;
+
+/// The store of a URL, and that in one spelling.
+pub(crate) fn open(url: &str, below: Option<&Path>) -> Result<(String, Arc<dyn Objects>)> {
+    if url.len() > URL_BYTES_MAX {
+        return Err(error!(ProgramLimitExceeded, "the URL of a store has at most {URL_BYTES_MAX} bytes"));
+    }
+    let Some(rest) = url.strip_prefix("s3://").map(|rest| rest.trim_end_matches('/')) else {
+        let folder: PathBuf = folder(url, below)?.components().collect();
+        return Ok((format!("file://{}", folder.display()), Arc::new(Folder::new(folder))));
+    };
+    let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
+    let named = !bucket.is_empty() && bucket.chars().all(|of| of.is_ascii_alphanumeric() || "-._".contains(of));
+    if !named || prefix.contains('?') {
+        // It is not quoted: there may be a secret in it.
+        return Err(error!(InvalidParameterValue, "the URL is not s3://bucket/prefix").with_hint(
+            "Endpoint and credentials come from the environment: AWS_ENDPOINT, AWS_ACCESS_KEY_ID and their kin",
+        ));
+    }
+    Ok((format!("s3://{rest}"), Arc::new(Bucket::new(bucket, prefix)?)))
+}
+
+/// The folder of a `file://` URL. What stands behind that is the path, letter for letter.
+fn folder(url: &str, below: Option<&Path>) -> Result<PathBuf> {
+    let below = match below {
+        Some(below) if below.as_os_str().is_empty() => {
+            return Err(error!(ObjectNotInPrerequisiteState, "this server has no folder for backups").with_hint(
+                "Start every dnode with backup_dir set to one folder that all of them see, or name s3://bucket/prefix",
+            ));
+        }
+        below => below,
+    };
+    if let (true, Some(below)) = (url.is_empty(), below) {
+        return Ok(below.to_owned());
+    }
+    let Some(path) = url.strip_prefix("file://") else {
+        return Err(error!(FeatureNotSupported, "\"{url}\" is no store for backups")
+            .with_hint("Write file:///folder or s3://bucket/prefix"));
+    };
+    let path = Path::new(path);
+    let plain = path.components().all(|part| !matches!(part, Component::ParentDir | Component::CurDir));
+    if !path.is_absolute() || !plain {
+        return Err(error!(InvalidParameterValue, "\"{url}\" does not name a folder from the root on")
+            .with_hint("Write file:///srv/backups, with three slashes and without `..`"));
+    }
+    match below {
+        Some(below) if !path.starts_with(below) => {
+            Err(error!(InsufficientPrivilege, "\"{url}\" does not lie in the place for backups")
+                .with_hint(format!("That is file://{}: the setting backup_dir", below.display())))
+        }
+        _ => Ok(path.to_owned()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_folders_in_their_place_are_taken() {
+        let below = Some(Path::new("/srv/b"));
+        assert_eq!(folder("file:///srv/b/a %20", below).expect("inside"), Path::new("/srv/b/a %20"));
+        assert_eq!(folder("", below).expect("the place"), Path::new("/srv/b"));
+        assert_eq!(folder("file:///x", None).expect("any"), Path::new("/x"));
+        for (url, below, state) in [
+            ("file:///srv/bb", below, "42501"),
+            ("file:///srv/b/../c", below, "22023"),
+            ("file://srv/b", below, "22023"),
+            ("", None, "0A000"),
+            ("gs://bucket/b", below, "0A000"),
+            ("s3://key:secret@bucket/b", below, "22023"),
+            ("s3://", below, "22023"),
+            ("file:///srv/b", Some(Path::new("")), "55000"),
+        ] {
+            assert_eq!(open(url, below).err().expect(url).state().code(), state, "{url}");
+        }
+    }
+}

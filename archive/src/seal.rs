@@ -1,0 +1,155 @@
+//! The envelope of every object, and its encryption.
+//!
+//! ```text
+//! "MGOB" | CRC-32C of the rest u32 | format u16 | id of the key, 6 bytes; zeros: none | body
+//! encrypted body = salt, 32 bytes | AES-256-GCM of the content, with the object's name as associated data | tag
+//! ```
+//!
+//! Each object has a key of its own, derived from its salt, so no nonce is used twice however many there are.
+
+use std::fmt::Write;
+use std::io::Read;
+use std::path::Path;
+
+use bytes::Bytes;
+use model::{Result, error};
+use ring::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce};
+use ring::{digest, hkdf, hmac};
+
+use crate::Archive;
+
+const MAGIC: &[u8; 4] = b"MGOB";
+const FORMAT: u16 = 1;
+const HEADER: usize = 16;
+const SALT: usize = 32;
+const TAG: usize = 16;
+const KEY_BYTES: usize = 32;
+
+type KeyId = [u8; 6];
+const NO_KEY: KeyId = [0; 6];
+
+/// What `backup_key_file` holds.
+pub struct Key {
+    master: hkdf::Prk,
+    names: hmac::Key,
+    id: KeyId,
+}
+
+impl Key {
+    /// Reads a file of 32 bytes, or of 64 hexadecimal digits.
+    ///
+    /// # Errors
+    ///
+    /// F0000.
+    pub fn read(path: &Path) -> Result<Self> {
+        let wrong = |why: String| {
+            error!(ConfigFileError, "the key file {} {why}", path.display())
+                .with_hint("`openssl rand -hex 32` makes a key; keep a copy of it away from the cluster")
+        };
+        let mut bytes = Vec::new();
+        let read = std::fs::File::open(path).and_then(|file| file.take(4096).read_to_end(&mut bytes));
+        read.map_err(|fault| wrong(format!("cannot be read: {fault}")))?;
+        let secret = <[u8; KEY_BYTES]>::try_from(&bytes[..]).ok().or_else(|| from_hex(&bytes));
+        let neither = || wrong("has neither 32 bytes nor 64 hexadecimal digits in ASCII or UTF-8".to_owned());
+        Ok(Self::new(&secret.ok_or_else(neither)?))
+    }
+
+    /// Of these bytes.
+    #[must_use]
+    pub fn new(secret: &[u8; KEY_BYTES]) -> Self {
+        let master = hkdf::Salt::new(hkdf::HKDF_SHA256, b"marigraph backup").extract(secret);
+        let derived = |what: &[u8]| hmac::Key::from(master.expand(&[what], hmac::HMAC_SHA256).expect("it is short"));
+        let id = *hmac::sign(&derived(b"id"), &[]).as_ref().first_chunk().expect("a hash is longer");
+        Self { names: derived(b"names"), id, master }
+    }
+
+    fn cipher(&self, salt: &[u8]) -> (LessSafeKey, Nonce) {
+        let key = self.master.expand(&[b"object", salt], &AES_256_GCM).expect("it is short").into();
+        (LessSafeKey::new(key), Nonce::assume_unique_for_key([0; 12]))
+    }
+}
+
+fn from_hex(bytes: &[u8]) -> Option<[u8; KEY_BYTES]> {
+    let text = std::str::from_utf8(bytes).ok()?.trim_start_matches('\u{feff}').trim();
+    let digits: Vec<u32> = text.chars().map(|digit| digit.to_digit(16)).collect::<Option<_>>()?;
+    (digits.len() == 2 * KEY_BYTES).then(|| std::array::from_fn(|at| (digits[2 * at] << 4 | digits[2 * at + 1]) as u8))
+}
+
+fn hex(bytes: &[u8]) -> String {
+    bytes.iter().fold(String::new(), |mut text, byte| {
+        let _ = write!(text, "{byte:02x}");
+        text
+    })
+}
+
+/// What some content is called. With a key the name tells nothing of it.
+pub(crate) fn hash(key: Option<&Key>, content: &[u8]) -> String {
+    match key {
+        Some(key) => hex(hmac::sign(&key.names, content).as_ref()),
+        None => hex(digest::digest(&digest::SHA256, content).as_ref()),
+    }
+}
+
+impl Archive {
+    fn key_id(&self) -> KeyId {
+        self.key.as_ref().map_or(NO_KEY, |key| key.id)
+    }
+
+    /// Whether an object was sealed as this archive would.
+    pub(crate) fn has_own_key(&self, sealed: &[u8]) -> bool {
+        sealed.get(10..HEADER) == Some(&self.key_id()[..])
+    }
+
+    /// The size in the store of so much content.
+    pub(crate) fn sealed_bytes(&self, content: usize) -> usize {
+        HEADER + content + if self.is_encrypted() { SALT + TAG } else { 0 }
+    }
+
+    pub(crate) fn seal(&self, name: &str, content: &[u8]) -> Bytes {
+        let mut sealed = Vec::with_capacity(self.sealed_bytes(content.len()));
+        sealed.extend([&MAGIC[..], &[0; 4], &FORMAT.to_le_bytes(), &self.key_id()].concat());
+        if let Some(key) = &self.key {
+            let salt: [u8; SALT] = rand::random();
+            sealed.extend_from_slice(&salt);
+            sealed.extend_from_slice(content);
+            let (cipher, nonce) = key.cipher(&salt);
+            let tag = cipher.seal_in_place_separate_tag(nonce, Aad::from(name), &mut sealed[HEADER + SALT..]);
+            sealed.extend_from_slice(tag.expect("no object has 64 GiB").as_ref());
+        } else {
+            sealed.extend_from_slice(content);
+        }
+        let checksum = crc32c::crc32c(&sealed[8..]);
+        sealed[4..8].copy_from_slice(&checksum.to_le_bytes());
+        sealed.into()
+    }
+
+    pub(crate) fn unseal(&self, name: &str, sealed: Bytes) -> Result<Bytes> {
+        let damaged = || self.damaged(name, "is damaged");
+        let header: [u8; HEADER] = *sealed.first_chunk().ok_or_else(damaged)?;
+        if !header.starts_with(MAGIC) || header[4..8] != crc32c::crc32c(&sealed[8..]).to_le_bytes() {
+            return Err(damaged());
+        }
+        let (format, id, url) = (u16::from_le_bytes([header[8], header[9]]), &header[10..], &self.url);
+        if format > FORMAT {
+            return Err(error!(FeatureNotSupported, "{url}/{name} has format {format}, this program reads {FORMAT}")
+                .with_hint("Use a newer marigraph"));
+        }
+        if id == NO_KEY {
+            return Ok(sealed.slice(HEADER..));
+        }
+        let Some(key) = self.key.as_ref().filter(|key| key.id == id) else {
+            let given = if self.is_encrypted() { "another one" } else { "none" };
+            let id = hex(id);
+            return Err(error!(
+                ObjectNotInPrerequisiteState,
+                "{url}/{name} is encrypted with key {id}, and {given} was given"
+            )
+            .with_hint("A server takes the key from backup_key_file, the command line from --key-file"));
+        };
+        let mut bytes = Vec::from(sealed);
+        let (salt, body) = bytes[HEADER..].split_at_mut_checked(SALT).ok_or_else(damaged)?;
+        let (cipher, nonce) = key.cipher(salt);
+        let length = cipher.open_in_place(nonce, Aad::from(name), body).map_err(|_| damaged())?.len();
+        Ok(Bytes::from(bytes).slice(HEADER + SALT..HEADER + SALT + length))
+    }
+}

@@ -1,0 +1,161 @@
+//! A store by itself: what is chosen, kept, refused and found damaged.
+
+use std::sync::Arc;
+
+use model::catalog::{Database, Vgroup};
+use model::command::Position;
+use model::recovery::{Link, Numbers, Slice};
+use model::{DatabaseId, DnodeId, VgroupId};
+
+use crate::*;
+
+const DAY: i64 = 86_400_000;
+const TIMELINE: u64 = 7;
+
+fn vgroup() -> Vgroup {
+    Vgroup { id: VgroupId(2), database: DatabaseId(1), hash_begin: 0, hash_end: u32::MAX, replicas: vec![], epoch: 1 }
+}
+
+/// The cut of a day, and a base behind it with one piece of its own and one that all have.
+async fn live_a_day(archive: &Archive, name: &str, day: u64) -> Manifest {
+    let (known, now_ms) = (archive.known().await.expect("listed"), day as i64 * DAY);
+    let (moment, content) =
+        (Moment { began_ms: now_ms, ended_ms: now_ms }, format!("{name} on day {day}").into_bytes());
+    let log = vec![archive.put_entries(TIMELINE, day, content.clone()).await.expect("stored")];
+    let stretches =
+        vec![Stretch { vgroup: vgroup(), log, end: Position { term: 1, node: 1, index: day }, heirs: vec![] }];
+    archive.offer(TIMELINE, Cut { number: day, moment, stretches, ..Cut::default() }).await.expect("stored");
+    let meta = vec![archive.put_piece(content, &known).await.expect("stored")];
+    let log = vec![archive.put_piece(b"shared".to_vec(), &known).await.expect("stored")];
+    let (options, relations, views) = Default::default();
+    let database = Database {
+        id: DatabaseId(1),
+        name: name.to_owned(),
+        options,
+        created_ms: 0,
+        relations,
+        views,
+        vgroups: vec![],
+    };
+    let saved = Saved {
+        slice: Slice { database, vgroups: vec![vgroup()], numbers: Numbers::default() },
+        parts: vec![Part { vgroup: VgroupId(2), dnode: DnodeId(1), meta, runs: Vec::new(), log }],
+        link: (name == "d").then_some(Link { timeline: TIMELINE, cut: day, edited: 0 }),
+    };
+    let (id, version, databases, new_bytes) = (backup_id(now_ms, 0), String::new(), vec![saved], known.added());
+    let manifest = Manifest {
+        id,
+        version,
+        cluster: 1,
+        index: day,
+        whole: false,
+        encrypted: false,
+        moment,
+        databases,
+        users: None,
+        new_bytes,
+    };
+    archive.finish(manifest).await.expect("complete")
+}
+
+fn in_memory(objects: &Arc<Memory>, key: Option<u8>) -> Archive {
+    Archive::over(objects.clone(), "memory", key.map(|byte| Arc::new(Key::new(&[byte; 32]))))
+}
+
+fn state<T: std::fmt::Debug>(result: Result<T>) -> &'static str {
+    result.expect_err("it is refused").state().code()
+}
+
+#[tokio::test]
+async fn what_stays_is_whole_and_nothing_else_is_left() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let archive = Archive::open("", Some(folder.path()), None).expect("a store");
+    // The numbers of the cuts go from one folder into the next.
+    let mut all = vec![live_a_day(&archive, "rare", 4092).await];
+    for day in 4093..4098 {
+        all.push(live_a_day(&archive, "d", day).await);
+    }
+    assert_eq!(all[1].new_bytes, 16 + 13, "what is there is not written again");
+    let now = || 4097 * DAY + 5;
+    let (gone, _) = archive.delete(Kept { newest: 1, days: 2 }, now).await.expect("deleted");
+    assert_eq!(
+        gone,
+        [all[1].id.clone(), all[2].id.clone()],
+        "the base before the two days stays, and the only one of another database"
+    );
+    assert_eq!(archive.verify(&[&all[0], &all[3], &all[5]], true, |_, _| {}).await, Ok(Vec::new()));
+    let count = async |folder| archive.list(folder, "").await.expect("listed").len();
+    assert_eq!((count("piece").await, count("log").await), (5, 6));
+    let mut route = Route::new(&all[3], &all[3].databases[0], None);
+    archive.extend(&mut route).await.expect("read");
+    assert_eq!(route.reached_ms(), 4097 * DAY);
+    for (cut, reached_ms) in [(4096, 4097 * DAY), (4097, now())] {
+        archive.note_idle(TIMELINE, cut, now()).await.expect("written");
+        let mut route = Route::new(&all[5], &all[5].databases[0], None);
+        archive.extend(&mut route).await.expect("read");
+        assert_eq!(route.reached_ms(), reached_ms, "idle behind cut {cut}");
+    }
+
+    // One that is under way needs pieces that it has not named yet, and who deletes keeps others from beginning.
+    let kept = Kept { newest: 1, days: 0 };
+    archive.begin("next", now()).await.expect("begun");
+    assert_eq!(state(archive.delete(kept, now).await), "55006");
+    assert_eq!(archive.delete(kept, || now() + DAY).await.expect("that was cut off").0.len(), 2);
+    assert_eq!(count("backup").await, 2);
+    assert_eq!(state(archive.finish(all[3].clone()).await), "58030", "its pieces are gone");
+    archive.write(delete::DELETING, &now()).await.expect("written");
+    assert_eq!(state(archive.begin("next", now()).await), "55006");
+}
+
+#[tokio::test]
+async fn no_older_backup_is_taken_for_the_newest() {
+    let objects = Arc::default();
+    let archive = in_memory(&objects, None);
+    let (first, second) = (live_a_day(&archive, "d", 1).await, live_a_day(&archive, "d", 2).await);
+    let ahead =
+        Manifest { id: "9".to_owned(), moment: Moment { began_ms: 9 * DAY, ended_ms: 9 * DAY }, ..first.clone() };
+    archive.finish(ahead).await.expect("one by a wrong clock");
+    let chosen = async |choice| Ok(choose(&archive.backups(Vec::new()).await?, choice)?[0].0.id.clone());
+    assert_eq!(chosen(Choice::default()).await, Ok(second.id.clone()));
+    assert_eq!(chosen(Choice { time_ms: Some(2 * DAY - 1), ..Choice::default() }).await, Ok(first.id.clone()));
+    assert_eq!(state(chosen(Choice { time_ms: Some(0), ..Choice::default() }).await), "42704");
+    archive.remove("backup/9/manifest").await.expect("removed");
+    objects.put(&manifest::manifest(&second.id), Bytes::new()).await.expect("damaged");
+    assert_eq!(state(chosen(Choice::default()).await), "XX001");
+    assert_eq!(state(archive.delete(Kept { newest: 1, days: 0 }, || 0).await), "XX001");
+    assert_eq!(chosen(Choice { backup: Some(&first.id), ..Choice::default() }).await, Ok(first.id.clone()));
+}
+
+#[tokio::test]
+async fn every_damaged_byte_is_noticed_and_so_is_another_piece() {
+    for key in [None, Some(1)] {
+        let objects = Arc::default();
+        let (archive, known) = (in_memory(&objects, key), Known::default());
+        let piece = archive.put_piece(b"a secret".to_vec(), &known).await.expect("stored");
+        assert_eq!(archive.piece(&piece).await.expect("read"), "a secret");
+        let sealed = archive.get(&piece.name).await.expect("read").expect("there");
+        assert_eq!(sealed.windows(6).any(|bytes| bytes == b"secret"), key.is_none());
+        for other in [None, Some(2)].into_iter().filter(|_| key.is_some()) {
+            assert_eq!(state(in_memory(&objects, other).piece(&piece).await), "55000");
+            assert_eq!(state(in_memory(&objects, other).shares(&piece.name).await), "55000");
+        }
+        let flipped = (0..sealed.len()).map(|at| [&sealed[..at], &[sealed[at] ^ 1], &sealed[at + 1..]].concat().into());
+        let cut = (0..sealed.len()).map(|at| sealed.slice(..at));
+        for damaged in flipped.chain(cut).chain([archive.seal("another", b"another")]) {
+            objects.put(&piece.name, damaged).await.expect("stored");
+            assert_eq!(state(archive.piece(&piece).await), "XX001");
+        }
+    }
+}
+
+#[test]
+fn a_key_is_read_as_editors_save_it() {
+    let file = tempfile::NamedTempFile::new().expect("a file");
+    let read = |bytes: &[u8]| {
+        std::fs::write(&file, bytes).expect("written");
+        Key::read(file.path()).map(|key| seal::hash(Some(&key), b""))
+    };
+    let (raw, digits) = (read(&[0xab; 32]).expect("a key"), "aB".repeat(32));
+    assert_eq!(read(format!("\u{feff}{digits} \r\n").as_bytes()), Ok(raw));
+    assert_eq!([state(read(&digits.as_bytes()[1..])), state(read(b""))], ["F0000"; 2]);
+}

@@ -1,0 +1,71 @@
+//! Looks whether all is there that backups need, and the logs that lead on from them.
+
+use std::collections::BTreeMap;
+
+use futures::StreamExt;
+use model::recovery::Link;
+use model::{Result, SqlState};
+
+use crate::{Archive, Manifest, Piece, bytes_of, time, timeline};
+
+/// Pieces by name, each with what is in it, for people.
+type Needed = BTreeMap<String, (Piece, String)>;
+
+fn need(needed: &mut Needed, pieces: &[Piece], what: &str) {
+    needed.extend(pieces.iter().map(|piece| (piece.name.clone(), (piece.clone(), what.to_owned()))));
+}
+
+impl Archive {
+    /// What is missing or damaged, one line each. Without `read` only sizes are compared. `progress` hears how many bytes are
+    /// done, and of how many.
+    pub async fn verify(&self, backups: &[&Manifest], read: bool, progress: impl Fn(u64, u64)) -> Result<Vec<String>> {
+        let (mut needed, mut links, mut wrong) = (Needed::new(), BTreeMap::<u64, (Link, &str)>::new(), Vec::new());
+        for (id, saved) in backups.iter().flat_map(|of| of.databases.iter().map(|saved| (&of.id, saved))) {
+            for part in &saved.parts {
+                let of = format!("vgroup {} of \"{}\" in backup {id}", part.vgroup.0, saved.name());
+                need(&mut needed, &part.meta, &format!("the tables of {of}"));
+                need(&mut needed, &part.log, &format!("the last writes to {of}"));
+                for run in &part.runs {
+                    need(
+                        &mut needed,
+                        &run.pieces,
+                        &format!("{} in {of}", run.describe(saved.slice.database.options.precision)),
+                    );
+                }
+            }
+            if let Some(link) = saved.link {
+                let (first, _) = links.entry(link.timeline).or_insert((link, saved.name()));
+                first.cut = first.cut.min(link.cut);
+            }
+        }
+        let mut known = self.known().await?;
+        for (link, name) in links.into_values() {
+            let mut cuts = self.cuts(link.timeline, self.behind(link).await?);
+            while let Some(cut) = cuts.next().await {
+                let Some(cut) = unless_damaged(cut, &format!("a cut of \"{name}\""), &mut wrong)? else { continue };
+                let what = format!("writes to \"{name}\" before {}", time(cut.moment.ended_ms));
+                cut.stretches.iter().for_each(|stretch| need(&mut needed, &stretch.log, &what));
+            }
+            known.sizes.extend(self.list(&timeline::folder(link.timeline), "").await?);
+        }
+        let (mut done, all) = (0, bytes_of(needed.values().map(|(piece, _)| piece)));
+        for (piece, what) in needed.values() {
+            if read || !known.has(piece) {
+                unless_damaged(self.piece(piece).await, what, &mut wrong)?;
+            }
+            done += piece.bytes;
+            progress(done, all);
+        }
+        Ok(wrong)
+    }
+}
+
+fn unless_damaged<T>(read: Result<T>, what: &str, wrong: &mut Vec<String>) -> Result<Option<T>> {
+    match read {
+        Err(error) if error.state() == SqlState::DataCorrupted => {
+            wrong.push(format!("{error}: {what}"));
+            Ok(None)
+        }
+        read => read.map(Some),
+    }
+}

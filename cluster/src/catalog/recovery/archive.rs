@@ -1,0 +1,76 @@
+//! WAL_ARCHIVE: how far the archive of a database is, and the DDL that it has not got yet.
+
+use std::sync::Arc;
+
+use model::recovery::{Archived, Archiving, Edit, Gap, Health};
+use model::{Catalog, DatabaseId, Result, error};
+
+/// ARCHIVE_INTERVAL where none is said.
+const INTERVAL_S: u32 = 10;
+
+/// Steps of DDL that wait for a store which cannot be reached.
+const EDITS_MAX: usize = 10_000;
+
+/// Gaps that are remembered.
+const GAPS_MAX: usize = 20;
+
+pub(super) fn set(
+    catalog: &mut Catalog,
+    database: DatabaseId,
+    (url, interval_s): (Option<&str>, Option<u32>),
+    timeline: u64,
+    stamp_ms: i64,
+) -> Result<()> {
+    let name = crate::catalog::database(catalog, database)?.name.clone();
+    let recovery = &mut catalog.recovery;
+    let before = recovery.archives.remove(&database);
+    let interval_s = interval_s.or(before.as_ref().map(|own| own.interval_s)).unwrap_or(INTERVAL_S);
+    let own = match (url, before) {
+        (Some(""), _) => return Ok(()),
+        (url, Some(before)) if url.is_none_or(|url| url == before.url) => before,
+        (Some(url), _) => {
+            recovery.last_archive += 1;
+            let (number, url) = (recovery.last_archive, url.to_owned());
+            Archiving { number, url, timeline, until_ms: stamp_ms, ..Archiving::default() }
+        }
+        (None, _) => {
+            return Err(error!(ObjectNotInPrerequisiteState, "the log of database \"{name}\" is not archived")
+                .with_hint("Say WAL_ARCHIVE 'url' beside ARCHIVE_INTERVAL"));
+        }
+    };
+    recovery.archives.insert(database, Archiving { interval_s, ..own });
+    Ok(())
+}
+
+pub(super) fn hear(catalog: &mut Catalog, timeline: u64, news: &Archived) {
+    let Some(own) = catalog.recovery.archives.values_mut().find(|own| own.timeline == timeline) else { return };
+    match news {
+        Archived::Author(author) => drop(own.authors.insert(*author)),
+        Archived::Cut { number, until_ms, edited, author } if *number == own.cuts => {
+            (own.cuts, own.until_ms, own.health, own.authors) = (number + 1, *until_ms, Health::Busy, [*author].into());
+            own.edits.retain(|edit| edit.number > *edited);
+        }
+        Archived::Cut { .. } => {}
+        Archived::Health(health) => own.health = health.clone(),
+        Archived::Gap { reason, timeline } => {
+            // Without a base nothing of this timeline could be restored: the gap before it goes on.
+            if let Some((_, newest_ms)) = own.bases_ms.take() {
+                own.gaps.push(Gap { from_ms: own.until_ms.max(newest_ms), to_ms: None, reason: reason.clone() });
+                own.gaps.drain(..own.gaps.len().saturating_sub(GAPS_MAX));
+            }
+            (own.timeline, own.cuts) = (*timeline, 0);
+        }
+    }
+}
+
+/// Writes down what a change has done to archived databases, so that a restore finds the schema of any millisecond.
+pub(super) fn note_edits(old: &Catalog, catalog: &mut Catalog, stamp_ms: i64) {
+    for (name, now) in &catalog.databases {
+        let Some(own) = catalog.recovery.archives.get_mut(&now.id) else { continue };
+        if let Some(before) = old.database(name).filter(|before| !Arc::ptr_eq(before, now) && *before != now) {
+            own.edited += 1;
+            own.edits.push(Arc::new(Edit::between(before, now, own.edited, stamp_ms)));
+            own.edits.drain(..own.edits.len().saturating_sub(EDITS_MAX));
+        }
+    }
+}

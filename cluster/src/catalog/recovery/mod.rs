@@ -1,0 +1,128 @@
+//! Backups, restores, archives of the log and a standby, as far as they are metadata. The work is done in `node/recovery/`.
+
+mod archive;
+mod restore;
+pub(crate) mod standby;
+
+use std::sync::Arc;
+
+use model::catalog::{Defined, User};
+use model::moves::Purpose;
+use model::recovery::{Backup, RecoveryChange, Restore};
+use model::{Catalog, DatabaseId, Error, Result, error};
+
+use super::{ROOT, moves};
+pub(crate) use restore::is_untouched;
+
+/// Backups under way: each may keep replaced runs on the disks.
+pub(crate) const BACKUPS_MAX: usize = 16;
+
+/// Outcomes that are kept.
+const OUTCOMES_MAX: usize = 256;
+
+pub(super) fn apply(catalog: &mut Catalog, change: &RecoveryChange, stamp_ms: i64) -> Result<Defined> {
+    match change {
+        RecoveryChange::BackUp(backup) => return back_up(catalog, backup, stamp_ms),
+        RecoveryChange::BackedUp { transaction, time_ms, databases, notes } => {
+            databases.iter().for_each(|(database, timeline)| backed_up(catalog, *database, *timeline, *time_ms));
+            end(catalog, *transaction, Ok(notes.clone()));
+        }
+        RecoveryChange::Restore(wanted) => return restore::begin(catalog, Restore::clone(wanted), stamp_ms),
+        RecoveryChange::Built { transaction, replica, damaged } => {
+            restore::built(catalog, *transaction, *replica, damaged)
+        }
+        RecoveryChange::Failed(transaction, dnode, why) => {
+            let error = Error::from(why.clone());
+            // Nobody waits for a base, and a client may have gone.
+            if end(catalog, *transaction, Err(error.clone())) == Defined::Done {
+                moves::alert(catalog, *dnode, "failed", format!("backup or restore {transaction}: {error}"), stamp_ms);
+            }
+        }
+        RecoveryChange::Users(users, time_ms) => take_users(catalog, users, *time_ms),
+        RecoveryChange::Archive { database, url, interval_s, timeline } => {
+            archive::set(catalog, *database, (url.as_deref(), *interval_s), *timeline, stamp_ms)?;
+        }
+        RecoveryChange::Archived(timeline, news) => archive::hear(catalog, *timeline, news),
+        RecoveryChange::Follow(options, cluster) => standby::begin(catalog, options, *cluster)?,
+        RecoveryChange::Redefine { database, edit, numbers, epoch } => {
+            standby::redefine(catalog, *database, edit.as_deref(), numbers, *epoch)?;
+        }
+        RecoveryChange::Followed { database, cut, until_ms, dropped } => {
+            standby::followed(catalog, *database, *cut, *until_ms, *dropped)?;
+        }
+        RecoveryChange::Trouble(trouble) => standby::of(catalog)?.trouble.clone_from(trouble),
+        RecoveryChange::Promote => standby::promote(catalog)?,
+    }
+    Ok(Defined::Done)
+}
+
+/// What follows from any change that has made `catalog` of `old`.
+pub(super) fn follow(old: &Catalog, catalog: &mut Catalog, stamp_ms: i64) {
+    restore::settle(catalog);
+    archive::note_edits(old, catalog, stamp_ms);
+}
+
+/// Forgets what is known of a database that is gone.
+pub(super) fn forget(catalog: &mut Catalog, database: DatabaseId) {
+    catalog.recovery.archives.remove(&database);
+    catalog.recovery.backed_up.remove(&database);
+}
+
+/// The backups under way, with their transactions.
+pub(crate) fn backups(catalog: &Catalog) -> impl Iterator<Item = (u64, &Backup)> {
+    let all = catalog.work.transactions.iter();
+    all.filter_map(|(id, own)| if let Purpose::Backup(backup) = &own.purpose { Some((*id, backup)) } else { None })
+}
+
+/// The same of restores.
+pub(crate) fn restores(catalog: &Catalog) -> impl Iterator<Item = (u64, &Arc<Restore>)> {
+    catalog.work.transactions.iter().filter_map(|(id, own)| match &own.purpose {
+        Purpose::Restore(restore) => Some((*id, restore)),
+        _ => None,
+    })
+}
+
+/// Ends a backup or a restore, unless somebody has.
+pub(super) fn end(catalog: &mut Catalog, transaction: u64, outcome: Result<Vec<String>>) -> Defined {
+    if catalog.work.transactions.remove(&transaction).is_none() {
+        return Defined::Existed;
+    }
+    let outcomes = &mut catalog.recovery.outcomes;
+    outcomes.push((transaction, outcome.map_err(Into::into)));
+    outcomes.drain(..outcomes.len().saturating_sub(OUTCOMES_MAX));
+    Defined::Done
+}
+
+fn back_up(catalog: &mut Catalog, backup: &Backup, stamp_ms: i64) -> Result<Defined> {
+    backup.databases.iter().try_for_each(|id| super::database(catalog, *id).map(drop))?;
+    if backups(catalog).count() >= BACKUPS_MAX {
+        return Err(error!(ConfigurationLimitExceeded, "{BACKUPS_MAX} backups are under way already")
+            .with_hint("SHOW TRANSACTIONS lists them; one BACKUP takes any number of databases"));
+    }
+    Ok(Defined::Transaction(moves::begin(catalog, Purpose::Backup(backup.clone()), stamp_ms)))
+}
+
+fn backed_up(catalog: &mut Catalog, database: DatabaseId, timeline: Option<u64>, time_ms: i64) {
+    if catalog.database_by_id(database).is_some() {
+        catalog.recovery.backed_up.insert(database, time_ms);
+    }
+    if let Some(own) = catalog.recovery.archives.get_mut(&database).filter(|own| Some(own.timeline) == timeline) {
+        own.bases_ms = Some((own.bases_ms.map_or(time_ms, |(first, _)| first), time_ms));
+        own.gaps.iter_mut().for_each(|gap| gap.to_ms = gap.to_ms.or(Some(time_ms)));
+    }
+}
+
+/// A restore adds the users that are missing; a standby has those of its source and no others. Whoever runs this cluster stays its
+/// root.
+fn take_users(catalog: &mut Catalog, users: &[User], time_ms: i64) {
+    if let Some(standby) = &mut catalog.recovery.standby {
+        if time_ms <= standby.users_ms {
+            return;
+        }
+        standby.users_ms = time_ms;
+        catalog.users.retain(|name, _| name == ROOT);
+    }
+    for user in users {
+        catalog.users.entry(user.name.clone()).or_insert_with(|| user.clone());
+    }
+}

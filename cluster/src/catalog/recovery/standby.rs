@@ -1,0 +1,110 @@
+//! A standby: a cluster whose databases are another one's, and change only as that one's archives say.
+
+use std::collections::BTreeMap;
+
+use model::backup::RestoreOptions;
+use model::catalog::CatalogChange;
+use model::options::DatabaseOptions;
+use model::recovery::{Edit, Followed, Numbers, Standby};
+use model::{Catalog, DatabaseId, Error, Result, error, fail};
+
+use super::restore::{is_untouched, take_numbers};
+use super::{end, restores};
+use crate::catalog::split::EPOCHS;
+use crate::catalog::{database, database_mut, drop_database};
+
+/// 25006.
+pub(crate) fn read_only() -> Error {
+    error!(ReadOnlySqlTransaction, "this cluster is a standby, and takes no writes")
+        .with_hint("PROMOTE STANDBY ends that")
+}
+
+/// 55000.
+pub(crate) fn none() -> Error {
+    error!(ObjectNotInPrerequisiteState, "this cluster is no standby")
+}
+
+/// Refuses what would make a standby differ from its source. Its dnodes and replicas are its own.
+pub(in crate::catalog) fn admit(catalog: &Catalog, change: &CatalogChange) -> Result<()> {
+    use CatalogChange::{
+        AlterRelation, CreateDatabase, CreateRelation, CreateView, DropDatabase, DropRelation, DropView, Split,
+    };
+    let differs = matches!(change, CreateDatabase { .. } | DropDatabase { .. } | Split(_))
+        || matches!(change, CreateRelation { .. } | AlterRelation { .. } | DropRelation { .. })
+        || matches!(change, CreateView { .. } | DropView { .. });
+    if differs && catalog.is_standby() { Err(read_only()) } else { Ok(()) }
+}
+
+pub(super) fn of(catalog: &mut Catalog) -> Result<&mut Standby> {
+    catalog.recovery.standby.as_mut().ok_or_else(none)
+}
+
+/// Only an empty cluster can: relations keep their suids, since the entries that follow name them.
+pub(super) fn begin(catalog: &mut Catalog, options: &RestoreOptions, cluster: u64) -> Result<()> {
+    if catalog.is_standby() {
+        return Err(read_only());
+    }
+    if cluster == catalog.cluster_id {
+        fail!(ObjectNotInPrerequisiteState, "the newest backup in {} is this cluster's own", options.url);
+    }
+    let restored = restores(catalog).map(|(_, restore)| &restore.slice.database);
+    if let Some(own) =
+        catalog.databases.values().map(|own| &**own).filter(|own| !is_untouched(own)).chain(restored).next()
+    {
+        return Err(error!(ObjectNotInPrerequisiteState, "only an empty cluster can become a standby")
+            .with_detail(format!("This one uses database \"{}\".", own.name))
+            .with_hint("Found a new cluster for it"));
+    }
+    let standby = Standby { options: options.clone(), cluster, databases: BTreeMap::new(), users_ms: 0, trouble: None };
+    catalog.recovery.standby = Some(standby);
+    Ok(())
+}
+
+fn state(catalog: &mut Catalog, id: DatabaseId) -> Result<&mut Followed> {
+    let name = database(catalog, id)?.name.clone();
+    of(catalog)?.databases.get_mut(&name).ok_or_else(none)
+}
+
+pub(super) fn redefine(
+    catalog: &mut Catalog,
+    id: DatabaseId,
+    edit: Option<&Edit>,
+    numbers: &Numbers,
+    epoch: u64,
+) -> Result<()> {
+    let keep = of(catalog)?.options.keep_minutes;
+    if let Some((link, edit)) =
+        state(catalog, id)?.link.as_mut().zip(edit).filter(|(link, edit)| link.edited < edit.number)
+    {
+        link.edited = edit.number;
+        let own = database_mut(catalog, id)?;
+        let DatabaseOptions { replica, vgroups, .. } = own.options;
+        edit.apply(own);
+        (own.options.replica, own.options.vgroups) = (replica, vgroups);
+        own.options.keep_minutes = keep.unwrap_or(own.options.keep_minutes);
+    }
+    take_numbers(catalog, numbers);
+    let own = catalog.vgroups.values_mut().filter(|vgroup| vgroup.database == id);
+    own.for_each(|vgroup| vgroup.epoch = vgroup.epoch.max(epoch + EPOCHS));
+    Ok(())
+}
+
+pub(super) fn followed(catalog: &mut Catalog, id: DatabaseId, cut: u64, until_ms: i64, dropped: bool) -> Result<()> {
+    let own = state(catalog, id)?;
+    own.until_ms = own.until_ms.max(until_ms);
+    own.link.iter_mut().for_each(|link| link.cut = link.cut.max(cut));
+    if dropped {
+        let name = database(catalog, id)?.name.clone();
+        of(catalog)?.databases.remove(&name);
+        drop_database(catalog, id)?;
+    }
+    Ok(())
+}
+
+pub(super) fn promote(catalog: &mut Catalog) -> Result<()> {
+    catalog.recovery.standby.take().ok_or_else(none)?;
+    for id in restores(catalog).map(|(id, _)| id).collect::<Vec<_>>() {
+        end(catalog, id, Err(error!(QueryCanceled, "the standby was promoted")));
+    }
+    Ok(())
+}

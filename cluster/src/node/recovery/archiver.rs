@@ -1,0 +1,374 @@
+//! The archive of one database's logs, as the leader of the mnode group directs it. In each round a moment is fixed, replicas store
+//! the entries up to it, a cut names them, the catalog hears of the cut, and then the vgroups, which may purge.
+//!
+//! Whoever leads next goes on from the last cut. Where that cannot be done a new timeline begins, with a new base.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use archive::{Archive, Cut, Stretch, backup_id};
+use futures::future::{join_all, try_join_all};
+use model::backup::BackupOptions;
+use model::catalog::{Defined, User, Vgroup};
+use model::command::{Heard, Position, Reader};
+use model::recovery::{Archived, Archiving, Backup, Health, RecoveryChange};
+use model::{Catalog, DatabaseId, Error, Result, SqlState, VgroupId, error};
+use tokio::time::{Instant, timeout};
+
+use super::moment::Glance;
+use super::tasks::{is_away, unexpected};
+use crate::catalog::recovery::{BACKUPS_MAX, backups};
+use crate::catalog::split::gone;
+use crate::node::Node;
+use crate::node::splitter::BEGIN;
+use crate::peers::recovery::{Reach, Report, Task};
+
+/// Between two bases.
+pub(super) const BASE_MS: i64 = 86_400_000;
+
+/// Until a base that has failed is begun again.
+const BASE_AGAIN: Duration = Duration::from_secs(60);
+
+/// How long a statement waits for a base.
+const BASE_WAIT: Duration = Duration::from_secs(5);
+
+/// The last cut that this process has seen, and of which timeline. Whoever holds it makes the next.
+pub(super) type Last = Option<(u64, Cut)>;
+
+/// A base that was begun, and what its timeline had by then.
+struct BaseBegun {
+    timeline: u64,
+    bases_ms: Option<(i64, i64)>,
+    at: Instant,
+}
+
+/// When a round makes a cut.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum When {
+    Pressed,
+    Written,
+    Always,
+}
+
+/// Why a round has not come to its end.
+enum Setback {
+    Failed(Error),
+    /// The catalog has got on: the next round may do.
+    Again,
+    /// The timeline cannot go on, for this reason.
+    Gap(String),
+}
+
+impl From<Error> for Setback {
+    fn from(error: Error) -> Self {
+        Self::Failed(error)
+    }
+}
+
+impl Node {
+    pub(super) async fn keep_archiving(self: &Arc<Self>, database: DatabaseId) {
+        let (mut made, mut based) = (None::<Instant>, None);
+        while let Some(interval) = self.catalog().recovery.archives.get(&database).map(|own| own.interval_s) {
+            let begun = Instant::now();
+            let due = made.is_none_or(|made| made.elapsed() >= Duration::from_secs(interval.into()));
+            if self.archive_log(database, if due { When::Written } else { When::Pressed }).await.is_ok() {
+                made = if due { Some(begun) } else { made };
+                self.begin_base(database, &mut based).await;
+            }
+            tokio::time::sleep_until(begun + self.tick()).await;
+        }
+    }
+
+    /// Makes a cut that has all which was acknowledged before the call.
+    pub(super) async fn cut_now(self: &Arc<Self>, database: DatabaseId) -> Result<()> {
+        self.archive_log(database, When::Always).await
+    }
+
+    async fn archive_log(self: &Arc<Self>, database: DatabaseId, when: When) -> Result<()> {
+        let last = Arc::clone(self.recovery.archivers.lock().entry(database).or_default());
+        let mut last = last.lock().await;
+        loop {
+            let began_ms = self.time_ms() - 1;
+            let catalog = self.plane().refresh().await?;
+            let Some(own) = catalog.recovery.archives.get(&database) else { return Ok(()) };
+            let round = Round { node: self, catalog: &catalog, database, own, began_ms };
+            match round.run(&mut last, when).await {
+                Ok(()) => return Ok(()),
+                Err(Setback::Again) => {}
+                // A vgroup was split meanwhile.
+                Err(Setback::Failed(error)) if error.state() == SqlState::SerializationFailure => {}
+                Err(Setback::Gap(reason)) => {
+                    tracing::error!(%database, reason, "the archive of the log has a gap, and begins anew");
+                    round.say(Archived::Gap { reason, timeline: self.world.randomness.id() }).await?;
+                }
+                Err(Setback::Failed(error)) => {
+                    round.report(Health::Failing(error.to_string())).await?;
+                    return Err(error);
+                }
+            }
+        }
+    }
+
+    /// Begins a base if one is due. `last` is the one before.
+    async fn begin_base(self: &Arc<Self>, database: DatabaseId, last: &mut Option<BaseBegun>) {
+        let (catalog, now_ms) = (self.catalog(), self.time_ms());
+        let Some(own) = catalog.recovery.archives.get(&database) else { return };
+        let due = own.cuts > 0 && own.bases_ms.is_none_or(|(_, newest_ms)| (now_ms - newest_ms).abs() >= BASE_MS);
+        let tried = last.as_ref().is_some_and(|of| {
+            (of.timeline, of.bases_ms) == (own.timeline, own.bases_ms) && of.at.elapsed() < BASE_AGAIN
+        });
+        let under_way = backups(&catalog).any(|(_, of)| of.options.url == own.url && of.databases.contains(&database));
+        // Most places are left to statements.
+        if !due || tried || under_way || backups(&catalog).count() >= BACKUPS_MAX / 4 {
+            return;
+        }
+        let options = BackupOptions { url: own.url.clone(), ..BackupOptions::default() };
+        let base = Backup { id: backup_id(now_ms, self.world.randomness.id()), databases: vec![database], options };
+        if self.record(RecoveryChange::BackUp(base)).await.is_ok() {
+            *last = Some(BaseBegun { timeline: own.timeline, bases_ms: own.bases_ms, at: Instant::now() });
+        }
+    }
+
+    /// Waits a moment for the archive of a database to have a base. Whether it lacks none.
+    pub(super) async fn await_base(&self, database: DatabaseId) -> bool {
+        let has = |catalog: &Catalog| catalog.recovery.archives.get(&database).is_none_or(|own| own.bases_ms.is_some());
+        timeout(BASE_WAIT, self.catalog_when(has)).await.is_ok()
+    }
+
+    /// Has a cut made, from any dnode, if the log of the database is archived.
+    pub(super) async fn ask_for_cut(self: &Arc<Self>, database: DatabaseId) -> Result<()> {
+        if self.catalog().recovery.archives.contains_key(&database) {
+            self.assign_to_leader(VgroupId::MNODE, Task::Cut(database)).await?;
+        }
+        Ok(())
+    }
+
+    /// Gives the archive a chance to get the log of a vgroup that is about to be split or to move.
+    pub(in crate::node) async fn cut_before_leaving(self: &Arc<Self>, vgroup: VgroupId, patience: Duration) {
+        let Some(database) = self.catalog().vgroups.get(&vgroup).map(|own| own.database) else { return };
+        let made = async {
+            while self.ask_for_cut(database).await.is_err() {
+                tokio::time::sleep(self.tick() / 4).await;
+            }
+        };
+        if timeout(patience, made).await.is_err() {
+            tracing::warn!(%vgroup, "the archive of the log is not waited for, and may get a gap");
+        }
+    }
+
+    /// Lets a database be dropped when its archive has all of it, and says there that it was.
+    pub(crate) async fn archive_to_end(
+        self: &Arc<Self>,
+        database: DatabaseId,
+        dropping: impl Future<Output = Result<Defined>>,
+    ) -> Result<Defined> {
+        let refused = |why: String| {
+            error!(ObjectNotInPrerequisiteState, "the database is not dropped, since it could not be restored")
+                .with_detail(why)
+                .with_hint("See SHOW WAL ARCHIVE and try again, or do without: ALTER DATABASE … WAL_ARCHIVE ''")
+        };
+        self.plane().refresh().await?;
+        self.await_base(database).await;
+        self.ask_for_cut(database).await.map_err(|error| refused(error.to_string()))?;
+        let catalog = self.plane().refresh().await?;
+        let Some(own) = catalog.recovery.archives.get(&database) else { return dropping.await };
+        own.bases_ms.ok_or_else(|| refused("The archive of its log has no base yet.".to_owned()))?;
+        let dropped = dropping.await?;
+        if let Err(error) = self.close_timeline(own).await {
+            tracing::warn!(%database, %error, "the archive does not say that its database was dropped");
+        }
+        Ok(dropped)
+    }
+
+    async fn close_timeline(&self, own: &Archiving) -> Result<()> {
+        let archive = self.archive(&own.url)?;
+        let mut last = archive.cut(own.timeline, own.cuts.saturating_sub(1)).await?;
+        while !last.dropped {
+            last.stretches.iter_mut().for_each(|stretch| stretch.log.clear());
+            let end = Cut { number: last.number + 1, edits: Vec::new(), dropped: true, ..last };
+            last = archive.offer(own.timeline, end).await?;
+        }
+        Ok(())
+    }
+}
+
+/// One try at the next cut.
+struct Round<'a> {
+    node: &'a Arc<Node>,
+    catalog: &'a Catalog,
+    database: DatabaseId,
+    own: &'a Archiving,
+    /// The catalog is newer.
+    began_ms: i64,
+}
+
+/// The last entry of a vgroup that the timeline has.
+fn start(last: &Cut, vgroup: &Vgroup) -> Result<Position, Setback> {
+    match last.following(VgroupId::MNODE, vgroup.hash_begin) {
+        Some(before) if before.vgroup.id == vgroup.id => Ok(before.end),
+        Some(before) if before.heirs.contains(&vgroup.id) => Ok(BEGIN),
+        _ => Err(Setback::Gap(format!(
+            "vgroup {} was split off one whose log the store did not get in time",
+            vgroup.id.0
+        ))),
+    }
+}
+
+fn users(archive: &Archive, catalog: &Catalog) -> Option<Vec<User>> {
+    archive.is_encrypted().then(|| catalog.users.values().cloned().collect())
+}
+
+impl Round<'_> {
+    async fn say(&self, news: Archived) -> Result<()> {
+        self.node.record(RecoveryChange::Archived(self.own.timeline, news)).await.map(drop)
+    }
+
+    /// Tells the catalog of a change of health. Of failures it keeps the first.
+    async fn report(&self, health: Health) -> Result<()> {
+        let known = std::mem::discriminant(&health) == std::mem::discriminant(&self.own.health);
+        if known { Ok(()) } else { self.say(Archived::Health(health)).await }
+    }
+
+    async fn hear(&self, vgroup: VgroupId, index: u64) -> Result<Report> {
+        let heard = Heard { reader: Reader::Archive(self.own.number), index, mark: 0 };
+        self.node.assign_to_leader(vgroup, Task::Hear(vgroup, heard)).await
+    }
+
+    async fn run(&self, known: &mut Last, when: When) -> Result<(), Setback> {
+        let Self { node, catalog, own, .. } = *self;
+        let archive = node.archive(&own.url)?;
+        let last = self.last(&archive, known).await?;
+        let mut starts = Vec::new();
+        for vgroup in &catalog.database_by_id(self.database).ok_or(Setback::Again)?.vgroups {
+            starts.push((*vgroup, last.map(|last| start(last, &catalog.vgroups[vgroup])).transpose()?));
+        }
+        if last.is_none() {
+            try_join_all(starts.iter().map(|(vgroup, _)| self.hear(*vgroup, 0))).await?;
+        }
+        let first = node.glance(starts.clone()).await?;
+        if let Some(last) = last.filter(|_| when != When::Always && first.seen.iter().all(|(_, of)| !of.pressing)) {
+            let defined = last.edited != own.edited || last.users != users(&archive, catalog);
+            if !defined && first.seen.iter().all(|(_, seen)| !seen.news) {
+                if when == When::Written {
+                    archive.note_idle(own.timeline, last.number, self.began_ms).await?;
+                    self.report(Health::Idle).await?;
+                }
+                return Ok(());
+            }
+            // The first write after a rest does not wait: so the lag is never taken for the length of that rest.
+            if when == When::Pressed && own.health == Health::Busy {
+                return Ok(());
+            }
+        }
+        let author = *node.recovery.author.get_or_init(|| node.world.randomness.id());
+        if !own.authors.contains(&author) {
+            self.say(Archived::Author(author)).await?;
+            return Err(Setback::Again);
+        }
+        let offered = Cut { author, ..self.gather(&archive, &first, &starts, last).await? };
+        let cut = archive.offer(own.timeline, offered.clone()).await?;
+        #[cfg(test)]
+        let cut =
+            if crate::tests::simulation::rules::Rule::TheFirstCutCounts.is_broken() { offered.clone() } else { cut };
+        self.commit(&cut, author).await?;
+        // One that came first may end before this round began.
+        let is_own = cut == offered;
+        *known = Some((own.timeline, cut));
+        if is_own { Ok(()) } else { Err(Setback::Again) }
+    }
+
+    /// The last cut that the catalog knows of.
+    async fn last<'k>(&self, archive: &Archive, known: &'k mut Last) -> Result<Option<&'k Cut>, Setback> {
+        let (timeline, Some(number)) = (self.own.timeline, self.own.cuts.checked_sub(1)) else { return Ok(None) };
+        // After a failure the store may be another one than is remembered.
+        let doubtful = matches!(self.own.health, Health::Failing(_));
+        if doubtful || known.as_ref().is_none_or(|(of, cut)| (*of, cut.number) != (timeline, number)) {
+            *known = Some((timeline, archive.resume(timeline, number).await?.map_err(Setback::Gap)?));
+        }
+        Ok(known.as_ref().map(|(_, cut)| cut))
+    }
+
+    /// Fixes a moment, and has the entries up to it stored.
+    async fn gather(
+        &self,
+        archive: &Archive,
+        first: &Glance,
+        starts: &[(VgroupId, Option<Position>)],
+        last: Option<&Cut>,
+    ) -> Result<Cut, Setback> {
+        let fixed = self.node.fix(first).await?;
+        let catalog = &fixed.catalog;
+        let now = catalog.recovery.archives.get(&self.database);
+        let now =
+            now.filter(|now| (now.timeline, now.cuts) == (self.own.timeline, self.own.cuts)).ok_or(Setback::Again)?;
+        if last.is_some_and(|last| last.edited + now.edits.len() as u64 != now.edited) {
+            return Err(Setback::Gap("more DDL was done than is kept for a store that cannot be reached".to_owned()));
+        }
+        let stretch = |at: usize| {
+            let ((id, after), (_, seen), reach) = (starts[at], first.seen[at], fixed.reaches[at]);
+            async move {
+                let (log, end) = match after {
+                    Some(after) if after != reach.most => self.ship(after, reach).await?,
+                    _ => (Vec::new(), after.unwrap_or(seen.position)),
+                };
+                let split = self.catalog.split_of(id).filter(|_| seen.epoch > self.catalog.vgroups[&id].epoch);
+                let heirs = split.iter().flat_map(|(_, split)| &split.parts).map(|part| part.id).collect();
+                Ok::<_, Setback>(Stretch {
+                    vgroup: Vgroup { replicas: Vec::new(), ..catalog.vgroups[&id] },
+                    log,
+                    end,
+                    heirs,
+                })
+            }
+        };
+        Ok(Cut {
+            number: now.cuts,
+            moment: fixed.moment,
+            stretches: try_join_all((0..starts.len()).map(stretch)).await?,
+            edits: now.edits.clone(),
+            edited: now.edited,
+            numbers: catalog.numbers(catalog.database_by_id(self.database).ok_or(Setback::Again)?),
+            users: users(archive, catalog),
+            ..Cut::default()
+        })
+    }
+
+    /// By any replica that has them: a leader that was made of a snapshot may not.
+    async fn ship(&self, after: Position, reach: Reach) -> Result<(Vec<archive::Piece>, Position), Setback> {
+        let Archiving { url, timeline, cuts, .. } = self.own;
+        let task = Task::Ship { url: url.clone(), timeline: *timeline, cut: *cuts, after, reach };
+        let (mut lacks, mut awaited) = (None, None);
+        for dnode in self.node.holders(reach.vgroup) {
+            match self.node.assign(dnode, task.clone()).await {
+                Ok(Report::Shipped(log, end)) => return Ok((log, end)),
+                Ok(other) => return Err(unexpected(&other).into()),
+                Err(error) if matches!(error.state(), SqlState::SerializationFailure | SqlState::DataCorrupted) => {
+                    lacks = Some(Setback::Gap(error.to_string()));
+                }
+                // A gap is better than to wait for a dnode that may never come back.
+                Err(error) if is_away(&error) && lacks.is_some() && self.catalog.work.silent.contains_key(&dnode) => {}
+                Err(error) if is_away(&error) => awaited = Some(error.into()),
+                Err(error) => return Err(error.into()),
+            }
+        }
+        Err(awaited.or(lacks).unwrap_or_else(|| gone(reach.vgroup).into()))
+    }
+
+    /// Tells the catalog of a cut that is in the store, and then the vgroups.
+    async fn commit(&self, cut: &Cut, author: u64) -> Result<(), Setback> {
+        if !self.own.authors.contains(&cut.author) {
+            let catalog = self.node.plane().refresh().await?;
+            let now = catalog.recovery.archives.get(&self.database);
+            if now.is_none_or(|now| (now.cuts, &now.authors) != (self.own.cuts, &self.own.authors)) {
+                return Err(Setback::Again);
+            }
+            let why = "a copy of this cluster writes to the same archive: stop one of them, then set WAL_ARCHIVE to '' and back";
+            return Err(Error::new(SqlState::ObjectInUse, why).into());
+        }
+        self.say(Archived::Cut { number: cut.number, until_ms: cut.moment.began_ms, edited: cut.edited, author })
+            .await?;
+        // One that does not hear keeps more than it must, until the next cut.
+        join_all(cut.stretches.iter().map(|stretch| self.hear(stretch.vgroup.id, stretch.end.index))).await;
+        Ok(())
+    }
+}

@@ -1,0 +1,179 @@
+//! The log of a replica on its way to a store: what is kept for that, and how entries become pieces.
+//!
+//! A piece is entries one behind the other: term, node, index and length as u64, little endian, then the entry as it stands in the
+//! log, padded to 8 bytes. What only Raft understands has length 0.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use archive::{PIECE_BYTES, Piece};
+use bytes::{Buf, BufMut, Bytes};
+use model::command::{Entry, Heard, Position, Reader};
+use model::{Error, Result, VgroupId, error};
+use storage::wal::Record;
+use storage::{Halt, entry};
+
+use super::on_disk;
+use super::tasks::not_leading;
+use crate::node::Node;
+use crate::peers::recovery::{Reach, Report, Seen};
+use crate::raft::log_store::NORMAL;
+use crate::vgroup::{Replica, failed};
+
+/// Entries that a dnode keeps for readers: each takes about 100 bytes of memory.
+const KEPT_ENTRIES_MAX: u64 = 1_000_000;
+
+/// So many entries, or bytes of them, are more than bookkeeping.
+const QUIET_ENTRIES: u64 = 64;
+const QUIET_BYTES: usize = 16 << 10;
+
+fn pack(records: &[Record]) -> Vec<u8> {
+    let mut piece = Vec::with_capacity(records.iter().map(|record| record.payload.len() + 40).sum());
+    for Record { position, kind, payload } in records {
+        let payload = if *kind == NORMAL { &payload[..] } else { &[] };
+        [position.term, position.node, position.index, payload.len() as u64]
+            .into_iter()
+            .for_each(|of| piece.put_u64_le(of));
+        piece.put_slice(payload);
+        piece.resize(piece.len().next_multiple_of(8), 0);
+    }
+    piece
+}
+
+/// The entries of a piece; None is one of Raft's own.
+pub(super) fn unpack(mut piece: Bytes) -> impl Iterator<Item = Result<(Position, Option<Entry>), Halt>> {
+    let take = |piece: &mut Bytes| {
+        let mut number = || piece.try_get_u64_le().ok();
+        let position = Position { term: number()?, node: number()?, index: number()? };
+        let length = usize::try_from(number()?).ok()?;
+        let padded = length.checked_next_multiple_of(8).filter(|padded| *padded <= piece.len())?;
+        Some((position, piece.split_to(padded).slice(..length)))
+    };
+    let next = move |piece: &mut Bytes| {
+        let (position, bytes) = take(piece).ok_or_else(|| Halt::corrupt("a piece of archived log ends early"))?;
+        let entry = (!bytes.is_empty()).then(|| entry::decode(bytes)).transpose();
+        Ok((position, entry.map_err(|why| Halt::corrupt(format!("archived entry {position}: {why}")))?))
+    };
+    std::iter::from_fn(move || piece.has_remaining().then(|| next(&mut piece)))
+}
+
+fn is_within(record: &Record, reach: &Reach) -> bool {
+    let late = || record.kind == NORMAL && entry::stamp(&record.payload).is_some_and(|of| of.millis() > reach.time_ms);
+    record.position.index <= reach.least || !late()
+}
+
+/// 40001: this replica cannot continue what a store has.
+fn lacks(replica: &Replica, after: Position) -> Error {
+    let vgroup = replica.id().0;
+    if replica.group.store.log().state().purged.is_some_and(|purged| purged.index > after.index) {
+        error!(SerializationFailure, "the log of vgroup {vgroup} was not kept until the store had it")
+    } else {
+        error!(SerializationFailure, "vgroup {vgroup} has lost entries that the store has")
+    }
+}
+
+impl Node {
+    pub(super) async fn look(&self, vgroup: VgroupId, after: Option<Position>) -> Result<Seen> {
+        let replica = self.own(vgroup)?;
+        replica.group.barrier().await.map_err(not_leading)?;
+        let (epoch, position) = replica.shard.vnode().map(|vnode| (vnode.epoch(), vnode.applied())).map_err(failed)?;
+        let position = position.ok_or_else(|| not_leading(()))?;
+        let log = replica.group.store.log().clone();
+        let Some(after) = after.filter(|after| log.position_at(after.index) == Some(*after)) else {
+            return Ok(Seen { position, epoch, news: true, pressing: false });
+        };
+        let (backlog, new) = (log.backlog(after.index), position.index.saturating_sub(after.index));
+        let pressing = backlog.bytes > self.log_room() / 4 || backlog.entries > KEPT_ENTRIES_MAX / 16;
+        let is_quiet = |record: &&Record| record.kind != NORMAL || entry::is_bookkeeping(&record.payload);
+        let quiet =
+            move || Ok(log.read(after.index + 1..position.index + 1, QUIET_BYTES)?.iter().filter(is_quiet).count());
+        Ok(Seen { position, epoch, news: new > QUIET_ENTRIES || on_disk(quiet).await? as u64 != new, pressing })
+    }
+
+    pub(super) async fn ship(
+        &self,
+        url: &str,
+        (timeline, cut): (u64, u64),
+        after: Position,
+        reach: Reach,
+    ) -> Result<Report> {
+        let archive = self.archive(url)?;
+        archive.join_timeline(timeline, cut.saturating_sub(1)).await?;
+        let (log, end) = self.store_log(after, reach, |piece| archive.put_entries(timeline, cut, piece)).await?;
+        Ok(Report::Shipped(log, end))
+    }
+
+    /// Has the entries behind `after` stored, piece by piece. Gives the pieces, and the last entry in them.
+    pub(super) async fn store_log<F: Future<Output = Result<Piece>>>(
+        &self,
+        mut after: Position,
+        reach: Reach,
+        put: impl Fn(Vec<u8>) -> F,
+    ) -> Result<(Vec<Piece>, Position)> {
+        let replica = self.own(reach.vgroup)?;
+        let store = &replica.group.store;
+        let behind = || error!(CannotConnectNow, "vgroup {} lags on dnode {}", reach.vgroup.0, self.dnode().0);
+        if !replica.group.applied(reach.most.index, Duration::from_millis(self.settings.leader_wait_ms)).await {
+            return Err(behind());
+        }
+        if store.log().position_at(after.index) != Some(after) {
+            return Err(lacks(&replica, after));
+        }
+        // What a loss of power could take back would end the timeline.
+        if store.log().synced() < Some(reach.most) {
+            store.sync().await.map_err(|_| behind())?;
+        }
+        let (mut pieces, mut more) = (Vec::new(), true);
+        while more && after.index < reach.most.index {
+            let (_slot, log) = (self.recovery.shipping.acquire().await, store.log().clone());
+            let mut records = on_disk(move || log.read(after.index + 1..reach.most.index + 1, PIECE_BYTES)).await?;
+            if records.first().is_none_or(|first| first.position.index != after.index + 1) {
+                return Err(lacks(&replica, after));
+            }
+            let within = records.iter().take_while(|record| is_within(record, &reach)).count();
+            more = within == records.len();
+            records.truncate(within);
+            let Some(last) = records.last() else { break };
+            after = last.position;
+            pieces.push(put(on_disk(move || Ok(pack(&records))).await?).await?);
+        }
+        Ok((pieces, after))
+    }
+
+    /// Bytes of log that may be kept for readers: never more than are left on the disk.
+    fn log_room(&self) -> u64 {
+        self.settings.archive_log_bytes.min(self.space.free().unwrap_or(u64::MAX))
+    }
+
+    /// Purges what readers have got since the last call, and lets those go that cost too much: no write may fail for their sake.
+    pub(in crate::node) fn trim_logs(&self, replicas: &[Arc<Replica>]) {
+        // A log that fails has halted, and its group says so.
+        let kept = replicas.iter().filter_map(|replica| Some((replica.group.store.trim().ok()?, replica)));
+        let mut kept: Vec<_> = kept.filter(|(entries, _)| *entries > 0).collect();
+        kept.sort_by_key(|(entries, _)| *entries);
+        let mut all = 0;
+        for (entries, replica) in kept {
+            all += entries;
+            let store = &replica.group.store;
+            if (all > KEPT_ENTRIES_MAX || store.log().backlog(0).bytes > self.log_room()) && store.let_go().is_ok() {
+                tracing::warn!(vgroup = %replica.id(), entries, "log that no store has yet is not kept any longer");
+            }
+        }
+        replicas.iter().filter(|replica| replica.group.is_leader()).for_each(|replica| self.forget_archives(replica));
+    }
+
+    /// Keeps no more log for archives that have ended.
+    fn forget_archives(&self, replica: &Arc<Replica>) {
+        let (catalog, Ok(vnode)) = (self.catalog(), replica.shard.vnode()) else { return };
+        let known = &catalog.recovery;
+        let has_ended =
+            |number| number <= known.last_archive && known.archives.values().all(|own| own.number != number);
+        for heard in vnode.bookmarks().heard.into_values() {
+            if matches!(heard.reader, Reader::Archive(number) if has_ended(number)) {
+                let (replica, deadline) = (Arc::clone(replica), self.deadline());
+                // If it fails, the next round finds the reader again.
+                tokio::spawn(async move { replica.hear(Heard { index: Heard::ALL, ..heard }, deadline).await });
+            }
+        }
+    }
+}

@@ -1,0 +1,204 @@
+//! Data that outlives its cluster. The catalog says what is to be done (`catalog/recovery/`), so that it goes on whoever dies.
+//!
+//! | | the leader of the mnode group | the dnodes that have the vnodes |
+//! |---|---|---|
+//! | backup | `backup.rs` | `upload.rs` |
+//! | archive of the log | `archiver.rs` | `log.rs` |
+//! | restore | the catalog | `rebuild.rs` |
+//! | standby | `standby.rs` | `replay.rs` |
+//!
+//! Statements begin in `orders.rs` and `restore.rs`. `tasks.rs` carries questions between dnodes, `moment.rs` finds one moment in
+//! many logs, `progress.rs` tries again and counts, `watch.rs` says what is unprotected. Start reading at [`run`].
+
+mod archiver;
+mod backup;
+mod log;
+mod moment;
+mod orders;
+mod progress;
+mod rebuild;
+mod replay;
+mod restore;
+mod scratch;
+mod standby;
+mod tasks;
+mod upload;
+mod watch;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
+
+use archive::{Archive, Key, PIECE_BYTES, Throttle};
+use model::catalog::Defined;
+use model::recovery::RecoveryChange;
+use model::{Catalog, DatabaseId, Error, Result};
+use parking_lot::Mutex;
+use storage::Halt;
+use tokio::sync::Semaphore;
+use tokio::task::{AbortHandle, JoinSet};
+
+use super::Node;
+use crate::Settings;
+use crate::catalog::recovery::{backups, restores};
+use crate::vgroup::failed;
+use crate::world::blocking;
+
+/// Stores whose connections are kept.
+const STORES_MAX: usize = 16;
+
+/// What one dnode has in memory for all this.
+pub(super) struct Recovery {
+    /// Once it has started.
+    node: OnceLock<Weak<Node>>,
+    key: Option<Arc<Key>>,
+    stores: Mutex<BTreeMap<String, Archive>>,
+    throttle: Throttle,
+    /// Pieces of log in memory. Apart from the throttle: no backup may make an archive lag.
+    shipping: Semaphore,
+    /// One vnode is rebuilt at a time.
+    rebuilding: Semaphore,
+    /// What this process signs cuts with.
+    author: OnceLock<u64>,
+    /// By transaction.
+    tallies: Mutex<BTreeMap<u64, Arc<progress::Tally>>>,
+    exports: Mutex<BTreeMap<u64, upload::Exports>>,
+    archivers: Mutex<BTreeMap<DatabaseId, Arc<tokio::sync::Mutex<archiver::Last>>>>,
+    follower: tokio::sync::Mutex<standby::Follower>,
+}
+
+impl Recovery {
+    /// Fails if the key cannot be read.
+    pub(super) fn new(settings: &Settings) -> Result<Self> {
+        let file = Some(&settings.backup_key_file).filter(|file| !file.as_os_str().is_empty());
+        let pieces = (settings.memtable_bytes / 16 / PIECE_BYTES as u64).clamp(1, 4) as usize;
+        Ok(Self {
+            node: OnceLock::new(),
+            key: file.map(|file| Key::read(file).map(Arc::new)).transpose()?,
+            stores: Mutex::default(),
+            throttle: Throttle::new(pieces, settings.backup_bytes_per_second),
+            shipping: Semaphore::new(pieces),
+            rebuilding: Semaphore::new(1),
+            author: OnceLock::new(),
+            tallies: Mutex::default(),
+            exports: Mutex::default(),
+            archivers: Mutex::default(),
+            follower: tokio::sync::Mutex::default(),
+        })
+    }
+
+    fn forget_ended(&self, catalog: &Catalog) {
+        let goes_on = |id: &u64| catalog.work.transactions.contains_key(id) || *id > catalog.work.last_transaction;
+        self.tallies.lock().retain(|id, _| goes_on(id));
+        self.exports.lock().retain(|id, _| goes_on(id));
+        self.archivers.lock().retain(|id, _| catalog.recovery.archives.contains_key(id));
+    }
+}
+
+/// Something that this dnode works on. It may be dropped at any point.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Job {
+    Backup(u64),
+    Archive(DatabaseId),
+    Rebuild(u64),
+    Follow,
+}
+
+/// Keeps the jobs running that the catalog has for this dnode, and no others, until the shutdown.
+pub(super) async fn run(node: Arc<Node>) {
+    node.recovery.node.get_or_init(|| Arc::downgrade(&node));
+    let (mut stop, mut changes) = (node.stop.subscribe(), node.catalog.watch());
+    let (mut tasks, mut running) = (JoinSet::new(), BTreeMap::<Job, AbortHandle>::new());
+    loop {
+        let catalog = changes.borrow_and_update().clone();
+        let wanted = node.jobs(&catalog);
+        // A backup that was killed ends by itself, and says so in the store.
+        let tidies = |job: &Job| matches!(job, Job::Backup(id) if !catalog.work.transactions.contains_key(id));
+        running.iter().filter(|(job, _)| !wanted.contains(job) && !tidies(job)).for_each(|(_, task)| task.abort());
+        running.retain(|_, task| !task.is_finished());
+        while tasks.try_join_next().is_some() {}
+        for job in wanted {
+            running.entry(job).or_insert_with(|| tasks.spawn(Arc::clone(&node).work_on(job)));
+        }
+        node.recovery.forget_ended(&catalog);
+        tokio::select! {
+            biased;
+            _ = stop.wait_for(|stop| *stop) => break,
+            _ = tokio::time::timeout(node.tick(), changes.changed()) => {}
+        }
+    }
+    tasks.shutdown().await;
+}
+
+impl Node {
+    fn jobs(&self, catalog: &Catalog) -> BTreeSet<Job> {
+        let own = restores(catalog).filter(|(_, restore)| self.unbuilt(restore).next().is_some());
+        let mut jobs: BTreeSet<Job> = own.map(|(id, _)| Job::Rebuild(id)).collect();
+        if self.mnode.is_leader() {
+            jobs.extend(backups(catalog).map(|(id, _)| Job::Backup(id)));
+            jobs.extend(catalog.recovery.archives.keys().copied().map(Job::Archive));
+            jobs.extend(catalog.is_standby().then_some(Job::Follow));
+        }
+        jobs
+    }
+
+    async fn work_on(self: Arc<Self>, job: Job) {
+        match job {
+            Job::Backup(transaction) => self.back_up(transaction).await,
+            Job::Archive(database) => self.keep_archiving(database).await,
+            Job::Rebuild(transaction) => self.rebuild(transaction).await,
+            Job::Follow => self.keep_following().await,
+        }
+    }
+
+    /// The store of a URL.
+    pub(crate) fn archive(&self, url: &str) -> Result<Archive> {
+        let (key, mut stores) = (self.recovery.key.clone(), self.recovery.stores.lock());
+        if let Some(objects) = &self.world.objects {
+            return Ok(Archive::over(Arc::clone(objects), url, key));
+        }
+        if let Some(known) = stores.get(url) {
+            return Ok(known.clone());
+        }
+        let archive = Archive::open(url, Some(&self.settings.backup_dir), key)?;
+        if stores.len() == STORES_MAX {
+            stores.clear();
+        }
+        stores.insert(url.to_owned(), archive.clone());
+        Ok(archive)
+    }
+
+    /// One step of the catalog.
+    async fn record(self: &Arc<Self>, change: RecoveryChange) -> Result<Defined> {
+        self.plane().define(change.into()).await
+    }
+
+    /// The same of one that begins a transaction, which it gives.
+    async fn begin_transaction(self: &Arc<Self>, change: RecoveryChange) -> Result<u64> {
+        match self.record(change).await? {
+            Defined::Transaction(id) => Ok(id),
+            other => Err(Error::internal(format!("the mnode group answered {other:?}"))),
+        }
+    }
+
+    /// Waits for a catalog of which something holds.
+    async fn catalog_when(&self, holds: impl Fn(&Catalog) -> bool) -> Arc<Catalog> {
+        let mut changes = self.catalog.watch();
+        changes.wait_for(|catalog| holds(catalog)).await.map_or_else(|_| self.catalog(), |catalog| Arc::clone(&catalog))
+    }
+
+    /// Between two looks whether there is work.
+    fn tick(&self) -> Duration {
+        Duration::from_millis(self.settings.background_ms)
+    }
+
+    /// By the clock that stamps entries and DDL, right or not.
+    fn time_ms(&self) -> i64 {
+        self.world.clock.now_ms()
+    }
+}
+
+/// Runs what blocks on this dnode's disk.
+async fn on_disk<T: Send + 'static>(work: impl FnOnce() -> Result<T, Halt> + Send + 'static) -> Result<T> {
+    blocking(work).await.map_err(Error::internal)?.map_err(failed)
+}

@@ -1,0 +1,97 @@
+//! Statements, on the dnode that was asked. What cannot work is refused at once; the rest is written into the catalog, and goes on
+//! if the client or this dnode goes away.
+
+use std::sync::Arc;
+
+use archive::{backup_id, time};
+use model::backup::{BackupOptions, Order};
+use model::plane::Reply;
+use model::recovery::{Backup, RecoveryChange};
+use model::{DatabaseId, Result, error, level};
+
+use super::backup::databases;
+use crate::catalog::recovery::{restores, standby};
+use crate::node::Node;
+
+impl Node {
+    pub(crate) async fn carry_out(self: &Arc<Self>, order: Order) -> Result<Reply> {
+        let notes = match order {
+            Order::List(url) => {
+                let archive = self.archive(&url)?;
+                return Ok(Reply::Backups(archive.statuses(archive.backups(Vec::new()).await?).await));
+            }
+            _ if self.catalog().level < level::BACKUPS => {
+                return Err(error!(
+                    ObjectNotInPrerequisiteState,
+                    "some dnodes run an older version, which has no backups"
+                )
+                .with_hint("SHOW VERSIONS names them: upgrade them first"));
+            }
+            Order::Progress => return Ok(Reply::Progress(self.cluster_progress().await)),
+            Order::Probe(url) => {
+                return self.archive(&url)?.probe(self.world.randomness.id()).await.map(|()| Reply::Done);
+            }
+            Order::BackUp { databases, options } => self.order_backup(databases, options).await,
+            Order::Restore(order) => self.restore_databases(order).await,
+            Order::Archive { database, url, interval_s } => self.order_archive(database, url, interval_s).await,
+            Order::Promote { force } => self.promote(force).await,
+        };
+        notes.map(Reply::Notes)
+    }
+
+    async fn order_backup(self: &Arc<Self>, named: Vec<DatabaseId>, options: BackupOptions) -> Result<Vec<String>> {
+        let (archive, catalog) = (self.archive(&options.url)?, self.plane().refresh().await?);
+        let vgroups: Vec<_> =
+            databases(&catalog, &named)?.iter().flat_map(|of| &of.vgroups).map(|id| (*id, None)).collect();
+        self.glance(vgroups).await?;
+        let id = backup_id(self.time_ms(), self.world.randomness.id());
+        archive.begin(&id, self.time_ms()).await?;
+        let options = BackupOptions { url: archive.url().to_owned(), ..options };
+        let begun =
+            self.begin_transaction(RecoveryChange::BackUp(Backup { id: id.clone(), databases: named, options })).await;
+        if begun.is_err() {
+            archive.abandon(&id).await;
+        }
+        self.outcome(begun?).await
+    }
+
+    async fn order_archive(
+        self: &Arc<Self>,
+        database: DatabaseId,
+        url: Option<String>,
+        interval_s: Option<u32>,
+    ) -> Result<Vec<String>> {
+        let url = match url {
+            Some(url) if !url.is_empty() => Some(self.archive(&url)?.url().to_owned()),
+            other => other,
+        };
+        let mut notes = Vec::new();
+        if url.is_some()
+            && let Err(error) = self.ask_for_cut(database).await
+        {
+            notes.push(format!("the archive so far lacks the last writes: {error}"));
+        }
+        self.record(RecoveryChange::Archive { database, url, interval_s, timeline: self.world.randomness.id() })
+            .await?;
+        if !self.await_base(database).await {
+            notes.push("nothing can be restored until the first base is made: see SHOW WAL ARCHIVE".to_owned());
+        }
+        Ok(notes)
+    }
+
+    async fn promote(self: &Arc<Self>, force: bool) -> Result<Vec<String>> {
+        let mut catalog = self.plane().refresh().await?;
+        if catalog.is_standby() && !force {
+            let way_out = "The store may have more. PROMOTE STANDBY FORCE goes on with what is here";
+            catalog = self.catch_up().await.map_err(|error| error.with_hint(way_out))?;
+        }
+        let followed = &catalog.recovery.standby.as_ref().ok_or_else(standby::none)?.databases;
+        self.record(RecoveryChange::Promote).await?;
+        let notes = followed.iter().map(|(name, own)| format!("database \"{name}\" as of {}", time(own.until_ms)));
+        let missing =
+            restores(&catalog).map(|(_, of)| &of.slice.database.name).filter(|name| !followed.contains_key(*name));
+        let notes = notes
+            .chain(missing.map(|name| format!("database \"{name}\" was not here yet: RESTORE DATABASE brings it")));
+        Ok(notes.chain(["see that the old cluster stays down, and set WAL_ARCHIVE here".to_owned()]).collect())
+    }
+}

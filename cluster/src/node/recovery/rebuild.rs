@@ -1,0 +1,280 @@
+//! One dnode's share of a restore. Each replica is made of the files of a base, opened as what it was, and given the archived
+//! entries; where its vgroup was split on the way, it is too. Then it becomes a vnode of the new database.
+//!
+//! Apply is deterministic, so all replicas come out the same without a word to each other.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use archive::{Archive, Leg, Part, Route, bytes_of, time};
+use bytes::Bytes;
+use futures::{StreamExt, stream};
+use model::catalog::Vgroup;
+use model::command::{Arrived, Operation, Reader};
+use model::recovery::{RecoveryChange, Restore};
+use model::{Error, Result, SqlState, Suid, VgroupId, error};
+use storage::Halt;
+use storage::vnode::{Adoption, Bookmarks, StorageEnv, Vnode, VnodeOptions};
+
+use super::log::unpack;
+use super::on_disk;
+use super::progress::Tally;
+use super::scratch::Scratch;
+use crate::catalog::recovery::restores;
+use crate::node::Node;
+use crate::node::place::vnode_options;
+use crate::node::splitter::BEGIN;
+
+/// Pieces of log that are fetched ahead.
+const AHEAD: usize = 4;
+
+impl Node {
+    /// The replicas of a restore that this dnode has yet to build.
+    pub(super) fn unbuilt<'a>(&'a self, restore: &'a Restore) -> impl Iterator<Item = (&'a Vgroup, u64)> {
+        restore.slice.vgroups.iter().filter_map(|vgroup| {
+            let own = vgroup.vnodes().find(|replica| replica.dnode == self.dnode())?;
+            (!restore.built.contains_key(&own.id)).then_some((vgroup, own.id))
+        })
+    }
+
+    pub(super) async fn rebuild(self: &Arc<Self>, transaction: u64) {
+        let catalog = self.catalog();
+        let Some((_, restore)) = restores(&catalog).find(|(id, _)| *id == transaction) else { return };
+        if let Err(error) = self.rebuild_all(transaction, restore).await {
+            self.give_up(transaction, error).await;
+        }
+    }
+
+    async fn rebuild_all(self: &Arc<Self>, transaction: u64, restore: &Arc<Restore>) -> Result<()> {
+        let archive = self.archive(&restore.options.url)?;
+        let route = self.persist(transaction, || archive.route(&restore.point)).await?;
+        let builder = Builder { node: self, restore, archive, route, tally: self.tally(transaction) };
+        let mut replicas = Vec::new();
+        for (vgroup, replica) in self.unbuilt(restore) {
+            let (part, legs) = builder.route.legs(vgroup.hash_begin)?;
+            replicas.push((vgroup, replica, bytes_of(part.pieces().chain(legs[1..].iter().flat_map(|leg| leg.log)))));
+        }
+        let (mut done, all) = (0, replicas.iter().map(|(.., bytes)| bytes).sum());
+        for (vgroup, replica, bytes) in replicas {
+            let build = || {
+                builder.tally.set(done, all);
+                builder.build(vgroup)
+            };
+            let built =
+                RecoveryChange::Built { transaction, replica, damaged: self.persist(transaction, build).await? };
+            self.persist(transaction, || self.record(built.clone())).await?;
+            done += bytes;
+        }
+        Ok(())
+    }
+}
+
+struct Builder<'a> {
+    node: &'a Arc<Node>,
+    restore: &'a Arc<Restore>,
+    archive: Archive,
+    route: Route,
+    tally: Arc<Tally>,
+}
+
+impl Builder<'_> {
+    /// Gives what the replica lacks.
+    async fn build(&self, vgroup: &Vgroup) -> Result<Vec<String>> {
+        let _turn = self.node.recovery.rebuilding.acquire().await;
+        let (part, legs) = self.route.legs(vgroup.hash_begin)?;
+        let mut damaged = Vec::new();
+        let draft = self.fetch(vgroup.id, part, legs[0].vgroup, &mut damaged).await?;
+        let mut draft = self.replay(draft, &legs, &mut damaged).await?;
+        // The last split may lie behind the last entry.
+        if let Some(last) = legs.last().map(|leg| leg.vgroup.clone()) {
+            draft = on_disk(move || draft.narrow(&last)).await?;
+        }
+        // It comes to its end, whoever waits for it.
+        let installed = tokio::spawn(install(Arc::clone(self.node), draft, Arc::clone(self.restore), vgroup.clone()));
+        installed.await.map_err(Error::internal)??;
+        Ok(damaged)
+    }
+
+    /// Notes what is lost with a damaged piece, if that was allowed.
+    fn skip(&self, error: Error, lost: String, damaged: &mut Vec<String>) -> Result<()> {
+        if error.state() != SqlState::DataCorrupted {
+            return Err(error);
+        }
+        if !self.restore.options.skip_damaged {
+            let way_out = "Take another backup, or WITH (DAMAGED = 'skip') to have all the rest";
+            return Err(error.with_detail(format!("It costs {lost}.")).with_hint(way_out));
+        }
+        damaged.push(format!("damaged in the store, and left out: {lost}"));
+        Ok(())
+    }
+
+    async fn fetch(&self, id: VgroupId, part: &Part, source: &Vgroup, damaged: &mut Vec<String>) -> Result<Draft> {
+        let Self { node, archive, tally, .. } = self;
+        let (needed, free) = (bytes_of(part.pieces()), node.space.free().unwrap_or(u64::MAX));
+        // Other databases must go on.
+        if needed > free - free / 8 {
+            let (dnode, free, needed) = (node.dnode().0, free >> 20, needed >> 20);
+            return Err(error!(DiskFull, "dnode {dnode} has {free} MiB free, and a restored vgroup takes {needed}"));
+        }
+        let (folder, throttle) = (node.scratch(id, "restore")?, &node.recovery.throttle);
+        let (meta, mut runs) = (folder.0.join("meta"), Vec::new());
+        archive.get_file(&part.meta, &meta, throttle, &tally.done).await.map_err(|error| {
+            error.with_detail(format!(
+                "It has the tables of vgroup {}: only another backup can replace it.",
+                source.id.0
+            ))
+        })?;
+        let database = &self.restore.slice.database;
+        for (number, run) in part.runs.iter().enumerate() {
+            let path = folder.0.join(format!("run-{number}"));
+            let lost = format!("{} in vgroup {}", run.describe(database.options.precision), source.id.0);
+            match archive.get_file(&run.pieces, &path, throttle, &tally.done).await {
+                Ok(()) => runs.push(path),
+                Err(error) => self.skip(error, lost, damaged)?,
+            }
+        }
+        let options =
+            VnodeOptions { vgroup: id, database: source.database, ..vnode_options(&node.settings, database, source) };
+        // Nobody flushes it when the memtables of the dnode are crowded.
+        let options = VnodeOptions { flush_bytes_max: options.flush_bytes_max / 2, ..options };
+        let (source, env, kept) = (source.id, Arc::clone(&node.env), self.restore.suids.keys().copied().collect());
+        on_disk(move || {
+            let directory = folder.0.join(source.0.to_string());
+            Vnode::import(&directory, &meta, &runs, &options, &env)?;
+            let vnode = Vnode::open(&directory, options.clone(), Arc::clone(&env))?;
+            Ok(Draft { vnode, source, options, env, kept, folder })
+        })
+        .await
+    }
+
+    async fn replay(&self, mut draft: Draft, legs: &[Leg<'_>], damaged: &mut Vec<String>) -> Result<Draft> {
+        let pieces: Vec<_> = legs.iter().flat_map(|leg| leg.log.iter().map(move |piece| (leg, piece))).collect();
+        let mut contents =
+            stream::iter(0..pieces.len()).map(|at| self.archive.piece(pieces[at].1)).buffered(AHEAD).enumerate();
+        while let Some((at, content)) = contents.next().await {
+            let (leg, piece) = pieces[at];
+            let content = match content {
+                Ok(content) => content,
+                Err(error) => {
+                    let lost = format!("what vgroup {} got after {}", leg.vgroup.id.0, time(leg.since_ms));
+                    return self.skip(error, lost, damaged).map(|()| draft);
+                }
+            };
+            let (source, time_ms) = (leg.vgroup.clone(), leg.time_ms);
+            let goes_on;
+            (goes_on, draft) = on_disk(move || {
+                let draft = draft.narrow(&source)?;
+                Ok((draft.apply(content, time_ms)?, draft))
+            })
+            .await?;
+            self.tally.add(piece.bytes);
+            if !goes_on {
+                break;
+            }
+        }
+        Ok(draft)
+    }
+}
+
+/// A vnode of the old database, on its way through the archived log. All that it does blocks.
+struct Draft {
+    vnode: Arc<Vnode>,
+    /// Whose entries it takes.
+    source: VgroupId,
+    options: VnodeOptions,
+    env: Arc<StorageEnv>,
+    /// Relations that the catalog had in the end. It decides, though by its own clock a vgroup may have dropped one before.
+    kept: BTreeSet<Suid>,
+    folder: Scratch,
+}
+
+impl Draft {
+    /// Applies the entries of a piece up to a time. Whether that is still to come.
+    fn apply(&self, piece: Bytes, time_ms: Option<i64>) -> Result<bool, Halt> {
+        #[cfg(test)]
+        let time_ms = time_ms.filter(|_| !crate::tests::simulation::rules::Rule::RestoresEndInTime.is_broken());
+        for next in unpack(piece) {
+            let ((position, entry), applied) = (next?, self.vnode.applied().unwrap_or(BEGIN));
+            if position == applied || position.index < applied.index {
+                continue;
+            }
+            if position.index != applied.index + 1 {
+                return Err(Halt::corrupt(format!(
+                    "the archived log of vgroup {}: {position} follows {applied}",
+                    self.source.0
+                )));
+            }
+            match entry {
+                None => self.vnode.apply_blank(position)?,
+                Some(entry)
+                    if !entry.is_bookkeeping() && time_ms.is_some_and(|time_ms| entry.stamp.millis() > time_ms) =>
+                {
+                    return Ok(false);
+                }
+                Some(mut entry) => {
+                    entry
+                        .operations
+                        .retain(|of| !matches!(of, Operation::DropRelation { suid } if self.kept.contains(suid)));
+                    self.vnode.apply(position, &entry)?;
+                }
+            }
+        }
+        Ok(true)
+    }
+
+    /// Closes the vnode, and gives a checkpoint with all that it has.
+    fn close(&self) -> Result<PathBuf, Halt> {
+        let copy = self.vnode.dir().with_extension("copy");
+        self.vnode.flush()?;
+        self.vnode.checkpoint(&copy)?;
+        self.vnode.close();
+        Ok(copy)
+    }
+
+    /// Becomes a vgroup that was split off its own, if it is another one.
+    fn narrow(mut self, heir: &Vgroup) -> Result<Self, Halt> {
+        if heir.id != self.source {
+            (self.source, self.options.hash_begin, self.options.hash_end) = (heir.id, heir.hash_begin, heir.hash_end);
+            let directory = self.folder.0.join(heir.id.0.to_string());
+            Vnode::split_off(&self.close()?, &directory, &self.options, (BEGIN, Bytes::new()), &self.env)?;
+            self.vnode = Vnode::open(&directory, self.options.clone(), Arc::clone(&self.env))?;
+        }
+        Ok(self)
+    }
+
+    fn adoption(&self, restore: &Restore) -> Adoption {
+        let mut bookmarks = Bookmarks::default();
+        if restore.follow.is_none() {
+            return Adoption { suids: Some(restore.suids.clone()), bookmarks };
+        }
+        let (index, hlc) = (self.vnode.applied().unwrap_or(BEGIN).index, self.vnode.clock());
+        bookmarks.note(&Operation::Arrived(Arrived {
+            source: Reader::Standby,
+            vgroup: self.source,
+            index,
+            part: 0,
+            hlc,
+        }));
+        Adoption { suids: None, bookmarks }
+    }
+}
+
+/// Makes a draft this dnode's replica of a new vgroup, if that is still wanted.
+async fn install(node: Arc<Node>, draft: Draft, restore: Arc<Restore>, vgroup: Vgroup) -> Result<()> {
+    let (copy, draft) = on_disk(move || Ok((draft.close()?, draft))).await?;
+    let _changing = node.changing.lock().await;
+    let (catalog, database) = (node.catalog(), &restore.slice.database);
+    if catalog.parts().all(|part| part.id != vgroup.id) {
+        return Ok(());
+    }
+    let (options, adoption) = (vnode_options(&node.settings, database, &vgroup), draft.adoption(&restore));
+    let make = move |directory: &Path, begin| {
+        // All of it: its folder must last until here.
+        let draft = draft;
+        Vnode::split_off(&copy, directory, &draft.options, begin, &draft.env)?;
+        Vnode::adopt(directory, &options, &adoption, &draft.env)
+    };
+    let made = node.make_part((&catalog, database, &vgroup), make).await;
+    made.map_err(|fault| fault.downcast().unwrap_or_else(|fault| error!(IoError, "dnode {}: {fault}", node.dnode().0)))
+}

@@ -1,0 +1,64 @@
+//! A standby's vgroup takes the entries of its source into its own log, so it has as many replicas as it likes. Each keeps its stamp
+//! and its epoch, and so is applied, refused or known for a repetition as it was there.
+
+use archive::Piece;
+use model::command::{Arrived, Entry, Operation, Reader, Stamp};
+use model::{DatabaseId, Error, Result, VgroupId, fail};
+use storage::wal::RECORD_PAYLOAD_BYTES_MAX;
+
+use super::log::unpack;
+use super::on_disk;
+use super::tasks::not_leading;
+use crate::catalog::recovery::standby;
+use crate::catalog::split::gone;
+use crate::node::Node;
+use crate::vgroup::{Replica, failed};
+
+/// An entry of `vgroup` as one of `database`, which says where it stood. Of Raft's own ones only that is left.
+fn foreign(entry: Option<Entry>, vgroup: VgroupId, index: u64, database: DatabaseId) -> Entry {
+    let mut entry = entry.unwrap_or(Entry { stamp: Stamp::default(), database, epoch: 0, operations: Vec::new() });
+    entry.operations.retain(|operation| !operation.is_bookmark());
+    let arrived = Arrived { source: Reader::Standby, vgroup, index, part: 0, hlc: entry.stamp.hlc };
+    entry.operations.push(Operation::Arrived(arrived));
+    Entry { database, ..entry }
+}
+
+/// The last entry of its source that a replica has applied.
+fn arrived(replica: &Replica, source: VgroupId) -> Result<u64> {
+    let known = replica.shard.vnode().map_err(failed)?.bookmarks().arrived.remove(&(Reader::Standby, source));
+    known.map(|known| known.index).ok_or_else(|| Error::internal(format!("{} does not follow {source}", replica.id())))
+}
+
+impl Node {
+    pub(super) async fn replay(&self, vgroup: VgroupId, source: VgroupId, log: &[Piece]) -> Result<()> {
+        let replica = self.own(vgroup)?;
+        for piece in log {
+            replica.group.barrier().await.map_err(not_leading)?;
+            let (_slot, catalog) = (self.recovery.shipping.acquire().await, self.catalog());
+            let url = &catalog.recovery.standby.as_ref().ok_or_else(standby::none)?.options.url;
+            let database = catalog.vgroups.get(&vgroup).ok_or_else(|| gone(vgroup))?.database;
+            self.has_space_for_vnodes(0)?;
+            let (content, mut last) = (self.archive(url)?.piece(piece).await?, arrived(&replica, source)?);
+            let encode = move |index, entry| (index, storage::entry::encode(&foreign(entry, source, index, database)));
+            let entries =
+                on_disk(move || unpack(content).map(|of| of.map(|(at, entry)| encode(at.index, entry))).collect());
+            let (entries, mut proposed): (Vec<_>, _) = (entries.await?, None);
+            for (index, bytes) in entries {
+                if index > last + 1 || bytes.len() > RECORD_PAYLOAD_BYTES_MAX {
+                    fail!(DataCorrupted, "archived entry {index} of vgroup {} cannot follow entry {last}", source.0);
+                }
+                if index > last {
+                    (last, proposed) = (index, Some(replica.group.propose(bytes).await.map_err(not_leading)?));
+                }
+            }
+            if let Some(proposed) = proposed {
+                replica.group.answer_to(proposed, self.deadline()).await.map_err(not_leading)?;
+            }
+            if arrived(&replica, source)? < last {
+                return Err(not_leading("it lost the leadership in between"));
+            }
+        }
+        // Whatever the WAL level: the catalog is going to say that these entries are here.
+        replica.group.store.sync().await.map_err(not_leading)
+    }
+}

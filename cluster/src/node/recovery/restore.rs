@@ -1,0 +1,190 @@
+//! RESTORE, on the dnode that was asked: finds the routes, refuses what would not do, begins a transaction for each database and
+//! waits for them.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use archive::{Archive, Choice, Manifest, Route, Saved, choose, time};
+use futures::future::join_all;
+use model::backup::{RestoreOptions, RestoreOrder};
+use model::recovery::{RecoveryChange, Restore, Slice};
+use model::{Catalog, Result, VgroupId, error};
+use storage::wal::RECORD_PAYLOAD_BYTES_MAX;
+
+use crate::catalog::recovery::is_untouched;
+use crate::node::Node;
+use crate::peers::recovery::{Report, Task};
+use crate::plane::Plane;
+use crate::raft::types::encode;
+
+/// Bytes of the definitions of one database: they are one entry of the mnode group's log.
+const SLICE_BYTES_MAX: usize = RECORD_PAYLOAD_BYTES_MAX - (1 << 20);
+
+const NO_USERS: &str = "the store has no users, since it is not encrypted: CREATE USER makes them here";
+
+/// Refuses a database that could not be restored.
+pub(super) fn check_size(slice: &Slice) -> Result<()> {
+    if encode(slice).len() <= SLICE_BYTES_MAX {
+        return Ok(());
+    }
+    let (name, most) = (&slice.database.name, SLICE_BYTES_MAX >> 20);
+    Err(error!(ProgramLimitExceeded, "the tables and views of database \"{name}\" take more than {most} MiB to define")
+        .with_hint("Child tables do not count: put tables with the same columns under a super table"))
+}
+
+/// Whether a restore of the cluster takes a database along: every cluster has an empty `postgres` of its own.
+pub(super) fn is_worth(base: &Saved) -> bool {
+    base.link.is_some() || !is_untouched(&base.slice.database)
+}
+
+/// The change that begins to restore the end of a route under a name.
+pub(super) fn proposal(route: &Route, name: &str, options: &RestoreOptions, follow: bool) -> Result<RecoveryChange> {
+    let mut slice = route.slice();
+    name.clone_into(&mut slice.database.name);
+    check_size(&slice)?;
+    let (options, point, follow) = (options.clone(), route.point(), follow.then(|| route.followed()));
+    Ok(RecoveryChange::Restore(Box::new(Restore {
+        options,
+        point,
+        slice,
+        follow,
+        suids: BTreeMap::new(),
+        built: BTreeMap::new(),
+    })))
+}
+
+/// Refuses changes of which the catalog would refuse one, before any is made.
+fn rehearse<'a>(catalog: &Catalog, changes: impl IntoIterator<Item = &'a RecoveryChange>) -> Result<()> {
+    let apply = |catalog, change: &RecoveryChange| Ok(crate::catalog::apply(&catalog, &change.clone().into(), 0)?.0);
+    changes.into_iter().try_fold(catalog.clone(), apply).map(drop)
+}
+
+/// KEEP counts from now on. Refuses what it would take more than a day of rows from at once.
+fn check_keep(route: &Route, now_ms: i64) -> Result<()> {
+    const DAY_MS: i64 = 86_400_000;
+    let (database, oldest) = (route.slice().database, route.oldest_tick());
+    if oldest >= database.options.keep_floor(now_ms - DAY_MS) {
+        return Ok(());
+    }
+    let days = (now_ms - oldest / (database.options.precision.ticks_per_second() / 1_000)) / DAY_MS + 2;
+    Err(error!(InvalidParameterValue, "rows of database \"{}\" are older than its KEEP allows by now", database.name)
+        .with_hint(format!("WITH (KEEP = {days}d) brings back all of them; a shorter one lets the oldest go")))
+}
+
+/// Refuses a route that ends before it should. Gives what the user has agreed to do without.
+fn check_end(route: &Route, base: &Saved, order: &RestoreOrder) -> Result<Option<String>> {
+    let (name, end) = (base.name(), time(route.reached_ms()));
+    if let Some(error) = &route.damage {
+        let lost = format!("what \"{name}\" got after {end}");
+        if order.options.skip_damaged {
+            return Ok(Some(format!("damaged in the store, and left out: {lost}")));
+        }
+        return Err(error
+            .clone()
+            .with_detail(format!("It costs {lost}."))
+            .with_hint("WITH (DAMAGED = 'skip') ends there"));
+    }
+    let Some(asked) = order.time_ms.filter(|asked| *asked > route.reached_ms()) else { return Ok(None) };
+    let why = match base.link {
+        None => format!("The backup before is of {end}, and the log was not archived there."),
+        Some(_) if route.is_dropped() => format!("It was dropped just after {end}."),
+        Some(_) => format!("Its archived log ends at {end}, or has a gap from there on."),
+    };
+    Err(error!(InvalidParameterValue, "the store does not have database \"{name}\" as of {}", time(asked))
+        .with_detail(why)
+        .with_hint("SHOW BACKUPS FROM 'url' tells which times it has; without TO TIMESTAMP you get the last"))
+}
+
+impl Node {
+    pub(super) async fn restore_databases(self: &Arc<Self>, mut order: RestoreOrder) -> Result<Vec<String>> {
+        let archive = self.archive(&order.options.url)?;
+        archive.url().clone_into(&mut order.options.url);
+        let found = archive.backups(Vec::new()).await?;
+        let (database, renamed) = order.database.as_ref().map(|(old, new)| (old.as_str(), new.as_str())).unzip();
+        let mut bases = choose(
+            &found,
+            Choice { database, backup: order.backup.as_deref(), cluster: None, time_ms: order.time_ms },
+        )?;
+        let (cluster, mut users) =
+            (bases[0].0.cluster, bases[0].0.users.clone().map(|all| (bases[0].0.moment.ended_ms, all)));
+        bases.retain(|(_, base)| database.is_some() || is_worth(base));
+        let (mut changes, mut names, mut notes) = (Vec::new(), Vec::new(), Vec::new());
+        for (manifest, base) in bases {
+            let route = self.find_route(&archive, manifest, base, &order).await?;
+            if database.is_none() && route.is_dropped() {
+                continue;
+            }
+            let name = renamed.unwrap_or(base.name());
+            notes.push(format!("database \"{name}\" as of {}, from backup {}", time(route.reached_ms()), manifest.id));
+            notes.extend(check_end(&route, base, &order)?);
+            if order.follow && base.link.is_none() {
+                notes.push(format!("the log of \"{name}\" is not archived there: only newer backups bring it on"));
+            } else if !order.follow && order.options.keep_minutes.is_none() {
+                check_keep(&route, self.time_ms())?;
+            }
+            let newer = route.users().map(|all| (route.reached_ms(), all.clone()));
+            users = users.into_iter().chain(newer).max_by_key(|(time_ms, _)| *time_ms);
+            changes.push(proposal(&route, name, &order.options, order.follow)?);
+            names.push(name);
+        }
+        notes.extend((database.is_none() && users.is_none()).then(|| NO_USERS.to_owned()));
+        let follow = order.follow.then(|| RecoveryChange::Follow(order.options.clone(), cluster));
+        rehearse(&*self.plane().refresh().await?, follow.iter().chain(&changes))?;
+        if let Some(follow) = follow {
+            self.record(follow).await?;
+            self.catch_up()
+                .await
+                .map_err(|error| error.with_detail("The cluster is a standby now, and goes on trying."))?;
+        } else {
+            if let Some((time_ms, users)) = users.filter(|_| database.is_none()) {
+                self.record(RecoveryChange::Users(users, time_ms)).await?;
+            }
+            notes.extend(self.run_restores(changes).await?);
+        }
+        for name in names {
+            // It is restored, and its leaders come when they come.
+            let led = Plane { node: Arc::clone(self) }.wait_for_leaders(name).await;
+            notes.extend(led.err().map(|error| error.to_string()));
+        }
+        Ok(notes)
+    }
+
+    async fn find_route(
+        self: &Arc<Self>,
+        archive: &Archive,
+        manifest: &Manifest,
+        base: &Saved,
+        order: &RestoreOrder,
+    ) -> Result<Route> {
+        let mut route = Route::new(manifest, base, order.time_ms);
+        if order.backup.is_some() && order.time_ms.is_none() {
+            return Ok(route);
+        }
+        let (catalog, database) = (self.catalog(), base.slice.database.id);
+        let own = catalog
+            .recovery
+            .archives
+            .get(&database)
+            .filter(|own| base.link.is_some_and(|of| of.timeline == own.timeline));
+        if own.is_some_and(|own| order.time_ms.is_none_or(|asked| asked > own.until_ms)) {
+            // The database may be restored because it has no leaders any more. The user hears how far the route leads.
+            let _ = self.ask_for_cut(database).await;
+        }
+        archive.extend(&mut route).await?;
+        Ok(route)
+    }
+
+    /// Each database stands for itself: one that fails leaves the others restored.
+    async fn run_restores(self: &Arc<Self>, changes: Vec<RecoveryChange>) -> Result<Vec<String>> {
+        let run = |change| async move { self.outcome(self.begin_transaction(change).await?).await };
+        Ok(join_all(changes.into_iter().map(run)).await.into_iter().collect::<Result<Vec<_>>>()?.concat())
+    }
+
+    /// Waits until this standby has all that its store has.
+    pub(super) async fn catch_up(self: &Arc<Self>) -> Result<Arc<Catalog>> {
+        while let Report::Behind = self.assign_to_leader(VgroupId::MNODE, Task::CatchUp).await? {
+            tokio::time::sleep(self.tick() / 4).await;
+        }
+        self.plane().refresh().await
+    }
+}

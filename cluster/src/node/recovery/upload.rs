@@ -1,0 +1,89 @@
+//! One dnode's share of a backup: the files of its vnodes are linked into a folder, and go to the store from there.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use archive::{Known, Part, Piece, Run, bytes_of};
+use model::{Result, VgroupId, error};
+use storage::vnode::{Export, ExportedRun};
+
+use super::on_disk;
+use super::scratch::Scratch;
+use crate::catalog::recovery::backups;
+use crate::node::Node;
+use crate::peers::recovery::{Attempt, Reach, Report};
+use crate::vgroup::failed;
+
+/// What is set aside for one attempt.
+pub(super) struct Exports {
+    attempt: Attempt,
+    vnodes: BTreeMap<VgroupId, (Export, Scratch)>,
+    /// Keep the logs behind them.
+    holds: Vec<Arc<()>>,
+}
+
+impl Node {
+    pub(super) async fn export(self: &Arc<Self>, attempt: Attempt, vgroups: Vec<VgroupId>) -> Result<()> {
+        self.plane().refresh().await?;
+        let (mut exports, mut bytes) = (Exports { attempt, vnodes: BTreeMap::new(), holds: Vec::new() }, 0);
+        for vgroup in vgroups {
+            let replica = self.own(vgroup)?;
+            exports.holds.push(replica.group.store.hold());
+            let (vnode, folder) = (replica.shard.vnode().map_err(failed)?, self.scratch(vgroup, "backup")?);
+            let (export, folder) = on_disk(move || Ok((vnode.export(&folder.0)?, folder))).await?;
+            let files = export.runs.iter().map(|run| &run.file.path).chain([&export.meta]);
+            bytes += files.filter_map(|path| path.metadata().ok()).map(|file| file.len()).sum::<u64>();
+            exports.vnodes.insert(vgroup, (export, folder));
+        }
+        self.tally(attempt.transaction).set(0, bytes);
+        self.recovery.exports.lock().insert(attempt.transaction, exports);
+        Ok(())
+    }
+
+    pub(super) async fn upload(&self, attempt: Attempt, reaches: Vec<Reach>, mut before: Vec<Run>) -> Result<Report> {
+        let lost = || error!(CannotConnectNow, "dnode {} has set nothing aside for this backup", self.dnode().0);
+        let exports = self.recovery.exports.lock().remove(&attempt.transaction);
+        let Exports { mut vnodes, holds, .. } = exports.filter(|of| of.attempt == attempt).ok_or_else(lost)?;
+        let catalog = self.catalog();
+        let (_, backup) = backups(&catalog).find(|(id, _)| *id == attempt.transaction).ok_or_else(lost)?;
+        let archive = self.archive(&backup.options.url)?;
+        archive.join(&backup.id).await?;
+        let known = if backup.options.full { Known::default() } else { archive.known().await? };
+        // The logs first: they are kept meanwhile, and files may take hours.
+        let mut pending = Vec::with_capacity(reaches.len());
+        for reach in reaches {
+            let (export, folder) = vnodes.remove(&reach.vgroup).ok_or_else(lost)?;
+            let after = export.position.ok_or_else(lost)?;
+            let (log, _) = self.store_log(after, reach, |piece| archive.put_piece(piece, &known)).await?;
+            #[cfg(test)]
+            let log =
+                if crate::tests::simulation::rules::Rule::BackupsReachTheirMoment.is_broken() { vec![] } else { log };
+            pending.push((reach.vgroup, export, log, folder));
+        }
+        drop(holds);
+        let (tally, throttle, mut parts) = (self.tally(attempt.transaction), &self.recovery.throttle, Vec::new());
+        before.extend(tally.uploaded.lock().iter().cloned());
+        let stored = before.into_iter().filter(|run| run.pieces.iter().all(|piece| known.has(piece)));
+        let mut stored: BTreeMap<String, Vec<Piece>> =
+            stored.filter_map(|run| Some((run.origin?, run.pieces))).collect();
+        for (vgroup, export, log, _folder) in pending {
+            let mut runs = Vec::with_capacity(export.runs.len());
+            for ExportedRun { file, rows, times } in export.runs {
+                let same = file.origin.as_ref().and_then(|origin| stored.remove(origin));
+                let is_new = same.is_none();
+                let pieces = match same.inspect(|pieces| tally.add(bytes_of(pieces))) {
+                    Some(pieces) => pieces,
+                    None => archive.put_file(&file.path, &known, throttle, &tally.done).await?,
+                };
+                let run = Run { pieces, origin: file.origin, rows, times };
+                tally.uploaded.lock().extend(is_new.then(|| run.clone()));
+                runs.push(run);
+                // What a merge has replaced meanwhile keeps its place on the disk no longer than it must.
+                on_disk(move || Ok(std::fs::remove_file(file.path).ok())).await?;
+            }
+            let meta = archive.put_file(&export.meta, &known, throttle, &tally.done).await?;
+            parts.push(Part { vgroup, dnode: self.dnode(), meta, runs, log });
+        }
+        Ok(Report::Uploaded(parts, known.added()))
+    }
+}

@@ -1,0 +1,68 @@
+//! What a disaster would cost now, for alerts and metrics. It is all in the catalog, so every dnode can tell.
+
+use model::Catalog;
+use model::recovery::{Archiving, Health};
+
+use super::archiver::BASE_MS;
+use crate::catalog::recovery::is_untouched;
+use crate::node::Node;
+use crate::node::alerts::Wrong;
+
+/// How long a cut may take beyond its interval.
+const LATE_MS: i64 = 60_000;
+
+fn archived(catalog: &Catalog) -> impl Iterator<Item = (&String, &Archiving)> {
+    catalog.databases.iter().filter_map(|(name, database)| Some((name, catalog.recovery.archives.get(&database.id)?)))
+}
+
+fn trouble(own: &Archiving, now_ms: i64) -> Option<String> {
+    let lag_ms = own.lag_ms(now_ms);
+    match (&own.health, own.bases_ms, own.gaps.last()) {
+        (Health::Failing(why), ..) => Some(format!("fails: {why}")),
+        (_, None, Some(gap)) => Some(format!("has a gap until its next base: {}", gap.reason)),
+        (_, None, None) => Some("has no base yet".to_owned()),
+        (_, Some((_, newest_ms)), _) if now_ms - newest_ms > 2 * BASE_MS => {
+            Some("has got no base for two days".to_owned())
+        }
+        _ => (lag_ms > i64::from(own.interval_s) * 1_000 + LATE_MS).then(|| format!("is {} s behind", lag_ms / 1_000)),
+    }
+}
+
+impl Node {
+    /// Milliseconds since each database was backed up, or else created.
+    pub(in crate::node) fn backup_ages(&self) -> Vec<(String, i64)> {
+        let (catalog, now_ms) = (self.catalog(), self.time_ms());
+        let own = catalog.databases.values().filter(|database| !is_untouched(database) && !catalog.is_standby());
+        own.map(|of| (of.name.clone(), now_ms - catalog.recovery.backed_up.get(&of.id).unwrap_or(&of.created_ms)))
+            .collect()
+    }
+
+    /// Milliseconds that each archive of a log is behind.
+    pub(in crate::node) fn archive_lags(&self) -> Vec<(String, i64)> {
+        archived(&self.catalog()).map(|(name, own)| (name.clone(), own.lag_ms(self.time_ms()))).collect()
+    }
+
+    pub(in crate::node) fn unprotected(&self, catalog: &Catalog) -> Vec<Wrong> {
+        let most = self.settings.backup_age_max_s;
+        let old = self
+            .backup_ages()
+            .into_iter()
+            .filter(|(_, ms)| most > 0 && u64::try_from(ms / 1_000).is_ok_and(|s| s >= most));
+        let old = old.map(|(name, ms)| format!("database \"{name}\" has had no backup for {} s", ms / 1_000));
+        let failing = archived(catalog).filter_map(|(name, own)| {
+            Some(format!("the archive of the log of \"{name}\" {}", trouble(own, self.time_ms())?))
+        });
+        let stuck = catalog
+            .recovery
+            .standby
+            .iter()
+            .flat_map(|own| &own.trouble)
+            .map(|why| format!("the standby is stuck: {why}"));
+        let all: [(_, Vec<String>); 3] =
+            [("backup", old.collect()), ("archive", failing.collect()), ("standby", stuck.collect())];
+        all.into_iter()
+            .filter(|(_, said)| !said.is_empty())
+            .map(|(name, said)| (self.dnode(), name, said.join("; ")))
+            .collect()
+    }
+}

@@ -1,0 +1,59 @@
+//! Backups of three dnodes: whoever dies, the next one has all rows; and a folder that not all of them see is refused.
+
+use archive::Manifest;
+use model::backup::{BackupOptions, Order, RestoreOrder};
+use model::options::DatabaseOptions;
+use model::schema::RelationKind;
+use model::{DatabaseId, SqlState};
+
+use super::cluster::Cluster;
+use super::dnode::{create, create_database, read, rows, write};
+use crate::peers::local::LocalNetwork;
+
+async fn back_up(cluster: &Cluster, at: usize, database: DatabaseId) -> model::Result<Manifest> {
+    let node = cluster.node(at);
+    node.carry_out(Order::BackUp { databases: vec![database], options: BackupOptions::default() }).await?;
+    node.archive("")?.backups(Vec::new()).await?.pop().and_then(|last| last.manifest).expect("it is there")
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn each_backup_is_whole_whichever_replica_makes_it() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let mut cluster = Cluster::start_with(Some(LocalNetwork::new()), |own| own.backup_dir = folder.path().into()).await;
+    let options = DatabaseOptions { vgroups: 1, replica: 3, ..DatabaseOptions::default() };
+    let database = create_database(&*cluster.plane(0), "d", options).await;
+    let meters = create(&*cluster.plane(0), database, "s", RelationKind::Super).await;
+    write(&*cluster.plane(0), database, rows(&meters, &["a", "b"], 0, 3_000)).await.expect("written");
+    let worker = |of: &Manifest| of.databases[0].parts[0].dnode.0 as usize - 1;
+    let dead = worker(&back_up(&cluster, 0, database).await.expect("saved"));
+    assert_eq!(worker(&back_up(&cluster, 1, database).await.expect("saved")), dead, "it has the same files");
+
+    let left = (dead + 1) % 3;
+    cluster.kill(dead).await;
+    write(&*cluster.plane(left), database, rows(&meters, &["c"], 0, 100)).await.expect("written");
+    assert_ne!(worker(&back_up(&cluster, left, database).await.expect("saved")), dead);
+    let all = read(&*cluster.plane(left), &meters).await;
+
+    // The replica that is away gets its rows from the others.
+    let order = RestoreOrder { database: Some(("d".to_owned(), "e".to_owned())), ..RestoreOrder::default() };
+    cluster.node(left).carry_out(Order::Restore(order)).await.expect("restored");
+    cluster.run(dead).await.expect("starts");
+    cluster.kill(left).await;
+    let (plane, restored) = (cluster.plane(dead), cluster.node(dead).catalog().databases["e"].clone());
+    write(&*plane, restored.id, rows(&restored.relations["s"], &["c"], 0, 100)).await.expect("it takes writes");
+    assert_eq!(read(&*plane, &restored.relations["s"]).await, all);
+    drop(plane);
+    cluster.run(left).await.expect("starts");
+    cluster.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_folder_that_only_some_dnodes_see_is_refused() {
+    let cluster = Cluster::start_with(Some(LocalNetwork::new()), |own| own.backup_dir = own.data_dir.join("b")).await;
+    let options = DatabaseOptions { vgroups: 6, ..DatabaseOptions::default() };
+    let database = create_database(&*cluster.plane(0), "d", options).await;
+    let refused = back_up(&cluster, 0, database).await.expect_err("it is not shared");
+    assert_eq!(refused.state(), SqlState::InsufficientPrivilege, "{refused:?}");
+    assert!(refused.fields().hint.as_deref().is_some_and(|hint| hint.contains("backup_dir")), "{refused:?}");
+    cluster.end().await;
+}

@@ -1,0 +1,87 @@
+//! The commands that work on a store without any server.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use archive::{Archive, Found, Kept, Key, time};
+use clap::Args;
+use cluster::world::{Clock, SystemClock};
+use model::{Result, SqlState, fail};
+
+use super::{Answer, progress_bar};
+
+#[derive(Debug, Args)]
+pub(crate) struct Store {
+    /// The store: file:///folder, or s3://bucket/prefix with AWS_ACCESS_KEY_ID and its kin in the environment.
+    url: String,
+    /// The backup_key_file that it was written with.
+    #[arg(long, value_name = "FILE", env = "MARIGRAPH_BACKUP_KEY_FILE")]
+    key_file: Option<PathBuf>,
+}
+
+fn megabytes(bytes: Option<u64>) -> String {
+    bytes.map(|bytes| format!("{:.1}", bytes as f64 / 1e6)).unwrap_or_default()
+}
+
+impl Store {
+    /// With its backups. A store that has none is most likely another one than was meant.
+    async fn open(&self) -> Result<(Archive, Vec<Found>)> {
+        let key = self.key_file.as_deref().map(Key::read).transpose()?;
+        let archive = Archive::open(&self.url, None, key.map(Arc::new))?;
+        let found = archive.backups(Vec::new()).await?;
+        if found.is_empty() {
+            fail!(UndefinedObject, "there is no backup in {}", archive.url());
+        }
+        Ok((archive, found))
+    }
+
+    pub(super) async fn list(&self) -> Result<Answer> {
+        let (archive, found) = self.open().await?;
+        let damaged = found.iter().filter_map(Found::fault).any(|error| error.state() == SqlState::DataCorrupted);
+        let line = |[id, time, until, all, new, what]: [String; 6]| {
+            format!("{id:<25}{time:<28}{until:<26}{all:>10}{new:>10}  {what}")
+        };
+        let mut lines = vec![line(["id", "time", "log until", "MB", "new MB", "databases"].map(str::to_owned))];
+        for of in archive.statuses(found).await {
+            let [time, until] = [of.time_ms, of.until_ms].map(|ms| ms.map(time).unwrap_or_default());
+            lines.push(match of.bytes {
+                Some(_) => {
+                    line([of.id, time, until, megabytes(of.bytes), megabytes(of.new_bytes), of.databases.join(", ")])
+                }
+                None => format!("{:<25}{}", of.id, of.state),
+            });
+        }
+        Ok(Answer { lines, damaged })
+    }
+
+    pub(super) async fn verify(&self, id: Option<&str>, read: bool) -> Result<Answer> {
+        let (archive, mut found) = self.open().await?;
+        found.retain(|of| of.manifest.is_some() && id.is_none_or(|id| of.id == id));
+        if found.is_empty() {
+            fail!(UndefinedObject, "no such backup is complete in {}", archive.url());
+        }
+        let faults = || found.iter().filter_map(Found::fault);
+        if let Some(closed) = faults().find(|error| error.state() != SqlState::DataCorrupted) {
+            return Err(closed.clone());
+        }
+        let (complete, bar) = (found.iter().filter_map(Found::complete).collect::<Vec<_>>(), progress_bar());
+        let progress = |done, all| {
+            bar.set_length(all);
+            bar.set_position(done);
+        };
+        let mut lines = archive.verify(&complete, read, progress).await?;
+        lines.extend(faults().map(ToString::to_string));
+        let (wrong, how) = (lines.len(), if read { "read" } else { "looked for" });
+        lines.push(format!("backups {how}: {}; objects missing or damaged: {wrong}", found.len()));
+        Ok(Answer { lines, damaged: wrong > 0 })
+    }
+
+    pub(super) async fn delete(&self, kept: Kept) -> Result<Answer> {
+        let (gone, bytes) = self.open().await?.0.delete(kept, || SystemClock.now_ms()).await?;
+        let lines = gone.iter().map(|id| format!("deleted {id}"));
+        Ok(Answer {
+            lines: lines.chain([format!("{} MB were freed", megabytes(Some(bytes)))]).collect(),
+            damaged: false,
+        })
+    }
+}

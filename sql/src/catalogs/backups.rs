@@ -1,0 +1,115 @@
+//! SHOW BACKUPS and SHOW WAL ARCHIVE: which times can be restored.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use datafusion::arrow::array::{
+    ArrayRef, Float64Array, Int64Array, RecordBatch, StringArray, TimestampMillisecondArray,
+};
+use model::backup::{BackupStatus, Order};
+use model::plane::{Command, Reply};
+use model::recovery::{Archiving, Health, Standby};
+use model::{DataPlane, DataType, Error, Precision, Result};
+
+async fn list(plane: &dyn DataPlane, url: &str) -> Result<Vec<BackupStatus>> {
+    match plane.admin(Command::Recovery(Order::List(url.to_owned()))).await? {
+        Reply::Backups(all) => Ok(all),
+        other => Err(Error::internal(format!("a question for backups was answered by {other:?}"))),
+    }
+}
+
+/// One row for each backup in a store.
+pub(crate) async fn stored(plane: &dyn DataPlane, url: &str) -> Result<RecordBatch> {
+    let all = list(plane, url).await?;
+    batch([
+        ("id", texts(&all, |of| of.id.clone())),
+        ("databases", texts(&all, |of| of.databases.join(", "))),
+        ("time", times(&all, |of| of.time_ms)),
+        ("log_until", times(&all, |of| of.until_ms)),
+        ("bytes", numbers(&all, |of| of.bytes)),
+        ("new_bytes", numbers(&all, |of| of.new_bytes)),
+        ("state", texts(&all, |of| of.state.clone())),
+    ])
+}
+
+/// A stretch of time of one database.
+#[derive(Clone, Copy, Default)]
+struct Span<'a> {
+    database: &'a str,
+    url: &'a str,
+    state: &'a str,
+    since_ms: Option<i64>,
+    until_ms: Option<i64>,
+    lag_ms: Option<i64>,
+    reason: &'a str,
+}
+
+/// One row for each gap, and one for what can be restored since; of a standby, one for each database that it follows.
+pub(crate) async fn archives(plane: &dyn DataPlane, now_ms: i64) -> Result<RecordBatch> {
+    let (catalog, mut stores, mut all) = (plane.catalog(), BTreeMap::new(), Vec::new());
+    for (name, database) in &catalog.databases {
+        let Some(own) = catalog.recovery.archives.get(&database.id) else { continue };
+        // Only the store knows which bases were deleted. If it cannot be asked, the rest is still of use.
+        if !stores.contains_key(&own.url) && !matches!(own.health, Health::Failing(_)) {
+            stores.insert(&own.url, list(plane, &own.url).await.unwrap_or_default());
+        }
+        let kept = stores.get(&own.url).into_iter().flatten().filter(|backup| backup.databases.contains(name));
+        let oldest =
+            |(first, _)| kept.filter_map(|backup| backup.time_ms).filter(|ms| *ms >= first).min().unwrap_or(first);
+        all.extend(archived(name, own, own.bases_ms.map(oldest), now_ms));
+    }
+    all.extend(catalog.recovery.standby.iter().flat_map(|standby| followed(standby, now_ms)));
+    let lags: Float64Array = all.iter().map(|of| of.lag_ms.map(|ms| ms as f64 / 1e3)).collect();
+    batch([
+        ("db_name", texts(&all, |of| of.database.to_owned())),
+        ("url", texts(&all, |of| of.url.to_owned())),
+        ("state", texts(&all, |of| of.state.to_owned())),
+        ("since", times(&all, |of| of.since_ms)),
+        ("until", times(&all, |of| of.until_ms)),
+        ("lag_seconds", Arc::new(lags)),
+        ("reason", texts(&all, |of| of.reason.to_owned())),
+    ])
+}
+
+fn archived<'a>(database: &'a str, own: &'a Archiving, since_ms: Option<i64>, now_ms: i64) -> Vec<Span<'a>> {
+    let span = Span { database, url: &own.url, state: "gap", ..Span::default() };
+    let gaps = own.gaps.iter().map(|gap| Span {
+        since_ms: Some(gap.from_ms),
+        until_ms: gap.to_ms,
+        reason: &gap.reason,
+        ..span
+    });
+    let (state, reason) = match (&own.health, since_ms) {
+        (Health::Failing(why), _) => ("failing", why.as_str()),
+        (_, None) => ("no base yet", "SHOW TRANSACTIONS tells how far it is"),
+        _ => ("archiving", ""),
+    };
+    let until_ms = own.bases_ms.map(|(_, newest_ms)| newest_ms.max(now_ms - own.lag_ms(now_ms)));
+    gaps.chain([Span { state, since_ms, until_ms, lag_ms: Some(own.lag_ms(now_ms)), reason, ..span }]).collect()
+}
+
+fn followed(standby: &Standby, now_ms: i64) -> impl Iterator<Item = Span<'_>> {
+    let (state, reason) = standby.trouble.as_deref().map_or(("following", ""), |why| ("failing", why));
+    standby.databases.iter().map(move |(database, own)| {
+        let (until_ms, lag_ms) = (Some(own.until_ms), Some((now_ms - own.until_ms).max(0)));
+        Span { database, url: &standby.options.url, state, since_ms: None, until_ms, lag_ms, reason }
+    })
+}
+
+fn texts<T>(rows: &[T], of: impl Fn(&T) -> String) -> ArrayRef {
+    Arc::new(StringArray::from_iter_values(rows.iter().map(of)))
+}
+
+fn numbers<T>(rows: &[T], of: impl Fn(&T) -> Option<u64>) -> ArrayRef {
+    Arc::new(rows.iter().map(|row| i64::try_from(of(row)?).ok()).collect::<Int64Array>())
+}
+
+fn times<T>(rows: &[T], of: impl Fn(&T) -> Option<i64>) -> ArrayRef {
+    let times: TimestampMillisecondArray = rows.iter().map(of).collect();
+    Arc::new(times.with_data_type(DataType::Timestamp.arrow(Precision::Milli)))
+}
+
+fn batch<const N: usize>(columns: [(&str, ArrayRef); N]) -> Result<RecordBatch> {
+    RecordBatch::try_from_iter_with_nullable(columns.map(|(name, values)| (name, values, true)))
+        .map_err(Error::internal)
+}

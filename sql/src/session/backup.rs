@@ -1,0 +1,63 @@
+//! BACKUP, RESTORE and WAL_ARCHIVE: the cluster does the work, the session says what came of it.
+
+use std::collections::BTreeSet;
+
+use model::backup::{BackupOptions, Order, RestoreOrder};
+use model::plane::{Command, Reply};
+use model::{Precision, Result, error};
+
+use super::{Session, resolve};
+use syntax::statement::{DatabaseOption, TimeBound};
+
+/// The WAL_ARCHIVE and the ARCHIVE_INTERVAL that were given last.
+pub(super) fn archive_of(given: &[DatabaseOption]) -> (Option<String>, Option<u32>) {
+    given.iter().fold((None, None), |(url, interval), option| match option {
+        DatabaseOption::WalArchive(url) => (Some(url.clone()), interval),
+        DatabaseOption::ArchiveInterval(seconds) => (url, Some(*seconds)),
+        _ => (url, interval),
+    })
+}
+
+impl Session {
+    pub(super) async fn order(&mut self, order: Order, tag: &str) -> Result<String> {
+        if let Reply::Notes(notes) = self.engine.plane.admin(Command::Recovery(order)).await? {
+            notes.into_iter().for_each(|note| self.notice("00000", note));
+        }
+        Ok(tag.to_owned())
+    }
+
+    /// Saves databases, or all where none is named.
+    pub(super) async fn back_up(&mut self, names: &[String], options: BackupOptions) -> Result<String> {
+        let mut databases = BTreeSet::new();
+        for name in names {
+            databases.insert(resolve::database(self.plane(), name).await?.id);
+        }
+        self.order(Order::BackUp { databases: databases.into_iter().collect(), options }, "BACKUP").await
+    }
+
+    pub(super) async fn restore_databases(&mut self, order: RestoreOrder, time: Option<TimeBound>) -> Result<String> {
+        let micros = time.map(|time| self.tick(&time, Precision::Micro)).transpose()?;
+        self.order(Order::Restore(RestoreOrder { time_ms: micros.map(|of| of.div_euclid(1_000)), ..order }), "RESTORE")
+            .await
+    }
+
+    /// Refuses options of an archive that cannot work, before anything else is done. The database is `archived` so far, or not.
+    pub(super) async fn check_archive(&mut self, given: &[DatabaseOption], archived: bool) -> Result<()> {
+        match archive_of(given) {
+            (Some(url), _) if !url.is_empty() => self.order(Order::Probe(url), "").await.map(drop),
+            (None, Some(_)) if !archived => Err(error!(InvalidParameterValue, "ARCHIVE_INTERVAL needs an archive")
+                .with_hint("Say WAL_ARCHIVE 'url' too")),
+            _ => Ok(()),
+        }
+    }
+
+    /// WAL_ARCHIVE and ARCHIVE_INTERVAL, if they were given.
+    pub(super) async fn set_archive(&mut self, name: &str, given: &[DatabaseOption]) -> Result<()> {
+        let (url, interval_s) = archive_of(given);
+        if url.is_some() || interval_s.is_some() {
+            let database = resolve::database(self.plane(), name).await?.id;
+            self.order(Order::Archive { database, url, interval_s }, "").await?;
+        }
+        Ok(())
+    }
+}

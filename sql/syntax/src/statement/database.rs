@@ -1,0 +1,65 @@
+//! The options of a database, as statements give them.
+
+use model::Precision;
+use model::options::{CacheModel, DatabaseOptions};
+
+/// One option of CREATE or ALTER DATABASE, its range checked.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[allow(missing_docs, reason = "each is the option of its name, in the unit of DatabaseOptions")]
+pub enum DatabaseOption {
+    Vgroups(u32),
+    Replica(u8),
+    Precision(Precision),
+    KeepMinutes([u32; 3]),
+    DurationMinutes(u32),
+    BufferMb(u32),
+    MinRows(u32),
+    MaxRows(u32),
+    CacheModel(CacheModel),
+    CacheSizeMb(u32),
+    Comp(u8),
+    WalLevel(u8),
+    WalFsyncPeriodMs(u32),
+    WalRetentionPeriodS(i64),
+    WalRetentionSizeKb(i64),
+    PageSizeKb(u32),
+    Pages(u32),
+    SttTrigger(u32),
+    SingleStable(bool),
+    Comment(String),
+    /// Where its leaders are to be: no part of `DatabaseOptions`, but of where things are.
+    LeaderZone(String),
+    WalArchive(String),
+    ArchiveInterval(u32),
+    /// A harmless option that is accepted without effect, by name: a NOTICE says so.
+    Ignored(String),
+}
+
+impl DatabaseOption {
+    /// Puts this option into `options`.
+    pub fn apply(&self, options: &mut DatabaseOptions) {
+        match self {
+            Self::Vgroups(n) => options.vgroups = *n,
+            Self::Replica(n) => options.replica = *n,
+            Self::Precision(precision) => options.precision = *precision,
+            Self::KeepMinutes(keep) => options.keep_minutes = *keep,
+            Self::DurationMinutes(n) => options.duration_minutes = *n,
+            Self::BufferMb(n) => options.buffer_mb = *n,
+            Self::MinRows(n) => options.minrows = *n,
+            Self::MaxRows(n) => options.maxrows = *n,
+            Self::CacheModel(model) => options.cachemodel = *model,
+            Self::CacheSizeMb(n) => options.cachesize_mb = *n,
+            Self::Comp(n) => options.comp = *n,
+            Self::WalLevel(n) => options.wal_level = *n,
+            Self::WalFsyncPeriodMs(n) => options.wal_fsync_period_ms = *n,
+            Self::WalRetentionPeriodS(n) => options.wal_retention_period_s = *n,
+            Self::WalRetentionSizeKb(n) => options.wal_retention_size_kb = *n,
+            Self::PageSizeKb(n) => options.pagesize_kb = *n,
+            Self::Pages(n) => options.pages = *n,
+            Self::SttTrigger(n) => options.stt_trigger = *n,
+            Self::SingleStable(yes) => options.single_stable = *yes,
+            Self::Comment(text) => options.comment = Some(text.clone()),
+            Self::LeaderZone(_) | Self::WalArchive(_) | Self::ArchiveInterval(_) | Self::Ignored(_) => {}
+        }
+    }
+}

@@ -1,0 +1,421 @@
+//! Databases are saved while they are written to, and come back as they were: beside the old ones, in another cluster, at any
+//! time, on a standby. What is damaged in the store is named, and the rest can be had.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use tests::{Options, Server, column, root, sqlstate, until};
+use tokio_postgres::{Client, SimpleQueryMessage};
+
+const SCHEMA: &str = "
+    CREATE STABLE m (ts TIMESTAMP, i INT, f DOUBLE, t VARCHAR(20), n NCHAR(5), b BOOL, u BIGINT UNSIGNED, d DECIMAL(20, 3), x VARBINARY(9))
+        TAGS (site VARCHAR(10), kind INT);
+    CREATE TABLE empty USING m TAGS ('here', NULL);
+    CREATE TABLE normal (ts TIMESTAMP, v INT);
+    CREATE TABLE plain (id SERIAL PRIMARY KEY, name TEXT DEFAULT 'nobody', \"Odd One\" NUMERIC, at TIMESTAMP);
+    CREATE VIEW busy AS SELECT tbname, max(i) AS most FROM m GROUP BY tbname;
+    ALTER TABLE m ADD COLUMN late INT;
+    ALTER TABLE m DROP COLUMN b";
+
+/// Every row, every tag and every table, as text.
+const ALL: [&str; 7] = [
+    "SELECT tbname, ts, i, f, t, n, u, d, x, late, site, kind FROM m ORDER BY 1, 2",
+    "SELECT ts, v FROM normal ORDER BY 1",
+    "SELECT id, name, \"Odd One\", at FROM plain ORDER BY 1",
+    "SELECT * FROM busy ORDER BY 1",
+    "SELECT table_name, stable_name, type FROM information_schema.ins_tables WHERE db_name = current_database() ORDER BY 1",
+    "SELECT tag_name, tag_value, table_name FROM information_schema.ins_tags WHERE db_name = current_database() ORDER BY 3, 1",
+    "SELECT column_name, data_type, is_nullable, column_default FROM information_schema.columns WHERE table_catalog = current_database() AND table_name IN ('m', 'plain', 'normal') ORDER BY table_name, ordinal_position",
+];
+
+/// The rows of a statement, with bars between their cells.
+async fn lines(client: &Client, sql: &str) -> Vec<String> {
+    let line = |message: &SimpleQueryMessage| {
+        let SimpleQueryMessage::Row(row) = message else { return None };
+        Some((0..row.len()).map(|at| row.get(at).unwrap_or("NULL")).collect::<Vec<_>>().join("|"))
+    };
+    client.simple_query(sql).await.unwrap_or_else(|error| panic!("{sql}: {error:?}")).iter().filter_map(line).collect()
+}
+
+async fn state(client: &Client) -> Vec<String> {
+    lines(client, &ALL.join(";")).await
+}
+
+async fn fill(client: &Client, from: u32) {
+    for table in 0..8 {
+        let row = |n: u32| {
+            let (i, second) = (if n.is_multiple_of(7) { "NULL".to_owned() } else { n.to_string() }, n % 60);
+            format!(
+                "('2024-03-{:02} 10:{:02}:{second:02}', {i}, {n}.25, 'it''s {n}', 'é{}', {n}, {n}.125, '\\x0{}', {n})",
+                n / 200 % 28 + 1,
+                n / 60 % 60,
+                n % 9,
+                n % 9
+            )
+        };
+        let rows: String = (from..from + 300).map(row).collect();
+        client
+            .batch_execute(&format!("INSERT INTO m{table} USING m TAGS ('s{}', {table}) VALUES {rows}", table % 3))
+            .await
+            .expect("written");
+    }
+    let rows: String =
+        (from..from + 300).map(|n| format!("('2024-03-01 10:00:00'::timestamptz + {n}s, {n})")).collect();
+    client
+        .batch_execute(&format!("INSERT INTO normal (ts, v) VALUES {}", rows.replace(")(", "), (")))
+        .await
+        .expect("written");
+    client
+        .batch_execute(
+            "INSERT INTO plain (\"Odd One\", at) SELECT g / 4.0, '2024-01-01' FROM generate_series(1, 500) g",
+        )
+        .await
+        .expect("written");
+}
+
+async fn filled(server: &Server) -> Client {
+    server.connect("postgres").await.batch_execute("CREATE DATABASE d VGROUPS 3 KEEP 36500").await.expect("made");
+    let client = server.connect("d").await;
+    client.batch_execute(SCHEMA).await.expect("a schema");
+    fill(&client, 0).await;
+    client.batch_execute("FLUSH DATABASE d").await.expect("flushed");
+    fill(&client, 300).await;
+    for sql in [
+        "DELETE FROM m WHERE ts < '2024-03-01 10:02:00'",
+        "DELETE FROM m3",
+        "INSERT INTO m4 (ts, i) VALUES ('2024-03-02 10:03:20', 4711)",
+        "DROP TABLE m5",
+        "UPDATE plain SET name = 'x' WHERE id % 7 = 0",
+        "DELETE FROM plain WHERE id > 900",
+    ] {
+        client.batch_execute(sql).await.unwrap_or_else(|error| panic!("{sql}: {error:?}"));
+    }
+    client
+}
+
+/// A folder with the data of some servers, and their store.
+struct Site(tempfile::TempDir);
+
+impl Site {
+    fn new() -> Self {
+        Self(tempfile::tempdir().expect("a temporary folder can be made"))
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.0.path().join(name)
+    }
+
+    fn url(&self) -> String {
+        format!("file://{}", self.path("store").display())
+    }
+
+    /// The setting for a key.
+    fn key(&self) -> String {
+        std::fs::write(self.path("key"), [7; 32]).expect("written");
+        format!("backup_key_file={}", self.path("key").display())
+    }
+
+    async fn start(&self, name: &str, settings: &[&str]) -> Server {
+        let options = Options::default().set(&format!("backup_dir={}", self.path("store").display()));
+        Server::start(&self.path(name), &settings.iter().fold(options, |options, of| options.set(of))).await
+    }
+
+    /// Has the log of `d` archived, and waits for its base.
+    async fn archive(&self, client: &Client) {
+        run(client, &format!("ALTER DATABASE d WAL_ARCHIVE '{}' ARCHIVE_INTERVAL 1", self.url())).await;
+        shows(client, "SHOW WAL ARCHIVE", "|archiving|").await;
+    }
+}
+
+async fn run(client: &Client, sql: &str) {
+    client.batch_execute(sql).await.unwrap_or_else(|error| panic!("{sql}: {error:?}"));
+}
+
+/// Waits until a statement gives a row with this in it.
+async fn shows(client: &Client, sql: &str, wanted: &str) {
+    let begun = Instant::now();
+    while let rows = lines(client, sql).await
+        && !rows.iter().any(|row| row.contains(wanted))
+    {
+        assert!(begun.elapsed() < Duration::from_secs(60), "{sql} gives {rows:?}, without {wanted:?}");
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+}
+
+/// A time between what was done and what will be.
+async fn now(client: &Client) -> String {
+    tokio::time::sleep(Duration::from_millis(3)).await;
+    let now = column(client, "SELECT now()").await.remove(0);
+    tokio::time::sleep(Duration::from_millis(3)).await;
+    now
+}
+
+/// Runs the command line against a server: it ends with this code, and says this.
+fn command(server: &Server, words: &str, code: i32, says: &str) {
+    let url = format!("postgresql://root@127.0.0.1:{}", server.port);
+    let output =
+        Command::new(tests::binary()).args(words.split(' ')).env("MARIGRAPH_URL", url).output().expect("it runs");
+    let said = String::from_utf8_lossy(&output.stdout) + String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.code() == Some(code) && said.contains(says), "{words}: {}: {said}", output.status);
+}
+
+/// Flips a bit of the largest file below a folder.
+fn damage(folder: &Path) {
+    let (mut files, mut folders) = (Vec::new(), vec![folder.to_owned()]);
+    while let Some(folder) = folders.pop() {
+        for entry in std::fs::read_dir(folder).expect("it is there").flatten() {
+            if entry.path().is_dir() { folders.push(entry.path()) } else { files.push(entry.path()) }
+        }
+    }
+    let largest = files.iter().max_by_key(|path| path.metadata().expect("it is there").len()).expect("there are some");
+    let mut bytes = std::fs::read(largest).expect("read");
+    bytes[99] ^= 1;
+    std::fs::write(largest, bytes).expect("written");
+}
+
+const IDLE: &str = "SELECT count(*) FROM information_schema.ins_transactions";
+
+#[tokio::test]
+async fn a_database_comes_back_as_it_was_saved() {
+    let site = Site::new();
+    let server = site.start("one", &[&site.key(), "backup_age_max=1"]).await;
+    let client = filled(&server).await;
+    let saved = state(&client).await;
+    assert!(saved.len() > 4_000, "{}", saved.len());
+    shows(&client, "SHOW ALERTS", "database \"d\" has had no backup").await;
+    command(&server, "backup create -d d", 0, "were new");
+    run(&client, "DELETE FROM m; DROP TABLE normal; CREATE USER u PASSWORD 'secret-1'").await;
+    command(&server, "backup restore -d d --as D\"2 --keep-days 40000", 0, "as of");
+    let beside = server.connect("D\"2").await;
+    assert_eq!(state(&beside).await, saved);
+    assert_eq!(column(&client, "SELECT count(*) FROM m").await, ["0"], "the old one is as it was");
+    fill(&beside, 600).await;
+    assert_eq!(
+        column(&beside, "SELECT count(*) FROM plain WHERE id > 1000").await,
+        ["500"],
+        "no number is given twice"
+    );
+    let later = state(&beside).await;
+    run(&client, "BACKUP CLUSTER TO ''").await;
+    let first = column(&client, "SHOW BACKUPS").await.remove(0);
+    command(&server, &format!("backup verify {}", site.url()), 2, "is encrypted with key");
+    drop(server);
+
+    let server = site.start("two", &[&site.key()]).await;
+    let client = server.connect("postgres").await;
+    run(&client, &format!("RESTORE DATABASE d FROM '' WITH (BACKUP = '{first}', KEEP = 40000d, REPLICA = 1)")).await;
+    assert_eq!(state(&server.connect("d").await).await, saved);
+    assert_eq!(sqlstate(&client, "RESTORE CLUSTER FROM ''").await, "42P04", "d is there");
+    run(&client, "DROP DATABASE d; RESTORE CLUSTER FROM ''").await;
+    assert_eq!(column(&client, "SHOW USERS").await, ["root", "u"]);
+    drop(server);
+    let server = site.start("two", &[]).await;
+    let beside = server.connect("D\"2").await;
+    assert_eq!(state(&beside).await, later, "after kill -9");
+    run(&beside, "COMPACT DATABASE \"D\"\"2\"").await;
+    assert_eq!(state(&beside).await, later, "after merges");
+    assert_eq!(sqlstate(&beside, "RESTORE DATABASE d FROM '' AS e").await, "55000", "without the key");
+}
+
+#[tokio::test]
+async fn what_cannot_be_saved_or_restored_is_said_and_leaves_nothing() {
+    let site = Site::new();
+    let server = site.start("one", &[]).await;
+    let client = filled(&server).await;
+    run(&client, "BACKUP DATABASE d TO ''; CREATE USER u CREATEDB").await;
+    for (sql, expected) in [
+        ("BACKUP DATABASE nosuch TO ''", "3D000"),
+        (&format!("BACKUP DATABASE d TO '{}-other'", site.url()), "42501"),
+        ("BACKUP DATABASE d TO 'somewhere'", "0A000"),
+        ("CREATE DATABASE e WAL_ARCHIVE 'somewhere'", "0A000"),
+        ("CREATE DATABASE e ARCHIVE_INTERVAL 5", "22023"),
+        ("RESTORE DATABASE e FROM ''", "42704"),
+        ("RESTORE DATABASE d FROM ''", "42P04"),
+        ("RESTORE DATABASE d FROM '' AS e TO TIMESTAMP '2001-01-01'", "42704"),
+        ("RESTORE DATABASE d FROM '' AS e TO TIMESTAMP '2201-01-01'", "22023"),
+        ("RESTORE DATABASE d FROM '' AS e WITH (DAMAGED = 'keep')", "22023"),
+        ("RESTORE DATABASE d FROM '' AS e WITH (REPLICA = 3)", "53400"),
+        ("RESTORE DATABASE d FROM '' FOLLOW", "22023"),
+        ("RESTORE CLUSTER FROM '' FOLLOW", "55000"),
+        ("PROMOTE STANDBY", "55000"),
+    ] {
+        assert_eq!(sqlstate(&client, sql).await, expected, "{sql}");
+    }
+    let other = server.connect("d user=u").await;
+    for sql in [
+        "BACKUP CLUSTER TO ''",
+        "RESTORE CLUSTER FROM ''",
+        "SHOW BACKUPS",
+        "SHOW WAL ARCHIVE",
+        "PROMOTE STANDBY",
+        "CREATE DATABASE e WAL_ARCHIVE 'x'",
+    ] {
+        assert_eq!(sqlstate(&other, sql).await, "42501", "{sql}");
+    }
+    damage(&site.path("store/piece"));
+    command(&server, &format!("backup list {}", site.url()), 0, "  d\n");
+    command(&server, &format!("backup verify --read {}", site.url()), 1, "is damaged: ");
+    command(&server, "backup restore -d d --as e", 1, "It costs ");
+    let begun = Instant::now();
+    while std::fs::read_dir(site.path("one/vnode"))
+        .expect("listed")
+        .filter(|of| !format!("{of:?}").contains("incoming"))
+        .count()
+        > 4
+    {
+        assert!(begun.elapsed() < Duration::from_secs(60), "files of the restore are left");
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+    command(&server, "backup restore -d d --as e --skip-damaged", 0, "left out: ");
+    let (whole, rest) = (state(&client).await.len(), state(&server.connect("e").await).await.len());
+    assert!(whole / 3 < rest && rest < whole, "{rest} of {whole}");
+    command(&server, "backup create -d d --full", 0, "were new");
+    command(&server, &format!("backup delete --keep 1 {}", site.url()), 0, "deleted ");
+    command(&server, &format!("backup verify --read {}", site.url()), 0, "damaged: 0");
+}
+
+#[tokio::test]
+async fn a_backup_is_watched_killed_and_outlives_its_server() {
+    let site = Site::new();
+    let server = site.start("one", &["backup_bytes_per_second=1"]).await;
+    let client = filled(&server).await;
+    let begin = |other: Client| tokio::spawn(async move { other.batch_execute("BACKUP CLUSTER TO ''").await });
+    let first = begin(server.connect("d").await);
+    until(&client, &format!("{IDLE} WHERE oper = 'backup' AND bytes_done > 0 AND bytes_done < bytes"), 1).await;
+    fill(&client, 600).await;
+    run(&client, &format!("KILL TRANSACTION {}", column(&client, "SHOW TRANSACTIONS").await[0])).await;
+    assert_eq!(first.await.expect("it ends").expect_err("killed").code().map(|code| code.code()), Some("57014"));
+    let (saved, _second) = (state(&client).await, begin(server.connect("d").await));
+    until(&client, IDLE, 1).await;
+    drop(server);
+    let server = site.start("one", &[]).await;
+    let client = server.connect("d").await;
+    shows(&client, "SHOW BACKUPS", "|complete").await;
+    run(&client, "RESTORE DATABASE d FROM '' AS e").await;
+    assert_eq!(state(&server.connect("e").await).await, saved);
+}
+
+#[tokio::test]
+async fn a_standby_follows_refuses_writes_and_takes_over() {
+    let site = Site::new();
+    let (first, second) = (site.start("one", &[&site.key()]).await, site.start("two", &[&site.key()]).await);
+    let client = filled(&first).await;
+    site.archive(&client).await;
+    run(&client, &format!("CREATE DATABASE short VGROUPS 1 WAL_ARCHIVE '{}'", site.url())).await;
+    until(&client, IDLE, 0).await;
+    command(&second, "backup restore --follow", 0, "database \"d\" as of");
+    let standby = second.connect("d").await;
+    let flags = "SELECT pg_is_in_recovery(), current_setting('in_hot_standby'), current_setting('default_transaction_read_only')";
+    assert_eq!(lines(&standby, flags).await, ["t|on|on"]);
+    for sql in
+        ["INSERT INTO normal VALUES (now, 1)", "SET transaction_read_only = off; DROP TABLE normal", "SPLIT VGROUP 3"]
+    {
+        assert_eq!(sqlstate(&standby, sql).await, "25006", "{sql}");
+    }
+    run(&client, "DROP DATABASE short; CREATE USER u; SPLIT VGROUP 3").await;
+    until(&standby, "SELECT count(*) FROM information_schema.ins_vgroups WHERE db_name <> 'postgres'", 4).await;
+    until(&standby, "SELECT vgroups FROM information_schema.ins_databases WHERE name = 'd'", 4).await;
+    fill(&client, 600).await;
+    run(&client, "ALTER TABLE normal ADD COLUMN w INT; DROP TABLE m1; CREATE TABLE last AS SELECT 1 AS one").await;
+    let expected = state(&client).await;
+    run(&client, "ALTER DATABASE d WAL_ARCHIVE ''").await;
+    drop(first);
+    command(&second, "standby promote", 0, "database \"d\" as of");
+    assert_eq!(lines(&standby, flags).await, ["f|off|off"]);
+    assert_eq!(state(&standby).await, expected);
+    assert_eq!(column(&standby, "SHOW USERS").await, ["root", "u"]);
+    fill(&standby, 900).await;
+    run(&standby, "CREATE TABLE new AS SELECT one + 1 AS two FROM last").await;
+    assert_eq!(column(&standby, "SELECT * FROM new").await, ["2"]);
+}
+
+#[tokio::test]
+async fn a_store_that_is_away_costs_no_write_and_at_worst_a_gap() {
+    let site = Site::new();
+    let server = site.start("one", &["archive_log_bytes=1"]).await;
+    let client = filled(&server).await;
+    site.archive(&client).await;
+    // A file stands where the store was.
+    drop(server);
+    std::fs::rename(site.path("store"), site.path("away"))
+        .and_then(|()| std::fs::write(site.path("store"), ""))
+        .expect("moved");
+    let server = site.start("one", &["archive_log_bytes=1"]).await;
+    let client = server.connect("d").await;
+    fill(&client, 600).await;
+    let lost = now(&client).await;
+    shows(&client, "SHOW ALERTS", "the archive of the log of \"d\" fails").await;
+    assert_eq!(sqlstate(&client, "DROP DATABASE d").await, "55000");
+    let begun = Instant::now();
+    while !server.log().contains("not kept any longer") {
+        assert!(begun.elapsed() < Duration::from_secs(60), "{}", server.log());
+        run(&client, "FLUSH DATABASE d; SELECT pg_sleep(0.1)").await;
+    }
+    drop(server);
+    std::fs::remove_file(site.path("store"))
+        .and_then(|()| std::fs::rename(site.path("away"), site.path("store")))
+        .expect("moved");
+    let server = site.start("one", &[]).await;
+    let client = server.connect("d").await;
+    shows(&client, "SHOW WAL ARCHIVE", "was not kept until the store had it").await;
+    shows(&client, "SHOW WAL ARCHIVE", "|archiving|").await;
+    assert_eq!(sqlstate(&client, &format!("RESTORE DATABASE d FROM '' AS e TO TIMESTAMP '{lost}'")).await, "22023");
+    fill(&client, 900).await;
+    run(&client, "RESTORE DATABASE d FROM '' AS e").await;
+    assert_eq!(state(&server.connect("e").await).await, state(&client).await);
+    damage(&site.path("store/log"));
+    command(&server, "backup restore -d d --as f", 1, "It costs what vgroup");
+    command(&server, "backup restore -d d --as f --skip-damaged", 0, "left out: what vgroup");
+}
+
+#[tokio::test]
+async fn a_copy_of_a_cluster_is_kept_out_of_its_archive() {
+    let site = Site::new();
+    let mut server = site.start("one", &[]).await;
+    site.archive(&filled(&server).await).await;
+    server.stop().await;
+    assert!(
+        Command::new("cp").arg("-a").args([site.path("one"), site.path("copy")]).status().expect("it runs").success()
+    );
+    let server = site.start("one", &[]).await;
+    let client = server.connect("d").await;
+    run(&client, "DELETE FROM m1").await;
+    run(&client, "RESTORE DATABASE d FROM '' AS e").await;
+    let copy = site.start("copy", &[]).await;
+    let other = copy.connect("d").await;
+    run(&other, "DELETE FROM m2").await;
+    shows(&other, "SHOW WAL ARCHIVE", "a copy of this cluster").await;
+    run(&client, "RESTORE DATABASE d FROM '' AS f").await;
+    assert_eq!(state(&server.connect("f").await).await, state(&client).await);
+}
+
+/// Manifests and cuts hold the catalog's own types: whoever changes those must go on reading these.
+#[tokio::test]
+async fn a_store_of_the_first_format_is_restored() {
+    let site = Site::new();
+    crate::released::unpack(&root().join("tests/data/store-1.tar.zst"), site.0.path());
+    let server = site.start("one", &[&site.key()]).await;
+    run(&server.connect("postgres").await, "RESTORE CLUSTER FROM ''").await;
+    let client = server.connect("d").await;
+    assert_eq!(
+        lines(&client, "SELECT tbname, k, v, w FROM m ORDER BY 1; TABLE names").await,
+        ["a|1|1|NULL", "b|2|2|3", "1|x"]
+    );
+    assert_eq!(column(&client, "SHOW USERS").await, ["root", "u"]);
+}
+
+/// Over three dnodes and a real S3 server, with psycopg and pgjdbc.
+#[test]
+fn every_drill_passes_at_a_small_size() {
+    let mut drill = Command::new(root().join("target/venv/bin/python3"));
+    let output =
+        drill.arg(root().join("scripts/drill")).args(["all", "--small"]).env("BINARY", tests::binary()).output();
+    let output = output.expect("scripts/setup test has made the environment");
+    assert!(
+        output.status.success(),
+        "{}{}",
+        String::from_utf8_lossy(&output.stdout),
+        String::from_utf8_lossy(&output.stderr)
+    );
+}
