@@ -22,9 +22,10 @@ pub(crate) enum Mode {
     Dnodes,
     Memory,
     Plain,
+    Archive,
 }
 
-const MODES: [(&str, Mode); 14] = [
+const MODES: [(&str, Mode); 15] = [
     ("suite", Mode::Suite),
     ("ingest", Mode::Ingest),
     ("disorder", Mode::Disorder),
@@ -39,6 +40,7 @@ const MODES: [(&str, Mode); 14] = [
     ("dnodes", Mode::Dnodes),
     ("memory", Mode::Memory),
     ("plain", Mode::Plain),
+    ("archive", Mode::Archive),
 ];
 
 const HELP: &str = "\
@@ -46,6 +48,7 @@ bench [MODE] [OPTIONS]
 
   suite         loads a shape in each form, then runs its queries, next to the peers (the default)
   ingest        forms × clients × WAL policies, the policies in turns in one run, next to PostgreSQL
+  archive       ingest without an archive of the log, with one, and with an encrypted one, in turns
   disorder      the same rows with 0, 5 and 30 % of them late, in turns
   cardinality   the same number of rows over 1,000, 100,000 and 1,000,000 series, in turns
   recovery      kill -9 after a load without a flush: time until ready, log replayed per second

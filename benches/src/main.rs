@@ -68,6 +68,7 @@ const fn title(arguments: &Arguments) -> &'static str {
     match arguments.mode {
         Mode::Suite => "Loads and queries",
         Mode::Ingest => "Ingest: forms, clients, WAL policies",
+        Mode::Archive => "Ingest with an archive of the log",
         Mode::Disorder => "Rows that come late",
         Mode::Cardinality => "Many series",
         Mode::Recovery => "Recovery",
@@ -96,6 +97,7 @@ async fn measure(arguments: &Arguments, report: &mut Report) -> bool {
         Mode::Plain => return modes::plain::run(arguments, report).await,
         Mode::Latency => modes::latency::run(arguments, report).await,
         Mode::Ingest => modes::ingest::run(arguments, report).await,
+        Mode::Archive => modes::archive::run(arguments, report).await,
         Mode::Disorder => modes::disorder::run(arguments, report).await,
         Mode::Cardinality => modes::cardinality::run(arguments, report).await,
         Mode::Recovery => modes::recovery::run(arguments, report).await,

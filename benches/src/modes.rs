@@ -1,6 +1,7 @@
 //! What can be measured, one module for each mode of the command line.
 
 pub(crate) mod answers;
+pub(crate) mod archive;
 pub(crate) mod cardinality;
 pub(crate) mod disorder;
 pub(crate) mod dnodes;

@@ -60,6 +60,7 @@ fn all_end(modes: &[(&str, &str)]) {
 fn modes_that_load_run_to_their_end() {
     all_end(&[
         ("ingest --hosts 4 --clients 1,3 --form prepared,csv --no-peer", "3000 ms of level 1"),
+        ("archive --hosts 4 --form binary", "encrypted"),
         ("disorder --hosts 4 --form binary", "30 %"),
         ("cardinality --series 4,40 --rows 400 --form csv", "tables made/s"),
         ("recovery --hosts 4 --form binary", "s per GiB"),
