@@ -2,7 +2,6 @@
 //! get where nobody gave a value.
 
 use std::io::Cursor;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures::SinkExt;
 use futures::future::join_all;
@@ -115,26 +114,31 @@ async fn rows_that_are_deleted_beside_updates_stay_away() {
 /// What a condition makes once is made of the rows as they are when its DELETE reads them again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_delete_that_reads_again_plans_again() {
-    const DELETE: &str = "DELETE FROM c WHERE v = \
-        (WITH m AS (SELECT max(v) v, random() r FROM c) SELECT a.v FROM m a JOIN m b ON a.r = b.r)";
+    const DELETE_IF_EVEN: &str = "DELETE FROM c WHERE 0 = \
+        (WITH m AS (SELECT max(v) v, random() r FROM c) SELECT a.v % 2 FROM m a JOIN m b ON a.r = b.r)";
     let (_folder, server, client) = started().await;
     client.batch_execute("CREATE TABLE c (id INT PRIMARY KEY, v INT)").await.expect("made");
     let other = server.connect("postgres").await;
-    let done = AtomicBool::new(false);
-    let updates = async {
-        while !done.load(Ordering::Acquire) {
-            other.batch_execute("UPDATE c SET v = v + 1").await.expect("updated");
-        }
-    };
-    let deletes = async {
-        for round in 0..60 {
-            client.batch_execute("INSERT INTO c VALUES (1, 0)").await.expect("inserted");
-            let gone = client.execute(DELETE, &[]).await.expect("deleted");
-            assert_eq!(gone, 1, "the row with the highest value is always there, round {round}");
-        }
-        done.store(true, Ordering::Release);
-    };
-    tokio::join!(updates, deletes);
+    for round in 0..40 {
+        client.batch_execute("INSERT INTO c VALUES (1, 0)").await.expect("inserted");
+        let updates = async {
+            let mut value = 0;
+            while value < 40 && other.execute("UPDATE c SET v = v + 1", &[]).await.expect("updated") == 1 {
+                value += 1;
+            }
+            value
+        };
+        let deletes = async {
+            for _ in 0..200 {
+                if client.execute(DELETE_IF_EVEN, &[]).await.expect("deleted") == 1 {
+                    return;
+                }
+            }
+            panic!("the row stays, round {round}");
+        };
+        let (last, ()) = tokio::join!(updates, deletes);
+        assert_eq!(last % 2, 0, "the row was deleted with the value {last}, round {round}");
+    }
 }
 
 /// COPY fills columns that its data lacks as INSERT does.
