@@ -74,11 +74,14 @@ async fn a_full_disk_is_reported_and_loses_nothing() {
         let create = format!("CREATE TABLE {table} (ts TIMESTAMP, v BIGINT, pad VARCHAR(4000))");
         client.batch_execute(&create).await.expect("a table");
     }
+    // A month for each 2000 rows: runs stay small enough to be merged in the room that is kept aside.
+    let time = |n: u64| 1_700_000_000_000 + n / 2000 * 30 * 86_400_000 + n;
     let insert = |table: &str, from: u64| {
-        let rows = (from..from + 100).map(|n| format!("({}, {n}, '{}')", 1_700_000_000_000 + n, noise(n)));
+        let rows = (from..from + 100).map(|n| format!("({}, {n}, '{}')", time(n), noise(n)));
         format!("INSERT INTO {table} VALUES {}", rows.collect::<Vec<_>>().join(" "))
     };
-    for from in (0..8000).step_by(100) {
+    // Over 30 MiB on disk. This one takes rows again when 25 are free.
+    for from in (0..18_000).step_by(100) {
         client.batch_execute(&insert("o", from)).await.expect("there is room");
     }
     client.batch_execute("FLUSH DATABASE full").await.expect("there is room");
