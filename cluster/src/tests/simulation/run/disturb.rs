@@ -25,6 +25,8 @@ impl Simulation {
     pub(super) fn disturb(&mut self) -> Checked {
         let (end, mut compared) = (system::now_ms() + DISTURBED_MS, system::now_ms());
         self.tempt()?;
+        // To catch up over a narrow link can take longer than all the rest, and has a limit of its own.
+        let deadline = end.max(system::now_ms()) + PATIENCE_MS;
         let written = |own: &Self| own.ledger.acknowledged().values().sum::<u64>();
         while system::now_ms() < end || self.counts.power_losses < LOSSES_MIN || written(self) < WRITES_MIN {
             if system::now_ms() < end {
@@ -40,7 +42,7 @@ impl Simulation {
                 self.compare_replicas()?;
                 self.trim();
             }
-            if system::now_ms() > end + PATIENCE_MS {
+            if system::now_ms() > deadline {
                 return Err("replicas stay unsynced, or hardly a write is acknowledged".to_owned());
             }
         }

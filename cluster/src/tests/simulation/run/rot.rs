@@ -1,6 +1,7 @@
 //! A disk that has lost what it had synced: a vnode comes back with the meta that it had at an earlier time, and newer rows.
 
 use model::VgroupId;
+use model::options::FsyncPolicy;
 use rand::Rng;
 use rand::seq::IndexedRandom;
 
@@ -13,9 +14,15 @@ impl Simulation {
         if !self.dnodes.iter().all(Dnode::is_alive) || !self.newest().work.transactions.is_empty() {
             return Vec::new();
         }
+        // One that is suspect after a power loss has no vote: with a second one lost, no majority is left.
+        let votes = |vgroup: VgroupId, other: usize| {
+            self.dnodes[other].node().is_some_and(|node| {
+                !node.own_status().vnodes.iter().any(|vnode| vnode.vgroup == vgroup && vnode.role == "unsynced")
+            })
+        };
         let has_all = |vgroup: VgroupId, other: usize| {
-            let (own, other) = (self.applied(at, vgroup), self.applied(other, vgroup));
-            own.is_some() && other >= own
+            let (own, theirs) = (self.applied(at, vgroup), self.applied(other, vgroup));
+            own.is_some() && theirs >= own && (self.policy == FsyncPolicy::Always || votes(vgroup, other))
         };
         let vgroups = self.vgroups().into_iter().filter(|(vgroup, places)| {
             places.contains(&at) && places.iter().all(|other| *other == at || has_all(*vgroup, *other))
