@@ -75,12 +75,13 @@ async fn a_full_disk_is_reported_and_loses_nothing() {
         client.batch_execute(&create).await.expect("a table");
     }
     // A month for each 2000 rows: runs stay small enough to be merged in the room that is kept aside.
-    let time = |n: u64| 1_700_000_000_000 + n / 2000 * 30 * 86_400_000 + n;
+    let time = |n: u64| n / 2000 * 30 * 86_400_000 + n;
     let insert = |table: &str, from: u64| {
-        let rows = (from..from + 100).map(|n| format!("({}, {n}, '{}')", time(n), noise(n)));
+        let first = if table == "o" { 1_650_000_000_000 } else { 1_700_000_000_000 };
+        let rows = (from..from + 100).map(|n| format!("({}, {n}, '{}')", first + time(n), noise(n)));
         format!("INSERT INTO {table} VALUES {}", rows.collect::<Vec<_>>().join(" "))
     };
-    // Over 30 MiB on disk. This one takes rows again when 25 are free.
+    // Over 30 MiB, in months of their own. The disk takes rows again when 25 are free.
     for from in (0..18_000).step_by(100) {
         client.batch_execute(&insert("o", from)).await.expect("there is room");
     }
@@ -106,6 +107,8 @@ async fn a_full_disk_is_reported_and_loses_nothing() {
         assert!(began.elapsed() < Duration::from_secs(60), "no room is kept aside:\n{}", server.log());
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
+    // Rows in memory would use up the room that is kept aside, which the DROP needs.
+    client.batch_execute("FLUSH DATABASE full").await.expect("there is room");
     // While the server is away others take the last byte.
     drop(client);
     server.kill();
