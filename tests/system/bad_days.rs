@@ -58,6 +58,15 @@ impl Drop for SmallDisk {
     }
 }
 
+/// Waits until the server has said this.
+async fn logged(server: &Server, words: &str) {
+    let began = Instant::now();
+    while !server.log().contains(words) {
+        assert!(began.elapsed() < Duration::from_secs(60), "'{words}' is not in\n{}", server.log());
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+}
+
 #[tokio::test]
 async fn a_full_disk_is_reported_and_loses_nothing() {
     let folder = tempfile::tempdir().expect("a temporary folder can be made");
@@ -70,22 +79,22 @@ async fn a_full_disk_is_reported_and_loses_nothing() {
     let mut server = Server::start(&data, &options).await;
     server.connect("postgres").await.batch_execute("CREATE DATABASE full VGROUPS 1").await.expect("a database");
     let client = server.connect("full").await;
-    for table in ["o", "n"] {
+    for table in ["o", "k", "n"] {
         let create = format!("CREATE TABLE {table} (ts TIMESTAMP, v BIGINT, pad VARCHAR(4000))");
         client.batch_execute(&create).await.expect("a table");
     }
-    // A month for each 2000 rows: runs stay small enough to be merged in the room that is kept aside.
-    let time = |n: u64| n / 2000 * 30 * 86_400_000 + n;
+    let time = |n: u64| 1_700_000_000_000 + n / 4000 * 30 * 86_400_000 + n;
     let insert = |table: &str, from: u64| {
-        let first = if table == "o" { 1_650_000_000_000 } else { 1_700_000_000_000 };
-        let rows = (from..from + 100).map(|n| format!("({}, {n}, '{}')", first + time(n), noise(n)));
+        let rows = (from..from + 100).map(|n| format!("({}, {n}, '{}')", time(n), noise(n)));
         format!("INSERT INTO {table} VALUES {}", rows.collect::<Vec<_>>().join(" "))
     };
-    // Over 30 MiB, in months of their own. The disk takes rows again when 25 are free.
-    for from in (0..18_000).step_by(100) {
-        client.batch_execute(&insert("o", from)).await.expect("there is room");
+    // Three runs, each with 7 MiB to drop and 7 to keep. The reserve has 12: enough to write one of them anew, not two.
+    for from in (8000..20_000).step_by(100) {
+        for table in ["o", "k"] {
+            client.batch_execute(&insert(table, from)).await.expect("there is room");
+        }
     }
-    client.batch_execute("FLUSH DATABASE full").await.expect("there is room");
+    client.batch_execute("COMPACT DATABASE full").await.expect("there is room");
     let ballast = disk.fill(20 << 10);
     let began = Instant::now();
     let mut acknowledged = 0;
@@ -107,8 +116,6 @@ async fn a_full_disk_is_reported_and_loses_nothing() {
         assert!(began.elapsed() < Duration::from_secs(60), "no room is kept aside:\n{}", server.log());
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
-    // Rows in memory would use up the room that is kept aside, which the DROP needs.
-    client.batch_execute("FLUSH DATABASE full").await.expect("there is room");
     // While the server is away others take the last byte.
     drop(client);
     server.kill();
@@ -125,6 +132,7 @@ async fn a_full_disk_is_reported_and_loses_nothing() {
     }
     let found = column(&client, "SELECT v FROM n ORDER BY ts").await;
     assert!((0..acknowledged + 100).map(|v| v.to_string()).eq(found), "the rows are those that were sent");
+    assert_eq!(column(&client, "SELECT count(*) FROM k").await, ["12000"]);
 }
 
 #[tokio::test]
@@ -147,11 +155,7 @@ async fn a_split_without_room_loses_nothing_and_can_be_asked_for_again() {
     let split = format!("SPLIT VGROUP {}", column(&client, vgroups).await[0]);
     let ballast = disk.fill(0);
     client.batch_execute(&split).await.expect("the log has room for what is to be done");
-    let began = Instant::now();
-    while !server.log().contains("is given up") {
-        assert!(began.elapsed() < Duration::from_secs(60), "it goes on without room:\n{}", server.log());
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
+    logged(&server, "is given up").await;
     std::fs::remove_file(ballast).expect("there is room again");
     let began = Instant::now();
     while client.batch_execute("INSERT INTO t0 VALUES (now + 1h, 1)").await.is_err() {
@@ -162,6 +166,36 @@ async fn a_split_without_room_loses_nothing_and_can_be_asked_for_again() {
     client.batch_execute(&split).await.expect("there is room now");
     until(&client, "SELECT count(*) FROM information_schema.ins_vgroups WHERE db_name = 'full'", 2).await;
     assert_eq!(column(&client, "SELECT count(*) FROM s WHERE ts < now + 30m").await, ["2000"]);
+}
+
+#[tokio::test]
+async fn a_backup_waits_for_room_and_a_restore_is_refused_without() {
+    let folder = tempfile::tempdir().expect("a temporary folder can be made");
+    let [Some(disk), Some(store)] = ["disk", "store"].map(|name| SmallDisk::mount(&folder.path().join(name), 200))
+    else {
+        eprintln!("no file system can be mounted here: the test needs root");
+        return;
+    };
+    let options = Options::default().set(&format!("backup_dir={}", store.path.join("backups").display()));
+    let server = Server::start(&disk.path.join("data"), &options).await;
+    let client = server.connect("postgres").await;
+    let rows: String = (0..5000).map(|n| format!("(now + {n}s, '{}')", noise(n))).collect();
+    let create = "CREATE DATABASE d VGROUPS 1; CREATE TABLE d.t (ts TIMESTAMP, pad VARCHAR(4000))";
+    for sql in [create, &format!("INSERT INTO d.t VALUES {rows}"), "FLUSH DATABASE d"] {
+        client.batch_execute(sql).await.expect("there is room");
+    }
+    // The rows take 9 MiB.
+    let ballast = store.fill(1 << 10);
+    let make_room = async {
+        logged(&server, "No space left").await;
+        std::fs::remove_file(ballast).expect("there is room again");
+    };
+    tokio::join!(client.batch_execute("BACKUP DATABASE d TO ''"), make_room).0.expect("it goes on");
+    let (ballast, restore) = (disk.fill(7 << 10), "RESTORE DATABASE d FROM '' AS e");
+    assert_eq!(sqlstate(&client, restore).await, "53100");
+    std::fs::remove_file(ballast).expect("there is room again");
+    client.batch_execute(restore).await.expect("nothing of the first try is in its way");
+    assert_eq!(column(&client, "SELECT count(*) FROM d.t a JOIN e.t b USING (ts, pad)").await, ["5000"]);
 }
 
 #[tokio::test]

@@ -12,16 +12,17 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use rustix::fs::{FallocateFlags, fallocate, statvfs};
-use rustix::io::Errno;
 
 use super::{LogFile, LogFiles};
 use crate::halt::Halt;
 
 /// The file that keeps room.
 const RESERVE: &str = "reserve";
-/// Its size, or the part of a small disk.
+/// Its least size, or the part of a small disk.
 const RESERVE_BYTES: u64 = 32 << 20;
 const RESERVE_PART: u64 = 32;
+/// It grows in such steps with the rows in memory: a DROP frees nothing before they are flushed.
+const RESERVE_STEP: u64 = 8 << 20;
 /// Rows are refused when less than this is free beside the reserve, or a part of a small disk.
 const FREE_BYTES: u64 = 8 << 20;
 const FREE_PART: u64 = 64;
@@ -55,7 +56,7 @@ impl Space {
         let Some((directory, (free, total))) = self.directory.as_ref().and_then(|of| Some((of, free(of)?))) else {
             return false;
         };
-        let reserve = RESERVE_BYTES.min(total / RESERVE_PART);
+        let reserve = RESERVE_BYTES.min(total / RESERVE_PART) + unwritten / SMALLER / RESERVE_STEP * RESERVE_STEP;
         let needed = FREE_BYTES.min(total / FREE_PART) + unwritten / SMALLER;
         let path = directory.join(RESERVE);
         if free < needed {
@@ -68,14 +69,16 @@ impl Space {
             }
             return !self.full.swap(true, Ordering::AcqRel);
         }
-        let kept = path.exists();
-        if !kept && free > reserve + 2 * needed {
-            if let Err(fault) = keep(&path, reserve) {
-                tracing::debug!(%fault, "no room is kept aside on this disk");
-            }
-            return self.full.swap(false, Ordering::AcqRel);
+        let kept = match path.metadata().map(|file| file.len()) {
+            Ok(bytes) if bytes != reserve && free + bytes > reserve + 2 * needed => resize(&path, reserve),
+            Ok(_) => Ok(()),
+            Err(_) if free > reserve + 2 * needed => keep(&path, reserve),
+            Err(_) => return false,
+        };
+        if let Err(fault) = kept {
+            tracing::debug!(%fault, "no room is kept aside on this disk");
         }
-        kept && self.full.swap(false, Ordering::AcqRel)
+        self.full.swap(false, Ordering::AcqRel)
     }
 
     /// Whether rows are refused.
@@ -116,15 +119,19 @@ fn free(directory: &Path) -> Option<(u64, u64)> {
 /// one that keeps nothing.
 fn keep(path: &Path, bytes: u64) -> io::Result<()> {
     let unfinished = path.with_extension("new");
-    let file = File::create(&unfinished)?;
-    match fallocate(&file, FallocateFlags::empty(), 0, bytes) {
-        Err(Errno::NOSPC) => std::fs::remove_file(unfinished).and(Err(ErrorKind::StorageFull.into())),
-        kept => {
-            // Where this is not known, the file stays empty: it need not be tried again.
-            std::fs::rename(unfinished, path)?;
-            Ok(kept?)
-        }
+    File::create(&unfinished)?;
+    match resize(&unfinished, bytes) {
+        Err(fault) if fault.kind() == ErrorKind::StorageFull => std::fs::remove_file(unfinished).and(Err(fault)),
+        // A file system that cannot allocate ahead leaves the file empty.
+        kept => std::fs::rename(unfinished, path).and(kept),
     }
+}
+
+/// Gives a file the blocks for so many bytes, and no more.
+fn resize(path: &Path, bytes: u64) -> io::Result<()> {
+    let file = File::options().write(true).open(path)?;
+    fallocate(&file, FallocateFlags::empty(), 0, bytes)?;
+    file.set_len(bytes)
 }
 
 /// Files whose writes wait for room while [`Space::wait`] says so. Nobody has been told of such a write, and the same bytes go to
@@ -227,6 +234,10 @@ mod tests {
         assert!(!space.is_full());
         let kept = reserve.metadata().expect("it is kept").len();
         assert!(kept > 0 && kept <= RESERVE_BYTES, "{kept}");
+        for steps in [2, 1, 0] {
+            assert!(!space.look(steps * RESERVE_STEP * SMALLER));
+            assert_eq!(reserve.metadata().expect("it is kept").len(), kept + steps * RESERVE_STEP);
+        }
         // More is to be written than any disk takes.
         assert!(space.look(u64::MAX) && space.is_full() && !reserve.exists());
         assert!(!space.look(u64::MAX), "that is known");

@@ -260,6 +260,11 @@ impl StorageEnv {
         let _ = self.space.set(space);
     }
 
+    /// Whether the disk takes no more rows.
+    pub(crate) fn is_full(&self) -> bool {
+        self.space.get().is_some_and(|space| space.is_full())
+    }
+
     /// Refuses to bring so many bytes of memory to a disk that has no room for them.
     pub(crate) fn has_room_for(&self, bytes: u64) -> Result<(), Halt> {
         self.space.get().map_or(Ok(()), |space| space.has_room_for(bytes))

@@ -53,6 +53,8 @@ struct Job {
     bucket: i32,
     /// Adjacent in age, oldest first.
     runs: Vec<Arc<Run>>,
+    /// Their bytes, less those that are known to be deleted.
+    live_bytes: u64,
     /// Whether no older run is in the bucket.
     oldest: bool,
     number: u32,
@@ -179,12 +181,11 @@ impl Vnode {
             if gives_up() {
                 return Err(Halt::Closed);
             }
-            let Some(job) = self.next_merge(task, &mut done) else { break };
-            self.merge_or_halt(&job, &throttle)?;
+            if !self.merge_next(task, &mut done, &throttle)? {
+                return Ok(merges);
+            }
             merges += 1;
         }
-        let _one = self.merging.lock();
-        self.or_halt(self.sweep()).map(|()| merges)
     }
 
     /// Merges, because a bucket has all the runs that it may have and a flush is to add one.
@@ -203,11 +204,16 @@ impl Vnode {
     fn make_some_room(&self) -> Result<bool, Halt> {
         let _one = self.merging.lock();
         self.check()?;
-        let Some(job) = self.next_merge(Task::Room, &mut BTreeSet::new()) else { return Ok(false) };
         let Some(vnode) = self.me.upgrade() else { return Err(Halt::Closed) };
         let throttle = Arc::new(Throttle { vnode, compaction: None, background: false });
-        self.merge_or_halt(&job, &throttle)?;
-        Ok(true)
+        self.merge_next(Task::Room, &mut BTreeSet::new(), &throttle)
+    }
+
+    /// Whether there was something to merge. What earlier merges have replaced goes first: this one may need its room.
+    fn merge_next(&self, task: Task<'_>, done: &mut BTreeSet<i32>, throttle: &Arc<Throttle>) -> Result<bool, Halt> {
+        self.or_halt(self.sweep())?;
+        let Some(job) = self.next_merge(task, done) else { return Ok(false) };
+        self.merge_or_halt(&job, throttle).map(|()| true)
     }
 
     fn merge_or_halt(&self, job: &Job, throttle: &Arc<Throttle>) -> Result<(), Halt> {
@@ -242,6 +248,8 @@ impl Vnode {
         let mut inner = self.inner.write();
         let inner = &mut *inner;
         let choice = match task {
+            // The last room is for merges that make more of it.
+            Task::Due if self.env.is_full() => inner.mostly_dead(),
             Task::Due => inner.due(&self.options),
             Task::Room => inner.crowded(&self.options),
             Task::All(range, _) => {
@@ -272,6 +280,7 @@ impl Vnode {
         Some(Job {
             bucket,
             oldest: range.start == 0,
+            live_bytes: runs.iter().map(|run| inner.live_bytes(run)).sum(),
             number,
             tier,
             last,
@@ -285,7 +294,7 @@ impl Vnode {
     /// Gives the rows and bytes of the new run.
     fn merge_runs(&self, job: &Job, throttle: &Arc<Throttle>) -> Result<(u64, u64), Halt> {
         fail::fail_point!("merge.start", |_| std::process::abort());
-        self.env.has_room_for(job.bytes())?;
+        self.env.has_room_for(job.live_bytes)?;
         let position = job.runs.iter().map(|run| run.header.position).max().flatten();
         let replaces = job.runs.iter().map(|run| run.number).chain(job.retired.iter().copied()).collect();
         let header = RunHeader { last: job.last, ..RunHeader::start(position, job.clock, job.tier, replaces) };
@@ -335,7 +344,6 @@ impl Vnode {
         };
         fail::fail_point!("merge.ingested", |_| std::process::abort());
         self.replace(job, run);
-        self.or_halt(self.sweep())?;
         Ok(made)
     }
 
@@ -441,23 +449,21 @@ impl Inner {
     }
 
     /// A run of which at least a quarter are deleted rows, as far as its header tells: what is written anew is three times
-    /// what is freed at most.
+    /// what is freed at most. Of these the one that needs the least room, and so makes some for the others.
     fn mostly_dead(&self) -> Option<Choice> {
         if self.state.dropped.is_empty() && self.state.all_tombstones().next().is_none() {
             return None;
         }
-        self.runs.iter().find_map(|(bucket, runs)| {
-            let at = runs.iter().position(|run| {
-                let dead = self.dead_bytes(run);
-                dead > 0 && dead * 4 >= run.bytes()
-            })?;
-            let header = &runs[at].header;
-            Some(Choice { bucket: *bucket, range: at..at + 1, tier: header.level, last: header.last })
-        })
+        let runs =
+            self.runs.iter().flat_map(|(bucket, runs)| runs.iter().enumerate().map(|(at, run)| (*bucket, at, run)));
+        let (bucket, at, run) = runs
+            .filter(|(.., run)| run.bytes() > 0 && self.live_bytes(run) * 4 <= run.bytes() * 3)
+            .min_by_key(|(.., run)| self.live_bytes(run))?;
+        Some(Choice { bucket, range: at..at + 1, tier: run.header.level, last: run.header.last })
     }
 
-    /// Bytes of relations that were dropped, or of which a delete on disk covers the whole run.
-    fn dead_bytes(&self, run: &Run) -> u64 {
+    /// Bytes of a run without the relations that were dropped, or of which a delete on disk covers the whole run.
+    fn live_bytes(&self, run: &Run) -> u64 {
         let header = &run.header;
         let dead = |suid: Suid| {
             let dropped = self.state.dropped.contains(&suid)
@@ -465,7 +471,7 @@ impl Inner {
                 && self.undurable_gone(suid).is_empty();
             dropped || self.is_erased(run, suid, self.durable_clock)
         };
-        header.relations.iter().filter(|(suid, ..)| dead(*suid)).map(|(.., bytes)| bytes).sum()
+        header.relations.iter().filter(|(suid, ..)| !dead(*suid)).map(|(.., bytes)| bytes).sum()
     }
 
     /// Whether one delete of a version up to `until` covers all rows of a run that are of this relation.
