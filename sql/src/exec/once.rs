@@ -16,7 +16,7 @@ use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion::datasource::{TableProvider, TableType, provider_as_source};
 use datafusion::execution::TaskContext;
 use datafusion::execution::memory_pool::{MemoryConsumer, MemoryReservation};
-use datafusion::logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder};
+use datafusion::logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder, SubqueryAlias};
 use datafusion::physical_expr::{EquivalenceProperties, PhysicalExpr};
 use datafusion::physical_plan::execution_plan::{Boundedness, EmissionType};
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
@@ -37,19 +37,27 @@ fn table(plan: LogicalPlan, name: &str) -> Result<LogicalPlan> {
 /// What stands behind the mark in the names of queries whose rows are made once.
 pub(crate) const ONCE: &str = "\u{1}once";
 
-/// Makes such tables of the queries that are called so, each for all its readers.
-pub(crate) fn shared(plan: LogicalPlan) -> Result<LogicalPlan> {
+/// Makes such tables of the queries that are called so, each for all its readers. `runs_alone` tells those that need no columns from
+/// outside.
+pub(crate) fn shared(plan: LogicalPlan, runs_alone: fn(&LogicalPlan) -> Result<bool>) -> Result<LogicalPlan> {
+    // To look is much cheaper than to take a plan apart.
+    let found = plan.apply_with_subqueries(|node| {
+        Ok(if marked(node).is_some() { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
+    })?;
+    if found != TreeNodeRecursion::Stop {
+        return Ok(plan);
+    }
     let mut known: HashMap<String, LogicalPlan> = HashMap::new();
     let shared = plan.transform_down_with_subqueries(|node| {
-        let LogicalPlan::SubqueryAlias(of) = &node else { return Ok(Transformed::no(node)) };
+        let of = match marked(&node) {
+            Some(of) if runs_alone(&node)? => of,
+            _ => return Ok(Transformed::no(node)),
+        };
         let name = of.alias.table();
-        if !name.contains(ONCE) {
-            return Ok(Transformed::no(node));
-        }
         let rows = match known.get(name) {
             Some(rows) => rows.clone(),
             None => {
-                let rows = table(shared(of.input.as_ref().clone())?, name)?;
+                let rows = table(shared(of.input.as_ref().clone(), runs_alone)?, name)?;
                 known.insert(name.to_owned(), rows.clone());
                 rows
             }
@@ -57,6 +65,13 @@ pub(crate) fn shared(plan: LogicalPlan) -> Result<LogicalPlan> {
         Ok(Transformed::new(rows, true, TreeNodeRecursion::Jump))
     })?;
     Ok(shared.data)
+}
+
+fn marked(node: &LogicalPlan) -> Option<&SubqueryAlias> {
+    match node {
+        LogicalPlan::SubqueryAlias(of) if of.alias.table().contains(ONCE) => Some(of),
+        _ => None,
+    }
 }
 
 /// The rows, and the memory that is theirs.

@@ -22,9 +22,8 @@ use datafusion::logical_expr::{
     Subquery, lit,
 };
 
-use crate::exec::once::{ONCE, shared};
-
 use crate::error::{to_datafusion, unsupported_subquery};
+use crate::exec::once::shared;
 use spread::Outside;
 pub(crate) use values::spell;
 
@@ -34,7 +33,7 @@ pub(crate) use values::spell;
 ///
 /// 0A000 for one that refers to outside where no join helps.
 pub(crate) fn join(plan: LogicalPlan, names: &AliasGenerator) -> Result<LogicalPlan> {
-    let plan = if makes_rows_once(&plan)? { shared(plan)? } else { plan };
+    let plan = shared(plan, |query| Ok(outer_columns(query)?.is_empty()))?;
     if !has_subqueries(&plan)? {
         return Ok(plan);
     }
@@ -51,20 +50,6 @@ pub(crate) fn join(plan: LogicalPlan, names: &AliasGenerator) -> Result<LogicalP
 /// Whether a plan has any subqueries but those that are plain tables of FROM.
 fn has_subqueries(plan: &LogicalPlan) -> Result<bool> {
     plan.exists(|node| Ok(matches!(node, LogicalPlan::Subquery(_)) || reads_subqueries(node)?))
-}
-
-/// Whether there are WITH queries to run once. One in a subquery that reads columns from outside cannot run by itself.
-fn makes_rows_once(plan: &LogicalPlan) -> Result<bool> {
-    let once = |node: &LogicalPlan| matches!(node, LogicalPlan::SubqueryAlias(of) if of.alias.table().contains(ONCE));
-    let (mut some, mut correlated) = (false, false);
-    plan.apply_with_subqueries(|node| {
-        if once(node) {
-            some = true;
-            correlated |= !outer_columns(node)?.is_empty();
-        }
-        Ok(TreeNodeRecursion::Continue)
-    })?;
-    Ok(some && (!correlated || plan.exists(|node| Ok(once(node)))?))
 }
 
 /// Whether there is a subquery in the expressions of a node.
