@@ -64,9 +64,7 @@ bench: bench-build    ## Measures ingest and queries next to PostgreSQL 15 in th
 
 bench-build:
 	@scripts/setup test
-	@# One after the other: together they would select other features, and DataFusion would be built again.
-	$(CARGO) build --release -p marigraph
-	$(CARGO) build --release -p benches
+	$(CARGO) build --release -p marigraph -p benches
 
 RESULTS = target/bench-$(shell date +%F).md
 
