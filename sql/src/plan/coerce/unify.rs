@@ -222,7 +222,16 @@ impl Rewriter<'_> {
             "make_array" => "ARRAY",
             "array_append" | "array_prepend" | "array_remove_all" | "array_replace_all" | "array_position"
             | "array_positions" => return rebuilt(args.into_iter().map(narrow).collect()),
-            "nullif" => return rebuilt(self.as_comparable(args)?),
+            "nullif" => {
+                let numeric = |expr: &Expr| self.typed(expr).map(|of| of.arrow).filter(DataType::is_decimal);
+                let first = args.first().and_then(numeric);
+                let call = rebuilt(self.as_comparable(args)?)?;
+                // A numeric keeps its own digits, whatever it was compared as.
+                return Ok(match (first, numeric(&call)) {
+                    (Some(first), Some(compared)) if first != compared => cast_to(call, first),
+                    _ => call,
+                });
+            }
             "to_hex" => return rebuilt(args.into_iter().map(narrow).collect()),
             name => {
                 self.check_text(name, &args)?;
