@@ -14,6 +14,7 @@ mod depth;
 pub(crate) mod direct;
 mod explain;
 pub mod fill;
+mod filters;
 mod gather;
 mod lateral;
 mod merges;

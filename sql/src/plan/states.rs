@@ -18,7 +18,7 @@ use datafusion::prelude::SessionConfig;
 use model::Result;
 
 use super::aside::Heeding;
-use super::{fill, merges, pushdown, spills};
+use super::{fill, filters, merges, pushdown, spills};
 use crate::catalogs::CatalogContext;
 use crate::error::from_datafusion;
 use crate::functions::pg::{SeriesOfTimes, TIMES};
@@ -92,6 +92,8 @@ impl States {
             if simple {
                 logical.retain(|rule| !FOR_SEVERAL_TABLES.contains(&rule.name()));
                 physical.retain(|rule| !PHYSICAL_FOR_SEVERAL_TABLES.contains(&rule.name()));
+            } else if let Some(second) = physical.iter().rposition(|rule| rule.name() == "ProjectionPushdown") {
+                physical.insert(second, Arc::new(filters::BareFilters));
             }
             let logical = logical.into_iter().map(|rule| Arc::new(Heeding(rule)) as _).collect();
             physical = physical.into_iter().map(|rule| Arc::new(Heeding(rule)) as _).collect();

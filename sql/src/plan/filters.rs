@@ -1,0 +1,44 @@
+//! Filters that give all columns of their input.
+//!
+//! DataFusion pushes projections down twice. The first time a filter may take one in. The second time its columns are mistaken for
+//! those of its input, where the sides of a join have columns of one name. Start reading at [`BareFilters`].
+
+use std::sync::Arc;
+
+use datafusion::common::Result;
+use datafusion::common::config::ConfigOptions;
+use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode};
+use datafusion::physical_expr::expressions::Column;
+use datafusion::physical_optimizer::PhysicalOptimizerRule;
+use datafusion::physical_plan::ExecutionPlan;
+use datafusion::physical_plan::filter::{FilterExec, FilterExecBuilder};
+use datafusion::physical_plan::projection::{ProjectionExec, ProjectionExpr};
+
+/// Takes projections out of filters. It stands right before the second pushdown, which puts them in again.
+#[derive(Debug)]
+pub(super) struct BareFilters;
+
+impl PhysicalOptimizerRule for BareFilters {
+    fn optimize(&self, plan: Arc<dyn ExecutionPlan>, _: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
+        plan.transform_up(|node| {
+            let Some(filter) = node.downcast_ref::<FilterExec>() else { return Ok(Transformed::no(node)) };
+            let Some(chosen) = filter.projection() else { return Ok(Transformed::no(node)) };
+            let bare = FilterExecBuilder::from(filter).apply_projection(None)?.build()?;
+            let schema = bare.schema();
+            let columns = chosen.iter().map(|at| {
+                let name = schema.field(*at).name();
+                ProjectionExpr { expr: Arc::new(Column::new(name, *at)), alias: name.clone() }
+            });
+            Ok(Transformed::yes(Arc::new(ProjectionExec::try_new(columns, Arc::new(bare))?) as Arc<dyn ExecutionPlan>))
+        })
+        .data()
+    }
+
+    fn name(&self) -> &'static str {
+        "bare_filters"
+    }
+
+    fn schema_check(&self) -> bool {
+        true
+    }
+}
