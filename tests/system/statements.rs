@@ -50,6 +50,8 @@ async fn what_is_answered_is_postgresqls_answer() {
         client.batch_execute(TABLES).await.expect("tables");
         client.batch_execute("SET statement_timeout = '20s'").await.expect("set");
     }
+    // It takes tables without statistics for large, and would spend most of this test compiling.
+    theirs.batch_execute("SET jit = off").await.expect("set");
     let (seed, statements) = (asked("SEED", 0), asked("STATEMENTS", 500));
     let mut grammar = Grammar::new(seed);
     let (mut answered, mut refused, mut wrong) = (0_u64, BTreeMap::<_, (u64, String)>::new(), Vec::new());
