@@ -122,8 +122,12 @@ def drop(site):
     site.callback(writer.close)
     writer.wait_for(15 if site.small else 200)
     writer.close()
-    before = writer.acknowledged[-8]
-    expected = {f"TO TIMESTAMP '{moment(before)}'": checksum(admin, "d", len(writer.acknowledged) - 7), "": checksum(admin, "d")}
+    rows, total = checksum(admin, "d")
+    time.sleep(1)
+    before = time.time() - 0.99
+    # One more row within the last second, whose cells add nothing to the checksum.
+    admin.execute("INSERT INTO d.t0 VALUES (now, 0, -1, 0)")
+    expected = {f"TO TIMESTAMP '{moment(before)}'": (rows, total), "": (rows + 1, total)}
     dropped = time.time()
     for clause, whole in expected.items():
         admin.execute("DROP DATABASE d")
