@@ -3,10 +3,11 @@
 pub mod aggregate;
 pub mod fill;
 pub(crate) mod grouped;
-pub mod held;
+pub(crate) mod held;
 pub(crate) mod once;
 pub(crate) mod partners;
 pub(crate) mod pieces;
+pub(crate) mod pipe;
 pub(crate) mod reading;
 pub mod scan;
 pub(crate) mod short;

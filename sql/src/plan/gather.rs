@@ -3,36 +3,55 @@
 //!
 //! Start reading at [`gathered`].
 
+use std::sync::Arc;
+
 use datafusion::arrow::compute::concat_batches;
+use datafusion::arrow::error::ArrowError;
 use datafusion::arrow::record_batch::RecordBatch;
+use datafusion::common::config::ConfigOptions;
+use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode};
+use datafusion::error::DataFusionError;
+use datafusion::physical_optimizer::PhysicalOptimizerRule;
+use datafusion::physical_plan::ExecutionPlan;
+use datafusion::physical_plan::joins::CrossJoinExec;
+use futures::stream::BoxStream;
 use futures::{FutureExt, StreamExt};
+use model::Error;
 use model::scan::{RowStream, cell_bytes};
-use model::{Error, Result};
+
+use crate::exec::pipe::{Pipe, piped};
 
 /// Rows of a batch that is never put together with another, and of what is put together.
 const ROWS_MAX: usize = 4096;
 /// The same in bytes.
 const BYTES_MAX: usize = 64 << 10;
 
-struct Gathering {
-    rows: RowStream,
+type Batches<E> = BoxStream<'static, Result<RecordBatch, E>>;
+
+struct Gathering<E> {
+    rows: Batches<E>,
+    rows_max: usize,
     /// Rows that have gone on.
     given: usize,
     /// What came behind the last batch that went on.
-    behind: Option<Result<RecordBatch>>,
+    behind: Option<Result<RecordBatch, E>>,
 }
 
 /// The same rows in fewer batches. Nobody waits for a row that is there: only what comes without waiting is put together,
 /// and never more rows than have gone on before, because the reader may want only a few of very many.
 pub(super) fn gathered(rows: RowStream) -> RowStream {
-    let begun = Gathering { rows: rows.fuse().boxed(), given: 0, behind: None };
-    futures::stream::unfold(begun, |mut from| async move {
+    gather(rows, ROWS_MAX, |fault| Error::internal(fault.to_string()))
+}
+
+fn gather<E: Send + 'static>(rows: Batches<E>, rows_max: usize, failed: fn(ArrowError) -> E) -> Batches<E> {
+    let begun = Gathering { rows: rows.fuse().boxed(), rows_max, given: 0, behind: None };
+    futures::stream::unfold(begun, move |mut from| async move {
         let first = match from.behind.take() {
             Some(behind) => behind,
             None => from.rows.next().await?,
         };
         let batch = match first {
-            Ok(first) => from.with_next(first),
+            Ok(first) => from.with_next(first).map_err(failed),
             Err(error) => Err(error),
         };
         from.given += batch.as_ref().map_or(0, RecordBatch::num_rows);
@@ -41,9 +60,9 @@ pub(super) fn gathered(rows: RowStream) -> RowStream {
     .boxed()
 }
 
-impl Gathering {
-    fn with_next(&mut self, first: RecordBatch) -> Result<RecordBatch> {
-        let (most, mut rows) = (self.given.min(ROWS_MAX), first.num_rows());
+impl<E> Gathering<E> {
+    fn with_next(&mut self, first: RecordBatch) -> Result<RecordBatch, ArrowError> {
+        let (most, mut rows) = (self.given.min(self.rows_max), first.num_rows());
         if rows >= most {
             return Ok(first);
         }
@@ -51,7 +70,7 @@ impl Gathering {
         let mut parts = vec![first];
         while rows < most && bytes < BYTES_MAX {
             match self.rows.next().now_or_never() {
-                Some(Some(Ok(next))) if next.num_rows() < ROWS_MAX => {
+                Some(Some(Ok(next))) if next.num_rows() < self.rows_max => {
                     rows += next.num_rows();
                     bytes += cell_bytes(&next);
                     parts.push(next);
@@ -65,15 +84,45 @@ impl Gathering {
         }
         match parts.as_slice() {
             [only] => Ok(only.clone()),
-            _ => concat_batches(&parts[0].schema(), &parts).map_err(|fault| Error::internal(fault.to_string())),
+            _ => concat_batches(&parts[0].schema(), &parts),
         }
+    }
+}
+
+/// Gathers what cross joins give before it goes to another thread, where each batch would be waited for.
+#[derive(Debug)]
+pub(super) struct CrossJoins;
+
+impl PhysicalOptimizerRule for CrossJoins {
+    fn optimize(
+        &self,
+        plan: Arc<dyn ExecutionPlan>,
+        _: &ConfigOptions,
+    ) -> Result<Arc<dyn ExecutionPlan>, DataFusionError> {
+        let pipe: Pipe = |rows, context| {
+            // A query of wide rows has asked for short batches.
+            gather(rows.boxed(), context.session_config().batch_size().min(ROWS_MAX), DataFusionError::from)
+        };
+        plan.transform_up(|node| {
+            if !node.is::<CrossJoinExec>() {
+                return Ok(Transformed::no(node));
+            }
+            Ok(Transformed::yes(piped("GatherExec", node, pipe)))
+        })
+        .data()
+    }
+
+    fn name(&self) -> &'static str {
+        "gather_cross_joins"
+    }
+
+    fn schema_check(&self) -> bool {
+        true
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use datafusion::arrow::array::{Array, Int64Array};
 
     use super::*;
@@ -89,6 +138,17 @@ mod tests {
         let batches: Vec<_> = gathered(rows.boxed()).collect().await;
         let lengths: Vec<usize> = batches.iter().map(|batch| batch.as_ref().map_or(0, RecordBatch::num_rows)).collect();
         assert_eq!(lengths, [1, 1, 2, 4, 8, 16, 32, 36, 0]);
+    }
+
+    #[tokio::test]
+    async fn a_cross_join_gives_no_batch_for_each_row() {
+        let context = datafusion::prelude::SessionContext::new();
+        let query = context.sql("SELECT * FROM range(1000) a, range(4) b").await.expect("a query");
+        let plan = query.create_physical_plan().await.expect("a plan");
+        let plan = CrossJoins.optimize(plan, &ConfigOptions::new()).expect("a plan");
+        let batches = datafusion::physical_plan::collect(plan, context.task_ctx()).await.expect("rows");
+        assert_eq!(batches.iter().map(RecordBatch::num_rows).sum::<usize>(), 4000);
+        assert!(batches.len() < 30, "{}", batches.len());
     }
 
     #[tokio::test]

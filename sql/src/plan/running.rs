@@ -19,7 +19,7 @@ use model::Result;
 use model::scan::RowStream;
 
 use crate::error::from_datafusion;
-use crate::exec::pieces::PiecesExec;
+use crate::exec::pieces::in_pieces;
 use crate::memory::admission::{QueryPool, Slot};
 use crate::memory::work::Scoped;
 use crate::memory::{Memory, Spilling};
@@ -111,7 +111,7 @@ fn with_batches_of(plan: Arc<dyn ExecutionPlan>, rows: usize) -> datafusion::com
             return Ok(Transformed::yes(Arc::new(filter.with_batch_size(rows)?) as _));
         }
         if node.is::<LazyMemoryExec>() || node.is::<UnnestExec>() {
-            return Ok(Transformed::yes(Arc::new(PiecesExec(node)) as _));
+            return Ok(Transformed::yes(in_pieces(node)));
         }
         Ok(Transformed::no(node))
     })

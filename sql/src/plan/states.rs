@@ -18,7 +18,7 @@ use datafusion::prelude::SessionConfig;
 use model::Result;
 
 use super::aside::Heeding;
-use super::{fill, filters, merges, pushdown, spills};
+use super::{fill, filters, gather, merges, pushdown, spills};
 use crate::catalogs::CatalogContext;
 use crate::error::from_datafusion;
 use crate::functions::pg::{SeriesOfTimes, TIMES};
@@ -103,6 +103,7 @@ impl States {
             physical.push(Arc::new(spills::LargeLimits::new(settings.memory_bytes)));
             if !simple {
                 physical.push(Arc::new(crate::exec::held::Holders));
+                physical.push(Arc::new(gather::CrossJoins));
             }
             let mut state = SessionStateBuilder::new()
                 .with_config(config)

@@ -1,0 +1,73 @@
+//! An operator that gives the rows of its input as they are, and does something to their batches on the way.
+
+use std::fmt;
+use std::sync::Arc;
+
+use datafusion::arrow::array::RecordBatch;
+use datafusion::common::tree_node::TreeNodeRecursion;
+use datafusion::common::{Result, internal_err};
+use datafusion::execution::TaskContext;
+use datafusion::physical_expr::PhysicalExpr;
+use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
+use datafusion::physical_plan::{
+    DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties, SendableRecordBatchStream,
+};
+use futures::stream::BoxStream;
+
+/// What is done to the batches of each partition.
+pub(crate) type Pipe = fn(SendableRecordBatchStream, &TaskContext) -> BoxStream<'static, Result<RecordBatch>>;
+
+/// The operator over `input`. EXPLAIN calls it `name`.
+pub(crate) fn piped(name: &'static str, input: Arc<dyn ExecutionPlan>, pipe: Pipe) -> Arc<dyn ExecutionPlan> {
+    Arc::new(PipeExec { name, input, pipe })
+}
+
+#[derive(Debug)]
+struct PipeExec {
+    name: &'static str,
+    input: Arc<dyn ExecutionPlan>,
+    pipe: Pipe,
+}
+
+impl DisplayAs for PipeExec {
+    fn fmt_as(&self, _: DisplayFormatType, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.name)
+    }
+}
+
+impl ExecutionPlan for PipeExec {
+    fn name(&self) -> &'static str {
+        self.name
+    }
+
+    fn properties(&self) -> &Arc<PlanProperties> {
+        self.input.properties()
+    }
+
+    fn children(&self) -> Vec<&Arc<dyn ExecutionPlan>> {
+        vec![&self.input]
+    }
+
+    fn maintains_input_order(&self) -> Vec<bool> {
+        vec![true]
+    }
+
+    fn apply_expressions(
+        &self,
+        _: &mut dyn FnMut(&Arc<dyn PhysicalExpr>) -> Result<TreeNodeRecursion>,
+    ) -> Result<TreeNodeRecursion> {
+        Ok(TreeNodeRecursion::Continue)
+    }
+
+    fn with_new_children(self: Arc<Self>, mut children: Vec<Arc<dyn ExecutionPlan>>) -> Result<Arc<dyn ExecutionPlan>> {
+        match children.pop() {
+            Some(input) => Ok(piped(self.name, input, self.pipe)),
+            None => internal_err!("{} without an input", self.name),
+        }
+    }
+
+    fn execute(&self, at: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
+        let rows = (self.pipe)(self.input.execute(at, Arc::clone(&context))?, &context);
+        Ok(Box::pin(RecordBatchStreamAdapter::new(self.schema(), rows)))
+    }
+}
