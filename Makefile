@@ -12,7 +12,7 @@ help:                 ## This list.
 	@grep -E '^[a-z-]+: .*##' $(MAKEFILE_LIST) | sed 's/:.*##/ —/' | sort
 
 run: setup            ## Builds the server and starts it on ./data, PostgreSQL wire on 127.0.0.1:5433.
-	@test -x $(BIN) || echo "The first build compiles DataFusion and RocksDB: some tens of minutes on two cores; the next one is quick."
+	@test -x $(BIN) || echo "The first build compiles DataFusion and RocksDB: on two cores it can take over an hour; the next one is quick."
 	@$(CARGO) build --release -p marigraph
 	@exec $(BIN) serve $(ARGS)
 
@@ -43,7 +43,7 @@ faults replicas drill:
 	@$(CARGO) build --release -p marigraph
 	@target/venv/bin/python3 scripts/$@ $(if $(filter drill,$@),$(NAME) $(ARGS))
 
-package: setup        ## Makes a .deb, a Python wheel and a tar in target/packages. Its build takes half an hour on two cores.
+package: setup        ## Makes a .deb, a Python wheel and a tar in target/packages. It builds everything once more.
 	$(CARGO) build --profile dist -p marigraph
 	scripts/package
 
