@@ -4,6 +4,7 @@
 //! Start reading at [`Settings::set`]; [`known`] lists the settings, [`check`] reads their values.
 
 mod check;
+mod dialect;
 mod known;
 
 use std::collections::BTreeMap;
@@ -84,8 +85,11 @@ impl Settings {
         {
             return Some("on");
         }
+        if key == dialect::CONFORMING {
+            return Some(if self.value("backslashes") == "escape" { "off" } else { "on" });
+        }
         let layers = [&self.local, &self.session, &self.startup];
-        if let Some(value) = layers.into_iter().find_map(|layer| layer.get(&*key)) {
+        if let Some(value) = layers.into_iter().find_map(|layer| dialect::said(layer, &key)) {
             return Some(value);
         }
         match CHARACTERISTICS.iter().find(|(own, _)| *own == &*key) {
@@ -136,6 +140,12 @@ impl Settings {
     #[must_use]
     pub fn double_division(&self) -> bool {
         self.value("division") == "double"
+    }
+
+    /// Whether a function that both languages have means what it does in TDengine.
+    #[must_use]
+    pub fn tdengine_functions(&self) -> bool {
+        self.value("functions") == "tdengine"
     }
 
     /// Whether plans are used for more than one statement.
@@ -232,16 +242,20 @@ impl Settings {
                 value.to_owned()
             }
         };
+        if key == dialect::CONFORMING {
+            return self.set("backslashes", if value == "on" { "plain" } else { "escape" }, local);
+        }
         self.check_stage(&key, &value)?;
         if let Some((own, _)) = CHARACTERISTICS.iter().find(|(_, default)| *default == key) {
             // The transaction that runs keeps what it began with.
             let now = self.value(own).to_owned();
             self.local.entry((*own).to_owned()).or_insert(now);
         }
+        dialect::forget(&mut self.local, &key);
         if local || CHARACTERISTICS.iter().any(|(own, _)| *own == key) {
             self.local.insert(key, value);
         } else {
-            self.local.remove(&key);
+            dialect::forget(&mut self.session, &key);
             self.session.insert(key, value);
         }
         self.settle();
@@ -273,7 +287,7 @@ impl Settings {
     /// As [`Settings::set`].
     pub fn set_at_startup(&mut self, name: &str, value: &str) -> Result<()> {
         self.set(name, value, false)?;
-        let key = name.to_ascii_lowercase();
+        let key = dialect::key(name);
         if key == "datestyle" {
             let order = |old| parse_date_style(value, (DateStyle::Iso, old)).map(|(_, order)| order);
             self.orders_dates = order(DateOrder::Dmy)? == order(DateOrder::Mdy)?;
@@ -296,12 +310,15 @@ impl Settings {
     ///
     /// `UndefinedObject` for an unknown name, `CantChangeRuntimeParam` for one that is fixed.
     pub fn reset(&mut self, name: &str) -> Result<()> {
-        let key = name.to_ascii_lowercase();
+        let key = dialect::key(name);
         match find(&key) {
             Some(setting) if check::is_fixed(setting) => {
                 fail!(CantChangeRuntimeParam, "parameter \"{}\" cannot be changed", setting.name)
             }
-            Some(_) => drop((self.local.remove(&key), self.session.remove(&key))),
+            Some(_) => {
+                dialect::forget(&mut self.local, &key);
+                dialect::forget(&mut self.session, &key);
+            }
             None => {
                 check_custom(name)?;
                 self.local.remove(&key);

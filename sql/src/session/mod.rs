@@ -401,6 +401,7 @@ impl Session {
         context.user = self.login.user.clone();
         context.backend = self.login.backend;
         context.double_division = settings.double_division();
+        context.tdengine_functions = settings.tdengine_functions();
         context.pushdown = settings.pushdown();
         context.deadline = settings.statement_timeout().map(|timeout| Instant::now() + timeout);
         context.text = self.text.clone();

@@ -42,14 +42,17 @@ pub const SERVER_VERSION_NUM: &str = "150018";
 
 settings! {
     "application_name" = "", Check::Text, true, "Name that the client gave itself.";
+    "backslashes" = "plain", Check::OneOf(&["plain", "escape"]), false, "What a backslash in a string is: plain, or an escape as in TDengine.";
     "block_statistics" = "on", Check::Bool, false, "Whether what is known of whole blocks may stand for their rows; off to compare.";
     "bytea_output" = "hex", Check::OneOf(&["escape", "hex"]), false, "Output format of bytea.";
     "client_encoding" = "UTF8", Check::Encoding, true, "Encoding of the client: UTF8, SQL_ASCII, LATIN1 or WIN1252.";
     "client_min_messages" = "notice", Check::Messages, false, "Least severe messages that are sent.";
+    "column_names" = "postgresql", Check::OneOf(&["postgresql", "written"]), false, "Names of columns without an alias: postgresql gives `count`, written gives `count(*)`.";
     "DateStyle" = "ISO, MDY", Check::DateStyle, true, "Format of dates, and the order of day, month and year in those that are read.";
     "default_transaction_deferrable" = "off", Check::Bool, false, "Accepted, without effect.";
     "default_transaction_isolation" = "read committed", Check::OneOf(ISOLATION), false, "Isolation of new transactions; every statement reads what was committed before it.";
     "default_transaction_read_only" = "off", Check::Bool, true, "Whether new transactions refuse to write.";
+    "dialect" = "postgresql", Check::OneOf(&["postgresql", "tdengine"]), false, "postgresql or tdengine: sets `backslashes`, `column_names`, `division`, `double_quotes` and `functions` together.";
     "distributed" = "on", Check::Bool, false, "Whether dnodes filter, order and reduce the rows of their vgroups; off, to compare: they send all of a time and of the tables asked for, or the first rows of a LIMIT without an order.";
     "division" = "integer", Check::OneOf(&["integer", "double"]), false, "Division of integers: 7/2 is 3, or TDengine's 3.5.";
     "double_quotes" = "identifier", Check::OneOf(&["identifier", "string"]), false, "What \"x\" means; TDengine applications want string.";
@@ -61,6 +64,7 @@ settings! {
     "enable_seqscan" = "on", Check::Bool, false, "Accepted, without effect.";
     "enable_sort" = "on", Check::Bool, false, "Accepted, without effect.";
     "extra_float_digits" = "1", Check::Int(-15, 3), false, "Digits of floats; 1 and above print the shortest exact form.";
+    "functions" = "postgresql", Check::OneOf(&["postgresql", "tdengine"]), false, "Whose meaning a function has where one name means two things: postgresql or tdengine.";
     "geqo" = "on", Check::Bool, false, "Accepted, without effect.";
     "idle_in_transaction_session_timeout" = "0", Check::Millis, false, "Longest idling inside a transaction; the session ends after it. 0 is no limit.";
     "idle_session_timeout" = "0", Check::Millis, false, "Longest idling outside a transaction; the session ends after it. 0 is no limit.";

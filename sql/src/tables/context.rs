@@ -40,6 +40,8 @@ pub struct PlanContext {
     pub backend: i32,
     /// `division = 'double'`: `7 / 2` is 3.5.
     pub double_division: bool,
+    /// `functions = 'tdengine'`: where one name means two things, TDengine's is meant.
+    pub tdengine_functions: bool,
     /// What of a query vgroups may do.
     pub pushdown: Pushdown,
     /// What the transaction holds and its own reads must see.
@@ -70,6 +72,7 @@ impl PlanContext {
             user: "root".into(),
             backend: 0,
             double_division: false,
+            tdengine_functions: false,
             pushdown: Pushdown::default(),
             overlay: HashMap::new(),
             catalogs: None,
@@ -142,6 +145,7 @@ impl PlanContext {
             user,
             backend: _,
             double_division,
+            tdengine_functions,
             pushdown,
             overlay,
             catalogs: _,
@@ -156,6 +160,7 @@ impl PlanContext {
             && *date_order == other.date_order
             && *user == other.user
             && *double_division == other.double_division
+            && *tdengine_functions == other.tdengine_functions
             && *pushdown == other.pushdown
             && overlay.is_empty()
             && other.overlay.is_empty()
