@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, btree_map};
 
 use model::backup::BackupStatus;
 use model::catalog::User;
+use model::presets::SavedPresets;
 use model::recovery::{Link, Slice};
 use model::{DnodeId, Precision, Result, SqlState, TimeRange, VgroupId, error, fail};
 use serde::{Deserialize, Serialize};
@@ -55,6 +56,9 @@ pub struct Saved {
     pub parts: Vec<Part>,
     /// Where its archived log leads on, if that is in the same store.
     pub link: Option<Link>,
+    /// Settings and lifetimes; older versions wrote none.
+    #[serde(default)]
+    pub presets: SavedPresets,
 }
 
 /// One vgroup of a backup.

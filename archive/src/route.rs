@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use futures::{StreamExt, TryStreamExt};
 use model::catalog::{User, Vgroup};
+use model::presets::SavedPresets;
 use model::recovery::{Followed, Link, Point, Slice};
 use model::{Error, Result, SqlState, error};
 
@@ -122,8 +123,19 @@ impl Route {
     /// The newest users that it knows of.
     #[must_use]
     pub fn users(&self) -> Option<&Vec<User>> {
-        let passed = self.cuts.iter().rfind(|cut| self.is_whole(cut) && cut.moment.ended_ms > self.moment.ended_ms);
-        passed.and_then(|cut| cut.users.as_ref()).or(self.users.as_ref())
+        self.passed().and_then(|cut| cut.users.as_ref()).or(self.users.as_ref())
+    }
+
+    /// The newest settings and lifetimes that it knows of.
+    #[must_use]
+    pub fn presets(&self) -> SavedPresets {
+        let of = |cut: Option<&Cut>| cut.map_or(&self.base.presets, |cut| &cut.presets).clone();
+        SavedPresets { users: of(self.passed().filter(|cut| cut.users.is_some())).users, ..of(self.passed()) }
+    }
+
+    /// The last cut that is behind the base and replayed as a whole.
+    fn passed(&self) -> Option<&Cut> {
+        self.cuts.iter().rfind(|cut| self.is_whole(cut) && cut.moment.ended_ms > self.moment.ended_ms)
     }
 
     /// The oldest tick that rows are known to have at its end. What only the log has is taken to be no older than the base.

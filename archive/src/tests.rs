@@ -41,6 +41,7 @@ async fn live_a_day(archive: &Archive, name: &str, day: u64) -> Manifest {
         slice: Slice { database, vgroups: vec![vgroup()], numbers: Numbers::default() },
         parts: vec![Part { vgroup: VgroupId(2), dnode: DnodeId(1), meta, runs: Vec::new(), log }],
         link: (name == "d").then_some(Link { timeline: TIMELINE, cut: day, edited: 0 }),
+        presets: Default::default(),
     };
     let (id, version, databases, new_bytes) = (backup_id(now_ms, 0), String::new(), vec![saved], known.added());
     let manifest = Manifest {

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use futures::{Stream, StreamExt, stream};
 use model::catalog::{User, Vgroup};
 use model::command::Position;
+use model::presets::SavedPresets;
 use model::recovery::{Edit, Link, Numbers};
 use model::{Result, SqlState, VgroupId, error};
 use serde::{Deserialize, Serialize};
@@ -38,6 +39,9 @@ pub struct Cut {
     pub users: Option<Vec<User>>,
     /// The database was dropped: no cut follows.
     pub dropped: bool,
+    /// Settings and lifetimes; older versions wrote none.
+    #[serde(default)]
+    pub presets: SavedPresets,
 }
 
 /// One vgroup's part of a cut.

@@ -18,6 +18,7 @@ pub(crate) mod compact;
 mod connections;
 mod contact;
 mod controller;
+mod expiry;
 mod gauges;
 mod join;
 mod leftovers;
@@ -339,15 +340,6 @@ impl Node {
         }
         // What is deleted leaves the disk after the flush.
         replica.flush().await
-    }
-
-    /// Deletes what KEEP has left behind at `now_ms`, if the replica leads its vgroup.
-    async fn expire(&self, replica: &Replica, now_ms: i64) -> Result<()> {
-        let catalog = self.catalog();
-        let database = catalog.vgroups.get(&replica.id()).and_then(|own| catalog.database_by_id(own.database));
-        // A standby gets these deletes from its source.
-        let Some(database) = database.filter(|_| !catalog.is_standby()) else { return Ok(()) };
-        replica.expire(database.id, database.options.keep_floor(now_ms), self.deadline()).await
     }
 
     /// What this dnode holds in memory.

@@ -443,6 +443,7 @@ impl DataPlane for FakePlane {
                 let series = inner.series.get(&(parent.suid, name.clone()))?;
                 let tags = parent.tags.iter().map(|tag| series.tags.get(&tag.id).cloned().unwrap_or(Value::Null));
                 Some(Table::Child(ChildTable {
+                    ttl: None,
                     parent: Arc::clone(parent),
                     name: name.clone(),
                     uid: series.sid.into(),

@@ -8,6 +8,7 @@ mod limits;
 pub(crate) mod moves;
 pub(crate) mod outlive;
 pub(crate) mod placement;
+pub(crate) mod presets;
 pub(crate) mod recovery;
 mod relation;
 mod serial;
@@ -98,8 +99,10 @@ pub fn apply(catalog: &Catalog, change: &CatalogChange, stamp_ms: i64) -> Result
         CatalogChange::RaiseLevel { level, known_by } => dnodes::raise(&mut next, *level, known_by)?,
         CatalogChange::Outlive { vgroup, replica } => outlive::begin(&mut next, *vgroup, *replica, stamp_ms)?,
         CatalogChange::Recovery(change) => recovery::apply(&mut next, change, stamp_ms)?,
+        CatalogChange::Preset(change) => presets::apply(&mut next, change)?,
     };
     recovery::follow(catalog, &mut next, stamp_ms);
+    presets::follow(catalog, &mut next, stamp_ms);
     if !next.serials.is_empty() {
         serial::forget(&mut next, change);
     }

@@ -113,7 +113,8 @@ fn number(columns: &[Column], first: ColumnId) -> (Vec<Column>, ColumnId) {
 fn key(kind: RelationKind, columns: &[Column], positions: &[u16]) -> Result<Vec<ColumnId>> {
     if kind != RelationKind::Plain {
         if positions.iter().any(|position| *position != 0) {
-            fail!(FeatureNotSupported, "a composite primary key of a time series is not supported");
+            return Err(error!(FeatureNotSupported, "a composite primary key of a time series is not supported")
+                .with_hint("Make the second key a tag: each of its values gets a child table"));
         }
         return Ok(Vec::new());
     }
@@ -132,7 +133,7 @@ pub(super) fn drop(catalog: &mut Catalog, suid: Suid) -> Result<Defined> {
     Ok(Defined::Done)
 }
 
-fn gone(suid: Suid) -> model::Error {
+pub(super) fn gone(suid: Suid) -> model::Error {
     error!(UndefinedTable, "table {suid} does not exist")
         .with_detail("It was dropped while the statement was on its way")
 }

@@ -67,9 +67,7 @@ pub(super) async fn run(node: Arc<Node>) {
             && let Some(now_ms) = node.clocks.proven_ms(Instant::now(), node.settings.clock_proven())
         {
             rounds = 0;
-            for replica in &replicas {
-                report("delete what KEEP has left behind", replica.id(), node.expire(replica, now_ms).await);
-            }
+            expire(&node, &replicas, now_ms).await;
         }
         node.trim_logs(&replicas);
         node.tend_witnesses(&pinning).await;
@@ -90,6 +88,23 @@ pub(super) async fn run(node: Arc<Node>) {
             if let Err(error) = node.mnode.flushed().await {
                 tracing::warn!(%error, "the catalog was not written");
             }
+        }
+    }
+}
+
+/// Each leader sees to its vgroup, and the one of the metadata to the tables that the catalog has.
+async fn expire(node: &Arc<Node>, replicas: &[Arc<Replica>], now_ms: i64) {
+    for replica in replicas {
+        report("delete what KEEP and TTL have left behind", replica.id(), node.expire(replica, now_ms).await);
+    }
+    let catalog = node.catalog();
+    for &database in catalog.presets.databases.keys() {
+        if node.mnode.leading_term().is_some() && !super::expiry::ended(&catalog, database, now_ms).is_empty() {
+            let node = Arc::clone(node);
+            // That waits for other groups, and flushes must not.
+            tokio::spawn(async move {
+                report("drop tables by their TTL", VgroupId::MNODE, node.drop_ended(database).await)
+            });
         }
     }
 }

@@ -9,6 +9,7 @@ use model::catalog::{CatalogChange, Defined, RelationChange};
 use model::command::{Applied, Rejection};
 use model::connection::{Connection, State, Stop};
 use model::options::DatabaseOptions;
+use model::presets::{Lifetime, PresetChange, Ttl};
 use model::schema::{Column, RelationKind};
 use model::write::Effect;
 use model::{ColumnId, DataType, DatabaseId, DnodeId, Suid, TimeRange, Value, VgroupId, error};
@@ -84,6 +85,7 @@ fn changes() -> Vec<CatalogChange> {
         CatalogChange::RaiseLevel { level: 300, known_by: [dnode].into() },
         CatalogChange::Outlive { vgroup, replica: 9 },
         model::recovery::RecoveryChange::Promote.into(),
+        CatalogChange::Preset(PresetChange::Lifetime(suid, Ttl::new(3, 1 << 40).map(Lifetime::Ttl))),
     ]
 }
 

@@ -54,6 +54,7 @@ impl Plane {
 
     /// Replicates one step and waits until this dnode's catalog has it.
     pub(super) async fn define_one(&self, change: CatalogChange) -> Result<Defined> {
+        crate::catalog::presets::check_level(&self.node.catalog(), &change)?;
         let deadline = self.deadline();
         loop {
             let lost = match self.node.define(change.clone()).await {

@@ -337,7 +337,10 @@ impl DataPlane for Plane {
             Command::Flush(database) => self.maintain(database, Maintenance::Flush).await,
             Command::Compact { database, range } => self.compact(database, range).await,
             Command::KillCompact(id) => self.kill_compact(id).await,
-            Command::Trim(database) => self.maintain(database, Maintenance::Trim).await,
+            Command::Trim(database) => {
+                self.node.drop_ended(database).await?;
+                self.maintain(database, Maintenance::Trim).await
+            }
             Command::BalanceLeaders(database) => self.balance_leaders(database).await,
             Command::Status => Ok(Reply::Status(self.node.cluster_status().await)),
             Command::Versions => Ok(Reply::Versions(self.node.versions())),

@@ -189,6 +189,7 @@ fn table(parent: &Arc<Relation>, name: &str, vgroup: VgroupId, found: FoundTable
     };
     Table::Child(ChildTable {
         tags: parent.tags.iter().map(value).collect(),
+        ttl: model::presets::Ttl::among(&found.tags),
         parent: parent.clone(),
         name: name.to_owned(),
         uid: found.uid,

@@ -6,9 +6,12 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::{Duration, Instant};
 
 use model::backup::{Order, RestoreOrder};
+use model::catalog::CatalogChange;
 use model::options::DatabaseOptions;
 use model::plane::Command;
+use model::presets::{Lifetime, Owner, PresetChange, Ttl};
 use model::schema::{Relation, RelationKind};
+use model::write::{Change, WriteBatch};
 use model::{DataPlane, DatabaseId, SqlState};
 
 use super::dnode::{START, create, create_database, read, read_vnode, rows, settings, stop, write};
@@ -180,5 +183,88 @@ async fn an_archive_gets_a_base_each_day_and_keep_takes_no_restored_row_unasked(
     order.options.keep_minutes = Some([34 * 24 * 60; 3]);
     node.carry_out(Order::Restore(order)).await.expect("restored");
     assert_eq!(read(&*node.plane(), &node.catalog().databases["e"].relations["s"]).await.len(), 100);
+    stop(node).await;
+}
+
+/// The child `a` and the normal table `n` live for three days; the super table of `c` keeps rows for four.
+async fn limit_lives(plane: &dyn DataPlane, database: DatabaseId, meters: &Relation) -> Arc<Relation> {
+    let ttl = Ttl::new(3, START + RIGHT * DAY_MS).expect("some days");
+    let change = Change::SetTags { suid: meters.suid, name: "a".to_owned(), values: vec![(Ttl::TAG, ttl.value())] };
+    plane.write(WriteBatch { database, changes: vec![change] }).await.and_then(|all| all.total()).expect("set");
+    let normal = create(plane, database, "n", RelationKind::Normal).await;
+    let short = create(plane, database, "short", RelationKind::Super).await;
+    write(plane, database, rows(&short, &["c"], 0, 50)).await.expect("written");
+    plane.admin(Command::Flush(database)).await.expect("flushed");
+    for (suid, lifetime) in [(normal.suid, Lifetime::Ttl(ttl)), (short.suid, Lifetime::KeepMinutes(4 * 1440))] {
+        plane.define(CatalogChange::Preset(PresetChange::Lifetime(suid, Some(lifetime)))).await.expect("set");
+    }
+    short
+}
+
+/// Which of the tables are left.
+async fn living(plane: &dyn DataPlane, database: DatabaseId) -> String {
+    plane.refresh().await.expect("a leader");
+    let names = ["a", "b", "c", "n"].map(str::to_owned);
+    let found = plane.lookup(database, &names).await.expect("looked up");
+    names.into_iter().zip(found).filter_map(|(name, table)| table.and(Some(name))).collect()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn lifetimes_end_by_the_clocks_of_a_majority() {
+    let (directory, network) = (tempfile::tempdir().expect("a directory"), LocalNetwork::new());
+    let (mut nodes, watches) = (Vec::new(), [(); 3].map(|()| Watch::new()));
+    for (number, watch) in (1..).zip(&watches) {
+        nodes.push(start(&network, member(directory.path(), number), watch).await);
+    }
+    let plane = nodes[0].plane();
+    let (database, meters) = fill(&*plane, 3).await;
+    let short = limit_lives(&*plane, database, &meters).await;
+    let vgroup = plane.catalog().databases["d"].vgroups[0];
+    let leads = |node: &Arc<Node>| node.replica(vgroup).is_some_and(|of| of.group.leading_term().is_some());
+    let leader = nodes.iter().position(leads).unwrap_or(0);
+
+    watches[leader].set(7);
+    until(|| nodes[leader].ahead_ms() > 4 * DAY_MS).await;
+    plane.admin(Command::Trim(database)).await.expect("trimmed");
+    assert_eq!((&*living(&*plane, database).await, read(&*plane, &short).await.len()), ("abcn", 50));
+
+    watches.iter().for_each(|watch| watch.set(7));
+    until(|| nodes.iter().all(|node| node.ahead_ms() == 0)).await;
+    plane.admin(Command::Trim(database)).await.expect("trimmed");
+    assert_eq!((&*living(&*plane, database).await, read(&*plane, &short).await.len()), ("bc", 0));
+    assert_eq!(read(&*plane, &meters).await.len(), 50, "another super table keeps its rows");
+    assert_eq!(plane.catalog().presets.databases[&database].lifetimes.len(), 1);
+    drop(plane);
+    futures::future::join_all(nodes.into_iter().map(stop)).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn lifetimes_end_unasked_and_spare_what_was_restored_for_a_day() {
+    let (directory, watch) = (tempfile::tempdir().expect("a directory"), Watch::new());
+    let own = Settings { backup_dir: directory.path().join("store"), clock_proven_s: 0, ..member(directory.path(), 1) };
+    let node = start(&LocalNetwork::new(), own, &watch).await;
+    let plane = node.plane();
+    let (database, meters) = fill(&*plane, 1).await;
+    limit_lives(&*plane, database, &meters).await;
+    let set = PresetChange::Set(Owner::Database("d".to_owned()), "dialect".to_owned(), "tdengine".to_owned());
+    plane.define(CatalogChange::Preset(set)).await.expect("set");
+    node.carry_out(Order::BackUp { databases: vec![database], options: Default::default() }).await.expect("saved");
+
+    watch.set(7);
+    until(|| !node.catalog().databases["d"].relations.contains_key("n")).await;
+    assert_eq!(living(&*plane, database).await, "bc");
+
+    let order = RestoreOrder { database: Some(("d".to_owned(), "e".to_owned())), ..RestoreOrder::default() };
+    node.carry_out(Order::Restore(order)).await.expect("restored");
+    let restored = Arc::clone(&node.catalog().databases["e"]);
+    assert_eq!(node.catalog().presets.databases[&restored.id].settings["dialect"], "tdengine");
+    for (days, tables, rows) in [(7, "abcn", 50), (9, "bc", 0)] {
+        watch.set(days);
+        until(|| node.ahead_ms() == 0).await;
+        plane.admin(Command::Trim(restored.id)).await.expect("trimmed");
+        assert_eq!(living(&*plane, restored.id).await, tables);
+        assert_eq!(read(&*plane, &restored.relations["short"]).await.len(), rows);
+    }
+    drop(plane);
     stop(node).await;
 }

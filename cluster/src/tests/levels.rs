@@ -78,6 +78,10 @@ async fn the_level_rises_when_the_last_dnode_is_new_and_older_ones_are_refused_t
     let message = held_up.await;
     assert!(message.starts_with("dnode 2 at d2:6030 runs marigraph"), "{message}");
     assert_eq!(one.catalog().level, 0);
+    let reset = model::presets::PresetChange::Reset(model::presets::Owner::User("root".to_owned()), None);
+    let refused =
+        one.plane().define(model::catalog::CatalogChange::Preset(reset)).await.expect_err("dnode 2 would halt");
+    assert_eq!(refused.state().code(), "55000");
     let backup = model::backup::Order::BackUp { databases: Vec::new(), options: Default::default() };
     assert!(one.carry_out(backup).await.is_err_and(|refused| refused.to_string().contains("older version")));
 

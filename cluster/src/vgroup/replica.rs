@@ -10,8 +10,9 @@ use arrow::array::RecordBatch;
 use futures::stream;
 use model::catalog::Vgroup;
 use model::command::{Applied, Heard, Operation, Stamp};
+use model::presets::Ttl;
 use model::scan::{RowStream, ScanRequest, cell_bytes};
-use model::{DatabaseId, VgroupId};
+use model::{DatabaseId, Suid, VgroupId};
 use storage::Halt;
 use storage::entry::{Item, encode_items};
 use storage::vnode::{Batches, Compaction, SeriesInfo, Vnode};
@@ -150,17 +151,24 @@ impl Replica {
 
     /// Deletes whole buckets of time below tick `floor`, if this replica leads. By the log: all replicas lose the same, and what
     /// is written there later stays.
-    pub(crate) async fn expire(&self, database: DatabaseId, floor: i64, deadline: Instant) -> Result<(), model::Error> {
-        let lost = |lost: Lost| {
-            model::error!(CannotConnectNow, "the leader of vgroup {} is changing", self.id().0)
-                .with_detail(format!("{lost:?}"))
-        };
+    /// Of all relations, or `only` of one.
+    pub(crate) async fn expire(
+        &self,
+        database: DatabaseId,
+        only: Option<Suid>,
+        floor: i64,
+        deadline: Instant,
+    ) -> Result<(), model::Error> {
+        let lost = |lost: Lost| self.changing(&lost);
         match self.ready().await {
             Ok(_) => {}
             Err(Lost::NotLeader(Some(_))) => return Ok(()),
             Err(other) => return Err(lost(other)),
         }
-        let deletes = self.shard.vnode().map_err(failed)?.expired(floor);
+        let mut deletes = self.shard.vnode().map_err(failed)?.expired(floor);
+        deletes.retain(|delete| {
+            only.is_none_or(|only| matches!(delete, Operation::DeleteRange { suid, .. } if *suid == only))
+        });
         if deletes.is_empty() {
             return Ok(());
         }
@@ -168,6 +176,46 @@ impl Replica {
         let items: Vec<Item<'_>> = deletes.iter().map(Item::Other).collect();
         let epoch = self.epoch.load(Ordering::Acquire);
         self.say(database, epoch, &items, deadline).await.map(drop).map_err(lost)
+    }
+
+    /// Drops the children whose TTL has ended at `now_ms`, if this replica leads.
+    pub(crate) async fn drop_ended(
+        &self,
+        database: DatabaseId,
+        now_ms: i64,
+        deadline: Instant,
+    ) -> Result<(), model::Error> {
+        const AT_ONCE: usize = 4096;
+        let Some(term) = self.group.leading_term() else { return Ok(()) };
+        let vnode = self.shard.vnode().map_err(failed)?;
+        let names = blocking(move || vnode.ended(now_ms)).await.map_err(model::Error::internal)?;
+        for names in names.chunks(AT_ONCE) {
+            // A name may get another table or more time. So nothing is let into the log between the last look and the drop.
+            let mut hlc = self.order.lock().await;
+            let mut say = |operations: &[Operation]| {
+                let stamp = Stamp { hlc: hlc.next(self.clock.now_ms(), self.shard.hlc()), ..Stamp::default() };
+                let items: Vec<Item<'_>> = operations.iter().map(Item::Other).collect();
+                let bytes = encode_items(stamp, database, self.epoch.load(Ordering::Acquire), &items);
+                async move { self.group.answer_to(self.group.propose(bytes).await?, deadline).await }
+            };
+            say(&[]).await.map_err(|lost| self.changing(&lost))?;
+            let mut tables: Vec<SeriesInfo> =
+                self.shard.vnode().map_err(failed)?.lookup(names).into_iter().flatten().collect();
+            tables.retain(|of| Ttl::among(&of.tags).is_some_and(|ttl| ttl.has_ended(of.created_ms, now_ms)));
+            let drops: Vec<_> =
+                tables.into_iter().map(|of| Operation::DropTables { suid: of.suid, names: vec![of.name] }).collect();
+            if self.group.leading_term() != Some(term) {
+                break;
+            }
+            tracing::info!(vgroup = %self.id(), tables = drops.len(), "dropping tables whose TTL has ended");
+            say(&drops).await.map_err(|lost| self.changing(&lost))?;
+        }
+        Ok(())
+    }
+
+    fn changing(&self, lost: &Lost) -> model::Error {
+        model::error!(CannotConnectNow, "the leader of vgroup {} is changing", self.id().0)
+            .with_detail(format!("{lost:?}"))
     }
 
     /// Tells all replicas how far a reader of the log has come.

@@ -96,6 +96,7 @@ async fn script() -> String {
         }
     }
     let child = Table::Child(ChildTable {
+        ttl: None,
         parent: power.relations["meters"].clone(),
         name: "d1001".into(),
         uid: 1,

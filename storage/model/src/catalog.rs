@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::id::{ColumnId, DatabaseId, DnodeId, Suid, VgroupId};
 use crate::moves::Work;
 use crate::options::DatabaseOptions;
+use crate::presets::{PresetChange, Presets};
 use crate::recovery::{Recovery, RecoveryChange};
 use crate::schema::{Column, Relation, RelationKind};
 
@@ -46,6 +47,8 @@ pub struct Catalog {
     pub level: u32,
     /// Archives of the log, backups, and whom a standby follows.
     pub recovery: Recovery,
+    /// Settings of users and databases, and lifetimes of relations.
+    pub presets: Presets,
 }
 
 /// The ids that the next created objects get.
@@ -473,6 +476,8 @@ pub enum CatalogChange {
     },
     /// A step of a backup, a restore, an archive or a standby.
     Recovery(Box<RecoveryChange>),
+    /// A setting of a user or a database, or the lifetime of a relation.
+    Preset(PresetChange),
 }
 
 /// One ALTER of a relation.

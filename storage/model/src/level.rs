@@ -27,6 +27,8 @@ levels! {
     TEXTS "0.2.0",
     /// Backups, restores, archives of the log and standbys; `Heard` and `Arrived` in the logs of vgroups.
     BACKUPS "0.2.0",
+    /// Settings of users and databases, TTL of tables, KEEP of super tables.
+    PRESETS "0.2.0",
 }
 
 /// The newest level that this version knows.

@@ -15,6 +15,7 @@ pub mod level;
 pub mod moves;
 pub mod options;
 pub mod plane;
+pub mod presets;
 pub mod quick;
 pub mod recovery;
 pub mod refusal;

@@ -12,6 +12,7 @@ use crate::backup::{BackupOptions, RestoreOptions};
 use crate::catalog::{Catalog, CatalogChange, Database, User, Vgroup, View};
 use crate::id::{ColumnId, DatabaseId, DnodeId, Suid, VgroupId};
 use crate::options::DatabaseOptions;
+use crate::presets::{DatabasePresets, Values};
 use crate::refusal::Refusal;
 use crate::schema::Relation;
 
@@ -339,6 +340,12 @@ pub enum RecoveryChange {
     Trouble(Option<String>),
     /// It follows no more, and takes writes.
     Promote,
+    /// Begins the restore of a database that has presets.
+    RestoreWithPresets(Box<Restore>, DatabasePresets),
+    /// A standby takes up those of a database.
+    DatabasePresets(DatabaseId, DatabasePresets),
+    /// The settings of these users are those of another cluster.
+    UserPresets(BTreeMap<String, Values>),
 }
 
 /// What an archiver says.

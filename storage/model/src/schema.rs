@@ -146,7 +146,7 @@ pub struct Relation {
     pub next_column: ColumnId,
     /// `PRIMARY KEY` columns of a plain table, or the composite key of a time series; empty otherwise.
     pub primary_key: Vec<ColumnId>,
-    /// `WITH (kind = …)`, `COMMENT`, `TTL` and the like.
+    /// `COMMENT`.
     pub comment: Option<String>,
     /// Milliseconds since the epoch.
     pub created_ms: i64,
@@ -196,6 +196,8 @@ pub struct ChildTable {
     pub vgroup: crate::id::VgroupId,
     /// One value per tag of the super table, in order.
     pub tags: Vec<crate::types::Value>,
+    /// When it is dropped.
+    pub ttl: Option<crate::presets::Ttl>,
     /// Milliseconds since the epoch.
     pub created_ms: i64,
 }

@@ -33,6 +33,7 @@ use std::sync::{Arc, Weak};
 use arrow::array::RecordBatch;
 use bytes::Bytes;
 use model::command::{Applied, Entry, Operation, Rejection};
+use model::presets::Ttl;
 use model::scan::ScanRequest;
 use model::types::Value;
 use model::{ColumnId, Name, Sid, Suid};
@@ -355,6 +356,19 @@ impl Vnode {
     #[must_use]
     pub fn expired(&self, floor: i64) -> Vec<Operation> {
         self.expired_now(floor)
+    }
+
+    /// The names of the tables whose TTL has ended at `now_ms`. It looks at every table.
+    #[must_use]
+    pub fn ended(&self, now_ms: i64) -> Vec<String> {
+        let mut names = Vec::new();
+        for suid in self.relations() {
+            let tables = self.inner.read().state.relation(suid);
+            let ended =
+                tables.iter().filter(|of| Ttl::among(&of.tags).is_some_and(|ttl| ttl.has_ended(of.created_ms, now_ms)));
+            names.extend(ended.map(|series| series.name.to_string()));
+        }
+        names
     }
 
     /// Reads a consistent state: everything applied before the call and nothing after it.

@@ -27,7 +27,7 @@ pub(super) fn apply(catalog: &mut Catalog, change: &RecoveryChange, stamp_ms: i6
             databases.iter().for_each(|(database, timeline)| backed_up(catalog, *database, *timeline, *time_ms));
             end(catalog, *transaction, Ok(notes.clone()));
         }
-        RecoveryChange::Restore(wanted) => return restore::begin(catalog, Restore::clone(wanted), stamp_ms),
+        RecoveryChange::Restore(wanted) => return restore::begin(catalog, Restore::clone(wanted), None, stamp_ms),
         RecoveryChange::Built { transaction, replica, damaged } => {
             restore::built(catalog, *transaction, *replica, damaged)
         }
@@ -52,6 +52,11 @@ pub(super) fn apply(catalog: &mut Catalog, change: &RecoveryChange, stamp_ms: i6
         }
         RecoveryChange::Trouble(trouble) => standby::of(catalog)?.trouble.clone_from(trouble),
         RecoveryChange::Promote => standby::promote(catalog)?,
+        RecoveryChange::RestoreWithPresets(wanted, presets) => {
+            return restore::begin(catalog, Restore::clone(wanted), Some(presets), stamp_ms);
+        }
+        RecoveryChange::DatabasePresets(id, presets) => drop(catalog.presets.databases.insert(*id, presets.clone())),
+        RecoveryChange::UserPresets(users) => catalog.presets.users.extend(users.clone()),
     }
     Ok(Defined::Done)
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use model::catalog::{Database, Defined, Replica, Vgroup};
 use model::moves::Purpose;
+use model::presets::DatabasePresets;
 use model::recovery::{Numbers, Restore};
 use model::{Catalog, Error, Result, Suid, error, fail};
 
@@ -26,7 +27,12 @@ fn hint(hint: &str) -> impl Fn(Error) -> Error {
     move |error| error.with_hint(hint)
 }
 
-pub(super) fn begin(catalog: &mut Catalog, mut restore: Restore, stamp_ms: i64) -> Result<Defined> {
+pub(super) fn begin(
+    catalog: &mut Catalog,
+    mut restore: Restore,
+    presets: Option<&DatabasePresets>,
+    stamp_ms: i64,
+) -> Result<Defined> {
     let name = &restore.slice.database.name;
     if !gives_way(catalog, name) {
         free_name(catalog, name, false).map_err(hint("RESTORE DATABASE … AS another name puts it beside"))?;
@@ -59,6 +65,11 @@ pub(super) fn begin(catalog: &mut Catalog, mut restore: Restore, stamp_ms: i64) 
     }
     catalog.next = shown.next;
     database.vgroups = vgroups.iter().map(|vgroup| vgroup.id).collect();
+    if let Some(DatabasePresets { settings, lifetimes }) = presets.cloned() {
+        let renamed = |suid| if restore.follow.is_some() { Some(suid) } else { restore.suids.get(&suid).copied() };
+        let lifetimes = lifetimes.into_iter().filter_map(|(suid, own)| Some((renamed(suid)?, own))).collect();
+        catalog.presets.databases.insert(database.id, DatabasePresets { settings, lifetimes });
+    }
     Ok(Defined::Transaction(moves::begin(catalog, Purpose::Restore(Arc::new(restore)), stamp_ms)))
 }
 

@@ -247,7 +247,9 @@ impl Round<'_> {
         }
         let first = node.glance(starts.clone()).await?;
         if let Some(last) = last.filter(|_| when != When::Always && first.seen.iter().all(|(_, of)| !of.pressing)) {
-            let defined = last.edited != own.edited || last.users != users(&archive, catalog);
+            let defined = last.edited != own.edited
+                || last.users != users(&archive, catalog)
+                || last.presets != catalog.presets.saved(self.database, archive.is_encrypted());
             if !defined && first.seen.iter().all(|(_, seen)| !seen.news) {
                 if when == When::Written {
                     archive.note_idle(own.timeline, last.number, self.began_ms).await?;
@@ -329,6 +331,7 @@ impl Round<'_> {
             edited: now.edited,
             numbers: catalog.numbers(catalog.database_by_id(self.database).ok_or(Setback::Again)?),
             users: users(archive, catalog),
+            presets: catalog.presets.saved(self.database, archive.is_encrypted()),
             ..Cut::default()
         })
     }

@@ -165,7 +165,11 @@ impl Director<'_> {
         let vgroups = database.vgroups.iter().map(|vgroup| after.vgroups[vgroup].clone()).collect();
         let slice = Slice { database: Database::clone(database), vgroups, numbers: after.numbers(database) };
         super::restore::check_size(&slice)?;
-        Ok(Saved { slice, parts: Vec::new(), link })
+        Ok(Saved { slice, parts: Vec::new(), link, presets: after.presets.saved(id, self.takes_users()) })
+    }
+
+    fn takes_users(&self) -> bool {
+        self.archive.is_encrypted() || self.backup.options.plain_users
     }
 
     fn manifest(&self, fixed: &Fixed, mut databases: Vec<Saved>, reports: Vec<Report>) -> Result<Manifest> {
@@ -190,7 +194,7 @@ impl Director<'_> {
             encrypted,
             moment: fixed.moment,
             databases,
-            users: (encrypted || self.backup.options.plain_users).then(|| catalog.users.values().cloned().collect()),
+            users: self.takes_users().then(|| catalog.users.values().cloned().collect()),
             new_bytes,
         })
     }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use archive::{Archive, Choice, Manifest, Route, Saved, choose, time};
 use futures::future::join_all;
 use model::backup::{RestoreOptions, RestoreOrder};
+use model::presets::{DatabasePresets, Lifetime};
 use model::recovery::{RecoveryChange, Restore, Slice};
 use model::{Catalog, Result, VgroupId, error};
 use storage::wal::RECORD_PAYLOAD_BYTES_MAX;
@@ -43,14 +44,18 @@ pub(super) fn proposal(route: &Route, name: &str, options: &RestoreOptions, foll
     name.clone_into(&mut slice.database.name);
     check_size(&slice)?;
     let (options, point, follow) = (options.clone(), route.point(), follow.then(|| route.followed()));
-    Ok(RecoveryChange::Restore(Box::new(Restore {
-        options,
-        point,
-        slice,
-        follow,
-        suids: BTreeMap::new(),
-        built: BTreeMap::new(),
-    })))
+    let presets = wanted(route.presets().database, &options);
+    let restore = Box::new(Restore { options, point, slice, follow, suids: BTreeMap::new(), built: BTreeMap::new() });
+    Ok(match presets == DatabasePresets::default() {
+        true => RecoveryChange::Restore(restore),
+        false => RecoveryChange::RestoreWithPresets(restore, presets),
+    })
+}
+
+/// The KEEP of a restore holds for all rows, those of super tables with one of their own too.
+pub(super) fn wanted(mut presets: DatabasePresets, options: &RestoreOptions) -> DatabasePresets {
+    presets.lifetimes.retain(|_, own| options.keep_minutes.is_none() || matches!(own, Lifetime::Ttl(_)));
+    presets
 }
 
 /// Refuses changes of which the catalog would refuse one, before any is made.
@@ -105,8 +110,10 @@ impl Node {
             &found,
             Choice { database, backup: order.backup.as_deref(), cluster: None, time_ms: order.time_ms },
         )?;
-        let (cluster, mut users) =
-            (bases[0].0.cluster, bases[0].0.users.clone().map(|all| (bases[0].0.moment.ended_ms, all)));
+        let (cluster, mut users) = (
+            bases[0].0.cluster,
+            bases[0].0.users.clone().map(|all| (bases[0].0.moment.ended_ms, all, bases[0].1.presets.users.clone())),
+        );
         bases.retain(|(_, base)| database.is_some() || is_worth(base));
         let (mut changes, mut names, mut notes) = (Vec::new(), Vec::new(), Vec::new());
         for (manifest, base) in bases {
@@ -122,8 +129,8 @@ impl Node {
             } else if !order.follow && order.options.keep_minutes.is_none() {
                 check_keep(&route, self.time_ms())?;
             }
-            let newer = route.users().map(|all| (route.reached_ms(), all.clone()));
-            users = users.into_iter().chain(newer).max_by_key(|(time_ms, _)| *time_ms);
+            let newer = route.users().map(|all| (route.reached_ms(), all.clone(), route.presets().users));
+            users = users.into_iter().chain(newer).max_by_key(|(time_ms, ..)| *time_ms);
             changes.push(proposal(&route, name, &order.options, order.follow)?);
             names.push(name);
         }
@@ -136,8 +143,13 @@ impl Node {
                 .await
                 .map_err(|error| error.with_detail("The cluster is a standby now, and goes on trying."))?;
         } else {
-            if let Some((time_ms, users)) = users.filter(|_| database.is_none()) {
+            if let Some((time_ms, users, mut presets)) = users.filter(|_| database.is_none()) {
+                // Users who are here already stay as they are.
+                presets.retain(|name, _| !self.catalog().users.contains_key(name));
                 self.record(RecoveryChange::Users(users, time_ms)).await?;
+                if !presets.is_empty() {
+                    self.record(RecoveryChange::UserPresets(presets)).await?;
+                }
             }
             notes.extend(self.run_restores(changes).await?);
         }

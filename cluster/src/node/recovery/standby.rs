@@ -11,6 +11,7 @@ use archive::{Archive, Choice, Cut, Found, Manifest, Route, Saved, choose};
 use futures::future::try_join_all;
 use futures::{StreamExt, TryStreamExt};
 use model::catalog::{Database, User};
+use model::presets::SavedPresets;
 use model::recovery::{Followed, Link, RecoveryChange, Standby};
 use model::{Catalog, Result, SqlState};
 use tokio::time::Instant;
@@ -85,7 +86,7 @@ impl Step<'_> {
             self.restores.insert(name.to_owned(), (id, Instant::now()));
             return Ok(false);
         }
-        self.take_users(manifest.users.as_ref(), manifest.moment.ended_ms).await?;
+        self.take_users(manifest.users.as_ref(), &base.presets, manifest.moment.ended_ms).await?;
         let Some((followed, own)) = self.standby.databases.get(name).zip(self.catalog.database(name)) else {
             return if is_worth(base) { self.restore(manifest, base).await } else { Ok(true) };
         };
@@ -124,9 +125,13 @@ impl Step<'_> {
                 tasks.push(node.assign_to_leader(vgroup, Task::Replay { vgroup, source, log }));
             }
             self.redefine(own, &cuts).await?;
+            let presets = super::restore::wanted(last.presets.database.clone(), &self.standby.options);
+            if presets != self.catalog.presets.saved(database, false).database {
+                node.record(RecoveryChange::DatabasePresets(database, presets)).await?;
+            }
             try_join_all(tasks).await?;
         }
-        self.take_users(last.users.as_ref(), last.moment.ended_ms).await?;
+        self.take_users(last.users.as_ref(), &last.presets, last.moment.ended_ms).await?;
         let (cut, until_ms, dropped) = (last.number, last.moment.began_ms, last.dropped);
         node.record(RecoveryChange::Followed { database, cut, until_ms, dropped }).await?;
         Ok(Some(cut == *behind.end()))
@@ -146,12 +151,21 @@ impl Step<'_> {
         Ok(())
     }
 
-    async fn take_users(&self, users: Option<&Vec<User>>, time_ms: i64) -> Result<()> {
+    async fn take_users(&self, users: Option<&Vec<User>>, presets: &SavedPresets, time_ms: i64) -> Result<()> {
         let other = |user: &&User| user.name != ROOT;
-        let differ = |users: &&Vec<User>| users.iter().filter(other).ne(self.catalog.users.values().filter(other));
+        let names = users.into_iter().flatten().filter(other).map(|user| &user.name);
+        let changed = names.filter(|name| presets.users.get(*name) != self.catalog.presets.users.get(*name));
+        let changed: BTreeMap<_, _> =
+            changed.map(|name| (name.clone(), presets.users.get(name).cloned().unwrap_or_default())).collect();
+        let differ = |users: &&Vec<User>| {
+            !changed.is_empty() || users.iter().filter(other).ne(self.catalog.users.values().filter(other))
+        };
         let newest_ms = self.standby.databases.values().map(|of| of.until_ms).fold(self.standby.users_ms + 1, i64::max);
         if let Some(users) = users.filter(differ).filter(|_| time_ms >= newest_ms) {
             self.node.record(RecoveryChange::Users(users.clone(), time_ms)).await?;
+            if !changed.is_empty() {
+                self.node.record(RecoveryChange::UserPresets(changed)).await?;
+            }
         }
         Ok(())
     }
@@ -171,7 +185,7 @@ impl Step<'_> {
             self.dropped.extend(timeline);
             return Ok(true);
         }
-        self.take_users(route.users(), route.reached_ms()).await?;
+        self.take_users(route.users(), &route.presets(), route.reached_ms()).await?;
         let id = self.node.begin_transaction(proposal(&route, base.name(), &self.standby.options, true)?).await?;
         self.restores.insert(base.name().to_owned(), (id, Instant::now()));
         Ok(false)

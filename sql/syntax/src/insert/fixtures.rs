@@ -60,6 +60,7 @@ impl Tables {
         let st = Arc::new(st);
         let child = |name: &str| {
             Table::Child(ChildTable {
+                ttl: None,
                 parent: st.clone(),
                 name: name.to_owned(),
                 uid: 1,

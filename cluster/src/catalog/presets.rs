@@ -1,0 +1,94 @@
+//! Settings of users and databases, and lifetimes of relations: they are changed, and go with whom they are of.
+
+use std::collections::BTreeSet;
+
+use model::catalog::{CatalogChange, Defined};
+use model::presets::{DatabasePresets, Owner, PresetChange, Presets, Values};
+use model::recovery::RecoveryChange;
+use model::{Catalog, Result, error, fail, level};
+
+use super::recovery::{restores, standby};
+
+/// Users may set their own, and every dnode holds them: so many, each with so many bytes of name and value.
+const SETTINGS_MAX: usize = 128;
+const SETTING_BYTES_MAX: usize = 1024;
+
+/// Refuses a change of presets that some dnode could not read, before anybody is sent it.
+pub(crate) fn check_level(catalog: &Catalog, change: &CatalogChange) -> Result<()> {
+    use RecoveryChange::{DatabasePresets, RestoreWithPresets, UserPresets};
+    let new = match change {
+        CatalogChange::Recovery(change) => {
+            matches!(**change, RestoreWithPresets(..) | DatabasePresets(..) | UserPresets(_))
+        }
+        other => matches!(other, CatalogChange::Preset(_)),
+    };
+    if new && catalog.level < level::PRESETS {
+        return Err(error!(ObjectNotInPrerequisiteState, "some dnodes run an older version, which keeps no settings")
+            .with_hint("SHOW VERSIONS names them: upgrade them first"));
+    }
+    Ok(())
+}
+
+pub(super) fn apply(catalog: &mut Catalog, change: &PresetChange) -> Result<Defined> {
+    match change {
+        PresetChange::Set(owner, name, value) => {
+            let values = values(catalog, owner)?;
+            values.insert(name.clone(), value.clone());
+            if values.len() > SETTINGS_MAX || name.len() + value.len() > SETTING_BYTES_MAX {
+                return Err(error!(
+                    ProgramLimitExceeded,
+                    "at most {SETTINGS_MAX} settings of {SETTING_BYTES_MAX} bytes are kept"
+                )
+                .with_hint("SET the others in the session"));
+            }
+        }
+        PresetChange::Reset(owner, Some(name)) => drop(values(catalog, owner)?.remove(name)),
+        PresetChange::Reset(owner, None) => values(catalog, owner)?.clear(),
+        PresetChange::Lifetime(suid, lifetime) => {
+            let name = catalog.relation(*suid).ok_or_else(|| super::relation::gone(*suid))?.0.name.clone();
+            let lifetimes = &mut of_database(catalog, &name)?.lifetimes;
+            lifetimes.remove(suid);
+            lifetimes.extend(lifetime.map(|lifetime| (*suid, lifetime)));
+        }
+    }
+    Ok(Defined::Done)
+}
+
+fn values<'a>(catalog: &'a mut Catalog, owner: &Owner) -> Result<&'a mut Values> {
+    match owner {
+        Owner::User(name) if !catalog.users.contains_key(name) => {
+            fail!(UndefinedObject, "role \"{name}\" does not exist")
+        }
+        Owner::User(name) => Ok(catalog.presets.users.entry(name.clone()).or_default()),
+        Owner::Database(name) => Ok(&mut of_database(catalog, name)?.settings),
+    }
+}
+
+fn of_database<'a>(catalog: &'a mut Catalog, name: &str) -> Result<&'a mut DatabasePresets> {
+    if catalog.is_standby() {
+        return Err(standby::read_only());
+    }
+    let id = catalog.database(name).ok_or_else(|| error!(InvalidCatalogName, "database \"{name}\" does not exist"))?.id;
+    Ok(catalog.presets.databases.entry(id).or_default())
+}
+
+/// What follows from any change that has made `catalog` of `old`.
+pub(super) fn follow(old: &Catalog, catalog: &mut Catalog, stamp_ms: i64) {
+    if catalog.level < level::PRESETS {
+        return;
+    }
+    let Presets { mut users, mut databases, mut restored_ms } = std::mem::take(&mut catalog.presets);
+    users.retain(|name, values| !values.is_empty() && catalog.users.contains_key(name));
+    databases.retain(|id, own| {
+        let restored = || restores(catalog).map(|(_, restore)| &restore.slice.database).find(|of| of.id == *id);
+        let Some(database) = catalog.database_by_id(*id).map(|of| &**of).or_else(restored) else { return false };
+        if !own.lifetimes.is_empty() {
+            let suids: BTreeSet<_> = database.relations.values().map(|relation| relation.suid).collect();
+            own.lifetimes.retain(|suid, _| suids.contains(suid));
+        }
+        *own != DatabasePresets::default()
+    });
+    restored_ms.extend(restores(old).map(|(_, restore)| (restore.slice.database.id, stamp_ms)));
+    restored_ms.retain(|id, _| catalog.database_by_id(*id).is_some());
+    catalog.presets = Presets { users, databases, restored_ms };
+}

@@ -1,0 +1,63 @@
+//! What has had its time goes: rows by KEEP, tables by TTL. The time is that of [`super::clocks`].
+
+use std::sync::Arc;
+
+use model::catalog::{CatalogChange, Database};
+use model::presets::Lifetime;
+use model::schema::Relation;
+use model::{Catalog, DatabaseId, Result, SqlState, Suid};
+use tokio::time::Instant;
+
+use super::Node;
+use crate::vgroup::Replica;
+
+/// A database in which things end by this cluster's time. A standby gets deletes and drops from its source.
+fn expiring(catalog: &Catalog, id: DatabaseId) -> Option<&Arc<Database>> {
+    catalog.database_by_id(id).filter(|_| !catalog.is_standby())
+}
+
+/// The normal and plain tables of a database whose TTL has ended.
+pub(super) fn ended(catalog: &Catalog, id: DatabaseId, now_ms: i64) -> Vec<Suid> {
+    let Some(database) = expiring(catalog, id).filter(|_| !catalog.presets.spares(id, now_ms)) else {
+        return Vec::new();
+    };
+    let has_ended = |of: &&Arc<Relation>| matches!(catalog.presets.lifetime(id, of.suid), Some(Lifetime::Ttl(ttl)) if ttl.has_ended(of.created_ms, now_ms));
+    database.relations.values().filter(has_ended).map(|relation| relation.suid).collect()
+}
+
+impl Node {
+    /// Deletes the rows and drops the children that have ended at `now_ms`, if the replica leads its vgroup.
+    pub(super) async fn expire(&self, replica: &Replica, now_ms: i64) -> Result<()> {
+        let catalog = self.catalog();
+        let database = catalog.vgroups.get(&replica.id()).and_then(|own| expiring(&catalog, own.database));
+        let Some(database) = database else { return Ok(()) };
+        replica.expire(database.id, None, database.options.keep_floor(now_ms), self.deadline()).await?;
+        if catalog.presets.spares(database.id, now_ms) {
+            return Ok(());
+        }
+        for (suid, lifetime) in catalog.presets.saved(database.id, false).database.lifetimes {
+            if let Lifetime::KeepMinutes(_) = lifetime {
+                replica
+                    .expire(database.id, Some(suid), catalog.keep_floor(database, suid, now_ms), self.deadline())
+                    .await?;
+            }
+        }
+        replica.drop_ended(database.id, now_ms, self.deadline()).await
+    }
+
+    /// Drops what [`ended`] finds.
+    pub(crate) async fn drop_ended(self: &Arc<Self>, database: DatabaseId) -> Result<()> {
+        let plane = self.plane();
+        for suid in ended(&self.catalog(), database, self.clocks.now_ms(Instant::now())) {
+            // It may have been given more time, of which this dnode has not heard yet.
+            if ended(&*plane.refresh().await?, database, self.agreed_time().await?).contains(&suid) {
+                tracing::info!(%database, %suid, "dropping a table whose TTL has ended");
+                match plane.define(CatalogChange::DropRelation { suid }).await {
+                    Err(error) if error.state() != SqlState::UndefinedTable => return Err(error),
+                    _ => {}
+                }
+            }
+        }
+        Ok(())
+    }
+}
