@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use cluster::Settings;
 
@@ -270,6 +271,19 @@ impl Config {
             leader_wait_ms: self.leader_wait_ms,
             background_ms: self.background_ms,
         }
+    }
+
+    /// What TDengine has too, by its names there. Nothing secret is among it.
+    pub(crate) fn variables(&self) -> sql::catalogs::Variables {
+        Arc::new([
+            ("arbitrator", self.arbitrator.clone()),
+            ("balance", self.balance.to_string()),
+            ("firstEp", self.first_ep.clone()),
+            ("maxShellConns", self.pg_connections_max.to_string()),
+            ("numOfMnodes", self.num_of_mnodes.to_string()),
+            ("offlineThreshold", self.offline_threshold.to_string()),
+            ("supportVnodes", self.support_vnodes.to_string()),
+        ])
     }
 
     /// A file that [`load`] reads back, with the comments.

@@ -139,9 +139,7 @@ pub(crate) async fn run(config: Config, data_mode: Option<u32>, queries: Handle)
         let _ = node.shutdown(SHUTDOWN_MAX).await;
         return Err(other(why));
     }
-    let mode = data_mode.map(|mode| ("data_directory_mode", format!("{mode:04o}")));
-    let most = ("max_connections", config.pg_connections_max.to_string());
-    engine.states(mode.into_iter().chain([most]).collect());
+    tell_settings(&engine, &config, data_mode);
     engine.observed_by(Arc::clone(&shared.registry) as Arc<dyn sql::catalogs::Observer>);
     node.serves(Arc::clone(&shared.registry) as Arc<dyn model::connection::Connections>);
     let serving = tokio::spawn(wire::serve(ports.pg, shared, watching.clone()));
@@ -170,6 +168,14 @@ pub(crate) async fn run(config: Config, data_mode: Option<u32>, queries: Handle)
     answering.abort();
     peers.abort();
     dismissed.and(stopped)
+}
+
+/// Tells sessions what only the process knows, for SHOW.
+fn tell_settings(engine: &Engine, config: &Config, data_mode: Option<u32>) {
+    let mode = data_mode.map(|mode| ("data_directory_mode", format!("{mode:04o}")));
+    let most = ("max_connections", config.pg_connections_max.to_string());
+    engine.states(mode.into_iter().chain([most]).collect());
+    engine.configured(config.variables());
 }
 
 /// What this dnode shows others, and asks of them.

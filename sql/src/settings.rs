@@ -19,6 +19,7 @@ pub use known::{SERVER_VERSION, SERVER_VERSION_NUM, SETTINGS, Setting};
 
 use known::find;
 use syntax::pgvalue::{DateOrder, DateStyle, IntervalStyle, TimeZone, ValueSettings, parse_date_style};
+use syntax::statement::ParserOptions;
 
 /// The characteristics of a transaction: set for one transaction, begun with the value of `default_…`.
 const CHARACTERISTICS: [(&str, &str); 3] = [
@@ -39,6 +40,7 @@ pub struct Settings {
     /// The client said at its start in which order day, month and year come; most only say `ISO`.
     orders_dates: bool,
     zone: TimeZone,
+    parser_options: ParserOptions,
     stage: Stage,
     restraint: Option<Restraint>,
 }
@@ -69,6 +71,7 @@ impl Default for Settings {
             startup: BTreeMap::new(),
             orders_dates: false,
             zone: TimeZone::UTC,
+            parser_options: ParserOptions::default(),
             stage: Stage::default(),
             restraint: None,
         }
@@ -130,10 +133,10 @@ impl Settings {
         self.zone
     }
 
-    /// Whether `"x"` is a string.
+    /// How statements are read.
     #[must_use]
-    pub fn double_quotes_are_strings(&self) -> bool {
-        self.value("double_quotes") == "string"
+    pub fn parser_options(&self) -> ParserOptions {
+        self.parser_options
     }
 
     /// Whether integers divide as TDengine does.
@@ -295,8 +298,37 @@ impl Settings {
         if let Some(value) = self.session.remove(&key) {
             self.startup.insert(key, value);
         }
-        self.local.clear();
+        self.end_transaction();
         Ok(())
+    }
+
+    /// Sets the startup parameters of one source, over those of the sources before. Its dialect does not undo what it says by name.
+    ///
+    /// # Errors
+    ///
+    /// As [`Settings::set`].
+    pub(crate) fn start_with<'a>(
+        &mut self,
+        mut source: impl Iterator<Item = (&'a String, &'a String)> + Clone,
+    ) -> Result<()> {
+        if source.clone().any(|(name, _)| name.eq_ignore_ascii_case("dialect")) {
+            dialect::forget(&mut self.startup, "dialect");
+        }
+        source.try_for_each(|(name, value)| self.set_at_startup(name, value))
+    }
+
+    /// What SET gave, as one value that sessions can begin with.
+    ///
+    /// # Errors
+    ///
+    /// As [`Settings::set`].
+    pub(crate) fn preset(name: &str, values: &[String]) -> Result<String> {
+        if let Some((_, default)) = CHARACTERISTICS.iter().find(|(own, _)| *own == name) {
+            return Err(error!(CantChangeRuntimeParam, "parameter \"{name}\" is of one transaction")
+                .with_hint(format!("Set {default}.")));
+        }
+        let value = check::joined(name, find(name), values)?;
+        Self::default().set_at_startup(name, &value).map(|()| value)
     }
 
     /// Says what a setting is that nobody can change, where it is not the same everywhere. Its name is in small letters.
@@ -378,6 +410,11 @@ impl Settings {
     /// What is derived from the values.
     fn settle(&mut self) {
         self.zone = TimeZone::parse(self.value("TimeZone")).unwrap_or(TimeZone::UTC);
+        self.parser_options = ParserOptions {
+            double_quotes_are_strings: self.value("double_quotes") == "string",
+            backslash_escapes: self.value("backslashes") == "escape",
+            written_names: self.value("column_names") == "written",
+        };
     }
 
     /// The transaction is over, or none has begun.

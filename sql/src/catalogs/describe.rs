@@ -6,6 +6,7 @@ use std::sync::Arc;
 use arrow::array::{ArrayRef, Int32Array, RecordBatch, StringArray};
 use arrow::datatypes::{DataType as Arrow, Field, Schema};
 use model::catalog::{Database, View};
+use model::presets::Lifetime;
 use model::schema::{Column, Relation, RelationKind, Table};
 use model::{DataType, Error, Result, Value};
 
@@ -63,12 +64,12 @@ fn default_encode(of: DataType) -> &'static str {
     }
 }
 
-/// SHOW CREATE TABLE: one row of `Table` and `Create Table`.
+/// SHOW CREATE TABLE: one row of `Table` and `Create Table`. `lifetime` is that of its relation.
 ///
 /// # Errors
 ///
 /// None that a caller can cause.
-pub fn show_create_table(table: &Table) -> Result<RecordBatch> {
+pub fn show_create_table(table: &Table, lifetime: Option<Lifetime>) -> Result<RecordBatch> {
     let (name, text) = match table {
         Table::Relation(relation) => (&relation.name, create_relation(relation)),
         Table::Child(child) => {
@@ -84,6 +85,11 @@ pub fn show_create_table(table: &Table) -> Result<RecordBatch> {
             );
             (&child.name, text)
         }
+    };
+    let text = match if let Table::Child(child) = table { child.ttl.map(Lifetime::Ttl) } else { lifetime } {
+        Some(Lifetime::Ttl(ttl)) => format!("{text} TTL {}", ttl.days),
+        Some(Lifetime::KeepMinutes(minutes)) => format!("{text} KEEP {minutes}m"),
+        None => text,
     };
     pair("Table", "Create Table", name, text)
 }

@@ -10,6 +10,7 @@ pub mod describe;
 pub mod information;
 pub mod names;
 pub mod pg;
+mod presets;
 mod provider;
 pub mod relations;
 pub mod rows;
@@ -17,6 +18,7 @@ pub mod show;
 #[cfg(test)]
 mod show_tests;
 pub mod statics;
+mod sysinfo;
 pub mod tdengine;
 #[cfg(test)]
 pub(crate) mod tests;
@@ -38,6 +40,9 @@ use syntax::pgtype::OutputColumn;
 
 /// The columns of each view of a database; none of a view whose query fails.
 pub type ViewColumns = HashMap<Suid, Arc<[OutputColumn]>>;
+
+/// How a process is set up: names and values.
+pub type Variables = Arc<[(&'static str, String)]>;
 
 /// All that catalog tables and session functions depend on. Built once per statement.
 #[derive(Clone)]
@@ -64,6 +69,8 @@ pub struct CatalogContext {
     pub started_ms: i64,
     /// What the server knows of itself beyond the catalog.
     pub observer: Option<Arc<dyn Observer>>,
+    /// Those of this one.
+    pub variables: Option<Variables>,
     /// The columns of the current database's views, where the statement reads them.
     pub views: Arc<ViewColumns>,
 }
@@ -99,6 +106,7 @@ impl CatalogContext {
             now_us: 0,
             started_ms: 0,
             observer: None,
+            variables: None,
             views: Arc::default(),
         }
     }

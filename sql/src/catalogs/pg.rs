@@ -31,6 +31,7 @@ pub(super) fn fill(context: &CatalogContext, rows: &mut Rows) {
         "pg_depend" => dependencies(context, rows),
         "pg_roles" | "pg_authid" => roles(context, rows),
         "pg_user" | "pg_shadow" => users(context, rows),
+        "pg_db_role_setting" => super::presets::fill(context, rows),
         "pg_tables" => tables(context, rows),
         "pg_views" => views(context, rows),
         "pg_indexes" => index_list(context, rows),
@@ -370,6 +371,7 @@ fn roles(context: &CatalogContext, rows: &mut Rows) {
             ("rolbypassrls", user.superuser.into()),
         ];
         if rows.relation().name == "pg_roles" {
+            cells.push(("rolconfig", super::presets::of_user(context, &user.name)));
             cells.push(("rolpassword", "********".into()));
         }
         rows.add(cells);

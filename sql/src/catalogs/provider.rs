@@ -99,6 +99,8 @@ impl TableProvider for SystemTable {
         filters: &[Expr],
         _limit: Option<usize>,
     ) -> Result<Arc<dyn ExecutionPlan>> {
+        super::sysinfo::check(&self.context, self.relation, projection)
+            .map_err(|error| DataFusionError::External(Box::new(error)))?;
         let source =
             SystemScan { relation: self.relation, context: Arc::clone(&self.context), wanted: Wanted::of(filters) };
         let schema = Arc::clone(&self.relation.arrow);

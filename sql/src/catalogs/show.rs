@@ -1,6 +1,6 @@
 //! SHOW of TDengine's things, as the SELECT over the system tables that it means.
 
-use model::{Result, fail};
+use model::{Result, error, fail};
 
 use super::CatalogContext;
 use super::describe::quote_literal;
@@ -21,16 +21,7 @@ pub fn show(show: &Show, context: &CatalogContext) -> Result<Option<String>> {
     Ok(Some(match show {
         Show::Databases => "SELECT name FROM information_schema.ins_databases ORDER BY create_time, name".into(),
         Show::Tables(kind, given, like) => {
-            let db = quote_literal(&database(given)?);
-            let kind = match kind.as_str() {
-                "normal" => " AND type = 'NORMAL_TABLE'",
-                "child" => " AND type = 'CHILD_TABLE'",
-                _ => "",
-            };
-            let like = like_clause("table_name", like.as_deref());
-            format!(
-                "SELECT table_name FROM information_schema.ins_tables WHERE db_name = {db}{kind}{like} ORDER BY table_name"
-            )
+            tables(context, kind, given.as_ref().unwrap_or(&context.database), like.as_deref())?
         }
         Show::Stables(given, like) => {
             let db = quote_literal(&database(given)?);
@@ -65,10 +56,11 @@ pub fn show(show: &Show, context: &CatalogContext) -> Result<Option<String>> {
                  FROM information_schema.ins_vgroups WHERE db_name = {db}) AS v"
             )
         }
-        Show::Thing(thing) if thing == "views" => {
-            let db = quote_literal(&known(context, &context.database)?);
-            format!("SELECT view_name FROM information_schema.ins_views WHERE db_name = {db} ORDER BY view_name")
-        }
+        Show::Thing(thing) if thing == "views" => thing_of(&database(&None)?, thing),
+        Show::ThingOf(name, thing) => thing_of(&known(context, name)?, thing),
+        Show::Indexes(_) => thing_query("indexes")?,
+        Show::VnodesOn(id) => format!("{} ORDER BY vgroup_id", of_dnode(context, "ins_vnodes", *id)?),
+        Show::Variables(dnode, like) => variables(context, *dnode, like.as_deref())?,
         Show::Compact(id) => format!(
             "SELECT * FROM information_schema.ins_compact_details WHERE compact_id = {id} ORDER BY vgroup_id, dnode_id"
         ),
@@ -77,6 +69,50 @@ pub fn show(show: &Show, context: &CatalogContext) -> Result<Option<String>> {
             return Ok(None);
         }
     }))
+}
+
+fn tables(context: &CatalogContext, kind: &str, database: &str, like: Option<&str>) -> Result<String> {
+    let (db, like) = (quote_literal(database), like_clause("table_name", like));
+    let kind = match kind {
+        "normal" => " AND type = 'NORMAL_TABLE'",
+        "child" => " AND type = 'CHILD_TABLE'",
+        _ => "",
+    };
+    let source = if super::is_system_schema(database) {
+        let own = super::relations::all().iter().filter(|relation| relation.schema == database);
+        let rows: Vec<_> = own.map(|relation| format!("('{}', {db}, 'SYSTEM_TABLE')", relation.name)).collect();
+        format!("(VALUES {}) AS own (table_name, db_name, type)", rows.join(", "))
+    } else {
+        known(context, database)?;
+        "information_schema.ins_tables".to_owned()
+    };
+    Ok(format!("SELECT table_name FROM {source} WHERE db_name = {db}{kind}{like} ORDER BY table_name"))
+}
+
+/// The views or the streams of a database.
+fn thing_of(database: &str, thing: &str) -> String {
+    let db = quote_literal(database);
+    match thing {
+        "views" => {
+            format!("SELECT view_name FROM information_schema.ins_views WHERE db_name = {db} ORDER BY view_name")
+        }
+        _ => format!("SELECT * FROM information_schema.ins_streams WHERE source_db = {db}"),
+    }
+}
+
+fn of_dnode(context: &CatalogContext, table: &str, id: i64) -> Result<String> {
+    if !context.catalog.dnodes.keys().any(|dnode| i64::from(dnode.0) == id) {
+        return Err(error!(UndefinedObject, "dnode {id} does not exist").with_hint("SHOW DNODES lists them"));
+    }
+    Ok(format!("SELECT * FROM information_schema.{table} WHERE dnode_id = {id}"))
+}
+
+fn variables(context: &CatalogContext, dnode: Option<i64>, like: Option<&str>) -> Result<String> {
+    let like = format!("name ILIKE {}", quote_literal(like.unwrap_or("%")));
+    Ok(match dnode {
+        Some(id) => format!("{} AND {like}", of_dnode(context, "ins_dnode_variables", id)?),
+        None => format!("SELECT * FROM information_schema.ins_configs WHERE {like}"),
+    })
 }
 
 fn known(context: &CatalogContext, name: &str) -> Result<String> {
@@ -120,10 +156,7 @@ fn thing_query(thing: &str) -> Result<String> {
         }
         "functions" => return Ok("SELECT name FROM information_schema.ins_functions".into()),
         "user privileges" => "information_schema.ins_user_privileges".into(),
-        "variables" | "cluster variables" => "information_schema.ins_configs".into(),
-        "local variables" => {
-            return Ok("SELECT name, value, scope FROM information_schema.ins_dnode_variables".into());
-        }
+        "system databases" => "(VALUES ('information_schema'), ('performance_schema')) AS own (name)".into(),
         "queries" | "connections" | "apps" | "consumers" => format!("performance_schema.perf_{thing}"),
         "transactions" => "information_schema.ins_transactions".into(),
         _ => fail!(FeatureNotSupported, "SHOW {} is not supported", thing.to_uppercase()),

@@ -90,7 +90,7 @@ async fn script() -> String {
     let power = context.current().expect("the fixture has it");
     for name in ["meters", "t2", "log"] {
         let of = Table::Relation(power.relations[name].clone());
-        for (word, batch) in [("DESCRIBE", describe(&of)), ("SHOW CREATE TABLE", show_create_table(&of))] {
+        for (word, batch) in [("DESCRIBE", describe(&of)), ("SHOW CREATE TABLE", show_create_table(&of, None))] {
             let rows = print(&[batch.expect("it is a relation")], &context, "UTC");
             let _ = writeln!(out, "> {word} {name}\n{rows}");
         }
@@ -105,7 +105,7 @@ async fn script() -> String {
         created_ms: 0,
     });
     for batch in [
-        show_create_table(&child),
+        show_create_table(&child, None),
         show_create_database(power, &model::Catalog::default()),
         show_create_view(&power.views["v1"]),
     ] {

@@ -6,13 +6,14 @@
 use std::sync::Arc;
 
 use arrow::array::{Array, AsArray, RecordBatch};
-use arrow::datatypes::Int64Type;
+use arrow::datatypes::{Int64Type, UInt64Type};
 use arrow::util::display::{ArrayFormatter, FormatOptions};
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
 use model::catalog::{Database, Vgroup};
 use model::connection::{Connection, State};
 use model::plane::{Command, Reply, Status};
+use model::presets::{Lifetime, Ttl};
 use model::scan::{ScanRequest, Series, TagsRequest};
 use model::schema::{Column, Relation, RelationKind};
 use model::{DataPlane, DataType, Error, Result, VgroupId};
@@ -49,8 +50,9 @@ pub(super) async fn fill(context: &CatalogContext, rows: &mut Rows) -> Result<()
         }
         "ins_alerts" => super::work::alerts(context, rows, &status(context.plane.as_ref()).await?).await?,
         "ins_versions" => super::work::versions(context, rows).await?,
-        "ins_configs" => variables(context, rows, false),
-        "ins_dnode_variables" => variables(context, rows, true),
+        "ins_configs" => variables(context, rows),
+        "ins_dnode_variables" => dnode_variables(context, rows),
+        "ins_arbgroups" => arbgroups(context, rows).await?,
         "perf_connections" => connections(context, rows).await?,
         "perf_keywords" => keywords(rows),
         "perf_queries" => queries(context, rows).await?,
@@ -379,15 +381,48 @@ async fn compact_details(context: &CatalogContext, rows: &mut Rows) -> Result<()
     Ok(())
 }
 
-fn variables(context: &CatalogContext, rows: &mut Rows, per_dnode: bool) {
-    let dnode = context.catalog.dnodes.keys().next().map_or(0, |id| id.0);
-    for (name, value, _) in context.settings.now().all() {
-        let mut cells = vec![("name", name.into()), ("value", value.into())];
-        if per_dnode {
-            cells.extend([("dnode_id", dnode.into()), ("scope", "session".into())]);
-        }
-        rows.add(cells);
+/// Those of the process that is asked, and the settings of the session.
+fn variables(context: &CatalogContext, rows: &mut Rows) {
+    for (name, value) in context.variables.as_deref().unwrap_or_default() {
+        rows.add([("name", (*name).into()), ("value", value.into())]);
     }
+    for (name, value, _) in context.settings.now().all() {
+        rows.add([("name", name.into()), ("value", value.into())]);
+    }
+}
+
+/// What the catalog knows of each dnode. The settings of the session stand with the first one.
+fn dnode_variables(context: &CatalogContext, rows: &mut Rows) {
+    let mut add = |dnode: u32, name: &str, value: &str, scope: &str| {
+        rows.add([("dnode_id", dnode.into()), ("name", name.into()), ("value", value.into()), ("scope", scope.into())]);
+    };
+    for (id, dnode) in &context.catalog.dnodes {
+        let (host, port) = dnode.endpoint.rsplit_once(':').unwrap_or((&dnode.endpoint, ""));
+        add(id.0, "fqdn", host, "server");
+        add(id.0, "serverPort", port, "server");
+        add(id.0, "supportVnodes", &dnode.support_vnodes.to_string(), "server");
+    }
+    let first = context.catalog.dnodes.keys().next().map_or(0, |id| id.0);
+    context.settings.now().all().iter().for_each(|(name, value, _)| add(first, name, value, "session"));
+}
+
+/// The vgroups of two replicas. A leader is "assigned" while it goes on without the other one.
+async fn arbgroups(context: &CatalogContext, rows: &mut Rows) -> Result<()> {
+    let status = status(context.plane.as_ref()).await?;
+    for vgroup in context.catalog.vgroups.values() {
+        let [first, second] = vgroup.vnodes().collect::<Vec<_>>()[..] else { continue };
+        let who = |role: &str| status.vnodes.iter().find(|of| of.vgroup == vgroup.id && of.role == role);
+        let synced = who("leader").and(who("follower")).is_some();
+        rows.add([
+            ("db_name", database_name(context, vgroup)),
+            ("vgroup_id", vgroup.id.0.into()),
+            ("v1_dnode", first.dnode.0.into()),
+            ("v2_dnode", second.dnode.0.into()),
+            ("is_sync", i64::from(synced).into()),
+            ("assigned_dnode", who("leader").filter(|_| !synced).map(|of| of.dnode.0).into()),
+        ]);
+    }
+    Ok(())
 }
 
 /// The sessions of all dnodes, or at least the one that asks.
@@ -457,7 +492,11 @@ pub(super) fn children(
             }
         } else if tables && wanted.allows("table_name", &of.name) {
             let vgroup = context.catalog.vgroup_of(database, &of.name).id;
-            own.push(table_cells(database, of, None, i64::from(of.suid.0), of.created_ms, vgroup));
+            let ttl = match context.catalog.presets.lifetime(database.id, of.suid) {
+                Some(Lifetime::Ttl(ttl)) => Some(ttl),
+                _ => None,
+            };
+            own.push(table_cells(database, of, None, i64::from(of.suid.0), of.created_ms, vgroup, ttl));
         }
     }
     let named = wanted.value("table_name").map(str::to_owned);
@@ -491,10 +530,13 @@ async fn children_of(
     named: Option<String>,
 ) -> Result<BoxStream<'static, Result<RecordBatch>>> {
     let tags = system.name == "ins_tags";
+    // The hidden tag is read as that of a super table with no other.
+    let hidden =
+        || Relation { tags: vec![Column::new(Ttl::TAG, "ttl", DataType::UBigInt)], ..Relation::clone(&relation) };
     let request = TagsRequest {
-        relation: relation.clone(),
+        relation: if tags { relation.clone() } else { Arc::new(hidden()) },
         precision: database.options.precision,
-        tags: if tags { relation.tags.iter().map(|tag| tag.id).collect() } else { Vec::new() },
+        tags: if tags { relation.tags.iter().map(|tag| tag.id).collect() } else { vec![Ttl::TAG] },
         series: named.map_or(Series::All, |name| Series::Named(Arc::from([name]))),
         bare: false,
     };
@@ -516,9 +558,17 @@ fn table_rows(rows: &mut Rows, database: &Database, relation: &Relation, vgroup:
     let names = batch.column(1).as_string::<i32>();
     let uids = batch.column(2).as_primitive::<Int64Type>();
     let created = batch.column(3).as_primitive::<Int64Type>();
-    for row in 0..batch.num_rows() {
+    for (row, ttl) in batch.column(4).as_primitive::<UInt64Type>().iter().enumerate() {
         let name = Some(names.value(row));
-        rows.push(table_cells(database, relation, name, uids.value(row), created.value(row), vgroup));
+        rows.push(table_cells(
+            database,
+            relation,
+            name,
+            uids.value(row),
+            created.value(row),
+            vgroup,
+            ttl.map(Ttl::from_bits),
+        ));
     }
 }
 
@@ -530,6 +580,7 @@ fn table_cells(
     uid: i64,
     created_ms: i64,
     vgroup: VgroupId,
+    ttl: Option<Ttl>,
 ) -> Vec<Cell> {
     vec![
         child.unwrap_or(&relation.name).into(),
@@ -539,7 +590,7 @@ fn table_cells(
         child.map(|_| relation.name.clone()).into(),
         uid.into(),
         vgroup.0.into(),
-        0.into(),
+        ttl.map_or(0, |ttl| ttl.days).into(),
         relation.comment.clone().filter(|_| child.is_none()).into(),
         if child.is_some() { "CHILD_TABLE" } else { "NORMAL_TABLE" }.into(),
     ]

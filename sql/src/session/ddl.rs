@@ -1,14 +1,14 @@
 //! DDL: databases, tables, views and users. Each takes effect at once, also inside a transaction block, with a NOTICE.
 
-use model::catalog::{CatalogChange, Defined, RelationChange, User};
+use model::catalog::{CatalogChange, Database, Defined, RelationChange, User};
 use model::options::DatabaseOptions;
-use model::schema::{Column, Relation, RelationKind, Table};
+use model::schema::{ChildTable, Column, Relation, RelationKind, Table};
 use model::write::{Change, NewTable, TableRef, WriteBatch};
 use model::{DataType, Precision, Result, SqlState, error, fail, level};
 
 use super::resolve::{self, Object, Resolved};
 use super::{Notice, Session};
-use syntax::statement::{AlterTable, CreateChild, CreateTable, DatabaseOption, TableName, UserOptions, Using};
+use syntax::statement::{AlterTable, CreateChild, CreateTable, DatabaseOption, Expiry, TableName, UserOptions, Using};
 
 impl Session {
     pub(super) async fn create_database(
@@ -116,6 +116,7 @@ impl Session {
         }
         let tag = if create.stable { "CREATE STABLE" } else { "CREATE TABLE" };
         let kind = relation_kind(&create)?;
+        self.refuse_composite_key(&create)?;
         let with_default = create.columns.iter().find(|column| column.default.is_some());
         if let (true, Some(column)) = (kind != RelationKind::Plain, with_default) {
             return Err(error!(FeatureNotSupported, "DEFAULT of column \"{}\" in a time series", column.name)
@@ -144,7 +145,8 @@ impl Session {
             comment: create.comment,
             if_not_exists: create.if_not_exists,
         };
-        match self.engine.plane.define(change).await? {
+        let defined = self.engine.plane.define(change).await?;
+        match defined {
             Defined::Relation(suid) if kind != RelationKind::Super => {
                 let tables = vec![NewTable { name, tags: Vec::new() }];
                 let change = Change::CreateTables { suid, tables, if_not_exists: false };
@@ -159,7 +161,23 @@ impl Session {
             Defined::Existed => self.notice("42P07", format!("relation \"{name}\" already exists, skipping")),
             _ => {}
         }
+        if let Defined::Relation(suid) = defined {
+            for expiry in create.expiries {
+                self.set_lifetime(&database, suid, kind, expiry).await?;
+            }
+        }
         Ok(tag.to_owned())
+    }
+
+    /// A key on the second column is unique by itself in PostgreSQL, and together with the time in TDengine.
+    fn refuse_composite_key(&self, create: &CreateTable) -> Result<()> {
+        let composite = create.timed && create.primary_key == [1] && create.kind.is_none();
+        if composite && self.settings.now().get("dialect") == Some("tdengine") {
+            return Err(error!(FeatureNotSupported, "a composite primary key of a time series is not supported")
+                .with_hint("Make the second key a tag: each of its values gets a child table")
+                .at(create.table.position));
+        }
+        Ok(())
     }
 
     /// Whether a table of this name is there and may be passed over.
@@ -202,6 +220,9 @@ impl Session {
 
     pub(super) async fn create_children(&mut self, children: Vec<CreateChild>) -> Result<String> {
         let mut batches: Vec<WriteBatch> = Vec::new();
+        if children.iter().any(|child| child.commented) {
+            self.notice("00000", "COMMENT of a child table is accepted without effect".to_owned());
+        }
         for child in children {
             let database = resolve::database_of(self.plane(), &self.database, &child.table).await?;
             let stable = self.stable(&child.using.stable).await?;
@@ -214,7 +235,10 @@ impl Session {
                     error!(DuplicateTable, "relation \"{}\" already exists", child.table.name).at(child.table.position)
                 );
             }
-            let tags = self.tag_values(stable.relation()?, &child.using, database.options.precision).await?;
+            let mut tags = self.tag_values(stable.relation()?, &child.using, database.options.precision).await?;
+            if child.ttl_days > 0 {
+                tags.extend(self.lifetime_tag(Expiry::TtlDays(child.ttl_days)));
+            }
             let table = NewTable { name: child.table.name, tags };
             let suid = stable.relation()?.suid;
             let change = Change::CreateTables { suid, tables: vec![table], if_not_exists: child.if_not_exists };
@@ -298,35 +322,14 @@ impl Session {
     async fn alter_one(&mut self, found: &Resolved, table: &TableName, change: AlterTable, stable: bool) -> Result<()> {
         let relation = match &found.object {
             Object::Table(Table::Relation(relation)) => relation.clone(),
-            Object::Table(Table::Child(child)) => {
-                let AlterTable::SetTags(values) = change else {
-                    return match change {
-                        AlterTable::Ignored(name) => {
-                            self.notice("00000", format!("{name} is accepted without effect"));
-                            Ok(())
-                        }
-                        _ => Err(error!(
-                            WrongObjectType,
-                            "\"{}\" is a child table: only its tags can be changed", table.name
-                        )
-                        .with_hint(format!(
-                            "ALTER STABLE {} changes the schema of all its child tables",
-                            child.parent.name
-                        ))
-                        .at(table.position)),
-                    };
-                };
-                let using = set_tags_as_using(&child.parent, table, values);
-                let values = self.given_tags(&child.parent, &using, found.database.options.precision).await?;
-                let change = Change::SetTags { suid: child.parent.suid, name: child.name.clone(), values };
-                let batch = WriteBatch { database: found.database.id, changes: vec![change] };
-                self.engine.plane.write(batch).await?.total()?;
-                return Ok(());
-            }
+            Object::Table(Table::Child(child)) => return self.alter_child(&found.database, child, table, change).await,
             Object::View(_) => fail!(WrongObjectType, "\"{}\" is a view", table.name),
         };
         if stable && relation.kind != RelationKind::Super {
             return Err(error!(WrongObjectType, "\"{}\" is not a super table", table.name).at(table.position));
+        }
+        if let AlterTable::Expiry(expiry) = change {
+            return self.set_lifetime(&found.database, relation.suid, relation.kind, expiry).await;
         }
         let Some(change) = self.relation_change(&relation, change)? else { return Ok(()) };
         let change = CatalogChange::AlterRelation { suid: relation.suid, version: relation.version, change };
@@ -334,7 +337,37 @@ impl Session {
         Ok(())
     }
 
-    /// The replicated form of one change, None if it has no effect.
+    async fn alter_child(
+        &mut self,
+        database: &Database,
+        child: &ChildTable,
+        table: &TableName,
+        change: AlterTable,
+    ) -> Result<()> {
+        let values = match change {
+            AlterTable::SetTags(values) => {
+                let using = set_tags_as_using(&child.parent, table, values);
+                self.given_tags(&child.parent, &using, database.options.precision).await?
+            }
+            AlterTable::Expiry(expiry) => self.lifetime_tag(expiry).into_iter().collect(),
+            AlterTable::Ignored(name) => {
+                self.notice("00000", format!("{name} is accepted without effect"));
+                return Ok(());
+            }
+            _ => {
+                return Err(error!(
+                    WrongObjectType,
+                    "\"{}\" is a child table: only its tags can be changed", table.name
+                )
+                .with_hint(format!("ALTER STABLE {} changes the schema of all its child tables", child.parent.name))
+                .at(table.position));
+            }
+        };
+        let change = Change::SetTags { suid: child.parent.suid, name: child.name.clone(), values };
+        self.engine.plane.write(WriteBatch { database: database.id, changes: vec![change] }).await?.total().map(drop)
+    }
+
+    /// The replicated form of one change, None if the relation stays as it is.
     fn relation_change(&mut self, relation: &Relation, change: AlterTable) -> Result<Option<RelationChange>> {
         let column = |name: &str| {
             relation.column(name).map(|column| column.id).ok_or_else(|| undefined_column(relation, "column", name))
@@ -379,6 +412,7 @@ impl Session {
             AlterTable::RenameTag(from, to) => RelationChange::RenameTag(tag(&from)?, to),
             AlterTable::Comment(text) => RelationChange::Comment((!text.is_empty()).then_some(text)),
             AlterTable::Rename(to) => RelationChange::Rename(to),
+            AlterTable::Expiry(_) => return Ok(None),
             AlterTable::SetTags(_) => {
                 return Err(error!(
                     WrongObjectType,

@@ -1,4 +1,4 @@
-//! DELETE and UPDATE: what is to go is found first, then written as ranges or keys.
+//! DELETE: what is to go is found first, then written as ranges or keys.
 //!
 //! A DELETE whose condition speaks only of the time and of tags becomes time ranges; any other reads the keys of its rows.
 
@@ -10,18 +10,16 @@ use datafusion::arrow::datatypes::{DataType, Int64Type};
 use datafusion::execution::memory_pool::MemoryReservation;
 use futures::TryStreamExt;
 use model::scan::RowStream;
-use model::schema::{Relation, RelationKind};
-use model::write::{Change, Keys, RowBatch, TableRef, Tables, WriteBatch, WriteColumn};
-use model::{Precision, Result, error, fail};
+use model::schema::Relation;
+use model::write::{Change, Tables, WriteBatch};
+use model::{Result, error};
 use sqlparser::ast::{self, Expr};
 
 use super::Session;
-use super::resolve::{self, Resolved};
+use super::resolve;
 use crate::error::from_datafusion;
 use crate::plan::Planned;
-use crate::staging::Whole;
 use crate::tables::PlanContext;
-use syntax::insert::Batch;
 use syntax::statement::ChangedTable;
 
 /// Most rows that a DELETE by key touches at once.
@@ -135,97 +133,6 @@ impl Session {
         Ok(rows as u64)
     }
 
-    pub(super) async fn update(
-        &mut self,
-        table: &ChangedTable,
-        assignments: Vec<(String, Expr)>,
-        condition: Option<Expr>,
-    ) -> Result<String> {
-        let found = resolve::table(self.plane(), &self.database, &table.name).await?;
-        let relation = found.relation()?.clone();
-        if relation.kind != RelationKind::Plain {
-            return Err(error!(FeatureNotSupported, "UPDATE of \"{}\", which is a time series", relation.name)
-                .with_hint("INSERT a row with the same time: given columns replace, the others keep their values"));
-        }
-        let mut columns = Vec::new();
-        for (name, _) in &assignments {
-            let column = relation.column(name).ok_or_else(|| {
-                error!(UndefinedColumn, "column \"{name}\" of relation \"{}\" does not exist", relation.name)
-            })?;
-            if columns.iter().any(|known: &&model::schema::Column| known.id == column.id) {
-                fail!(SyntaxError, "multiple assignments to same column \"{name}\"");
-            }
-            columns.push(column);
-        }
-        let mut select = self.internal_select(&format!("SELECT _rowid FROM {}", self.changed_table(table)))?;
-        for (i, (_, expr)) in assignments.into_iter().enumerate() {
-            let expr = super::plain::without_default_word(expr, columns[i])?;
-            select
-                .projection
-                .push(ast::SelectItem::ExprWithAlias { expr, alias: ast::Ident::new(format!("__set{i}")) });
-        }
-        select.selection = condition;
-        let engine = Arc::clone(&self.engine);
-        let reserved = engine.memory().query("the rows to update");
-        let mut turn = engine.rows.turn(relation.suid);
-        let whole = loop {
-            turn.read();
-            reserved.free();
-            let (whole, rows) = self.stage_update(&found, &columns, select.clone(), &reserved).await?;
-            if self.transaction.holds() || turn.take(rows).await {
-                break whole;
-            }
-        };
-        let rows = self.write_whole(whole, true).await?;
-        Ok(format!("UPDATE {rows}"))
-    }
-
-    /// The new cells of an UPDATE, and the rows that they are for, ascending; `reserved` is for what these take.
-    async fn stage_update(
-        &self,
-        found: &Resolved,
-        columns: &[&model::schema::Column],
-        select: ast::Select,
-        reserved: &MemoryReservation,
-    ) -> Result<(Whole, Arc<Vec<i64>>)> {
-        let (database, precision, relation) = (found.database.id, found.database.options.precision, found.relation()?);
-        let mut staged = self.stage("UPDATE");
-        let mut rows = Vec::new();
-        let mut found = self.stream_internal(select, Vec::new()).await?;
-        while let Some(batch) = found.try_next().await? {
-            if batch.num_rows() > 0 {
-                reserved.try_grow(batch.num_rows() * size_of::<i64>()).map_err(from_datafusion)?;
-                rows.extend_from_slice(ticks(batch.column(0))?.values());
-                let rows = self.updated(relation, columns, &batch, precision)?;
-                staged.push(Batch { database, rows }).await?;
-            }
-        }
-        rows.sort_unstable();
-        Ok((staged.finish().await?, Arc::new(rows)))
-    }
-
-    fn updated(
-        &self,
-        relation: &Relation,
-        columns: &[&model::schema::Column],
-        batch: &RecordBatch,
-        precision: Precision,
-    ) -> Result<RowBatch> {
-        let keys = Keys::Given(ticks(batch.column(0))?.values().to_vec());
-        let written = columns.iter().zip(batch.columns().iter().skip(1)).map(|(column, values)| {
-            let values = self.coerced(values, column, precision)?;
-            Ok(WriteColumn { id: column.id, data_type: column.data_type, values, absent: None })
-        });
-        Ok(RowBatch {
-            suid: relation.suid,
-            version: relation.version,
-            tables: vec![TableRef { name: relation.name.as_str().into(), create: None }],
-            ordinals: Vec::new(),
-            keys,
-            columns: written.collect::<Result<_>>()?,
-        })
-    }
-
     /// Runs a query of our own and gives all of its rows, which are few.
     pub(super) async fn run_internal(
         &self,
@@ -280,7 +187,7 @@ pub(super) fn ticks(array: &ArrayRef) -> Result<Int64Array> {
     Ok(ticks.as_primitive::<Int64Type>().clone())
 }
 
-fn texts(array: &ArrayRef) -> Result<Vec<String>> {
+pub(super) fn texts(array: &ArrayRef) -> Result<Vec<String>> {
     let texts = cast(array, &DataType::Utf8).map_err(model::Error::internal)?;
     Ok(texts.as_string::<i32>().iter().map(|text| text.unwrap_or_default().to_owned()).collect())
 }

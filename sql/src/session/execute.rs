@@ -85,7 +85,8 @@ impl Session {
         };
         // As if it had come in a message of its own.
         self.rest().await;
-        let known = self.recall(&parsed.text);
+        // A statement before it may have changed how text is read, which holds from the next message on.
+        let known = if options == self.parser_options() { self.recall(&parsed.text) } else { None };
         let again = match known {
             Some(known) => Some(known),
             None => syntax::message::parse(&parsed.text, &options)?.pop(),
@@ -269,7 +270,7 @@ impl Session {
             Statement::Reset(name) => self.reset(&name),
             Statement::Discard(what) => self.discard(&what),
             Statement::Accepted(tag) | Statement::Other(Other::Accept(tag)) => Ok(tag.to_owned()),
-            Statement::Other(Other::Refuse(reason)) => fail!(FeatureNotSupported, "{reason}"),
+            Statement::Other(Other::Refuse(reason)) => Err(super::refusal::refused(&reason)),
             other => {
                 if self.transaction.is_block() {
                     self.notice(
@@ -305,11 +306,7 @@ impl Session {
                 Ok("TRUNCATE TABLE".to_owned())
             }
             Statement::CreateView { view, query, or_replace } => {
-                let parsed = self.parse_one(&query)?;
-                let Statement::Query(select) = parsed.statement else {
-                    fail!(SyntaxError, "a view is a SELECT");
-                };
-                self.plan(&select, &[]).await?;
+                self.plan(&*super::queries::own_query(&query)?, &[]).await?;
                 self.create_view(&view, query, or_replace).await
             }
             Statement::CreateDnode { endpoint } => {
@@ -326,6 +323,7 @@ impl Session {
                 self.create_user(&name, &options, if_not_exists).await
             }
             Statement::AlterUser { name, options } => self.alter_user(&name, &options).await,
+            Statement::Preset { owner, name, values } => self.preset(owner, name, values).await,
             Statement::DropUser { name, if_exists } => self.drop_user(&name, if_exists).await,
             Statement::Flush(name) => self.operate(&name, model::plane::Command::Flush, "FLUSH DATABASE").await,
             Statement::Compact { name, start, end } => self.compact(&name, start.as_ref(), end.as_ref()).await,
@@ -351,7 +349,10 @@ impl Session {
     }
 
     async fn use_database(&mut self, name: &str) -> Result<String> {
-        self.database = super::resolve::database(self.plane(), name).await?.name.clone();
+        if !crate::catalogs::is_system_schema(name) {
+            super::resolve::database(self.plane(), name).await?;
+        }
+        name.clone_into(&mut self.database);
         Ok("USE".to_owned())
     }
 

@@ -250,7 +250,11 @@ impl Session {
     /// A table with what its database asks of rows.
     pub(super) fn resolved(&self, database: &model::catalog::Database, table: model::schema::Table) -> Resolved {
         let options = &database.options;
-        let floor = options.keep_floor(self.now_us() / 1000 - self.plane().ahead_ms());
+        let suid = match &table {
+            model::schema::Table::Relation(relation) => relation.suid,
+            model::schema::Table::Child(child) => child.parent.suid,
+        };
+        let floor = self.plane().catalog().keep_floor(database, suid, self.now_us() / 1000 - self.plane().ahead_ms());
         let keep = model::TimeRange { min: floor, max: options.precision.max_ticks() };
         Resolved { database: database.id, precision: options.precision, keep, table }
     }

@@ -15,12 +15,15 @@ mod delete;
 mod execute;
 mod fill;
 mod insert;
+mod lifetime;
 mod own_rows;
 mod plain;
 mod plan_cache;
+mod presets;
 mod queries;
 mod query_rows;
 mod read_only;
+mod refusal;
 mod replaced;
 mod resolve;
 mod role;
@@ -33,6 +36,7 @@ mod tests;
 mod transact;
 mod transaction;
 mod unique;
+mod update;
 
 use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
@@ -49,7 +53,7 @@ pub use cursor::Kept;
 pub use plan_cache::PlanCounts;
 pub use transaction::HELD_BYTES_MAX;
 
-use crate::catalogs::Observer;
+use crate::catalogs::{Observer, Variables};
 use crate::memory::Memory;
 use crate::plan::Planner;
 use crate::settings::{LiveSettings, Settings};
@@ -86,6 +90,8 @@ pub struct Engine {
     plans: plan_cache::PlanCache,
     /// Settings that only the process knows.
     stated: OnceLock<Vec<(&'static str, String)>>,
+    /// Its own, for SHOW VARIABLES.
+    variables: OnceLock<Variables>,
 }
 
 /// Makes the verifier that is stored of a password.
@@ -99,12 +105,29 @@ impl Engine {
         let (rows, keys, plans) =
             (claims::Claims::default(), unique::PrimaryKeys::default(), plan_cache::PlanCache::default());
         let (observer, stated) = (OnceLock::new(), OnceLock::new());
-        Arc::new(Self { plane, planner, scram, started_ms, serials, rows, keys, observer, plans, stated })
+        Arc::new(Self {
+            plane,
+            planner,
+            scram,
+            started_ms,
+            serials,
+            rows,
+            keys,
+            observer,
+            plans,
+            stated,
+            variables: OnceLock::new(),
+        })
     }
 
     /// Says what only the process knows of settings that nobody can set, for SHOW. Once, before the first session.
     pub fn states(&self, settings: Vec<(&'static str, String)>) {
         let _ = self.stated.set(settings);
+    }
+
+    /// Says how the process is set up, for SHOW VARIABLES. Once, before the first session.
+    pub fn configured(&self, variables: Variables) {
+        let _ = self.variables.set(variables);
     }
 
     /// Says who knows of the sessions, for `pg_stat_activity` and its kin. Once, before the first session.
@@ -155,7 +178,7 @@ impl Engine {
         settings.change(|settings| {
             settings.state("session_authorization", &login.user);
             self.stated.get().into_iter().flatten().for_each(|(name, value)| settings.state(name, value));
-            login.parameters.iter().try_for_each(|(name, value)| settings.set_at_startup(name, value))
+            presets::begin(settings, &self.plane.catalog(), &login, &database)
         })?;
         settings.restrain(restraint);
         Ok(Session {
@@ -282,7 +305,7 @@ impl Session {
     pub async fn parse_to_run(&self, sql: &mut String) -> Result<Vec<Parsed>> {
         // Where it would be refused before it is read, nobody would find its errors.
         let refused = self.status() == TransactionStatus::Failed || self.settings.now().is_read_only();
-        if !refused && let Some(insert) = syntax::message::unread_insert(sql) {
+        if !refused && let Some(insert) = syntax::message::unread_insert(sql, self.parser_options()) {
             return Ok(vec![insert]);
         }
         self.parsed(sql, syntax::message::parse_to_run).await
@@ -354,7 +377,7 @@ impl Session {
     }
 
     fn parser_options(&self) -> ParserOptions {
-        ParserOptions { double_quotes_are_strings: self.settings.now().double_quotes_are_strings() }
+        self.settings.now().parser_options()
     }
 
     /// Microseconds since the epoch: the start of the transaction, or of the statement.

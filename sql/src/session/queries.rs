@@ -10,13 +10,18 @@ use super::resolve::Object;
 use syntax::pgtype::PgType;
 use syntax::statement::{ChangedTable, ColumnName, Statement, TableName};
 
+/// A query that we have written or stored: it is in PostgreSQL's spelling, whatever the session's is.
+pub(super) fn own_query(text: &str) -> Result<Box<ast::Query>> {
+    match syntax::message::parse(text, &Default::default())?.remove(0).statement {
+        Statement::Query(query) => Ok(query),
+        _ => fail!(InternalError, "not a query: {text}"),
+    }
+}
+
 impl Session {
     /// A SELECT of our own, to be changed before it is run.
     pub(super) fn internal_select(&self, text: &str) -> Result<ast::Select> {
-        let Statement::Query(query) = syntax::message::parse(text, &Default::default())?.remove(0).statement else {
-            fail!(InternalError, "not a query: {text}");
-        };
-        match *query.body {
+        match *own_query(text)?.body {
             ast::SetExpr::Select(select) => Ok(*select),
             _ => fail!(InternalError, "not a SELECT: {text}"),
         }

@@ -64,6 +64,7 @@ pub(super) fn writes(statement: &Statement) -> Option<&'static str> {
         Statement::Cluster(statement) => statement.tag(),
         Statement::CreateUser { .. } => "CREATE ROLE",
         Statement::AlterUser { .. } => "ALTER ROLE",
+        Statement::Preset { owner, .. } => super::presets::tag(owner.as_ref()),
         Statement::DropUser { .. } => "DROP ROLE",
         Statement::Trim(_) => "TRIM DATABASE",
         Statement::Restore(..) => "RESTORE",

@@ -49,6 +49,11 @@ impl Resolved {
 /// `InvalidCatalogName` if there is no such database; `InsufficientPrivilege` for a system schema.
 pub(crate) async fn database_of(plane: &dyn DataPlane, current: &str, name: &TableName) -> Result<Arc<Database>> {
     let wanted = match name.qualifier.as_slice() {
+        [] if SYSTEM_SCHEMAS.contains(&current) => {
+            return Err(error!(InsufficientPrivilege, "\"{current}\" has system tables only, which SELECT reads")
+                .with_hint("USE another database, or write its name before the table's")
+                .at(name.position));
+        }
         [] => current,
         [schema] if schema == "public" => current,
         [system] | [_, system] if SYSTEM_SCHEMAS.contains(&system.as_str()) => {

@@ -1,6 +1,7 @@
 //! Who a session is to the catalog, and what that lets it do.
 
 use model::catalog::User;
+use model::presets::Owner;
 use model::{Catalog, Result, error, fail};
 
 use super::Session;
@@ -22,7 +23,7 @@ impl Session {
         self.role(&self.engine.plane.catalog()).map(drop)
     }
 
-    /// Databases and users are a superuser's; a user may change the own password, and create databases where allowed.
+    /// Databases and users are a superuser's; a user may change the own password and settings, and create databases where allowed.
     pub(super) fn check_privilege(&self, statement: &Statement) -> Result<()> {
         let catalog = self.engine.plane.catalog();
         let user = self.role(&catalog)?;
@@ -34,7 +35,12 @@ impl Session {
                 "for backups"
             }
             Statement::CreateDatabase { .. } if !user.createdb => "to create database",
-            Statement::AlterDatabase { .. } | Statement::DropDatabase { .. } => "to change or drop a database",
+            Statement::Preset { owner: Some(Owner::User(name)), .. } if *name != self.login.user => {
+                "to change this user"
+            }
+            Statement::AlterDatabase { .. }
+            | Statement::Preset { owner: Some(Owner::Database(_)), .. }
+            | Statement::DropDatabase { .. } => "to change or drop a database",
             Statement::CreateDnode { .. } | Statement::CreateMnode { .. } | Statement::Cluster(_) => {
                 "to change the cluster"
             }

@@ -121,7 +121,11 @@ impl Session {
             Show::CreateTable(name) => {
                 let found = resolve::table(self.plane(), &self.database, name).await?;
                 match &found.object {
-                    Object::Table(table) => describe::show_create_table(table)?,
+                    Object::Table(table) => {
+                        let lifetime =
+                            self.plane().catalog().presets.lifetime(found.database.id, found.relation()?.suid);
+                        describe::show_create_table(table, lifetime)?
+                    }
                     Object::View(view) => describe::show_create_view(view)?,
                 }
             }
@@ -149,17 +153,16 @@ impl Session {
     }
 
     async fn shown_by_query(&self, show: &Show) -> Result<Shown> {
-        if let Some(database) = shown_database(show) {
+        if let Show::Indexes(table) = show {
+            resolve::table(self.plane(), &self.database, table).await?;
+        }
+        if let Some(database) = shown_database(show).filter(|name| !catalogs::is_system_schema(name)) {
             resolve::database(self.plane(), database).await?;
         }
         let Some(text) = catalogs::show::show(show, &self.catalog_context())? else {
             fail!(FeatureNotSupported, "SHOW {show:?} is not supported");
         };
-        let parsed = self.parse_one(&text)?;
-        let Statement::Query(query) = parsed.statement else {
-            fail!(InternalError, "SHOW is not a query: {text}");
-        };
-        Ok(Shown::Query(query))
+        super::queries::own_query(&text).map(Shown::Query)
     }
 
     /// What the catalogs are asked with.
@@ -171,6 +174,7 @@ impl Session {
         context.address.clone_from(&self.login.address);
         context.now_us = self.now_us();
         context.started_ms = self.engine.started_ms;
+        context.variables = self.engine.variables.get().cloned();
         context.observer = self.engine.observer.get().cloned();
         context
     }

@@ -30,8 +30,8 @@ pub(super) enum Check {
     DateStyle,
     /// How a client encodes text.
     Encoding,
-    /// Nothing but on.
-    AlwaysOn,
+    /// On, or off where it is so already.
+    Conforming,
     /// Nobody may become another.
     Role,
     /// Cannot be set.
@@ -65,9 +65,13 @@ pub(super) fn checked(setting: &Setting, value: &str, old: &str) -> Result<Strin
     Ok(match setting.check {
         Check::Text | Check::Names => value.to_owned(),
         Check::Bool => boolean(setting.name, value)?.to_owned(),
-        Check::AlwaysOn => match boolean(setting.name, value)? {
+        Check::Conforming => match boolean(setting.name, value)? {
             "on" => "on".to_owned(),
-            _ => fail!(FeatureNotSupported, "{} is always on", setting.name),
+            off if off == old => off.to_owned(),
+            _ => {
+                return Err(error!(FeatureNotSupported, "{} cannot be turned off", setting.name)
+                    .with_hint("Write E'…', or SET backslashes = 'escape' for TDengine's escapes."));
+            }
         },
         Check::Int(min, max) => whole(setting.name, value, (min, max), &[], "")?,
         Check::Millis => whole(setting.name, value, (0, i64::from(i32::MAX)), TIMES, TIMES_HINT)?,

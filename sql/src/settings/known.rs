@@ -94,7 +94,7 @@ settings! {
     "server_version" = SERVER_VERSION, Check::ReadOnly, true, "Version of PostgreSQL that clients should expect.";
     "server_version_num" = SERVER_VERSION_NUM, Check::ReadOnly, false, "The same as a number.";
     "session_authorization" = "root", Check::ReadOnly, true, "The user.";
-    "standard_conforming_strings" = "on", Check::AlwaysOn, true, "Backslashes are plain in '…'; always on.";
+    "standard_conforming_strings" = "on", Check::Conforming, true, "Whether backslashes are plain in '…'. It follows `backslashes`; setting it on makes them plain.";
     "statement_timeout" = "0", Check::Millis, false, "Longest run of a statement; 0 is no limit.";
     "strict_reads" = "off", Check::Bool, false, "Accepted, without effect.";
     "synchronous_commit" = "on", Check::OneOf(COMMIT), false, "Accepted: the database's WAL policy decides.";

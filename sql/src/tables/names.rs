@@ -227,7 +227,7 @@ fn known(catalog: &Catalog, current: &str, parts: &[String], search_path: &[Stri
             found @ (Known::Is(_) | Known::IsView(..)) => found,
             other => {
                 let path = search_path.iter().filter(|schema| is_system(schema)).map(String::as_str);
-                let mut schemas = std::iter::once("pg_catalog").chain(path);
+                let mut schemas = ["pg_catalog", current].into_iter().chain(path);
                 schemas.find_map(|schema| system(schema, name)).unwrap_or(other)
             }
         },

@@ -333,7 +333,7 @@ impl RelationTable {
             return TimeRange::ALL;
         }
         let now_ms = now_us.div_euclid(1000) - self.plane.ahead_ms();
-        TimeRange { min: self.database.options.keep_floor(now_ms), max: i64::MAX }
+        TimeRange { min: self.catalog.keep_floor(&self.database, self.relation.suid, now_ms), max: i64::MAX }
     }
 
     fn chosen(&self, filters: &[Expr], now_us: i64) -> Chosen {

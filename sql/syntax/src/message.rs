@@ -31,7 +31,7 @@ fn parse_keeping(sql: &str, options: &ParserOptions, kept: usize) -> Result<Vec<
             .with_hint("send it in parts, or use COPY"));
     }
     let mut parsed = Vec::new();
-    for piece in split::split(sql) {
+    for piece in split::split(sql, *options) {
         let offset = piece.offset as u32;
         let statement = parse_one(piece.text, options).map_err(|error| shift(error, offset))?;
         let statement = if parsed.len() < kept { statement } else { Statement::Later(*options) };
@@ -54,17 +54,17 @@ pub fn parse_to_run(sql: &str, options: &ParserOptions) -> Result<Vec<Parsed>> {
 
 /// The message, moved out of `sql`, as [`Statement::InsertUnread`] if it is one INSERT … VALUES without parameters: it is not
 /// looked through before it runs.
-pub fn unread_insert(sql: &mut String) -> Option<Parsed> {
+pub fn unread_insert(sql: &mut String, options: ParserOptions) -> Option<Parsed> {
     // A semicolon may end the statement, a dollar may be a parameter or a quote.
     let alone = || memchr::memchr2(b';', b'$', without_end(sql).as_bytes()).is_none();
-    if sql.len() <= MESSAGE_BYTES_MAX && is_insert(sql) && alone() {
+    if sql.len() <= MESSAGE_BYTES_MAX && is_insert(sql) && alone() && !options.finds_escapes(sql) {
         return Some(Parsed { statement: Statement::InsertUnread, text: std::mem::take(sql), offset: 0 });
     }
     None
 }
 
 fn parse_one(text: &str, options: &ParserOptions) -> Result<Statement> {
-    if scan_tables(text).is_some() {
+    if !options.finds_escapes(text) && scan_tables(text).is_some() {
         return Ok(Statement::InsertValues);
     }
     parser::statement(text, options)

@@ -3,6 +3,7 @@
 //! Values of TAGS, options and the like are kept as typed here; expressions stay sqlparser's AST.
 
 mod database;
+mod options;
 
 use model::connection::Stop;
 use model::schema::Column;
@@ -11,6 +12,7 @@ use sqlparser::ast;
 use crate::kill::Target;
 use crate::pgvalue::CopyFormat;
 pub use database::DatabaseOption;
+pub use options::ParserOptions;
 
 /// One statement and where it stood.
 #[derive(Clone, Debug)]
@@ -78,7 +80,7 @@ pub enum Statement {
         /// `WHERE`.
         condition: Option<ast::Expr>,
     },
-    /// UPDATE of a plain table.
+    /// UPDATE.
     Update {
         /// Which.
         table: ChangedTable,
@@ -279,6 +281,15 @@ pub enum Statement {
         name: String,
         /// What was given.
         options: UserOptions,
+    },
+    /// SET and RESET of ALTER USER and ALTER DATABASE.
+    Preset {
+        /// For whose sessions; None is CURRENT_USER.
+        owner: Option<model::presets::Owner>,
+        /// Which setting, lower case; None is ALL.
+        name: Option<String>,
+        /// Values; none to reset it.
+        values: Option<Vec<String>>,
     },
     /// DROP USER.
     DropUser {
@@ -484,6 +495,10 @@ pub struct CreateChild {
     pub table: TableName,
     /// Its super table and tags.
     pub using: Using,
+    /// TTL; 0 is none.
+    pub ttl_days: u32,
+    /// COMMENT was written.
+    pub commented: bool,
     /// IF NOT EXISTS.
     pub if_not_exists: bool,
 }
@@ -513,7 +528,9 @@ pub struct CreateTable {
     pub if_not_exists: bool,
     /// CREATE STABLE was written.
     pub stable: bool,
-    /// Options that are accepted without effect (TTL, SMA, KEEP, storage parameters), by name: a NOTICE says so.
+    /// TTL and KEEP.
+    pub expiries: Vec<Expiry>,
+    /// Options that are accepted without effect (SMA, storage parameters), by name: a NOTICE says so.
     pub ignored: Vec<String>,
 }
 
@@ -557,8 +574,19 @@ pub enum AlterTable {
     Comment(String),
     /// RENAME TO.
     Rename(String),
-    /// TTL, KEEP and other options, by name: accepted with a NOTICE.
+    /// TTL or KEEP.
+    Expiry(Expiry),
+    /// Other options, by name: accepted with a NOTICE.
     Ignored(String),
+}
+
+/// When a table or its rows end; 0 is never.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Expiry {
+    /// TTL.
+    TtlDays(u32),
+    /// KEEP.
+    KeepMinutes(u32),
 }
 
 /// What CREATE and ALTER USER were given.
@@ -581,7 +609,7 @@ pub struct UserOptions {
 /// SHOW of TDengine's things.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Show {
-    /// SHOW [USER|SYSTEM] DATABASES.
+    /// SHOW [USER] DATABASES.
     Databases,
     /// SHOW [NORMAL|CHILD] [db.]TABLES [LIKE]; the word is `normal`, `child` or empty.
     Tables(String, Option<String>, Option<String>),
@@ -607,7 +635,15 @@ pub enum Show {
     Backups(String),
     /// SHOW WAL ARCHIVE.
     WalArchive,
-    /// SHOW DNODES, MNODES, VNODES, USERS, CLUSTER, VARIABLES, QUERIES, CONNECTIONS, VIEWS, TRANSACTIONS, COMPACTS, …: lower case.
+    /// SHOW [CLUSTER | LOCAL | DNODE n] VARIABLES [LIKE].
+    Variables(Option<i64>, Option<String>),
+    /// SHOW VNODES ON DNODE.
+    VnodesOn(i64),
+    /// SHOW INDEXES FROM.
+    Indexes(TableName),
+    /// SHOW db.VIEWS, SHOW db.STREAMS: the database, and the word in lower case.
+    ThingOf(String, String),
+    /// SHOW DNODES, MNODES, VNODES, USERS, CLUSTER, QUERIES, CONNECTIONS, VIEWS, TRANSACTIONS, COMPACTS, …: lower case.
     Thing(String),
 }
 
@@ -635,11 +671,4 @@ pub struct Copy {
     pub format: CopyFormat,
     /// What the data is encoded in, if not in the client's encoding.
     pub encoding: Option<&'static str>,
-}
-
-/// What a session has set that changes the grammar.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct ParserOptions {
-    /// `SET double_quotes = 'string'`: `"x"` is a string everywhere.
-    pub double_quotes_are_strings: bool,
 }

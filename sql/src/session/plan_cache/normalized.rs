@@ -22,7 +22,7 @@ use crate::session::{Session, TransactionStatus};
 use crate::tables::PlanContext;
 use syntax::build::folded;
 use syntax::parser::markers::position_of;
-use syntax::statement::{Parsed, Statement};
+use syntax::statement::{Parsed, ParserOptions, Statement};
 
 /// Bytes of a text that is looked up; longer ones take long anyway.
 const TEXT_MAX: usize = 8 << 10;
@@ -43,14 +43,20 @@ pub(in crate::session) struct NormalizedText {
 impl NormalizedText {
     /// The normalized form of a text that is one SELECT and is written plainly: without comments, parameters and literals of any
     /// special kind. None for any other.
-    pub(in crate::session) fn of(text: &str, double_quotes_are_strings: bool) -> Option<Self> {
+    pub(in crate::session) fn of(text: &str, options: ParserOptions) -> Option<Self> {
         let start = text.trim_start();
         let select = start.get(..6)?.eq_ignore_ascii_case("select");
-        if text.len() > TEXT_MAX || !select || !start[6..].starts_with(char::is_whitespace) {
+        if text.len() > TEXT_MAX
+            || !select
+            || !start[6..].starts_with(char::is_whitespace)
+            || options.finds_escapes(text)
+        {
             return None;
         }
         let mut normalized = Self { key: String::with_capacity(text.len()), literals: Vec::new(), places: Vec::new() };
-        normalized.key.push(if double_quotes_are_strings { '"' } else { ' ' });
+        normalized.key.push(if options.double_quotes_are_strings { '"' } else { ' ' });
+        // Literals in the list of a SELECT belong to the plan, so names that are made of them are the same again.
+        normalized.key.push(if options.written_names { '(' } else { ' ' });
         let (mut rest, mut at) = (text, 1_u32);
         let special =
             |of: char| matches!(of, '\'' | '"' | '-' | '/' | '$' | ';' | '\\' | NUMBER) || of.is_ascii_digit();
@@ -60,6 +66,9 @@ impl NormalizedText {
             at += characters(before);
             let taken = match after.as_bytes()[0] {
                 b'\'' => normalized.literal(after, at)?,
+                b'"' if options.double_quotes_are_strings && normalized.stands_alone() => {
+                    normalized.literal(after, at)?
+                }
                 b'"' => normalized.name(after)?,
                 b'0'..=b'9' => normalized.number(after, at),
                 b'-' if normalized.is_sign(&after[1..]) => normalized.number(after, at),
@@ -82,11 +91,12 @@ impl NormalizedText {
         if !self.stands_alone() {
             return None;
         }
-        let end = text[1..].find('\'')? + 1;
-        if text[end + 1..].starts_with('\'') {
+        let quote = char::from(text.as_bytes()[0]);
+        let end = text[1..].find(quote)? + 1;
+        if text[end + 1..].starts_with(quote) {
             return None;
         }
-        self.key.push_str("'?'");
+        self.key.extend([quote, '?', quote]);
         self.literals.push(text[1..end].to_owned());
         self.places.push(at);
         Some(end + 1)
@@ -173,7 +183,7 @@ impl Session {
         if !settings.keeps_plans() || self.status() == TransactionStatus::Failed || self.transaction.is_dirty() {
             return None;
         }
-        let normalized = NormalizedText::of(text, settings.double_quotes_are_strings())?;
+        let normalized = NormalizedText::of(text, settings.parser_options())?;
         match self.engine.plans.find(&normalized.key) {
             Found::New | Found::Hopeless => None,
             Found::Again => {

@@ -27,7 +27,7 @@ const TEXT_MAX: usize = 8 << 10;
 struct Text {
     text: String,
     types: Vec<u32>,
-    double_quotes_are_strings: bool,
+    options: syntax::statement::ParserOptions,
 }
 
 /// Statements of one session.
@@ -97,7 +97,7 @@ impl Session {
         let key = may_be_kept.then(|| Text {
             text: text.to_owned(),
             types: types.to_vec(),
-            double_quotes_are_strings: settings.double_quotes_are_strings(),
+            options: settings.parser_options(),
         });
         if let Some(found) = key.as_ref().and_then(|key| self.recent.find(key)) {
             self.refuse_in_failed(&found.parsed.statement)?;

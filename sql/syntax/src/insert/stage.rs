@@ -661,7 +661,10 @@ fn check_key(tick: i64, precision: Precision, keep: TimeRange) -> Result<()> {
         return Err(if tick >= 1_000_000_000 && first_year.contains(&tick) {
             error.with_hint(format!("this database counts in {}: check the unit of the number", precision.name()))
         } else {
-            error.with_hint("raise it with ALTER DATABASE … KEEP, for example KEEP 36500 for a hundred years")
+            error.with_hint(
+                "raise it with ALTER DATABASE … KEEP, for example KEEP 36500 for a hundred years; \
+                a super table may have a KEEP of its own",
+            )
         });
     }
     Ok(())

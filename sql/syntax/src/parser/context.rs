@@ -1,7 +1,9 @@
 //! What a quoted word is where it stands, and whether a statement is too deep: passes over the tokens before the tail.
 //!
 //! `"x"` is an identifier, but a string inside VALUES (…), inside the TAGS (…) of INSERT and USING, and after FILE; with
-//! `SET double_quotes = 'string'` it is a string everywhere. `` `x` `` is always an identifier.
+//! `SET double_quotes = 'string'` it is a string wherever one may stand. `` `x` `` is always an identifier.
+
+use std::collections::HashSet;
 
 use model::{Result, error};
 use sqlparser::keywords::Keyword;
@@ -45,20 +47,74 @@ pub(crate) fn resolve_quotes(tokens: &mut [TokenWithSpan], strings: bool) -> Res
             at += 1;
         }
     }
+    if strings {
+        strings_everywhere(tokens);
+    }
     for token in tokens.iter_mut() {
         let position = token.span.start.column as u32;
         if let Token::Word(word) = &mut token.token {
             if word.quote_style.is_some() && word.value.is_empty() {
                 return Err(error!(SyntaxError, "zero-length delimited identifier at or near \"\"\"\"").at(position));
             }
-            if strings && word.quote_style == Some('"') {
-                token.token = Token::DoubleQuotedString(std::mem::take(&mut word.value));
-            } else if word.quote_style == Some('`') {
+            if word.quote_style == Some('`') {
                 word.quote_style = Some('"');
             }
         }
     }
     Ok(())
+}
+
+/// Makes strings of all double-quoted words but those that can only be names. An alias stays one as an item of ORDER BY or GROUP BY,
+/// and all over a query of the catalogs.
+fn strings_everywhere(tokens: &mut [TokenWithSpan]) {
+    let of_catalogs = reads_catalogs(tokens);
+    let mut aliases = HashSet::new();
+    let (mut depth, mut listing) = (0_i32, None);
+    let start = TokenWithSpan::new_eof();
+    for at in 0..tokens.len() {
+        let before = tokens[..at].last().unwrap_or(&start);
+        depth += i32::from(before.token == Token::LParen) - i32::from(before.token == Token::RParen);
+        listing = if is_word(before, "BY") {
+            Some(depth)
+        } else {
+            listing.filter(|of| *of <= depth && !is_word(before, "SELECT"))
+        };
+        let Token::Word(word) = &tokens[at].token else { continue };
+        if is_word(before, "AS") {
+            aliases.insert(word.value.clone());
+            continue;
+        }
+        let listed = listing == Some(depth) && (before.token == Token::Comma || is_word(before, "BY"));
+        let name = matches!(before.token, Token::Period | Token::DoubleColon)
+            || is_word(before, "COLLATE")
+            || tokens.get(at + 1).is_some_and(|next| next.token == Token::Period)
+            || ((listed || of_catalogs) && aliases.contains(&word.value));
+        if !name {
+            to_string(&mut tokens[at].token);
+        }
+    }
+}
+
+/// Whether a statement reads PostgreSQL's catalogs, as drivers and tools do by themselves, whatever the dialect.
+pub(crate) fn reads_catalogs(tokens: &[TokenWithSpan]) -> bool {
+    tokens.windows(2).any(|pair| {
+        let table = is_word(&pair[0], "FROM") || is_word(&pair[0], "JOIN");
+        is_word(&pair[0], "pg_catalog")
+            || (table && matches!(&pair[1].token, Token::Word(word) if word.value.starts_with("pg_")))
+    })
+}
+
+/// `CURRENT_USER()` and `USER()` are PostgreSQL's words without the parentheses.
+pub(crate) fn bare_users(tokens: &mut Vec<TokenWithSpan>) {
+    let is_call = |three: &[TokenWithSpan]| {
+        matches!((&three[1].token, &three[2].token), (Token::LParen, Token::RParen))
+            && (is_word(&three[0], "CURRENT_USER") || is_word(&three[0], "USER"))
+    };
+    let calls = tokens.windows(3).filter(|three| is_call(three));
+    let parentheses: Vec<_> = calls.flat_map(|three| [three[1].span.start, three[2].span.start]).collect();
+    if !parentheses.is_empty() {
+        tokens.retain(|token| parentheses.binary_search(&token.span.start).is_err());
+    }
 }
 
 /// Past the rows `(…)(…),(…)` that start at `at`.
@@ -246,7 +302,7 @@ fn nesting(token: &Token) -> Nesting {
             _ => Nesting::No,
         },
         Token::Number(..) | Token::SingleQuotedString(_) | Token::Placeholder(_) | Token::SemiColon => Nesting::No,
-        Token::Period | Token::HexStringLiteral(_) | Token::DoubleQuotedString(_) => Nesting::No,
+        Token::Period | Token::HexStringLiteral(_) => Nesting::No,
         _ => Nesting::Operator,
     }
 }

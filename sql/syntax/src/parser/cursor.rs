@@ -10,8 +10,9 @@ use sqlparser::tokenizer::{Token, TokenWithSpan};
 
 use super::chains::flatten;
 use super::dialect::Marigraph;
+use super::labels::Labels;
 use super::lexer::excerpt;
-use crate::statement::{ColumnName, TableName};
+use crate::statement::{ColumnName, ParserOptions, TableName};
 
 /// Calls inside each other that the stock grammar may make; [`super::context`] has bounded the tokens before.
 const RECURSION_MAX: usize = 5_000;
@@ -22,12 +23,26 @@ pub(crate) struct Cursor<'a> {
     pub text: &'a str,
     /// Whether there are long chains of AND and OR.
     chains: bool,
+    options: ParserOptions,
+    labels: Labels,
+    /// The positions of double quotes, where they make strings: such a string is still a name where nothing else may stand.
+    double_quotes: Vec<u64>,
 }
 
 impl<'a> Cursor<'a> {
-    pub(crate) fn new(text: &'a str, dialect: &'a Marigraph, tokens: Vec<TokenWithSpan>, chains: bool) -> Self {
+    pub(super) fn new(
+        text: &'a str,
+        dialect: &'a Marigraph,
+        tokens: Vec<TokenWithSpan>,
+        chains: bool,
+        options: ParserOptions,
+        labels: Labels,
+    ) -> Self {
         let parser = Parser::new(dialect).with_recursion_limit(RECURSION_MAX).with_tokens_with_locations(tokens);
-        Self { parser, text, chains }
+        let searched = if options.double_quotes_are_strings { text } else { "" };
+        let double_quotes =
+            (1..).zip(searched.chars()).filter_map(|(at, letter)| (letter == '"').then_some(at)).collect();
+        Self { parser, text, chains, options, labels, double_quotes }
     }
 
     // ---- Looking ----
@@ -52,6 +67,12 @@ impl<'a> Cursor<'a> {
 
     pub(crate) fn is_token(&self, token: &Token) -> bool {
         self.peek(0).token == *token
+    }
+
+    /// Whether the n-th token from here may be a name.
+    pub(crate) fn is_name(&self, n: usize) -> bool {
+        let TokenWithSpan { token, span } = self.peek(n);
+        matches!(token, Token::Word(_)) || self.double_quotes.binary_search(&span.start.column).is_ok()
     }
 
     pub(crate) fn at_end(&self) -> bool {
@@ -138,7 +159,7 @@ impl<'a> Cursor<'a> {
         let name = match &self.peek(0).token {
             Token::Word(word) if word.quote_style.is_some() => word.value.clone(),
             Token::Word(word) => fold(&word.value),
-            Token::DoubleQuotedString(name) if !name.is_empty() => name.clone(),
+            Token::SingleQuotedString(name) if self.is_name(0) && !name.is_empty() => name.clone(),
             _ => return Err(self.unexpected()),
         };
         self.skip();
@@ -182,7 +203,7 @@ impl<'a> Cursor<'a> {
     /// A string literal.
     pub(crate) fn string(&mut self) -> Result<String> {
         let text = match &self.peek(0).token {
-            Token::SingleQuotedString(text) | Token::DoubleQuotedString(text) => text.clone(),
+            Token::SingleQuotedString(text) => text.clone(),
             // Where only a string may stand, TDengine's double quotes are one.
             Token::Word(word) if word.quote_style.is_some() => word.value.clone(),
             _ => return Err(self.unexpected()),
@@ -193,7 +214,7 @@ impl<'a> Cursor<'a> {
 
     pub(crate) fn is_string(&self) -> bool {
         match &self.peek(0).token {
-            Token::SingleQuotedString(_) | Token::DoubleQuotedString(_) => true,
+            Token::SingleQuotedString(_) => true,
             Token::Word(word) => word.quote_style.is_some(),
             _ => false,
         }
@@ -243,7 +264,9 @@ impl<'a> Cursor<'a> {
             return Err(self.unexpected());
         }
         let result = self.parser.parse_query();
-        self.translate(result).map(|query| self.flat(query))
+        let mut query = self.flat(self.translate(result)?);
+        self.labels.give(&mut query);
+        Ok(query)
     }
 
     fn flat<T: VisitMut>(&self, mut of: T) -> T {
@@ -261,6 +284,11 @@ impl<'a> Cursor<'a> {
     /// The text between two positions.
     pub(crate) fn slice(&self, from: u32, to: u32) -> &'a str {
         self.text[byte_of(self.text, u64::from(from))..byte_of(self.text, u64::from(to))].trim_end()
+    }
+
+    /// The text from a position up to here, as the catalog keeps it.
+    pub(crate) fn stored(&self, from: u32) -> Result<String> {
+        super::stored::respell(self.slice(from, self.position()), self.options, &self.labels.given, from)
     }
 
     // ---- Errors ----

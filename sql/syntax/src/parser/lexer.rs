@@ -8,6 +8,7 @@ use model::{Result, error, fail};
 use sqlparser::tokenizer::{Location, Span, Token, TokenWithSpan};
 
 use super::scan;
+use crate::statement::ParserOptions;
 
 /// Most tokens of one statement: about 100 MB of them.
 pub(crate) const TOKENS_MAX: usize = 1_000_000;
@@ -17,8 +18,9 @@ pub(crate) const TOKENS_MAX: usize = 1_000_000;
 /// # Errors
 ///
 /// 42601 for a shape without end or a number with junk behind it, 54001 for more than [`TOKENS_MAX`] tokens.
-pub(crate) fn lex(text: &str) -> Result<Vec<TokenWithSpan>> {
-    let mut lexer = Lexer { text, bytes: text.as_bytes(), at: 0, counted: 0, characters: 0, tokens: Vec::new() };
+pub(crate) fn lex(text: &str, options: ParserOptions) -> Result<Vec<TokenWithSpan>> {
+    let mut lexer =
+        Lexer { text, options, bytes: text.as_bytes(), at: 0, counted: 0, characters: 0, tokens: Vec::new() };
     while lexer.step()? {
         if lexer.tokens.len() > TOKENS_MAX {
             return Err(error!(StatementTooComplex, "statement has more than {TOKENS_MAX} words and symbols")
@@ -32,6 +34,7 @@ pub(crate) fn lex(text: &str) -> Result<Vec<TokenWithSpan>> {
 
 struct Lexer<'a> {
     text: &'a str,
+    options: ParserOptions,
     bytes: &'a [u8],
     at: usize,
     counted: usize,
@@ -91,14 +94,14 @@ impl Lexer<'_> {
         let mut value = String::new();
         let mut quote = quote;
         loop {
-            let end = if escapes { scan::escaped(self.bytes, quote) } else { scan::quoted(self.bytes, quote) };
+            let end = if escapes { scan::escaped(self.bytes, quote) } else { self.quoted_end(quote) };
             let Some(end) = end else { return self.unterminated("quoted string", start) };
             let body = &self.text[quote + 1..end - 1];
             if escapes {
                 let position = self.position(start) as u32;
                 unescape(body, &mut value).map_err(|e| e.at(position))?;
             } else {
-                value.push_str(&body.replace("''", "'"));
+                value.push_str(&self.unquoted(quote, end));
             }
             match self.continuation(end) {
                 Some(next) => quote = next,
@@ -107,6 +110,25 @@ impl Lexer<'_> {
                     return Ok(());
                 }
             }
+        }
+    }
+
+    /// Past what the quote at `at` opens.
+    fn quoted_end(&self, at: usize) -> Option<usize> {
+        if self.options.escapes_within(self.bytes[at]) {
+            scan::escaped(self.bytes, at)
+        } else {
+            scan::quoted(self.bytes, at)
+        }
+    }
+
+    /// What stands between the quote at `at` and the one before `end`.
+    fn unquoted(&self, at: usize, end: usize) -> String {
+        let (quote, body) = (&self.text[at..=at], &self.text[at + 1..end - 1]);
+        match self.options.escapes_within(self.bytes[at]) {
+            true => tdengine_escapes(body, char::from(self.bytes[at])),
+            false if body.contains(quote) => body.replace(&quote.repeat(2), quote),
+            false => body.to_owned(),
         }
     }
 
@@ -119,9 +141,8 @@ impl Lexer<'_> {
 
     fn quoted_identifier(&mut self, at: usize) -> Result<()> {
         let quote = self.bytes[at] as char;
-        let Some(end) = scan::quoted(self.bytes, at) else { return self.unterminated("quoted identifier", at) };
-        let doubled: String = [quote, quote].iter().collect();
-        let name = self.text[at + 1..end - 1].replace(&doubled, &quote.to_string());
+        let Some(end) = self.quoted_end(at) else { return self.unterminated("quoted identifier", at) };
+        let name = self.unquoted(at, end);
         // A zero-length name is refused where it is used as one: `""` may turn out to be a string.
         let style = if quote == '`' { Token::make_word(&name, Some('`')) } else { Token::make_word(&name, Some('"')) };
         self.push(at, end, style);
@@ -361,6 +382,22 @@ fn operator(text: &str) -> Token {
         "?|" => Token::QuestionPipe,
         other => Token::CustomBinaryOperator(other.to_owned()),
     }
+}
+
+/// The escapes of `backslashes = 'escape'`. Before `%`, `_` and `x` the backslash stays: LIKE and binary values read it.
+fn tdengine_escapes(body: &str, quote: char) -> String {
+    let mut value = String::with_capacity(body.len());
+    let mut letters = body.chars();
+    while let Some(letter) = letters.next() {
+        match if letter == '\\' || letter == quote { letters.next() } else { None } {
+            Some('n') => value.push('\n'),
+            Some('r') => value.push('\r'),
+            Some('t') => value.push('\t'),
+            Some(kept @ ('%' | '_' | 'x')) => value.extend([letter, kept]),
+            other => value.push(other.unwrap_or(letter)),
+        }
+    }
+    value
 }
 
 /// The escapes of `E'…'`.

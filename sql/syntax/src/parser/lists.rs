@@ -113,7 +113,7 @@ mod tests {
     use crate::parser::lexer::lex;
 
     fn folded(text: &str) -> String {
-        let tokens = fold(lex(text).expect("a statement"));
+        let tokens = fold(lex(text, Default::default()).expect("a statement"));
         tokens.iter().map(|token| token.token.to_string()).collect::<Vec<_>>().join(" ")
     }
 

@@ -12,11 +12,13 @@ mod context;
 mod cursor;
 mod dialect;
 mod grammar;
+mod labels;
 mod lexer;
 mod lists;
 pub mod markers;
 pub mod scan;
 pub mod split;
+mod stored;
 mod tail;
 #[cfg(test)]
 mod tests;
@@ -71,11 +73,13 @@ pub fn expression(text: &str) -> Result<sqlparser::ast::Expr> {
 }
 
 fn with_cursor<T>(text: &str, options: &ParserOptions, read: impl FnOnce(&mut Cursor<'_>) -> Result<T>) -> Result<T> {
-    let mut tokens = lexer::lex(text)?;
+    let mut tokens = lexer::lex(text, *options)?;
     let rows_are_long = context::check_depth(&tokens)? >= chains::LONG;
     context::resolve_quotes(&mut tokens, options.double_quotes_are_strings)?;
+    let labels = if options.written_names { labels::Labels::of(text, &tokens) } else { labels::Labels::default() };
+    context::bare_users(&mut tokens);
     let tokens = tail::rewrite(text, lists::fold(tokens))?;
     let dialect = Marigraph::new(tokens.len());
-    let read = || read(&mut Cursor::new(text, &dialect, tokens, rows_are_long));
+    let read = || read(&mut Cursor::new(text, &dialect, tokens, rows_are_long, *options, labels));
     if rows_are_long { stack::with_room(read) } else { read() }
 }

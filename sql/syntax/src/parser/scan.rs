@@ -17,12 +17,12 @@ pub fn quoted(bytes: &[u8], at: usize) -> Option<usize> {
     }
 }
 
-/// Past an `E'…'` string whose quote stands at `at`: a backslash hides what follows it.
+/// Past a string with escapes whose quote stands at `at`: a backslash hides what follows it.
 pub fn escaped(bytes: &[u8], at: usize) -> Option<usize> {
-    let mut from = at + 1;
+    let (quote, mut from) = (bytes[at], at + 1);
     loop {
-        let end = from + memchr::memchr2(b'\'', b'\\', &bytes[from..])?;
-        if bytes[end] == b'\\' || bytes.get(end + 1) == Some(&b'\'') {
+        let end = from + memchr::memchr2(quote, b'\\', &bytes[from..])?;
+        if bytes[end] == b'\\' || bytes.get(end + 1) == Some(&quote) {
             from = end + 2;
             if from > bytes.len() {
                 return None;

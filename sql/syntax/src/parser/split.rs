@@ -1,6 +1,7 @@
 //! Cuts a message into statements at its semicolons, without making tokens: an INSERT of megabytes passes here quickly.
 
 use super::scan;
+use crate::statement::ParserOptions;
 
 /// One statement of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -12,13 +13,13 @@ pub struct Piece<'a> {
 }
 
 /// The statements of a message. Pieces of white space and comments only are left out.
-pub fn split(sql: &str) -> Vec<Piece<'_>> {
+pub fn split(sql: &str, options: ParserOptions) -> Vec<Piece<'_>> {
     let bytes = sql.as_bytes();
     let mut pieces = Vec::new();
     let (mut counted, mut characters) = (0, 0);
     let mut start = 0;
     while start < bytes.len() {
-        let end = statement_end(bytes, start);
+        let end = statement_end(bytes, start, options);
         let begin = scan::blank(bytes, start).map_or(start, |at| at.min(end));
         let text = sql[begin..end].trim_end();
         if !text.is_empty() {
@@ -32,7 +33,7 @@ pub fn split(sql: &str) -> Vec<Piece<'_>> {
 }
 
 /// The index of the semicolon that ends the statement at `at`, or the end. A shape without end runs to the end.
-fn statement_end(bytes: &[u8], mut at: usize) -> usize {
+fn statement_end(bytes: &[u8], mut at: usize, options: ParserOptions) -> usize {
     let whole = bytes.len();
     if memchr::memchr(b';', &bytes[at..]).is_none() {
         return whole;
@@ -40,8 +41,8 @@ fn statement_end(bytes: &[u8], mut at: usize) -> usize {
     while at < whole {
         at = match bytes[at] {
             b';' => return at,
-            b'\'' => scan::quoted(bytes, at).unwrap_or(whole),
-            b'"' | b'`' => scan::quoted(bytes, at).unwrap_or(whole),
+            quote if options.escapes_within(quote) => scan::escaped(bytes, at).unwrap_or(whole),
+            b'\'' | b'"' | b'`' => scan::quoted(bytes, at).unwrap_or(whole),
             b'-' if bytes.get(at + 1) == Some(&b'-') => scan::line_comment(bytes, at),
             b'/' if bytes.get(at + 1) == Some(&b'*') => scan::block_comment(bytes, at).unwrap_or(whole),
             b'$' => match scan::dollar_tag(bytes, at) {

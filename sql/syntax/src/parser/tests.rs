@@ -1,6 +1,7 @@
 //! Golden scripts of the parser (`sql/syntax/testscripts/parser`): a line `> text` is parsed, and what it says is printed.
 //!
-//! The prefix `strings:` sets `double_quotes = 'string'`. `[statements]` prints offset and text of each statement too.
+//! The prefix `strings:` sets `double_quotes = 'string'`, `tdengine:` the dialect.
+//! `[statements]` prints offset and text of each statement too.
 
 use std::error::Error;
 use std::fmt::Write;
@@ -21,7 +22,9 @@ impl goldenscript::Runner for Script {
         command: &goldenscript::Command,
         context: &goldenscript::Context,
     ) -> Result<String, Box<dyn Error>> {
-        let options = ParserOptions { double_quotes_are_strings: context.prefix.as_deref() == Some("strings") };
+        let tdengine = context.prefix.as_deref() == Some("tdengine");
+        let double_quotes_are_strings = tdengine || context.prefix.as_deref() == Some("strings");
+        let options = ParserOptions { double_quotes_are_strings, backslash_escapes: tdengine, written_names: tdengine };
         let mut out = String::new();
         let parsed = match parse(&command.name, &options) {
             Ok(parsed) => parsed,
@@ -135,6 +138,9 @@ fn print_table(create: &crate::statement::CreateTable) -> String {
         create.comment,
         create.ignored
     );
+    for expiry in &create.expiries {
+        write!(out, " {expiry:?}").expect("writes to memory");
+    }
     for (what, columns) in [("column", Some(&create.columns)), ("tag", create.tags.as_ref())] {
         for column in columns.into_iter().flatten() {
             write!(out, "\n  {what} {} {}", column.name, column.data_type).expect("writes to memory");
@@ -205,7 +211,7 @@ macro_rules! scripts {
     )+ };
 }
 
-scripts! { lexical nesting select window insert database table alter show session copy user other misread }
+scripts! { lexical nesting select window insert database table alter show session copy user other misread tdengine }
 
 #[test]
 fn deep_statements_are_refused_quickly() {

@@ -54,18 +54,7 @@ fn change(cursor: &mut Cursor<'_>, table: &str, changes: &mut Vec<AlterTable>) -
             cursor.skip();
             AlterTable::Comment(cursor.string()?)
         }
-        "TTL" => {
-            cursor.skip();
-            cursor.integer()?;
-            AlterTable::Ignored(word)
-        }
-        "KEEP" => {
-            cursor.skip();
-            while !cursor.at_end() {
-                cursor.skip();
-            }
-            AlterTable::Ignored(word)
-        }
+        "TTL" | "KEEP" => AlterTable::Expiry(super::table::expiry(cursor)?),
         "OWNER" => {
             cursor.skip();
             cursor.expect("TO")?;
@@ -106,8 +95,7 @@ fn add(cursor: &mut Cursor<'_>, table: &str) -> Result<AlterTable> {
 
 /// Takes the word TAG, unless it is the column's own name.
 fn is_tag(cursor: &mut Cursor<'_>) -> bool {
-    let next_is_name = matches!(cursor.peek(1).token, Token::Word(_) | Token::DoubleQuotedString(_));
-    next_is_name && cursor.eat("TAG")
+    cursor.is_name(1) && cursor.eat("TAG")
 }
 
 fn drop_part(cursor: &mut Cursor<'_>) -> Result<AlterTable> {

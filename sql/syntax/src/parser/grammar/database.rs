@@ -123,8 +123,11 @@ pub(super) fn create(cursor: &mut Cursor<'_>) -> Result<Statement> {
 pub(super) fn alter(cursor: &mut Cursor<'_>) -> Result<Statement> {
     cursor.expect("DATABASE")?;
     let name = cursor.identifier()?;
-    if cursor.is_any(&["SET", "RESET", "RENAME", "OWNER", "REFRESH"]) {
-        return Err(cursor.refuse("ALTER DATABASE … SET, RESET, RENAME and OWNER"));
+    if cursor.is_any(&["SET", "RESET"]) {
+        return super::session::preset(cursor, Some(model::presets::Owner::Database(name)));
+    }
+    if cursor.is_any(&["RENAME", "OWNER", "REFRESH"]) {
+        return Err(cursor.refuse("ALTER DATABASE … RENAME and OWNER"));
     }
     if cursor.at_end() {
         return Err(cursor.unexpected());
@@ -282,7 +285,7 @@ fn fixed(cursor: &Cursor<'_>, name: &str) -> model::Error {
 }
 
 /// A whole number, which may stand in quotes.
-fn in_range(cursor: &mut Cursor<'_>, name: &str, range: &RangeInclusive<i64>) -> Result<i64> {
+pub(super) fn in_range(cursor: &mut Cursor<'_>, name: &str, range: &RangeInclusive<i64>) -> Result<i64> {
     let position = cursor.position();
     let value = if cursor.is_string() {
         let text = cursor.string()?;
@@ -376,7 +379,7 @@ fn tiers_of(tiers: &[u32], position: u32) -> Result<DatabaseOption> {
 }
 
 /// A length of time: `10d`, `240h`, `14400m`, or days without a unit; in quotes too.
-fn minutes(cursor: &mut Cursor<'_>, name: &str) -> Result<u32> {
+pub(super) fn minutes(cursor: &mut Cursor<'_>, name: &str) -> Result<u32> {
     let position = cursor.position();
     let text = if cursor.is_string() {
         cursor.string()?

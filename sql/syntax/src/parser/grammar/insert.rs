@@ -14,7 +14,7 @@ pub(crate) fn insert(cursor: &mut Cursor<'_>) -> Result<Insert> {
     cursor.expect("INTO")?;
     let mut targets = vec![target(cursor)?];
     while matches!(targets[targets.len() - 1].source, InsertSource::Values(_) | InsertSource::File(_))
-        && matches!(cursor.peek(0).token, Token::Word(_) | Token::DoubleQuotedString(_))
+        && cursor.is_name(0)
         && !cursor.is_any(&["ON", "RETURNING"])
     {
         targets.push(target(cursor)?);
@@ -28,11 +28,21 @@ pub(crate) fn insert(cursor: &mut Cursor<'_>) -> Result<Insert> {
 }
 
 fn target(cursor: &mut Cursor<'_>) -> Result<InsertTarget> {
+    if matches!(cursor.peek(0).token, Token::Placeholder(_) | Token::Question) {
+        return Err(cursor
+            .refuse("a parameter as the table of INSERT")
+            .with_hint("INSERT INTO super_table (tbname, tags and columns …) VALUES ($1, …) takes the name as one"));
+    }
     let table = cursor.table()?;
     if cursor.eat("AS") {
         cursor.identifier()?;
     }
     let using = if cursor.is(0, "USING") { Some(using(cursor)?) } else { None };
+    if using.is_some() && cursor.is_any(&["TTL", "COMMENT"]) {
+        return Err(cursor
+            .refuse("TTL or COMMENT in INSERT")
+            .with_hint("CREATE TABLE IF NOT EXISTS … USING … TAGS (…) TTL days makes the child beforehand"));
+    }
     let columns = columns(cursor)?;
     if cursor.is(0, "OVERRIDING") {
         return Err(cursor.refuse("OVERRIDING"));

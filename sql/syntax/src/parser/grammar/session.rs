@@ -52,11 +52,24 @@ pub(super) fn set(cursor: &mut Cursor<'_>) -> Result<Statement> {
         return set("role", Some(vec![value(cursor)?]));
     }
     let name = setting(cursor)?;
-    if !cursor.eat_token(&Token::Eq) {
+    if cursor.is(0, "FROM") {
+        return Err(cursor.refuse("SET … FROM CURRENT").with_hint("Write the value: SHOW tells it"));
+    }
+    if !(cursor.eat_token(&Token::Eq) || (name == "timezone" && cursor.is_string())) {
         cursor.expect("TO")?;
     }
     let values = if cursor.eat("DEFAULT") { None } else { Some(cursor.list(value)?) };
     set(&name, values)
+}
+
+/// SET or RESET behind ALTER USER and ALTER DATABASE.
+pub(super) fn preset(cursor: &mut Cursor<'_>, owner: Option<model::presets::Owner>) -> Result<Statement> {
+    let unexpected = cursor.unexpected_at(1);
+    match if cursor.is(0, "SET") { set(cursor)? } else { reset(cursor)? } {
+        Statement::Set { name, values, local: false } => Ok(Statement::Preset { owner, name: Some(name), values }),
+        Statement::Reset(name) => Ok(Statement::Preset { owner, name: (name != "all").then_some(name), values: None }),
+        _ => Err(unexpected),
+    }
 }
 
 /// The name of a setting, which may have a prefix with a dot; lower case.
@@ -81,7 +94,7 @@ fn transaction_ahead(cursor: &mut Cursor<'_>) -> bool {
 /// One value: a string, a number, or a word, which keeps its case if it was quoted.
 fn value(cursor: &mut Cursor<'_>) -> Result<String> {
     match &cursor.peek(0).token {
-        Token::SingleQuotedString(_) | Token::DoubleQuotedString(_) => cursor.string(),
+        Token::SingleQuotedString(_) => cursor.string(),
         Token::Word(word) => {
             let value = if word.quote_style.is_some() { word.value.clone() } else { word.value.to_lowercase() };
             cursor.skip();

@@ -17,7 +17,6 @@ const THINGS: &[&str] = &[
     "VNODES",
     "USERS",
     "CLUSTER",
-    "VARIABLES",
     "QUERIES",
     "CONNECTIONS",
     "VIEWS",
@@ -67,13 +66,8 @@ pub(super) fn show(cursor: &mut Cursor<'_>) -> Result<Statement> {
     let things = cursor.word_ahead().filter(|word| THINGS.contains(&word.as_str()));
     if let Some(thing) = things {
         cursor.skip();
-        if thing == "CLUSTER" {
-            if cursor.eat("ALIVE") {
-                return Ok(Statement::Show(Show::Alive(None)));
-            }
-            if cursor.eat("VARIABLES") {
-                return Ok(Statement::Show(Show::Thing("variables".to_owned())));
-            }
+        if thing == "CLUSTER" && cursor.eat("ALIVE") {
+            return Ok(Statement::Show(Show::Alive(None)));
         }
         return Ok(Statement::Show(Show::Thing(thing.to_lowercase())));
     }
@@ -86,13 +80,10 @@ pub(super) fn show(cursor: &mut Cursor<'_>) -> Result<Statement> {
 
 /// Forms that start with words of their own.
 fn special(cursor: &mut Cursor<'_>) -> Result<Option<Show>> {
-    if cursor.is_any(&["USER", "SYSTEM"]) && cursor.is(1, "DATABASES") {
-        cursor.skip();
-    }
     if let Some(show) = super::backup::show(cursor)? {
         return Ok(Some(show));
     }
-    if cursor.eat("DATABASES") {
+    if cursor.eat("DATABASES") || cursor.eat_all(&["USER", "DATABASES"]) {
         return Ok(Some(Show::Databases));
     }
     if cursor.is_any(&["NORMAL", "CHILD"]) {
@@ -117,22 +108,38 @@ fn special(cursor: &mut Cursor<'_>) -> Result<Option<Show>> {
         return Ok(Some(Show::TableTags(tags, from_table(cursor)?)));
     }
     if cursor.eat_all(&["TABLE", "DISTRIBUTED"]) {
-        return Err(cursor.refuse("SHOW TABLE DISTRIBUTED"));
+        return Err(cursor
+            .refuse("SHOW TABLE DISTRIBUTED")
+            .with_hint("Tables share files: information_schema.ins_disk_usage has the bytes of each vgroup"));
     }
     if cursor.eat_all(&["TAGS", "FROM"]) {
         return Ok(Some(Show::Tags(from_table(cursor)?)));
     }
-    if cursor.eat_all(&["LOCAL", "VARIABLES"]) {
-        return Ok(Some(Show::Thing("variables".to_owned())));
+    if cursor.eat_all(&["INDEXES", "FROM"]) {
+        return Ok(Some(Show::Indexes(from_table(cursor)?)));
     }
     if cursor.is(0, "COMPACT") && matches!(cursor.peek(1).token, Token::Number(..)) {
         cursor.skip();
         return Ok(Some(Show::Compact(cursor.integer()?)));
     }
-    if cursor.is(0, "DNODE") && matches!(cursor.peek(1).token, Token::Number(..)) {
-        return Err(cursor.refuse("SHOW DNODE … VARIABLES"));
+    of_cluster(cursor)
+}
+
+/// Forms of several words about the cluster and its dnodes.
+fn of_cluster(cursor: &mut Cursor<'_>) -> Result<Option<Show>> {
+    for words in [["SYSTEM", "DATABASES"], ["USER", "PRIVILEGES"]] {
+        if cursor.eat_all(&words) {
+            return Ok(Some(Show::Thing(words.join(" ").to_lowercase())));
+        }
     }
-    Ok(None)
+    if cursor.eat_all(&["VNODES", "ON", "DNODE"]) {
+        return Ok(Some(Show::VnodesOn(cursor.integer()?)));
+    }
+    let dnode = if cursor.is(2, "VARIABLES") && cursor.eat("DNODE") { Some(cursor.integer()?) } else { None };
+    if cursor.is(1, "VARIABLES") {
+        cursor.eat_any(&["LOCAL", "CLUSTER"]);
+    }
+    Ok(if cursor.eat("VARIABLES") { Some(Show::Variables(dnode, like(cursor)?)) } else { None })
 }
 
 /// `table [FROM db]`.
@@ -157,9 +164,10 @@ fn prefix(cursor: &mut Cursor<'_>) -> Result<Option<String>> {
 /// `[db.]TABLES`, `[db.]STABLES`, `[db.]VGROUPS`, `db.ALIVE`, `[db.]VIEWS`; takes nothing if it is none of these.
 fn of_database(cursor: &mut Cursor<'_>) -> Result<Option<Show>> {
     let at = if cursor.peek(1).token == Token::Period { 2 } else { 0 };
-    let known = ["TABLES", "STABLES", "VGROUPS", "ALIVE", "VIEWS"].into_iter().find(|word| cursor.is(at, word));
+    let known =
+        ["TABLES", "STABLES", "VGROUPS", "ALIVE", "VIEWS", "STREAMS"].into_iter().find(|word| cursor.is(at, word));
     let Some(word) = known else { return Ok(None) };
-    if word == "VIEWS" && at == 0 {
+    if matches!(word, "VIEWS" | "STREAMS") && at == 0 {
         return Ok(None);
     }
     let database = prefix(cursor)?;
@@ -169,7 +177,7 @@ fn of_database(cursor: &mut Cursor<'_>) -> Result<Option<Show>> {
         "STABLES" => Show::Stables(or_from(cursor, database)?, like(cursor)?),
         "VGROUPS" => Show::Vgroups(or_from(cursor, database)?),
         "ALIVE" => Show::Alive(database),
-        _ => return Err(cursor.refuse("SHOW db.VIEWS")),
+        _ => Show::ThingOf(database.unwrap_or_default(), word.to_lowercase()),
     }))
 }
 

@@ -5,9 +5,9 @@ use model::{Result, error};
 use sqlparser::tokenizer::Token;
 
 use super::types::{Definition, definition};
-use super::{insert, query};
+use super::{database, insert, query};
 use crate::parser::cursor::Cursor;
-use crate::statement::{CreateChild, CreateTable, CreateTableAs, Statement, TableName};
+use crate::statement::{CreateChild, CreateTable, CreateTableAs, Expiry, Statement, TableName};
 
 pub(super) fn create(cursor: &mut Cursor<'_>) -> Result<Statement> {
     let mut temporary = cursor.eat_any(&["LOCAL", "GLOBAL"]).is_some();
@@ -17,10 +17,12 @@ pub(super) fn create(cursor: &mut Cursor<'_>) -> Result<Statement> {
     if !stable {
         cursor.expect("TABLE")?;
     }
-    if cursor.is(0, "USING") {
-        return Err(cursor.refuse("CREATE TABLE USING … FILE"));
-    }
     let if_not_exists = cursor.if_not_exists();
+    if cursor.is(0, "USING") {
+        return Err(cursor
+            .refuse("CREATE TABLE USING … FILE")
+            .with_hint("One CREATE TABLE takes thousands of children: a USING st TAGS (…) b USING st TAGS (…) …"));
+    }
     let table = cursor.table()?;
     if cursor.is(0, "USING") && !stable {
         return children(cursor, table, if_not_exists);
@@ -40,6 +42,7 @@ pub(super) fn create(cursor: &mut Cursor<'_>) -> Result<Statement> {
         comment: None,
         if_not_exists,
         stable,
+        expiries: Vec::new(),
         ignored: Vec::new(),
     };
     let names_alone = cursor.is_token(&Token::LParen) && matches!(cursor.peek(2).token, Token::Comma | Token::RParen);
@@ -163,20 +166,11 @@ fn option(cursor: &mut Cursor<'_>, create: &mut CreateTable) -> Result<bool> {
             cursor.skip();
             create.comment = Some(cursor.string()?);
         }
-        "TTL" => {
-            cursor.skip();
-            cursor.integer()?;
-            create.ignored.push(word);
-        }
-        "KEEP" => {
-            cursor.skip();
-            while !cursor.at_end()
-                && matches!(cursor.peek(0).token, Token::Number(..) | Token::Word(_) | Token::Comma)
-                && !cursor.is_any(&["COMMENT", "TTL", "SMA", "WITH"])
-            {
-                cursor.skip();
-            }
-            create.ignored.push(word);
+        "TTL" | "KEEP" => create.expiries.push(expiry(cursor)?),
+        "VIRTUAL" => {
+            return Err(cursor
+                .refuse("the table option VIRTUAL")
+                .with_hint("A view with FULL JOIN … USING (ts) gives the same rows"));
         }
         "SMA" => {
             cursor.skip();
@@ -199,12 +193,30 @@ fn option(cursor: &mut Cursor<'_>, create: &mut CreateTable) -> Result<bool> {
             cursor.identifier()?;
             create.ignored.push(word);
         }
-        "ROLLUP" | "MAX_DELAY" | "WATERMARK" | "DELETE_MARK" | "VIRTUAL" | "INHERITS" | "PARTITION" | "ON" => {
+        "ROLLUP" | "MAX_DELAY" | "WATERMARK" | "DELETE_MARK" | "INHERITS" | "PARTITION" | "ON" => {
             return Err(cursor.refuse(&format!("the table option {word}")));
         }
         _ => return Ok(false),
     }
     Ok(true)
+}
+
+/// `TTL days` or `KEEP duration`. Of several tiers the last one says when rows go, as of a database.
+pub(super) fn expiry(cursor: &mut Cursor<'_>) -> Result<Expiry> {
+    if cursor.eat("TTL") {
+        return ttl(cursor).map(Expiry::TtlDays);
+    }
+    cursor.expect("KEEP")?;
+    loop {
+        let minutes = database::minutes(cursor, "KEEP")?;
+        if !(matches!(cursor.peek(1).token, Token::Number(..)) && cursor.eat_token(&Token::Comma)) {
+            return Ok(Expiry::KeepMinutes(minutes));
+        }
+    }
+}
+
+fn ttl(cursor: &mut Cursor<'_>) -> Result<u32> {
+    database::in_range(cursor, "TTL", &(0..=i64::from(i32::MAX))).map(|days| days as u32)
 }
 
 /// `WITH (kind = 'plain', …)`; PostgreSQL's storage parameters have no effect.
@@ -241,14 +253,16 @@ fn children(cursor: &mut Cursor<'_>, table: TableName, if_not_exists: bool) -> R
     let (mut table, mut if_not_exists) = (table, if_not_exists);
     loop {
         let using = insert::using(cursor)?;
+        let (mut ttl_days, mut commented) = (0, false);
         while let Some(word) = cursor.eat_any(&["TTL", "COMMENT"]) {
             if word == "TTL" {
-                cursor.integer()?;
+                ttl_days = ttl(cursor)?;
             } else {
                 cursor.string()?;
+                commented = true;
             }
         }
-        children.push(CreateChild { table, using, if_not_exists });
+        children.push(CreateChild { table, using, ttl_days, commented, if_not_exists });
         cursor.eat_token(&Token::Comma);
         if cursor.at_end() {
             return Ok(Statement::CreateChildren(children));
@@ -282,7 +296,7 @@ pub(super) fn create_view(cursor: &mut Cursor<'_>, or_replace: bool) -> Result<S
         return Err(cursor.refuse("a column list of a view"));
     }
     cursor.expect("AS")?;
-    let text = cursor.rest().to_owned();
+    let start = cursor.position();
     query::select(cursor)?;
-    Ok(Statement::CreateView { view, query: text, or_replace })
+    Ok(Statement::CreateView { view, query: cursor.stored(start)?, or_replace })
 }

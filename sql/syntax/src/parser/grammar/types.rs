@@ -282,13 +282,13 @@ fn default(cursor: &mut Cursor<'_>) -> Result<String> {
         first = false;
         cursor.skip();
     }
-    let text = cursor.slice(start, cursor.position());
+    let text = cursor.stored(start)?;
     if text.is_empty() {
         return Err(cursor.unexpected());
     }
-    crate::parser::expression(text).map_err(|error| {
+    crate::parser::expression(&text).map_err(|error| {
         let position = error.fields().position.unwrap_or(1);
         error.at(position + start - 1)
     })?;
-    Ok(text.to_owned())
+    Ok(text)
 }

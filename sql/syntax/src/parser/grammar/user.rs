@@ -20,9 +20,19 @@ pub(super) fn create(cursor: &mut Cursor<'_>) -> Result<Statement> {
 
 pub(super) fn alter(cursor: &mut Cursor<'_>) -> Result<Statement> {
     cursor.eat_any(&["USER", "ROLE"]);
+    let own = cursor.is_any(&["CURRENT_USER", "CURRENT_ROLE", "SESSION_USER"]);
     let name = cursor.identifier()?;
-    if cursor.is_any(&["RENAME", "SET", "RESET", "IN", "ADD", "DROP"]) {
-        return Err(cursor.refuse("ALTER USER … RENAME, SET, RESET and HOST"));
+    if cursor.is_any(&["SET", "RESET"]) {
+        return super::session::preset(cursor, (!own).then_some(model::presets::Owner::User(name)));
+    }
+    for (words, what, way) in [
+        (&["RENAME"][..], "RENAME", "Create another user, and drop this one"),
+        (&["IN"], "IN DATABASE", "Set it for the user, or by ALTER DATABASE … SET for the database"),
+        (&["ADD", "DROP"], "HOST", "Users with a password connect from anywhere: a firewall limits that"),
+    ] {
+        if cursor.is_any(words) {
+            return Err(cursor.refuse(&format!("ALTER USER … {what}")).with_hint(way));
+        }
     }
     cursor.eat("WITH");
     if cursor.at_end() {

@@ -1,0 +1,25 @@
+//! The settings of users and databases where PostgreSQL has them, and psql's `\drds` looks.
+
+use model::presets::Values;
+
+use super::rows::{Cell, Rows};
+use super::{CatalogContext, names};
+
+/// `pg_db_role_setting`.
+pub(super) fn fill(context: &CatalogContext, rows: &mut Rows) {
+    let presets = &context.catalog.presets;
+    let users = presets.users.iter().map(|(name, values)| (0, names::user_oid(name), values));
+    let databases = presets.databases.iter().map(|(id, own)| (names::database_oid(*id), 0, &own.settings));
+    for (database, user, values) in users.chain(databases).filter(|(.., values)| !values.is_empty()) {
+        rows.add([("setdatabase", database.into()), ("setrole", user.into()), ("setconfig", config(values))]);
+    }
+}
+
+/// `rolconfig`.
+pub(super) fn of_user(context: &CatalogContext, name: &str) -> Cell {
+    context.catalog.presets.users.get(name).map_or(Cell::Null, config)
+}
+
+fn config(values: &Values) -> Cell {
+    Cell::Texts(values.iter().map(|(name, value)| format!("{name}={value}")).collect())
+}

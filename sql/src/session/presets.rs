@@ -1,0 +1,45 @@
+//! ALTER USER … SET and ALTER DATABASE … SET: the settings that sessions begin with.
+
+use model::catalog::CatalogChange;
+use model::presets::{Owner, PresetChange};
+use model::{Catalog, Result};
+
+use super::{Login, Session};
+use crate::settings::Settings;
+
+/// The connection has the last word, and the user's settings go before the database's.
+pub(super) fn begin(settings: &mut Settings, catalog: &Catalog, login: &Login, database: &str) -> Result<()> {
+    let of_database = catalog.database(database).and_then(|database| catalog.presets.databases.get(&database.id));
+    for values in of_database.map(|own| &own.settings).into_iter().chain(catalog.presets.users.get(&login.user)) {
+        // What only another version knows must keep nobody out.
+        let known = |(name, value): &(&String, &String)| Settings::default().set_at_startup(name, value).is_ok();
+        settings.start_with(values.iter().filter(known))?;
+    }
+    settings.start_with(login.parameters.iter().map(|(name, value)| (name, value)))
+}
+
+/// The command's name.
+pub(super) fn tag(owner: Option<&Owner>) -> &'static str {
+    if matches!(owner, Some(Owner::Database(_))) { "ALTER DATABASE" } else { "ALTER ROLE" }
+}
+
+impl Session {
+    pub(super) async fn preset(
+        &self,
+        owner: Option<Owner>,
+        name: Option<String>,
+        values: Option<Vec<String>>,
+    ) -> Result<String> {
+        let tag = tag(owner.as_ref());
+        let owner = owner.unwrap_or_else(|| Owner::User(self.login.user.clone()));
+        let change = match (name, values) {
+            (Some(name), Some(values)) => PresetChange::Set(owner, name.clone(), Settings::preset(&name, &values)?),
+            (name, _) => {
+                name.iter().try_for_each(|name| Settings::default().reset(name))?;
+                PresetChange::Reset(owner, name)
+            }
+        };
+        self.plane().define(CatalogChange::Preset(change)).await?;
+        Ok(tag.to_owned())
+    }
+}

@@ -1,0 +1,160 @@
+//! UPDATE: a query finds the keys of the rows with their new cells, and these are written over the old ones.
+
+use std::collections::HashMap;
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+use datafusion::arrow::array::RecordBatch;
+use datafusion::execution::memory_pool::MemoryReservation;
+use futures::TryStreamExt;
+use model::schema::{Column, Relation};
+use model::write::{Keys, RowBatch, TableRef, WriteColumn};
+use model::{ColumnId, Precision, Result, error, fail};
+use sqlparser::ast::{self, Expr};
+
+use super::Session;
+use super::delete::{texts, ticks};
+use super::resolve::{self, Resolved};
+use crate::error::from_datafusion;
+use crate::staging::Whole;
+use syntax::insert::Batch;
+use syntax::statement::ChangedTable;
+
+impl Session {
+    pub(super) async fn update(
+        &mut self,
+        table: &ChangedTable,
+        assignments: Vec<(String, Expr)>,
+        condition: Option<Expr>,
+    ) -> Result<String> {
+        let found = resolve::table(self.plane(), &self.database, &table.name).await?;
+        let relation = found.relation()?.clone();
+        let mut columns = Vec::new();
+        for (name, _) in &assignments {
+            let column = assigned(&relation, name)?;
+            if columns.iter().any(|known: &&Column| known.id == column.id) {
+                fail!(SyntaxError, "multiple assignments to same column \"{name}\"");
+            }
+            columns.push(column);
+        }
+        let key = if relation.is_time_series() { "_c0, tbname" } else { "_rowid" };
+        let mut select = self.internal_select(&format!("SELECT {key} FROM {}", self.changed_table(table)))?;
+        for (i, (_, expr)) in assignments.into_iter().enumerate() {
+            let expr = super::plain::without_default_word(expr, columns[i])?;
+            if relation.is_time_series() {
+                self.check_of_one_row(&select, &expr).await?;
+            }
+            select
+                .projection
+                .push(ast::SelectItem::ExprWithAlias { expr, alias: ast::Ident::new(format!("__set{i}")) });
+        }
+        select.selection = condition;
+        let engine = Arc::clone(&self.engine);
+        let reserved = engine.memory().query("the rows to update");
+        let mut turn = engine.rows.turn(relation.suid);
+        let whole = loop {
+            turn.read();
+            reserved.free();
+            let (whole, rows) = self.stage_update(&found, &columns, select.clone(), &reserved).await?;
+            if self.transaction.holds() || turn.take(rows).await {
+                break whole;
+            }
+        };
+        let rows = self.write_whole(whole, true).await?;
+        Ok(format!("UPDATE {rows}"))
+    }
+
+    /// The new cells of an UPDATE, and the rows that they are for, ascending; `reserved` is for what these take.
+    async fn stage_update(
+        &self,
+        found: &Resolved,
+        columns: &[&Column],
+        select: ast::Select,
+        reserved: &MemoryReservation,
+    ) -> Result<(Whole, Arc<Vec<i64>>)> {
+        let (database, precision, relation) = (found.database.id, found.database.options.precision, found.relation()?);
+        let mut staged = self.stage("UPDATE");
+        let mut rows = Vec::new();
+        let mut found = self.stream_internal(select, Vec::new()).await?;
+        while let Some(batch) = found.try_next().await? {
+            if batch.num_rows() > 0 {
+                reserved.try_grow(batch.num_rows() * size_of::<i64>()).map_err(from_datafusion)?;
+                rows.extend_from_slice(ticks(batch.column(0))?.values());
+                let rows = self.updated(relation, columns, &batch, precision)?;
+                staged.push(Batch { database, rows }).await?;
+            }
+        }
+        rows.sort_unstable();
+        // Children may have rows of the same time: sessions take turns by that alone.
+        rows.dedup();
+        Ok((staged.finish().await?, Arc::new(rows)))
+    }
+
+    fn updated(
+        &self,
+        relation: &Relation,
+        columns: &[&Column],
+        batch: &RecordBatch,
+        precision: Precision,
+    ) -> Result<RowBatch> {
+        let keys = Keys::Given(ticks(batch.column(0))?.values().to_vec());
+        let names = if relation.is_time_series() { texts(batch.column(1))? } else { vec![relation.name.clone()] };
+        let (tables, ordinals) = tables(&names);
+        let written = columns.iter().zip(batch.columns().iter().skip(batch.num_columns() - columns.len())).map(
+            |(column, values)| {
+                let values = self.coerced(values, column, precision)?;
+                Ok(WriteColumn { id: column.id, data_type: column.data_type, values, absent: None })
+            },
+        );
+        Ok(RowBatch {
+            suid: relation.suid,
+            version: relation.version,
+            tables,
+            ordinals,
+            keys,
+            columns: written.collect::<Result<_>>()?,
+        })
+    }
+
+    /// Refuses a value that is made of several rows, such as `max(v)`, which a SELECT of a time series takes beside its key.
+    /// In WHERE nothing of that kind may stand, so the planner is asked that way.
+    async fn check_of_one_row(&self, select: &ast::Select, value: &Expr) -> Result<()> {
+        let call = |expr: &Expr| {
+            if matches!(expr, Expr::Function(_)) { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        };
+        if ast::visit_expressions(value, call).is_continue() {
+            return Ok(());
+        }
+        let selection = Some(Expr::IsNull(Box::new(Expr::Nested(Box::new(value.clone())))));
+        match self.plan(&syntax::build::query(ast::Select { selection, ..select.clone() }), &[]).await {
+            Err(error) if error.fields().message.contains("WHERE") => {
+                Err(error!(GroupingError, "functions of several rows are not allowed in UPDATE")
+                    .with_hint("Put it into a subquery, or write the rows by INSERT … SELECT"))
+            }
+            planned => planned.map(drop),
+        }
+    }
+}
+
+/// The column that SET names.
+fn assigned<'a>(relation: &'a Relation, name: &str) -> Result<&'a Column> {
+    let (what, way) = match relation.column(name) {
+        Some(column) if column.id != ColumnId::KEY => return Ok(column),
+        Some(_) => ("the time", "INSERT … SELECT the rows with their new times, then DELETE the old ones"),
+        None if relation.tag(name).is_some() => ("a tag", "ALTER TABLE child SET TAG name = value changes it"),
+        None => fail!(UndefinedColumn, "column \"{name}\" of relation \"{}\" does not exist", relation.name),
+    };
+    Err(error!(FeatureNotSupported, "UPDATE of \"{name}\", which is {what} of \"{}\", is not supported", relation.name)
+        .with_hint(way))
+}
+
+/// The tables that rows are of, each once, and which of them each row has.
+fn tables(names: &[String]) -> (Vec<TableRef>, Vec<u32>) {
+    let (mut tables, mut known) = (Vec::new(), HashMap::new());
+    let mut add = |name: &str| {
+        tables.push(TableRef { name: name.into(), create: None });
+        tables.len() as u32 - 1
+    };
+    let ordinals = names.iter().map(|name| *known.entry(name).or_insert_with(|| add(name))).collect();
+    (tables, if known.len() > 1 { ordinals } else { Vec::new() })
+}

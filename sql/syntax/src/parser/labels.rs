@@ -1,0 +1,138 @@
+//! `column_names = 'written'`: an item of a SELECT without an alias is called as it was written, `count(*)` and not `count`.
+//!
+//! The tokens tell the text of each item, the tree which of them have a name already.
+
+use std::collections::HashMap;
+use std::ops::ControlFlow;
+
+use sqlparser::ast::{
+    Expr, FunctionArg, FunctionArgExpr, FunctionArguments, Ident, Query, Select, SelectItem, VisitMut, VisitorMut,
+};
+use sqlparser::tokenizer::{Token, TokenWithSpan};
+
+use super::context::{is_word, reads_catalogs};
+
+/// Words that end the list of a SELECT.
+const ENDS: [&str; 13] = [
+    "FROM",
+    "WHERE",
+    "GROUP",
+    "HAVING",
+    "ORDER",
+    "LIMIT",
+    "OFFSET",
+    "FETCH",
+    "FOR",
+    "INTO",
+    "UNION",
+    "INTERSECT",
+    "EXCEPT",
+];
+
+/// An item with more characters keeps PostgreSQL's name: subqueries would repeat their text at every depth.
+const CHARACTERS_MAX: usize = 1024;
+
+/// The name of one item.
+pub(super) struct Label {
+    pub(super) text: String,
+    /// The position behind the item.
+    pub(super) end: u64,
+}
+
+/// Those of a statement.
+#[derive(Default)]
+pub(super) struct Labels {
+    /// By the position of the word SELECT.
+    lists: HashMap<u64, Vec<Option<Label>>>,
+    /// Those that have become aliases.
+    pub(super) given: Vec<Label>,
+}
+
+impl Labels {
+    pub(super) fn of(text: &str, tokens: &[TokenWithSpan]) -> Self {
+        let selects: Vec<usize> = (0..tokens.len()).filter(|at| is_word(&tokens[*at], "SELECT")).collect();
+        if selects.is_empty() || reads_catalogs(tokens) {
+            return Self::default();
+        }
+        let letters: Vec<char> = text.chars().collect();
+        let list = |at: usize| items(&tokens[at + 1..]).into_iter().map(|item| label(&letters, item)).collect();
+        Self {
+            lists: selects.into_iter().map(|at| (tokens[at].span.start.column, list(at))).collect(),
+            given: Vec::new(),
+        }
+    }
+
+    /// Gives aliases at every depth.
+    pub(super) fn give(&mut self, query: &mut Query) {
+        if !self.lists.is_empty() {
+            let _ = query.visit(self);
+        }
+    }
+}
+
+impl VisitorMut for Labels {
+    type Break = ();
+
+    fn post_visit_select(&mut self, select: &mut Select) -> ControlFlow<()> {
+        let labels = self.lists.remove(&select.select_token.0.span.start.column).unwrap_or_default();
+        for (item, label) in select.projection.iter_mut().zip(labels) {
+            if let (SelectItem::UnnamedExpr(expr), Some(label)) = (&mut *item, label)
+                && !names_itself(expr)
+            {
+                let expr = std::mem::replace(expr, Expr::Tuple(Vec::new()));
+                *item = SelectItem::ExprWithAlias { expr, alias: Ident::with_quote('"', &label.text) };
+                self.given.push(label);
+            }
+        }
+        ControlFlow::Continue(())
+    }
+}
+
+/// Whether it is a column, or a call that stands for several.
+fn names_itself(expr: &Expr) -> bool {
+    match expr {
+        Expr::Identifier(_) | Expr::CompoundIdentifier(_) => true,
+        Expr::Nested(inner) => names_itself(inner),
+        Expr::Function(call) => {
+            let one = matches!(&call.args, FunctionArguments::List(list) if matches!(list.args[..], [FunctionArg::Unnamed(FunctionArgExpr::Expr(_))]));
+            !one && matches!(&*call.name.to_string().to_ascii_lowercase(), "first" | "last" | "last_row" | "cols")
+        }
+        _ => false,
+    }
+}
+
+/// The items of the list that `tokens` begin with.
+fn items(tokens: &[TokenWithSpan]) -> Vec<&[TokenWithSpan]> {
+    let is =
+        |at: usize, words: &[&str]| tokens.get(at).is_some_and(|token| words.iter().any(|word| is_word(token, word)));
+    let tags = is(0, &["TAGS"]) && matches!(tokens.get(1).map(|next| &next.token), Some(Token::Word(_)));
+    let mut start = usize::from(tags || is(0, &["ALL", "DISTINCT"]));
+    let (mut items, mut depth, mut at) = (Vec::new(), 0_usize, start);
+    while let Some(token) = tokens.get(at) {
+        let goes_on = || at > 0 && (tokens[at - 1].token == Token::Period || is(at - 1, &["AS", "DISTINCT", "WITHIN"]));
+        match token.token {
+            Token::LParen | Token::LBracket => depth += 1,
+            Token::RParen | Token::RBracket if depth == 0 => break,
+            Token::RParen if depth == 1 && is(start, &["ON"]) => (depth, start) = (0, at + 1),
+            Token::RParen | Token::RBracket => depth -= 1,
+            Token::Comma if depth == 0 => items.push(&tokens[std::mem::replace(&mut start, at + 1)..at]),
+            _ if depth == 0 && (is(at, &["SELECT"]) || (is(at, &ENDS) && !goes_on())) => break,
+            _ => {}
+        }
+        at += 1;
+    }
+    items.push(&tokens[start..at]);
+    items
+}
+
+/// The text of an item, in lower case outside of quotes.
+fn label(letters: &[char], item: &[TokenWithSpan]) -> Option<Label> {
+    let (start, end) = (item.first()?.span.start.column, item.last()?.span.end.column);
+    let mut text =
+        letters.get(start as usize - 1..end as usize - 1).filter(|text| text.len() <= CHARACTERS_MAX)?.to_vec();
+    for word in item.iter().filter(|token| matches!(&token.token, Token::Word(word) if word.quote_style.is_none())) {
+        let place = (word.span.start.column - start) as usize..(word.span.end.column - start) as usize;
+        text[place].iter_mut().for_each(char::make_ascii_lowercase);
+    }
+    Some(Label { text: text.into_iter().collect(), end })
+}
