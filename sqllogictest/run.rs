@@ -1,12 +1,13 @@
-//! Runs every script under `cases/` against one server. `BLESS=1` writes what the server answers into the scripts.
+//! Runs every script under `cases/` against one server, and those under `cases/tdengine/` against three dnodes too (`…@3`).
+//! `BLESS=1` writes what the server answers into the scripts.
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use libtest_mimic::{Arguments, Failed, Trial};
 use sqllogictest::{Runner, default_column_validator, default_normalizer, default_validator};
 use sqllogictests::Connection;
-use tests::{Options, Server};
+use tests::{Options, Server, free_port, until};
 
 fn main() {
     let arguments = Arguments::from_args();
@@ -14,16 +15,37 @@ fn main() {
     let folder = tempfile::tempdir().expect("a temporary folder can be made");
     let server = Arc::new(runtime.block_on(Server::start(&folder.path().join("data"), &Options::default())));
     let cases = Path::new(env!("CARGO_MANIFEST_DIR")).join("cases");
-    let trials = scripts(&cases).into_iter().map(|script| {
+    let cluster = Arc::new(OnceLock::new());
+    let mut trials = Vec::new();
+    for script in scripts(&cases) {
         let name = script.strip_prefix(&cases).expect("it lies there").with_extension("").display().to_string();
+        if name.starts_with("tdengine/") && std::env::var_os("BLESS").is_none() {
+            let (cluster, runtime, folder) = (cluster.clone(), runtime.clone(), folder.path().to_owned());
+            let (script, name) = (script.clone(), name.clone());
+            trials.push(Trial::test(format!("{name}@3"), move || {
+                let dnodes = cluster.get_or_init(|| runtime.block_on(three_dnodes(&folder)));
+                runtime.block_on(run(&dnodes[2], &script, &name, 3))
+            }));
+        }
         let (server, runtime) = (server.clone(), runtime.clone());
-        Trial::test(name.clone(), move || runtime.block_on(run(&server, &script, &name)))
-    });
-    let conclusion = libtest_mimic::run(&arguments, trials.collect());
+        trials.push(Trial::test(name.clone(), move || runtime.block_on(run(&server, &script, &name, 1))));
+    }
+    let conclusion = libtest_mimic::run(&arguments, trials);
     // The exit below runs no destructors: the server must be stopped first.
-    drop(server);
+    drop((server, cluster));
     drop(folder);
     conclusion.exit();
+}
+
+async fn three_dnodes(folder: &Path) -> Vec<Arc<Server>> {
+    let (first, mut dnodes) = (free_port(), Vec::new());
+    for (port, joins) in [(first, None), (free_port(), Some(first)), (free_port(), Some(first))] {
+        let options = Options::default().dnode(port, joins);
+        dnodes.push(Arc::new(Server::start(&folder.join(port.to_string()), &options).await));
+    }
+    let voting = "SELECT count(*) FROM information_schema.ins_mnodes WHERE role IN ('leader', 'follower')";
+    until(&dnodes[2].connect("postgres").await, voting, 3).await;
+    dnodes
 }
 
 fn scripts(folder: &Path) -> Vec<PathBuf> {
@@ -40,11 +62,13 @@ fn scripts(folder: &Path) -> Vec<PathBuf> {
     found
 }
 
-async fn run(server: &Arc<Server>, script: &Path, name: &str) -> Result<(), Failed> {
+async fn run(server: &Arc<Server>, script: &Path, name: &str, replicas: u8) -> Result<(), Failed> {
     let database = format!("slt_{}", name.replace(['/', '-', '.'], "_"));
     let admin = server.connect("postgres").await;
     // Old dates are wanted in the scripts, so KEEP is long.
-    let create = format!("DROP DATABASE IF EXISTS {database}; CREATE DATABASE {database} KEEP 36500 VGROUPS 2");
+    let create = format!(
+        "DROP DATABASE IF EXISTS {database}; CREATE DATABASE {database} KEEP 36500 VGROUPS 2 REPLICA {replicas}"
+    );
     admin.batch_execute(&create).await.map_err(|error| format!("{error:?}\n{}", server.log()))?;
     let (kept, of) = (server.clone(), database.clone());
     let mut runner = Runner::new(move || {

@@ -104,9 +104,12 @@ async fn two_replicas_and_an_arbitrator_outlive_each_of_them() {
         trio.dnodes[who].kill();
         println!("{what} fails after sync: the next INSERT took {:?}", trio.insert(other).await);
         trio.whole(other).await;
+        let (client, pair) = (trio.dnodes[other].connect("d").await, "FROM information_schema.ins_arbgroups");
+        until(&client, &format!("SELECT count(assigned_dnode) - sum(is_sync) {pair}"), 1).await;
         trio.dnodes[who] = trio.run(who).await;
         trio.in_sync(other).await;
         trio.whole(who).await;
+        until(&client, &format!("SELECT sum(is_sync) - count(assigned_dnode) {pair}"), 1).await;
     }
 
     // Both fail, and the first that returns has everything.

@@ -301,6 +301,7 @@ async fn a_standby_follows_refuses_writes_and_takes_over() {
     let site = Site::new();
     let (first, second) = (site.start("one", &[&site.key()]).await, site.start("two", &[&site.key()]).await);
     let client = filled(&first).await;
+    run(&client, "ALTER DATABASE d SET my.early = 1").await;
     site.archive(&client).await;
     run(&client, &format!("CREATE DATABASE short VGROUPS 1 WAL_ARCHIVE '{}'", site.url())).await;
     until(&client, IDLE, 0).await;
@@ -318,6 +319,7 @@ async fn a_standby_follows_refuses_writes_and_takes_over() {
     until(&standby, "SELECT vgroups FROM information_schema.ins_databases WHERE name = 'd'", 4).await;
     fill(&client, 600).await;
     run(&client, "ALTER TABLE normal ADD COLUMN w INT; DROP TABLE m1; CREATE TABLE last AS SELECT 1 AS one").await;
+    run(&client, "ALTER USER u SET dialect = tdengine; ALTER TABLE normal TTL 9; ALTER TABLE m2 TTL 8").await;
     let expected = state(&client).await;
     run(&client, "ALTER DATABASE d WAL_ARCHIVE ''").await;
     drop(first);
@@ -325,6 +327,14 @@ async fn a_standby_follows_refuses_writes_and_takes_over() {
     assert_eq!(lines(&standby, flags).await, ["f|off|off"]);
     assert_eq!(state(&standby).await, expected);
     assert_eq!(column(&standby, "SHOW USERS").await, ["root", "u"]);
+    assert_eq!(
+        column(&standby, "SELECT ttl FROM information_schema.ins_tables WHERE ttl > 0 ORDER BY 1").await,
+        ["8", "9"]
+    );
+    assert_eq!(
+        column(&standby, "SELECT setconfig FROM pg_db_role_setting ORDER BY setrole").await,
+        ["{my.early=1}", "{dialect=tdengine}"]
+    );
     fill(&standby, 900).await;
     run(&standby, "CREATE TABLE new AS SELECT one + 1 AS two FROM last").await;
     assert_eq!(column(&standby, "SELECT * FROM new").await, ["2"]);

@@ -8,13 +8,14 @@
 //! [`memory`], [`spilling`] and [`wide`] ask for more than there is, [`cluster`] runs three processes
 //! as one, [`arbitrator`] two and one that only votes, [`encryption`] shows them certificates, [`power`] cuts the power of all,
 //! [`released`] opens the data of older versions, [`large`] sends statements that are long and deep, [`portals`] names what Bind made, [`losses`] takes two of three away for good, [`manual`]
-//! runs the examples of the docs.
+//! runs the examples of the docs, [`dialect`] logs in as TDengine's applications do.
 
 mod arbitrator;
 mod backup;
 mod bad_days;
 mod clients;
 mod cluster;
+mod dialect;
 mod doors;
 mod durability;
 mod encryption;

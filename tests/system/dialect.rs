@@ -1,0 +1,127 @@
+//! What a script of one session cannot show of TDengine's dialect: logins, rights, names of columns, and what drivers are told.
+
+use tests::{Options, Server, column, sqlstate};
+use tokio_postgres::{Client, NoTls, SimpleQueryMessage};
+
+async fn log_in(server: &Server, user: &str, options: &str) -> Client {
+    let config = format!("host=127.0.0.1 port={} user={user} dbname=farm options='{options}'", server.port);
+    let (client, connection) = tokio_postgres::connect(&config, NoTls).await.expect("logs in");
+    // Drivers that put values into the text double backslashes by this.
+    let told = connection.parameter("standard_conforming_strings").map(str::to_owned);
+    tokio::spawn(connection);
+    let doubled = column(&client, r"SELECT '\\'").await == [r"\"];
+    assert_eq!(told.as_deref(), Some(if doubled { "off" } else { "on" }));
+    client
+}
+
+async fn run(client: &Client, sql: &str) {
+    client.batch_execute(sql).await.unwrap_or_else(|error| panic!("{sql}: {error:?}"));
+}
+
+async fn farm(folder: &tempfile::TempDir, options: &Options) -> (Server, Client) {
+    let server = Server::start(&folder.path().join("data"), options).await;
+    let root = server.connect("postgres").await;
+    run(&root, "CREATE DATABASE farm VGROUPS 2; CREATE USER ida SYSINFO 0").await;
+    run(&root, "USE farm; CREATE STABLE wells (ts TIMESTAMP, depth INT) TAGS (field INT)").await;
+    (server, root)
+}
+
+async fn state(client: &Client) -> String {
+    column(client, "SELECT current_setting('double_quotes') || ' ' || current_setting('division')").await.concat()
+}
+
+#[tokio::test]
+async fn the_connection_goes_before_the_user_and_the_user_before_the_database() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let (mut server, root) = farm(&folder, &Options::default()).await;
+    run(&root, "ALTER DATABASE farm SET dialect TO tdengine; ALTER ROLE ida SET division = 'integer'").await;
+    server.stop().await;
+    let server = Server::start(&server.data, &Options::default()).await;
+    for (user, options, expected) in [
+        ("root", "", "string double"),
+        ("ida", "", "string integer"),
+        ("ida", "-c dialect=tdengine", "string double"),
+        ("root", "-c dialect=postgresql", "identifier integer"),
+        ("root", "-c division=double -c dialect=postgresql", "identifier double"),
+        ("root", "-c standard_conforming_strings=on", "string double"),
+    ] {
+        let client = log_in(&server, user, options).await;
+        assert_eq!(state(&client).await, expected, "{user} {options}");
+        run(&client, "SET dialect = postgresql").await;
+        run(&client, "DISCARD ALL").await;
+        assert_eq!(state(&client).await, expected, "{user} {options}");
+    }
+    let root = server.connect("postgres").await;
+    run(&root, "DROP USER ida; DROP DATABASE farm; CREATE USER ida").await;
+    assert_eq!(column(&root, "SELECT count(*) FROM pg_db_role_setting").await, ["0"]);
+}
+
+#[tokio::test]
+async fn a_restored_cluster_has_the_settings_of_the_users_that_it_adds() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let store = folder.path().join("store").display().to_string();
+    let (server, root) = farm(&folder, &Options::default().set(&format!("backup_dir={store}"))).await;
+    run(&root, "ALTER USER ida SET dialect = tdengine; ALTER USER root SET dialect = tdengine").await;
+    run(&root, &format!("BACKUP CLUSTER TO 'file://{store}' WITH (USERS = 'plain')")).await;
+    run(&root, "USE postgres; DROP DATABASE farm; DROP USER ida; ALTER USER root RESET ALL").await;
+    run(&root, &format!("RESTORE CLUSTER FROM 'file://{store}'")).await;
+    assert_eq!(state(&log_in(&server, "ida", "").await).await, "string double");
+    assert_eq!(state(&log_in(&server, "root", "").await).await, "identifier integer");
+}
+
+#[tokio::test]
+async fn users_set_their_own_and_see_the_cluster_only_with_sysinfo() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let (server, root) = farm(&folder, &Options::default()).await;
+    let ida = log_in(&server, "ida", "").await;
+    run(&ida, "ALTER USER ida SET dialect = tdengine; ALTER ROLE CURRENT_USER RESET dialect; SHOW STABLES").await;
+    let hidden = [
+        "SHOW DNODES",
+        "SHOW USERS",
+        "SHOW VGROUPS",
+        "SHOW VARIABLES",
+        "SELECT status FROM information_schema.ins_dnodes WHERE endpoint LIKE '1%'",
+    ];
+    for sql in hidden.iter().chain(&["ALTER USER root SET dialect = tdengine", "ALTER DATABASE farm RESET ALL"]) {
+        assert_eq!(sqlstate(&ida, sql).await, "42501", "{sql}");
+    }
+    for sql in ["SELECT SERVER_STATUS()", "SHOW CLUSTER ALIVE", "SHOW farm.ALIVE"] {
+        assert_eq!(column(&ida, sql).await, ["1"], "{sql}");
+    }
+    run(&root, "ALTER USER ida SYSINFO 1").await;
+    run(&ida, &hidden.join(";")).await;
+    assert_eq!(sqlstate(&ida, &format!("ALTER USER ida SET my.note = '{}'", "x".repeat(2000))).await, "54000");
+}
+
+#[tokio::test]
+async fn kept_plans_mix_up_neither_names_nor_strings() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let (server, root) = farm(&folder, &Options::default()).await;
+    let children: Vec<_> = (0..3000).map(|n| format!("IF NOT EXISTS w{n} USING wells TAGS ({n}) TTL 5")).collect();
+    run(&root, &format!("CREATE TABLE {}", children.join(" "))).await;
+    assert_eq!(column(&root, "SELECT count(*) FROM information_schema.ins_tables WHERE ttl = 5").await, ["3000"]);
+    run(&root, "INSERT INTO w0 VALUES (now, 0) w1 VALUES (now, 1)").await;
+    let named = log_in(&server, "root", "-c column_names=written -c backslashes=escape").await;
+    let tdengine = log_in(&server, "root", "-c dialect=tdengine").await;
+    for n in [0, 0, 0, 0, 1, 1, 0, 1] {
+        let sql = format!("SELECT COUNT(*), max(depth) + {n} FROM wells WHERE depth >= {n}");
+        for (client, expected) in [(&root, "count|?column?".to_owned()), (&named, format!("count(*)|max(depth) + {n}"))]
+        {
+            let answer = client.simple_query(&sql).await.expect("runs");
+            let SimpleQueryMessage::RowDescription(columns) = &answer[0] else { panic!("no columns") };
+            assert_eq!(columns.iter().map(|of| of.name()).collect::<Vec<_>>().join("|"), expected);
+        }
+        let escaped = format!(r"SELECT depth FROM wells WHERE tbname = '\w{n}'");
+        assert!(column(&root, &escaped).await.is_empty());
+        assert_eq!(column(&named, &escaped).await, [n.to_string()]);
+        assert_eq!(
+            column(&tdengine, &format!("SELECT depth FROM wells WHERE tbname = \"w{n}\"")).await,
+            [n.to_string()]
+        );
+    }
+    for (names, expected) in [("postgresql", "last"); 3].into_iter().chain([("written", "last(depth)")]) {
+        run(&root, &format!("SET column_names = {names}")).await;
+        let row = root.query_one("SELECT last(depth) FROM wells WHERE field = $1", &[&1_i32]).await.expect("runs");
+        assert_eq!(row.columns()[0].name(), expected);
+    }
+}
