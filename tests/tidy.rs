@@ -29,7 +29,19 @@ const ARROWS: [(&str, &[&str]); 10] = [
 const FLOORS: [(&str, &[&str]); 2] = [
     (
         "sql/syntax/src",
-        &["kill", "stack", "build", "pgtype", "pgvalue", "statement", "parser", "literal", "insert", "message"],
+        &[
+            "kill",
+            "stack",
+            "build",
+            "functions",
+            "pgtype",
+            "pgvalue",
+            "statement",
+            "parser",
+            "literal",
+            "insert",
+            "message",
+        ],
     ),
     (
         "sql/src",

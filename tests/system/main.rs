@@ -8,7 +8,8 @@
 //! [`memory`], [`spilling`] and [`wide`] ask for more than there is, [`cluster`] runs three processes
 //! as one, [`arbitrator`] two and one that only votes, [`encryption`] shows them certificates, [`power`] cuts the power of all,
 //! [`released`] opens the data of older versions, [`large`] sends statements that are long and deep, [`portals`] names what Bind made, [`losses`] takes two of three away for good, [`manual`]
-//! runs the examples of the docs, [`dialect`] logs in as TDengine's applications do.
+//! runs the examples of the docs, [`dialect`] logs in as TDengine's applications do, [`walks`] asks PostgreSQL in plain SQL what
+//! their clauses mean.
 
 mod arbitrator;
 mod backup;
@@ -39,5 +40,6 @@ mod space;
 mod spilling;
 mod statements;
 mod stopping;
+mod walks;
 mod wide;
 mod wire;

@@ -32,7 +32,7 @@ const FIGURES: [(&str, &str, &str); 7] = [
     ),
     (
         "calendar months",
-        "SELECT _wstart, avg(ot), spread(ot), stddev(ot) FROM etth1 INTERVAL(1n)",
+        "SELECT _wstart, avg(ot), spread(ot), std(ot) FROM etth1 INTERVAL(1n)",
         "SELECT date_trunc('month', ts), avg(ot), max(ot) - min(ot), stddev_pop(ot) FROM etth
          WHERE name = 'etth1' GROUP BY 1 ORDER BY 1",
     ),

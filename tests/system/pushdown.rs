@@ -18,7 +18,8 @@ const WAYS: [(&str, &str); 5] = [
 const PARTNERS: [(&str, &str); 2] =
     [("all rows", "SET push_joins = off"), ("rows with a partner", "SET push_joins = on")];
 
-const QUERIES: [&str; 48] = [
+const QUERIES: [&str; 49] = [
+    "SELECT tbname, cols(first(i), ts), cols(last(t), ts) FROM m GROUP BY tbname ORDER BY tbname",
     "SELECT count(*), count(i), count(f), count(t), sum(i), sum(b), avg(i), avg(f), min(i), max(i), min(f), max(f), min(ts), max(ts) FROM m",
     "SELECT count(*), sum(u), avg(u), min(u), max(u), min(s), max(s), sum(s) FROM m WHERE ts >= '2024-01-01 00:20:00'",
     "SELECT tbname, count(*), sum(i), avg(f), first(i), last(f), last_row(t), min(ts) FROM m GROUP BY tbname ORDER BY tbname",

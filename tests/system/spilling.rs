@@ -60,6 +60,10 @@ async fn settled(server: &Server, what: &str) {
     }
 }
 
+const JOIN: &str = "SELECT count(*) FROM s a JOIN s b ON a.pad = b.pad AND a.v = b.v";
+/// Each row finds the one before it in its table, of which there are twenty.
+const NEAREST: &str = "SELECT count(b.pad) FROM s a ASOF JOIN s b ON a.id = b.id AND a.ts > b.ts WHERE a.v = b.v + 20";
+
 const SPILLED: &str = "marigraph_spilled_bytes_total";
 
 async fn load(server: &Server) -> Client {
@@ -93,7 +97,6 @@ async fn queries_of_many_times_their_memory_spill() {
     said("load", "written", Instant::now());
     let rows_numbered = "SELECT sum(n) FROM (SELECT row_number() OVER (PARTITION BY id ORDER BY pad) AS n FROM s) q";
     let numbered = vec![(20 * (ROWS / 20) * (ROWS / 20 + 1) / 2).to_string()];
-    let join = "SELECT count(*) FROM s a JOIN s b ON a.pad = b.pad AND a.v = b.v";
     for (what, sql, answer, end) in [
         ("sort", "SELECT v FROM s ORDER BY pad".to_owned(), numbers(&order), End::Spills),
         ("limit", format!("SELECT v FROM s ORDER BY pad LIMIT {few}"), numbers(&order[..few]), End::Spills),
@@ -104,7 +107,8 @@ async fn queries_of_many_times_their_memory_spill() {
             End::Spills,
         ),
         ("distinct", "SELECT count(*) FROM (SELECT DISTINCT pad FROM s) q".into(), count.clone(), End::Spills),
-        ("join", join.into(), count.clone(), End::Either),
+        ("join", JOIN.into(), count.clone(), End::Either),
+        ("nearest", NEAREST.into(), vec![(ROWS - 20).to_string()], End::Spills),
         ("window", rows_numbered.into(), numbered, End::Spills),
         ("whole window", "SELECT pad, sum(v) OVER () FROM s".into(), Vec::new(), End::Refused),
         ("string_agg", "SELECT length(string_agg(pad, ',')) FROM s".into(), Vec::new(), End::Refused),

@@ -127,6 +127,11 @@ fn text_like(data_type: &DataType) -> Option<(&'static str, Option<u64>)> {
             ("pg_varchar", length(of))
         }
         DataType::Char(of) | DataType::Character(of) => ("pg_bpchar", length(of).or(Some(1))),
+        // TDengine's names of text.
+        DataType::Binary(length) => ("pg_varchar", *length),
+        DataType::Custom(name, length) if system_name(name).as_deref() == Some("nchar") => {
+            ("pg_varchar", length.first().map(|length| length.parse()).transpose().ok()?)
+        }
         DataType::JSON => ("pg_json", None),
         DataType::JSONB => ("pg_jsonb", None),
         DataType::Uuid => ("pg_uuid", None),

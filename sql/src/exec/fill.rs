@@ -32,7 +32,7 @@ use model::scan::cell_bytes;
 use model::{TimeRange, error};
 
 use crate::error::to_datafusion;
-use crate::functions::grid::Windows;
+use crate::functions::grid::{Windows, ticks_of};
 use syntax::parser::markers::FillMode;
 
 /// Windows that one partition may have with FILL, at most.
@@ -45,18 +45,26 @@ pub struct Filling {
     pub windows: Windows,
     /// With what.
     pub mode: FillMode,
-    /// One value per filled column, of its type: VALUE only, NULL otherwise.
+    /// One value per filled column, of its type: NULL without VALUE and SURROUND.
     pub values: Vec<ScalarValue>,
     /// The time of the query, both ends inside.
     pub range: TimeRange,
     /// Columns of the partition, after the start.
     pub groups: usize,
+    /// Ticks that PREV, NEXT and NEAR look at most.
+    pub surround: Option<u64>,
+    /// Whether the windows are the points of INTERP.
+    pub points: bool,
 }
 
 impl Filling {
+    /// Whether what lies at `time` may fill `point`.
+    pub(super) fn reaches(&self, point: i64, time: i64) -> bool {
+        self.surround.is_none_or(|most| point.abs_diff(time) <= most)
+    }
+
     /// The starts of all windows of the range.
     fn grid(&self) -> Result<Vec<i64>> {
-        let outside = || to_datafusion(error!(DatetimeFieldOverflow, "the time of FILL is outside the calendar"));
         let mut grid = Vec::new();
         if self.range.is_empty() {
             return Ok(grid);
@@ -81,11 +89,14 @@ impl Filling {
     }
 
     fn is_forced(&self) -> bool {
-        matches!(self.mode, FillMode::NullForced | FillMode::ValueForced)
+        self.points || matches!(self.mode, FillMode::NullForced | FillMode::ValueForced)
     }
 
     /// One partition with every window of the grid; `rows` has the ones with data, ascending.
     fn fill(&self, rows: &RecordBatch, grid: &[i64], schema: &SchemaRef) -> Result<RecordBatch> {
+        if self.points {
+            return super::interp::points(self, rows, grid, schema);
+        }
         let starts = cast(rows.column(0), &DataType::Int64)?;
         let starts = starts.as_primitive::<Int64Type>().values();
         let (ticks, source) = merge(grid, starts);
@@ -100,15 +111,6 @@ impl Filling {
         Ok(RecordBatch::try_new(Arc::clone(schema), columns)?)
     }
 
-    /// Every window of the grid without any data.
-    fn empty(&self, grid: &[i64], schema: &SchemaRef) -> Result<RecordBatch> {
-        let mut columns: Vec<ArrayRef> = vec![cast(&Int64Array::from(grid.to_vec()), schema.field(0).data_type())?];
-        for value in &self.values {
-            columns.push(value.to_array_of_size(grid.len())?);
-        }
-        Ok(RecordBatch::try_new(Arc::clone(schema), columns)?)
-    }
-
     /// One filled column. `source` says for each window its row, if it has data.
     fn column(
         &self,
@@ -117,23 +119,27 @@ impl Filling {
         source: &[Option<u64>],
         ticks: &[i64],
     ) -> Result<ArrayRef> {
-        match self.mode {
-            FillMode::Prev => Ok(take(column, &neighbours(column, source.iter().copied()), None)?),
-            FillMode::Next => {
-                let mut back: Vec<Option<u64>> = neighbours(column, source.iter().rev().copied()).iter().collect();
-                back.reverse();
-                Ok(take(column, &UInt64Array::from(back), None)?)
-            }
-            FillMode::Value | FillMode::ValueForced => {
-                let with_value = concat(&[column.as_ref(), value.to_array_of_size(1)?.as_ref()])?;
-                let last = column.len() as u64;
-                let indices: UInt64Array = source.iter().map(|row| Some(row.unwrap_or(last))).collect();
-                Ok(take(&with_value, &indices, None)?)
-            }
-            FillMode::Linear if column.data_type().is_numeric() => linear(column, source, ticks),
-            _ => Ok(take(column, &UInt64Array::from(source.to_vec()), None)?),
+        if self.mode == FillMode::Linear && column.data_type().is_numeric() {
+            return linear(column, source, ticks);
         }
+        // A window whose rows are all NULL is filled like one without rows.
+        let own = |window: usize| source[window].filter(|row| column.is_valid(*row as usize));
+        let mut rows = vec![column.len() as u64; source.len()];
+        let mut known = None;
+        for step in 0..source.len() {
+            let window = if self.mode == FillMode::Next { source.len() - 1 - step } else { step };
+            let carried = known.filter(|_| matches!(self.mode, FillMode::Prev | FillMode::Next));
+            known = own(window).map(|row| (row, ticks[window])).or(carried);
+            if let Some((row, _)) = known.filter(|(_, time)| self.reaches(ticks[window], *time)) {
+                rows[window] = row;
+            }
+        }
+        Ok(take(&concat(&[column, &value.to_array()?])?, &UInt64Array::from(rows), None)?)
     }
+}
+
+fn outside() -> datafusion::error::DataFusionError {
+    to_datafusion(error!(DatetimeFieldOverflow, "the time of FILL is outside the calendar"))
 }
 
 /// Grid and data in one ascending row, with the row of the data.
@@ -160,21 +166,6 @@ fn merge(grid: &[i64], starts: &[i64]) -> (Vec<i64>, Vec<Option<u64>>) {
         source.push(Some(row as u64));
     }
     (ticks, source)
-}
-
-/// For each window its own row, or the last one before it (in the order given) whose value is not null.
-fn neighbours(column: &ArrayRef, source: impl Iterator<Item = Option<u64>>) -> UInt64Array {
-    let mut known = None;
-    let pick = |row: Option<u64>| match row {
-        Some(row) => {
-            if column.is_valid(usize::try_from(row).unwrap_or(usize::MAX)) {
-                known = Some(row);
-            }
-            Some(row)
-        }
-        None => known,
-    };
-    source.map(pick).collect()
 }
 
 /// Straight lines between the nearest values that are not null; NULL where one side has none.
@@ -354,11 +345,10 @@ impl Work {
                 Some(batch) => self.take(&batch?)?,
                 None => {
                     self.done = true;
-                    self.flush()?;
                     if !self.any && self.filling.groups == 0 && self.filling.is_forced() {
-                        let batch = self.filling.empty(&self.filling.grid()?, &self.schema)?;
-                        self.give(&batch);
+                        self.held.push(RecordBatch::new_empty(self.input.schema()));
                     }
+                    self.flush()?;
                 }
             }
         }
@@ -408,7 +398,7 @@ impl Work {
         }
         let grid = self.grid.as_deref().unwrap_or_default();
         // Where each window is and comes from, and about as much again for each column.
-        let width = size_of::<(i64, Option<u64>)>() + size_of::<Option<f64>>() * self.schema.fields().len();
+        let width = size_of::<(i64, Option<u64>)>() + size_of::<Option<f64>>() * rows.num_columns();
         let held: usize = held.iter().map(cell_bytes).sum();
         self.reserved.try_grow(held + (grid.len() + rows.num_rows()) * width)?;
         let filled = self.filling.fill(&rows, grid, &self.schema)?;
@@ -450,6 +440,12 @@ pub struct FillSpec {
     pub groups: usize,
     /// Filled columns that the SELECT list has; more may follow for ORDER BY.
     pub listed: usize,
+    /// Whether a window starts where the time of the query does.
+    pub anchored: bool,
+    /// SURROUND's length.
+    pub surround: Option<String>,
+    /// The calls of INTERP, which have four columns each, see [`super::interp`]; 0 for INTERVAL.
+    pub calls: usize,
 }
 
 impl FillSpec {
@@ -460,8 +456,16 @@ impl FillSpec {
         fields: &datafusion::arrow::datatypes::Fields,
     ) -> Result<Filling> {
         let windows = Windows::parse(&self.width, &self.offset, &self.sliding, &self.zone, unit);
+        let mut windows = windows.map_err(to_datafusion)?;
+        if self.anchored && !range.is_empty() {
+            windows = windows.anchored(range.min).map_err(to_datafusion)?;
+        }
+        let surround = self.surround.as_ref().map(|length| ticks_of(length, unit).map(i64::unsigned_abs));
+        let surround = surround.transpose().map_err(to_datafusion)?;
+        let points = self.calls > 0;
+        let each = if points { 2 } else { 1 };
         let mut values = Vec::new();
-        for (at, field) in fields.iter().skip(1 + self.groups).enumerate() {
+        for (at, field) in fields.iter().skip(self.groups + each).step_by(each).enumerate() {
             let null = || ScalarValue::try_from(field.data_type());
             let value = match self.values.get(at) {
                 Some(value) if !value.is_null() => value.cast_to(field.data_type()).map_err(|_| {
@@ -472,6 +476,6 @@ impl FillSpec {
             };
             values.push(value);
         }
-        Ok(Filling { windows: windows.map_err(to_datafusion)?, mode: self.mode, values, range, groups: self.groups })
+        Ok(Filling { windows, surround, points, mode: self.mode, values, range, groups: self.groups })
     }
 }

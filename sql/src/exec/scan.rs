@@ -157,6 +157,18 @@ impl VgroupScanExec {
         Some(Self::new(Arc::clone(&self.plane), self.table.clone(), requests, self.keep.clone(), self.schema()))
     }
 
+    /// The same scan with each request changed. None if it does not read rows, or has a limit.
+    pub(crate) fn changed(&self, change: impl Fn(&mut RowsRequest)) -> Option<Self> {
+        let mut requests = self.requests.clone();
+        for (_, request) in &mut requests {
+            match request {
+                ScanRequest::Rows(rows) if rows.limit.is_none() => change(rows),
+                _ => return None,
+            }
+        }
+        Some(Self::new(Arc::clone(&self.plane), self.table.clone(), requests, self.keep.clone(), self.schema()))
+    }
+
     /// The same scan in other places. None if its partitions, or their order, would be others.
     pub(crate) fn moved(&self, places: &Places) -> Option<Self> {
         let of = |((_, request), (vgroup, series)): (&(VgroupId, ScanRequest), &(VgroupId, Series))| match request {

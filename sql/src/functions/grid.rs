@@ -18,6 +18,8 @@ use syntax::pgvalue::{TimeZone, unit_nanos};
 
 /// Windows that one row may be in, at most.
 pub const WINDOWS_PER_ROW_MAX: usize = 10_000;
+/// The same of COUNT_WINDOW.
+pub const COUNTED_PER_ROW_MAX: usize = 1_000;
 
 /// Windows of the calendar that storage is told of, at most.
 const GRID_MAX: usize = 10_000;
@@ -73,6 +75,32 @@ impl Windows {
         Ok(Self { grid, zone, tick })
     }
 
+    /// The same windows, shifted so that one starts at `tick`.
+    ///
+    /// # Errors
+    ///
+    /// 22023 for a day that not every month has, 22008 outside the calendar.
+    pub fn anchored(mut self, tick: i64) -> Result<Self> {
+        let wall = self.wall(tick).and_then(naive).ok_or_else(outside)?;
+        self.grid = match self.grid {
+            Grid::Ticks { width, sliding, .. } => Grid::Ticks { width, sliding, offset: tick.rem_euclid(sliding) },
+            Grid::Wall { width, sliding, .. } => {
+                Grid::Wall { width, sliding, offset: nanos_of(wall).rem_euclid(sliding) }
+            }
+            Grid::Months { width, sliding, .. } => {
+                if wall.day() > 28 {
+                    fail!(
+                        InvalidParameterValue,
+                        "steps of months or years begin on one of the first 28 days of a month"
+                    );
+                }
+                let after = i128::from(wall.day0()) * DAY + nanos_of(wall).rem_euclid(DAY);
+                Grid::Months { width, sliding, offset: month_of(wall).rem_euclid(sliding), after }
+            }
+        };
+        Ok(self)
+    }
+
     /// The wall clock at `tick`, in nanoseconds from its 1970-01-01.
     fn wall(&self, tick: i64) -> Option<i128> {
         let per_second = 1_000_000_000 / self.tick;
@@ -117,8 +145,7 @@ impl Windows {
                 i64::try_from((self.wall(tick)? - offset).div_euclid(sliding)).ok()?
             }
             Grid::Months { sliding, offset, after, .. } => {
-                let wall = naive(self.wall(tick)? - after)?;
-                let month = i64::from(wall.year() - 1900) * 12 + i64::from(wall.month0());
+                let month = month_of(naive(self.wall(tick)? - after)?);
                 (month - offset).div_euclid(sliding)
             }
         };
@@ -184,6 +211,12 @@ impl Windows {
             Grid::Months { width, sliding, .. } if width != sliding => return None,
             _ => {}
         }
+        Some(aggregate::Windows::Starts(self.starts(range)?.into()))
+    }
+
+    /// The starts of the windows that times in `range` are in; None for more than [`GRID_MAX`].
+    #[must_use]
+    pub fn starts(&self, range: TimeRange) -> Option<Vec<i64>> {
         let mut start = self.floor(range.min)?;
         let mut starts = Vec::new();
         while start <= range.max {
@@ -193,7 +226,7 @@ impl Windows {
             starts.push(start);
             start = self.next(start)?;
         }
-        Some(aggregate::Windows::Starts(starts.into()))
+        Some(starts)
     }
 
     /// The number of the earliest window that has `tick` in it, whose own number is `own`.
@@ -232,7 +265,6 @@ impl Windows {
     ///
     /// 53400 for more than [`WINDOWS_PER_ROW_MAX`] of them, 22008 outside the calendar.
     pub fn all(&self, tick: i64, starts: &mut Vec<i64>) -> Result<()> {
-        let outside = || error!(DatetimeFieldOverflow, "a timestamp is outside the calendar");
         let own = self.index(tick).ok_or_else(outside)?;
         let earliest = self.earliest(tick, own).ok_or_else(outside)?;
         if own - earliest >= WINDOWS_PER_ROW_MAX as i64 {
@@ -277,6 +309,15 @@ fn first_instant(zone: TimeZone, wall: NaiveDateTime) -> Option<DateTime<TimeZon
     zone.timestamp_opt(late, 0).single()
 }
 
+fn outside() -> model::Error {
+    error!(DatetimeFieldOverflow, "a timestamp is outside the calendar")
+}
+
+/// Months since 1900-01.
+fn month_of(wall: NaiveDateTime) -> i64 {
+    i64::from(wall.year() - 1900) * 12 + i64::from(wall.month0())
+}
+
 fn nanos_of(wall: NaiveDateTime) -> i128 {
     let wall = wall.and_utc();
     i128::from(wall.timestamp()) * SECOND + i128::from(wall.timestamp_subsec_nanos())
@@ -297,6 +338,15 @@ fn nanos(length: Duration, tick: i64) -> Result<i128> {
     let unit = if length.unit == Unit::Tick { tick } else { length.unit.nanos().ok_or_else(wrong)? };
     let nanos = i128::from(length.count) * i128::from(unit);
     if nanos % i128::from(tick) == 0 { Ok(nanos) } else { Err(wrong()) }
+}
+
+/// A length, as [`Duration`] prints it, in ticks of `unit`.
+///
+/// # Errors
+///
+/// 22023 if it is no whole number of them.
+pub fn ticks_of(length: &str, unit: TimeUnit) -> Result<i64> {
+    ticks(read(length)?, unit_nanos(unit))
 }
 
 fn ticks(length: Duration, tick: i64) -> Result<i64> {

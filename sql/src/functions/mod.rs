@@ -1,5 +1,5 @@
 //! Functions that DataFusion lacks or has otherwise than PostgreSQL and TDengine: windows of time, TDengine's aggregates
-//! and row functions ([`timeseries`]), PostgreSQL's functions ([`pg`]). [`bounded`] limits what DataFusion's own make.
+//! and row functions ([`timeseries`], [`walk`]), PostgreSQL's functions ([`pg`]). [`bounded`] limits what DataFusion's own make.
 
 pub mod aggregate;
 pub(crate) mod bounded;
@@ -7,14 +7,18 @@ pub(crate) mod chain;
 pub(crate) mod checked;
 pub(crate) mod concatenation;
 pub mod grid;
+pub(crate) mod nearest;
 pub mod pg;
+pub(crate) mod strict;
 pub mod timeseries;
+pub(crate) mod walk;
 pub mod window;
 
 use std::sync::Arc;
 
-use datafusion::arrow::array::{ArrayRef, AsArray};
-use datafusion::arrow::datatypes::DataType;
+use datafusion::arrow::array::{ArrayRef, AsArray, PrimitiveArray};
+use datafusion::arrow::compute::cast;
+use datafusion::arrow::datatypes::{ArrowPrimitiveType, DataType};
 use datafusion::common::{Result, ScalarValue};
 use datafusion::logical_expr::{ColumnarValue, ScalarFunctionArgs};
 
@@ -33,4 +37,12 @@ pub(crate) fn on_arrays(
         DataType::List(_) => ColumnarValue::Scalar(ScalarValue::List(Arc::new(result.as_list::<i32>().clone()))),
         _ => ColumnarValue::Scalar(ScalarValue::try_from_array(&result, 0)?),
     })
+}
+
+/// The cells as numbers of one type; times as their ticks.
+pub(crate) fn numbers<T: ArrowPrimitiveType>(cells: &ArrayRef) -> Result<PrimitiveArray<T>> {
+    match cells.as_primitive_opt() {
+        Some(same) => Ok(same.clone()),
+        None => Ok(cast(cells, &T::DATA_TYPE)?.as_primitive().clone()),
+    }
 }

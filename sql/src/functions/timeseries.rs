@@ -1,9 +1,9 @@
-//! TDengine's scalar and row functions: SPREAD and ELAPSED over their aggregates, DIFF and TWA over the rows around.
+//! TDengine's scalar and row functions: SPREAD and ELAPSED over their aggregates, TWA over the windows around.
 
 use std::ops::Range;
 use std::sync::Arc;
 
-use datafusion::arrow::array::{Array, ArrayRef, AsArray, Float64Array, Int64Array};
+use datafusion::arrow::array::{Array, ArrayRef, AsArray, Float64Array};
 use datafusion::arrow::compute::cast;
 use datafusion::arrow::compute::kernels::cmp::{gt_eq, lt};
 use datafusion::arrow::compute::kernels::zip::zip;
@@ -16,7 +16,7 @@ use datafusion::logical_expr::{
 };
 use model::error;
 
-use super::aggregate::twa::{averages, points_of, twice};
+use super::aggregate::twa::{averages, points_of};
 use crate::error::to_datafusion;
 use syntax::pgvalue::unit_nanos;
 
@@ -33,9 +33,7 @@ pub fn scalars() -> Vec<ScalarUDF> {
 /// The window functions of this file.
 #[must_use]
 pub fn windows() -> Vec<WindowUDF> {
-    let signature = || Signature::variadic_any(Volatility::Immutable);
-    let diff = Neighbours { name: "__diff", signature: signature() };
-    vec![WindowUDF::from(diff), WindowUDF::from(Neighbours { name: "__twa", signature: signature() })]
+    vec![WindowUDF::from(Neighbours { signature: Signature::variadic_any(Volatility::Immutable) })]
 }
 
 /// `__spread(max, min)` and `__elapsed(min, max, unit in nanoseconds or 0 for ticks[, min of all, max of all, start,
@@ -104,19 +102,15 @@ fn differences_of(low: &ArrayRef, high: &ArrayRef) -> Result<Float64Array> {
     Ok(pairs.map(|(low, high)| Some(high? - low?)).collect())
 }
 
-/// Functions of the rows of a partition in the order of time:
-///
-/// - `__diff(x, option, key)`: the difference to the non-null value before; option 1 and 3 make negative ones NULL.
-/// - `__twa(points, start, end)`: the time-weighted average of a window, see [`super::aggregate::twa`].
+/// `__twa(points, start, end)`: the time-weighted average of a window, see [`super::aggregate::twa`].
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct Neighbours {
-    name: &'static str,
     signature: Signature,
 }
 
 impl WindowUDFImpl for Neighbours {
     fn name(&self) -> &'static str {
-        self.name
+        "__twa"
     }
 
     fn signature(&self) -> &Signature {
@@ -124,22 +118,11 @@ impl WindowUDFImpl for Neighbours {
     }
 
     fn field(&self, args: WindowUDFFieldArgs) -> Result<FieldRef> {
-        let of = args.input_fields()[0].data_type();
-        let data_type = match of {
-            _ if self.name == "__twa" => DataType::Float64,
-            DataType::Float16 | DataType::Float32 | DataType::Float64 | DataType::Decimal128(..) => DataType::Float64,
-            DataType::Boolean | DataType::Timestamp(..) | DataType::Null => DataType::Int64,
-            whole if whole.is_integer() => DataType::Int64,
-            other => {
-                let error = error!(UndefinedFunction, "diff takes a number, a bool or a timestamp, not {other}");
-                return Err(to_datafusion(error));
-            }
-        };
-        Ok(Arc::new(Field::new(args.name(), data_type, true)))
+        Ok(Arc::new(Field::new(args.name(), DataType::Float64, true)))
     }
 
     fn partition_evaluator(&self, _: PartitionEvaluatorArgs) -> Result<Box<dyn PartitionEvaluator>> {
-        Ok(if self.name == "__twa" { Box::new(Averages) } else { Box::new(Differences) })
+        Ok(Box::new(Averages))
     }
 }
 
@@ -161,61 +144,4 @@ impl PartitionEvaluator for Averages {
     fn evaluate(&mut self, _: &[ArrayRef], _: &Range<usize>) -> Result<ScalarValue> {
         Err(to_datafusion(model::Error::internal("twa is evaluated for whole partitions")))
     }
-}
-
-#[derive(Debug)]
-struct Differences;
-
-impl PartitionEvaluator for Differences {
-    fn evaluate_all(&mut self, values: &[ArrayRef], rows: usize) -> Result<ArrayRef> {
-        if let Some(keys) = values.get(2) {
-            let keys = cast(keys, &DataType::Int64)?;
-            if keys.as_primitive::<Int64Type>().values().windows(2).any(|pair| pair[0] == pair[1]) {
-                return Err(to_datafusion(twice("diff")));
-            }
-        }
-        let option = match values.get(1) {
-            Some(option) if !option.is_empty() => ScalarValue::try_from_array(option, 0)?.cast_to(&DataType::Int64)?,
-            _ => ScalarValue::Int64(Some(0)),
-        };
-        let drop_negative = matches!(option, ScalarValue::Int64(Some(1 | 3)));
-        let of = &values[0];
-        if matches!(
-            of.data_type(),
-            DataType::Float16 | DataType::Float32 | DataType::Float64 | DataType::Decimal128(..)
-        ) {
-            let numbers = cast(of, &DataType::Float64)?;
-            let numbers = numbers.as_primitive::<Float64Type>();
-            let diff = |now: f64, before: f64| Some(now - before).filter(|d| !(drop_negative && *d < 0.0));
-            let result: Float64Array = differences(numbers.iter(), diff).collect();
-            return Ok(Arc::new(result));
-        }
-        let numbers = cast(of, &DataType::Int64)?;
-        let numbers = numbers.as_primitive::<Int64Type>();
-        // Overflow wraps, as in TDengine.
-        let diff = |now: i64, before: i64| Some(now.wrapping_sub(before)).filter(|d| !(drop_negative && *d < 0));
-        let result: Int64Array = differences(numbers.iter(), diff).collect();
-        debug_assert_eq!(result.len(), rows);
-        Ok(Arc::new(result))
-    }
-
-    fn evaluate(&mut self, _: &[ArrayRef], _: &Range<usize>) -> Result<ScalarValue> {
-        Err(to_datafusion(model::Error::internal("diff is evaluated for whole partitions")))
-    }
-}
-
-fn differences<T: Copy>(
-    values: impl Iterator<Item = Option<T>>,
-    diff: impl Fn(T, T) -> Option<T>,
-) -> impl Iterator<Item = Option<T>> {
-    values.scan(None, move |before, now| {
-        let result = match (now, *before) {
-            (Some(now), Some(before)) => diff(now, before),
-            _ => None,
-        };
-        if now.is_some() {
-            *before = now;
-        }
-        Some(result)
-    })
 }

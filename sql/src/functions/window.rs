@@ -8,6 +8,10 @@
 //! | `__window_ticks(start, …)` | its length in ticks |
 //! | `__query_start(time, n, bound, …)`, `__query_end(…)` | the first or last tick that WHERE lets through |
 //! | `__query_ticks(first, last)` | the ticks from the one to the other, both included |
+//! | `__window_point(ts, width, first, '', zone, last)` | INTERP's last point that is not after `ts`, or [`BEFORE`] |
+//! | `__shifted(ts, length)` | so much later |
+//!
+//! An offset that is a time is the start of a window.
 
 use std::sync::Arc;
 
@@ -16,12 +20,19 @@ use datafusion::arrow::buffer::{OffsetBuffer, ScalarBuffer};
 use datafusion::arrow::compute::cast;
 use datafusion::arrow::datatypes::{DataType, Field, Int64Type, TimeUnit};
 use datafusion::common::{Result, ScalarValue};
-use datafusion::logical_expr::{ColumnarValue, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility};
-use model::error;
+use datafusion::logical_expr::simplify::{ExprSimplifyResult, SimplifyContext};
+use datafusion::logical_expr::{
+    ColumnarValue, Expr, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility,
+};
+use model::{TimeRange, error};
 
-use super::grid::Windows;
+use super::grid::{Windows, ticks_of};
+use super::numbers;
 use crate::error::to_datafusion;
 use syntax::pgvalue::{instant_nanos, unit_nanos};
+
+/// The start of the window of all that lies before INTERP's first point.
+pub(crate) const BEFORE: i64 = i64::MIN;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Kind {
@@ -32,6 +43,8 @@ enum Kind {
     QueryStart,
     QueryEnd,
     QueryTicks,
+    Point,
+    Shifted,
 }
 
 #[derive(Debug, PartialEq, Eq, Hash)]
@@ -43,7 +56,7 @@ struct WindowFunction {
 /// The functions of this file.
 #[must_use]
 pub fn all() -> Vec<ScalarUDF> {
-    let windows = [Kind::Start, Kind::Starts, Kind::End, Kind::Ticks];
+    let windows = [Kind::Start, Kind::Starts, Kind::End, Kind::Ticks, Kind::Point, Kind::Shifted];
     let kinds = windows.into_iter().chain([Kind::QueryStart, Kind::QueryEnd, Kind::QueryTicks]);
     let udf = |kind| WindowFunction { kind, signature: Signature::variadic_any(Volatility::Immutable) };
     kinds.map(|kind| ScalarUDF::from(udf(kind))).collect()
@@ -59,6 +72,8 @@ impl ScalarUDFImpl for WindowFunction {
             Kind::QueryStart => "__query_start",
             Kind::QueryEnd => "__query_end",
             Kind::QueryTicks => "__query_ticks",
+            Kind::Point => "__window_point",
+            Kind::Shifted => "__shifted",
         }
     }
 
@@ -78,6 +93,19 @@ impl ScalarUDFImpl for WindowFunction {
         })
     }
 
+    /// Bounds become literals, so that vgroups can be told of windows that start there.
+    fn simplify(&self, args: Vec<Expr>, info: &SimplifyContext) -> Result<ExprSimplifyResult> {
+        let literal = |arg: &Expr| arg.as_literal().cloned().map(ColumnarValue::Scalar);
+        if matches!(self.kind, Kind::QueryStart | Kind::QueryEnd)
+            && let Some(bounds) = args[1..].iter().map(literal).collect::<Option<Vec<_>>>()
+            && let time @ DataType::Timestamp(unit, _) = info.get_data_type(&args[0])?
+        {
+            let bound = ScalarValue::Int64(query_bound(self.kind == Kind::QueryStart, &bounds, unit)?);
+            return Ok(ExprSimplifyResult::Simplified(Expr::Literal(bound.cast_to(&time)?, None)));
+        }
+        Ok(ExprSimplifyResult::Original(args))
+    }
+
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
         let first = args.args[0].to_array(args.number_rows)?;
         let DataType::Timestamp(unit, _) = first.data_type().clone() else {
@@ -95,17 +123,18 @@ impl ScalarUDFImpl for WindowFunction {
             let ticks = |(first, last): (Option<i64>, Option<i64>)| last?.checked_sub(first?)?.checked_add(1);
             return Ok(ColumnarValue::Array(Arc::new(pairs.map(ticks).collect::<Int64Array>())));
         }
-        let text = |at: usize| match args.args.get(at) {
-            Some(ColumnarValue::Scalar(value)) => value.try_as_str().flatten().unwrap_or_default(),
-            _ => "",
-        };
-        let windows = Windows::parse(text(1), text(2), text(3), text(4), unit).map_err(to_datafusion)?;
-        let ticks = cast(&first, &DataType::Int64)?;
-        let ticks = ticks.as_any().downcast_ref::<Int64Array>().expect("just cast");
+        let constants = args.args[1..].iter().map(scalar).collect::<Result<Vec<_>>>()?;
+        let ticks = &numbers::<Int64Type>(&first)?;
+        if self.kind == Kind::Shifted {
+            let length = ticks_of(text(&constants, 0), unit).map_err(to_datafusion)?;
+            let shifted: Int64Array = ticks.unary(|tick| tick.saturating_add(length));
+            return Ok(ColumnarValue::Array(cast(&shifted, first.data_type())?));
+        }
+        let windows = windows_of(&constants, unit).map_err(to_datafusion)?;
         if self.kind == Kind::Starts {
             return Ok(ColumnarValue::Array(lists(ticks, &windows, first.data_type())?));
         }
-        let result = self.evaluate(&windows, ticks).map_err(to_datafusion)?;
+        let result = self.evaluate(&windows, ticks, points_of(&constants)).map_err(to_datafusion)?;
         let result = match self.kind {
             Kind::Ticks => result,
             _ => cast(&result, first.data_type())?,
@@ -115,13 +144,15 @@ impl ScalarUDFImpl for WindowFunction {
 }
 
 impl WindowFunction {
-    fn evaluate(&self, windows: &Windows, ticks: &Int64Array) -> model::Result<ArrayRef> {
+    fn evaluate(&self, windows: &Windows, ticks: &Int64Array, points: TimeRange) -> model::Result<ArrayRef> {
         let outside = || error!(DatetimeFieldOverflow, "a timestamp is outside the calendar");
         // Neighbours are mostly in one window: the calendar is asked once for it.
         let mut known = (i64::MAX, i64::MIN);
         let mut one = |tick: i64| -> Option<i64> {
             match self.kind {
-                Kind::Start => {
+                Kind::Point if tick < points.min => Some(BEFORE),
+                Kind::Start | Kind::Point => {
+                    let tick = tick.min(points.max);
                     if tick < known.0 || tick >= known.1 {
                         let start = windows.floor(tick)?;
                         known = (start, windows.end(start)?);
@@ -137,6 +168,42 @@ impl WindowFunction {
             .map(|tick| tick.map(|tick| one(tick).ok_or_else(outside)).transpose())
             .collect::<model::Result<_>>()?;
         Ok(Arc::new(PrimitiveArray::<Int64Type>::from(values)))
+    }
+}
+
+/// The windows that the arguments behind the time describe.
+pub(crate) fn windows_of(constants: &[ScalarValue], unit: TimeUnit) -> model::Result<Windows> {
+    let [width, offset, sliding, zone] = [0, 1, 2, 3].map(|at| text(constants, at));
+    let windows = Windows::parse(width, offset, sliding, zone, unit)?;
+    let Some(anchor) = tick(constants, 1) else { return Ok(windows) };
+    windows.anchored(anchor)
+}
+
+/// INTERP's RANGE among them.
+pub(crate) fn points_of(constants: &[ScalarValue]) -> TimeRange {
+    tick(constants, 1).zip(tick(constants, 4)).map_or(TimeRange::ALL, |(min, max)| TimeRange { min, max })
+}
+
+fn text(constants: &[ScalarValue], at: usize) -> &str {
+    constants.get(at).and_then(|value| value.try_as_str()?).unwrap_or_default()
+}
+
+fn tick(constants: &[ScalarValue], at: usize) -> Option<i64> {
+    match constants.get(at)? {
+        ScalarValue::TimestampSecond(tick, _)
+        | ScalarValue::TimestampMillisecond(tick, _)
+        | ScalarValue::TimestampMicrosecond(tick, _)
+        | ScalarValue::TimestampNanosecond(tick, _) => *tick,
+        _ => None,
+    }
+}
+
+/// An argument that is the same in every row.
+fn scalar(value: &ColumnarValue) -> Result<ScalarValue> {
+    match value {
+        ColumnarValue::Scalar(value) => Ok(value.clone()),
+        ColumnarValue::Array(array) if !array.is_empty() => ScalarValue::try_from_array(array, 0),
+        ColumnarValue::Array(_) => Ok(ScalarValue::Null),
     }
 }
 
@@ -161,11 +228,6 @@ fn query_bound(lower: bool, args: &[ColumnarValue], unit: TimeUnit) -> Result<Op
     let tick = i128::from(unit_nanos(unit));
     let mut tightest: Option<i64> = None;
     for pair in args.chunks_exact(2) {
-        let scalar = |value: &ColumnarValue| match value {
-            ColumnarValue::Scalar(value) => Ok(value.clone()),
-            ColumnarValue::Array(array) if !array.is_empty() => ScalarValue::try_from_array(array, 0),
-            ColumnarValue::Array(_) => Ok(ScalarValue::Null),
-        };
         let (correction, value) = (scalar(&pair[0])?, scalar(&pair[1])?);
         let correction = correction.cast_to(&DataType::Int64)?;
         let ScalarValue::Int64(Some(correction)) = correction else { continue };

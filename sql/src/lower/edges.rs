@@ -12,7 +12,7 @@ use sqlparser::ast::{Expr, Function, Query};
 use super::group::{Aggregation, is_aggregate};
 use super::select::Parts;
 use super::walk::{name_of, placed, plain_args};
-use super::window::{START, Window, columns_in, grouped_select, is_pseudo_column, level, replace};
+use super::window::{START, Window, columns_in, grouped_select, is_pseudo_column, level, partition_columns, replace};
 use syntax::build;
 
 /// The name of HAVING's condition where it is a column.
@@ -50,7 +50,7 @@ pub(super) fn with_neighbours(
     let columns = columns.into_iter().map(|column| above.over(column)).collect::<Result<Vec<_>>>()?;
     let having = having.map(|having| above.over(having)).transpose()?;
     let calls = above.calls.into_inner().into_iter().enumerate().map(|(n, call)| (call, format!("_a{n}")));
-    let inner = grouped_select(parts, window, &aggregation.groups, calls.collect(), None);
+    let inner = grouped_select(parts, window.start(), &aggregation.groups, calls.collect(), None);
     let groups = aggregation.groups.len();
     let outputs: Vec<String> = (0..columns.len()).map(|n| format!("_e{n}")).collect();
     let mut select = level(groups);
@@ -102,7 +102,7 @@ impl Above<'_> {
     }
 
     fn partition(&self) -> Vec<Expr> {
-        (0..self.aggregation.groups.len()).map(|n| build::column(&format!("_p{n}"))).collect()
+        partition_columns(self.aggregation.groups.len())
     }
 
     fn twa(&self, function: &Function) -> Result<Expr> {

@@ -90,7 +90,7 @@ impl<'s> Aggregation<'s> {
             }
             if self.is_fixed(item, of) {
                 self.groups.push(column);
-            } else if let Some(companion) = self.companion(&column) {
+            } else if let Some(companion) = self.selection.as_ref().and_then(|of| companion(of, &column, self.scope)) {
                 let stand_in = take(self, companion);
                 made.push((column, stand_in));
             } else {
@@ -132,20 +132,20 @@ impl<'s> Aggregation<'s> {
         let ours = item.relation.is_some();
         ours && self.by_table && (column.class == Class::Tag || column.name == "tbname")
     }
+}
 
-    /// The value of `column` in the row that the selection function chose.
-    fn companion(&self, column: &Expr) -> Option<Expr> {
-        let Some(Expr::Function(function)) = &self.selection else { return None };
-        let name = picker(self.selection.as_ref()?)?;
-        let mut args = vec![column.clone()];
-        args.extend(plain_args(function)?.into_iter().cloned());
-        if matches!(name, "__at_max" | "__at_min") {
-            args.push(self.scope.key().or_else(|| self.scope.time())?);
-        }
-        let mut call = build::function(name, args);
-        call.filter.clone_from(&function.filter);
-        Some(Expr::Function(call))
+/// The value of `column` in the row that a selection function chose.
+pub(super) fn companion(selection: &Expr, column: &Expr, scope: &Scope) -> Option<Expr> {
+    let Expr::Function(function) = selection else { return None };
+    let name = picker(selection)?;
+    let mut args = vec![column.clone()];
+    args.extend(plain_args(function)?.into_iter().cloned());
+    if matches!(name, "__at_max" | "__at_min") {
+        args.push(scope.key().or_else(|| scope.time())?);
     }
+    let mut call = build::function(name, args);
+    call.filter.clone_from(&function.filter);
+    Some(Expr::Function(call))
 }
 
 /// `expr` without SPREAD and ELAPSED: the MAX and MIN in them choose no row.

@@ -12,9 +12,11 @@ use sqlparser::ast::{
 };
 
 use super::group::contains_aggregate;
+use super::numbered::FIRST;
 use super::scope::Scope;
 use super::select::{Listed, Parts};
 use super::walk::name_of;
+use super::window::START;
 use super::{Env, Lowering, Out, has_group_by};
 use syntax::build;
 use syntax::build::folded;
@@ -77,7 +79,9 @@ impl Lowering<'_> {
         let name = self.unique("order");
         select.projection.push(build::named(key.clone(), &name));
         let sorted = Some(Sorted { at: NOWHERE, options: OrderByOptions::default(), hidden: true });
-        outs.push(Out { name, key: false, time: false, sorted });
+        // Windows have a time even where the list does not show it.
+        let time = !outs.iter().any(|out| out.time) && [START, FIRST].iter().any(|start| *key == build::column(start));
+        outs.push(Out { name, key: false, time, sorted });
         Some(outs.len() - 1)
     }
 }

@@ -6,12 +6,17 @@
 //!
 //! Pure: depends on the query, the resolved names and the [`PlanContext`].
 
+mod calls;
+mod dialect;
 pub(crate) mod edges;
 mod group;
 mod json;
 mod kept;
 mod naming;
+mod nearest;
+mod numbered;
 mod order;
+mod points;
 mod range;
 mod rows;
 mod scope;
@@ -64,7 +69,7 @@ pub struct Lowered {
 pub fn lower(query: &Query, names: &Names, context: &PlanContext, catalogs: &Arc<CatalogContext>) -> Result<Lowered> {
     let mut query = query.clone();
     let plane = &catalogs.plane;
-    prepare(&mut query)?;
+    prepare(&mut query, context)?;
     let mut lowering = Lowering {
         names,
         context,
@@ -86,9 +91,15 @@ pub fn lower(query: &Query, names: &Names, context: &PlanContext, catalogs: &Arc
 }
 
 /// Names every output as PostgreSQL does, and then says in DataFusion's words what it would not understand.
-fn prepare(query: &mut Query) -> Result<()> {
+fn prepare(query: &mut Query, context: &PlanContext) -> Result<()> {
+    if context.tdengine_functions {
+        dialect::spread(query);
+    }
     naming::name_all(query);
-    walk::spell_units(query)?;
+    if context.tdengine_functions {
+        dialect::rewrite(query);
+    }
+    calls::spell_units(query)?;
     crate::compat::rewrite(query)
 }
 
@@ -256,7 +267,7 @@ impl Lowering<'_> {
         }
         self.views += 1;
         let mut query = query.clone();
-        prepare(&mut query)?;
+        prepare(&mut query, self.context)?;
         let outs = self.source(&mut query, &Env { database: database.to_owned(), ctes: Vec::new() });
         self.views -= 1;
         Ok((query, outs?))
@@ -274,7 +285,8 @@ fn is_recursive(query: &Query) -> bool {
 
 /// Whether a query may give other rows when it runs again.
 fn is_volatile(query: &Query) -> bool {
-    const NAMES: [&str; 6] = ["random", "uuid", "gen_random_uuid", "clock_timestamp", "timeofday", "pg_sleep"];
+    const NAMES: [&str; 8] =
+        ["random", "rand", "sample", "uuid", "gen_random_uuid", "clock_timestamp", "timeofday", "pg_sleep"];
     let volatile = visit_expressions(query, |expr: &Expr| match expr {
         Expr::Function(call) if walk::name_of(call).is_some_and(|name| NAMES.contains(&name.as_str())) => {
             ControlFlow::Break(())

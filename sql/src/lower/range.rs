@@ -45,7 +45,7 @@ fn collect(expr: &Expr, key: &Expr, scope: &Scope, found: &mut Vec<(BinaryOperat
     }
 }
 
-fn swapped(op: &BinaryOperator) -> Option<BinaryOperator> {
+pub(super) fn swapped(op: &BinaryOperator) -> Option<BinaryOperator> {
     Some(match op {
         BinaryOperator::Eq => BinaryOperator::Eq,
         BinaryOperator::Lt => BinaryOperator::Gt,
@@ -57,7 +57,7 @@ fn swapped(op: &BinaryOperator) -> Option<BinaryOperator> {
 }
 
 /// A string is a time here.
-fn as_time(expr: &Expr) -> Expr {
+pub(super) fn as_time(expr: &Expr) -> Expr {
     match expr {
         Expr::Value(value) if matches!(value.value, Value::SingleQuotedString(_)) => {
             build::cast(expr.clone(), DataType::Timestamp(None, TimezoneInfo::Tz))
@@ -85,7 +85,7 @@ pub(super) fn pseudo_columns(expr: &mut Expr, bounds: &[(BinaryOperator, Expr)],
 }
 
 /// `_qstart` or `_qend`: the first or last tick of the range; NULL where WHERE gives none.
-fn bound(bounds: &[(BinaryOperator, Expr)], lower: bool, start: &Expr) -> Expr {
+pub(super) fn bound(bounds: &[(BinaryOperator, Expr)], lower: bool, start: &Expr) -> Expr {
     let mut args = vec![start.clone()];
     for (op, expr) in bounds {
         let strict = match (op, lower) {

@@ -1,5 +1,5 @@
-//! SELECTs that give rows, not aggregates, though one of TDengine's functions or windows stands in them: TOP, BOTTOM,
-//! DIFF, and plain columns beside INTERVAL.
+//! SELECTs that give rows, not aggregates, though one of TDengine's functions or windows stands in them: TOP, DIFF
+//! and their kin, and plain columns beside a window.
 //!
 //! Such a SELECT becomes three. The innermost reads: the columns that are named (`_c0 …`), the partition (`_p0 …`), the
 //! time (`_t`), and the start of the window (`_w`), a row once for each of its windows. The middle one has the outputs
@@ -8,22 +8,38 @@
 use std::cell::RefCell;
 
 use model::{Error, Result, error};
-use sqlparser::ast::{BinaryOperator, Distinct, Expr, GroupByExpr, OrderByExpr, Value};
+use sqlparser::ast::{BinaryOperator, Distinct, Expr, GroupByExpr};
 
-use super::group::{Aggregation, contains_aggregate, spelled};
+use super::calls::whole;
+use super::group::{Aggregation, contains_aggregate, is_aggregate, spelled};
+use super::numbered::{FIRST, LAST, states};
 use super::range::{bounds, pseudo_columns};
 use super::scope::{Class, Scope};
-use super::select::{Listed, Parts, finish, refuse_window_columns, rows_call};
-use super::walk::{key, placed};
-use super::window::{START, Slices, Window, default_order, is_output, is_pseudo_column, replace, slice};
+use super::select::{Listed, Parts, finish, refuse_window_columns};
+use super::walk::{key, name_of, placed, plain_args};
+use super::window::{START, Slices, Window, default_order, is_output, partition_columns, replace, slice};
 use super::{Lowering, Out};
 use syntax::build;
+use syntax::functions::{Function, Kind};
 use syntax::parser::markers::{FillMode, Windowing};
 
 /// The name of the rows' time in the inner SELECTs.
 const TIME: &str = "_t";
+/// That of the random number by which SAMPLE chooses.
+const LOT: &str = "_r";
 
-/// The calls of TOP, BOTTOM and DIFF in `expr`, not those in subqueries.
+/// Kind, name and arguments of a call that gives rows, if `expr` is one. Without OVER, LAG and LEAD go by time.
+fn rows_call(expr: &Expr) -> Option<(Kind, String, Vec<&Expr>)> {
+    let Expr::Function(function @ sqlparser::ast::Function { over: None, .. }) = expr else { return None };
+    let name = name_of(function)?;
+    let kind = match name.as_str() {
+        "lag" | "lead" => Kind::Walk,
+        name => Function::named(name).filter(|known| known.gives_rows() || known.kind == Kind::Point)?.kind,
+    };
+    Some((kind, name, plain_args(function).filter(|args| !args.is_empty())?))
+}
+
+/// Such calls in `expr`, not those in subqueries.
 fn calls_in(expr: &Expr) -> Vec<Expr> {
     let found = RefCell::new(Vec::new());
     replace(&mut expr.clone(), &|candidate| {
@@ -57,17 +73,21 @@ impl Lowering<'_> {
         };
         let partition = allowed(&first, &exprs, list, parts, windowing, scope)?;
         let time = key(scope, &first)?;
-        let window = windowing.interval.map(|_| self.window(windowing, parts.select.selection.as_ref(), scope));
+        let bounds = bounds(parts.select.selection.as_ref(), &time, scope);
+        let window = windowing.has_window().then(|| self.window(windowing, parts, scope)).transpose()?;
         let rows = Rows {
             scope,
-            window: window.transpose()?,
-            bounds: bounds(parts.select.selection.as_ref(), &time, scope),
+            window,
+            bounds,
             partition: partition.len(),
             columns: RefCell::default(),
             failure: RefCell::default(),
         };
         let (middle, hidden) = rows.middle(list, parts, &calls)?;
-        let inner = rows.inner(parts, partition, time)?;
+        let mut inner = rows.inner(parts, partition, time)?;
+        if rows_call(&first).is_some_and(|(_, name, _)| name == "sample") {
+            inner.projection.push(build::named(build::call("random", Vec::new()), LOT));
+        }
         let mut middle = middle;
         middle.from = build::from(build::derived(build::query(inner), &self.unique("rows")));
         parts.select.from = build::from(build::derived(build::query(middle), &self.unique("rows")));
@@ -108,12 +128,12 @@ fn output(n: usize) -> Expr {
     build::column(&format!("_e{n}"))
 }
 
-/// A column that makes a SELECT with INTERVAL give the rows of its windows: no aggregate stands beside it.
+/// A column that makes a SELECT give the rows of its windows: no aggregate stands beside it.
 fn projected(exprs: &[&Expr], windowing: &Windowing, scope: &Scope) -> Result<Option<Expr>> {
-    if windowing.interval.is_none() || exprs.iter().any(|expr| contains_aggregate(expr)) {
+    if !windowing.has_window() || exprs.iter().any(|expr| contains_aggregate(expr)) {
         return Ok(None);
     }
-    let grouped = Aggregation::new(scope, windowing.partition.clone(), &[])?;
+    let grouped = Aggregation::new(scope, [&windowing.partition, states(windowing)].concat(), &[])?;
     let mut free = exprs.iter().flat_map(|expr| grouped.free_columns(expr));
     Ok(free.find(|column| {
         let class = scope.resolve(column).map(|(_, column)| column.class);
@@ -121,7 +141,7 @@ fn projected(exprs: &[&Expr], windowing: &Windowing, scope: &Scope) -> Result<Op
     }))
 }
 
-/// TOP, BOTTOM and DIFF where rows are chosen or grouped.
+/// Such calls where rows are chosen or grouped.
 fn refuse_elsewhere(parts: &Parts<'_>) -> Result<()> {
     let mut clauses: Vec<(&str, &Expr)> = Vec::new();
     clauses.extend(parts.select.selection.as_ref().map(|expr| ("WHERE", expr)));
@@ -150,7 +170,10 @@ fn allowed(
     scope: &Scope,
 ) -> Result<Vec<Expr>> {
     let name = rows_call(first).map_or_else(|| "a plain column".to_owned(), |(_, name, _)| name);
-    if windowing.interval.is_none() {
+    if windowing.extend > Some(0) {
+        return Err(placed(error!(FeatureNotSupported, "EXTEND is not supported beside {name}"), first));
+    }
+    if !windowing.has_window() {
         refuse_window_columns(list, scope)?;
     }
     if exprs.iter().any(|expr| contains_aggregate(expr)) || parts.select.having.is_some() {
@@ -167,8 +190,8 @@ fn allowed(
     if keys.is_empty() {
         return Ok(windowing.partition.clone());
     }
-    if name == "diff" {
-        let error = error!(GroupingError, "diff gives rows: it cannot stand beside GROUP BY");
+    if matches!(rows_call(first), Some((Kind::Walk, ..))) {
+        let error = error!(GroupingError, "{name} gives rows: it cannot stand beside GROUP BY");
         return Err(placed(error.with_hint("use PARTITION BY in place of GROUP BY"), first));
     }
     Ok(keys.iter().map(|key| spelled(key, list, scope)).collect())
@@ -188,7 +211,7 @@ struct Rows<'a> {
 
 impl Rows<'_> {
     fn partition_columns(&self) -> Vec<Expr> {
-        (0..self.partition).map(|n| build::column(&format!("_p{n}"))).collect()
+        partition_columns(self.partition)
     }
 
     /// What rows are ordered by inside a partition.
@@ -245,7 +268,7 @@ impl Rows<'_> {
         let named = outputs.into_iter().enumerate().map(|(n, expr)| build::named(expr, format!("_e{n}")));
         middle.projection.extend(named);
         let mut conditions = self.kept(calls)?;
-        if let Some(condition) = parts.select.qualify.take() {
+        for condition in self.window.iter().flat_map(Window::conditions).cloned().chain(parts.select.qualify.take()) {
             conditions.push(self.over(condition)?);
         }
         middle.qualify = build::all_of(conditions);
@@ -259,17 +282,19 @@ impl Rows<'_> {
             None => pseudo_columns(&mut expr, &self.bounds, &build::column(TIME)),
         }
         replace(&mut expr, &|candidate| {
-            if rows_call(candidate).is_some() {
-                return self.function(candidate).map_err(|error| self.failure.replace(Some(error))).ok();
-            }
-            self.column(candidate)
+            let made = match candidate {
+                _ if rows_call(candidate).is_some() => self.function(candidate),
+                Expr::Function(call) if is_aggregate(candidate) => self.of_window(call),
+                _ => return self.column(candidate).or_else(|| self.end(candidate)),
+            };
+            made.map_err(|error| self.failure.replace(Some(error))).ok()
         });
         self.failure.take().map_or(Ok(expr), Err)
     }
 
     /// `_c0 …` for a column of FROM.
     fn column(&self, candidate: &Expr) -> Option<Expr> {
-        if !matches!(candidate, Expr::Identifier(_) | Expr::CompoundIdentifier(_)) || is_pseudo_column(candidate) {
+        if !matches!(candidate, Expr::Identifier(_) | Expr::CompoundIdentifier(_)) {
             return None;
         }
         self.scope.resolve(candidate)?;
@@ -281,79 +306,124 @@ impl Rows<'_> {
         Some(build::column(&format!("_c{at}")))
     }
 
-    /// What stands for a call of TOP, BOTTOM or DIFF.
-    fn function(&self, call: &Expr) -> Result<Expr> {
-        let Some((_, name, args)) = rows_call(call) else { return Err(Error::internal("no function of rows")) };
-        let nested = args.iter().find(|arg| !calls_in(arg).is_empty());
-        if nested.is_some() {
-            return Err(placed(error!(GroupingError, "{name} inside {name} needs a subquery"), call));
-        }
-        let value = self.over(args[0].clone())?;
-        if name != "diff" {
-            return Ok(value);
-        }
-        let option = build::number(difference_option(call)?.into());
-        let args = vec![value, option, build::column(TIME)];
-        Ok(build::over("__diff", args, self.together(), vec![build::ordered(build::column(TIME), true)]))
+    /// An aggregate of the row's window.
+    fn of_window(&self, call: &sqlparser::ast::Function) -> Result<Expr> {
+        let args = plain_args(call).unwrap_or_default().into_iter().map(|arg| self.over(arg.clone()));
+        Ok(build::over(&call.name.to_string(), args.collect::<Result<_>>()?, self.together(), Vec::new()))
     }
 
-    /// Which rows TOP, BOTTOM and DIFF keep.
+    /// An end of a numbered window.
+    fn end(&self, candidate: &Expr) -> Option<Expr> {
+        let (_, end) =
+            [(FIRST, "min"), (LAST, "max")].into_iter().find(|(name, _)| *candidate == build::column(name))?;
+        Some(build::over(end, vec![build::column(TIME)], self.together(), Vec::new()))
+    }
+
+    /// What stands for a call.
+    fn function(&self, call: &Expr) -> Result<Expr> {
+        let Some((kind, name, args)) = rows_call(call) else { return Err(Error::internal("no function of rows")) };
+        if let Some((_, inner, _)) = args.iter().flat_map(|arg| calls_in(arg)).next().as_ref().and_then(rows_call) {
+            return Err(placed(error!(GroupingError, "{inner} inside {name} needs a subquery"), call));
+        }
+        let mut args = args.into_iter().map(|arg| self.over(arg.clone())).collect::<Result<Vec<_>>>()?;
+        let by_time = |name: &str, args| {
+            build::over(name, args, self.together(), vec![build::ordered(build::column(TIME), true)])
+        };
+        match kind {
+            Kind::Point => Err(placed(
+                error!(SyntaxError, "interp needs RANGE").with_hint("add RANGE(from, to) EVERY(1s) FILL(LINEAR)"),
+                call,
+            )),
+            Kind::Choice => Ok(args.swap_remove(0)),
+            _ if matches!(name.as_str(), "lag" | "lead") => Ok(by_time(&name, args)),
+            _ => Ok(by_time(&format!("__{name}"), walk_arguments(&name, args)?)),
+        }
+    }
+
+    /// Which rows the calls keep.
     fn kept(&self, calls: &[Expr]) -> Result<Vec<Expr>> {
-        let extreme = |call: &&Expr| rows_call(call).is_some_and(|(_, name, _)| name != "diff");
-        if let Some(call) = calls.iter().find(extreme) {
+        if let Some(call) = calls.iter().find(|call| matches!(rows_call(call), Some((Kind::Choice, ..)))) {
             if let Some(other) = calls.iter().find(|other| *other != call) {
                 let error = error!(FeatureNotSupported, "one TOP or BOTTOM chooses the rows of a SELECT");
-                return Err(placed(error.with_hint("use a subquery for each of them"), other));
+                return Err(placed(
+                    error.with_hint("use a subquery for each of them; so it is with TAIL, SAMPLE and UNIQUE"),
+                    other,
+                ));
             }
-            return self.extremes(call);
+            return self.chosen(call);
         }
-        let drops = calls.iter().map(difference_option).collect::<Result<Vec<_>>>()?;
-        if drops.is_empty() || drops.iter().any(|option| *option < 2) {
+        // A row goes only if every call in it is null and says that nulls go.
+        if !calls.iter().all(drops_nulls) {
             return Ok(Vec::new());
         }
-        // A row goes only if every DIFF in it is null and says that nulls go.
-        let values = calls.iter().map(|call| Ok(Expr::IsNotNull(Box::new(self.function(call)?))));
-        let values = values.collect::<Result<Vec<_>>>()?;
-        Ok(values
-            .into_iter()
-            .reduce(|left, right| build::binary(left, BinaryOperator::Or, right))
-            .into_iter()
-            .collect())
+        let values = calls.iter().map(|call| self.function(call).map(build::not_null));
+        Ok(Vec::from_iter(build::any_of(values.collect::<Result<_>>()?)))
     }
 
-    /// The rows of the k greatest or least values, the earlier one of equal ones.
-    fn extremes(&self, call: &Expr) -> Result<Vec<Expr>> {
+    /// The rows that a call chooses, the earlier one of equal ones.
+    fn chosen(&self, call: &Expr) -> Result<Vec<Expr>> {
         let Some((_, name, args)) = rows_call(call) else { return Ok(Vec::new()) };
-        let count = match args[1] {
-            Expr::Value(value) => match &value.value {
-                Value::Number(digits, _) => digits.parse::<i64>().ok().filter(|k| (1..=100).contains(k)),
-                _ => None,
-            },
+        let most = if name == "sample" { 1000 } else { 100 };
+        let count =
+            args.get(1).map_or(Ok(1), |count| whole(count, 1..=most, &format!("the second argument of {name}")))?;
+        let skipped = args.get(2).map_or(Ok(0), |skipped| whole(skipped, 0..=100, "the third argument of tail"))?;
+        let (value, mut together) = (self.over(args[0].clone())?, self.together());
+        let best = match name.as_str() {
+            "top" | "bottom" => Some(value.clone()),
+            "sample" => Some(build::case(build::not_null(value.clone()), build::column(LOT), build::null())),
             _ => None,
         };
-        let Some(count) = count else {
-            let error = error!(InvalidParameterValue, "the second argument of {name} is a whole number from 1 to 100");
-            return Err(placed(error, args[1]));
-        };
-        let value = self.over(args[0].clone())?;
-        let mut by: OrderByExpr = build::ordered(value.clone(), name == "bottom");
-        by.options.nulls_first = Some(false);
-        let order = vec![by, build::ordered(build::column(TIME), true)];
-        let rank = build::over("row_number", Vec::new(), self.together(), order);
-        let few = build::binary(rank, BinaryOperator::LtEq, build::number(count));
-        Ok(vec![Expr::IsNotNull(Box::new(Expr::Nested(Box::new(value)))), few])
+        together.extend((name == "unique").then(|| value.clone()));
+        let mut conditions = Vec::from_iter(best.as_ref().map(|_| build::not_null(value)));
+        let mut order = Vec::from_iter(best.map(|best| build::ordered(best, name == "bottom")));
+        order.push(build::ordered(build::column(TIME), name != "tail"));
+        order[0].options.nulls_first = Some(false);
+        let rank = build::over("row_number", Vec::new(), together, order);
+        conditions
+            .extend((skipped > 0).then(|| build::binary(rank.clone(), BinaryOperator::Gt, build::number(skipped))));
+        conditions.push(build::binary(rank, BinaryOperator::LtEq, build::number(skipped + count)));
+        Ok(conditions)
     }
 }
 
-/// The second argument of DIFF: 1 and 3 make negative differences NULL, 2 and 3 drop rows without one.
-fn difference_option(call: &Expr) -> Result<u8> {
-    let Some((_, _, args)) = rows_call(call) else { return Ok(0) };
-    let Some(option) = args.get(1) else { return Ok(0) };
-    let known = match option {
-        Expr::Value(value) => value.value.to_string().parse::<u8>().ok().filter(|n| *n <= 3),
-        _ => None,
+/// What the walk of a call takes.
+fn walk_arguments(name: &str, args: Vec<Expr>) -> Result<Vec<Expr>> {
+    let or_zero = |at: usize| args.get(at).cloned().unwrap_or_else(|| build::number(0));
+    let checked = |at: usize, range| {
+        let place = if at == 1 { "second" } else { "third" };
+        whole(&or_zero(at), range, &format!("the {place} argument of {name}")).map(build::number)
     };
-    known.ok_or_else(|| {
-        placed(error!(InvalidParameterValue, "the second argument of diff is a number from 0 to 3"), option)
+    let (time, value) = (build::column(TIME), args[0].clone());
+    Ok(match name {
+        "diff" => vec![time, value, checked(1, 0..=3)?],
+        "mavg" => vec![time, value, checked(1, 1..=1000)?],
+        "derivative" => vec![time, value, or_zero(1), checked(2, 0..=1)?],
+        "statecount" | "stateduration" => vec![time, build::binary(value, operator(&args[1])?, or_zero(2)), or_zero(3)],
+        _ => vec![time, value],
+    })
+}
+
+fn operator(name: &Expr) -> Result<BinaryOperator> {
+    Ok(match build::literal(name).unwrap_or_default().to_ascii_uppercase().as_str() {
+        "LT" => BinaryOperator::Lt,
+        "LE" => BinaryOperator::LtEq,
+        "GT" => BinaryOperator::Gt,
+        "GE" => BinaryOperator::GtEq,
+        "EQ" => BinaryOperator::Eq,
+        "NE" => BinaryOperator::NotEq,
+        _ => {
+            return Err(placed(
+                error!(InvalidParameterValue, "the operator is 'LT', 'LE', 'GT', 'GE', 'EQ' or 'NE'"),
+                name,
+            ));
+        }
+    })
+}
+
+/// Whether a call has no row where it has no value.
+fn drops_nulls(call: &Expr) -> bool {
+    rows_call(call).is_some_and(|(_, name, args)| match name.as_str() {
+        "diff" => args.get(1).is_some_and(|option| whole(option, 2..=3, &name).is_ok()),
+        name => matches!(name, "derivative" | "csum" | "mavg"),
     })
 }

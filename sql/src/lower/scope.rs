@@ -11,13 +11,14 @@ use sqlparser::ast::{
 };
 
 use super::kept::Sorted;
+use super::nearest::Joined;
 use super::{Env, Known, Lowering, item_of, renamed};
 use crate::catalogs::relations;
 use crate::error::shown;
 use crate::tables::names::Resolved;
 use syntax::build;
 use syntax::build::{ROWS, folded, parts_of};
-use syntax::parser::markers::position_of;
+use syntax::parser::markers::{Nearest, position_of};
 
 /// Words that are no names of tables unless they are quoted: the stock grammar takes them for such.
 const NEVER_NAMES: [&str; 8] = ["from", "where", "select", "group", "order", "having", "limit", "union"];
@@ -112,12 +113,14 @@ pub(super) struct Scope {
     pub(super) items: Vec<Item>,
     /// The same tables with the columns that USING or NATURAL made one, which stand before those of their join.
     order: Vec<Place>,
+    /// Its ASOF and WINDOW joins.
+    pub(super) nearest: Vec<Joined>,
 }
 
 /// Where the left side of a join begins and ends.
 #[derive(Clone, Copy)]
-struct Left {
-    items: (usize, usize),
+pub(super) struct Left {
+    pub(super) items: (usize, usize),
     order: usize,
 }
 
@@ -156,7 +159,10 @@ impl Scope {
     /// The only time that there is, where no table says which is the time of its rows.
     pub(super) fn time(&self) -> Option<Expr> {
         let of = |item| -> Vec<_> { Item::times(item).map(|column| (item, column)).collect() };
-        let times: Vec<_> = self.items.iter().flat_map(of).collect();
+        let mut times: Vec<_> = self.items.iter().flat_map(of).collect();
+        if times.len() > 1 {
+            times.retain(|(_, column)| column.starred);
+        }
         match times.as_slice() {
             [(item, column)] => Some(self.reference(item, &column.name)),
             _ => None,
@@ -231,7 +237,13 @@ impl Scope {
 
     /// Makes one column of those that both sides of a join call `name`, the `at`th of its own. The right side is what stands
     /// behind the left one. Gives both, and whether the left one was merged before.
-    fn merge(&mut self, name: &str, side: Left, at: usize, join: &JoinOperator) -> Result<(Expr, Expr, bool)> {
+    pub(super) fn merge(
+        &mut self,
+        name: &str,
+        side: Left,
+        at: usize,
+        join: &JoinOperator,
+    ) -> Result<(Expr, Expr, bool)> {
         let (first, before) = side.items;
         let (left_value, mut members, left_merged) = self.among(first..before).part(name, "left")?;
         let (right_value, others, right_merged) = self.among(before..self.items.len()).part(name, "right")?;
@@ -248,7 +260,7 @@ impl Scope {
     }
 
     /// Some of the tables, with what is merged of them alone.
-    fn among(&self, places: Range<usize>) -> Self {
+    pub(super) fn among(&self, places: Range<usize>) -> Self {
         let items = self.items[places].to_vec();
         let of = |table: &String| items.iter().any(|item| item.qualifier == *table);
         let own = |place: &&Place| match place {
@@ -256,7 +268,7 @@ impl Scope {
             Place::Merged(merged) => merged.members.iter().all(of),
         };
         let order = self.order.iter().filter(own).cloned().collect();
-        Self { items, order }
+        Self { items, order, nearest: Vec::new() }
     }
 
     /// The column `name` of one side of a join, the tables that it stands for, and whether it was merged before.
@@ -371,10 +383,10 @@ impl Lowering<'_> {
             _ => fail!(FeatureNotSupported, "this kind of join is not supported"),
         };
         match constraint {
-            JoinConstraint::On(condition) => {
-                let copy = scope.clone();
-                self.walk(condition, &copy, env)?;
-            }
+            JoinConstraint::On(condition) => match Nearest::of(condition) {
+                Some(join) => *condition = self.nearest(join, condition, &kind, scope, left, env)?,
+                None => self.walk(condition, scope, env)?,
+            },
             JoinConstraint::Using(columns) => {
                 let names: Vec<String> = columns.iter().filter_map(|name| parts_of(name).pop()).collect();
                 if let Some(condition) = merge_all(&names, scope, left, &kind)? {

@@ -1,4 +1,4 @@
-//! One SELECT: its list is spelled out and named, then it goes one of three ways: as it is, grouped, or windowed.
+//! One SELECT: its list is spelled out and named, then it goes its way: as it is, grouped, in windows, or at points.
 //!
 //! Start reading at [`Lowering::select`].
 
@@ -6,20 +6,20 @@ use std::ops::ControlFlow;
 
 use model::{Result, error, fail};
 use sqlparser::ast::{
-    BinaryOperator, DataType, Distinct, ExceptSelectItem, ExcludeSelectItem, Expr, Function, GroupByExpr, LimitClause,
-    OrderBy, OrderByKind, Query, Select, SelectItem, SelectItemQualifiedWildcardKind, Visit, Visitor,
-    WildcardAdditionalOptions,
+    BinaryOperator, DataType, Distinct, ExceptSelectItem, ExcludeSelectItem, Expr, GroupByExpr, LimitClause, OrderBy,
+    OrderByKind, Query, Select, SelectItem, SelectItemQualifiedWildcardKind, Visit, Visitor, WildcardAdditionalOptions,
 };
 
 use super::naming::{self, Unique, name_of};
 use super::scope::{Class, Scope};
 use super::walk::{self, WINDOW_COLUMNS, is_star, placed, plain_args};
+use super::window::at_clause;
 use super::{Env, Lowering, Out, has_group_by};
 use crate::error::shown;
 use crate::tables::extent::CUBE_MAX;
 use syntax::build;
 use syntax::build::{folded, parts_of};
-use syntax::parser::markers::{Markers, Windowing};
+use syntax::parser::markers::{FillMode, Markers, OtherWindow, Windowing};
 
 /// Most columns of a SELECT list: as many as the wire protocol can count.
 const COLUMNS_MAX: usize = i16::MAX as usize;
@@ -82,11 +82,18 @@ impl Lowering<'_> {
         check_clauses(&mut parts, list.len())?;
         self.walk_clauses(&list, &mut parts, &mut windowing, &scope, env)?;
         self.tags_only(&list, &mut parts, &mut windowing, &scope)?;
+        super::nearest::complete(&list, &mut parts, &windowing, &scope)?;
+        if let Some(range) = &windowing.range {
+            return self.points(list, parts, &windowing, range, &scope).map_err(|error| at_clause(error, &windowing));
+        }
         if let Some(outs) = self.rowwise(&mut list, &mut parts, &windowing, &scope)? {
             return Ok(outs);
         }
         if windowing.interval.is_some() {
             return self.windowed(list, parts, &windowing, &scope);
+        }
+        if windowing.other.is_some() {
+            return self.numbered(list, parts, &windowing, &scope);
         }
         super::kept::keep(&mut list, &mut parts, &windowing, &scope);
         self.grouped(&mut list, &mut parts, &windowing, &scope)?;
@@ -134,7 +141,7 @@ impl Lowering<'_> {
         scope: &Scope,
         env: &Env,
     ) -> Result<()> {
-        for expr in &mut windowing.partition {
+        for expr in windowing.expressions() {
             self.walk(expr, scope, env)?;
         }
         for expr in parts.order_exprs() {
@@ -170,7 +177,7 @@ impl Lowering<'_> {
     ) -> Result<()> {
         let asked = windowing.tags;
         let distinct = matches!(parts.select.distinct, Some(Distinct::Distinct));
-        if !asked && (!distinct || has_group_by(parts.select) || windowing.interval.is_some()) {
+        if !asked && (!distinct || has_group_by(parts.select) || windowing.has_window()) {
             return Ok(());
         }
         let mut exprs: Vec<&Expr> = list.iter().map(|listed| &listed.expr).collect();
@@ -282,32 +289,33 @@ fn names_output(expr: &Expr, list: &[Listed]) -> Result<bool> {
 }
 
 fn refuse(windowing: &Windowing, grouped: bool) -> Result<()> {
-    use syntax::parser::markers::OtherWindow;
-    let at = |error: model::Error| if windowing.position == 0 { error } else { error.at(windowing.position) };
-    let name = match &windowing.other {
-        Some(OtherWindow::Session(..)) => Some("SESSION"),
-        Some(OtherWindow::State(_)) => Some("STATE_WINDOW"),
-        Some(OtherWindow::Event(..)) => Some("EVENT_WINDOW"),
-        Some(OtherWindow::Count(_)) => Some("COUNT_WINDOW"),
-        None if windowing.range.is_some() => Some("RANGE"),
-        None if windowing.every.is_some() => Some("EVERY"),
-        None if windowing.auto_offset => Some("INTERVAL(…, AUTO)"),
-        None => None,
-    };
-    if let Some(name) = name {
-        return Err(at(error!(FeatureNotSupported, "{name} is not supported yet")));
+    let Windowing { partition, interval, fill, other, range, surround, .. } = windowing;
+    if grouped && (windowing.has_window() || range.is_some() || !partition.is_empty()) {
+        let error = error!(SyntaxError, "GROUP BY cannot be combined with PARTITION BY or a window");
+        return Err(at_clause(error, windowing).with_hint("use PARTITION BY in place of GROUP BY"));
     }
-    if grouped && (windowing.interval.is_some() || !windowing.partition.is_empty()) {
-        return Err(at(error!(SyntaxError, "GROUP BY cannot be combined with PARTITION BY or a window"))
-            .with_hint("use PARTITION BY in place of GROUP BY"));
+    let states = matches!(other, Some(OtherWindow::State(_)));
+    let looks = fill.as_ref().filter(|fill| matches!(fill.mode, FillMode::Prev | FillMode::Next | FillMode::Near));
+    let faults = [
+        (windowing.windows > 1, "a SELECT has one kind of window, or RANGE"),
+        (fill.is_some() && interval.is_none() && range.is_none(), "FILL needs an INTERVAL"),
+        (
+            partition.is_empty() && windowing.slimit.or(windowing.soffset).is_some(),
+            "SLIMIT and SOFFSET need PARTITION BY",
+        ),
+        (windowing.every.is_some() && range.is_none(), "EVERY needs RANGE"),
+        (
+            !states && (windowing.extend.is_some() || !windowing.zeroth.is_empty()),
+            "EXTEND and ZEROTH_STATE need STATE_WINDOW",
+        ),
+        (windowing.true_for.is_some() && other.is_none(), "TRUE_FOR needs STATE_WINDOW or EVENT_WINDOW"),
+        (surround.is_some() && looks.is_none(), "SURROUND needs FILL with PREV, NEXT or NEAR"),
+        (surround.is_none() && looks.is_some_and(|fill| !fill.values.is_empty()), "these values of FILL need SURROUND"),
+    ];
+    match faults.iter().find(|(is, _)| *is) {
+        Some((_, fault)) => Err(at_clause(error!(SyntaxError, "{fault}"), windowing)),
+        None => Ok(()),
     }
-    if windowing.fill.is_some() && windowing.interval.is_none() {
-        return Err(at(error!(SyntaxError, "FILL needs an INTERVAL")));
-    }
-    if windowing.partition.is_empty() && (windowing.slimit.is_some() || windowing.soffset.is_some()) {
-        return Err(at(error!(SyntaxError, "SLIMIT and SOFFSET need PARTITION BY")));
-    }
-    Ok(())
 }
 
 /// PARTITION BY takes positions and aliases of the list, as GROUP BY does.
@@ -337,7 +345,7 @@ fn resolve_partition(windowing: &mut Windowing, list: &[Listed], scope: &Scope) 
 
 fn listed(expr: Expr, alias: Option<String>, scope: &Scope) -> Listed {
     let name = alias.unwrap_or_else(|| name_of(&expr));
-    let pseudo = |name: &str| matches!(name, "_wstart" | "_c0" | "_rowts");
+    let pseudo = |name: &str| matches!(name, "_wstart" | "_irowts" | "_c0" | "_rowts");
     let key = match scope.resolve(&expr) {
         Some((_, column)) => column.class == Class::Key,
         None => matches!(&expr, Expr::Identifier(ident) if pseudo(&folded(ident))),
@@ -370,7 +378,7 @@ fn is_time(expr: &Expr, scope: &Scope) -> bool {
             args.get(at).is_some_and(|arg| is_time(arg, scope))
         }
         Expr::Identifier(ident) if scope.resolve(expr).is_none() => {
-            matches!(folded(ident).as_str(), "_wend" | "_qstart" | "_qend")
+            matches!(folded(ident).as_str(), "_wend" | "_irowts_origin" | "_qstart" | "_qend")
         }
         _ => scope.resolve(expr).is_some_and(|(_, column)| column.time || column.class == Class::Key),
     }
@@ -441,17 +449,4 @@ pub(super) fn refuse_window_columns(list: &[Listed], scope: &Scope) -> Result<()
         }
     }
     Ok(())
-}
-
-/// `top(x, k)`, `bottom(x, k)`, `diff(x, n)`: the call and its name, if `expr` is one.
-pub(super) fn rows_call(expr: &Expr) -> Option<(&Function, String, Vec<&Expr>)> {
-    let Expr::Function(function) = expr else { return None };
-    let name = walk::name_of(function)?;
-    let args = plain_args(function)?;
-    let fits = match name.as_str() {
-        "top" | "bottom" => args.len() == 2,
-        "diff" => matches!(args.len(), 1 | 2),
-        _ => false,
-    };
-    (fits && function.over.is_none()).then_some((function, name, args))
 }

@@ -6,15 +6,15 @@ use std::ops::ControlFlow;
 
 use model::{Error, Result, error};
 use sqlparser::ast::{
-    BinaryOperator, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, ObjectName, ObjectNamePart, Query,
-    Value, VisitMut, VisitorMut,
+    Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, ObjectName, ObjectNamePart, Query, VisitMut,
+    VisitorMut,
 };
 
 use super::scope::{Class, Item, Scope};
 use super::{Env, Lowering};
 use syntax::build;
 use syntax::build::{folded, parts_of};
-use syntax::parser::markers::{Unit, position_of};
+use syntax::parser::markers::position_of;
 
 /// Pseudo-columns that only a window gives a meaning.
 pub(super) const WINDOW_COLUMNS: [&str; 3] = ["_wstart", "_wend", "_wduration"];
@@ -188,7 +188,7 @@ fn whole_row(function: &Function, scope: &Scope) -> Option<String> {
 }
 
 /// The same call with other arguments; FILTER and OVER stay.
-fn with_args(function: &Function, name: &str, args: Vec<Expr>) -> Expr {
+pub(super) fn with_args(function: &Function, name: &str, args: Vec<Expr>) -> Expr {
     let mut new = build::function(name, args);
     new.filter.clone_from(&function.filter);
     new.over.clone_from(&function.over);
@@ -215,7 +215,7 @@ fn with_records(function: &Function, scope: &Scope) -> Option<Expr> {
     })
 }
 
-/// TDengine's functions that are others in disguise.
+/// What stands for a call, if something else does.
 fn call(function: &Function, expr: &Expr, scope: &Scope) -> Result<Option<Expr>> {
     let Some(name) = name_of(function) else { return Ok(None) };
     if let ("count", Some(table)) = (name.as_str(), whole_row(function, scope)) {
@@ -224,111 +224,5 @@ fn call(function: &Function, expr: &Expr, scope: &Scope) -> Result<Option<Expr>>
     if let Some(new) = with_records(function, scope) {
         return Ok(Some(new));
     }
-    let Some(args) = plain_args(function) else { return Ok(None) };
-    let args: Vec<Expr> = args.into_iter().cloned().collect();
-    let count = args.len();
-    Ok(match (name.as_str(), count) {
-        ("first" | "last" | "last_row" | "twa", 1) => {
-            let mut args = args;
-            args.push(key(scope, expr)?);
-            Some(with_args(function, &name, args))
-        }
-        ("spread", 1) => {
-            let (max, min) = (with_args(function, "max", args.clone()), with_args(function, "min", args));
-            Some(build::call("__spread", vec![max, min]))
-        }
-        ("today", 0) => Some(build::call("timetruncate", vec![build::call("now", Vec::new()), build::text("1d")])),
-        ("stddev", 1) => Some(with_args(function, "stddev_pop", args)),
-        ("elapsed", 1 | 2) => {
-            let mut args = args.into_iter();
-            let time = args.next().expect("counted above");
-            let unit = args.next().unwrap_or_else(|| build::number(0));
-            let ends = ["min", "max"].map(|end| with_args(function, end, vec![time.clone()]));
-            let [min, max] = ends;
-            Some(build::call("__elapsed", vec![min, max, unit]))
-        }
-        ("top" | "bottom" | "diff", _) if function.filter.is_some() || function.over.is_some() => {
-            let error = error!(FeatureNotSupported, "{name} takes neither FILTER nor OVER");
-            return Err(placed(error.with_hint("use WHERE and PARTITION BY"), expr));
-        }
-        ("match" | "nmatch", 2) => {
-            let mut args = args.into_iter();
-            let (left, right) = (args.next().expect("two"), args.next().expect("two"));
-            let op = if name == "match" { BinaryOperator::PGRegexMatch } else { BinaryOperator::PGRegexNotMatch };
-            Some(Expr::Nested(Box::new(build::binary(left, op, right))))
-        }
-        (
-            "derivative" | "irate" | "interp" | "sample" | "tail" | "unique" | "statecount" | "stateduration"
-            | "histogram" | "leastsquares" | "hyperloglog" | "apercentile" | "percentile" | "mavg" | "csum" | "mode"
-            | "forecast" | "cols",
-            _,
-        ) => {
-            let error = error!(FeatureNotSupported, "the function {name} is not supported yet");
-            return Err(placed(error, expr));
-        }
-        _ => None,
-    })
-}
-
-/// Durations that are arguments become plain values before anything else reads them as intervals: `elapsed(ts, 1s)`,
-/// `timetruncate(ts, 1h)`, `timediff(a, b, 1m)`.
-pub(super) fn spell_units(query: &mut Query) -> Result<()> {
-    struct Units;
-    impl VisitorMut for Units {
-        type Break = Error;
-        fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<Error> {
-            let Expr::Function(function) = expr else { return ControlFlow::Continue(()) };
-            let place = match name_of(function).as_deref() {
-                Some("elapsed" | "timetruncate") => 1,
-                Some("timediff") => 2,
-                _ => return ControlFlow::Continue(()),
-            };
-            let elapsed = name_of(function).as_deref() == Some("elapsed");
-            let FunctionArguments::List(list) = &mut function.args else { return ControlFlow::Continue(()) };
-            if let Some(FunctionArg::Unnamed(FunctionArgExpr::Expr(unit))) = list.args.get_mut(place) {
-                match unit_argument(unit, elapsed) {
-                    Ok(spelled) => *unit = spelled,
-                    Err(error) => return ControlFlow::Break(error),
-                }
-            }
-            ControlFlow::Continue(())
-        }
-    }
-    match query.visit(&mut Units) {
-        ControlFlow::Continue(()) => Ok(()),
-        ControlFlow::Break(error) => Err(error),
-    }
-}
-
-/// A unit such as `1s` in one of its spellings: the nanoseconds that ELAPSED counts in, 0 for ticks of the precision;
-/// the others take it as text.
-fn unit_argument(unit: &Expr, elapsed: bool) -> Result<Expr> {
-    let text = match unit {
-        Expr::Value(value) => match &value.value {
-            Value::SingleQuotedString(text) => Some(text),
-            _ => None,
-        },
-        _ => None,
-    };
-    let duration = syntax::parser::markers::duration_of(unit)
-        .or_else(|| syntax::parser::markers::Duration::parse(text?).filter(|of| of.unit != Unit::Tick));
-    match duration {
-        Some(duration) if elapsed => {
-            let nanos = duration.unit.nanos().and_then(|nanos| nanos.checked_mul(duration.count));
-            let nanos = nanos.filter(|nanos| *nanos > 0).ok_or_else(|| {
-                placed(error!(InvalidParameterValue, "{duration} is not a unit of fixed length"), unit)
-            })?;
-            Ok(build::number(nanos))
-        }
-        Some(duration) => Ok(build::text(&duration.to_string())),
-        None if elapsed && !is_zero(unit) => {
-            Err(placed(error!(InvalidParameterValue, "the unit must be a duration such as 1s"), unit))
-        }
-        None => Ok(unit.clone()),
-    }
-}
-
-/// 0: TDengine's word for the precision of the database.
-fn is_zero(unit: &Expr) -> bool {
-    matches!(unit, Expr::Value(value) if matches!(&value.value, Value::Number(digits, _) if digits == "0"))
+    super::calls::lowered(function, &name, expr, scope)
 }

@@ -14,14 +14,15 @@ use sqlparser::ast::{
 
 use super::edges::{needs_neighbours, with_neighbours};
 use super::group::{Aggregation, aggregates_in, contains_aggregate};
+use super::numbered::{FIRST, LAST, Numbers, number};
 use super::scope::Scope;
 use super::select::{Listed, Parts, finish};
-use super::walk::{WINDOW_COLUMNS, key};
+use super::walk::{WINDOW_COLUMNS, key, placed};
 use super::{Lowering, Out};
 use crate::exec::fill::FillSpec;
 use syntax::build;
 use syntax::build::folded;
-use syntax::parser::markers::{Duration, FillMode, Unit, Windowing};
+use syntax::parser::markers::{Duration, FillMode, OtherWindow, Unit, Windowing};
 
 /// The name of the window's start in the inner SELECT.
 pub(super) const START: &str = "_w";
@@ -35,7 +36,7 @@ impl Lowering<'_> {
         windowing: &Windowing,
         scope: &Scope,
     ) -> Result<Vec<Out>> {
-        let window = self.window(windowing, parts.select.selection.as_ref(), scope)?;
+        let window = self.window(windowing, &mut parts, scope)?;
         let mut aggregation = Aggregation::new(scope, windowing.partition.clone(), &list)?;
         let mut columns = Columns::default();
         for listed in &mut list {
@@ -58,12 +59,14 @@ impl Lowering<'_> {
             let name = self.unique("windows");
             with_neighbours(&mut parts, &window, &aggregation, columns.0, having, &name)?
         } else {
-            let columns = columns.0.into_iter().enumerate().map(|(n, column)| (column, format!("_e{n}")));
-            grouped_select(&mut parts, &window, &aggregation.groups, columns.collect(), having)
+            grouped_select(&mut parts, window.start(), &aggregation.groups, columns.named().collect(), having)
         };
         let groups = aggregation.groups.len();
-        let derived = self.filled(inner, windowing, groups, listed)?;
-        let partition: Vec<Expr> = (0..groups).map(|n| build::column(&format!("_p{n}"))).collect();
+        let derived = match self.fill(windowing, groups, listed)? {
+            FillSpec { mode: FillMode::None, .. } => build::derived(inner, &self.unique("window")),
+            spec => self.filled(inner, spec),
+        };
+        let partition = partition_columns(groups);
         let start = build::column(START);
         default_order(&mut parts, &partition, std::slice::from_ref(&start));
         parts.select.from = build::from(derived);
@@ -71,18 +74,21 @@ impl Lowering<'_> {
         Ok(finish(list, parts.select))
     }
 
-    /// The window of a SELECT with INTERVAL.
-    pub(super) fn window(&self, windowing: &Windowing, selection: Option<&Expr>, scope: &Scope) -> Result<Window> {
+    /// The windows of a SELECT that has some. Those that are numbered change its FROM.
+    pub(super) fn window(&self, windowing: &Windowing, parts: &mut Parts<'_>, scope: &Scope) -> Result<Window> {
         check(windowing)?;
-        let key = match windowing.partition.first() {
-            Some(first) => key(scope, first)?,
-            None => key(scope, &build::column(START)).map_err(|error| match windowing.position {
-                0 => error,
-                position => error.at(position),
-            })?,
+        let key = match (&windowing.other, windowing.partition.first()) {
+            (Some(OtherWindow::Session(time, _)), _) if scope.resolve(time).is_some_and(|(_, column)| !column.time) => {
+                return Err(placed(error!(DatatypeMismatch, "SESSION takes a column of times"), time));
+            }
+            (Some(OtherWindow::Session(time, _)), _) => *time.clone(),
+            (_, Some(first)) => key(scope, first)?,
+            _ => key(scope, &build::column(START)).map_err(|error| at_clause(error, windowing))?,
         };
-        let bounds = super::range::bounds(selection, &key, scope);
-        Ok(Window { spec: self.spec(windowing), key, bounds })
+        let bounds = super::range::bounds(parts.select.selection.as_ref(), &key, scope);
+        let numbers = windowing.other.as_ref().map(|other| number(other, windowing, parts, scope, &key));
+        let numbers = numbers.transpose().map_err(|error| at_clause(error, windowing))?;
+        Ok(Window { spec: self.spec(windowing), numbers, key, bounds })
     }
 
     fn spec(&self, windowing: &Windowing) -> Spec {
@@ -92,38 +98,37 @@ impl Lowering<'_> {
             offset: text(windowing.offset),
             sliding: text(windowing.sliding.filter(|sliding| Some(*sliding) != windowing.interval)),
             zone: self.context.timezone.name(),
+            anchored: windowing.auto_offset,
         }
     }
 
-    /// The inner SELECT as a table; with FILL its name says so.
-    fn filled(
-        &mut self,
-        inner: Query,
-        windowing: &Windowing,
-        groups: usize,
-        listed: usize,
-    ) -> Result<sqlparser::ast::TableFactor> {
-        let Some(fill) = windowing.fill.as_ref().filter(|fill| fill.mode != FillMode::None) else {
-            let name = self.unique("window");
-            return Ok(build::derived(inner, &name));
-        };
-        let name = self.unique("fill");
-        let spec = self.spec(windowing);
-        self.fills.insert(
-            name.clone(),
-            FillSpec {
-                mode: fill.mode,
-                values: fill.values.iter().map(fill_value).collect::<Result<_>>()?,
-                width: spec.width,
-                offset: spec.offset,
-                sliding: spec.sliding,
-                zone: spec.zone,
-                groups,
-                listed,
-            },
-        );
-        Ok(build::derived(inner, &name))
+    /// What FILL and SURROUND say.
+    pub(super) fn fill(&self, windowing: &Windowing, groups: usize, listed: usize) -> Result<FillSpec> {
+        let Spec { width, offset, sliding, zone, anchored } = self.spec(windowing);
+        let mode = windowing.fill.as_ref().map_or(FillMode::None, |fill| fill.mode);
+        let values = windowing.fill.iter().flat_map(|fill| &fill.values);
+        let values = values.chain(windowing.surround.iter().flat_map(|(_, values)| values));
+        let values = values.map(fill_value).collect::<Result<_>>()?;
+        let surround = windowing.surround.as_ref().map(|(length, _)| length.to_string());
+        Ok(FillSpec { mode, values, width, offset, sliding, zone, groups, listed, anchored, surround, calls: 0 })
     }
+
+    /// The inner SELECT as a table whose name says that it is to be filled.
+    pub(super) fn filled(&mut self, inner: Query, spec: FillSpec) -> sqlparser::ast::TableFactor {
+        let name = self.unique("fill");
+        self.fills.insert(name.clone(), spec);
+        build::derived(inner, &name)
+    }
+}
+
+/// The error at TDengine's first clause, unless it has a place.
+pub(super) fn at_clause(error: Error, windowing: &Windowing) -> Error {
+    if windowing.position == 0 || error.fields().position.is_some() { error } else { error.at(windowing.position) }
+}
+
+/// `_p0 …`.
+pub(super) fn partition_columns(count: usize) -> Vec<Expr> {
+    (0..count).map(|n| build::column(&format!("_p{n}"))).collect()
 }
 
 /// How many partitions are wanted.
@@ -145,20 +150,15 @@ struct Spec {
     offset: String,
     sliding: String,
     zone: String,
-}
-
-impl Spec {
-    /// The arguments of a function of windows.
-    fn call(&self, time: Expr) -> Vec<Expr> {
-        let Self { width, offset, sliding, zone } = self;
-        let texts = [width, offset, sliding, zone].map(|part| build::text(part));
-        std::iter::once(time).chain(texts).collect()
-    }
+    /// Whether a window starts at the lower bound of WHERE.
+    anchored: bool,
 }
 
 /// The windows of one SELECT.
 pub(super) struct Window {
     spec: Spec,
+    /// Of all windows but INTERVAL's.
+    numbers: Option<Numbers>,
     /// The time of the rows.
     pub(super) key: Expr,
     /// What WHERE says of the key: `_qstart` and `_qend`.
@@ -167,9 +167,13 @@ pub(super) struct Window {
 
 /// The columns of the inner SELECT that aggregate.
 #[derive(Default)]
-struct Columns(Vec<Expr>);
+pub(super) struct Columns(pub(super) Vec<Expr>);
 
 impl Columns {
+    pub(super) fn named(self) -> impl Iterator<Item = (Expr, String)> {
+        self.0.into_iter().enumerate().map(|(n, column)| (column, format!("_e{n}")))
+    }
+
     fn take(&mut self, expr: Expr) -> Expr {
         let at = self.0.iter().position(|known| *known == expr).unwrap_or_else(|| {
             self.0.push(expr);
@@ -180,9 +184,24 @@ impl Columns {
 }
 
 impl Window {
-    /// The start of the row's window; with SLIDING one row per window.
+    /// The arguments of a function of windows.
+    fn call(&self, time: Expr) -> Vec<Expr> {
+        let Spec { width, offset, sliding, zone, anchored } = &self.spec;
+        let offset = if *anchored { super::range::bound(&self.bounds, true, &time) } else { build::text(offset) };
+        vec![time, build::text(width), offset, build::text(sliding), build::text(zone)]
+    }
+
+    /// What a window must satisfy to be one.
+    pub(super) fn conditions(&self) -> &[Expr] {
+        self.numbers.as_ref().map_or(&[], |numbers| &numbers.conditions)
+    }
+
+    /// The start of the row's window, or its number; where windows overlap, one row per window.
     pub(super) fn start(&self) -> Expr {
-        let args = self.spec.call(self.key.clone());
+        if let Some(numbers) = &self.numbers {
+            return numbers.number.clone();
+        }
+        let args = self.call(self.key.clone());
         if self.spec.sliding.is_empty() {
             build::call("__window_start", args)
         } else {
@@ -192,11 +211,11 @@ impl Window {
 
     /// The first tick after a window, where [`START`] is in sight.
     pub(super) fn end(&self) -> Expr {
-        build::call("__window_end", self.spec.call(build::column(START)))
+        build::call("__window_end", self.call(build::column(START)))
     }
 
     /// An expression of the list as the outer SELECT has it.
-    fn outer(&self, expr: Expr, aggregation: &mut Aggregation<'_>, columns: &mut Columns) -> Result<Expr> {
+    pub(super) fn outer(&self, expr: Expr, aggregation: &mut Aggregation<'_>, columns: &mut Columns) -> Result<Expr> {
         let pseudo = columns_in(&expr).iter().any(is_pseudo_column);
         if contains_aggregate(&expr) && !pseudo {
             let mut expr = expr;
@@ -217,13 +236,19 @@ impl Window {
 
     /// Replaces the pseudo-columns of windows where [`START`] is in sight.
     pub(super) fn pseudo_columns(&self, expr: &mut Expr) {
-        let start = build::column(START);
+        let numbered = self.numbers.is_some();
+        let start = build::column(if numbered { FIRST } else { START });
         super::range::pseudo_columns(expr, &self.bounds, &start);
         replace(expr, &|candidate| {
             Some(match window_column(candidate)?.as_str() {
                 "_wstart" => start.clone(),
+                "_wend" if numbered => build::column(LAST),
+                "_wduration" if numbered => {
+                    let ticks = build::call("__query_ticks", vec![start.clone(), build::column(LAST)]);
+                    Expr::Nested(Box::new(build::binary(ticks, BinaryOperator::Minus, build::number(1))))
+                }
                 "_wend" => self.end(),
-                "_wduration" => build::call("__window_ticks", self.spec.call(start.clone())),
+                "_wduration" => build::call("__window_ticks", self.call(start.clone())),
                 _ => return None,
             })
         });
@@ -253,12 +278,11 @@ pub(super) fn level(groups: usize) -> Select {
 /// The innermost SELECT: one row per window and partition, with these columns. Takes FROM and WHERE of `parts`.
 pub(super) fn grouped_select(
     parts: &mut Parts<'_>,
-    window: &Window,
+    start: Expr,
     groups: &[Expr],
     columns: Vec<(Expr, String)>,
     having: Option<Expr>,
 ) -> Query {
-    let start = window.start();
     let mut keys = vec![start.clone()];
     keys.extend(groups.iter().cloned());
     let mut inner = build::empty_select();
@@ -365,7 +389,7 @@ fn taken_limit(limit: &mut Option<LimitClause>) -> Option<(Option<Expr>, Option<
 
 /// What INTERVAL, its offset and SLIDING may be, as far as that does not depend on the precision.
 fn check(windowing: &Windowing) -> Result<()> {
-    let at = |error: Error| if windowing.position == 0 { error } else { error.at(windowing.position) };
+    let at = |error| at_clause(error, windowing);
     let refuse = |message: String| Err(at(error!(InvalidParameterValue, "{message}")));
     let Some(width) = windowing.interval else { return Ok(()) };
     let calendar = |d: Duration| matches!(d.unit, Unit::Month | Unit::Year);

@@ -15,20 +15,20 @@ use datafusion::arrow::datatypes::{DataType, Field};
 use datafusion::catalog::Session;
 use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
 use datafusion::common::{DFSchema, DFSchemaRef, Result, ScalarValue};
-use datafusion::execution::context::QueryPlanner;
+
 use datafusion::logical_expr::physical_planning_context::PhysicalPlanningContext;
 use datafusion::logical_expr::{
     Between, BinaryExpr, Expr, Extension, LogicalPlan, Operator, SubqueryAlias, UserDefinedLogicalNode,
     UserDefinedLogicalNodeCore,
 };
 use datafusion::physical_plan::{ColumnarValue, ExecutionPlan};
-use datafusion::physical_planner::{DefaultPhysicalPlanner, ExtensionPlanner, PhysicalPlanner};
+use datafusion::physical_planner::{ExtensionPlanner, PhysicalPlanner};
 use model::{TimeRange, error};
 
 use crate::error::to_datafusion;
 use crate::exec::fill::{FillExec, FillSpec};
 use crate::tables::filter::range_of;
-use syntax::parser::markers::FillMode;
+
 use syntax::pgvalue::unit_nanos;
 
 /// FILL over windows.
@@ -75,7 +75,7 @@ impl FillNode {
             return Err(to_datafusion(error.with_hint("add ts >= '…' AND ts < '…' to the WHERE of the same SELECT")));
         }
         let filled = input.schema().fields().len() - 1 - spec.groups;
-        if matches!(spec.mode, FillMode::Value | FillMode::ValueForced) && spec.values.len() != spec.listed {
+        if !spec.values.is_empty() && spec.values.len() != spec.listed {
             let (given, wanted) = (spec.values.len(), spec.listed);
             let error = error!(InvalidParameterValue, "FILL(VALUE) has {given} values for {wanted} columns");
             return Err(to_datafusion(error.with_hint("give one value per aggregated column of the SELECT list")));
@@ -87,13 +87,13 @@ impl FillNode {
             let field: Arc<Field> = Arc::new(field.as_ref().clone().with_nullable(nullable));
             (Option::<&datafusion::common::TableReference>::cloned(qualifier), field)
         };
-        let fields = input.schema().iter().enumerate().map(field).collect();
+        let fields = input.schema().iter().take(first + filled - 2 * spec.calls).enumerate().map(field).collect();
         let schema = Arc::new(DFSchema::new_with_metadata(fields, input.schema().metadata().clone())?);
         Ok(Self { input, spec, schema, bounds })
     }
 }
 
-/// The conjuncts of the WHERE below `plan` that compare the time of the windows with a constant.
+/// The conjuncts of the WHERE below `plan` that compare the time of the windows with a constant; of INTERP, its RANGE.
 fn bounds(plan: &LogicalPlan) -> Result<Vec<(Operator, Expr)>> {
     let mut key = None;
     let mut node = plan;
@@ -102,6 +102,13 @@ fn bounds(plan: &LogicalPlan) -> Result<Vec<(Operator, Expr)>> {
         for expr in node.expressions() {
             expr.apply(|part| {
                 if let Expr::ScalarFunction(call) = part
+                    && let ("__window_point", [_, _, Expr::ScalarFunction(first), _, _, Expr::ScalarFunction(last)]) =
+                        (call.name(), call.args.as_slice())
+                {
+                    let ends = [(Operator::GtEq, first), (Operator::LtEq, last)];
+                    found.extend(ends.into_iter().filter_map(|(op, end)| Some((op, end.args.last()?.clone()))));
+                }
+                if let Expr::ScalarFunction(call) = part
                     && matches!(call.name(), "__window_start" | "__window_starts")
                 {
                     key = call.args.first().cloned();
@@ -109,6 +116,9 @@ fn bounds(plan: &LogicalPlan) -> Result<Vec<(Operator, Expr)>> {
                 }
                 Ok(TreeNodeRecursion::Continue)
             })?;
+        }
+        if key.is_none() && !found.is_empty() {
+            return Ok(found);
         }
         if let (LogicalPlan::Filter(filter), Some(key)) = (node, &key) {
             conjuncts(&filter.predicate, key, &mut found);
@@ -195,23 +205,8 @@ impl UserDefinedLogicalNodeCore for FillNode {
     }
 }
 
-/// DataFusion's planner with our nodes.
-#[derive(Debug)]
-pub struct FillQueryPlanner;
-
-#[async_trait]
-impl QueryPlanner for FillQueryPlanner {
-    async fn create_physical_plan(
-        &self,
-        logical_plan: &LogicalPlan,
-        session: &dyn Session,
-    ) -> Result<Arc<dyn ExecutionPlan>> {
-        let planner = DefaultPhysicalPlanner::with_extension_planners(vec![Arc::new(FillPlanner)]);
-        planner.create_physical_plan(logical_plan, session).await
-    }
-}
-
-struct FillPlanner;
+/// Makes [`FillExec`] of the node.
+pub(super) struct FillPlanner;
 
 #[async_trait]
 impl ExtensionPlanner for FillPlanner {
@@ -238,12 +233,21 @@ impl ExtensionPlanner for FillPlanner {
                 ColumnarValue::Scalar(value) => value,
                 ColumnarValue::Array(array) => ScalarValue::try_from_array(&array, 0)?,
             };
-            let bound = range_of(*op, &value, unit_nanos(*unit));
+            let value =
+                if value.data_type().is_integer() { value.cast_to(schema.field(0).data_type())? } else { value };
+            let bound = match op {
+                // INTERP's first point is the tick that RANGE begins in.
+                Operator::GtEq if fill.spec.calls > 0 && !value.is_null() => {
+                    range_of(Operator::LtEq, &value, unit_nanos(*unit))
+                        .map(|until| TimeRange { min: until.max, max: i64::MAX })
+                }
+                op => range_of(*op, &value, unit_nanos(*unit)),
+            };
             range = range.intersect(bound.ok_or_else(|| {
                 to_datafusion(error!(DatatypeMismatch, "a bound of FILL's time is a {}, no time", value.data_type()))
             })?);
         }
-        let filling = fill.spec.filling(range, *unit, schema.fields())?;
+        let filling = fill.spec.filling(range, *unit, fill.schema.fields())?;
         let schema = Arc::new(fill.schema.as_arrow().clone());
         Ok(Some(Arc::new(FillExec::try_new(input, schema, filling)?)))
     }

@@ -18,7 +18,9 @@ mod filters;
 mod gather;
 mod lateral;
 mod merges;
+mod nearest;
 mod nested;
+mod origin;
 mod output;
 mod parameters;
 mod places;
@@ -34,6 +36,7 @@ pub mod template;
 mod tests;
 pub mod types;
 mod views;
+mod walks;
 
 use std::sync::Arc;
 
@@ -390,9 +393,10 @@ fn register(state: &mut datafusion::execution::context::SessionState) -> datafus
     for function in crate::functions::aggregate::all() {
         state.register_udaf(Arc::new(function))?;
     }
-    for function in crate::functions::timeseries::windows() {
+    for function in crate::functions::timeseries::windows().into_iter().chain(crate::functions::walk::all()) {
         state.register_udwf(Arc::new(function))?;
     }
+    state.register_udf(Arc::new(crate::functions::nearest::function()))?;
     crate::functions::pg::register(state)?;
     crate::functions::bounded::bound(state)
 }

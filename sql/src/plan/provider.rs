@@ -16,6 +16,7 @@ use datafusion::optimizer::simplify_expressions::ExprSimplifier;
 use sqlparser::ast;
 
 use super::coerce::EarlyCoercion;
+use crate::functions::strict::strict;
 use crate::plan::state::QueryState;
 use crate::tables::PlanContext;
 
@@ -27,6 +28,7 @@ pub(super) struct Provider<'a> {
     pub tables: &'a HashMap<String, Arc<dyn TableProvider>>,
     /// What is asked before DataFusion's own rules, and they.
     pub expr_planners: Vec<Arc<dyn ExprPlanner>>,
+    tdengine_functions: bool,
 }
 
 impl<'a> Provider<'a> {
@@ -39,7 +41,7 @@ impl<'a> Provider<'a> {
     ) -> Self {
         let early: Arc<dyn ExprPlanner> = Arc::new(EarlyCoercion(Arc::clone(context)));
         let expr_planners = std::iter::once(early).chain(state.shared().expr_planners().iter().cloned()).collect();
-        Self { state, tables, expr_planners }
+        Self { state, tables, expr_planners, tdengine_functions: context.tdengine_functions }
     }
 }
 
@@ -77,7 +79,8 @@ impl ContextProvider for Provider<'_> {
     }
 
     fn get_function_meta(&self, name: &str) -> Option<Arc<ScalarUDF>> {
-        self.state.scalar_functions().get(name).cloned()
+        let function = self.state.scalar_functions().get(name).cloned()?;
+        Some(if self.tdengine_functions && matches!(name, "greatest" | "least") { strict(function) } else { function })
     }
 
     fn get_higher_order_meta(&self, name: &str) -> Option<Arc<HigherOrderUDF>> {

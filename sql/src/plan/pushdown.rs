@@ -26,7 +26,7 @@ use model::{ColumnId, DataType, TimeRange, Value};
 use crate::exec::aggregate::{Part, VgroupAggregateExec};
 use crate::exec::scan::VgroupScanExec;
 use crate::exec::whole::WholeGroupsExec;
-use crate::functions::grid;
+use crate::functions::{grid, window};
 use crate::settings::Pushdown;
 use crate::tables::filter::closed;
 
@@ -332,10 +332,17 @@ impl Pushing<'_> {
             _ => None,
         };
         let unit: TimeUnit = self.rows.precision.unit();
+        let constants = || -> Option<Vec<ScalarValue>> {
+            args[1..].iter().map(|arg| Some(arg.downcast_ref::<Literal>()?.value().clone())).collect()
+        };
         match call.fun().name() {
             "__window_start" if of_key(args.first()?) => {
-                let windows = grid::Windows::parse(text(1)?, text(2)?, text(3)?, text(4)?, unit).ok()?;
-                windows.grid(self.rows.range)
+                window::windows_of(&constants()?, unit).ok()?.grid(self.rows.range)
+            }
+            "__window_point" if of_key(args.first()?) => {
+                let constants = constants()?;
+                let points = window::windows_of(&constants, unit).ok()?.starts(window::points_of(&constants))?;
+                Some(Windows::Starts([window::BEFORE].into_iter().chain(points).collect()))
             }
             "date_trunc" if of_key(args.get(1)?) => {
                 let width = match text(0)?.to_ascii_lowercase().as_str() {
@@ -407,6 +414,12 @@ impl Pushing<'_> {
                 };
                 let at = self.ask(picked, id);
                 vec![State::Same(at, 0), State::Same(at, 1)]
+            }
+            // The time of the first or last value.
+            "__at_first" | "__at_last" if id == ColumnId::KEY && self.output(args.get(2)?) == self.output(first) => {
+                let Output::Column(of) = self.output(&args[1])? else { return None };
+                let at = self.ask(if name == "__at_first" { Function::First } else { Function::Last }, of);
+                vec![State::Same(at, 0); 2]
             }
             _ => return None,
         })

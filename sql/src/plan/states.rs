@@ -6,19 +6,23 @@
 
 use std::sync::Arc;
 
+use async_trait::async_trait;
+use datafusion::catalog::Session;
 use datafusion::catalog::default_table_source::source_as_provider;
 use datafusion::common::config::ConfigNonZeroUsize;
 use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
-use datafusion::execution::context::SessionState;
+use datafusion::execution::context::{QueryPlanner, SessionState};
 use datafusion::execution::session_state::SessionStateBuilder;
 use datafusion::logical_expr::{Expr, LogicalPlan};
 use datafusion::optimizer::Optimizer;
 use datafusion::physical_optimizer::optimizer::PhysicalOptimizer;
+use datafusion::physical_plan::ExecutionPlan;
+use datafusion::physical_planner::{DefaultPhysicalPlanner, PhysicalPlanner};
 use datafusion::prelude::SessionConfig;
 use model::Result;
 
 use super::aside::Heeding;
-use super::{fill, filters, gather, merges, pushdown, spills};
+use super::{fill, filters, gather, merges, nearest, pushdown, spills, walks};
 use crate::catalogs::CatalogContext;
 use crate::error::from_datafusion;
 use crate::functions::pg::{SeriesOfTimes, TIMES};
@@ -58,6 +62,31 @@ const PHYSICAL_FOR_SEVERAL_TABLES: [&str; 6] = [
 /// logical rules have taken conditions as far down as they go.
 const BY_NAME: &str = "FilterPushdown";
 
+/// DataFusion's planner with our nodes.
+#[derive(Debug)]
+struct Extended {
+    /// Whether plans may have joins.
+    joins: bool,
+}
+
+#[async_trait]
+impl QueryPlanner for Extended {
+    async fn create_physical_plan(
+        &self,
+        logical_plan: &LogicalPlan,
+        session: &dyn Session,
+    ) -> datafusion::common::Result<Arc<dyn ExecutionPlan>> {
+        let planner = DefaultPhysicalPlanner::with_extension_planners(vec![
+            Arc::new(fill::FillPlanner),
+            Arc::new(nearest::NearestPlanner),
+        ]);
+        if self.joins && nearest::is_in(logical_plan)? {
+            return planner.create_physical_plan(&nearest::insert(logical_plan.clone())?, session).await;
+        }
+        planner.create_physical_plan(logical_plan, session).await
+    }
+}
+
 /// The states that queries start from.
 pub(super) struct States {
     full: Arc<SessionState>,
@@ -95,13 +124,15 @@ impl States {
             } else if let Some(second) = physical.iter().rposition(|rule| rule.name() == "ProjectionPushdown") {
                 physical.insert(second, Arc::new(filters::BareFilters));
             }
-            let logical = logical.into_iter().map(|rule| Arc::new(Heeding(rule)) as _).collect();
+            let logical = logical.into_iter().map(nearest::sparing).map(|rule| Arc::new(Heeding(rule)) as _).collect();
             physical = physical.into_iter().map(|rule| Arc::new(Heeding(rule)) as _).collect();
             physical.insert(0, Arc::new(pushdown::Pushdowns));
             physical.insert(1, Arc::new(crate::exec::grouped::GroupingSets));
             physical.push(Arc::new(merges::WholeMerges));
             physical.push(Arc::new(spills::LargeLimits::new(settings.memory_bytes)));
             if !simple {
+                physical.insert(2, Arc::new(walks::Walks));
+                physical.push(Arc::new(walks::Feeds));
                 physical.push(Arc::new(crate::exec::held::Holders));
                 physical.push(Arc::new(gather::CrossJoins));
             }
@@ -109,7 +140,7 @@ impl States {
                 .with_config(config)
                 .with_runtime_env(Arc::clone(memory.runtime()))
                 .with_default_features()
-                .with_query_planner(Arc::new(fill::FillQueryPlanner))
+                .with_query_planner(Arc::new(Extended { joins: !simple }))
                 .with_optimizer_rules(logical)
                 .with_physical_optimizer_rules(physical)
                 .build();

@@ -23,7 +23,8 @@ pub(super) struct Views(Mutex<Option<Known>>);
 struct Known {
     catalog: Weak<Catalog>,
     database: String,
-    double_division: bool,
+    /// The settings that decide types: `division` and `functions`.
+    meaning: (bool, bool),
     columns: Arc<ViewColumns>,
 }
 
@@ -33,7 +34,7 @@ impl Views {
         let known = known.as_ref().filter(|known| {
             std::ptr::eq(known.catalog.as_ptr(), Arc::as_ptr(catalog))
                 && known.database == context.database
-                && known.double_division == context.double_division
+                && known.meaning == (context.double_division, context.tdengine_functions)
         })?;
         Some(Arc::clone(&known.columns))
     }
@@ -50,7 +51,7 @@ impl Planner {
         if let Some(known) = self.views.known(catalog, context) {
             return known;
         }
-        let (database, double_division) = (context.database.clone(), context.double_division);
+        let (database, meaning) = (context.database.clone(), (context.double_division, context.tdengine_functions));
         let own = PlanContext { catalog: Arc::clone(catalog), text: Arc::from(""), ..context.as_ref().clone() };
         let own = Arc::new(own);
         let found = futures::future::join_all(views.values().map(|view| self.names_of(view, &own))).await;
@@ -63,8 +64,7 @@ impl Planner {
             }
         }
         let columns = Arc::new(columns);
-        let known =
-            Known { catalog: Arc::downgrade(catalog), database, double_division, columns: Arc::clone(&columns) };
+        let known = Known { catalog: Arc::downgrade(catalog), database, meaning, columns: Arc::clone(&columns) };
         if all {
             *self.views.0.lock() = Some(known);
         }

@@ -2,7 +2,7 @@
 
 use sqlparser::ast::helpers::attached_token::AttachedToken;
 use sqlparser::ast::{
-    BinaryOperator, CastKind, DataType, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArgumentClause,
+    BinaryOperator, CaseWhen, CastKind, DataType, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArgumentClause,
     FunctionArgumentList, FunctionArguments, GroupByExpr, Ident, ObjectName, ObjectNamePart, OrderByExpr,
     OrderByOptions, Query, Select, SelectFlavor, SelectItem, SetExpr, TableAlias, TableAliasColumnDef, TableFactor,
     TableWithJoins, Value, ValueWithSpan, Values, WildcardAdditionalOptions, WindowSpec, WindowType,
@@ -93,6 +93,32 @@ pub fn binary(left: Expr, op: BinaryOperator, right: Expr) -> Expr {
 /// All of them, None for none.
 pub fn all_of(conditions: Vec<Expr>) -> Option<Expr> {
     conditions.into_iter().reduce(|left, right| binary(left, BinaryOperator::And, right))
+}
+
+/// Any of them, None for none.
+pub fn any_of(conditions: Vec<Expr>) -> Option<Expr> {
+    conditions.into_iter().reduce(|left, right| binary(left, BinaryOperator::Or, right))
+}
+
+/// `(expr) IS NOT NULL`.
+pub fn not_null(expr: Expr) -> Expr {
+    Expr::IsNotNull(Box::new(Expr::Nested(Box::new(expr))))
+}
+
+/// `CASE WHEN condition THEN result ELSE otherwise END`.
+pub fn case(condition: Expr, result: Expr, otherwise: Expr) -> Expr {
+    Expr::Case {
+        case_token: AttachedToken::empty(),
+        end_token: AttachedToken::empty(),
+        operand: None,
+        conditions: vec![CaseWhen { condition, result }],
+        else_result: Some(Box::new(otherwise)),
+    }
+}
+
+/// Adds a condition to a clause that may have one.
+pub fn restrict(clause: &mut Option<Expr>, condition: Expr) {
+    *clause = all_of(clause.take().into_iter().chain([condition]).collect());
 }
 
 /// `expr AS name` in a list.

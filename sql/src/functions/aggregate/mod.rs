@@ -2,7 +2,8 @@
 
 mod average;
 mod distinct;
-mod moving;
+mod mode;
+pub(crate) mod moving;
 pub mod pick;
 pub mod sum;
 pub mod twa;
@@ -18,6 +19,7 @@ pub fn all() -> Vec<AggregateUDF> {
     all.extend(sum::all());
     all.extend(twa::all());
     all.extend(moving::all());
+    all.push(mode::function());
     all
 }
 

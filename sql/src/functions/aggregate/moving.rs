@@ -146,6 +146,29 @@ impl<P: Part> Queue<P> {
     }
 }
 
+/// The average of the last so many values.
+pub(crate) struct MovingAverage {
+    queue: Queue<Sum>,
+    size: usize,
+}
+
+impl MovingAverage {
+    pub(crate) fn of(size: usize) -> Self {
+        Self { queue: Queue::default(), size }
+    }
+
+    /// Takes one more in; None until there are enough.
+    pub(crate) fn with(&mut self, value: f64) -> Option<f64> {
+        self.queue.push(value);
+        if self.queue.front.len() + self.queue.back.len() < self.size {
+            return None;
+        }
+        let Sum { sum, lost, .. } = self.queue.whole();
+        self.queue.pop();
+        Some((sum + lost) / self.size as f64)
+    }
+}
+
 /// An accumulator of a frame that moves.
 struct Moving<P> {
     queue: Queue<P>,

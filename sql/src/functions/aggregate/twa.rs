@@ -3,6 +3,7 @@
 //! Points are kept until the end, because partitions bring them in any order. One point gives its own value. With INTERVAL
 //! the lines go on to the edges of the window: `__twa_points(value, key)` collects the points of one window, and
 //! `__twa(points, start, end) OVER (…)` takes the row before it and the one after it from the windows around.
+//! LEASTSQUARES and IRATE are made of such points too; IRATE keeps only the last ones.
 
 use std::sync::Arc;
 
@@ -21,18 +22,28 @@ use model::error;
 use super::{Single, passes, taken};
 use crate::error::to_datafusion;
 
-/// The function of this file.
+/// Points that IRATE gathers before it lets the older ones go.
+const RECENT_MAX: usize = 32;
+
+/// The functions of this file.
 #[must_use]
 pub fn all() -> Vec<AggregateUDF> {
-    let udf = |points| Twa { points, signature: Signature::any(2, Volatility::Immutable) };
-    vec![AggregateUDF::from(udf(false)), AggregateUDF::from(udf(true))]
+    let udf = |name| AggregateUDF::from(Twa { name, signature: Signature::any(2, Volatility::Immutable) });
+    ["twa", "__twa_points", "__leastsquares_points", "__irate_points"].map(udf).into()
 }
 
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct Twa {
-    /// Gives the points themselves: a list of keys and the bits of their values in turn.
-    points: bool,
+    /// All but `twa` give the points themselves: a list of keys and the bits of their values in turn.
+    name: &'static str,
     signature: Signature,
+}
+
+impl Twa {
+    fn points(&self) -> Points {
+        let function = self.name.trim_start_matches('_').trim_end_matches("_points");
+        Points { function, give: self.name != "twa", ..Points::default() }
+    }
 }
 
 fn list_of(data_type: DataType) -> DataType {
@@ -41,7 +52,7 @@ fn list_of(data_type: DataType) -> DataType {
 
 impl AggregateUDFImpl for Twa {
     fn name(&self) -> &'static str {
-        if self.points { "__twa_points" } else { "twa" }
+        self.name
     }
 
     fn signature(&self) -> &Signature {
@@ -49,10 +60,11 @@ impl AggregateUDFImpl for Twa {
     }
 
     fn return_type(&self, args: &[DataType]) -> Result<DataType> {
+        let Points { function, give, .. } = self.points();
         if args[0].is_numeric() && matches!(args[1], DataType::Timestamp(..)) {
-            return Ok(if self.points { list_of(DataType::Int64) } else { DataType::Float64 });
+            return Ok(if give { list_of(DataType::Int64) } else { DataType::Float64 });
         }
-        Err(to_datafusion(error!(UndefinedFunction, "twa takes a number of a time series")))
+        Err(to_datafusion(error!(UndefinedFunction, "{function} takes a number of a time series")))
     }
 
     fn state_fields(&self, args: StateFieldsArgs) -> Result<Vec<FieldRef>> {
@@ -61,7 +73,7 @@ impl AggregateUDFImpl for Twa {
     }
 
     fn accumulator(&self, _: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
-        Ok(Box::new(Single(Points { give: self.points, ..Points::default() })))
+        Ok(Box::new(Single(self.points())))
     }
 
     fn groups_accumulator_supported(&self, _: AccumulatorArgs) -> bool {
@@ -69,7 +81,7 @@ impl AggregateUDFImpl for Twa {
     }
 
     fn create_groups_accumulator(&self, _: AccumulatorArgs) -> Result<Box<dyn GroupsAccumulator>> {
-        Ok(Box::new(Points { give: self.points, ..Points::default() }))
+        Ok(Box::new(self.points()))
     }
 }
 
@@ -79,6 +91,8 @@ type Point = (i64, f64);
 /// The points of each group.
 #[derive(Debug, Default)]
 struct Points {
+    /// What the user called.
+    function: &'static str,
     /// They are the result.
     give: bool,
     groups: Vec<Vec<Point>>,
@@ -86,10 +100,14 @@ struct Points {
 }
 
 /// Sorts points by their keys, which must differ.
-fn sorted(mut points: Vec<Point>) -> Result<Vec<Point>> {
+fn sorted(function: &str, mut points: Vec<Point>) -> Result<Vec<Point>> {
     points.sort_unstable_by_key(|point| point.0);
+    if function == "irate" {
+        // The third tells whether the second has a twin.
+        points.drain(..points.len().saturating_sub(3));
+    }
     if points.windows(2).any(|pair| pair[0].0 == pair[1].0) {
-        return Err(to_datafusion(twice("twa")));
+        return Err(to_datafusion(twice(function)));
     }
     Ok(points)
 }
@@ -142,11 +160,11 @@ pub(crate) fn points_of(list: &ArrayRef) -> Vec<Point> {
     pairs.chunks_exact(2).map(|pair| (pair[0], f64::from_bits(pair[1].cast_unsigned()))).collect()
 }
 
-fn given(groups: Vec<Vec<Point>>) -> Result<ArrayRef> {
+fn given(function: &str, groups: Vec<Vec<Point>>) -> Result<ArrayRef> {
     let mut ends = vec![0_i32];
     let mut flat: Vec<i64> = Vec::new();
     for group in groups {
-        flat.extend(sorted(group)?.into_iter().flat_map(|(key, value)| [key, value.to_bits().cast_signed()]));
+        flat.extend(sorted(function, group)?.into_iter().flat_map(|(key, value)| [key, value.to_bits().cast_signed()]));
         let end = i32::try_from(flat.len());
         ends.push(end.map_err(|_| to_datafusion(error!(OutOfMemory, "twa holds too many points")))?);
     }
@@ -188,8 +206,13 @@ impl GroupsAccumulator for Points {
         let keys = keys.as_primitive::<Int64Type>();
         for (row, group) in groups.iter().enumerate() {
             if numbers.is_valid(row) && keys.is_valid(row) && passes(filter, row) {
-                self.groups[*group].push((keys.value(row), numbers.value(row)));
+                let points = &mut self.groups[*group];
+                points.push((keys.value(row), numbers.value(row)));
                 self.held += 1;
+                if points.len() == RECENT_MAX && self.function == "irate" {
+                    points.sort_unstable_by_key(|point| point.0);
+                    self.held -= points.drain(..RECENT_MAX - 3).len();
+                }
             }
         }
         Ok(())
@@ -216,9 +239,9 @@ impl GroupsAccumulator for Points {
         let groups = taken(&mut self.groups, emit);
         self.held -= groups.iter().map(Vec::len).sum::<usize>();
         if self.give {
-            return given(groups);
+            return given(self.function, groups);
         }
-        let values = groups.into_iter().map(|group| Ok(average(&sorted(group)?)));
+        let values = groups.into_iter().map(|group| Ok(average(&sorted(self.function, group)?)));
         Ok(Arc::new(values.collect::<Result<Float64Array>>()?))
     }
 

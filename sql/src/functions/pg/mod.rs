@@ -9,6 +9,7 @@ pub(crate) mod any;
 mod arrays;
 mod coalesce;
 mod convert;
+mod dialect;
 mod endless;
 mod extract;
 mod format;
@@ -29,6 +30,7 @@ pub mod scalar;
 pub(crate) mod series;
 mod similar;
 mod sleep;
+mod summaries;
 mod tdengine;
 #[cfg(test)]
 mod tests;
@@ -77,6 +79,8 @@ fn all() -> Vec<ScalarUDF> {
         math::functions(),
         numeric::functions(),
         tdengine::functions(),
+        dialect::functions(),
+        summaries::functions(),
         series::functions(),
         sleep::functions(),
         precision::functions(),

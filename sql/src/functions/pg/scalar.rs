@@ -3,7 +3,7 @@
 //!
 //! Parameters are described by one letter each: `t` text, `i` int8, `f` float8, `b` bool, `z` timestamptz (microseconds),
 //! `s` timestamp without zone (microseconds), `d` date (days), `a` anything, shown as PostgreSQL's text, `o` the same
-//! with oids as numbers. What follows `?`
+//! with oids as numbers, `k` as `z` or ticks, which the planner makes a time. What follows `?`
 //! may be missing; `*` at the end repeats the last one.
 
 use std::sync::Arc;
@@ -219,6 +219,7 @@ fn wanted(letter: char, given: &DataType) -> Option<DataType> {
         'f' => given.is_numeric(),
         'b' => *given == DataType::Boolean,
         'z' | 's' | 'd' => given.is_temporal(),
+        'k' => given.is_temporal() || given.is_integer(),
         _ => true,
     };
     (fits || text).then(|| parameter_type(letter, given))
@@ -230,7 +231,7 @@ fn parameter_type(letter: char, given: &DataType) -> DataType {
         'i' => DataType::Int64,
         'f' => DataType::Float64,
         'b' => DataType::Boolean,
-        'z' => DataType::Timestamp(TimeUnit::Microsecond, Some(Arc::from("UTC"))),
+        'z' | 'k' => DataType::Timestamp(TimeUnit::Microsecond, Some(Arc::from("UTC"))),
         's' => DataType::Timestamp(TimeUnit::Microsecond, None),
         'd' => DataType::Date32,
         _ if *given == DataType::Null => DataType::Utf8,
@@ -247,7 +248,7 @@ fn read(call: &Call<'_>, letter: char, array: &ArrayRef, field: &Field, row: usi
         'i' => Cell::Int(array.as_primitive::<Int64Type>().value(row)),
         'f' => Cell::Float(array.as_primitive::<Float64Type>().value(row)),
         'b' => Cell::Bool(array.as_boolean().value(row)),
-        'z' | 's' => Cell::Int(array.as_primitive::<TimestampMicrosecondType>().value(row)),
+        'z' | 'k' | 's' => Cell::Int(array.as_primitive::<TimestampMicrosecondType>().value(row)),
         'o' if array.data_type().is_integer() => {
             let number = arrow::compute::cast(&array.slice(row, 1), &DataType::Int64)?;
             Cell::Text(number.as_primitive::<Int64Type>().value(0).to_string())

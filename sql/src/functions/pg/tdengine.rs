@@ -1,6 +1,7 @@
 //! TDengine's scalar functions that PostgreSQL and DataFusion lack.
 
 use std::fmt::Write as _;
+use std::hash::{DefaultHasher, Hasher};
 use std::sync::Arc;
 
 use arrow::array::{Array, ArrayRef, AsArray, Int64Array};
@@ -21,7 +22,7 @@ use syntax::pgvalue::TimeZone;
 /// Every function of this file.
 pub(super) fn functions() -> Vec<ScalarUDF> {
     let scalars = vec![
-        Scalar::new("to_iso8601", "z?t", PgType::TEXT, |call, args| {
+        Scalar::new("to_iso8601", "k?t", PgType::TEXT, |call, args| {
             let zone = match args.get(1) {
                 Some(name) => TimeZone::parse(&offset_name(text(name)?)).map_err(external)?,
                 None => call.zone()?,
@@ -29,14 +30,14 @@ pub(super) fn functions() -> Vec<ScalarUDF> {
             Ok(iso8601(zone, int(&args[0])?)?.into())
         }),
         Scalar::new("to_unixtimestamp", "z?i", PgType::INT8, |_, args| Ok((int(&args[0])?.div_euclid(1000)).into())),
-        Scalar::new("weekday", "z", PgType::INT8, |call, args| {
+        Scalar::new("weekday", "k", PgType::INT8, |call, args| {
             Ok(day(call, &args[0])?.weekday().num_days_from_monday().into())
         }),
-        Scalar::new("dayofweek", "z", PgType::INT8, |call, args| {
+        Scalar::new("dayofweek", "k", PgType::INT8, |call, args| {
             Ok((day(call, &args[0])?.weekday().num_days_from_sunday() + 1).into())
         }),
-        Scalar::new("weekofyear", "z", PgType::INT8, |call, args| Ok(week(day(call, &args[0])?, 3).into())),
-        Scalar::new("week", "z?i", PgType::INT8, |call, args| {
+        Scalar::new("weekofyear", "k", PgType::INT8, |call, args| Ok(week(day(call, &args[0])?, 3).into())),
+        Scalar::new("week", "k?i", PgType::INT8, |call, args| {
             let mode = args.get(1).map(int).transpose()?.unwrap_or(0);
             match mode {
                 0..=7 => Ok(week(day(call, &args[0])?, mode).into()),
@@ -44,6 +45,13 @@ pub(super) fn functions() -> Vec<ScalarUDF> {
             }
         }),
         Scalar::new("to_base64", "t", PgType::TEXT, |_, args| Ok(base64(text(&args[0])?.as_bytes()).into())),
+        Scalar::new("crc32", "a", PgType::INT8, |_, args| Ok(Cell::Int(crc32(text(&args[0])?.as_bytes()).into()))),
+        Scalar::new("__char", "i*", PgType::TEXT, |_, args| characters(args)).lenient(),
+        Scalar::new("__rand", "i?z", PgType::FLOAT8, |_, args| {
+            let mut hasher = DefaultHasher::new();
+            args.iter().try_for_each(|arg| int(arg).map(|number| hasher.write_i64(number)))?;
+            Ok(Cell::Float((hasher.finish() >> 11) as f64 / (1_u64 << 53) as f64))
+        }),
     ];
     let wholes = vec![
         Whole::udf("timediff", difference_type, timediff),
@@ -111,6 +119,20 @@ fn week(date: NaiveDate, mode: i64) -> i64 {
         return 1;
     }
     (today - this) / 7 + 1
+}
+
+/// Each number is its bytes, the highest first; NULL is none.
+fn characters(numbers: &[Cell]) -> Result<Cell> {
+    let bytes = |number: i64| number.to_be_bytes().into_iter().skip_while(|byte| *byte == 0);
+    match String::from_utf8(numbers.iter().flat_map(int).flat_map(bytes).collect()) {
+        Ok(text) if !text.contains('\0') => Ok(text.into()),
+        _ => Err(external(model::error!(CharacterNotInRepertoire, "the bytes of char() are no text in UTF-8"))),
+    }
+}
+
+fn crc32(bytes: &[u8]) -> u32 {
+    let bit = |sum: u32, _| (sum >> 1) ^ (0xedb8_8320 * (sum & 1));
+    !bytes.iter().fold(!0, |sum, byte| (0..8).fold(sum ^ u32::from(*byte), bit))
 }
 
 fn base64(bytes: &[u8]) -> String {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use datafusion::arrow::datatypes::{DataType, Field, TimeUnit};
 use datafusion::common::{Result, ScalarValue};
-use datafusion::logical_expr::expr::Placeholder;
+use datafusion::logical_expr::expr::{Placeholder, ScalarFunction};
 use datafusion::logical_expr::{Cast, Expr};
 use model::error;
 
@@ -60,16 +60,56 @@ impl Rewriter<'_> {
         Ok(self.of_time(Cast { expr: cast.expr, field: cast.field }))
     }
 
+    /// That of the current database.
+    pub(super) fn precision(&self) -> model::Precision {
+        let database = self.context.catalog.database(&self.context.database);
+        database.map_or_else(Default::default, |database| database.options.precision)
+    }
+
+    fn of_ticks(&self, ticks: Expr) -> Expr {
+        cast_to(cast_to(ticks, DataType::Int64), model::DataType::Timestamp.arrow(self.precision()))
+    }
+
+    /// In TDengine a length of time is a number of ticks, so `now - ts > 1h` compares numbers.
+    pub(super) fn length_in_ticks(&self, beside: &Typed, length: &Expr) -> Option<Expr> {
+        let ScalarValue::IntervalMonthDayNano(Some(length)) = length.as_literal()? else { return None };
+        let nanos = i64::from(length.days).checked_mul(86_400_000_000_000)?.checked_add(length.nanoseconds)?;
+        let tick = self.precision().nanos_per_tick();
+        let fits =
+            self.context.tdengine_functions && beside.arrow.is_integer() && length.months == 0 && nanos % tick == 0;
+        fits.then(|| Expr::Literal((nanos / tick).into(), None))
+    }
+
+    /// TDengine's functions of times take ticks too, and its casts give them.
+    pub(super) fn ticks_as_times(&self, mut call: ScalarFunction) -> ScalarFunction {
+        // Only a column has a precision of its own.
+        if matches!(call.name(), "__wrapped" | "__double")
+            && let Some(time) = call.args.first_mut().filter(|time| !matches!(time, Expr::Column(_)))
+            && let Some(DataType::Timestamp(TimeUnit::Microsecond, zone)) = self.type_of(time)
+            && self.precision().unit() != TimeUnit::Microsecond
+        {
+            *time = cast_to(std::mem::take(time), DataType::Timestamp(self.precision().unit(), zone));
+        }
+        let times = match call.name() {
+            "timediff" => 2,
+            "to_iso8601" | "timetruncate" | "week" | "weekday" | "weekofyear" | "dayofweek" => 1,
+            _ => 0,
+        };
+        for arg in call.args.iter_mut().take(times) {
+            if self.type_of(arg).is_some_and(|of| of.is_integer()) {
+                *arg = self.of_ticks(std::mem::take(arg));
+            }
+        }
+        call
+    }
+
     /// Casts between instants and wall clocks go through the session's zone.
     fn of_time(&self, cast: Cast) -> Expr {
         let to = cast.field.data_type().clone();
         let from = self.type_of(&cast.expr);
         if matches!(to, DataType::Timestamp(..)) && from.as_ref().is_some_and(DataType::is_integer) {
             // A number is ticks of the database, as where it is inserted.
-            let database = self.context.catalog.database(&self.context.database);
-            let precision = database.map_or_else(Default::default, |database| database.options.precision);
-            let ticks = cast_to(*cast.expr, DataType::Int64);
-            let instant = cast_to(ticks, model::DataType::Timestamp.arrow(precision));
+            let instant = self.of_ticks(*cast.expr);
             return self.of_time(Cast { expr: Box::new(instant), field: cast.field });
         }
         if let DataType::Timestamp(_, Some(_)) = &to {

@@ -201,7 +201,7 @@ impl Rewriter<'_> {
                 Expr::Negative(inner) => Transformed::yes(self.negative(*inner)?),
                 Expr::Literal(value, metadata) => number(value, metadata),
                 Expr::Cast(cast) => Transformed::yes(self.cast(cast)?),
-                Expr::ScalarFunction(call) => Transformed::yes(self.call(call)?),
+                Expr::ScalarFunction(call) => Transformed::yes(self.call(self.ticks_as_times(call))?),
                 // DataFusion thinks that it always has a row.
                 Expr::ScalarSubquery(query) if never_null(&query) => {
                     let query = vec![Expr::ScalarSubquery(query)];

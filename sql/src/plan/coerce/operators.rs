@@ -114,6 +114,11 @@ impl Rewriter<'_> {
                 let done = if text { self.concatenation(left, right)? } else { self.arithmetic(left, op, right)? };
                 Ok(chain::flat(done, is_lasting_operator, |expr| self.type_of(expr)))
             }
+            _ if is_comparison(op)
+                && let Some(ticks) = self.length_in_ticks(&left_type, &right) =>
+            {
+                Ok(binary(left, op, ticks))
+            }
             _ if is_comparison(op) => self.comparison((left, left_type), op, (right, right_type)),
             RegexMatch | RegexIMatch | RegexNotMatch | RegexNotIMatch => {
                 let insensitive = matches!(op, RegexIMatch | RegexNotIMatch);
@@ -332,6 +337,15 @@ impl Rewriter<'_> {
         if op == Operator::Minus && moment(&left_arrow) && moment(&right_arrow) {
             let to = common("", &[left_type.clone(), right_type.clone()]).map_err(|(error, _)| to_datafusion(error))?;
             let (left, right) = (self.converted(left, &left_type, &to)?, self.converted(right, &right_type, &to)?);
+            if self.context.tdengine_functions
+                && let DataType::Timestamp(_, zone) = &to.arrow
+            {
+                // Literals have no precision of their own.
+                let same = left_arrow == right_arrow && left.any_column_refs() && right.any_column_refs();
+                let time = if same { left_arrow } else { DataType::Timestamp(self.precision().unit(), zone.clone()) };
+                let ticks = |expr| cast_to(cast_to(expr, time.clone()), DataType::Int64);
+                return Ok(binary(ticks(left), op, ticks(right)));
+            }
             return Ok(call(difference(), vec![left, right]));
         }
         let known = |of: &Typed| !matches!(category(of.pg), 'U' | 'A');

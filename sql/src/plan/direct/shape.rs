@@ -286,7 +286,7 @@ fn table(factor: &TableFactor) -> Option<(&ObjectName, String)> {
 #[expect(clippy::option_option, reason = "None: something else is there")]
 fn interval(windowing: &Windowing) -> Option<Option<Duration>> {
     let (interval, position) = (windowing.interval, windowing.position);
-    let only = Windowing { interval, position, ..Windowing::default() };
+    let only = Windowing { interval, position, windows: interval.is_some().into(), ..Windowing::default() };
     (*windowing == only && interval.is_none_or(|width| width.count > 0)).then_some(interval)
 }
 

@@ -348,7 +348,7 @@ fn operator_ahead(parser: &Parser) -> Option<BinaryOperator> {
         () => return None,
     };
     let operand = match &operand.token {
-        Token::SingleQuotedString(_) | Token::DoubleQuotedString(_) | Token::Placeholder(_) | Token::LParen => true,
+        Token::SingleQuotedString(_) | Token::Placeholder(_) | Token::LParen => true,
         Token::Word(next) => next.quote_style.is_some() || next.keyword == Keyword::NoKeyword,
         _ => false,
     };

@@ -13,7 +13,12 @@
 //! | `EVENT_WINDOW START WITH a END WITH b` | `__event_window(a, b)` |
 //! | `COUNT_WINDOW(10, 2)` | `__count_window(10, 2)` |
 //! | `RANGE(a, b)`, `EVERY(1s)` | `__range(a, b)`, `__every('1s')` |
+//! | `EXTEND(1)`, `ZEROTH_STATE(v)` | `__extend(1)`, `__zeroth_state(v)` |
+//! | `TRUE_FOR(5s OR COUNT 3)` | `__true_for('5s', 3, 'or')`, NULL for what was not given |
+//! | `SURROUND(1m, 0)` | `__surround('1m', 0)` |
 //! | `SELECT TAGS …` | `__tags()` |
+//!
+//! ASOF and WINDOW joins are outer joins with a marker in ON: [`Nearest`].
 //!
 //! The planner starts at [`Markers::take`]. A duration literal in an expression (`now() - 1d`) is no marker: it is
 //! an ordinary `INTERVAL '1 day'`, see [`duration_of`].
@@ -37,6 +42,11 @@ pub(crate) mod name {
     pub(crate) const RANGE: &str = "__range";
     pub(crate) const EVERY: &str = "__every";
     pub(crate) const TAGS: &str = "__tags";
+    pub(crate) const EXTEND: &str = "__extend";
+    pub(crate) const ZEROTH_STATE: &str = "__zeroth_state";
+    pub(crate) const TRUE_FOR: &str = "__true_for";
+    pub(crate) const SURROUND: &str = "__surround";
+    pub(crate) const JOIN: &str = "__join";
 }
 
 /// A length of time as TDengine writes it: `10s`, `1n`, or bare ticks of the database's precision.
@@ -248,6 +258,68 @@ pub enum OtherWindow {
     Count(Vec<Expr>),
 }
 
+/// TRUE_FOR: what a window must have at least.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TrueFor {
+    /// Its length.
+    pub length: Option<Duration>,
+    /// Its rows.
+    pub rows: Option<u64>,
+    /// Whether one of both is enough.
+    pub either: bool,
+}
+
+/// How a join by time was written.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Spelling {
+    /// ASOF with LEFT, RIGHT or MATCH_CONDITION.
+    Outer,
+    /// ASOF alone: an inner join if it compares times.
+    Bare,
+    /// WINDOW.
+    Window,
+}
+
+/// An ASOF or WINDOW join: `__join(spelling, limit, from, to, condition, time, shared …)` in ON, NULL for what was not given.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Nearest {
+    /// How it was written.
+    pub spelling: Spelling,
+    /// JLIMIT.
+    pub limit: Option<u64>,
+    /// The ends of WINDOW_OFFSET; TOLERANCE to both sides.
+    pub within: Option<(Duration, Duration)>,
+    /// MATCH_CONDITION and ON.
+    pub condition: Option<Expr>,
+    /// The time, where it is the last name of USING.
+    pub time: Option<Ident>,
+    /// Columns of one name that are equal.
+    pub shared: Vec<Ident>,
+}
+
+impl Nearest {
+    /// What the condition of a join says, if it is the marker.
+    #[must_use]
+    pub fn of(on: &Expr) -> Option<Self> {
+        let (name::JOIN, arguments) = call_of(on)? else { return None };
+        let [spelling, limit, from, to, condition, time, shared @ ..] = arguments.as_slice() else { return None };
+        let duration = |expr| Duration::parse(text_of(expr)?);
+        let ident = |expr: &&Expr| if let Expr::Identifier(ident) = expr { Some(ident.clone()) } else { None };
+        Some(Self {
+            spelling: match text_of(spelling)? {
+                "window" => Spelling::Window,
+                "bare" => Spelling::Bare,
+                _ => Spelling::Outer,
+            },
+            limit: number_of(limit),
+            within: duration(from).zip(duration(to)),
+            condition: (!matches!(condition, Expr::Value(_))).then(|| (*condition).clone()),
+            time: ident(time),
+            shared: shared.iter().map(ident).collect::<Option<_>>()?,
+        })
+    }
+}
+
 /// TDengine's clauses of one SELECT.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Windowing {
@@ -269,10 +341,20 @@ pub struct Windowing {
     pub soffset: Option<u64>,
     /// SESSION, STATE_WINDOW, EVENT_WINDOW, COUNT_WINDOW.
     pub other: Option<OtherWindow>,
+    /// `EXTEND(this)`.
+    pub extend: Option<u64>,
+    /// `ZEROTH_STATE(these)`.
+    pub zeroth: Vec<Expr>,
+    /// `TRUE_FOR(…)`.
+    pub true_for: Option<TrueFor>,
+    /// `SURROUND(how far FILL looks, values where it finds nothing)`.
+    pub surround: Option<(Duration, Vec<Expr>)>,
     /// `RANGE(from[, to])`.
     pub range: Option<(Expr, Option<Expr>)>,
     /// `EVERY(this)`.
     pub every: Option<Duration>,
+    /// How many windows and RANGEs were written.
+    pub windows: u8,
     /// `SELECT TAGS`.
     pub tags: bool,
     /// Where the first of these clauses stands in the statement: characters, starting at 1; 0 if unknown.
@@ -314,6 +396,39 @@ impl Windowing {
         keys.iter().all(|key| windowing.absorb(key).is_some()).then_some(windowing)
     }
 
+    /// Whether rows are put into windows, of whatever kind.
+    #[must_use]
+    pub fn has_window(&self) -> bool {
+        self.interval.is_some() || self.other.is_some()
+    }
+
+    /// Every expression of these clauses.
+    pub fn expressions(&mut self) -> Vec<&mut Expr> {
+        let mut all: Vec<&mut Expr> = self.partition.iter_mut().chain(&mut self.zeroth).collect();
+        match &mut self.other {
+            Some(OtherWindow::Session(time, _)) => all.push(time),
+            Some(OtherWindow::State(exprs) | OtherWindow::Count(exprs)) => all.extend(exprs),
+            Some(OtherWindow::Event(start, end)) => all.extend([start.as_mut(), end.as_mut()]),
+            None => {}
+        }
+        if let Some((from, to)) = &mut self.range {
+            all.push(from);
+            all.extend(to);
+        }
+        all
+    }
+
+    /// A number behind the first state is the older form, `STATE_WINDOW(state, extend, zeroth)`.
+    fn states(&mut self, arguments: &[&Expr]) {
+        let mut states: Vec<Expr> = arguments.iter().copied().cloned().collect();
+        if let Some(extend) = states.get(1).and_then(number_of) {
+            self.extend = Some(extend);
+            self.zeroth = states.split_off(2);
+            states.pop();
+        }
+        self.other = Some(OtherWindow::State(states));
+    }
+
     /// Takes one marker in; None (and no change) if `key` is none.
     fn absorb(&mut self, key: &Expr) -> Option<()> {
         let (name, arguments) = call_of(key)?;
@@ -339,8 +454,20 @@ impl Windowing {
                 let tolerance = Duration::parse(text_of(argument(1)?)?)?;
                 self.other = Some(OtherWindow::Session(Box::new(argument(0)?.clone()), tolerance));
             }
-            name::STATE_WINDOW => self.other = Some(OtherWindow::State(arguments.into_iter().cloned().collect())),
-            name::COUNT_WINDOW => self.other = Some(OtherWindow::Count(arguments.into_iter().cloned().collect())),
+            name::STATE_WINDOW => self.states(&arguments),
+            name::EXTEND => self.extend = number_of(argument(0)?),
+            name::ZEROTH_STATE => self.zeroth = arguments.into_iter().cloned().collect(),
+            name::TRUE_FOR => {
+                let (length, rows) = (text_of(argument(0)?).and_then(Duration::parse), number_of(argument(1)?));
+                self.true_for = Some(TrueFor { length, rows, either: text_of(argument(2)?) == Some("or") });
+            }
+            name::SURROUND => {
+                let reach = Duration::parse(text_of(argument(0)?)?)?;
+                self.surround = Some((reach, arguments.into_iter().skip(1).cloned().collect()));
+            }
+            name::COUNT_WINDOW if !arguments.is_empty() => {
+                self.other = Some(OtherWindow::Count(arguments.into_iter().cloned().collect()))
+            }
             name::EVENT_WINDOW => {
                 let (start, end) = (argument(0)?.clone(), argument(1)?.clone());
                 self.other = Some(OtherWindow::Event(Box::new(start), Box::new(end)));
@@ -350,6 +477,9 @@ impl Windowing {
             name::TAGS => self.tags = true,
             _ => return None,
         }
+        let windows =
+            [name::INTERVAL, name::SESSION, name::STATE_WINDOW, name::EVENT_WINDOW, name::COUNT_WINDOW, name::RANGE];
+        self.windows = self.windows.saturating_add(windows.contains(&name).into());
         let position = position_of(key);
         if self.position == 0 || position < self.position {
             self.position = position;

@@ -4,6 +4,9 @@
 //! after its FROM, up to the end of the level or the next set operation. `OVER (PARTITION BY …)` is a level without a
 //! SELECT and stays as it is. Start reading at [`rewrite`]; what is made is said in [`super::markers`].
 
+mod joins;
+mod options;
+
 use model::{Result, error};
 use sqlparser::keywords::Keyword;
 use sqlparser::tokenizer::{Span, Token, TokenWithSpan};
@@ -11,6 +14,7 @@ use sqlparser::tokenizer::{Span, Token, TokenWithSpan};
 use super::context::is_word;
 use super::cursor::near;
 use super::markers::{self, Duration, FillMode, name};
+use crate::functions::Function;
 
 /// Words that can start a clause; a statement without any of them is left alone.
 const WORDS: &[&str] = &[
@@ -27,6 +31,12 @@ const WORDS: &[&str] = &[
     "SLIMIT",
     "SOFFSET",
     "TAGS",
+    "EXTEND",
+    "ZEROTH_STATE",
+    "TRUE_FOR",
+    "SURROUND",
+    "EXTERNAL_WINDOW",
+    "ANOMALY_WINDOW",
 ];
 
 /// Rewrites all SELECTs of a statement.
@@ -35,28 +45,28 @@ const WORDS: &[&str] = &[
 ///
 /// 42601 where a clause is malformed.
 pub(crate) fn rewrite(text: &str, mut tokens: Vec<TokenWithSpan>) -> Result<Vec<TokenWithSpan>> {
-    top_is_a_function(&mut tokens);
+    functions_are_no_keywords(&mut tokens);
     let mut tokens = spell_tables(tokens);
     rows_without_columns(&mut tokens);
     let select = tokens.iter().any(|token| keyword(token) == Keyword::SELECT);
     if !select || !tokens.iter().any(|token| WORDS.iter().any(|word| is_word(token, word))) {
-        return Ok(tokens);
+        return joins::rewrite(text, tokens);
     }
     let pass = Pass { text, closes: closes(&tokens), tokens: &tokens };
     let mut out = Vec::with_capacity(tokens.len() + 16);
     pass.emit(0, tokens.len(), &mut out)?;
-    Ok(out)
+    joins::rewrite(text, out)
 }
 
 /// `SELECT top(v, 3)`: the stock grammar would read another dialect's `SELECT TOP (n)`.
-fn top_is_a_function(tokens: &mut [TokenWithSpan]) {
+fn functions_are_no_keywords(tokens: &mut [TokenWithSpan]) {
     for at in 1..tokens.len().saturating_sub(1) {
         let before = matches!(keyword(&tokens[at - 1]), Keyword::SELECT | Keyword::DISTINCT | Keyword::ALL);
         let call = tokens[at + 1].token == Token::LParen;
         if before
             && call
-            && keyword(&tokens[at]) == Keyword::TOP
             && let Token::Word(word) = &mut tokens[at].token
+            && Function::named(&word.value.to_ascii_lowercase()).is_some_and(Function::gives_rows)
         {
             word.keyword = Keyword::NoKeyword;
         }
@@ -327,7 +337,7 @@ impl Pass<'_> {
         match keyword(&self.tokens[at]) {
             Keyword::HAVING | Keyword::QUALIFY | Keyword::LIMIT | Keyword::OFFSET | Keyword::FETCH => true,
             Keyword::ORDER => self.word(at + 1, "BY"),
-            Keyword::WINDOW => self.operand_ended(at),
+            Keyword::WINDOW => self.operand_ended(at) && !self.word(at + 1, "JOIN"),
             Keyword::FOR => ["UPDATE", "SHARE", "NO", "KEY"].iter().any(|word| self.word(at + 1, word)),
             _ => false,
         }
@@ -345,7 +355,7 @@ impl Pass<'_> {
                 !EXPECT_OPERAND.iter().any(|expect| word.value.eq_ignore_ascii_case(expect))
             }
             Some(Token::Word(_) | Token::RParen | Token::RBracket | Token::Number(..) | Token::Placeholder(_)) => true,
-            Some(Token::SingleQuotedString(_) | Token::DoubleQuotedString(_)) => true,
+            Some(Token::SingleQuotedString(_)) => true,
             _ => false,
         }
     }
@@ -353,7 +363,9 @@ impl Pass<'_> {
     /// The clause that starts at `at`: takes its call in and gives the index past it.
     fn clause(&self, at: usize, select: &mut Select) -> Result<Option<usize>> {
         let Some(word) = WORDS.iter().find(|word| self.word(at, word)).copied() else { return Ok(None) };
-        if !self.operand_ended(at) {
+        // Without a clause before it such a word is a table's alias.
+        let option = options::WORDS.contains(&word);
+        if !self.operand_ended(at) || option && (select.calls.is_empty() || !self.opens(at + 1)) {
             return Ok(None);
         }
         let span = self.tokens[at].span;
@@ -405,7 +417,7 @@ impl Pass<'_> {
                 let texts = [self.duration(first)?, offset, sliding];
                 (markers::call(name::INTERVAL, texts.into_iter().map(|text| string(text, span)).collect(), span), end)
             }
-            "FILL" => (self.fill(&arguments, close, span)?, close + 1),
+            "FILL" => (self.fill(&arguments, close, span, select.words.contains(&"RANGE"))?, close + 1),
             "SESSION" => {
                 let (column, tolerance) = self.one_or_two(&arguments, close)?;
                 let Some(tolerance) = tolerance else { return self.unexpected(close) };
@@ -418,13 +430,20 @@ impl Pass<'_> {
             }
             "STATE_WINDOW" => (markers::call(name::STATE_WINDOW, collect(whole())?, span), close + 1),
             "COUNT_WINDOW" => (markers::call(name::COUNT_WINDOW, collect(whole())?, span), close + 1),
-            _ => (markers::call(name::RANGE, collect(whole())?, span), close + 1),
+            "RANGE" => (self.range(&arguments, span, select)?, close + 1),
+            _ => (self.option(word, &arguments, span)?, close + 1),
         };
         select.calls.push(call);
         Ok(end)
     }
 
-    fn fill(&self, arguments: &[(usize, usize)], close: usize, span: Span) -> Result<Vec<TokenWithSpan>> {
+    fn fill(
+        &self,
+        arguments: &[(usize, usize)],
+        close: usize,
+        span: Span,
+        of_points: bool,
+    ) -> Result<Vec<TokenWithSpan>> {
         let Some(&(from, to)) = arguments.first() else { return self.unexpected(close) };
         let mode = match self.token(from).map(|token| &token.token) {
             Some(Token::Word(word)) if word.quote_style.is_none() && to == from + 1 => word.value.to_ascii_lowercase(),
@@ -432,7 +451,8 @@ impl Pass<'_> {
         };
         let Some(known) = FillMode::of(&mode) else { return self.unexpected(from) };
         let takes_values = matches!(known, FillMode::Value | FillMode::ValueForced);
-        if takes_values != (arguments.len() > 1) {
+        let may = of_points && matches!(known, FillMode::Prev | FillMode::Next | FillMode::Near);
+        if !may && takes_values != (arguments.len() > 1) {
             return self.unexpected(if takes_values { close } else { arguments[1].0 });
         }
         let mut all = vec![string(mode, span)];
@@ -465,17 +485,21 @@ impl Pass<'_> {
         Ok(last)
     }
 
-    /// `SLIMIT n [SOFFSET m]`, `SLIMIT m, n`, `SOFFSET m`.
-    fn slices(&self, at: usize, limit: bool, select: &mut Select) -> Result<usize> {
-        let number = |at: usize| match self.token(at) {
+    /// The whole number at `at`.
+    fn number(&self, at: usize) -> Result<TokenWithSpan> {
+        match self.token(at) {
             Some(token) if matches!(&token.token, Token::Number(digits, _) if digits.parse::<u64>().is_ok()) => {
                 Ok(token.clone())
             }
             _ => self.unexpected(at),
-        };
-        let first = number(at + 1)?;
+        }
+    }
+
+    /// `SLIMIT n [SOFFSET m]`, `SLIMIT m, n`, `SOFFSET m`.
+    fn slices(&self, at: usize, limit: bool, select: &mut Select) -> Result<usize> {
+        let first = self.number(at + 1)?;
         if limit && self.token(at + 2).is_some_and(|token| token.token == Token::Comma) {
-            select.slices = [Some(number(at + 3)?), Some(first)];
+            select.slices = [Some(self.number(at + 3)?), Some(first)];
             return Ok(at + 4);
         }
         let slot = &mut select.slices[usize::from(!limit)];
@@ -557,9 +581,7 @@ impl Pass<'_> {
     fn duration(&self, (from, to): (usize, usize)) -> Result<String> {
         let text = match self.tokens.get(from..to) {
             Some([one]) => match &one.token {
-                Token::Number(text, _) | Token::SingleQuotedString(text) | Token::DoubleQuotedString(text) => {
-                    text.clone()
-                }
+                Token::Number(text, _) | Token::SingleQuotedString(text) => text.clone(),
                 _ => return self.unexpected(from),
             },
             Some([number, unit]) if number.span.end == unit.span.start => {
@@ -582,6 +604,10 @@ impl Pass<'_> {
 
 fn string(text: String, span: Span) -> Vec<TokenWithSpan> {
     vec![TokenWithSpan { token: Token::SingleQuotedString(text), span }]
+}
+
+fn null(span: Span) -> Vec<TokenWithSpan> {
+    vec![TokenWithSpan { token: Token::make_word("NULL", None), span }]
 }
 
 fn collect(arguments: Vec<Result<Vec<TokenWithSpan>>>) -> Result<Vec<Vec<TokenWithSpan>>> {

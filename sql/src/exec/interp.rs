@@ -1,0 +1,113 @@
+//! INTERP: the value at each point of a grid, from the first and the last sample between each point and the next.
+//!
+//! Rows have the point, the partition, time and value of the first sample of each call, and then the same of the last ones.
+//! What comes of them has time and value of each call once: the time is that of the sample that was taken.
+
+use std::sync::Arc;
+
+use arrow::array::{Array, ArrayRef, BooleanArray, Float64Array, Int64Array, RecordBatch, UInt32Array, new_null_array};
+use arrow::compute::{cast, filter_record_batch, interleave, take_arrays};
+use arrow::datatypes::{Float64Type, Int64Type, SchemaRef};
+use datafusion::common::{Result, ScalarValue};
+
+use super::fill::Filling;
+use crate::functions::numbers;
+use syntax::parser::markers::FillMode;
+
+/// The arrays that a result is taken from.
+const FIRSTS: usize = 0;
+const LASTS: usize = 1;
+const VALUE: usize = 2;
+const LINES: usize = 3;
+
+#[derive(Clone, Copy)]
+struct Sample {
+    time: i64,
+    /// Array and row.
+    place: (usize, usize),
+}
+
+/// What a point gets.
+#[derive(Clone, Copy)]
+enum Found {
+    Nothing,
+    Value,
+    Sample(Sample),
+    Line(Sample, Sample),
+}
+
+/// The points of one partition, without those at which no call has found anything.
+pub(super) fn points(filling: &Filling, rows: &RecordBatch, grid: &[i64], schema: &SchemaRef) -> Result<RecordBatch> {
+    let mut columns = vec![cast(&Int64Array::from(grid.to_vec()), schema.field(0).data_type())?];
+    columns.extend(take_arrays(&rows.columns()[1..=filling.groups], &UInt32Array::from_value(0, grid.len()), None)?);
+    let (firsts, lasts) = rows.columns()[columns.len()..].split_at(2 * filling.values.len());
+    let mut kept = vec![false; grid.len()];
+    for ((firsts, lasts), value) in firsts.chunks(2).zip(lasts.chunks(2)).zip(&filling.values) {
+        let (mut ahead, mut behind) =
+            (samples(&firsts[0], FIRSTS)?.into_iter().peekable(), samples(&lasts[0], LASTS)?.into_iter().peekable());
+        let mut before = None;
+        let found = grid.iter().map(|point| {
+            while ahead.next_if(|sample| sample.time < *point).is_some() {}
+            before = std::iter::from_fn(|| behind.next_if(|sample| sample.time < *point)).last().or(before);
+            find(filling, *point, before, ahead.peek().copied())
+        });
+        let found: Vec<Found> = found.collect();
+        kept.iter_mut().zip(&found).for_each(|(kept, found)| *kept |= !matches!(found, Found::Nothing));
+        let times = found.iter().map(|found| if let Found::Sample(sample) = found { Some(sample.time) } else { None });
+        columns.push(cast(&times.collect::<Int64Array>(), firsts[0].data_type())?);
+        columns.push(values(&found, grid, [&firsts[1], &lasts[1]], value, filling.mode)?);
+    }
+    Ok(filter_record_batch(&RecordBatch::try_new(Arc::clone(schema), columns)?, &BooleanArray::from(kept))?)
+}
+
+fn samples(times: &ArrayRef, array: usize) -> Result<Vec<Sample>> {
+    let times = numbers::<Int64Type>(times)?;
+    let samples = times.iter().enumerate().filter_map(|(row, time)| Some(Sample { time: time?, place: (array, row) }));
+    Ok(samples.collect())
+}
+
+fn find(filling: &Filling, point: i64, before: Option<Sample>, next: Option<Sample>) -> Found {
+    let sample = match filling.mode {
+        _ if next.is_some_and(|next| next.time == point) => next,
+        FillMode::None => None,
+        FillMode::Prev => before,
+        FillMode::Next => next,
+        FillMode::Near => before.into_iter().chain(next).min_by_key(|sample| sample.time.abs_diff(point)),
+        FillMode::Linear => return before.zip(next).map_or(Found::Nothing, |(before, next)| Found::Line(before, next)),
+        _ => return Found::Value,
+    };
+    match sample.filter(|sample| filling.reaches(point, sample.time)) {
+        Some(sample) => Found::Sample(sample),
+        None if filling.surround.is_some() => Found::Value,
+        None => Found::Nothing,
+    }
+}
+
+/// `value` is NULL wherever a point can get nothing.
+fn values(
+    found: &[Found],
+    grid: &[i64],
+    samples: [&ArrayRef; 2],
+    value: &ScalarValue,
+    mode: FillMode,
+) -> Result<ArrayRef> {
+    let of = samples[FIRSTS].data_type();
+    let lines = if mode == FillMode::Linear && of.is_numeric() {
+        let doubles = [numbers::<Float64Type>(samples[FIRSTS])?, numbers::<Float64Type>(samples[LASTS])?];
+        let at = |(array, row): (usize, usize)| doubles[array].is_valid(row).then(|| doubles[array].value(row));
+        let line = |(found, point): (&Found, &i64)| {
+            let Found::Line(from, to) = found else { return None };
+            let (low, high) = (at(from.place)?, at(to.place)?);
+            Some(low + (high - low) * point.abs_diff(from.time) as f64 / to.time.abs_diff(from.time) as f64)
+        };
+        cast(&found.iter().zip(grid).map(line).collect::<Float64Array>(), of)?
+    } else {
+        new_null_array(of, grid.len())
+    };
+    let places = found.iter().enumerate().map(|(point, found)| match found {
+        Found::Nothing | Found::Value => (VALUE, 0),
+        Found::Sample(sample) => sample.place,
+        Found::Line(..) => (LINES, point),
+    });
+    Ok(interleave(&[samples[FIRSTS], samples[LASTS], &value.to_array()?, &lines], &places.collect::<Vec<_>>())?)
+}

@@ -1,0 +1,173 @@
+//! ASOF and WINDOW joins: each row of the kept side with the rows of the other whose time is near its own.
+//!
+//! Both sides come sorted by keys and time or are put in that order ([`sort`]), and [`merge`] goes through each once.
+
+mod merge;
+mod sort;
+
+use std::fmt;
+use std::sync::Arc;
+
+use arrow::array::{Int64Array, RecordBatch};
+use arrow::datatypes::SchemaRef;
+use datafusion::common::Result;
+use datafusion::common::tree_node::TreeNodeRecursion;
+use datafusion::execution::TaskContext;
+use datafusion::physical_expr::{Distribution, EquivalenceProperties, LexOrdering, OrderingRequirements, PhysicalExpr};
+use datafusion::physical_plan::distribution_requirements::InputDistributionRequirements;
+use datafusion::physical_plan::execution_plan::{Boundedness, EmissionType};
+use datafusion::physical_plan::metrics::{ExecutionPlanMetricsSet, MetricsSet, SpillMetrics};
+use datafusion::physical_plan::sorts::sort::SortExec;
+use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
+use datafusion::physical_plan::{
+    DisplayAs, DisplayFormatType, ExecutionPlan, ExecutionPlanProperties, PlanProperties, SendableRecordBatchStream,
+    apply_expression_roots,
+};
+
+use super::runs::ascending;
+use crate::functions::numbers;
+use merge::Merge;
+
+/// Which rows are partners of a row.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Reach {
+    /// The least and the most ticks from its time to theirs; None for no bound.
+    pub(crate) from: Option<i64>,
+    pub(crate) to: Option<i64>,
+    /// How many at most.
+    pub(crate) limit: usize,
+    /// Whether these are the newest ones, else the oldest.
+    pub(crate) newest: bool,
+}
+
+impl Reach {
+    /// The oldest time of a partner.
+    pub(crate) fn first(&self, time: i64) -> i64 {
+        self.from.map_or(i64::MIN, |from| time.saturating_add(from))
+    }
+
+    /// The newest one.
+    pub(crate) fn last(&self, time: i64) -> i64 {
+        self.to.map_or(i64::MAX, |to| time.saturating_add(to))
+    }
+}
+
+/// One side of the join.
+#[derive(Clone, Debug)]
+pub(crate) struct Side {
+    pub(crate) input: Arc<dyn ExecutionPlan>,
+    pub(crate) keys: Vec<Arc<dyn PhysicalExpr>>,
+    pub(crate) time: Arc<dyn PhysicalExpr>,
+    /// Whether the join sorts its rows itself.
+    pub(crate) sorts: bool,
+}
+
+impl Side {
+    fn times(&self, batch: &RecordBatch) -> Result<Int64Array> {
+        numbers(&self.time.evaluate(batch)?.into_array(batch.num_rows())?)
+    }
+
+    fn order(&self) -> Option<LexOrdering> {
+        LexOrdering::new(self.keys.iter().chain([&self.time]).map(ascending))
+    }
+}
+
+/// The operator: the columns of the kept side, then those of the other.
+#[derive(Debug)]
+pub(crate) struct NearestExec {
+    sides: [Side; 2],
+    reach: Reach,
+    properties: Arc<PlanProperties>,
+    metrics: ExecutionPlanMetricsSet,
+}
+
+impl NearestExec {
+    pub(crate) fn new(sides: [Side; 2], reach: Reach, schema: SchemaRef) -> Self {
+        let order = EquivalenceProperties::new_with_orderings(schema, sides[0].order());
+        let partitions = sides[0].input.output_partitioning().clone();
+        let properties = PlanProperties::new(order, partitions, EmissionType::Incremental, Boundedness::Bounded);
+        Self { sides, reach, properties: Arc::new(properties), metrics: ExecutionPlanMetricsSet::new() }
+    }
+
+    /// The same join with its own sort in the place of those that DataFusion has put below it.
+    pub(crate) fn sorting(&self) -> Self {
+        let sides = self.sides.clone().map(|side| match side.input.downcast_ref::<SortExec>() {
+            Some(sort) if sort.fetch().is_none() => Side { input: Arc::clone(sort.input()), sorts: true, ..side },
+            _ => side,
+        });
+        Self::new(sides, self.reach, self.schema())
+    }
+
+    /// One partition of a side, in order.
+    fn rows(&self, side: &Side, at: usize, context: &Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
+        let rows = side.input.execute(at, Arc::clone(context))?;
+        Ok(if side.sorts { sort::sorted(rows, side, context, SpillMetrics::new(&self.metrics, at)) } else { rows })
+    }
+}
+
+impl DisplayAs for NearestExec {
+    fn fmt_as(&self, _: DisplayFormatType, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Reach { from, to, limit, newest } = self.reach;
+        let end = |end: Option<i64>, none: &str| end.map_or_else(|| none.to_owned(), |ticks| ticks.to_string());
+        write!(f, "NearestExec: within=[{}, {}]", end(from, "-∞"), end(to, "∞"))?;
+        if self.sides.iter().any(|side| side.sorts) {
+            f.write_str(", sorting")?;
+        }
+        if limit < usize::MAX {
+            write!(f, ", {}={limit}", if newest { "newest" } else { "oldest" })?;
+        }
+        Ok(())
+    }
+}
+
+impl ExecutionPlan for NearestExec {
+    fn name(&self) -> &'static str {
+        "NearestExec"
+    }
+
+    fn properties(&self) -> &Arc<PlanProperties> {
+        &self.properties
+    }
+
+    fn children(&self) -> Vec<&Arc<dyn ExecutionPlan>> {
+        self.sides.iter().map(|side| &side.input).collect()
+    }
+
+    fn input_distribution_requirements(&self) -> InputDistributionRequirements {
+        if self.sides[0].keys.is_empty() {
+            return InputDistributionRequirements::new(vec![Distribution::SinglePartition; 2]);
+        }
+        InputDistributionRequirements::co_partitioned(
+            self.sides.iter().map(|side| Distribution::KeyPartitioned(side.keys.clone())).collect(),
+        )
+    }
+
+    fn required_input_ordering(&self) -> Vec<Option<OrderingRequirements>> {
+        self.sides.iter().map(|side| side.order().filter(|_| !side.sorts).map(OrderingRequirements::from)).collect()
+    }
+
+    fn apply_expressions(
+        &self,
+        f: &mut dyn FnMut(&Arc<dyn PhysicalExpr>) -> Result<TreeNodeRecursion>,
+    ) -> Result<TreeNodeRecursion> {
+        apply_expression_roots(self.sides.iter().flat_map(|side| side.keys.iter().chain([&side.time])), f)
+    }
+
+    fn with_new_children(self: Arc<Self>, children: Vec<Arc<dyn ExecutionPlan>>) -> Result<Arc<dyn ExecutionPlan>> {
+        let mut sides = self.sides.clone();
+        sides.iter_mut().zip(children).for_each(|(side, input)| side.input = input);
+        Ok(Arc::new(Self::new(sides, self.reach, self.schema())))
+    }
+
+    fn metrics(&self) -> Option<MetricsSet> {
+        Some(self.metrics.clone_inner())
+    }
+
+    fn execute(&self, at: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
+        let merge = Merge::new(self, at, &context)?;
+        let batches = futures::stream::try_unfold(merge, |mut merge| async move {
+            Ok(merge.next().await?.map(|batch| (batch, merge)))
+        });
+        Ok(Box::pin(RecordBatchStreamAdapter::new(self.schema(), batches)))
+    }
+}

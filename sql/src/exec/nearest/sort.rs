@@ -1,0 +1,201 @@
+//! A natural merge sort by keys and time. Rows of a table come in order, so it compares stretches of rows where DataFusion's sort
+//! compares each row. Start reading at [`Sorter::sort`].
+
+use std::cmp::{Ordering, Reverse};
+use std::collections::{BinaryHeap, HashMap, VecDeque};
+use std::ops::Range;
+use std::sync::Arc;
+
+use arrow::array::{Array, Int64Array, RecordBatch};
+use arrow::compute::interleave_record_batch;
+use datafusion::common::Result;
+use datafusion::execution::memory_pool::{MemoryConsumer, MemoryReservation};
+use datafusion::execution::{SpillFile, TaskContext};
+use datafusion::physical_plan::metrics::SpillMetrics;
+use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
+use datafusion::physical_plan::{SendableRecordBatchStream, SpillManager};
+use futures::{TryFutureExt, TryStreamExt};
+use model::scan::cell_bytes;
+
+use super::Side;
+use crate::exec::runs::runs;
+
+/// Bytes of a batch in a temporary file, about: a merge holds one of each file.
+const BATCH_BYTES: usize = 128 << 10;
+
+/// The rows of one partition of a side, sorted.
+pub(super) fn sorted(
+    rows: SendableRecordBatchStream,
+    side: &Side,
+    context: &TaskContext,
+    metrics: SpillMetrics,
+) -> SendableRecordBatchStream {
+    let schema = rows.schema();
+    let sorter = Sorter {
+        side: side.clone(),
+        heap: BinaryHeap::new(),
+        readers: Vec::new(),
+        files: VecDeque::new(),
+        files_max: context.runtime_env().disk_manager.max_spill_merge_fan_in().max(2),
+        spills: SpillManager::new(context.runtime_env(), metrics, Arc::clone(&schema)),
+        reserved: MemoryConsumer::new("the sort of a join").with_can_spill(true).register(context.memory_pool()),
+        rows_max: context.session_config().batch_size(),
+    };
+    let batches = sorter.sort(rows).map_ok(|sorter| {
+        futures::stream::try_unfold(sorter, |mut sorter| async move {
+            Ok(sorter.next().await?.map(|batch| (batch, sorter)))
+        })
+    });
+    Box::pin(RecordBatchStreamAdapter::new(schema, batches.try_flatten_stream()))
+}
+
+struct Timed {
+    batch: RecordBatch,
+    times: Int64Array,
+}
+
+impl Timed {
+    /// NULL is the latest.
+    fn time(&self, row: usize) -> (bool, i64) {
+        if self.times.is_null(row) { (true, 0) } else { (false, self.times.value(row)) }
+    }
+}
+
+/// Rows of one key whose times ascend.
+struct Stretch {
+    key: Box<[u8]>,
+    /// That of the first one.
+    time: (bool, i64),
+    of: Arc<Timed>,
+    rows: Range<usize>,
+    /// The reader whose batch ends with them.
+    ends: Option<usize>,
+}
+
+impl Ord for Stretch {
+    fn cmp(&self, other: &Self) -> Ordering {
+        (&self.key, self.time).cmp(&(&other.key, other.time))
+    }
+}
+
+impl PartialOrd for Stretch {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl PartialEq for Stretch {
+    fn eq(&self, other: &Self) -> bool {
+        self.cmp(other).is_eq()
+    }
+}
+
+impl Eq for Stretch {}
+
+struct Sorter {
+    side: Side,
+    /// What is being merged: stretches in memory, and the files that more come from.
+    heap: BinaryHeap<Reverse<Stretch>>,
+    readers: Vec<SendableRecordBatchStream>,
+    /// Sorted files that wait, and how many are merged at once.
+    files: VecDeque<Arc<dyn SpillFile>>,
+    files_max: usize,
+    spills: SpillManager,
+    reserved: MemoryReservation,
+    rows_max: usize,
+}
+
+impl Sorter {
+    /// Reads all rows, and merges files until one more merge gives them in order.
+    async fn sort(mut self, mut rows: SendableRecordBatchStream) -> Result<Self> {
+        while let Some(batch) = rows.try_next().await? {
+            let Some(width) = cell_bytes(&batch).checked_div(batch.num_rows()) else { continue };
+            self.rows_max = self.rows_max.min(BATCH_BYTES.div_ceil(width.max(1)));
+            let bytes = self.push(batch, None)?;
+            if self.reserved.try_grow(bytes).is_err() {
+                self.spill().await?;
+            }
+        }
+        while !self.files.is_empty() {
+            self.spill().await?;
+            // No more is written again than leaves one full merge.
+            let beyond = self.files.len().saturating_sub(self.files_max);
+            let count = if beyond == 0 { self.files.len() } else { self.files_max.min(beyond + 1) };
+            let readers = self.files.drain(..count).map(|file| self.spills.read_spill_as_stream_unbuffered(file, None));
+            self.readers = readers.collect::<Result<_>>()?;
+            self.reserved.grow(count * BATCH_BYTES);
+            for reader in 0..count {
+                self.read(reader).await?;
+            }
+        }
+        Ok(self)
+    }
+
+    /// Takes a batch into the merge; the bytes that this holds.
+    fn push(&mut self, batch: RecordBatch, reader: Option<usize>) -> Result<usize> {
+        let mut bytes = cell_bytes(&batch);
+        let of = Arc::new(Timed { times: self.side.times(&batch)?, batch });
+        for run in runs(&self.side.keys, &of.batch)? {
+            let falls = (run.rows.start + 1..run.rows.end).filter(|row| of.time(*row) < of.time(row - 1));
+            let mut start = run.rows.start;
+            for end in falls.chain([run.rows.end]) {
+                let (key, ends) = (run.key.clone(), reader.filter(|_| end == of.batch.num_rows()));
+                bytes += size_of::<Stretch>() + key.len();
+                self.heap.push(Reverse(Stretch {
+                    key,
+                    time: of.time(start),
+                    of: Arc::clone(&of),
+                    rows: start..end,
+                    ends,
+                }));
+                start = end;
+            }
+        }
+        Ok(bytes)
+    }
+
+    async fn read(&mut self, reader: usize) -> Result<()> {
+        if let Some(batch) = self.readers[reader].try_next().await? {
+            self.push(batch, Some(reader))?;
+        }
+        Ok(())
+    }
+
+    /// Ends the merge in a file.
+    async fn spill(&mut self) -> Result<()> {
+        let mut file = self.spills.create_in_progress_file("the sort of a join")?;
+        while let Some(batch) = self.next().await? {
+            file.append_batch(&batch)?;
+        }
+        self.files.extend(file.finish()?);
+        self.reserved.free();
+        Ok(())
+    }
+
+    /// The next rows of the merge.
+    async fn next(&mut self) -> Result<Option<RecordBatch>> {
+        tokio::task::coop::consume_budget().await;
+        let (mut used, mut numbers, mut places) = (Vec::new(), HashMap::new(), Vec::with_capacity(self.rows_max));
+        while places.len() < self.rows_max
+            && let Some(Reverse(mut least)) = self.heap.pop()
+        {
+            let number = *numbers.entry(Arc::as_ptr(&least.of).addr()).or_insert_with(|| {
+                used.push(Arc::clone(&least.of));
+                used.len() - 1
+            });
+            let until = self.heap.peek().filter(|next| next.0.key == least.key).map(|next| next.0.time);
+            let mut rows = least.rows.start..least.rows.end.min(least.rows.start + self.rows_max - places.len());
+            rows.end = until.and_then(|until| rows.clone().find(|row| least.of.time(*row) > until)).unwrap_or(rows.end);
+            least.rows.start = rows.end;
+            places.extend(rows.map(|row| (number, row)));
+            if !least.rows.is_empty() {
+                least.time = least.of.time(least.rows.start);
+                self.heap.push(Reverse(least));
+            } else if let Some(reader) = least.ends {
+                self.read(reader).await?;
+            }
+        }
+        let batches: Vec<&RecordBatch> = used.iter().map(|of| &of.batch).collect();
+        Ok((!places.is_empty()).then(|| interleave_record_batch(&batches, &places)).transpose()?)
+    }
+}

@@ -1,0 +1,96 @@
+//! `mode(x)`: the commonest value that is not NULL. Of several it is the least, so that answers repeat.
+
+use std::cmp::Ordering;
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use arrow::array::{ArrayRef, AsArray};
+use arrow::datatypes::{DataType, Field, FieldRef, Int64Type};
+use datafusion::common::{Result, ScalarValue};
+use datafusion::logical_expr::function::{AccumulatorArgs, StateFieldsArgs};
+use datafusion::logical_expr::utils::format_state_name;
+use datafusion::logical_expr::{Accumulator, AggregateUDF, AggregateUDFImpl, Signature, Volatility};
+
+pub(super) fn function() -> AggregateUDF {
+    AggregateUDF::from(Mode(Signature::any(1, Volatility::Immutable)))
+}
+
+#[derive(Debug, PartialEq, Eq, Hash)]
+struct Mode(Signature);
+
+impl AggregateUDFImpl for Mode {
+    fn name(&self) -> &'static str {
+        "mode"
+    }
+
+    fn signature(&self) -> &Signature {
+        &self.0
+    }
+
+    fn return_type(&self, args: &[DataType]) -> Result<DataType> {
+        Ok(args[0].clone())
+    }
+
+    fn state_fields(&self, args: StateFieldsArgs) -> Result<Vec<FieldRef>> {
+        let list =
+            |name, of| Arc::new(Field::new(format_state_name(args.name, name), DataType::new_list(of, true), true));
+        Ok(vec![list("values", args.return_type().clone()), list("counts", DataType::Int64)])
+    }
+
+    fn accumulator(&self, args: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
+        Ok(Box::new(Counts { of: args.return_type().clone(), counts: HashMap::new(), bytes: 0 }))
+    }
+}
+
+#[derive(Debug)]
+struct Counts {
+    of: DataType,
+    counts: HashMap<ScalarValue, i64>,
+    /// What the values hold outside the map.
+    bytes: usize,
+}
+
+impl Counts {
+    fn add(&mut self, values: &ArrayRef, counts: impl Iterator<Item = i64>) -> Result<()> {
+        for (row, count) in (0..values.len()).zip(counts).filter(|(row, _)| values.is_valid(*row)) {
+            let entry = self.counts.entry(ScalarValue::try_from_array(values, row)?.compacted());
+            *entry.or_insert_with_key(|value| {
+                self.bytes += value.size() - size_of_val(value);
+                0
+            }) += count;
+        }
+        Ok(())
+    }
+}
+
+impl Accumulator for Counts {
+    fn update_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
+        self.add(&values[0], std::iter::repeat(1))
+    }
+
+    fn merge_batch(&mut self, states: &[ArrayRef]) -> Result<()> {
+        let lists = |at: usize| states[at].as_list::<i32>().iter().flatten();
+        for (values, counts) in lists(0).zip(lists(1)) {
+            self.add(&values, counts.as_primitive::<Int64Type>().values().iter().copied())?;
+        }
+        Ok(())
+    }
+
+    fn state(&mut self) -> Result<Vec<ScalarValue>> {
+        let (values, counts): (Vec<_>, Vec<_>) =
+            self.counts.drain().map(|(value, count)| (value, count.into())).unzip();
+        let list = |cells: &[ScalarValue], of| ScalarValue::List(ScalarValue::new_list_nullable(cells, of));
+        Ok(vec![list(&values, &self.of), list(&counts, &DataType::Int64)])
+    }
+
+    fn evaluate(&mut self) -> Result<ScalarValue> {
+        let best = self.counts.iter().max_by(|(one, times), (other, others)| {
+            times.cmp(others).then_with(|| other.partial_cmp(one).unwrap_or(Ordering::Equal))
+        });
+        best.map_or_else(|| ScalarValue::try_from(&self.of), |(value, _)| Ok(value.clone()))
+    }
+
+    fn size(&self) -> usize {
+        size_of_val(self) + self.bytes + self.counts.capacity() * size_of::<(ScalarValue, i64)>()
+    }
+}

@@ -1,0 +1,111 @@
+//! TDengine's meaning of names that PostgreSQL has too. `lower::dialect` calls these in their place.
+
+use std::sync::Arc;
+
+use arrow::array::{ArrayRef, AsArray, BooleanArray, Float64Array, Int64Array};
+use arrow::compute::{cast, nullif};
+use arrow::datatypes::{DataType, Field, FieldRef, Float64Type, Int64Type, UInt64Type};
+use datafusion::common::{Result, plan_err};
+use datafusion::logical_expr::ScalarUDF;
+
+use super::scalar::{Cell, Scalar, bool, float, int, text};
+use super::whole::Whole;
+use crate::functions::numbers;
+use syntax::pgtype::PgType;
+
+/// Every function of this file.
+pub(super) fn functions() -> Vec<ScalarUDF> {
+    let scalars = [
+        Scalar::new("__log", "f?f", PgType::FLOAT8, |_, args| {
+            let of = float(&args[0])?;
+            Ok(finite(match args.get(1).map(float).transpose()? {
+                Some(10.0) => of.log10(),
+                Some(base) if base > 0.0 => of.log2() / base.log2(),
+                Some(_) => f64::NAN,
+                None => of.ln(),
+            }))
+        }),
+        Scalar::new("__sqrt", "f", PgType::FLOAT8, |_, args| Ok(finite(float(&args[0])?.sqrt()))),
+        Scalar::new("__substr", "ti?i", PgType::TEXT, |_, args| {
+            let count = args.get(2).map_or(Ok(i64::MAX), int)?;
+            Ok(part(text(&args[0])?, int(&args[1])?, count).unwrap_or_default().into())
+        }),
+        Scalar::new("__trim", "ttbb", PgType::TEXT, |_, args| {
+            let (rest, part) = (text(&args[0])?, text(&args[1])?);
+            let rest = if bool(&args[2]) { rest.trim_start_matches(part) } else { rest };
+            Ok(if bool(&args[3]) { rest.trim_end_matches(part) } else { rest }.to_owned().into())
+        }),
+    ];
+    let wholes = [
+        Whole::udf(
+            "__double",
+            |args| of_value(args, 1, DataType::Float64),
+            |_, args, _, _| Ok(Arc::new(doubles(&args[0])?)),
+        ),
+        Whole::udf("__wrapped", |args| of_value(args, 3, DataType::Int64), |_, args, _, _| wrapped(args)),
+        // A list, or NULL if a member of it is.
+        Whole::udf("__complete", list_type, |_, args, _, _| {
+            let lacks = args[0].as_list::<i32>().iter().map(|list| list.map(|list| list.logical_null_count() > 0));
+            Ok(nullif(&args[0], &lacks.collect::<BooleanArray>())?)
+        }),
+    ];
+    scalars.into_iter().map(Scalar::udf).chain(wholes).collect()
+}
+
+fn finite(value: f64) -> Cell {
+    if value.is_finite() { Cell::Float(value) } else { Cell::Null }
+}
+
+fn part(text: &str, from: i64, count: i64) -> Option<String> {
+    let before = if from < 0 { text.chars().count() as i64 + from } else { from - 1 };
+    Some(text.chars().skip(usize::try_from(before).ok()?).take(usize::try_from(count).ok()?).collect())
+}
+
+fn of_value(args: &[FieldRef], count: usize, returns: DataType) -> Result<FieldRef> {
+    if args.len() != count || args[0].data_type().is_nested() {
+        return plan_err!("only a number, a text, a truth value or a time is cast to a number");
+    }
+    Ok(Arc::new(Field::new("cast", returns, true)))
+}
+
+fn list_type(args: &[FieldRef]) -> Result<FieldRef> {
+    match args {
+        [list] if matches!(list.data_type(), DataType::List(_)) => {
+            Ok(Arc::new(list.as_ref().clone().with_nullable(true)))
+        }
+        _ => plan_err!("the function takes a list"),
+    }
+}
+
+/// The number that each text begins with, or 0.
+fn leading<T: std::str::FromStr + Default, A: FromIterator<Option<T>>>(texts: &ArrayRef) -> Result<A> {
+    /// No double needs more.
+    const LENGTH_MAX: usize = 400;
+    let read = |text: &str| {
+        let text = text.trim_start();
+        let length = text.bytes().take(LENGTH_MAX).take_while(|byte| b"+-.eE0123456789".contains(byte)).count();
+        (1..=length).rev().find_map(|end| text[..end].parse().ok()).unwrap_or_default()
+    };
+    Ok(cast(texts, &DataType::Utf8)?.as_string::<i32>().iter().map(|text| text.map(read)).collect())
+}
+
+fn doubles(values: &ArrayRef) -> Result<Float64Array> {
+    if values.data_type().is_string() { leading::<f64, _>(values) } else { numbers(values) }
+}
+
+/// `(value, least, greatest)`: its whole part, wrapped into that range, whose length is a power of two.
+fn wrapped(args: &[ArrayRef]) -> Result<ArrayRef> {
+    let wholes: Int64Array = match args[0].data_type() {
+        of if of.is_string() => {
+            let wide: Vec<Option<i128>> = leading(&args[0])?;
+            wide.into_iter().map(|value| value.map(|value| value as i64)).collect()
+        }
+        of if of.is_floating() => numbers::<Float64Type>(&args[0])?.unary(|value| value as i64),
+        DataType::UInt64 => numbers::<UInt64Type>(&args[0])?.unary(u64::cast_signed),
+        _ => numbers(&args[0])?,
+    };
+    let [least, greatest] = [1, 2].map(|at| numbers::<Int64Type>(&args[at]).map(|ends| ends.iter().next().flatten()));
+    let (least, greatest) = (least?.unwrap_or(i64::MIN), greatest?.unwrap_or(i64::MAX));
+    let mask = greatest.wrapping_sub(least);
+    Ok(Arc::new(wholes.unary::<_, Int64Type>(|value| (value.wrapping_sub(least) & mask).wrapping_add(least))))
+}

@@ -1,0 +1,96 @@
+//! The last steps of TDengine's aggregates, over what other aggregates have gathered; and the windows of a counted row.
+
+use std::sync::Arc;
+
+use arrow::array::{ArrayRef, AsArray, Float64Array, Int64Array, ListArray, StringArray};
+use arrow::buffer::OffsetBuffer;
+use arrow::datatypes::{DataType, Field, FieldRef, Float64Type, Int64Type};
+use datafusion::common::{Result, plan_err};
+use datafusion::logical_expr::ScalarUDF;
+
+use super::scalar::{Scalar, float};
+use super::time::moments;
+use super::whole::Whole;
+use crate::functions::aggregate::twa::points_of;
+use crate::functions::grid::COUNTED_PER_ROW_MAX;
+use crate::functions::numbers;
+use syntax::pgtype::PgType;
+
+/// Every function of this file.
+pub(super) fn functions() -> Vec<ScalarUDF> {
+    vec![
+        Scalar::new("__percentiles", "f*", PgType::TEXT, |_, args| {
+            let shown = args.iter().map(|arg| Ok(format!("{:.6}", float(arg)?))).collect::<Result<Vec<_>>>()?;
+            Ok(format!("[{}]", shown.join(", ")).into())
+        })
+        .udf(),
+        Whole::udf(
+            "__irate",
+            |args| of_points(args, 2, DataType::Float64),
+            |call, args, _, _| {
+                let per_second = moments(call, &args[1])?.per_second as f64;
+                Ok(Arc::new(groups(&args[0]).map(|points| rate(&points, per_second)).collect::<Float64Array>()))
+            },
+        ),
+        Whole::udf(
+            "__leastsquares",
+            |args| of_points(args, 3, DataType::Utf8),
+            |_, args, _, _| {
+                let (starts, steps) = (numbers::<Float64Type>(&args[1])?, numbers::<Float64Type>(&args[2])?);
+                let all = groups(&args[0]).zip(&starts).zip(&steps);
+                Ok(Arc::new(all.map(|((points, start), step)| line(&points, start?, step?)).collect::<StringArray>()))
+            },
+        ),
+        Whole::udf("__count_windows", windows_type, |_, args, _, _| windows(args)),
+    ]
+}
+
+fn list() -> DataType {
+    DataType::new_list(DataType::Int64, true)
+}
+
+fn of_points(args: &[FieldRef], count: usize, returns: DataType) -> Result<FieldRef> {
+    if args.len() != count || *args[0].data_type() != list() {
+        return plan_err!("the function takes the points of a time series");
+    }
+    Ok(Arc::new(Field::new("summary", returns, true)))
+}
+
+fn groups(lists: &ArrayRef) -> impl Iterator<Item = Vec<(i64, f64)>> {
+    lists.as_list::<i32>().iter().map(|list| list.as_ref().map(points_of).unwrap_or_default())
+}
+
+/// A counter that falls has begun anew.
+fn rate(points: &[(i64, f64)], per_second: f64) -> Option<f64> {
+    let [.., (then, before), (time, now)] = *points else { return points.first().map(|_| 0.0) };
+    Some(if now < before { now } else { now - before } * per_second / time.abs_diff(then) as f64)
+}
+
+/// None where no one line is the best. The spelling is TDengine's.
+fn line(points: &[(i64, f64)], start: f64, step: f64) -> Option<String> {
+    let count = points.len() as f64;
+    let (middle, mean) = ((count - 1.0) / 2.0, points.iter().map(|point| point.1).sum::<f64>() / count);
+    let products: f64 = points.iter().enumerate().map(|(at, point)| (at as f64 - middle) * (point.1 - mean)).sum();
+    let slope = products / (count * (count * count - 1.0) / 12.0) / step;
+    let intercept = mean - slope * (start + middle * step);
+    slope.is_finite().then(|| format!("{{slop:{slope:.6}, intercept:{intercept:.6}}}"))
+}
+
+fn windows_type(args: &[FieldRef]) -> Result<FieldRef> {
+    let [_, _, _] = args else { return plan_err!("the function takes a row, a size and a step") };
+    Ok(Arc::new(Field::new("windows", list(), true)))
+}
+
+/// `(row, size, step)`: the numbers of the windows that a row is in, where one begins every `step` rows.
+fn windows(args: &[ArrayRef]) -> Result<ArrayRef> {
+    let [rows, sizes, steps] = [0, 1, 2].map(|at| numbers::<Int64Type>(&args[at]));
+    let (rows, sizes, steps) = (rows?, sizes?, steps?);
+    let each = (0..rows.len()).map(|at| {
+        let (row, step) = (rows.value(at), steps.value(at).max(1));
+        let first = row.saturating_sub(sizes.value(at)).div_euclid(step).saturating_add(1).max(0);
+        (first..=row / step).take(COUNTED_PER_ROW_MAX)
+    });
+    let offsets = OffsetBuffer::from_lengths(each.clone().map(Iterator::count));
+    let (field, all) = (Field::new_list_field(DataType::Int64, true), Int64Array::from_iter_values(each.flatten()));
+    Ok(Arc::new(ListArray::try_new(Arc::new(field), offsets, Arc::new(all), None)?))
+}

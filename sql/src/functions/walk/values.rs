@@ -1,0 +1,166 @@
+//! DIFF and its kin: `(time, value, constants …)`. NULL gives NULL and changes nothing, except in FILL_FORWARD.
+
+use std::sync::Arc;
+
+use arrow::array::{Array, ArrayRef, ArrowNativeTypeOp, PrimitiveArray, UInt32Array, new_null_array};
+use arrow::compute::{concat, take};
+use arrow::datatypes::{ArrowPrimitiveType, DataType, Float64Type, Int8Type, Int64Type, UInt64Type};
+use datafusion::common::Result;
+use model::error;
+
+use super::{Walk, Walker, constant};
+use crate::error::to_datafusion;
+use crate::functions::aggregate::moving::MovingAverage;
+use crate::functions::aggregate::twa::twice;
+use crate::functions::numbers;
+use syntax::pgvalue::unit_nanos;
+
+pub(super) fn all() -> [Walker; 7] {
+    let double = |of: &DataType| widened(of).map(|_| DataType::Float64);
+    let whole = |_: &DataType| Some(DataType::Int64);
+    [
+        Walker::new("__diff", 3, difference_type, differences),
+        Walker::new("__derivative", 4, double, derivatives),
+        Walker::new("__csum", 2, widened, |first| {
+            Ok(match widened(first[1].data_type()) {
+                Some(DataType::Int64) => sums::<Int64Type>(),
+                Some(DataType::UInt64) => sums::<UInt64Type>(),
+                _ => sums::<Float64Type>(),
+            })
+        }),
+        Walker::new("__mavg", 3, double, averages),
+        Walker::new("__statecount", 2, whole, state_counts),
+        Walker::new("__stateduration", 3, whole, state_durations),
+        Walker::new("__fill_forward", 2, |of| Some(of.clone()), forward),
+    ]
+}
+
+fn widened(of: &DataType) -> Option<DataType> {
+    match of {
+        _ if of.is_unsigned_integer() => Some(DataType::UInt64),
+        _ if of.is_integer() || of.is_null() => Some(DataType::Int64),
+        _ => of.is_numeric().then_some(DataType::Float64),
+    }
+}
+
+fn difference_type(of: &DataType) -> Option<DataType> {
+    let whole = of.is_integer() || matches!(of, DataType::Boolean | DataType::Timestamp(..));
+    if whole { Some(DataType::Int64) } else { widened(of) }
+}
+
+/// Refuses two rows of one time, whose order would decide the result.
+struct Clock {
+    function: &'static str,
+    last: Option<i64>,
+}
+
+impl Clock {
+    fn ticks(&mut self, times: &ArrayRef) -> Result<PrimitiveArray<Int64Type>> {
+        let ticks = numbers::<Int64Type>(times)?;
+        if ticks.iter().flatten().any(|tick| self.last.replace(tick) == Some(tick)) {
+            return Err(to_datafusion(twice(self.function)));
+        }
+        Ok(ticks)
+    }
+}
+
+/// The walk that calls `step` with time and value of each row that has a value.
+fn each<I: ArrowPrimitiveType, O: ArrowPrimitiveType>(
+    function: &'static str,
+    mut step: impl FnMut(i64, I::Native) -> Result<Option<O::Native>> + Send + 'static,
+) -> Box<dyn Walk> {
+    let mut clock = Clock { function, last: None };
+    Box::new(move |arguments: &[ArrayRef]| {
+        let (ticks, values) = (clock.ticks(&arguments[0])?, numbers::<I>(&arguments[1])?);
+        let mut cells = PrimitiveArray::<O>::builder(values.len());
+        for (tick, value) in ticks.values().iter().zip(&values) {
+            cells.append_option(value.map_or(Ok(None), |value| step(*tick, value))?);
+        }
+        Ok(Arc::new(cells.finish()) as ArrayRef)
+    })
+}
+
+/// With an odd option falls are NULL. Whole numbers wrap, as in TDengine.
+fn differences(first: &[ArrayRef]) -> Result<Box<dyn Walk>> {
+    fn of<I: ArrowPrimitiveType, O: ArrowPrimitiveType>(
+        falls: bool,
+        signed: fn(I::Native) -> O::Native,
+    ) -> Box<dyn Walk> {
+        let mut last = None;
+        each::<I, O>("diff", move |_, now| {
+            let before = last.replace(now).filter(|before| falls || now.is_ge(*before));
+            Ok(before.map(|before| signed(now.sub_wrapping(before))))
+        })
+    }
+    let falls = constant(&first[2])? % 2 == 0;
+    Ok(match widened(first[1].data_type()) {
+        Some(DataType::Float64) => of::<Float64Type, Float64Type>(falls, |same| same),
+        Some(DataType::UInt64) => of::<UInt64Type, Int64Type>(falls, u64::cast_signed),
+        _ => of::<Int64Type, Int64Type>(falls, |same| same),
+    })
+}
+
+/// Nanoseconds of a tick and of the unit, which is the third argument: 0 stands for a tick.
+fn units(first: &[ArrayRef]) -> Result<(i64, i64)> {
+    let tick = if let DataType::Timestamp(unit, _) = first[0].data_type() { unit_nanos(*unit) } else { 1 };
+    Ok((tick, Some(constant(&first[2])?).filter(|unit| *unit > 0).unwrap_or(tick)))
+}
+
+fn derivatives(first: &[ArrayRef]) -> Result<Box<dyn Walk>> {
+    let ((tick, unit), falls, mut last) = (units(first)?, constant(&first[3])? == 0, None);
+    let ticks = unit as f64 / tick as f64;
+    Ok(each::<Float64Type, Float64Type>("derivative", move |time, now| {
+        let before = last.replace((time, now)).filter(|(_, before)| falls || now >= *before);
+        Ok(before.map(|(then, before)| (now - before) * ticks / time.abs_diff(then) as f64))
+    }))
+}
+
+fn sums<T: ArrowPrimitiveType>() -> Box<dyn Walk> {
+    let mut sum = T::Native::ZERO;
+    each::<T, T>("csum", move |_, value| {
+        sum = sum.add_checked(value).map_err(|_| too_large())?;
+        Ok(Some(sum))
+    })
+}
+
+fn too_large() -> datafusion::error::DataFusionError {
+    to_datafusion(error!(NumericValueOutOfRange, "bigint out of range"))
+}
+
+fn averages(first: &[ArrayRef]) -> Result<Box<dyn Walk>> {
+    let mut average = MovingAverage::of(constant(&first[2])?.unsigned_abs() as usize);
+    Ok(each::<Float64Type, Float64Type>("mavg", move |_, value| Ok(average.with(value))))
+}
+
+/// The value is whether the state holds.
+fn state_counts(_: &[ArrayRef]) -> Result<Box<dyn Walk>> {
+    let mut count = 0;
+    Ok(each::<Int8Type, Int64Type>("statecount", move |_, holds| {
+        count = if holds == 0 { -1 } else { count.max(0) + 1 };
+        Ok(Some(count))
+    }))
+}
+
+fn state_durations(first: &[ArrayRef]) -> Result<Box<dyn Walk>> {
+    let ((tick, unit), mut since) = (units(first)?, None);
+    Ok(each::<Int8Type, Int64Type>("stateduration", move |time, holds| {
+        since = since.or(Some(time)).filter(|_| holds != 0);
+        let length = |since| i128::from(time.abs_diff(since)) * i128::from(tick) / i128::from(unit);
+        i64::try_from(since.map_or(-1, length)).map(Some).map_err(|_| too_large())
+    }))
+}
+
+fn forward(first: &[ArrayRef]) -> Result<Box<dyn Walk>> {
+    let mut clock = Clock { function: "fill_forward", last: None };
+    let mut last = new_null_array(first[1].data_type(), 1);
+    Ok(Box::new(move |arguments: &[ArrayRef]| {
+        clock.ticks(&arguments[0])?;
+        let (values, mut known) = (concat(&[&last, &arguments[1]])?, 0);
+        let rows = UInt32Array::from_iter_values((1..values.len()).map(|row| {
+            known = if values.is_valid(row) { row } else { known };
+            known as u32
+        }));
+        last = values.slice(known, 1);
+        Ok(take(&values, &rows, None)?)
+    }))
+}

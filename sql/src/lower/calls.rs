@@ -1,0 +1,207 @@
+//! Calls of TDengine's aggregates and scalars ([`syntax::functions`]) as those of functions that there are. Those that give rows
+//! are [`super::rows`]', INTERP is [`super::points`]'.
+
+use std::ops::{ControlFlow, RangeInclusive};
+
+use model::{Error, Result, error};
+use sqlparser::ast::{
+    BinaryOperator, DataType, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArgumentClause, FunctionArguments,
+    Query, TimezoneInfo, Value, VisitMut, VisitorMut,
+};
+
+use super::group::{companion, contains_aggregate};
+use super::scope::Scope;
+use super::walk::{key, name_of, placed, plain_args, with_args};
+use syntax::build;
+use syntax::functions::{self, Kind};
+use syntax::parser::markers::Unit;
+
+/// What stands for the call `expr`, if something else does.
+pub(super) fn lowered(function: &Function, name: &str, expr: &Expr, scope: &Scope) -> Result<Option<Expr>> {
+    let Some(args) = plain_args(function) else { return Ok(None) };
+    match (name, args.as_slice(), function.within_group.as_slice()) {
+        ("match" | "nmatch", &[left, right], _) => {
+            let op = if name == "match" { BinaryOperator::PGRegexMatch } else { BinaryOperator::PGRegexNotMatch };
+            return Ok(Some(Expr::Nested(Box::new(build::binary(left.clone(), op, right.clone())))));
+        }
+        ("mode", [], [by]) if by.options.asc != Some(false) => {
+            return Ok(Some(with_args(function, name, vec![by.expr.clone()])));
+        }
+        // With the time that they go by.
+        ("first" | "last" | "last_row" | "twa", [_, _], _) => return Ok(None),
+        _ => {}
+    }
+    let Some(known) = functions::Function::named(name).filter(|known| known.kind != Kind::Twofold) else {
+        return Ok(None);
+    };
+    let args: Vec<Expr> = args.into_iter().cloned().collect();
+    let error = match known.kind {
+        _ if !known.takes(args.len()) => error!(UndefinedFunction, "{name} takes another number of arguments")
+            .with_hint(format!("It is {name}({}).", known.arguments)),
+        Kind::Refused => error!(FeatureNotSupported, "the function {name} is not supported").with_hint(known.about),
+        // Before the argument is copied, level after level.
+        Kind::Aggregate if name != "cols" && function.over.is_none() && contains_aggregate(&args[0]) => {
+            error!(GroupingError, "aggregate function calls cannot be nested")
+        }
+        _ if name == "percentile" && args.len() > 11 => {
+            error!(InvalidParameterValue, "percentile takes ten percentiles at most")
+        }
+        Kind::Aggregate => return aggregate(function, name, &args, expr, scope),
+        Kind::Scalar => return Ok(scalar(name, &args, scope)),
+        _ if function.filter.is_none() && function.over.is_none() => return Ok(None),
+        _ => {
+            error!(FeatureNotSupported, "{name} takes neither FILTER nor OVER").with_hint("use WHERE and PARTITION BY")
+        }
+    };
+    Err(placed(error, expr))
+}
+
+fn aggregate(function: &Function, name: &str, args: &[Expr], expr: &Expr, scope: &Scope) -> Result<Option<Expr>> {
+    let call = |name: &str, args| with_args(function, name, args);
+    let of_value = |name| call(name, vec![args[0].clone()]);
+    let time = || super::nearest::searched_time(&args[0], scope).map_or_else(|| key(scope, expr), Ok);
+    let by_time = |name| time().map(|key| call(name, vec![args[0].clone(), key]));
+    let value = |to| build::cast(args[0].clone(), to);
+    Ok(Some(match name {
+        "first" | "last" | "last_row" | "twa" => by_time(name)?,
+        "spread" => build::call("__spread", vec![of_value("max"), of_value("min")]),
+        "elapsed" => {
+            let unit = args.get(1).cloned().unwrap_or_else(|| build::number(0));
+            build::call("__elapsed", vec![of_value("min"), of_value("max"), unit])
+        }
+        "std" => of_value("stddev_pop"),
+        // The time tells how long a tick is.
+        "irate" => build::call("__irate", vec![by_time("__irate_points")?, call("__at_last", vec![time()?; 3])]),
+        "leastsquares" => build::call("__leastsquares", [&[by_time("__leastsquares_points")?], &args[1..]].concat()),
+        "hyperloglog" => build::cast(call("approx_distinct", vec![value(DataType::Text)]), DataType::BigInt(None)),
+        "apercentile" => {
+            let known = |name: &str| ["default", "t-digest"].iter().any(|known| name.eq_ignore_ascii_case(known));
+            if let Some(other) = args.get(2).filter(|algorithm| !build::literal(algorithm).is_some_and(known)) {
+                return Err(placed(error!(InvalidParameterValue, "the algorithm is 'default' or 't-digest'"), other));
+            }
+            call("approx_percentile_cont", vec![value(DataType::DoublePrecision), fraction(&args[1])?])
+        }
+        "percentile" => {
+            let at = |percent| {
+                Ok(build::call(
+                    "pg_percentile_cont",
+                    vec![of_value("array_agg"), fraction(percent)?, build::boolean(false)],
+                ))
+            };
+            match &args[1..] {
+                [one] => at(one)?,
+                several => build::call("__percentiles", several.iter().map(at).collect::<Result<_>>()?),
+            }
+        }
+        "group_concat" => {
+            let mut joined = call("string_agg", vec![build::call("pg_text", vec![args[0].clone()]), args[1].clone()]);
+            if let Expr::Function(Function { args: FunctionArguments::List(list), over: None, .. }) = &mut joined {
+                list.clauses
+                    .extend(scope.key().map(|key| FunctionArgumentClause::OrderBy(vec![build::ordered(key, true)])));
+            }
+            joined
+        }
+        "cols" => companion(&args[0], &args[1], scope).ok_or_else(|| {
+            placed(error!(InvalidParameterValue, "cols takes MAX, MIN, FIRST, LAST or LAST_ROW of a time series"), expr)
+        })?,
+        _ => return Ok(None),
+    }))
+}
+
+fn scalar(name: &str, args: &[Expr], scope: &Scope) -> Option<Expr> {
+    Some(match (name, args) {
+        ("today", _) => build::call("timetruncate", vec![build::call("now", Vec::new()), build::text("1d")]),
+        ("if", [condition, result, otherwise]) => build::case(condition.clone(), result.clone(), otherwise.clone()),
+        ("char", _) => build::call("__char", args.to_vec()),
+        ("rand", [seed]) => build::call("__rand", [seed.clone()].into_iter().chain(scope.key()).collect()),
+        ("to_unixtimestamp", [text, as_time]) if *as_time == build::number(1) => instant(text.clone()),
+        _ => return None,
+    })
+}
+
+pub(super) fn instant(of: Expr) -> Expr {
+    build::cast(of, DataType::Timestamp(None, TimezoneInfo::Tz))
+}
+
+fn literal<T: std::str::FromStr>(expr: &Expr) -> Option<T> {
+    let Expr::Value(value) = expr else { return None };
+    let Value::Number(digits, _) = &value.value else { return None };
+    digits.parse().ok()
+}
+
+/// A literal within `range`; 22023 says `what` should be one.
+pub(super) fn whole(expr: &Expr, range: RangeInclusive<i64>, what: &str) -> Result<i64> {
+    literal(expr).filter(|number| range.contains(number)).ok_or_else(|| {
+        placed(
+            error!(InvalidParameterValue, "{what} is a whole number from {} to {}", range.start(), range.end()),
+            expr,
+        )
+    })
+}
+
+fn fraction(percent: &Expr) -> Result<Expr> {
+    match literal::<f64>(percent).filter(|percent| *percent <= 100.0) {
+        Some(percent) => Ok(build::cast(build::text(&(percent / 100.0).to_string()), DataType::DoublePrecision)),
+        None => Err(placed(error!(InvalidParameterValue, "a percentile is a number from 0 to 100"), percent)),
+    }
+}
+
+/// Durations that are arguments become plain values before anything else reads them as intervals: `elapsed(ts, 1s)`,
+/// `timetruncate(ts, 1h)`, `timediff(a, b, 1m)`.
+pub(super) fn spell_units(query: &mut Query) -> Result<()> {
+    struct Units;
+    impl VisitorMut for Units {
+        type Break = Error;
+        fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<Error> {
+            let Expr::Function(function) = expr else { return ControlFlow::Continue(()) };
+            let known = name_of(function).and_then(|name| functions::Function::named(&name));
+            let Some((known, place)) = known.and_then(|known| Some((known, known.unit()?))) else {
+                return ControlFlow::Continue(());
+            };
+            let FunctionArguments::List(list) = &mut function.args else { return ControlFlow::Continue(()) };
+            if let Some(FunctionArg::Unnamed(FunctionArgExpr::Expr(unit))) = list.args.get_mut(place) {
+                match unit_argument(unit, known.kind != Kind::Scalar) {
+                    Ok(spelled) => *unit = spelled,
+                    Err(error) => return ControlFlow::Break(error),
+                }
+            }
+            ControlFlow::Continue(())
+        }
+    }
+    match query.visit(&mut Units) {
+        ControlFlow::Continue(()) => Ok(()),
+        ControlFlow::Break(error) => Err(error),
+    }
+}
+
+/// A unit such as `1s` in one of its spellings: as text, or in nanoseconds, 0 for ticks of the precision.
+fn unit_argument(unit: &Expr, in_nanos: bool) -> Result<Expr> {
+    let text = match unit {
+        Expr::Value(value) => match &value.value {
+            Value::SingleQuotedString(text) => Some(text),
+            _ => None,
+        },
+        _ => None,
+    };
+    let duration = syntax::parser::markers::duration_of(unit)
+        .or_else(|| syntax::parser::markers::Duration::parse(text?).filter(|of| of.unit != Unit::Tick));
+    match duration {
+        Some(duration) if in_nanos => {
+            let nanos = duration.unit.nanos().and_then(|nanos| nanos.checked_mul(duration.count));
+            let nanos = nanos.filter(|nanos| *nanos > 0).ok_or_else(|| {
+                placed(error!(InvalidParameterValue, "{duration} is not a unit of fixed length"), unit)
+            })?;
+            Ok(build::number(nanos))
+        }
+        Some(duration) => Ok(build::text(&duration.to_string())),
+        None if in_nanos && !is_zero(unit) => {
+            Err(placed(error!(InvalidParameterValue, "the unit must be a duration such as 1s"), unit))
+        }
+        None => Ok(unit.clone()),
+    }
+}
+
+/// 0: TDengine's word for the precision of the database.
+fn is_zero(unit: &Expr) -> bool {
+    matches!(unit, Expr::Value(value) if matches!(&value.value, Value::Number(digits, _) if digits == "0"))
+}

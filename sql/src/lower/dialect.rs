@@ -1,0 +1,137 @@
+//! `functions = 'tdengine'`: TDengine's meaning of names that PostgreSQL has too. `pg_catalog.name(…)` and `::` keep
+//! PostgreSQL's, which the catalog queries of drivers count on.
+
+use std::ops::ControlFlow;
+
+use sqlparser::ast::{
+    BinaryOperator, CastKind, DataType, Expr, Function, Ident, Query, Select, SelectItem, TimezoneInfo, TrimWhereField,
+    Value, VisitMut, VisitorMut, visit_expressions_mut,
+};
+
+use super::calls::instant;
+use super::walk::{name_of, with_args};
+use syntax::build::{self, call, take};
+use syntax::functions;
+
+/// `last(a, b)` in a list is `last(a), last(b)`. Before outputs are named.
+pub(super) fn spread(query: &mut Query) {
+    struct Lists;
+    impl VisitorMut for Lists {
+        type Break = ();
+
+        fn pre_visit_select(&mut self, select: &mut Select) -> ControlFlow<()> {
+            let items = std::mem::take(&mut select.projection).into_iter();
+            select.projection = items.flat_map(|item| each_column(&item).unwrap_or_else(|| vec![item])).collect();
+            ControlFlow::Continue(())
+        }
+    }
+    let _ = query.visit(&mut Lists);
+}
+
+fn each_column(item: &SelectItem) -> Option<Vec<SelectItem>> {
+    let SelectItem::UnnamedExpr(Expr::Function(function)) = item else { return None };
+    let name = name_of(function).filter(|name| matches!(name.as_str(), "first" | "last" | "last_row"))?;
+    let one = |arg: &Expr| build::named(with_args(function, &name, vec![arg.clone()]), format!("{name}({arg})"));
+    Some(build::arguments(function).filter(|args| args.len() > 1)?.into_iter().map(one).collect())
+}
+
+pub(super) fn rewrite(query: &mut Query) {
+    let _ = visit_expressions_mut(query, |expr| {
+        if let Some(new) = meant(expr) {
+            *expr = new;
+        }
+        ControlFlow::<()>::Continue(())
+    });
+}
+
+/// Changes an expression whose parts are rewritten already, or gives another one for it.
+fn meant(expr: &mut Expr) -> Option<Expr> {
+    match expr {
+        Expr::Function(function) if function.name.0.len() == 1 => return of_call(function),
+        Expr::BinaryOp { op: BinaryOperator::Divide | BinaryOperator::Modulo, right, .. } => {
+            **right = divisor(take(right))
+        }
+        // With a text it looks for a pattern, which TDengine's does not.
+        Expr::Substring { expr, substring_from: Some(from), substring_for, .. } if build::literal(from).is_none() => {
+            let count = substring_for.as_deref_mut().map(take);
+            return Some(call("__substr", [take(expr), take(from)].into_iter().chain(count).collect()));
+        }
+        Expr::Trim { expr, trim_where, trim_what: Some(part), .. } => {
+            let ends = [TrimWhereField::Trailing, TrimWhereField::Leading]
+                .map(|other| build::boolean(*trim_where != Some(other)));
+            return Some(call("__trim", [[take(expr), take(part)], ends].concat()));
+        }
+        Expr::Cast {
+            kind: CastKind::Cast, data_type: DataType::Timestamp(None, zone @ TimezoneInfo::None), ..
+        } => *zone = TimezoneInfo::Tz,
+        Expr::Cast { kind: CastKind::Cast, expr, data_type, .. } if !build::is_placeholder(expr) => {
+            **expr = fitted(take(expr), data_type)
+        }
+        _ => {}
+    }
+    None
+}
+
+fn of_call(function: &mut Function) -> Option<Expr> {
+    let known = functions::Function::named(&name_of(function)?)?;
+    let args = || {
+        let args = build::arguments(function).filter(|args| known.takes(args.len()))?;
+        Some(args.into_iter().cloned().collect::<Vec<_>>())
+    };
+    let other = match known.name {
+        "stddev" => "stddev_pop",
+        "variance" => "var_pop",
+        "length" => "octet_length",
+        "log" | "ln" => return Some(call("__log", args()?)),
+        "sqrt" => return Some(call("__sqrt", args()?)),
+        "mod" => {
+            let [left, right] = args()?.try_into().ok()?;
+            return Some(call("mod", vec![left, divisor(right)]));
+        }
+        "concat" | "concat_ws" => {
+            let mut texts = args()?.into_iter().map(|arg| build::cast(arg, DataType::Text));
+            let separator = if known.name == "concat" { build::text("") } else { texts.next()? };
+            let texts = call("__complete", vec![call("make_array", texts.collect())]);
+            return Some(call("array_to_string", vec![texts, separator]));
+        }
+        "to_unixtimestamp" => {
+            let text = args().filter(|args| args.get(1) != Some(&build::number(1)))?.swap_remove(0);
+            return Some(Expr::Nested(Box::new(build::binary(
+                instant(text),
+                BinaryOperator::Minus,
+                instant(build::text("epoch")),
+            ))));
+        }
+        _ => return None,
+    };
+    function.name = vec![Ident::new(other)].into();
+    None
+}
+
+/// NULL for zero.
+fn divisor(expr: Expr) -> Expr {
+    let never_zero = |digits: &str| digits.parse::<f64>().is_ok_and(|number| number != 0.0);
+    match &expr {
+        Expr::Value(value) if !matches!(&value.value, Value::Number(digits, _) if !never_zero(digits)) => expr,
+        _ => call("nullif", vec![expr, build::number(0)]),
+    }
+}
+
+/// A value of which the cast to a number or a truth value cannot fail.
+fn fitted(value: Expr, to: &DataType) -> Expr {
+    let (least, greatest): (i64, i64) = match to {
+        DataType::TinyInt(_) => (i8::MIN.into(), i8::MAX.into()),
+        DataType::SmallInt(_) => (i16::MIN.into(), i16::MAX.into()),
+        DataType::Int(_) | DataType::Integer(_) => (i32::MIN.into(), i32::MAX.into()),
+        DataType::BigInt(_) => (i64::MIN, i64::MAX),
+        DataType::TinyIntUnsigned(_) => (0, u8::MAX.into()),
+        DataType::SmallIntUnsigned(_) => (0, u16::MAX.into()),
+        DataType::IntUnsigned(_) | DataType::IntegerUnsigned(_) => (0, u32::MAX.into()),
+        DataType::Float(_) | DataType::Double(_) => return call("__double", vec![value]),
+        DataType::Bool if build::literal(&value).is_none() => {
+            return build::binary(call("__double", vec![value]), BinaryOperator::NotEq, build::number(0));
+        }
+        _ => return value,
+    };
+    call("__wrapped", vec![value, build::number(least), build::number(greatest)])
+}

@@ -1,0 +1,209 @@
+//! SESSION, STATE_WINDOW, EVENT_WINDOW and COUNT_WINDOW: a walk numbers the windows, and the rest is GROUP BY.
+//!
+//! FROM becomes a table with the same name and columns, and the number ([`number`]). The SELECT above it has a row for each window,
+//! as that of [`super::window`]. HAVING is decided last, since EXTEND looks at windows that it leaves out. Start reading at
+//! [`Lowering::numbered`].
+
+use model::schema::RelationKind;
+use model::{Result, error, fail};
+use sqlparser::ast::{BinaryOperator, Expr, Query};
+
+use super::calls::whole;
+use super::group::{Aggregation, is_aggregate, spelled};
+use super::scope::Scope;
+use super::select::{Listed, Parts, finish};
+use super::walk::placed;
+use super::window::{
+    Columns, START, Slices, default_order, grouped_select, is_output, level, partition_columns, replace, slice,
+};
+use super::{Lowering, MARK, Out};
+use crate::functions::grid::COUNTED_PER_ROW_MAX;
+use syntax::build;
+use syntax::parser::markers::{OtherWindow, Windowing};
+
+/// The times of a window's first and last row.
+pub(super) const FIRST: &str = "_first";
+pub(super) const LAST: &str = "_last";
+
+/// Rows with the numbers of their windows.
+pub(super) struct Numbers {
+    /// That of a row.
+    pub(super) number: Expr,
+    /// What a window must satisfy: conditions on aggregates.
+    pub(super) conditions: Vec<Expr>,
+}
+
+/// Puts FROM and WHERE of `parts` below the walk.
+pub(super) fn number(
+    other: &OtherWindow,
+    windowing: &Windowing,
+    parts: &mut Parts<'_>,
+    scope: &Scope,
+    key: &Expr,
+) -> Result<Numbers> {
+    let [item] = scope.items.as_slice() else {
+        return Err(error!(FeatureNotSupported, "this window is not supported over a join")
+            .with_hint("make a subquery of the join"));
+    };
+    let name = format!("{MARK}window");
+    let mut numbers = Numbers { number: build::column(&name), conditions: Vec::from_iter(true_for(windowing, key)) };
+    let mut rows = build::empty_select();
+    rows.from = std::mem::take(&mut parts.select.from);
+    rows.selection = parts.select.selection.replace(build::not_null(numbers.number.clone()));
+    if item.relation.as_ref().is_none_or(|source| source.kind == RelationKind::Plain) {
+        build::restrict(&mut rows.selection, build::not_null(key.clone()));
+    }
+    let (walk, arguments) = match other {
+        OtherWindow::Session(_, gap) if gap.count < 0 => fail!(InvalidParameterValue, "the gap of SESSION is negative"),
+        OtherWindow::Session(_, gap) => ("__session", vec![shifted(key.clone(), &gap.to_string())]),
+        OtherWindow::Event(start, end) => {
+            numbers.conditions.push(build::call("bool_or", vec![*end.clone()]));
+            ("__event_window", [start, end].map(|of| Expr::IsTrue(Box::new(Expr::Nested(of.clone())))).into())
+        }
+        OtherWindow::State(states) => {
+            numbers.conditions.extend(not_zeroth(states, &windowing.zeroth)?);
+            let extend @ 0..=2 = windowing.extend.unwrap_or(0) else {
+                fail!(InvalidParameterValue, "EXTEND is 0, 1 or 2")
+            };
+            ("__state_window", [&[build::number(extend.cast_signed())], &states[..]].concat())
+        }
+        OtherWindow::Count(arguments) => {
+            ("__count_window", vec![counted(arguments, &mut numbers.number, &mut rows.selection)?])
+        }
+    };
+    // Rows of one time go by name, so that the answer does not depend on vgroups.
+    let several = item.relation.as_ref().is_some_and(|source| source.kind == RelationKind::Super && !source.child);
+    let order = [key.clone()].into_iter().chain(several.then(|| build::column("tbname")));
+    let order = order.map(|by| build::ordered(by, true)).collect();
+    let walk = build::over(walk, [vec![key.clone()], arguments].concat(), windowing.partition.clone(), order);
+    rows.projection =
+        item.columns.iter().map(|column| build::named(build::column(&column.name), &column.name)).collect();
+    rows.projection.push(build::named(walk, name));
+    parts.select.from = build::from(build::derived(build::query(rows), &item.qualifier));
+    Ok(numbers)
+}
+
+/// `COUNT_WINDOW(size [, step] [, columns …])`: how many rows get one number. Where windows overlap, each row has its own.
+fn counted(arguments: &[Expr], number: &mut Expr, selection: &mut Option<Expr>) -> Result<Expr> {
+    let size = whole(&arguments[0], 1..=i32::MAX.into(), "the size of COUNT_WINDOW")?;
+    let (step, columns) = match &arguments[1..] {
+        [step @ (Expr::Value(_) | Expr::UnaryOp { .. }), columns @ ..] => {
+            (whole(step, 1..=size, "the step of COUNT_WINDOW")?, columns)
+        }
+        columns => (size, columns),
+    };
+    if size > step * COUNTED_PER_ROW_MAX as i64 {
+        fail!(
+            ConfigurationLimitExceeded,
+            "the step is so short that a row is in more than {COUNTED_PER_ROW_MAX} windows"
+        );
+    }
+    if let Some(counts) = build::any_of(columns.iter().cloned().map(build::not_null).collect()) {
+        build::restrict(selection, counts);
+    }
+    if step == size {
+        return Ok(build::number(size));
+    }
+    let windows = build::call("__count_windows", vec![build::take(number), build::number(size), build::number(step)]);
+    *number = build::call("unnest", vec![windows]);
+    Ok(build::number(1))
+}
+
+fn not_zeroth(states: &[Expr], zeroth: &[Expr]) -> Result<Option<Expr>> {
+    if let Some(first) = zeroth.first().filter(|_| zeroth.len() != states.len()) {
+        return Err(placed(error!(InvalidParameterValue, "ZEROTH_STATE takes one value for each state"), first));
+    }
+    let equal =
+        states.iter().zip(zeroth).map(|(state, zero)| build::binary(state.clone(), BinaryOperator::Eq, zero.clone()));
+    Ok(build::all_of(equal.collect()).map(|all| Expr::IsNotTrue(Box::new(build::call("bool_or", vec![all])))))
+}
+
+fn true_for(windowing: &Windowing, key: &Expr) -> Option<Expr> {
+    let least = windowing.true_for?;
+    let [start, end] = ["_wstart", "_wend"].map(|name| Expr::Identifier(name.into()));
+    let length = least.length.map(|length| (end, shifted(start, &length.to_string())));
+    let rows = least
+        .rows
+        .map(|rows| (build::call("count", vec![key.clone()]), build::number(rows.try_into().unwrap_or(i64::MAX))));
+    let both = length.into_iter().chain(rows).map(|(has, needs)| build::binary(has, BinaryOperator::GtEq, needs));
+    if least.either { build::any_of(both.collect()) } else { build::all_of(both.collect()) }
+}
+
+fn shifted(time: Expr, length: &str) -> Expr {
+    build::call("__shifted", vec![time, build::text(length)])
+}
+
+/// Those of STATE_WINDOW.
+pub(super) fn states(windowing: &Windowing) -> &[Expr] {
+    if let Some(OtherWindow::State(states)) = &windowing.other { states } else { &[] }
+}
+
+/// Makes aggregates of the states that stand beside aggregates.
+fn with_states(expr: &mut Expr, states: &[Expr], key: &Expr, aggregation: &Aggregation<'_>) {
+    replace(expr, &|candidate| {
+        if is_aggregate(candidate) {
+            return Some(candidate.clone());
+        }
+        let state = states.iter().find(|state| aggregation.same(state, candidate))?;
+        let mut first = build::function("__at_first", vec![state.clone(), key.clone(), key.clone()]);
+        first.filter = build::all_of(states.iter().cloned().map(build::not_null).collect()).map(Box::new);
+        Some(Expr::Function(first))
+    });
+}
+
+impl Lowering<'_> {
+    /// Lowers a SELECT that aggregates such windows: `parts` becomes the outer SELECT.
+    pub(super) fn numbered(
+        &mut self,
+        mut list: Vec<Listed>,
+        mut parts: Parts<'_>,
+        windowing: &Windowing,
+        scope: &Scope,
+    ) -> Result<Vec<Out>> {
+        let window = self.window(windowing, &mut parts, scope)?;
+        let mut having = build::all_of(window.conditions().iter().cloned().chain(parts.select.having.take()).collect());
+        if let Some(having) = &mut having {
+            replace(having, &|name| matches!(name, Expr::Identifier(_)).then(|| spelled(name, &list, scope)));
+        }
+        let mut aggregation = Aggregation::new(scope, windowing.partition.clone(), &list)?;
+        let mut columns = Columns::default();
+        let names: Vec<String> = list.iter().map(|listed| listed.name.clone()).collect();
+        let order = parts.order_exprs().into_iter().filter(|expr| !is_output(expr, &names));
+        for expr in list.iter_mut().map(|listed| &mut listed.expr).chain(order).chain(&mut having) {
+            with_states(expr, states(windowing), &window.key, &aggregation);
+            *expr = window.outer(build::take(expr), &mut aggregation, &mut columns)?;
+        }
+        let (groups, outputs) = (aggregation.groups.len(), columns.0.len());
+        let ends = [("min", FIRST), ("max", LAST)]
+            .map(|(end, name)| (build::call(end, vec![window.key.clone()]), name.to_owned()));
+        let mut windows = grouped_select(
+            &mut parts,
+            window.start(),
+            &aggregation.groups,
+            columns.named().chain(ends).collect(),
+            None,
+        );
+        if let Some(extend @ 1..) = windowing.extend {
+            windows = self.extended(windows, extend == 1, groups, outputs);
+        }
+        parts.select.from = build::from(build::derived(windows, &self.unique("window")));
+        parts.select.selection = having;
+        let (partition, order) = (partition_columns(groups), [FIRST, START].map(build::column));
+        default_order(&mut parts, &partition, &order);
+        slice(&mut parts, &list, &partition, &Slices::of(windowing), &order);
+        Ok(finish(list, parts.select))
+    }
+
+    /// The same windows, each up to the next one or from the last one on.
+    fn extended(&mut self, windows: Query, forward: bool, groups: usize, outputs: usize) -> Query {
+        let (moved, stays, look, tick) = if forward { (LAST, FIRST, "lead", "-1") } else { (FIRST, LAST, "lag", "1") };
+        let order = vec![build::ordered(build::column(START), true)];
+        let neighbour = shifted(build::over(look, vec![build::column(stays)], partition_columns(groups), order), tick);
+        let mut select = level(groups);
+        let same = (0..outputs).map(|n| format!("_e{n}")).chain([stays.to_owned()]);
+        select.projection.extend(same.map(|name| build::named(build::column(&name), name)));
+        select.projection.push(build::named(build::call("coalesce", vec![neighbour, build::column(moved)]), moved));
+        select.from = build::from(build::derived(windows, &self.unique("windows")));
+        build::query(select)
+    }
+}

@@ -1,0 +1,238 @@
+//! ASOF and WINDOW joins in a plan. They pass the logical rules as outer joins, which takes conditions and columns to their scans,
+//! and become a node of ours behind these ([why so](../../../docs/decisions/0008-joins-by-time-are-merges.md)).
+//!
+//! Start reading at [`insert`].
+
+use std::fmt;
+use std::sync::Arc;
+
+use arrow::datatypes::{DataType, Int64Type};
+use async_trait::async_trait;
+use datafusion::catalog::Session;
+use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNodeRecursion};
+use datafusion::common::{DFSchemaRef, JoinType, NullEquality, Result, ScalarValue, internal_err};
+use datafusion::logical_expr::physical_planning_context::PhysicalPlanningContext;
+use datafusion::logical_expr::utils::split_conjunction;
+use datafusion::logical_expr::{
+    Expr, Extension, Join, LogicalPlan, Projection, UserDefinedLogicalNode, UserDefinedLogicalNodeCore,
+    build_join_schema,
+};
+use datafusion::optimizer::{ApplyOrder, OptimizerConfig, OptimizerRule};
+use datafusion::physical_plan::ExecutionPlan;
+use datafusion::physical_planner::{ExtensionPlanner, PhysicalPlanner};
+use futures::TryStreamExt;
+use model::aggregate::{Aggregate, AggregateRequest, Function, SeriesKey};
+use model::scan::{Output, RowsRequest, ScanRequest};
+use model::{ColumnId, TimeRange, error};
+
+use super::origin::{origin, over};
+use crate::error::to_datafusion;
+use crate::exec::nearest::{NearestExec, Reach, Side};
+use crate::exec::scan::VgroupScanExec;
+use crate::functions::grid::ticks_of;
+use crate::functions::nearest::{NEAREST, unsupported};
+use crate::functions::numbers;
+use syntax::pgtype::PgType;
+
+/// The arguments of the marker.
+fn marker(condition: &Expr) -> Option<&[Expr; 6]> {
+    let Expr::ScalarFunction(call) = condition else { return None };
+    call.args.as_slice().try_into().ok().filter(|_| call.name() == NEAREST)
+}
+
+fn is_marked(join: &Join) -> bool {
+    join.filter.iter().flat_map(split_conjunction).any(|condition| marker(condition).is_some())
+}
+
+/// Whether a plan has such a join.
+pub(super) fn is_in(plan: &LogicalPlan) -> Result<bool> {
+    let end = plan.apply_with_subqueries(|node| match node {
+        LogicalPlan::Join(join) if is_marked(join) => Ok(TreeNodeRecursion::Stop),
+        _ => Ok(TreeNodeRecursion::Continue),
+    })?;
+    Ok(end == TreeNodeRecursion::Stop)
+}
+
+type Rule = Arc<dyn OptimizerRule + Send + Sync>;
+
+/// The same rule, but that these joins stay outer ones. Below an inner one WHERE would take the nearest row away, and the next
+/// one would be found in its place.
+pub(super) fn sparing(rule: Rule) -> Rule {
+    if rule.name() == "eliminate_outer_join" { Arc::new(Sparing(rule)) } else { rule }
+}
+
+#[derive(Debug)]
+struct Sparing(Rule);
+
+impl OptimizerRule for Sparing {
+    fn name(&self) -> &str {
+        self.0.name()
+    }
+
+    fn apply_order(&self) -> Option<ApplyOrder> {
+        self.0.apply_order()
+    }
+
+    fn rewrite(&self, plan: LogicalPlan, config: &dyn OptimizerConfig) -> Result<Transformed<LogicalPlan>> {
+        if matches!(plan, LogicalPlan::Filter(_)) && is_in(&plan)? {
+            return Ok(Transformed::no(plan));
+        }
+        self.0.rewrite(plan, config)
+    }
+}
+
+/// Puts our node in the place of each such join.
+pub(super) fn insert(plan: LogicalPlan) -> Result<LogicalPlan> {
+    plan.transform_up_with_subqueries(|node| match node {
+        LogicalPlan::Join(mut join) if is_marked(&join) => {
+            let columns = Arc::clone(&join.schema);
+            if join.join_type == JoinType::Right {
+                (join.left, join.right, join.join_type) = (join.right, join.left, JoinType::Left);
+                join.on.iter_mut().for_each(|(left, right)| std::mem::swap(left, right));
+                join.schema = Arc::new(build_join_schema(join.left.schema(), join.right.schema(), &JoinType::Left)?);
+            }
+            let node = Arc::new(LogicalPlan::Extension(Extension { node: Arc::new(NearestNode(join)) }));
+            Ok(Transformed::yes(LogicalPlan::Projection(Projection::new_from_schema(node, columns))))
+        }
+        other => Ok(Transformed::no(other)),
+    })
+    .data()
+}
+
+/// A left join that DataFusion does not plan.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Hash)]
+struct NearestNode(Join);
+
+impl UserDefinedLogicalNodeCore for NearestNode {
+    fn name(&self) -> &'static str {
+        "Nearest"
+    }
+
+    fn inputs(&self) -> Vec<&LogicalPlan> {
+        vec![&self.0.left, &self.0.right]
+    }
+
+    fn schema(&self) -> &DFSchemaRef {
+        &self.0.schema
+    }
+
+    fn expressions(&self) -> Vec<Expr> {
+        Vec::new()
+    }
+
+    fn fmt_for_explain(&self, f: &mut fmt::Formatter) -> fmt::Result {
+        f.write_str("Nearest")
+    }
+
+    fn with_exprs_and_inputs(&self, _: Vec<Expr>, inputs: Vec<LogicalPlan>) -> Result<Self> {
+        let Ok([left, right]) = <[_; 2]>::try_from(inputs) else { return internal_err!("a join has two sides") };
+        Ok(Self(Join { left: Arc::new(left), right: Arc::new(right), ..self.0.clone() }))
+    }
+}
+
+/// Makes [`NearestExec`] of the node.
+pub(super) struct NearestPlanner;
+
+#[async_trait]
+impl ExtensionPlanner for NearestPlanner {
+    async fn plan_extension(
+        &self,
+        planner: &dyn PhysicalPlanner,
+        node: &dyn UserDefinedLogicalNode,
+        logical: &[&LogicalPlan],
+        inputs: &[Arc<dyn ExecutionPlan>],
+        session: &dyn Session,
+        context: &PhysicalPlanningContext,
+    ) -> Result<Option<Arc<dyn ExecutionPlan>>> {
+        let Some(NearestNode(join)) = node.as_any().downcast_ref() else { return Ok(None) };
+        let plain = join.join_type == JoinType::Left && join.null_equality == NullEquality::NullEqualsNothing;
+        let marker = join.filter.as_ref().and_then(marker).filter(|_| plain).ok_or_else(unsupported)?;
+        let side = |at: usize| -> Result<Side> {
+            let physical = |expr| planner.create_physical_expr(expr, logical[at].schema(), session, context);
+            let keys = join.on.iter().map(|(left, right)| physical([left, right][at])).collect::<Result<_>>()?;
+            Ok(Side { input: Arc::clone(&inputs[at]), keys, time: physical(&marker[at])?, sorts: false })
+        };
+        let (kept, mut other) = (side(0)?, side(1)?);
+        let reach = reach(marker, &time_type(&kept, &other)?)?;
+        if let Some(scan) = narrowed(&kept, &other, &reach).await? {
+            other.input = over(&other.input, scan)?;
+        }
+        Ok(Some(Arc::new(NearestExec::new([kept, other], reach, Arc::clone(join.schema.inner())))))
+    }
+}
+
+fn time_type(kept: &Side, other: &Side) -> Result<DataType> {
+    let (one, other) = (kept.time.data_type(&kept.input.schema())?, other.time.data_type(&other.input.schema())?);
+    let whole = |of: &DataType| of.is_integer() && *of != DataType::UInt64;
+    match (&one, &other) {
+        (DataType::Timestamp(_, zone), DataType::Timestamp(_, other)) if zone.is_some() == other.is_some() => Ok(one),
+        (DataType::Date32, DataType::Date32) => Ok(one),
+        _ if whole(&one) && whole(&other) => Ok(one),
+        _ => {
+            let [one, other] = [&one, &other].map(|of| PgType::of_arrow(of).name);
+            let error = error!(DatatypeMismatch, "a join cannot find the nearest {other} to a {one}");
+            Err(to_datafusion(error.with_hint("Cast both to one type of timestamp, to date or to bigint.")))
+        }
+    }
+}
+
+fn reach([_, _, from, to, limit, newest]: &[Expr; 6], time: &DataType) -> Result<Reach> {
+    let ticks = |length: &Expr| {
+        let Some(length) = length.as_literal().and_then(|of| of.try_as_str()?) else { return Ok(None) };
+        let ticks = match time {
+            DataType::Timestamp(unit, _) => ticks_of(length, *unit),
+            _ => length.parse().map_err(|_| error!(DatatypeMismatch, "only timestamps are {length} apart")),
+        };
+        ticks.map(Some).map_err(to_datafusion)
+    };
+    let limit = match limit.as_literal() {
+        Some(ScalarValue::Int64(Some(limit))) => *limit as usize,
+        _ => usize::MAX,
+    };
+    let (from, to) = (ticks(from)?, ticks(to)?);
+    if from.zip(to).is_some_and(|(from, to)| from > to) {
+        return Err(to_datafusion(error!(InvalidParameterValue, "the window of a join ends before it begins")));
+    }
+    Ok(Reach { from, to, limit, newest: newest.as_literal() == Some(&ScalarValue::from(true)) })
+}
+
+/// The scan of the other side without the times that no kept row reaches.
+async fn narrowed(kept: &Side, other: &Side, reach: &Reach) -> Result<Option<VgroupScanExec>> {
+    let [own, theirs] = [kept, other]
+        .map(|side| origin(&side.input, &side.time).filter(|time| time.output == Output::Column(ColumnId::KEY)));
+    let Some((own, theirs)) = own.zip(theirs) else { return Ok(None) };
+    let Some((_, ScanRequest::Rows(rows))) = own.scan.requests().first() else { return Ok(None) };
+    let mut range = TimeRange { min: reach.first(rows.range.min), max: reach.last(rows.range.max) };
+    let of_tables = |key| origin(&other.input, key).is_some_and(|key| !matches!(key.output, Output::Column(_)));
+    if reach.from.is_none() && reach.limit == 1 && !theirs.filtered && other.keys.iter().all(of_tables) {
+        range.min = oldest_of_newest(theirs.scan, reach.last(rows.range.min)).await?;
+    }
+    Ok(theirs.scan.changed(|rows| rows.range = rows.range.intersect(range)))
+}
+
+/// The time from which on every table has its newest row up to `until`. Headers of blocks know it.
+async fn oldest_of_newest(scan: &VgroupScanExec, until: i64) -> Result<i64> {
+    let mut oldest = until;
+    for (vgroup, request) in scan.requests() {
+        let ScanRequest::Rows(rows) = request else { continue };
+        let range = rows.range.intersect(TimeRange { min: i64::MIN, max: until });
+        if range.is_empty() {
+            continue;
+        }
+        let request = AggregateRequest {
+            rows: RowsRequest { range, ..rows.clone() },
+            series: vec![SeriesKey::TableName],
+            windows: None,
+            aggregates: vec![Aggregate { function: Function::LastRow, column: ColumnId::KEY }],
+            newest: None,
+            statistics: true,
+            last_cache: false,
+        };
+        let times = request.places()[0];
+        let mut batches = scan.plane().scan(*vgroup, ScanRequest::Aggregate(request)).await.map_err(to_datafusion)?;
+        while let Some(batch) = batches.try_next().await.map_err(to_datafusion)? {
+            oldest = numbers::<Int64Type>(batch.column(times))?.iter().flatten().fold(oldest, i64::min);
+        }
+    }
+    Ok(oldest)
+}

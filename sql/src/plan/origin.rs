@@ -1,0 +1,42 @@
+//! The scan that rows come from, where only filters and projections lie between.
+
+use std::sync::Arc;
+
+use datafusion::common::Result;
+use datafusion::physical_expr::PhysicalExpr;
+use datafusion::physical_expr::expressions::Column;
+use datafusion::physical_plan::filter::FilterExec;
+use datafusion::physical_plan::projection::ProjectionExec;
+use datafusion::physical_plan::{ExecutionPlan, replace_children_if_necessary};
+use model::scan::Output;
+
+use crate::exec::scan::VgroupScanExec;
+
+/// A column of a scan.
+pub(super) struct Origin<'p> {
+    pub(super) scan: &'p VgroupScanExec,
+    pub(super) output: Output,
+    /// Whether some of the scan's rows are left out on the way.
+    pub(super) filtered: bool,
+}
+
+/// What an expression over the rows of `plan` is in the scan below, if it is a column of that.
+pub(super) fn origin<'p>(plan: &'p Arc<dyn ExecutionPlan>, expr: &Arc<dyn PhysicalExpr>) -> Option<Origin<'p>> {
+    let column = expr.downcast_ref::<Column>()?.index();
+    if let Some(projection) = plan.downcast_ref::<ProjectionExec>() {
+        return origin(projection.input(), &projection.expr().get(column)?.expr);
+    }
+    if let Some(filter) = plan.downcast_ref::<FilterExec>().filter(|filter| filter.projection().is_none()) {
+        return Some(Origin { filtered: true, ..origin(filter.input(), expr)? });
+    }
+    let scan = plan.downcast_ref::<VgroupScanExec>()?;
+    Some(Origin { scan, output: scan.output(column)?, filtered: false })
+}
+
+/// Such a plan over another scan.
+pub(super) fn over(plan: &Arc<dyn ExecutionPlan>, scan: VgroupScanExec) -> Result<Arc<dyn ExecutionPlan>> {
+    match plan.children().first() {
+        Some(input) => replace_children_if_necessary(Arc::clone(plan), vec![over(input, scan)?]),
+        None => Ok(Arc::new(scan)),
+    }
+}

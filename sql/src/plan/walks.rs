@@ -1,0 +1,82 @@
+//! Puts [`WalkExec`] in the place of window functions that are walks. Where a partition is a table, nothing is sorted: vgroups
+//! give their rows by table and time, and each is walked by a thread of its own.
+
+use std::sync::Arc;
+
+use datafusion::common::Result;
+use datafusion::common::config::ConfigOptions;
+use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode};
+use datafusion::physical_optimizer::PhysicalOptimizerRule;
+use datafusion::physical_plan::ExecutionPlan;
+use datafusion::physical_plan::windows::WindowAggExec;
+use model::ColumnId;
+use model::scan::{Order, Output};
+
+use super::origin::{origin, over};
+use crate::exec::nearest::NearestExec;
+use crate::exec::scan::VgroupScanExec;
+use crate::exec::walk::{Feed, WalkExec};
+
+/// The rule, before DataFusion's.
+#[derive(Debug)]
+pub(super) struct Walks;
+
+impl PhysicalOptimizerRule for Walks {
+    fn optimize(&self, plan: Arc<dyn ExecutionPlan>, _: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
+        plan.transform_up(|node| {
+            let Some(mut walk) = node.downcast_ref::<WindowAggExec>().and_then(WalkExec::instead_of) else {
+                return Ok(Transformed::no(node));
+            };
+            if let Some(scan) = by_table(&walk) {
+                walk = walk.over(over(&walk.input, scan)?, Feed::Sealed);
+            }
+            Ok(Transformed::yes(Arc::new(walk) as _))
+        })
+        .data()
+    }
+
+    fn name(&self) -> &'static str {
+        "walks"
+    }
+
+    fn schema_check(&self) -> bool {
+        true
+    }
+}
+
+/// Behind DataFusion's rules: walks show the inputs that were sealed, and joins by time take over the sorts below them.
+#[derive(Debug)]
+pub(super) struct Feeds;
+
+impl PhysicalOptimizerRule for Feeds {
+    fn optimize(&self, plan: Arc<dyn ExecutionPlan>, _: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
+        plan.transform_up(|node| {
+            if let Some(join) = node.downcast_ref::<NearestExec>() {
+                return Ok(Transformed::yes(Arc::new(join.sorting()) as _));
+            }
+            Ok(match node.downcast_ref::<WalkExec>().filter(|walk| walk.feed == Feed::Sealed) {
+                Some(walk) => Transformed::yes(Arc::new(walk.over(Arc::clone(&walk.input), Feed::ByTable)) as _),
+                None => Transformed::no(node),
+            })
+        })
+        .data()
+    }
+
+    fn name(&self) -> &'static str {
+        "feeds"
+    }
+
+    fn schema_check(&self) -> bool {
+        true
+    }
+}
+
+/// The scan that gives a walk its partitions one after the other, each by time.
+fn by_table(walk: &WalkExec) -> Option<VgroupScanExec> {
+    let by = walk.window().order_by().first().filter(|by| !by.options.descending)?;
+    let time = origin(&walk.input, &by.expr).filter(|time| time.output == Output::Column(ColumnId::KEY))?;
+    let keys = walk.window().partition_by().iter().map(|key| Some(origin(&walk.input, key)?.output));
+    let keys = keys.collect::<Option<Vec<_>>>()?;
+    let fixed = keys.iter().all(|key| matches!(key, Output::TableName | Output::Tag(_)));
+    time.scan.changed(|rows| rows.order = Order::SeriesTime).filter(|_| fixed && keys.contains(&Output::TableName))
+}

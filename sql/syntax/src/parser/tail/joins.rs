@@ -1,0 +1,192 @@
+//! ASOF and WINDOW joins as TDengine, Snowflake, DuckDB and QuestDB spell them, written as outer joins with a marker in ON
+//! ([`markers::Nearest`]). TDengine's other clauses stand in GROUP BY by then.
+
+use std::ops::Range;
+
+use model::{Result, error, fail};
+use sqlparser::keywords::Keyword;
+use sqlparser::tokenizer::{Span, Token, TokenWithSpan};
+
+use super::{Pass, closes, keyword, null, string};
+use crate::parser::markers::{self, name};
+
+/// Most such joins of a statement: each is one pass over its tokens.
+const JOINS_MAX: usize = 128;
+
+type Tokens = Vec<TokenWithSpan>;
+
+/// Rewrites all of them, the last one first, so that the others keep their places.
+pub(super) fn rewrite(text: &str, mut tokens: Tokens) -> Result<Tokens> {
+    let words = Pass { text, tokens: &tokens, closes: Vec::new() };
+    let heads: Vec<Head> = (2..tokens.len()).filter_map(|at| words.head(at)).collect();
+    if heads.len() > JOINS_MAX {
+        fail!(StatementTooComplex, "a statement has at most {JOINS_MAX} ASOF and WINDOW joins");
+    }
+    for head in heads.iter().rev() {
+        let (end, join) = Pass { text, closes: closes(&tokens), tokens: &tokens }.join(head)?;
+        tokens.splice(head.words.start..end, join);
+    }
+    Ok(tokens)
+}
+
+/// The words up to JOIN.
+struct Head {
+    words: Range<usize>,
+    side: Option<&'static str>,
+    window: bool,
+}
+
+/// What stands behind the table.
+#[derive(Default)]
+struct Clauses {
+    matching: Option<Range<usize>>,
+    on: Option<Range<usize>>,
+    shared: Vec<TokenWithSpan>,
+    using: bool,
+    limit: Option<TokenWithSpan>,
+    within: Option<[String; 2]>,
+}
+
+impl Pass<'_> {
+    fn head(&self, at: usize) -> Option<Head> {
+        let window = match keyword(&self.tokens[at]) {
+            Keyword::ASOF => false,
+            Keyword::WINDOW => true,
+            _ => return None,
+        };
+        if let Some(side) = ["LEFT", "RIGHT"].into_iter().find(|side| self.word(at - 1, side)) {
+            return self.word(at + 1, "JOIN").then_some(Head { words: at - 1..at + 2, side: Some(side), window });
+        }
+        let left = self.word(at + 1, "LEFT");
+        let more = self.word(at + 1, "INNER") || left && self.word(at + 2, "OUTER");
+        let join = at + 1 + usize::from(left) + usize::from(more);
+        let fits = !window && self.operand_ended(at) && self.word(join, "JOIN");
+        fits.then(|| Head { words: at..join + 1, side: left.then_some("LEFT"), window })
+    }
+
+    /// Where a join ends, and what stands for it.
+    fn join(&self, head: &Head) -> Result<(usize, Tokens)> {
+        let span = self.tokens[head.words.start].span;
+        let table = head.words.end..self.next_part(head.words.end);
+        if table.is_empty() {
+            return self.unexpected(table.end);
+        }
+        let (mut clauses, mut end) = (Clauses::default(), table.end);
+        while let Some(next) = self.join_clause(end, head, &mut clauses)? {
+            end = next;
+        }
+        if head.window && clauses.within.is_none() {
+            let error = error!(SyntaxError, "WINDOW JOIN needs WINDOW_OFFSET");
+            return Err(error.with_hint("add WINDOW_OFFSET(-1s, 1s) behind its ON").at(span.start.column as u32));
+        }
+        let word = |word| TokenWithSpan { token: Token::make_keyword(word), span };
+        let mut out = vec![word(head.side.unwrap_or("LEFT")), word("JOIN")];
+        out.extend_from_slice(&self.tokens[table]);
+        out.push(word("ON"));
+        out.extend(self.join_marker(head, clauses, span));
+        Ok((end, out))
+    }
+
+    fn join_marker(&self, head: &Head, mut clauses: Clauses, span: Span) -> Tokens {
+        let own = |token| TokenWithSpan { token, span };
+        let spelling = match head.side {
+            _ if head.window => "window",
+            None if clauses.matching.is_none() => "bare",
+            _ => "outer",
+        };
+        let timed = clauses.using && clauses.matching.is_none() && !head.window;
+        let time = if timed { clauses.shared.pop() } else { None };
+        let nested = |range: Range<usize>| [&[own(Token::LParen)], &self.tokens[range], &[own(Token::RParen)]].concat();
+        let conditions: Vec<Tokens> = clauses.matching.into_iter().chain(clauses.on).map(nested).collect();
+        let [from, to] = clauses.within.map(|ends| ends.map(|end| string(end, span))).unwrap_or_default();
+        let arguments = [
+            string(spelling.to_owned(), span),
+            Vec::from_iter(clauses.limit),
+            from,
+            to,
+            conditions.join(&own(Token::make_keyword("AND"))),
+            Vec::from_iter(time),
+        ];
+        let arguments = arguments.into_iter().map(|tokens| if tokens.is_empty() { null(span) } else { tokens });
+        markers::call(name::JOIN, arguments.chain(clauses.shared.into_iter().map(|name| vec![name])).collect(), span)
+    }
+
+    /// Takes in the clause at `at` and gives the index past it; None if there is none.
+    fn join_clause(&self, at: usize, head: &Head, clauses: &mut Clauses) -> Result<Option<usize>> {
+        let Some(word) = self.join_word(at) else { return Ok(None) };
+        let (from, end) = (at + 1, self.next_part(at + 1));
+        let enclosed = self.opens(from) && self.step(from) == end;
+        let (keyed, bounded) = (clauses.on.is_some() || !clauses.shared.is_empty(), clauses.within.is_some());
+        match word {
+            "MATCH_CONDITION" if !head.window && clauses.matching.is_none() => clauses.matching = Some(from..end),
+            "ON" | "USING" if !keyed => match self.names(if enclosed { from + 1..end - 1 } else { from..end }) {
+                Some(names) => (clauses.shared, clauses.using) = (names, word == "USING"),
+                None if word == "ON" && from < end => clauses.on = Some(from..end),
+                None => return self.unexpected(from),
+            },
+            "JLIMIT" if clauses.limit.is_none() && end == from + 1 => clauses.limit = Some(self.number(from)?),
+            "TOLERANCE" if !head.window && !bounded => {
+                let reach = self.duration((from, end))?;
+                clauses.within = Some([format!("-{reach}"), reach]);
+            }
+            "WINDOW_OFFSET" if head.window && enclosed && !bounded => {
+                let [first, last] = self.split(from + 1, end - 1)?[..] else { return self.unexpected(end - 1) };
+                clauses.within = Some([self.offset(first)?, self.offset(last)?]);
+            }
+            _ => return self.unexpected(at),
+        }
+        Ok(Some(end))
+    }
+
+    fn join_word(&self, at: usize) -> Option<&'static str> {
+        let words: &[&str] = match self.token(at + 1)?.token {
+            Token::LParen => &["ON", "USING", "MATCH_CONDITION", "WINDOW_OFFSET"],
+            Token::Number(..) => &["ON", "JLIMIT", "TOLERANCE"],
+            _ => &["ON"],
+        };
+        words.iter().find(|word| self.word(at, word)).copied()
+    }
+
+    /// Where the next clause of this join begins, or what follows the join.
+    fn next_part(&self, mut at: usize) -> usize {
+        let follows = |at: usize| match keyword(&self.tokens[at]) {
+            _ if self.tokens[at - 1].token == Token::Period => false,
+            Keyword::WHERE
+            | Keyword::GROUP
+            | Keyword::JOIN
+            | Keyword::INNER
+            | Keyword::FULL
+            | Keyword::CROSS
+            | Keyword::NATURAL => true,
+            Keyword::LEFT | Keyword::RIGHT => !self.opens(at + 1),
+            _ => self.tokens[at].token == Token::Comma || self.follows_grouping(at) || self.join_word(at).is_some(),
+        };
+        while !self.ends_select(at) && !follows(at) {
+            at = self.step(at);
+        }
+        at.min(self.tokens.len())
+    }
+
+    /// The names of `a, b`; None for anything else.
+    fn names(&self, range: Range<usize>) -> Option<Tokens> {
+        let value = |token| matches!(keyword(token), Keyword::TRUE | Keyword::FALSE | Keyword::NULL);
+        let parts = self.tokens[range].split(|token| token.token == Token::Comma);
+        parts
+            .map(|part| match part {
+                [name] if matches!(name.token, Token::Word(_)) && !value(name) => Some(name.clone()),
+                _ => None,
+            })
+            .collect()
+    }
+
+    /// A duration that may have a sign.
+    fn offset(&self, (from, to): (usize, usize)) -> Result<String> {
+        let signed = matches!(self.tokens[from].token, Token::Minus | Token::Plus);
+        let length = self.duration((from + usize::from(signed), to))?;
+        match self.tokens[from].token {
+            _ if signed && length.starts_with('-') => self.unexpected(from),
+            Token::Minus => Ok(format!("-{length}")),
+            _ => Ok(length),
+        }
+    }
+}

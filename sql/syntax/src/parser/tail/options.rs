@@ -1,0 +1,78 @@
+//! What may follow a window or FILL, and INTERP's RANGE.
+
+use model::{Result, error};
+use sqlparser::tokenizer::{Span, Token, TokenWithSpan};
+
+use super::{Pass, Select, null, string};
+use crate::parser::markers::{self, name};
+
+/// Clauses that stand only behind another one.
+pub(super) const WORDS: [&str; 4] = ["EXTEND", "ZEROTH_STATE", "TRUE_FOR", "SURROUND"];
+
+impl Pass<'_> {
+    /// The marker of one of [`WORDS`]; other windows are refused.
+    pub(super) fn option(&self, word: &str, arguments: &[(usize, usize)], span: Span) -> Result<Vec<TokenWithSpan>> {
+        let (from, to) = arguments[0];
+        Ok(match word {
+            "EXTEND" | "TRUE_FOR" if arguments.len() > 1 => return self.unexpected(to),
+            "EXTEND" if to > from + 1 => return self.unexpected(from + 1),
+            "EXTEND" => markers::call(name::EXTEND, vec![vec![self.number(from)?]], span),
+            "TRUE_FOR" => self.true_for(from, to, span)?,
+            "ZEROTH_STATE" => markers::call(name::ZEROTH_STATE, self.arguments(arguments)?, span),
+            "SURROUND" => self.surround(arguments, span)?,
+            _ => {
+                return Err(error!(FeatureNotSupported, "{word} is not supported")
+                    .with_hint("join the rows with a table of windows, and group by these")
+                    .at(span.start.column as u32));
+            }
+        })
+    }
+
+    /// `RANGE(from [, to] [, duration])`: the duration is the older form of SURROUND.
+    pub(super) fn range(
+        &self,
+        arguments: &[(usize, usize)],
+        span: Span,
+        select: &mut Select,
+    ) -> Result<Vec<TokenWithSpan>> {
+        let (before, last) = arguments.split_at(arguments.len() - 1);
+        let tokens = &self.tokens[last[0].0..last[0].1];
+        let reaches = !before.is_empty() && matches!(tokens, [count, _] if matches!(count.token, Token::Number(..)));
+        if reaches {
+            select.words.push("SURROUND");
+            select.calls.push(self.surround(last, span)?);
+        }
+        let ends = if reaches { before } else { arguments };
+        self.one_or_two(ends, last[0].1)?;
+        Ok(markers::call(name::RANGE, self.arguments(ends)?, span))
+    }
+
+    fn surround(&self, arguments: &[(usize, usize)], span: Span) -> Result<Vec<TokenWithSpan>> {
+        let mut all = vec![string(self.duration(arguments[0])?, span)];
+        all.extend(self.arguments(&arguments[1..])?);
+        Ok(markers::call(name::SURROUND, all, span))
+    }
+
+    /// `duration`, `COUNT n`, or both with AND or OR.
+    fn true_for(&self, from: usize, to: usize, span: Span) -> Result<Vec<TokenWithSpan>> {
+        let count = (from..to).find(|at| self.word(*at, "COUNT"));
+        let rows = match count {
+            Some(at) if at + 2 < to => return self.unexpected(at + 2),
+            Some(at) => vec![self.number(at + 1)?],
+            None => null(span),
+        };
+        let either = count.is_some_and(|at| self.word(at - 1, "OR"));
+        let length = match count {
+            None => string(self.duration((from, to))?, span),
+            Some(at) if at == from => null(span),
+            Some(at) if either || self.word(at - 1, "AND") => string(self.duration((from, at - 1))?, span),
+            Some(at) => return self.unexpected(at),
+        };
+        let joined = string(if either { "or" } else { "and" }.to_owned(), span);
+        Ok(markers::call(name::TRUE_FOR, vec![length, rows, joined], span))
+    }
+
+    fn arguments(&self, ranges: &[(usize, usize)]) -> Result<Vec<Vec<TokenWithSpan>>> {
+        ranges.iter().map(|(from, to)| self.argument(*from, *to)).collect()
+    }
+}
