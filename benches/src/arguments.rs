@@ -23,9 +23,10 @@ pub(crate) enum Mode {
     Memory,
     Plain,
     Archive,
+    Walks,
 }
 
-const MODES: [(&str, Mode); 15] = [
+const MODES: [(&str, Mode); 16] = [
     ("suite", Mode::Suite),
     ("ingest", Mode::Ingest),
     ("disorder", Mode::Disorder),
@@ -41,6 +42,7 @@ const MODES: [(&str, Mode); 15] = [
     ("memory", Mode::Memory),
     ("plain", Mode::Plain),
     ("archive", Mode::Archive),
+    ("walks", Mode::Walks),
 ];
 
 const HELP: &str = "\
@@ -61,10 +63,11 @@ bench [MODE] [OPTIONS]
   dnodes        queries over three dnodes with a part of the data each, next to one with all: answers, and bytes between them
   memory        what the process holds beside queries over many times its memory, with 256 and 512 MiB
   plain         ranges of time of a plain table that was filled in order of time, next to a series with the same rows
+  walks         windows of rows, DIFF and joins by time on one core with 256 MiB, next to DuckDB
 
   --shape S        cpu, devops, iot or meters (cpu)
   --hosts N        hosts, trucks or meters that report (4000; flat and answers 100)
-  --hours N        hours of data, a row of each every ten seconds (1; scan 3, latency 2, memory 12)
+  --hours N        hours of data, a row of each every ten seconds (1; scan 3, latency 2, memory and walks 12)
   --clients N,…    connections that load or ask at once (1; ingest 1,4,50; points 1,8; latency 4)
   --batch N        rows of an INSERT, of a COPY, or between two Syncs (INSERT and prepared 1000, COPY 10000)
   --form F,…       insert, prepared, csv, binary: only these; queries of the suite need binary (all; latency insert,binary)
@@ -80,7 +83,7 @@ bench [MODE] [OPTIONS]
   --seconds N      scan and points: how long each query is asked (2)
   --against FILE   suite and points: next to this other build of the server instead of PostgreSQL
   --no-peer        without PostgreSQL
-  --embedded       suite, scan and answers on DuckDB, suite and scan on ClickHouse (chdb) too, where Python has them
+  --embedded       suite, scan, walks and answers on DuckDB, suite and scan on ClickHouse (chdb) too, where Python has them
   --debian         suite on VictoriaMetrics and InfluxDB too, as scripts/bench-peers fetches them
   --report FILE    appends what is said to this file
   --wait           suite: leave the server running at the end, to look at it";
@@ -122,7 +125,7 @@ impl Arguments {
             hours: match mode {
                 Mode::Scan => 3,
                 Mode::Latency => 2,
-                Mode::Memory => 12,
+                Mode::Memory | Mode::Walks => 12,
                 _ => 1,
             },
             clients: match mode {

@@ -52,7 +52,11 @@ pub(crate) async fn times<'a>(
     let mut ran = Vec::new();
     for (name, dialect) in [("DuckDB", Dialect::DuckDb), ("ClickHouse", Dialect::ClickHouse)] {
         let list = folder.path().join(format!("{name}.tsv"));
-        write_queries(&list, texts(dialect).into_iter()).expect("queries can be written");
+        let texts = texts(dialect);
+        if texts.is_empty() {
+            continue;
+        }
+        write_queries(&list, texts.into_iter()).expect("queries can be written");
         let given = [data.as_path(), &list, folder.path()];
         if let Some(done) = engine(name, &given, rows, report).await {
             ran.push((name, done));

@@ -80,6 +80,7 @@ const fn title(arguments: &Arguments) -> &'static str {
         Mode::Latency => "Times of a batch while merges run",
         Mode::Dnodes => "Queries over three dnodes",
         Mode::Memory => "Memory beside large queries",
+        Mode::Walks => "Walks and joins by time",
         Mode::Plain => "Plain tables by time",
     }
 }
@@ -94,6 +95,7 @@ async fn measure(arguments: &Arguments, report: &mut Report) -> bool {
         Mode::Scan => return modes::scan::run(arguments, report).await,
         Mode::Points => return modes::points::run(arguments, report).await,
         Mode::Memory => return modes::memory::run(arguments, report).await,
+        Mode::Walks => return modes::walks::run(arguments, report).await,
         Mode::Plain => return modes::plain::run(arguments, report).await,
         Mode::Latency => modes::latency::run(arguments, report).await,
         Mode::Ingest => modes::ingest::run(arguments, report).await,

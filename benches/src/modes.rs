@@ -15,6 +15,7 @@ pub(crate) mod recovery;
 pub(crate) mod scan;
 pub(crate) mod size;
 pub(crate) mod suite;
+pub(crate) mod walks;
 
 use crate::load::Load;
 use crate::report::count;

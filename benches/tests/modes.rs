@@ -77,6 +77,7 @@ fn modes_that_ask_run_to_their_end() {
         ("points --hosts 4 --seconds 1 --clients 1,3 --form binary", "with a plan that was kept"),
         ("latency --hosts 40 --form insert,binary --batch 100", "in a loop"),
         ("dnodes --hosts 30 --instances 1", "All engines gave the same answers"),
+        ("walks --hosts 4 --hours 1 --form binary", "WINDOW JOIN"),
         ("plain --rows 5000 --instances 2", "plain / series"),
         ("memory --hosts 30 --hours 1 --form binary", "join with itself"),
     ]);

@@ -138,7 +138,7 @@ pub(crate) async fn run(arguments: &Arguments, report: &mut Report) -> bool {
 }
 
 /// Holds a process and all its threads to one core.
-fn pin(pid: u32) -> bool {
+pub(super) fn pin(pid: u32) -> bool {
     let done = Command::new("taskset").args(["-a", "-c", "-p", "0", &pid.to_string()]).output();
     done.is_ok_and(|done| done.status.success())
 }

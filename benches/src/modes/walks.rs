@@ -1,0 +1,94 @@
+//! Windows of rows, DIFF and its kin, and joins by time over many times the server's memory. It is held to one core; DuckDB has
+//! one thread, and all the memory that it wants.
+
+use tests::Watch;
+
+use super::scan::pin;
+use crate::arguments::Arguments;
+use crate::data::Dialect;
+use crate::load::load_cpu;
+use crate::report::{Report, count};
+use crate::servers::Ours;
+use crate::{embedded, queries};
+
+/// Runs of each query, the first of which warms up.
+const RUNS: usize = 2;
+const BY_HOST: &str = "WINDOW w AS (PARTITION BY hostname ORDER BY ts ROWS UNBOUNDED PRECEDING)";
+
+/// Names, and rows with a number `x` in our SQL and in DuckDB's.
+fn questions() -> Vec<(&'static str, [String; 2])> {
+    let windows = |clause: &str, numbered: String| {
+        [
+            format!("SELECT max(usage_user) AS x FROM cpu PARTITION BY tbname {clause}"),
+            format!("SELECT max(usage_user) AS x FROM ({numbered}) GROUP BY hostname, n"),
+        ]
+    };
+    let begun = |begins: &str| {
+        format!(
+            "SELECT *, sum(b) OVER w AS n FROM (SELECT *, coalesce({begins}, false)::int AS b FROM cpu {BY_HOST}) {BY_HOST}"
+        )
+    };
+    let walk = |ours: &str, theirs: &str| {
+        [format!("SELECT {ours} AS x FROM cpu PARTITION BY tbname"), format!("SELECT {theirs} AS x FROM cpu {BY_HOST}")]
+    };
+    let [event, ended] = windows(
+        "EVENT_WINDOW START WITH usage_user >= 0 END WITH usage_user = 50",
+        begun("lag(usage_user) OVER w = 50"),
+    );
+    let join = |join: &str, key: &str, more: &str| {
+        format!("SELECT a.usage_user - b.usage_system AS x FROM cpu a {join} cpu b ON a.{key} = b.{key} {more}")
+    };
+    // A join by ranges would compare all rows of a host with each other.
+    let frame = "SELECT usage_user - unnest(near) AS x FROM (SELECT usage_user, list(usage_system) OVER (PARTITION BY hostname \
+                 ORDER BY ts RANGE BETWEEN INTERVAL 10 SECONDS PRECEDING AND INTERVAL 10 SECONDS FOLLOWING) AS near FROM cpu)";
+    vec![
+        ("SESSION", windows("SESSION(ts, 10s)", begun("ts > lag(ts) OVER w + INTERVAL 10 SECONDS"))),
+        (
+            "STATE_WINDOW",
+            windows("STATE_WINDOW(usage_user > 50)", begun("(usage_user > 50) <> (lag(usage_user) OVER w > 50)")),
+        ),
+        ("EVENT_WINDOW", [event, format!("{ended} HAVING bool_or(usage_user = 50)")]),
+        (
+            "COUNT_WINDOW",
+            windows("COUNT_WINDOW(100)", format!("SELECT *, (row_number() OVER w - 1) // 100 AS n FROM cpu {BY_HOST}")),
+        ),
+        ("DIFF", walk("diff(usage_user)", "usage_user - lag(usage_user) OVER w")),
+        ("CSUM", walk("csum(usage_user)", "sum(usage_user) OVER w")),
+        ("ASOF JOIN", ["tbname", "hostname"].map(|key| join("ASOF LEFT JOIN", key, "AND a.ts > b.ts"))),
+        ("WINDOW JOIN", [join("LEFT WINDOW JOIN", "tbname", "WINDOW_OFFSET(-10s, 10s)"), frame.to_owned()]),
+    ]
+}
+
+fn summed(rows: &str) -> Vec<String> {
+    vec![format!("SELECT count(*), sum(x) FROM ({rows}) q"); RUNS]
+}
+
+/// False if DuckDB answers otherwise.
+pub(crate) async fn run(arguments: &Arguments, report: &mut Report) -> bool {
+    let ours = Ours::start_with(arguments, &arguments.database(), &["memory=256MiB".to_owned()]).await;
+    let subject = ours.subject("ours", 1).await;
+    load_cpu(arguments, &subject).await;
+    let cores = if pin(subject.pid) { "one core" } else { "all cores" };
+    let questions = questions();
+    let texts = |dialect| {
+        questions.iter().filter(|_| dialect == Dialect::DuckDb).map(|(name, sql)| (*name, summed(&sql[1]))).collect()
+    };
+    let peers = if arguments.embedded { embedded::times(texts, arguments, report).await } else { Vec::new() };
+    let (all, watch) = ((arguments.hosts * arguments.ticks()) as f64, Watch::start(subject.pid));
+    let (mut rows, mut same) = (Vec::new(), true);
+    for (name, sql) in &questions {
+        let own = queries::one(&subject, &summed(&sql[0])).await;
+        let peer = peers.first().and_then(|(_, runs)| runs.get(*name));
+        if let Some(what) = peer.and_then(|peer| own.first.difference(&peer.first, true)) {
+            report.line(&format!("- {name}: DuckDB answers otherwise: {what}"));
+            same = false;
+        }
+        let beside = peer.map(|peer| [count(all * 1e3 / peer.median), format!("{:.1}", peer.median / own.median)]);
+        let mut row = vec![(*name).to_owned(), count(all * 1e3 / own.median), (watch.peak() >> 20).to_string()];
+        row.extend(beside.unwrap_or_else(|| ["–"; 2].map(str::to_owned)));
+        rows.push(row);
+    }
+    report.line(&format!("{} rows; our server on {cores} with 256 MiB.\n", count(all)));
+    report.table(&["rows per second", "ours", "held, MiB", "DuckDB", "ratio"], &rows);
+    same
+}
