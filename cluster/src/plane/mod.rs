@@ -222,13 +222,15 @@ impl Plane {
         Ok(Reply::Done)
     }
 
-    /// BALANCE VGROUP LEADER: has those lead that lead least, one vgroup after the other.
+    /// BALANCE VGROUP LEADER: has those lead that lead least, one vgroup after the other. Of one database, what a dnode leads of
+    /// others does not count.
     async fn balance_leaders(&self, only: Option<DatabaseId>) -> Result<Reply> {
         let catalog = self.node.catalog();
         let status = self.node.cluster_status().await;
         let mut leads: BTreeMap<DnodeId, usize> = BTreeMap::new();
         let mut leaders = BTreeMap::new();
-        for vnode in status.vnodes.iter().filter(|vnode| vnode.role == "leader") {
+        let is_asked = |id| catalog.vgroups.get(&id).is_some_and(|of| only.is_none_or(|only| only == of.database));
+        for vnode in status.vnodes.iter().filter(|vnode| vnode.role == "leader" && is_asked(vnode.vgroup)) {
             leaders.insert(vnode.vgroup, vnode.dnode);
             *leads.entry(vnode.dnode).or_default() += 1;
         }
@@ -236,8 +238,7 @@ impl Plane {
             let of = status.vnodes.iter().find(|of| of.vgroup == vgroup && of.dnode == dnode);
             of.is_some_and(|of| of.role == "follower")
         };
-        let asked = catalog.vgroups.values().filter(|vgroup| only.is_none_or(|only| only == vgroup.database));
-        for vgroup in asked {
+        for vgroup in catalog.vgroups.values() {
             let Some(leader) = leaders.get(&vgroup.id) else { continue };
             let count = |dnode: DnodeId| leads.get(&dnode).copied().unwrap_or(0);
             let elsewhere = |dnode| catalog.leads_elsewhere(vgroup.database, dnode);

@@ -414,6 +414,8 @@ async fn leaders_are_spread_when_asked() {
     let cluster = Cluster::start_with(Some(LocalNetwork::new()), by_hand).await;
     let (database, meters) = cluster.database(6, 3).await;
     write(&*cluster.plane(0), database, rows(&meters, &["a", "b", "c", "d"], 0, 10)).await.expect("written");
+    let options = DatabaseOptions { vgroups: 3, replica: 3, ..DatabaseOptions::default() };
+    create_database(&*cluster.plane(0), "other", options).await;
     let catalog = cluster.plane(0).catalog();
     let vgroups: Vec<VgroupId> = catalog.database("d").expect("there").vgroups.clone();
     let leaders = |cluster: &Cluster| {
@@ -433,13 +435,23 @@ async fn leaders_are_spread_when_asked() {
             tokio::time::sleep(Duration::from_millis(200)).await;
         }
     };
-    // All to one first.
-    for vgroup in &vgroups {
-        let to = catalog.vgroups[vgroup].replicas.iter().find(|of| of.dnode == DnodeId(1)).expect("on each").id;
-        for node in cluster.nodes.iter().flatten() {
-            let _ = node.hand_over(*vgroup, to).await;
+    // All to one first. Another one leads all of another database, which is no reason to give it none of this one.
+    let other = catalog.database("other").expect("there").vgroups.clone();
+    let uneven = async {
+        for (vgroups, at) in [(&vgroups, 0), (&other, 2)] {
+            let dnode = cluster.nodes[at].as_ref().expect("running").dnode();
+            for vgroup in vgroups {
+                let to = catalog.vgroups[vgroup].replicas.iter().find(|of| of.dnode == dnode).expect("on each").id;
+                while cluster.leader(*vgroup).await != at {
+                    for node in cluster.nodes.iter().flatten() {
+                        let _ = node.hand_over(*vgroup, to).await;
+                    }
+                    tokio::time::sleep(Duration::from_millis(20)).await;
+                }
+            }
         }
-    }
+    };
+    tokio::time::timeout(PATIENCE, uneven).await.expect("one leads all");
     tokio::time::timeout(PATIENCE, even).await.expect("two each");
     assert_eq!(read(&*cluster.plane(2), &meters).await.len(), 40);
     cluster.end().await;
