@@ -335,6 +335,11 @@ impl Node {
     /// FLUSH or TRIM of one vnode of this dnode.
     pub(crate) async fn maintain(&self, vgroup: VgroupId, work: Maintenance) -> Result<()> {
         let Some(replica) = self.replica(vgroup) else { return Ok(()) };
+        // It is closed while a snapshot takes its place, which the FLUSH before this one may have brought about.
+        let deadline = self.deadline();
+        while replica.shard.vnode().is_err() && replica.group.running() && Instant::now() < deadline {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
         if work == Maintenance::Trim {
             self.expire(&replica, self.agreed_time().await?).await?;
         }

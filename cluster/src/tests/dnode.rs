@@ -422,3 +422,29 @@ async fn a_write_that_nobody_knows_of_is_40003_and_the_next_ones_are_refused() {
     assert_eq!(read(&*node.plane(), &meters).await.len(), 3, "what was acknowledged is there");
     stop(node).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_flush_waits_for_a_vnode_that_is_being_replaced() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let node = start(&settings(directory.path())).await;
+    let plane = node.plane();
+    let database = create_database(&*plane, "d", DatabaseOptions { vgroups: 1, ..DatabaseOptions::default() }).await;
+    let meters = create(&*plane, database, "s", RelationKind::Super).await;
+    write(&*plane, database, rows(&meters, &["a"], 0, 10)).await.expect("written");
+    plane.admin(Command::Flush(database)).await.expect("flushed");
+    let shard = Arc::clone(&node.replica(plane.catalog().databases["d"].vgroups[0]).expect("open").shard);
+    // As a scan does, this keeps the snapshot waiting.
+    let (old, snapshot) = (shard.vnode().expect("open"), directory.path().join("snapshot"));
+    old.checkpoint(&snapshot).expect("made");
+    let replaced = Arc::clone(&shard);
+    let installed = tokio::task::spawn_blocking(move || replaced.install(&snapshot));
+    while shard.vnode().is_ok() {
+        tokio::task::yield_now().await;
+    }
+    let (flushed, ()) = tokio::join!(biased; plane.admin(Command::Flush(database)), async { drop(old) });
+    flushed.expect("flushed");
+    installed.await.expect("ran").expect("installed");
+    assert_eq!(read(&*plane, &meters).await.len(), 10);
+    drop((plane, shard));
+    stop(node).await;
+}
