@@ -78,7 +78,9 @@ fn change(step: Step) -> Result<Change> {
             names: strings(names),
             keys,
         },
-        Operation::Heard(_) | Operation::Arrived(_) => fail!(InternalError, "no session writes bookmarks"),
+        Operation::Heard(_) | Operation::Arrived(_) | Operation::Pair(_) => {
+            fail!(InternalError, "no session writes {operation:?}")
+        }
     })
 }
 

@@ -207,7 +207,7 @@ fn step_bytes(step: &Step) -> usize {
         Operation::DropTables { names, .. } => names.iter().map(|name| name.len() + 8).sum(),
         Operation::DeleteKeys { keys, .. } => keys.len() * 12,
         Operation::DropRelation { .. } | Operation::SetTags { .. } | Operation::DeleteRange { .. } => 64,
-        Operation::Heard(_) | Operation::Arrived(_) => 64,
+        Operation::Heard(_) | Operation::Arrived(_) | Operation::Pair(_) => 64,
     }
 }
 

@@ -131,7 +131,8 @@ fn one(vnode: &Vnode, step: &Step, uids: &Uids) -> Result<Resolved> {
         | Operation::DropRelation { .. }
         | Operation::SetTags { .. }
         | Operation::Heard(_)
-        | Operation::Arrived(_)) => other.clone(),
+        | Operation::Arrived(_)
+        | Operation::Pair(_)) => other.clone(),
     }))
 }
 

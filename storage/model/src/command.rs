@@ -5,6 +5,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::id::{ColumnId, DatabaseId, Sid, Suid, VgroupId};
+use crate::pair::Pair;
 use crate::time::TimeRange;
 use crate::types::Value;
 use crate::write::{Effect, Keys, WriteColumn};
@@ -36,7 +37,7 @@ impl std::fmt::Display for Position {
 pub struct Stamp {
     /// Hybrid logical clock: milliseconds since the epoch << [`COUNTER_BITS`] | counter. Never goes back inside a vgroup.
     pub hlc: u64,
-    /// The cluster that the entry was first written in, so that two active clusters agree later. 0 here.
+    /// Always 0: whose a change is, its version says ([`crate::pair::SITE_BITS`]).
     pub origin: u16,
     /// The gateway incarnation that asked.
     pub writer: u128,
@@ -126,6 +127,8 @@ pub enum Operation {
     Heard(Heard),
     /// Ends an entry that comes from another log. The entry is applied only if it is new by this.
     Arrived(Arrived),
+    /// Changes of another cluster, or how far these have come.
+    Pair(Pair),
 }
 
 /// Who reads the log of a vgroup, or brings it entries of another one.
@@ -135,8 +138,6 @@ pub enum Reader {
     Archive(u64),
     /// A standby, which brings every entry of the log that it follows.
     Standby,
-    /// Another active cluster.
-    Cluster(u64),
     /// A stream.
     Stream(u64),
     /// A group of consumers of a topic.

@@ -14,6 +14,7 @@ pub mod id;
 pub mod level;
 pub mod moves;
 pub mod options;
+pub mod pair;
 pub mod plane;
 pub mod presets;
 pub mod quick;

@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 
 use model::command::{Arrived, Creation, Heard, Operation, Stamp, Target};
+use model::pair::Pair;
 use model::time::TimeRange;
 use model::write::Keys;
 use model::{ColumnId, DataType, DatabaseId, Precision, Sid, Suid, Value};
@@ -31,6 +32,7 @@ pub(super) enum HeadOperation<C> {
     DeleteKeys { suid: Suid, sids: Vec<Sid>, keys: Vec<i64>, counted: u64 },
     Heard(Heard),
     Arrived(Arrived),
+    Pair(Pair),
 }
 
 /// A [`Chunk`](model::command::Chunk) without its arrays.
@@ -189,6 +191,7 @@ impl<C> HeadOperation<C> {
             Operation::DeleteKeys { suid, sids, keys, counted } => Self::DeleteKeys { suid, sids, keys, counted },
             Operation::Heard(heard) => Self::Heard(heard),
             Operation::Arrived(arrived) => Self::Arrived(arrived),
+            Operation::Pair(pair) => Self::Pair(pair),
         })
     }
 
@@ -207,6 +210,7 @@ impl<C> HeadOperation<C> {
             Self::DeleteKeys { suid, sids, keys, counted } => Operation::DeleteKeys { suid, sids, keys, counted },
             Self::Heard(heard) => Operation::Heard(heard),
             Self::Arrived(arrived) => Operation::Arrived(arrived),
+            Self::Pair(pair) => Operation::Pair(pair),
         })
     }
 }

@@ -29,8 +29,10 @@ use crate::Corrupt;
 use buffers::{Source, Target};
 use head::{Head, HeadChunk, HeadKeys, HeadOperation, HeadTargets, first, second};
 
-/// The newest format: that of entries with `Heard` or `Arrived`.
-const FORMAT: u8 = 4;
+/// The newest format: that of entries with `Pair`.
+const FORMAT: u8 = 5;
+/// That of entries with `Heard` or `Arrived`.
+const BOOKMARKED: u8 = 4;
 /// The format of all others. 1 has every number in the bytes of its type, 1 and 2 list all tables in the head.
 const PLAIN: u8 = 3;
 const PLACE: &str = "log entry";
@@ -51,6 +53,15 @@ impl<'a> Item<'a> {
         match operation {
             Operation::Write(chunk) => Self::Rows(Rows { chunk, targets: &chunk.targets, picked: None }),
             other => Self::Other(other),
+        }
+    }
+
+    /// The lowest format that holds it.
+    fn format(&self) -> u8 {
+        match self {
+            Self::Other(Operation::Pair(_)) => FORMAT,
+            Self::Other(operation) if operation.is_bookmark() => BOOKMARKED,
+            _ => PLAIN,
         }
     }
 
@@ -95,8 +106,7 @@ pub fn encode_items(stamp: Stamp, database: DatabaseId, epoch: u64, items: &[Ite
     let head = Head { stamp, database, epoch, operations: items.iter().map(Item::head).collect() };
     let size: usize = head.operations.iter().map(size_of_operation).sum();
     let mut out = Vec::with_capacity(FRONT + 1024 + size);
-    let marks = items.iter().any(|item| matches!(item, Item::Other(operation) if operation.is_bookmark()));
-    out.extend_from_slice(&[if marks { FORMAT } else { PLAIN }, 0, 0, 0, 0, 0, 0, 0]);
+    out.extend_from_slice(&[items.iter().map(Item::format).fold(PLAIN, u8::max), 0, 0, 0, 0, 0, 0, 0]);
     let mut out = postcard::to_extend(&head, out).expect("a head has nothing that postcard refuses");
     let length = u32::try_from(out.len() - FRONT).expect("an entry is at most 8 MiB");
     out[4..FRONT].copy_from_slice(&length.to_le_bytes());
@@ -150,7 +160,7 @@ pub fn stamp(bytes: &[u8]) -> Option<Stamp> {
 /// [`Entry::is_bookkeeping`], without reading entries that cannot be.
 #[must_use]
 pub fn is_bookkeeping(bytes: &Bytes) -> bool {
-    bytes.first() == Some(&FORMAT) && decode(bytes.clone()).is_ok_and(|entry| entry.is_bookkeeping())
+    bytes.first() == Some(&BOOKMARKED) && decode(bytes.clone()).is_ok_and(|entry| entry.is_bookkeeping())
 }
 
 fn take_head<C: for<'de> Deserialize<'de>>(bytes: &[u8]) -> Result<Head<C>, Corrupt> {

@@ -98,7 +98,7 @@ impl Vnode {
         store.ingest(&taken.collect::<Result<Vec<_>, _>>()?)?;
         read_meta(&*store, meta)?;
         let mut batch = MetaBatch::default();
-        meta::mark(&mut batch, options);
+        meta::mark(&mut batch, options, meta::is_paired(&*store)?);
         store.write_meta(batch)
     }
 

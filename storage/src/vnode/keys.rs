@@ -7,6 +7,7 @@
 //!   F format   A counters   S series (sid)   D dropped relation (suid)   P row ids of a plain table (suid)
 //!   G relation with dropped tables (suid)   K inherited runs   L bookmarks   N aliases
 //!   T tombstones (suid)   R outcome (writer, seq)   W floor of a writer (writer)
+//!   V history of a table (name)   Y pairing
 //! ```
 //!
 //! Signed numbers have their sign bit flipped. A block is keyed by its last row, so that one seek lands on the first

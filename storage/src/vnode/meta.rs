@@ -12,15 +12,19 @@ use crate::halt::Halt;
 use crate::kv::{BlockStore, MetaBatch};
 use crate::vnode::aliases::Aliases;
 use crate::vnode::keys;
+use crate::vnode::pair::histories::History;
 use crate::vnode::state::State;
 use crate::vnode::tombstones::Tombstones;
 use crate::vnode::write::registry::Series;
 use crate::vnode::write::retry::{Floor, Outcome, RetryChanges};
-use crate::vnode::{Adoption, Bookmarks, VnodeOptions};
+use crate::vnode::{Adoption, Bookmarks, Pairing, VnodeOptions};
 use crate::wal::Position;
 
-/// The newest format of meta: that of vnodes with bookmarks (`L`), and of restored ones (`N`).
-const FORMAT: u32 = 3;
+/// The newest format of meta: that of paired vnodes (`Y`, `V`).
+const FORMAT: u32 = 4;
+
+/// That of vnodes with bookmarks (`L`), and of restored ones (`N`).
+const BOOKMARKED: u32 = 3;
 
 /// That of vnodes which were made by a split, and say so under `K`.
 const SPLIT: u32 = 2;
@@ -84,6 +88,9 @@ pub(crate) struct Changes {
     gaps: BTreeSet<Suid>,
     retries: RetryChanges,
     bookmarks: Option<Bookmarks>,
+    /// Whether the pairing has changed, and what it is.
+    pairing: (bool, Option<Pairing>),
+    histories: Vec<(Arc<str>, Option<History>)>,
     counters: Counters,
 }
 
@@ -98,6 +105,8 @@ pub(crate) fn take_changes(state: &mut State) -> Changes {
         gaps: dirty.gaps,
         retries: state.retries.take_changes(),
         bookmarks: dirty.bookmarks.then(|| state.bookmarks.clone()),
+        pairing: (dirty.pairing, state.pairing.clone()),
+        histories: state.histories.take_changes(),
         counters: counters(state),
     }
 }
@@ -122,9 +131,18 @@ impl Changes {
             set(&mut batch, b'P', &suid.0.to_be_bytes(), next.as_ref());
         }
         put_retries(&mut batch, self.retries);
+        let (changed, pairing) = self.pairing;
+        if changed || self.bookmarks.is_some() {
+            mark(&mut batch, options, pairing.is_some());
+        }
         if let Some(bookmarks) = &self.bookmarks {
-            mark(&mut batch, options);
             set(&mut batch, b'L', &[], Some(bookmarks));
+        }
+        if changed {
+            set(&mut batch, b'Y', &[], pairing.as_ref());
+        }
+        for (name, history) in self.histories {
+            set(&mut batch, b'V', name.as_bytes(), history.as_ref());
         }
         // Behind the counters: who does not know of them still reads these.
         batch.put(keys::meta(b'A', &[]), [encode(&self.counters), encode(&runs)].concat());
@@ -132,9 +150,19 @@ impl Changes {
     }
 }
 
-/// Says whose the store is, in the newest format.
-pub(crate) fn mark(batch: &mut MetaBatch, options: &VnodeOptions) {
-    batch.put(keys::meta(b'F', &[]), Identity::of(options).record(FORMAT));
+/// Says whose the store is, in a format that has bookmarks, and all else that it needs.
+pub(crate) fn mark(batch: &mut MetaBatch, options: &VnodeOptions, paired: bool) {
+    batch.put(keys::meta(b'F', &[]), Identity::of(options).record(if paired { FORMAT } else { BOOKMARKED }));
+}
+
+/// Whether a store is that of a paired vnode.
+pub(crate) fn is_paired(store: &dyn BlockStore) -> Result<bool, Halt> {
+    let mut paired = false;
+    store.visit_meta(&mut |key, _| {
+        paired = key == b"Y";
+        Ok(!paired)
+    })?;
+    Ok(paired)
 }
 
 /// Sets a key, or removes it.
@@ -230,8 +258,9 @@ pub(crate) fn part(
                 let mut bookmarks: Bookmarks = decode(place, key, value)?;
                 bookmarks.heard.values_mut().for_each(|heard| heard.index = position.index);
                 set(&mut batch, b'L', &[], Some(&bookmarks));
-                format = FORMAT;
+                format = format.max(BOOKMARKED);
             }
+            Some(b'Y') => format = FORMAT,
             Some(b'S') => {
                 let series: Series = decode(place, key, value)?;
                 if !options.owns(&series.name) {
@@ -270,7 +299,7 @@ pub(crate) fn adopted(
         aliases = before.renamed(suids, runs.iter().copied(), next);
         set(&mut batch, b'N', &[], Some(&aliases));
     }
-    mark(&mut batch, options);
+    mark(&mut batch, options, is_paired(store)?);
     set(&mut batch, b'L', &[], Some(&adoption.bookmarks));
     Ok((batch, aliases))
 }
@@ -362,6 +391,8 @@ fn take_up(state: &mut State, place: &str, key: &[u8], value: &[u8]) -> Result<(
             let outcome: Outcome = decode(place, key, value)?;
             state.retries.load(request, outcome);
         }
+        b'V' => state.histories.load(String::from_utf8_lossy(rest).into(), decode(place, key, value)?),
+        b'Y' => state.pairing = Some(decode(place, key, value)?),
         b'W' => {
             let floor: Floor = decode(place, key, value)?;
             state.retries.load_floor(u128::from_be_bytes(number(place, rest)?), floor);

@@ -3,7 +3,7 @@
 //! Start reading at [`Vnode`]. It is opened in `opening.rs`, which also says what is refused. Writes come in by [`Vnode::apply`] ([`write`]), wait in the memtable,
 //! and go to disk by [`Vnode::flush`] as runs of columnar blocks, which are merged later ([`runs`]). Reads merge memtables and
 //! runs, newest version first ([`Vnode::scan`]: [`read`]). What is no row (tables, tags, tombstones, outcomes for retries) is in `state.rs` and stored by
-//! `meta.rs`.
+//! `meta.rs`. [`pair`] is what two active clusters add to all this.
 
 mod aliases;
 mod bookmarks;
@@ -13,6 +13,7 @@ mod keys;
 mod meta;
 mod opening;
 mod options;
+mod pair;
 mod read;
 mod runs;
 mod snapshot;
@@ -41,6 +42,7 @@ use model::{ColumnId, Name, Sid, Suid};
 use crate::halt::Halt;
 use crate::kv::BlockStore;
 use crate::vnode::read::last_cache::LastCache;
+use crate::vnode::read::layers::Gaps;
 pub use crate::vnode::read::resolve::{ResolvedKeys, ResolvedRange};
 pub use crate::vnode::runs::compaction::{Compaction, Progress};
 use crate::vnode::runs::flush::Frozen;
@@ -62,6 +64,7 @@ pub use bookmarks::Bookmarks;
 pub use export::{Adoption, Export, ExportedRun};
 pub use inspect::{inspect, inspect_runs};
 pub use options::{ColumnOptions, EnvOptions, StorageEnv, VnodeOptions};
+pub use pair::{Cursor, Flow, Given, Pairing, Wish};
 use parking_lot::{Condvar, Mutex, RwLock};
 pub use snapshot::{REPLACED, exists};
 use tokio::sync::watch;
@@ -145,6 +148,8 @@ struct Inner {
     touched: BTreeMap<i32, u64>,
     /// Version of the last entry that is on disk.
     durable_clock: u64,
+    /// The horizon that is on disk: all that is not has greater versions.
+    durable_horizon: u64,
     /// The membership that is on disk.
     durable_membership: Option<(Position, Bytes)>,
 }
@@ -189,6 +194,12 @@ impl Vnode {
     #[must_use]
     pub fn bookmarks(&self) -> Bookmarks {
         self.inner.read().state.bookmarks.clone()
+    }
+
+    /// Where it stands with the other cluster, if it is paired.
+    #[must_use]
+    pub fn pairing(&self) -> Option<Pairing> {
+        self.inner.read().state.pairing.clone()
     }
 
     /// The membership that was applied last, as the caller encoded it, and where.
@@ -252,7 +263,7 @@ impl Vnode {
             let (most, window) = (self.options.retries_max, self.options.retry_window_ms);
             inner.state.retries.put(entry.stamp, version, applied.clone(), most, window);
         }
-        inner.state.clock = version;
+        inner.state.clock = inner.state.clock.max(version);
         inner.state.applied = Some(position);
         let full = self.is_full(&inner.active);
         self.share.note(inner.memtable_size().1);
@@ -540,6 +551,7 @@ impl Inner {
     fn new(state: State, next_run: u32) -> Self {
         Self {
             durable_clock: state.clock,
+            durable_horizon: state.horizon(),
             durable_membership: state.membership.clone(),
             state,
             active: Memtable::default(),
@@ -574,9 +586,16 @@ impl Inner {
         }
     }
 
-    /// Forgets deletes that no row waits for any more.
+    /// Where versions of a bucket may be that a merge of these runs does not see, or a flush, which has none.
+    fn gaps(&self, bucket: i32, merged: &[Arc<Run>], horizon: u64) -> Gaps {
+        let runs = self.runs.get(&bucket).into_iter().flatten();
+        let others = runs.filter(|run| !merged.iter().any(|own| Arc::ptr_eq(own, run)));
+        Gaps::above(horizon).and(others.map(|run| (run.header.version_min, run.header.version_max)))
+    }
+
+    /// Forgets deletes that no row waits for any more, and no other cluster.
     fn drop_spent_tombstones(&mut self) {
-        let clock = self.durable_clock;
+        let horizon = self.durable_horizon;
         let spent: Vec<(Suid, tombstones::Tombstones)> = self
             .state
             .all_tombstones()
@@ -584,7 +603,7 @@ impl Inner {
                 let runs: Vec<&Arc<Run>> =
                     self.runs.values().flatten().chain(&self.retired).filter(|run| run.has(suid)).collect();
                 let mut rest = (**tombstones).clone();
-                rest.retain(|_, range, at| at > clock || runs.iter().any(|run| run.awaits(range, at)));
+                rest.retain(|_, range, at| at > horizon || runs.iter().any(|run| run.awaits(range, at)));
                 (rest.len() < tombstones.len()).then_some((suid, rest))
             })
             .collect();

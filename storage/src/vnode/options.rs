@@ -85,7 +85,13 @@ impl VnodeOptions {
     /// Whether a table of this name belongs here.
     #[must_use]
     pub fn owns(&self, name: &str) -> bool {
-        (self.hash_begin..=self.hash_end).contains(&model::hash::table_hash(name))
+        self.hashes().has(name)
+    }
+
+    /// The hashes of the names that do.
+    #[must_use]
+    pub const fn hashes(&self) -> model::pair::Hashes {
+        model::pair::Hashes { first: self.hash_begin, last: self.hash_end }
     }
 
     /// Whether a last merge encodes more thoroughly than others.

@@ -8,6 +8,8 @@ use model::{Name, Suid, TimeRange};
 
 use crate::vnode::aliases::Aliases;
 use crate::vnode::bookmarks::Bookmarks;
+use crate::vnode::pair::Pairing;
+use crate::vnode::pair::histories::Histories;
 use crate::vnode::tombstones::Tombstones;
 use crate::vnode::write::names::Tables;
 use crate::vnode::write::registry::{Series, SeriesList};
@@ -32,6 +34,8 @@ pub(crate) struct State {
     pub(crate) inherited: u32,
     pub(crate) aliases: Aliases,
     pub(crate) bookmarks: Bookmarks,
+    pub(crate) pairing: Option<Pairing>,
+    pub(crate) histories: Histories,
     /// Bucket and number of the runs that the last flush before the vnode was opened has written.
     pub(crate) flushed: Vec<(i32, u32)>,
     /// The sid of the next table.
@@ -52,7 +56,7 @@ pub(crate) struct State {
     deletes: HashMap<Suid, u64>,
 }
 
-/// Parts of the state that changed. The retry table keeps its own changes.
+/// Parts of the state that changed. The retry table and the histories keep their own changes.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Dirty {
     pub(crate) sids: BTreeSet<u32>,
@@ -63,6 +67,7 @@ pub(crate) struct Dirty {
     pub(crate) row_ids: BTreeSet<Suid>,
     pub(crate) gaps: BTreeSet<Suid>,
     pub(crate) bookmarks: bool,
+    pub(crate) pairing: bool,
 }
 
 impl State {
@@ -190,7 +195,10 @@ impl State {
     }
 
     pub(crate) fn delete_range(&mut self, suid: Suid, sids: Option<&[u32]>, range: TimeRange, version: u64) {
-        self.change_tombstones(suid, |tombstones| tombstones.delete_range(sids, range, version));
+        // One that stays here does not stand for those that the other cluster has yet to get.
+        let replaces =
+            self.pairing.as_ref().filter(|_| !self.shares(version)).map_or(version, |pairing| pairing.horizon);
+        self.change_tombstones(suid, |tombstones| tombstones.delete_range(sids, range, version, replaces));
     }
 
     /// Gives out `rows` row ids of a plain table; the first one.

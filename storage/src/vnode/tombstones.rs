@@ -26,10 +26,10 @@ impl Tombstones {
         self.all.len() + self.series.values().map(Vec::len).sum::<usize>() + self.keys.len()
     }
 
-    pub(crate) fn delete_range(&mut self, sids: Option<&[u32]>, range: TimeRange, version: u64) {
+    /// It takes the place of the deletes inside its range whose versions are at most `replaces`.
+    pub(crate) fn delete_range(&mut self, sids: Option<&[u32]>, range: TimeRange, version: u64, replaces: u64) {
         let add = |list: &mut Vec<(TimeRange, u64)>| {
-            // A newer delete of at least the same range makes the older one needless.
-            list.retain(|(old, _)| old.min < range.min || old.max > range.max);
+            list.retain(|(old, at)| old.min < range.min || old.max > range.max || *at > replaces);
             list.push((range, version));
         };
         match sids {
@@ -39,7 +39,7 @@ impl Tombstones {
     }
 
     pub(crate) fn delete_key(&mut self, sid: u32, key: i64, version: u64) {
-        self.keys.insert((sid, key), version);
+        self.keys.entry((sid, key)).and_modify(|at| *at = version.max(*at)).or_insert(version);
     }
 
     /// Whether a row of this version is deleted.
@@ -105,7 +105,7 @@ mod tests {
     #[test]
     fn a_delete_hides_older_versions_only() {
         let mut tombstones = Tombstones::default();
-        tombstones.delete_range(Some(&[3]), TimeRange { min: 10, max: 20 }, 5);
+        tombstones.delete_range(Some(&[3]), TimeRange { min: 10, max: 20 }, 5, 5);
         tombstones.delete_key(4, 7, 6);
         assert!(tombstones.hides(3, 10, 4) && !tombstones.hides(3, 10, 5));
         assert!(!tombstones.hides(3, 21, 4) && !tombstones.hides(2, 10, 4));
@@ -117,8 +117,8 @@ mod tests {
         assert!(tombstones.cover((3, 3), inner, 4, 9) && !tombstones.cover((3, 4), inner, 4, 9));
         assert!(!tombstones.cover((3, 3), inner, 5, 9) && !tombstones.cover((3, 3), inner, 4, 4));
         assert!(!tombstones.cover((3, 3), TimeRange { min: 11, max: 21 }, 4, 9));
-        tombstones.delete_range(None, TimeRange::ALL, 9);
-        tombstones.delete_range(None, TimeRange::ALL, 10);
+        tombstones.delete_range(None, TimeRange::ALL, 9, 9);
+        tombstones.delete_range(None, TimeRange::ALL, 10, 10);
         assert_eq!(tombstones.len(), 3);
         assert!(tombstones.hides(99, i64::MAX, 9));
     }

@@ -63,6 +63,7 @@ impl LastCache {
 /// Newest rows and values of one relation, as of one view.
 struct Kept {
     clock: u64,
+    horizon: u64,
     deletes: u64,
     /// The first is [`NEWEST`].
     columns: Vec<Column>,
@@ -230,7 +231,7 @@ impl Kept {
                 columns.push(Column::new(one));
             }
         }
-        let mut kept = Self { clock: view.clock, deletes: view.deletes, columns, memory };
+        let mut kept = Self { clock: view.clock, horizon: view.horizon, deletes: view.deletes, columns, memory };
         kept.read(view, request, view.all_series(), TimeRange::ALL)?;
         Ok(kept)
     }
@@ -264,13 +265,13 @@ impl Kept {
     fn catch_up(&mut self, view: &View, request: &AggregateRequest) -> Result<(), Halt> {
         let mut changed = Changed::default();
         for chunk in &view.chunks {
-            for row in (0..chunk.rows()).filter(|row| chunk.versions.get(*row) > self.clock) {
+            for row in (0..chunk.rows()).filter(|row| chunk.versions.get(*row) > self.horizon) {
                 let sid = chunk.sids[row];
                 changed.note(sid, self.columns[0].key(sid), chunk.keys[row]);
             }
         }
-        for run in view.runs.iter().filter(|run| run.header.version_max > self.clock) {
-            for block in run.blocks(view.suid)?.iter().filter(|block| block.header.version_max > self.clock) {
+        for run in view.runs.iter().filter(|run| run.header.version_max > self.horizon) {
+            for block in run.blocks(view.suid)?.iter().filter(|block| block.header.version_max > self.horizon) {
                 let header = &block.header;
                 let first = if header.is_single_series() { header.key_min } else { i64::MIN };
                 for series in &header.directory {
@@ -296,7 +297,7 @@ impl Kept {
                 self.read(view, request, SeriesFilter::Set(sids.into()), range)?;
             }
         }
-        self.clock = view.clock;
+        (self.clock, self.horizon) = (view.clock, view.horizon);
         Ok(())
     }
 

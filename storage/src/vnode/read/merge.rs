@@ -10,6 +10,7 @@ use std::sync::Arc;
 use arrow::buffer::BooleanBuffer;
 
 use crate::halt::Halt;
+use crate::vnode::read::layers::Gaps;
 use crate::vnode::read::segment::Segment;
 
 /// Bytes of a batch, about: one of wide rows has fewer of them, at least one.
@@ -170,7 +171,7 @@ pub(crate) struct Version {
 }
 
 impl Version {
-    fn age(&self) -> (u64, usize, usize) {
+    pub(super) fn age(&self) -> (u64, usize, usize) {
         (self.segment.versions.get(self.row), self.source, self.row)
     }
 }
@@ -191,6 +192,8 @@ pub(crate) struct SeriesMerge {
     idle: usize,
     /// Bytes after which [`SeriesMerge::next`] gives no more rows.
     bytes_max: usize,
+    /// Versions of a row are not merged across these.
+    gaps: Option<Gaps>,
 }
 
 impl SeriesMerge {
@@ -201,6 +204,7 @@ impl SeriesMerge {
             heads: BinaryHeap::new(),
             idle: 0,
             bytes_max: BATCH_BYTES,
+            gaps: None,
         };
         for (at, source) in sources.into_iter().enumerate() {
             merge.heads.extend(source.bound().map(|bound| Reverse((bound, at))));
@@ -212,6 +216,12 @@ impl SeriesMerge {
     /// The same merge in pieces of about so many bytes, not [`BATCH_BYTES`].
     pub(crate) fn in_pieces_of(self, bytes_max: usize) -> Self {
         Self { bytes_max: bytes_max.max(1), ..self }
+    }
+
+    /// The same merge, which gives a row in layers where its versions have gaps between them. No piece ends inside a row, so
+    /// it may have some more than are asked for.
+    pub(crate) fn in_layers(self, gaps: Gaps) -> Self {
+        Self { gaps: Some(gaps), ..self }
     }
 
     /// The next rows: at most `rows`, none at the end or in a pause.
@@ -234,7 +244,10 @@ impl SeriesMerge {
             let next = self.heads.peek().map(|Reverse((place, _))| *place);
             if next == Some(place) || self.repeats(at) {
                 self.take_row(place, at, &mut versions)?;
-                picks.row(&mut versions);
+                match &self.gaps {
+                    Some(gaps) => picks.layers(&mut versions, gaps),
+                    None => picks.row(&mut versions),
+                }
                 versions.clear();
             } else {
                 self.take_span(at, next, rows - picks.rows, &mut picks);

@@ -8,6 +8,7 @@ pub(crate) mod decide;
 pub(crate) mod filter;
 pub(crate) mod last;
 pub(crate) mod last_cache;
+pub(crate) mod layers;
 pub(crate) mod merge;
 pub(crate) mod overlay;
 pub(crate) mod picked;

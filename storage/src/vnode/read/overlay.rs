@@ -84,7 +84,7 @@ impl<'a> Builder<'a> {
                         Some(names.iter().filter_map(|name| self.sids.get(name.as_str()).copied()).collect())
                     }
                 };
-                self.out.tombstones.delete_range(sids.as_deref(), *range, version);
+                self.out.tombstones.delete_range(sids.as_deref(), *range, version, version);
             }
             Change::DeleteKeys { suid: of, ordinals, names, keys } if *of == suid => {
                 for (row, key) in keys.iter().enumerate() {

@@ -1,5 +1,6 @@
 //! Rows in hand: a memtable chunk or a block, narrowed to what a reader wants, sorted by (sid, key).
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -43,6 +44,13 @@ pub(crate) struct WantedColumn {
 impl WantedColumn {
     pub(crate) fn new(id: ColumnId, data_type: DataType, precision: Precision) -> Self {
         Self { id, data_type, arrow: data_type.arrow(precision) }
+    }
+
+    /// Each of these columns once; of several types of one the last.
+    pub(crate) fn all(columns: impl IntoIterator<Item = (ColumnId, DataType)>, precision: Precision) -> Vec<Self> {
+        let mut types = BTreeMap::new();
+        types.extend(columns);
+        types.into_iter().map(|(id, data_type)| Self::new(id, data_type, precision)).collect()
     }
 }
 

@@ -32,6 +32,8 @@ pub(crate) struct View {
     pub(crate) next_sid: u32,
     /// Version of the last entry that was applied.
     pub(crate) clock: u64,
+    /// Rows that come later have greater versions than this.
+    pub(crate) horizon: u64,
     /// How often rows of this relation were deleted.
     pub(crate) deletes: u64,
     /// Whether stored rows may belong to dropped tables.
@@ -60,6 +62,7 @@ impl Vnode {
             runs,
             next_sid: inner.state.next_sid,
             clock: inner.state.clock,
+            horizon: inner.state.horizon(),
             deletes: inner.state.deletes(suid),
             gaps: inner.state.has_gaps(suid),
         };
@@ -210,7 +213,7 @@ impl View {
     }
 }
 
-/// Tells blocks that are *alone*: no other source has rows among theirs. Only then statistics speak for their rows, and
+/// Tells blocks that are *alone*: no other source has rows among theirs, and none of their own is in layers. Only then statistics speak for their rows, and
 /// nothing needs to be merged with them. The blocks of a run are asked about in their order.
 pub(crate) struct Neighbours<'a> {
     all: &'a [RunBlocks],
@@ -228,6 +231,10 @@ impl<'a> Neighbours<'a> {
 
     /// Whether a block of run `at` is alone.
     pub(crate) fn is_alone(&mut self, at: usize, block: &Block) -> bool {
+        let run = &self.all[at].0.header;
+        if run.layered && block.header.version_min < block.header.version_max {
+            return false;
+        }
         if self.run != at {
             self.run = at;
             self.next.fill(0);

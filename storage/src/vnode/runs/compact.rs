@@ -13,6 +13,7 @@ use model::{ColumnId, DataType, Suid, TimeRange};
 
 use crate::halt::Halt;
 use crate::vnode::keys::{PLAIN_BUCKET, bucket_range};
+use crate::vnode::read::layers::Gaps;
 use crate::vnode::read::merge::{SeriesMerge, Source};
 use crate::vnode::read::segment::{Segment, SeriesFilter, Wanted, WantedColumn};
 use crate::vnode::runs::compaction::Compaction;
@@ -55,12 +56,13 @@ struct Job {
     runs: Vec<Arc<Run>>,
     /// Their bytes, less those that are known to be deleted.
     live_bytes: u64,
-    /// Whether no older run is in the bucket.
-    oldest: bool,
+    /// Where versions may be that are not in them.
+    gaps: Gaps,
     number: u32,
     tier: u8,
     last: bool,
     clock: u64,
+    horizon: u64,
     /// Runs of the bucket that were replaced before and may still be there.
     retired: Vec<u32>,
     relations: BTreeMap<Suid, (SeriesFilter, Vec<Arc<Tombstones>>)>,
@@ -259,7 +261,7 @@ impl Vnode {
             }
         };
         let Choice { bucket, range, tier, last } = choice?;
-        let runs = inner.runs[&bucket][range.clone()].to_vec();
+        let runs = inner.runs[&bucket][range].to_vec();
         let number = inner.next_run;
         inner.next_run += 1;
         inner.merging = Some(bucket);
@@ -279,12 +281,13 @@ impl Vnode {
         let retired = inner.retired.iter().filter(|run| run.bucket == bucket).map(|run| run.number).collect();
         Some(Job {
             bucket,
-            oldest: range.start == 0,
+            gaps: inner.gaps(bucket, &runs, inner.durable_horizon),
             live_bytes: runs.iter().map(|run| inner.live_bytes(run)).sum(),
             number,
             tier,
             last,
             clock: inner.durable_clock,
+            horizon: inner.durable_horizon,
             retired,
             relations: suids.into_iter().map(relation).collect(),
             runs,
@@ -297,13 +300,10 @@ impl Vnode {
         self.env.has_room_for(job.live_bytes)?;
         let position = job.runs.iter().map(|run| run.header.position).max().flatten();
         let replaces = job.runs.iter().map(|run| run.number).chain(job.retired.iter().copied()).collect();
-        let header = RunHeader { last: job.last, ..RunHeader::start(position, job.clock, job.tier, replaces) };
+        let header = RunHeader { last: job.last, ..RunHeader::start(position, job.horizon, job.tier, replaces) };
         let place = (job.bucket, job.number);
-        let mut writer = RunWriter::new(&*self.store, place, &self.options, header);
+        let mut writer = RunWriter::new(&*self.store, place, &self.options, header, job.gaps.clone());
         writer.within(self.share.budget());
-        if job.oldest {
-            writer.settle();
-        }
         for (suid, (series, tombstones)) in &job.relations {
             let erased = |run: &Arc<Run>| {
                 let header = &run.header;
@@ -373,8 +373,7 @@ impl Vnode {
                 columns.extend(block.header.columns.iter().map(|column| (column.id, column.data_type)));
             }
         }
-        let precision = self.options.precision;
-        Ok(columns.into_iter().map(|(id, data_type)| WantedColumn::new(id, data_type, precision)).collect())
+        Ok(WantedColumn::all(columns, self.options.precision))
     }
 
     /// Removes replaced runs that no scan reads any more.
@@ -506,7 +505,7 @@ impl Inner {
             .map(|(suid, _)| suid)
             .collect();
         let waits =
-            |run: &Arc<Run>| run.header.folded < self.durable_clock && crowded.iter().any(|suid| run.has(*suid));
+            |run: &Arc<Run>| run.header.folded < self.durable_horizon && crowded.iter().any(|suid| run.has(*suid));
         let bucket = self.runs.iter().find_map(|(bucket, runs)| runs.iter().any(waits).then_some(*bucket))?;
         Some(Choice { last: false, ..self.whole(bucket) })
     }
@@ -527,7 +526,10 @@ impl Inner {
             bucket == PLAIN_BUCKET && range == TimeRange::ALL
                 || bucket != PLAIN_BUCKET && bucket_range(bucket, options.duration_ticks).overlaps(range)
         };
-        let loose = |run: &Arc<Run>| self.has_dead_rows(run) || (options.recodes() && !run.header.last);
+        let loose = |run: &Arc<Run>| {
+            let has_settled = run.header.layered && run.header.folded < self.durable_horizon;
+            self.has_dead_rows(run) || has_settled || (options.recodes() && !run.header.last)
+        };
         let due =
             self.runs.iter().filter(|(bucket, runs)| inside(**bucket) && (runs.len() > 1 || runs.iter().any(loose)));
         due.map(|(bucket, _)| *bucket).collect()

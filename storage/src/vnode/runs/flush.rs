@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
-use model::{ColumnId, DataType, Suid};
+use model::Suid;
 
 use crate::halt::Halt;
 use crate::kv::Finished;
@@ -30,6 +30,7 @@ pub(crate) struct Frozen {
     position: Option<Position>,
     membership: Option<(Position, Bytes)>,
     clock: u64,
+    horizon: u64,
     /// The number of its runs.
     number: u32,
     relations: BTreeMap<Suid, FrozenRelation>,
@@ -93,7 +94,7 @@ impl Vnode {
             let mut inner = self.inner.write();
             inner.frozen = None;
             inner.frozen_gone.clear();
-            inner.durable_clock = frozen.clock;
+            (inner.durable_clock, inner.durable_horizon) = (frozen.clock, frozen.horizon);
             inner.durable_membership = frozen.membership;
             let inner = &mut *inner;
             for run in runs {
@@ -134,7 +135,7 @@ impl Vnode {
         let relations = memtable.relations.keys().map(relation).collect();
         let changes = meta::take_changes(state);
         let (position, membership, clock) = (state.applied, state.membership.clone(), state.clock);
-        Some(Frozen { memtable, changes, position, membership, clock, number, relations })
+        Some(Frozen { memtable, changes, position, membership, clock, horizon: state.horizon(), number, relations })
     }
 
     /// Which relations have rows in which bucket.
@@ -176,13 +177,11 @@ impl Vnode {
     }
 
     fn write_bucket(&self, frozen: &Frozen, bucket: i32, suids: &[Suid]) -> Result<Option<(Finished, Arc<Run>)>, Halt> {
-        let header = RunHeader::start(frozen.position, frozen.clock, 0, Vec::new());
+        let header = RunHeader::start(frozen.position, frozen.horizon, 0, Vec::new());
         let place = (bucket, frozen.number);
-        let mut writer = RunWriter::new(&*self.store, place, &self.options, header);
+        let gaps = self.inner.read().gaps(bucket, &[], frozen.horizon);
+        let mut writer = RunWriter::new(&*self.store, place, &self.options, header, gaps);
         writer.within(self.share.budget());
-        if !self.inner.read().runs.contains_key(&bucket) {
-            writer.settle();
-        }
         for suid in suids {
             let relation = &frozen.relations[suid];
             let chunks = frozen.memtable.chunks(*suid);
@@ -215,17 +214,15 @@ impl RunHeader {
             relations: Vec::new(),
             replaces,
             last: false,
+            layered: false,
         }
     }
 }
 
 /// All columns of some chunks; of several types of a column the newest.
 fn columns_of(chunks: &[Arc<MemChunk>], precision: model::Precision) -> Vec<WantedColumn> {
-    let mut columns: BTreeMap<ColumnId, DataType> = BTreeMap::new();
-    for column in chunks.iter().flat_map(|chunk| &chunk.columns) {
-        columns.insert(column.id, column.data_type);
-    }
-    columns.into_iter().map(|(id, data_type)| WantedColumn::new(id, data_type, precision)).collect()
+    let columns = chunks.iter().flat_map(|chunk| &chunk.columns);
+    WantedColumn::all(columns.map(|column| (column.id, column.data_type)), precision)
 }
 
 /// Chunks as sources, oldest first.

@@ -21,7 +21,7 @@ use crate::wal::Position;
 pub(crate) struct RunHeader {
     /// The last entry whose rows may be in it.
     pub(crate) position: Option<Position>,
-    /// Deletes up to this version were carried out in it.
+    /// Deletes up to this version were carried out in it, and no more of these can come.
     pub(crate) folded: u64,
     /// Its tier: see `policy.rs`.
     pub(crate) level: u8,
@@ -36,14 +36,20 @@ pub(crate) struct RunHeader {
     /// Whether a last merge made it, when its bucket got no more rows. Since format 2, behind the others.
     #[serde(skip)]
     pub(crate) last: bool,
+    /// Whether some row stands in it in several layers. Only then it has format 3.
+    #[serde(skip)]
+    pub(crate) layered: bool,
 }
 
-/// The newest format of run headers.
-const FORMAT: u32 = 2;
+/// The newest format of run headers: that of runs with layers, which older versions would count as rows.
+const FORMAT: u32 = 3;
+
+/// That of all others.
+const PLAIN: u32 = 2;
 
 impl RunHeader {
     pub(crate) fn encode(&self) -> Vec<u8> {
-        let mut bytes = FORMAT.to_le_bytes().to_vec();
+        let mut bytes = if self.layered { FORMAT } else { PLAIN }.to_le_bytes().to_vec();
         bytes.extend(postcard::to_stdvec(self).expect("plain data can always be encoded"));
         bytes.push(u8::from(self.last));
         bytes
@@ -61,7 +67,7 @@ impl RunHeader {
             postcard::take_from_bytes(rest).map_err(|error| Halt::corrupt(format!("{place}: {error}")))?;
         match (format, rest) {
             (1, []) => Ok(header),
-            (2, [last @ 0..=1]) => Ok(Self { last: *last == 1, ..header }),
+            (PLAIN | FORMAT, [last @ 0..=1]) => Ok(Self { last: *last == 1, layered: format == FORMAT, ..header }),
             _ => Err(Halt::corrupt(format!("{place}: {} bytes after its end", rest.len()))),
         }
     }

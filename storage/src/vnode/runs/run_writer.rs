@@ -14,6 +14,7 @@ use crate::halt::Halt;
 use crate::kv::{BlockStore, FileWriter, Finished};
 use crate::vnode::VnodeOptions;
 use crate::vnode::keys::{self, BlockId};
+use crate::vnode::read::layers::Gaps;
 use crate::vnode::read::merge::SeriesMerge;
 use crate::vnode::read::segment::{Cells, WantedColumn};
 use crate::vnode::runs::policy;
@@ -43,8 +44,8 @@ pub(crate) struct RunWriter<'a> {
     /// They come behind all chunks, so they wait here.
     headers: Vec<(BlockId, Vec<u8>)>,
     header: RunHeader,
-    /// Whether nothing older is in the bucket, so that absent means NULL.
-    settle: bool,
+    /// Where versions of the bucket may be that it is not given.
+    gaps: Gaps,
     step_bytes: usize,
 }
 
@@ -63,6 +64,7 @@ impl<'a> RunWriter<'a> {
         (bucket, number): (i32, u32),
         options: &'a VnodeOptions,
         header: RunHeader,
+        gaps: Gaps,
     ) -> Self {
         let header = RunHeader {
             rows: 0,
@@ -75,7 +77,7 @@ impl<'a> RunWriter<'a> {
         let maxrows = options.maxrows.clamp(OWN_BLOCK_ROWS_MIN, block::ROWS_MAX);
         let wishes = options.columns.now();
         let (file, headers, step_bytes) = (None, Vec::new(), STEP_BYTES_MAX);
-        Self { store, file, bucket, number, options, wishes, maxrows, headers, header, settle: false, step_bytes }
+        Self { store, file, bucket, number, options, wishes, maxrows, headers, header, gaps, step_bytes }
     }
 
     /// Takes smaller steps under a small budget: a sixteenth of what all memtables may hold.
@@ -83,14 +85,9 @@ impl<'a> RunWriter<'a> {
         self.step_bytes = usize::try_from(memtables.limit() / 16).unwrap_or(usize::MAX).min(STEP_BYTES_MAX);
     }
 
-    /// Says that nothing older is in the bucket: what is absent here is NULL.
-    pub(crate) fn settle(&mut self) {
-        self.settle = true;
-    }
-
     /// Adds the rows of a relation. Relations come in ascending order.
     pub(crate) fn relation(&mut self, suid: Suid, columns: &[WantedColumn], rows: SeriesMerge) -> Result<(), Halt> {
-        let mut rows = rows.in_pieces_of(self.step_bytes);
+        let mut rows = rows.in_pieces_of(self.step_bytes).in_layers(self.gaps.clone());
         let mut pending: Option<Pending> = None;
         let mut step = FIRST_STEP_ROWS;
         loop {
@@ -114,8 +111,9 @@ impl<'a> RunWriter<'a> {
             let closed = last || rows.bytes() >= 2 * self.step_bytes;
             let (cuts, end) = cuts(&rows.sids, self.maxrows, closed);
             for (low, high) in cuts {
-                self.blocks(suid, columns, &rows, low, high)?;
+                self.blocks(suid, columns, &rows, rows.edge_from(low), rows.edge_from(high))?;
             }
+            let end = rows.edge_from(end);
             if last {
                 return Ok(());
             }
@@ -136,8 +134,10 @@ impl<'a> RunWriter<'a> {
         let mut from = low;
         while from < high {
             let len = block::rows_that_fit(&arrays, high, from).clamp(1, high - from);
-            self.block(suid, columns, rows, from, from + len)?;
-            from += len;
+            let edge = (from + 1..=from + len).rfind(|row| !rows.repeats(*row));
+            let to = edge.unwrap_or_else(|| rows.edge_from(from + 1));
+            self.block(suid, columns, rows, from, to)?;
+            from = to;
         }
         Ok(())
     }
@@ -150,13 +150,16 @@ impl<'a> RunWriter<'a> {
         low: usize,
         high: usize,
     ) -> Result<(), Halt> {
+        // Where nothing older is in the bucket, and nothing can come, what is absent is NULL.
+        let settle = !self.gaps.between(0, rows.versions[low..high].iter().copied().max().unwrap_or(0));
+        self.header.layered |= !settle && (low + 1..high).any(|row| rows.repeats(row));
         let present = columns.iter().zip(&rows.columns).filter_map(|(want, cells)| {
             let absent = cells.absent.as_ref().and_then(|absent| some_set(absent.slice(low, high - low)));
             if absent.as_ref().is_some_and(|absent| absent.count_set_bits() == high - low) {
                 return None;
             }
             let values = cells.values.slice(low, high - low);
-            let absent = absent.filter(|_| !self.settle);
+            let absent = absent.filter(|_| !settle);
             let coding = self.coding(suid, want.id, want.data_type);
             Some(BlockColumn { id: want.id, data_type: want.data_type, values, absent, coding })
         });
@@ -241,6 +244,18 @@ impl<'a> RunWriter<'a> {
 }
 
 impl Pending {
+    /// Whether a row is a further layer of the one before it. A block is found by its last row, so none ends in between.
+    fn repeats(&self, row: usize) -> bool {
+        (1..self.keys.len()).contains(&row)
+            && self.keys[row - 1] == self.keys[row]
+            && self.sids[row - 1] == self.sids[row]
+    }
+
+    /// The first place from `row` on at which a block may end.
+    fn edge_from(&self, row: usize) -> usize {
+        (row..self.keys.len()).find(|row| !self.repeats(*row)).unwrap_or(self.keys.len())
+    }
+
     fn bytes(&self) -> usize {
         self.columns.iter().map(|cells| column_bytes(&cells.values)).sum()
     }

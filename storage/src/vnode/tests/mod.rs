@@ -7,6 +7,7 @@ mod busy;
 #[cfg(feature = "failpoints")]
 mod crash;
 mod merging;
+mod pairs;
 mod random;
 mod restoring;
 mod rows;

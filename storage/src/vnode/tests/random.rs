@@ -245,7 +245,7 @@ fn run(bench: &mut Bench, model: &mut Model, step: &Step) {
 }
 
 /// Lets the disk fail in the middle of a flush or a merge, and starts again. What had been applied is there again.
-fn crash(bench: &mut Bench, changes: u32) {
+pub(super) fn crash(bench: &mut Bench, changes: u32) {
     let env = Arc::clone(&bench.env);
     let Some(stores) = env.memory() else { return bench.reopen() };
     stores.fail_after(changes);
@@ -256,16 +256,15 @@ fn crash(bench: &mut Bench, changes: u32) {
     bench.reopen();
 }
 
-/// Compares every kind of scan with the model.
-fn check(bench: &Bench, model: &Model, probe: (TimeRange, usize)) {
+/// Compares every kind of scan with `all` rows, by series.
+pub(super) fn check_scans(bench: &Bench, all: &[Vec<String>], probe: (TimeRange, usize)) {
     let relation = relation(SUID, RelationKind::Super);
     let rows = |request| bench.scan(ScanRequest::Rows(request));
-    let all = model.lines();
     assert_eq!(rows(request(&relation, Order::SeriesTime)), all, "by series");
-    let mut by_time = all.clone();
+    let mut by_time = all.to_vec();
     by_time.sort_by_key(|line| key(line));
     assert_eq!(rows(request(&relation, Order::TimeAscending)), by_time, "by time");
-    let mut newest_first = all.clone();
+    let mut newest_first = all.to_vec();
     newest_first.sort_by_key(|line| std::cmp::Reverse(key(line)));
     assert_eq!(rows(request(&relation, Order::TimeDescending)), newest_first, "by time, descending");
 
@@ -294,10 +293,10 @@ fn check(bench: &Bench, model: &Model, probe: (TimeRange, usize)) {
     let found: Vec<_> = found.iter().filter(satisfies).collect();
     assert_eq!(found, all.iter().filter(satisfies).collect::<Vec<_>>(), "with a filter");
 
-    check_conditions(bench, &all, &relation, range, limit);
-    check_last(bench, &all, &relation);
-    check_groups(bench, &all, &relation, range, &aggregates::ALL);
-    check_groups(bench, &all, &relation, range, &aggregates::NEWEST);
+    check_conditions(bench, all, &relation, range, limit);
+    check_last(bench, all, &relation);
+    check_groups(bench, all, &relation, range, &aggregates::ALL);
+    check_groups(bench, all, &relation, range, &aggregates::NEWEST);
 }
 
 /// Rows that satisfy conditions, and no others: in every order, with and without a limit, of columns that are shown or not.
@@ -459,7 +458,7 @@ fn check_last(bench: &Bench, all: &[Vec<String>], relation: &Arc<model::schema::
 }
 
 /// Newest rows and values that are kept in memory must be those that are read.
-fn check_kept(bench: &Bench, range: TimeRange) {
+pub(super) fn check_kept(bench: &Bench, range: TimeRange) {
     let relation = relation(SUID, RelationKind::Super);
     let of = |function: Function, column: u16| Aggregate { function, column: ColumnId(column) };
     let rows = [of(Function::LastRow, 0), of(Function::LastRow, 1), of(Function::LastRow, 2)];
@@ -534,13 +533,13 @@ fn history(bench: &mut Bench, steps: &[Step], probe: (TimeRange, usize), held: &
         run(bench, &mut model, step);
         check_kept(bench, probe.0);
         if number % 7 == 6 {
-            check(bench, &model, probe);
+            check_scans(bench, &model.lines(), probe);
         }
     }
-    check(bench, &model, probe);
+    check_scans(bench, &model.lines(), probe);
     assert_eq!(bench.vnode().tables(), model.tables.len() as u64);
     bench.reopen();
-    check(bench, &model, probe);
+    check_scans(bench, &model.lines(), probe);
     check_overlay(bench, &mut model, held, probe.0);
 }
 

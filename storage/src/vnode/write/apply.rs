@@ -4,10 +4,13 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 use model::command::{Applied, Chunk, Creation, Entry, Operation, Rejection, Target};
+use model::pair::{Page, Pair};
 use model::types::Value;
 use model::write::{Effect, Keys};
 use model::{ColumnId, Sid, Suid, TimeRange};
 
+use crate::vnode::pair::histories::Event;
+use crate::vnode::pair::take;
 use crate::vnode::state::{FIRST_ROW_ID, State};
 use crate::vnode::write::memtable::{MemChunk, Memtable};
 use crate::vnode::write::registry::Series;
@@ -30,6 +33,8 @@ enum Step {
     SetTags { sid: u32, values: Vec<(ColumnId, Value)> },
     DeleteRange { suid: Suid, sids: Option<Vec<u32>>, range: TimeRange },
     DeleteKeys { suid: Suid, sids: Vec<u32>, keys: Vec<i64> },
+    Pair(Pair),
+    Take(Box<Page>, Vec<Chunk>),
 }
 
 /// The state as it will be after the steps planned so far.
@@ -80,6 +85,14 @@ pub(crate) fn plan(state: &State, options: &VnodeOptions, entry: &Entry) -> Verd
     if entry.database != options.database || entry.epoch < state.epoch {
         return Verdict::Misled;
     }
+    if let [Operation::Pair(Pair::Take(page)), rows @ ..] = &entry.operations[..] {
+        return match take::check(state, options, page, rows) {
+            Ok(rows) => {
+                Verdict::Go(Plan { version, steps: vec![Step::Take(page.clone(), rows)], effect: Effect::default() })
+            }
+            Err(rejection) => Verdict::Refused(Applied::Rejected(rejection)),
+        };
+    }
     let mut planner = Planner {
         state,
         options,
@@ -104,7 +117,7 @@ pub(crate) fn plan(state: &State, options: &VnodeOptions, entry: &Entry) -> Verd
 /// The version of an entry: its clock, and always greater than the one before, so that the order of versions is the
 /// order of the log.
 pub(crate) fn next_version(state: &State, entry: &Entry) -> u64 {
-    entry.stamp.hlc.max(state.clock + 1)
+    state.next_version(entry.stamp.hlc, entry.stamp.writer != 0)
 }
 
 impl Planner<'_> {
@@ -113,6 +126,10 @@ impl Planner<'_> {
             Operation::Write(chunk) => self.write(chunk),
             // They count whatever becomes of the rest.
             Operation::Heard(_) | Operation::Arrived(_) => Ok(()),
+            Operation::Pair(change) => {
+                self.steps.push(Step::Pair(change.clone()));
+                Ok(())
+            }
             Operation::CreateTables { suid, tables, if_not_exists } => {
                 self.usable(*suid)?;
                 tables.iter().try_for_each(|table| self.create_table(*suid, table, *if_not_exists))
@@ -320,8 +337,14 @@ impl Inner {
 
     fn step(&mut self, step: Step, version: u64, options: &VnodeOptions) {
         let state = &mut self.state;
+        if !matches!(step, Step::Pair(_) | Step::Take(..)) {
+            state.note_change(version, matches!(step, Step::DeleteRange { .. } | Step::DeleteKeys { .. }));
+        }
         match step {
+            Step::Pair(change) => state.pair(&change, options.hashes()),
+            Step::Take(page, rows) => self.take(&page, rows, options),
             Step::Create(series) => {
+                state.note_table(&series.name, Event::Created, version);
                 state.next_sid = state.next_sid.max(series.sid + 1);
                 state.put_series(series);
             }
@@ -334,7 +357,12 @@ impl Inner {
                     state.assign_row_ids(suid, rows);
                 }
             }
-            Step::DropTable(sid) => state.remove_series(sid),
+            Step::DropTable(sid) => {
+                if let Some(series) = state.by_sid(sid).cloned() {
+                    state.note_table(&series.name, Event::Dropped, version);
+                }
+                state.remove_series(sid);
+            }
             Step::DropRelation(suid) => {
                 state.drop_relation(suid);
                 self.active.drop_relation(suid);
@@ -343,6 +371,7 @@ impl Inner {
             Step::SetTags { sid, values } => {
                 if let Some(series) = state.by_sid(sid) {
                     let mut series = Series::clone(series);
+                    state.note_table(&series.name, Event::Set(&values), version);
                     values.into_iter().for_each(|(id, value)| series.set_tag(id, value));
                     state.put_series(series);
                 }

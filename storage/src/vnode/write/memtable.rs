@@ -29,6 +29,8 @@ pub(crate) struct MemChunk {
     pub(crate) keys: Vec<i64>,
     /// Version of each row, or of all of them.
     pub(crate) versions: Versions,
+    /// The greatest of them.
+    pub(crate) version_max: u64,
     /// Columns without the key. One that is not here is absent in every row.
     pub(crate) columns: Vec<WriteColumn>,
     /// Least and greatest sid.
@@ -56,6 +58,14 @@ impl Versions {
             Self::Each(versions) => versions[row],
         }
     }
+
+    /// Every version that some row has.
+    pub(crate) fn iter(&self) -> std::slice::Iter<'_, u64> {
+        match self {
+            Self::One(version) => std::slice::from_ref(version).iter(),
+            Self::Each(versions) => versions.iter(),
+        }
+    }
 }
 
 impl MemChunk {
@@ -64,12 +74,18 @@ impl MemChunk {
         Self::with(sids, keys, Versions::One(version), columns, 0)
     }
 
+    /// Rows with a version each.
+    pub(crate) fn of_versions(sids: Vec<u32>, keys: Vec<i64>, versions: Vec<u64>, columns: Vec<WriteColumn>) -> Self {
+        Self::with(sids, keys, Versions::Each(versions), columns, 0)
+    }
+
     fn with(sids: Vec<u32>, keys: Vec<i64>, versions: Versions, columns: Vec<WriteColumn>, level: u8) -> Self {
         let sid_range = sids.iter().fold((u32::MAX, 0), |(low, high), sid| (low.min(*sid), high.max(*sid)));
         let key_range = TimeRange::of(keys.iter().copied());
         let cells: usize = columns.iter().map(|column| column_bytes(&column.values)).sum();
         let bytes = cells + keys.len() * 20 + 256;
-        Self { sids, keys, versions, columns, sid_range, key_range, bytes, level, order: OnceLock::new() }
+        let version_max = versions.iter().copied().max().unwrap_or(0);
+        Self { sids, keys, versions, version_max, columns, sid_range, key_range, bytes, level, order: OnceLock::new() }
     }
 
     pub(crate) fn rows(&self) -> usize {

@@ -1,0 +1,376 @@
+//! Finds what the sink lacks: the changes of this cluster's clients with versions above its mark, and at first all that is older.
+//!
+//! A round goes through tables, rows and deletes, page by page. Nothing is held in between, and any replica can go on at a [`Cursor`]:
+//! what changes meanwhile has a greater version than the round is to reach. Start reading at [`Vnode::give`].
+
+use std::sync::Arc;
+
+use arrow::array::UInt64Array;
+use arrow::buffer::BooleanBuffer;
+use model::catalog::Database;
+use model::command::{Chunk, Creation, Target};
+use model::pair::{Delete, Hashes, Mark, Page, SITE_BITS, Site, TableState, VERSIONS};
+use model::write::{Keys, WriteColumn};
+use model::{DataType, Suid, TimeRange, Value};
+use serde::{Deserialize, Serialize};
+
+use super::histories::Age;
+use crate::halt::Halt;
+use crate::vnode::read::layers::Gaps;
+use crate::vnode::read::merge::{BATCH_BYTES, Picks, SeriesMerge};
+use crate::vnode::read::segment::{SeriesFilter, Wanted, WantedColumn};
+use crate::vnode::read::view::View;
+use crate::vnode::state::State;
+use crate::vnode::write::memtable::some_set;
+use crate::vnode::{BATCH_ROWS_MAX, Vnode};
+
+/// Bytes after which a page ends, about. It becomes one entry of the sink's log.
+const PAGE_BYTES: usize = if cfg!(test) { 600 } else { 2 << 20 };
+
+/// What a row or a table counts that is looked at and passed over: a page takes a bounded time, however little is found.
+const PASSED_BYTES: usize = 1;
+
+/// Rows that are taken at a time where each may bring a table with its tags.
+const DESCRIBED_ROWS_MAX: usize = 256;
+
+/// What a sink asks for.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Wish {
+    /// Over which link.
+    pub link: u64,
+    /// Of which tables.
+    pub hashes: Hashes,
+    /// How far it has them; None: it wants a first copy.
+    pub after: Option<Mark>,
+    /// The floor of the link there.
+    pub floor: u64,
+    /// Where the round goes on; None: one begins.
+    pub cursor: Option<Cursor>,
+    /// Rows are to come with their tables, some of which it lacks.
+    pub described: bool,
+    /// What has replaced a change of this round is to come at once, and not with the next: a writer waits for the mark.
+    pub eager: bool,
+}
+
+/// A place in a round.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Cursor {
+    /// The mark that the round is to reach.
+    end: Mark,
+    next: Next,
+}
+
+/// What comes next; each has the last place that is done, or the first that is not.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+enum Next {
+    /// Of a first copy all tables, from this sid on.
+    Tables(u32),
+    /// The tables that have changed.
+    Histories(Age),
+    /// The rows of this relation behind a place, then those of the following ones.
+    Rows(Suid, Option<(u32, i64)>),
+    Deletes(Option<DeletePlace>),
+    Nothing,
+}
+
+/// Relation, series, first and last key, and version.
+type DeletePlace = (Suid, Option<u32>, i64, i64, u64);
+
+/// A page as the source has it, with its own ids.
+#[derive(Clone, Debug)]
+pub struct Given {
+    /// All but the rows.
+    pub page: Page,
+    /// The rows.
+    pub rows: Vec<Chunk>,
+    /// Where the round goes on, unless this is its last page.
+    pub cursor: Option<Cursor>,
+}
+
+/// Which versions a round brings.
+#[derive(Clone, Copy)]
+struct Sieve {
+    site: Site,
+    /// Those of this cluster above this one…
+    after: u64,
+    /// …and up to this one.
+    until: u64,
+    /// Whether all rows up to `after` come too, whole.
+    first: bool,
+    /// But for those of this version: they were copied from the sink.
+    copied: Option<u64>,
+}
+
+impl Sieve {
+    fn passes(self, version: u64) -> bool {
+        match version <= self.after {
+            true => self.first && Some(version) != self.copied,
+            false => version <= self.until && self.site.made(version),
+        }
+    }
+
+    /// Whether something of versions up to this one can pass.
+    const fn may_pass(self, version_max: u64) -> bool {
+        self.first || version_max > self.after
+    }
+}
+
+/// A page that is being filled.
+struct Filling<'a> {
+    vnode: &'a Vnode,
+    wish: &'a Wish,
+    database: &'a Database,
+    sieve: Sieve,
+    given: Given,
+    bytes: usize,
+}
+
+impl Vnode {
+    /// The next page of a round; None if the link is not this vnode's. `database` names the columns that whole rows must have. Blocks.
+    ///
+    /// # Errors
+    ///
+    /// As [`Vnode::scan`].
+    pub fn give(&self, wish: &Wish, database: &Database) -> Result<Option<Given>, Halt> {
+        self.check()?;
+        let (pairing, applied) = {
+            let state = &self.inner.read().state;
+            (state.pairing.clone(), state.applied)
+        };
+        let Some(pairing) = pairing else { return Ok(None) };
+        let Some(flow) = pairing.outbound.as_ref().filter(|flow| flow.link == wish.link) else { return Ok(None) };
+        let after = wish.after.map_or(flow.floor.max(wish.floor), |mark| mark.version);
+        let (first, copied) = (wish.after.is_none(), pairing.inbound.as_ref().map(super::Flow::copied));
+        let Cursor { end, mut next } = wish.cursor.clone().unwrap_or_else(|| Cursor {
+            end: Mark { version: pairing.latest | SITE_BITS, index: applied.map_or(0, |applied| applied.index) },
+            next: if first { Next::Tables(0) } else { Next::Histories((after, String::new())) },
+        });
+        let until = if wish.eager { u64::MAX } else { end.version };
+        let seen = pairing.inbound.as_ref().and_then(|flow| flow.mark(wish.hashes)).map_or(0, |mark| mark.version);
+        let (tables, deletes, plain) = (Vec::new(), Vec::new(), Vec::new());
+        let page =
+            Page { link: wish.link, hashes: wish.hashes, after: wish.after, seen, tables, deletes, plain, end: None };
+        let (sieve, given) =
+            (Sieve { site: pairing.site, after, until, first, copied }, Given { page, rows: Vec::new(), cursor: None });
+        let mut filling = Filling { vnode: self, wish, database, sieve, given, bytes: 0 };
+        while next != Next::Nothing && filling.has_room() {
+            next = match next {
+                _ if !first && pairing.written <= after => Next::Nothing,
+                Next::Tables(sid) => filling.tables(sid),
+                Next::Histories(age) => filling.histories(&age),
+                Next::Rows(suid, place) => filling.rows(suid, place)?,
+                Next::Deletes(place) => filling.deletes(place),
+                Next::Nothing => Next::Nothing,
+            };
+        }
+        match next {
+            Next::Nothing => filling.given.page.end = Some(end),
+            next => filling.given.cursor = Some(Cursor { end, next }),
+        }
+        Ok(Some(filling.given))
+    }
+}
+
+impl Filling<'_> {
+    const fn has_room(&self) -> bool {
+        self.bytes < PAGE_BYTES
+    }
+
+    fn add_table(&mut self, table: TableState) {
+        let bytes = |(_, value): &(_, Value)| match value {
+            Value::Text(text) => 32 + text.len(),
+            Value::Bytes(bytes) => 32 + bytes.len(),
+            _ => 32,
+        };
+        self.bytes += 64 + table.name.len() + table.living.iter().flat_map(|of| &of.tags).map(bytes).sum::<usize>();
+        self.given.page.tables.push(table);
+    }
+
+    /// A DROP from before the link is nothing to the sink.
+    fn describe(&self, state: &State, name: &str) -> TableState {
+        let table = state.table_state(name);
+        let is_old = self.sieve.first && table.dropped <= self.sieve.after && self.sieve.site.made(table.dropped);
+        TableState { dropped: if is_old { 0 } else { table.dropped }, ..table }
+    }
+
+    fn tables(&mut self, from: u32) -> Next {
+        let state = &self.vnode.inner.read().state;
+        for sid in from..state.next_sid {
+            if !self.has_room() {
+                return Next::Tables(sid);
+            }
+            self.bytes += 16 * PASSED_BYTES;
+            if let Some(series) = state.by_sid(sid).filter(|series| self.wish.hashes.has(&series.name)) {
+                self.add_table(self.describe(state, &series.name));
+            }
+        }
+        Next::Histories((self.sieve.after, String::new()))
+    }
+
+    fn histories(&mut self, done: &Age) -> Next {
+        let state = &self.vnode.inner.read().state;
+        for (last, name, history) in state.histories.behind(done) {
+            self.bytes += 16 * PASSED_BYTES;
+            if history.written > self.sieve.after && self.wish.hashes.has(name) {
+                self.add_table(self.describe(state, name));
+            }
+            if !self.has_room() {
+                return Next::Histories((last, name.to_owned()));
+            }
+        }
+        Next::Rows(Suid(0), None)
+    }
+
+    fn rows(&mut self, from: Suid, mut done: Option<(u32, i64)>) -> Result<Next, Halt> {
+        for suid in self.vnode.relations_with_rows(from, |version_max| self.sieve.may_pass(version_max)) {
+            let mut done = done.take().filter(|_| suid == from);
+            let (mut merge, columns) = self.merge(self.vnode.view(suid), done)?;
+            let width: usize = columns.iter().map(|column| column.arrow.primitive_width().unwrap_or(4)).sum();
+            let most = if self.wish.described { DESCRIBED_ROWS_MAX } else { BATCH_ROWS_MAX };
+            let step = (BATCH_BYTES.min(PAGE_BYTES) / (width + 16)).clamp(1, most);
+            loop {
+                let picks = merge.next(step)?;
+                if picks.rows == 0 && !picks.paused {
+                    break;
+                }
+                let last = picks.sids().pop().zip(picks.keys().pop());
+                self.add_rows(suid, picks, &columns, done);
+                // What lies before the cursor is no progress: the next page would pass over it again.
+                if last > done {
+                    done = last;
+                    if !self.has_room() {
+                        return Ok(Next::Rows(suid, done));
+                    }
+                }
+            }
+        }
+        Ok(Next::Deletes(None))
+    }
+
+    /// The rows of a relation that may pass, from about a place on, with each version above the mark by itself; and their columns.
+    fn merge(&self, mut view: View, done: Option<(u32, i64)>) -> Result<(SeriesMerge, Vec<WantedColumn>), Halt> {
+        let sieve = self.sieve;
+        view.runs.retain(|run| sieve.may_pass(run.header.version_max));
+        view.chunks.retain(|chunk| {
+            sieve.first || (chunk.version_max > sieve.after && chunk.versions.iter().any(|of| sieve.passes(*of)))
+        });
+        let series = done.map_or(SeriesFilter::All, |(sid, _)| {
+            SeriesFilter::Set(view.list.sids().into_iter().filter(|other| *other >= sid).collect())
+        });
+        let mut wanted =
+            Wanted { columns: Vec::new(), series, range: TimeRange::ALL, tombstones: view.tombstones.clone() };
+        let mut blocks = view.blocks(&wanted, &[], &[])?;
+        for (_, blocks) in &mut blocks {
+            blocks.retain(|block| sieve.may_pass(block.header.version_max) && Some(block.last()) > done);
+        }
+        let relation = self.database.relations.values().filter(|relation| sieve.first && relation.suid == view.suid);
+        let defined = relation.flat_map(|relation| &relation.columns).map(|of| (of.id, of.data_type));
+        let stored = blocks.iter().flat_map(|(_, blocks)| blocks).flat_map(|block| &block.header.columns);
+        let held = view.chunks.iter().flat_map(|chunk| &chunk.columns).map(|of| (of.id, of.data_type));
+        let all = stored.map(|of| (of.id, of.data_type)).chain(held).chain(defined).filter(|(id, _)| *id != VERSIONS);
+        wanted.columns = WantedColumn::all(all, self.vnode.options.precision);
+        let wanted = Arc::new(wanted);
+        let merge = SeriesMerge::new(view.sources_of(blocks, &wanted, &[]));
+        Ok((merge.in_layers(Gaps::above(sieve.after)), wanted.columns.clone()))
+    }
+
+    fn add_rows(&mut self, suid: Suid, mut picks: Picks, columns: &[WantedColumn], done: Option<(u32, i64)>) {
+        let (sids, keys, versions) = (picks.sids(), picks.keys(), picks.versions());
+        let (mut targets, mut ordinals, mut mask) = (Vec::new(), Vec::new(), vec![false; sids.len()]);
+        let (vnode, mut start) = (self.vnode, 0);
+        let inner = vnode.inner.read();
+        for of_series in sids.chunk_by(|a, b| a == b) {
+            let (sid, rows) = (of_series[0], start..start + of_series.len());
+            start = rows.end;
+            let mut passing =
+                rows.filter(|row| Some((sid, keys[*row])) > done && self.sieve.passes(versions[*row])).peekable();
+            // As it is now, not in the view: rows of a table that was dropped since must not come with the news of that DROP.
+            let series = passing.peek().and_then(|_| inner.state.by_sid(sid));
+            let Some(series) = series.filter(|series| self.wish.hashes.has(&series.name)) else { continue };
+            for row in passing {
+                mask[row] = true;
+                ordinals.push(targets.len() as u32);
+            }
+            targets.push(Target::Create(Creation { name: series.name.to_string(), uid: 0, tags: Vec::new() }.into()));
+            self.bytes += 16 + series.name.len();
+            if self.wish.described || inner.state.histories.dropped(&series.name) > 0 {
+                let table = self.describe(&inner.state, &series.name);
+                self.add_table(TableState { living: table.living.filter(|_| self.wish.described), ..table });
+            }
+        }
+        drop(inner);
+        self.bytes += sids.len() * PASSED_BYTES;
+        if !ordinals.is_empty() {
+            picks.retain(&mask.into_iter().collect());
+            let columns = self.cells(&picks, columns);
+            self.bytes +=
+                picks.rows * 16 + columns.iter().map(|of| model::scan::column_bytes(&of.values)).sum::<usize>();
+            self.given.rows.push(Chunk {
+                suid,
+                version: 0,
+                targets,
+                ordinals,
+                keys: Keys::Given(picks.keys()),
+                columns,
+            });
+        }
+    }
+
+    /// The columns of some rows, and their versions. What is absent in a whole row is NULL.
+    fn cells(&self, picks: &Picks, wanted: &[WantedColumn]) -> Vec<WriteColumn> {
+        let versions = picks.versions();
+        let partial: BooleanBuffer = versions.iter().map(|version| *version > self.sieve.after).collect();
+        let column = |(at, want): (usize, &WantedColumn)| {
+            let cells = picks.column(at, want);
+            let absent = cells.absent.and_then(|absent| some_set(&absent & &partial));
+            let is_there = absent.as_ref().is_none_or(|absent| absent.count_set_bits() < picks.rows);
+            is_there.then_some(WriteColumn { id: want.id, data_type: want.data_type, values: cells.values, absent })
+        };
+        let mut columns: Vec<WriteColumn> = wanted.iter().enumerate().filter_map(column).collect();
+        let values = Arc::new(UInt64Array::from(versions));
+        columns.push(WriteColumn { id: VERSIONS, data_type: DataType::UBigInt, values, absent: None });
+        columns
+    }
+
+    /// They come last: a row that was not found because it has been deleted meanwhile leaves no older one in its place.
+    fn deletes(&mut self, done: Option<DeletePlace>) -> Next {
+        let (vnode, sieve) = (self.vnode, Sieve { first: false, ..self.sieve });
+        let all: Vec<_> = {
+            let state = &vnode.inner.read().state;
+            let any = state.pairing.as_ref().is_some_and(|pairing| pairing.deleted > sieve.after);
+            state.all_tombstones().filter(|_| any).map(|(suid, tombstones)| (suid, Arc::clone(tombstones))).collect()
+        };
+        let listed = all.iter().flat_map(|(suid, tombstones)| {
+            tombstones.list().into_iter().map(|(sid, range, version)| (*suid, sid, range.min, range.max, version))
+        });
+        let mut places: Vec<DeletePlace> =
+            listed.filter(|place| sieve.passes(place.4) && Some(*place) > done).collect();
+        places.sort_unstable();
+        let state = &vnode.inner.read().state;
+        for place @ (suid, sid, min, max, version) in places {
+            let series = sid.map(|sid| state.by_sid(sid).filter(|series| self.wish.hashes.has(&series.name)));
+            if !matches!(series, Some(None)) {
+                let table = series.flatten().map(|series| series.name.to_string());
+                self.bytes += 40 + table.as_ref().map_or(0, String::len);
+                self.given.page.deletes.push(Delete { suid, table, range: TimeRange { min, max }, version });
+            }
+            if !self.has_room() {
+                return Next::Deletes(Some(place));
+            }
+        }
+        Next::Nothing
+    }
+}
+
+impl Vnode {
+    /// The relations from one on that have rows in a chunk or a run whose greatest version `matters`, ascending.
+    fn relations_with_rows(&self, from: Suid, matters: impl Fn(u64) -> bool) -> std::collections::BTreeSet<Suid> {
+        let inner = self.inner.read();
+        let held = inner.frozen.as_deref().into_iter().chain([&inner.active]).flat_map(|of| &of.relations);
+        let held =
+            held.filter(|(_, chunks)| chunks.iter().any(|chunk| matters(chunk.version_max))).map(|(suid, _)| *suid);
+        let runs = inner.runs.values().flatten().filter(|run| matters(run.header.version_max));
+        let stored = runs.flat_map(|run| run.header.relations.iter().map(|(suid, ..)| *suid));
+        held.chain(stored).filter(|suid| *suid >= from).collect()
+    }
+}

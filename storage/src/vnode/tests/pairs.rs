@@ -1,0 +1,363 @@
+//! Two paired vnodes take each other's changes page by page, at random moments between writes, flushes, merges and crashes. Both must end
+//! with what the versions say, and so must a replica that has applied the same log and merged nothing.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
+
+use model::catalog::Database;
+use model::command::{Applied, Arrived, Entry, Operation, Reader, Stamp, Target};
+use model::pair::{Direction, Hashes, Pair, Site};
+use model::scan::{Order, ScanRequest};
+use model::schema::RelationKind;
+use model::write::Keys;
+use model::{ColumnId, DatabaseId, Suid, TimeRange, Value, VgroupId};
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
+
+use super::{Bench, Cell, chunk, creation, random, relation, request};
+use crate::entry::{self, Item, Rows};
+use crate::vnode::{Cursor, StorageEnv, Wish};
+
+const SUID: u32 = 7;
+const TAG: ColumnId = ColumnId(9);
+
+/// Each side is asked in two parts, as by a cluster with more vgroups.
+const PARTS: [Hashes; 2] =
+    [Hashes { first: 0, last: u32::MAX / 2 }, Hashes { first: u32::MAX / 2 + 1, last: u32::MAX }];
+
+/// What must be there at the end: of each cell and tag the greatest version that no delete hides.
+#[derive(Default)]
+struct Ledger {
+    rows: BTreeMap<(String, i64), BTreeMap<u64, [Cell; 3]>>,
+    deletes: Vec<(Option<String>, TimeRange, u64)>,
+    tags: BTreeMap<String, (u64, i64)>,
+}
+
+impl Ledger {
+    fn tag(&mut self, name: &str, tag: i64, version: u64) {
+        let known = self.tags.entry(name.to_owned()).or_default();
+        *known = (version, tag).max(*known);
+    }
+
+    fn lines(&self) -> Vec<Vec<String>> {
+        let line = |((name, key), versions): (&(String, i64), &BTreeMap<u64, [Cell; 3]>)| {
+            let hits = |(table, range, _): &&(Option<String>, TimeRange, u64)| {
+                range.contains(*key) && table.as_ref().is_none_or(|table| table == name)
+            };
+            let deleted = self.deletes.iter().filter(hits).map(|(.., version)| *version).max().unwrap_or(0);
+            let living: Vec<&[Cell; 3]> = versions.range(deleted..).rev().map(|(_, cells)| cells).collect();
+            let cell = |at: usize| match living.iter().map(|cells| &cells[at]).find(|cell| **cell != Cell::Absent) {
+                Some(Cell::Int(value)) => value.to_string(),
+                Some(Cell::Float(value)) => value.to_string(),
+                Some(Cell::Text(value)) => value.clone(),
+                _ => "-".to_owned(),
+            };
+            let line = vec![name.clone(), key.to_string(), cell(0), cell(1), cell(2), self.tags[name].1.to_string()];
+            (!living.is_empty()).then_some(line)
+        };
+        let mut lines: Vec<Vec<String>> = self.rows.iter().filter_map(line).collect();
+        lines.sort();
+        lines
+    }
+}
+
+/// One cluster.
+struct Side {
+    bench: Bench,
+    /// Of each part the round that it takes now.
+    rounds: [Option<Cursor>; 2],
+}
+
+struct Two {
+    sides: [Side; 2],
+    random: StdRng,
+    now_ms: u64,
+    ledger: Ledger,
+}
+
+/// The link by which a side takes changes.
+const fn link(sink: usize) -> u64 {
+    100 + sink as u64
+}
+
+impl Two {
+    fn new(seed: u64) -> Self {
+        let side =
+            || Side { bench: Bench::new(StorageEnv::in_memory(), Path::new("/memory/vnode")), rounds: [None, None] };
+        let (random, ledger) = (StdRng::seed_from_u64(seed), Ledger::default());
+        Self { sides: [side(), side()], random, now_ms: 1_000_000, ledger }
+    }
+
+    /// Clocks stand still, jump, and differ. `writer` 0 is no client.
+    fn stamp(&mut self, at: usize, writer: u128) -> Stamp {
+        self.now_ms += [0, 0, 1, 1, 3, 40_000][self.random.random_range(0..6)];
+        let hlc = (self.now_ms + self.random.random_range(0..3)) << 16;
+        Stamp { hlc, origin: 0, writer, seq: self.sides[at].bench.log.len() as u64 + 1 }
+    }
+
+    /// Gives the version of the entry, unless it was refused.
+    fn apply(&mut self, at: usize, writer: u128, operation: Operation) -> Option<u64> {
+        let entry =
+            Entry { stamp: self.stamp(at, writer), database: DatabaseId(1), epoch: 0, operations: vec![operation] };
+        let bench = &mut self.sides[at].bench;
+        matches!(bench.apply_entry(entry), Applied::Done(_)).then(|| bench.vnode().clock())
+    }
+
+    /// Begins the link into a side.
+    fn begin(&mut self, sink: usize) {
+        for (at, direction) in [(1 - sink, Direction::Out), (sink, Direction::In)] {
+            let site = [Site::Lower, Site::Higher][at];
+            self.apply(at, 0, Operation::Pair(Pair::Begin { direction, link: link(sink), site }));
+        }
+    }
+
+    fn write(&mut self, at: usize) {
+        let random = &mut self.random;
+        let (name, tag) = (format!("t{}", random.random_range(0..5)), random.random_range(0..1000));
+        let first = random.random_range(0..180);
+        let keys: Vec<i64> = match random.random_range(0..12) {
+            0 => (first..first + 150).collect(),
+            _ => (0..random.random_range(1..6)).map(|_| random.random_range(95..105)).collect(),
+        };
+        let mut cell = |value: fn(i32) -> Cell| match random.random_range(0..8) {
+            0..4 => Cell::Absent,
+            4 => Cell::Null,
+            _ => value(random.random_range(0..100)),
+        };
+        let kinds: [fn(i32) -> Cell; 3] = [Cell::Int, |x| Cell::Text(format!("x{x}")), |x| Cell::Float(x.into())];
+        let rows: Vec<[Cell; 3]> = keys.iter().map(|_| kinds.map(&mut cell)).collect();
+        let is_new = self.sides[at].bench.vnode().lookup(std::slice::from_ref(&name))[0].is_none();
+        let write = chunk(SUID, vec![Target::Create(creation(&name, tag).into())], Vec::new(), keys.clone(), &rows);
+        let version = self.apply(at, 7, write).expect("written");
+        if is_new {
+            self.ledger.tag(&name, tag, version);
+        }
+        for (key, cells) in keys.into_iter().zip(rows) {
+            let versions = self.ledger.rows.entry((name.clone(), key)).or_default();
+            let known = versions.entry(version).or_insert_with(|| cells.clone());
+            known.iter_mut().zip(cells).filter(|(_, new)| *new != Cell::Absent).for_each(|(known, new)| *known = new);
+        }
+    }
+
+    /// Something that a client does to a table which exists.
+    fn change(&mut self, at: usize, drops: bool) {
+        let (name, suid) = (format!("t{}", self.random.random_range(0..5)), Suid(SUID));
+        let Some(table) = self.sides[at].bench.vnode().lookup(std::slice::from_ref(&name)).remove(0) else { return };
+        let (min, tag) = (self.random.random_range(90..105), self.random.random_range(0..1000));
+        let range = TimeRange { min, max: min + self.random.random_range(0..6) };
+        let (operation, delete) = match self.random.random_range(0..if drops { 6 } else { 4 }) {
+            0 => (Operation::DeleteRange { suid, sids: None, range, counted: 0 }, Some((None, range))),
+            1 => (
+                Operation::DeleteRange { suid, sids: Some(vec![table.sid]), range, counted: 0 },
+                Some((Some(name.clone()), range)),
+            ),
+            2 => {
+                let operation = Operation::DeleteKeys { suid, sids: vec![table.sid], keys: vec![min], counted: 0 };
+                (operation, Some((Some(name.clone()), TimeRange { min, max: min })))
+            }
+            3 => (Operation::SetTags { suid, name: name.clone(), values: vec![(TAG, Value::Int(tag))] }, None),
+            _ => (Operation::DropTables { suid, names: vec![name.clone()] }, None),
+        };
+        let version = self.apply(at, 7, operation).expect("applied");
+        match delete {
+            Some((table, range)) => self.ledger.deletes.push((table, range, version)),
+            None => self.ledger.tag(&name, tag, version),
+        }
+    }
+
+    /// One page into a side, as the two leaders handle it. Whether it has brought the side on.
+    fn pull(&mut self, sink: usize, part: usize) -> bool {
+        let (source, link, hashes) = (1 - sink, link(sink), PARTS[part]);
+        let own = self.sides[sink].bench.vnode().pairing().expect("paired");
+        let Some(flow) = own.inbound else { return false };
+        let (after, cursor) = (flow.mark(hashes), self.sides[sink].rounds[part].take());
+        if cursor.is_none() {
+            self.apply(source, 0, Operation::Pair(Pair::Confirm { link, hashes, mark: after, above: own.latest }));
+        }
+        let (described, eager) = (self.random.random_bool(0.1), self.random.random_bool(0.3));
+        let wish = Wish { link, hashes, after, floor: flow.floor, cursor, described, eager };
+        let vnode = Arc::clone(self.sides[sink].bench.vnode());
+        let give =
+            |wish: &Wish| self.sides[source].bench.vnode().give(wish, &database()).expect("read").expect("linked");
+        let mut given = give(&wish);
+        let is_missing =
+            |target: &Target| matches!(target, Target::Create(of) if vnode.find(&[(&of.name).into()])[0].is_none());
+        if given.rows.iter().flat_map(|chunk| &chunk.targets).any(is_missing) {
+            given = give(&Wish { described: true, ..wish });
+        }
+        let is_news = given.page.end.is_none_or(|end| after.is_none_or(|after| end.version > after.version));
+        let picked: Vec<Option<Vec<u32>>> = given.rows.iter().map(|chunk| vnode.sift(chunk).expect("read")).collect();
+        for (chunk, picked) in given.rows.iter_mut().zip(&picked) {
+            if let (Keys::Given(keys), Some(picked)) = (&mut chunk.keys, picked) {
+                (*keys, chunk.ordinals) =
+                    picked.iter().map(|row| (keys[*row as usize], chunk.ordinals[*row as usize])).unzip();
+            }
+        }
+        let take = Operation::Pair(Pair::Take(given.page.into()));
+        let rows = given.rows.iter().zip(&picked);
+        let rows =
+            rows.map(|(chunk, picked)| Item::Rows(Rows { chunk, targets: &chunk.targets, picked: picked.as_deref() }));
+        let items: Vec<Item<'_>> = [Item::Other(&take)].into_iter().chain(rows).collect();
+        let entry =
+            entry::decode(entry::encode_items(self.stamp(sink, 0), DatabaseId(1), 0, &items)).expect("an entry");
+        assert!(matches!(self.sides[sink].bench.apply_entry(entry), Applied::Done(_)));
+        self.sides[sink].rounds[part] = given.cursor;
+        is_news
+    }
+
+    /// What happens to a disk. After a crash rounds begin again, if they may.
+    fn disturb(&mut self, at: usize, repeats: bool) {
+        let (side, what) = (&mut self.sides[at], self.random.random_range(0..10));
+        match what {
+            0..5 => drop(side.bench.vnode().flush().expect("flush")),
+            5 | 6 => drop(side.bench.vnode().merge().expect("merge")),
+            7 => side.bench.vnode().compact().expect("compact"),
+            8 => side.bench.move_to_snapshot(),
+            _ => random::crash(&mut side.bench, self.random.random_range(0..6)),
+        }
+        if what > 7 && repeats {
+            side.rounds = [None, None];
+        }
+    }
+
+    /// Random steps. For a while one direction is much slower than the other, or both are cut.
+    fn run(&mut self, steps: usize, drops: bool, repeats: bool) {
+        let mut pace = [0.0; 2];
+        for step in 0..steps {
+            if step % 40 == 0 {
+                pace = pace.map(|_| [0.0, 0.2, 1.0][self.random.random_range(0..3)]);
+            }
+            let at = self.random.random_range(0..2);
+            match self.random.random_range(0..10) {
+                0..3 => self.write(at),
+                3 => self.change(at, drops),
+                4 | 5 => self.disturb(at, repeats),
+                _ if self.sides[at].bench.vnode().pairing().is_some() && self.random.random_bool(pace[at]) => {
+                    let part = self.random.random_range(0..2);
+                    (0..self.random.random_range(1..8)).for_each(|_| _ = self.pull(at, part));
+                }
+                _ => {}
+            }
+            if step % 50 == 49 {
+                check_replica(&self.sides[at].bench);
+            }
+        }
+    }
+
+    /// Takes pages until nothing is new, which must come, and gives the rows that both have then.
+    fn settle(&mut self) -> Vec<Vec<String>> {
+        let mut round = || (0..4).map(|of| self.pull(of / 2, of % 2)).fold(false, |any, one| any | one);
+        assert!((0..5_000).any(|_| !round() && !round()), "changes go back and forth for ever");
+        let [one, other] = self.sides.each_ref().map(|side| check_replica(&side.bench));
+        assert_eq!(one, other, "the two sides");
+        let tables = |side: &Side| {
+            let names: Vec<String> = (0..5).map(|table| format!("t{table}")).collect();
+            side.bench.vnode().lookup(&names).into_iter().map(|of| of.map(|of| of.tags)).collect::<Vec<_>>()
+        };
+        assert_eq!(tables(&self.sides[0]), tables(&self.sides[1]), "their tables");
+        for side in &mut self.sides {
+            side.bench.vnode().compact().expect("compact");
+            side.bench.reopen();
+            assert_eq!(check_replica(&side.bench), one, "after COMPACT");
+            let inner = side.bench.vnode().inner.read();
+            assert!(inner.runs.values().flatten().all(|run| !run.header.layered), "layers stay behind the horizon");
+        }
+        one
+    }
+}
+
+fn database() -> Database {
+    let relations = BTreeMap::from([("st".to_owned(), relation(SUID, RelationKind::Super))]);
+    let (name, options, views, vgroups) = Default::default();
+    Database { id: DatabaseId(1), name, options, created_ms: 0, relations, views, vgroups }
+}
+
+/// The rows of a vnode, which are those of a standby that has all in memory, however they are asked for.
+fn check_replica(bench: &Bench) -> Vec<Vec<String>> {
+    let mut replica = Bench::new(StorageEnv::in_memory(), Path::new("/memory/replica"));
+    for (position, entry) in &bench.log {
+        let arrived = Arrived { source: Reader::Standby, vgroup: VgroupId(2), index: position.index, part: 0, hlc: 0 };
+        let operations = entry.operations.iter().cloned().chain([Operation::Arrived(arrived)]).collect();
+        replica.apply_entry(Entry { operations, ..*entry });
+    }
+    let mut all = replica.scan(ScanRequest::Rows(request(&relation(SUID, RelationKind::Super), Order::SeriesTime)));
+    random::check_scans(bench, &all, (TimeRange { min: 97, max: 120 }, 7));
+    random::check_kept(bench, TimeRange::ALL);
+    all.sort();
+    all
+}
+
+/// Tells which history it was that fails. `PAIRS=200` asks for more.
+fn histories(seeds: std::ops::Range<u64>, history: impl Fn(Two) + std::panic::RefUnwindSafe) {
+    let seeds = std::env::var("PAIRS").ok().and_then(|all| all.parse().ok()).map_or(seeds, |all| 0..all);
+    for seed in seeds {
+        assert!(std::panic::catch_unwind(|| history(Two::new(seed))).is_ok(), "seed {seed}");
+    }
+}
+
+#[test]
+fn of_each_cell_the_last_writer_wins_and_nothing_comes_back() {
+    histories(0..8, |mut two| {
+        two.begin(0);
+        two.begin(1);
+        two.settle();
+        two.run(200, false, false);
+        assert_eq!(two.settle(), two.ledger.lines());
+    });
+}
+
+#[test]
+fn tables_are_dropped_and_made_anew_and_rounds_begin_again() {
+    histories(0..8, |mut two| {
+        two.begin(0);
+        two.begin(1);
+        two.run(200, true, true);
+        two.settle();
+    });
+}
+
+#[test]
+fn what_both_had_before_is_joined() {
+    histories(0..8, |mut two| {
+        two.run(80, true, true);
+        let first = two.random.random_range(0..2);
+        two.begin(first);
+        (0..two.random.random_range(0..3) * 40).for_each(|page| _ = two.pull(first, page % 2));
+        two.begin(1 - first);
+        two.run(100, true, true);
+        two.settle();
+    });
+}
+
+#[test]
+fn a_row_travels_once_and_what_no_client_has_asked_for_stays() {
+    let mut two = Two::new(1);
+    two.begin(0);
+    two.begin(1);
+    two.settle();
+    let rows = vec![[Cell::Int(1), Cell::Null, Cell::Absent]; 50];
+    two.apply(0, 7, chunk(SUID, vec![Target::Create(creation("t0", 0).into())], Vec::new(), (0..50).collect(), &rows));
+    assert_eq!(two.settle().len(), 50);
+    let taken =
+        two.sides.each_ref().map(|side| side.bench.vnode().pairing().and_then(|of| of.inbound).map(|of| of.rows));
+    assert_eq!(taken, [Some(0), Some(50)]);
+
+    // KEEP takes more than a client has deleted just before.
+    let delete =
+        |max| Operation::DeleteRange { suid: Suid(SUID), sids: None, range: TimeRange { min: 0, max }, counted: 0 };
+    two.apply(0, 7, delete(9));
+    two.apply(0, 0, delete(29));
+    (0..20).for_each(|page| _ = two.pull(page % 2, page / 2 % 2));
+    assert_eq!(two.sides.each_ref().map(|side| check_replica(&side.bench).len()), [20, 40]);
+
+    for (at, ended) in [(0, 0), (0, 1), (1, 0), (1, 1)] {
+        two.apply(at, 0, Operation::Pair(Pair::End(link(ended))));
+    }
+    for side in &mut two.sides {
+        side.bench.vnode().compact().expect("compact");
+        assert_eq!(side.bench.vnode().inner.read().state.all_tombstones().count(), 0);
+        side.bench.reopen();
+        assert_eq!(side.bench.vnode().pairing(), None);
+    }
+}
