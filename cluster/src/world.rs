@@ -5,6 +5,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use async_trait::async_trait;
+use model::replication::Url;
 use storage::Halt;
 use storage::files::{LogFiles, RealFiles, Space};
 use storage::vnode::{EnvOptions, StorageEnv};
@@ -128,6 +130,35 @@ impl Disk for RealDisk {
     }
 }
 
+/// The way to other clusters, whose changes this one takes.
+#[async_trait]
+pub trait Sources: Send + Sync {
+    /// Where a URL leads, for people: without a password.
+    ///
+    /// # Errors
+    ///
+    /// 22023 if it is none.
+    fn hosts(&self, url: &Url) -> model::Result<String>;
+
+    /// Logs in there.
+    ///
+    /// # Errors
+    ///
+    /// 57P03 if nobody answers; what the server refuses.
+    async fn connect(&self, url: &Url) -> model::Result<Box<dyn Source>>;
+}
+
+/// One session in another cluster.
+#[async_trait]
+pub trait Source: Send + Sync {
+    /// `SUBSCRIBE`.
+    ///
+    /// # Errors
+    ///
+    /// As [`Sources::connect`].
+    async fn ask(&self, question: Vec<u8>) -> model::Result<Vec<u8>>;
+}
+
 /// The outside of one dnode.
 #[derive(Clone)]
 pub struct World {
@@ -141,6 +172,8 @@ pub struct World {
     pub randomness: Arc<dyn Randomness>,
     /// The store that every URL of a backup means, if not the one that it names.
     pub objects: Option<Arc<dyn archive::Objects>>,
+    /// How it reaches other clusters, if it does.
+    pub sources: Option<Arc<dyn Sources>>,
     /// The newest level that this version knows ([`model::level`]): a test may make a dnode older.
     pub level: u32,
 }
@@ -155,6 +188,7 @@ impl World {
             clock: Arc::new(SystemClock),
             randomness: Arc::new(SystemRandomness),
             objects: None,
+            sources: None,
             level: model::level::NEWEST,
         }
     }

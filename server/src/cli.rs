@@ -33,6 +33,12 @@ pub(crate) enum Command {
     /// Have a standby take over. `marigraph backup restore --follow` makes one.
     #[command(subcommand, after_help = backup::EXIT_CODES)]
     Standby(backup::Standby),
+    /// Have one cluster take the changes of another, or two each other's.
+    #[command(
+        subcommand,
+        after_help = "Exit codes: 0 done, 2 refused or failed, 3 the outcome is not known (see status)."
+    )]
+    Replica(backup::Replica),
     /// Print the effective configuration, with its comments.
     Config(Options),
     /// Make certificates, for encryption between dnodes and for PostgreSQL clients.

@@ -127,12 +127,17 @@ const BROKEN: (&str, &str) = ("marigraph_vnodes_broken", "Vnodes that cannot be 
 const CLOCKS: (&str, &str) = ("marigraph_clock_ahead_seconds", "How far another dnode's clock is ahead of this one's.");
 const BACKUPS: (&str, &str) = ("marigraph_backup_age_seconds", "Time since a database was backed up, or else created.");
 const ARCHIVES: (&str, &str) = ("marigraph_archive_lag_seconds", "How far the archive of a database's log is behind.");
+const REPLICAS: (&str, &str) =
+    ("marigraph_replica_lag_seconds", "How far vgroups led here are behind the cluster that they take changes of.");
 const ROLES: (&str, &str) = ("marigraph_vnode_role", "1 for the role that the vnode has.");
 
 /// What each of them says, for the manual.
 #[cfg(test)]
 pub(crate) fn described() -> impl Iterator<Item = (&'static str, &'static str)> {
-    GAUGES.into_iter().map(|(name, what, _)| (name, what)).chain([VNODES, BROKEN, CLOCKS, BACKUPS, ARCHIVES, ROLES])
+    GAUGES
+        .into_iter()
+        .map(|(name, what, _)| (name, what))
+        .chain([VNODES, BROKEN, CLOCKS, BACKUPS, ARCHIVES, REPLICAS, ROLES])
 }
 
 /// The gauges of this dnode's vnodes. Not by way of the recorder, which would go on telling of vnodes that have moved away.
@@ -148,7 +153,9 @@ fn vnodes(text: &mut String, own: &Gauges) {
     let database =
         |name: &str| format!("database=\"{}\"", name.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n"));
     let labels = |vnode: &VnodeGauges| format!("vgroup=\"{}\",{}", vnode.vgroup, database(&vnode.database));
-    for ((name, what), all) in [(BACKUPS, &own.backup_ages), (ARCHIVES, &own.archive_lags)] {
+    for ((name, what), all) in
+        [(BACKUPS, &own.backup_ages), (ARCHIVES, &own.archive_lags), (REPLICAS, &own.replica_lags)]
+    {
         line(format_args!("# HELP {name} {what}\n# TYPE {name} gauge"));
         all.iter().for_each(|(of, ms)| line(format_args!("{name}{{{}}} {}", database(of), *ms as f64 / 1000.0)));
     }

@@ -10,6 +10,7 @@ mod backup;
 mod budget;
 mod cert;
 mod cli;
+mod client;
 mod config;
 mod http;
 mod inspect;
@@ -47,6 +48,7 @@ fn main() -> ExitCode {
         }
         Command::Backup(what) => backup::run(what.answer()),
         Command::Standby(what) => backup::run(what.answer()),
+        Command::Replica(what) => backup::run(what.answer()),
         Command::Config(options) => effective(options).map_or_else(|code| code, |config| say::output(&config.print())),
         Command::Completions { shell } => manual::completions(shell),
         Command::Man { out } => manual::pages(&out),

@@ -124,7 +124,7 @@ pub(crate) async fn run(config: Config, data_mode: Option<u32>, queries: Handle)
     let site = http::Site::default();
     let answering = tokio::spawn(http::serve(ports.http, site.clone()));
     let node = tokio::select! {
-        node = Node::start_telling(World::real(network), settings, site.waiting.clone()) => node?,
+        node = Node::start_telling(world(network), settings, site.waiting.clone()) => node?,
         never = wire::turn_away(&ports.pg, &site.waiting) => never,
         _ = interrupt.recv() => return Ok(()),
         _ = terminate.recv() => return Ok(()),
@@ -223,7 +223,7 @@ pub(crate) async fn arbitrate(config: Config) -> Result<(), StartError> {
     let network = WireNetwork::new(&endpoint, certificates(&config, &endpoint)?);
     let peers = tokio::spawn(peers(Arc::clone(&network), rpc));
     let node = tokio::select! {
-        node = Node::start(World::real(network), settings) => node?,
+        node = Node::start(world(network), settings) => node?,
         _ = interrupt.recv() => return Ok(()),
         _ = terminate.recv() => return Ok(()),
     };
@@ -248,6 +248,11 @@ pub(crate) async fn restore(config: Config, gone: &[u32]) -> Result<(), StartErr
     let network = WireNetwork::new(&settings.endpoint, certificates(&config, &settings.endpoint)?);
     say::news(cluster::restore(World::real(network), &settings, gone).await?);
     Ok(())
+}
+
+/// The machine itself, this way to other dnodes, and PostgreSQL's protocol to other clusters.
+fn world(network: Arc<WireNetwork>) -> World {
+    World { sources: Some(Arc::new(crate::client::Clusters)), ..World::real(network) }
 }
 
 /// How queries run, with their shares of the memory. The data directory must be this process's.

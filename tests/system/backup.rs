@@ -19,7 +19,7 @@ const SCHEMA: &str = "
     ALTER TABLE m DROP COLUMN b";
 
 /// Every row, every tag and every table, as text.
-const ALL: [&str; 7] = [
+pub(crate) const ALL: [&str; 7] = [
     "SELECT tbname, ts, i, f, t, n, u, d, x, late, site, kind FROM m ORDER BY 1, 2",
     "SELECT ts, v FROM normal ORDER BY 1",
     "SELECT id, name, \"Odd One\", at FROM plain ORDER BY 1",
@@ -30,7 +30,7 @@ const ALL: [&str; 7] = [
 ];
 
 /// The rows of a statement, with bars between their cells.
-async fn lines(client: &Client, sql: &str) -> Vec<String> {
+pub(crate) async fn lines(client: &Client, sql: &str) -> Vec<String> {
     let line = |message: &SimpleQueryMessage| {
         let SimpleQueryMessage::Row(row) = message else { return None };
         Some((0..row.len()).map(|at| row.get(at).unwrap_or("NULL")).collect::<Vec<_>>().join("|"))
@@ -74,7 +74,7 @@ async fn fill(client: &Client, from: u32) {
         .expect("written");
 }
 
-async fn filled(server: &Server) -> Client {
+pub(crate) async fn filled(server: &Server) -> Client {
     server.connect("postgres").await.batch_execute("CREATE DATABASE d VGROUPS 3 KEEP 36500").await.expect("made");
     let client = server.connect("d").await;
     client.batch_execute(SCHEMA).await.expect("a schema");

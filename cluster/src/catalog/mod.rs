@@ -7,6 +7,7 @@ mod dnodes;
 mod limits;
 pub(crate) mod moves;
 pub(crate) mod outlive;
+pub(crate) mod pairs;
 pub(crate) mod placement;
 pub(crate) mod presets;
 pub(crate) mod recovery;
@@ -51,7 +52,9 @@ pub fn apply(catalog: &Catalog, change: &CatalogChange, stamp_ms: i64) -> Result
             create_database(&mut next, name, options, *if_not_exists, stamp_ms)?
         }
         CatalogChange::AlterDatabase { database, options } => alter_database(&mut next, *database, options, stamp_ms)?,
-        CatalogChange::DropDatabase { database } => drop_database(&mut next, *database)?,
+        CatalogChange::DropDatabase { database } => {
+            pairs::may_drop(&next, *database).and_then(|()| drop_database(&mut next, *database))?
+        }
         CatalogChange::CreateRelation { .. } => relation::create(&mut next, change, stamp_ms)?,
         CatalogChange::AlterRelation { suid, version, change } => {
             relation::alter(&mut next, *suid, *version, change, stamp_ms)?
@@ -100,9 +103,11 @@ pub fn apply(catalog: &Catalog, change: &CatalogChange, stamp_ms: i64) -> Result
         CatalogChange::Outlive { vgroup, replica } => outlive::begin(&mut next, *vgroup, *replica, stamp_ms)?,
         CatalogChange::Recovery(change) => recovery::apply(&mut next, change, stamp_ms)?,
         CatalogChange::Preset(change) => presets::apply(&mut next, change)?,
+        CatalogChange::Replication(change) => pairs::apply(&mut next, change, stamp_ms)?,
     };
     recovery::follow(catalog, &mut next, stamp_ms);
     presets::follow(catalog, &mut next, stamp_ms);
+    pairs::follow(&mut next, change, stamp_ms);
     if !next.serials.is_empty() {
         serial::forget(&mut next, change);
     }

@@ -51,7 +51,7 @@ pub(super) fn create(catalog: &mut Catalog, change: &CatalogChange, stamp_ms: i6
 }
 
 /// Whether no relation or view of the database has this name.
-fn free(database: &Database, name: &str) -> Result<()> {
+pub(super) fn free(database: &Database, name: &str) -> Result<()> {
     if database.relations.contains_key(name) || database.views.contains_key(name) {
         fail!(DuplicateTable, "relation \"{name}\" already exists");
     }
@@ -59,7 +59,7 @@ fn free(database: &Database, name: &str) -> Result<()> {
 }
 
 /// Whether a relation of this kind can have these columns and tags.
-fn check(kind: RelationKind, columns: &[Column], tags: &[Column]) -> Result<()> {
+pub(super) fn check(kind: RelationKind, columns: &[Column], tags: &[Column]) -> Result<()> {
     limits::shape(kind, columns, tags)?;
     columns.iter().try_for_each(|column| typed(kind, "column", column))?;
     tags.iter().try_for_each(|tag| typed(kind, "tag", tag))?;
@@ -167,7 +167,8 @@ pub(super) fn alter(
         check(next.kind, &next.columns, &next.tags)?;
     }
     next.version += 1;
-    next.altered_ms = stamp_ms;
+    // The other cluster's clock may be ahead, and what is altered last is to win there too.
+    next.altered_ms = if catalog.site(id).is_some() { stamp_ms.max(next.altered_ms + 1) } else { stamp_ms };
     let owner = database_mut(catalog, id)?;
     owner.relations.remove(&old_name);
     owner.relations.insert(next.name.clone(), Arc::new(next));
@@ -180,7 +181,7 @@ fn change_shape(relation: &mut Relation, change: &RelationChange) -> Result<()> 
         RelationChange::AddColumn(column) => {
             addable(column)?;
             unused(relation, &column.name)?;
-            let id = take_id(relation)?;
+            let id = take_id(&relation.name, &mut relation.next_column)?;
             relation.columns.push(Column { id, ..column.clone() });
         }
         RelationChange::DropColumn(id) => drop_column(relation, *id)?,
@@ -195,7 +196,7 @@ fn change_shape(relation: &mut Relation, change: &RelationChange) -> Result<()> 
         RelationChange::AddTag(tag) => {
             tagged(relation)?;
             unused(relation, &tag.name)?;
-            let id = take_id(relation)?;
+            let id = take_id(&relation.name, &mut relation.next_column)?;
             relation.tags.push(Column { id, ..tag.clone() });
         }
         RelationChange::DropTag(id) => {
@@ -241,13 +242,14 @@ fn addable(column: &Column) -> Result<()> {
     Ok(())
 }
 
-fn take_id(relation: &mut Relation) -> Result<ColumnId> {
-    let id = relation.next_column;
+/// The `next` id of a column or tag of a table.
+pub(super) fn take_id(table: &str, next: &mut ColumnId) -> Result<ColumnId> {
+    let id = *next;
     if id.0 == u16::MAX {
-        return Err(error!(TooManyColumns, "table \"{}\" has had 65534 columns and tags", relation.name)
+        return Err(error!(TooManyColumns, "table \"{table}\" has had 65534 columns and tags")
             .with_hint("Copy its rows into a new table"));
     }
-    relation.next_column = id.next();
+    *next = id.next();
     Ok(id)
 }
 
@@ -277,17 +279,30 @@ fn drop_column(relation: &mut Relation, id: ColumnId) -> Result<()> {
     Ok(())
 }
 
+/// The lengths of two types that differ in nothing else.
+const fn lengths(one: DataType, other: DataType) -> Option<(u32, u32)> {
+    match (one, other) {
+        (DataType::Varchar(one), DataType::Varchar(other))
+        | (DataType::NChar(one), DataType::NChar(other))
+        | (DataType::Char(one), DataType::Char(other))
+        | (DataType::Varbinary(one), DataType::Varbinary(other))
+        | (DataType::Geometry(one), DataType::Geometry(other)) => Some((one, other)),
+        _ => None,
+    }
+}
+
+/// Whether a type is a longer string or binary than another.
+pub(super) fn is_wider(one: DataType, other: DataType) -> bool {
+    lengths(one, other).is_some_and(|(one, other)| one > other)
+}
+
 /// A longer string, or another compression; nothing else, because blocks keep the old type.
 fn modify(what: &str, columns: &mut [Column], new: &Column) -> Result<()> {
     let at = position(what, columns, new.id)?;
     let old = &mut columns[at];
-    let wider = match (old.data_type, new.data_type) {
-        (DataType::Varchar(from), DataType::Varchar(to))
-        | (DataType::NChar(from), DataType::NChar(to))
-        | (DataType::Char(from), DataType::Char(to))
-        | (DataType::Varbinary(from), DataType::Varbinary(to))
-        | (DataType::Geometry(from), DataType::Geometry(to)) => to > from || (to == from && *old != *new),
-        (from, to) => from == to,
+    let wider = match lengths(old.data_type, new.data_type) {
+        Some((from, to)) => to > from || (to == from && *old != *new),
+        None => old.data_type == new.data_type,
     };
     if !wider {
         return Err(error!(

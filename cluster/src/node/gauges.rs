@@ -25,6 +25,8 @@ pub struct Gauges {
     pub backup_ages: Vec<(String, i64)>,
     /// Milliseconds that the archive of a database's log is behind.
     pub archive_lags: Vec<(String, i64)>,
+    /// Milliseconds that the vgroups of a database which are led here are behind the cluster that they take changes of.
+    pub replica_lags: Vec<(String, i64)>,
     /// Why this dnode cannot go on until it is started again, as [`Node::failed`] tells.
     pub failure: Option<String>,
 }
@@ -67,6 +69,7 @@ impl Node {
             clocks_ahead: self.clocks_ahead().into_iter().map(|(dnode, ms)| (dnode.0, ms)).collect(),
             backup_ages: self.backup_ages(),
             archive_lags: self.archive_lags(),
+            replica_lags: self.replica_lags(),
             failure: self.failure.borrow().clone(),
         }
     }

@@ -100,6 +100,7 @@ impl Node {
         wrong.extend(self.wrong_clocks());
         wrong.extend(self.missed());
         wrong.extend(self.unprotected(&catalog));
+        wrong.extend(self.unreplicated(&catalog));
         self.alerts.set(self.world.clock.now_ms(), wrong);
     }
 

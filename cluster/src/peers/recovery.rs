@@ -1,10 +1,12 @@
-//! What dnodes ask of each other for backups, archives of the log and a standby. Every task may be repeated.
+//! What dnodes ask of each other for backups, archives of the log, a standby and paired databases. Every task may be repeated.
 
 use archive::{Part, Piece, Run};
 use model::backup::Progress;
 use model::command::{Heard, Position};
+use model::pair::{Hashes, Mark};
 use model::{DatabaseId, VgroupId};
 use serde::{Deserialize, Serialize};
+use storage::vnode::{Cursor, Wish};
 
 /// What is asked.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -45,6 +47,45 @@ pub enum Task {
     CatchUp,
     /// How far backups and restores are on that dnode.
     Progress,
+    /// To the leader of a source's vgroup: the next page for its sink.
+    Give(VgroupId, Box<Pull>),
+    /// To the same: answer when the sink has all that was written so far.
+    Await(VgroupId),
+    /// To the same: how far it is itself.
+    Head(VgroupId),
+    /// To the leader of a sink's vgroup: how far it has these tables.
+    Taken(VgroupId, Hashes),
+}
+
+/// A sink's question for a page.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Pull {
+    /// Which.
+    pub wish: Wish,
+    /// The greatest version that it knows.
+    pub above: u64,
+}
+
+/// The answer to a [`Pull`].
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Pulled {
+    /// The page, as an entry of a log; empty if nothing is new.
+    pub entry: Vec<u8>,
+    /// Where the round goes on, unless this is its last page.
+    pub cursor: Option<Cursor>,
+    /// No version in the page is greater.
+    pub latest: u64,
+}
+
+/// How far a sink's vgroup has some tables.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub struct Taken {
+    /// None until it has a first copy.
+    pub mark: Option<Mark>,
+    /// It has all that was acknowledged longer ago than this.
+    pub lag_ms: Option<i64>,
+    /// Rows that it has taken, of all its tables.
+    pub rows: u64,
 }
 
 /// One try at a backup.
@@ -84,6 +125,17 @@ pub enum Report {
     Behind,
     /// To [`Task::Progress`].
     Progress(Vec<Progress>),
+    /// To [`Task::Give`].
+    Given(Pulled),
+    /// To [`Task::Head`].
+    Head {
+        /// The last entry of its log.
+        index: u64,
+        /// The version of its clients' last change.
+        written: u64,
+    },
+    /// To [`Task::Taken`].
+    Taken(Taken),
 }
 
 /// What the leader of a vgroup sees.

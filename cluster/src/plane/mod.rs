@@ -317,10 +317,17 @@ impl DataPlane for Plane {
 
     async fn write(&self, batch: WriteBatch) -> Result<Outcome> {
         self.running()?;
-        if self.node.catalog().is_standby() {
+        let (catalog, database) = (self.node.catalog(), batch.database);
+        if catalog.is_standby() {
             return Err(standby::read_only());
         }
-        self.write_all(batch).await
+        batch
+            .changes
+            .iter()
+            .try_for_each(|change| crate::catalog::pairs::may_write(&catalog, database, change.suid()))?;
+        let mut outcome = self.write_all(batch).await?;
+        self.node.await_sink(&catalog, database, &mut outcome).await;
+        Ok(outcome)
     }
 
     async fn scan(&self, vgroup: VgroupId, request: ScanRequest) -> Result<RowStream> {
@@ -347,6 +354,9 @@ impl DataPlane for Plane {
             Command::Versions => Ok(Reply::Versions(self.node.versions())),
             Command::Alerts => Ok(Reply::Alerts(self.node.alerts.all())),
             Command::Recovery(order) => self.node.carry_out(order).await,
+            Command::Replication(order) => Box::pin(self.node.replicate(order)).await.map(Reply::Notes),
+            Command::ReplicationProgress => self.node.replication_progress().await.map(Reply::ReplicationProgress),
+            Command::Subscribe(question) => self.node.answer_sink(&question).await.map(Reply::Subscribed),
             Command::Connections => Ok(Reply::Connections(self.node.connections().await)),
             Command::Stop { dnode, backend, what } => self.node.stop(dnode, backend, what).await.map(|()| Reply::Done),
         }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use arrow::array::RecordBatch;
 use futures::stream;
 use model::catalog::Vgroup;
-use model::command::{Applied, Heard, Operation, Stamp};
+use model::command::{Applied, Heard, Operation, Rejection, Stamp};
 use model::presets::Ttl;
 use model::scan::{RowStream, ScanRequest, cell_bytes};
 use model::{DatabaseId, Suid, VgroupId};
@@ -117,7 +117,7 @@ impl Replica {
 
     /// Waits until all that was acknowledged before the call is applied here. Nobody but a sole voter acknowledges
     /// anything, and it has applied it by then: it need not ask itself.
-    async fn current(&self) -> Result<(), NotWritten> {
+    pub(crate) async fn current(&self) -> Result<(), NotWritten> {
         let current =
             if self.group.alone() { self.ready().await.map(drop) } else { self.group.barrier().await.map(drop) };
         current.map_err(NotWritten::Lost)?;
@@ -223,6 +223,27 @@ impl Replica {
         self.say(DatabaseId::default(), 0, &[Item::Other(&Operation::Heard(heard))], deadline).await.map(drop)
     }
 
+    /// Puts what concerns the other cluster of a pair into the log, and waits until it is applied.
+    pub(crate) async fn say_for_pair(
+        &self,
+        vgroup: &Vgroup,
+        items: &[Item<'_>],
+        deadline: Instant,
+    ) -> model::Result<()> {
+        let said = self.say(vgroup.database, vgroup.epoch, items, deadline).await;
+        match applied(said.map_err(|lost| self.changing(&lost))?.1)? {
+            Applied::Done(_) => Ok(()),
+            Applied::Rejected(Rejection::OtherRelation(name)) => Err(model::error!(
+                DuplicateTable,
+                "the two clusters disagree about \"{name}\": it belongs to another table there"
+            )
+            .with_hint("Drop it on one side")),
+            Applied::Rejected(_) => {
+                Err(model::error!(SerializationFailure, "vgroup {} has changed meanwhile", vgroup.id.0))
+            }
+        }
+    }
+
     /// Puts an entry into the log that no client has asked for, and waits until it is applied.
     async fn say(
         &self,
@@ -234,7 +255,11 @@ impl Replica {
         let proposed = {
             let mut hlc = self.order.lock().await;
             let stamp = Stamp { hlc: hlc.next(self.clock.now_ms(), self.shard.hlc()), ..Stamp::default() };
-            self.group.propose(encode_items(stamp, database, epoch, items)).await?
+            let bytes = encode_items(stamp, database, epoch, items);
+            if bytes.len() > storage::wal::RECORD_PAYLOAD_BYTES_MAX {
+                return Err(Lost::Stopped(format!("a log entry of {} bytes is too long", bytes.len())));
+            }
+            self.group.propose(bytes).await?
         };
         self.group.answer_to(proposed, deadline).await
     }

@@ -1,7 +1,8 @@
-//! `marigraph backup` and `marigraph standby`. What changes a cluster becomes a statement for a server (`remote.rs`); the rest needs
+//! `marigraph backup`, `standby` and `replica`. What changes a cluster becomes a statement for a server (`remote.rs`); the rest needs
 //! the store alone (`store.rs`), since the cluster may be gone.
 
 mod remote;
+mod replica;
 mod store;
 
 use std::fmt::Write;
@@ -14,6 +15,7 @@ use model::{Error, Result, SqlState};
 
 use crate::{CANNOT_START, say};
 use remote::Server;
+pub(crate) use replica::Replica;
 use store::Store;
 
 pub(crate) const EXIT_CODES: &str = "Exit codes: 0 done, 1 something is damaged, 2 refused or failed, 3 the outcome is not known (see SHOW TRANSACTIONS).";
@@ -187,10 +189,12 @@ fn progress_bar() -> ProgressBar {
 pub(crate) fn run(command: impl Future<Output = Result<Answer>>) -> ExitCode {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     match runtime.map_err(Error::internal).and_then(|runtime| runtime.block_on(command)) {
-        Ok(Answer { lines, damaged }) => match say::output(&(lines.join("\n") + "\n")) {
-            ExitCode::SUCCESS if damaged => ExitCode::from(DAMAGED),
-            code => code,
-        },
+        Ok(Answer { lines, damaged }) => {
+            match say::output(&lines.into_iter().map(|line| line + "\n").collect::<String>()) {
+                ExitCode::SUCCESS if damaged => ExitCode::from(DAMAGED),
+                code => code,
+            }
+        }
         Err(error) => {
             let mut text = format!("{error} ({})", error.state().code());
             for line in error.fields().detail.iter().chain(&error.fields().hint) {

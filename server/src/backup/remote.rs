@@ -1,16 +1,14 @@
 //! The command line as a client: one connection runs a statement, another one asks how far it is.
 
-use std::error::Error as _;
 use std::sync::mpsc::{Sender, channel};
 use std::time::Duration;
 
 use clap::Args;
-use model::{Error, Result, SqlState, error};
-use tokio_postgres::tls::MakeTlsConnect;
-use tokio_postgres::{AsyncMessage, Client, Config, NoTls, Socket};
-use tokio_postgres_rustls::MakeRustlsConnect;
+use model::{Result, error};
+use tokio_postgres::{Client, SimpleQueryMessage};
 
 use super::{Answer, progress_bar};
+use crate::client::{self, failure};
 
 /// Between two questions for the progress.
 const LOOK: Duration = Duration::from_millis(250);
@@ -26,59 +24,54 @@ pub(crate) struct Server {
     server: String,
 }
 
-/// What a server has said; what `otherwise` makes of any other failure.
-fn failure(fault: &tokio_postgres::Error, otherwise: impl FnOnce(String) -> Error) -> Error {
-    let Some(said) = fault.as_db_error() else {
-        return otherwise(fault.source().map_or_else(|| fault.to_string(), |cause| format!("{fault}: {cause}")));
+/// Rows in a frame, below the names of their columns.
+fn table(rows: &[Vec<&str>]) -> Vec<String> {
+    let Some(names) = rows.first() else { return Vec::new() };
+    let width = |at: usize| rows.iter().map(|row| row[at].chars().count()).max().unwrap_or(0);
+    let widths: Vec<usize> = (0..names.len()).map(width).collect();
+    let rule = widths.iter().fold("+".to_owned(), |rule, width| format!("{rule}{}+", "-".repeat(width + 2)));
+    let line = |row: &Vec<&str>| {
+        row.iter().zip(&widths).fold("|".to_owned(), |line, (cell, width)| format!("{line} {cell:width$} |"))
     };
-    let error = Error::new(SqlState::from_code(said.code().code()).unwrap_or(SqlState::InternalError), said.message());
-    said.hint().into_iter().fold(said.detail().into_iter().fold(error, Error::with_detail), Error::with_hint)
-}
-
-async fn open<T>(config: &Config, tls: T, notices: Sender<String>) -> Result<Client, tokio_postgres::Error>
-where
-    T: MakeTlsConnect<Socket, Stream: Send + 'static>,
-{
-    let (client, mut connection) = config.connect(tls).await?;
-    tokio::spawn(async move {
-        while let Some(Ok(message)) = std::future::poll_fn(|context| connection.poll_message(context)).await {
-            if let AsyncMessage::Notice(notice) = message {
-                // Nobody may care.
-                let _ = notices.send(notice.message().to_owned());
-            }
-        }
-    });
-    Ok(client)
+    [rule.clone(), line(names), rule.clone()].into_iter().chain(rows[1..].iter().map(line)).chain([rule]).collect()
 }
 
 impl Server {
-    async fn connect(&self, notices: Sender<String>) -> Result<Client, tokio_postgres::Error> {
-        let mut config: Config = self.server.parse()?;
-        if let (None, Ok(password)) = (config.get_password(), std::env::var("PGPASSWORD")) {
-            config.password(password);
-        }
-        match MakeRustlsConnect::with_native_certs() {
-            Ok((tls, _)) => open(&config, tls, notices).await,
-            // This machine trusts no authority; sslmode=require is refused then.
-            Err(_) => open(&config, NoTls, notices).await,
-        }
+    pub(super) fn at(server: &str) -> Self {
+        Self { server: server.to_owned() }
     }
 
-    /// Runs a statement, showing how far the transactions of this `operation` are, and gives its notices.
-    pub(super) async fn run(&self, statement: &str, operation: &str) -> Result<Answer> {
-        let away =
-            |why| error!(CannotConnectNow, "{why}").with_hint("--server takes postgresql://user@host:port/database");
+    async fn connect(&self, notices: Sender<String>) -> Result<Client> {
+        let away = |why| {
+            error!(CannotConnectNow, "{why}")
+                .with_hint("A server is host:port, or postgresql://user@host:port/database")
+        };
+        client::connect(&client::config(&self.server)?, notices).await.map_err(|fault| failure(&fault, away))
+    }
+
+    /// Runs statements, and gives their notices and their rows as a table.
+    pub(super) async fn tell(&self, statements: &str) -> Result<Answer> {
         let lost = |why| {
             error!(StatementCompletionUnknown, "{why}")
                 .with_hint("The cluster may go on with it: see SHOW TRANSACTIONS")
         };
         let (notices, heard) = channel();
-        let client = self.connect(notices).await.map_err(|fault| failure(&fault, away))?;
+        let said =
+            self.connect(notices).await?.simple_query(statements).await.map_err(|fault| failure(&fault, lost))?;
+        let rows = said.iter().filter_map(|message| match message {
+            SimpleQueryMessage::RowDescription(columns) => Some(columns.iter().map(|column| column.name()).collect()),
+            SimpleQueryMessage::Row(row) => Some((0..row.len()).map(|at| row.get(at).unwrap_or_default()).collect()),
+            _ => None,
+        });
+        Ok(Answer { lines: heard.try_iter().chain(table(&rows.collect::<Vec<_>>())).collect(), damaged: false })
+    }
+
+    /// The same, showing how far the transactions of this `operation` are.
+    pub(super) async fn run(&self, statement: &str, operation: &str) -> Result<Answer> {
         tokio::select! {
-            done = client.batch_execute(statement) => done.map_err(|fault| failure(&fault, lost))?,
+            answer = self.tell(statement) => answer,
             never = self.show_progress(operation) => never,
         }
-        Ok(Answer { lines: heard.try_iter().collect(), damaged: false })
     }
 
     /// If this fails the statement goes on without a bar.

@@ -13,6 +13,7 @@ pub mod pg;
 mod presets;
 mod provider;
 pub mod relations;
+mod replicas;
 pub mod rows;
 pub mod show;
 #[cfg(test)]

@@ -151,7 +151,7 @@ fn table_tags(context: &CatalogContext, tags: &[String], table: &TableName) -> R
 fn thing_query(thing: &str) -> Result<String> {
     let table = match thing {
         "dnodes" | "mnodes" | "vnodes" | "users" | "cluster" | "qnodes" | "snodes" | "arbgroups" | "topics"
-        | "subscriptions" | "streams" | "indexes" | "compacts" | "vgroups" | "alerts" | "versions" => {
+        | "subscriptions" | "streams" | "indexes" | "compacts" | "vgroups" | "alerts" | "versions" | "replicas" => {
             format!("information_schema.ins_{thing}")
         }
         "functions" => return Ok("SELECT name FROM information_schema.ins_functions".into()),

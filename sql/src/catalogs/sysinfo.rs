@@ -15,7 +15,7 @@ pub(super) fn check(context: &CatalogContext, relation: &SystemRelation, columns
     let hidden = match relation.name {
         "ins_dnodes" | "ins_vnodes" | "ins_vgroups" => !columns.is_some_and(|columns| columns.iter().all(tells_health)),
         "ins_mnodes" | "ins_arbgroups" | "ins_cluster" | "ins_versions" | "ins_alerts" | "ins_disk_usage" => true,
-        "ins_transactions" | "perf_trans" | "ins_compact_details" => true,
+        "ins_transactions" | "perf_trans" | "ins_compact_details" | "ins_replicas" | "ins_replica_vgroups" => true,
         "ins_users" | "ins_user_privileges" | "ins_configs" | "ins_dnode_variables" => true,
         _ => false,
     };

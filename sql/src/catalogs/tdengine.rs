@@ -49,6 +49,8 @@ pub(super) async fn fill(context: &CatalogContext, rows: &mut Rows) -> Result<()
             super::work::transactions(context, rows, &status(context.plane.as_ref()).await?).await?
         }
         "ins_alerts" => super::work::alerts(context, rows, &status(context.plane.as_ref()).await?).await?,
+        "ins_replicas" => super::replicas::links(context, rows),
+        "ins_replica_vgroups" => super::replicas::vgroups(context, rows).await?,
         "ins_versions" => super::work::versions(context, rows).await?,
         "ins_configs" => variables(context, rows),
         "ins_dnode_variables" => dnode_variables(context, rows),

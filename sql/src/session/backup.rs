@@ -20,7 +20,12 @@ pub(super) fn archive_of(given: &[DatabaseOption]) -> (Option<String>, Option<u3
 
 impl Session {
     pub(super) async fn order(&mut self, order: Order, tag: &str) -> Result<String> {
-        if let Reply::Notes(notes) = self.engine.plane.admin(Command::Recovery(order)).await? {
+        self.command(Command::Recovery(order), tag).await
+    }
+
+    /// Has the cluster do something, and passes on what it says of that.
+    pub(super) async fn command(&mut self, command: Command, tag: &str) -> Result<String> {
+        if let Reply::Notes(notes) = self.engine.plane.admin(command).await? {
             notes.into_iter().for_each(|note| self.notice("00000", note));
         }
         Ok(tag.to_owned())

@@ -124,6 +124,7 @@ impl Session {
             Statement::Fetch { cursor, only_move: false, .. } => {
                 Ok((Vec::new(), self.cursor(cursor).map(|(columns, _)| columns)))
             }
+            Statement::Subscribe => Ok((vec![PgType::BYTEA], Some(super::replica::answer_columns()))),
             Statement::ShowSetting(name) => Ok((Vec::new(), Some(self.setting_columns(name)))),
             Statement::Show(_) | Statement::Describe(_) => {
                 Ok((Vec::new(), Some(self.show_columns(&parsed.statement).await?)))
@@ -242,6 +243,7 @@ impl Session {
             Statement::Show(_) | Statement::Describe(_) => {
                 return self.show(&prepared.parsed.statement).await.map(Outcome::Rows);
             }
+            Statement::Subscribe => return self.subscribe(&parameters).await.map(Outcome::Rows),
             Statement::ShowSetting(name) => return self.show_setting(&name).map(Outcome::Rows),
             Statement::Declare { name, hold, scroll, query, binary } => {
                 self.declare(super::cursor::Declare { name, hold, scroll, binary }, &query, &bound).await?
@@ -330,6 +332,7 @@ impl Session {
             Statement::BackUp { databases, options } => self.back_up(&databases, options).await,
             Statement::Restore(order, time) => self.restore_databases(*order, time).await,
             Statement::Promote { force } => self.order(Order::Promote { force }, "PROMOTE STANDBY").await,
+            Statement::Replica(order) => self.replicate(*order).await,
             Statement::KillCompact(id) => self.kill_compact(id).await,
             Statement::Cluster(statement) => self.change_cluster(&statement).await,
             Statement::Trim(name) => self.operate(&name, model::plane::Command::Trim, "TRIM DATABASE").await,

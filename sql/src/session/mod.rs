@@ -25,6 +25,7 @@ mod query_rows;
 mod read_only;
 mod refusal;
 mod replaced;
+mod replica;
 mod resolve;
 mod role;
 mod serial;

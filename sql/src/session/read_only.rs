@@ -69,6 +69,7 @@ pub(super) fn writes(statement: &Statement) -> Option<&'static str> {
         Statement::Trim(_) => "TRIM DATABASE",
         Statement::Restore(..) => "RESTORE",
         Statement::Promote { .. } => "PROMOTE STANDBY",
+        Statement::Replica(order) => super::replica::tag(order),
         // What only moves bytes is allowed, as VACUUM is.
         Statement::Other(Other::Accept(tag)) if !matches!(*tag, "VACUUM" | "ANALYZE" | "REINDEX" | "CLUSTER") => tag,
         _ => return None,

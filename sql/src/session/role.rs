@@ -48,6 +48,7 @@ impl Session {
             | Statement::Restore(..)
             | Statement::Promote { .. }
             | Statement::Show(Show::Backups(_) | Show::WalArchive) => "for backups",
+            Statement::Replica(_) | Statement::Subscribe => "for replicas",
             Statement::CreateUser { .. } | Statement::DropUser { .. } => "to create or drop users",
             Statement::AlterUser { name, options } => {
                 let own =

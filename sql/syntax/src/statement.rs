@@ -329,6 +329,10 @@ pub enum Statement {
         /// FORCE.
         force: bool,
     },
+    /// CREATE, ALTER and DROP REPLICA, DROP SUBSCRIBER.
+    Replica(Box<model::replication::Order>),
+    /// `SUBSCRIBE $1`: a question of another cluster.
+    Subscribe,
 }
 
 /// A statement about dnodes and where vgroups are.

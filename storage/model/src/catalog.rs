@@ -13,6 +13,7 @@ use crate::moves::Work;
 use crate::options::DatabaseOptions;
 use crate::presets::{PresetChange, Presets};
 use crate::recovery::{Recovery, RecoveryChange};
+use crate::replication::{Replication, ReplicationChange};
 use crate::schema::{Column, Relation, RelationKind};
 
 /// All metadata at one index of the mnode group's log.
@@ -49,6 +50,8 @@ pub struct Catalog {
     pub recovery: Recovery,
     /// Settings of users and databases, and lifetimes of relations.
     pub presets: Presets,
+    /// What is taken from other clusters, and given to them.
+    pub replication: Replication,
 }
 
 /// The ids that the next created objects get.
@@ -161,6 +164,12 @@ pub const fn is_witness(replica: u64) -> bool {
 }
 
 impl Vgroup {
+    /// The hashes of its tables' names.
+    #[must_use]
+    pub const fn hashes(&self) -> crate::pair::Hashes {
+        crate::pair::Hashes { first: self.hash_begin, last: self.hash_end }
+    }
+
     /// The replicas that hold rows.
     pub fn vnodes(&self) -> impl Iterator<Item = &Replica> {
         self.replicas.iter().filter(|replica| !replica.is_witness())
@@ -478,6 +487,8 @@ pub enum CatalogChange {
     Recovery(Box<RecoveryChange>),
     /// A setting of a user or a database, or the lifetime of a relation.
     Preset(PresetChange),
+    /// A step of a replica, or of a link to another cluster.
+    Replication(Box<ReplicationChange>),
 }
 
 /// One ALTER of a relation.

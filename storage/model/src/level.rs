@@ -29,6 +29,8 @@ levels! {
     BACKUPS "0.2.0",
     /// Settings of users and databases, TTL of tables, KEEP of super tables.
     PRESETS "0.2.0",
+    /// Databases that are paired with those of another cluster; `Pair` in the logs of vgroups.
+    PAIRS "0.2.0",
 }
 
 /// The newest level that this version knows.

@@ -20,6 +20,7 @@ pub mod presets;
 pub mod quick;
 pub mod recovery;
 pub mod refusal;
+pub mod replication;
 pub mod scan;
 pub mod schema;
 pub mod sqlstate;

@@ -11,6 +11,7 @@ use crate::connection::{Connection, Stop};
 use crate::error::{Error, Result};
 use crate::id::{DatabaseId, DnodeId, VgroupId};
 use crate::moves::Alert;
+use crate::replication;
 use crate::scan::{RowStream, ScanRequest};
 use crate::schema::Table;
 use crate::time::TimeRange;
@@ -115,6 +116,12 @@ pub enum Command {
     },
     /// A statement about backups, archives of the log or a standby.
     Recovery(Order),
+    /// A statement about what is taken from another cluster.
+    Replication(replication::Order),
+    /// How far that is.
+    ReplicationProgress,
+    /// SUBSCRIBE: the question of a sink, which only clusters understand.
+    Subscribe(Vec<u8>),
 }
 
 /// The answer to a [`Command`].
@@ -136,6 +143,10 @@ pub enum Reply {
     Progress(Vec<Progress>),
     /// Done, and the user should know this of it.
     Notes(Vec<String>),
+    /// To [`Command::ReplicationProgress`].
+    ReplicationProgress(Vec<replication::Progress>),
+    /// To [`Command::Subscribe`].
+    Subscribed(Vec<u8>),
 }
 
 /// What the cluster looks like from this dnode.

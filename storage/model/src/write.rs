@@ -78,6 +78,22 @@ pub enum Change {
     },
 }
 
+impl Change {
+    /// The relation that it is of.
+    #[must_use]
+    pub const fn suid(&self) -> Suid {
+        match self {
+            Self::Rows(RowBatch { suid, .. })
+            | Self::CreateTables { suid, .. }
+            | Self::DropTables { suid, .. }
+            | Self::DropRelation { suid }
+            | Self::SetTags { suid, .. }
+            | Self::DeleteRange { suid, .. }
+            | Self::DeleteKeys { suid, .. } => *suid,
+        }
+    }
+}
+
 /// Tables of one relation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Tables {

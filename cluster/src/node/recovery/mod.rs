@@ -6,6 +6,7 @@
 //! | archive of the log | `archiver.rs` | `log.rs` |
 //! | restore | the catalog | `rebuild.rs` |
 //! | standby | `standby.rs` | `replay.rs` |
+//! | two active clusters | [`pair`] | [`pair`] |
 //!
 //! Statements begin in `orders.rs` and `restore.rs`. `tasks.rs` carries questions between dnodes, `moment.rs` finds one moment in
 //! many logs, `progress.rs` tries again and counts, `watch.rs` says what is unprotected. Start reading at [`run`].
@@ -15,6 +16,7 @@ mod backup;
 mod log;
 mod moment;
 mod orders;
+mod pair;
 mod progress;
 mod rebuild;
 mod replay;
@@ -65,6 +67,7 @@ pub(super) struct Recovery {
     exports: Mutex<BTreeMap<u64, upload::Exports>>,
     archivers: Mutex<BTreeMap<DatabaseId, Arc<tokio::sync::Mutex<archiver::Last>>>>,
     follower: tokio::sync::Mutex<standby::Follower>,
+    pairs: pair::Pairs,
 }
 
 impl Recovery {
@@ -84,6 +87,7 @@ impl Recovery {
             exports: Mutex::default(),
             archivers: Mutex::default(),
             follower: tokio::sync::Mutex::default(),
+            pairs: pair::Pairs::default(),
         })
     }
 
@@ -102,6 +106,7 @@ enum Job {
     Archive(DatabaseId),
     Rebuild(u64),
     Follow,
+    Pair(pair::Job),
 }
 
 /// Keeps the jobs running that the catalog has for this dnode, and no others, until the shutdown.
@@ -134,6 +139,7 @@ impl Node {
     fn jobs(&self, catalog: &Catalog) -> BTreeSet<Job> {
         let own = restores(catalog).filter(|(_, restore)| self.unbuilt(restore).next().is_some());
         let mut jobs: BTreeSet<Job> = own.map(|(id, _)| Job::Rebuild(id)).collect();
+        jobs.extend(self.pair_jobs(catalog).into_iter().map(Job::Pair));
         if self.mnode.is_leader() {
             jobs.extend(backups(catalog).map(|(id, _)| Job::Backup(id)));
             jobs.extend(catalog.recovery.archives.keys().copied().map(Job::Archive));
@@ -148,6 +154,7 @@ impl Node {
             Job::Archive(database) => self.keep_archiving(database).await,
             Job::Rebuild(transaction) => self.rebuild(transaction).await,
             Job::Follow => self.keep_following().await,
+            Job::Pair(job) => self.work_on_pair(job).await,
         }
     }
 

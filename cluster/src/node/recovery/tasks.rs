@@ -64,6 +64,10 @@ impl Node {
                 Task::Cut(database) => self.cut_now(database).await.map(done),
                 Task::CatchUp => Ok(if self.follow().await? { Report::Done } else { Report::Behind }),
                 Task::Progress => Ok(Report::Progress(self.own_progress())),
+                Task::Give(vgroup, pull) => self.give(vgroup, *pull).await.map(Report::Given),
+                Task::Await(vgroup) => self.await_mark(vgroup).await.map(done),
+                Task::Head(vgroup) => self.head(vgroup).await,
+                Task::Taken(vgroup, hashes) => self.taken(vgroup, hashes).await.map(Report::Taken),
             }
         })
     }

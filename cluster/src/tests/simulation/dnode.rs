@@ -193,7 +193,15 @@ impl Dnode {
         let randomness: Arc<dyn Randomness> = Arc::new(SystemRandomness);
         let (disk, network, clock) = (self.disk.clone(), self.network.clone(), self.watch.clone());
         let (world, settings) = (
-            World { disk, network, clock, randomness, objects: Some(self.store.clone()), level: model::level::NEWEST },
+            World {
+                disk,
+                network,
+                clock,
+                randomness,
+                objects: Some(self.store.clone()),
+                sources: None,
+                level: model::level::NEWEST,
+            },
             self.settings.clone(),
         );
         let started = node.clone();

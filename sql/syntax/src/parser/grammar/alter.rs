@@ -4,7 +4,7 @@ use model::{Result, error};
 use sqlparser::tokenizer::Token;
 
 use super::types::{compression, definition};
-use super::{cluster, database, dnode, refuse_object, user};
+use super::{cluster, database, dnode, refuse_object, replica, user};
 use crate::parser::cursor::Cursor;
 use crate::statement::{AlterTable, ColumnName, Other, Statement};
 
@@ -14,6 +14,7 @@ pub(super) fn alter(cursor: &mut Cursor<'_>) -> Result<Statement> {
         Some("DATABASE") => database::alter(cursor),
         Some("STABLE" | "TABLE") => table(cursor),
         Some("USER" | "ROLE") => user::alter(cursor),
+        Some("REPLICA") => replica::alter(cursor),
         Some("DNODE" | "ALL" | "LOCAL" | "CLUSTER") => cluster(cursor, "ALTER"),
         Some(what) => refuse_object(cursor, "ALTER", what),
         None => Err(cursor.unexpected()),
@@ -211,6 +212,7 @@ pub(super) fn drop(cursor: &mut Cursor<'_>) -> Result<Statement> {
             super::skip_rest(cursor);
             Ok(Statement::Other(Other::Accept("DROP INDEX")))
         }
+        "REPLICA" | "SUBSCRIBER" => replica::drop(cursor),
         "DNODE" => dnode::drop_dnode(cursor),
         "MNODE" => dnode::drop_mnode(cursor),
         "QNODE" | "SNODE" | "BNODE" => cluster(cursor, "DROP"),

@@ -81,7 +81,7 @@ fn with(cursor: &mut Cursor<'_>, option: impl FnMut(&mut Cursor<'_>) -> Result<(
 }
 
 /// Whether the value of an option is the first of the two that it takes.
-fn either(cursor: &mut Cursor<'_>, name: &str, [first, second]: [&str; 2]) -> Result<bool> {
+pub(super) fn either(cursor: &mut Cursor<'_>, name: &str, [first, second]: [&str; 2]) -> Result<bool> {
     cursor.eat_token(&Token::Eq);
     let (position, value) = (cursor.position(), cursor.option_value()?.to_ascii_lowercase());
     if value != first && value != second {

@@ -7,6 +7,7 @@ mod database;
 mod dnode;
 mod insert;
 mod query;
+mod replica;
 mod session;
 mod show;
 mod table;
@@ -61,6 +62,7 @@ fn one(cursor: &mut Cursor<'_>) -> Result<Statement> {
         "RESTORE" if cursor.is(1, "DATABASE") || cursor.is(1, "CLUSTER") => backup::restore(cursor),
         "BACKUP" => backup::back_up(cursor),
         "PROMOTE" => backup::promote(cursor),
+        "SUBSCRIBE" => replica::subscribe(cursor),
         "SPLIT" if cursor.is(1, "VGROUP") => dnode::split(cursor),
         "DESC" | "DESCRIBE" => show::describe(cursor),
         "SHOW" => show::show(cursor),
@@ -97,6 +99,7 @@ fn create(cursor: &mut Cursor<'_>) -> Result<Statement> {
             }
         }
         Some("INDEX") => Ok(accept(cursor, "CREATE INDEX")),
+        Some("REPLICA") => replica::create(cursor),
         Some("DNODE") => dnode::create_dnode(cursor),
         Some("MNODE") => dnode::create_mnode(cursor),
         Some("QNODE" | "SNODE" | "BNODE") => cluster(cursor, "CREATE"),

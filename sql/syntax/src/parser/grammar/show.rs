@@ -22,6 +22,7 @@ const THINGS: &[&str] = &[
     "VIEWS",
     "TRANSACTIONS",
     "ALERTS",
+    "REPLICAS",
     "VERSIONS",
     "COMPACTS",
     "APPS",

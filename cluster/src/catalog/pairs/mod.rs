@@ -1,0 +1,207 @@
+//! Replicas and the links of paired databases, as far as they are metadata. The work is done in `node/recovery/pair/`.
+
+pub(crate) mod join;
+
+use std::sync::Arc;
+
+use model::catalog::{CatalogChange, Defined, User};
+use model::pair::Site;
+use model::replication::{Alteration, Inbound, Other, Paired, Replica, ReplicationChange, UserState};
+use model::{Catalog, DatabaseId, Error, Result, Suid, VgroupId, error, fail};
+
+use super::recovery::standby;
+use super::{ROOT, database, limits};
+
+pub(super) fn apply(catalog: &mut Catalog, change: &ReplicationChange, stamp_ms: i64) -> Result<Defined> {
+    if catalog.is_standby() {
+        return Err(standby::read_only());
+    }
+    match change {
+        ReplicationChange::Create(name, replica) => {
+            limits::name("replica", name, limits::DATABASE_NAME_BYTES)?;
+            if catalog.replication.replicas.contains_key(name) {
+                fail!(DuplicateObject, "replica \"{name}\" already exists");
+            }
+            catalog.replication.replicas.insert(name.clone(), replica.clone());
+        }
+        ReplicationChange::Alter(name, alteration) => {
+            alter(catalog.replication.replicas.get_mut(name).ok_or_else(|| no_replica(name))?, alteration);
+        }
+        ReplicationChange::Drop(name) => {
+            if links(catalog, name).next().is_some() {
+                fail!(ObjectInUse, "replica \"{name}\" has got another database meanwhile");
+            }
+            catalog.replication.replicas.remove(name);
+        }
+        ReplicationChange::Link(database, other, link, replica) => link_in(catalog, *database, *other, *link, replica)?,
+        ReplicationChange::Subscribe(database, other, outbound) => {
+            pair(catalog, *database, *other)?.outbound = Some(outbound.clone());
+        }
+        ReplicationChange::Mode(link, mode) => {
+            paired(catalog, *link)?.outbound.iter_mut().for_each(|outbound| outbound.mode = *mode);
+        }
+        ReplicationChange::Unlink(link) => {
+            if let Ok(paired) = paired(catalog, *link) {
+                paired.inbound.take_if(|inbound| inbound.link == *link);
+                paired.outbound.take_if(|outbound| outbound.link == *link);
+            }
+            catalog.replication.pairs.retain(|_, paired| paired.inbound.is_some() || paired.outbound.is_some());
+        }
+        ReplicationChange::Stop(link, stopped) => {
+            let inbound = inbound(catalog, *link)?;
+            inbound.stopped = *stopped;
+            inbound.notes.clear();
+        }
+        ReplicationChange::Note(link, vgroup, note) => {
+            let notes = &mut inbound(catalog, *link)?.notes;
+            notes.remove(vgroup);
+            notes.extend(note.clone().map(|note| (*vgroup, note)));
+        }
+        ReplicationChange::Join(link, index, joined) => join::apply(catalog, *link, *index, joined, stamp_ms)?,
+        ReplicationChange::Users(users, site) => users.iter().for_each(|user| take_user(catalog, user, *site)),
+    }
+    Ok(Defined::Done)
+}
+
+/// What follows from a change that has succeeded.
+pub(super) fn follow(catalog: &mut Catalog, change: &CatalogChange, stamp_ms: i64) {
+    let replication = &mut catalog.replication;
+    if replication.pairs.is_empty() && replication.replicas.is_empty() {
+        return replication.users_ms.clear();
+    }
+    if let CatalogChange::PutUser { user: User { name, .. }, .. } | CatalogChange::DropUser { name } = change {
+        let time_ms = replication.users_ms.entry(name.clone()).or_default();
+        *time_ms = stamp_ms.max(*time_ms + 1);
+    }
+    // Of a vgroup that was split.
+    let is_gone = |vgroup: &VgroupId| *vgroup != VgroupId::MNODE && !catalog.vgroups.contains_key(vgroup);
+    for paired in replication.pairs.values_mut() {
+        if paired.inbound.iter().any(|inbound| inbound.notes.keys().any(is_gone)) {
+            Arc::make_mut(paired).inbound.iter_mut().for_each(|own| own.notes.retain(|vgroup, _| !is_gone(vgroup)));
+        }
+    }
+}
+
+/// 42704.
+pub(crate) fn no_replica(name: &str) -> Error {
+    error!(UndefinedObject, "replica \"{name}\" does not exist").with_hint("SHOW REPLICAS lists them")
+}
+
+/// 55000.
+pub(crate) fn ended() -> Error {
+    error!(ObjectNotInPrerequisiteState, "the link to the other cluster has ended")
+}
+
+/// The databases that a replica takes.
+pub(crate) fn links<'a>(catalog: &'a Catalog, replica: &'a str) -> impl Iterator<Item = (DatabaseId, &'a Inbound)> {
+    let all = catalog.replication.pairs.iter().filter_map(|(id, paired)| Some((*id, paired.inbound.as_ref()?)));
+    all.filter(move |(_, inbound)| inbound.replica == replica)
+}
+
+/// The database that a link of either direction is of.
+pub(crate) fn linked(catalog: &Catalog, link: u64) -> Option<DatabaseId> {
+    let has = |paired: &Paired| {
+        paired.inbound.iter().map(|of| of.link).chain(paired.outbound.iter().map(|of| of.link)).any(|of| of == link)
+    };
+    catalog.replication.pairs.iter().find(|(_, paired)| has(paired)).map(|(id, _)| *id)
+}
+
+/// Refuses DROP DATABASE of one that is paired: the other cluster would keep its deletes for it, or bring it back.
+pub(super) fn may_drop(catalog: &Catalog, id: DatabaseId) -> Result<()> {
+    let name = &database(catalog, id)?.name;
+    let way_out = match (catalog.inbound(id), catalog.outbound(id)) {
+        (Some(inbound), _) => format!("ALTER REPLICA {} DROP DATABASE {name} ends that", inbound.replica),
+        (_, Some(outbound)) => {
+            format!(
+                "Remove it from replica {} of {}, or DROP SUBSCRIBER OF DATABASE {name}",
+                outbound.replica, outbound.sink
+            )
+        }
+        (None, None) => return Ok(()),
+    };
+    Err(error!(ObjectInUse, "database \"{name}\" is replicated with another cluster").with_hint(way_out))
+}
+
+/// Refuses a write to a plain table that is a copy of the other cluster's.
+pub(crate) fn may_write(catalog: &Catalog, database: DatabaseId, suid: Suid) -> Result<()> {
+    let is_copy = |inbound: &&Inbound| inbound.twins.values().any(|twin| twin.copy && twin.own == suid);
+    let Some(Inbound { replica, .. }) = catalog.inbound(database).filter(is_copy) else { return Ok(()) };
+    let name = catalog.relation(suid).map_or("", |(_, relation)| relation.name.as_str());
+    Err(error!(ReadOnlySqlTransaction, "plain table \"{name}\" is a copy of the other cluster's")
+        .with_hint(format!("Write to it there. If that is lost, DROP REPLICA {replica} FORCE makes this the original")))
+}
+
+pub(crate) fn alter(replica: &mut Replica, alteration: &Alteration) {
+    match alteration.clone() {
+        Alteration::Source(url, source) => (replica.url, replica.source) = (url, source),
+        Alteration::Sink(sink) => replica.sink = sink,
+        Alteration::Mode(mode) => replica.mode = mode,
+        Alteration::Users(users) => replica.users = users,
+        Alteration::NewDatabases(seconds) => replica.new_databases_s = seconds,
+        Alteration::Unwanted(name) => drop(replica.unwanted.insert(name)),
+        Alteration::Stopped(stopped) => (replica.stopped, replica.note) = (stopped, None),
+        Alteration::Note(note) => replica.note = note,
+    }
+}
+
+fn link_in(catalog: &mut Catalog, id: DatabaseId, other: Other, link: u64, replica: &str) -> Result<()> {
+    let name = database(catalog, id)?.name.clone();
+    catalog.replication.replicas.get_mut(replica).ok_or_else(|| no_replica(replica))?.unwanted.remove(&name);
+    match &mut pair(catalog, id, other)?.inbound {
+        Some(known) => fail!(DuplicateObject, "database \"{name}\" is taken by replica \"{}\" already", known.replica),
+        free => *free = Some(Inbound { link, replica: replica.to_owned(), ..Inbound::default() }),
+    }
+    Ok(())
+}
+
+/// The pair of a database with another one, which it begins if it has none.
+fn pair(catalog: &mut Catalog, id: DatabaseId, other: Other) -> Result<&mut Paired> {
+    let name = database(catalog, id)?.name.clone();
+    let new = || Arc::new(Paired { other, inbound: None, outbound: None });
+    let paired = catalog.replication.pairs.entry(id).or_insert_with(new);
+    if paired.other != other {
+        return Err(error!(ObjectInUse, "database \"{name}\" is replicated with another one already, and can be with one only")
+            .with_hint(format!("If that is gone for good: DROP REPLICA … FORCE and DROP SUBSCRIBER OF DATABASE {name}, in the cluster that is left")));
+    }
+    Ok(Arc::make_mut(paired))
+}
+
+fn paired(catalog: &mut Catalog, link: u64) -> Result<&mut Paired> {
+    let paired = linked(catalog, link).and_then(|id| catalog.replication.pairs.get_mut(&id));
+    paired.map(Arc::make_mut).ok_or_else(ended)
+}
+
+fn inbound(catalog: &mut Catalog, link: u64) -> Result<&mut Inbound> {
+    paired(catalog, link)?.inbound.as_mut().filter(|inbound| inbound.link == link).ok_or_else(ended)
+}
+
+/// What every name of a user has come to. `root` is each cluster's own.
+pub(crate) fn users(catalog: &Catalog) -> Vec<UserState> {
+    let names: std::collections::BTreeSet<&String> =
+        catalog.users.keys().chain(catalog.replication.users_ms.keys()).collect();
+    names.into_iter().filter(|name| *name != ROOT).map(|name| user(catalog, name)).collect()
+}
+
+fn user(catalog: &Catalog, name: &str) -> UserState {
+    let user = catalog.users.get(name).cloned();
+    let time_ms = catalog.replication.users_ms.get(name).copied().or(user.as_ref().map(|user| user.created_ms));
+    UserState { name: name.to_owned(), time_ms: time_ms.unwrap_or(0), user }
+}
+
+/// Whether what the source has under the name of a user is later than what is here. The site is this cluster's.
+pub(crate) fn is_later(catalog: &Catalog, theirs: &UserState, site: Site) -> bool {
+    let own = user(catalog, &theirs.name);
+    let rights = |state: &UserState| state.user.clone().map(|user| User { created_ms: 0, ..user });
+    let wins_a_tie = site == Site::Lower && rights(theirs) != rights(&own);
+    theirs.name != ROOT && (theirs.time_ms, wins_a_tie) > (own.time_ms, false)
+}
+
+fn take_user(catalog: &mut Catalog, theirs: &UserState, site: Site) {
+    if is_later(catalog, theirs, site) {
+        // Open sessions know their user by the time of its creation.
+        let created_ms = catalog.users.remove(&theirs.name).map(|own| own.created_ms);
+        let user = theirs.user.clone().map(|user| User { created_ms: created_ms.unwrap_or(user.created_ms), ..user });
+        catalog.users.extend(user.map(|user| (theirs.name.clone(), user)));
+        catalog.replication.users_ms.insert(theirs.name.clone(), theirs.time_ms);
+    }
+}

@@ -1,0 +1,240 @@
+//! The source of a link: it answers the sink, and has its own writers wait for that where the mode says so.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::{join_all, try_join_all};
+use model::catalog::Database;
+use model::command::{COUNTER_BITS, Entry, Operation, Stamp};
+use model::pair::{Direction, Pair, SITE_BITS};
+use model::replication::{Mode, ReplicationChange};
+use model::write::Outcome;
+use model::{Catalog, DatabaseId, Error, Result, VgroupId, error, fail};
+use storage::entry::Item;
+use storage::vnode::{Given, Wish};
+use tokio::time::Instant;
+
+use super::talk::{Head, Hello, Question};
+use super::{note_of, pairing};
+use crate::catalog::pairs::join::Schema;
+use crate::catalog::pairs::{ended, linked, users};
+use crate::catalog::split::gone;
+use crate::node::Node;
+use crate::node::recovery::on_disk;
+use crate::node::recovery::tasks::{not_leading, unexpected};
+use crate::peers::recovery::{Pull, Pulled, Report, Task};
+use crate::raft::types::encode;
+use crate::vgroup::{Replica, failed};
+
+/// How long a question waits for news before it is answered without.
+const NEWS_WAIT: Duration = Duration::from_secs(1);
+
+/// A subscriber that writers have stopped waiting for has caught up when it is no further behind than this.
+const CAUGHT_UP: u64 = 1_000 << COUNTER_BITS;
+
+/// The database that a subscriber's link is of.
+fn subscribed(catalog: &Catalog, link: u64) -> Result<&Arc<Database>> {
+    linked(catalog, link).and_then(|id| catalog.database_by_id(id)).ok_or_else(|| {
+        error!(
+            UndefinedObject,
+            "the source does not know this subscriber: it was dropped there, or that is another cluster"
+        )
+        .with_hint("Remove the database from the replica and add it again")
+    })
+}
+
+/// Waits until something holds of a replica, which only an entry can bring about, but not beyond the deadline. Whether it does.
+async fn until(replica: &Replica, deadline: Instant, holds: impl Fn() -> Result<bool>) -> Result<bool> {
+    loop {
+        let applied = replica.shard.vnode().map_err(failed)?.applied().map_or(0, |applied| applied.index);
+        if holds()? {
+            return Ok(true);
+        }
+        if !replica.group.applied(applied + 1, deadline.saturating_duration_since(Instant::now())).await {
+            return Ok(false);
+        }
+    }
+}
+
+impl Node {
+    /// SUBSCRIBE.
+    pub(crate) async fn answer_sink(self: &Arc<Self>, question: &[u8]) -> Result<Vec<u8>> {
+        let question = Question::decode(question)?;
+        self.may_pair()?;
+        let catalog = match &question {
+            Question::Pull(pull) if linked(&self.catalog(), pull.wish.link).is_some() => self.catalog(),
+            _ => self.plane().refresh().await?,
+        };
+        let answer = match question {
+            Question::Hello { users: with_users } => {
+                let users = if with_users { users(&catalog) } else { Vec::new() };
+                encode(&Hello {
+                    cluster: catalog.cluster_id,
+                    databases: catalog.databases.keys().cloned().collect(),
+                    users,
+                })
+            }
+            Question::Describe(name, sink) => {
+                let database = catalog.database(&name);
+                let database =
+                    database.ok_or_else(|| error!(InvalidCatalogName, "the source has no database \"{name}\""))?;
+                encode(&Schema::of(&catalog, database, sink))
+            }
+            Question::Subscribe { source, .. } if source.cluster != catalog.cluster_id => return Err(ended()),
+            Question::Subscribe { source, sink, outbound } => encode(
+                &self.change_pairs(ReplicationChange::Subscribe(source.database, sink, outbound)).await.map(drop)?,
+            ),
+            Question::Unsubscribe(link) => encode(&self.change_pairs(ReplicationChange::Unlink(link)).await.map(drop)?),
+            Question::Schema { link, known, mode } => encode(&self.tell_schema(link, known, mode).await?),
+            Question::Heads(link) => {
+                let vgroups = subscribed(&catalog, link)?.vgroups.iter().map(|id| &catalog.vgroups[id]);
+                encode(&try_join_all(vgroups.map(|vgroup| self.ask_head(vgroup))).await?)
+            }
+            Question::Pull(pull) => {
+                let mut vgroups = subscribed(&catalog, pull.wish.link)?.vgroups.iter();
+                let vgroup = vgroups.find(|id| catalog.vgroups[id].hashes().covers(pull.wish.hashes));
+                let vgroup = *vgroup.ok_or_else(|| error!(SerializationFailure, "a vgroup of the source was split"))?;
+                match self.assign_to_leader(vgroup, Task::Give(vgroup, Box::new(pull))).await? {
+                    Report::Given(pulled) => encode(&pulled),
+                    other => return Err(unexpected(&other)),
+                }
+            }
+        };
+        Ok(answer.into())
+    }
+
+    async fn tell_schema(self: &Arc<Self>, link: u64, known: u64, mode: Mode) -> Result<Option<Schema>> {
+        let catalog = self.catalog();
+        if catalog.outbound(subscribed(&catalog, link)?.id).is_some_and(|outbound| outbound.mode != mode) {
+            self.change_pairs(ReplicationChange::Mode(link, mode)).await?;
+        }
+        let Ok(catalog) = tokio::time::timeout(NEWS_WAIT, self.catalog_when(|now| now.index > known)).await else {
+            return Ok(None);
+        };
+        let database = subscribed(&catalog, link)?;
+        Ok(Some(Schema::of(&catalog, database, catalog.replication.pairs[&database.id].other)))
+    }
+
+    async fn ask_head(self: &Arc<Self>, vgroup: &model::catalog::Vgroup) -> Result<Head> {
+        match self.assign_to_leader(vgroup.id, Task::Head(vgroup.id)).await? {
+            Report::Head { index, written } => Ok(Head { vgroup: vgroup.id, hashes: vgroup.hashes(), index, written }),
+            other => Err(unexpected(&other)),
+        }
+    }
+
+    pub(in crate::node::recovery) async fn head(self: &Arc<Self>, vgroup: VgroupId) -> Result<Report> {
+        let vnode = self.aligned(vgroup).await?.shard.vnode().map_err(failed)?;
+        let written = vnode.pairing().map_or(0, |pairing| pairing.written);
+        Ok(Report::Head { index: vnode.applied().map_or(0, |applied| applied.index), written })
+    }
+
+    /// The next page for the sink, as the leader of a vgroup.
+    pub(in crate::node::recovery) async fn give(self: &Arc<Self>, vgroup: VgroupId, pull: Pull) -> Result<Pulled> {
+        let (Pull { wish, above }, link) = (&pull, pull.wish.link);
+        if linked(&self.catalog(), link).is_none() {
+            self.plane().refresh().await?;
+        }
+        let (replica, catalog) = (self.aligned(vgroup).await?, self.catalog());
+        let database = Arc::clone(subscribed(&catalog, link)?);
+        self.recovery.pairs.asked.lock().insert(vgroup, Instant::now());
+        if wish.cursor.is_none() {
+            self.confirm(&replica, wish, *above).await?;
+            let has_news = || {
+                let latest = pairing(&replica, Direction::Out, link)?.0.latest;
+                Ok(wish.after.is_none_or(|mark| latest | SITE_BITS > mark.version))
+            };
+            if !until(&replica, Instant::now() + NEWS_WAIT, has_news).await? {
+                return Ok(Pulled::default());
+            }
+        }
+        let eager = catalog.outbound(database.id).is_some_and(|outbound| outbound.mode != Mode::Async);
+        let (wish, vnode) = (Wish { eager, ..pull.wish }, replica.shard.vnode().map_err(failed)?);
+        let slot = self.recovery.pairs.giving.acquire().await;
+        let given = on_disk(move || Ok(vnode.give(&wish, &database)?.map(packed))).await?.ok_or_else(ended)?;
+        drop(slot);
+        // Whatever the WAL level: what a loss of power took back here, the sink would keep for ever.
+        replica.group.store.sync().await.map_err(not_leading)?;
+        Ok(Pulled { latest: pairing(&replica, Direction::Out, link)?.0.latest, ..given })
+    }
+
+    /// Has all replicas hear how far the sink is, and go on `above` its versions.
+    async fn confirm(&self, replica: &Replica, wish: &Wish, above: u64) -> Result<()> {
+        let Wish { link, hashes, after: mark, .. } = *wish;
+        let (pairing, flow) = pairing(replica, Direction::Out, link)?;
+        if mark < flow.mark(hashes) || mark.is_some_and(|mark| mark.version < flow.floor) {
+            return Err(error!(ObjectNotInPrerequisiteState, "one of the clusters has lost what the other had of it")
+                .with_hint("Remove the database from the replica and add it again"));
+        }
+        self.check_clock(above, "sink")?;
+        if mark != flow.mark(hashes) || above > pairing.latest | SITE_BITS {
+            let confirm = Operation::Pair(Pair::Confirm { link, hashes, mark, above });
+            self.write_pair(replica, &[Item::Other(&confirm)]).await?;
+        }
+        if mark.is_some_and(|mark| mark.version + CAUGHT_UP >= pairing.written) {
+            self.recovery.pairs.unawaited.lock().remove(&replica.id());
+        }
+        Ok(())
+    }
+
+    /// Holds back the outcome of a write that was cut by the catalog `before` until the sink has it, if the mode says so.
+    pub(crate) async fn await_sink(self: &Arc<Self>, before: &Catalog, database: DatabaseId, outcome: &mut Outcome) {
+        let catalog = self.catalog();
+        let Some(outbound) = catalog.outbound(database).filter(|outbound| outbound.mode != Mode::Async) else { return };
+        let applied = outcome.shares.iter_mut().filter(|share| share.result.is_ok());
+        let awaited = applied.map(|share| async {
+            // It may have been split meanwhile.
+            let hashes = before.vgroups.get(&share.vgroup).map(model::catalog::Vgroup::hashes);
+            let heirs = catalog.vgroups.values().filter(|vgroup| {
+                vgroup.database == database && hashes.is_none_or(|hashes| hashes.covers(vgroup.hashes()))
+            });
+            let waits = heirs.map(|vgroup| self.assign_to_leader(vgroup.id, Task::Await(vgroup.id)));
+            if let Err(error) = try_join_all(waits).await
+                && outbound.mode == Mode::Sync
+            {
+                share.result = Err(unconfirmed(&outbound.sink, &error));
+            }
+        });
+        join_all(awaited).await;
+    }
+
+    /// Returns when the sink has all that a vgroup which is led here has acknowledged.
+    pub(in crate::node::recovery) async fn await_mark(self: &Arc<Self>, id: VgroupId) -> Result<()> {
+        let (replica, mut catalog) = (self.aligned(id).await?, self.catalog());
+        if catalog.vgroups.get(&id).is_none_or(|vgroup| catalog.outbound(vgroup.database).is_none()) {
+            catalog = self.plane().refresh().await?;
+            self.aligned(id).await?;
+        }
+        let vgroup = catalog.vgroups.get(&id).ok_or_else(|| gone(id))?;
+        let outbound = catalog.outbound(vgroup.database).ok_or_else(ended)?;
+        let unawaited = &self.recovery.pairs.unawaited;
+        if outbound.mode == Mode::SyncOrAsync && unawaited.lock().contains(&id) {
+            return Ok(());
+        }
+        let standing = || pairing(&replica, Direction::Out, outbound.link);
+        let written = standing()?.0.written;
+        let has_it = || Ok(standing()?.1.mark(vgroup.hashes()).is_some_and(|mark| mark.version >= written));
+        if until(&replica, self.deadline(), has_it).await? {
+            return Ok(());
+        }
+        if outbound.mode == Mode::SyncOrAsync {
+            unawaited.lock().insert(id);
+        }
+        fail!(StatementCompletionUnknown, "it has not confirmed within {} ms", self.settings.leader_wait_ms)
+    }
+}
+
+/// A page as it travels: as an entry of a log.
+fn packed(Given { page, rows, cursor }: Given) -> Pulled {
+    let operations =
+        [Operation::Pair(Pair::Take(page.into()))].into_iter().chain(rows.into_iter().map(Operation::Write));
+    let entry =
+        Entry { stamp: Stamp::default(), database: DatabaseId::default(), epoch: 0, operations: operations.collect() };
+    Pulled { entry: storage::entry::encode(&entry).into(), cursor, latest: 0 }
+}
+
+/// 40003: the write is here, and perhaps not there.
+fn unconfirmed(sink: &str, why: &Error) -> Error {
+    error!(StatementCompletionUnknown, "the write is in this cluster, and it is not known whether in {sink}")
+        .with_detail(note_of(why))
+        .with_hint("It gets there when the link works again. If that cluster is lost, DROP SUBSCRIBER OF DATABASE ends the waiting")
+}

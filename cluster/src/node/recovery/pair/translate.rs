@@ -1,0 +1,123 @@
+//! A page of the source with the ids that its relations, columns and tags have here. What has no twin here was dropped, and is left out.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use model::catalog::Database;
+use model::command::{Chunk, Operation};
+use model::pair::{Delete, Living, Page, Pair, TableState, VERSIONS};
+use model::presets::Ttl;
+use model::replication::Twin;
+use model::schema::{Column, Relation, RelationKind};
+use model::write::WriteColumn;
+use model::{Catalog, ColumnId, DatabaseId, Result, Suid, error, fail};
+
+use crate::catalog::pairs::ended;
+use crate::hlc::Uids;
+
+/// A relation of the source, or a column or tag of one, of which nothing is known here.
+pub(super) type Stranger = (Suid, Option<ColumnId>);
+
+/// A page and its rows, of the bytes that have travelled.
+pub(super) fn unpacked(entry: Vec<u8>) -> Result<(Page, Vec<Chunk>)> {
+    let damaged = |why: &dyn std::fmt::Display| error!(ProtocolViolation, "the source's page cannot be read: {why}");
+    let mut operations = storage::entry::decode(entry.into()).map_err(|why| damaged(&why))?.operations.into_iter();
+    let Some(Operation::Pair(Pair::Take(page))) = operations.next() else { return Err(damaged(&"it is none")) };
+    let rows = |operation| {
+        if let Operation::Write(chunk) = operation { Ok(chunk) } else { Err(damaged(&"it has more than rows")) }
+    };
+    Ok((*page, operations.map(rows).collect::<Result<_>>()?))
+}
+
+/// The twins of one database, as of one catalog.
+pub(super) struct Translation<'a> {
+    database: &'a Database,
+    twins: &'a BTreeMap<Suid, Twin>,
+    relations: BTreeMap<Suid, &'a Arc<Relation>>,
+}
+
+impl<'a> Translation<'a> {
+    pub(super) fn new(catalog: &'a Catalog, id: DatabaseId) -> Result<Self> {
+        let (database, inbound) = catalog.database_by_id(id).zip(catalog.inbound(id)).ok_or_else(ended)?;
+        let relations = database.relations.values().map(|relation| (relation.suid, relation)).collect();
+        Ok(Self { database, twins: &inbound.twins, relations })
+    }
+
+    /// What a page names that has no twin.
+    pub(super) fn strangers(&self, page: &Page, rows: &[Chunk]) -> BTreeSet<Stranger> {
+        let tables = page.tables.iter().flat_map(|table| &table.living).flat_map(|table| {
+            let tags = table.tags.iter().map(|(id, _)| *id).chain(table.set.iter().map(|(id, _)| *id));
+            tags.filter(|id| *id != Ttl::TAG).map(Some).chain([None]).map(|id| (table.suid, id))
+        });
+        let columns = rows.iter().flat_map(|chunk| {
+            chunk.columns.iter().map(|column| (chunk.suid, Some(column.id).filter(|id| *id != VERSIONS)))
+        });
+        let is_strange = |(suid, id): &Stranger| {
+            self.twins.get(suid).is_none_or(|twin| id.is_some_and(|id| !twin.columns.contains_key(&id)))
+        };
+        tables.chain(columns).chain(page.deletes.iter().map(|delete| (delete.suid, None))).filter(is_strange).collect()
+    }
+
+    /// The relation here that takes the changes of one of the source. A plain table takes none of its own copy.
+    fn relation(&self, suid: Suid) -> Option<(&'a Twin, &'a Relation)> {
+        let twin = self.twins.get(&suid)?;
+        self.relations.get(&twin.own).filter(|own| twin.copy || own.is_time_series()).map(|own| (twin, &***own))
+    }
+
+    pub(super) fn rows(&self, chunk: Chunk) -> Result<Option<Chunk>> {
+        let Some((twin, relation)) = self.relation(chunk.suid) else { return Ok(None) };
+        let (mut columns, precision) = (Vec::new(), self.database.options.precision);
+        for column in chunk.columns {
+            match own(twin, &relation.columns, column.id) {
+                _ if column.id == VERSIONS => columns.push(column),
+                Some(own) if own.data_type.arrow(precision) == column.data_type.arrow(precision) => {
+                    columns.push(WriteColumn { id: own.id, ..column });
+                }
+                Some(own) => fail!(
+                    DatatypeMismatch,
+                    "\"{}\" of \"{}\" is {} at the source",
+                    own.name,
+                    relation.name,
+                    column.data_type
+                ),
+                None => {}
+            }
+        }
+        Ok(Some(Chunk { suid: relation.suid, version: relation.version, columns, ..chunk }))
+    }
+
+    /// All but the rows, which are translated.
+    pub(super) fn page(&self, page: Page, rows: &[Chunk], uids: &Uids) -> Result<Page> {
+        let tables = page.tables.into_iter().map(|table| self.table(table, uids)).collect::<Result<_>>()?;
+        let delete = |delete: Delete| Some(Delete { suid: self.relation(delete.suid)?.1.suid, ..delete });
+        let deletes = page.deletes.into_iter().filter_map(delete).collect();
+        let plain = rows.iter().map(|chunk| chunk.suid).filter(|suid| !self.relations[suid].is_time_series()).collect();
+        Ok(Page { tables, deletes, plain, ..page })
+    }
+
+    fn table(&self, TableState { name, dropped, living }: TableState, uids: &Uids) -> Result<TableState> {
+        let is_defined = self.database.relations.contains_key(&name) || self.database.views.contains_key(&name);
+        let Some(((twin, relation), living)) = living.and_then(|of| Some((self.relation(of.suid)?, of))) else {
+            // The DROP of a child there is nothing to a table of its own here.
+            return Ok(TableState { name, dropped: if is_defined { 0 } else { dropped }, living: None });
+        };
+        if relation.kind == RelationKind::Super && is_defined {
+            return Err(error!(
+                DuplicateTable,
+                "the two clusters disagree about \"{name}\": it is a child table only there"
+            )
+            .with_hint("Drop or rename on one side what stands in the way"));
+        }
+        let id = |id| if id == Ttl::TAG { Some(id) } else { own(twin, &relation.tags, id).map(|tag| tag.id) };
+        let tags = living.tags.into_iter().filter_map(|(tag, value)| Some((id(tag)?, value))).collect();
+        let set = living.set.into_iter().filter_map(|(tag, version)| Some((id(tag)?, version))).collect();
+        let living = Living { suid: relation.suid, uid: uids.next(), created: living.created, tags, set };
+        Ok(TableState { name, dropped, living: Some(living) })
+    }
+}
+
+/// What a column or tag of the source is among these.
+fn own<'a>(twin: &Twin, columns: &'a [Column], id: ColumnId) -> Option<&'a Column> {
+    let id = twin.columns.get(&id)?;
+    columns.iter().find(|column| column.id == *id)
+}

@@ -1,0 +1,159 @@
+//! How far replicas are, and what is wrong with them: for `marigraph replica diff`, alerts and metrics.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::{join_all, try_join_all};
+use model::catalog::Vgroup;
+use model::command::COUNTER_BITS;
+use model::pair::{Direction, Hashes};
+use model::replication::Progress;
+use model::{Catalog, DatabaseId, Result, VgroupId};
+use tokio::time::Instant;
+
+use super::talk::{Head, Question};
+use crate::node::Node;
+use crate::node::alerts::Wrong;
+use crate::node::recovery::tasks::unexpected;
+use crate::peers::recovery::{Report, Taken, Task};
+use crate::vgroup::{Replica, failed};
+
+/// How long a subscriber may be silent without an alert.
+const SILENT_MAX: Duration = Duration::from_secs(60);
+
+/// How long a question for the progress waits for the source.
+const SOURCE_WAIT: Duration = Duration::from_secs(3);
+
+impl Node {
+    /// One row for each vgroup here and vgroup of the source that have tables in common.
+    pub(crate) async fn replication_progress(self: &Arc<Self>) -> Result<Vec<Progress>> {
+        let catalog = self.catalog();
+        let taken = catalog.replication.pairs.keys().filter_map(|id| Some((*id, catalog.inbound(*id)?.link)));
+        let all = join_all(taken.map(|(id, link)| self.progress_of(&catalog, id, link))).await;
+        Ok(all.into_iter().collect::<Result<Vec<_>>>()?.concat())
+    }
+
+    async fn progress_of(
+        self: &Arc<Self>,
+        catalog: &Catalog,
+        database: DatabaseId,
+        link: u64,
+    ) -> Result<Vec<Progress>> {
+        let ask = async { self.talk_about(database).await?.ask::<Vec<Head>>(Question::Heads(link)).await };
+        let heads: Vec<Option<Head>> = match tokio::time::timeout(SOURCE_WAIT, ask).await {
+            Ok(Ok(heads)) => heads.into_iter().map(Some).collect(),
+            _ => vec![None],
+        };
+        let vgroups = catalog.vgroups.values().filter(|vgroup| vgroup.database == database);
+        let parts = vgroups.flat_map(|own| {
+            let part =
+                move |head: &Option<Head>| head.map_or(Some(own.hashes()), |of| of.hashes.intersect(own.hashes()));
+            heads.iter().filter_map(move |head| Some((own, part(head)?, *head)))
+        });
+        try_join_all(parts.map(|(own, hashes, head)| self.progress_in(own, hashes, head))).await
+    }
+
+    async fn progress_in(self: &Arc<Self>, own: &Vgroup, hashes: Hashes, head: Option<Head>) -> Result<Progress> {
+        let Taken { mark, lag_ms, rows } = match self.assign_to_leader(own.id, Task::Taken(own.id, hashes)).await? {
+            Report::Taken(taken) => taken,
+            other => return Err(unexpected(&other)),
+        };
+        // What stands behind the last change in the source's log is of no concern here.
+        let level = head.filter(|head| mark.is_some_and(|mark| mark.version >= head.written));
+        Ok(Progress {
+            database: own.database,
+            vgroup: own.id,
+            source_vgroup: head.map(|head| head.vgroup),
+            current: level.map(|head| head.index).or(mark.map(|mark| mark.index)),
+            latest: head.map(|head| head.index),
+            lag_ms: level.map(|_| 0).or(lag_ms),
+            rows,
+        })
+    }
+
+    /// How far a vgroup that is led here has some tables.
+    pub(in crate::node::recovery) async fn taken(self: &Arc<Self>, vgroup: VgroupId, hashes: Hashes) -> Result<Taken> {
+        self.taken_by(&*self.aligned(vgroup).await?, hashes)
+    }
+
+    fn taken_by(&self, replica: &Replica, hashes: Hashes) -> Result<Taken> {
+        let pairing = replica.shard.vnode().map_err(failed)?.pairing();
+        let Some(flow) = pairing.as_ref().and_then(|pairing| pairing.flow(Direction::In)) else {
+            return Ok(Taken::default());
+        };
+        let lag_ms = flow.mark(hashes).map(|mark| {
+            let known = self.recovery.pairs.taken_ms.lock();
+            let own = known.iter().filter(|((of, part), _)| *of == replica.id() && part.intersect(hashes).is_some());
+            let taken_ms = own.map(|(_, ms)| *ms).min().unwrap_or(0).max((mark.version >> COUNTER_BITS) as i64);
+            (self.time_ms() - taken_ms).max(0)
+        });
+        Ok(Taken { mark: flow.mark(hashes), lag_ms, rows: flow.rows })
+    }
+
+    /// The paired vgroups that are led here, with the names of their databases.
+    fn led_pairs<'a>(&self, catalog: &'a Catalog) -> Vec<(&'a str, &'a Vgroup, Arc<Replica>)> {
+        let paired = catalog.databases.values().filter(|database| catalog.replication.pairs.contains_key(&database.id));
+        let all = paired
+            .flat_map(|database| database.vgroups.iter().map(|id| (database.name.as_str(), &catalog.vgroups[id])));
+        all.filter_map(|(name, own)| Some((name, own, self.replica(own.id).filter(|own| own.group.is_leader())?)))
+            .collect()
+    }
+
+    /// Milliseconds that the vgroups which are led here are behind their source, the most of each database.
+    pub(in crate::node) fn replica_lags(&self) -> Vec<(String, i64)> {
+        let (catalog, mut lags) = (self.catalog(), BTreeMap::new());
+        for (name, vgroup, replica) in self.led_pairs(&catalog) {
+            if let Ok(Taken { lag_ms: Some(lag_ms), .. }) = self.taken_by(&replica, vgroup.hashes()) {
+                lags.entry(name.to_owned()).and_modify(|most| *most = lag_ms.max(*most)).or_insert(lag_ms);
+            }
+        }
+        lags.into_iter().collect()
+    }
+
+    pub(in crate::node) fn unreplicated(&self, catalog: &Catalog) -> Vec<Wrong> {
+        let stuck = catalog.databases.values().filter_map(|database| {
+            let inbound = catalog.inbound(database.id)?;
+            Some(format!(
+                "replica {} of \"{}\" is interrupted: {}",
+                inbound.replica,
+                database.name,
+                inbound.notes.values().next()?
+            ))
+        });
+        let replicas = catalog.replication.replicas.iter();
+        let stuck =
+            stuck.chain(replicas.filter_map(|(name, own)| Some(format!("replica {name}: {}", own.note.as_ref()?))));
+        let all: [(_, Vec<String>); 2] =
+            [("replica", stuck.collect()), ("subscriber", self.missed_subscribers(catalog))];
+        all.into_iter()
+            .filter(|(_, said)| !said.is_empty())
+            .map(|(name, said)| (self.dnode(), name, said.join("; ")))
+            .collect()
+    }
+
+    fn missed_subscribers(&self, catalog: &Catalog) -> Vec<String> {
+        let (led, pairs) = (self.led_pairs(catalog), &self.recovery.pairs);
+        let is_led = |id: &VgroupId| led.iter().any(|(_, vgroup, _)| vgroup.id == *id);
+        pairs.taken_ms.lock().retain(|(id, _), _| is_led(id));
+        let (mut asked, mut unawaited, mut said) = (pairs.asked.lock(), pairs.unawaited.lock(), BTreeMap::new());
+        let gives = |id: &VgroupId| is_led(id) && catalog.outbound(catalog.vgroups[id].database).is_some();
+        asked.retain(|id, _| gives(id));
+        unawaited.retain(gives);
+        for (name, vgroup, _) in led.iter().filter(|(_, vgroup, _)| gives(&vgroup.id)) {
+            let is_silent = asked.entry(vgroup.id).or_insert_with(Instant::now).elapsed() > SILENT_MAX;
+            let what = match (unawaited.contains(&vgroup.id), is_silent) {
+                (true, _) => "is behind, and writers do not wait for it",
+                (_, true) => "does not ask for changes, and deletes are kept for it",
+                _ => continue,
+            };
+            said.insert(
+                name,
+                format!(
+                    "the subscriber of \"{name}\" {what}. If it is gone for good: DROP SUBSCRIBER OF DATABASE {name}"
+                ),
+            );
+        }
+        said.into_values().collect()
+    }
+}

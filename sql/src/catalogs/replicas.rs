@@ -1,0 +1,85 @@
+//! What this cluster takes from others and gives to them: `ins_replicas` and `ins_replica_vgroups`.
+
+use model::Result;
+use model::plane::{Command, Reply};
+use model::replication::Replica;
+
+use super::CatalogContext;
+use super::rows::{Cell, Rows};
+
+/// One row for each database that is taken, one for each that has a subscriber, and one for a replica without any.
+pub(super) fn links(context: &CatalogContext, rows: &mut Rows) {
+    let catalog = &context.catalog;
+    for (name, replica) in &catalog.replication.replicas {
+        let all = catalog.databases.values().filter_map(|database| Some((database, catalog.inbound(database.id)?)));
+        let own: Vec<_> = all.filter(|(_, inbound)| inbound.replica == *name).collect();
+        for (database, inbound) in &own {
+            let note = inbound.notes.values().next().filter(|_| !inbound.stopped);
+            let task = [("task", database.id.0.into()), ("db_name", (&database.name).into())];
+            rows.add(taken(name, replica, inbound.stopped, note).into_iter().chain(task));
+        }
+        if own.is_empty() || replica.note.is_some() {
+            rows.add(taken(name, replica, replica.stopped, replica.note.as_ref()));
+        }
+    }
+    for database in catalog.databases.values() {
+        let Some(outbound) = catalog.outbound(database.id) else { continue };
+        rows.add([
+            ("replica", (&outbound.replica).into()),
+            ("source", (&outbound.source).into()),
+            ("sink", (&outbound.sink).into()),
+            ("db_name", (&database.name).into()),
+            ("status", "subscribed".into()),
+            ("note", "".into()),
+            ("mode", outbound.mode.name().into()),
+        ]);
+    }
+}
+
+fn taken(name: &str, replica: &Replica, stopped: bool, note: Option<&String>) -> [(&'static str, Cell); 6] {
+    let status = match note {
+        _ if stopped => "stopped",
+        Some(_) => "interrupted",
+        None => "running",
+    };
+    [
+        ("replica", name.into()),
+        ("source", (&replica.source).into()),
+        ("sink", (&replica.sink).into()),
+        ("status", status.into()),
+        ("note", note.map_or("", String::as_str).into()),
+        ("mode", replica.mode.name().into()),
+    ]
+}
+
+/// One row for each vgroup here and vgroup of a source that have tables in common.
+pub(super) async fn vgroups(context: &CatalogContext, rows: &mut Rows) -> Result<()> {
+    let catalog = &context.catalog;
+    if catalog.replication.replicas.is_empty() {
+        return Ok(());
+    }
+    let Reply::ReplicationProgress(all) = context.plane.admin(Command::ReplicationProgress).await? else {
+        return Ok(());
+    };
+    let number = |value: Option<u64>| Cell::from(value.and_then(|value| i64::try_from(value).ok()));
+    for own in all {
+        let Some((database, inbound)) = catalog.database_by_id(own.database).zip(catalog.inbound(own.database)) else {
+            continue;
+        };
+        let replica = catalog.replication.replicas.get(&inbound.replica);
+        rows.add([
+            ("replica", (&inbound.replica).into()),
+            ("db_name", (&database.name).into()),
+            ("source", replica.map(|replica| &replica.source).into()),
+            ("sink", replica.map(|replica| &replica.sink).into()),
+            ("vgroup_id", own.source_vgroup.map(|vgroup| vgroup.0).into()),
+            ("current", number(own.current)),
+            ("latest", number(own.latest)),
+            ("diff", number(own.latest.zip(own.current).map(|(latest, current)| latest.saturating_sub(current)))),
+            ("lag_seconds", own.lag_ms.map_or(Cell::Null, |ms| Cell::Float(ms as f64 / 1e3))),
+            ("sink_vgroup_id", own.vgroup.0.into()),
+            ("rows_taken", number(Some(own.rows))),
+        ]);
+    }
+    Ok(())
+}

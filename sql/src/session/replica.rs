@@ -1,0 +1,49 @@
+//! Statements about replicas, and SUBSCRIBE, by which another cluster asks this one. The cluster does the work.
+
+use std::sync::Arc;
+
+use datafusion::arrow::array::{ArrayRef, BinaryArray, RecordBatch};
+use model::plane::{Command, Reply};
+use model::replication::{Action, Order};
+use model::{Error, Result, fail};
+
+use super::execute::text_columns;
+use super::{Parameter, Rows, Session};
+use syntax::pgtype::{OutputColumn, PgType};
+use syntax::statement::Statement;
+
+/// What the statement is called.
+pub(super) const fn tag(order: &Order) -> &'static str {
+    match order {
+        Order::Create { .. } => "CREATE REPLICA",
+        Order::Change(_, Action::Drop { .. }) => "DROP REPLICA",
+        Order::Change(..) => "ALTER REPLICA",
+        Order::DropSubscriber(_) => "DROP SUBSCRIBER",
+    }
+}
+
+/// What SUBSCRIBE gives.
+pub(super) fn answer_columns() -> Arc<[OutputColumn]> {
+    text_columns("answer").iter().map(|column| OutputColumn { pg_type: PgType::BYTEA, ..column.clone() }).collect()
+}
+
+impl Session {
+    pub(super) async fn replicate(&mut self, order: Order) -> Result<String> {
+        let tag = tag(&order);
+        self.command(Command::Replication(order), tag).await
+    }
+
+    pub(super) async fn subscribe(&self, parameters: &[Parameter]) -> Result<Rows> {
+        self.check_privilege(&Statement::Subscribe)?;
+        let [Parameter { value: Some(question), binary: true }] = parameters else {
+            fail!(InvalidParameterValue, "SUBSCRIBE takes one bytea, in binary format");
+        };
+        let answer: ArrayRef = match self.plane().admin(Command::Subscribe(question.to_vec())).await? {
+            Reply::Subscribed(answer) => Arc::new(BinaryArray::from_vec(vec![&answer])),
+            other => fail!(InternalError, "a subscriber was answered by {other:?}"),
+        };
+        let batch = RecordBatch::try_from_iter([("answer", answer)]).map_err(Error::internal)?;
+        let (schema, stream) = (batch.schema(), Box::pin(futures::stream::iter([Ok(batch)])));
+        Ok(Rows { columns: answer_columns(), schema, stream, tag: "SELECT", binary: false })
+    }
+}

@@ -1,0 +1,101 @@
+//! CREATE, ALTER and DROP of what is taken from another cluster.
+
+use model::replication::{Action, Alteration, Mode, Order, Url};
+use model::{Result, error};
+use sqlparser::tokenizer::Token;
+
+use super::backup::either;
+use crate::parser::cursor::Cursor;
+use crate::statement::Statement;
+
+/// `REPLICA [name] FROM 'url' [DATABASE d [, …]] [WITH (…)]`, behind CREATE.
+pub(super) fn create(cursor: &mut Cursor<'_>) -> Result<Statement> {
+    cursor.expect("REPLICA")?;
+    let name = if cursor.is(0, "FROM") { None } else { Some(cursor.identifier()?) };
+    cursor.expect("FROM")?;
+    let url = Url(cursor.string()?);
+    let databases = if cursor.is(0, "DATABASE") { databases(cursor)? } else { Vec::new() };
+    let options = if cursor.eat("WITH") { cursor.parenthesized(option)? } else { Vec::new() };
+    Ok(Statement::Replica(Order::Create { name, url, databases, options }.into()))
+}
+
+/// `REPLICA { name | ALL } { ADD … | DROP … | STOP … | RESTART … | SET (…) }`, behind ALTER.
+pub(super) fn alter(cursor: &mut Cursor<'_>) -> Result<Statement> {
+    let name = which(cursor)?;
+    let action = match cursor.eat_any(&["ADD", "DROP", "STOP", "RESTART", "SET"]) {
+        Some("ADD") => Action::Add(databases(cursor)?),
+        Some("DROP") => Action::Remove(databases(cursor)?),
+        Some("SET") => Action::Set(cursor.parenthesized(|cursor| match cursor.eat("SOURCE") {
+            true => Ok(Alteration::Source(Url(text(cursor)?), String::new())),
+            false => option(cursor),
+        })?),
+        Some(word) => {
+            let all = cursor.eat_all(&["ALL", "DATABASES"]).then(Vec::new);
+            let databases = if all.is_none() && cursor.is(0, "DATABASE") { Some(databases(cursor)?) } else { all };
+            Action::Stop { stopped: word == "STOP", databases }
+        }
+        None => return Err(cursor.unexpected().with_hint("ALTER REPLICA takes ADD, DROP, STOP, RESTART and SET")),
+    };
+    Ok(Statement::Replica(Order::Change(name, action).into()))
+}
+
+/// `REPLICA { name | ALL } [FORCE]` or `SUBSCRIBER OF DATABASE d`, behind DROP.
+pub(super) fn drop(cursor: &mut Cursor<'_>) -> Result<Statement> {
+    let order = if cursor.eat("SUBSCRIBER") {
+        cursor.expect("OF")?;
+        cursor.expect("DATABASE")?;
+        Order::DropSubscriber(cursor.identifier()?)
+    } else {
+        Order::Change(which(cursor)?, Action::Drop { force: cursor.eat("FORCE") })
+    };
+    Ok(Statement::Replica(order.into()))
+}
+
+/// `SUBSCRIBE $1`.
+pub(super) fn subscribe(cursor: &mut Cursor<'_>) -> Result<Statement> {
+    cursor.expect("SUBSCRIBE")?;
+    if !cursor.eat_token(&Token::Placeholder("$1".to_owned())) {
+        return Err(cursor.unexpected().with_hint("SUBSCRIBE is what another cluster says after CREATE REPLICA"));
+    }
+    Ok(Statement::Subscribe)
+}
+
+fn which(cursor: &mut Cursor<'_>) -> Result<Option<String>> {
+    cursor.expect("REPLICA")?;
+    if cursor.eat("ALL") { Ok(None) } else { cursor.identifier().map(Some) }
+}
+
+fn databases(cursor: &mut Cursor<'_>) -> Result<Vec<String>> {
+    cursor.expect("DATABASE")?;
+    let mut names = cursor.list(Cursor::identifier)?;
+    names.sort_unstable();
+    names.dedup();
+    Ok(names)
+}
+
+fn text(cursor: &mut Cursor<'_>) -> Result<String> {
+    cursor.eat_token(&Token::Eq);
+    cursor.string()
+}
+
+fn option(cursor: &mut Cursor<'_>) -> Result<Alteration> {
+    let name = cursor.eat_any(&["MODE", "USERS", "NEW_DATABASES", "SINK"]);
+    let name =
+        name.ok_or_else(|| cursor.unexpected().with_hint("A replica takes MODE, USERS, NEW_DATABASES and SINK"))?;
+    if name == "USERS" {
+        return Ok(Alteration::Users(!cursor.is_token(&Token::Eq) || either(cursor, name, ["true", "false"])?));
+    }
+    cursor.eat_token(&Token::Eq);
+    let (position, value) = (cursor.position(), cursor.option_value()?);
+    let (option, takes) = match name {
+        "MODE" => {
+            let mode = Mode::ALL.into_iter().find(|mode| value.eq_ignore_ascii_case(mode.name()));
+            (mode.map(Alteration::Mode), "'async', 'sync' or 'sync-or-async'")
+        }
+        "SINK" => ((value.len() <= 255).then_some(Alteration::Sink(value)), "at most 255 bytes"),
+        _ => {
+            (value.parse().ok().map(Alteration::NewDatabases), "the seconds between two looks for them, or 0 for none")
+        }
+    };
+    option.ok_or_else(|| error!(InvalidParameterValue, "{name} takes {takes}").at(position))
+}
