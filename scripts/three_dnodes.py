@@ -30,16 +30,16 @@ PORTS = free_ports()
 class Cluster:
     """Three dnodes on free ports, with their data in a temporary folder."""
 
-    def __init__(self, environment=None):
+    def __init__(self, environment=None, dnodes=3):
         self.environment = environment
         self.temporary = tempfile.TemporaryDirectory()
         self.folder = pathlib.Path(self.temporary.name)
-        self.ports = [[next(PORTS) for _ in range(3)] for _ in range(3)]
-        self.processes = [None] * 3
+        self.ports = [[next(PORTS) for _ in range(3)] for _ in range(dnodes)]
+        self.processes = [None] * dnodes
 
     def __enter__(self):
         try:
-            for dnode in range(3):
+            for dnode in range(len(self.ports)):
                 self.start(dnode)
         except BaseException:
             self.__exit__()

@@ -7,6 +7,7 @@
 //! log/<timeline>/cut/<number>             what the logs of a database have got since the cut before; only ever created
 //! log/<timeline>/entries/<number>/<hash>  those entries
 //! log/<timeline>/idle                     until when nothing has followed the last cut
+//! owner/<number>                          which cluster acknowledges by the logs here; only ever created
 //! deleting                                pieces are being removed
 //! ```
 //!
@@ -16,6 +17,7 @@
 mod delete;
 mod manifest;
 mod objects;
+mod owner;
 mod pieces;
 mod route;
 mod seal;
@@ -37,6 +39,7 @@ use tokio::runtime::{Handle, RuntimeFlavor};
 pub use delete::Kept;
 pub use manifest::{Found, Manifest, Moment, Part, Run, Saved, backup_id};
 pub use objects::{Memory, Objects};
+pub use owner::Owner;
 pub use pieces::{Known, PIECE_BYTES, Piece, Throttle, bytes_of};
 pub use route::{Choice, Leg, Route, choose};
 pub use seal::Key;

@@ -149,6 +149,34 @@ async fn every_damaged_byte_is_noticed_and_so_is_another_piece() {
     }
 }
 
+#[tokio::test]
+async fn a_store_has_one_owner_after_the_other_and_forgets_none() {
+    let objects = Arc::default();
+    let archive = in_memory(&objects, None);
+    let base = live_a_day(&archive, "d", 1).await;
+    let link = base.databases[0].link.expect("it is archived");
+    let remote = Cut { linger_ms: Some(0), ..archive.cut(TIMELINE, 1).await.expect("there").blank() };
+    archive.offer(TIMELINE, remote.clone()).await.expect("stored");
+    let wrong = async || archive.verify(&[&base], false, |_, _| {}).await.expect("verified").concat();
+    assert!(wrong().await.contains("owner is missing"));
+
+    let (first, heir) = (Owner { number: 0, cluster: 1, source: 1 }, Owner { number: 1, cluster: 2, source: 1 });
+    for claim in [first, heir, heir] {
+        archive.claim(claim).await.expect("who has not heard the answer asks again");
+    }
+    assert_eq!(state(archive.claim(Owner { cluster: 3, ..heir }).await), "55006");
+    assert_eq!((archive.is_last(first).await, archive.is_last(heir).await), (Ok(false), Ok(true)));
+    let fence = archive.fence(link, 2).await.expect("fenced");
+    assert_eq!((fence.number, fence.linger_ms), (3, Some(0)));
+    assert_eq!(archive.fence(link, 2).await.as_ref(), Ok(&fence));
+    assert_eq!(archive.offer(TIMELINE, remote.blank()).await, Ok(fence));
+
+    archive.delete(Kept { newest: 1, days: 0 }, || DAY).await.expect("deleted");
+    assert_eq!((archive.owners().await, wrong().await), (Ok(vec![first, heir]), String::new()));
+    archive.remove("owner/00000000").await.expect("removed");
+    assert!(wrong().await.contains("owner/00000000 is missing"));
+}
+
 #[test]
 fn a_key_is_read_as_editors_save_it() {
     let file = tempfile::NamedTempFile::new().expect("a file");

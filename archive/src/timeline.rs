@@ -42,6 +42,9 @@ pub struct Cut {
     /// Settings and lifetimes; older versions wrote none.
     #[serde(default)]
     pub presets: SavedPresets,
+    /// Writers wait for these cuts, with this LINGER.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub linger_ms: Option<u32>,
 }
 
 /// One vgroup's part of a cut.
@@ -58,6 +61,13 @@ pub struct Stretch {
 }
 
 impl Cut {
+    /// The next one, if nothing is new.
+    #[must_use]
+    pub fn blank(mut self) -> Self {
+        self.stretches.iter_mut().for_each(|stretch| stretch.log.clear());
+        Self { number: self.number + 1, edits: Vec::new(), ..self }
+    }
+
     /// What follows on the log of `vgroup` for tables of this hash: its own stretch, or an heir's. None of a cut from before
     /// the split that made it; ids only grow.
     #[must_use]

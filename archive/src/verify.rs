@@ -38,15 +38,20 @@ impl Archive {
                 first.cut = first.cut.min(link.cut);
             }
         }
-        let mut known = self.known().await?;
+        let (mut known, mut remote) = (self.known().await?, false);
         for (link, name) in links.into_values() {
             let mut cuts = self.cuts(link.timeline, self.behind(link).await?);
             while let Some(cut) = cuts.next().await {
                 let Some(cut) = unless_damaged(cut, &format!("a cut of \"{name}\""), &mut wrong)? else { continue };
+                remote |= cut.linger_ms.is_some();
                 let what = format!("writes to \"{name}\" before {}", time(cut.moment.ended_ms));
                 cut.stretches.iter().for_each(|stretch| need(&mut needed, &stretch.log, &what));
             }
             known.sizes.extend(self.list(&timeline::folder(link.timeline), "").await?);
+        }
+        let what = "who owns the remote log";
+        if unless_damaged(self.owners().await, what, &mut wrong)?.is_some_and(|all| all.is_empty() && remote) {
+            wrong.push(format!("{}: {what}", self.damaged("owner", "is missing")));
         }
         let (mut done, all) = (0, bytes_of(needed.values().map(|(piece, _)| piece)));
         for (piece, what) in needed.values() {

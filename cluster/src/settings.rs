@@ -67,6 +67,10 @@ pub struct Settings {
     pub backup_age_max_s: u64,
     /// Bytes of log that are kept for archives which lag.
     pub archive_log_bytes: u64,
+    /// Seconds of writes to a remote log after which it gets a new base.
+    pub remote_base_s: u64,
+    /// The store whose remote logs a new data directory takes over. Empty: none.
+    pub recover_from: String,
     /// Whether vgroups move by themselves when a dnode joins, and missing replicas are made.
     pub balance: bool,
     /// Bytes by which the vnodes of two dnodes may differ before one of them moves by itself, if `balance` is set.
@@ -111,6 +115,8 @@ impl Default for Settings {
             backup_key_file: PathBuf::new(),
             backup_age_max_s: 0,
             archive_log_bytes: 4 << 30,
+            remote_base_s: 600,
+            recover_from: String::new(),
             balance: true,
             balance_bytes: 10 << 30,
             offline_threshold_s: 864_000,

@@ -1,5 +1,6 @@
 """What every drill has: an S3 server behind a proxy that can refuse, clusters that use it with one key, and a writer."""
 
+import collections
 import contextlib
 import http.client
 import http.server
@@ -57,6 +58,7 @@ class Proxy(http.server.BaseHTTPRequestHandler):
         # A dnode that is killed leaves half a request, and reads no answer.
         if len(body) < int(self.headers.get("Content-Length", 0)):
             return
+        site.requests[self.command] += 1
         status, headers, body = (503, [], b"") if site.refusing else site.request(self.command, self.path, body, self.headers)
         with contextlib.suppress(ConnectionError):
             self.send_response_only(status)
@@ -72,6 +74,7 @@ class Site(contextlib.ExitStack):
     def __init__(self, small):
         super().__init__()
         self.small, self.refusing, self.port, self.environment = small, False, next(PORTS), {}
+        self.requests = collections.Counter()
 
     def __enter__(self):
         try:

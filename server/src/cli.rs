@@ -158,7 +158,17 @@ impl Arbitrator {
         // What comes later wins.
         let set = [vec![listen], self.set, vec!["support_vnodes=0".to_owned()]].concat();
         let (config, data_dir, log) = (self.config, Some(self.data_dir), self.log);
-        Options { config, data_dir, log, set, pg_listen: None, rpc_listen: None, first_ep: None, http_listen: None }
+        Options {
+            config,
+            data_dir,
+            log,
+            set,
+            pg_listen: None,
+            rpc_listen: None,
+            first_ep: None,
+            recover_from: None,
+            http_listen: None,
+        }
     }
 }
 
@@ -180,6 +190,9 @@ pub(crate) struct Options {
     /// A dnode of the cluster to join; without one a new cluster is founded.
     #[arg(long, value_name = "HOST:PORT")]
     first_ep: Option<String>,
+    /// With an empty data directory: take over the remote logs of this store, and fence the server that had them.
+    #[arg(long, value_name = "URL")]
+    recover_from: Option<String>,
     /// Address of /health and /metrics.
     #[arg(long, value_name = "ADDR:PORT")]
     http_listen: Option<String>,
@@ -203,6 +216,7 @@ impl Options {
             ("pg_listen", "--pg-listen", self.pg_listen),
             ("rpc_listen", "--rpc-listen", self.rpc_listen),
             ("first_ep", "--first-ep", self.first_ep),
+            ("recover_from", "--recover-from", self.recover_from),
             ("http_listen", "--http-listen", self.http_listen),
             ("log", "--log", self.log),
         ];

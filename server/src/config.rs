@@ -193,6 +193,10 @@ settings! {
     backup_age_max: u64 = Settings::default().backup_age_max_s;
     /// Bytes of log that a dnode keeps while an archive's store cannot be reached. Beyond them the archive gets a gap.
     archive_log_bytes: u64 = Settings::default().archive_log_bytes;
+    /// Seconds of writes after which a remote log gets a new base. `recover_from` replays what came after the last one.
+    remote_base_interval: u64 = Settings::default().remote_base_s;
+    /// With an empty data directory: the store whose remote logs this server takes over from their owner. Else it has no effect.
+    recover_from: String = String::new();
     /// Most vnodes that this dnode may carry. 0: it only votes, like an arbitrator.
     support_vnodes: u32 = Settings::default().support_vnodes;
     /// Milliseconds between two heartbeats of a leader.
@@ -255,6 +259,8 @@ impl Config {
             backup_key_file: PathBuf::from(&self.backup_key_file),
             backup_age_max_s: self.backup_age_max,
             archive_log_bytes: self.archive_log_bytes,
+            remote_base_s: self.remote_base_interval,
+            recover_from: self.recover_from.clone(),
             support_vnodes: self.support_vnodes,
             heartbeat_ms: self.heartbeat_ms,
             election_min_ms: self.election_min_ms,

@@ -38,11 +38,11 @@ pub(crate) async fn lines(client: &Client, sql: &str) -> Vec<String> {
     client.simple_query(sql).await.unwrap_or_else(|error| panic!("{sql}: {error:?}")).iter().filter_map(line).collect()
 }
 
-async fn state(client: &Client) -> Vec<String> {
+pub(crate) async fn state(client: &Client) -> Vec<String> {
     lines(client, &ALL.join(";")).await
 }
 
-async fn fill(client: &Client, from: u32) {
+pub(crate) async fn fill(client: &Client, from: u32) {
     for table in 0..8 {
         let row = |n: u32| {
             let (i, second) = (if n.is_multiple_of(7) { "NULL".to_owned() } else { n.to_string() }, n % 60);
@@ -95,28 +95,28 @@ pub(crate) async fn filled(server: &Server) -> Client {
 }
 
 /// A folder with the data of some servers, and their store.
-struct Site(tempfile::TempDir);
+pub(crate) struct Site(tempfile::TempDir);
 
 impl Site {
-    fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self(tempfile::tempdir().expect("a temporary folder can be made"))
     }
 
-    fn path(&self, name: &str) -> PathBuf {
+    pub(crate) fn path(&self, name: &str) -> PathBuf {
         self.0.path().join(name)
     }
 
-    fn url(&self) -> String {
+    pub(crate) fn url(&self) -> String {
         format!("file://{}", self.path("store").display())
     }
 
     /// The setting for a key.
-    fn key(&self) -> String {
+    pub(crate) fn key(&self) -> String {
         std::fs::write(self.path("key"), [7; 32]).expect("written");
         format!("backup_key_file={}", self.path("key").display())
     }
 
-    async fn start(&self, name: &str, settings: &[&str]) -> Server {
+    pub(crate) async fn start(&self, name: &str, settings: &[&str]) -> Server {
         let options = Options::default().set(&format!("backup_dir={}", self.path("store").display()));
         Server::start(&self.path(name), &settings.iter().fold(options, |options, of| options.set(of))).await
     }
@@ -128,12 +128,12 @@ impl Site {
     }
 }
 
-async fn run(client: &Client, sql: &str) {
+pub(crate) async fn run(client: &Client, sql: &str) {
     client.batch_execute(sql).await.unwrap_or_else(|error| panic!("{sql}: {error:?}"));
 }
 
 /// Waits until a statement gives a row with this in it.
-async fn shows(client: &Client, sql: &str, wanted: &str) {
+pub(crate) async fn shows(client: &Client, sql: &str, wanted: &str) {
     let begun = Instant::now();
     while let rows = lines(client, sql).await
         && !rows.iter().any(|row| row.contains(wanted))
@@ -152,7 +152,7 @@ async fn now(client: &Client) -> String {
 }
 
 /// Runs the command line against a server: it ends with this code, and says this.
-fn command(server: &Server, words: &str, code: i32, says: &str) {
+pub(crate) fn command(server: &Server, words: &str, code: i32, says: &str) {
     let url = format!("postgresql://root@127.0.0.1:{}", server.port);
     let output =
         Command::new(tests::binary()).args(words.split(' ')).env("MARIGRAPH_URL", url).output().expect("it runs");
@@ -161,7 +161,7 @@ fn command(server: &Server, words: &str, code: i32, says: &str) {
 }
 
 /// Flips a bit of the largest file below a folder.
-fn damage(folder: &Path) {
+pub(crate) fn damage(folder: &Path) {
     let (mut files, mut folders) = (Vec::new(), vec![folder.to_owned()]);
     while let Some(folder) = folders.pop() {
         for entry in std::fs::read_dir(folder).expect("it is there").flatten() {
@@ -170,7 +170,8 @@ fn damage(folder: &Path) {
     }
     let largest = files.iter().max_by_key(|path| path.metadata().expect("it is there").len()).expect("there are some");
     let mut bytes = std::fs::read(largest).expect("read");
-    bytes[99] ^= 1;
+    let at = 99.min(bytes.len() - 1);
+    bytes[at] ^= 1;
     std::fs::write(largest, bytes).expect("written");
 }
 

@@ -106,6 +106,7 @@ pub fn apply(catalog: &Catalog, change: &CatalogChange, stamp_ms: i64) -> Result
         CatalogChange::Replication(change) => pairs::apply(&mut next, change, stamp_ms)?,
     };
     recovery::follow(catalog, &mut next, stamp_ms);
+    recovery::remote::check(catalog, &next)?;
     presets::follow(catalog, &mut next, stamp_ms);
     pairs::follow(&mut next, change, stamp_ms);
     if !next.serials.is_empty() {

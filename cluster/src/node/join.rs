@@ -29,8 +29,7 @@ pub(super) async fn identity(
     if let Some(known) = Identity::load(marks).map_err(failed)? {
         return Ok(known);
     }
-    let founds =
-        settings.support_vnodes > 0 && (settings.first_ep.is_empty() || settings.first_ep == settings.endpoint);
+    let founds = founds(settings);
     if !founds && has_metadata(&settings.data_dir) {
         let why = format!("{} has metadata but no identity: which dnode it was is lost", settings.data_dir.display());
         return Err(StartError::Damaged(why));
@@ -50,8 +49,13 @@ pub(super) async fn identity(
     Ok(joined)
 }
 
+/// Whether a new data directory founds a cluster.
+pub(super) fn founds(settings: &Settings) -> bool {
+    settings.support_vnodes > 0 && (settings.first_ep.is_empty() || settings.first_ep == settings.endpoint)
+}
+
 /// Whether there is metadata of a cluster.
-fn has_metadata(directory: &Path) -> bool {
+pub(super) fn has_metadata(directory: &Path) -> bool {
     directory.join("mnode").exists()
 }
 

@@ -157,6 +157,7 @@ pub(super) async fn start(world: World, settings: Settings, waiting: Waiting) ->
     let lock = lock(&directory)?;
     let space = world.disk.space(&directory);
     let marks = world.disk.files(&directory.join("boot")).map_err(failed("make", &directory.join("boot")))?;
+    let takeover = super::recovery::remote::takeover::due((&world, &settings, &recovery), &marks).await?;
     let caller = Caller { knows: world.level, ..Caller::default() };
     world.network.introduce(caller);
     let identity = super::join::identity(&world, &settings, &marks, &waiting).await?;
@@ -215,7 +216,7 @@ pub(super) async fn start(world: World, settings: Settings, waiting: Waiting) ->
         world,
         _lock: lock,
     });
-    node.begin(&waiting).await?;
+    node.begin(&waiting, takeover).await?;
     Ok(node)
 }
 
@@ -233,7 +234,7 @@ pub(super) fn check_level(world: &World, of: u32) -> Result<(), StartError> {
 }
 
 /// An error with what may be done.
-fn explained(error: &model::Error) -> String {
+pub(super) fn explained(error: &model::Error) -> String {
     let hint = error.fields().hint.as_deref().map(|hint| format!(". {hint}")).unwrap_or_default();
     format!("{error}{hint}")
 }
@@ -269,8 +270,8 @@ async fn open_mnode(
 }
 
 impl Node {
-    /// Takes its place in the cluster, once all that it is made of is there.
-    async fn begin(self: &Arc<Self>, waiting: &Waiting) -> Result<(), StartError> {
+    /// Takes its place in the cluster, once all that it is made of is there; and then the store of a `takeover`.
+    async fn begin(self: &Arc<Self>, waiting: &Waiting, takeover: Option<String>) -> Result<(), StartError> {
         let own: Arc<dyn crate::peers::Service> = self.clone();
         self.world.network.serve(&self.settings.endpoint, Arc::downgrade(&own));
         if self.dnode() == FOUNDER {
@@ -286,7 +287,14 @@ impl Node {
         self.recall_time();
         self.settle()?;
         self.run();
-        self.first_database().await
+        self.first_database().await?;
+        let Some(url) = takeover else { return Ok(()) };
+        let taken = self.take_over(&url, waiting).await;
+        if taken.is_err() {
+            // Its tasks run already. The reason is the one above, whatever this comes to.
+            let _ = self.shutdown(Duration::from_millis(self.settings.leader_wait_ms)).await;
+        }
+        taken
     }
 
     /// Makes the mnode group, if there is none yet.

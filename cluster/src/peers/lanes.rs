@@ -81,7 +81,7 @@ fn way(request: &Request) -> (Lane, Option<Duration>) {
         | Request::Invite { .. }
         | Request::Hello
         | Request::Recovery(Task::Progress) => 2,
-        Request::Recovery(Task::Look(..) | Task::Hear(..)) => 5,
+        Request::Recovery(Task::Look(..) | Task::Hear(..) | Task::Refresh) => 5,
         Request::Recovery(_) => return (Lane::Bulk, None),
         Request::Define(_) | Request::Join { .. } => 20,
         Request::Maintain { .. } | Request::Compact { .. } => 24 * 3600,

@@ -55,6 +55,10 @@ pub enum Task {
     Head(VgroupId),
     /// To the leader of a sink's vgroup: how far it has these tables.
     Taken(VgroupId, Hashes),
+    /// To the leader of the mnode group: answer when the remote log has all that was applied by now.
+    Store(DatabaseId),
+    /// Answer with a catalog that is up to date.
+    Refresh,
 }
 
 /// A sink's question for a page.

@@ -23,6 +23,8 @@ use model::write::{Outcome, WriteBatch};
 use model::{DataPlane, DatabaseId, DnodeId, Error, Result, VgroupId, error, fail};
 use tokio::time::Instant;
 
+use crate::catalog::pairs;
+use crate::catalog::recovery::remote::Concern;
 use crate::catalog::recovery::standby;
 use crate::catalog::split::gone;
 use crate::node::Node;
@@ -312,7 +314,7 @@ impl DataPlane for Plane {
 
     async fn define(&self, change: CatalogChange) -> Result<Defined> {
         self.running()?;
-        self.define_all(change).await
+        self.node.once_defined(Concern::of(&self.node.catalog(), &change), self.define_all(change)).await
     }
 
     async fn write(&self, batch: WriteBatch) -> Result<Outcome> {
@@ -321,11 +323,10 @@ impl DataPlane for Plane {
         if catalog.is_standby() {
             return Err(standby::read_only());
         }
-        batch
-            .changes
-            .iter()
-            .try_for_each(|change| crate::catalog::pairs::may_write(&catalog, database, change.suid()))?;
-        let mut outcome = self.write_all(batch).await?;
+        batch.changes.iter().try_for_each(|change| pairs::may_write(&catalog, database, change.suid()))?;
+        // An empty write is how a session waits for those before it.
+        let waits = |Outcome { shares }: &Outcome| shares.is_empty() || shares.iter().any(|share| share.result.is_ok());
+        let mut outcome = self.node.once_stored(database, self.write_all(batch), waits).await?;
         self.node.await_sink(&catalog, database, &mut outcome).await;
         Ok(outcome)
     }

@@ -372,7 +372,7 @@ async fn what_a_crash_left_half_done_is_finished() {
 
 /// The machine's disk, but for a log that can be made to fail.
 #[derive(Default)]
-struct FailingLog(storage::files::SimulatedFiles);
+pub(super) struct FailingLog(pub(super) storage::files::SimulatedFiles);
 
 impl crate::world::Disk for FailingLog {
     fn files(&self, directory: &std::path::Path) -> std::io::Result<Arc<dyn storage::files::LogFiles>> {

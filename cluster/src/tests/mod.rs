@@ -11,6 +11,7 @@ mod levels;
 mod losses;
 mod mishaps;
 mod moves;
+mod remote;
 mod rot;
 pub(crate) mod simulation;
 mod splits;

@@ -57,6 +57,13 @@ pub(crate) async fn archives(plane: &dyn DataPlane, now_ms: i64) -> Result<Recor
         let oldest =
             |(first, _)| kept.filter_map(|backup| backup.time_ms).filter(|ms| *ms >= first).min().unwrap_or(first);
         all.extend(archived(name, own, own.bases_ms.map(oldest), now_ms));
+        if let Some(last) = all.last_mut().filter(|_| catalog.remote_logs.contains_key(&database.id)) {
+            // Nothing is acknowledged that the store lacks.
+            last.lag_ms = Some(0);
+            if last.state == "archiving" {
+                (last.state, last.until_ms) = ("remote", Some(now_ms));
+            }
+        }
     }
     all.extend(catalog.recovery.standby.iter().flat_map(|standby| followed(standby, now_ms)));
     let lags: Float64Array = all.iter().map(|of| of.lag_ms.map(|ms| ms as f64 / 1e3)).collect();

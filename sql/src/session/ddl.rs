@@ -21,6 +21,7 @@ impl Session {
         self.apply_options(&mut options, given);
         check_options(&options)?;
         self.check_zone(given).await?;
+        self.check_remote(given, &options, None).await?;
         self.check_archive(given, false).await?;
         let change = CatalogChange::CreateDatabase { name: name.to_owned(), options, if_not_exists };
         if self.engine.plane.define(change).await? == Defined::Existed {
@@ -28,6 +29,7 @@ impl Session {
         } else {
             self.place_leaders(name, given).await?;
             self.set_archive(name, given).await?;
+            self.set_remote(name, given).await?;
         }
         Ok("CREATE DATABASE".to_owned())
     }
@@ -53,10 +55,14 @@ impl Session {
         self.apply_options(&mut options, given);
         check_options(&options)?;
         self.check_zone(given).await?;
+        self.check_remote(given, &options, Some(database.id)).await?;
         self.check_archive(given, self.plane().catalog().recovery.archives.contains_key(&database.id)).await?;
-        self.engine.plane.define(CatalogChange::AlterDatabase { database: database.id, options }).await?;
+        if !super::remote::is_only_remote(given) {
+            self.engine.plane.define(CatalogChange::AlterDatabase { database: database.id, options }).await?;
+        }
         self.place_leaders(name, given).await?;
         self.set_archive(name, given).await?;
+        self.set_remote(name, given).await?;
         Ok("ALTER DATABASE".to_owned())
     }
 
@@ -186,6 +192,7 @@ impl Session {
         match found {
             None => Ok(false),
             Some(_) if if_not_exists => {
+                self.nothing_to_do(table).await?;
                 self.notice("42P07", format!("relation \"{}\" already exists, skipping", table.name));
                 Ok(true)
             }
@@ -444,6 +451,7 @@ impl Session {
         }
         for (name, found) in names.iter().zip(found) {
             let Some(found) = found else {
+                self.nothing_to_do(name).await?;
                 self.notice("00000", format!("table \"{}\" does not exist, skipping", name.name));
                 continue;
             };
@@ -472,6 +480,7 @@ impl Session {
     pub(super) async fn drop_view(&mut self, view: &TableName, if_exists: bool) -> Result<String> {
         let database = resolve::database_of(self.plane(), &self.database, view).await?;
         if if_exists && !database.views.contains_key(&view.name) {
+            self.nothing_to_do(view).await?;
             self.notice("00000", format!("view \"{}\" does not exist, skipping", view.name));
         } else {
             self.engine

@@ -54,6 +54,7 @@ impl Session {
         if let Change::DeleteKeys { keys, .. } = &change
             && keys.is_empty()
         {
+            self.nothing_to_do(&table.name).await?;
             return Ok("DELETE 0".to_owned());
         }
         // Held, a DELETE cannot say how many rows it will find; what it finds now is what it says.

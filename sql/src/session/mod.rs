@@ -24,6 +24,7 @@ mod queries;
 mod query_rows;
 mod read_only;
 mod refusal;
+mod remote;
 mod replaced;
 mod replica;
 mod resolve;

@@ -31,7 +31,9 @@ impl Session {
             return Ok(());
         }
         let what = match statement {
-            Statement::CreateDatabase { options, .. } if super::backup::archive_of(options).0.is_some() => {
+            Statement::CreateDatabase { options, .. }
+                if super::backup::archive_of(options).0.or(super::remote::remote_of(options).0).is_some() =>
+            {
                 "for backups"
             }
             Statement::CreateDatabase { .. } if !user.createdb => "to create database",

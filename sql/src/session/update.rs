@@ -61,6 +61,9 @@ impl Session {
             }
         };
         let rows = self.write_whole(whole, true).await?;
+        if rows == 0 {
+            self.nothing_to_do(&table.name).await?;
+        }
         Ok(format!("UPDATE {rows}"))
     }
 

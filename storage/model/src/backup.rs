@@ -36,6 +36,17 @@ pub enum Order {
     },
     /// How far backups and restores are.
     Progress,
+    /// Whether a remote log can be kept at a URL.
+    ProbeRemote(String),
+    /// WAL_REMOTE and LINGER; what is None stays.
+    Remote {
+        /// Whose log.
+        database: DatabaseId,
+        /// Where to; here an empty one ends it.
+        url: Option<String>,
+        /// Milliseconds between two cuts, at least.
+        linger_ms: Option<u32>,
+    },
 }
 
 /// Where a backup goes, and how.

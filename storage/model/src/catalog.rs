@@ -52,6 +52,8 @@ pub struct Catalog {
     pub presets: Presets,
     /// What is taken from other clusters, and given to them.
     pub replication: Replication,
+    /// The databases whose writers wait for the archive of the log, each with its LINGER in milliseconds.
+    pub remote_logs: BTreeMap<DatabaseId, u32>,
 }
 
 /// The ids that the next created objects get.

@@ -31,6 +31,8 @@ levels! {
     PRESETS "0.2.0",
     /// Databases that are paired with those of another cluster; `Pair` in the logs of vgroups.
     PAIRS "0.2.0",
+    /// Writes wait for the archive of their log: `WAL_REMOTE`.
+    REMOTE_LOG "0.2.0",
 }
 
 /// The newest level that this version knows.

@@ -16,6 +16,16 @@ use crate::presets::{DatabasePresets, Values};
 use crate::refusal::Refusal;
 use crate::schema::Relation;
 
+/// The longest LINGER of a remote log.
+pub const LINGER_MS_MAX: u32 = 10_000;
+
+/// 0A000: what a database with replicas hears of a remote log, and the other way round.
+#[must_use]
+pub fn one_replica() -> crate::Error {
+    crate::error!(FeatureNotSupported, "WAL_REMOTE is for databases with REPLICA 1")
+        .with_hint("Replicas go with WAL_ARCHIVE. To get more of them, end the remote log first: WAL_REMOTE ''")
+}
+
 /// All of it but the transactions themselves.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Recovery {
@@ -346,6 +356,13 @@ pub enum RecoveryChange {
     DatabasePresets(DatabaseId, DatabasePresets),
     /// The settings of these users are those of another cluster.
     UserPresets(BTreeMap<String, Values>),
+    /// Writers wait for the archive of a log from now on, or no longer.
+    Remote {
+        /// Whose log.
+        database: DatabaseId,
+        /// LINGER; None: they do not wait.
+        linger_ms: Option<u32>,
+    },
 }
 
 /// What an archiver says.

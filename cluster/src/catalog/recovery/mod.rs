@@ -1,6 +1,7 @@
 //! Backups, restores, archives of the log and a standby, as far as they are metadata. The work is done in `node/recovery/`.
 
 mod archive;
+pub(crate) mod remote;
 mod restore;
 pub(crate) mod standby;
 
@@ -57,6 +58,7 @@ pub(super) fn apply(catalog: &mut Catalog, change: &RecoveryChange, stamp_ms: i6
         }
         RecoveryChange::DatabasePresets(id, presets) => drop(catalog.presets.databases.insert(*id, presets.clone())),
         RecoveryChange::UserPresets(users) => catalog.presets.users.extend(users.clone()),
+        RecoveryChange::Remote { database, linger_ms } => remote::set(catalog, *database, *linger_ms)?,
     }
     Ok(Defined::Done)
 }
@@ -71,6 +73,7 @@ pub(super) fn follow(old: &Catalog, catalog: &mut Catalog, stamp_ms: i64) {
 pub(super) fn forget(catalog: &mut Catalog, database: DatabaseId) {
     catalog.recovery.archives.remove(&database);
     catalog.recovery.backed_up.remove(&database);
+    catalog.remote_logs.remove(&database);
 }
 
 /// The backups under way, with their transactions.

@@ -36,7 +36,7 @@ const BASE_WAIT: Duration = Duration::from_secs(5);
 pub(super) type Last = Option<(u64, Cut)>;
 
 /// A base that was begun, and what its timeline had by then.
-struct BaseBegun {
+pub(super) struct BaseBegun {
     timeline: u64,
     bases_ms: Option<(i64, i64)>,
     at: Instant,
@@ -44,8 +44,10 @@ struct BaseBegun {
 
 /// When a round makes a cut.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum When {
+pub(super) enum When {
     Pressed,
+    /// Somebody waits for it, if anything is new.
+    Asked,
     Written,
     Always,
 }
@@ -69,6 +71,7 @@ impl Node {
     pub(super) async fn keep_archiving(self: &Arc<Self>, database: DatabaseId) {
         let (mut made, mut based) = (None::<Instant>, None);
         while let Some(interval) = self.catalog().recovery.archives.get(&database).map(|own| own.interval_s) {
+            self.keep_remote(database).await;
             let begun = Instant::now();
             let due = made.is_none_or(|made| made.elapsed() >= Duration::from_secs(interval.into()));
             if self.archive_log(database, if due { When::Written } else { When::Pressed }).await.is_ok() {
@@ -84,7 +87,7 @@ impl Node {
         self.archive_log(database, When::Always).await
     }
 
-    async fn archive_log(self: &Arc<Self>, database: DatabaseId, when: When) -> Result<()> {
+    pub(super) async fn archive_log(self: &Arc<Self>, database: DatabaseId, when: When) -> Result<()> {
         let last = Arc::clone(self.recovery.archivers.lock().entry(database).or_default());
         let mut last = last.lock().await;
         loop {
@@ -98,6 +101,7 @@ impl Node {
                 // A vgroup was split meanwhile.
                 Err(Setback::Failed(error)) if error.state() == SqlState::SerializationFailure => {}
                 Err(Setback::Gap(reason)) => {
+                    self.refuse_older_copy(database, own, &reason).await?;
                     tracing::error!(%database, reason, "the archive of the log has a gap, and begins anew");
                     round.say(Archived::Gap { reason, timeline: self.world.randomness.id() }).await?;
                 }
@@ -110,10 +114,16 @@ impl Node {
     }
 
     /// Begins a base if one is due. `last` is the one before.
-    async fn begin_base(self: &Arc<Self>, database: DatabaseId, last: &mut Option<BaseBegun>) {
+    pub(super) async fn begin_base(self: &Arc<Self>, database: DatabaseId, last: &mut Option<BaseBegun>) {
         let (catalog, now_ms) = (self.catalog(), self.time_ms());
         let Some(own) = catalog.recovery.archives.get(&database) else { return };
-        let due = own.cuts > 0 && own.bases_ms.is_none_or(|(_, newest_ms)| (now_ms - newest_ms).abs() >= BASE_MS);
+        // Of a remote log there are many more cuts to replay.
+        let remote = catalog.remote_logs.contains_key(&database);
+        let is_long =
+            |ms: i64| remote && u64::try_from(ms / 1_000).is_ok_and(|s| s >= self.settings.remote_base_s.max(1));
+        let is_old =
+            |(_, newest_ms): (i64, i64)| (now_ms - newest_ms).abs() >= BASE_MS || is_long(own.until_ms - newest_ms);
+        let due = own.cuts > 0 && own.bases_ms.is_none_or(is_old);
         let tried = last.as_ref().is_some_and(|of| {
             (of.timeline, of.bases_ms) == (own.timeline, own.bases_ms) && of.at.elapsed() < BASE_AGAIN
         });
@@ -174,21 +184,24 @@ impl Node {
         let Some(own) = catalog.recovery.archives.get(&database) else { return dropping.await };
         own.bases_ms.ok_or_else(|| refused("The archive of its log has no base yet.".to_owned()))?;
         let dropped = dropping.await?;
-        if let Err(error) = self.close_timeline(own).await {
+        let remote = catalog.remote_logs.contains_key(&database);
+        if let Err(error) = self.close_timeline(own, remote).await {
             tracing::warn!(%database, %error, "the archive does not say that its database was dropped");
+            if remote {
+                let unknown = "the database is dropped, and may come back from its remote log";
+                return Err(Error::new(SqlState::StatementCompletionUnknown, unknown).with_detail(error.to_string()));
+            }
         }
         Ok(dropped)
     }
 
-    async fn close_timeline(&self, own: &Archiving) -> Result<()> {
+    async fn close_timeline(&self, own: &Archiving, remote: bool) -> Result<()> {
         let archive = self.archive(&own.url)?;
         let mut last = archive.cut(own.timeline, own.cuts.saturating_sub(1)).await?;
         while !last.dropped {
-            last.stretches.iter_mut().for_each(|stretch| stretch.log.clear());
-            let end = Cut { number: last.number + 1, edits: Vec::new(), dropped: true, ..last };
-            last = archive.offer(own.timeline, end).await?;
+            last = archive.offer(own.timeline, Cut { dropped: true, ..last.blank() }).await?;
         }
-        Ok(())
+        if remote { self.ownership(&archive).await.map(drop) } else { Ok(()) }
     }
 }
 
@@ -248,6 +261,7 @@ impl Round<'_> {
         let first = node.glance(starts.clone()).await?;
         if let Some(last) = last.filter(|_| when != When::Always && first.seen.iter().all(|(_, of)| !of.pressing)) {
             let defined = last.edited != own.edited
+                || last.linger_ms.as_ref() != catalog.remote_logs.get(&self.database)
                 || last.users != users(&archive, catalog)
                 || last.presets != catalog.presets.saved(self.database, archive.is_encrypted());
             if !defined && first.seen.iter().all(|(_, seen)| !seen.news) {
@@ -332,6 +346,7 @@ impl Round<'_> {
             numbers: catalog.numbers(catalog.database_by_id(self.database).ok_or(Setback::Again)?),
             users: users(archive, catalog),
             presets: catalog.presets.saved(self.database, archive.is_encrypted()),
+            linger_ms: catalog.remote_logs.get(&self.database).copied(),
             ..Cut::default()
         })
     }

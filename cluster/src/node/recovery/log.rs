@@ -27,6 +27,9 @@ const KEPT_ENTRIES_MAX: u64 = 1_000_000;
 const QUIET_ENTRIES: u64 = 64;
 const QUIET_BYTES: usize = 16 << 10;
 
+/// What is said of a vgroup whose log is older than its archive.
+pub(super) const LOST: &str = "has lost entries that the store has";
+
 fn pack(records: &[Record]) -> Vec<u8> {
     let mut piece = Vec::with_capacity(records.iter().map(|record| record.payload.len() + 40).sum());
     for Record { position, kind, payload } in records {
@@ -68,7 +71,7 @@ fn lacks(replica: &Replica, after: Position) -> Error {
     if replica.group.store.log().state().purged.is_some_and(|purged| purged.index > after.index) {
         error!(SerializationFailure, "the log of vgroup {vgroup} was not kept until the store had it")
     } else {
-        error!(SerializationFailure, "vgroup {vgroup} has lost entries that the store has")
+        error!(SerializationFailure, "vgroup {vgroup} {LOST}")
     }
 }
 

@@ -7,6 +7,7 @@
 //! | restore | the catalog | `rebuild.rs` |
 //! | standby | `standby.rs` | `replay.rs` |
 //! | two active clusters | [`pair`] | [`pair`] |
+//! | remote log | `remote/`, over the archive | as for the archive |
 //!
 //! Statements begin in `orders.rs` and `restore.rs`. `tasks.rs` carries questions between dnodes, `moment.rs` finds one moment in
 //! many logs, `progress.rs` tries again and counts, `watch.rs` says what is unprotected. Start reading at [`run`].
@@ -19,6 +20,7 @@ mod orders;
 mod pair;
 mod progress;
 mod rebuild;
+pub(super) mod remote;
 mod replay;
 mod restore;
 mod scratch;
@@ -41,10 +43,10 @@ use tokio::sync::Semaphore;
 use tokio::task::{AbortHandle, JoinSet};
 
 use super::Node;
-use crate::Settings;
 use crate::catalog::recovery::{backups, restores};
 use crate::vgroup::failed;
 use crate::world::blocking;
+use crate::{Settings, World};
 
 /// Stores whose connections are kept.
 const STORES_MAX: usize = 16;
@@ -68,6 +70,7 @@ pub(super) struct Recovery {
     archivers: Mutex<BTreeMap<DatabaseId, Arc<tokio::sync::Mutex<archiver::Last>>>>,
     follower: tokio::sync::Mutex<standby::Follower>,
     pairs: pair::Pairs,
+    rounds: Mutex<BTreeMap<DatabaseId, Arc<remote::Rounds>>>,
 }
 
 impl Recovery {
@@ -88,7 +91,24 @@ impl Recovery {
             archivers: Mutex::default(),
             follower: tokio::sync::Mutex::default(),
             pairs: pair::Pairs::default(),
+            rounds: Mutex::default(),
         })
+    }
+
+    fn archive(&self, world: &World, settings: &Settings, url: &str) -> Result<Archive> {
+        let (key, mut stores) = (self.key.clone(), self.stores.lock());
+        if let Some(objects) = &world.objects {
+            return Ok(Archive::over(Arc::clone(objects), url, key));
+        }
+        if let Some(known) = stores.get(url) {
+            return Ok(known.clone());
+        }
+        let archive = Archive::open(url, Some(&settings.backup_dir), key)?;
+        if stores.len() == STORES_MAX {
+            stores.clear();
+        }
+        stores.insert(url.to_owned(), archive.clone());
+        Ok(archive)
     }
 
     fn forget_ended(&self, catalog: &Catalog) {
@@ -96,6 +116,7 @@ impl Recovery {
         self.tallies.lock().retain(|id, _| goes_on(id));
         self.exports.lock().retain(|id, _| goes_on(id));
         self.archivers.lock().retain(|id, _| catalog.recovery.archives.contains_key(id));
+        self.rounds.lock().retain(|id, _| catalog.recovery.archives.contains_key(id) || *id >= catalog.next.database);
     }
 }
 
@@ -160,19 +181,7 @@ impl Node {
 
     /// The store of a URL.
     pub(crate) fn archive(&self, url: &str) -> Result<Archive> {
-        let (key, mut stores) = (self.recovery.key.clone(), self.recovery.stores.lock());
-        if let Some(objects) = &self.world.objects {
-            return Ok(Archive::over(Arc::clone(objects), url, key));
-        }
-        if let Some(known) = stores.get(url) {
-            return Ok(known.clone());
-        }
-        let archive = Archive::open(url, Some(&self.settings.backup_dir), key)?;
-        if stores.len() == STORES_MAX {
-            stores.clear();
-        }
-        stores.insert(url.to_owned(), archive.clone());
-        Ok(archive)
+        self.recovery.archive(&self.world, &self.settings, url)
     }
 
     /// One step of the catalog.

@@ -31,6 +31,8 @@ impl Node {
             Order::Probe(url) => {
                 return self.archive(&url)?.probe(self.world.randomness.id()).await.map(|()| Reply::Done);
             }
+            Order::ProbeRemote(url) => return self.probe_remote(&url).await.map(|_| Reply::Done),
+            Order::Remote { database, url, linger_ms } => self.order_remote(database, url, linger_ms).await,
             Order::BackUp { databases, options } => self.order_backup(databases, options).await,
             Order::Restore(order) => self.restore_databases(order).await,
             Order::Archive { database, url, interval_s } => self.order_archive(database, url, interval_s).await,

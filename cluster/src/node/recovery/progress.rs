@@ -48,7 +48,7 @@ impl Tally {
     }
 }
 
-fn may_pass(error: &Error) -> bool {
+pub(super) fn may_pass(error: &Error) -> bool {
     use SqlState::{IoError, ObjectInUse, SerializationFailure, StatementCompletionUnknown};
     is_away(error) || matches!(error.state(), IoError | ObjectInUse | SerializationFailure | StatementCompletionUnknown)
 }

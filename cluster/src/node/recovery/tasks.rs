@@ -60,7 +60,7 @@ impl Node {
                     self.while_open(attempt.transaction, self.upload(attempt, reaches, before)).await
                 }
                 Task::Replay { vgroup, source, log } => self.replay(vgroup, source, &log).await.map(done),
-                Task::Cut(_) | Task::CatchUp if !self.mnode.is_leader() => Err(not_leading(())),
+                Task::Cut(_) | Task::CatchUp | Task::Store(_) if !self.mnode.is_leader() => Err(not_leading(())),
                 Task::Cut(database) => self.cut_now(database).await.map(done),
                 Task::CatchUp => Ok(if self.follow().await? { Report::Done } else { Report::Behind }),
                 Task::Progress => Ok(Report::Progress(self.own_progress())),
@@ -68,6 +68,8 @@ impl Node {
                 Task::Await(vgroup) => self.await_mark(vgroup).await.map(done),
                 Task::Head(vgroup) => self.head(vgroup).await,
                 Task::Taken(vgroup, hashes) => self.taken(vgroup, hashes).await.map(Report::Taken),
+                Task::Store(database) => self.await_round(database).await.map(done),
+                Task::Refresh => self.plane().refresh().await.map(|_| Report::Done),
             }
         })
     }

@@ -15,6 +15,10 @@ fn archived(catalog: &Catalog) -> impl Iterator<Item = (&String, &Archiving)> {
     catalog.databases.iter().filter_map(|(name, database)| Some((name, catalog.recovery.archives.get(&database.id)?)))
 }
 
+fn is_remote(catalog: &Catalog, name: &str) -> bool {
+    catalog.database(name).is_some_and(|of| catalog.remote_logs.contains_key(&of.id))
+}
+
 fn trouble(own: &Archiving, now_ms: i64) -> Option<String> {
     let lag_ms = own.lag_ms(now_ms);
     match (&own.health, own.bases_ms, own.gaps.last()) {
@@ -39,7 +43,9 @@ impl Node {
 
     /// Milliseconds that each archive of a log is behind.
     pub(in crate::node) fn archive_lags(&self) -> Vec<(String, i64)> {
-        archived(&self.catalog()).map(|(name, own)| (name.clone(), own.lag_ms(self.time_ms()))).collect()
+        let catalog = self.catalog();
+        let lag_ms = |name, own: &Archiving| if is_remote(&catalog, name) { 0 } else { own.lag_ms(self.time_ms()) };
+        archived(&catalog).map(|(name, own)| (name.clone(), lag_ms(name, own))).collect()
     }
 
     pub(in crate::node) fn unprotected(&self, catalog: &Catalog) -> Vec<Wrong> {
@@ -50,7 +56,8 @@ impl Node {
             .filter(|(_, ms)| most > 0 && u64::try_from(ms / 1_000).is_ok_and(|s| s >= most));
         let old = old.map(|(name, ms)| format!("database \"{name}\" has had no backup for {} s", ms / 1_000));
         let failing = archived(catalog).filter_map(|(name, own)| {
-            Some(format!("the archive of the log of \"{name}\" {}", trouble(own, self.time_ms())?))
+            let what = if is_remote(catalog, name) { "remote log" } else { "archive of the log" };
+            Some(format!("the {what} of \"{name}\" {}", trouble(own, self.time_ms())?))
         });
         let stuck = catalog
             .recovery

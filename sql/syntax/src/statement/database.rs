@@ -31,6 +31,8 @@ pub enum DatabaseOption {
     LeaderZone(String),
     WalArchive(String),
     ArchiveInterval(u32),
+    WalRemote(String),
+    LingerMs(u32),
     /// A harmless option that is accepted without effect, by name: a NOTICE says so.
     Ignored(String),
 }
@@ -60,6 +62,7 @@ impl DatabaseOption {
             Self::SingleStable(yes) => options.single_stable = *yes,
             Self::Comment(text) => options.comment = Some(text.clone()),
             Self::LeaderZone(_) | Self::WalArchive(_) | Self::ArchiveInterval(_) | Self::Ignored(_) => {}
+            Self::WalRemote(_) | Self::LingerMs(_) => {}
         }
     }
 }

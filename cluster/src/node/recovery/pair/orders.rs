@@ -152,7 +152,7 @@ impl Node {
         // Stopped until it has its databases, or they would be found as new ones.
         self.change_pairs(ReplicationChange::Create(name.clone(), Replica { stopped: true, ..replica.clone() }))
             .await?;
-        match self.take_databases(&talk, &name, &replica, &databases).await {
+        match self.link_databases(&talk, &name, &replica, &databases).await {
             Ok(notes) => {
                 self.change_pairs(ReplicationChange::Alter(name.clone(), Alteration::Stopped(false))).await?;
                 Ok([format!("replica {name} takes {} from {}", databases.join(", "), replica.source)]
@@ -174,7 +174,7 @@ impl Node {
         talk.ask(Question::Describe(name.to_owned(), Other { cluster: catalog.cluster_id, database })).await
     }
 
-    async fn take_databases(
+    async fn link_databases(
         self: &Arc<Self>,
         talk: &Talk,
         name: &str,
@@ -183,13 +183,13 @@ impl Node {
     ) -> Result<Vec<String>> {
         let mut notes = Vec::new();
         for database in databases {
-            notes.extend(self.take_database(talk, name, replica, database).await?);
+            notes.extend(self.link_database(talk, name, replica, database).await?);
         }
         Ok(notes)
     }
 
     /// Begins the link of a database, at the source and then here. Gives what differs between the two.
-    pub(super) async fn take_database(
+    pub(super) async fn link_database(
         self: &Arc<Self>,
         talk: &Talk,
         name: &str,
@@ -252,7 +252,7 @@ impl Node {
                 let (talk, known) = (self.talk(&replica.url).await?, chosen(&self.catalog(), name, databases));
                 self.greet(&talk, replica).await?;
                 let new = databases.iter().filter(|database| known.iter().all(|(known, _)| known.name != **database));
-                self.take_databases(&talk, name, replica, &new.cloned().collect::<Vec<_>>()).await
+                self.link_databases(&talk, name, replica, &new.cloned().collect::<Vec<_>>()).await
             }
             Action::Remove(databases) => self.unlink(name, replica, chosen(&self.catalog(), name, databases)).await,
             Action::Stop { stopped, databases } => {

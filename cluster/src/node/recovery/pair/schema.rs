@@ -124,7 +124,7 @@ impl Node {
             let is_taken = |name: &String| catalog.database(name).is_some_and(|own| catalog.inbound(own.id).is_some());
             let mut failure = None;
             for database in hello.databases.iter().filter(|name| !is_taken(name) && !replica.unwanted.contains(*name)) {
-                failure = failure.or(self.take_database(&talk, name, replica, database).await.err());
+                failure = failure.or(self.link_database(&talk, name, replica, database).await.err());
             }
             failure.map_or(Ok(()), Err)?;
             looking.looked = Some(Instant::now());

@@ -6,6 +6,7 @@
 use std::ops::RangeInclusive;
 
 use model::options::CacheModel;
+use model::recovery::LINGER_MS_MAX;
 use model::{Precision, Result, error};
 use sqlparser::tokenizer::Token;
 
@@ -43,6 +44,7 @@ const NUMBERS: &[NumberOption] = &[
     number("WAL_RETENTION_PERIOD", -1..=I32_MAX, true, DatabaseOption::WalRetentionPeriodS),
     number("WAL_RETENTION_SIZE", -1..=i64::MAX, true, DatabaseOption::WalRetentionSizeKb),
     number("CACHELAST", 0..=3, true, |n| DatabaseOption::CacheModel(cachelast(n))),
+    number("LINGER", 0..=LINGER_MS_MAX as i64, true, |n| DatabaseOption::LingerMs(n as u32)),
     // Accepted in their ranges, without effect.
     number("TSDB_PAGESIZE", 1..=16384, false, |_| DatabaseOption::Ignored("TSDB_PAGESIZE".into())),
     number("CACHESHARDBITS", -1..=20, false, |_| DatabaseOption::Ignored("CACHESHARDBITS".into())),
@@ -239,6 +241,7 @@ pub(super) fn option(cursor: &mut Cursor<'_>, alter: bool) -> Result<DatabaseOpt
         "LEADER_ZONE",
         "WAL_ARCHIVE",
         "ARCHIVE_INTERVAL",
+        "WAL_REMOTE",
     ]
     .contains(&name.as_str());
     if !known && !IGNORED.contains(&name.as_str()) && !matches!(name.as_str(), "ENCODING" | "CONNECTION") {
@@ -262,6 +265,7 @@ pub(super) fn option(cursor: &mut Cursor<'_>, alter: bool) -> Result<DatabaseOpt
         "LEADER_ZONE" => Ok(DatabaseOption::LeaderZone(cursor.string()?)),
         "WAL_ARCHIVE" => Ok(DatabaseOption::WalArchive(cursor.string()?)),
         "ARCHIVE_INTERVAL" => Ok(DatabaseOption::ArchiveInterval(in_range(cursor, &name, &(1..=3600))? as u32)),
+        "WAL_REMOTE" => Ok(DatabaseOption::WalRemote(cursor.string()?)),
         "ENCODING" => encoding(cursor),
         _ => {
             if name == "CONNECTION" {

@@ -1,0 +1,98 @@
+//! What a statement waits for, on the dnode that was asked. It holds no room in the memtables meanwhile.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::try_join_all;
+use model::catalog::Defined;
+use model::recovery::Health;
+use model::{DatabaseId, Error, Result, SqlState, VgroupId, error};
+use tokio::time::{Instant, timeout};
+
+use super::PAUSE;
+use crate::catalog::recovery::remote::Concern;
+use crate::node::Node;
+use crate::peers::recovery::Task;
+
+/// What stays of why a store has not got something.
+fn because(error: Error, why: &Error) -> Error {
+    let hint = why.fields().hint.clone().unwrap_or_else(|| "See SHOW WAL ARCHIVE".into());
+    error.with_detail(why.to_string()).with_hint(hint)
+}
+
+impl Node {
+    /// Does work in a database, and answers when its remote log, if it has one, has what was done. `waits` is false of work
+    /// that has failed as a whole.
+    pub(crate) async fn once_stored<T>(
+        self: &Arc<Self>,
+        database: DatabaseId,
+        work: impl Future<Output = Result<T>>,
+        waits: impl FnOnce(&T) -> bool,
+    ) -> Result<T> {
+        // In boxes: all writes come by here, and few wait.
+        if self.is_remote(database) {
+            Box::pin(self.refuse_if_failing(database)).await?;
+        }
+        let done = work.await?;
+        if self.is_remote(database) && waits(&done) {
+            Box::pin(self.stored(database)).await?;
+        }
+        Ok(done)
+    }
+
+    /// The same of a step of DDL.
+    pub(crate) async fn once_defined(
+        self: &Arc<Self>,
+        concern: Concern,
+        work: impl Future<Output = Result<Defined>>,
+    ) -> Result<Defined> {
+        match concern {
+            Concern::Database(database) => self.once_stored(database, work, |_| true).await,
+            // Never refused: a user must be locked out whatever a store does.
+            Concern::Users if self.recovery.key.is_some() => {
+                let defined = work.await?;
+                try_join_all(self.catalog().remote_logs.keys().map(|database| self.stored(*database))).await?;
+                Ok(defined)
+            }
+            Concern::Users | Concern::Nobody => work.await,
+        }
+    }
+
+    pub(super) fn is_remote(&self, database: DatabaseId) -> bool {
+        self.catalog().remote_logs.contains_key(&database)
+    }
+
+    /// While a remote log fails nothing is added to what it lacks. It is tried once more, so the first write after that goes through.
+    async fn refuse_if_failing(self: &Arc<Self>, database: DatabaseId) -> Result<()> {
+        let catalog = self.catalog();
+        let own = catalog.recovery.archives.get(&database);
+        if own.is_none_or(|own| own.bases_ms.is_some() && !matches!(own.health, Health::Failing(_))) {
+            return Ok(());
+        }
+        self.ask_for_round(database, Duration::from_millis(self.settings.leader_wait_ms)).await.map_err(|why| {
+            let known = Some(why.state()).filter(|state| *state != SqlState::StatementCompletionUnknown);
+            let state = known.unwrap_or(SqlState::CannotConnectNow);
+            because(Error::new(state, "nothing was changed, since the remote log cannot take it"), &why)
+        })
+    }
+
+    /// Waits until the store has all that was applied before the call. 40003 if it does not in time: it may still get it.
+    pub(super) async fn stored(self: &Arc<Self>, database: DatabaseId) -> Result<()> {
+        let deadline = self.deadline();
+        while let Err(why) = self.ask_for_round(database, self.store_patience()).await {
+            if Instant::now() > deadline || matches!(why.state(), SqlState::ObjectInUse | SqlState::AdminShutdown) {
+                let unknown = "it is not known whether the change lasts: it was made, and the remote log may lack it";
+                return Err(because(Error::new(SqlState::StatementCompletionUnknown, unknown), &why));
+            }
+            tokio::time::sleep(PAUSE).await;
+        }
+        Ok(())
+    }
+
+    async fn ask_for_round(self: &Arc<Self>, database: DatabaseId, patience: Duration) -> Result<()> {
+        let Some(linger_ms) = self.catalog().remote_logs.get(&database).copied() else { return Ok(()) };
+        let patience = patience + Duration::from_millis(linger_ms.into());
+        let asked = timeout(patience, self.assign_to_leader(VgroupId::MNODE, Task::Store(database))).await;
+        asked.map_err(|_| error!(IoError, "the remote log has not got on for {} s", patience.as_secs()))?.map(drop)
+    }
+}

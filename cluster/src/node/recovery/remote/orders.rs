@@ -1,0 +1,115 @@
+//! WAL_REMOTE and LINGER, on the dnode that was asked. A remote log begins as an archive, and is waited for once that has a base: so
+//! writers go on while a large database is uploaded.
+
+use std::sync::Arc;
+
+use archive::{Archive, Owner};
+use futures::future::join_all;
+use model::recovery::{Health, RecoveryChange};
+use model::{DatabaseId, Result, error, fail, level};
+use tokio::time::{Instant, timeout, timeout_at};
+
+use crate::catalog::recovery::{backups, standby};
+use crate::node::Node;
+use crate::peers::recovery::Task;
+
+/// LINGER where none is said.
+const LINGER_MS: u32 = 250;
+
+impl Node {
+    /// Refuses a store that cannot keep a remote log of this cluster. Gives it, and whether it has an owner.
+    pub(in crate::node::recovery) async fn probe_remote(&self, url: &str) -> Result<(Archive, bool)> {
+        let catalog = self.catalog();
+        if catalog.level < level::REMOTE_LOG {
+            let older = "some dnodes run an older version, which has no remote log";
+            return Err(error!(ObjectNotInPrerequisiteState, "{older}")
+                .with_hint("SHOW VERSIONS names them: upgrade them first"));
+        }
+        if catalog.is_standby() {
+            return Err(standby::read_only());
+        }
+        let archive = self.archive(url)?;
+        archive.probe(self.world.randomness.id()).await?;
+        match archive.owners().await?.pop() {
+            Some(other) if other.cluster != catalog.cluster_id => {
+                Err(error!(ObjectInUse, "{} has the remote log of cluster {:016x}", archive.url(), other.cluster)
+                    .with_hint("Name another prefix. `marigraph serve --recover-from` takes that one over"))
+            }
+            own => Ok((archive, own.is_some())),
+        }
+    }
+
+    pub(in crate::node::recovery) async fn order_remote(
+        self: &Arc<Self>,
+        database: DatabaseId,
+        url: Option<String>,
+        linger_ms: Option<u32>,
+    ) -> Result<Vec<String>> {
+        let before = self.plane().refresh().await?.remote_logs.get(&database).copied();
+        match (url.as_deref(), before) {
+            (Some(""), None) => return Ok(Vec::new()),
+            (Some(""), Some(_)) => return self.end_remote(database).await,
+            (Some(url), _) => self.archive_with_base(database, url).await?,
+            (None, None) => fail!(ObjectNotInPrerequisiteState, "the remote log was ended meanwhile"),
+            (None, Some(_)) => {}
+        }
+        let linger_ms = linger_ms.or(before).or(Some(LINGER_MS));
+        self.record(RecoveryChange::Remote { database, linger_ms }).await?;
+        let notes = self.tell_all().await;
+        self.stored(database).await.map(|()| notes)
+    }
+
+    /// Has the log of a database archived in a store of this cluster, and waits for its base.
+    async fn archive_with_base(self: &Arc<Self>, database: DatabaseId, url: &str) -> Result<()> {
+        let (archive, is_owned) = self.probe_remote(url).await?;
+        let (catalog, url) = (self.catalog(), archive.url());
+        if let Some(other) = catalog.recovery.archives.get(&database).filter(|own| own.url != url) {
+            let option = if self.is_remote(database) { "WAL_REMOTE" } else { "WAL_ARCHIVE" };
+            return Err(error!(ObjectNotInPrerequisiteState, "the log of the database goes to {} already", other.url)
+                .with_hint(format!("It has one store: name that, or end it first by {option} ''")));
+        }
+        if !is_owned {
+            archive.claim(Owner { number: 0, cluster: catalog.cluster_id, source: catalog.cluster_id }).await?;
+        }
+        let timeline = self.world.randomness.id();
+        self.record(RecoveryChange::Archive { database, url: Some(url.to_owned()), interval_s: None, timeline })
+            .await?;
+        let mut deadline = Instant::now() + self.store_patience();
+        while !self.await_base(database).await {
+            let catalog = self.plane().refresh().await?;
+            if backups(&catalog).any(|(_, base)| base.databases.contains(&database)) {
+                deadline = Instant::now() + self.store_patience();
+            } else if Instant::now() > deadline {
+                let why = match catalog.recovery.archives.get(&database).map(|own| &own.health) {
+                    Some(Health::Failing(why)) => why.clone(),
+                    _ => "SHOW ALERTS says why".to_owned(),
+                };
+                return Err(error!(IoError, "the store has got no base, so writers do not wait for it")
+                    .with_detail(why)
+                    .with_hint("The log is archived there meanwhile. Say WAL_REMOTE again, or WAL_ARCHIVE ''"));
+            }
+        }
+        Ok(())
+    }
+
+    /// Every dnode answers for the writes of its own clients. Names those that may not know yet.
+    async fn tell_all(self: &Arc<Self>) -> Vec<String> {
+        let (catalog, deadline) = (self.catalog(), self.deadline());
+        let tell = |dnode| async move {
+            let told = matches!(timeout_at(deadline, self.assign(dnode, Task::Refresh)).await, Ok(Ok(_)));
+            (!told)
+                .then(|| format!("dnode {} does not answer: until it hears of this, its writers do not wait", dnode.0))
+        };
+        join_all(catalog.dnodes.keys().copied().map(tell)).await.into_iter().flatten().collect()
+    }
+
+    /// Whatever the store does: this is the way out when it is gone.
+    async fn end_remote(self: &Arc<Self>, database: DatabaseId) -> Result<Vec<String>> {
+        self.record(RecoveryChange::Remote { database, linger_ms: None }).await?;
+        let told = matches!(timeout(self.store_patience(), self.ask_for_cut(database)).await, Ok(Ok(())));
+        self.record(RecoveryChange::Archive { database, url: Some(String::new()), interval_s: None, timeline: 0 })
+            .await?;
+        let untold = "the store has not heard of the end: --recover-from would bring the database as of its last cut";
+        Ok((!told).then(|| untold.to_owned()).into_iter().collect())
+    }
+}

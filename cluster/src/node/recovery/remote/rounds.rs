@@ -1,0 +1,157 @@
+//! The cuts of a remote log, as the leader of the mnode group makes them: one at a time, for all who have asked by its beginning.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use archive::Owner;
+use model::recovery::{Archived, Archiving, Health, LINGER_MS_MAX, Link, RecoveryChange};
+use model::{DatabaseId, Error, Result, SqlState, error};
+use tokio::sync::{Notify, watch};
+use tokio::time::{Instant, sleep_until, timeout, timeout_at};
+
+use super::PAUSE;
+use crate::node::Node;
+use crate::node::recovery::archiver::When;
+use crate::node::recovery::log::LOST;
+use crate::node::recovery::tasks::not_leading;
+
+/// Those of one database, in this process.
+pub(in crate::node::recovery) struct Rounds {
+    /// How many have begun.
+    begun: AtomicU64,
+    /// Somebody waits for one that has not.
+    wanted: Notify,
+    /// The last one that has ended, and how.
+    ended: watch::Sender<(u64, Result<()>)>,
+}
+
+impl Node {
+    fn rounds(&self, database: DatabaseId) -> Arc<Rounds> {
+        let new = || Rounds { begun: AtomicU64::new(0), wanted: Notify::new(), ended: watch::Sender::new((0, Ok(()))) };
+        Arc::clone(self.recovery.rounds.lock().entry(database).or_insert_with(|| Arc::new(new())))
+    }
+
+    /// What a round comes to that begins after the call.
+    pub(in crate::node::recovery) async fn await_round(self: &Arc<Self>, database: DatabaseId) -> Result<()> {
+        let (rounds, asked) = (self.rounds(database), Instant::now());
+        let (next, mut ended) = (rounds.begun.load(Ordering::Acquire) + 1, rounds.ended.subscribe());
+        rounds.wanted.notify_one();
+        loop {
+            if let Ok(Ok(last)) = timeout(PAUSE, ended.wait_for(|(number, _)| *number >= next)).await {
+                return last.1.clone();
+            }
+            if !self.mnode.is_leader() {
+                return Err(not_leading(()));
+            }
+            if !self.is_remote(database) && !self.plane().refresh().await?.remote_logs.contains_key(&database) {
+                return Ok(());
+            }
+            // Whoever has asked is gone by now.
+            if asked.elapsed() > self.store_patience() + Duration::from_millis(LINGER_MS_MAX.into()) {
+                return Err(error!(IoError, "the store does not answer"));
+            }
+        }
+    }
+
+    /// Makes rounds for as long as the log of a database is remote.
+    pub(in crate::node::recovery) async fn keep_remote(self: &Arc<Self>, database: DatabaseId) {
+        let (rounds, mut owner, mut based) = (self.rounds(database), None, None);
+        // Unasked, a round stores what no client has written, or says that nothing was.
+        let mut due = Instant::now();
+        while self.is_remote(database) {
+            let asked = timeout_at(due, rounds.wanted.notified()).await.is_ok();
+            let (number, begun) = (rounds.begun.fetch_add(1, Ordering::AcqRel) + 1, Instant::now());
+            let catalog = self.catalog();
+            let Some(own) = catalog.recovery.archives.get(&database) else { return };
+            let rested = asked && !matches!(own.health, Health::Failing(_));
+            let round = self.remote_round(database, own, &mut owner, if rested { When::Asked } else { When::Written });
+            let made = self.watched(own, round).await;
+            let outcome = made.clone().and_then(|()| self.leads_on(database, own));
+            let linger = Duration::from_millis(catalog.remote_logs.get(&database).copied().unwrap_or(0).into());
+            due = begun + if outcome.is_ok() { Duration::from_secs(own.interval_s.into()) } else { self.tick() };
+            let pause = if outcome.is_ok() { linger } else { linger.max(PAUSE) };
+            rounds.ended.send_modify(|last| *last = (number, outcome));
+            if made.is_ok() {
+                self.begin_base(database, &mut based).await;
+            }
+            sleep_until(begun + pause).await;
+        }
+    }
+
+    /// Makes a cut, and sees that this cluster has not been deposed. `known` is its claim, unless the round before has failed.
+    async fn remote_round(
+        self: &Arc<Self>,
+        database: DatabaseId,
+        own: &Archiving,
+        known: &mut Option<Owner>,
+        when: When,
+    ) -> Result<()> {
+        let archive = self.archive(&own.url)?;
+        let owner = match known.take() {
+            Some(owner) => owner,
+            None => self.ownership(&archive).await?,
+        };
+        let (is_last, cut) = tokio::join!(archive.is_last(owner), self.archive_log(database, when));
+        // An heir comes before its fence, and is the better reason.
+        let owner = if is_last? && cut.is_ok() { owner } else { self.ownership(&archive).await? };
+        cut.map(|()| *known = Some(owner))
+    }
+
+    /// Refuses a round unless a base that was there `before` leads to its cut.
+    fn leads_on(&self, database: DatabaseId, before: &Archiving) -> Result<()> {
+        let catalog = self.catalog();
+        let now = catalog.recovery.archives.get(&database);
+        if before.bases_ms.is_some() && now.is_none_or(|now| now.timeline == before.timeline) {
+            return Ok(());
+        }
+        Err(error!(CannotConnectNow, "the remote log has a gap until its next base")
+            .with_hint("SHOW TRANSACTIONS tells how far that is"))
+    }
+
+    /// Refuses a gap in a remote log if the store is ahead of this cluster: a new base would lack rows that were acknowledged.
+    pub(in crate::node::recovery) async fn refuse_older_copy(
+        &self,
+        database: DatabaseId,
+        own: &Archiving,
+        gap: &str,
+    ) -> Result<()> {
+        if !self.is_remote(database) {
+            return Ok(());
+        }
+        // The next cut may be its own, and the first one names entries that were not synced.
+        let next = Link { timeline: own.timeline, cut: own.cuts, edited: 0 };
+        if self.archive(&own.url)?.behind(next).await?.is_empty() && !(gap.ends_with(LOST) && own.cuts > 1) {
+            return Ok(());
+        }
+        Err(error!(ObjectInUse, "{} has more than this cluster, which runs on an older copy of its data", own.url)
+            .with_hint("`marigraph serve --recover-from` brings all of it to an empty directory"))
+    }
+
+    /// Tells the catalog if a round fails or hangs. One that is slow is not ended: the next would have more to do.
+    async fn watched(self: &Arc<Self>, own: &Archiving, round: impl Future<Output = Result<()>>) -> Result<()> {
+        let (mut round, patience) = (pin!(round), self.store_patience());
+        let made = match timeout(patience, &mut round).await {
+            Ok(made) => made,
+            Err(_) => {
+                self.say_failing(own, &error!(IoError, "a cut takes more than {} s", patience.as_secs())).await;
+                round.await
+            }
+        };
+        if let Err(error) = &made {
+            self.say_failing(own, error).await;
+        }
+        made
+    }
+
+    /// Of the failures of a store the first is kept; that another cluster has it comes before all.
+    async fn say_failing(self: &Arc<Self>, own: &Archiving, error: &Error) {
+        let health = Health::Failing(error.to_string());
+        let replaces = error.state() == SqlState::ObjectInUse && own.health != health;
+        if replaces || !matches!(own.health, Health::Failing(_)) {
+            // If this fails it is said after the next round.
+            let _ = self.record(RecoveryChange::Archived(own.timeline, Archived::Health(health))).await;
+        }
+    }
+}

@@ -1,0 +1,166 @@
+//! `recover_from`: a new cluster claims a store, fences its timelines, restores the databases whose logs are remote, and makes these
+//! its own. Only then do its bases count, and clients get in.
+//!
+//! Each step may be repeated. A file in the data directory has every start do so until all are done.
+
+use std::sync::Arc;
+
+use archive::{Archive, Choice, Owner, Route, choose, time};
+use futures::future::try_join_all;
+use model::backup::RestoreOptions;
+use model::catalog::CatalogChange;
+use model::recovery::RecoveryChange;
+use model::{Error, Result, SqlState, error, fail};
+use storage::files::{LogFiles, read_small, write_durably};
+
+use super::deposed;
+use crate::catalog::ROOT;
+use crate::catalog::recovery::{is_untouched, restores};
+use crate::identity::Identity;
+use crate::node::recovery::Recovery;
+use crate::node::recovery::progress::may_pass;
+use crate::node::recovery::restore::proposal;
+use crate::node::start::{explained, failed};
+use crate::node::{Node, StartError, Waiting, join};
+use crate::{Settings, World};
+
+/// The file, with the URL in it.
+const UNDER_WAY: &str = "recovering";
+
+/// The store that this start has to take over. What is refused here leaves the directory as new as it was, and the store untouched.
+pub(in crate::node) async fn due(
+    (world, settings, recovery): (&World, &Settings, &Recovery),
+    marks: &Arc<dyn LogFiles>,
+) -> Result<Option<String>, StartError> {
+    let directory = &settings.data_dir;
+    if let Some(url) = read_small(marks.as_ref(), UNDER_WAY).map_err(failed("read", directory))? {
+        return Ok(Some(String::from_utf8_lossy(&url).into_owned()));
+    }
+    if settings.recover_from.is_empty()
+        || join::has_metadata(directory)
+        || Identity::load(marks).map_err(failed("read", directory))?.is_some()
+    {
+        return Ok(None);
+    }
+    if !join::founds(settings) {
+        return Err(StartError::Setting(
+            "recover_from founds a cluster: not with first_ep, nor as an arbitrator".into(),
+        ));
+    }
+    let refused = |error: Error| StartError::Setting(format!("recover_from: {}", explained(&error)));
+    let archive = recovery.archive(world, settings, &settings.recover_from).map_err(refused)?;
+    owners(&archive).await.map_err(refused)?;
+    archive.probe(world.randomness.id()).await.map_err(refused)?;
+    write_durably(marks.as_ref(), UNDER_WAY, archive.url().as_bytes()).map_err(failed("write to", directory))?;
+    Ok(Some(archive.url().to_owned()))
+}
+
+/// The last owner of a store, and those before it. A store without any is most likely another one than was meant.
+async fn owners(archive: &Archive) -> Result<(Owner, Vec<Owner>)> {
+    let mut all = archive.owners().await?;
+    let none = || error!(UndefinedObject, "{} has no remote log", archive.url());
+    Ok((all.pop().ok_or_else(|| none().with_hint("RESTORE CLUSTER brings backups and archives back"))?, all))
+}
+
+/// A database that comes back.
+struct Found {
+    name: String,
+    route: Route,
+    linger_ms: u32,
+}
+
+impl Node {
+    /// Waits for a store that fails meanwhile, as a start waits for all else.
+    pub(in crate::node) async fn take_over(self: &Arc<Self>, url: &str, waiting: &Waiting) -> Result<(), StartError> {
+        waiting.because(format!("recovering from {url}"));
+        while let Err(error) = self.try_to_take_over(url).await {
+            let why = format!("recovering from {url}: {}", explained(&error));
+            if !may_pass(&error) || error.state() == SqlState::ObjectInUse || !self.mnode.running() {
+                let way_out = "The next start tries again, unless the data directory is emptied";
+                return Err(StartError::Damaged(format!("{why}. {way_out}")));
+            }
+            waiting.because(why);
+            tokio::time::sleep(self.tick()).await;
+        }
+        waiting.over();
+        let removed = self.marks.remove(UNDER_WAY).and_then(|()| self.marks.sync_directory());
+        removed.map_err(failed("write to", &self.settings.data_dir))
+    }
+
+    async fn try_to_take_over(self: &Arc<Self>, url: &str) -> Result<()> {
+        let (archive, cluster) = (self.archive(url)?, self.catalog().cluster_id);
+        let (mut owner, earlier) = owners(&archive).await?;
+        if owner.cluster != cluster {
+            // What this directory has by now may be older than what that one has acknowledged.
+            if earlier.iter().any(|of| of.cluster == cluster) {
+                return Err(deposed(&archive, owner));
+            }
+            owner = Owner { number: owner.number + 1, cluster, source: owner.source };
+            archive.claim(owner).await?;
+        }
+        if owner.source == cluster {
+            return Ok(());
+        }
+        let found = fence(&archive, owner).await?;
+        self.take_users(&found).await?;
+        try_join_all(found.iter().map(|found| self.take_database(found, url))).await?;
+        archive.claim(Owner { number: owner.number + 1, cluster, source: cluster }).await
+    }
+
+    /// Also root's password, unlike a restore: this is the same server to its clients.
+    async fn take_users(self: &Arc<Self>, found: &[Found]) -> Result<()> {
+        let known = found.iter().filter_map(|of| Some((&of.route, of.route.users()?)));
+        let Some((route, users)) = known.max_by_key(|(route, _)| route.reached_ms()) else {
+            tracing::warn!("the store has no users: that takes backup_key_file. CREATE USER makes them here");
+            return Ok(());
+        };
+        self.record(RecoveryChange::Users(users.clone(), route.reached_ms())).await?;
+        self.record(RecoveryChange::UserPresets(route.presets().users)).await?;
+        if let Some(root) = users.iter().find(|user| user.name == ROOT) {
+            self.plane().define(CatalogChange::PutUser { user: root.clone(), create: false }).await?;
+        }
+        Ok(())
+    }
+
+    async fn take_database(self: &Arc<Self>, Found { name, route, linger_ms }: &Found, url: &str) -> Result<()> {
+        let catalog = self.plane().refresh().await?;
+        let begun = restores(&catalog).find(|(_, restore)| restore.slice.database.name == *name);
+        if let Some((transaction, _)) = begun {
+            self.outcome(transaction).await?;
+        } else if catalog.database(name).is_none_or(|own| is_untouched(own) && !self.is_remote(own.id)) {
+            let options = RestoreOptions { url: url.to_owned(), ..RestoreOptions::default() };
+            self.outcome(self.begin_transaction(proposal(route, name, &options, false)?).await?).await?;
+        }
+        let Some(database) = self.catalog().database(name).map(|own| own.id) else {
+            fail!(InternalError, "database \"{name}\" was restored, and is not there");
+        };
+        self.order_remote(database, Some(url.to_owned()), Some(*linger_ms)).await?;
+        tracing::info!(database = name, last_cut = time(route.reached_ms()), "recovered");
+        Ok(())
+    }
+}
+
+/// Fences all timelines of an owner's source, since any may be about to become a remote log. Gives those that are one.
+async fn fence(archive: &Archive, owner: Owner) -> Result<Vec<Found>> {
+    let backups = archive.backups(Vec::new()).await?;
+    let bases = choose(&backups, Choice { cluster: Some(owner.source), ..Choice::default() })?;
+    let mut found = Vec::new();
+    for (manifest, base) in bases {
+        let last = match base.link {
+            Some(link) => Some(archive.fence(link, owner.cluster).await?),
+            None => None,
+        };
+        let name = base.name().to_owned();
+        match last.map(|last| (last.dropped, last.linger_ms)) {
+            Some((true, _)) => {}
+            Some((_, Some(linger_ms))) => {
+                let mut route = Route::new(manifest, base, None);
+                archive.extend(&mut route).await?;
+                route.damage.take().map_or(Ok(()), Err)?;
+                found.push(Found { name, route, linger_ms });
+            }
+            _ => tracing::warn!(database = name, "its log was not remote: RESTORE DATABASE brings what the store has"),
+        }
+    }
+    Ok(found)
+}
