@@ -36,7 +36,7 @@ chaos: setup          ## The same with others each time, until MINUTES are over;
 
 faults:               ## Three dnodes die and hang while clients write through all of them: what was lost, and how long they waited.
 replicas:             ## What three replicas cost next to one, and what 200 vgroups cost that have nothing to do.
-drill:                ## Plays a disaster of docs/recovery.md through: NAME=backup, faults, time, drop, standby, active, remote or all.
+drill:                ## Plays a disaster of docs/recovery.md through: NAME=backup, faults, time, drop, standby, active, remote, regions or all.
 
 faults replicas drill:
 	@scripts/setup test

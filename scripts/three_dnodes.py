@@ -28,7 +28,7 @@ PORTS = free_ports()
 
 
 class Cluster:
-    """Three dnodes on free ports, with their data in a temporary folder."""
+    """Three dnodes, or more, on free ports, with their data in a temporary folder."""
 
     def __init__(self, environment=None, dnodes=3):
         self.environment = environment
@@ -54,9 +54,14 @@ class Cluster:
             process.wait()
         self.temporary.cleanup()
 
+    def settings(self, _dnode):
+        """More words of its command line."""
+        return []
+
     def start(self, dnode):
         wire, rpc, http = (f"127.0.0.1:{port}" for port in self.ports[dnode])
         words = ["--data-dir", self.folder / str(dnode), "--pg-listen", wire, "--rpc-listen", rpc, "--http-listen", http]
+        words += self.settings(dnode)
         if dnode:
             words += ["--first-ep", f"127.0.0.1:{self.ports[0][1]}"]
         with open(self.folder / f"{dnode}.log", "a", encoding="utf-8") as log:
@@ -78,10 +83,10 @@ class Cluster:
         return psycopg.connect(where, autocommit=True)
 
     def ready(self):
-        """A connection to the first, once it knows that all three are there."""
+        """A connection to the first, once it knows that all are there."""
         admin = self.connect(0)
         count = "SELECT count(*) FROM information_schema.ins_dnodes WHERE status = 'ready'"
-        while admin.execute(count).fetchone()[0] < 3:
+        while admin.execute(count).fetchone()[0] < len(self.ports):
             time.sleep(0.1)
         return admin
 

@@ -5,7 +5,8 @@
 //! `renewal.rs` makes lost replicas anew, `space.rs` does without room on the disk, `alone.rs` and `restore.rs` change the metadata where nobody else is left to
 //! agree, `contact.rs` knows whether the metadata have a leader, `roster.rs` what the others run, `clocks.rs` what time it is, `compact.rs` is COMPACT DATABASE,
 //! `arbitrator.rs` gets one into the cluster, `recovery/` is backups, archives of the log and the standby,
-//! `admission.rs` holds writers back, `service.rs` answers other dnodes, `witnesses.rs` keeps replicas that only vote; `status.rs`, `gauges.rs`, `alerts.rs` and
+//! `admission.rs` holds writers back, `service.rs` answers other dnodes, `near.rs` those that read replicas which need not lead,
+//! `witnesses.rs` keeps replicas that only vote; `status.rs`, `gauges.rs`, `alerts.rs` and
 //! `connections.rs` say what goes on.
 
 mod admission;
@@ -24,6 +25,7 @@ mod join;
 mod leftovers;
 mod members;
 pub(crate) mod mover;
+mod near;
 mod occupants;
 mod place;
 mod recovery;
@@ -57,7 +59,7 @@ use tokio::time::Instant;
 use crate::hlc::Uids;
 use crate::identity::Identity;
 use crate::peers::Maintenance;
-use crate::plane::{Plane, define};
+use crate::plane::{Leaders, Marks, Plane, define};
 use crate::raft::group::{Group, Lost};
 use crate::raft::types::Member;
 use crate::vgroup::Replica;
@@ -135,6 +137,10 @@ pub struct Node {
     admission: admission::Admission,
     /// Vgroups that take no rows, to the knowledge of a write that waits for their splits, with their databases.
     pub(crate) splitting: Mutex<BTreeMap<VgroupId, DatabaseId>>,
+    /// Who leads the vgroups that have no replica here.
+    pub(crate) leaders: Leaders,
+    /// How far near replicas must be to be read.
+    pub(crate) read_marks: Marks,
     uids: RwLock<Arc<Uids>>,
     start_ms: i64,
     /// The index of the catalog when this process had brought it up to date.

@@ -101,11 +101,13 @@ async fn metrics_page(State(site): State<Site>) -> Response {
     // From the arrival of a statement until its plan runs.
     metrics::counter!("marigraph_plan_cache_hits_microseconds_total").absolute(plans.hit_micros);
     metrics::counter!("marigraph_plan_cache_misses_microseconds_total").absolute(plans.miss_micros);
+    let gauges = pages.node.gauges();
+    metrics::counter!("marigraph_near_scans_total").absolute(gauges.near_scans);
     pages.budget.report(&pages.node.memory(), &pages.engine.memory().used());
     let metrics = pages.metrics.clone();
     // Many series take a while, which connections need not wait for.
     let mut text = tokio::task::spawn_blocking(move || series::render(&metrics)).await.unwrap_or_default();
-    vnodes(&mut text, &pages.node.gauges());
+    vnodes(&mut text, &gauges);
     ([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], text).into_response()
 }
 

@@ -57,9 +57,10 @@ fn rename(page: &mut String) {
 }
 
 /// What the series say that go up.
-const COUNTERS: [(&str, &str); 17] = [
+const COUNTERS: [(&str, &str); 18] = [
     ("marigraph_pg_statements_total", "Statements that were begun."),
     ("marigraph_pg_errors_total", "Statements that failed, by SQLSTATE."),
+    ("marigraph_near_scans_total", "Scans of vgroups that a near replica answered, by `max_staleness`."),
     ("marigraph_plan_cache_hits_total", "Queries that ran with the plan of an earlier one."),
     ("marigraph_plan_cache_misses_total", "Queries that were planned."),
     (

@@ -190,6 +190,12 @@ impl Settings {
         self.timeout("statement_timeout")
     }
 
+    /// How old writes may be that a query lacks, if it may lack any.
+    #[must_use]
+    pub fn max_staleness(&self) -> Option<Duration> {
+        self.timeout("max_staleness")
+    }
+
     /// Longest idling of a client, in a transaction block or outside of one, if bounded.
     #[must_use]
     pub fn idle_timeout(&self, in_block: bool) -> Option<Duration> {

@@ -10,7 +10,8 @@
 //! [`released`] opens the data of older versions, [`large`] sends statements that are long and deep, [`portals`] names what Bind made, [`losses`] takes two of three away for good, [`manual`]
 //! runs the examples of the docs, [`dialect`] logs in as TDengine's applications do, [`walks`] asks PostgreSQL in plain SQL what
 //! their clauses mean, [`replicas`] has two clusters take each other's changes,
-//! [`remote`] burns a server whose log lives elsewhere.
+//! [`remote`] burns a server whose log lives elsewhere,
+//! [`regions`] reads near replicas.
 
 mod arbitrator;
 mod backup;
@@ -35,6 +36,7 @@ mod power;
 mod prepared;
 mod process;
 mod pushdown;
+mod regions;
 mod released;
 mod remote;
 mod replicas;

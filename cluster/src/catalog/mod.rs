@@ -5,6 +5,7 @@
 
 mod dnodes;
 mod limits;
+pub(crate) mod mnodes;
 pub(crate) mod moves;
 pub(crate) mod outlive;
 pub(crate) mod pairs;
@@ -52,9 +53,7 @@ pub fn apply(catalog: &Catalog, change: &CatalogChange, stamp_ms: i64) -> Result
             create_database(&mut next, name, options, *if_not_exists, stamp_ms)?
         }
         CatalogChange::AlterDatabase { database, options } => alter_database(&mut next, *database, options, stamp_ms)?,
-        CatalogChange::DropDatabase { database } => {
-            pairs::may_drop(&next, *database).and_then(|()| drop_database(&mut next, *database))?
-        }
+        CatalogChange::DropDatabase { database } => drop_database(&mut next, *database)?,
         CatalogChange::CreateRelation { .. } => relation::create(&mut next, change, stamp_ms)?,
         CatalogChange::AlterRelation { suid, version, change } => {
             relation::alter(&mut next, *suid, *version, change, stamp_ms)?
@@ -66,11 +65,7 @@ pub fn apply(catalog: &Catalog, change: &CatalogChange, stamp_ms: i64) -> Result
         CatalogChange::DropView { database, name } => drop_view(&mut next, *database, name)?,
         CatalogChange::PutUser { user, create } => put_user(&mut next, user, *create, stamp_ms)?,
         CatalogChange::DropUser { name } => drop_user(&mut next, name)?,
-        CatalogChange::TakeWriter => {
-            let writer = next.next.writer;
-            next.next.writer += 1;
-            Defined::Writer(writer)
-        }
+        CatalogChange::TakeWriter => take_writer(&mut next),
         CatalogChange::CreateDnode { endpoint, support_vnodes } => {
             dnodes::create(&mut next, endpoint, *support_vnodes, stamp_ms)?
         }
@@ -90,6 +85,7 @@ pub fn apply(catalog: &Catalog, change: &CatalogChange, stamp_ms: i64) -> Result
         }
         CatalogChange::DnodeGone(dnode) => dnodes::gone(&mut next, *dnode, stamp_ms)?,
         CatalogChange::DropMnode(dnode) => dnodes::drop_mnode(&mut next, *dnode)?,
+        CatalogChange::MoveMnode { from, to } => mnodes::relocate(&mut next, *from, *to, stamp_ms)?,
         CatalogChange::DnodeSilent(dnode) => dnodes::silent(&mut next, *dnode, stamp_ms),
         CatalogChange::DnodeHeard(dnode) => dnodes::heard(&mut next, *dnode, stamp_ms),
         CatalogChange::SetZone { dnode, zone } => dnodes::set_zone(&mut next, *dnode, zone)?,
@@ -146,6 +142,11 @@ fn found(
     };
     catalog.users.insert(root.name.clone(), root);
     Ok(Defined::Done)
+}
+
+const fn take_writer(catalog: &mut Catalog) -> Defined {
+    catalog.next.writer += 1;
+    Defined::Writer(catalog.next.writer - 1)
 }
 
 /// The replica of the mnode group that a dnode carries: every dnode follows that group, and an mnode also votes in it.
@@ -218,6 +219,7 @@ fn alter_database(catalog: &mut Catalog, id: DatabaseId, options: &DatabaseOptio
 }
 
 fn drop_database(catalog: &mut Catalog, id: DatabaseId) -> Result<Defined> {
+    pairs::may_drop(catalog, id)?;
     let name = database(catalog, id)?.name.clone();
     catalog.databases.remove(&name);
     catalog.vgroups.retain(|_, vgroup| vgroup.database != id);

@@ -1,12 +1,13 @@
 //! Which dnodes carry the replicas of a vgroup: of a new one, of one that changes, and all of them evenly. And which one
-//! the witness of an even number: never one that carries rows of that vgroup, an arbitrator if there is one.
+//! the witness of an even number: never one that carries rows of that vgroup, in the zone with the fewest of them, an arbitrator if
+//! there is one.
 //!
 //! Replicas are on different dnodes always, in different zones and on different hosts where that can be ([`company`]).
 
 use std::collections::BTreeMap;
 
 use model::catalog::{Dnode, Replica, Vgroup};
-use model::{Catalog, DnodeId, Error, Result, VgroupId, error, fail};
+use model::{Catalog, DnodeId, Error, Result, VgroupId, error, fail, level};
 
 use super::has_joined;
 
@@ -39,8 +40,8 @@ pub(super) fn enough(catalog: &Catalog, replica: u8) -> Result<()> {
     })
 }
 
-/// Where the witness of a vgroup is to be whose rows are on `dnodes`: where it is, unless it has to leave or could be on an
-/// arbitrator. None: an odd number needs no witness, or there is no place.
+/// Where the witness of a vgroup is to be whose rows are on `dnodes`: where it is, unless it has to leave, or could be in a zone
+/// with fewer of them or on an arbitrator. None: an odd number needs no witness, or there is no place.
 pub(super) fn witness(catalog: &Catalog, id: VgroupId, dnodes: &[DnodeId]) -> Option<DnodeId> {
     if !dnodes.len().is_multiple_of(2) {
         return None;
@@ -55,7 +56,8 @@ pub(super) fn witness(catalog: &Catalog, id: VgroupId, dnodes: &[DnodeId]) -> Op
     };
     let rank = |dnode: &Dnode| {
         let silent = catalog.work.silent.contains_key(&dnode.id);
-        (silent, !dnode.is_arbitrator(), !here(dnode.id), watches(dnode.id), dnode.id)
+        let company = if catalog.level >= level::ZONED_VOTES { in_zone_of(catalog, dnode.id, dnodes) } else { 0 };
+        (silent, company, !dnode.is_arbitrator(), !here(dnode.id), watches(dnode.id), dnode.id)
     };
     present(catalog).filter(|dnode| !dnodes.contains(&dnode.id)).map(rank).min().map(|(.., dnode)| dnode)
 }
@@ -71,13 +73,14 @@ fn company(catalog: &Catalog, dnode: DnodeId, others: &[DnodeId]) -> (usize, usi
         let endpoint = &catalog.dnodes.get(&dnode)?.endpoint;
         endpoint.rsplit_once(':').map(|(host, _)| host)
     };
-    let alike = |of: &dyn Fn(DnodeId) -> bool| others.iter().filter(|other| of(**other)).count();
+    let on_its_host = others.iter().filter(|other| host(dnode).is_some() && host(**other) == host(dnode));
+    (in_zone_of(catalog, dnode, others), on_its_host.count())
+}
+
+/// How many of the `others` are in the zone of `dnode`; none if it has no zone.
+pub(crate) fn in_zone_of(catalog: &Catalog, dnode: DnodeId, others: &[DnodeId]) -> usize {
     let zones = &catalog.work.zones;
-    let zone = zones.get(&dnode);
-    (
-        alike(&|other| zone.is_some() && zones.get(&other) == zone),
-        alike(&|other| host(dnode).is_some() && host(other) == host(dnode)),
-    )
+    zones.get(&dnode).map_or(0, |zone| others.iter().filter(|other| zones.get(other) == Some(zone)).count())
 }
 
 /// Replicas of one vgroup on distinct dnodes: those that carry the fewest vnodes, the oldest first among equals; and its

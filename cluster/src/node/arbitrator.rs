@@ -14,7 +14,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::Node;
-use crate::peers::{Caller, Request, Response, Service};
+use crate::peers::{Caller, Reached, Request, Response, Service};
 use crate::{Settings, World};
 
 /// Between two invitations.
@@ -35,7 +35,13 @@ impl Service for Waiting {
         Response::Failed(error!(CannotConnectNow, "this arbitrator belongs to no cluster yet").into())
     }
 
-    async fn scan(&self, _caller: &Caller, _vgroup: VgroupId, _request: ScanRequest) -> Result<RowStream> {
+    async fn scan(
+        &self,
+        _caller: &Caller,
+        _vgroup: VgroupId,
+        _reached: Option<Reached>,
+        _request: ScanRequest,
+    ) -> Result<RowStream> {
         Err(error!(CannotConnectNow, "an arbitrator holds no rows"))
     }
 }

@@ -15,6 +15,8 @@ pub struct Gauges {
     pub dnodes: usize,
     /// Why the metadata have had no leader for some seconds, if they have none.
     pub leaderless: Option<String>,
+    /// Scans of its sessions that a near replica has answered (`max_staleness`).
+    pub near_scans: u64,
     /// Its vnodes, by vgroup; those that are not open are missing.
     pub vnodes: Vec<VnodeGauges>,
     /// Vnodes that do not serve as they should, and why: they cannot be opened, have stopped, or are made anew from their peers.
@@ -64,6 +66,7 @@ impl Node {
             dnode: self.dnode().0,
             dnodes: self.catalog().dnodes.len(),
             leaderless: self.leaderless().map(|why| why.to_string()),
+            near_scans: self.read_marks.scans(),
             vnodes: self.replicas.read().values().map(|replica| self.vnode_gauges(replica)).collect(),
             broken: self.faults().into_iter().map(|(vgroup, why)| (named(vgroup).0, why)).collect(),
             clocks_ahead: self.clocks_ahead().into_iter().map(|(dnode, ms)| (dnode.0, ms)).collect(),

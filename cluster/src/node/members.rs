@@ -16,7 +16,7 @@ use model::{DatabaseId, DnodeId, Result, VgroupId, level};
 use tokio::time::Instant;
 
 use super::Node;
-use crate::catalog::{FIRST_DATABASE, has_joined, mnode_replica, moves, placement};
+use crate::catalog::{FIRST_DATABASE, has_joined, mnode_replica, mnodes, moves, placement};
 use crate::identity::GIVEN_UP;
 use crate::raft::group::{Change, Members};
 use crate::raft::types::Member;
@@ -111,13 +111,18 @@ fn chosen(catalog: &Catalog, ready: &BTreeSet<u64>, wanted: usize) -> Vec<DnodeI
     let may = |dnode: &DnodeId| catalog.work.draining(*dnode).is_none() && !catalog.work.without_mnode.contains(dnode);
     let free = |dnode: &&DnodeId| !catalog.mnodes.contains_key(dnode) && ready.contains(&mnode_replica(**dnode));
     let mut free: Vec<DnodeId> = catalog.dnodes.keys().filter(free).filter(|dnode| may(dnode)).copied().collect();
-    // A dnode that carries vnodes is the better place.
-    free.sort_by_key(|dnode| catalog.dnodes[dnode].is_arbitrator());
     let have = catalog.mnodes.len();
     let most = wanted.min(have + free.len());
     let odd = if most.is_multiple_of(2) { most.saturating_sub(1) } else { most };
-    free.truncate(odd.saturating_sub(have));
-    free
+    let mut all: Vec<DnodeId> = catalog.mnodes.keys().copied().collect();
+    while all.len() < odd {
+        // In zones alike a dnode that carries vnodes is the better place.
+        free.sort_by_key(|dnode| {
+            (placement::in_zone_of(catalog, *dnode, &all), catalog.dnodes[dnode].is_arbitrator(), *dnode)
+        });
+        all.push(free.remove(0));
+    }
+    all.split_off(have)
 }
 
 /// The database that every cluster is founded with gets three replicas when the newcomers make it three dnodes, or when it is
@@ -188,6 +193,8 @@ impl Node {
                 Ok((Err(error), _)) if may_fail => {
                     tracing::warn!(%error, database = FIRST_DATABASE, "a database gets no more replicas by itself");
                 }
+                // A balance passes over what moves, and would forget a dnode that has said its zone this moment.
+                Ok(_) if may_fail && !catalog.work.zones.is_empty() => break,
                 Ok((defined, _)) => {
                     defined?;
                 }
@@ -238,6 +245,11 @@ impl Node {
             }
         }
         changes.extend(grown.into_iter().map(|dnode| CatalogChange::CreateMnode { dnode }));
+        let at_rest = changes.is_empty() && members.voters == replicas(catalog.mnodes.keys());
+        if self.settings.balance && at_rest && catalog.level >= level::ZONED_VOTES {
+            let better = mnodes::better_place(catalog, self.dnode(), |dnode| ready.contains(&mnode_replica(dnode)));
+            changes.extend(better.map(|(from, to)| CatalogChange::MoveMnode { from, to }));
+        }
         let new = &catalog.work.newcomers;
         let settled = !new.is_empty() && replicas(new).is_subset(ready) && catalog.work.moves.is_empty();
         if self.settings.balance && (settled || upgraded) {

@@ -11,7 +11,7 @@ use model::{DnodeId, Error, Result, VgroupId, error};
 
 use super::Node;
 use crate::identity::{GIVEN_UP, Identity};
-use crate::peers::{Caller, Heartbeat, RaftCall, Request, Response, Service, Written};
+use crate::peers::{Caller, Heartbeat, RaftCall, Reached, Request, Response, Service, Written};
 use crate::raft::group::Lost;
 use crate::vgroup::part::Part;
 use crate::vgroup::replica::{NotWritten, applied};
@@ -43,14 +43,9 @@ impl Service for Node {
                 Err(lost) => self.lost(lost),
             },
             Request::Barrier(group) => self.barrier(group).await,
-            Request::Lookup { vgroup, names } => match self.replica(vgroup) {
-                None => Response::NotLeader(None),
-                Some(replica) => match replica.lookup(&names).await {
-                    Ok(found) => Response::Found(found),
-                    Err(NotWritten::Lost(lost)) => self.lost(lost),
-                    Err(NotWritten::Refused(error)) => Response::Failed(error.into()),
-                },
-            },
+            Request::Mark(vgroup) => self.mark(vgroup).await.map_or_else(|why| self.not_read(why), Response::Mark),
+            Request::Lookup { vgroup, names } => self.lookup(vgroup, None, &names).await,
+            Request::LookupNear { vgroup, reached, names } => self.lookup(vgroup, Some(reached), &names).await,
             Request::Write { vgroup, share } => self.write_share(vgroup, &share).await,
             Request::Maintain { vgroup, work } => match self.maintain(vgroup, work).await {
                 Ok(()) => Response::Maintained,
@@ -86,12 +81,18 @@ impl Service for Node {
         }
     }
 
-    async fn scan(&self, caller: &Caller, vgroup: VgroupId, request: ScanRequest) -> Result<RowStream> {
+    async fn scan(
+        &self,
+        caller: &Caller,
+        vgroup: VgroupId,
+        reached: Option<Reached>,
+        request: ScanRequest,
+    ) -> Result<RowStream> {
         self.check_version(caller)?;
         self.admit(&caller.identity)?;
         let not_here = || error!(CannotConnectNow, "this dnode does not lead vgroup {}", vgroup.0);
-        let replica = self.replica(vgroup).ok_or_else(not_here)?;
-        replica.scan(request).await.map_err(|error| match error {
+        let rows = async { self.readable(vgroup, reached).await?.scan_applied(request).await };
+        rows.await.map_err(|error| match error {
             NotWritten::Refused(error) => error,
             NotWritten::Lost(_) => not_here(),
         })
@@ -197,6 +198,18 @@ impl Node {
             (_, None) => return Response::NotLeader(None),
         };
         barrier.map_or_else(|lost| self.lost(lost), Response::Index)
+    }
+
+    async fn lookup(&self, vgroup: VgroupId, reached: Option<Reached>, names: &[String]) -> Response {
+        let found = self.readable(vgroup, reached).await.and_then(|replica| replica.lookup_applied(names));
+        found.map_or_else(|why| self.not_read(why), Response::Found)
+    }
+
+    fn not_read(&self, why: NotWritten) -> Response {
+        match why {
+            NotWritten::Lost(lost) => self.lost(lost),
+            NotWritten::Refused(error) => Response::Failed(error.into()),
+        }
     }
 
     async fn write_share(&self, vgroup: VgroupId, share: &[u8]) -> Response {

@@ -174,8 +174,6 @@ pub(super) async fn start(world: World, settings: Settings, waiting: Waiting) ->
     let (group, catalog) = open_mnode(&world, &settings, &wal, &marks, identity.dnode).await?;
     check_level(&world, catalog.catalog().level)?;
     let occupants = Occupants::load(marks.clone()).map_err(failed("read", &directory.join("boot")))?;
-    let (stop, _) = watch::channel(false);
-    let (failure, _) = watch::channel(None);
     let node = Arc::new(Node {
         start_ms: world.clock.now_ms(),
         began: std::sync::atomic::AtomicU64::new(u64::MAX),
@@ -201,14 +199,16 @@ pub(super) async fn start(world: World, settings: Settings, waiting: Waiting) ->
         splitting: Mutex::default(),
         uids: RwLock::new(Arc::new(Uids::new(0))),
         tasks: Mutex::new(Vec::new()),
-        stop,
+        stop: watch::Sender::new(false),
         contact: super::contact::Contact::default(),
-        failure,
+        failure: watch::Sender::new(None),
         compacts: super::compact::Compacts::default(),
         roster: super::roster::Roster::default(),
         alerts: super::alerts::Alerts::default(),
         clocks: super::clocks::Clocks::new(tokio::time::Instant::now(), world.clock.now_ms()),
         awaited: Mutex::default(),
+        leaders: crate::plane::Leaders::default(),
+        read_marks: crate::plane::Marks::default(),
         recovery,
         sessions: std::sync::OnceLock::new(),
         changing: tokio::sync::Mutex::new(()),

@@ -86,6 +86,8 @@ fn changes() -> Vec<CatalogChange> {
         CatalogChange::Outlive { vgroup, replica: 9 },
         model::recovery::RecoveryChange::Promote.into(),
         CatalogChange::Preset(PresetChange::Lifetime(suid, Ttl::new(3, 1 << 40).map(Lifetime::Ttl))),
+        model::replication::ReplicationChange::Unlink(9).into(),
+        CatalogChange::MoveMnode { from: dnode, to: DnodeId(3) },
     ]
 }
 
@@ -111,6 +113,12 @@ fn requests() -> Vec<Request> {
         Request::Heartbeats(vec![Heartbeat { group: vgroup, replica: 9, append: bytes() }]),
         Request::Hello,
         Request::Recovery(super::recovery::Task::Progress),
+        Request::Mark(vgroup),
+        Request::LookupNear {
+            vgroup,
+            reached: super::Reached { replica: 9, index: 300 },
+            names: vec!["d1".to_owned()],
+        },
     ]
 }
 
@@ -149,6 +157,7 @@ fn responses() -> Vec<Response> {
         Response::Raft(vec![1]),
         Response::Defined(Ok((Defined::Serial(3), 4))),
         Response::Index(5),
+        Response::Mark(super::Mark { index: 300, replicas: vec![9, 10] }),
         Response::Found(vec![None, Some(found)]),
         Response::Written(Written::Applied(Applied::Done(Effect { written: 300, ..Effect::default() }))),
         Response::Maintained,

@@ -56,7 +56,9 @@ pub(crate) trait Carrier: Send + Sync {
     async fn carry(&self, endpoint: &str, lane: Lane, request: Request) -> Result<Response, Unreachable>;
 
     /// The dnode at `endpoint` has fallen silent: a connection that it had is not waited for when it is back.
-    fn give_up(&self, _endpoint: &str) {}
+    fn give_up(&self, _endpoint: &str) {
+        // Only a wire has connections.
+    }
 }
 
 /// Which way a request goes, and how long its answer may take; none: as long as the dnode answers others.
@@ -65,13 +67,17 @@ fn way(request: &Request) -> (Lane, Option<Duration>) {
         Request::Raft { call: RaftCall::Append(append), .. } if append.len() > HEARTBEAT_BYTES_MAX => {
             return (Lane::Log, None);
         }
-        Request::Raft { call: RaftCall::SnapshotPart(_), .. } | Request::Write { .. } | Request::Lookup { .. } => {
+        Request::Raft { call: RaftCall::SnapshotPart(_), .. }
+        | Request::Write { .. }
+        | Request::Lookup { .. }
+        | Request::LookupNear { .. } => {
             return (Lane::Bulk, None);
         }
         Request::Raft { call: RaftCall::SnapshotInstall { .. }, .. } => 600,
         Request::Raft { .. }
         | Request::Heartbeats(_)
         | Request::Barrier(_)
+        | Request::Mark(_)
         | Request::Status
         | Request::KillCompact(_)
         | Request::Moving

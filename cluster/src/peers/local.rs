@@ -8,7 +8,7 @@ use model::scan::{RowStream, ScanRequest};
 use model::{Result, VgroupId};
 use parking_lot::RwLock;
 
-use super::{Caller, Network, RaftCall, Request, Response, Service, Unreachable};
+use super::{Caller, Network, RaftCall, Reached, Request, Response, Service, Unreachable};
 use crate::raft::network::brings_entries;
 use crate::raft::types::{decode, encode};
 use crate::{Settings, World};
@@ -22,6 +22,8 @@ struct Links {
     services: BTreeMap<String, Weak<dyn Service>>,
     /// Endpoints that nobody reaches and that reach nobody.
     cut: BTreeSet<String>,
+    /// Those of them whose callers are not told so.
+    hanging: BTreeSet<String>,
     /// Endpoints whose vnodes get heartbeats and no log entries.
     starved: BTreeSet<String>,
 }
@@ -50,9 +52,17 @@ impl LocalNetwork {
         self.0.write().cut.insert(endpoint.to_owned());
     }
 
-    /// Undoes [`LocalNetwork::cut`].
+    /// The same, but who calls it waits until that is undone.
+    pub fn hang(&self, endpoint: &str) {
+        self.0.write().hanging.insert(endpoint.to_owned());
+        self.cut(endpoint);
+    }
+
+    /// Undoes [`LocalNetwork::cut`] and [`LocalNetwork::hang`].
     pub fn heal(&self, endpoint: &str) {
-        self.0.write().cut.remove(endpoint);
+        let mut links = self.0.write();
+        links.cut.remove(endpoint);
+        links.hanging.remove(endpoint);
     }
 
     /// From now on the vnodes of a dnode get no log entries, though it answers. Undone with `false`.
@@ -80,6 +90,12 @@ struct View {
 }
 
 impl View {
+    async fn while_it_hangs(&self, endpoint: &str) {
+        while endpoint != self.own && self.network.0.read().hanging.contains(endpoint) {
+            tokio::time::sleep(std::time::Duration::from_millis(10)).await;
+        }
+    }
+
     fn reach(&self, endpoint: &str) -> std::result::Result<Arc<dyn Service>, Unreachable> {
         let unreachable = |why: &str| Unreachable { endpoint: endpoint.to_owned(), why: why.to_owned(), sent: false };
         let links = self.network.0.read();
@@ -96,6 +112,7 @@ impl Network for View {
     async fn call(&self, endpoint: &str, request: Request) -> std::result::Result<Response, Unreachable> {
         let failed =
             |why: std::io::Error| Unreachable { endpoint: endpoint.to_owned(), why: why.to_string(), sent: true };
+        self.while_it_hangs(endpoint).await;
         let service = self.reach(endpoint)?;
         if self.network.0.read().starved.contains(endpoint) && holds_entries(&request) {
             return Err(failed(std::io::ErrorKind::TimedOut.into()));
@@ -112,10 +129,12 @@ impl Network for View {
         &self,
         endpoint: &str,
         vgroup: VgroupId,
+        reached: Option<Reached>,
         request: ScanRequest,
     ) -> std::result::Result<Result<RowStream>, Unreachable> {
         let caller = *self.caller.read();
-        Ok(self.reach(endpoint)?.scan(&caller, vgroup, request).await)
+        self.while_it_hangs(endpoint).await;
+        Ok(self.reach(endpoint)?.scan(&caller, vgroup, reached, request).await)
     }
 
     fn serve(&self, endpoint: &str, service: Weak<dyn Service>) {

@@ -114,6 +114,35 @@ pub enum Request {
     Hello,
     /// A part of a backup, an archive of the log or a standby.
     Recovery(recovery::Task),
+    /// To the leader of a vgroup: its [`Mark`].
+    Mark(VgroupId),
+    /// As [`Request::Lookup`], to a replica that need not lead.
+    LookupNear {
+        /// Which vgroup.
+        vgroup: VgroupId,
+        /// Which replica, and what it must have.
+        reached: Reached,
+        /// Which names.
+        names: Vec<String>,
+    },
+}
+
+/// Where a vgroup stands, by the word of its leader.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Mark {
+    /// Nothing that was acknowledged before the question is beyond it.
+    pub index: u64,
+    /// The replicas that have rows and a vote, and keep up.
+    pub replicas: Vec<u64>,
+}
+
+/// What a read asks of a replica that need not lead.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct Reached {
+    /// Which replica; another one there refuses.
+    pub replica: u64,
+    /// What it must have applied.
+    pub index: u64,
 }
 
 /// What the leader of a group tells a replica while there is nothing to tell.
@@ -225,6 +254,8 @@ pub enum Response {
     Hello(Hello),
     /// To [`Request::Recovery`].
     Recovery(recovery::Report),
+    /// To [`Request::Mark`].
+    Mark(Mark),
 }
 
 /// What a dnode says of its version and its clock.
@@ -324,11 +355,12 @@ pub trait Network: Send + Sync {
         self.call(endpoint, heartbeat.into()).await
     }
 
-    /// Scans a vgroup on the dnode at `endpoint`, which leads it. Dropping the stream stops the work there.
+    /// Scans a vgroup on the dnode at `endpoint`, which leads it or has `reached` an index. Dropping the stream stops the work there.
     async fn scan(
         &self,
         endpoint: &str,
         vgroup: VgroupId,
+        reached: Option<Reached>,
         request: ScanRequest,
     ) -> std::result::Result<Result<RowStream>, Unreachable>;
 
@@ -345,8 +377,14 @@ pub trait Service: Send + Sync {
     /// Answers a request of `caller`, or refuses a caller who does not belong here.
     async fn answer(&self, caller: &Caller, request: Request) -> Response;
 
-    /// Scans a vgroup that this dnode leads, for `caller`.
-    async fn scan(&self, caller: &Caller, vgroup: VgroupId, request: ScanRequest) -> Result<RowStream>;
+    /// Scans a vgroup that this dnode leads, or whose replica here has `reached` an index, for `caller`.
+    async fn scan(
+        &self,
+        caller: &Caller,
+        vgroup: VgroupId,
+        reached: Option<Reached>,
+        request: ScanRequest,
+    ) -> Result<RowStream>;
 }
 
 /// Pieces of a file that travel in one message.

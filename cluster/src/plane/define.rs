@@ -104,7 +104,7 @@ impl Plane {
             // The mnode says what of it, and knows IF NOT EXISTS.
             return Ok(());
         }
-        match self.look_up(id, &[name.to_owned()]).await?.pop() {
+        match self.look_up(id, &[name.to_owned()], None).await?.pop() {
             Some(Some(Table::Child(_))) => fail!(DuplicateTable, "table \"{name}\" already exists"),
             _ => Ok(()),
         }

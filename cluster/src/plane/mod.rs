@@ -1,9 +1,12 @@
 //! The data plane: how sessions of this dnode reach the whole cluster.
 //!
 //! `define.rs` is DDL, `restore.rs` gives replicas up, `write.rs` writes (cut by `share.rs`), `read.rs` looks up and scans. Each finds the leader of
-//! the group in question, here or elsewhere, and asks again when the leadership has moved.
+//! the group in question, here or elsewhere, and asks again when the leadership has moved; `leaders.rs` where no replica
+//! here knows it. `near.rs` reads other replicas.
 
 pub(crate) mod define;
+mod leaders;
+mod near;
 mod read;
 mod restore;
 pub(crate) mod share;
@@ -31,6 +34,8 @@ use crate::node::Node;
 use crate::node::compact::busy;
 use crate::peers::{Maintenance, Request, Response, Unreachable};
 use crate::raft::types::Member;
+pub(crate) use leaders::Leaders;
+pub(crate) use near::Marks;
 
 /// Between two looks for a leader.
 const LOOK_AGAIN: Duration = Duration::from_millis(10);
@@ -101,20 +106,20 @@ impl Plane {
         error.with_detail(format!("Its replicas are on {}", list(&dnodes))).with_hint(hint)
     }
 
-    /// Where the leader of a vgroup is: its own replica's word, or that of the catalog's first replica elsewhere.
+    /// Where the leader of a vgroup is: its own replica's word, or a guess among the catalog's replicas elsewhere.
     fn leader_of(&self, vgroup: VgroupId, tried: usize) -> Option<Member> {
         if let Some(leader) = self.node.replica(vgroup).and_then(|replica| replica.group.leader()) {
             return Some(leader);
         }
         let catalog = self.node.catalog();
         let replicas: Vec<DnodeId> = catalog.vgroups.get(&vgroup)?.vnodes().map(|replica| replica.dnode).collect();
-        let dnode = *replicas.get(tried % replicas.len().max(1))?;
+        let dnode = self.guess(vgroup, &replicas, tried)?;
         let endpoint = catalog.dnodes.get(&dnode)?.endpoint.clone();
         (dnode != self.node.dnode()).then_some(Member { dnode, endpoint })
     }
 
-    /// Waits for an answer of `member`, but not longer than it leads the vgroup to the knowledge of the replica here: a
-    /// leader that hangs is replaced long before its silence is noticed.
+    /// Waits for an answer of `member`, but not longer than it leads the vgroup to the knowledge of the replica here, or of
+    /// the others: a leader that hangs is replaced long before its silence is noticed.
     async fn while_leading<T>(
         &self,
         vgroup: VgroupId,
@@ -126,7 +131,8 @@ impl Plane {
                 tokio::time::sleep(LOOK_AFTER_LEADER).await;
                 let leader = match (vgroup, self.node.replica(vgroup)) {
                     (VgroupId::MNODE, _) => self.node.mnode().leader(),
-                    (_, replica) => replica.and_then(|replica| replica.group.leader()),
+                    (_, Some(replica)) => replica.group.leader(),
+                    (_, None) => return self.led_by_another(vgroup, member).await,
                 };
                 if leader.is_some_and(|leader| leader.dnode != member.dnode) {
                     return;
@@ -304,7 +310,7 @@ impl DataPlane for Plane {
 
     async fn lookup(&self, database: DatabaseId, names: &[String]) -> Result<Vec<Option<Table>>> {
         self.running()?;
-        self.look_up(database, names).await
+        self.look_up(database, names, None).await
     }
 
     async fn refresh(&self) -> Result<Arc<Catalog>> {
@@ -334,6 +340,10 @@ impl DataPlane for Plane {
     async fn scan(&self, vgroup: VgroupId, request: ScanRequest) -> Result<RowStream> {
         self.running()?;
         self.scan_one(vgroup, request).await
+    }
+
+    fn near(&self, staleness: Duration) -> Option<Arc<dyn DataPlane>> {
+        Some(Arc::new(near::Near::new(self.node.clone(), staleness)))
     }
 
     fn ahead_ms(&self) -> i64 {

@@ -10,16 +10,23 @@ use model::schema::{ChildTable, Relation, Table};
 use model::{DatabaseId, Error, Result, SqlState, Suid, Value, VgroupId};
 use tokio::time::Instant;
 
+use super::near::Near;
 use super::{LOOK_AGAIN, Plane, database};
 use crate::peers::{FoundTable, Refusal, Request, Response};
 use crate::raft::group::Lost;
 use crate::vgroup::replica::NotWritten;
 
 impl Plane {
-    pub(super) async fn look_up(&self, id: DatabaseId, names: &[String]) -> Result<Vec<Option<Table>>> {
+    /// Asks the leaders, or the replicas that are `near`.
+    pub(super) async fn look_up(
+        &self,
+        id: DatabaseId,
+        names: &[String],
+        near: Option<&Near>,
+    ) -> Result<Vec<Option<Table>>> {
         let mut catalog = self.node.catalog();
         loop {
-            match self.look_up_by(catalog, id, names).await {
+            match self.look_up_by(catalog, id, names, near).await {
                 // Of a vgroup that was split meanwhile.
                 Err(error) if error.state() == SqlState::SerializationFailure => catalog = self.catch_up().await?,
                 answer => return answer,
@@ -32,6 +39,7 @@ impl Plane {
         mut catalog: Arc<Catalog>,
         id: DatabaseId,
         names: &[String],
+        near: Option<&Near>,
     ) -> Result<Vec<Option<Table>>> {
         let own = database(&catalog, id)?;
         let mut answer = vec![None; names.len()];
@@ -44,7 +52,10 @@ impl Plane {
         }
         let asked = open.into_iter().map(|(vgroup, places)| async move {
             let wanted: Vec<String> = places.iter().map(|at| names[*at].clone()).collect();
-            let found = self.look_up_in(vgroup, wanted).await?;
+            let found = match near {
+                Some(near) => near.look_up_in(vgroup, wanted).await?,
+                None => self.look_up_in(vgroup, wanted).await?,
+            };
             Ok::<_, Error>((vgroup, places, found))
         });
         for (vgroup, places, found) in try_join_all(asked).await? {
@@ -120,7 +131,7 @@ impl Plane {
                 }
             }
             if let Some(member) = self.leader_of(vgroup, tried).filter(|member| member.dnode != self.node.dnode()) {
-                let asked = self.node.world.network.scan(&member.endpoint, vgroup, request.clone());
+                let asked = self.node.world.network.scan(&member.endpoint, vgroup, None, request.clone());
                 match self.while_leading(vgroup, &member, asked).await {
                     Ok(Ok(stream)) => return Ok(stream),
                     Ok(Err(error)) => {

@@ -154,3 +154,21 @@ async fn a_lone_dnode_is_of_the_newest_level_when_it_is_founded_and_soon_after_a
     }
     stop(node).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn dnodes_that_know_no_near_reads_are_read_as_leaders() {
+    let (versions, mut nodes) = (Versions::new(), Vec::new());
+    for (number, level) in [(1, level::NEAR_READS - 1), (2, level::NEAR_READS - 1), (3, level::NEWEST)] {
+        nodes.push(versions.start(number, level).await.expect("starts"));
+    }
+    let plane = nodes[2].plane();
+    let database = create_database(&*plane, "d", DatabaseOptions { replica: 3, ..DatabaseOptions::default() }).await;
+    let meters = super::dnode::create(&*plane, database, "s", model::schema::RelationKind::Super).await;
+    let near = plane.near(Duration::from_secs(3600)).expect("a cluster has replicas");
+    super::dnode::write(&*plane, database, super::dnode::rows(&meters, &["a", "b"], 0, 5)).await.expect("written");
+    assert_eq!(super::dnode::read(&*near, &meters).await.len(), 10);
+    assert_eq!(near.answered_near().len(), 0);
+    for node in nodes {
+        stop(node).await;
+    }
+}

@@ -1,6 +1,6 @@
 //! Tests of the whole room: one dnode from its founding to its restart, groups of three voters in one
 //! process, three dnodes in one process, what goes wrong with single vnodes and with dnodes that never come back, bits that flip on the disk, dnodes of two versions,
-//! clocks that are wrong, two replicas with a witness, and whole histories of
+//! clocks that are wrong, two replicas with a witness, regions, and whole histories of
 //! a cluster from a seed.
 
 mod backups;
@@ -11,6 +11,7 @@ mod levels;
 mod losses;
 mod mishaps;
 mod moves;
+mod regions;
 mod remote;
 mod rot;
 pub(crate) mod simulation;

@@ -22,7 +22,7 @@ use storage::wal::{Wal, WalSettings};
 use crate::hlc::Uids;
 use crate::mnode;
 use crate::peers::local::LocalNetwork;
-use crate::peers::{Caller, Request, Response, Service};
+use crate::peers::{Caller, Reached, Request, Response, Service};
 use crate::plane::define;
 use crate::raft::group::{Group, Lost, Parts};
 use crate::raft::inbox::Inbox;
@@ -76,7 +76,13 @@ impl Service for Voter {
         answered.map_or_else(|error| Response::Failed(model::Error::internal(error).into()), Response::Raft)
     }
 
-    async fn scan(&self, _caller: &Caller, _vgroup: VgroupId, _request: ScanRequest) -> model::Result<RowStream> {
+    async fn scan(
+        &self,
+        _caller: &Caller,
+        _vgroup: VgroupId,
+        _reached: Option<Reached>,
+        _request: ScanRequest,
+    ) -> model::Result<RowStream> {
         Err(model::Error::internal("not here"))
     }
 }

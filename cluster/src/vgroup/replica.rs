@@ -343,6 +343,11 @@ impl Replica {
     /// What these names are, after everything that was acknowledged before the call.
     pub(crate) async fn lookup(&self, names: &[String]) -> Result<Vec<Option<FoundTable>>, NotWritten> {
         self.current().await?;
+        self.lookup_applied(names)
+    }
+
+    /// The same by what is applied here.
+    pub(crate) fn lookup_applied(&self, names: &[String]) -> Result<Vec<Option<FoundTable>>, NotWritten> {
         let vnode = self.shard.vnode().map_err(NotWritten::from)?;
         Ok(vnode.lookup(names).into_iter().map(|found| found.map(table)).collect())
     }
@@ -351,6 +356,11 @@ impl Replica {
     /// a thread that may block; no thread is held while nobody reads.
     pub(crate) async fn scan(&self, request: ScanRequest) -> Result<RowStream, NotWritten> {
         self.current().await?;
+        self.scan_applied(request).await
+    }
+
+    /// The same of what is applied here.
+    pub(crate) async fn scan_applied(&self, request: ScanRequest) -> Result<RowStream, NotWritten> {
         let vnode = self.shard.vnode().map_err(NotWritten::from)?;
         let opened = blocking(move || vnode.scan(request).map(make)).await;
         let opened = opened.map_err(|error| NotWritten::Refused(model::Error::internal(error)))?;

@@ -59,7 +59,8 @@ impl Planner {
             }
             rows = Some(count);
         }
-        let leaders = if options.analyze { Some(self.leaders().await?) } else { None };
+        let near = planned.context.asked(self.plane.as_ref()).answered_near();
+        let leaders = if options.analyze { Some(self.leaders(&near).await?) } else { None };
         let lines = if options.json {
             let tree = serde_json::json!([{ "Plan": json(&plan, leaders.as_ref()) }]);
             vec![serde_json::to_string_pretty(&tree).map_err(model::Error::internal)?]
@@ -73,6 +74,11 @@ impl Planner {
             if let Some(leaders) = leaders.filter(|leaders| !leaders.of.is_empty()) {
                 lines.push(format!("Received From Other Dnodes: {} bytes", leaders.received(&plan)));
             }
+            if options.analyze && !near.is_empty() {
+                let all: Vec<_> =
+                    near.iter().map(|(vgroup, at)| format!("vgroup {} on dnode {}", vgroup.0, at.0)).collect();
+                lines.push(format!("Near Replicas: {}", all.join(", ")));
+            }
             lines.push(format!("Planning Time: {:.3} ms", planning.as_secs_f64() * 1e3));
             if let Some(rows) = rows {
                 let elapsed = begun.elapsed().saturating_sub(planning);
@@ -83,11 +89,12 @@ impl Planner {
         Ok(text(lines))
     }
 
-    async fn leaders(&self) -> Result<Leaders> {
+    async fn leaders(&self, near: &BTreeMap<VgroupId, DnodeId>) -> Result<Leaders> {
         let status = status(self.plane.as_ref()).await?;
         let alone = status.dnodes.len() < 2;
         let leads = status.vnodes.iter().filter(|vnode| !alone && vnode.role == "leader");
-        Ok(Leaders { own: status.dnode, of: leads.map(|vnode| (vnode.vgroup, vnode.dnode)).collect() })
+        let of = leads.map(|vnode| (vnode.vgroup, vnode.dnode)).chain(near.clone()).collect();
+        Ok(Leaders { own: status.dnode, of })
     }
 }
 

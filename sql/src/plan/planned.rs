@@ -57,7 +57,7 @@ impl Planned {
     /// Whether the names that vgroups know still mean the same.
     pub(crate) async fn still_means(&self, plane: &dyn DataPlane) -> Result<bool> {
         for lookup in self.lookups.iter() {
-            if !lookup.holds(plane).await? {
+            if !lookup.holds(self.context.asked(plane)).await? {
                 return Ok(false);
             }
         }

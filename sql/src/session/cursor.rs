@@ -103,7 +103,7 @@ impl Session {
         if self.cursors.len() >= NAMES_MAX {
             fail!(ConfigurationLimitExceeded, "more than {NAMES_MAX} cursors are open");
         }
-        let rows = self.run_query_as(query, self.parameter_values(bound)?, bound.types).await?;
+        let rows = self.read(query, self.parameter_values(bound)?, bound.types).await?;
         self.open(name, Rows { binary, ..rows }, hold);
         Ok("DECLARE CURSOR".to_owned())
     }

@@ -60,7 +60,7 @@ impl Session {
                 return Ok(Prepared { parsed, parameters: Vec::new(), columns, insert: None, plan });
             }
             let given: Vec<Option<PgType>> = types.iter().map(|oid| PgType::from_oid(*oid)).collect();
-            let planned = self.plan(query, &given).await.map_err(|error| shift(error, parsed.offset))?;
+            let planned = self.plan_reading(query, &given).await.map_err(|error| shift(error, parsed.offset))?;
             let (parameters, columns) = (planned.parameters.clone(), Some(Arc::clone(&planned.columns)));
             let plan = PlanCell::of(planned);
             return Ok(Prepared { parsed, parameters, columns, insert: None, plan });
@@ -114,12 +114,12 @@ impl Session {
         match &parsed.statement {
             Statement::Explain { statement, json, .. } => {
                 let parameters = match statement.as_ref() {
-                    Statement::Query(query) => self.plan(query, &given).await?.parameters,
+                    Statement::Query(query) => self.plan_reading(query, &given).await?.parameters,
                     _ => stated(&given),
                 };
                 Ok((parameters, Some(explained_columns(*json))))
             }
-            Statement::Declare { query, .. } => Ok((self.plan(query, &given).await?.parameters, None)),
+            Statement::Declare { query, .. } => Ok((self.plan_reading(query, &given).await?.parameters, None)),
             Statement::Insert(insert) => Ok((self.insert_parameters(insert, &given).await?, None)),
             Statement::Fetch { cursor, only_move: false, .. } => {
                 Ok((Vec::new(), self.cursor(cursor).map(|(columns, _)| columns)))
@@ -386,7 +386,7 @@ impl Session {
         };
         let types: Vec<Option<PgType>> = bound.types.iter().copied().map(Some).collect();
         let values = self.parameter_values(bound)?;
-        let planned = self.plan(&query, &types).await?;
+        let planned = self.plan_reading(&query, &types).await?;
         let (schema, stream) = self.engine.planner.explain(&planned, values, options).await?;
         Ok(Rows { columns: explained_columns(options.json), schema, stream, tag: "EXPLAIN", binary: false })
     }
@@ -399,7 +399,7 @@ impl Session {
                 (None, Some(table)) => self.table_query(table, columns.as_deref()).await?,
                 (None, None) => fail!(SyntaxError, "COPY needs a table or a query"),
             };
-            let rows = self.run_query(&query, Vec::new()).await?;
+            let rows = self.read(&query, Vec::new(), &[]).await?;
             return Ok(Outcome::CopyOut(rows, format, encoding));
         }
         let Some(table) = table else { fail!(SyntaxError, "COPY FROM needs a table") };

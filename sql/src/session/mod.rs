@@ -16,6 +16,7 @@ mod execute;
 mod fill;
 mod insert;
 mod lifetime;
+mod near;
 mod own_rows;
 mod plain;
 mod plan_cache;

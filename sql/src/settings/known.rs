@@ -84,6 +84,7 @@ settings! {
     "log_destination" = "stderr", Check::ReadOnly, false, "The log goes to standard error.";
     "max_identifier_length" = "63", Check::ReadOnly, false, "As PostgreSQL's.";
     "max_index_keys" = "32", Check::ReadOnly, false, "As PostgreSQL's.";
+    "max_staleness" = "0", Check::Millis, false, "How old writes may be that a query lacks, so that a near replica can answer it; 0 reads the leaders.";
     "push_aggregates" = "on", Check::Bool, false, "Whether vgroups reduce their rows before they send them; off to compare.";
     "push_conditions" = "on", Check::Bool, false, "Whether vgroups decide conditions on numbers by themselves; off to compare.";
     "push_joins" = "on", Check::Bool, false, "Whether vgroups leave out tables and times without a partner on the other side of a join; off to compare.";

@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use model::catalog::Database;
 use model::schema::Relation;
@@ -15,6 +16,27 @@ use super::table::{RelationTable, TableOrigin};
 use crate::catalogs::CatalogContext;
 use crate::settings::Pushdown;
 use syntax::pgvalue::{DateOrder, TimeZone, ValueSettings};
+
+/// Where a query reads that may lack the newest writes.
+#[derive(Clone)]
+pub struct Near {
+    /// `max_staleness`.
+    pub staleness: Duration,
+    /// What [`DataPlane::near`] gave for it.
+    pub plane: Arc<dyn DataPlane>,
+}
+
+impl PartialEq for Near {
+    fn eq(&self, other: &Self) -> bool {
+        self.staleness == other.staleness
+    }
+}
+
+impl std::fmt::Debug for Near {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "Near({:?})", self.staleness)
+    }
+}
 
 /// The session as planning sees it.
 #[derive(Clone, Debug)]
@@ -44,6 +66,8 @@ pub struct PlanContext {
     pub tdengine_functions: bool,
     /// What of a query vgroups may do.
     pub pushdown: Pushdown,
+    /// None: the leaders are read.
+    pub near: Option<Near>,
     /// What the transaction holds and its own reads must see.
     pub overlay: HashMap<Suid, Overlay>,
     /// What system tables and session functions see beyond this (settings, address, observer); its catalog is replaced
@@ -74,12 +98,18 @@ impl PlanContext {
             double_division: false,
             tdengine_functions: false,
             pushdown: Pushdown::default(),
+            near: None,
             overlay: HashMap::new(),
             catalogs: None,
             deadline: None,
             text: Arc::from(""),
             layouts: Arc::default(),
         }
+    }
+
+    /// Who is asked for names: `plane`, unless near replicas will do.
+    pub(crate) fn asked<'a>(&'a self, plane: &'a dyn DataPlane) -> &'a dyn DataPlane {
+        self.near.as_ref().map_or(plane, |near| near.plane.as_ref())
     }
 
     /// A relation as this statement reads it, or one child of it; `catalog` is where it was found.
@@ -92,7 +122,7 @@ impl PlanContext {
         child: Option<&str>,
     ) -> RelationTable {
         RelationTable::new(TableOrigin {
-            plane,
+            plane: self.near.as_ref().map_or(plane, |near| &near.plane),
             catalog,
             database,
             relation,
@@ -147,6 +177,7 @@ impl PlanContext {
             double_division,
             tdengine_functions,
             pushdown,
+            near,
             overlay,
             catalogs: _,
             deadline: _,
@@ -162,6 +193,7 @@ impl PlanContext {
             && *double_division == other.double_division
             && *tdengine_functions == other.tdengine_functions
             && *pushdown == other.pushdown
+            && *near == other.near
             && overlay.is_empty()
             && other.overlay.is_empty()
     }

@@ -10,5 +10,5 @@ pub mod names;
 pub mod system;
 pub mod table;
 
-pub use context::PlanContext;
+pub use context::{Near, PlanContext};
 pub use layout::Layouts;

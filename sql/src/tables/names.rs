@@ -120,7 +120,7 @@ pub(crate) async fn table_of(
         Known::Is(Resolved::Relation(database, relation)) => Ok(Some((database, Table::Relation(relation)))),
         Known::MayBeChild(owner, name) => {
             let Some(database) = context.catalog.database(&owner).cloned() else { return Ok(None) };
-            let found = plane.lookup(database.id, &[name]).await?.pop().flatten();
+            let found = context.asked(plane).lookup(database.id, &[name]).await?.pop().flatten();
             Ok(found.map(|table| (database, table)))
         }
         _ => Ok(None),
@@ -166,7 +166,7 @@ async fn attempt(
             }
         }
         for (owner, asked) in unknown {
-            children(plane, &owner, asked, &collected, &mut names, &mut missing).await?;
+            children(context.asked(plane), &owner, asked, &collected, &mut names, &mut missing).await?;
         }
     }
     names.extent = Extent::of(&context.database, &counts, &views)?;

@@ -491,6 +491,13 @@ pub enum CatalogChange {
     Preset(PresetChange),
     /// A step of a replica, or of a link to another cluster.
     Replication(Box<ReplicationChange>),
+    /// An mnode goes to a dnode in another zone.
+    MoveMnode {
+        /// Where it is.
+        from: DnodeId,
+        /// Where it is to be.
+        to: DnodeId,
+    },
 }
 
 /// One ALTER of a relation.

@@ -33,6 +33,10 @@ levels! {
     PAIRS "0.2.0",
     /// Writes wait for the archive of their log: `WAL_REMOTE`.
     REMOTE_LOG "0.2.0",
+    /// Replicas that do not lead are read (`max_staleness`).
+    NEAR_READS "0.2.0",
+    /// Witnesses and mnodes are spread over zones.
+    ZONED_VOTES "0.2.0",
 }
 
 /// The newest level that this version knows.

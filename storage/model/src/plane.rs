@@ -1,6 +1,8 @@
 //! The waist: all that the language knows of the cluster, and all that the cluster offers the language.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use serde::{Deserialize, Serialize};
@@ -64,6 +66,17 @@ pub trait DataPlane: Send + Sync {
     ///
     /// `CannotConnectNow` while the vgroup has no leader.
     async fn scan(&self, vgroup: VgroupId, request: ScanRequest) -> Result<RowStream>;
+
+    /// The same plane, but that [`DataPlane::scan`] and [`DataPlane::lookup`] may lack what was acknowledged up to `staleness` before
+    /// the call, and so are answered by near replicas. None if there are no such.
+    fn near(&self, _staleness: Duration) -> Option<Arc<dyn DataPlane>> {
+        None
+    }
+
+    /// Of such a plane: where the near replica is that has answered its last scan of a vgroup.
+    fn answered_near(&self) -> BTreeMap<VgroupId, DnodeId> {
+        BTreeMap::new()
+    }
 
     /// By how many milliseconds the clock of this machine is ahead of the time that can be believed, from which KEEP counts: 0 while
     /// it is right.

@@ -22,9 +22,9 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, ConnectError, Status};
 
 use super::frames::{self, Frame, Frames};
-use super::{CALL, MESSAGE_BYTES_MAX, Raw, SCAN, WireNetwork, unreachable};
+use super::{CALL, MESSAGE_BYTES_MAX, Raw, SCAN, SCAN_NEAR, WireNetwork, unreachable};
 use crate::peers::lanes::{Carrier, Lane, while_it_answers};
-use crate::peers::{Request, Response, Unreachable};
+use crate::peers::{Reached, Request, Response, Unreachable};
 use crate::raft::types::{decode, encode};
 use crate::tls::PeerTls;
 
@@ -118,12 +118,16 @@ impl WireNetwork {
         &self,
         endpoint: &str,
         vgroup: VgroupId,
+        reached: Option<Reached>,
         request: ScanRequest,
     ) -> std::result::Result<Result<RowStream>, Unreachable> {
         let body = frames::pack(vgroup, request).map_err(|error| unreachable(endpoint, error, false))?;
-        let message = encode(&self.envelope(body));
+        let (path, message) = match reached {
+            None => (SCAN, encode(&self.envelope(body))),
+            Some(reached) => (SCAN_NEAR, encode(&self.envelope((reached, body)))),
+        };
         let mut grpc = self.client(endpoint, Lane::Scans).await?;
-        let path = PathAndQuery::from_static(SCAN);
+        let path = PathAndQuery::from_static(path);
         let begun = async {
             let answer = grpc.server_streaming(tonic::Request::new(message), path, Raw).await;
             let stream = answer.map_err(|status| lost(endpoint, &status))?.into_inner();

@@ -24,7 +24,7 @@ use tonic::codec::{BufferSettings, Codec, DecodeBuf, Decoder, EncodeBuf, Encoder
 use tonic::transport::Channel;
 
 use super::lanes::{Lane, Lanes};
-use super::{Caller, Heartbeat, Network, Request, Response, Service, Unreachable};
+use super::{Caller, Heartbeat, Network, Reached, Request, Response, Service, Unreachable};
 use crate::identity::Identity;
 use crate::tls::PeerTls;
 
@@ -41,6 +41,8 @@ const MESSAGE_BYTES_MAX: usize = 1 << 30;
 const CALL: &str = "/marigraph.Peer/Call";
 /// Where a scan goes.
 const SCAN: &str = "/marigraph.Peer/Scan";
+/// Where a scan goes that says what the replica must have reached.
+const SCAN_NEAR: &str = "/marigraph.Peer/ScanNear";
 
 /// A request or a scan, and who asks. The newest level that the caller knows stands behind it; the first release says nothing
 /// there, and reads nothing.
@@ -152,16 +154,17 @@ impl Network for WireNetwork {
         &self,
         endpoint: &str,
         vgroup: VgroupId,
+        reached: Option<Reached>,
         request: ScanRequest,
     ) -> Result<model::Result<RowStream>, Unreachable> {
         if endpoint == self.own {
             let caller = *self.caller.read();
             return match self.service() {
-                Some(service) => Ok(service.scan(&caller, vgroup, request).await),
+                Some(service) => Ok(service.scan(&caller, vgroup, reached, request).await),
                 None => Err(unreachable(endpoint, "this dnode is not up", false)),
             };
         }
-        self.ask_rows(endpoint, vgroup, request).await
+        self.ask_rows(endpoint, vgroup, reached, request).await
     }
 
     fn serve(&self, _endpoint: &str, service: Weak<dyn Service>) {

@@ -25,7 +25,7 @@ use tonic::transport::Server;
 use tonic::transport::server::TcpIncoming;
 use tonic::{Request, Response, Status};
 
-use super::{CALL, Envelope, MESSAGE_BYTES_MAX, PROTOCOL, Raw, SCAN, WireNetwork, frames};
+use super::{CALL, Envelope, MESSAGE_BYTES_MAX, PROTOCOL, Raw, SCAN, SCAN_NEAR, WireNetwork, frames};
 use crate::peers::{Caller, Service};
 use crate::raft::types::{decode, decode_first, encode};
 use crate::tls::PeerTls;
@@ -138,7 +138,10 @@ impl HttpService<http::Request<Body>> for Routes {
                 .max_encoding_message_size(MESSAGE_BYTES_MAX);
             Ok(match request.uri().path() {
                 CALL => grpc.unary(Calls(network), request).await,
-                SCAN => grpc.server_streaming(Scans(network), request).await,
+                path @ (SCAN | SCAN_NEAR) => {
+                    let scans = Scans { network, near: path == SCAN_NEAR };
+                    grpc.server_streaming(scans, request).await
+                }
                 other => Status::unimplemented(format!("no method {other}")).into_http(),
             })
         })
@@ -186,7 +189,11 @@ impl UnaryService<Bytes> for Calls {
 }
 
 /// One request, many frames.
-struct Scans(Arc<WireNetwork>);
+struct Scans {
+    network: Arc<WireNetwork>,
+    /// The request begins with what the replica must have reached.
+    near: bool,
+}
 
 impl ServerStreamingService<Bytes> for Scans {
     type Response = Bytes;
@@ -194,12 +201,15 @@ impl ServerStreamingService<Bytes> for Scans {
     type Future = Pin<Box<dyn Future<Output = Result<Response<Self::ResponseStream>, Status>> + Send>>;
 
     fn call(&mut self, request: Request<Bytes>) -> Self::Future {
-        let network = Arc::clone(&self.0);
+        let (network, near) = (Arc::clone(&self.network), self.near);
         Box::pin(async move {
-            let (caller, body) = open::<frames::Packed>(request.get_ref())?;
+            let (caller, reached, body) = match near {
+                true => open(request.get_ref()).map(|(caller, (reached, body))| (caller, Some(reached), body))?,
+                false => open(request.get_ref()).map(|(caller, body)| (caller, None, body))?,
+            };
             let (vgroup, request) =
                 frames::unpack(body).map_err(|error| Status::invalid_argument(error.to_string()))?;
-            let rows = service(&network)?.scan(&caller, vgroup, request).await;
+            let rows = service(&network)?.scan(&caller, vgroup, reached, request).await;
             Ok(Response::new(frames::send(rows).map(Ok).boxed()))
         })
     }

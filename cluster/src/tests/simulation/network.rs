@@ -20,7 +20,7 @@ use super::rules::Rule;
 use super::system;
 use super::trace::Trace;
 use crate::peers::lanes::{Carrier, Lane, Lanes};
-use crate::peers::{Caller, Network, RaftCall, Request, Response, Service, Unreachable};
+use crate::peers::{Caller, Network, RaftCall, Reached, Request, Response, Service, Unreachable};
 use crate::raft::types::{decode, encode};
 
 /// Most milliseconds that a parcel takes over a link that is not slow.
@@ -238,13 +238,15 @@ impl Network for View {
         &self,
         endpoint: &str,
         vgroup: VgroupId,
+        reached: Option<Reached>,
         request: ScanRequest,
     ) -> Result<model::Result<RowStream>, Unreachable> {
         let caller = *self.caller.read();
         // Nobody reads over narrow links.
         let scanned = self.ask(endpoint, (Lane::Scans, 0), move |service| {
             async move {
-                let rows = async { service.scan(&caller, vgroup, request).await?.try_collect::<Vec<_>>().await };
+                let rows =
+                    async { service.scan(&caller, vgroup, reached, request).await?.try_collect::<Vec<_>>().await };
                 (rows.await, 0)
             }
             .boxed()

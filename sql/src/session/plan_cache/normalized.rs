@@ -200,7 +200,7 @@ impl Session {
     /// The plan for a text that has come before. None if it is to be planned by itself, after which it may be learned.
     pub(in crate::session) fn matching(&mut self) -> Option<Match> {
         let repeated = self.recalled.take()?;
-        let context = self.plan_context();
+        let context = self.reading_context();
         let normalized = &repeated.normalized;
         for known in repeated.plans.iter().filter(|known| known.template.is_for(&context)) {
             if let Some(values) = known.values(&normalized.literals, &context) {

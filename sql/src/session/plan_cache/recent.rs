@@ -102,7 +102,7 @@ impl Session {
         if let Some(found) = key.as_ref().and_then(|key| self.recent.find(key)) {
             self.refuse_in_failed(&found.parsed.statement)?;
             self.begin_statement(&found.parsed);
-            let context = self.plan_context();
+            let context = self.reading_context();
             if found.plan.serves(&self.engine.plane, context, &found).await? {
                 found.plan.spent(began.elapsed());
                 return Ok(Some((found, true)));

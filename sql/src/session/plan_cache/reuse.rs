@@ -133,7 +133,7 @@ impl Session {
         if !self.settings.now().plans_directly() || self.repeating.is_some() || self.transaction.is_dirty() {
             return Ok(None);
         }
-        match self.engine.planner.direct(query, &self.plan_context()).await {
+        match self.engine.planner.direct(query, &self.reading_context()).await {
             // Of a vgroup that was split since: a plan of the whole begins anew.
             Err(error) if error.state() == SqlState::SerializationFailure => Ok(None),
             direct => direct,
@@ -156,7 +156,7 @@ impl Session {
             return Ok(Rows { columns, schema, stream, tag: "SELECT", binary: false });
         }
         let Some(planned) = prepared.plan.planned() else {
-            return self.run_query_as(query, values, &prepared.parameters).await;
+            return self.read(query, values, &prepared.parameters).await;
         };
         let rows = self.run_planned(&planned, values).await;
         let planning = self.planning() + prepared.plan.take_spent();
@@ -178,7 +178,7 @@ impl Session {
     ) -> Result<Rows> {
         let cell = &prepared.plan;
         if self.settings.now().keeps_plans() {
-            let context = self.plan_context();
+            let context = self.reading_context();
             if let Some(template) = cell.template()
                 && let Some(rows) = self.run_template(&template, &values).await
             {
@@ -201,7 +201,7 @@ impl Session {
             }
         }
         let types: Vec<_> = prepared.parameters.iter().copied().map(Some).collect();
-        let planned = self.plan(query, &types).await?;
+        let planned = self.plan_reading(query, &types).await?;
         let rows = self.run_planned(&planned, values).await;
         let planning = self.planning() + cell.take_spent();
         self.engine.plans.miss(planning);
@@ -224,7 +224,7 @@ impl Session {
             fail!(InternalError, "a query has become something else");
         };
         self.text = Arc::from(parsed.text.as_str());
-        let rows = self.run_query(query, Vec::new()).await;
+        let rows = self.read(query, Vec::new(), &[]).await;
         let planning = self.planning();
         self.engine.plans.miss(planning);
         rows.map_err(|error| shift(error, parsed.offset))
@@ -238,13 +238,13 @@ impl Session {
     /// The rows of a template, None if the statement is to be planned by itself: also where it fails, because then it
     /// says what is wrong in its own words.
     async fn run_template(&self, template: &Template, values: &[ScalarValue]) -> Option<Rows> {
-        let context = self.plan_context();
+        let context = self.reading_context();
         let run = self.engine.planner.run_template(template, values, &context).await;
         let (schema, stream) = run.ok().flatten()?;
         Some(Rows { columns: template.columns(), schema, stream, tag: "SELECT", binary: false })
     }
 
-    async fn run_planned(&self, planned: &Planned, values: Vec<ScalarValue>) -> Result<Rows> {
+    pub(in crate::session) async fn run_planned(&self, planned: &Planned, values: Vec<ScalarValue>) -> Result<Rows> {
         let (schema, stream) = self.engine.planner.execute(planned, values).await?;
         Ok(Rows { columns: Arc::clone(&planned.columns), schema, stream, tag: "SELECT", binary: false })
     }
