@@ -361,3 +361,39 @@ fn a_row_travels_once_and_what_no_client_has_asked_for_stays() {
         assert_eq!(side.bench.vnode().pairing(), None);
     }
 }
+
+/// Writes one row of `t0`.
+fn put(two: &mut Two, at: usize, key: i64, cells: [Cell; 3]) {
+    two.now_ms += 10;
+    two.apply(at, 7, chunk(SUID, vec![Target::Create(creation("t0", 0).into())], Vec::new(), vec![key], &[cells]));
+}
+
+#[test]
+fn layers_count_as_one_row_and_late_rows_reach_the_last_cache() {
+    let mut two = Two::new(1);
+    two.begin(0);
+    two.begin(1);
+    two.settle();
+    put(&mut two, 0, 1, [Cell::Int(10), Cell::Absent, Cell::Absent]);
+    put(&mut two, 1, 1, [Cell::Int(15), Cell::Absent, Cell::Absent]);
+    put(&mut two, 1, 2, [Cell::Int(16), Cell::Absent, Cell::Absent]);
+    put(&mut two, 0, 1, [Cell::Absent, Cell::Absent, Cell::Float(20.0)]);
+    two.sides[0].bench.vnode().compact().expect("compact");
+    assert!(two.sides[0].bench.vnode().inner.read().runs.values().flatten().all(|run| run.header.layered));
+    assert_eq!(check_replica(&two.sides[0].bench), [["t0", "1", "10", "-", "20", "0"]]);
+    assert_eq!(two.settle(), [["t0", "1", "15", "-", "20", "0"], ["t0", "2", "16", "-", "-", "0"]]);
+}
+
+#[test]
+fn of_rows_that_both_had_before_the_later_one_stays_whole() {
+    let mut two = Two::new(1);
+    for (at, key) in [(0, 1), (1, 1), (1, 2), (0, 2)] {
+        let cells = [[Cell::Int(1), Cell::Absent, Cell::Absent], [Cell::Absent, Cell::Absent, Cell::Float(2.0)]];
+        put(&mut two, at, key, cells[at].clone());
+    }
+    // So that both lie below the floors.
+    (0..2).for_each(|at| put(&mut two, at, 3, [Cell::Null, Cell::Null, Cell::Null]));
+    two.begin(0);
+    two.begin(1);
+    assert_eq!(two.settle()[..2], [["t0", "1", "-", "-", "2", "0"], ["t0", "2", "1", "-", "-", "0"]]);
+}
