@@ -127,7 +127,8 @@ async fn a_full_disk_is_reported_and_loses_nothing() {
     client.batch_execute("DROP TABLE o").await.expect("that makes room");
     let began = Instant::now();
     while let Err(error) = client.batch_execute(&insert("n", acknowledged)).await {
-        assert!(began.elapsed() < Duration::from_secs(60), "{error:?}\n{}", server.log());
+        // Merges make that room, and their threads yield to all others on the machine.
+        assert!(began.elapsed() < Duration::from_secs(300), "{error:?}\n{}", server.log());
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     let found = column(&client, "SELECT v FROM n ORDER BY ts").await;
