@@ -61,11 +61,13 @@ impl Node {
         };
         // What stands behind the last change in the source's log is of no concern here.
         let level = head.filter(|head| mark.is_some_and(|mark| mark.version >= head.written));
+        // A vgroup that was split has begun its log anew.
+        let reached = mark.map(|mark| if head.is_some_and(|head| head.index <= mark.index) { 0 } else { mark.index });
         Ok(Progress {
             database: own.database,
             vgroup: own.id,
             source_vgroup: head.map(|head| head.vgroup),
-            current: level.map(|head| head.index).or(mark.map(|mark| mark.index)),
+            current: level.map(|head| head.index).or(reached),
             latest: head.map(|head| head.index),
             lag_ms: level.map(|_| 0).or(lag_ms),
             rows,
