@@ -8,24 +8,28 @@ use crate::block::ROWS_MAX;
 use crate::vnode::read::merge::{Picks, Version};
 
 /// Stretches of versions, from least to greatest, of which a merge does not see all.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Gaps(Vec<(u64, u64)>);
+#[derive(Clone, Debug)]
+pub(crate) struct Gaps {
+    horizon: u64,
+    others: Vec<(u64, u64)>,
+}
 
 impl Gaps {
     /// All that lies above a horizon.
     pub(crate) fn above(horizon: u64) -> Self {
-        Self(vec![(horizon, u64::MAX)])
+        Self { horizon, others: Vec::new() }
     }
 
     /// These, and more.
     pub(crate) fn and(mut self, more: impl IntoIterator<Item = (u64, u64)>) -> Self {
-        self.0.extend(more);
+        self.others.extend(more);
         self
     }
 
     /// Whether a version that is not seen may lie between two.
     pub(crate) fn between(&self, older: u64, newer: u64) -> bool {
-        older < newer && self.0.iter().any(|(least, greatest)| *least < newer && older < *greatest)
+        let reaches_in = |(least, greatest): &(u64, u64)| *least < newer && older < *greatest;
+        older < newer && (self.horizon < newer || self.others.iter().any(reaches_in))
     }
 }
 
@@ -55,9 +59,13 @@ impl Picks {
             return self.row(versions);
         }
         versions.sort_unstable_by_key(|version| std::cmp::Reverse(version.age()));
-        // What newer versions cover does not show again: a delete that hides these hides it too.
-        let (mut open, mut first) = (vec![true; versions[0].segment.columns.len()], true);
-        versions.retain(|version| version.fills(&mut open) | std::mem::take(&mut first));
+        // What newer versions cover does not show again: a delete that hides these hides it too. But the last one below the
+        // horizon stays: in a first copy it stands for the whole row, also for the cells that it lacks.
+        let (mut open, mut first, mut settled) = (vec![true; versions[0].segment.columns.len()], true, true);
+        versions.retain(|version| {
+            let is_base = version.number() <= gaps.horizon && std::mem::take(&mut settled);
+            version.fills(&mut open) | std::mem::take(&mut first) | is_base
+        });
         let edges = (1..versions.len()).filter(|at| gaps.between(versions[*at].number(), versions[at - 1].number()));
         // They must fit into one block.
         let edges: Vec<usize> = [0].into_iter().chain(edges).take(ROWS_MAX).chain([versions.len()]).collect();

@@ -377,7 +377,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn headers_of_both_formats_are_read_and_newer_ones_refused() {
+    fn headers_of_all_formats_are_read_and_newer_ones_refused() {
         let header = RunHeader {
             rows: 3,
             relations: vec![(Suid(7), 3, 99)],
@@ -386,12 +386,15 @@ mod tests {
         };
         let bytes = header.encode();
         assert_eq!(RunHeader::decode(&bytes, "x").expect("format 2"), header);
+        let layered = RunHeader { layered: true, ..header.clone() };
+        assert_eq!((bytes[0], layered.encode()[0]), (2, 3), "each in the lowest format that holds it");
+        assert_eq!(RunHeader::decode(&layered.encode(), "x").expect("format 3"), layered);
         let mut old = bytes[..bytes.len() - 1].to_vec();
         old[0] = 1;
         assert_eq!(RunHeader::decode(&old, "x").expect("format 1"), RunHeader { last: false, ..header });
         let mut newer = bytes.clone();
-        newer[0] = 3;
-        assert!(matches!(RunHeader::decode(&newer, "x"), Err(Halt::Newer { found: 3, known: 2, .. })));
+        newer[0] = 4;
+        assert!(matches!(RunHeader::decode(&newer, "x"), Err(Halt::Newer { found: 4, known: 3, .. })));
         for damaged in [&bytes[..bytes.len() - 1], &[&bytes[..], &[0]].concat()] {
             assert!(matches!(RunHeader::decode(damaged, "x"), Err(Halt::Corrupt { .. })));
         }

@@ -282,6 +282,8 @@ fn check_replica(bench: &Bench) -> Vec<Vec<String>> {
         replica.apply_entry(Entry { operations, ..*entry });
     }
     let mut all = replica.scan(ScanRequest::Rows(request(&relation(SUID, RelationKind::Super), Order::SeriesTime)));
+    // Before and after: a scan without CACHEMODEL empties the cache.
+    random::check_kept(bench, TimeRange::ALL);
     random::check_scans(bench, &all, (TimeRange { min: 97, max: 120 }, 7));
     random::check_kept(bench, TimeRange::ALL);
     all.sort();
@@ -374,14 +376,14 @@ fn layers_count_as_one_row_and_late_rows_reach_the_last_cache() {
     two.begin(0);
     two.begin(1);
     two.settle();
-    put(&mut two, 0, 1, [Cell::Int(10), Cell::Absent, Cell::Absent]);
-    put(&mut two, 1, 1, [Cell::Int(15), Cell::Absent, Cell::Absent]);
-    put(&mut two, 1, 2, [Cell::Int(16), Cell::Absent, Cell::Absent]);
-    put(&mut two, 0, 1, [Cell::Absent, Cell::Absent, Cell::Float(20.0)]);
+    put(&mut two, 0, 101, [Cell::Int(10), Cell::Absent, Cell::Absent]);
+    put(&mut two, 1, 101, [Cell::Int(15), Cell::Absent, Cell::Absent]);
+    put(&mut two, 1, 102, [Cell::Int(16), Cell::Absent, Cell::Absent]);
+    put(&mut two, 0, 101, [Cell::Absent, Cell::Absent, Cell::Float(20.0)]);
     two.sides[0].bench.vnode().compact().expect("compact");
     assert!(two.sides[0].bench.vnode().inner.read().runs.values().flatten().all(|run| run.header.layered));
-    assert_eq!(check_replica(&two.sides[0].bench), [["t0", "1", "10", "-", "20", "0"]]);
-    assert_eq!(two.settle(), [["t0", "1", "15", "-", "20", "0"], ["t0", "2", "16", "-", "-", "0"]]);
+    assert_eq!(check_replica(&two.sides[0].bench), [["t0", "101", "10", "-", "20", "0"]]);
+    assert_eq!(two.settle(), [["t0", "101", "15", "-", "20", "0"], ["t0", "102", "16", "-", "-", "0"]]);
 }
 
 #[test]
