@@ -208,14 +208,44 @@ async fn of_what_both_did_apart_the_last_counts() {
     assert_eq!(column(&both[0], taken).await, before);
 }
 
-/// TDengine's two active clusters must be alike, and do without subscriptions, bound parameters, USE, and all clients but one.
-#[tokio::test]
-async fn two_active_clusters_need_not_be_alike_and_do_without_nothing() {
-    let mut two = Two::start(&Options::default()).await;
-    let both = two.active("CREATE STABLE m (ts TIMESTAMP, v INT) TAGS (x INT); CREATE TABLE t USING m TAGS (1)").await;
-    let count = "SELECT count(*) FROM m";
+// The next five are what TDengine's two active clusters do without.
 
-    // Other options, users and vgroups, which are split on the way.
+const COUNT: &str = "SELECT count(*) FROM m";
+
+async fn with_one_table() -> (Two, [Client; 2]) {
+    let two = Two::start(&Options::default()).await;
+    let both = two.active("CREATE STABLE m (ts TIMESTAMP, v INT) TAGS (x INT); CREATE TABLE t USING m TAGS (1)").await;
+    (two, both)
+}
+
+#[tokio::test]
+async fn the_log_has_other_readers_and_these_get_the_rows_of_both() {
+    let (two, both) = with_one_table().await;
+    let url = format!("file://{}/backups/log", two.folder.path().display());
+    run(&both[1], &format!("ALTER DATABASE d WAL_ARCHIVE '{url}' ARCHIVE_INTERVAL 1")).await;
+    in_turns(&both, &["INSERT INTO t VALUES (1, 7)", "INSERT INTO t VALUES (2, 8)"]).await;
+    level(&both).await;
+    run(&both[1], &format!("ALTER DATABASE d WAL_ARCHIVE ''; RESTORE DATABASE d FROM '{url}' AS e")).await;
+    assert_eq!(column(&both[1], "SELECT v FROM e.m ORDER BY ts; DROP DATABASE e").await, ["7", "8"]);
+}
+
+#[tokio::test]
+async fn parameters_are_bound() {
+    let (_two, both) = with_one_table().await;
+    both[0].execute("INSERT INTO t VALUES (1, $1)", &[&7_i32]).await.expect("bound");
+    assert_eq!(agreed(&both, "SELECT v FROM t").await, ["7"]);
+}
+
+#[tokio::test]
+async fn a_session_says_use() {
+    let (two, both) = with_one_table().await;
+    run(&two.servers[0].connect("postgres").await, "USE d; INSERT INTO t VALUES (1, 8)").await;
+    assert_eq!(agreed(&both, "SELECT v FROM t").await, ["8"]);
+}
+
+#[tokio::test]
+async fn options_users_and_vgroups_differ_and_these_are_split_on_the_way() {
+    let (_two, both) = with_one_table().await;
     run(&both[1], "ALTER DATABASE d CACHEMODEL 'both' WAL_LEVEL 2; CREATE USER local PASS 'Secret-123'").await;
     for (at, client) in both.iter().enumerate() {
         let rows = format!(
@@ -226,25 +256,17 @@ async fn two_active_clusters_need_not_be_alike_and_do_without_nothing() {
         until(client, "SELECT count(*) FROM information_schema.ins_transactions", 0).await;
     }
     run(&both[0], "DELETE FROM m WHERE ts < 101").await;
-    assert_eq!(agreed(&both, count).await, ["900"]);
+    assert_eq!(agreed(&both, COUNT).await, ["900"]);
+}
 
-    // Another reader of the log, which has the other cluster's rows too.
-    let url = format!("file://{}/backups/log", two.folder.path().display());
-    run(&both[1], &format!("ALTER DATABASE d WAL_ARCHIVE '{url}' ARCHIVE_INTERVAL 1")).await;
-
-    // Bound parameters, and USE.
-    both[0].execute("INSERT INTO t VALUES (5000, $1)", &[&7_i32]).await.expect("bound");
-    run(&two.servers[0].connect("postgres").await, "USE d; INSERT INTO t VALUES (5001, 8)").await;
-    assert_eq!(agreed(&both, "SELECT v FROM t ORDER BY ts").await, ["7", "8"]);
-    run(&both[1], &format!("ALTER DATABASE d WAL_ARCHIVE ''; RESTORE DATABASE d FROM '{url}' AS e")).await;
-    assert_eq!(column(&both[1], "SELECT count(*) FROM e.m; DROP DATABASE e").await, ["902"]);
-
-    // Any client fails over by its list of hosts.
+#[tokio::test]
+async fn any_client_fails_over_by_its_list_of_hosts() {
+    let (mut two, both) = with_one_table().await;
     two.servers[0].kill();
     let hosts = format!("postgresql://root@{},{}/d", two.host(0), two.host(1));
     let psql =
-        Command::new("psql").args(["-XAtq", &hosts, "-c", "INSERT INTO t VALUES (5002, 9)", "-c", count]).output();
-    assert_eq!(String::from_utf8_lossy(&psql.expect("psql runs").stdout), "903\n");
+        Command::new("psql").args(["-XAtq", &hosts, "-c", "INSERT INTO t VALUES (5002, 9)", "-c", COUNT]).output();
+    assert_eq!(String::from_utf8_lossy(&psql.expect("psql runs").stdout), "1\n");
     until(&both[1], STATUS, "interrupted").await;
     until(&both[1], "SELECT count(*) FROM information_schema.ins_alerts WHERE name = 'replica'", 1).await;
 
@@ -253,7 +275,7 @@ async fn two_active_clusters_need_not_be_alike_and_do_without_nothing() {
     two.says(1, &format!("update a -f {}", two.host(0)));
     let [_, second] = both;
     let both = [two.servers[0].connect("d").await, second];
-    assert_eq!(agreed(&both, count).await, ["903"]);
+    assert_eq!(agreed(&both, COUNT).await, ["1"]);
     until(&both[1], STATUS, "running").await;
 }
 
