@@ -121,25 +121,35 @@ impl Activity {
 }
 
 /// A statement up to its first password, which nobody is to see, not even a superuser: what follows PASS or PASSWORD and is
-/// neither a name nor an operator.
+/// neither a name nor an operator. The source of a replica may hold one, too.
 fn before_password(query: &str) -> &str {
     let bytes = query.as_bytes();
+    let password = ends_of(bytes, 0, ["pass", "password"]).find(|end| begins_with_string(&bytes[*end..]));
+    let verb = ends_of(bytes, 0, ["create"]).chain(ends_of(bytes, 0, ["alter"])).min();
+    let source = verb.and_then(|verb| ends_of(bytes, verb, ["replica"]).next()).and_then(|replica| {
+        let ends = ends_of(bytes, replica, ["from"]).chain(ends_of(bytes, replica, ["source"]));
+        let value = |end: usize| bytes[end..].trim_ascii_start();
+        ends.filter(|end| begins_with_string(value(*end).strip_prefix(b"=").unwrap_or_else(|| value(*end)))).min()
+    });
+    password.into_iter().chain(source).min().map_or(query, |end| &query[..end])
+}
+
+/// Where these words end, from a place on. They are in lower case and begin with the same letter.
+fn ends_of<const N: usize>(bytes: &[u8], from: usize, words: [&'static str; N]) -> impl Iterator<Item = usize> {
     let is_name = |byte: &u8| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'$') || !byte.is_ascii();
-    for at in memchr::memchr2_iter(b'p', b'P', bytes) {
-        let word = &bytes[at..];
-        let length = word.iter().position(|byte| !is_name(byte)).unwrap_or(word.len());
-        let is_keyword = [&b"pass"[..], b"password"].iter().any(|known| word[..length].eq_ignore_ascii_case(known));
-        if !is_keyword || at.checked_sub(1).is_some_and(|before| is_name(&bytes[before])) {
-            continue;
-        }
-        let value = word[length..].trim_ascii_start();
-        // E'…', U&'…', $$…$$ and "…" are strings, too, and a comment may stand before any.
-        let prefix = value.iter().take_while(|byte| byte.is_ascii_alphabetic() || **byte == b'&').count();
-        if matches!(value.first(), Some(b'"' | b'$' | b'-' | b'/')) || value.get(prefix) == Some(&b'\'') {
-            return &query[..at + length];
-        }
-    }
-    query
+    let letter = words[0].as_bytes()[0];
+    let starts = memchr::memchr2_iter(letter, letter.to_ascii_uppercase(), &bytes[from..]).map(move |at| from + at);
+    starts.filter(move |at| !bytes[..*at].last().is_some_and(is_name)).filter_map(move |at| {
+        let end = at + bytes[at..].iter().take_while(|byte| is_name(byte)).count();
+        words.iter().any(|word| bytes[at..end].eq_ignore_ascii_case(word.as_bytes())).then_some(end)
+    })
+}
+
+/// `E'…'`, `U&'…'`, `$$…$$` and `"…"` are strings, too, and a comment may stand before any.
+fn begins_with_string(text: &[u8]) -> bool {
+    let value = text.trim_ascii_start();
+    let prefix = value.iter().take_while(|byte| byte.is_ascii_alphabetic() || **byte == b'&').count();
+    matches!(value.first(), Some(b'"' | b'$' | b'-' | b'/')) || value.get(prefix) == Some(&b'\'')
 }
 
 fn now_ms() -> i64 {
@@ -266,12 +276,20 @@ mod tests {
             ("ALTER USER u PASSWORD $x$secret$x$", "ALTER USER u PASSWORD"),
             ("ALTER USER u PASSWORD /* ' */ 'secret'", "ALTER USER u PASSWORD"),
             ("ALTER USER password PASSWORD 'secret'", "ALTER USER password PASSWORD"),
+            ("CREATE REPLICA r FROM 'postgresql://u:secret@a' DATABASE d", "CREATE REPLICA r FROM"),
+            ("create replica from'host=a password=secret'", "create replica from"),
+            (
+                "ALTER REPLICA r SET (MODE = 'sync', SOURCE = 'u:secret@a')",
+                "ALTER REPLICA r SET (MODE = 'sync', SOURCE",
+            ),
         ] {
             assert_eq!(before_password(query), shown);
         }
         for plain in [
             "SELECT password, pass FROM t WHERE password = 'x'",
             "SELECT passing'x'",
+            "SELECT replica FROM \"ins_replicas\" WHERE source = 'a'",
+            "CREATE DATABASE d REPLICA 3 PRECISION 'us'",
             "ALTER USER u PASSWORD NULL",
             "p",
         ] {
