@@ -20,6 +20,7 @@ mod connections;
 mod contact;
 mod controller;
 mod expiry;
+mod first_database;
 mod gauges;
 mod join;
 mod leftovers;

@@ -10,12 +10,12 @@ use std::time::Duration;
 
 use model::catalog::{Catalog, CatalogChange, Dnode, Vgroup};
 use model::moves::Purpose;
-use model::options::DatabaseOptions;
 use model::plane::VnodeStatus;
-use model::{DatabaseId, DnodeId, Result, VgroupId, level};
+use model::{DnodeId, Result, VgroupId, level};
 use tokio::time::Instant;
 
 use super::Node;
+use super::first_database::FirstDatabase;
 use crate::catalog::{FIRST_DATABASE, has_joined, mnode_replica, mnodes, moves, placement};
 use crate::identity::GIVEN_UP;
 use crate::raft::group::{Change, Members};
@@ -56,6 +56,7 @@ struct Watch {
     invited: Option<Instant>,
     /// When it was looked at last what dnodes hold.
     weighed: Option<Instant>,
+    first: FirstDatabase,
 }
 
 /// Runs until the shutdown.
@@ -125,23 +126,6 @@ fn chosen(catalog: &Catalog, ready: &BTreeSet<u64>, wanted: usize) -> Vec<DnodeI
     all.split_off(have)
 }
 
-/// The database that every cluster is founded with gets three replicas when the newcomers make it three dnodes, or when it is
-/// `upgraded` from a version that did not do so: a single one would keep a dead dnode from being dropped. Whoever changes that later
-/// is not contradicted.
-fn first_database_grown(catalog: &Catalog, upgraded: bool) -> Option<CatalogChange> {
-    const REPLICAS: usize = 3;
-    let carries = |dnode: &&Dnode| {
-        has_joined(catalog, dnode.id) && !dnode.is_arbitrator() && catalog.work.draining(dnode.id).is_none()
-    };
-    let all = catalog.dnodes.values().filter(carries);
-    let (new, old): (Vec<&Dnode>, Vec<&Dnode>) = all.partition(|dnode| catalog.work.newcomers.contains(&dnode.id));
-    let first =
-        catalog.database_by_id(DatabaseId(1)).filter(|of| of.name == FIRST_DATABASE && of.options.replica == 1)?;
-    let grows = (old.len() < REPLICAS || upgraded) && old.len() + new.len() >= REPLICAS;
-    let options = DatabaseOptions { replica: REPLICAS as u8, ..first.options.clone() };
-    grows.then_some(CatalogChange::AlterDatabase { database: first.id, options })
-}
-
 /// The dnodes that are being dropped.
 fn draining(catalog: &Catalog) -> Vec<DnodeId> {
     let drops = |purpose: &Purpose| match purpose {
@@ -179,9 +163,9 @@ impl Node {
         let ready = self.mnode.caught_up(LAG_ENTRIES_MAX);
         // Somebody else may lead by now: it looks for itself.
         let risen = self.risen(&catalog).await;
-        let upgraded = risen.is_some() && catalog.level == level::FIRST;
+        watch.first.look(&catalog, risen.is_some() && catalog.level == level::FIRST);
         let mut changes: Vec<CatalogChange> = risen.into_iter().collect();
-        changes.extend(self.due(&catalog, &members, &ready, upgraded));
+        changes.extend(self.due(&catalog, &members, &ready, &watch.first));
         if watch.weighed.is_none_or(|at| at.elapsed() > Duration::from_millis(self.settings.background_ms) * WEIGH) {
             watch.weighed = Some(Instant::now());
             changes.extend(self.lighter(&catalog).await);
@@ -191,6 +175,7 @@ impl Node {
             match self.define(change).await {
                 Err(_) => return Ok(()),
                 Ok((Err(error), _)) if may_fail => {
+                    watch.first.refused();
                     tracing::warn!(%error, database = FIRST_DATABASE, "a database gets no more replicas by itself");
                 }
                 // A balance passes over what moves, and would forget a dnode that has said its zone this moment.
@@ -225,8 +210,14 @@ impl Node {
         Ok(())
     }
 
-    /// What is to be said in the catalog now. The cluster was `upgraded` from the first release this moment, or not.
-    fn due(&self, catalog: &Catalog, members: &Members, ready: &BTreeSet<u64>, upgraded: bool) -> Vec<CatalogChange> {
+    /// What is to be said in the catalog now.
+    fn due(
+        &self,
+        catalog: &Catalog,
+        members: &Members,
+        ready: &BTreeSet<u64>,
+        first: &FirstDatabase,
+    ) -> Vec<CatalogChange> {
         let mut changes = Vec::new();
         let grown = chosen(catalog, ready, self.settings.num_of_mnodes as usize);
         for dnode in draining(catalog) {
@@ -251,12 +242,9 @@ impl Node {
             changes.extend(better.map(|(from, to)| CatalogChange::MoveMnode { from, to }));
         }
         let new = &catalog.work.newcomers;
-        let settled = !new.is_empty() && replicas(new).is_subset(ready) && catalog.work.moves.is_empty();
-        if self.settings.balance && (settled || upgraded) {
-            changes.extend(first_database_grown(catalog, upgraded));
-        }
-        if self.settings.balance && settled {
-            changes.push(CatalogChange::Balance);
+        if self.settings.balance && replicas(new).is_subset(ready) && catalog.work.moves.is_empty() {
+            changes.extend(first.grown(catalog));
+            changes.extend((!new.is_empty()).then_some(CatalogChange::Balance));
         }
         changes
     }

@@ -1,0 +1,93 @@
+//! The database that every cluster is founded with gets three replicas once there are three dnodes: a single one would keep a dead
+//! dnode from being dropped. Whoever changes that later is not contradicted.
+
+use model::DatabaseId;
+use model::catalog::{Catalog, CatalogChange, Database, Dnode};
+use model::options::DatabaseOptions;
+
+use crate::catalog::{FIRST_DATABASE, has_joined};
+
+const REPLICAS: u8 = 3;
+
+/// What the leader of the mnode group remembers of it.
+#[derive(Default)]
+pub(super) struct FirstDatabase {
+    /// It has one replica because it could not have more. Remembered, since a balance forgets who is new: also a dnode that has
+    /// joined after the last look.
+    cramped: bool,
+}
+
+impl FirstDatabase {
+    /// Takes note of a catalog. The cluster is `upgraded` this moment from the first release, which gave no more replicas, or not.
+    pub(super) fn look(&mut self, catalog: &Catalog, upgraded: bool) {
+        let old = carriers(catalog).filter(|dnode| !catalog.work.newcomers.contains(&dnode.id));
+        self.cramped = single(catalog).is_some() && (self.cramped || upgraded || old.count() < usize::from(REPLICAS));
+    }
+
+    /// The change that gives it more replicas, if these are owed and there are dnodes for them.
+    pub(super) fn grown(&self, catalog: &Catalog) -> Option<CatalogChange> {
+        let first = single(catalog).filter(|_| self.cramped && carriers(catalog).count() >= usize::from(REPLICAS))?;
+        let options = DatabaseOptions { replica: REPLICAS, ..first.options.clone() };
+        Some(CatalogChange::AlterDatabase { database: first.id, options })
+    }
+
+    /// The change was refused, and is not asked for again.
+    pub(super) fn refused(&mut self) {
+        self.cramped = false;
+    }
+}
+
+/// The first database, while it has one replica.
+fn single(catalog: &Catalog) -> Option<&Database> {
+    catalog
+        .database_by_id(DatabaseId(1))
+        .filter(|of| of.name == FIRST_DATABASE && of.options.replica == 1)
+        .map(AsRef::as_ref)
+}
+
+/// The dnodes that may be given a vnode.
+fn carriers(catalog: &Catalog) -> impl Iterator<Item = &Dnode> {
+    catalog.dnodes.values().filter(|dnode| {
+        has_joined(catalog, dnode.id) && !dnode.is_arbitrator() && catalog.work.draining(dnode.id).is_none()
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn change(catalog: &mut Catalog, change: &CatalogChange) {
+        *catalog = crate::catalog::apply(catalog, change, 0).expect("applies").0;
+    }
+
+    fn join(catalog: &mut Catalog, uuid: u128) {
+        change(catalog, &CatalogChange::Join { endpoint: format!("d{uuid}:1"), support_vnodes: 8, uuid });
+    }
+
+    #[test]
+    fn it_grows_though_a_balance_has_forgotten_the_third_dnode() {
+        let (mut catalog, mut first) = (Catalog::default(), FirstDatabase::default());
+        change(&mut catalog, &CatalogChange::Found { cluster_id: 1, endpoint: "d1:1".into(), support_vnodes: 8 });
+        let options = DatabaseOptions { vgroups: 1, ..DatabaseOptions::default() };
+        let name = FIRST_DATABASE.to_owned();
+        change(&mut catalog, &CatalogChange::CreateDatabase { name, options, if_not_exists: false });
+        join(&mut catalog, 2);
+        first.look(&catalog, false);
+        assert!(first.grown(&catalog).is_none(), "two dnodes are too few");
+
+        // The balance for the second dnode was on its way when the third one joined.
+        join(&mut catalog, 3);
+        change(&mut catalog, &CatalogChange::Balance);
+        first.look(&catalog, false);
+        let mut grown = catalog.clone();
+        change(&mut grown, &first.grown(&catalog).expect("there are three"));
+        assert_eq!(grown.database(FIRST_DATABASE).expect("there").options.replica, 3);
+
+        // Somebody goes back to one replica.
+        first.look(&grown, false);
+        first.look(&catalog, false);
+        assert!(first.grown(&catalog).is_none(), "that is not contradicted");
+        first.look(&catalog, true);
+        assert!(first.grown(&catalog).is_some(), "but for the first release, where it was nobody's wish");
+    }
+}
