@@ -23,8 +23,7 @@ pub(crate) fn check_level(catalog: &Catalog, change: &CatalogChange) -> Result<(
         other => matches!(other, CatalogChange::Preset(_)),
     };
     if new && catalog.level < level::PRESETS {
-        return Err(error!(ObjectNotInPrerequisiteState, "some dnodes run an older version, which keeps no settings")
-            .with_hint("SHOW VERSIONS names them: upgrade them first"));
+        return Err(level::too_low("keeps no settings"));
     }
     Ok(())
 }

@@ -64,11 +64,7 @@ impl Plane {
             Some(change @ CatalogChange::RaiseLevel { level, .. }) if level >= level::OUTLIVE => {
                 self.define_one(change).await.map(drop)
             }
-            _ => Err(error!(
-                ObjectNotInPrerequisiteState,
-                "some dnodes run an older version, which cannot restore a vgroup"
-            )
-            .with_hint("SHOW VERSIONS names them: upgrade them first")),
+            _ => Err(level::too_low("cannot restore a vgroup")),
         }
     }
 

@@ -5,6 +5,8 @@
 //! `catalog.level >= level::ITS_NAME`; elsewhere things are done, or refused, as before. The level rises by itself when the last
 //! dnode is new (`cluster/src/node/roster.rs`), and no dnode goes back from then on.
 
+use crate::{Error, error};
+
 /// Numbers its levels from 0 on. Each names the first version that knows it.
 macro_rules! levels {
     ($($(#[$brings:meta])* $name:ident $version:literal,)*) => {
@@ -46,4 +48,11 @@ pub const NEWEST: u32 = VERSIONS.len() as u32 - 1;
 #[must_use]
 pub fn version(level: u32) -> Option<&'static str> {
     VERSIONS.get(level as usize).copied()
+}
+
+/// The refusal of what takes a higher level than the cluster has. `lack` says it of the older version: "has no backups".
+#[must_use]
+pub fn too_low(lack: &str) -> Error {
+    error!(ObjectNotInPrerequisiteState, "some dnodes run an older version, which {lack}")
+        .with_hint("SHOW VERSIONS names them: upgrade them first")
 }

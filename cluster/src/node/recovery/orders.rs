@@ -7,7 +7,7 @@ use archive::{backup_id, time};
 use model::backup::{BackupOptions, Order};
 use model::plane::Reply;
 use model::recovery::{Backup, RecoveryChange};
-use model::{DatabaseId, Result, error, level};
+use model::{DatabaseId, Result, level};
 
 use super::backup::databases;
 use crate::catalog::recovery::{restores, standby};
@@ -21,11 +21,7 @@ impl Node {
                 return Ok(Reply::Backups(archive.statuses(archive.backups(Vec::new()).await?).await));
             }
             _ if self.catalog().level < level::BACKUPS => {
-                return Err(error!(
-                    ObjectNotInPrerequisiteState,
-                    "some dnodes run an older version, which has no backups"
-                )
-                .with_hint("SHOW VERSIONS names them: upgrade them first"));
+                return Err(level::too_low("has no backups"));
             }
             Order::Progress => return Ok(Reply::Progress(self.cluster_progress().await)),
             Order::Probe(url) => {

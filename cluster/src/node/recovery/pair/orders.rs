@@ -110,11 +110,7 @@ impl Node {
     pub(super) fn may_pair(&self) -> Result<()> {
         let catalog = self.catalog();
         if catalog.level < level::PAIRS {
-            return Err(error!(
-                ObjectNotInPrerequisiteState,
-                "some dnodes run an older version, which has no replicas"
-            )
-            .with_hint("SHOW VERSIONS names them: upgrade them first"));
+            return Err(level::too_low("has no replicas"));
         }
         if catalog.is_standby() { Err(standby::read_only()) } else { Ok(()) }
     }

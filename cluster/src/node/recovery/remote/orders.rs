@@ -21,9 +21,7 @@ impl Node {
     pub(in crate::node::recovery) async fn probe_remote(&self, url: &str) -> Result<(Archive, bool)> {
         let catalog = self.catalog();
         if catalog.level < level::REMOTE_LOG {
-            let older = "some dnodes run an older version, which has no remote log";
-            return Err(error!(ObjectNotInPrerequisiteState, "{older}")
-                .with_hint("SHOW VERSIONS names them: upgrade them first"));
+            return Err(level::too_low("has no remote log"));
         }
         if catalog.is_standby() {
             return Err(standby::read_only());
