@@ -10,6 +10,7 @@ mod calls;
 mod dialect;
 pub(crate) mod edges;
 mod group;
+mod join;
 mod json;
 mod kept;
 mod naming;

@@ -8,7 +8,7 @@ use super::group::{Aggregation, contains_aggregate};
 use super::scope::{Class, Left, Scope};
 use super::select::{Listed, Parts};
 use super::walk::{key, name_of, placed};
-use super::window::columns_in;
+use super::window::{columns_in, default_order};
 use super::{Env, Lowering, has_group_by};
 use crate::functions::nearest::NEAREST;
 use syntax::build;
@@ -142,7 +142,8 @@ pub(super) fn searched_time(value: &Expr, scope: &Scope) -> Option<Expr> {
     columns_in(value).iter().any(|column| other.resolve(column).is_some()).then(|| time(&other, value).ok())?
 }
 
-/// Drops rows without a partner where the spelling says so, and gives the aggregates of a WINDOW join a group for each kept row.
+/// Drops rows without a partner where the spelling says so, and gives the aggregates of a WINDOW join a group for each kept row,
+/// in the order of time.
 pub(super) fn complete(list: &[Listed], parts: &mut Parts<'_>, windowing: &Windowing, scope: &Scope) -> Result<()> {
     for Joined { kept, window, matched } in &scope.nearest {
         let item = &scope.items[*kept];
@@ -164,10 +165,12 @@ pub(super) fn complete(list: &[Listed], parts: &mut Parts<'_>, windowing: &Windo
         let alone = source.child || source.kind == model::schema::RelationKind::Normal;
         let identity =
             item.columns.iter().filter(|column| column.class == Class::Key || column.class == Class::Hidden && !alone);
+        let identity: Vec<Expr> = identity.map(|column| scope.reference(item, &column.name)).collect();
+        default_order(parts, &[], &identity);
         let mut rows = Aggregation::new(scope, keys.clone(), &[])?;
         let own = |column: &Expr| scope.resolve(column).is_some_and(|(of, _)| of.qualifier == item.qualifier);
         let named: Vec<Expr> = exprs.iter().flat_map(|expr| rows.free_columns(expr)).filter(own).collect();
-        for column in identity.map(|column| scope.reference(item, &column.name)).chain(named) {
+        for column in identity.into_iter().chain(named) {
             if rows.group(&column).is_none() {
                 rows.groups.push(column);
             }

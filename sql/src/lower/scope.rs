@@ -6,8 +6,8 @@ use std::sync::Arc;
 use model::schema::{Relation, RelationKind};
 use model::{Result, error, fail};
 use sqlparser::ast::{
-    BinaryOperator, Expr, Ident, Join, JoinConstraint, JoinOperator, ObjectName, ObjectNamePart, TableAlias,
-    TableAliasColumnDef, TableFactor, TableWithJoins,
+    BinaryOperator, Expr, Ident, JoinOperator, ObjectName, ObjectNamePart, TableAlias, TableAliasColumnDef,
+    TableFactor, TableWithJoins,
 };
 
 use super::kept::Sorted;
@@ -18,7 +18,7 @@ use crate::error::shown;
 use crate::tables::names::Resolved;
 use syntax::build;
 use syntax::build::{ROWS, folded, parts_of};
-use syntax::parser::markers::{Nearest, position_of};
+use syntax::parser::markers::position_of;
 
 /// Words that are no names of tables unless they are quoted: the stock grammar takes them for such.
 const NEVER_NAMES: [&str; 8] = ["from", "where", "select", "group", "order", "having", "limit", "union"];
@@ -115,6 +115,8 @@ pub(super) struct Scope {
     order: Vec<Place>,
     /// Its ASOF and WINDOW joins.
     pub(super) nearest: Vec<Joined>,
+    /// Tables that a SEMI or ANTI join has searched. Their items have no columns any more.
+    closed: Vec<String>,
 }
 
 /// Where the left side of a join begins and ends.
@@ -226,8 +228,28 @@ impl Scope {
         }
     }
 
-    /// 42702 for a column that its table has twice.
+    /// Takes the columns of these tables away: no row of the join has them.
+    pub(super) fn close(&mut self, places: Range<usize>) {
+        for item in &mut self.items[places] {
+            item.columns.clear();
+            self.closed.push(item.qualifier.clone());
+        }
+        let closed = |table: &String| self.closed.contains(table);
+        self.order.retain(|place| !matches!(place, Place::Merged(of) if of.members.iter().all(closed)));
+    }
+
+    /// 0A000 for a table that [`close`](Self::close) has left without columns.
+    pub(super) fn check_open(&self, table: &str) -> Result<()> {
+        if self.closed.iter().any(|closed| closed == table) {
+            return Err(error!(FeatureNotSupported, "a SEMI or ANTI join gives no columns of \"{table}\"")
+                .with_hint("JOIN gives every partner, and LEFT JOIN gives NULL where there is none."));
+        }
+        Ok(())
+    }
+
+    /// 42702 for a column that its table has twice, and what [`check_open`](Self::check_open) refuses.
     pub(super) fn check_qualified(&self, table: &str, name: &str, at: &Expr) -> Result<()> {
+        self.check_open(table).map_err(|error| super::walk::placed(error, at))?;
         let twins = |item: &Item| item.columns.iter().filter(|column| shown(&column.name) == name).count();
         match self.item(table) {
             Some(item) if twins(item) > 1 => Err(super::walk::placed(ambiguous(name), at)),
@@ -249,7 +271,10 @@ impl Scope {
         let (right_value, others, right_merged) = self.among(before..self.items.len()).part(name, "right")?;
         members.extend(others);
         let value = match join {
-            JoinOperator::Right(_) | JoinOperator::RightOuter(_) => right_value.clone(),
+            JoinOperator::Right(_)
+            | JoinOperator::RightOuter(_)
+            | JoinOperator::RightSemi(_)
+            | JoinOperator::RightAnti(_) => right_value.clone(),
             JoinOperator::FullOuter(_) => build::call("coalesce", vec![left_value.clone(), right_value.clone()]),
             _ => left_value.clone(),
         };
@@ -268,7 +293,7 @@ impl Scope {
             Place::Merged(merged) => merged.members.iter().all(of),
         };
         let order = self.order.iter().filter(own).cloned().collect();
-        Self { items, order, nearest: Vec::new() }
+        Self { items, order, ..Self::default() }
     }
 
     /// The column `name` of one side of a join, the tables that it stands for, and whether it was merged before.
@@ -350,62 +375,6 @@ impl Lowering<'_> {
             let left = Left { items: (first, scope.items.len()), order };
             self.factor(&mut join.relation, env, scope)?;
             self.constraint(join, env, scope, left)?;
-        }
-        Ok(())
-    }
-
-    fn constraint(&mut self, join: &mut Join, env: &Env, scope: &mut Scope, left: Left) -> Result<()> {
-        let kind = join.join_operator.clone();
-        let (first, before) = left.items;
-        let (outer_left, outer_right) = match &kind {
-            JoinOperator::Left(_) | JoinOperator::LeftOuter(_) => (false, true),
-            JoinOperator::Right(_) | JoinOperator::RightOuter(_) => (true, false),
-            JoinOperator::FullOuter(_) => (true, true),
-            _ => (false, false),
-        };
-        scope.items[first..before].iter_mut().for_each(|item| item.optional |= outer_left);
-        scope.items[before..].iter_mut().for_each(|item| item.optional |= outer_right);
-        let constraint = match &mut join.join_operator {
-            JoinOperator::Join(c)
-            | JoinOperator::Inner(c)
-            | JoinOperator::Left(c)
-            | JoinOperator::LeftOuter(c)
-            | JoinOperator::Right(c)
-            | JoinOperator::RightOuter(c)
-            | JoinOperator::FullOuter(c)
-            | JoinOperator::CrossJoin(c)
-            | JoinOperator::Semi(c)
-            | JoinOperator::LeftSemi(c)
-            | JoinOperator::RightSemi(c)
-            | JoinOperator::Anti(c)
-            | JoinOperator::LeftAnti(c)
-            | JoinOperator::RightAnti(c) => c,
-            _ => fail!(FeatureNotSupported, "this kind of join is not supported"),
-        };
-        match constraint {
-            JoinConstraint::On(condition) => match Nearest::of(condition) {
-                Some(join) => *condition = self.nearest(join, condition, &kind, scope, left, env)?,
-                None => self.walk(condition, scope, env)?,
-            },
-            JoinConstraint::Using(columns) => {
-                let names: Vec<String> = columns.iter().filter_map(|name| parts_of(name).pop()).collect();
-                if let Some(condition) = merge_all(&names, scope, left, &kind)? {
-                    *constraint = JoinConstraint::On(condition);
-                }
-            }
-            JoinConstraint::Natural => {
-                // Hidden columns have the same names everywhere, so NATURAL is spelled out over the visible ones.
-                let own: Vec<_> = scope.items[first..before].iter().flat_map(|item| &item.columns).cloned().collect();
-                let right = scope.items[before..].iter().flat_map(|item| &item.columns);
-                let shared = right.filter(|c| c.starred && own.iter().any(|l| l.starred && l.name == c.name));
-                let shared: Vec<String> = shared.map(|column| column.name.clone()).collect();
-                let name = |name: &String| ObjectName(vec![ObjectNamePart::Identifier(build::ident(name))]);
-                *constraint = match merge_all(&shared, scope, left, &kind)? {
-                    Some(condition) => JoinConstraint::On(condition),
-                    None => JoinConstraint::Using(shared.iter().map(name).collect()),
-                };
-            }
-            JoinConstraint::None => {}
         }
         Ok(())
     }
@@ -578,19 +547,6 @@ impl Lowering<'_> {
         alias_columns(&mut item, &mut alias)?;
         Ok((named_table(&unique, alias), item))
     }
-}
-
-/// Merges columns of both sides of a join. The condition, if one of them is merged for the second time: DataFusion would
-/// compare the column of the first table only.
-fn merge_all(names: &[String], scope: &mut Scope, left: Left, join: &JoinOperator) -> Result<Option<Expr>> {
-    let (mut pairs, mut again) = (Vec::new(), false);
-    for (at, name) in names.iter().enumerate() {
-        let (one, other, merged) = scope.merge(name, left, at, join)?;
-        again |= merged;
-        pairs.push(build::binary(one, BinaryOperator::Eq, other));
-    }
-    let and = |left, right| build::binary(left, BinaryOperator::And, right);
-    Ok(pairs.into_iter().reduce(and).filter(|_| again))
 }
 
 /// A table that is a CTE, under its name in the plan.

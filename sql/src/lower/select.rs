@@ -125,6 +125,7 @@ impl Lowering<'_> {
                     let Some(item) = scope.item(&qualifier) else {
                         fail!(UndefinedTable, "missing FROM-clause entry for table \"{qualifier}\"");
                     };
+                    scope.check_open(&qualifier)?;
                     list.extend(starred(scope.star_of(item, false), &options, scope)?);
                 }
                 other => fail!(FeatureNotSupported, "{other} in a select list is not supported"),

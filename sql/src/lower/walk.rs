@@ -219,6 +219,7 @@ fn with_records(function: &Function, scope: &Scope) -> Option<Expr> {
 fn call(function: &Function, expr: &Expr, scope: &Scope) -> Result<Option<Expr>> {
     let Some(name) = name_of(function) else { return Ok(None) };
     if let ("count", Some(table)) = (name.as_str(), whole_row(function, scope)) {
+        scope.check_open(&table).map_err(|error| placed(error, expr))?;
         return Ok(scope.counted(&table).map(|row| with_args(function, "count", vec![row])));
     }
     if let Some(new) = with_records(function, scope) {

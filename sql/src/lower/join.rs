@@ -1,0 +1,89 @@
+//! One join of a FROM: its condition, the columns that it makes one, and what is left of its sides.
+
+use model::{Result, fail};
+use sqlparser::ast::{BinaryOperator, Expr, Join, JoinConstraint, JoinOperator, ObjectName, ObjectNamePart};
+
+use super::scope::{Left, Scope};
+use super::{Env, Lowering};
+use syntax::build;
+use syntax::build::parts_of;
+use syntax::parser::markers::Nearest;
+
+impl Lowering<'_> {
+    /// Lowers the condition of a join whose right side has just come into the scope.
+    pub(super) fn constraint(&mut self, join: &mut Join, env: &Env, scope: &mut Scope, left: Left) -> Result<()> {
+        let kind = join.join_operator.clone();
+        let (first, before) = left.items;
+        let (outer_left, outer_right) = match &kind {
+            JoinOperator::Left(_) | JoinOperator::LeftOuter(_) => (false, true),
+            JoinOperator::Right(_) | JoinOperator::RightOuter(_) => (true, false),
+            JoinOperator::FullOuter(_) => (true, true),
+            _ => (false, false),
+        };
+        scope.items[first..before].iter_mut().for_each(|item| item.optional |= outer_left);
+        scope.items[before..].iter_mut().for_each(|item| item.optional |= outer_right);
+        let constraint = match &mut join.join_operator {
+            JoinOperator::Join(c)
+            | JoinOperator::Inner(c)
+            | JoinOperator::Left(c)
+            | JoinOperator::LeftOuter(c)
+            | JoinOperator::Right(c)
+            | JoinOperator::RightOuter(c)
+            | JoinOperator::FullOuter(c)
+            | JoinOperator::CrossJoin(c)
+            | JoinOperator::Semi(c)
+            | JoinOperator::LeftSemi(c)
+            | JoinOperator::RightSemi(c)
+            | JoinOperator::Anti(c)
+            | JoinOperator::LeftAnti(c)
+            | JoinOperator::RightAnti(c) => c,
+            _ => fail!(FeatureNotSupported, "this kind of join is not supported"),
+        };
+        match constraint {
+            JoinConstraint::On(condition) => match Nearest::of(condition) {
+                Some(join) => *condition = self.nearest(join, condition, &kind, scope, left, env)?,
+                None => self.walk(condition, scope, env)?,
+            },
+            JoinConstraint::Using(columns) => {
+                let names: Vec<String> = columns.iter().filter_map(|name| parts_of(name).pop()).collect();
+                if let Some(condition) = merge_all(&names, scope, left, &kind)? {
+                    *constraint = JoinConstraint::On(condition);
+                }
+            }
+            JoinConstraint::Natural => {
+                // Hidden columns have the same names everywhere, so NATURAL is spelled out over the visible ones.
+                let own: Vec<_> = scope.items[first..before].iter().flat_map(|item| &item.columns).cloned().collect();
+                let right = scope.items[before..].iter().flat_map(|item| &item.columns);
+                let shared = right.filter(|c| c.starred && own.iter().any(|l| l.starred && l.name == c.name));
+                let shared: Vec<String> = shared.map(|column| column.name.clone()).collect();
+                let name = |name: &String| ObjectName(vec![ObjectNamePart::Identifier(build::ident(name))]);
+                *constraint = match merge_all(&shared, scope, left, &kind)? {
+                    Some(condition) => JoinConstraint::On(condition),
+                    None => JoinConstraint::Using(shared.iter().map(name).collect()),
+                };
+            }
+            JoinConstraint::None => {}
+        }
+        match kind {
+            JoinOperator::Semi(_) | JoinOperator::LeftSemi(_) | JoinOperator::Anti(_) | JoinOperator::LeftAnti(_) => {
+                scope.close(before..scope.items.len());
+            }
+            JoinOperator::RightSemi(_) | JoinOperator::RightAnti(_) => scope.close(first..before),
+            _ => {}
+        }
+        Ok(())
+    }
+}
+
+/// Merges columns of both sides of a join. The condition, if one of them is merged for the second time: DataFusion would
+/// compare the column of the first table only.
+fn merge_all(names: &[String], scope: &mut Scope, left: Left, join: &JoinOperator) -> Result<Option<Expr>> {
+    let (mut pairs, mut again) = (Vec::new(), false);
+    for (at, name) in names.iter().enumerate() {
+        let (one, other, merged) = scope.merge(name, left, at, join)?;
+        again |= merged;
+        pairs.push(build::binary(one, BinaryOperator::Eq, other));
+    }
+    let and = |left, right| build::binary(left, BinaryOperator::And, right);
+    Ok(pairs.into_iter().reduce(and).filter(|_| again))
+}
