@@ -79,6 +79,11 @@ fn not_there(message: &str) -> Error {
     if has("OuterReferenceColumn") || has("InSubquery") || has("Exists(") || has("ScalarSubquery") {
         return unsupported_subquery();
     }
+    // The rest of it is the parser's tree.
+    if let Some(tree) = message.strip_prefix("Unsupported ast node in sqltorel: ") {
+        let kind = tree.split(|letter: char| !letter.is_alphanumeric()).next().unwrap_or(tree);
+        return error!(FeatureNotSupported, "an expression of the kind {kind} is not supported");
+    }
     Error::new(SqlState::FeatureNotSupported, tidy(message))
 }
 

@@ -31,6 +31,10 @@ pub(super) fn rewrite(expr: &mut Expr) {
             let matches = call("pg_similar", args);
             Some(if *negated { Expr::UnaryOp { op: UnaryOperator::Not, expr: Box::new(matches) } } else { matches })
         }
+        Expr::RLike { negated, expr: inner, pattern, .. } => {
+            let op = if *negated { BinaryOperator::PGRegexNotMatch } else { BinaryOperator::PGRegexMatch };
+            Some(Expr::BinaryOp { left: Box::new(take(inner)), op, right: Box::new(take(pattern)) })
+        }
         Expr::Collate { expr: inner, .. } => Some(take(inner)),
         Expr::Function(function) if ranking(function).is_some() => {
             ranking(function).map(|data_type| cast(take(expr), data_type))

@@ -10,6 +10,7 @@ use sqlparser::ast::{
     OrderByKind, Query, Select, SelectItem, SelectItemQualifiedWildcardKind, Visit, Visitor, WildcardAdditionalOptions,
 };
 
+use super::group::contains_aggregate;
 use super::naming::{self, Unique, name_of};
 use super::scope::{Class, Scope};
 use super::walk::{self, WINDOW_COLUMNS, is_star, placed, plain_args};
@@ -64,8 +65,9 @@ impl Lowering<'_> {
         limit: &mut Option<LimitClause>,
         env: &Env,
     ) -> Result<Vec<Out>> {
-        let windowing = Markers::take(select);
-        if let Some(windowing) = &windowing {
+        let mut windowing = Markers::take(select);
+        if let Some(windowing) = &mut windowing {
+            groups_as_partitions(select, windowing);
             refuse(windowing, has_group_by(select))?;
         }
         let scope = self.from(&mut select.from, env)?;
@@ -287,6 +289,23 @@ fn names_output(expr: &Expr, list: &[Listed]) -> Result<bool> {
         return Err(placed(error!(AmbiguousColumn, "ORDER BY \"{name}\" is ambiguous"), expr));
     }
     Ok(true)
+}
+
+/// SLIMIT and SOFFSET count the groups of aggregates as they count partitions.
+fn groups_as_partitions(select: &mut Select, windowing: &mut Windowing) {
+    let sliced = windowing.slimit.or(windowing.soffset).is_some();
+    let aggregate = |item: &SelectItem| match item {
+        SelectItem::UnnamedExpr(expr) | SelectItem::ExprWithAlias { expr, .. } => contains_aggregate(expr),
+        _ => false,
+    };
+    if sliced
+        && windowing.partition.is_empty()
+        && !windowing.has_window()
+        && select.projection.iter().any(aggregate)
+        && let GroupByExpr::Expressions(keys, _) = &mut select.group_by
+    {
+        windowing.partition = std::mem::take(keys);
+    }
 }
 
 fn refuse(windowing: &Windowing, grouped: bool) -> Result<()> {

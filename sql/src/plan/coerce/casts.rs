@@ -66,7 +66,7 @@ impl Rewriter<'_> {
         database.map_or_else(Default::default, |database| database.options.precision)
     }
 
-    fn of_ticks(&self, ticks: Expr) -> Expr {
+    pub(super) fn of_ticks(&self, ticks: Expr) -> Expr {
         cast_to(cast_to(ticks, DataType::Int64), model::DataType::Timestamp.arrow(self.precision()))
     }
 

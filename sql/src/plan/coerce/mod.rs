@@ -5,13 +5,14 @@
 //! - a quoted string beside a timestamp is a time in the session's zone; a number beside one is ticks of its precision;
 //! - a timestamp without zone beside one with a zone is a wall clock in the session's zone;
 //! - whole numbers that fit are `int4`, as in PostgreSQL, not `int8`;
-//! - `division = 'double'` makes `7 / 2` 3.5;
+//! - `division = 'double'` makes `7 / 2` 3.5, and `functions = 'tdengine'` takes more operands: [`dialect`];
 //! - `now()` is the time that the statement or transaction began.
 //!
 //! Types come from below: every node is rewritten after its inputs, so that an expression sees the types that they have
 //! by then. Rewriting twice changes nothing more. Start reading at [`coerce`].
 
 mod casts;
+mod dialect;
 mod fields;
 mod lengths;
 mod lists;

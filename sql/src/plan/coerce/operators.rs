@@ -97,6 +97,8 @@ impl Rewriter<'_> {
             And, Divide, Minus, Modulo, Multiply, Or, Plus, RegexIMatch, RegexMatch, RegexNotIMatch, RegexNotMatch,
             StringConcat,
         };
+        let (left, right) =
+            if self.context.tdengine_functions { self.loosened(left, op, right)? } else { (left, right) };
         let (Some(left_type), Some(right_type)) = (self.typed(&left), self.typed(&right)) else {
             return Ok(binary(left, op, right));
         };
