@@ -4,12 +4,13 @@
 //! Start reading at [`Settings::set`]; [`known`] lists the settings, [`check`] reads their values.
 
 mod check;
+mod derived;
 mod dialect;
 mod known;
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use model::{Result, error, fail};
@@ -17,8 +18,9 @@ use parking_lot::Mutex;
 
 pub use known::{SERVER_VERSION, SERVER_VERSION_NUM, SETTINGS, Setting};
 
+use derived::Derived;
 use known::find;
-use syntax::pgvalue::{DateOrder, DateStyle, IntervalStyle, TimeZone, ValueSettings, parse_date_style};
+use syntax::pgvalue::{DateOrder, DateStyle, TimeZone, ValueSettings, parse_date_style};
 use syntax::statement::ParserOptions;
 
 /// The characteristics of a transaction: set for one transaction, begun with the value of `default_…`.
@@ -29,7 +31,7 @@ const CHARACTERISTICS: [(&str, &str); 3] = [
 ];
 
 /// The values of one session.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct Settings {
     /// What SET made of them, until the session ends.
     session: BTreeMap<String, String>,
@@ -39,8 +41,7 @@ pub struct Settings {
     startup: BTreeMap<String, String>,
     /// The client said at its start in which order day, month and year come; most only say `ISO`.
     orders_dates: bool,
-    zone: TimeZone,
-    parser_options: ParserOptions,
+    derived: Derived,
     stage: Stage,
     restraint: Option<Restraint>,
 }
@@ -65,16 +66,26 @@ struct Stage {
 
 impl Default for Settings {
     fn default() -> Self {
-        Self {
-            session: BTreeMap::new(),
-            local: BTreeMap::new(),
-            startup: BTreeMap::new(),
-            orders_dates: false,
-            zone: TimeZone::UTC,
-            parser_options: ParserOptions::default(),
-            stage: Stage::default(),
-            restraint: None,
-        }
+        static FRESH: LazyLock<Settings> = LazyLock::new(|| {
+            let mut fresh = Settings {
+                session: BTreeMap::new(),
+                local: BTreeMap::new(),
+                startup: BTreeMap::new(),
+                orders_dates: false,
+                derived: Derived::default(),
+                stage: Stage::default(),
+                restraint: None,
+            };
+            fresh.settle();
+            fresh
+        });
+        FRESH.clone()
+    }
+}
+
+impl fmt::Debug for Settings {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_list().entries([&self.local, &self.session, &self.startup]).finish()
     }
 }
 
@@ -130,31 +141,31 @@ impl Settings {
     /// The session's time zone.
     #[must_use]
     pub fn zone(&self) -> TimeZone {
-        self.zone
+        self.derived.values.time_zone
     }
 
     /// How statements are read.
     #[must_use]
     pub fn parser_options(&self) -> ParserOptions {
-        self.parser_options
+        self.derived.parser_options
     }
 
     /// Whether integers divide as TDengine does.
     #[must_use]
     pub fn double_division(&self) -> bool {
-        self.value("division") == "double"
+        self.derived.double_division
     }
 
     /// Whether a function that both languages have means what it does in TDengine.
     #[must_use]
     pub fn tdengine_functions(&self) -> bool {
-        self.value("functions") == "tdengine"
+        self.derived.tdengine_functions
     }
 
     /// Whether plans are used for more than one statement.
     #[must_use]
     pub fn keeps_plans(&self) -> bool {
-        self.value("plan_cache") == "on"
+        self.derived.keeps_plans
     }
 
     /// Whether the commonest queries are planned without DataFusion's planner.
@@ -166,16 +177,7 @@ impl Settings {
     /// What of a query vgroups may do.
     #[must_use]
     pub fn pushdown(&self) -> Pushdown {
-        let distributed = self.value("distributed") == "on";
-        Pushdown {
-            aggregates: distributed && self.value("push_aggregates") == "on",
-            statistics: self.value("block_statistics") == "on",
-            conditions: distributed && self.value("push_conditions") == "on",
-            limits: distributed,
-            last_cache: self.value("last_cache") == "on",
-            joins: distributed && self.value("push_joins") == "on",
-            hash_joins: self.value("enable_hashjoin") == "on",
-        }
+        self.derived.pushdown
     }
 
     /// Whether the transaction refuses to write.
@@ -187,24 +189,19 @@ impl Settings {
     /// Longest run of a statement, if bounded.
     #[must_use]
     pub fn statement_timeout(&self) -> Option<Duration> {
-        self.timeout("statement_timeout")
+        self.derived.statement_timeout
     }
 
     /// How old writes may be that a query lacks, if it may lack any.
     #[must_use]
     pub fn max_staleness(&self) -> Option<Duration> {
-        self.timeout("max_staleness")
+        self.derived.max_staleness
     }
 
     /// Longest idling of a client, in a transaction block or outside of one, if bounded.
     #[must_use]
     pub fn idle_timeout(&self, in_block: bool) -> Option<Duration> {
-        self.timeout(if in_block { "idle_in_transaction_session_timeout" } else { "idle_session_timeout" })
-    }
-
-    fn timeout(&self, name: &str) -> Option<Duration> {
-        let millis: u64 = self.value(name).parse().unwrap_or(0);
-        (millis > 0).then(|| Duration::from_millis(millis))
+        if in_block { self.derived.idle_in_block_timeout } else { self.derived.idle_timeout }
     }
 
     /// Whether `client_min_messages` lets messages of this severity pass.
@@ -219,21 +216,14 @@ impl Settings {
     /// How values are printed and read.
     #[must_use]
     pub fn values(&self) -> ValueSettings {
-        let mut of = ValueSettings { time_zone: self.zone, ..ValueSettings::default() };
-        if let Ok((style, order)) = parse_date_style(self.value("DateStyle"), (of.date_style, of.date_order)) {
-            (of.date_style, of.date_order) = (style, order);
-        }
-        of.interval_style = IntervalStyle::parse(self.value("IntervalStyle")).unwrap_or(of.interval_style);
-        of.extra_float_digits = self.value("extra_float_digits").parse().unwrap_or(1);
-        of.bytea_escape = self.value("bytea_output") == "escape";
-        of
+        self.derived.values.clone()
     }
 
     /// The order of day, month and year that somebody said; None if nobody did.
     #[must_use]
     pub fn date_order(&self) -> Option<DateOrder> {
         let set = [&self.local, &self.session].iter().any(|layer| layer.contains_key("datestyle"));
-        (set || self.orders_dates).then(|| self.values().date_order)
+        (set || self.orders_dates).then_some(self.derived.values.date_order)
     }
 
     /// Sets `name` for the session, or for the transaction only.
@@ -305,6 +295,7 @@ impl Settings {
             self.startup.insert(key, value);
         }
         self.end_transaction();
+        self.settle();
         Ok(())
     }
 
@@ -415,19 +406,15 @@ impl Settings {
 
     /// What is derived from the values.
     fn settle(&mut self) {
-        self.zone = TimeZone::parse(self.value("TimeZone")).unwrap_or(TimeZone::UTC);
-        self.parser_options = ParserOptions {
-            double_quotes_are_strings: self.value("double_quotes") == "string",
-            backslash_escapes: self.value("backslashes") == "escape",
-            written_names: self.value("column_names") == "written",
-        };
+        self.derived = Derived::of(self);
     }
 
     /// The transaction is over, or none has begun.
     fn end_transaction(&mut self) {
-        self.local.clear();
         self.stage = Stage::default();
-        self.settle();
+        if !std::mem::take(&mut self.local).is_empty() {
+            self.settle();
+        }
     }
 }
 

@@ -1,0 +1,66 @@
+//! What every statement asks of the settings, read from their texts when one of them changes.
+
+use std::time::Duration;
+
+use super::{Pushdown, Settings};
+use syntax::pgvalue::{IntervalStyle, TimeZone, ValueSettings, parse_date_style};
+use syntax::statement::ParserOptions;
+
+/// [`Settings`] has a method for each, which says what it is.
+#[derive(Clone, Default)]
+pub(super) struct Derived {
+    pub(super) values: ValueSettings,
+    pub(super) parser_options: ParserOptions,
+    pub(super) pushdown: Pushdown,
+    pub(super) double_division: bool,
+    pub(super) tdengine_functions: bool,
+    pub(super) keeps_plans: bool,
+    pub(super) statement_timeout: Option<Duration>,
+    pub(super) max_staleness: Option<Duration>,
+    pub(super) idle_timeout: Option<Duration>,
+    pub(super) idle_in_block_timeout: Option<Duration>,
+}
+
+impl Derived {
+    pub(super) fn of(settings: &Settings) -> Self {
+        let is = |name, value| settings.value(name) == value;
+        let length = |name| settings.value(name).parse().ok().filter(|millis| *millis > 0).map(Duration::from_millis);
+        let distributed = is("distributed", "on");
+        Self {
+            values: values(settings),
+            parser_options: ParserOptions {
+                double_quotes_are_strings: is("double_quotes", "string"),
+                backslash_escapes: is("backslashes", "escape"),
+                written_names: is("column_names", "written"),
+            },
+            pushdown: Pushdown {
+                aggregates: distributed && is("push_aggregates", "on"),
+                statistics: is("block_statistics", "on"),
+                conditions: distributed && is("push_conditions", "on"),
+                limits: distributed,
+                last_cache: is("last_cache", "on"),
+                joins: distributed && is("push_joins", "on"),
+                hash_joins: is("enable_hashjoin", "on"),
+            },
+            double_division: is("division", "double"),
+            tdengine_functions: is("functions", "tdengine"),
+            keeps_plans: is("plan_cache", "on"),
+            statement_timeout: length("statement_timeout"),
+            max_staleness: length("max_staleness"),
+            idle_timeout: length("idle_session_timeout"),
+            idle_in_block_timeout: length("idle_in_transaction_session_timeout"),
+        }
+    }
+}
+
+fn values(settings: &Settings) -> ValueSettings {
+    let time_zone = TimeZone::parse(settings.value("TimeZone")).unwrap_or(TimeZone::UTC);
+    let mut of = ValueSettings { time_zone, ..ValueSettings::default() };
+    if let Ok((style, order)) = parse_date_style(settings.value("DateStyle"), (of.date_style, of.date_order)) {
+        (of.date_style, of.date_order) = (style, order);
+    }
+    of.interval_style = IntervalStyle::parse(settings.value("IntervalStyle")).unwrap_or(of.interval_style);
+    of.extra_float_digits = settings.value("extra_float_digits").parse().unwrap_or(1);
+    of.bytea_escape = settings.value("bytea_output") == "escape";
+    of
+}
