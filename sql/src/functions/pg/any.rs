@@ -11,6 +11,7 @@ use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, BooleanBuilder, make_
 use arrow::compute::{CastOptions, SortOptions, cast, cast_with_options, filter, is_null, or};
 use arrow::datatypes::{DataType, Field, FieldRef};
 use datafusion::common::hash_utils::{RandomState, with_hashes};
+use datafusion::common::utils::normalize_float_zero;
 use datafusion::common::{Result, ScalarValue, exec_err};
 use datafusion::logical_expr::expr::ScalarFunction;
 use datafusion::logical_expr::simplify::{ExprSimplifyResult, SimplifyContext};
@@ -217,7 +218,7 @@ impl ScalarUDFImpl for Any {
             Call { session: session(&args.config_options), options: &args.config_options, fields: &args.arg_fields };
         let [wanted, arrays] = args.args.as_slice() else { return exec_err!("= ANY takes a value and an array") };
         let count = args.number_rows;
-        let wanted = wanted.to_array(count)?;
+        let wanted = normalize_float_zero(&wanted.to_array(count)?);
         let mut found = BooleanBuilder::with_capacity(count);
         let mut members = None;
         for row in 0..count {
@@ -255,7 +256,7 @@ impl Members {
                 let Some(lists) = super::arrays::list(arrays)? else {
                     return Ok(Self { texts: None, has_null: false });
                 };
-                let (values, item) = (lists.value(row), item_of(arrays));
+                let (values, item) = (normalize_float_zero(&lists.value(row)), item_of(arrays));
                 (0..values.len()).map(|at| show(call, &values, &item, at)).collect::<Result<_>>()?
             }
         };

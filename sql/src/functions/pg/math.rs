@@ -6,6 +6,7 @@ use std::sync::{Arc, LazyLock};
 use arrow::array::{Array, ArrayRef, AsArray, Float64Array, Int64Array};
 use arrow::compute::cast;
 use arrow::datatypes::{DataType, Field, FieldRef, Float32Type, Float64Type, Int64Type, i256};
+use datafusion::common::utils::normalize_float_zero;
 use datafusion::common::{Result, ScalarValue, internal_err};
 use datafusion::error::DataFusionError;
 use datafusion::logical_expr::{
@@ -100,12 +101,7 @@ fn same_type(fields: &[FieldRef]) -> Result<FieldRef> {
 }
 
 fn positive(_: &Call<'_>, args: &[ArrayRef], _: usize, _: &FieldRef) -> Result<ArrayRef> {
-    Ok(match args[0].data_type() {
-        // -0 + 0 is 0, every other sum with 0 the number.
-        DataType::Float64 => Arc::new(args[0].as_primitive::<Float64Type>().unary::<_, Float64Type>(|x| x + 0.0)),
-        DataType::Float32 => Arc::new(args[0].as_primitive::<Float32Type>().unary::<_, Float32Type>(|x| x + 0.0)),
-        _ => Arc::clone(&args[0]),
-    })
+    Ok(normalize_float_zero(&args[0]))
 }
 
 /// A number as PostgreSQL's type for it, which has a sign; the planner puts a cast in its place where one is needed.

@@ -8,14 +8,15 @@ use std::sync::Arc;
 use datafusion::arrow::array::{Array, ArrayRef, Int64Array, StringArray, new_empty_array};
 use datafusion::arrow::compute::concat;
 use datafusion::arrow::datatypes::DataType;
+use datafusion::common::tree_node::TreeNode;
 use datafusion::common::{Result, ScalarValue};
 use datafusion::logical_expr::expr::{InList, ScalarFunction};
-use datafusion::logical_expr::{Expr, Operator};
+use datafusion::logical_expr::{BinaryExpr, Expr, Operator};
 
-use super::operators::{binary, is_oid_name, no_operator};
+use super::operators::{binary, call, is_oid_name, no_operator};
 use super::{Rewriter, times};
 use crate::functions::pg::any::listed;
-use crate::functions::pg::parse_array;
+use crate::functions::pg::{maybe, parse_array};
 use crate::plan::types::{Typed, category, common};
 
 /// Values that are an expression each.
@@ -26,8 +27,13 @@ const PIECE: usize = 1024;
 impl Rewriter<'_> {
     /// `x IN (…)`.
     pub(super) fn in_list(&self, list: InList) -> Result<Expr> {
-        match self.compared(list)? {
-            Expr::InList(list) if list.list.len() > FEW => self.as_set(list),
+        let mut list = match self.compared(list)? {
+            Expr::InList(list) => list,
+            other => return Ok(other),
+        };
+        self.zeros_of_list(&mut list);
+        match if list.list.len() > FEW { self.as_set(list)? } else { Expr::InList(list) } {
+            Expr::InList(list) if list.list.iter().any(is_no_value) => Ok(unmerged(list)),
             other => Ok(other),
         }
     }
@@ -144,6 +150,45 @@ impl Rewriter<'_> {
         }
         let items = list.into_iter().zip(&types).map(|(item, of)| self.converted(item, of, &to));
         rest(Box::new(self.converted(*expr, &expr_type, &to)?), items.collect::<Result<_>>()?)
+    }
+}
+
+/// Whether a member of a list is NULL, or differs from row to row.
+fn is_no_value(item: &Expr) -> bool {
+    let varies =
+        |part: &Expr| Ok(matches!(part, Expr::Column(_) | Expr::OuterReferenceColumn(..) | Expr::ScalarSubquery(_)));
+    known(item).is_some_and(|value| value.is_null()) || item.exists(varies).unwrap_or(true)
+}
+
+/// The list in a form that the optimiser merges with no other. It would take members that are written differently for different
+/// values, and NULL for one of them.
+fn unmerged(mut list: InList) -> Expr {
+    match list.list.as_mut_slice() {
+        [only] => binary(*list.expr, if list.negated { Operator::NotEq } else { Operator::Eq }, std::mem::take(only)),
+        _ => call(maybe(), vec![Expr::InList(list)]),
+    }
+}
+
+/// `left op right`, for AND and OR. Of two lists that have no value in common the optimiser would make TRUE or FALSE, also where
+/// their operand is NULL.
+pub(super) fn joined(left: Expr, op: Operator, right: Expr) -> Expr {
+    let merged = match (listed_operand(&left), listed_operand(&right)) {
+        (Some((one, negated)), Some((other, too))) => one == other && (op == Operator::And || negated || too),
+        _ => false,
+    };
+    binary(left, op, if merged { call(maybe(), vec![right]) } else { right })
+}
+
+/// What a condition looks up in a list, or in what may become one, and whether it is negated.
+fn listed_operand(condition: &Expr) -> Option<(&Expr, bool)> {
+    match condition {
+        Expr::InList(list) => Some((&list.expr, list.negated)),
+        Expr::Not(inner) => listed_operand(inner).map(|(operand, negated)| (operand, !negated)),
+        Expr::BinaryExpr(BinaryExpr { op: Operator::Or, right, .. }) => match right.as_ref() {
+            Expr::BinaryExpr(BinaryExpr { left, op: Operator::Eq, .. }) => Some((left, false)),
+            last => listed_operand(last),
+        },
+        _ => None,
     }
 }
 

@@ -4,6 +4,7 @@
 //! - casts round, refuse and read text as PostgreSQL's do: [`casts`];
 //! - a quoted string beside a timestamp is a time in the session's zone; a number beside one is ticks of its precision;
 //! - a timestamp without zone beside one with a zone is a wall clock in the session's zone;
+//! - 0 and -0 are equal: [`zeros`];
 //! - whole numbers that fit are `int4`, as in PostgreSQL, not `int8`;
 //! - `division = 'double'` makes `7 / 2` 3.5, and `functions = 'tdengine'` takes more operands: [`dialect`];
 //! - `now()` is the time that the statement or transaction began.
@@ -21,6 +22,7 @@ mod recursion;
 mod sets;
 mod times;
 mod unify;
+mod zeros;
 
 use std::sync::Arc;
 
@@ -28,7 +30,7 @@ use datafusion::arrow::datatypes::{DataType, Field, TimeUnit};
 use datafusion::common::metadata::FieldMetadata;
 use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
 use datafusion::common::{DFSchema, Result, ScalarValue, internal_err};
-use datafusion::logical_expr::expr::{AggregateFunctionParams, Placeholder, ScalarFunction};
+use datafusion::logical_expr::expr::{Placeholder, ScalarFunction};
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::planner::{ExprPlanner, PlannerResult, RawBinaryExpr};
 use datafusion::logical_expr::utils::merge_schema;
@@ -38,7 +40,7 @@ use sqlparser::ast::BinaryOperator;
 use super::aside::go_on;
 use super::types::Typed;
 use crate::functions::chain;
-use crate::functions::pg::{MAYBE, ONE_ZERO, maybe, members, one_zero};
+use crate::functions::pg::{MAYBE, maybe, members};
 use crate::tables::PlanContext;
 use syntax::pgtype::{PG_OID, PgType};
 use syntax::pgvalue::timestamp;
@@ -83,7 +85,7 @@ fn expressions(node: LogicalPlan, context: &PlanContext) -> Result<Transformed<L
     let rewriter = Rewriter { schema: &schema, context };
     let names = NamePreserver::new(&node);
     let sorted = matches!(node, LogicalPlan::Sort(_));
-    let node = node.map_expressions(|expr| {
+    let mut node = node.map_expressions(|expr| {
         let name = names.save(&expr);
         let expr = if limit { count_parameters(expr)? } else { Transformed::no(expr) };
         let expr = if numbers { expr.transform_data(narrow_integers)? } else { expr };
@@ -95,6 +97,9 @@ fn expressions(node: LogicalPlan, context: &PlanContext) -> Result<Transformed<L
         let expr = if sorted { expr.update_data(|expr| rewriter.sort_key(expr)) } else { expr };
         Ok(expr.update_data(|expr| name.restore(expr)))
     })?;
+    if let LogicalPlan::Sort(sort) = &mut node.data {
+        rewriter.zeros_of_order(&mut sort.expr);
+    }
     node.map_data(LogicalPlan::recompute_schema)?.map_data(lengths::grouped)
 }
 
@@ -211,24 +216,19 @@ impl Rewriter<'_> {
                 Expr::AggregateFunction(mut call) => {
                     let name = call.func.name().to_owned();
                     call.params.args = self.as_doubles(&name, std::mem::take(&mut call.params.args));
-                    if call.params.distinct {
-                        self.one_zero(&mut call.params);
-                    }
+                    self.zeros_of_aggregate(&mut call.params);
                     Transformed::yes(Expr::AggregateFunction(self.aggregated(call)))
                 }
-                Expr::WindowFunction(mut call)
-                    if matches!(call.fun.name(), "lag" | "lead") && call.params.args.len() == 3 =>
-                {
-                    // The default and the values have one type.
-                    let args = &mut call.params.args;
-                    let both = self.as_common("", vec![args[0].clone(), args[2].clone()])?;
-                    for (at, arg) in [0, 2].into_iter().zip(both) {
-                        args[at] = arg;
-                    }
-                    Transformed::yes(Expr::WindowFunction(call))
-                }
                 Expr::WindowFunction(mut call) => {
+                    if let ("lag" | "lead", [value, _, default]) = (call.fun.name(), call.params.args.as_mut_slice()) {
+                        // The default and the values have one type.
+                        let both = self.as_common("", vec![value.clone(), default.clone()])?;
+                        for (place, arg) in [value, default].into_iter().zip(both) {
+                            *place = arg;
+                        }
+                    }
                     let params = &mut call.params;
+                    self.zeros_of_window(params);
                     params.order_by = self.sort_keys(std::mem::take(&mut params.order_by));
                     let parts = std::mem::take(&mut params.partition_by);
                     params.partition_by = parts.into_iter().map(|part| self.sort_key(part)).collect();
@@ -237,20 +237,6 @@ impl Rewriter<'_> {
                 other => Transformed::no(other),
             })
         })
-    }
-
-    /// Floats of an aggregate with DISTINCT with one zero: DataFusion tells 0 and -0 apart.
-    fn one_zero(&self, params: &mut AggregateFunctionParams) {
-        let one = |expr: &mut Expr| {
-            let float = self.type_of(expr).is_some_and(|of| of.is_floating());
-            let done = matches!(expr, Expr::ScalarFunction(call) if call.name() == ONE_ZERO);
-            if float && !done {
-                let bare = std::mem::replace(expr, Expr::Literal(ScalarValue::Null, None));
-                *expr = Expr::ScalarFunction(ScalarFunction::new_udf(Arc::clone(one_zero()), vec![bare]));
-            }
-        };
-        params.args.iter_mut().for_each(one);
-        params.order_by.iter_mut().map(|sort| &mut sort.expr).for_each(one);
     }
 
     fn type_of(&self, expr: &Expr) -> Option<DataType> {

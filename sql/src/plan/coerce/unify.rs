@@ -183,6 +183,7 @@ impl Rewriter<'_> {
                 let all = std::iter::once(of.clone()).chain(whens.iter().cloned()).collect();
                 match self.as_common("CASE", all) {
                     Ok(mut all) => {
+                        all.iter_mut().for_each(|compared| self.one_zero(compared));
                         operand = Some(all.remove(0));
                         whens = all;
                     }
@@ -225,7 +226,9 @@ impl Rewriter<'_> {
             "nullif" => {
                 let numeric = |expr: &Expr| self.typed(expr).map(|of| of.arrow).filter(DataType::is_decimal);
                 let first = args.first().and_then(numeric);
-                let call = rebuilt(self.as_comparable(args)?)?;
+                let mut args = self.as_comparable(args)?;
+                self.zeros_of_nullif(&mut args);
+                let call = rebuilt(args)?;
                 // A numeric keeps its own digits, whatever it was compared as.
                 return Ok(match (first, numeric(&call)) {
                     (Some(first), Some(compared)) if first != compared => cast_to(call, first),
