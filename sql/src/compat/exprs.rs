@@ -31,10 +31,7 @@ pub(super) fn rewrite(expr: &mut Expr) {
             let matches = call("pg_similar", args);
             Some(if *negated { Expr::UnaryOp { op: UnaryOperator::Not, expr: Box::new(matches) } } else { matches })
         }
-        Expr::RLike { negated, expr: inner, pattern, .. } => {
-            let op = if *negated { BinaryOperator::PGRegexNotMatch } else { BinaryOperator::PGRegexMatch };
-            Some(Expr::BinaryOp { left: Box::new(take(inner)), op, right: Box::new(take(pattern)) })
-        }
+        Expr::RLike { negated, expr: inner, pattern, .. } => Some(regexp(*negated, inner, pattern)),
         Expr::Collate { expr: inner, .. } => Some(take(inner)),
         Expr::Function(function) if ranking(function).is_some() => {
             ranking(function).map(|data_type| cast(take(expr), data_type))
@@ -86,6 +83,12 @@ pub(super) fn rewrite(expr: &mut Expr) {
     if let Some(new) = new {
         *expr = new;
     }
+}
+
+/// `text [NOT] REGEXP pattern`.
+fn regexp(negated: bool, text: &mut Expr, pattern: &mut Expr) -> Expr {
+    let op = if negated { BinaryOperator::PGRegexNotMatch } else { BinaryOperator::PGRegexMatch };
+    Expr::BinaryOp { left: Box::new(take(text)), op, right: Box::new(take(pattern)) }
 }
 
 /// Whether an expression is text for certain.
