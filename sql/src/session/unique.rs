@@ -297,12 +297,18 @@ impl NewKeys {
     }
 }
 
-/// Appends `more`. What is grown is there twice for a moment.
+/// Appends `more`. What is grown is there twice for a moment. It grows by less than a half where memory is short: else the sizes of
+/// the first batches would decide whether a statement fits.
 fn extend<T: Copy>(all: &mut Vec<T>, more: &[T], reserved: &MemoryReservation) -> Result<()> {
     let missing = (all.len() + more.len()).saturating_sub(all.capacity());
     if missing > 0 {
-        let (grown, held) = (missing.max(all.capacity() / 2), all.capacity());
-        reserved.try_grow((held + grown) * size_of::<T>()).map_err(from_datafusion)?;
+        let (mut grown, held) = (missing.max(all.capacity() / 2), all.capacity());
+        while let Err(refusal) = reserved.try_grow((held + grown) * size_of::<T>()) {
+            if grown == missing {
+                return Err(from_datafusion(refusal));
+            }
+            grown = missing.max(grown / 2);
+        }
         all.reserve_exact(all.capacity() - all.len() + grown);
         reserved.shrink(held * size_of::<T>());
     }
@@ -314,4 +320,25 @@ fn extend<T: Copy>(all: &mut Vec<T>, more: &[T], reserved: &MemoryReservation) -
 fn key_arrays(relation: &Relation, rows: &RowBatch) -> Vec<ArrayRef> {
     let of = |id: &ColumnId| rows.columns.iter().find(|column| column.id == *id).map(|column| column.values.clone());
     relation.primary_key.iter().filter_map(of).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use datafusion::execution::memory_pool::{GreedyMemoryPool, MemoryConsumer, MemoryPool};
+
+    use super::*;
+
+    #[test]
+    fn what_fits_twice_is_taken_however_it_is_cut() {
+        for first in 1..=100 {
+            let pool: Arc<dyn MemoryPool> = Arc::new(GreedyMemoryPool::new(200));
+            let (mut all, reserved) = (Vec::<u8>::new(), MemoryConsumer::new("keys").register(&pool));
+            extend(&mut all, &vec![0; first], &reserved).expect("there is room");
+            for _ in first..100 {
+                extend(&mut all, &[0], &reserved).unwrap_or_else(|error| panic!("after {first} at once: {error}"));
+            }
+            assert_eq!((all.len(), reserved.size()), (100, all.capacity()));
+            extend(&mut all, &[0; 101], &reserved).expect_err("more than there is");
+        }
+    }
 }
