@@ -17,10 +17,15 @@ fn present(catalog: &Catalog) -> impl Iterator<Item = &Dnode> {
     catalog.dnodes.values().filter(stays)
 }
 
+/// Those of them that are no arbitrators, and so may hold rows.
+pub(crate) fn carriers(catalog: &Catalog) -> impl Iterator<Item = &Dnode> {
+    present(catalog).filter(|dnode| !dnode.is_arbitrator())
+}
+
 /// Whether the cluster has a dnode for each of `replica` replicas, and for the witness of an even number.
 pub(super) fn enough(catalog: &Catalog, replica: u8) -> Result<()> {
     let (dnodes, wanted) = (present(catalog).count(), usize::from(replica));
-    let carriers = present(catalog).filter(|dnode| !dnode.is_arbitrator()).count();
+    let carriers = carriers(catalog).count();
     let witness = wanted.is_multiple_of(2);
     if carriers >= wanted && dnodes >= wanted + usize::from(witness) {
         return Ok(());
@@ -224,7 +229,7 @@ pub(crate) fn lighten(
         let own = catalog.vgroups.values().filter(|vgroup| vgroup.vnodes().any(|replica| replica.dnode == dnode));
         own.map(size).sum::<u64>()
     };
-    let carriers = present(catalog).filter(|dnode| !dnode.is_arbitrator());
+    let carriers = carriers(catalog);
     let mut loads: Vec<(u64, DnodeId)> = carriers.map(|dnode| (held(dnode.id), dnode.id)).collect();
     loads.sort_unstable();
     let (most, from) = *loads.last()?;

@@ -2,10 +2,11 @@
 //! dnode from being dropped. Whoever changes that later is not contradicted.
 
 use model::DatabaseId;
-use model::catalog::{Catalog, CatalogChange, Database, Dnode};
+use model::catalog::{Catalog, CatalogChange, Database};
 use model::options::DatabaseOptions;
 
-use crate::catalog::{FIRST_DATABASE, has_joined};
+use crate::catalog::FIRST_DATABASE;
+use crate::catalog::placement::carriers;
 
 const REPLICAS: u8 = 3;
 
@@ -43,13 +44,6 @@ fn single(catalog: &Catalog) -> Option<&Database> {
         .database_by_id(DatabaseId(1))
         .filter(|of| of.name == FIRST_DATABASE && of.options.replica == 1)
         .map(AsRef::as_ref)
-}
-
-/// The dnodes that may be given a vnode.
-fn carriers(catalog: &Catalog) -> impl Iterator<Item = &Dnode> {
-    catalog.dnodes.values().filter(|dnode| {
-        has_joined(catalog, dnode.id) && !dnode.is_arbitrator() && catalog.work.draining(dnode.id).is_none()
-    })
 }
 
 #[cfg(test)]

@@ -84,6 +84,5 @@ fn merge_all(names: &[String], scope: &mut Scope, left: Left, join: &JoinOperato
         again |= merged;
         pairs.push(build::binary(one, BinaryOperator::Eq, other));
     }
-    let and = |left, right| build::binary(left, BinaryOperator::And, right);
-    Ok(pairs.into_iter().reduce(and).filter(|_| again))
+    Ok(build::all_of(pairs).filter(|_| again))
 }

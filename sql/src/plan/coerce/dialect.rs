@@ -11,12 +11,12 @@ use syntax::pgtype::PgType;
 impl Rewriter<'_> {
     /// Both sides of `op` with types that it has in PostgreSQL, where TDengine's meaning says which.
     pub(super) fn loosened(&self, left: Expr, op: Operator, right: Expr) -> Result<(Expr, Expr)> {
+        if matches!(op, Operator::And | Operator::Or | Operator::StringConcat) {
+            return Ok((left, right));
+        }
         let (Some(one), Some(other)) = (self.typed(&left), self.typed(&right)) else { return Ok((left, right)) };
         if matches!(op, Operator::Plus | Operator::Minus) && other.pg == PgType::INTERVAL {
             return Ok((self.start(left, &one, &other)?, right));
-        }
-        if matches!(op, Operator::And | Operator::Or | Operator::StringConcat) {
-            return Ok((left, right));
         }
         let counted = |expr, of: &Typed, beside: &Typed| match of.arrow {
             DataType::Boolean if beside.arrow.is_numeric() && !beside.is_unknown() => cast_to(expr, DataType::Int32),

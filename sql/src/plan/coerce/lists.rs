@@ -32,7 +32,8 @@ impl Rewriter<'_> {
             other => return Ok(other),
         };
         self.zeros_of_list(&mut list);
-        match if list.list.len() > FEW { self.as_set(list)? } else { Expr::InList(list) } {
+        let looked_up = if list.list.len() > FEW { self.as_set(list)? } else { Expr::InList(list) };
+        match looked_up {
             Expr::InList(list) if list.list.iter().any(is_no_value) => Ok(unmerged(list)),
             other => Ok(other),
         }

@@ -1,6 +1,7 @@
 //! 0 and -0 are equal. DataFusion knows that of comparisons, groups and joins; where it sorts or makes a set it tells them apart.
 
 use datafusion::common::ScalarValue;
+use datafusion::common::utils::normalize_float_zero_scalar;
 use datafusion::logical_expr::Expr;
 use datafusion::logical_expr::expr::{AggregateFunctionParams, InList, Sort, WindowFunctionParams};
 
@@ -12,9 +13,9 @@ impl Rewriter<'_> {
     /// Makes 0 of -0, if it is a float.
     pub(super) fn one_zero(&self, expr: &mut Expr) {
         match expr {
-            // The sum of both zeros is the positive one.
-            Expr::Literal(ScalarValue::Float64(Some(value)), _) => *value += 0.0,
-            Expr::Literal(ScalarValue::Float32(Some(value)), _) => *value += 0.0,
+            Expr::Literal(value, _) if value.data_type().is_floating() => {
+                *value = normalize_float_zero_scalar(value.clone())
+            }
             Expr::ScalarFunction(done) if done.name() == ONE_ZERO => {}
             _ if self.is_float(expr) => *expr = call(one_zero(), vec![std::mem::take(expr)]),
             _ => {}
