@@ -277,6 +277,27 @@ async fn what_cannot_be_saved_or_restored_is_said_and_leaves_nothing() {
 }
 
 #[tokio::test]
+async fn updates_of_rows_that_are_left_out_go_with_them() {
+    let site = Site::new();
+    let server = site.start("one", &[]).await;
+    run(&server.connect("postgres").await, "CREATE DATABASE d VGROUPS 1").await;
+    let client = server.connect("d").await;
+    for sql in [
+        "CREATE TABLE p (id INT PRIMARY KEY, t TEXT, v INT)",
+        "INSERT INTO p SELECT g, md5(g::text), 0 FROM generate_series(1, 2000) g",
+        "FLUSH DATABASE d",
+        "INSERT INTO p VALUES (2001, 'late', 0)",
+        "UPDATE p SET v = 1 WHERE id IN (7, 2001)",
+        "BACKUP DATABASE d TO ''",
+    ] {
+        run(&client, sql).await;
+    }
+    damage(&site.path("store/piece"));
+    run(&client, "RESTORE DATABASE d FROM '' AS e WITH (DAMAGED = 'skip')").await;
+    assert_eq!(lines(&client, "SELECT * FROM e.p").await, ["2001|late|1"]);
+}
+
+#[tokio::test]
 async fn a_backup_is_watched_killed_and_outlives_its_server() {
     let site = Site::new();
     let server = site.start("one", &["backup_bytes_per_second=1"]).await;

@@ -3,7 +3,7 @@
 //!
 //! Apply is deterministic, so all replicas come out the same without a word to each other.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -11,11 +11,13 @@ use archive::{Archive, Leg, Part, Route, bytes_of, time};
 use bytes::Bytes;
 use futures::{StreamExt, stream};
 use model::catalog::Vgroup;
-use model::command::{Arrived, Operation, Reader};
+use model::command::{Arrived, Entry, Operation, Reader, Stamp};
 use model::recovery::{RecoveryChange, Restore};
+use model::schema::{Relation, RelationKind};
 use model::{Error, Result, SqlState, Suid, VgroupId, error};
 use storage::Halt;
-use storage::vnode::{Adoption, Bookmarks, StorageEnv, Vnode, VnodeOptions};
+use storage::vnode::{Adoption, Bookmarks, ResolvedKeys, StorageEnv, Vnode, VnodeOptions};
+use storage::wal::Position;
 
 use super::log::unpack;
 use super::on_disk;
@@ -89,6 +91,10 @@ impl Builder<'_> {
         // The last split may lie behind the last entry.
         if let Some(last) = legs.last().map(|leg| leg.vgroup.clone()) {
             draft = on_disk(move || draft.narrow(&last)).await?;
+        }
+        if !damaged.is_empty() {
+            let restore = Arc::clone(self.restore);
+            draft = on_disk(move || draft.delete_torn(&restore).map(|()| draft)).await?;
         }
         // It comes to its end, whoever waits for it.
         let installed = tokio::spawn(install(Arc::clone(self.node), draft, Arc::clone(self.restore), vgroup.clone()));
@@ -221,6 +227,29 @@ impl Draft {
             }
         }
         Ok(true)
+    }
+
+    /// Deletes what UPDATEs wrote to rows of a piece that is left out: a table with such a row cannot be read.
+    fn delete_torn(&self, restore: &Restore) -> Result<(), Halt> {
+        let old: BTreeMap<Suid, Suid> = restore.suids.iter().map(|(old, new)| (*new, *old)).collect();
+        for relation in restore.slice.database.relations.values().filter(|of| of.kind == RelationKind::Plain) {
+            let Some(&suid) = old.get(&relation.suid) else { continue };
+            let keys = self.vnode.torn_rows(&Relation { suid, ..Relation::clone(relation) })?;
+            if keys.is_empty() {
+                continue;
+            }
+            let ResolvedKeys { sids, keys, counted } =
+                self.vnode.resolve_keys(suid, &[relation.name.as_str().into()], &[], &keys)?;
+            let entry = Entry {
+                stamp: Stamp::default(),
+                database: self.options.database,
+                epoch: self.vnode.epoch(),
+                operations: vec![Operation::DeleteKeys { suid, sids, keys, counted }],
+            };
+            let applied = self.vnode.applied().unwrap_or(BEGIN);
+            self.vnode.apply(Position { index: applied.index + 1, ..applied }, &entry)?;
+        }
+        Ok(())
     }
 
     /// Closes the vnode, and gives a checkpoint with all that it has.
