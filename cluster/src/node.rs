@@ -48,7 +48,7 @@ use std::time::Duration;
 
 use model::catalog::{Catalog, CatalogChange, Defined};
 use model::connection::Connections;
-use model::{DataPlane, DatabaseId, DnodeId, Result, VgroupId};
+use model::{DataPlane, DatabaseId, DnodeId, Error, Result, SqlState, VgroupId, error};
 use parking_lot::{Mutex, RwLock};
 use storage::files::{LogFiles, Space};
 use storage::vnode::StorageEnv;
@@ -59,7 +59,7 @@ use tokio::time::Instant;
 
 use crate::hlc::Uids;
 use crate::identity::Identity;
-use crate::peers::Maintenance;
+use crate::peers::{Maintenance, Request, Response};
 use crate::plane::{Leaders, Marks, Plane, define};
 use crate::raft::group::{Group, Lost};
 use crate::raft::types::Member;
@@ -342,16 +342,36 @@ impl Node {
     /// FLUSH or TRIM of one vnode of this dnode.
     pub(crate) async fn maintain(&self, vgroup: VgroupId, work: Maintenance) -> Result<()> {
         let Some(replica) = self.replica(vgroup) else { return Ok(()) };
-        // It is closed while a snapshot takes its place, which the FLUSH before this one may have brought about.
         let deadline = self.deadline();
-        while replica.shard.vnode().is_err() && replica.group.running() && Instant::now() < deadline {
-            tokio::time::sleep(Duration::from_millis(20)).await;
+        let may_pass = |error: &Error| {
+            error.state() == SqlState::CannotConnectNow && replica.group.running() && Instant::now() < deadline
+        };
+        loop {
+            match self.maintain_once(&replica, work).await {
+                // The leader changes, or a snapshot takes the vnode's place, which a flush of the leader may bring about.
+                Err(error) if may_pass(&error) => tokio::time::sleep(Duration::from_millis(20)).await,
+                done => return done,
+            }
         }
+    }
+
+    async fn maintain_once(&self, replica: &Replica, work: Maintenance) -> Result<()> {
         if work == Maintenance::Trim {
-            self.expire(&replica, self.agreed_time().await?).await?;
+            self.trim(replica).await?;
         }
         // What is deleted leaves the disk after the flush.
         replica.flush().await
+    }
+
+    /// Asks another dnode for something that it answers when it is done.
+    pub(crate) async fn maintain_there(&self, catalog: &Catalog, dnode: DnodeId, request: Request) -> Result<()> {
+        let Some(peer) = catalog.dnodes.get(&dnode) else { return Ok(()) };
+        match self.world.network.call(&peer.endpoint, request).await {
+            Ok(Response::Maintained) => Ok(()),
+            Ok(Response::Failed(refusal)) => Err(refusal.into()),
+            Ok(other) => Err(Error::internal(format!("{} answered {other:?}", peer.endpoint))),
+            Err(unreachable) => Err(error!(CannotConnectNow, "dnode {}: {unreachable}", dnode.0)),
+        }
     }
 
     /// What this dnode holds in memory.

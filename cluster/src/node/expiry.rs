@@ -9,6 +9,8 @@ use model::{Catalog, DatabaseId, Result, SqlState, Suid};
 use tokio::time::Instant;
 
 use super::Node;
+use crate::peers::{Maintenance, Request};
+use crate::raft::group::Lost;
 use crate::vgroup::Replica;
 
 /// A database in which things end by this cluster's time. A standby gets deletes and drops from its source.
@@ -43,6 +45,24 @@ impl Node {
             }
         }
         replica.drop_ended(database.id, now_ms, self.deadline()).await
+    }
+
+    /// Has the leader of a replica's vgroup expire what has ended by now. 57P03 if that changes meanwhile.
+    pub(super) async fn trim(&self, replica: &Replica) -> Result<()> {
+        if let Some(leader) = replica.group.leader().filter(|leader| leader.dnode != self.dnode()) {
+            // It asks on only if it knows of a later term, so nobody is asked in a circle.
+            let request = Request::Maintain { vgroup: replica.id(), work: Maintenance::Trim };
+            return self.maintain_there(&self.catalog(), leader.dnode, request).await;
+        }
+        let term = replica.ready().await.map_err(|lost| replica.changing(&lost))?;
+        let now_ms = self.agreed_time().await?;
+        // Only rows on disk are looked at.
+        replica.flush().await?;
+        self.expire(replica, now_ms).await?;
+        match replica.group.leading_term() == Some(term) {
+            true => Ok(()),
+            false => Err(replica.changing(&Lost::NotLeader(replica.group.leader()))),
+        }
     }
 
     /// Drops what [`ended`] finds.

@@ -206,7 +206,7 @@ impl Plane {
             if dnode == own {
                 self.node.compact(number, vgroup, range).await?;
             } else {
-                self.maintain_there(&catalog, dnode, Request::Compact { id: number, vgroup, range }).await?;
+                self.node.maintain_there(&catalog, dnode, Request::Compact { id: number, vgroup, range }).await?;
             }
         }
         Ok(Reply::Done)
@@ -224,7 +224,7 @@ impl Plane {
             if dnode == self.node.dnode() {
                 self.node.compacts.kill(id);
             } else {
-                self.maintain_there(&self.node.catalog(), dnode, Request::KillCompact(id)).await?;
+                self.node.maintain_there(&self.node.catalog(), dnode, Request::KillCompact(id)).await?;
             }
         }
         Ok(Reply::Done)
@@ -260,7 +260,7 @@ impl Plane {
             if *leader == self.node.dnode() {
                 self.node.hand_over(vgroup.id, heir.id).await?;
             } else {
-                self.maintain_there(&catalog, *leader, request).await?;
+                self.node.maintain_there(&catalog, *leader, request).await?;
             }
             *leads.entry(*leader).or_default() -= 1;
             *leads.entry(heir.dnode).or_default() += 1;
@@ -278,18 +278,7 @@ impl Plane {
         if dnode == self.node.dnode() {
             return self.node.maintain(vgroup, work).await;
         }
-        self.maintain_there(catalog, dnode, Request::Maintain { vgroup, work }).await
-    }
-
-    /// Asks another dnode for something that it answers when it is done.
-    async fn maintain_there(&self, catalog: &Catalog, dnode: model::DnodeId, request: Request) -> Result<()> {
-        let Some(peer) = catalog.dnodes.get(&dnode) else { return Ok(()) };
-        match self.node.world.network.call(&peer.endpoint, request).await {
-            Ok(Response::Maintained) => Ok(()),
-            Ok(Response::Failed(refusal)) => Err(refusal.into()),
-            Ok(other) => Err(Error::internal(format!("{} answered {other:?}", peer.endpoint))),
-            Err(unreachable) => Err(error!(CannotConnectNow, "dnode {}: {unreachable}", dnode.0)),
-        }
+        self.node.maintain_there(catalog, dnode, Request::Maintain { vgroup, work }).await
     }
 }
 

@@ -15,6 +15,7 @@ use model::write::{Change, WriteBatch};
 use model::{DataPlane, DatabaseId, SqlState};
 
 use super::dnode::{START, create, create_database, read, read_vnode, rows, settings, stop, write};
+use crate::peers::Maintenance;
 use crate::peers::local::LocalNetwork;
 use crate::world::Clock;
 use crate::{Node, Settings, World};
@@ -138,6 +139,28 @@ async fn replicas_lose_the_same_when_a_majority_says_that_the_time_has_come() {
     for node in nodes {
         stop(node).await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_trim_finds_the_next_leader() {
+    let (directory, network, watch) = (tempfile::tempdir().expect("a directory"), LocalNetwork::new(), Watch::new());
+    let mut nodes = Vec::new();
+    for number in 1..=3 {
+        nodes.push(start(&network, member(directory.path(), number), &watch).await);
+    }
+    let (_, meters) = fill(&*nodes[0].plane(), 3).await;
+    let vgroup = nodes[0].catalog().databases["d"].vgroups[0];
+    let group = |node: &Node| node.replica(vgroup).map(|replica| Arc::clone(&replica.group));
+    until(|| nodes.iter().all(|node| group(node).is_some_and(|group| group.leader().is_some()))).await;
+    watch.set(WRONG);
+    let leader = nodes.iter().position(|node| group(node).is_some_and(|group| group.is_leader()));
+    stop(nodes.remove(leader.unwrap_or(0))).await;
+    until(|| nodes.iter().all(|node| node.ahead_ms() == 0)).await;
+
+    let follower = nodes.iter().find(|node| group(node).is_some_and(|group| !group.is_leader())).expect("one of two");
+    follower.maintain(vgroup, Maintenance::Trim).await.expect("trimmed");
+    assert_eq!(read(&*follower.plane(), &meters).await.len(), 0);
+    futures::future::join_all(nodes.into_iter().map(stop)).await;
 }
 
 /// Whatever has a lower stamp stands before it in the log, or a state of some time would be none.

@@ -213,7 +213,8 @@ impl Replica {
         Ok(())
     }
 
-    fn changing(&self, lost: &Lost) -> model::Error {
+    /// What a client hears of a leader that is lost.
+    pub(crate) fn changing(&self, lost: &Lost) -> model::Error {
         model::error!(CannotConnectNow, "the leader of vgroup {} is changing", self.id().0)
             .with_detail(format!("{lost:?}"))
     }
