@@ -43,18 +43,22 @@ async fn one_of_three_dnodes_goes_on_when_the_others_are_gone_for_good() {
         servers.push(Server::start(&data[at], &options[at]).await);
     }
     let client = servers[0].connect("postgres").await;
-    let three = "SELECT count(*) FROM information_schema.ins_vnodes WHERE db_name = 'postgres'";
-    until(&client, three, 3).await;
-    let create = "CREATE USER reader PASSWORD 'secret'; CREATE DATABASE d REPLICA 3 VGROUPS 1; \
-                  CREATE TABLE d.t (ts TIMESTAMP, n INT); INSERT INTO d.t VALUES (now, 1) (now + 1s, 2) (now + 2s, 3)";
-    client.batch_execute(create).await.expect("written");
-    let voting = "SELECT count(*) FROM information_schema.ins_mnodes WHERE role IN ('leader', 'follower')";
-    until(&client, voting, 3).await;
+    let voting = |view: &str, role: &str| {
+        format!("SELECT count(*) FROM information_schema.{view} WHERE {role} IN ('leader', 'follower')")
+    };
+    until(&client, &voting("ins_vnodes", "status"), 3).await;
+    until(&client, &voting("ins_mnodes", "role"), 3).await;
+    let create = "CREATE USER reader PASSWORD 'secret'; CREATE DATABASE d REPLICA 3 VGROUPS 1";
+    client.batch_execute(create).await.expect("made");
+    until(&client, &voting("ins_vnodes", "status"), 6).await;
+    // Without the second one, nothing is acknowledged that the third one lacks.
+    assert_eq!(servers[1].stop().await.code(), Some(0), "{}", servers[1].log());
+    let write = "CREATE TABLE d.t (ts TIMESTAMP, n INT); INSERT INTO d.t VALUES (now, 1) (now + 1s, 2) (now + 2s, 3)";
+    client.batch_execute(write).await.expect("written");
     drop(client);
 
     // Whoever may do everything may look; others are sent to the next host.
     servers[0].kill();
-    servers[1].kill();
     let last = &mut servers[2];
     unwell(last, &["no leader", &format!("dnode 1 (127.0.0.1:{})", ports[0])]).await;
     assert_eq!(refused(last, "reader").await.as_deref(), Some("57P03"));
