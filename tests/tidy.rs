@@ -46,6 +46,7 @@ const FLOORS: [(&str, &[&str]); 2] = [
     (
         "sql/src",
         &[
+            "asynchronous",
             "error",
             "settings",
             "memory",

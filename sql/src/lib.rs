@@ -7,6 +7,7 @@
 //! This room never names the cluster, the disk or the wire. Only here is DataFusion known. Its rooms stand on floors: see
 //! `FLOORS` in `tests/tidy.rs`. Start reading at [`session::Session`].
 
+mod asynchronous;
 pub mod catalogs;
 pub mod compat;
 pub mod copy;

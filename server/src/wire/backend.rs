@@ -1,12 +1,12 @@
 //! What the wire asks of the rest of the process: who may log in, and a session that runs statements.
 //!
 //! The protocol is written against these two traits so that its tests need no cluster. [`super::engine`] implements
-//! them with `sql` and the catalog.
+//! them with `sql` and the catalog. They box their futures themselves: `sql/src/asynchronous.rs` says what `#[async_trait]` would cost.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
+use futures::future::BoxFuture;
 use model::catalog::User;
 use model::{Result, fail};
 use sql::copy::CopyIn;
@@ -17,7 +17,6 @@ use syntax::pgvalue::ValueSettings;
 use super::charset::Charset;
 
 /// Where sessions come from.
-#[async_trait]
 pub(crate) trait Backend: Send + Sync + 'static {
     /// What a connection talks to.
     type Session: WireSession;
@@ -31,7 +30,7 @@ pub(crate) trait Backend: Send + Sync + 'static {
     }
 
     /// A session for an authenticated user.
-    async fn open(&self, login: Login) -> Result<Self::Session>;
+    fn open(&self, login: Login) -> BoxFuture<'_, Result<Self::Session>>;
 }
 
 /// What a prepared statement takes and gives.
@@ -44,7 +43,6 @@ pub(crate) struct Shape {
 }
 
 /// One client's session. Every future may be dropped at any await: the statement is then cancelled.
-#[async_trait]
 pub(crate) trait WireSession: Send {
     /// One statement of a query text.
     type Parsed: Send;
@@ -54,48 +52,62 @@ pub(crate) trait WireSession: Send {
     /// The statements of a query text; none if it holds only spaces and comments.
     fn parse(&mut self, text: &str) -> Result<Vec<Self::Parsed>>;
     /// The statements of a query text that run now, without parameters. The text may be taken if it is one statement.
-    async fn parse_to_run(&mut self, text: &mut String) -> Result<Vec<Self::Parsed>> {
-        self.parse(text)
+    fn parse_to_run<'a>(&'a mut self, text: &'a mut String) -> BoxFuture<'a, Result<Vec<Self::Parsed>>> {
+        Box::pin(async move { self.parse(text) })
     }
     /// The only statement of a query text that was planned before with other literals; None if it is to be parsed.
     fn recall(&mut self, _text: &str) -> Option<Self::Parsed> {
         None
     }
     /// What it has left to do once the client has its answer.
-    async fn rest(&mut self) {}
+    fn rest(&mut self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {})
+    }
     /// Settles types; `types` are the oids that the client gave, 0 for unknown.
-    async fn prepare(&mut self, parsed: Self::Parsed, types: &[u32]) -> Result<Self::Prepared>;
+    fn prepare<'a>(&'a mut self, parsed: Self::Parsed, types: &'a [u32]) -> BoxFuture<'a, Result<Self::Prepared>>;
     /// Takes a text of one statement apart and settles its types; None if it holds only spaces and comments.
-    async fn prepare_text(&mut self, text: &str, types: &[u32]) -> Result<Option<Self::Prepared>> {
-        let mut parsed = self.parse(text)?;
-        if parsed.len() > 1 {
-            fail!(SyntaxError, "cannot insert multiple commands into a prepared statement");
-        }
-        match parsed.pop() {
-            Some(parsed) => self.prepare(parsed, types).await.map(Some),
-            None => Ok(None),
-        }
+    fn prepare_text<'a>(
+        &'a mut self,
+        text: &'a str,
+        types: &'a [u32],
+    ) -> BoxFuture<'a, Result<Option<Self::Prepared>>> {
+        Box::pin(async move {
+            let mut parsed = self.parse(text)?;
+            if parsed.len() > 1 {
+                fail!(SyntaxError, "cannot insert multiple commands into a prepared statement");
+            }
+            match parsed.pop() {
+                Some(parsed) => self.prepare(parsed, types).await.map(Some),
+                None => Ok(None),
+            }
+        })
     }
     /// What a prepared statement takes and gives.
     fn shape(&self, prepared: &Self::Prepared) -> Shape;
     /// Runs it.
-    async fn execute(&mut self, prepared: &Self::Prepared, parameters: Vec<Parameter>) -> Result<Outcome>;
+    fn execute<'a>(
+        &'a mut self,
+        prepared: &'a Self::Prepared,
+        parameters: Vec<Parameter>,
+    ) -> BoxFuture<'a, Result<Outcome>>;
     /// Runs it if that takes no time and nothing has to be waited for; None if it did not run.
     fn execute_at_once(&mut self, _prepared: &Self::Prepared, _parameters: &[Parameter]) -> Option<Result<Outcome>> {
         None
     }
     /// Prepares a statement without parameters and runs it.
-    async fn run_once(&mut self, parsed: Self::Parsed) -> Result<Outcome> {
-        let prepared = self.prepare(parsed, &[]).await?;
-        self.execute(&prepared, Vec::new()).await
+    fn run_once(&mut self, parsed: Self::Parsed) -> BoxFuture<'_, Result<Outcome>> {
+        Box::pin(async move {
+            let prepared = self.prepare(parsed, &[]).await?;
+            self.execute(&prepared, Vec::new()).await
+        })
     }
     /// Ends a COPY FROM whose data is complete; gives its command tag.
-    async fn finish_copy(&mut self, copy: CopyIn) -> Result<String>;
+    fn finish_copy(&mut self, copy: CopyIn) -> BoxFuture<'_, Result<String>>;
 
     /// The next statement is in one transaction with those around it, unless they say otherwise: told before each.
     fn begin_implicit(&mut self);
     /// Ends what [`WireSession::begin_implicit`] began: commits if `ok`.
-    async fn end_implicit(&mut self, ok: bool) -> Result<()>;
+    fn end_implicit(&mut self, ok: bool) -> BoxFuture<'_, Result<()>>;
     /// A statement failed or was cancelled: an open transaction block has failed.
     fn fail(&mut self);
 
@@ -130,7 +142,7 @@ pub(crate) trait WireSession: Send {
     /// Columns of the SQL cursor of this name, which is a portal too, and whether it is BINARY.
     fn cursor(&self, name: &str) -> Option<(Arc<[OutputColumn]>, bool)>;
     /// Its next rows, `limit` at most.
-    async fn fetch_portal(&mut self, name: &str, limit: Option<u64>) -> Result<Rows>;
+    fn fetch_portal<'a>(&'a mut self, name: &'a str, limit: Option<u64>) -> BoxFuture<'a, Result<Rows>>;
     /// Closes it, if it is there.
     fn close_portal(&mut self, name: &str);
     /// The cursor that a FETCH, MOVE or CLOSE names.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
+use futures::future::BoxFuture;
 use model::Result;
 use model::catalog::User;
 use sql::copy::CopyIn;
@@ -20,7 +20,6 @@ pub(crate) struct EngineBackend {
     pub(crate) engine: Arc<Engine>,
 }
 
-#[async_trait]
 impl Backend for EngineBackend {
     type Session = Session;
 
@@ -32,12 +31,11 @@ impl Backend for EngineBackend {
         self.engine.memory().message(bytes)
     }
 
-    async fn open(&self, login: Login) -> Result<Session> {
-        self.engine.session(login).await
+    fn open(&self, login: Login) -> BoxFuture<'_, Result<Session>> {
+        Box::pin(self.engine.session(login))
     }
 }
 
-#[async_trait]
 impl WireSession for Session {
     type Parsed = Parsed;
     type Prepared = Arc<Prepared>;
@@ -46,56 +44,62 @@ impl WireSession for Session {
         Self::parse(self, text)
     }
 
-    async fn parse_to_run(&mut self, text: &mut String) -> Result<Vec<Parsed>> {
-        Self::parse_to_run(self, text).await
+    fn parse_to_run<'a>(&'a mut self, text: &'a mut String) -> BoxFuture<'a, Result<Vec<Parsed>>> {
+        Box::pin(Self::parse_to_run(self, text))
     }
 
     fn recall(&mut self, text: &str) -> Option<Parsed> {
         Self::recall(self, text)
     }
 
-    async fn rest(&mut self) {
-        Self::rest(self).await;
+    fn rest(&mut self) -> BoxFuture<'_, ()> {
+        Box::pin(Self::rest(self))
     }
 
-    async fn prepare(&mut self, parsed: Parsed, types: &[u32]) -> Result<Arc<Prepared>> {
-        Self::prepare(self, parsed, types).await.map(Arc::new)
+    fn prepare<'a>(&'a mut self, parsed: Parsed, types: &'a [u32]) -> BoxFuture<'a, Result<Arc<Prepared>>> {
+        Box::pin(async move { Self::prepare(self, parsed, types).await.map(Arc::new) })
     }
 
-    async fn prepare_text(&mut self, text: &str, types: &[u32]) -> Result<Option<Arc<Prepared>>> {
-        Self::prepare_text(self, text, types).await
+    fn prepare_text<'a>(&'a mut self, text: &'a str, types: &'a [u32]) -> BoxFuture<'a, Result<Option<Arc<Prepared>>>> {
+        Box::pin(Self::prepare_text(self, text, types))
     }
 
     fn shape(&self, prepared: &Arc<Prepared>) -> Shape {
         Shape { parameters: prepared.parameters.clone(), columns: prepared.columns.clone() }
     }
 
-    async fn execute(&mut self, prepared: &Arc<Prepared>, parameters: Vec<Parameter>) -> Result<Outcome> {
-        Self::execute(self, prepared, parameters).await
+    fn execute<'a>(
+        &'a mut self,
+        prepared: &'a Arc<Prepared>,
+        parameters: Vec<Parameter>,
+    ) -> BoxFuture<'a, Result<Outcome>> {
+        Box::pin(Self::execute(self, prepared, parameters))
     }
 
     fn execute_at_once(&mut self, prepared: &Arc<Prepared>, parameters: &[Parameter]) -> Option<Result<Outcome>> {
         Self::execute_at_once(self, prepared, parameters)
     }
 
-    async fn run_once(&mut self, parsed: Parsed) -> Result<Outcome> {
-        Self::run_once(self, parsed).await
+    fn run_once(&mut self, parsed: Parsed) -> BoxFuture<'_, Result<Outcome>> {
+        Box::pin(Self::run_once(self, parsed))
     }
 
-    async fn finish_copy(&mut self, copy: CopyIn) -> Result<String> {
-        Self::finish_copy(self, copy).await
+    fn finish_copy(&mut self, copy: CopyIn) -> BoxFuture<'_, Result<String>> {
+        Box::pin(Self::finish_copy(self, copy))
     }
 
     fn begin_implicit(&mut self) {
         Self::begin_implicit(self);
     }
 
-    async fn end_implicit(&mut self, ok: bool) -> Result<()> {
-        if ok {
-            return Self::end_implicit(self).await;
-        }
-        Self::fail(self);
-        Ok(())
+    fn end_implicit(&mut self, ok: bool) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            if ok {
+                return Self::end_implicit(self).await;
+            }
+            Self::fail(self);
+            Ok(())
+        })
     }
 
     fn fail(&mut self) {
@@ -154,8 +158,8 @@ impl WireSession for Session {
         Self::cursor(self, name)
     }
 
-    async fn fetch_portal(&mut self, name: &str, limit: Option<u64>) -> Result<Rows> {
-        Self::fetch_portal(self, name, limit).await
+    fn fetch_portal<'a>(&'a mut self, name: &'a str, limit: Option<u64>) -> BoxFuture<'a, Result<Rows>> {
+        Box::pin(Self::fetch_portal(self, name, limit))
     }
 
     fn close_portal(&mut self, name: &str) {

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use arrow::array::{ArrayRef, Int32Array, RecordBatch, StringArray};
 use arrow::datatypes::{DataType, Field, Schema};
-use async_trait::async_trait;
 use bytes::{Buf, BufMut, BytesMut};
+use futures::future::BoxFuture;
 use model::catalog::User;
 use model::{Result, error, fail};
 use sql::copy::CopyIn;
@@ -55,7 +55,6 @@ fn rows(count: usize) -> Rows {
     Rows { columns, schema, stream: Box::pin(futures::stream::iter(batches)), tag: "SELECT", binary: false }
 }
 
-#[async_trait]
 impl WireSession for Pretender {
     type Parsed = String;
     type Prepared = String;
@@ -68,8 +67,8 @@ impl WireSession for Pretender {
         Ok(statements.map(str::to_owned).collect())
     }
 
-    async fn prepare(&mut self, parsed: String, _types: &[u32]) -> Result<String> {
-        Ok(parsed)
+    fn prepare<'a>(&'a mut self, parsed: String, _types: &'a [u32]) -> BoxFuture<'a, Result<String>> {
+        Box::pin(async move { Ok(parsed) })
     }
 
     fn shape(&self, prepared: &String) -> Shape {
@@ -77,45 +76,47 @@ impl WireSession for Pretender {
         Shape { parameters: if prepared == "echo" { vec![PgType::TEXT] } else { vec![] }, columns }
     }
 
-    async fn execute(&mut self, prepared: &String, parameters: Vec<Parameter>) -> Result<Outcome> {
-        if self.status == TransactionStatus::Failed && prepared != "commit" {
-            fail!(InFailedSqlTransaction, "current transaction is aborted");
-        }
-        let mut words = prepared.split(' ');
-        let number = |word: Option<&str>| word.and_then(|word| word.parse().ok()).unwrap_or(0);
-        Ok(match words.next().unwrap_or_default() {
-            "rows" => Outcome::Rows(rows(number(words.next()))),
-            "copy" => {
-                let format = CopyFormat::Text { delimiter: b'\t', null: "\\N".to_owned(), header: false };
-                Outcome::CopyOut(rows(number(words.next())), format, None)
+    fn execute<'a>(&'a mut self, prepared: &'a String, parameters: Vec<Parameter>) -> BoxFuture<'a, Result<Outcome>> {
+        Box::pin(async move {
+            if self.status == TransactionStatus::Failed && prepared != "commit" {
+                fail!(InFailedSqlTransaction, "current transaction is aborted");
             }
-            "binary" => Outcome::CopyOut(rows(number(words.next())), CopyFormat::Binary, None),
-            "forever" => std::future::pending().await,
-            "fail" => fail!(UndefinedTable, "no such table"),
-            "panic" => panic!("a defect"),
-            "begin" => {
-                self.status = TransactionStatus::InBlock;
-                Outcome::Command("BEGIN".to_owned())
-            }
-            "commit" => {
-                self.status = TransactionStatus::Idle;
-                Outcome::Command("COMMIT".to_owned())
-            }
-            "notice" => {
-                self.notices.push(Notice { severity: "NOTICE", code: "00000", message: "hear".to_owned() });
-                self.changes.push(("TimeZone".to_owned(), "UTC".to_owned()));
-                Outcome::Command("SET".to_owned())
-            }
-            "echo" => {
-                let value = parameters[0].value.clone().unwrap_or_default();
-                Outcome::Command(String::from_utf8(value.to_vec()).unwrap())
-            }
-            other => Outcome::Command(other.to_uppercase()),
+            let mut words = prepared.split(' ');
+            let number = |word: Option<&str>| word.and_then(|word| word.parse().ok()).unwrap_or(0);
+            Ok(match words.next().unwrap_or_default() {
+                "rows" => Outcome::Rows(rows(number(words.next()))),
+                "copy" => {
+                    let format = CopyFormat::Text { delimiter: b'\t', null: "\\N".to_owned(), header: false };
+                    Outcome::CopyOut(rows(number(words.next())), format, None)
+                }
+                "binary" => Outcome::CopyOut(rows(number(words.next())), CopyFormat::Binary, None),
+                "forever" => std::future::pending().await,
+                "fail" => fail!(UndefinedTable, "no such table"),
+                "panic" => panic!("a defect"),
+                "begin" => {
+                    self.status = TransactionStatus::InBlock;
+                    Outcome::Command("BEGIN".to_owned())
+                }
+                "commit" => {
+                    self.status = TransactionStatus::Idle;
+                    Outcome::Command("COMMIT".to_owned())
+                }
+                "notice" => {
+                    self.notices.push(Notice { severity: "NOTICE", code: "00000", message: "hear".to_owned() });
+                    self.changes.push(("TimeZone".to_owned(), "UTC".to_owned()));
+                    Outcome::Command("SET".to_owned())
+                }
+                "echo" => {
+                    let value = parameters[0].value.clone().unwrap_or_default();
+                    Outcome::Command(String::from_utf8(value.to_vec()).unwrap())
+                }
+                other => Outcome::Command(other.to_uppercase()),
+            })
         })
     }
 
-    async fn finish_copy(&mut self, _copy: CopyIn) -> Result<String> {
-        Ok("COPY 0".to_owned())
+    fn finish_copy(&mut self, _copy: CopyIn) -> BoxFuture<'_, Result<String>> {
+        Box::pin(async move { Ok("COPY 0".to_owned()) })
     }
 
     fn begin_implicit(&mut self) {
@@ -124,11 +125,13 @@ impl WireSession for Pretender {
         }
     }
 
-    async fn end_implicit(&mut self, ok: bool) -> Result<()> {
-        self.implicit = false;
-        self.log.push(if ok { "commit" } else { "rollback" });
-        self.changes.push(("implicit".to_owned(), self.log.join(" ")));
-        Ok(())
+    fn end_implicit(&mut self, ok: bool) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            self.implicit = false;
+            self.log.push(if ok { "commit" } else { "rollback" });
+            self.changes.push(("implicit".to_owned(), self.log.join(" ")));
+            Ok(())
+        })
     }
 
     fn fail(&mut self) {
@@ -187,8 +190,8 @@ impl WireSession for Pretender {
         (name == "sqlcursor").then(|| (rows(0).columns, false))
     }
 
-    async fn fetch_portal(&mut self, _name: &str, limit: Option<u64>) -> Result<Rows> {
-        Ok(rows(limit.unwrap_or(5) as usize))
+    fn fetch_portal<'a>(&'a mut self, _name: &'a str, limit: Option<u64>) -> BoxFuture<'a, Result<Rows>> {
+        Box::pin(async move { Ok(rows(limit.unwrap_or(5) as usize)) })
     }
 
     fn close_portal(&mut self, _name: &str) {}
@@ -210,7 +213,6 @@ fn user(name: &str, password: Option<&str>) -> User {
     }
 }
 
-#[async_trait]
 impl Backend for Pretend {
     type Session = Pretender;
 
@@ -222,18 +224,20 @@ impl Backend for Pretend {
         }
     }
 
-    async fn open(&self, login: Login) -> Result<Pretender> {
-        if login.database == "absent" {
-            fail!(InvalidCatalogName, "database \"absent\" does not exist");
-        }
-        Ok(Pretender {
-            status: TransactionStatus::Idle,
-            implicit: false,
-            kept: HashMap::new(),
-            log: Vec::new(),
-            timeout: self.timeout,
-            notices: Vec::new(),
-            changes: Vec::new(),
+    fn open(&self, login: Login) -> BoxFuture<'_, Result<Pretender>> {
+        Box::pin(async move {
+            if login.database == "absent" {
+                fail!(InvalidCatalogName, "database \"absent\" does not exist");
+            }
+            Ok(Pretender {
+                status: TransactionStatus::Idle,
+                implicit: false,
+                kept: HashMap::new(),
+                log: Vec::new(),
+                timeout: self.timeout,
+                notices: Vec::new(),
+                changes: Vec::new(),
+            })
         })
     }
 }

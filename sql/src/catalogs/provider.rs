@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use arrow::array::RecordBatch;
 use arrow::datatypes::SchemaRef;
-use async_trait::async_trait;
 use datafusion::catalog::{Session, TableProvider};
 use datafusion::common::{DataFusionError, Result, ScalarValue};
 use datafusion::execution::{SendableRecordBatchStream, TaskContext};
@@ -19,6 +18,7 @@ use futures::stream::BoxStream;
 use super::relations::SystemRelation;
 use super::rows::Rows;
 use super::{CatalogContext, information, pg, statics, tdengine};
+use crate::asynchronous::asynchronous;
 
 /// Conditions `column = 'text'` of a query: all of them hold for every row that is asked for.
 #[derive(Clone, Debug, Default)]
@@ -66,6 +66,21 @@ impl SystemTable {
     pub(super) fn new(relation: &'static SystemRelation, context: Arc<CatalogContext>) -> Self {
         Self { relation, context }
     }
+
+    async fn scan(
+        &self,
+        _state: &dyn Session,
+        projection: Option<&Vec<usize>>,
+        filters: &[Expr],
+        _limit: Option<usize>,
+    ) -> Result<Arc<dyn ExecutionPlan>> {
+        super::sysinfo::check(&self.context, self.relation, projection)
+            .map_err(|error| DataFusionError::External(Box::new(error)))?;
+        let source =
+            SystemScan { relation: self.relation, context: Arc::clone(&self.context), wanted: Wanted::of(filters) };
+        let schema = Arc::clone(&self.relation.arrow);
+        Ok(Arc::new(StreamingTableExec::try_new(schema, vec![Arc::new(source)], projection, None, false, None)?))
+    }
 }
 
 impl fmt::Debug for SystemTable {
@@ -74,7 +89,6 @@ impl fmt::Debug for SystemTable {
     }
 }
 
-#[async_trait]
 impl TableProvider for SystemTable {
     fn schema(&self) -> SchemaRef {
         Arc::clone(&self.relation.arrow)
@@ -92,20 +106,7 @@ impl TableProvider for SystemTable {
         Ok(filters.iter().map(of).collect())
     }
 
-    async fn scan(
-        &self,
-        _state: &dyn Session,
-        projection: Option<&Vec<usize>>,
-        filters: &[Expr],
-        _limit: Option<usize>,
-    ) -> Result<Arc<dyn ExecutionPlan>> {
-        super::sysinfo::check(&self.context, self.relation, projection)
-            .map_err(|error| DataFusionError::External(Box::new(error)))?;
-        let source =
-            SystemScan { relation: self.relation, context: Arc::clone(&self.context), wanted: Wanted::of(filters) };
-        let schema = Arc::clone(&self.relation.arrow);
-        Ok(Arc::new(StreamingTableExec::try_new(schema, vec![Arc::new(source)], projection, None, false, None)?))
-    }
+    asynchronous!(scan);
 }
 
 /// One scan of a system relation.

@@ -7,7 +7,6 @@ use std::collections::HashMap;
 use std::fmt;
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use datafusion::arrow::array::RecordBatch;
 use datafusion::arrow::datatypes::SchemaRef;
 use datafusion::catalog::Session;
@@ -27,6 +26,8 @@ use datafusion::physical_plan::{
 use futures::{StreamExt, TryStreamExt};
 use model::scan::cell_bytes;
 use tokio::sync::OnceCell;
+
+use crate::asynchronous::asynchronous;
 
 /// A plan as a table, whose scans all give the same rows: those of the one time that it runs.
 fn table(plan: LogicalPlan, name: &str) -> Result<LogicalPlan> {
@@ -84,16 +85,7 @@ struct Rows {
     made: Made,
 }
 
-#[async_trait]
-impl TableProvider for Rows {
-    fn schema(&self) -> SchemaRef {
-        Arc::clone(self.plan.schema().inner())
-    }
-
-    fn table_type(&self) -> TableType {
-        TableType::Temporary
-    }
-
+impl Rows {
     async fn scan(
         &self,
         state: &dyn Session,
@@ -113,6 +105,18 @@ impl TableProvider for Rows {
         let (input, made) = (Arc::clone(input), Arc::clone(&self.made));
         Ok(Arc::new(OnceExec { input, made, columns, properties: Arc::new(properties) }))
     }
+}
+
+impl TableProvider for Rows {
+    fn schema(&self) -> SchemaRef {
+        Arc::clone(self.plan.schema().inner())
+    }
+
+    fn table_type(&self) -> TableType {
+        TableType::Temporary
+    }
+
+    asynchronous!(scan);
 }
 
 /// One reader of the rows.

@@ -9,7 +9,6 @@ use std::fmt;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use datafusion::arrow::array::RecordBatch;
 use datafusion::arrow::datatypes::{DataType, Field};
 use datafusion::catalog::Session;
@@ -25,6 +24,7 @@ use datafusion::physical_plan::{ColumnarValue, ExecutionPlan};
 use datafusion::physical_planner::{ExtensionPlanner, PhysicalPlanner};
 use model::{TimeRange, error};
 
+use crate::asynchronous::asynchronous;
 use crate::error::to_datafusion;
 use crate::exec::fill::{FillExec, FillSpec};
 use crate::tables::filter::range_of;
@@ -208,8 +208,7 @@ impl UserDefinedLogicalNodeCore for FillNode {
 /// Makes [`FillExec`] of the node.
 pub(super) struct FillPlanner;
 
-#[async_trait]
-impl ExtensionPlanner for FillPlanner {
+impl FillPlanner {
     async fn plan_extension(
         &self,
         planner: &dyn PhysicalPlanner,
@@ -251,4 +250,8 @@ impl ExtensionPlanner for FillPlanner {
         let schema = Arc::new(fill.schema.as_arrow().clone());
         Ok(Some(Arc::new(FillExec::try_new(input, schema, filling)?)))
     }
+}
+
+impl ExtensionPlanner for FillPlanner {
+    asynchronous!(plan_extension);
 }

@@ -7,7 +7,6 @@ use std::fmt;
 use std::sync::Arc;
 
 use arrow::datatypes::{DataType, Int64Type};
-use async_trait::async_trait;
 use datafusion::catalog::Session;
 use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNodeRecursion};
 use datafusion::common::{DFSchemaRef, JoinType, NullEquality, Result, ScalarValue, internal_err};
@@ -26,6 +25,7 @@ use model::scan::{Output, RowsRequest, ScanRequest};
 use model::{ColumnId, TimeRange, error};
 
 use super::origin::{origin, over};
+use crate::asynchronous::asynchronous;
 use crate::error::to_datafusion;
 use crate::exec::nearest::{NearestExec, Reach, Side};
 use crate::exec::scan::VgroupScanExec;
@@ -133,8 +133,7 @@ impl UserDefinedLogicalNodeCore for NearestNode {
 /// Makes [`NearestExec`] of the node.
 pub(super) struct NearestPlanner;
 
-#[async_trait]
-impl ExtensionPlanner for NearestPlanner {
+impl NearestPlanner {
     async fn plan_extension(
         &self,
         planner: &dyn PhysicalPlanner,
@@ -159,6 +158,10 @@ impl ExtensionPlanner for NearestPlanner {
         }
         Ok(Some(Arc::new(NearestExec::new([kept, other], reach, Arc::clone(join.schema.inner())))))
     }
+}
+
+impl ExtensionPlanner for NearestPlanner {
+    asynchronous!(plan_extension);
 }
 
 fn time_type(kept: &Side, other: &Side) -> Result<DataType> {

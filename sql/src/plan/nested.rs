@@ -4,7 +4,6 @@
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use datafusion::arrow::datatypes::SchemaRef;
 use datafusion::catalog::Session;
 use datafusion::common::alias::AliasGenerator;
@@ -16,6 +15,7 @@ use datafusion::logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder};
 use datafusion::physical_plan::ExecutionPlan;
 use model::error;
 
+use crate::asynchronous::asynchronous;
 use crate::error::to_datafusion;
 
 /// Levels of subqueries that are planned together.
@@ -86,16 +86,7 @@ fn is_dependent(plan: &LogicalPlan) -> bool {
 #[derive(Debug)]
 struct Apart(Arc<LogicalPlan>);
 
-#[async_trait]
-impl TableProvider for Apart {
-    fn schema(&self) -> SchemaRef {
-        Arc::clone(self.0.schema().inner())
-    }
-
-    fn table_type(&self) -> TableType {
-        TableType::Temporary
-    }
-
+impl Apart {
     async fn scan(
         &self,
         state: &dyn Session,
@@ -108,4 +99,16 @@ impl TableProvider for Apart {
         let plan = LogicalPlanBuilder::from(Arc::clone(&self.0)).project(columns)?.build()?;
         state.create_physical_plan(&plan).await
     }
+}
+
+impl TableProvider for Apart {
+    fn schema(&self) -> SchemaRef {
+        Arc::clone(self.0.schema().inner())
+    }
+
+    fn table_type(&self) -> TableType {
+        TableType::Temporary
+    }
+
+    asynchronous!(scan);
 }

@@ -8,7 +8,6 @@ use std::any::Any;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use chrono::{DateTime, Utc};
 use datafusion::catalog::{CatalogProviderList, Session};
 use datafusion::common::alias::AliasGenerator;
@@ -31,6 +30,7 @@ use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::operator_statistics::StatisticsRegistry;
 use datafusion::prelude::SessionConfig;
 
+use crate::asynchronous::asynchronous;
 use crate::catalogs::CatalogContext;
 use crate::tables::PlanContext;
 use crate::tables::table::Estimates;
@@ -97,6 +97,11 @@ impl QueryState {
     pub(super) fn shared(&self) -> &SessionState {
         &self.shared
     }
+
+    async fn create_physical_plan(&self, plan: &LogicalPlan) -> Result<Arc<dyn ExecutionPlan>> {
+        let plan = Session::optimize(self, plan)?;
+        self.shared.query_planner().create_physical_plan(&plan, self).await
+    }
 }
 
 impl OptimizerConfig for QueryState {
@@ -117,7 +122,6 @@ impl OptimizerConfig for QueryState {
     }
 }
 
-#[async_trait]
 impl Session for QueryState {
     fn session_id(&self) -> &str {
         self.shared.session_id()
@@ -150,10 +154,7 @@ impl Session for QueryState {
         self.shared.statistics_registry()
     }
 
-    async fn create_physical_plan(&self, plan: &LogicalPlan) -> Result<Arc<dyn ExecutionPlan>> {
-        let plan = Session::optimize(self, plan)?;
-        self.shared.query_planner().create_physical_plan(&plan, self).await
-    }
+    asynchronous!(create_physical_plan<'s, 't>(plan: &'a LogicalPlan) -> Arc<dyn ExecutionPlan>);
 
     fn create_physical_expr(&self, expr: Expr, schema: &DFSchema) -> Result<Arc<dyn PhysicalExpr>> {
         let options = self.config.options();

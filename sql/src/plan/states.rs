@@ -6,7 +6,6 @@
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use datafusion::catalog::Session;
 use datafusion::catalog::default_table_source::source_as_provider;
 use datafusion::common::config::ConfigNonZeroUsize;
@@ -23,6 +22,7 @@ use model::Result;
 
 use super::aside::Heeding;
 use super::{fill, filters, gather, merges, nearest, pushdown, spills, walks};
+use crate::asynchronous::asynchronous;
 use crate::catalogs::CatalogContext;
 use crate::error::from_datafusion;
 use crate::functions::pg::{SeriesOfTimes, TIMES};
@@ -69,8 +69,7 @@ struct Extended {
     joins: bool,
 }
 
-#[async_trait]
-impl QueryPlanner for Extended {
+impl Extended {
     async fn create_physical_plan(
         &self,
         logical_plan: &LogicalPlan,
@@ -85,6 +84,12 @@ impl QueryPlanner for Extended {
         }
         planner.create_physical_plan(logical_plan, session).await
     }
+}
+
+impl QueryPlanner for Extended {
+    asynchronous!(
+        create_physical_plan<'s, 't, 'u>(plan: &'a LogicalPlan, session: &'a dyn Session) -> Arc<dyn ExecutionPlan>
+    );
 }
 
 /// The states that queries start from.

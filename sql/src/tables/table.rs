@@ -7,7 +7,6 @@ use std::fmt;
 use std::mem::Discriminant;
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use datafusion::arrow::array::AsArray;
 use datafusion::arrow::datatypes::{FieldRef, Int64Type, Schema, SchemaRef};
 use datafusion::catalog::Session;
@@ -26,6 +25,7 @@ use model::{ColumnId, DataPlane, Precision, TimeRange, VgroupId};
 
 use super::filter::{Pushed, classify};
 use super::layout::{Layout, Layouts};
+use crate::asynchronous::asynchronous;
 use crate::catalogs::newest;
 use crate::exec::partners;
 use crate::exec::scan::{Places, VgroupScanExec};
@@ -308,6 +308,42 @@ impl RelationTable {
         let request = TagsRequest { relation, precision, tags, series, bare: false };
         (request, keep)
     }
+
+    async fn scan(
+        &self,
+        state: &dyn Session,
+        projection: Option<&Vec<usize>>,
+        filters: &[Expr],
+        limit: Option<usize>,
+    ) -> Result<Arc<dyn ExecutionPlan>> {
+        let began = state.execution_props().query_execution_start_time;
+        let chosen = self.chosen(filters, began.map_or(self.now_us, |began| began.timestamp_micros()));
+        let (wanted, schema) = self.requested(projection);
+        let targets = if chosen.range.is_empty() && !self.tags_only {
+            Vec::new()
+        } else {
+            self.targets(state, chosen.names.clone(), chosen.tags.clone()).await?
+        };
+        if targets.is_empty() {
+            return Ok(Arc::new(EmptyExec::new(schema)));
+        }
+        let estimated = state.config().get_extension::<Estimates>().is_some();
+        let estimate = if estimated { self.estimate(&targets, chosen.range).await } else { None };
+        let mut keep: Vec<usize> = (0..wanted.len()).collect();
+        let mut requests = Vec::new();
+        for (vgroup, series) in targets {
+            if self.tags_only {
+                let (request, columns) = self.tags(&wanted, series);
+                keep = columns;
+                requests.push((vgroup, ScanRequest::Tags(request)));
+            } else {
+                requests.push((vgroup, ScanRequest::Rows(self.rows(&wanted, &chosen, limit, series))));
+            }
+        }
+        let name = self.only.clone().unwrap_or_else(|| self.relation.name.clone());
+        let scan = VgroupScanExec::new(Arc::clone(&self.plane), name, requests, keep, schema);
+        Ok(Arc::new(scan.with_estimate(estimate)))
+    }
 }
 
 /// What the filters of a scan come to.
@@ -360,7 +396,6 @@ impl RelationTable {
     }
 }
 
-#[async_trait]
 impl TableProvider for RelationTable {
     fn schema(&self) -> SchemaRef {
         Arc::clone(&self.layout.schema)
@@ -383,41 +418,7 @@ impl TableProvider for RelationTable {
         Ok(filters.iter().map(of).collect())
     }
 
-    async fn scan(
-        &self,
-        state: &dyn Session,
-        projection: Option<&Vec<usize>>,
-        filters: &[Expr],
-        limit: Option<usize>,
-    ) -> Result<Arc<dyn ExecutionPlan>> {
-        let began = state.execution_props().query_execution_start_time;
-        let chosen = self.chosen(filters, began.map_or(self.now_us, |began| began.timestamp_micros()));
-        let (wanted, schema) = self.requested(projection);
-        let targets = if chosen.range.is_empty() && !self.tags_only {
-            Vec::new()
-        } else {
-            self.targets(state, chosen.names.clone(), chosen.tags.clone()).await?
-        };
-        if targets.is_empty() {
-            return Ok(Arc::new(EmptyExec::new(schema)));
-        }
-        let estimated = state.config().get_extension::<Estimates>().is_some();
-        let estimate = if estimated { self.estimate(&targets, chosen.range).await } else { None };
-        let mut keep: Vec<usize> = (0..wanted.len()).collect();
-        let mut requests = Vec::new();
-        for (vgroup, series) in targets {
-            if self.tags_only {
-                let (request, columns) = self.tags(&wanted, series);
-                keep = columns;
-                requests.push((vgroup, ScanRequest::Tags(request)));
-            } else {
-                requests.push((vgroup, ScanRequest::Rows(self.rows(&wanted, &chosen, limit, series))));
-            }
-        }
-        let name = self.only.clone().unwrap_or_else(|| self.relation.name.clone());
-        let scan = VgroupScanExec::new(Arc::clone(&self.plane), name, requests, keep, schema);
-        Ok(Arc::new(scan.with_estimate(estimate)))
-    }
+    asynchronous!(scan);
 }
 
 impl fmt::Debug for RelationTable {
