@@ -32,6 +32,7 @@ const FLOORS: [(&str, &[&str]); 2] = [
         &[
             "kill",
             "stack",
+            "visit",
             "build",
             "functions",
             "pgtype",

@@ -5,12 +5,13 @@ use std::ops::ControlFlow;
 
 use sqlparser::ast::{
     BinaryOperator, DataType, Expr, Function, FunctionArg, FunctionArgExpr, Query, Select, SelectItem, SetExpr,
-    SetOperator, SetQuantifier, TableFactor, TableWithJoins, Visit, Visitor,
+    SetOperator, SetQuantifier, TableFactor, TableWithJoins,
 };
 
 use super::subqueries::{conjuncts, is_grouped};
 use super::system_name;
 use syntax::build::{arguments, boolean, call, cast, literal, nothing, null, number};
+use syntax::visit::{Visit, Visitor};
 
 /// System relations that have no rows here, ever: this server has no such things.
 const EMPTY: [&str; 15] = [

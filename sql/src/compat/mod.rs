@@ -20,7 +20,9 @@ mod windows;
 use std::ops::ControlFlow;
 
 pub(crate) use exprs::is_word;
-use sqlparser::ast::{self, Expr, Query, Select, TableFactor, VisitMut as _, VisitorMut};
+use sqlparser::ast::{self, Expr, Query, Select, TableFactor};
+
+use syntax::visit::{VisitMut as _, VisitorMut};
 pub(crate) use tables::gives_rows;
 
 /// Rewrites a query in place. One walk over the tree.

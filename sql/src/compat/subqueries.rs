@@ -4,13 +4,14 @@ use std::ops::ControlFlow;
 
 use sqlparser::ast::{
     ArrayElemTypeDef, BinaryOperator, DataType, Expr, FunctionArgumentClause, FunctionArguments, GroupByExpr, Ident,
-    OrderByKind, Query, Select, SelectItem, SetExpr, Value, Visit, Visitor,
+    OrderByKind, Query, Select, SelectItem, SetExpr, Value,
 };
 
 use super::blank::{end_recursion, is_blank, null_of, typed};
 use super::system_name;
 use super::tables::gives_rows;
 use syntax::build::{call, call_with, nothing, take};
+use syntax::visit::{Visit, Visitor};
 
 pub(super) fn is_grouped(select: &Select) -> bool {
     let grouped = match &select.group_by {

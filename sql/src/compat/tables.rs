@@ -4,11 +4,12 @@ use std::ops::ControlFlow;
 
 use sqlparser::ast::{
     Expr, FunctionArg, FunctionArgExpr, Ident, ObjectName, Parens, SetExpr, TableAlias, TableAliasColumnDef,
-    TableFactor, Values, visit_expressions,
+    TableFactor, Values,
 };
 
 use super::system_name;
 use syntax::build::call;
+use syntax::visit::visit_expressions;
 
 /// Functions that are read as tables: the function and the table of `pg_catalog` that has its rows.
 const TABLES: [(&str, &str); 7] = [

@@ -3,12 +3,11 @@
 use std::ops::ControlFlow;
 
 use model::{Error, Result, error};
-use sqlparser::ast::{
-    Expr, Ident, NamedWindowExpr, OrderByKind, Query, Select, SetExpr, VisitMut, VisitorMut, WindowSpec, WindowType,
-};
+use sqlparser::ast::{Expr, Ident, NamedWindowExpr, OrderByKind, Query, Select, SetExpr, WindowSpec, WindowType};
 
 use syntax::build::folded;
 use syntax::parser::markers::position_of;
+use syntax::visit::{VisitMut, VisitorMut};
 
 /// Spells out the windows of one SELECT, in its ORDER BY too.
 ///

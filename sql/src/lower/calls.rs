@@ -6,7 +6,7 @@ use std::ops::{ControlFlow, RangeInclusive};
 use model::{Error, Result, error};
 use sqlparser::ast::{
     BinaryOperator, DataType, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArgumentClause, FunctionArguments,
-    Query, TimezoneInfo, Value, VisitMut, VisitorMut,
+    Query, TimezoneInfo, Value,
 };
 
 use super::group::{companion, contains_aggregate};
@@ -15,6 +15,7 @@ use super::walk::{key, name_of, placed, plain_args, with_args};
 use syntax::build;
 use syntax::functions::{self, Kind};
 use syntax::parser::markers::Unit;
+use syntax::visit::{VisitMut, VisitorMut};
 
 /// What stands for the call `expr`, if something else does.
 pub(super) fn lowered(function: &Function, name: &str, expr: &Expr, scope: &Scope) -> Result<Option<Expr>> {

@@ -5,13 +5,14 @@ use std::ops::ControlFlow;
 
 use sqlparser::ast::{
     BinaryOperator, CastKind, DataType, Expr, Function, Ident, Query, Select, SelectItem, TimezoneInfo, TrimWhereField,
-    Value, VisitMut, VisitorMut, visit_expressions_mut,
+    Value,
 };
 
 use super::calls::instant;
 use super::walk::{name_of, with_args};
 use syntax::build::{self, call, take};
 use syntax::functions;
+use syntax::visit::{VisitMut, VisitorMut, visit_expressions_mut};
 
 /// `last(a, b)` in a list is `last(a), last(b)`. Before outputs are named.
 pub(super) fn spread(query: &mut Query) {

@@ -10,7 +10,7 @@ use std::sync::OnceLock;
 
 use model::schema::RelationKind;
 use model::{Result, fail};
-use sqlparser::ast::{Expr, GroupByExpr, OrderBy, OrderByKind, Query, Visit, Visitor};
+use sqlparser::ast::{Expr, GroupByExpr, OrderBy, OrderByKind, Query};
 
 use super::range::range_column;
 use super::scope::{Class, Column, Item, Scope};
@@ -22,6 +22,7 @@ use crate::functions::pg::MAYBE;
 use syntax::build;
 use syntax::build::folded;
 use syntax::parser::markers::Windowing;
+use syntax::visit::{Visit, Visitor};
 
 /// The groups of one SELECT and what stands beside its aggregates.
 pub(super) struct Aggregation<'s> {

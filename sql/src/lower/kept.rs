@@ -8,7 +8,7 @@ use std::ops::ControlFlow;
 use model::Result;
 use sqlparser::ast::{
     Expr, Function, FunctionArgumentClause, FunctionArguments, OrderBy, OrderByExpr, OrderByKind, OrderByOptions,
-    Query, SelectItem, SetExpr, VisitMut, VisitorMut, WindowType,
+    Query, SelectItem, SetExpr, WindowType,
 };
 
 use super::group::contains_aggregate;
@@ -21,6 +21,7 @@ use super::{Env, Lowering, Out, has_group_by};
 use syntax::build;
 use syntax::build::folded;
 use syntax::parser::markers::Windowing;
+use syntax::visit::{VisitMut, VisitorMut};
 
 /// What a column does for the order of the rows.
 #[derive(Clone, Copy, Debug, PartialEq)]

@@ -35,7 +35,6 @@ use datafusion::datasource::TableProvider;
 use model::{DataPlane, Result, error, fail};
 use sqlparser::ast::{
     Cte, Expr, Ident, LimitClause, ObjectName, Query, Select, SetExpr, SetOperator, TableAlias, TableAliasColumnDef,
-    visit_expressions, visit_relations,
 };
 
 use crate::catalogs::CatalogContext;
@@ -48,6 +47,8 @@ use syntax::build::{self, folded, parts_of};
 
 use kept::Sorted;
 use scope::Item;
+
+use syntax::visit::{visit_expressions, visit_relations};
 
 /// The mark between a name and what keeps it apart from its twins.
 pub const MARK: char = '\u{1}';

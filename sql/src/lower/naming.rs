@@ -4,11 +4,12 @@ use std::ops::ControlFlow;
 
 use sqlparser::ast::{
     AccessExpr, ArrayElemTypeDef, CastKind, DataType, Expr, Ident, ObjectName, Query, Select, SelectItem, SetExpr,
-    Value, VisitMut, VisitorMut,
+    Value,
 };
 
 use super::walk::is_star;
 use syntax::build::folded;
+use syntax::visit::{VisitMut, VisitorMut};
 
 /// The name of an output without alias.
 pub(super) fn name_of(expr: &Expr) -> String {

@@ -4,7 +4,7 @@
 
 use std::ops::ControlFlow;
 
-use sqlparser::ast::{Distinct, Expr, Ident, Query, SelectItem, Visit, Visitor};
+use sqlparser::ast::{Distinct, Expr, Ident, Query, SelectItem};
 
 use super::group::contains_aggregate;
 use super::scope::Scope;
@@ -13,6 +13,7 @@ use super::{Lowering, Out};
 use crate::error::shown;
 use syntax::build;
 use syntax::build::folded;
+use syntax::visit::{Visit, Visitor};
 
 fn has_subquery(expr: &Expr) -> bool {
     struct Subquery;

@@ -7,7 +7,7 @@ use std::ops::ControlFlow;
 use model::{Result, error, fail};
 use sqlparser::ast::{
     BinaryOperator, DataType, Distinct, ExceptSelectItem, ExcludeSelectItem, Expr, GroupByExpr, LimitClause, OrderBy,
-    OrderByKind, Query, Select, SelectItem, SelectItemQualifiedWildcardKind, Visit, Visitor, WildcardAdditionalOptions,
+    OrderByKind, Query, Select, SelectItem, SelectItemQualifiedWildcardKind, WildcardAdditionalOptions,
 };
 
 use super::group::contains_aggregate;
@@ -21,6 +21,7 @@ use crate::tables::extent::CUBE_MAX;
 use syntax::build;
 use syntax::build::{folded, parts_of};
 use syntax::parser::markers::{FillMode, Markers, OtherWindow, Windowing};
+use syntax::visit::{Visit, Visitor};
 
 /// Most columns of a SELECT list: as many as the wire protocol can count.
 const COLUMNS_MAX: usize = i16::MAX as usize;

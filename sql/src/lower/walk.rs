@@ -6,8 +6,7 @@ use std::ops::ControlFlow;
 
 use model::{Error, Result, error};
 use sqlparser::ast::{
-    Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, ObjectName, ObjectNamePart, Query, VisitMut,
-    VisitorMut,
+    Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, ObjectName, ObjectNamePart, Query,
 };
 
 use super::scope::{Class, Item, Scope};
@@ -15,6 +14,7 @@ use super::{Env, Lowering};
 use syntax::build;
 use syntax::build::{folded, parts_of};
 use syntax::parser::markers::position_of;
+use syntax::visit::{VisitMut, VisitorMut};
 
 /// Pseudo-columns that only a window gives a meaning.
 pub(super) const WINDOW_COLUMNS: [&str; 3] = ["_wstart", "_wend", "_wduration"];

@@ -8,8 +8,7 @@ use std::ops::ControlFlow;
 
 use model::{Error, Result, error};
 use sqlparser::ast::{
-    BinaryOperator, DataType, Expr, GroupByExpr, LimitClause, Offset, OrderBy, OrderByKind, Query, Select, Visit,
-    VisitMut, Visitor, VisitorMut,
+    BinaryOperator, DataType, Expr, GroupByExpr, LimitClause, Offset, OrderBy, OrderByKind, Query, Select,
 };
 
 use super::edges::{needs_neighbours, with_neighbours};
@@ -23,6 +22,7 @@ use crate::exec::fill::FillSpec;
 use syntax::build;
 use syntax::build::folded;
 use syntax::parser::markers::{Duration, FillMode, OtherWindow, Unit, Windowing};
+use syntax::visit::{Visit, VisitMut, Visitor, VisitorMut};
 
 /// The name of the window's start in the inner SELECT.
 pub(super) const START: &str = "_w";

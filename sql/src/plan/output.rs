@@ -5,11 +5,12 @@ use std::sync::Arc;
 
 use datafusion::arrow::datatypes::{DataType, Field, Fields};
 use model::{Error, Result, error};
-use sqlparser::ast::{Expr, Query, Value, Visit, Visitor};
+use sqlparser::ast::{Expr, Query, Value};
 
 use crate::error::shown;
 use crate::tables::layout::{ATTNUM, TABLE_OID};
 use syntax::pgtype::{OutputColumn, PG_TYPMOD, PgType};
+use syntax::visit::{Visit, Visitor};
 
 /// The columns of a result.
 #[must_use]

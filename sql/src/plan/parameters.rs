@@ -12,11 +12,12 @@ use datafusion::common::{DFSchema, Result, ScalarValue};
 use datafusion::logical_expr::expr::{Case, InList, Placeholder};
 use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{Between, BinaryExpr, Expr, ExprSchemable, LogicalPlan, Operator};
-use sqlparser::ast::{self, Visit, Visitor};
+use sqlparser::ast::{self};
 
 use super::types::Typed;
 use syntax::build::folded;
 use syntax::pgtype::PgType;
+use syntax::visit::{Visit, Visitor};
 
 /// What is known of `$1`, `$2`, … so far.
 pub(super) struct Types(Vec<Option<PgType>>);

@@ -9,12 +9,12 @@ use datafusion::error::DataFusionError;
 use model::{Error, SqlState};
 use sqlparser::ast::{
     Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, Query, SelectItem, SetExpr, TableFactor, Value,
-    Visit, Visitor,
 };
 
 use crate::error::{Spotted, from_datafusion};
 use syntax::build::folded;
 use syntax::parser::markers::position_of;
+use syntax::visit::{Visit, Visitor};
 
 /// The error that a client sees, with its place in `query` if that can be told.
 #[must_use]

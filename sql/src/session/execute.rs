@@ -20,6 +20,7 @@ use syntax::insert::template::Template;
 use syntax::message::shift;
 use syntax::pgtype::{OutputColumn, PgType};
 use syntax::statement::{ChangedTable, Copy, Insert, InsertSource, Other, Parsed, Statement};
+use syntax::visit::visit_expressions;
 
 /// Vnodes that a dnode may carry until it has joined and says so itself.
 const SUPPORT_VNODES: u32 = 1024;
@@ -535,7 +536,7 @@ pub(super) fn note_types(expr: &ast::Expr, place: Option<PgType>, types: &mut Ve
         note(name, place.unwrap_or(PgType::TEXT));
         return;
     }
-    let _ = ast::visit_expressions(expr, |inner| {
+    let _ = visit_expressions(expr, |inner| {
         if let ast::Expr::Value(value) = inner
             && let ast::Value::Placeholder(name) = &value.value
         {

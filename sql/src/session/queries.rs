@@ -9,6 +9,7 @@ use super::insert::Bound;
 use super::resolve::Object;
 use syntax::pgtype::PgType;
 use syntax::statement::{ChangedTable, ColumnName, Statement, TableName};
+use syntax::visit::visit_expressions_mut;
 
 /// A query that we have written or stored: it is in PostgreSQL's spelling, whatever the session's is.
 pub(super) fn own_query(text: &str) -> Result<Box<ast::Query>> {
@@ -103,7 +104,7 @@ impl Session {
         }
         let settings = std::sync::Arc::new(self.value_settings());
         let mut failure = None;
-        let _ = ast::visit_expressions_mut(&mut expr, |inner| {
+        let _ = visit_expressions_mut(&mut expr, |inner| {
             let Expr::Value(value) = &*inner else { return std::ops::ControlFlow::Continue(()) };
             let ast::Value::Placeholder(name) = &value.value else { return std::ops::ControlFlow::Continue(()) };
             let n = name.strip_prefix('$').and_then(|n| n.parse::<usize>().ok()).unwrap_or(0);

@@ -4,11 +4,12 @@
 use std::ops::ControlFlow;
 
 use model::{DataPlane, Result, error};
-use sqlparser::ast::{LockType, Query, Visit, Visitor};
+use sqlparser::ast::{LockType, Query};
 
 use super::Session;
 use crate::settings::Restraint;
 use syntax::statement::{Other, Statement};
+use syntax::visit::{Visit, Visitor};
 
 /// Why a session may only read now. One that began before the metadata lost their leader writes on: vgroups need none.
 pub(super) fn restraint(plane: &dyn DataPlane, began_leaderless: bool) -> Option<Restraint> {

@@ -19,6 +19,7 @@ use crate::error::from_datafusion;
 use crate::staging::Whole;
 use syntax::insert::Batch;
 use syntax::statement::ChangedTable;
+use syntax::visit::visit_expressions;
 
 impl Session {
     pub(super) async fn update(
@@ -125,7 +126,7 @@ impl Session {
         let call = |expr: &Expr| {
             if matches!(expr, Expr::Function(_)) { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         };
-        if ast::visit_expressions(value, call).is_continue() {
+        if visit_expressions(value, call).is_continue() {
             return Ok(());
         }
         let selection = Some(Expr::IsNull(Box::new(Expr::Nested(Box::new(value.clone())))));

@@ -6,10 +6,11 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::ops::ControlFlow;
 
 use model::{Result, error};
-use sqlparser::ast::{Expr, Query, Select, SetExpr, TableFactor, Visit, Visitor};
+use sqlparser::ast::{Expr, Query, Select, SetExpr, TableFactor};
 
 use super::names::Written;
 use syntax::build::{folded, parts_of};
+use syntax::visit::{Visit, Visitor};
 
 /// Most tables that a query may name, those of its views and WITH queries counted wherever these are named.
 pub(crate) const TABLES_MAX: u64 = 4096;

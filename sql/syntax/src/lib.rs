@@ -18,3 +18,4 @@ pub mod pgtype;
 pub mod pgvalue;
 pub mod stack;
 pub mod statement;
+pub mod visit;

@@ -23,6 +23,7 @@ use crate::tables::PlanContext;
 use syntax::build::folded;
 use syntax::parser::markers::position_of;
 use syntax::statement::{Parsed, ParserOptions, Statement};
+use syntax::visit::visit_expressions_mut;
 
 /// Bytes of a text that is looked up; longer ones take long anyway.
 const TEXT_MAX: usize = 8 << 10;
@@ -321,7 +322,7 @@ fn parameterize(
 
 /// Gives parameters that have the numbers of their literals those of their own.
 fn renumber(query: &mut ast::Query, numbers: &[usize]) {
-    let _ = ast::visit_expressions_mut(query, |expr| {
+    let _ = visit_expressions_mut(query, |expr| {
         if let Expr::Value(value) = expr
             && let ast::Value::Placeholder(name) = &mut value.value
             && let Some(place) = name.strip_prefix('#').and_then(|digits| digits.parse::<usize>().ok())

@@ -2,9 +2,9 @@
 
 use std::ops::ControlFlow;
 
-use sqlparser::ast::{
-    BinaryOperator, Expr, Query, SetExpr, SetOperator, SetQuantifier, Table, Value, VisitMut, VisitorMut,
-};
+use sqlparser::ast::{BinaryOperator, Expr, Query, SetExpr, SetOperator, SetQuantifier, Table, Value};
+
+use crate::visit::{VisitMut, VisitorMut};
 
 /// Operands from which on a row is long. Shorter ones stay as they were written, and so do their plans.
 pub(super) const LONG: usize = 32;

@@ -4,7 +4,7 @@
 //! Over sqlparser's `Parser`, so that the same place can be handed to it for expressions and queries.
 
 use model::{Error, Result, error};
-use sqlparser::ast::{Expr, Query, VisitMut};
+use sqlparser::ast::{Expr, Query};
 use sqlparser::parser::{Parser, ParserError};
 use sqlparser::tokenizer::{Token, TokenWithSpan};
 
@@ -13,6 +13,7 @@ use super::dialect::Marigraph;
 use super::labels::Labels;
 use super::lexer::excerpt;
 use crate::statement::{ColumnName, ParserOptions, TableName};
+use crate::visit::VisitMut;
 
 /// Calls inside each other that the stock grammar may make; [`super::context`] has bounded the tokens before.
 const RECURSION_MAX: usize = 5_000;

@@ -5,12 +5,11 @@
 use std::collections::HashMap;
 use std::ops::ControlFlow;
 
-use sqlparser::ast::{
-    Expr, FunctionArg, FunctionArgExpr, FunctionArguments, Ident, Query, Select, SelectItem, VisitMut, VisitorMut,
-};
+use sqlparser::ast::{Expr, FunctionArg, FunctionArgExpr, FunctionArguments, Ident, Query, Select, SelectItem};
 use sqlparser::tokenizer::{Token, TokenWithSpan};
 
 use super::context::{is_word, reads_catalogs};
+use crate::visit::{VisitMut, VisitorMut};
 
 /// Words that end the list of a SELECT.
 const ENDS: [&str; 13] = [
