@@ -46,6 +46,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use model::catalog::{Catalog, CatalogChange, Defined};
 use model::connection::Connections;
 use model::{DataPlane, DatabaseId, DnodeId, Error, Result, SqlState, VgroupId, error};
@@ -184,8 +185,13 @@ impl Node {
     /// # Errors
     ///
     /// See [`StartError`].
-    pub async fn start_telling(world: World, settings: Settings, waiting: Waiting) -> Result<Arc<Self>, StartError> {
-        start::start(world, settings, waiting).await
+    pub fn start_telling(
+        world: World,
+        settings: Settings,
+        waiting: Waiting,
+    ) -> BoxFuture<'static, Result<Arc<Self>, StartError>> {
+        // An `async fn` is compiled in the crate that awaits it, and this one reaches all of Raft.
+        Box::pin(start::start(world, settings, waiting))
     }
 
     /// The data plane, as sessions use it.
