@@ -172,6 +172,7 @@ impl Plane {
         Err(self.no_leader(vgroup).await)
     }
 
+    /// Every replica is asked for the whole work: a follower of the released version does not pass TRIM on to its leader.
     async fn maintain(&self, id: DatabaseId, work: Maintenance) -> Result<Reply> {
         let catalog = self.node.catalog();
         let database = database(&catalog, id)?;
