@@ -43,8 +43,8 @@ faults replicas drill:
 	@$(CARGO) build --release -p marigraph
 	@target/venv/bin/python3 scripts/$@ $(if $(filter drill,$@),$(NAME) $(ARGS))
 
-package: setup        ## Makes a .deb, a Python wheel and a tar in target/packages. It builds everything once more.
-	$(CARGO) build --profile dist -p marigraph
+package: setup        ## Makes a .deb, a Python wheel and a tar in target/packages.
+	$(CARGO) build --release -p marigraph
 	scripts/package
 
 test-packages:        ## Installs, starts, asks and removes each of them in a clean folder; the .deb takes root and debootstrap.
