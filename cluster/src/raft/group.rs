@@ -28,7 +28,7 @@ use crate::peers::{Network, RaftCall};
 use crate::raft::inbox::Inbox;
 use crate::suspect::Suspicion;
 
-/// Part of an election timeout that a lease may be used for: the rest is for clocks that drift (decision 17).
+/// Part of an election timeout that a lease may be used for: the rest is for clocks that drift.
 const LEASE_PERCENT: u64 = 80;
 
 /// Between the first two campaigns of a new group, and between its later ones: a busy machine answers none in time if the
@@ -60,7 +60,7 @@ pub(crate) struct Group {
     pub(crate) store: LogStore,
     pub(super) raft: Raft<Types, Machine>,
     pub(super) lease: Duration,
-    /// No vote is granted before this in a group larger than one: an old leader may still use its lease (decision 17).
+    /// No vote is granted before this in a group larger than one: an old leader may still use its lease.
     votes_from: Instant,
     pub(super) suspicion: Arc<Suspicion>,
     /// Where a candidate's log must end at least to get the vote of this suspect; None: it votes for nobody.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use arrow::array::RecordBatch;
 use arrow::datatypes::SchemaRef;
 use datafusion::catalog::{Session, TableProvider};
-use datafusion::common::{DataFusionError, Result, ScalarValue};
+use datafusion::common::{Result, ScalarValue};
 use datafusion::execution::{SendableRecordBatchStream, TaskContext};
 use datafusion::logical_expr::{BinaryExpr, Expr, Operator, TableProviderFilterPushDown, TableType};
 use datafusion::physical_plan::ExecutionPlan;
@@ -19,6 +19,7 @@ use super::relations::SystemRelation;
 use super::rows::Rows;
 use super::{CatalogContext, information, pg, statics, tdengine};
 use crate::asynchronous::asynchronous;
+use crate::error::to_datafusion;
 
 /// Conditions `column = 'text'` of a query: all of them hold for every row that is asked for.
 #[derive(Clone, Debug, Default)]
@@ -74,8 +75,7 @@ impl SystemTable {
         filters: &[Expr],
         _limit: Option<usize>,
     ) -> Result<Arc<dyn ExecutionPlan>> {
-        super::sysinfo::check(&self.context, self.relation, projection)
-            .map_err(|error| DataFusionError::External(Box::new(error)))?;
+        super::sysinfo::check(&self.context, self.relation, projection).map_err(to_datafusion)?;
         let source =
             SystemScan { relation: self.relation, context: Arc::clone(&self.context), wanted: Wanted::of(filters) };
         let schema = Arc::clone(&self.relation.arrow);
@@ -129,7 +129,7 @@ impl PartitionStream for SystemScan {
 
     fn execute(&self, _task: Arc<TaskContext>) -> SendableRecordBatchStream {
         let batches = batches(self.relation, Arc::clone(&self.context), self.wanted.clone());
-        let batches = batches.map(|batch| batch.map_err(|error| DataFusionError::External(Box::new(error))));
+        let batches = batches.map(|batch| batch.map_err(to_datafusion));
         Box::pin(RecordBatchStreamAdapter::new(Arc::clone(&self.relation.arrow), batches))
     }
 }

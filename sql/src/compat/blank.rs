@@ -8,9 +8,9 @@ use sqlparser::ast::{
     SetOperator, SetQuantifier, TableFactor, TableWithJoins,
 };
 
-use super::subqueries::{conjuncts, is_grouped};
+use super::subqueries::is_grouped;
 use super::system_name;
-use syntax::build::{arguments, boolean, call, cast, literal, nothing, null, number};
+use syntax::build::{arguments, boolean, call, cast, conjuncts, literal, nothing, null, number};
 use syntax::visit::{Visit, Visitor};
 
 /// System relations that have no rows here, ever: this server has no such things.

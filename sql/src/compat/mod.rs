@@ -37,18 +37,6 @@ pub fn rewrite(query: &mut Query) -> model::Result<()> {
     }
 }
 
-/// The same for an expression outside a query, such as the condition of a DELETE.
-///
-/// # Errors
-///
-/// As [`rewrite`].
-pub fn rewrite_expr(expr: &mut Expr) -> model::Result<()> {
-    match expr.visit(&mut Rewriter) {
-        ControlFlow::Continue(()) => Ok(()),
-        ControlFlow::Break(error) => Err(error),
-    }
-}
-
 struct Rewriter;
 
 impl VisitorMut for Rewriter {

@@ -3,8 +3,8 @@
 use std::ops::ControlFlow;
 
 use sqlparser::ast::{
-    ArrayElemTypeDef, BinaryOperator, DataType, Expr, FunctionArgumentClause, FunctionArguments, GroupByExpr, Ident,
-    OrderByKind, Query, Select, SelectItem, SetExpr, Value,
+    ArrayElemTypeDef, DataType, Expr, FunctionArgumentClause, FunctionArguments, GroupByExpr, Ident, OrderByKind,
+    Query, Select, SelectItem, SetExpr, Value,
 };
 
 use super::blank::{end_recursion, is_blank, null_of, typed};
@@ -24,15 +24,6 @@ pub(super) fn is_grouped(select: &Select) -> bool {
         _ => false,
     };
     !grouped && select.projection.iter().any(aggregate)
-}
-
-/// The parts of `a AND b AND c`.
-pub(super) fn conjuncts(expr: &Expr) -> Vec<&Expr> {
-    match expr {
-        Expr::BinaryOp { left, op: BinaryOperator::And, right } => [conjuncts(left), conjuncts(right)].concat(),
-        Expr::Nested(inner) => conjuncts(inner),
-        other => vec![other],
-    }
 }
 
 fn is_aggregate(expr: &Expr) -> bool {

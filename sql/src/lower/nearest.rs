@@ -51,7 +51,7 @@ impl Lowering<'_> {
         let mut conditions = Vec::new();
         if let Some(mut condition) = join.condition.take() {
             self.walk(&mut condition, scope, env)?;
-            conjuncts(condition, &mut conditions);
+            conditions.extend(build::conjuncts(&condition).into_iter().cloned());
         }
         for (n, name) in join.shared.iter().chain(&join.time).enumerate() {
             let (left, right, _) = scope.merge(&build::folded(name), left, n, kind)?;
@@ -92,16 +92,6 @@ fn marker(join: &Nearest, (own, op, theirs): Compared) -> Result<Expr> {
     let limit = join.limit.or(asof.then_some(1)).map_or_else(build::null, |limit| build::number(limit.cast_signed()));
     let newest = asof && matches!(op, BinaryOperator::Gt | BinaryOperator::GtEq);
     Ok(build::call(NEAREST, vec![own, theirs, from, to, limit, build::boolean(newest)]))
-}
-
-fn conjuncts(expr: Expr, found: &mut Vec<Expr>) {
-    match expr {
-        Expr::Nested(inner) => conjuncts(*inner, found),
-        Expr::BinaryOp { left, op: BinaryOperator::And, right } => {
-            [*left, *right].into_iter().for_each(|side| conjuncts(side, found))
-        }
-        other => found.push(other),
-    }
 }
 
 fn is_of(expr: &Expr, side: &Scope) -> bool {

@@ -123,7 +123,7 @@ impl Lowering<'_> {
 
 /// The error at TDengine's first clause, unless it has a place.
 pub(super) fn at_clause(error: Error, windowing: &Windowing) -> Error {
-    if windowing.position == 0 || error.fields().position.is_some() { error } else { error.at(windowing.position) }
+    if windowing.position == 0 { error } else { error.or_at(windowing.position) }
 }
 
 /// `_p0 …`.

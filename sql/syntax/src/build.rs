@@ -95,6 +95,19 @@ pub fn all_of(conditions: Vec<Expr>) -> Option<Expr> {
     conditions.into_iter().reduce(|left, right| binary(left, BinaryOperator::And, right))
 }
 
+/// The parts of `a AND (b AND c)`.
+pub fn conjuncts(expr: &Expr) -> Vec<&Expr> {
+    let (mut found, mut open) = (Vec::new(), vec![expr]);
+    while let Some(expr) = open.pop() {
+        match expr {
+            Expr::Nested(inner) => open.push(inner),
+            Expr::BinaryOp { left, op: BinaryOperator::And, right } => open.extend([&**right, &**left]),
+            other => found.push(other),
+        }
+    }
+    found
+}
+
 /// Any of them, None for none.
 pub fn any_of(conditions: Vec<Expr>) -> Option<Expr> {
     conditions.into_iter().reduce(|left, right| binary(left, BinaryOperator::Or, right))

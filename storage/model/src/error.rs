@@ -84,6 +84,13 @@ impl Error {
         self
     }
 
+    /// The same, unless it has a position already.
+    #[must_use]
+    pub fn or_at(mut self, position: u32) -> Self {
+        self.0.position.get_or_insert(position);
+        self
+    }
+
     /// The same error with its place in the data.
     #[must_use]
     pub fn with_context(mut self, context: impl Into<String>) -> Self {

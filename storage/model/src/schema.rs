@@ -10,7 +10,7 @@ use crate::id::{ColumnId, Suid};
 use crate::text_types;
 use crate::types::DataType;
 
-/// The four kinds of table of the design. Children are rows of a super table's vgroups, not relations.
+/// The four kinds of table. Children are rows of a super table's vgroups, not relations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum RelationKind {
     /// `CREATE STABLE`: schema and tags, shared by its child tables.

@@ -10,9 +10,10 @@ use datafusion::logical_expr::ScalarUDF;
 use model::error;
 
 use super::arrays::list;
-use super::scalar::{Call, Cell, Scalar, external, oid, text};
+use super::scalar::{Call, Cell, Scalar, oid, text};
 use super::whole::Whole;
 use crate::catalogs::names;
+use crate::error::to_datafusion;
 use syntax::pgtype::PgType;
 
 /// Letters of privileges, in the order in which PostgreSQL names them.
@@ -77,7 +78,7 @@ fn default(call: &Call<'_>, args: &[Cell]) -> Result<Cell> {
         "p" => ("", "sA"),
         "t" => ("", "C"),
         "F" | "S" => ("", "U"),
-        _ => return Err(external(error!(InvalidParameterValue, "unrecognized object type abbreviation: {kind}"))),
+        _ => return Err(to_datafusion(error!(InvalidParameterValue, "unrecognized object type abbreviation: {kind}"))),
     };
     let owner = oid(&args[1])?;
     let owner =

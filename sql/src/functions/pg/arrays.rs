@@ -12,9 +12,10 @@ use arrow::datatypes::{DataType, Field, FieldRef, Fields};
 use datafusion::common::{Result, exec_err, plan_err};
 use datafusion::logical_expr::ScalarUDF;
 
-use super::scalar::{Call, external};
+use super::scalar::Call;
 use super::whole::Whole;
 use crate::catalogs::relations::field;
+use crate::error::to_datafusion;
 use syntax::pgtype::PgType;
 use syntax::pgvalue::OidNames as _;
 
@@ -202,7 +203,7 @@ fn members_type(fields: &[FieldRef]) -> Result<FieldRef> {
 
 /// The members of a one-dimensional array literal such as `{a,"b c",NULL}`.
 pub(crate) fn parse_array(text: &str) -> Result<Vec<Option<String>>> {
-    let bad = || external(model::error!(InvalidTextRepresentation, "malformed array literal: \"{text}\""));
+    let bad = || to_datafusion(model::error!(InvalidTextRepresentation, "malformed array literal: \"{text}\""));
     let inner = text.trim().strip_prefix('{').and_then(|rest| rest.strip_suffix('}')).ok_or_else(bad)?;
     let mut members = Vec::new();
     let mut chars = inner.chars().peekable();
@@ -262,7 +263,7 @@ fn only(_: &Call<'_>, args: &[ArrayRef], count: usize, of: &FieldRef) -> Result<
             0 => indices.append_null(),
             1 => indices.append_value(lists.value_offsets()[row] as u32),
             _ => {
-                return Err(external(model::error!(
+                return Err(to_datafusion(model::error!(
                     CardinalityViolation,
                     "more than one row returned by a subquery used as an expression"
                 )));
@@ -384,7 +385,7 @@ fn to_text(call: &Call<'_>, args: &[ArrayRef], count: usize, _: &FieldRef) -> Re
     let settings = super::text::settings(call)?;
     let of = PgType::of(&call.fields[0]);
     for row in 0..count {
-        out.append_option(syntax::pgvalue::text_of(array, row, of, &settings).map_err(external)?);
+        out.append_option(syntax::pgvalue::text_of(array, row, of, &settings).map_err(to_datafusion)?);
     }
     Ok(Arc::new(out.finish()))
 }

@@ -17,8 +17,9 @@ use model::error;
 
 use super::moments::intervals;
 use super::numeric::unscaled;
-use super::scalar::{Call, external, session};
+use super::scalar::{Call, session};
 use crate::catalogs::relations;
+use crate::error::to_datafusion;
 use crate::functions::on_arrays;
 use syntax::pgtype::PgType;
 use syntax::pgvalue::numeric::{self, Shape};
@@ -100,7 +101,9 @@ impl Conversion {
         let none = ScalarValue::try_from(&self.arrow)?;
         let one = |text: Option<&str>| match text {
             None => Ok(none.clone()),
-            Some(text) => decode(self.to, false, text.as_bytes(), &settings).map_err(external)?.cast_to(&self.arrow),
+            Some(text) => {
+                decode(self.to, false, text.as_bytes(), &settings).map_err(to_datafusion)?.cast_to(&self.arrow)
+            }
         };
         let values = texts.as_string::<i32>().iter().map(one).collect::<Result<Vec<_>>>()?;
         if values.is_empty() {
@@ -110,7 +113,7 @@ impl Conversion {
     }
 
     fn out_of_range(&self) -> DataFusionError {
-        external(error!(NumericValueOutOfRange, "{} out of range", full_name(self.to)))
+        to_datafusion(error!(NumericValueOutOfRange, "{} out of range", full_name(self.to)))
     }
 
     /// Doubles round half to even, numerics half away from zero.

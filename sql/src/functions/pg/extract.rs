@@ -10,8 +10,9 @@ use datafusion::logical_expr::{
 };
 use model::error;
 
-use super::scalar::{Call, external, session};
+use super::scalar::{Call, session};
 use super::time::date_part;
+use crate::error::to_datafusion;
 use crate::functions::on_arrays;
 use syntax::pgtype::PgType;
 
@@ -61,11 +62,11 @@ impl ScalarUDFImpl for Extract {
         if !known {
             let name = syntax::pgvalue::type_name(PgType::of(&args.arg_fields[1]));
             let error = error!(UndefinedFunction, "function pg_catalog.extract(unknown, {name}) does not exist");
-            return Err(external(error));
+            return Err(to_datafusion(error));
         }
         let clock = matches!(unit.trim_end_matches('s'), "hour" | "minute" | "second" | "millisecond" | "microsecond");
         if *given == DataType::Date32 && (clock || unit.starts_with("timezone")) {
-            return Err(external(error!(FeatureNotSupported, "unit \"{unit}\" not supported for type date")));
+            return Err(to_datafusion(error!(FeatureNotSupported, "unit \"{unit}\" not supported for type date")));
         }
         Ok(Arc::new(Field::new("extract", DataType::Decimal128(30, scale(unit, given)), true)))
     }
@@ -80,7 +81,7 @@ impl ScalarUDFImpl for Extract {
             let parts = date_part(&call, arrays, count, &args.return_field)?;
             let parts = parts.as_primitive::<Float64Type>();
             if parts.iter().flatten().any(f64::is_infinite) {
-                return Err(external(
+                return Err(to_datafusion(
                     error!(FeatureNotSupported, "EXTRACT gives a numeric, which cannot be infinite here")
                         .with_hint("date_part() gives the same as a double precision."),
                 ));

@@ -10,10 +10,11 @@ use datafusion::common::{Result, exec_err, plan_err};
 use datafusion::logical_expr::ScalarUDF;
 use datafusion::scalar::ScalarValue;
 
-use super::scalar::{Call, Scalar, external, text};
+use super::scalar::{Call, Scalar, text};
 use super::time::{civil, is_infinite, moments, to_local, to_utc};
 use super::whole::Whole;
 use crate::catalogs::relations::field;
+use crate::error::to_datafusion;
 use syntax::pgtype::PgType;
 use syntax::pgvalue::TimeZone;
 
@@ -27,7 +28,7 @@ pub(super) fn functions() -> Vec<ScalarUDF> {
             let Some(pattern) = args.get(1) else {
                 let settings = super::text::settings(call)?;
                 let value = syntax::pgvalue::decode(PgType::DATE, false, given.as_bytes(), &settings);
-                return match value.map_err(external)? {
+                return match value.map_err(to_datafusion)? {
                     ScalarValue::Date32(Some(days)) => Ok(days.into()),
                     other => exec_err!("a date is read as {other:?}"),
                 };
@@ -61,7 +62,8 @@ pub(super) fn parse_intervals(call: &Call<'_>, array: &ArrayRef) -> Result<Inter
             let _ = known;
             return Ok(*value);
         }
-        let value = syntax::pgvalue::decode(PgType::INTERVAL, false, given.as_bytes(), &settings).map_err(external)?;
+        let value =
+            syntax::pgvalue::decode(PgType::INTERVAL, false, given.as_bytes(), &settings).map_err(to_datafusion)?;
         let ScalarValue::IntervalMonthDayNano(value) = value else {
             return exec_err!("an interval is read as {value:?}");
         };
@@ -388,7 +390,7 @@ fn print_interval(elements: &[Element], of: IntervalMonthDayNano) -> Result<Stri
             "MS" => (micros / 1000, 3),
             "US" => (micros, 6),
             _ => {
-                return Err(external(model::error!(
+                return Err(to_datafusion(model::error!(
                     FeatureNotSupported,
                     "to_char() of an interval does not take the pattern {key}"
                 )));
@@ -410,7 +412,7 @@ fn to_timestamp(call: &Call<'_>, args: &[ArrayRef], count: usize, of: &FieldRef)
         let seconds = cast(&args[0], &DataType::Float64)?;
         let micros = seconds.as_primitive::<arrow::datatypes::Float64Type>();
         if micros.iter().flatten().any(f64::is_nan) {
-            return Err(external(model::error!(DatetimeFieldOverflow, "timestamp cannot be NaN")));
+            return Err(to_datafusion(model::error!(DatetimeFieldOverflow, "timestamp cannot be NaN")));
         }
         let micros = micros.unary::<_, arrow::datatypes::Int64Type>(|seconds| (seconds * 1e6).round() as i64);
         return Ok(cast(&micros, of.data_type())?);
@@ -491,7 +493,7 @@ fn digits(rest: &str, width: usize, open: bool) -> Result<(i64, &str, usize)> {
         Ok(value) => Ok((value, &rest[sign + count..], count)),
         Err(_) => {
             let found: String = rest.chars().take(width).collect();
-            Err(external(model::error!(InvalidDatetimeFormat, "invalid value \"{found}\": a number was expected")))
+            Err(to_datafusion(model::error!(InvalidDatetimeFormat, "invalid value \"{found}\": a number was expected")))
         }
     }
 }
@@ -506,7 +508,7 @@ fn read_word<'a>(key: &str, rest: &'a str, fields: &mut Fields) -> Result<Option
         });
         let bad = || {
             let found: String = rest.chars().take(9).collect();
-            external(model::error!(InvalidDatetimeFormat, "invalid value \"{found}\" for \"{key}\""))
+            to_datafusion(model::error!(InvalidDatetimeFormat, "invalid value \"{found}\" for \"{key}\""))
         };
         let at = found.ok_or_else(bad)?;
         Ok((at, &rest[if length == 0 { names[at].len() } else { length }..]))
@@ -588,7 +590,7 @@ fn read_key<'a>(key: &str, rest: &'a str, open: bool, fields: &mut Fields) -> Re
         "J" => fields.julian = Some(value),
         "Q" | "W" | "WW" | "D" | "CC" => {}
         _ => {
-            return Err(external(model::error!(
+            return Err(to_datafusion(model::error!(
                 FeatureNotSupported,
                 "the pattern \"{key}\" is not read by to_timestamp()"
             )));
@@ -614,13 +616,14 @@ fn zone_offset<'a>(rest: &'a str, fields: &mut Fields) -> Result<&'a str> {
     let named = || TimeZone::parse(name).ok().map(|zone| i64::from(zone.offset_at(0)));
     match known.or_else(named) {
         Some(seconds) => fields.offset_s = Some(seconds),
-        None => return Err(external(model::error!(InvalidDatetimeFormat, "invalid value \"{name}\" for \"TZ\""))),
+        None => return Err(to_datafusion(model::error!(InvalidDatetimeFormat, "invalid value \"{name}\" for \"TZ\""))),
     }
     Ok(rest)
 }
 
 fn assemble(fields: &Fields, given: &str) -> Result<NaiveDateTime> {
-    let overflow = || external(model::error!(DatetimeFieldOverflow, "date/time field value out of range: \"{given}\""));
+    let overflow =
+        || to_datafusion(model::error!(DatetimeFieldOverflow, "date/time field value out of range: \"{given}\""));
     // Below zero it is before Christ too, and there is no year in between.
     let year = fields.year.map_or(0, |year| if fields.bc { -year } else { year });
     let year = i32::try_from(if year < 0 { year + 1 } else { year }).map_err(|_| overflow())?;
@@ -636,7 +639,7 @@ fn assemble(fields: &Fields, given: &str) -> Result<NaiveDateTime> {
     };
     let hour = match fields.half {
         Some(_) if !(1..=12).contains(&fields.hour) => {
-            return Err(external(
+            return Err(to_datafusion(
                 model::error!(InvalidDatetimeFormat, "hour \"{}\" is invalid for the 12-hour clock", fields.hour)
                     .with_hint("Use the 24-hour clock, or give an hour between 1 and 12."),
             ));

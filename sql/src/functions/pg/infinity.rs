@@ -11,9 +11,10 @@ use datafusion::error::DataFusionError;
 use datafusion::logical_expr::ScalarUDF;
 use model::error;
 
-use super::scalar::{Call, external};
+use super::scalar::Call;
 use super::time::{is_infinite, per_second};
 use super::whole::Whole;
+use crate::error::to_datafusion;
 
 const DAY_S: i64 = 86_400;
 
@@ -28,13 +29,13 @@ pub(super) const fn of_date(days: i32) -> Option<i64> {
 
 /// 22008 for what no interval is.
 pub(super) fn no_difference(what: &str) -> DataFusionError {
-    external(error!(DatetimeFieldOverflow, "cannot subtract infinite {what}"))
+    to_datafusion(error!(DatetimeFieldOverflow, "cannot subtract infinite {what}"))
 }
 
 /// Dates as ticks of their midnights.
 pub(super) fn midnights(dates: &ArrayRef, per_second: i64) -> Result<Int64Array> {
     let midnight = |day: i32| {
-        let outside = || external(error!(DatetimeFieldOverflow, "date out of range for timestamp"));
+        let outside = || to_datafusion(error!(DatetimeFieldOverflow, "date out of range for timestamp"));
         of_date(day).or_else(|| i64::from(day).checked_mul(DAY_S * per_second)).ok_or_else(outside)
     };
     dates.as_primitive::<Date32Type>().iter().map(|day| day.map(midnight).transpose()).collect()
@@ -55,7 +56,7 @@ pub(super) fn cast(array: &ArrayRef, to: &DataType) -> Result<ArrayRef> {
     if !ticks.iter().flatten().any(is_infinite) {
         return plain(array);
     }
-    let (own, outside) = (per_second(unit), || external(error!(DatetimeFieldOverflow, "timestamp out of range")));
+    let (own, outside) = (per_second(unit), || to_datafusion(error!(DatetimeFieldOverflow, "timestamp out of range")));
     match to {
         DataType::Timestamp(unit, _) => {
             let other = per_second(*unit);

@@ -7,9 +7,10 @@ use datafusion::logical_expr::ScalarUDF;
 use model::connection::Stop;
 use model::schema::Relation;
 
-use super::scalar::{Call, Cell, Scalar, bool, external, int, oid, text};
+use super::scalar::{Call, Cell, Scalar, bool, int, oid, text};
 use crate::catalogs::describe::quote_literal;
 use crate::catalogs::{names, pg, statics};
+use crate::error::to_datafusion;
 use crate::settings::SERVER_VERSION;
 use syntax::pgtype::PgType;
 use syntax::pgvalue::OidNames as _;
@@ -64,7 +65,7 @@ fn current_setting(call: &Call<'_>, args: &[Cell]) -> Result<Cell> {
     match call.context()?.shown_setting(name) {
         Some(value) => Ok(value.into()),
         None if args.get(1).is_some_and(bool) => Ok(Cell::Null),
-        None => Err(external(model::error!(UndefinedObject, "unrecognized configuration parameter \"{name}\""))),
+        None => Err(to_datafusion(model::error!(UndefinedObject, "unrecognized configuration parameter \"{name}\""))),
     }
 }
 
@@ -76,7 +77,7 @@ fn signal(call: &Call<'_>, args: &[Cell], terminate: bool) -> Result<Cell> {
     let sessions = observer.connections();
     let Some(other) = sessions.iter().find(|of| of.backend == backend) else { return Ok(false.into()) };
     let what = if terminate { Stop::Session } else { Stop::Running };
-    syntax::kill::check(&context.catalog, &context.user, &other.user, what).map_err(external)?;
+    syntax::kill::check(&context.catalog, &context.user, &other.user, what).map_err(to_datafusion)?;
     Ok(observer.stop(backend, what).into())
 }
 
@@ -84,7 +85,7 @@ fn signal(call: &Call<'_>, args: &[Cell], terminate: bool) -> Result<Cell> {
 fn set_config(call: &Call<'_>, args: &[Cell]) -> Result<Cell> {
     let (name, value, local) = (&args[0], &args[1], bool(&args[2]));
     if matches!(name, Cell::Null) {
-        return Err(external(model::error!(NullValueNotAllowed, "SET requires parameter name")));
+        return Err(to_datafusion(model::error!(NullValueNotAllowed, "SET requires parameter name")));
     }
     let name = text(name)?;
     let settings = &call.context()?.settings;
@@ -95,7 +96,7 @@ fn set_config(call: &Call<'_>, args: &[Cell]) -> Result<Cell> {
             settings.change(|settings| settings.set(name, value, local))
         }
     };
-    changed.map_err(external)?;
+    changed.map_err(to_datafusion)?;
     Ok(settings.now().shown(name).into())
 }
 
@@ -355,9 +356,10 @@ fn quoting() -> Vec<Scalar> {
             let given = text(&args[0])?;
             match names::parse_ident(given) {
                 Some(parts) => Ok(Cell::Texts(parts)),
-                None => {
-                    Err(external(model::error!(InvalidParameterValue, "string is not a valid identifier: \"{given}\"")))
-                }
+                None => Err(to_datafusion(model::error!(
+                    InvalidParameterValue,
+                    "string is not a valid identifier: \"{given}\""
+                ))),
             }
         }),
         Scalar::new("format", "t?a*", PgType::TEXT, format).lenient(),
@@ -420,7 +422,7 @@ fn like_escape(_: &Call<'_>, args: &[Cell]) -> Result<Cell> {
     let (Some(escape), None) = (letters.next(), letters.next()) else {
         return match escape {
             "" => Ok(text(&args[0])?.replace('\\', "\\\\").into()),
-            _ => Err(external(model::error!(InvalidEscapeSequence, "invalid escape string"))),
+            _ => Err(to_datafusion(model::error!(InvalidEscapeSequence, "invalid escape string"))),
         };
     };
     let mut out = String::new();
@@ -478,8 +480,9 @@ fn vector(given: &Cell) -> Result<Cell> {
     let given = text(given)?;
     let members = given.trim().trim_start_matches('{').trim_end_matches('}').split([' ', ',']);
     let numbers: std::result::Result<_, _> = members.filter(|member| !member.is_empty()).map(str::parse).collect();
-    let bad =
-        |_| external(model::error!(InvalidTextRepresentation, "invalid input syntax for type smallint: \"{given}\""));
+    let bad = |_| {
+        to_datafusion(model::error!(InvalidTextRepresentation, "invalid input syntax for type smallint: \"{given}\""))
+    };
     numbers.map(Cell::Ints).map_err(bad)
 }
 
@@ -495,6 +498,6 @@ fn reg(given: &Cell, find: impl Fn(&str) -> model::Result<u32>) -> Result<Cell> 
     if given == "-" {
         return Ok(0.into());
     }
-    let oid = given.parse().or_else(|_| find(given)).map_err(external)?;
+    let oid = given.parse().or_else(|_| find(given)).map_err(to_datafusion)?;
     Ok(Cell::Int(i64::from(oid)))
 }

@@ -21,9 +21,10 @@ use model::error;
 use serde_json::Value;
 
 use super::arrays::parse_array;
-use super::scalar::{Cell, Scalar, external, text};
+use super::scalar::{Cell, Scalar, text};
 use super::whole::Whole;
 use crate::catalogs::relations::field;
+use crate::error::to_datafusion;
 use syntax::pgtype::PgType;
 
 /// Every function of this file.
@@ -79,7 +80,7 @@ fn step<'a>(json: &'a str, key: &str) -> Option<&'a str> {
 
 fn read(json: &Cell) -> Result<Value> {
     serde_json::from_str(text(json)?)
-        .map_err(|_| external(error!(InvalidTextRepresentation, "invalid input syntax for type json")))
+        .map_err(|_| to_datafusion(error!(InvalidTextRepresentation, "invalid input syntax for type json")))
 }
 
 /// What `of` makes of the field, or of the item of an array whose number the key is; counted from the end below zero.

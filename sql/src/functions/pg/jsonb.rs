@@ -12,9 +12,10 @@ use model::error;
 
 use super::arrays::parse_array;
 use super::json::{members, shown};
-use super::scalar::{Cell, Scalar, bool, external, text};
+use super::scalar::{Cell, Scalar, bool, text};
 use super::whole::Whole;
 use crate::catalogs::relations::field;
+use crate::error::to_datafusion;
 use syntax::pgtype::PgType;
 use syntax::pgvalue::json::Json;
 
@@ -71,7 +72,7 @@ pub(super) fn functions() -> Vec<ScalarUDF> {
             .named(&["json_typeof"]),
         Scalar::new("jsonb_array_length", "t", PgType::INT4, |_, args| match read(&args[0])? {
             Json::List(items) => Ok(Cell::Int(items.len() as i64)),
-            other => Err(external(error!(
+            other => Err(to_datafusion(error!(
                 InvalidParameterValue,
                 "cannot get array length of a json value of type {}",
                 other.kind()
@@ -102,7 +103,7 @@ pub(super) fn functions() -> Vec<ScalarUDF> {
             "pg_json_keys",
             |of| lists_of(of, PgType::TEXT),
             |_, args, count, of| {
-                all(args, count, of, |text| match Json::read(text).map_err(external)? {
+                all(args, count, of, |text| match Json::read(text).map_err(to_datafusion)? {
                     Json::Object(fields) => Ok(fields.into_iter().map(|(name, _)| Some(name)).collect()),
                     other => refuse("call json_object_keys on", &other),
                 })
@@ -114,11 +115,11 @@ pub(super) fn functions() -> Vec<ScalarUDF> {
 }
 
 fn read(cell: &Cell) -> Result<Json> {
-    Json::read(text(cell)?).map_err(external)
+    Json::read(text(cell)?).map_err(to_datafusion)
 }
 
 fn refuse<T>(what: &str, json: &Json) -> Result<T> {
-    Err(external(error!(InvalidParameterValue, "cannot {what} a json value of type {}", json.kind())))
+    Err(to_datafusion(error!(InvalidParameterValue, "cannot {what} a json value of type {}", json.kind())))
 }
 
 fn joined(left: Json, right: Json) -> Json {
@@ -141,7 +142,7 @@ fn place(at: i64, length: usize) -> Option<usize> {
 fn without(json: Json, key: &str, numbered: bool) -> Result<Json> {
     match json {
         Json::Object(_) if numbered => {
-            Err(external(error!(InvalidParameterValue, "cannot delete from object using integer index")))
+            Err(to_datafusion(error!(InvalidParameterValue, "cannot delete from object using integer index")))
         }
         Json::Object(fields) => Ok(Json::Object(fields.into_iter().filter(|(name, _)| name != key).collect())),
         Json::List(mut items) if numbered => {
@@ -189,7 +190,7 @@ fn has(json: &Json, key: &str) -> bool {
 /// `json` with what is at a path replaced, or taken out without `new`; `create` where nothing is yet.
 fn changed(json: Json, path: &[Option<String>], new: Option<&Json>, create: bool) -> Result<Json> {
     let [key, rest @ ..] = path else { return Ok(json) };
-    let Some(key) = key else { return Err(external(error!(NullValueNotAllowed, "path element is null"))) };
+    let Some(key) = key else { return Err(to_datafusion(error!(NullValueNotAllowed, "path element is null"))) };
     let last = rest.is_empty();
     match json {
         Json::Object(mut fields) => {
@@ -206,7 +207,10 @@ fn changed(json: Json, path: &[Option<String>], new: Option<&Json>, create: bool
         }
         Json::List(mut items) => {
             let Ok(number) = key.parse::<i64>() else {
-                return Err(external(error!(InvalidTextRepresentation, "path element is not an integer: \"{key}\"")));
+                return Err(to_datafusion(error!(
+                    InvalidTextRepresentation,
+                    "path element is not an integer: \"{key}\""
+                )));
             };
             match (place(number, items.len()), new) {
                 (Some(at), None) if last => drop(items.remove(at)),
@@ -220,7 +224,7 @@ fn changed(json: Json, path: &[Option<String>], new: Option<&Json>, create: bool
             Ok(Json::List(items))
         }
         other if new.is_none() || !last => Ok(other),
-        _ => Err(external(error!(InvalidParameterValue, "cannot set path in scalar"))),
+        _ => Err(to_datafusion(error!(InvalidParameterValue, "cannot set path in scalar"))),
     }
 }
 
@@ -244,7 +248,7 @@ fn lists_of(fields: &[FieldRef], pg: PgType) -> Result<FieldRef> {
 /// The members of arrays as they were written; those of jsonb are in its form.
 fn elements(args: &[ArrayRef], count: usize, of: &FieldRef, as_text: bool) -> Result<ArrayRef> {
     let jsonb = matches!(of.data_type(), DataType::List(item) if PgType::of(item) == PgType::JSONB);
-    all(args, count, of, |text| match (Json::read(text).map_err(external)?, members(text)) {
+    all(args, count, of, |text| match (Json::read(text).map_err(to_datafusion)?, members(text)) {
         (Json::List(items), _) if jsonb => Ok(items.iter().map(|item| Some(item.to_string())).collect()),
         (_, Some(items)) => Ok(items.into_iter().map(|item| shown(item, as_text)).collect()),
         (other, None) => refuse("extract elements from", &other),

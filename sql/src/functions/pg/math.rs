@@ -15,8 +15,9 @@ use datafusion::logical_expr::{
 use model::error;
 
 use super::numeric::{scaled, unscaled};
-use super::scalar::{Call, Cell, Scalar, external, float};
+use super::scalar::{Call, Cell, Scalar, float};
 use super::whole::Whole;
+use crate::error::to_datafusion;
 use crate::functions::on_arrays;
 use syntax::pgtype::PgType;
 use syntax::pgvalue::numeric::{self, Shape};
@@ -137,7 +138,7 @@ fn hex(_: &Call<'_>, args: &[ArrayRef], _: usize, _: &FieldRef) -> Result<ArrayR
 }
 
 fn overflow() -> DataFusionError {
-    external(error!(NumericValueOutOfRange, "value out of range: overflow"))
+    to_datafusion(error!(NumericValueOutOfRange, "value out of range: overflow"))
 }
 
 /// A result of finite arguments that must be finite too.
@@ -154,7 +155,7 @@ fn logarithm(of: f64) -> Result<f64> {
         return Ok(of.ln());
     }
     let what = if of == 0.0 { "zero" } else { "a negative number" };
-    Err(external(error!(InvalidArgumentForLogarithm, "cannot take logarithm of {what}")))
+    Err(to_datafusion(error!(InvalidArgumentForLogarithm, "cannot take logarithm of {what}")))
 }
 
 fn doubles() -> Vec<Scalar> {
@@ -162,7 +163,10 @@ fn doubles() -> Vec<Scalar> {
         Scalar::new("sqrt", "f", PgType::FLOAT8, |_, args| {
             let of = float(&args[0])?;
             if of < 0.0 {
-                return Err(external(error!(InvalidArgumentForPower, "cannot take square root of a negative number")));
+                return Err(to_datafusion(error!(
+                    InvalidArgumentForPower,
+                    "cannot take square root of a negative number"
+                )));
             }
             Ok(Cell::Float(of.sqrt()))
         }),
@@ -190,7 +194,7 @@ fn doubles() -> Vec<Scalar> {
             [base, of, ..] => {
                 let (base, of) = (logarithm(float(base)?)?, logarithm(float(of)?)?);
                 if base == 0.0 {
-                    return Err(external(error!(DivisionByZero, "division by zero")));
+                    return Err(to_datafusion(error!(DivisionByZero, "division by zero")));
                 }
                 Ok(Cell::Float(of / base))
             }
@@ -202,10 +206,10 @@ fn doubles() -> Vec<Scalar> {
 
 fn power(base: f64, exponent: f64) -> Result<Cell> {
     if base == 0.0 && exponent < 0.0 {
-        return Err(external(error!(InvalidArgumentForPower, "zero raised to a negative power is undefined")));
+        return Err(to_datafusion(error!(InvalidArgumentForPower, "zero raised to a negative power is undefined")));
     }
     if base < 0.0 && exponent.fract() != 0.0 && exponent.is_finite() {
-        return Err(external(error!(
+        return Err(to_datafusion(error!(
             InvalidArgumentForPower,
             "a negative number raised to a non-integer power yields a complex result"
         )));
@@ -216,7 +220,7 @@ fn power(base: f64, exponent: f64) -> Result<Cell> {
 fn wrong(name: &str, fields: &[FieldRef]) -> DataFusionError {
     let types: Vec<String> = fields.iter().map(|of| syntax::pgvalue::type_name(PgType::of(of))).collect();
     let error = error!(UndefinedFunction, "function {name}({}) does not exist", types.join(", "));
-    external(
+    to_datafusion(
         error.with_hint(
             "No function matches the given name and argument types. You might need to add explicit type casts.",
         ),
@@ -296,7 +300,7 @@ impl Math {
             return internal_err!("{} of no numeric", self.name);
         };
         let unscaled = unscaled(values)?;
-        let too_long = || external(error!(NumericValueOutOfRange, "value overflows numeric format"));
+        let too_long = || to_datafusion(error!(NumericValueOutOfRange, "value overflows numeric format"));
         let one = |row: usize| -> Result<Option<i256>> {
             if unscaled.is_null(row) || digits.is_some_and(|digits| digits.is_null(row)) {
                 return Ok(None);
@@ -381,7 +385,7 @@ impl ScalarUDFImpl for Math {
 
 /// `div(a, b)`: the quotient without its fraction.
 fn divided(arrays: &[ArrayRef], to: &DataType, count: usize) -> Result<ArrayRef> {
-    let by_zero = || external(error!(DivisionByZero, "division by zero"));
+    let by_zero = || to_datafusion(error!(DivisionByZero, "division by zero"));
     if *to == DataType::Float64 {
         let [left, right] = [&arrays[0], &arrays[1]].map(|of| cast(of, &DataType::Float64));
         let (left, right) = (left?, right?);

@@ -21,8 +21,9 @@ use datafusion::logical_expr::{
 use model::error;
 
 use super::infinity;
-use super::scalar::{external, zone};
+use super::scalar::zone;
 use super::time::{is_infinite, per_second, to_local, to_utc};
+use crate::error::to_datafusion;
 use crate::functions::on_arrays;
 use syntax::pgvalue::TimeZone;
 
@@ -184,7 +185,7 @@ fn clock_intervals(array: &ArrayRef) -> Result<IntervalMonthDayNanoArray> {
 }
 
 fn out_of_range(what: &str) -> DataFusionError {
-    external(error!(DatetimeFieldOverflow, "{what} out of range"))
+    to_datafusion(error!(DatetimeFieldOverflow, "{what} out of range"))
 }
 
 /// Rows where both are there.
@@ -313,7 +314,7 @@ fn scale(lengths: &IntervalMonthDayNanoArray, factors: &ArrayRef, divide: bool) 
     let one = |row: usize| {
         let factor = factors.value(row);
         if divide && factor == 0.0 {
-            return Err(external(error!(DivisionByZero, "division by zero")));
+            return Err(to_datafusion(error!(DivisionByZero, "division by zero")));
         }
         multiplied(lengths.value(row), |part| if divide { part / factor } else { part * factor })
     };

@@ -2,7 +2,7 @@
 
 use datafusion::common::Result;
 
-use super::scalar::external;
+use crate::error::to_datafusion;
 
 /// What a numeric pattern says.
 #[derive(Default)]
@@ -75,14 +75,17 @@ fn parse(pattern: &str) -> Result<Pattern> {
             "RN" => (of.roman, length) = (true, 2),
             "PR" => (of.sign, length) = (Sign::Angles, 2),
             "EE" => {
-                return Err(external(model::error!(FeatureNotSupported, "to_char() does not take the pattern {two}")));
+                return Err(to_datafusion(model::error!(
+                    FeatureNotSupported,
+                    "to_char() does not take the pattern {two}"
+                )));
             }
             _ => match c {
                 '9' => place = Some(Place::Nine),
                 '0' => place = Some(Place::Zero),
                 ',' | 'G' | 'g' => place = Some(Place::Comma),
                 '.' | 'D' | 'd' if of.point => {
-                    return Err(external(model::error!(SyntaxError, "multiple decimal points")));
+                    return Err(to_datafusion(model::error!(SyntaxError, "multiple decimal points")));
                 }
                 '.' | 'D' | 'd' => of.point = true,
                 'S' | 's' => of.sign = if seen { Sign::Last } else { Sign::First },
@@ -229,7 +232,7 @@ fn rounded(value: &str, after: usize, shift: u32) -> Result<(String, String)> {
     };
     let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
     if whole.is_empty() || !format!("{whole}{fraction}").bytes().all(|c| c.is_ascii_digit()) {
-        return Err(external(model::error!(FeatureNotSupported, "to_char() cannot print {value}")));
+        return Err(to_datafusion(model::error!(FeatureNotSupported, "to_char() cannot print {value}")));
     }
     let mut digits: Vec<u8> = format!("{whole}{fraction}").into_bytes();
     let mut point = whole.len() as i32 + exponent + shift as i32;

@@ -13,7 +13,7 @@ use datafusion::logical_expr::{
 };
 use model::error;
 
-use super::scalar::external;
+use crate::error::to_datafusion;
 use crate::functions::on_arrays;
 use syntax::pgtype::PgType;
 use syntax::pgvalue::numeric::{self, Shape};
@@ -52,11 +52,11 @@ operators! {
 }
 
 fn overflow() -> datafusion::error::DataFusionError {
-    external(error!(NumericValueOutOfRange, "value overflows numeric format"))
+    to_datafusion(error!(NumericValueOutOfRange, "value overflows numeric format"))
 }
 
 fn division_by_zero() -> datafusion::error::DataFusionError {
-    external(error!(DivisionByZero, "division by zero"))
+    to_datafusion(error!(DivisionByZero, "division by zero"))
 }
 
 /// An exact number type's shape.
@@ -270,14 +270,16 @@ fn modifier(scalars: &[Option<&ScalarValue>]) -> Result<Option<(u8, i8)>> {
     let Some(precision) = number(1) else { return Ok(None) };
     let scale = number(2).unwrap_or(0);
     if !(1..=1000).contains(&precision) {
-        return Err(external(error!(
+        return Err(to_datafusion(error!(
             InvalidParameterValue,
             "NUMERIC precision {precision} must be between 1 and 1000"
         )));
     }
     if precision > 76 || !(0..=precision).contains(&scale) {
         let error = error!(FeatureNotSupported, "numeric({precision},{scale}) is not supported");
-        return Err(external(error.with_hint("A numeric has at most 76 digits, and a scale from 0 to its precision.")));
+        return Err(to_datafusion(
+            error.with_hint("A numeric has at most 76 digits, and a scale from 0 to its precision."),
+        ));
     }
     Ok(Some((precision as u8, scale as i8)))
 }
@@ -319,7 +321,7 @@ impl ScalarUDFImpl for ToNumeric {
         let known = given.is_numeric() || given.is_null() || given.is_string();
         if !known {
             let name = syntax::pgvalue::full_name(PgType::of(&args.arg_fields[0]));
-            return Err(external(error!(CannotCoerce, "cannot cast type {name} to numeric")));
+            return Err(to_datafusion(error!(CannotCoerce, "cannot cast type {name} to numeric")));
         }
         Ok(Arc::new(Field::new("numeric", to, true)))
     }
@@ -349,7 +351,7 @@ pub(crate) fn to_numeric(array: &ArrayRef, to: &DataType, limited: bool) -> Resu
             let one = |text: &str| {
                 let refused = || syntax::pgvalue::decode(PgType::NUMERIC, false, text.as_bytes(), &Default::default());
                 let Some((value, scale)) = numeric::parse(text) else {
-                    return Err(refused().err().map_or_else(overflow, external));
+                    return Err(refused().err().map_or_else(overflow, to_datafusion));
                 };
                 numeric::rescaled(value, scale, wanted.scale).ok_or_else(overflow)
             };
@@ -369,7 +371,7 @@ pub(crate) fn to_numeric(array: &ArrayRef, to: &DataType, limited: bool) -> Resu
 
 fn no_numeric(value: f64) -> datafusion::error::DataFusionError {
     let error = error!(NumericValueOutOfRange, "{value} cannot be a numeric here");
-    external(error.with_hint("A numeric has at most 76 digits and is neither NaN nor infinite."))
+    to_datafusion(error.with_hint("A numeric has at most 76 digits and is neither NaN nor infinite."))
 }
 
 fn check(values: &[Option<i256>], precision: u8, scale: i8) -> Result<()> {
@@ -381,7 +383,7 @@ fn check(values: &[Option<i256>], precision: u8, scale: i8) -> Result<()> {
     let most = if most == 0 { "1".to_owned() } else { format!("10^{most}") };
     let detail =
         format!("A field with precision {precision}, scale {scale} must round to an absolute value less than {most}.");
-    Err(external(error!(NumericValueOutOfRange, "numeric field overflow").with_detail(detail)))
+    Err(to_datafusion(error!(NumericValueOutOfRange, "numeric field overflow").with_detail(detail)))
 }
 
 #[cfg(test)]

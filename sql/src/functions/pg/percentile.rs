@@ -10,9 +10,9 @@ use datafusion::logical_expr::ScalarUDF;
 use model::error;
 
 use super::arrays::list;
-use super::scalar::external;
 use super::whole::Whole;
 use crate::catalogs::relations::field;
+use crate::error::to_datafusion;
 use syntax::pgtype::PgType;
 
 /// Every function of this file: of the list, the fraction, and whether the greatest comes first.
@@ -55,7 +55,10 @@ fn fraction(args: &[ArrayRef], row: usize) -> Result<Option<f64>> {
     }
     let fraction = fractions.as_primitive::<Float64Type>().value(row);
     if !(0.0..=1.0).contains(&fraction) {
-        return Err(external(error!(NumericValueOutOfRange, "percentile value {fraction} is not between 0 and 1")));
+        return Err(to_datafusion(error!(
+            NumericValueOutOfRange,
+            "percentile value {fraction} is not between 0 and 1"
+        )));
     }
     Ok(Some(fraction))
 }

@@ -11,9 +11,10 @@ use model::error;
 use regex::{Captures, Regex};
 
 use super::patterns::compiled;
-use super::scalar::{Cell, Scalar, external, text};
+use super::scalar::{Cell, Scalar, text};
 use super::whole::Whole;
 use crate::catalogs::relations::field;
+use crate::error::to_datafusion;
 use syntax::pgtype::PgType;
 
 /// Every function of this file.
@@ -25,7 +26,7 @@ pub(super) fn functions() -> Vec<ScalarUDF> {
                 if numbered { (args.get(3), args.get(4), args.get(5)) } else { (None, None, args.get(3)) };
             let flags = flags.map_or(Ok(""), text)?;
             let nth = if nth.is_none() && flags.contains('g') { 0 } else { number(nth, "n", 1)? };
-            let regex = compiled(text(&args[1])?, &flags.replace('g', "")).map_err(external)?;
+            let regex = compiled(text(&args[1])?, &flags.replace('g', "")).map_err(to_datafusion)?;
             Ok(Cell::Text(replaced(&regex, text(&args[0])?, text(&args[2])?, number(start, "start", 1)?, nth)))
         }),
         Scalar::new("regexp_count", "tt?at", PgType::INT4, |_, args| {
@@ -49,7 +50,7 @@ pub(super) fn functions() -> Vec<ScalarUDF> {
         }),
         Scalar::new("pg_substring", "tt", PgType::TEXT, |_, args| {
             let given = text(&args[0])?;
-            let regex = compiled(text(&args[1])?, "").map_err(external)?;
+            let regex = compiled(text(&args[1])?, "").map_err(to_datafusion)?;
             // What the first parentheses hold, if there are any.
             let found = regex.captures(given).and_then(|found| found.get(usize::from(found.len() > 1)));
             Ok(found.map_or(Cell::Null, |found| found.as_str().into()))
@@ -112,7 +113,7 @@ fn no_global(function: &str, flags: &str) -> Result<()> {
         return Ok(());
     }
     let error = error!(InvalidParameterValue, "{function}() does not support the \"global\" option");
-    Err(external(if function == "regexp_match" {
+    Err(to_datafusion(if function == "regexp_match" {
         error.with_hint("Use the regexp_matches function instead.")
     } else {
         error
@@ -122,7 +123,7 @@ fn no_global(function: &str, flags: &str) -> Result<()> {
 fn regex(function: &str, pattern: &Cell, flags: Option<&Cell>) -> Result<Regex> {
     let flags = flags.map_or(Ok(""), text)?;
     no_global(function, flags)?;
-    compiled(text(pattern)?, flags).map_err(external)
+    compiled(text(pattern)?, flags).map_err(to_datafusion)
 }
 
 /// An optional number that must be `least` or more; `least` if it is not given.
@@ -135,7 +136,7 @@ fn number(given: Option<&Cell>, name: &str, least: i64) -> Result<i64> {
         .parse()
         .ok()
         .filter(|number| *number >= least)
-        .ok_or_else(|| external(error!(InvalidParameterValue, "invalid value for parameter \"{name}\": {given}")))
+        .ok_or_else(|| to_datafusion(error!(InvalidParameterValue, "invalid value for parameter \"{name}\": {given}")))
 }
 
 /// Where a character is, counted from 1; behind the end if there are not so many.
@@ -265,7 +266,7 @@ fn like(args: &[ArrayRef], count: usize) -> Result<ArrayRef> {
             Some((.., regex)) => regex,
             None => {
                 no_global("regexp_like", flags)?;
-                compiled(pattern, flags).map_err(external)?
+                compiled(pattern, flags).map_err(to_datafusion)?
             }
         };
         out.append_value(regex.is_match(text));
@@ -286,7 +287,7 @@ fn lists(
     for row in 0..count {
         match given.row(row) {
             Some((text, pattern, flags)) => {
-                let regex = compiled(pattern, &flags.replace('g', "")).map_err(external)?;
+                let regex = compiled(pattern, &flags.replace('g', "")).map_err(to_datafusion)?;
                 one(&regex, text, flags, &mut out)?;
             }
             None => out.append(false),
@@ -301,7 +302,7 @@ fn all_matches(args: &[ArrayRef], count: usize) -> Result<ArrayRef> {
     let mut out = ListBuilder::new(ListBuilder::new(StringBuilder::new()));
     for row in 0..count {
         if let Some((text, pattern, flags)) = given.row(row) {
-            let regex = compiled(pattern, &flags.replace('g', "")).map_err(external)?;
+            let regex = compiled(pattern, &flags.replace('g', "")).map_err(to_datafusion)?;
             let most = if flags.contains('g') { usize::MAX } else { 1 };
             for found in matches(&regex, text, 0).take(most) {
                 groups(&found, out.values().values());

@@ -21,6 +21,7 @@ use datafusion::logical_expr::{
 pub(crate) use crate::catalogs::rows::Cell;
 use crate::catalogs::rows::array;
 use crate::catalogs::{CatalogContext, SessionExtension, relations};
+use crate::error::to_datafusion;
 use crate::memory::work::check_wanted;
 use syntax::pgtype::PgType;
 use syntax::pgvalue::TimeZone;
@@ -53,14 +54,9 @@ impl Call<'_> {
 /// The session's time zone.
 pub(crate) fn zone(options: &ConfigOptions) -> Result<TimeZone> {
     match &options.execution.time_zone {
-        Some(name) => TimeZone::of_arrow_name(name).map_err(external),
+        Some(name) => TimeZone::of_arrow_name(name).map_err(to_datafusion),
         None => Ok(TimeZone::UTC),
     }
-}
-
-/// An error of this server inside DataFusion.
-pub(crate) fn external(error: model::Error) -> DataFusionError {
-    DataFusionError::External(Box::new(error))
 }
 
 /// The session in the options of a query.
@@ -203,7 +199,7 @@ impl ScalarUDFImpl for Scalar {
             let null = self.strict && cells.contains(&Cell::Null);
             results.push(if null { Cell::Null } else { (self.body)(&call, &cells)? });
         }
-        let array = array(&args.return_field, &results).map_err(external)?;
+        let array = array(&args.return_field, &results).map_err(to_datafusion)?;
         if scalar && count == 1 {
             return Ok(ColumnarValue::Scalar(ScalarValue::try_from_array(&array, 0)?));
         }

@@ -20,10 +20,11 @@ use datafusion::common::{Result, exec_err};
 use datafusion::logical_expr::ScalarUDF;
 use model::error;
 
-use super::scalar::{Call, external};
+use super::scalar::Call;
 use super::text::settings;
 use super::time::{civil, is_infinite, to_local, to_utc};
 use super::whole::Whole;
+use crate::error::to_datafusion;
 use crate::memory::work::check_wanted;
 use syntax::pgtype::PgType;
 use syntax::pgvalue::{TimeZone, decode};
@@ -54,7 +55,7 @@ pub(super) fn functions() -> Vec<ScalarUDF> {
 
 fn undefined(fields: &[FieldRef]) -> datafusion::common::DataFusionError {
     let types: Vec<&str> = fields.iter().map(|field| PgType::of(field).name).collect();
-    external(
+    to_datafusion(
         error!(UndefinedFunction, "function generate_series({}) does not exist", types.join(", "))
             .with_hint("Give two integers, numerics or timestamps, and a step; timestamps need one of type interval."),
     )
@@ -166,8 +167,9 @@ fn series(call: &Call<'_>, args: &[ArrayRef], count: usize, of: &FieldRef) -> Re
 
 fn numbers(args: &[ArrayRef], to: &DataType) -> Result<Vec<ArrayRef>> {
     let one = |array: &ArrayRef| {
-        cast(array, to)
-            .map_err(|_| external(error!(InvalidTextRepresentation, "an argument of generate_series is no number")))
+        cast(array, to).map_err(|_| {
+            to_datafusion(error!(InvalidTextRepresentation, "an argument of generate_series is no number"))
+        })
     };
     args.iter().map(one).collect()
 }
@@ -200,13 +202,13 @@ fn list_of<T: Clone>(
 
 fn too_many() -> datafusion::common::DataFusionError {
     let error = error!(ConfigurationLimitExceeded, "generate_series would give more than {} values", values_max());
-    external(error.with_hint(
+    to_datafusion(error.with_hint(
         "With literals for its integers it has no such bound; or give the server more memory (setting memory)",
     ))
 }
 
 pub(super) fn zero() -> datafusion::common::DataFusionError {
-    external(error!(InvalidParameterValue, "step size cannot equal zero"))
+    to_datafusion(error!(InvalidParameterValue, "step size cannot equal zero"))
 }
 
 /// From `from` by `step`, whose sign is `sign`, as far as `to`.
@@ -240,7 +242,7 @@ fn steps<T: Copy + PartialOrd, S>(
 /// Doubles are counted, not added up, so that a tenth ten times is one.
 fn doubles(out: &mut Vec<f64>, [from, to, step]: [f64; 3]) -> Result<()> {
     if [from, to, step].iter().any(|n| !n.is_finite()) {
-        return Err(external(error!(InvalidParameterValue, "the arguments of generate_series must be finite")));
+        return Err(to_datafusion(error!(InvalidParameterValue, "the arguments of generate_series must be finite")));
     }
     if step == 0.0 {
         return Err(zero());
@@ -296,7 +298,7 @@ pub(super) fn ticks(call: &Call<'_>, array: &ArrayRef, zoned: bool, per: i64) ->
         };
         Some(if zoned && !moments.zoned { to_utc(zone, ticks, per) } else { ticks })
     };
-    let outside = || external(error!(DatetimeFieldOverflow, "timestamp out of range"));
+    let outside = || to_datafusion(error!(DatetimeFieldOverflow, "timestamp out of range"));
     let one = |ticks: Option<i64>| ticks.map(|ticks| scale(ticks).ok_or_else(outside)).transpose();
     moments.ticks.iter().map(one).collect()
 }
@@ -306,7 +308,7 @@ fn texts(call: &Call<'_>, array: &ArrayRef, of: PgType) -> Result<Int64Array> {
     let texts = cast(array, &DataType::Utf8)?;
     let one = |text: Option<&str>| {
         let Some(text) = text else { return Ok(None) };
-        match decode(of, false, text.as_bytes(), &settings).map_err(external)? {
+        match decode(of, false, text.as_bytes(), &settings).map_err(to_datafusion)? {
             datafusion::scalar::ScalarValue::TimestampMicrosecond(ticks, _) => Ok(ticks),
             other => exec_err!("a timestamp is read as {other:?}"),
         }
@@ -324,7 +326,7 @@ fn intervals(call: &Call<'_>, array: &ArrayRef) -> Result<ArrayRef> {
     let texts = cast(array, &DataType::Utf8)?;
     let one = |text: Option<&str>| {
         let Some(text) = text else { return Ok(None) };
-        match decode(PgType::INTERVAL, false, text.as_bytes(), &settings).map_err(external)? {
+        match decode(PgType::INTERVAL, false, text.as_bytes(), &settings).map_err(to_datafusion)? {
             datafusion::scalar::ScalarValue::IntervalMonthDayNano(value) => Ok(value),
             other => exec_err!("an interval is read as {other:?}"),
         }

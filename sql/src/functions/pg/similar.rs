@@ -8,9 +8,10 @@ use datafusion::logical_expr::ScalarUDF;
 use model::error;
 use regex::Regex;
 
-use super::scalar::{Call, external};
+use super::scalar::Call;
 use super::whole::Whole;
 use crate::catalogs::relations::field;
+use crate::error::to_datafusion;
 use syntax::pgtype::PgType;
 
 /// `pg_similar(text, pattern[, escape])`.
@@ -23,7 +24,7 @@ fn similar_type(fields: &[FieldRef]) -> Result<FieldRef> {
         if !(of.data_type().is_string() || of.data_type().is_null()) {
             let name = syntax::pgvalue::type_name(PgType::of(of));
             let error = error!(UndefinedFunction, "operator does not exist: {name} ~ text");
-            return Err(external(error));
+            return Err(to_datafusion(error));
         }
     }
     if fields.len() < 2 {
@@ -58,9 +59,12 @@ fn similar(_: &Call<'_>, args: &[ArrayRef], count: usize, _: &FieldRef) -> Resul
 }
 
 fn compiled(pattern: &str, escape: Option<&str>) -> Result<Regex> {
-    let translated = translated(pattern, escape).map_err(external)?;
+    let translated = translated(pattern, escape).map_err(to_datafusion)?;
     Regex::new(&translated).map_err(|_| {
-        external(error!(InvalidRegularExpression, "invalid regular expression: \"{pattern}\" of SIMILAR TO is not one"))
+        to_datafusion(error!(
+            InvalidRegularExpression,
+            "invalid regular expression: \"{pattern}\" of SIMILAR TO is not one"
+        ))
     })
 }
 

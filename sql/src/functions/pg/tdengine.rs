@@ -11,10 +11,11 @@ use chrono::{Datelike as _, NaiveDate};
 use datafusion::common::{Result, exec_err, plan_err};
 use datafusion::logical_expr::ScalarUDF;
 
-use super::scalar::{Call, Cell, Scalar, external, int, text};
+use super::scalar::{Call, Cell, Scalar, int, text};
 use super::time::{civil, moments, to_local};
 use super::whole::Whole;
 use crate::catalogs::relations::field;
+use crate::error::to_datafusion;
 use crate::functions::grid::Windows;
 use syntax::pgtype::PgType;
 use syntax::pgvalue::TimeZone;
@@ -24,7 +25,7 @@ pub(super) fn functions() -> Vec<ScalarUDF> {
     let scalars = vec![
         Scalar::new("to_iso8601", "k?t", PgType::TEXT, |call, args| {
             let zone = match args.get(1) {
-                Some(name) => TimeZone::parse(&offset_name(text(name)?)).map_err(external)?,
+                Some(name) => TimeZone::parse(&offset_name(text(name)?)).map_err(to_datafusion)?,
                 None => call.zone()?,
             };
             Ok(iso8601(zone, int(&args[0])?)?.into())
@@ -41,7 +42,7 @@ pub(super) fn functions() -> Vec<ScalarUDF> {
             let mode = args.get(1).map(int).transpose()?.unwrap_or(0);
             match mode {
                 0..=7 => Ok(week(day(call, &args[0])?, mode).into()),
-                _ => Err(external(model::error!(InvalidParameterValue, "the mode of week() is 0 to 7"))),
+                _ => Err(to_datafusion(model::error!(InvalidParameterValue, "the mode of week() is 0 to 7"))),
             }
         }),
         Scalar::new("to_base64", "t", PgType::TEXT, |_, args| Ok(base64(text(&args[0])?.as_bytes()).into())),
@@ -126,7 +127,7 @@ fn characters(numbers: &[Cell]) -> Result<Cell> {
     let bytes = |number: i64| number.to_be_bytes().into_iter().skip_while(|byte| *byte == 0);
     match String::from_utf8(numbers.iter().flat_map(int).flat_map(bytes).collect()) {
         Ok(text) if !text.contains('\0') => Ok(text.into()),
-        _ => Err(external(model::error!(CharacterNotInRepertoire, "the bytes of char() are no text in UTF-8"))),
+        _ => Err(to_datafusion(model::error!(CharacterNotInRepertoire, "the bytes of char() are no text in UTF-8"))),
     }
 }
 
@@ -182,7 +183,7 @@ fn unit_nanos(array: &ArrayRef) -> Result<Option<i64>> {
         "d" => 86_400_000_000_000,
         "w" => 604_800_000_000_000,
         _ => {
-            return Err(external(
+            return Err(to_datafusion(
                 model::error!(InvalidParameterValue, "\"{name}\" is no time unit")
                     .with_hint("Units are 1b, 1u, 1a, 1s, 1m, 1h, 1d, 1w."),
             ));
@@ -227,8 +228,8 @@ fn timetruncate(call: &Call<'_>, args: &[ArrayRef], _: usize, of: &FieldRef) -> 
     let ticks: Int64Array = match (zone, of.data_type()) {
         // A day of the wall clock has 23 or 25 hours when the clocks change.
         (TimeZone::Named(zone), DataType::Timestamp(unit, Some(_))) if days > 0 => {
-            let windows = Windows::parse(&format!("{days}d"), "", "", zone.name(), *unit).map_err(external)?;
-            let outside = || external(model::error!(DatetimeFieldOverflow, "timestamp out of range"));
+            let windows = Windows::parse(&format!("{days}d"), "", "", zone.name(), *unit).map_err(to_datafusion)?;
+            let outside = || to_datafusion(model::error!(DatetimeFieldOverflow, "timestamp out of range"));
             let cut = |ticks: Option<i64>| ticks.map(|ticks| windows.floor(ticks).ok_or_else(outside)).transpose();
             moments.ticks.iter().map(cut).collect::<Result<_>>()?
         }

@@ -6,7 +6,8 @@ use arrow::array::{ArrayRef, AsArray};
 use arrow::datatypes::{DataType, Field};
 use datafusion::common::Result;
 
-use super::scalar::{Call, external};
+use super::scalar::Call;
+use crate::error::to_datafusion;
 use syntax::pgtype::PgType;
 use syntax::pgvalue::{OidNames, ValueSettings, text_of};
 
@@ -18,7 +19,7 @@ pub(super) fn show(call: &Call<'_>, array: &ArrayRef, field: &Field, row: usize)
     if let DataType::Utf8 = array.data_type() {
         return Ok(Some(array.as_string::<i32>().value(row).to_owned()));
     }
-    text_of(array, row, PgType::of(field), &settings(call)?).map_err(external)
+    text_of(array, row, PgType::of(field), &settings(call)?).map_err(to_datafusion)
 }
 
 /// How the session prints values.

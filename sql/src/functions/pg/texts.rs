@@ -9,10 +9,11 @@ use datafusion::common::{Result, plan_err};
 use datafusion::logical_expr::ScalarUDF;
 use model::error;
 
-use super::scalar::{Call, external};
+use super::scalar::Call;
 use super::text::show;
 use super::whole::Whole;
 use crate::catalogs::relations::field;
+use crate::error::to_datafusion;
 use syntax::pgtype::PgType;
 use syntax::pgvalue::decode;
 
@@ -56,7 +57,7 @@ fn checked_type(fields: &[FieldRef], pg: PgType) -> Result<FieldRef> {
     let Some(given) = fields.first() else { return plan_err!("a cast has a value") };
     if !(given.data_type().is_string() || given.data_type().is_null()) {
         let (from, to) = (syntax::pgvalue::type_name(PgType::of(given)), pg.name);
-        return Err(external(error!(CannotCoerce, "cannot cast type {from} to {to}")));
+        return Err(to_datafusion(error!(CannotCoerce, "cannot cast type {from} to {to}")));
     }
     typed(pg)
 }
@@ -100,7 +101,7 @@ fn read(call: &Call<'_>, args: &[ArrayRef], count: usize, pg: PgType) -> Result<
     for text in texts.as_string::<i32>() {
         match text {
             Some(text) => {
-                let value = decode(pg, false, text.as_bytes(), &settings).map_err(external)?;
+                let value = decode(pg, false, text.as_bytes(), &settings).map_err(to_datafusion)?;
                 out.append_value(value.try_as_str().flatten().unwrap_or(text));
             }
             None => out.append_null(),

@@ -14,9 +14,10 @@ use datafusion::common::{Result, exec_err, plan_err};
 use datafusion::logical_expr::ScalarUDF;
 
 use super::moments::{add_months, intervals};
-use super::scalar::{Call, Cell, Scalar, external, float, int, text};
+use super::scalar::{Call, Cell, Scalar, float, int, text};
 use super::whole::Whole;
 use crate::catalogs::relations::field;
+use crate::error::to_datafusion;
 use syntax::pgtype::PgType;
 use syntax::pgvalue::TimeZone;
 
@@ -28,7 +29,7 @@ pub(super) fn functions() -> Vec<ScalarUDF> {
             let [year, month, day] = [int(&args[0])?, int(&args[1])?, int(&args[2])?];
             match date_of([year, month, day]) {
                 Some(date) => Ok(date.signed_duration_since(NaiveDate::default()).num_days().into()),
-                None => Err(external(model::error!(
+                None => Err(to_datafusion(model::error!(
                     DatetimeFieldOverflow,
                     "date field value out of range: {year}-{month:02}-{day:02}"
                 ))),
@@ -36,7 +37,7 @@ pub(super) fn functions() -> Vec<ScalarUDF> {
         }),
         Scalar::new("make_timestamptz", "iiiiif?t", PgType::TIMESTAMPTZ, |call, args| {
             let zone = match args.get(6) {
-                Some(name) => TimeZone::of_clock(text(name)?).map_err(external)?,
+                Some(name) => TimeZone::of_clock(text(name)?).map_err(to_datafusion)?,
                 None => call.zone()?,
             };
             Ok(Cell::Int(to_utc(zone, made(args)?, 1_000_000)))
@@ -76,7 +77,7 @@ pub(super) fn functions() -> Vec<ScalarUDF> {
 /// A literal that Arrow does not read: [`crate::compat`] makes calls of them.
 fn literal(call: &Call<'_>, args: &[Cell], of: PgType) -> Result<Cell> {
     let settings = super::text::settings(call)?;
-    match syntax::pgvalue::decode(of, false, text(&args[0])?.as_bytes(), &settings).map_err(external)? {
+    match syntax::pgvalue::decode(of, false, text(&args[0])?.as_bytes(), &settings).map_err(to_datafusion)? {
         datafusion::scalar::ScalarValue::TimestampMicrosecond(micros, _) => Ok(micros.into()),
         // More than six digits of a second: rounded, as PostgreSQL rounds.
         datafusion::scalar::ScalarValue::TimestampNanosecond(nanos, _) => {
@@ -104,7 +105,7 @@ fn made(args: &[Cell]) -> Result<i64> {
     let time = || date_of([year, month, day])?.and_hms_opt(small(hour)?, small(minute)?, 0);
     match time().filter(|_| (0.0..=60.0).contains(&seconds)) {
         Some(at) => Ok(at.and_utc().timestamp_micros() + (seconds * 1e6).round() as i64),
-        None => Err(external(model::error!(
+        None => Err(to_datafusion(model::error!(
             DatetimeFieldOverflow,
             "date/time field value out of range: {year}-{month:02}-{day:02} {hour:02}:{minute:02}:{seconds:02}"
         ))),
@@ -178,7 +179,7 @@ pub(super) fn moments(call: &Call<'_>, array: &ArrayRef) -> Result<Moments> {
             let read = |text: Option<&str>| {
                 let Some(text) = text else { return Ok(None) };
                 let value = syntax::pgvalue::decode(PgType::TIMESTAMPTZ, false, text.as_bytes(), &settings);
-                match value.map_err(external)? {
+                match value.map_err(to_datafusion)? {
                     datafusion::scalar::ScalarValue::TimestampMicrosecond(value, _) => Ok(value),
                     other => exec_err!("a timestamp is read as {other:?}"),
                 }
@@ -240,12 +241,12 @@ fn constant_name(array: &ArrayRef, name: &str) -> Result<Option<String>> {
 pub(super) fn civil(local_s: i64) -> Result<NaiveDateTime> {
     match DateTime::from_timestamp(local_s, 0) {
         Some(at) => Ok(at.naive_utc()),
-        None => Err(external(model::error!(DatetimeFieldOverflow, "timestamp out of range"))),
+        None => Err(to_datafusion(model::error!(DatetimeFieldOverflow, "timestamp out of range"))),
     }
 }
 
 fn unknown_unit(unit: &str) -> datafusion::common::DataFusionError {
-    external(
+    to_datafusion(
         model::error!(InvalidParameterValue, "unit \"{unit}\" not recognized for type timestamp with time zone")
             .with_hint("Units are microseconds, milliseconds, second, minute, hour, day, week, month, quarter, year, decade, century, millennium."),
     )
@@ -261,7 +262,7 @@ fn date_trunc(call: &Call<'_>, args: &[ArrayRef], count: usize, of: &FieldRef) -
     let moments = moments(call, &args[1])?;
     let zone = match args.get(2) {
         Some(names) => match constant_name(names, "date_trunc")? {
-            Some(name) => TimeZone::of_clock(&name).map_err(external)?,
+            Some(name) => TimeZone::of_clock(&name).map_err(to_datafusion)?,
             None => return Ok(arrow::array::new_null_array(of.data_type(), count)),
         },
         None if moments.zoned => call.zone()?,
@@ -309,7 +310,7 @@ fn trunc(unit: &str, zone: TimeZone, ticks: i64, per_second: i64) -> Result<i64>
     let first = first.and_then(|date| date.and_hms_opt(0, 0, 0)).map(|at| at.and_utc().timestamp());
     match first {
         Some(local_s) => Ok(zone.epoch_of_local(local_s) * per_second),
-        None => Err(external(model::error!(DatetimeFieldOverflow, "timestamp out of range"))),
+        None => Err(to_datafusion(model::error!(DatetimeFieldOverflow, "timestamp out of range"))),
     }
 }
 
@@ -589,7 +590,7 @@ fn bin(width: IntervalMonthDayNano, ticks: i64, per: i64, origin: i64, given: bo
     let start = |bins: i32| {
         let start = bins.checked_mul(width.months).and_then(|months| add_months(first, months));
         let ticks = start.and_then(|start| start.and_utc().timestamp().checked_mul(per));
-        let outside = || external(model::error!(DatetimeFieldOverflow, "timestamp out of range"));
+        let outside = || to_datafusion(model::error!(DatetimeFieldOverflow, "timestamp out of range"));
         ticks.map(|ticks| ticks + origin.rem_euclid(per)).ok_or_else(outside)
     };
     let bins = apart.div_euclid(width.months);
@@ -601,9 +602,9 @@ fn bin(width: IntervalMonthDayNano, ticks: i64, per: i64, origin: i64, given: bo
 
 /// TimescaleDB's `time_bucket`: months count from 2000-01-01, other widths from a Monday.
 fn bucket(width: IntervalMonthDayNano, ticks: i64, per: i64, origin: i64, given: bool) -> Result<i64> {
-    let refuse = |why: &str| Err(external(model::error!(InvalidParameterValue, "{why}")));
+    let refuse = |why: &str| Err(to_datafusion(model::error!(InvalidParameterValue, "{why}")));
     if is_infinite(origin) {
-        return Err(external(model::error!(DatetimeFieldOverflow, "origin out of range")));
+        return Err(to_datafusion(model::error!(DatetimeFieldOverflow, "origin out of range")));
     }
     if is_infinite(ticks) {
         return Ok(ticks);
@@ -665,7 +666,7 @@ fn timezone(call: &Call<'_>, args: &[ArrayRef], count: usize, of: &FieldRef) -> 
         }
         let name = zones.value(row);
         if last.as_ref().is_none_or(|(known, _)| known != name) {
-            let zone = TimeZone::of_clock(name).map_err(external)?;
+            let zone = TimeZone::of_clock(name).map_err(to_datafusion)?;
             last = Some((name.to_owned(), zone));
         }
         Ok(last.as_ref().map(|(_, zone)| *zone))

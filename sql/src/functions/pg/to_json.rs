@@ -10,10 +10,11 @@ use model::error;
 use serde_json::Value;
 
 use super::arrays::list;
-use super::scalar::{Call, external};
+use super::scalar::Call;
 use super::text::show;
 use super::whole::Whole;
 use crate::catalogs::relations::field;
+use crate::error::to_datafusion;
 use syntax::pgtype::PgType;
 use syntax::pgvalue::json::normal;
 use syntax::pgvalue::{ValueSettings, text_of};
@@ -65,7 +66,7 @@ fn rows(count: usize, of: &FieldRef, mut one: impl FnMut(usize, &mut String) -> 
         text.clear();
         one(row, &mut text)?;
         if PgType::of(of) == PgType::JSONB {
-            out.append_value(normal(&text).map_err(external)?);
+            out.append_value(normal(&text).map_err(to_datafusion)?);
         } else {
             out.append_value(&text);
         }
@@ -79,7 +80,7 @@ fn settings(call: &Call<'_>) -> Result<Settings> {
 }
 
 fn object(call: &Call<'_>, args: &[ArrayRef], row: usize, out: &mut String) -> Result<()> {
-    let wrong = |why: &str| Err(external(error!(InvalidParameterValue, "{why}")));
+    let wrong = |why: &str| Err(to_datafusion(error!(InvalidParameterValue, "{why}")));
     if !args.len().is_multiple_of(2) {
         return wrong("argument list must have even number of elements");
     }
@@ -180,7 +181,7 @@ fn write(array: &ArrayRef, row: usize, field: &Field, settings: &Settings, out: 
         _ => {}
     }
     let pg = PgType::of(field);
-    let text = text_of(array, row, pg, settings).map_err(external)?.unwrap_or_default();
+    let text = text_of(array, row, pg, settings).map_err(to_datafusion)?.unwrap_or_default();
     match array.data_type() {
         _ if matches!(pg, PgType::JSON | PgType::JSONB) => out.push_str(&text),
         DataType::Boolean => out.push_str(if text == "t" { "true" } else { "false" }),

@@ -4,13 +4,13 @@
 //! makes a query one that is planned as a whole.
 
 use sqlparser::ast::{
-    BinaryOperator, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, GroupByExpr, Ident, LimitClause,
-    ObjectName, ObjectNamePart, Offset, OrderBy, OrderByExpr, OrderByKind, Query, Select, SelectFlavor, SelectItem,
-    SetExpr, TableFactor, TableWithJoins, Value, WildcardAdditionalOptions,
+    Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, GroupByExpr, Ident, LimitClause, ObjectName,
+    ObjectNamePart, Offset, OrderBy, OrderByExpr, OrderByKind, Query, Select, SelectFlavor, SelectItem, SetExpr,
+    TableFactor, TableWithJoins, Value, WildcardAdditionalOptions,
 };
 
 use crate::compat::is_word;
-use syntax::build::{folded, parts_of};
+use syntax::build::{conjuncts, folded, parts_of};
 use syntax::parser::markers::{Duration, Windowing};
 
 /// Aggregates that are known here. The others are rewritten before they are planned, or are rare.
@@ -146,7 +146,7 @@ impl<'q> Shape<'q> {
             shape.list.push(listed);
         }
         if let Some(selection) = selection {
-            conjuncts(selection, &mut shape.conditions);
+            shape.conditions = conjuncts(selection);
         }
         Some(shape)
     }
@@ -292,17 +292,6 @@ fn interval(windowing: &Windowing) -> Option<Option<Duration>> {
 
 fn is_text(expr: &Expr, text: &str) -> bool {
     matches!(expr, Expr::Value(value) if matches!(&value.value, Value::SingleQuotedString(of) if of == text))
-}
-
-fn conjuncts<'q>(expr: &'q Expr, found: &mut Vec<&'q Expr>) {
-    match expr {
-        Expr::Nested(inner) => conjuncts(inner, found),
-        Expr::BinaryOp { left, op: BinaryOperator::And, right } => {
-            conjuncts(left, found);
-            conjuncts(right, found);
-        }
-        other => found.push(other),
-    }
 }
 
 /// LIMIT and OFFSET.

@@ -67,12 +67,12 @@ fn tag_values(
     for (count, (expr, position)) in using.values.iter().zip(&using.positions).enumerate() {
         let Some(tag) = slots.get(count).map(|slot| &all[*slot]) else { return Err(tags::too_many().at(*position)) };
         let read = |literal: Literal<'_>| {
-            crate::literal::value(literal, tag.data_type, precision, reading).map_err(|error| placed(error, *position))
+            crate::literal::value(literal, tag.data_type, precision, reading).map_err(|error| error.or_at(*position))
         };
         let mut scratch = String::new();
         let value = match literal_of(expr, Some(tag.data_type), precision, reading, &mut scratch) {
             Some(literal) => read(literal)?,
-            None => cell(&evaluate(expr, tag).map_err(|error| placed(error, *position))?, read)?,
+            None => cell(&evaluate(expr, tag).map_err(|error| error.or_at(*position))?, read)?,
         };
         if value != Value::Null {
             values.push((tag.id, value));
@@ -109,7 +109,7 @@ impl Rows<'_, '_> {
             } else {
                 self.evaluated(expr, slot)
             };
-            put.map_err(|error| placed(error, *position))?;
+            put.map_err(|error| error.or_at(*position))?;
         }
         let given = row.values.len();
         if given < self.target.slots.len() {
@@ -118,10 +118,10 @@ impl Rows<'_, '_> {
             }
             for slot in self.target.slots[given..].iter().copied() {
                 let put = self.stage.put(self.target, slot, Literal::Absent);
-                put.map_err(|error| placed(error, row.position))?;
+                put.map_err(|error| error.or_at(row.position))?;
             }
         }
-        self.stage.end_row(self.target).map_err(|error| placed(error, row.position))
+        self.stage.end_row(self.target).map_err(|error| error.or_at(row.position))
     }
 
     /// One row of nothing but defaults.
@@ -167,10 +167,6 @@ pub(super) fn cell<T>(cell: &Cell, take: impl FnOnce(Literal<'_>) -> Result<T>) 
         Cell::Binary(bytes) => take(Literal::Binary(bytes)),
         Cell::Value(value) => take(Literal::Value(value)),
     }
-}
-
-fn placed(error: model::Error, position: u32) -> model::Error {
-    if error.fields().position.is_some() { error } else { error.at(position) }
 }
 
 fn is_default(expr: &Expr) -> bool {

@@ -169,9 +169,9 @@ impl Open {
         for row in &template.rows {
             stage.begin_row(target);
             for (slot, item) in target.slots.iter().zip(&row.items) {
-                put_item(stage, target, *slot, &item.what, given).map_err(|error| placed(error, item.position))?;
+                put_item(stage, target, *slot, &item.what, given).map_err(|error| error.or_at(item.position))?;
             }
-            stage.end_row(target).map_err(|error| placed(error, row.position))?;
+            stage.end_row(target).map_err(|error| error.or_at(row.position))?;
             *rows += 1;
         }
         Ok(())
@@ -216,10 +216,6 @@ fn put_item<'a>(
         What::Text(text) => Literal::Text(text),
     };
     stage.put(target, slot, literal)
-}
-
-fn placed(error: model::Error, position: u32) -> model::Error {
-    if error.fields().position.is_some() { error } else { error.at(position) }
 }
 
 /// A parameter in text format as a literal.
