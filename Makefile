@@ -50,7 +50,7 @@ package: setup        ## Makes a .deb, a Python wheel and a tar in target/packag
 test-packages:        ## Installs, starts, asks and removes each of them in a clean folder; the .deb takes root and debootstrap.
 	scripts/test-packages
 
-verify: setup         ## Formatting, clippy with warnings as errors, and every test. CI simulates clusters after it.
+verify: setup         ## Formatting, clippy with warnings as errors, and every test. CI does the same, and simulates clusters.
 	$(CARGO) fmt --all --check
 	$(CARGO) clippy --workspace --all-targets --features marigraph/failpoints -- -D warnings
 	$(MAKE) test
