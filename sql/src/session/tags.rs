@@ -49,8 +49,8 @@ impl Session {
             let position = using.positions.get(i).copied().filter(|position| *position > 0);
             let value = self.tag_value(tag, expr, precision).await;
             let value = value.map_err(|error| match position {
-                Some(position) if error.fields().position.is_none() => error.at(position),
-                _ => error,
+                Some(position) => error.or_at(position),
+                None => error,
             })?;
             values.push((tag.id, value));
         }

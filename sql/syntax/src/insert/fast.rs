@@ -212,9 +212,7 @@ impl<'a> Reader<'a> {
     }
 
     fn fail<T>(&mut self, error: Error, at: usize) -> Step<T> {
-        // An error that has a place keeps it.
-        let placed = error.fields().position.is_some();
-        Err(Stop::Failed(if placed { error } else { error.at(self.position(at)) }))
+        Err(Stop::Failed(error.or_at(self.position(at))))
     }
 
     fn identifier(&mut self) -> Step<String> {
