@@ -369,9 +369,12 @@ impl Node {
         replica.flush().await
     }
 
-    /// Asks another dnode for something that it answers when it is done.
+    /// Asks another dnode for something that it answers when it is done. 57P03 if it cannot be asked.
     pub(crate) async fn maintain_there(&self, catalog: &Catalog, dnode: DnodeId, request: Request) -> Result<()> {
-        let Some(peer) = catalog.dnodes.get(&dnode) else { return Ok(()) };
+        // The last leader that a replica heard of may have been dropped since.
+        let Some(peer) = catalog.dnodes.get(&dnode) else {
+            return Err(error!(CannotConnectNow, "dnode {} is not in the cluster", dnode.0));
+        };
         match self.world.network.call(&peer.endpoint, request).await {
             Ok(Response::Maintained) => Ok(()),
             Ok(Response::Failed(refusal)) => Err(refusal.into()),

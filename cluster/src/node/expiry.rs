@@ -50,14 +50,9 @@ impl Node {
     /// Has the leader of a replica's vgroup expire what has ended by now. 57P03 if that changes meanwhile.
     pub(super) async fn trim(&self, replica: &Replica) -> Result<()> {
         if let Some(leader) = replica.group.leader().filter(|leader| leader.dnode != self.dnode()) {
-            let catalog = self.catalog();
-            // One that was just dropped would not be asked, and nothing trimmed.
-            if !catalog.dnodes.contains_key(&leader.dnode) {
-                return Err(replica.changing(&Lost::NotLeader(None)));
-            }
             // It asks on only if it knows of a later term, so nobody is asked in a circle.
             let request = Request::Maintain { vgroup: replica.id(), work: Maintenance::Trim };
-            return self.maintain_there(&catalog, leader.dnode, request).await;
+            return self.maintain_there(&self.catalog(), leader.dnode, request).await;
         }
         let term = replica.ready().await.map_err(|lost| replica.changing(&lost))?;
         let now_ms = self.agreed_time().await?;

@@ -12,11 +12,11 @@ use model::plane::Command;
 use model::presets::{Lifetime, Owner, PresetChange, Ttl};
 use model::schema::{Relation, RelationKind};
 use model::write::{Change, WriteBatch};
-use model::{DataPlane, DatabaseId, SqlState};
+use model::{DataPlane, DatabaseId, DnodeId, SqlState};
 
 use super::dnode::{START, create, create_database, read, read_vnode, rows, settings, stop, write};
-use crate::peers::Maintenance;
 use crate::peers::local::LocalNetwork;
+use crate::peers::{Maintenance, Request};
 use crate::world::Clock;
 use crate::{Node, Settings, World};
 
@@ -161,6 +161,18 @@ async fn a_trim_finds_the_next_leader() {
     follower.maintain(vgroup, Maintenance::Trim).await.expect("trimmed");
     assert_eq!(read(&*follower.plane(), &meters).await.len(), 0);
     futures::future::join_all(nodes.into_iter().map(stop)).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_trim_is_not_done_by_a_dnode_that_is_gone() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let node = start(&LocalNetwork::new(), member(directory.path(), 1), &Watch::new()).await;
+    fill(&*node.plane(), 1).await;
+    let catalog = node.catalog();
+    let request = Request::Maintain { vgroup: catalog.databases["d"].vgroups[0], work: Maintenance::Trim };
+    let refused = node.maintain_there(&catalog, DnodeId(2), request).await.expect_err("nobody was asked");
+    assert_eq!(refused.state(), SqlState::CannotConnectNow);
+    stop(node).await;
 }
 
 /// Whatever has a lower stamp stands before it in the log, or a state of some time would be none.
