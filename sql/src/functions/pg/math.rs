@@ -4,7 +4,8 @@
 use std::sync::{Arc, LazyLock};
 
 use arrow::array::{Array, ArrayRef, AsArray, Float64Array, Int64Array};
-use arrow::compute::cast;
+use arrow::compute::kernels::cmp::eq;
+use arrow::compute::{cast, nullif};
 use arrow::datatypes::{DataType, Field, FieldRef, Float32Type, Float64Type, Int64Type, i256};
 use datafusion::common::utils::normalize_float_zero;
 use datafusion::common::{Result, ScalarValue, internal_err};
@@ -70,6 +71,24 @@ pub(crate) const ONE_ZERO: &str = "pg_one_zero";
 pub(crate) fn one_zero() -> &'static Arc<ScalarUDF> {
     static FUNCTION: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| Arc::new(Whole::udf(ONE_ZERO, same_type, positive)));
     &FUNCTION
+}
+
+/// NULLIF of two floats. DataFusion's tells 0 from -0.
+pub(crate) fn float_nullif() -> &'static Arc<ScalarUDF> {
+    static FUNCTION: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
+        Arc::new(Whole::udf("pg_nullif", nullif_type, |_, args, _, _| {
+            let compared = |arg: &ArrayRef| cast(arg, &DataType::Float64).map(|doubles| normalize_float_zero(&doubles));
+            Ok(nullif(&args[0], &eq(&compared(&args[0])?, &compared(&args[1])?)?)?)
+        }))
+    });
+    &FUNCTION
+}
+
+fn nullif_type(fields: &[FieldRef]) -> Result<FieldRef> {
+    match fields {
+        [one, _] => Ok(Arc::new(Field::new("nullif", one.data_type().clone(), true))),
+        _ => Err(wrong("nullif", fields)),
+    }
 }
 
 /// The function that turns the sign of a float around, but for NaN, of which there is one.

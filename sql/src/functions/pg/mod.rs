@@ -50,7 +50,7 @@ use datafusion::logical_expr::ScalarUDF;
 pub(crate) use endless::{SeriesOfTimes, TIMES};
 pub(crate) use infinity::difference;
 pub(crate) use jsonb::operators as json_operators;
-pub(crate) use math::{ONE_ZERO, negated, one_zero};
+pub(crate) use math::{ONE_ZERO, float_nullif, negated, one_zero};
 pub(crate) use patterns::compiled;
 pub(crate) use regexp::matching;
 pub(crate) use texts::jsonb_function;

@@ -2,18 +2,19 @@
 //! have the type of what they are given.
 
 use std::collections::HashSet;
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 
 use datafusion::arrow::datatypes::DataType;
 use datafusion::common::Result;
 use datafusion::error::DataFusionError;
 use datafusion::logical_expr::expr::ScalarFunction;
-use datafusion::logical_expr::{Case, Expr, Operator};
+use datafusion::logical_expr::{Case, Expr, Operator, ScalarUDF};
 use model::{Error, error};
 
-use super::operators::no_operator;
+use super::operators::{call, no_operator};
 use super::{Rewriter, cast_to, narrow};
 use crate::error::{spotted, to_datafusion};
+use crate::functions::pg::float_nullif;
 use crate::plan::types::{Typed, category, common};
 use syntax::pgtype::PgType;
 use syntax::pgvalue::numeric::{Shape, Shown};
@@ -223,18 +224,7 @@ impl Rewriter<'_> {
             "make_array" => "ARRAY",
             "array_append" | "array_prepend" | "array_remove_all" | "array_replace_all" | "array_position"
             | "array_positions" => return rebuilt(args.into_iter().map(narrow).collect()),
-            "nullif" => {
-                let numeric = |expr: &Expr| self.typed(expr).map(|of| of.arrow).filter(DataType::is_decimal);
-                let first = args.first().and_then(numeric);
-                let mut args = self.as_comparable(args)?;
-                self.zeros_of_nullif(&mut args);
-                let call = rebuilt(args)?;
-                // A numeric keeps its own digits, whatever it was compared as.
-                return Ok(match (first, numeric(&call)) {
-                    (Some(first), Some(compared)) if first != compared => cast_to(call, first),
-                    _ => call,
-                });
-            }
+            "nullif" => return self.nullif(&func, args),
             "to_hex" => return rebuilt(args.into_iter().map(narrow).collect()),
             name => {
                 self.check_text(name, &args)?;
@@ -243,6 +233,20 @@ impl Rewriter<'_> {
             }
         };
         rebuilt(self.as_common(construct, args)?)
+    }
+
+    fn nullif(&self, general: &Arc<ScalarUDF>, args: Vec<Expr>) -> Result<Expr> {
+        let own = args.first().and_then(|first| self.typed(first)).map(|of| of.arrow);
+        let args = self.as_comparable(args)?;
+        let floats = args.iter().all(|arg| self.is_float(arg));
+        let result = call(if floats { float_nullif() } else { general }, args);
+        // A numeric keeps its own digits and a real stays one, whatever they were compared as.
+        Ok(match (own, self.typed(&result).map(|of| of.arrow)) {
+            (Some(own), Some(compared)) if own == compared => result,
+            (Some(own), Some(compared)) if own.is_decimal() && compared.is_decimal() => cast_to(result, own),
+            (Some(own @ DataType::Float32), _) => cast_to(result, own),
+            _ => result,
+        })
     }
 
     /// The arguments of NULLIF: as `=` would compare them.

@@ -22,7 +22,7 @@ impl Rewriter<'_> {
         }
     }
 
-    fn is_float(&self, expr: &Expr) -> bool {
+    pub(super) fn is_float(&self, expr: &Expr) -> bool {
         self.type_of(expr).is_some_and(|of| of.is_floating())
     }
 
@@ -49,13 +49,6 @@ impl Rewriter<'_> {
     pub(super) fn zeros_of_list(&self, list: &mut InList) {
         if self.is_float(&list.expr) && !list.list.iter().all(|item| is_zero(item) == Some(false)) {
             list.list.iter_mut().chain([list.expr.as_mut()]).for_each(|expr| self.one_zero(expr));
-        }
-    }
-
-    /// `nullif(x, 0)` guards divisions. Beside anything else `x` stays as it is, since it may be the result.
-    pub(super) fn zeros_of_nullif(&self, args: &mut [Expr]) {
-        if args.last().and_then(is_zero) == Some(true) {
-            args.iter_mut().for_each(|expr| self.one_zero(expr));
         }
     }
 }
