@@ -73,11 +73,13 @@ async fn every_example_of_the_manual_answers_what_it_says() {
 }
 
 #[tokio::test]
-async fn the_tour_runs_behind_the_example_of_the_readme() {
-    let fences = fences(&std::fs::read_to_string(root().join("README.md")).expect("it can be read"));
-    let example = fences.iter().find(|(word, _)| word == "sql").expect("it has an example");
+async fn readme_tour_and_manual_can_be_followed_on_one_server() {
+    let [readme, manual] = ["README.md", "docs/sql.md"].map(|page| {
+        let fences = fences(&std::fs::read_to_string(root().join(page)).expect("it can be read"));
+        fences.into_iter().find(|(word, _)| word == "sql").expect("it has an example").1
+    });
     let folder = tempfile::tempdir().expect("a temporary folder can be made");
     let server = Server::start(folder.path(), &Options::default()).await;
-    let answers = answers(server.port, &[&example.1, "\\i docs/tour.sql", "SELECT count(*) FROM etth1;"]);
+    let answers = answers(server.port, &[&readme, "\\i docs/tour.sql", "SELECT count(*) FROM etth1;", &manual]);
     assert!(answers[2].ends_with(" 17420"), "{}", answers[2]);
 }
