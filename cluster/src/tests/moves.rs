@@ -5,10 +5,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use arrow::array::Float64Array;
 use model::catalog::{CatalogChange, Defined};
 use model::options::DatabaseOptions;
 use model::plane::Command;
 use model::schema::{Relation, RelationKind};
+use model::write::Change;
 use model::{DataPlane, DatabaseId, DnodeId, SqlState, VgroupId};
 use tokio::task::JoinHandle;
 
@@ -459,8 +461,15 @@ async fn leaders_are_spread_when_asked() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_dnode_that_holds_much_more_gives_some_away() {
-    let soon = |settings: &mut Settings| (settings.background_ms, settings.balance_bytes) = (20, 4_000);
+    // More than empty vnodes weigh, which would be spread too.
+    let soon = |settings: &mut Settings| (settings.background_ms, settings.balance_bytes) = (20, 100_000);
     let cluster = Cluster::start_with(Some(LocalNetwork::new()), soon).await;
+    let welcomed = async {
+        while !cluster.plane(0).catalog().work.newcomers.is_empty() {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    tokio::time::timeout(PATIENCE, welcomed).await.expect("the balance for new dnodes is over");
     let (database, meters) = cluster.database(3, 1).await;
     cluster.at_rest(0).await;
     for vgroup in cluster.plane(0).catalog().database("d").expect("there").vgroups.clone() {
@@ -468,9 +477,12 @@ async fn a_dnode_that_holds_much_more_gives_some_away() {
     }
     cluster.at_rest(0).await;
     assert_eq!(cluster.spread(0, "d"), BTreeMap::from([(1, 3)]));
-    let names: Vec<String> = (0..12).map(|table| format!("t{table}")).collect();
+    let names: Vec<String> = (0..60).map(|table| format!("t{table}")).collect();
     let names: Vec<&str> = names.iter().map(String::as_str).collect();
-    write(&*cluster.plane(0), database, rows(&meters, &names, 0, 2_000)).await.expect("written");
+    let Change::Rows(mut batch) = rows(&meters, &names, 0, 1_000) else { unreachable!("they are rows") };
+    // Values that no codec makes small.
+    batch.columns[0].values = Arc::new(Float64Array::from_iter_values((0..60_000).map(|row| f64::from(row).sin())));
+    write(&*cluster.plane(0), database, Change::Rows(batch)).await.expect("written");
     cluster.plane(0).admin(Command::Flush(database)).await.expect("flushed");
     let spread = async {
         while cluster.spread(0, "d") != BTreeMap::from([(1, 1), (2, 1), (3, 1)]) {
@@ -479,7 +491,7 @@ async fn a_dnode_that_holds_much_more_gives_some_away() {
     };
     tokio::time::timeout(PATIENCE, spread).await.expect("each holds a third");
     cluster.at_rest(0).await;
-    assert_eq!(read(&*cluster.plane(1), &meters).await.len(), 24_000);
+    assert_eq!(read(&*cluster.plane(1), &meters).await.len(), 60_000);
     cluster.end().await;
 }
 
