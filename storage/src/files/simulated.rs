@@ -67,13 +67,18 @@ fn apply(names: &mut BTreeMap<String, Inode>, change: &Change) {
     }
 }
 
+/// Writes as into a file, which grows. Only a hole is zeroed: in the tests' build `resize` goes byte by byte.
+fn put(file: &mut Vec<u8>, offset: usize, bytes: &[u8]) {
+    file.resize(file.len().max(offset), 0);
+    let (over, beyond) = bytes.split_at(bytes.len().min(file.len() - offset));
+    file[offset..][..over.len()].copy_from_slice(over);
+    file.extend_from_slice(beyond);
+}
+
 impl Content {
     fn write(&mut self, offset: usize, bytes: &[u8]) {
         let end = offset + bytes.len();
-        if self.bytes.len() < end {
-            self.bytes.resize(end, 0);
-        }
-        self.bytes[offset..end].copy_from_slice(bytes);
+        put(&mut self.bytes, offset, bytes);
         self.dirty.extend(offset / SECTOR_BYTES..end.div_ceil(SECTOR_BYTES));
     }
 
@@ -81,10 +86,7 @@ impl Content {
     fn settle(&mut self, sector: usize) {
         let start = sector * SECTOR_BYTES;
         let end = (start + SECTOR_BYTES).min(self.bytes.len());
-        if self.durable.len() < end {
-            self.durable.resize(end, 0);
-        }
-        self.durable[start..end].copy_from_slice(&self.bytes[start..end]);
+        put(&mut self.durable, start, &self.bytes[start..end]);
     }
 }
 
