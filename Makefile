@@ -20,9 +20,9 @@ cluster: setup        ## Builds the server and starts three dnodes of one cluste
 	@$(CARGO) build --release -p marigraph
 	@exec scripts/cluster $(ARGS)
 
-test:                 ## Sets up, builds the server with failpoints and passes every test.
+test:                 ## Sets up, builds the server with failpoints and passes every test; ARGS go to cargo test.
 	@scripts/setup test
-	$(CARGO) test --workspace --features marigraph/failpoints
+	$(CARGO) test --workspace --features marigraph/failpoints $(ARGS)
 
 SEEDS   ?= 0..2000
 MINUTES ?= 600
