@@ -1,8 +1,8 @@
 """A cluster of three dnodes on this machine, for `scripts/faults`, `scripts/replicas` and `scripts/drill`. Needs `make` to have built the release."""
 
+import contextlib
 import os
 import pathlib
-import random
 import signal
 import socket
 import subprocess
@@ -15,13 +15,26 @@ import psycopg
 BINARY = os.environ.get("BINARY") or pathlib.Path(__file__).resolve().parent.parent / "target/release/marigraph"
 
 
+def binds(own, port):
+    try:
+        own.bind(("127.0.0.1", port))
+    except OSError:
+        return False
+    return True
+
+
 def free_ports():
-    """Free ports below those that the system gives to connections, each once."""
-    for port in random.sample(range(10_000, 32_000), 22_000):
-        with socket.socket() as probe:
-            if not probe.connect_ex(("127.0.0.1", port)):
+    """Ports that no test and no other script is given: blocks of them are claimed as `tests/src/ports.rs` says."""
+    with contextlib.ExitStack() as claims:
+        for first in range(10_000, 32_000, 100):
+            if not binds(claims.enter_context(socket.socket(type=socket.SOCK_DGRAM)), first):
                 continue
-        yield port
+            for port in range(first, first + 100):
+                with socket.socket() as probe:
+                    probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+                    free = binds(probe, port)
+                if free:
+                    yield port
 
 
 PORTS = free_ports()
@@ -71,7 +84,8 @@ class Cluster:
                 return self.connect(dnode).close()
             except psycopg.Error:
                 if self.processes[dnode].poll() is not None:
-                    sys.exit(f"dnode {dnode + 1} has ended:\n{pathlib.Path(log.name).read_text()[-2000:]}")
+                    code, lines = self.processes[dnode].returncode, pathlib.Path(log.name).read_text().splitlines() or [""]
+                    sys.exit("\n".join([f"dnode {dnode + 1} has ended with {code}: {lines[-1]}", "Its log:", *lines[-20:]]))
                 time.sleep(0.05)
 
     def kill(self, dnode):

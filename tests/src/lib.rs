@@ -3,17 +3,17 @@
 //! Start reading at [`Server::start`].
 
 pub mod grammar;
+mod ports;
 pub mod postgres;
 pub mod raw;
 mod watch;
 
 use std::io::{BufRead, BufReader};
-use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant, SystemTime};
 
+pub use ports::free_port;
 use tokio_postgres::{Client, NoTls};
 pub use watch::Watch;
 
@@ -121,24 +121,6 @@ fn changed_since(folder: &Path, built: SystemTime) -> Option<PathBuf> {
         let changed = entry.metadata().and_then(|file| file.modified()).is_ok_and(|changed| changed > built);
         (source && changed && !test).then_some(path)
     })
-}
-
-/// Ports that nobody is given who asks for any: connections and listeners on port 0 get higher ones.
-const PORTS: std::ops::Range<u32> = 10_000..32_000;
-
-/// A port that is free, and that no other caller in this process gets.
-///
-/// # Panics
-///
-/// If the machine has none.
-#[must_use]
-pub fn free_port() -> u16 {
-    static GIVEN: AtomicU32 = AtomicU32::new(0);
-    // Two processes begin at different places.
-    let start = std::process::id().wrapping_mul(997);
-    let next = || PORTS.start + start.wrapping_add(GIVEN.fetch_add(1, Ordering::Relaxed)) % PORTS.len() as u32;
-    let is_free = |port: &u16| TcpListener::bind(("127.0.0.1", *port)).is_ok();
-    PORTS.filter_map(|_| u16::try_from(next()).ok()).find(is_free).expect("there is a free port")
 }
 
 impl Server {

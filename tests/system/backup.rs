@@ -446,8 +446,8 @@ fn every_drill_passes_at_a_small_size() {
     let output = output.expect("scripts/setup test has made the environment");
     assert!(
         output.status.success(),
-        "{}{}",
-        String::from_utf8_lossy(&output.stdout),
-        String::from_utf8_lossy(&output.stderr)
+        "{}\nBefore that:\n{}",
+        String::from_utf8_lossy(&output.stderr),
+        String::from_utf8_lossy(&output.stdout)
     );
 }

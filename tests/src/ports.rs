@@ -1,0 +1,94 @@
+//! Ports for servers that are started later, or again: nobody else is given them meanwhile, in this process or in another.
+//!
+//! A process claims a block of ports by binding the first one for UDP, which no server here speaks, and which the system gives
+//! back however the process ends. `scripts/three_dnodes.py` claims the same blocks the same way.
+
+use std::net::{Ipv4Addr, UdpSocket};
+use std::ops::Range;
+use std::sync::Mutex;
+
+use tokio::net::TcpSocket;
+
+/// Ports that nobody is given who asks for any: connections and listeners on port 0 get higher ones.
+const PORTS: Range<u16> = 10_000..32_000;
+
+/// Ports that are claimed at a time.
+const BLOCK: u16 = 100;
+
+/// A port that is free, and that no other caller gets.
+///
+/// # Panics
+///
+/// If the machine has none.
+#[must_use]
+pub fn free_port() -> u16 {
+    static OWN: Mutex<Ports> = Mutex::new(Ports::new());
+    OWN.lock().expect("nobody panics with the ports").next().expect("there is a free port")
+}
+
+struct Ports {
+    claims: Vec<UdpSocket>,
+    /// What is left of the newest block.
+    left: Range<u16>,
+}
+
+impl Ports {
+    const fn new() -> Self {
+        Self { claims: Vec::new(), left: 0..0 }
+    }
+}
+
+impl Iterator for Ports {
+    type Item = u16;
+
+    fn next(&mut self) -> Option<u16> {
+        loop {
+            if let Some(port) = self.left.find(|port| is_free(*port)) {
+                return Some(port);
+            }
+            let claim = |first| Some((first, UdpSocket::bind((Ipv4Addr::LOCALHOST, first)).ok()?));
+            let (first, claim) = PORTS.step_by(BLOCK.into()).find_map(claim)?;
+            self.claims.push(claim);
+            self.left = first..first + BLOCK;
+        }
+    }
+}
+
+/// Tried without listening: a child that another thread starts has the socket for a moment, and would be in the server's way.
+fn is_free(port: u16) -> bool {
+    let bound = TcpSocket::new_v4().and_then(|socket| {
+        socket.set_reuseaddr(true)?;
+        socket.bind((Ipv4Addr::LOCALHOST, port).into())
+    });
+    bound.is_ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+    use std::net::TcpListener;
+    use std::process::Command;
+
+    use super::*;
+
+    #[test]
+    fn no_port_is_given_twice_though_nobody_listens_yet() {
+        let (mut one, mut other) = (Ports::new(), Ports::new());
+        let mut all: Vec<u16> = one.by_ref().zip(&mut other).take(1000).flat_map(<[u16; 2]>::from).collect();
+        let script = "from three_dnodes import PORTS\nfor _ in range(1000): print(next(PORTS))";
+        let mut python = Command::new(crate::root().join("target/venv/bin/python3"));
+        let said = python.args(["-B", "-c", script]).current_dir(crate::root().join("scripts")).output();
+        let said = String::from_utf8(said.expect("scripts/setup test has made the environment").stdout);
+        all.extend(said.expect("text").lines().map(|port| port.parse::<u16>().expect("a port")));
+        assert_eq!(BTreeSet::from_iter(all).len(), 3000);
+    }
+
+    #[test]
+    fn a_port_that_a_stranger_listens_on_is_left_out() {
+        let mut ports = Ports::new();
+        let taken = ports.next().expect("there is one");
+        let _stranger = TcpListener::bind((Ipv4Addr::LOCALHOST, taken)).expect("it is free");
+        ports.left.start = taken;
+        assert_ne!(ports.next(), Some(taken));
+    }
+}
