@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use model::backup::{Order, RestoreOrder};
 use model::catalog::CatalogChange;
@@ -14,7 +14,7 @@ use model::schema::{Relation, RelationKind};
 use model::write::{Change, WriteBatch};
 use model::{DataPlane, DatabaseId, DnodeId, SqlState};
 
-use super::dnode::{START, create, create_database, read, read_vnode, rows, settings, stop, write};
+use super::dnode::{START, create, create_database, read, read_vnode, rows, settings, stop, until, write};
 use crate::peers::local::LocalNetwork;
 use crate::peers::{Maintenance, Request};
 use crate::world::Clock;
@@ -72,12 +72,6 @@ async fn fill(plane: &dyn DataPlane, replica: u8) -> (DatabaseId, Arc<Relation>)
     (database, meters)
 }
 
-async fn until(what: impl Fn() -> bool) {
-    while !what() {
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_start_with_the_clock_ahead_erases_nothing() {
     let (directory, watch) = (tempfile::tempdir().expect("a directory"), Watch::new());
@@ -93,7 +87,7 @@ async fn a_start_with_the_clock_ahead_erases_nothing() {
     let refused = node.plane().admin(Command::Trim(database)).await.expect_err("in doubt");
     assert_eq!(refused.state(), SqlState::ObjectNotInPrerequisiteState, "{refused}");
     assert_eq!(read(&*node.plane(), &meters).await.len(), 100);
-    until(|| !node.alerts.all().is_empty()).await;
+    until("an alert is raised", async || !node.alerts.all().is_empty()).await;
     let message = node.alerts.all().remove(0).message;
     assert!(message.starts_with("the clock of dnode 1 is 30 days ahead of the time that it had"), "{message}");
     stop(node).await;
@@ -103,7 +97,7 @@ async fn a_start_with_the_clock_ahead_erases_nothing() {
     let node = start(&LocalNetwork::new(), proven, &watch).await;
     let vgroup = node.catalog().database("d").expect("there").vgroups[0];
     let vnode = node.replica(vgroup).expect("here").shard.vnode().expect("open");
-    until(|| read_vnode(&vnode, &meters).expect("reads").is_empty()).await;
+    until("the rows are erased", async || read_vnode(&vnode, &meters).expect("reads").is_empty()).await;
     drop(vnode);
     stop(node).await;
 }
@@ -123,18 +117,24 @@ async fn replicas_lose_the_same_when_a_majority_says_that_the_time_has_come() {
         let vnode = node.replica(vgroup).and_then(|replica| replica.shard.vnode().ok());
         vnode.and_then(|vnode| read_vnode(&vnode, &meters).ok()).map_or(0, |rows| rows.len())
     };
-    until(|| nodes.iter().all(|node| left(node) == 100)).await;
+    until("all have the rows", async || nodes.iter().all(|node| left(node) == 100)).await;
 
     watches[0].set(WRONG);
-    until(|| nodes[0].ahead_ms() > 29 * DAY_MS).await;
+    until("it knows that its clock is ahead", async || nodes[0].ahead_ms() > 29 * DAY_MS).await;
     plane.admin(Command::Trim(database)).await.expect("trimmed");
     assert_eq!(nodes.iter().map(left).collect::<Vec<_>>(), [100; 3]);
-    until(|| nodes[1].alerts.all().iter().any(|alert| alert.message.contains("dnode 1 is 30 days ahead"))).await;
+    until("the others say so", async || {
+        nodes[1].alerts.all().iter().any(|alert| alert.message.contains("dnode 1 is 30 days ahead"))
+    })
+    .await;
 
     watches[1].set(WRONG);
-    until(|| nodes[0].ahead_ms() == 0 && nodes[1].ahead_ms() == 0 && nodes[2].ahead_ms() < -29 * DAY_MS).await;
+    until("the third one is the odd one", async || {
+        nodes[0].ahead_ms() == 0 && nodes[1].ahead_ms() == 0 && nodes[2].ahead_ms() < -29 * DAY_MS
+    })
+    .await;
     plane.admin(Command::Trim(database)).await.expect("trimmed");
-    until(|| nodes.iter().all(|node| left(node) == 0)).await;
+    until("all have erased the rows", async || nodes.iter().all(|node| left(node) == 0)).await;
     drop(plane);
     for node in nodes {
         stop(node).await;
@@ -151,11 +151,14 @@ async fn a_trim_finds_the_next_leader() {
     let (_, meters) = fill(&*nodes[0].plane(), 3).await;
     let vgroup = nodes[0].catalog().databases["d"].vgroups[0];
     let group = |node: &Node| node.replica(vgroup).map(|replica| Arc::clone(&replica.group));
-    until(|| nodes.iter().all(|node| group(node).is_some_and(|group| group.leader().is_some()))).await;
+    until("all know a leader", async || {
+        nodes.iter().all(|node| group(node).is_some_and(|group| group.leader().is_some()))
+    })
+    .await;
     watch.set(WRONG);
     let leader = nodes.iter().position(|node| group(node).is_some_and(|group| group.is_leader()));
     stop(nodes.remove(leader.unwrap_or(0))).await;
-    until(|| nodes.iter().all(|node| node.ahead_ms() == 0)).await;
+    until("both take the time for right", async || nodes.iter().all(|node| node.ahead_ms() == 0)).await;
 
     let follower = nodes.iter().find(|node| group(node).is_some_and(|group| !group.is_leader())).expect("one of two");
     follower.maintain(vgroup, Maintenance::Trim).await.expect("trimmed");
@@ -189,7 +192,7 @@ async fn stamps_go_on_after_a_stop_in_order_though_the_clock_is_set_back() {
     stop(node).await;
     watch.set(0);
     let node = start(&LocalNetwork::new(), own, &watch).await;
-    until(|| node.replica(vgroup).is_some()).await;
+    until("the vnode is open", async || node.replica(vgroup).is_some()).await;
     assert!(stamp(&node) >= before, "{} is not above {before}", stamp(&node));
     stop(node).await;
 }
@@ -204,12 +207,12 @@ async fn an_archive_gets_a_base_each_day_and_keep_takes_no_restored_row_unasked(
     let archive = |url| node.carry_out(Order::Archive { database, url: Some(url), interval_s: None });
     archive(url).await.expect("begun");
     let bases = || node.catalog().recovery.archives[&database].bases_ms;
-    until(|| bases().is_some()).await;
+    until("the archive has a base", async || bases().is_some()).await;
     watch.set(RIGHT + 1);
-    until(|| bases().is_some_and(|(first, newest)| newest - first >= DAY_MS)).await;
+    until("it has one of a day later", async || bases().is_some_and(|(first, newest)| newest - first >= DAY_MS)).await;
     archive(String::new()).await.expect("ended");
     let floor = node.replica(node.catalog().databases["d"].vgroups[0]).expect("it is open").shard.floor();
-    until(|| floor.load(Ordering::Acquire) == u64::MAX).await;
+    until("the log is let go", async || floor.load(Ordering::Acquire) == u64::MAX).await;
 
     watch.set(WRONG);
     let mut order = RestoreOrder { database: Some(("d".to_owned(), "e".to_owned())), ..RestoreOrder::default() };
@@ -259,12 +262,12 @@ async fn lifetimes_end_by_the_clocks_of_a_majority() {
     let leader = nodes.iter().position(leads).unwrap_or(0);
 
     watches[leader].set(7);
-    until(|| nodes[leader].ahead_ms() > 4 * DAY_MS).await;
+    until("the leader knows that its clock is ahead", async || nodes[leader].ahead_ms() > 4 * DAY_MS).await;
     plane.admin(Command::Trim(database)).await.expect("trimmed");
     assert_eq!((&*living(&*plane, database).await, read(&*plane, &short).await.len()), ("abcn", 50));
 
     watches.iter().for_each(|watch| watch.set(7));
-    until(|| nodes.iter().all(|node| node.ahead_ms() == 0)).await;
+    until("all clocks agree", async || nodes.iter().all(|node| node.ahead_ms() == 0)).await;
     plane.admin(Command::Trim(database)).await.expect("trimmed");
     assert_eq!((&*living(&*plane, database).await, read(&*plane, &short).await.len()), ("bc", 0));
     assert_eq!(read(&*plane, &meters).await.len(), 50, "another super table keeps its rows");
@@ -286,7 +289,7 @@ async fn lifetimes_end_unasked_and_spare_what_was_restored_for_a_day() {
     node.carry_out(Order::BackUp { databases: vec![database], options: Default::default() }).await.expect("saved");
 
     watch.set(7);
-    until(|| !node.catalog().databases["d"].relations.contains_key("n")).await;
+    until("the table is dropped", async || !node.catalog().databases["d"].relations.contains_key("n")).await;
     assert_eq!(living(&*plane, database).await, "bc");
 
     let order = RestoreOrder { database: Some(("d".to_owned(), "e".to_owned())), ..RestoreOrder::default() };
@@ -295,7 +298,7 @@ async fn lifetimes_end_unasked_and_spare_what_was_restored_for_a_day() {
     assert_eq!(node.catalog().presets.databases[&restored.id].settings["dialect"], "tdengine");
     for (days, tables, rows) in [(7, "abcn", 50), (9, "bc", 0)] {
         watch.set(days);
-        until(|| node.ahead_ms() == 0).await;
+        until("the time is taken for right", async || node.ahead_ms() == 0).await;
         plane.admin(Command::Trim(restored.id)).await.expect("trimmed");
         assert_eq!(living(&*plane, restored.id).await, tables);
         assert_eq!(read(&*plane, &restored.relations["short"]).await.len(), rows);

@@ -21,6 +21,19 @@ use crate::{Node, Settings, World};
 /// A start of the times that rows of these tests have: recent, so that KEEP leaves them.
 pub(super) const START: i64 = 1_767_225_600_000;
 
+/// How long anything may take that has to happen at last.
+pub(super) const PATIENCE: Duration = Duration::from_secs(120);
+
+/// Waits for what has to happen at last.
+pub(super) async fn until(what: &str, mut has_come: impl AsyncFnMut() -> bool) {
+    let looks = async {
+        while !has_come().await {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    tokio::time::timeout(PATIENCE, looks).await.unwrap_or_else(|_| panic!("never: {what}"));
+}
+
 pub(super) fn settings(directory: &std::path::Path) -> Settings {
     Settings { data_dir: directory.to_owned(), worker_threads: 1, ..Settings::default() }
 }
@@ -273,9 +286,7 @@ async fn tables_come_and_go() {
     plane.define(CatalogChange::DropDatabase { database }).await.expect("dropped");
     for vgroup in vgroups {
         let path = settings.data_dir.join("vnode").join(vgroup.0.to_string());
-        while path.exists() {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
+        until("the files are gone", async || !path.exists()).await;
     }
     let refused = write(&*plane, database, rows(&normal, &["n"], 0, 1)).await.expect_err("gone");
     assert_eq!(refused.state(), SqlState::InvalidCatalogName);
@@ -300,9 +311,7 @@ async fn a_large_write_is_cut_and_flushes_purge_the_log() {
     plane.admin(Command::Flush(database)).await.expect("flushed");
     let vgroup = plane.catalog().database("d").expect("there").vgroups[0];
     let replica = node.replica(vgroup).expect("here");
-    while replica.group.purged().is_none() {
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
+    until("the log is purged", async || replica.group.purged().is_some()).await;
     assert_eq!(read(&*plane, &meters).await.len(), 1_000_000);
     drop(replica);
     drop(plane);
@@ -347,13 +356,9 @@ async fn what_a_crash_left_half_done_is_finished() {
     };
     for vgroup in &vgroups {
         let replica = node.replica(*vgroup).expect("here");
-        while replica.ready().await.is_err() {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
+        until("the vnode is ready", async || replica.ready().await.is_ok()).await;
     }
-    while left() > 0 {
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
+    until("nothing is left", async || left() == 0).await;
     let again = create(&*plane, database, "s", RelationKind::Super).await;
     write(&*plane, database, rows(&again, &["a", "b", "c"], 0, 4)).await.expect("the names are free");
 
@@ -361,9 +366,8 @@ async fn what_a_crash_left_half_done_is_finished() {
     let halted = node.replica(vgroups[0]).expect("here");
     halted.group.stop().await;
     drop(halted);
-    while node.replica(vgroups[0]).is_none_or(|replica| !replica.group.running()) {
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
+    until("the vnode runs again", async || node.replica(vgroups[0]).is_some_and(|replica| replica.group.running()))
+        .await;
     write(&*plane, database, rows(&again, &["a", "b", "c"], 4, 4)).await.expect("written");
     assert_eq!(read(&*plane, &again).await.len(), 24);
     drop(plane);

@@ -8,7 +8,7 @@ use model::catalog::CatalogChange;
 use model::options::DatabaseOptions;
 use model::{SqlState, level};
 
-use super::dnode::{create_database, settings, stop};
+use super::dnode::{create_database, settings, stop, until};
 use crate::mnode::CatalogFile;
 use crate::node::StartError;
 use crate::peers::local::LocalNetwork;
@@ -46,9 +46,7 @@ impl Versions {
 }
 
 async fn until_level(node: &Node, level: u32) {
-    while node.catalog().level != level {
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
+    until("the level is reached", async || node.catalog().level == level).await;
 }
 
 /// The format of a dnode's catalog file.
@@ -123,9 +121,7 @@ async fn older_dnodes_that_are_gone_for_good_keep_no_vgroup_from_being_restored(
         stop(node).await;
     }
     let one = versions.start(1, level::NEWEST).await.expect("is upgraded");
-    while one.catalog().work.silent.len() < 2 {
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
+    until("both others count as silent", async || one.catalog().work.silent.len() >= 2).await;
     let vgroup = one.catalog().database("d").expect("there").vgroups[0];
     assert_eq!(one.catalog().level, level::FIRST, "nobody knows what the others come back as");
     one.plane().define(CatalogChange::AcceptLoss(vgroup)).await.expect("restored");
@@ -149,9 +145,7 @@ async fn a_lone_dnode_is_of_the_newest_level_when_it_is_founded_and_soon_after_a
     let node = older.start(1, level::NEWEST).await.expect("is upgraded");
     until_level(&node, level::NEWEST).await;
     // The first release would take the log for damage: it reads the file before, and refuses it by name.
-    while format(&older.settings(1).data_dir) == 5 {
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
+    until("the file is in a newer format", async || format(&older.settings(1).data_dir) != 5).await;
     stop(node).await;
 }
 

@@ -11,8 +11,8 @@ use model::{Catalog, DnodeId, SqlState, VgroupId};
 use tokio::time::timeout;
 
 use super::cluster::Cluster;
-use super::dnode::{create, create_database, read, rows, write};
-use super::moves::{PATIENCE, by_hand};
+use super::dnode::{PATIENCE, create, create_database, read, rows, write};
+use super::moves::by_hand;
 use crate::node::StartError;
 use crate::peers::local::LocalNetwork;
 use crate::{Node, Settings, Waiting, restore};

@@ -16,12 +16,9 @@ use model::{DataPlane, DatabaseId, SqlState, VgroupId};
 use tokio::time::{Instant, timeout};
 
 use super::cluster::Cluster;
-use super::dnode::{create, create_database, read, rows, scan, settings, start, stop, write};
+use super::dnode::{PATIENCE, create, create_database, read, rows, scan, settings, start, stop, until, write};
 use crate::Settings;
 use crate::peers::local::LocalNetwork;
-
-/// Longer than anything here may take on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(60);
 
 fn one_vgroup(replica: u8) -> DatabaseOptions {
     DatabaseOptions { vgroups: 1, replica, ..DatabaseOptions::default() }
@@ -48,9 +45,7 @@ async fn a_crash_while_a_snapshot_is_put_in_place_costs_nothing() {
     write(&*plane, database, rows(&relation, &["a", "b"], 0, 10)).await.expect("written");
     plane.admin(Command::Flush(database)).await.expect("flushed");
     let replica = node.replica(vgroup).expect("here");
-    while replica.group.purged().is_none() {
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
+    until("the log is purged", async || replica.group.purged().is_some()).await;
     drop((replica, plane));
     stop(node).await;
 
@@ -139,11 +134,7 @@ async fn a_scan_of_a_dropped_database_holds_nobody_up() {
     };
     timeout(settings_wait(&settings) / 2, others).await.expect("others are not held up");
     // Its log is not kept for the reader, its files are.
-    let begun = Instant::now();
-    while node.log_groups().contains(&vgroup) {
-        assert!(begun.elapsed() < PATIENCE, "the log is kept");
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
+    until("the log is gone", async || !node.log_groups().contains(&vgroup)).await;
     assert!(vnode(&settings, vgroup).exists());
     while let Some(batch) = cursor.next().await {
         match batch {
@@ -153,11 +144,7 @@ async fn a_scan_of_a_dropped_database_holds_nobody_up() {
     }
     assert!(read_rows > 0);
     drop(cursor);
-    let begun = Instant::now();
-    while vnode(&settings, vgroup).exists() {
-        assert!(begun.elapsed() < PATIENCE, "the files are kept");
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
+    until("the files are gone", async || !vnode(&settings, vgroup).exists()).await;
     drop(plane);
     stop(node).await;
 }

@@ -15,13 +15,10 @@ use model::{DataPlane, DatabaseId, DnodeId, SqlState, VgroupId};
 use tokio::task::JoinHandle;
 
 use super::cluster::Cluster;
-use super::dnode::{create, create_database, read, rows, write};
+use super::dnode::{PATIENCE, create, create_database, read, rows, until, write};
 use crate::Settings;
 use crate::node::StartError;
 use crate::peers::local::LocalNetwork;
-
-/// How long anything may take that has to happen at last.
-pub(super) const PATIENCE: Duration = Duration::from_secs(120);
 
 /// Rows of one write of a [`Writers`], in each of its tables.
 const ROWS: i64 = 5;
@@ -232,12 +229,7 @@ async fn moves_by_snapshot(network: Option<LocalNetwork>) {
         cluster.at_rest(2).await;
         println!("moved by snapshot in {:?}", begin.elapsed());
         let old = cluster.settings[from.dnode.0 as usize - 1].data_dir.join("vnode").join(id.0.to_string());
-        let wiped = async {
-            while old.exists() {
-                tokio::time::sleep(Duration::from_millis(10)).await;
-            }
-        };
-        tokio::time::timeout(PATIENCE, wiped).await.expect("what moved away is wiped");
+        until("what moved away is wiped", async || !old.exists()).await;
         assert_eq!(read(&*cluster.plane(2), &meters).await.len(), expected);
         cluster.restart(to.0 as usize - 1).await;
         assert_eq!(read(&*cluster.plane(2), &meters).await.len(), expected);
@@ -328,12 +320,8 @@ async fn a_dnode_that_joins_gets_its_part_and_one_that_is_dropped_gives_it_back(
     let (database, meters) = cluster.database(4, 3).await;
     let writers = Writers::start(cluster.planes(), database, &meters, 0);
     cluster.add(|_| {}).await;
-    let balanced = async {
-        while cluster.spread(3, "d").get(&4).is_none_or(|vnodes| *vnodes < 2) {
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
-    };
-    tokio::time::timeout(PATIENCE, balanced).await.expect("the new dnode is given vgroups");
+    until("the new dnode is given vgroups", async || cluster.spread(3, "d").get(&4).is_some_and(|vnodes| *vnodes >= 2))
+        .await;
     cluster.at_rest(3).await;
 
     // The one that founded the cluster goes. It leads most.
@@ -342,12 +330,8 @@ async fn a_dnode_that_joins_gets_its_part_and_one_that_is_dropped_gives_it_back(
     cluster.define(1, drop(false)).await.expect("begun");
     let twice = cluster.define(1, drop(false)).await;
     assert!(twice.is_err(), "{twice:?}");
-    let gone = async {
-        while cluster.plane(1).refresh().await.expect("led").dnodes.contains_key(&DnodeId(1)) {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    tokio::time::timeout(PATIENCE, gone).await.expect("it is drained");
+    until("it is drained", async || !cluster.plane(1).refresh().await.expect("led").dnodes.contains_key(&DnodeId(1)))
+        .await;
     println!("drained in {:?}", begin.elapsed());
     let why = tokio::time::timeout(PATIENCE, cluster.nodes[0].as_ref().expect("runs").failed()).await.expect("told");
     assert!(why.contains("was dropped"), "{why}");
@@ -464,12 +448,7 @@ async fn a_dnode_that_holds_much_more_gives_some_away() {
     // More than empty vnodes weigh, which would be spread too.
     let soon = |settings: &mut Settings| (settings.background_ms, settings.balance_bytes) = (20, 100_000);
     let cluster = Cluster::start_with(Some(LocalNetwork::new()), soon).await;
-    let welcomed = async {
-        while !cluster.plane(0).catalog().work.newcomers.is_empty() {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    tokio::time::timeout(PATIENCE, welcomed).await.expect("the balance for new dnodes is over");
+    until("the balance for new dnodes is over", async || cluster.plane(0).catalog().work.newcomers.is_empty()).await;
     let (database, meters) = cluster.database(3, 1).await;
     cluster.at_rest(0).await;
     for vgroup in cluster.plane(0).catalog().database("d").expect("there").vgroups.clone() {
@@ -484,12 +463,7 @@ async fn a_dnode_that_holds_much_more_gives_some_away() {
     batch.columns[0].values = Arc::new(Float64Array::from_iter_values((0..60_000).map(|row| f64::from(row).sin())));
     write(&*cluster.plane(0), database, Change::Rows(batch)).await.expect("written");
     cluster.plane(0).admin(Command::Flush(database)).await.expect("flushed");
-    let spread = async {
-        while cluster.spread(0, "d") != BTreeMap::from([(1, 1), (2, 1), (3, 1)]) {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    tokio::time::timeout(PATIENCE, spread).await.expect("each holds a third");
+    until("each holds a third", async || cluster.spread(0, "d") == BTreeMap::from([(1, 1), (2, 1), (3, 1)])).await;
     cluster.at_rest(0).await;
     assert_eq!(read(&*cluster.plane(1), &meters).await.len(), 60_000);
     cluster.end().await;

@@ -11,8 +11,8 @@ use model::schema::{Relation, Table};
 use model::{DataPlane, DnodeId, SqlState, VgroupId, level};
 
 use super::cluster::Cluster;
-use super::dnode::{read, rows, try_read, write};
-use super::moves::{PATIENCE, by_hand};
+use super::dnode::{PATIENCE, read, rows, try_read, until, write};
+use super::moves::by_hand;
 use crate::catalog::{apply, mnode_replica, mnodes};
 use crate::peers::local::LocalNetwork;
 use crate::peers::{Reached, Request, Response};
@@ -97,15 +97,6 @@ fn no_zone_has_a_majority_of_any_group_in_whatever_order_dnodes_join() {
     }
     let before = grown(&[0, 0, 1, 1, 2, 2], level::ZONED_VOTES - 1);
     assert!(votes(&before)[1..].contains(&vec![2, 1]), "older dnodes must come to the same witnesses");
-}
-
-async fn until(what: &str, mut has_come: impl AsyncFnMut() -> bool) {
-    let looks = async {
-        while !has_come().await {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    tokio::time::timeout(PATIENCE, looks).await.unwrap_or_else(|_| panic!("never: {what}"));
 }
 
 impl Cluster {

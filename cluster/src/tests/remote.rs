@@ -15,7 +15,7 @@ use model::{DatabaseId, SqlState, level};
 use tokio::sync::RwLock;
 
 use super::cluster::Cluster;
-use super::dnode::{FailingLog, create, create_database, read, rows, settings, stop, try_read, write};
+use super::dnode::{FailingLog, create, create_database, read, rows, settings, stop, try_read, until, write};
 use crate::node::StartError;
 use crate::peers::local::LocalNetwork;
 use crate::{Node, Settings, World};
@@ -154,9 +154,8 @@ async fn a_store_that_hangs_gets_no_more_to_do_and_a_claim_alone_deposes() {
     };
     let closed = site.store.open.write().await;
     assert_eq!(refusal(&node, 0).await, SqlState::StatementCompletionUnknown);
-    while !node.alerts.all().iter().any(|alert| alert.message.contains("remote log")) {
-        tokio::time::sleep(std::time::Duration::from_millis(20)).await;
-    }
+    until("an alert is raised", async || node.alerts.all().iter().any(|alert| alert.message.contains("remote log")))
+        .await;
     assert_eq!((refusal(&node, 1).await, count(&node).await), (SqlState::IoError, 1));
     drop(closed);
     stop(node).await;

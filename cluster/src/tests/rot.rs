@@ -16,7 +16,9 @@ use rand::{Rng, SeedableRng};
 use tokio::time::{Instant, timeout};
 
 use super::cluster::Cluster;
-use super::dnode::{create, create_database, read, read_vnode, rows, settings, start, stop, try_read, write};
+use super::dnode::{
+    PATIENCE, create, create_database, read, read_vnode, rows, settings, start, stop, try_read, until, write,
+};
 use crate::peers::local::LocalNetwork;
 use crate::{Node, Settings};
 
@@ -28,9 +30,6 @@ const AT_ONCE: usize = 4;
 
 /// A table that only the log knows at first.
 const MARKED: &str = "marked";
-
-/// Longer than anything here may take on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(60);
 
 type Row = (String, i64, f64);
 
@@ -66,9 +65,7 @@ async fn left(directory: &Path) -> (VgroupId, Arc<Relation>, Vec<Row>) {
     let plane = node.plane();
     let (vgroup, meters) = fill(&*plane, "d", 1).await;
     let purged = || node.replica(vgroup).and_then(|own| own.group.purged());
-    while purged().is_none() {
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
+    until("the log is purged", async || purged().is_some()).await;
     let all = read(&*plane, &meters).await;
     // What the log has synced last looks like a write that a crash has cut: nobody can tell.
     create_database(&*plane, "tail", DatabaseOptions { vgroups: 1, ..DatabaseOptions::default() }).await;

@@ -9,8 +9,8 @@ use model::schema::{Relation, RelationKind, Table};
 use model::{DataPlane, DatabaseId, SqlState, VgroupId};
 
 use super::cluster::Cluster;
-use super::dnode::{create, create_database, read, read_vnode, rows, write};
-use super::moves::{PATIENCE, Writers, by_hand};
+use super::dnode::{PATIENCE, create, create_database, read, read_vnode, rows, write};
+use super::moves::{Writers, by_hand};
 use crate::peers::local::LocalNetwork;
 
 async fn start(replica: u8) -> (Cluster, DatabaseId, Arc<Relation>) {

@@ -1,7 +1,6 @@
 //! UPDATEs of plain tables beside DELETEs: a row that is gone stays gone.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use arrow::array::{Float64Array, Int32Array};
 use futures::TryStreamExt;
@@ -12,7 +11,7 @@ use model::schema::{Column, Relation};
 use model::write::{Change, Keys, RowBatch, TableRef, Tables, WriteColumn};
 use model::{DataPlane, DataType, TimeRange};
 
-use super::dnode::{create_database, create_strict, scan, settings, start, stop, write};
+use super::dnode::{create_database, create_strict, scan, settings, start, stop, until, write};
 use crate::Node;
 use crate::raft::types::Answer;
 
@@ -128,9 +127,7 @@ async fn an_update_beside_a_delete_leaves_no_row() {
     stop(node).await;
     let node = start(&crate::Settings { background_ms: 20, ..settings }).await;
     let plane = node.plane();
-    while count(&*plane, &table).await != ROWS - 2 {
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
+    until("the rest is done", async || count(&*plane, &table).await == ROWS - 2).await;
     drop(plane);
     stop(node).await;
 }

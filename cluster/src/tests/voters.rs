@@ -19,6 +19,7 @@ use storage::files::SimulatedFiles;
 use storage::vnode::{EnvOptions, StorageEnv, VnodeOptions};
 use storage::wal::{Wal, WalSettings};
 
+use super::dnode::{PATIENCE, until};
 use crate::hlc::Uids;
 use crate::mnode;
 use crate::peers::local::LocalNetwork;
@@ -36,8 +37,6 @@ use crate::{Settings, World};
 
 const VGROUP: VgroupId = VgroupId(2);
 const DATABASE: DatabaseId = DatabaseId(1);
-const PATIENCE: Duration = Duration::from_secs(60);
-
 /// What survives a restart of a voter.
 struct Disk {
     directory: PathBuf,
@@ -350,12 +349,10 @@ async fn a_follower_that_missed_the_log_gets_a_snapshot() {
         voter.replica.group.flushed().await.expect("told");
         voter.mnode.flushed().await.expect("told");
     }
-    let purged = async {
-        while leader.replica.group.purged().is_none_or(|purged| purged.index <= missed) {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    };
-    tokio::time::timeout(PATIENCE, purged).await.expect("the leader purges its log");
+    until("the leader purges its log", async || {
+        leader.replica.group.purged().is_some_and(|purged| purged.index > missed)
+    })
+    .await;
     cluster.network.heal(&endpoint(away));
     drop(leader);
     cluster.write(5, &[away]).await;

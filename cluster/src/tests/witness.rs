@@ -10,8 +10,8 @@ use model::schema::{Relation, RelationKind};
 use model::{DatabaseId, DnodeId, SqlState, VgroupId};
 
 use super::cluster::Cluster;
-use super::dnode::{create, create_database, read, rows, write};
-use super::moves::{PATIENCE, Writers, by_hand};
+use super::dnode::{PATIENCE, create, create_database, read, rows, until, write};
+use super::moves::{Writers, by_hand};
 use super::rot::flip;
 use crate::Settings;
 use crate::node::StartError;
@@ -117,12 +117,10 @@ impl Pair {
     async fn in_sync(&self) {
         let last = |at: usize| self.cluster.node(at).replica(self.vgroup).and_then(|own| own.group.last());
         let told = || self.witness_has();
-        let same = async {
-            while last(0).is_none() || last(0) != last(1) || told() > last(0).map(|last| last.index) {
-                tokio::time::sleep(Duration::from_millis(10)).await;
-            }
-        };
-        tokio::time::timeout(PATIENCE, same).await.expect("both have everything");
+        until("both have everything", async || {
+            last(0).is_some() && last(0) == last(1) && told() <= last(0).map(|last| last.index)
+        })
+        .await;
     }
 
     /// The last entry that the witness has heard of, if it is there.
@@ -311,12 +309,10 @@ async fn a_witness_that_was_away_hears_what_is_gone_from_the_log() {
     let state = pair.cluster.settings[ARBITRATOR].data_dir.join("boot").join(format!("witness-{}", pair.vgroup.0));
     flip(&state, 9, 3);
     pair.cluster.run(ARBITRATOR).await.expect("starts again");
-    let votes = async {
-        while !pair.cluster.node(ARBITRATOR).own_status().vnodes.iter().any(|own| own.role == "arb") {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    tokio::time::timeout(PATIENCE, votes).await.expect("the witness is made anew");
+    until("the witness is made anew", async || {
+        pair.cluster.node(ARBITRATOR).own_status().vnodes.iter().any(|own| own.role == "arb")
+    })
+    .await;
     pair.cluster.kill(leads).await;
     pair.write(follows).await;
     pair.whole(follows).await;
