@@ -1,15 +1,17 @@
 //! COMPACT DATABASE on this dnode: which are under way, how far they are, and how they are ended.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use futures::future::join_all;
 use model::plane::CompactStatus;
 use model::{DatabaseId, DnodeId, Result, TimeRange, VgroupId, error};
 use parking_lot::Mutex;
 use storage::vnode::Compaction;
 
 use super::Node;
+use crate::peers::Request;
 
 /// Numbers that one dnode gives out before they could be another one's.
 const IDS_PER_DNODE: u64 = 1_000_000;
@@ -148,6 +150,16 @@ impl Node {
         }
         let done = replica.compact(Arc::clone(&compaction)).await;
         if done.is_err() && compaction.is_stopped() { Err(stopped()) } else { done }
+    }
+
+    /// Ends the parts of a COMPACT on these dnodes. One that cannot be asked is an error, and spares none of the others.
+    pub(crate) async fn kill_compact(&self, id: u64, dnodes: &BTreeSet<DnodeId>) -> Result<()> {
+        self.compacts.kill(id);
+        let catalog = self.catalog();
+        // The part of one that was dropped has ended with it.
+        let others = dnodes.iter().filter(|dnode| **dnode != self.dnode() && catalog.dnodes.contains_key(dnode));
+        let asked = others.map(|dnode| self.maintain_there(&catalog, *dnode, Request::KillCompact(id)));
+        join_all(asked).await.into_iter().collect()
     }
 }
 

@@ -221,14 +221,7 @@ impl Plane {
             return Err(error!(UndefinedObject, "compact {id} does not exist")
                 .with_hint("SHOW COMPACTS lists those that are under way"));
         }
-        for dnode in dnodes {
-            if dnode == self.node.dnode() {
-                self.node.compacts.kill(id);
-            } else {
-                self.node.maintain_there(&self.node.catalog(), dnode, Request::KillCompact(id)).await?;
-            }
-        }
-        Ok(Reply::Done)
+        self.node.kill_compact(id, &dnodes).await.map(|()| Reply::Done)
     }
 
     /// BALANCE VGROUP LEADER: has those lead that lead least, one vgroup after the other. Of one database, what a dnode leads of

@@ -12,7 +12,7 @@ use model::catalog::CatalogChange;
 use model::options::DatabaseOptions;
 use model::plane::Command;
 use model::schema::{Relation, RelationKind};
-use model::{DataPlane, DatabaseId, SqlState, VgroupId};
+use model::{DataPlane, DatabaseId, DnodeId, SqlState, TimeRange, VgroupId};
 use tokio::time::{Instant, timeout};
 
 use super::cluster::Cluster;
@@ -268,5 +268,25 @@ async fn dnodes_that_write_to_each_other_do_not_wait_for_each_other() {
     for at in ends {
         assert_eq!(read(&*cluster.plane(at), &tables[&at].1).await.len(), 4 * 6 * 20_000);
     }
+    cluster.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_compact_is_ended_past_a_dnode_that_is_cut_off_or_gone() {
+    let network = LocalNetwork::new();
+    let cluster = Cluster::start_with(Some(network.clone()), |_| {}).await;
+    let (database, _) = cluster.database(1, 3).await;
+    let vgroup = cluster.plane(0).catalog().database("d").expect("there").vgroups[0];
+    until("the third has its vnode", async || cluster.node(2).replica(vgroup).is_some()).await;
+    network.cut(&cluster.settings[1].endpoint);
+    for (id, other, answer) in [(1, DnodeId(9), Ok(())), (2, DnodeId(2), Err(SqlState::CannotConnectNow))] {
+        let third = cluster.node(2);
+        let _running = third.compacts.hold((id, vgroup), database, TimeRange::ALL, 0).expect("none is under way");
+        let killed = cluster.node(0).kill_compact(id, &[other, DnodeId(3)].into()).await;
+        assert_eq!(killed.map_err(|error| error.state()), answer);
+        let ended = third.compact(id, vgroup, TimeRange::ALL).await.expect_err("it was ended");
+        assert_eq!(ended.state(), SqlState::QueryCanceled);
+    }
+    network.heal(&cluster.settings[1].endpoint);
     cluster.end().await;
 }
