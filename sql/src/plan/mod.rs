@@ -5,6 +5,7 @@
 //! the statement, the resolved names and the [`PlanContext`].
 
 mod apart;
+mod around;
 pub(crate) mod aside;
 pub mod coerce;
 pub(crate) mod constant;
@@ -17,6 +18,7 @@ pub mod fill;
 mod filters;
 mod gather;
 mod lateral;
+mod lists;
 mod merges;
 mod nearest;
 mod nested;

@@ -16,7 +16,6 @@ use datafusion::logical_expr::{
     Expr, Extension, Join, LogicalPlan, Projection, UserDefinedLogicalNode, UserDefinedLogicalNodeCore,
     build_join_schema,
 };
-use datafusion::optimizer::{ApplyOrder, OptimizerConfig, OptimizerRule};
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_planner::{ExtensionPlanner, PhysicalPlanner};
 use futures::TryStreamExt;
@@ -24,6 +23,7 @@ use model::aggregate::{Aggregate, AggregateRequest, Function, SeriesKey};
 use model::scan::{Output, RowsRequest, ScanRequest};
 use model::{ColumnId, TimeRange, error};
 
+use super::around::{Rule, around};
 use super::origin::{origin, over};
 use crate::asynchronous::asynchronous;
 use crate::error::to_datafusion;
@@ -53,32 +53,15 @@ pub(super) fn is_in(plan: &LogicalPlan) -> Result<bool> {
     Ok(end == TreeNodeRecursion::Stop)
 }
 
-type Rule = Arc<dyn OptimizerRule + Send + Sync>;
-
 /// The same rule, but that these joins stay outer ones. Below an inner one WHERE would take the nearest row away, and the next
 /// one would be found in its place.
 pub(super) fn sparing(rule: Rule) -> Rule {
-    if rule.name() == "eliminate_outer_join" { Arc::new(Sparing(rule)) } else { rule }
-}
-
-#[derive(Debug)]
-struct Sparing(Rule);
-
-impl OptimizerRule for Sparing {
-    fn name(&self) -> &str {
-        self.0.name()
-    }
-
-    fn apply_order(&self) -> Option<ApplyOrder> {
-        self.0.apply_order()
-    }
-
-    fn rewrite(&self, plan: LogicalPlan, config: &dyn OptimizerConfig) -> Result<Transformed<LogicalPlan>> {
+    around(rule, "eliminate_outer_join", |rule, plan, config| {
         if matches!(plan, LogicalPlan::Filter(_)) && is_in(&plan)? {
             return Ok(Transformed::no(plan));
         }
-        self.0.rewrite(plan, config)
-    }
+        rule.rewrite(plan, config)
+    })
 }
 
 /// Puts our node in the place of each such join.

@@ -345,6 +345,22 @@ async fn only_rows_that_may_have_a_partner_are_read() {
     }
 }
 
+#[tokio::test]
+async fn no_more_is_hidden_than_lists_that_would_be_merged_wrongly() {
+    let f = Fixture::new();
+    let arms = "m.grp = p.id AND p.id NOT IN (1, 2) OR m.grp = p.id AND p.id NOT IN (3, 4)";
+    let lines = f.explained(&format!("SELECT m.v FROM meters m JOIN people p ON {arms}")).await;
+    assert!(lines.contains("pg_maybe") && lines.contains("HashJoinExec"), "{lines}");
+    for harmless in [
+        "id IN (1, 2) OR id IN (3, 4)",
+        "id IN (1, 2) AND id IN (2, 3)",
+        "id <> 1 AND id <> 2 AND (id <> 3 AND id <> 4)",
+    ] {
+        let lines = f.explained(&format!("SELECT name FROM people WHERE {harmless}")).await;
+        assert!(!lines.contains("pg_maybe"), "{lines}");
+    }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_query_that_had_to_wait_starts_over_and_gives_the_same_rows() {
     let wide = Fixture::new();

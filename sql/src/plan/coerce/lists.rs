@@ -11,7 +11,7 @@ use datafusion::arrow::datatypes::DataType;
 use datafusion::common::tree_node::TreeNode;
 use datafusion::common::{Result, ScalarValue};
 use datafusion::logical_expr::expr::{InList, ScalarFunction};
-use datafusion::logical_expr::{BinaryExpr, Expr, Operator};
+use datafusion::logical_expr::{Expr, Operator};
 
 use super::operators::{binary, call, is_oid_name, no_operator};
 use super::{Rewriter, times};
@@ -167,29 +167,6 @@ fn unmerged(mut list: InList) -> Expr {
     match list.list.as_mut_slice() {
         [only] => binary(*list.expr, if list.negated { Operator::NotEq } else { Operator::Eq }, std::mem::take(only)),
         _ => call(maybe(), vec![Expr::InList(list)]),
-    }
-}
-
-/// `left op right`, for AND and OR. Of two lists that have no value in common the optimiser would make TRUE or FALSE, also where
-/// their operand is NULL.
-pub(super) fn joined(left: Expr, op: Operator, right: Expr) -> Expr {
-    let merged = match (listed_operand(&left), listed_operand(&right)) {
-        (Some((one, negated)), Some((other, too))) => one == other && (op == Operator::And || negated || too),
-        _ => false,
-    };
-    binary(left, op, if merged { call(maybe(), vec![right]) } else { right })
-}
-
-/// What a condition looks up in a list, or in what may become one, and whether it is negated.
-fn listed_operand(condition: &Expr) -> Option<(&Expr, bool)> {
-    match condition {
-        Expr::InList(list) => Some((&list.expr, list.negated)),
-        Expr::Not(inner) => listed_operand(inner).map(|(operand, negated)| (operand, !negated)),
-        Expr::BinaryExpr(BinaryExpr { op: Operator::Or, right, .. }) => match right.as_ref() {
-            Expr::BinaryExpr(BinaryExpr { left, op: Operator::Eq, .. }) => Some((left, false)),
-            last => listed_operand(last),
-        },
-        _ => None,
     }
 }
 

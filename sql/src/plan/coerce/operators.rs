@@ -12,7 +12,7 @@ use datafusion::logical_expr::{Between, BinaryExpr, Expr, Like, Operator, Scalar
 use model::error;
 
 use super::times::{INFINITY_NANOS, out_of_range};
-use super::{Rewriter, cast_to, lists, narrow, parse_instant, times, whole_number};
+use super::{Rewriter, cast_to, narrow, parse_instant, times, whole_number};
 use crate::error::to_datafusion;
 use crate::functions::chain;
 use crate::functions::checked::{self, checked};
@@ -108,7 +108,7 @@ impl Rewriter<'_> {
         match op {
             And | Or => {
                 let name = if op == And { "AND" } else { "OR" };
-                Ok(lists::joined(self.truth(left, name)?, op, self.truth(right, name)?))
+                Ok(binary(self.truth(left, name)?, op, self.truth(right, name)?))
             }
             Plus | Minus | Multiply | Divide | Modulo | StringConcat => {
                 let (left, right) = ((left, left_type), (right, right_type));
