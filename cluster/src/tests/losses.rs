@@ -11,7 +11,7 @@ use model::{Catalog, DnodeId, SqlState, VgroupId};
 use tokio::time::timeout;
 
 use super::cluster::Cluster;
-use super::dnode::{PATIENCE, create, create_database, read, rows, write};
+use super::dnode::{PATIENCE, create, create_database, read, rows, until, write};
 use super::moves::by_hand;
 use crate::node::StartError;
 use crate::peers::local::LocalNetwork;
@@ -160,9 +160,9 @@ async fn metadata_that_have_lost_their_majority_go_on_with_what_is_left_when_tol
     refused(&[1, 3], "dnode 3 is none of the others").await;
     // Whoever is there has a say.
     let (first, waiting) = (cluster.settings[0].clone(), Waiting::default());
-    let one = network.world(&first);
-    let alive = tokio::spawn(async move { Node::start_telling(one, first, waiting).await.map(drop) });
-    tokio::time::sleep(Duration::from_millis(500)).await;
+    let (one, told) = (network.world(&first), waiting.clone());
+    let alive = tokio::spawn(async move { Node::start_telling(one, first, told).await.map(drop) });
+    until("it waits for the others", async || waiting.reason().is_some()).await;
     refused(&[1, 2], "dnode 1 (d1:6030) answers: it is not gone").await;
     alive.abort();
     let _ = alive.await;
