@@ -6,7 +6,7 @@ ARGS  ?=
 # Its `c++` shortens the first build.
 export PATH := $(CURDIR)/scripts/path:$(PATH)
 
-.PHONY: package test-packages run cluster test simulate chaos faults replicas drill verify fix bench bench-build bench-peers bench-set bench-long setup help
+.PHONY: package test-packages run cluster test slt system unit quick simulate chaos faults replicas drill verify fix bench bench-build bench-peers bench-set bench-long setup setup-test help
 
 help:                 ## This list.
 	@grep -E '^[a-z-]+: .*##' $(MAKEFILE_LIST) | sed 's/:.*##/ —/' | sort
@@ -23,6 +23,26 @@ cluster: setup        ## Builds the server and starts three dnodes of one cluste
 test:                 ## Sets up, builds the server with failpoints and passes every test; ARGS go to cargo test.
 	@scripts/setup test
 	$(CARGO) test --workspace --features marigraph/failpoints $(ARGS)
+
+# The development loop. Its targets share one incremental build, and the compiled dependencies of `make test`.
+QUICK_TEST = $(CARGO) --config .cargo/quick.toml test --features marigraph/failpoints
+# Selecting one crate alone would give its dependencies other features, and compile them again.
+UNIT_TESTS = $(if $(filter marigraph server,$(1)),--workspace --bin marigraph,--lib $(addprefix -p ,$(1) marigraph benches tests sqllogictests))
+
+slt: setup-test       ## Runs the SQL cases whose file name contains CASE; BLESS=1 rewrites their answers.
+	$(QUICK_TEST) --workspace --test cli --test cases $(ARGS) -- $(CASE)
+
+system: setup-test    ## Runs the system tests whose name contains TEST; SERVER_BINARY=path runs them against another build.
+	$(QUICK_TEST) --workspace --test cli --test system $(ARGS) -- $(TEST)
+
+unit: setup           ## Runs the unit tests of CRATE whose name contains TEST.
+	$(if $(CRATE),,$(error name a crate, as in: make unit CRATE=storage))
+	$(QUICK_TEST) $(call UNIT_TESTS,$(CRATE)) $(ARGS) -- $(TEST)
+
+quick: setup          ## Checks formatting and structure, and runs the unit tests of the crates that differ from BASE (HEAD).
+	$(CARGO) fmt --all --check
+	$(QUICK_TEST) --workspace --test tidy
+	@for crate in $$(scripts/changed-crates $(BASE)); do $(MAKE) --no-print-directory unit CRATE=$$crate || exit; done
 
 SEEDS   ?= 0..2000
 MINUTES ?= 600
@@ -102,3 +122,6 @@ bench-long: bench-build ## Every other mode at its full size, some hours; append
 
 setup:
 	@scripts/setup
+
+setup-test:
+	@scripts/setup test

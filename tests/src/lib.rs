@@ -87,13 +87,16 @@ pub fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("tests lies in the workspace").to_owned()
 }
 
-/// The server's binary, beside the test's own.
+/// Returns the server's binary: the one beside the test's own, unless `SERVER_BINARY` names another build.
 ///
 /// # Panics
 ///
 /// If it was not built, or something was changed since: `make test` builds it first, `cargo test --test cases` does not.
 #[must_use]
 pub fn binary() -> PathBuf {
+    if let Some(other) = std::env::var_os("SERVER_BINARY") {
+        return other.into();
+    }
     let own = std::env::current_exe().expect("a test has a path");
     let profile = own.ancestors().find(|folder| folder.join("deps").is_dir()).expect("tests lie in the target folder");
     let binary = profile.join("marigraph");
