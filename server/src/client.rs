@@ -1,81 +1,179 @@
 //! This program as a client of a server: the command line is one, and so is a dnode that takes the changes of another cluster.
+//!
+//! The hosts of a connection string are tried one after another, each with its own time limit. Start reading at [`log_in`].
 
+mod config;
+mod probe;
+
+use std::collections::HashMap;
 use std::error::Error as _;
+use std::sync::Arc;
 use std::sync::mpsc::{Sender, channel};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use cluster::world::{Source, Sources};
 use model::replication::Url;
 use model::{Error, Result, SqlState, error};
-use tokio_postgres::config::Host;
-use tokio_postgres::tls::MakeTlsConnect;
+use parking_lot::Mutex;
+use rand::seq::SliceRandom;
+use tokio_postgres::config::LoadBalanceHosts;
 use tokio_postgres::types::Type;
-use tokio_postgres::{AsyncMessage, Client, Config, NoTls, Socket};
-use tokio_postgres_rustls::MakeRustlsConnect;
+use tokio_postgres::{AsyncMessage, Client};
 
-/// How long a source may take to let a dnode in, and to answer it. A page has about 2 MiB.
+pub(crate) use config::{Address, Config};
+use probe::ProbeError;
+
+/// How long one host may take for a login, unless `connect_timeout` is given.
 const LOGIN_MAX: Duration = Duration::from_secs(10);
+/// How long a source may take to answer a question. A page has about 2 MiB.
 const ANSWER_MAX: Duration = Duration::from_secs(60);
+/// How long a host may take to answer a probe before the next one is tried.
+const SILENT_MAX: Duration = Duration::from_secs(4);
+/// The same while a command runs. It is longer, because giving up leaves the command's outcome unknown.
+const COMMAND_SILENT_MAX: Duration = Duration::from_secs(30);
 
-/// How long a source's host may be silent: a link that is cut says nothing.
-const SILENT_MAX: Duration = Duration::from_secs(5);
-
-/// What a server has said; what `otherwise` makes of any other failure.
-pub(crate) fn failure(fault: &tokio_postgres::Error, otherwise: impl FnOnce(String) -> Error) -> Error {
-    let Some(said) = fault.as_db_error() else {
-        return otherwise(fault.source().map_or_else(|| fault.to_string(), |cause| format!("{fault}: {cause}")));
-    };
-    let error = Error::new(SqlState::from_code(said.code().code()).unwrap_or(SqlState::InternalError), said.message());
-    said.hint().into_iter().fold(said.detail().into_iter().fold(error, Error::with_detail), Error::with_hint)
+/// A failed login or statement.
+#[derive(Clone, Debug)]
+pub(crate) enum Fault {
+    /// The server sent this error.
+    Refused(Error),
+    /// The connection failed for this reason.
+    Connection(String),
 }
 
-/// What a URL of PostgreSQL says, or `host:port`, which means `root` there. A password may come from PGPASSWORD.
+impl From<&tokio_postgres::Error> for Fault {
+    fn from(fault: &tokio_postgres::Error) -> Self {
+        let Some(said) = fault.as_db_error() else {
+            return Self::Connection(
+                fault.source().map_or_else(|| fault.to_string(), |cause| format!("{fault}: {cause}")),
+            );
+        };
+        let state = SqlState::from_code(said.code().code()).unwrap_or(SqlState::InternalError);
+        let error = said.detail().into_iter().fold(Error::new(state, said.message()), Error::with_detail);
+        Self::Refused(said.hint().into_iter().fold(error, Error::with_hint))
+    }
+}
+
+impl From<&Self> for Fault {
+    fn from(fault: &Self) -> Self {
+        fault.clone()
+    }
+}
+
+/// Returns the error that the server sent, or the one that `otherwise` makes of a failed connection.
+pub(crate) fn failure(fault: impl Into<Fault>, otherwise: impl FnOnce(String) -> Error) -> Error {
+    match fault.into() {
+        Fault::Refused(error) => error,
+        Fault::Connection(reason) => otherwise(reason),
+    }
+}
+
+/// Parses a connection string. The user is `root` and the database `postgres` unless it says otherwise; a password may come from
+/// PGPASSWORD.
 pub(crate) fn config(server: &str) -> Result<Config> {
-    let is_bare = !server.contains("://") && !server.contains('=');
-    let parsed = if is_bare { format!("postgresql://root@{server}/postgres").parse() } else { server.parse() };
-    // Without what the parser says, which may show the password.
-    let mut config: Config = parsed.ok().filter(|config: &Config| !config.get_hosts().is_empty()).ok_or_else(|| {
-        error!(InvalidParameterValue, "that is no address of a server")
-            .with_hint("Say host:port, or postgresql://user:password@host:port,host:port/database")
-    })?;
-    if let (None, Ok(password)) = (config.get_password(), std::env::var("PGPASSWORD")) {
-        config.password(password);
+    let mut config = Config::parse(server)?;
+    let login = &mut config.login;
+    if let (None, Ok(password)) = (login.get_password(), std::env::var("PGPASSWORD")) {
+        login.password(password);
     }
-    if config.get_user().is_none() {
-        config.user(cluster::catalog::ROOT);
+    if login.get_user().is_none() {
+        login.user(cluster::catalog::ROOT);
     }
-    if config.get_dbname().is_none() {
-        config.dbname("postgres");
+    if login.get_dbname().is_none() {
+        login.dbname("postgres");
     }
     Ok(config)
 }
 
-/// Where a configuration leads, for people.
+/// Lists the hosts of a configuration, without its password.
 pub(crate) fn hosts(config: &Config) -> String {
-    let ports = config.get_ports().iter().chain([&5432]).take(config.get_ports().len().max(1)).cycle();
-    let host = |(host, port): (&Host, &u16)| match host {
-        Host::Tcp(name) => format!("{name}:{port}"),
-        Host::Unix(path) => format!("{}:{port}", path.display()),
-    };
-    config.get_hosts().iter().zip(ports).map(host).collect::<Vec<_>>().join(",")
+    config.addresses.iter().map(Address::to_string).collect::<Vec<_>>().join(",")
 }
 
-/// Logs in, with TLS where the server has it.
-pub(crate) async fn connect(config: &Config, notices: Sender<String>) -> Result<Client, tokio_postgres::Error> {
-    match MakeRustlsConnect::with_native_certs() {
-        Ok((tls, _)) => open(config, tls, notices).await,
-        // This machine trusts no authority; sslmode=require is refused then.
-        Err(_) => open(config, NoTls, notices).await,
+/// Logs in for a command. The connection is closed if its server hangs.
+pub(crate) async fn connect(config: &Config, notices: Sender<String>) -> Result<Client, Fault> {
+    let Session { client, address, driver, .. } = log_in(config, &notices, &FailedHosts::default()).await?;
+    tokio::spawn(async move {
+        let abort = driver.abort_handle();
+        tokio::select! {
+            _ = driver => {}
+            _ = address.until_silent(COMMAND_SILENT_MAX) => abort.abort(),
+        }
+    });
+    Ok(client)
+}
+
+/// A session on one host.
+struct Session {
+    client: Client,
+    address: Address,
+    /// The task that reads and writes the socket.
+    driver: tokio::task::JoinHandle<()>,
+    /// The session is read-only although its cluster is no standby, as it is on a dnode that has lost the other dnodes.
+    degraded: bool,
+}
+
+/// The time of each host's last failure.
+#[derive(Clone, Default)]
+struct FailedHosts(Arc<Mutex<HashMap<Address, Instant>>>);
+
+impl FailedHosts {
+    fn record(&self, address: &Address) {
+        self.0.lock().insert(address.clone(), Instant::now());
+    }
+
+    /// Orders the hosts so that the one that failed last is tried last.
+    fn order<'a>(&self, config: &'a Config) -> Vec<&'a Address> {
+        let mut addresses: Vec<&Address> = config.addresses.iter().collect();
+        if config.login.get_load_balance_hosts() == LoadBalanceHosts::Random {
+            addresses.shuffle(&mut rand::rng());
+        }
+        let failed = self.0.lock();
+        addresses.sort_by_key(|address| failed.get(*address).copied());
+        addresses
     }
 }
 
-async fn open<T>(config: &Config, tls: T, notices: Sender<String>) -> Result<Client, tokio_postgres::Error>
-where
-    T: MakeTlsConnect<Socket, Stream: Send + 'static>,
-{
-    let (client, mut connection) = config.connect(tls).await?;
-    tokio::spawn(async move {
+/// Logs in at the first host that works. A degraded session is the last resort, since repairs need one.
+async fn log_in(config: &Config, notices: &Sender<String>, failed: &FailedHosts) -> Result<Session, Fault> {
+    let (mut degraded, mut refusal, mut reasons) = (None, None, Vec::new());
+    for address in failed.order(config) {
+        match log_in_at(config, address, notices.clone()).await {
+            Ok(session) if !session.degraded => return Ok(session),
+            Ok(session) => degraded = degraded.or(Some(session)),
+            // A wrong password says more than a dnode that is starting.
+            Err(Fault::Refused(error)) if refusal.is_none() || error.state() != SqlState::CannotConnectNow => {
+                refusal = Some(error);
+            }
+            Err(Fault::Refused(_)) => {}
+            Err(Fault::Connection(reason)) => reasons.push(format!("{address}: {reason}")),
+        }
+        failed.record(address);
+    }
+    // The text must not depend on the order of the attempts: a link stores it in the catalog whenever it changes.
+    reasons.sort();
+    degraded.ok_or_else(|| refusal.map_or_else(|| Fault::Connection(reasons.join("; ")), Fault::Refused))
+}
+
+async fn log_in_at(config: &Config, address: &Address, notices: Sender<String>) -> Result<Session, Fault> {
+    let (settings, tls) = (config.for_address(address), config.tls.connector().map_err(Fault::Connection)?);
+    let limit = config.login.get_connect_timeout().copied().unwrap_or(LOGIN_MAX);
+    // A client that has set its own limit is not cut short by a probe.
+    let silent_max = config.login.get_connect_timeout().copied().unwrap_or(SILENT_MAX);
+    let (client, mut connection) = match watched(address, limit, silent_max, settings.connect(tls)).await {
+        Ok(Ok(connected)) => connected,
+        Ok(Err(fault)) if fault.as_db_error().is_some() => return Err(Fault::from(&fault)),
+        // The probe recognizes a wrong port, of which tokio-postgres only says that it cannot parse the answer.
+        Ok(Err(fault)) => {
+            let diagnosis = address.probe(SILENT_MAX).await.err();
+            return Err(diagnosis.map_or_else(|| Fault::from(&fault), |reason| Fault::Connection(reason.to_string())));
+        }
+        Err(silent) => return Err(silent),
+    };
+    let is_on = |name| connection.parameter(name) == Some("on");
+    let degraded = is_on("default_transaction_read_only") && !is_on("in_hot_standby");
+    let driver = tokio::spawn(async move {
         while let Some(Ok(message)) = std::future::poll_fn(|context| connection.poll_message(context)).await {
             if let AsyncMessage::Notice(notice) = message {
                 // Nobody may care.
@@ -83,33 +181,52 @@ where
             }
         }
     });
-    Ok(client)
+    Ok(Session { client, address: address.clone(), driver, degraded })
 }
 
-/// Other clusters, by their PostgreSQL ports.
-pub(crate) struct Clusters;
-
-/// A session in one.
-struct Subscriber {
-    client: Client,
-    hosts: String,
-}
-
-/// What a source has come to within a `limit`.
-async fn heard<T>(
-    hosts: &str,
+/// Waits for a host's answer until `limit` has passed, or until the host ignores a probe for `silent_max`.
+async fn watched<T>(
+    address: &Address,
     limit: Duration,
-    answer: impl Future<Output = Result<T, tokio_postgres::Error>>,
-) -> Result<T> {
-    let away = |why| error!(CannotConnectNow, "the source {hosts} cannot be reached: {why}");
-    let answer =
-        tokio::time::timeout(limit, answer).await.map_err(|_| away(format!("no answer for {} s", limit.as_secs())))?;
-    answer.map_err(|fault| match failure(&fault, away) {
-        error if fault.as_db_error().is_some() && error.fields().detail.is_none() => {
+    silent_max: Duration,
+    answer: impl Future<Output = T>,
+) -> Result<T, Fault> {
+    tokio::select! {
+        biased;
+        answer = answer => Ok(answer),
+        silent = address.until_silent(silent_max) => Err(Fault::Connection(silent.to_string())),
+        () = tokio::time::sleep(limit) => Err(Fault::Connection(ProbeError::Silent(limit).to_string())),
+    }
+}
+
+/// Other clusters, by their PostgreSQL ports. All links of a dnode share what they have learned about failed hosts.
+#[derive(Default)]
+pub(crate) struct Clusters {
+    failed: FailedHosts,
+}
+
+/// A session in another cluster.
+struct Subscriber {
+    session: Session,
+    hosts: String,
+    failed: FailedHosts,
+}
+
+/// Says which source a failure comes from.
+fn source_error(hosts: &str, fault: Fault) -> Error {
+    match fault {
+        Fault::Connection(reason) => {
+            let reason = reason.strip_prefix(&format!("{hosts}: ")).unwrap_or(&reason);
+            error!(CannotConnectNow, "the source {hosts} cannot be reached: {reason}")
+        }
+        Fault::Refused(error) if error.state() == SqlState::SyntaxError => {
+            error!(FeatureNotSupported, "{hosts} is no Marigraph that has replicas")
+        }
+        Fault::Refused(error) if error.fields().detail.is_none() => {
             error.with_detail(format!("The source {hosts} says so."))
         }
-        error => error,
-    })
+        Fault::Refused(error) => error,
+    }
 }
 
 #[async_trait]
@@ -120,22 +237,31 @@ impl Sources for Clusters {
 
     async fn connect(&self, url: &Url) -> Result<Box<dyn Source>> {
         let mut config = config(&url.0)?;
-        config.application_name("marigraph replica").connect_timeout(SILENT_MAX).tcp_user_timeout(2 * SILENT_MAX);
-        config.keepalives_idle(SILENT_MAX).keepalives_interval(Duration::from_secs(1));
-        let (hosts, limit) = (hosts(&config), LOGIN_MAX * config.get_hosts().len() as u32);
-        Ok(Box::new(Subscriber { client: heard(&hosts, limit, connect(&config, channel().0)).await?, hosts }))
+        config.login.application_name("marigraph replica").tcp_user_timeout(LOGIN_MAX);
+        config.login.keepalives_idle(SILENT_MAX).keepalives_interval(Duration::from_secs(1));
+        let (hosts, notices) = (hosts(&config), channel().0);
+        let session = log_in(&config, &notices, &self.failed).await.map_err(|fault| source_error(&hosts, fault))?;
+        Ok(Box::new(Subscriber { session, hosts, failed: self.failed.clone() }))
     }
 }
 
 #[async_trait]
 impl Source for Subscriber {
     async fn ask(&self, question: Vec<u8>) -> Result<Vec<u8>> {
-        let answer =
-            async { self.client.query_typed_one("SUBSCRIBE $1", &[(&question, Type::BYTEA)]).await?.try_get(0) };
-        heard(&self.hosts, ANSWER_MAX, answer).await.map_err(|error| match error.state() {
-            SqlState::SyntaxError => error!(FeatureNotSupported, "{} is no Marigraph that has replicas", self.hosts),
-            _ => error,
+        let Session { client, address, .. } = &self.session;
+        let answer = async { client.query_typed_one("SUBSCRIBE $1", &[(&question, Type::BYTEA)]).await?.try_get(0) };
+        let answer = watched(address, ANSWER_MAX, SILENT_MAX, answer).await;
+        answer.and_then(|answer| answer.map_err(|fault| Fault::from(&fault))).map_err(|fault| {
+            self.failed.record(address);
+            source_error(&self.hosts, fault)
         })
+    }
+}
+
+impl Drop for Subscriber {
+    /// Closes the socket. The driver would otherwise wait for the answer of a host that hangs.
+    fn drop(&mut self) {
+        self.session.driver.abort();
     }
 }
 

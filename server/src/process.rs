@@ -252,7 +252,7 @@ pub(crate) async fn restore(config: Config, gone: &[u32]) -> Result<(), StartErr
 
 /// The machine itself, this way to other dnodes, and PostgreSQL's protocol to other clusters.
 fn world(network: Arc<WireNetwork>) -> World {
-    World { sources: Some(Arc::new(crate::client::Clusters)), ..World::real(network) }
+    World { sources: Some(Arc::new(crate::client::Clusters::default())), ..World::real(network) }
 }
 
 /// How queries run, with their shares of the memory. The data directory must be this process's.

@@ -22,6 +22,7 @@ mod dialect;
 mod doors;
 mod durability;
 mod encryption;
+mod hosts;
 mod large;
 mod losses;
 mod manual;

@@ -4,6 +4,7 @@
 //! files; whoever replaces them need not restart anything. Start reading at [`PeerTls::open`].
 
 pub mod authority;
+pub mod outbound;
 mod renewed;
 #[cfg(test)]
 mod tests;

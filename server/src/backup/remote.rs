@@ -18,7 +18,7 @@ const PROGRESS: &str = "SELECT coalesce(sum(bytes_done), 0)::int8, coalesce(sum(
 
 #[derive(Debug, Args)]
 pub(crate) struct Server {
-    /// The server, and a superuser of it. A password may come from PGPASSWORD, the authority of its certificate from SSL_CERT_FILE.
+    /// The server, and a superuser of it. A password may come from PGPASSWORD; sslmode and sslrootcert are those of libpq.
     #[arg(long, value_name = "URL", env = crate::config::URL_VARIABLE, hide_env_values = true)]
     #[arg(default_value = "postgresql://root@127.0.0.1:5433/postgres")]
     server: String,

@@ -1,0 +1,248 @@
+//! Connection strings: the hosts, the TLS settings and the login of a client.
+//!
+//! tokio-postgres parses the string, except for `sslmode` and `sslrootcert`, which mean what they do in libpq.
+
+use std::fmt;
+use std::net::IpAddr;
+use std::path::PathBuf;
+
+use cluster::tls::outbound::client_config;
+use model::{Error, Result, error, fail};
+use tokio_postgres::config::{Host, SslMode};
+use tokio_postgres_rustls::MakeRustlsConnect;
+
+/// The port of a host that is given without one.
+const DEFAULT_PORT: u16 = 5432;
+
+/// A parsed connection string.
+#[derive(Clone)]
+pub(crate) struct Config {
+    /// At least one, in order of preference.
+    pub(crate) addresses: Vec<Address>,
+    pub(crate) tls: Tls,
+    /// The user, the password, the database and all other parameters.
+    pub(crate) login: tokio_postgres::Config,
+}
+
+/// One server's PostgreSQL port.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct Address {
+    /// A name, an IP address, or the directory of a Unix socket.
+    pub(crate) host: String,
+    /// `hostaddr`, which replaces the lookup of `host`.
+    pub(super) ip: Option<IpAddr>,
+    pub(crate) port: u16,
+}
+
+/// Whether a connection is encrypted, and how the server's certificate is checked.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Tls {
+    mode: TlsMode,
+    /// `sslrootcert`: a file, or `system`.
+    authorities: Option<String>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum TlsMode {
+    Disable,
+    Prefer,
+    Require,
+    VerifyCa,
+    VerifyFull,
+}
+
+impl Config {
+    /// Parses a URL, `key=value` pairs, or `host:port[,host:port…]`.
+    ///
+    /// # Errors
+    ///
+    /// 22023. The message never quotes the string, which may contain a password.
+    pub(crate) fn parse(server: &str) -> Result<Self> {
+        let url = format!("postgresql://{server}");
+        let server = if server.contains("://") || server.contains('=') { server } else { &url };
+        let (head, mut parameters, separator) = split_parameters(server);
+        let mut take = |name: &str| {
+            let mut value = None;
+            parameters.retain(|parameter| {
+                let found = parameter.split_once('=').filter(|(key, _)| key.trim() == name);
+                value = found.map(|(_, raw)| raw).or(value);
+                found.is_none()
+            });
+            // tokio-postgres undoes the quoting or the percent-encoding, as it does for a parameter that it knows.
+            let prefix = if head.is_empty() { "" } else { "postgresql://?" };
+            let decode = |raw| {
+                Some(format!("{prefix}options={raw}").parse::<tokio_postgres::Config>().ok()?.get_options()?.into())
+            };
+            value.map(|raw| decode(raw).ok_or_else(invalid_address)).transpose()
+        };
+        let tls = Tls::new(take("sslmode")?, take("sslrootcert")?)?;
+        let login: tokio_postgres::Config =
+            format!("{head}{}", parameters.join(separator)).parse().map_err(|_| invalid_address())?;
+        Ok(Self { addresses: addresses(&login).ok_or_else(invalid_address)?, tls, login })
+    }
+
+    /// Returns the settings for one host. tokio-postgres cannot remove hosts from a configuration, so the rest is copied.
+    pub(super) fn for_address(&self, address: &Address) -> tokio_postgres::Config {
+        let (all, mut one) = (&self.login, tokio_postgres::Config::new());
+        one.host(&address.host).port(address.port).ssl_mode(self.tls.ssl_mode());
+        one.ssl_negotiation(all.get_ssl_negotiation()).channel_binding(all.get_channel_binding());
+        one.target_session_attrs(all.get_target_session_attrs());
+        one.keepalives(all.get_keepalives()).keepalives_idle(all.get_keepalives_idle());
+        address.ip.map(|ip| one.hostaddr(ip));
+        all.get_user().map(|user| one.user(user));
+        all.get_password().map(|password| one.password(password));
+        all.get_dbname().map(|database| one.dbname(database));
+        all.get_options().map(|options| one.options(options));
+        all.get_application_name().map(|name| one.application_name(name));
+        all.get_tcp_user_timeout().map(|timeout| one.tcp_user_timeout(*timeout));
+        all.get_keepalives_interval().map(|interval| one.keepalives_interval(interval));
+        all.get_keepalives_retries().map(|retries| one.keepalives_retries(retries));
+        one
+    }
+}
+
+fn invalid_address() -> Error {
+    error!(InvalidParameterValue, "that is no address of a server")
+        .with_hint("Say host:port, or postgresql://user:password@host:port,host:port/database")
+}
+
+/// Splits a connection string into the part before its parameters, the parameters as written, and their separator.
+fn split_parameters(server: &str) -> (&str, Vec<&str>, &'static str) {
+    if server.starts_with("postgresql://") || server.starts_with("postgres://") {
+        let hosts = server.find('@').unwrap_or(0);
+        let (head, query) = server.split_at(server[hosts..].find('?').map_or(server.len(), |at| hosts + at + 1));
+        return (head, query.split('&').filter(|parameter| !parameter.is_empty()).collect(), "&");
+    }
+    let (mut parameters, mut rest) = (Vec::new(), server.trim_start());
+    while !rest.is_empty() {
+        let value = rest.split_once('=').map_or("", |(_, value)| value.trim_start());
+        let (parameter, after) = rest.split_at(rest.len() - value.len() + value_length(value));
+        parameters.push(parameter);
+        rest = after.trim_start();
+    }
+    ("", parameters, " ")
+}
+
+/// Returns the length of the value at the start of `text`, which may be quoted and contain backslash escapes.
+fn value_length(text: &str) -> usize {
+    let quoted = text.starts_with('\'');
+    let mut characters = text.char_indices().skip(usize::from(quoted));
+    while let Some((at, character)) = characters.next() {
+        match character {
+            '\\' => _ = characters.next(),
+            '\'' if quoted => return at + 1,
+            space if space.is_whitespace() && !quoted => return at,
+            _ => {}
+        }
+    }
+    text.len()
+}
+
+/// Pairs hosts with their ports; None if there is no host or the lists do not match.
+fn addresses(login: &tokio_postgres::Config) -> Option<Vec<Address>> {
+    let (hosts, ips, ports) = (login.get_hosts(), login.get_hostaddrs(), login.get_ports());
+    let matching = (ports.len() <= 1 || ports.len() == hosts.len()) && (ips.is_empty() || ips.len() == hosts.len());
+    let address = |(at, host): (usize, &Host)| Address {
+        host: match host {
+            Host::Tcp(name) => name.clone(),
+            Host::Unix(path) => path.display().to_string(),
+        },
+        ip: ips.get(at).copied(),
+        port: ports.get(at).or(ports.first()).copied().unwrap_or(DEFAULT_PORT),
+    };
+    (matching && !hosts.is_empty()).then(|| hosts.iter().enumerate().map(address).collect())
+}
+
+impl Address {
+    /// Returns whether the host is the directory of a Unix socket.
+    pub(crate) fn is_unix(&self) -> bool {
+        self.host.starts_with('/')
+    }
+}
+
+impl fmt::Display for Address {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}:{}", self.host, self.port)
+    }
+}
+
+impl Tls {
+    /// Completes `sslmode` and `sslrootcert` from `PGSSLMODE` and `PGSSLROOTCERT`.
+    fn new(mode: Option<String>, authorities: Option<String>) -> Result<Self> {
+        let or_variable = |value: Option<String>, variable| {
+            value.or_else(|| std::env::var(variable).ok()).filter(|value| !value.is_empty())
+        };
+        let authorities = or_variable(authorities, "PGSSLROOTCERT");
+        let system = authorities.as_deref() == Some("system");
+        let mode = match or_variable(mode, "PGSSLMODE").as_deref() {
+            None if system => TlsMode::VerifyFull,
+            Some("disable") => TlsMode::Disable,
+            None | Some("allow" | "prefer") => TlsMode::Prefer,
+            Some("require") => TlsMode::Require,
+            Some("verify-ca") => TlsMode::VerifyCa,
+            Some("verify-full") => TlsMode::VerifyFull,
+            Some(other) => {
+                return Err(error!(InvalidParameterValue, "invalid sslmode value: \"{other}\"")
+                    .with_hint("Use disable, allow, prefer, require, verify-ca or verify-full."));
+            }
+        };
+        if system && mode != TlsMode::VerifyFull {
+            fail!(InvalidParameterValue, "sslrootcert=system needs sslmode=verify-full");
+        }
+        Ok(Self { mode, authorities })
+    }
+
+    /// Returns whether TLS is never, possibly or always used.
+    pub(crate) fn ssl_mode(&self) -> SslMode {
+        match self.mode {
+            TlsMode::Disable => SslMode::Disable,
+            TlsMode::Prefer => SslMode::Prefer,
+            TlsMode::Require | TlsMode::VerifyCa | TlsMode::VerifyFull => SslMode::Require,
+        }
+    }
+
+    /// Builds the connector. It reads the authorities each time, so that replacing them needs no restart.
+    pub(crate) fn connector(&self) -> Result<MakeRustlsConnect, String> {
+        let default_file = || Some(std::env::home_dir()?.join(".postgresql/root.crt")).filter(|file| file.exists());
+        let file = match self.authorities.as_deref() {
+            _ if matches!(self.mode, TlsMode::Disable | TlsMode::Prefer) => None,
+            Some("system") => None,
+            Some(file) => Some(PathBuf::from(file)),
+            None => default_file(),
+        };
+        match (self.mode, file) {
+            (TlsMode::VerifyFull, None) => MakeRustlsConnect::with_native_certs()
+                .map(|(connector, _)| connector)
+                .map_err(|_| "this machine trusts no certificate authority: set sslrootcert".to_owned()),
+            (TlsMode::VerifyCa, None) => Err("sslmode=verify-ca needs sslrootcert".to_owned()),
+            (mode, file) => client_config(file.as_deref(), mode == TlsMode::VerifyFull)
+                .map(MakeRustlsConnect::new)
+                .map_err(|fault| format!("cannot read sslrootcert {fault}")),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tls_parameters_are_read_from_urls_and_from_pairs() {
+        let expected = Tls { mode: TlsMode::VerifyFull, authorities: Some("/my ca.crt".to_owned()) };
+        for server in [
+            "postgresql://u:p?w@a:1/d?sslmode=verify-full&application_name=x&sslrootcert=/my%20ca.crt",
+            "host=a sslrootcert = '/my ca.crt' password='p?w' sslmode=verify-full application_name=x",
+            r"sslmode=disable host=a password=p?w application_name=x sslmode=verify-full sslrootcert=/my\ ca.crt",
+        ] {
+            let config = Config::parse(server).unwrap();
+            assert_eq!(config.tls, expected, "{server}");
+            assert_eq!(config.login.get_password(), Some(&b"p?w"[..]), "{server}");
+            assert_eq!(config.login.get_application_name(), Some("x"), "{server}");
+        }
+        for server in
+            ["host=a sslmode=maybe", "host=a sslmode=require sslrootcert=system", "host=a,b,c port=1,2", "a b=c"]
+        {
+            assert!(Config::parse(server).is_err(), "{server}");
+        }
+    }
+}
