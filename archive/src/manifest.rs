@@ -202,6 +202,11 @@ impl Archive {
         self.write_once(&manifest(&whole.id), whole).await
     }
 
+    /// Returns whether a backup has a manifest, without reading it.
+    pub async fn has_manifest(&self, id: &str) -> Result<bool> {
+        Ok(self.list(&format!("backup/{id}"), "").await?.iter().any(|(name, _)| *name == manifest(id)))
+    }
+
     /// The manifest of a backup, if it is complete.
     pub async fn manifest(&self, id: &str) -> Result<Option<Manifest>> {
         self.read(&manifest(id)).await

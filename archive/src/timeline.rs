@@ -45,6 +45,15 @@ pub struct Cut {
     /// Writers wait for these cuts, with this LINGER.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub linger_ms: Option<u32>,
+    /// The archive was ended while the database went on: no cut follows.
+    #[serde(default)]
+    pub ended: bool,
+    /// Seconds until the next cut or idle note is due; 0 in the cuts of older versions.
+    #[serde(default)]
+    pub interval_s: u32,
+    /// The index of the catalog that the metadata are from; 0 in the cuts of older versions.
+    #[serde(default)]
+    pub catalog_index: u64,
 }
 
 /// One vgroup's part of a cut.
@@ -158,7 +167,7 @@ impl Archive {
     }
 
     /// What was said so of this cut.
-    pub(crate) async fn idle_until(&self, timeline: u64, cut: u64) -> Result<Option<i64>> {
+    pub async fn idle_until(&self, timeline: u64, cut: u64) -> Result<Option<i64>> {
         match self.read::<(u64, i64)>(&format!("{}/idle", folder(timeline))).await {
             Err(error) if error.state() == SqlState::DataCorrupted => Ok(None),
             said => Ok(said?.filter(|(of, _)| *of == cut).map(|(_, until_ms)| until_ms)),

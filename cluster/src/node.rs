@@ -226,20 +226,28 @@ impl Node {
         }
     }
 
-    /// Stops: refuses new proposals, hands over what it leads, flushes every vnode, syncs the log and leaves the
+    /// Stops: refuses new proposals, hands over what it leads, completes the archives, flushes every vnode, syncs the log and leaves the
     /// clean-shutdown marker. What is not flushed within `deadline` is replayed from the log at the next start; nothing acknowledged is lost.
     ///
     /// # Errors
     ///
     /// If the log cannot be synced.
-    pub async fn shutdown(&self, deadline: Duration) -> std::io::Result<()> {
+    pub fn shutdown(&self, deadline: Duration) -> BoxFuture<'_, std::io::Result<()>> {
+        // Boxed for the same reason as the start.
+        Box::pin(self.stop_in_order(deadline))
+    }
+
+    async fn stop_in_order(&self, deadline: Duration) -> std::io::Result<()> {
+        let (whole, deadline) = (deadline, Instant::now() + deadline);
+        if !self.stopping.load(Ordering::Acquire) {
+            self.cut_before_stop(whole).await;
+        }
         if self.stopping.swap(true, Ordering::AcqRel) {
             return Ok(());
         }
         self.stop.send_replace(true);
         self.space.wait(false);
         self.compacts.end();
-        let deadline = Instant::now() + deadline;
         let replicas: Vec<Arc<Replica>> = self.replicas.read().values().cloned().collect();
         let led = replicas.iter().map(|replica| replica.group.hand_over(HAND_OVER_MAX));
         tokio::join!(futures::future::join_all(led), self.mnode.hand_over(HAND_OVER_MAX));
@@ -252,7 +260,8 @@ impl Node {
         }
         let replicas: Vec<Arc<Replica>> = self.replicas.read().values().cloned().collect();
         let flushes = replicas.iter().map(|replica| replica.flush());
-        let clean = tokio::time::timeout_at(deadline, futures::future::join_all(flushes)).await;
+        let flushes = tokio::time::timeout_at(deadline, futures::future::join_all(flushes));
+        let (clean, ()) = tokio::join!(flushes, self.make_stop_cuts(deadline));
         match &clean {
             Ok(flushed) => {
                 for error in flushed.iter().filter_map(|result| result.as_ref().err()) {

@@ -129,6 +129,13 @@ const BROKEN: (&str, &str) = ("marigraph_vnodes_broken", "Vnodes that cannot be 
 const CLOCKS: (&str, &str) = ("marigraph_clock_ahead_seconds", "How far another dnode's clock is ahead of this one's.");
 const BACKUPS: (&str, &str) = ("marigraph_backup_age_seconds", "Time since a database was backed up, or else created.");
 const ARCHIVES: (&str, &str) = ("marigraph_archive_lag_seconds", "How far the archive of a database's log is behind.");
+const FAILING: (&str, &str) =
+    ("marigraph_archive_failing", "1 if the archive or remote log of a database fails, lags or lacks a base.");
+const UNARCHIVED: (&str, &str) =
+    ("marigraph_databases_unarchived", "Databases without an archive, in a cluster that archives others.");
+const STANDBY: (&str, &str) =
+    ("marigraph_standby_lag_seconds", "How far a database of a standby is behind its source.");
+const STUCK: (&str, &str) = ("marigraph_standby_stuck", "1 if the cluster is a standby that is stuck or far behind.");
 const REPLICAS: (&str, &str) =
     ("marigraph_replica_lag_seconds", "How far vgroups led here are behind the cluster that they take changes of.");
 const ROLES: (&str, &str) = ("marigraph_vnode_role", "1 for the role that the vnode has.");
@@ -140,6 +147,7 @@ pub(crate) fn described() -> impl Iterator<Item = (&'static str, &'static str)> 
         .into_iter()
         .map(|(name, what, _)| (name, what))
         .chain([VNODES, BROKEN, CLOCKS, BACKUPS, ARCHIVES, REPLICAS, ROLES])
+        .chain([FAILING, UNARCHIVED, STANDBY, STUCK])
 }
 
 /// The gauges of this dnode's vnodes. Not by way of the recorder, which would go on telling of vnodes that have moved away.
@@ -148,18 +156,27 @@ fn vnodes(text: &mut String, own: &Gauges) {
         // Writing to a string cannot fail.
         let _ = writeln!(text, "{line}");
     };
-    for ((name, what), value) in [(VNODES, own.vnodes.len()), (BROKEN, own.broken.len())] {
+    let recovery = [(UNARCHIVED, own.unarchived_databases), (STUCK, usize::from(own.standby_stuck))];
+    for ((name, what), value) in [(VNODES, own.vnodes.len()), (BROKEN, own.broken.len())].into_iter().chain(recovery) {
         line(format_args!("# HELP {name} {what}\n# TYPE {name} gauge"));
         line(format_args!("{name} {value}"));
     }
     let database =
         |name: &str| format!("database=\"{}\"", name.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n"));
     let labels = |vnode: &VnodeGauges| format!("vgroup=\"{}\",{}", vnode.vgroup, database(&vnode.database));
-    for ((name, what), all) in
-        [(BACKUPS, &own.backup_ages), (ARCHIVES, &own.archive_lags), (REPLICAS, &own.replica_lags)]
-    {
+    for ((name, what), all) in [
+        (BACKUPS, &own.backup_ages),
+        (ARCHIVES, &own.archive_lags),
+        (STANDBY, &own.standby_lags),
+        (REPLICAS, &own.replica_lags),
+    ] {
         line(format_args!("# HELP {name} {what}\n# TYPE {name} gauge"));
         all.iter().for_each(|(of, ms)| line(format_args!("{name}{{{}}} {}", database(of), *ms as f64 / 1000.0)));
+    }
+    let (name, what) = FAILING;
+    line(format_args!("# HELP {name} {what}\n# TYPE {name} gauge"));
+    for (of, fails) in &own.failing_archives {
+        line(format_args!("{name}{{{}}} {}", database(of), u8::from(*fails)));
     }
     for (name, what, value) in GAUGES {
         line(format_args!("# HELP {name} {what}\n# TYPE {name} gauge"));

@@ -44,6 +44,7 @@ pub const ROOT: &str = "root";
 /// The refusal as the client is to see it; the catalog stays as it is.
 pub fn apply(catalog: &Catalog, change: &CatalogChange, stamp_ms: i64) -> Result<(Catalog, Defined)> {
     recovery::standby::admit(catalog, change)?;
+    recovery::archival::admit(catalog, change)?;
     let mut next = catalog.clone();
     let defined = match change {
         CatalogChange::Found { cluster_id, endpoint, support_vnodes } => {

@@ -27,6 +27,14 @@ pub struct Gauges {
     pub backup_ages: Vec<(String, i64)>,
     /// Milliseconds that the archive of a database's log is behind.
     pub archive_lags: Vec<(String, i64)>,
+    /// Whether the archive or remote log of a database fails, lags or lacks a base.
+    pub failing_archives: Vec<(String, bool)>,
+    /// The number of databases without an archive, in a cluster that archives others.
+    pub unarchived_databases: usize,
+    /// Milliseconds that each database of a standby is behind its source.
+    pub standby_lags: Vec<(String, i64)>,
+    /// Whether the cluster is a standby that is stuck or far behind.
+    pub standby_stuck: bool,
     /// Milliseconds that the vgroups of a database which are led here are behind the cluster that they take changes of.
     pub replica_lags: Vec<(String, i64)>,
     /// Why this dnode cannot go on until it is started again, as [`Node::failed`] tells.
@@ -72,6 +80,10 @@ impl Node {
             clocks_ahead: self.clocks_ahead().into_iter().map(|(dnode, ms)| (dnode.0, ms)).collect(),
             backup_ages: self.backup_ages(),
             archive_lags: self.archive_lags(),
+            failing_archives: self.failing_archives(),
+            unarchived_databases: self.unarchived_databases().len(),
+            standby_lags: self.standby_lags(),
+            standby_stuck: self.standby_trouble().is_some(),
             replica_lags: self.replica_lags(),
             failure: self.failure.borrow().clone(),
         }

@@ -222,7 +222,7 @@ impl Node {
             Ok(()) => self.room(share.len() as u64, self.deadline()).await,
             Err(error) => Err(error),
         };
-        let _room = match room {
+        let room = match room {
             Ok(room) => room,
             Err(error) => return Response::Written(Written::Refused(error.into())),
         };
@@ -232,7 +232,15 @@ impl Node {
             Err(NotWritten::Lost(Lost::Unknown(why))) => return Response::Written(Written::Unknown(why)),
             Err(NotWritten::Lost(lost)) => return self.lost(lost),
         };
-        match replica.group.answer_to(proposed, self.deadline()).await {
+        let answer = replica.group.answer_to(proposed, self.deadline()).await;
+        drop(room);
+        // The dnode that asks may not have heard of a DROP DATABASE yet.
+        if answer.is_ok()
+            && let Err(error) = self.confirm_not_dropped(part.database).await
+        {
+            return Response::Written(Written::Unknown(error.to_string()));
+        }
+        match answer {
             Ok((_, answer)) => match applied(answer) {
                 Ok(applied) => Response::Written(Written::Applied(applied)),
                 Err(error) => Response::Written(Written::Refused(error.into())),

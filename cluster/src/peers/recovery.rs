@@ -59,6 +59,8 @@ pub enum Task {
     Store(DatabaseId),
     /// Answer with a catalog that is up to date.
     Refresh,
+    /// To the leader of a vgroup: the same.
+    RefreshLeader(VgroupId),
 }
 
 /// A sink's question for a page.

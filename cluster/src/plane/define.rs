@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
-use model::catalog::{CatalogChange, Defined};
+use model::catalog::{CatalogChange, Defined, User};
 use model::schema::{RelationKind, Table};
 use model::write::{Change, NewTable, WriteBatch};
 use model::{DatabaseId, Error, Result, Suid, VgroupId, error, fail};
 use tokio::time::Instant;
 
 use super::{LOOK_AGAIN, Plane, database};
+use crate::catalog::recovery::standby;
 use crate::mnode::Proposal;
 use crate::peers::{Request, Response};
 use crate::raft::group::Lost;
@@ -45,7 +46,11 @@ impl Plane {
                 Ok(defined)
             }
             CatalogChange::DropDatabase { database } => {
-                self.node.archive_to_end(*database, self.define_one(change.clone())).await
+                Box::pin(self.node.archive_to_end(*database, self.define_one(change.clone()))).await
+            }
+            CatalogChange::PutUser { user: User { name, .. }, .. } | CatalogChange::DropUser { name } => {
+                standby::check_user_change(&self.node.catalog(), name)?;
+                self.define_one(change).await
             }
             CatalogChange::AcceptLoss(vgroup) => self.restore(*vgroup).await,
             _ => self.define_one(change).await,

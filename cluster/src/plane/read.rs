@@ -154,7 +154,7 @@ impl Plane {
     }
 
     /// The catalog as of now: a read barrier of the mnode group.
-    pub(super) async fn catch_up(&self) -> Result<Arc<Catalog>> {
+    pub(crate) async fn catch_up(&self) -> Result<Arc<Catalog>> {
         let deadline = self.deadline();
         loop {
             match self.node.mnode().barrier().await {

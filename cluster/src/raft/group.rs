@@ -301,6 +301,10 @@ impl Group {
         let mut look = deadline;
         loop {
             match tokio::time::timeout_at(look, &mut answer).await {
+                // The stop cut of an archive has only what was applied before the stop.
+                Ok(Ok(_)) if self.stopping.load(Ordering::Acquire) => {
+                    return Err(Lost::Unknown("the replica has stopped".to_owned()));
+                }
                 Ok(answer) => return answer,
                 Err(_) if self.is_heard() => look = Instant::now() + self.lease,
                 Err(_) => return Err(Lost::Unknown("no majority of the replicas answers".to_owned())),

@@ -66,6 +66,13 @@ pub(crate) async fn archives(plane: &dyn DataPlane, now_ms: i64) -> Result<Recor
         }
     }
     all.extend(catalog.recovery.standby.iter().flat_map(|standby| followed(standby, now_ms)));
+    // The catalog cannot record that it has no leader.
+    let leaderless = plane.leaderless().map(|why| why.to_string());
+    if let Some(why) = &leaderless {
+        all.iter_mut().filter(|of| of.state != "gap").for_each(|of| (of.state, of.reason) = ("failing", why));
+    }
+    let setting = catalog.archival.cluster.as_ref();
+    all.extend(setting.map(|setting| Span { database: "*", url: &setting.url, state: "cluster", ..Span::default() }));
     let lags: Float64Array = all.iter().map(|of| of.lag_ms.map(|ms| ms as f64 / 1e3)).collect();
     batch([
         ("db_name", texts(&all, |of| of.database.to_owned())),
@@ -97,10 +104,15 @@ fn archived<'a>(database: &'a str, own: &'a Archiving, since_ms: Option<i64>, no
 
 fn followed(standby: &Standby, now_ms: i64) -> impl Iterator<Item = Span<'_>> {
     let (state, reason) = standby.trouble.as_deref().map_or(("following", ""), |why| ("failing", why));
-    standby.databases.iter().map(move |(database, own)| {
-        let (until_ms, lag_ms) = (Some(own.until_ms), Some((now_ms - own.until_ms).max(0)));
-        Span { database, url: &standby.options.url, state, since_ms: None, until_ms, lag_ms, reason }
-    })
+    let span = Span { url: &standby.options.url, state, reason, ..Span::default() };
+    let databases = standby.databases.iter().map(move |(database, own)| Span {
+        database,
+        until_ms: Some(own.until_ms),
+        lag_ms: Some(own.lag_ms(now_ms)),
+        ..span
+    });
+    // A standby may be stuck before it has any database.
+    databases.chain((standby.databases.is_empty() && standby.trouble.is_some()).then_some(span))
 }
 
 fn texts<T>(rows: &[T], of: impl Fn(&T) -> String) -> ArrayRef {

@@ -56,6 +56,25 @@ impl Session {
         }
     }
 
+    /// ALTER CLUSTER WAL_ARCHIVE.
+    pub(super) async fn archive_cluster(&mut self, given: &[DatabaseOption]) -> Result<String> {
+        self.check_archive(given, self.plane().catalog().archival.cluster.is_some()).await?;
+        let (url, interval_s) = archive_of(given);
+        self.order(Order::ArchiveCluster { url, interval_s }, "ALTER CLUSTER").await
+    }
+
+    /// Waits for the first base of a new database that has the cluster's archive, because its options name no other.
+    pub(super) async fn begin_cluster_archive(&mut self, name: &str, given: &[DatabaseOption]) -> Result<()> {
+        let catalog = self.plane().catalog();
+        let archived = catalog.database(name).map(|own| own.id).filter(|id| catalog.recovery.archives.contains_key(id));
+        if let Some(database) = archived.filter(|id| !catalog.remote_logs.contains_key(id))
+            && archive_of(given) == (None, None)
+        {
+            self.order(Order::Archive { database, url: None, interval_s: None }, "").await?;
+        }
+        Ok(())
+    }
+
     /// WAL_ARCHIVE and ARCHIVE_INTERVAL, if they were given.
     pub(super) async fn set_archive(&mut self, name: &str, given: &[DatabaseOption]) -> Result<()> {
         let (url, interval_s) = archive_of(given);

@@ -22,7 +22,7 @@ impl Session {
         check_options(&options)?;
         self.check_zone(given).await?;
         self.check_remote(given, &options, None).await?;
-        self.check_archive(given, false).await?;
+        self.check_archive(given, self.plane().catalog().archival.cluster.is_some()).await?;
         let change = CatalogChange::CreateDatabase { name: name.to_owned(), options, if_not_exists };
         if self.engine.plane.define(change).await? == Defined::Existed {
             self.notice("42P04", format!("database \"{name}\" already exists, skipping"));
@@ -30,6 +30,7 @@ impl Session {
             self.place_leaders(name, given).await?;
             self.set_archive(name, given).await?;
             self.set_remote(name, given).await?;
+            self.begin_cluster_archive(name, given).await?;
         }
         Ok("CREATE DATABASE".to_owned())
     }

@@ -332,6 +332,7 @@ impl Session {
             Statement::Compact { name, start, end } => self.compact(&name, start.as_ref(), end.as_ref()).await,
             Statement::BackUp { databases, options } => self.back_up(&databases, options).await,
             Statement::Restore(order, time) => self.restore_databases(*order, time).await,
+            Statement::ArchiveCluster(options) => self.archive_cluster(&options).await,
             Statement::Promote { force } => self.order(Order::Promote { force }, "PROMOTE STANDBY").await,
             Statement::Replica(order) => self.replicate(*order).await,
             Statement::KillCompact(id) => self.kill_compact(id).await,

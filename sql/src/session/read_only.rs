@@ -69,6 +69,7 @@ pub(super) fn writes(statement: &Statement) -> Option<&'static str> {
         Statement::DropUser { .. } => "DROP ROLE",
         Statement::Trim(_) => "TRIM DATABASE",
         Statement::Restore(..) => "RESTORE",
+        Statement::ArchiveCluster(_) => "ALTER CLUSTER",
         Statement::Promote { .. } => "PROMOTE STANDBY",
         Statement::Replica(order) => super::replica::tag(order),
         // What only moves bytes is allowed, as VACUUM is.
@@ -79,8 +80,8 @@ pub(super) fn writes(statement: &Statement) -> Option<&'static str> {
 
 /// Whether a statement is about the cluster's own dnodes or users: one that takes no writes must still be run by somebody.
 fn administers(statement: &Statement) -> bool {
-    use Statement::{AlterUser, Cluster, CreateDnode, CreateMnode, CreateUser, DropUser, Promote};
-    matches!(statement, CreateDnode { .. } | CreateMnode { .. } | Cluster(_) | Promote { .. })
+    use Statement::{AlterUser, ArchiveCluster, Cluster, CreateDnode, CreateMnode, CreateUser, DropUser, Promote};
+    matches!(statement, CreateDnode { .. } | CreateMnode { .. } | Cluster(_) | ArchiveCluster(_) | Promote { .. })
         || matches!(statement, CreateUser { .. } | AlterUser { .. } | DropUser { .. })
 }
 

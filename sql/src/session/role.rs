@@ -48,6 +48,7 @@ impl Session {
             }
             Statement::BackUp { .. }
             | Statement::Restore(..)
+            | Statement::ArchiveCluster(_)
             | Statement::Promote { .. }
             | Statement::Show(Show::Backups(_) | Show::WalArchive) => "for backups",
             Statement::Replica(_) | Statement::Subscribe => "for replicas",

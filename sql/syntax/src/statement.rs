@@ -324,6 +324,8 @@ pub enum Statement {
     },
     /// RESTORE DATABASE, RESTORE CLUSTER, with the time of TO TIMESTAMP, which the session reads.
     Restore(Box<model::backup::RestoreOrder>, Option<TimeBound>),
+    /// ALTER CLUSTER with WAL_ARCHIVE and ARCHIVE_INTERVAL.
+    ArchiveCluster(Vec<DatabaseOption>),
     /// PROMOTE STANDBY.
     Promote {
         /// FORCE.

@@ -29,6 +29,13 @@ pub enum Order {
         /// Seconds between two cuts.
         interval_s: Option<u32>,
     },
+    /// ALTER CLUSTER WAL_ARCHIVE. An option that is `None` keeps its value.
+    ArchiveCluster {
+        /// The store; an empty URL ends the setting.
+        url: Option<String>,
+        /// Seconds between two cuts.
+        interval_s: Option<u32>,
+    },
     /// PROMOTE STANDBY.
     Promote {
         /// With what it has, whatever more the store may hold.

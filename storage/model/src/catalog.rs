@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use crate::archival::Archival;
 use crate::id::{ColumnId, DatabaseId, DnodeId, Suid, VgroupId};
 use crate::moves::Work;
 use crate::options::DatabaseOptions;
@@ -54,6 +55,8 @@ pub struct Catalog {
     pub replication: Replication,
     /// The databases whose writers wait for the archive of the log, each with its LINGER in milliseconds.
     pub remote_logs: BTreeMap<DatabaseId, u32>,
+    /// State that all archives of the log share.
+    pub archival: Archival,
 }
 
 /// The ids that the next created objects get.

@@ -39,6 +39,8 @@ levels! {
     NEAR_READS "0.2.0",
     /// Witnesses and mnodes are spread over zones.
     ZONED_VOTES "0.2.0",
+    /// Stop cuts, the locks of DROP DATABASE, `ALTER CLUSTER WAL_ARCHIVE`, and standbys that follow an heir.
+    FINAL_CUTS "0.3.0",
 }
 
 /// The newest level that this version knows.

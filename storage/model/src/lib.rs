@@ -4,6 +4,7 @@
 //! the language (`sql`) is written against it, the agreement (`cluster`) implements it.
 
 pub mod aggregate;
+pub mod archival;
 pub mod backup;
 pub mod catalog;
 pub mod command;

@@ -267,6 +267,14 @@ pub struct Followed {
     pub until_ms: i64,
 }
 
+impl Followed {
+    /// Returns how old the oldest write may be that the standby lacks.
+    #[must_use]
+    pub fn lag_ms(&self, now_ms: i64) -> i64 {
+        (now_ms - self.until_ms).max(0)
+    }
+}
+
 /// A place on a timeline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Link {
@@ -363,6 +371,8 @@ pub enum RecoveryChange {
         /// LINGER; None: they do not wait.
         linger_ms: Option<u32>,
     },
+    /// A change of the state that all archives share.
+    Archival(crate::archival::ArchivalChange),
 }
 
 /// What an archiver says.

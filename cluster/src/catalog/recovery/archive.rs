@@ -6,7 +6,7 @@ use model::recovery::{Archived, Archiving, Edit, Gap, Health};
 use model::{Catalog, DatabaseId, Result, error};
 
 /// ARCHIVE_INTERVAL where none is said.
-const INTERVAL_S: u32 = 10;
+pub(crate) const INTERVAL_S: u32 = 10;
 
 /// Steps of DDL that wait for a store which cannot be reached.
 const EDITS_MAX: usize = 10_000;

@@ -1,5 +1,6 @@
 //! Backups, restores, archives of the log and a standby, as far as they are metadata. The work is done in `node/recovery/`.
 
+pub(crate) mod archival;
 mod archive;
 pub(crate) mod remote;
 mod restore;
@@ -13,6 +14,7 @@ use model::recovery::{Backup, RecoveryChange, Restore};
 use model::{Catalog, DatabaseId, Error, Result, error};
 
 use super::{ROOT, moves};
+pub(crate) use archive::INTERVAL_S;
 pub(crate) use restore::is_untouched;
 
 /// Backups under way: each may keep replaced runs on the disks.
@@ -59,6 +61,7 @@ pub(super) fn apply(catalog: &mut Catalog, change: &RecoveryChange, stamp_ms: i6
         RecoveryChange::DatabasePresets(id, presets) => drop(catalog.presets.databases.insert(*id, presets.clone())),
         RecoveryChange::UserPresets(users) => catalog.presets.users.extend(users.clone()),
         RecoveryChange::Remote { database, linger_ms } => remote::set(catalog, *database, *linger_ms)?,
+        RecoveryChange::Archival(change) => archival::apply(catalog, change, stamp_ms)?,
     }
     Ok(Defined::Done)
 }
@@ -66,6 +69,7 @@ pub(super) fn apply(catalog: &mut Catalog, change: &RecoveryChange, stamp_ms: i6
 /// What follows from any change that has made `catalog` of `old`.
 pub(super) fn follow(old: &Catalog, catalog: &mut Catalog, stamp_ms: i64) {
     restore::settle(catalog);
+    archival::follow(old, catalog, stamp_ms);
     archive::note_edits(old, catalog, stamp_ms);
 }
 
@@ -74,6 +78,7 @@ pub(super) fn forget(catalog: &mut Catalog, database: DatabaseId) {
     catalog.recovery.archives.remove(&database);
     catalog.recovery.backed_up.remove(&database);
     catalog.remote_logs.remove(&database);
+    catalog.archival.drop_locks.remove(&database);
 }
 
 /// The backups under way, with their transactions.

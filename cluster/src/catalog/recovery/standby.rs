@@ -11,7 +11,7 @@ use model::{Catalog, DatabaseId, Error, Result, error, fail};
 use super::restore::{is_untouched, take_numbers};
 use super::{end, restores};
 use crate::catalog::split::EPOCHS;
-use crate::catalog::{database, database_mut, drop_database};
+use crate::catalog::{ROOT, database, database_mut, drop_database};
 
 /// 25006.
 pub(crate) fn read_only() -> Error {
@@ -33,6 +33,19 @@ pub(in crate::catalog) fn admit(catalog: &Catalog, change: &CatalogChange) -> Re
         || matches!(change, CreateRelation { .. } | AlterRelation { .. } | DropRelation { .. })
         || matches!(change, CreateView { .. } | DropView { .. });
     if differs && catalog.is_standby() { Err(read_only()) } else { Ok(()) }
+}
+
+/// Refuses a change of a user that the next cut would undo. The dnode that was asked checks this, because older versions apply it.
+pub(crate) fn check_user_change(catalog: &Catalog, name: &str) -> Result<()> {
+    let follows_users = catalog.recovery.standby.as_ref().is_some_and(|standby| standby.users_ms > 0);
+    if follows_users && name != ROOT {
+        return Err(error!(
+            ReadOnlySqlTransaction,
+            "cannot change user \"{name}\": a standby has the users of its source"
+        )
+        .with_hint("Run the statement on the source, or after PROMOTE STANDBY"));
+    }
+    Ok(())
 }
 
 pub(super) fn of(catalog: &mut Catalog) -> Result<&mut Standby> {
@@ -98,6 +111,15 @@ pub(super) fn followed(catalog: &mut Catalog, id: DatabaseId, cut: u64, until_ms
         of(catalog)?.databases.remove(&name);
         drop_database(catalog, id)?;
     }
+    Ok(())
+}
+
+/// Changes the source. Each database is restored again from the heir, which need not have an empty `postgres`.
+pub(super) fn follow_heir(catalog: &mut Catalog, heir: u64) -> Result<()> {
+    let empty = catalog.databases.values().find(|own| is_untouched(own)).map(|own| own.name.clone());
+    let standby = of(catalog)?;
+    standby.cluster = heir;
+    standby.databases.retain(|name, _| Some(name) != empty.as_ref());
     Ok(())
 }
 

@@ -9,10 +9,10 @@ use std::time::Duration;
 use archive::{Archive, Cut, Stretch, backup_id};
 use futures::future::{join_all, try_join_all};
 use model::backup::BackupOptions;
-use model::catalog::{Defined, User, Vgroup};
+use model::catalog::{User, Vgroup};
 use model::command::{Heard, Position, Reader};
 use model::recovery::{Archived, Archiving, Backup, Health, RecoveryChange};
-use model::{Catalog, DatabaseId, Error, Result, SqlState, VgroupId, error};
+use model::{Catalog, DatabaseId, Error, Result, SqlState, VgroupId};
 use tokio::time::{Instant, timeout};
 
 use super::moment::Glance;
@@ -37,9 +37,19 @@ pub(super) type Last = Option<(u64, Cut)>;
 
 /// A base that was begun, and what its timeline had by then.
 pub(super) struct BaseBegun {
+    transaction: u64,
     timeline: u64,
     bases_ms: Option<(i64, i64)>,
     at: Instant,
+}
+
+impl BaseBegun {
+    /// Returns why this base has failed, while its archive has no other one and it is too early to try again.
+    fn failure(&self, catalog: &Catalog, own: &Archiving) -> Option<Error> {
+        let is_awaited = self.timeline == own.timeline && own.bases_ms.is_none() && self.at.elapsed() < BASE_AGAIN;
+        let error = catalog.recovery.outcome(self.transaction).filter(|_| is_awaited)?.err()?;
+        Some(Error::new(error.state(), format!("its base could not be made: {error}")))
+    }
 }
 
 /// When a round makes a cut.
@@ -69,17 +79,33 @@ impl From<Error> for Setback {
 
 impl Node {
     pub(super) async fn keep_archiving(self: &Arc<Self>, database: DatabaseId) {
+        self.await_own_options(database).await;
         let (mut made, mut based) = (None::<Instant>, None);
-        while let Some(interval) = self.catalog().recovery.archives.get(&database).map(|own| own.interval_s) {
+        loop {
             self.keep_remote(database).await;
-            let begun = Instant::now();
-            let due = made.is_none_or(|made| made.elapsed() >= Duration::from_secs(interval.into()));
-            if self.archive_log(database, if due { When::Written } else { When::Pressed }).await.is_ok() {
+            let (begun, catalog) = (Instant::now(), self.catalog());
+            let Some(own) = catalog.recovery.archives.get(&database) else { return };
+            let due = made.is_none_or(|made| made.elapsed() >= Duration::from_secs(own.interval_s.into()));
+            let when = if due { When::Written } else { When::Pressed };
+            if let Some(error) = based.as_ref().and_then(|base: &BaseBegun| base.failure(&catalog, own)) {
+                self.say_failing(own, &error).await;
+            } else if self.watched(own, self.archive_log(database, when)).await.is_ok() {
                 made = if due { Some(begun) } else { made };
                 self.begin_base(database, &mut based).await;
             }
             tokio::time::sleep_until(begun + self.tick()).await;
         }
+    }
+
+    /// Keeps a database that was created with the cluster's archive out of that store until its CREATE DATABASE has either asked
+    /// for a cut or named another store.
+    async fn await_own_options(&self, database: DatabaseId) {
+        let is_decided = |catalog: &Catalog| {
+            let own = catalog.recovery.archives.get(&database).zip(catalog.database_by_id(database));
+            let cluster_url = catalog.archival.cluster.as_ref().map(|setting| &setting.url);
+            own.is_none_or(|(own, of)| own.cuts > 0 || own.until_ms != of.created_ms || Some(&own.url) != cluster_url)
+        };
+        let _ = timeout(BASE_WAIT, self.catalog_when(is_decided)).await;
     }
 
     /// Makes a cut that has all which was acknowledged before the call.
@@ -134,8 +160,8 @@ impl Node {
         }
         let options = BackupOptions { url: own.url.clone(), ..BackupOptions::default() };
         let base = Backup { id: backup_id(now_ms, self.world.randomness.id()), databases: vec![database], options };
-        if self.record(RecoveryChange::BackUp(base)).await.is_ok() {
-            *last = Some(BaseBegun { timeline: own.timeline, bases_ms: own.bases_ms, at: Instant::now() });
+        if let Ok(transaction) = self.begin_transaction(RecoveryChange::BackUp(base)).await {
+            *last = Some(BaseBegun { transaction, timeline: own.timeline, bases_ms: own.bases_ms, at: Instant::now() });
         }
     }
 
@@ -165,44 +191,6 @@ impl Node {
             tracing::warn!(%vgroup, "the archive of the log is not waited for, and may get a gap");
         }
     }
-
-    /// Lets a database be dropped when its archive has all of it, and says there that it was.
-    pub(crate) async fn archive_to_end(
-        self: &Arc<Self>,
-        database: DatabaseId,
-        dropping: impl Future<Output = Result<Defined>>,
-    ) -> Result<Defined> {
-        let refused = |why: String| {
-            error!(ObjectNotInPrerequisiteState, "the database is not dropped, since it could not be restored")
-                .with_detail(why)
-                .with_hint("See SHOW WAL ARCHIVE and try again, or do without: ALTER DATABASE … WAL_ARCHIVE ''")
-        };
-        self.plane().refresh().await?;
-        self.await_base(database).await;
-        self.ask_for_cut(database).await.map_err(|error| refused(error.to_string()))?;
-        let catalog = self.plane().refresh().await?;
-        let Some(own) = catalog.recovery.archives.get(&database) else { return dropping.await };
-        own.bases_ms.ok_or_else(|| refused("The archive of its log has no base yet.".to_owned()))?;
-        let dropped = dropping.await?;
-        let remote = catalog.remote_logs.contains_key(&database);
-        if let Err(error) = self.close_timeline(own, remote).await {
-            tracing::warn!(%database, %error, "the archive does not say that its database was dropped");
-            if remote {
-                let unknown = "the database is dropped, and may come back from its remote log";
-                return Err(Error::new(SqlState::StatementCompletionUnknown, unknown).with_detail(error.to_string()));
-            }
-        }
-        Ok(dropped)
-    }
-
-    async fn close_timeline(&self, own: &Archiving, remote: bool) -> Result<()> {
-        let archive = self.archive(&own.url)?;
-        let mut last = archive.cut(own.timeline, own.cuts.saturating_sub(1)).await?;
-        while !last.dropped {
-            last = archive.offer(own.timeline, Cut { dropped: true, ..last.blank() }).await?;
-        }
-        if remote { self.ownership(&archive).await.map(drop) } else { Ok(()) }
-    }
 }
 
 /// One try at the next cut.
@@ -215,16 +203,38 @@ struct Round<'a> {
     began_ms: i64,
 }
 
-/// The last entry of a vgroup that the timeline has.
-fn start(last: &Cut, vgroup: &Vgroup) -> Result<Position, Setback> {
+/// Returns the last entry of a vgroup that the timeline has, or why the timeline cannot continue its log.
+pub(super) fn start(last: &Cut, vgroup: &Vgroup) -> Result<Position, String> {
     match last.following(VgroupId::MNODE, vgroup.hash_begin) {
         Some(before) if before.vgroup.id == vgroup.id => Ok(before.end),
         Some(before) if before.heirs.contains(&vgroup.id) => Ok(BEGIN),
-        _ => Err(Setback::Gap(format!(
-            "vgroup {} was split off one whose log the store did not get in time",
-            vgroup.id.0
-        ))),
+        _ => Err(format!("vgroup {} was split off one whose log the store did not get in time", vgroup.id.0)),
     }
+}
+
+/// Returns a cut with the metadata of an archived database, and nothing else.
+pub(super) fn metadata(archive: &Archive, catalog: &Catalog, database: DatabaseId) -> Cut {
+    let own = &catalog.recovery.archives[&database];
+    Cut {
+        edits: own.edits.clone(),
+        edited: own.edited,
+        numbers: catalog.database_by_id(database).map(|database| catalog.numbers(database)).unwrap_or_default(),
+        users: users(archive, catalog),
+        presets: catalog.presets.saved(database, archive.is_encrypted()),
+        linger_ms: catalog.remote_logs.get(&database).copied(),
+        interval_s: own.interval_s,
+        catalog_index: catalog.index,
+        ..Cut::default()
+    }
+}
+
+/// Returns whether the metadata of an archived database have changed since a cut.
+pub(super) fn has_new_metadata(archive: &Archive, catalog: &Catalog, database: DatabaseId, last: &Cut) -> bool {
+    let own = &catalog.recovery.archives[&database];
+    (last.edited, last.interval_s) != (own.edited, own.interval_s)
+        || last.linger_ms.as_ref() != catalog.remote_logs.get(&database)
+        || last.users != users(archive, catalog)
+        || last.presets != catalog.presets.saved(database, archive.is_encrypted())
 }
 
 fn users(archive: &Archive, catalog: &Catalog) -> Option<Vec<User>> {
@@ -253,17 +263,15 @@ impl Round<'_> {
         let last = self.last(&archive, known).await?;
         let mut starts = Vec::new();
         for vgroup in &catalog.database_by_id(self.database).ok_or(Setback::Again)?.vgroups {
-            starts.push((*vgroup, last.map(|last| start(last, &catalog.vgroups[vgroup])).transpose()?));
+            let after = last.map(|last| start(last, &catalog.vgroups[vgroup])).transpose();
+            starts.push((*vgroup, after.map_err(Setback::Gap)?));
         }
         if last.is_none() {
             try_join_all(starts.iter().map(|(vgroup, _)| self.hear(*vgroup, 0))).await?;
         }
         let first = node.glance(starts.clone()).await?;
         if let Some(last) = last.filter(|_| when != When::Always && first.seen.iter().all(|(_, of)| !of.pressing)) {
-            let defined = last.edited != own.edited
-                || last.linger_ms.as_ref() != catalog.remote_logs.get(&self.database)
-                || last.users != users(&archive, catalog)
-                || last.presets != catalog.presets.saved(self.database, archive.is_encrypted());
+            let defined = has_new_metadata(&archive, catalog, self.database, last);
             if !defined && first.seen.iter().all(|(_, seen)| !seen.news) {
                 if when == When::Written {
                     archive.note_idle(own.timeline, last.number, self.began_ms).await?;
@@ -341,13 +349,7 @@ impl Round<'_> {
             number: now.cuts,
             moment: fixed.moment,
             stretches: try_join_all((0..starts.len()).map(stretch)).await?,
-            edits: now.edits.clone(),
-            edited: now.edited,
-            numbers: catalog.numbers(catalog.database_by_id(self.database).ok_or(Setback::Again)?),
-            users: users(archive, catalog),
-            presets: catalog.presets.saved(self.database, archive.is_encrypted()),
-            linger_ms: catalog.remote_logs.get(&self.database).copied(),
-            ..Cut::default()
+            ..metadata(archive, catalog, self.database)
         })
     }
 
@@ -374,7 +376,7 @@ impl Round<'_> {
 
     /// Tells the catalog of a cut that is in the store, and then the vgroups.
     async fn commit(&self, cut: &Cut, author: u64) -> Result<(), Setback> {
-        if !self.own.authors.contains(&cut.author) {
+        if !self.own.authors.contains(&cut.author) && !self.node.catalog().archival.is_stop_author(cut.author) {
             let catalog = self.node.plane().refresh().await?;
             let now = catalog.recovery.archives.get(&self.database);
             if now.is_none_or(|now| (now.cuts, &now.authors) != (self.own.cuts, &self.own.authors)) {

@@ -75,6 +75,17 @@ fn lacks(replica: &Replica, after: Position) -> Error {
     }
 }
 
+/// Returns whether the entries behind `after` and up to `until` may be more than bookkeeping.
+pub(super) async fn has_news(replica: &Replica, after: Position, until: Position) -> Result<bool> {
+    let (log, new) = (replica.group.store.log().clone(), until.index.saturating_sub(after.index));
+    if new > QUIET_ENTRIES || log.position_at(after.index) != Some(after) {
+        return Ok(true);
+    }
+    let is_quiet = |record: &&Record| record.kind != NORMAL || entry::is_bookkeeping(&record.payload);
+    let quiet = move || Ok(log.read(after.index + 1..until.index + 1, QUIET_BYTES)?.iter().filter(is_quiet).count());
+    Ok(on_disk(quiet).await? as u64 != new)
+}
+
 impl Node {
     pub(super) async fn look(&self, vgroup: VgroupId, after: Option<Position>) -> Result<Seen> {
         let replica = self.own(vgroup)?;
@@ -85,12 +96,9 @@ impl Node {
         let Some(after) = after.filter(|after| log.position_at(after.index) == Some(*after)) else {
             return Ok(Seen { position, epoch, news: true, pressing: false });
         };
-        let (backlog, new) = (log.backlog(after.index), position.index.saturating_sub(after.index));
+        let backlog = log.backlog(after.index);
         let pressing = backlog.bytes > self.log_room() / 4 || backlog.entries > KEPT_ENTRIES_MAX / 16;
-        let is_quiet = |record: &&Record| record.kind != NORMAL || entry::is_bookkeeping(&record.payload);
-        let quiet =
-            move || Ok(log.read(after.index + 1..position.index + 1, QUIET_BYTES)?.iter().filter(is_quiet).count());
-        Ok(Seen { position, epoch, news: new > QUIET_ENTRIES || on_disk(quiet).await? as u64 != new, pressing })
+        Ok(Seen { position, epoch, news: has_news(&replica, after, position).await?, pressing })
     }
 
     pub(super) async fn ship(
@@ -109,29 +117,43 @@ impl Node {
     /// Has the entries behind `after` stored, piece by piece. Gives the pieces, and the last entry in them.
     pub(super) async fn store_log<F: Future<Output = Result<Piece>>>(
         &self,
-        mut after: Position,
+        after: Position,
         reach: Reach,
         put: impl Fn(Vec<u8>) -> F,
     ) -> Result<(Vec<Piece>, Position)> {
         let replica = self.own(reach.vgroup)?;
-        let store = &replica.group.store;
-        let behind = || error!(CannotConnectNow, "vgroup {} lags on dnode {}", reach.vgroup.0, self.dnode().0);
         if !replica.group.applied(reach.most.index, Duration::from_millis(self.settings.leader_wait_ms)).await {
-            return Err(behind());
+            return Err(self.lags(reach.vgroup));
         }
+        self.store_applied(&replica, after, reach, put).await
+    }
+
+    fn lags(&self, vgroup: VgroupId) -> Error {
+        error!(CannotConnectNow, "vgroup {} lags on dnode {}", vgroup.0, self.dnode().0)
+    }
+
+    /// Does the same for entries that the replica is known to have applied. Its Raft group may have stopped.
+    pub(super) async fn store_applied<F: Future<Output = Result<Piece>>>(
+        &self,
+        replica: &Replica,
+        mut after: Position,
+        reach: Reach,
+        put: impl Fn(Vec<u8>) -> F,
+    ) -> Result<(Vec<Piece>, Position)> {
+        let store = &replica.group.store;
         if store.log().position_at(after.index) != Some(after) {
-            return Err(lacks(&replica, after));
+            return Err(lacks(replica, after));
         }
         // What a loss of power could take back would end the timeline.
         if store.log().synced() < Some(reach.most) {
-            store.sync().await.map_err(|_| behind())?;
+            store.sync().await.map_err(|_| self.lags(reach.vgroup))?;
         }
         let (mut pieces, mut more) = (Vec::new(), true);
         while more && after.index < reach.most.index {
             let (_slot, log) = (self.recovery.shipping.acquire().await, store.log().clone());
             let mut records = on_disk(move || log.read(after.index + 1..reach.most.index + 1, PIECE_BYTES)).await?;
             if records.first().is_none_or(|first| first.position.index != after.index + 1) {
-                return Err(lacks(&replica, after));
+                return Err(lacks(replica, after));
             }
             let within = records.iter().take_while(|record| is_within(record, &reach)).count();
             more = within == records.len();

@@ -10,10 +10,14 @@
 //! | remote log | `remote/`, over the archive | as for the archive |
 //!
 //! Statements begin in `orders.rs` and `restore.rs`. `tasks.rs` carries questions between dnodes, `moment.rs` finds one moment in
-//! many logs, `progress.rs` tries again and counts, `watch.rs` says what is unprotected. Start reading at [`run`].
+//! many logs, `coverage.rs` starts and ends archives, `stop.rs` and `dropping.rs` make their last cuts, `audit.rs` checks their bases,
+//! `successor.rs` finds the cluster that has replaced a standby's source, `progress.rs` tries again and counts, `watch.rs` says what is unprotected. Start reading at [`run`].
 
 mod archiver;
+mod audit;
 mod backup;
+mod coverage;
+mod dropping;
 mod log;
 mod moment;
 mod orders;
@@ -25,6 +29,8 @@ mod replay;
 mod restore;
 mod scratch;
 mod standby;
+mod stop;
+mod successor;
 mod tasks;
 mod upload;
 mod watch;
@@ -64,6 +70,9 @@ pub(super) struct Recovery {
     rebuilding: Semaphore,
     /// What this process signs cuts with.
     author: OnceLock<u64>,
+    /// The id with which this process signs its stop cuts.
+    stop_author: OnceLock<u64>,
+    drops: dropping::RunningDrops,
     /// By transaction.
     tallies: Mutex<BTreeMap<u64, Arc<progress::Tally>>>,
     exports: Mutex<BTreeMap<u64, upload::Exports>>,
@@ -86,6 +95,8 @@ impl Recovery {
             shipping: Semaphore::new(pieces),
             rebuilding: Semaphore::new(1),
             author: OnceLock::new(),
+            stop_author: OnceLock::new(),
+            drops: dropping::RunningDrops::default(),
             tallies: Mutex::default(),
             exports: Mutex::default(),
             archivers: Mutex::default(),
@@ -125,6 +136,9 @@ impl Recovery {
 enum Job {
     Backup(u64),
     Archive(DatabaseId),
+    Audit(DatabaseId),
+    Unlock(DatabaseId),
+    RegisterStopAuthor,
     Rebuild(u64),
     Follow,
     Pair(pair::Job),
@@ -161,9 +175,13 @@ impl Node {
         let own = restores(catalog).filter(|(_, restore)| self.unbuilt(restore).next().is_some());
         let mut jobs: BTreeSet<Job> = own.map(|(id, _)| Job::Rebuild(id)).collect();
         jobs.extend(self.pair_jobs(catalog).into_iter().map(Job::Pair));
+        let locked = catalog.archival.drop_locks.keys().copied();
+        jobs.extend(locked.filter(|database| self.abandoned_lock(catalog, *database).is_some()).map(Job::Unlock));
+        jobs.extend(self.must_register(catalog).then_some(Job::RegisterStopAuthor));
         if self.mnode.is_leader() {
             jobs.extend(backups(catalog).map(|(id, _)| Job::Backup(id)));
             jobs.extend(catalog.recovery.archives.keys().copied().map(Job::Archive));
+            jobs.extend(catalog.recovery.archives.keys().copied().map(Job::Audit));
             jobs.extend(catalog.is_standby().then_some(Job::Follow));
         }
         jobs
@@ -173,6 +191,9 @@ impl Node {
         match job {
             Job::Backup(transaction) => self.back_up(transaction).await,
             Job::Archive(database) => self.keep_archiving(database).await,
+            Job::Audit(database) => audit::BaseAudit::new(&self, database).run().await,
+            Job::Unlock(database) => self.release_abandoned_lock(database).await,
+            Job::RegisterStopAuthor => self.register_stop_author().await,
             Job::Rebuild(transaction) => self.rebuild(transaction).await,
             Job::Follow => self.keep_following().await,
             Job::Pair(job) => self.work_on_pair(job).await,

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use archive::{backup_id, time};
 use model::backup::{BackupOptions, Order};
 use model::plane::Reply;
-use model::recovery::{Backup, RecoveryChange};
+use model::recovery::{Backup, RecoveryChange, Standby};
 use model::{DatabaseId, Result, level};
 
 use super::backup::databases;
@@ -30,8 +30,9 @@ impl Node {
             Order::ProbeRemote(url) => return self.probe_remote(&url).await.map(|_| Reply::Done),
             Order::Remote { database, url, linger_ms } => self.order_remote(database, url, linger_ms).await,
             Order::BackUp { databases, options } => self.order_backup(databases, options).await,
-            Order::Restore(order) => self.restore_databases(order).await,
+            Order::Restore(order) => self.noting_protection(self.restore_databases(order)).await,
             Order::Archive { database, url, interval_s } => self.order_archive(database, url, interval_s).await,
+            Order::ArchiveCluster { url, interval_s } => self.order_cluster_archive(url, interval_s).await,
             Order::Promote { force } => self.promote(force).await,
         };
         notes.map(Reply::Notes)
@@ -53,27 +54,12 @@ impl Node {
         self.outcome(begun?).await
     }
 
-    async fn order_archive(
-        self: &Arc<Self>,
-        database: DatabaseId,
-        url: Option<String>,
-        interval_s: Option<u32>,
-    ) -> Result<Vec<String>> {
-        let url = match url {
-            Some(url) if !url.is_empty() => Some(self.archive(&url)?.url().to_owned()),
-            other => other,
-        };
-        let mut notes = Vec::new();
-        if url.is_some()
-            && let Err(error) = self.ask_for_cut(database).await
-        {
-            notes.push(format!("the archive so far lacks the last writes: {error}"));
-        }
-        self.record(RecoveryChange::Archive { database, url, interval_s, timeline: self.world.randomness.id() })
-            .await?;
-        if !self.await_base(database).await {
-            notes.push("nothing can be restored until the first base is made: see SHOW WAL ARCHIVE".to_owned());
-        }
+    /// Runs a restore, and adds to its notices which of the restored databases are not archived.
+    async fn noting_protection(&self, restore: impl Future<Output = Result<Vec<String>>>) -> Result<Vec<String>> {
+        let first = self.catalog().next.database;
+        let mut notes = restore.await?;
+        let restored: Vec<_> = self.catalog().presets.restored_ms.keys().copied().filter(|id| *id >= first).collect();
+        notes.extend(self.protection_notes(&restored).await);
         Ok(notes)
     }
 
@@ -83,13 +69,18 @@ impl Node {
             let way_out = "The store may have more. PROMOTE STANDBY FORCE goes on with what is here";
             catalog = self.catch_up().await.map_err(|error| error.with_hint(way_out))?;
         }
-        let followed = &catalog.recovery.standby.as_ref().ok_or_else(standby::none)?.databases;
+        let Standby { databases: followed, trouble, .. } =
+            catalog.recovery.standby.as_ref().ok_or_else(standby::none)?;
         self.record(RecoveryChange::Promote).await?;
         let notes = followed.iter().map(|(name, own)| format!("database \"{name}\" as of {}", time(own.until_ms)));
         let missing =
             restores(&catalog).map(|(_, of)| &of.slice.database.name).filter(|name| !followed.contains_key(*name));
         let notes = notes
             .chain(missing.map(|name| format!("database \"{name}\" was not here yet: RESTORE DATABASE brings it")));
-        Ok(notes.chain(["see that the old cluster stays down, and set WAL_ARCHIVE here".to_owned()]).collect())
+        let mut notes: Vec<String> = notes.collect();
+        notes.extend(trouble.iter().map(|why| format!("the standby may lack writes of its source: {why}")));
+        notes.extend(self.protection_notes(&catalog.databases.values().map(|own| own.id).collect::<Vec<_>>()).await);
+        notes.push("see that the old cluster stays down".to_owned());
+        Ok(notes)
     }
 }

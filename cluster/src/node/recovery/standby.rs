@@ -1,24 +1,28 @@
 //! A standby, as the leader of its mnode group directs it: each database is restored once, and then gets cut after cut.
 //!
 //! Where cuts do not lead on (a gap, a split, log that was deleted or is damaged) the database is restored again, unseen, and takes
-//! the place of the old one when it is whole.
+//! the place of the old one when it is whole. After each step the catalog gets the reasons why the standby is stuck or behind, if any.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use archive::{Archive, Choice, Cut, Found, Manifest, Route, Saved, choose};
+use archive::{Archive, Choice, Cut, Found, Manifest, Route, Saved, choose, time};
 use futures::future::try_join_all;
 use futures::{StreamExt, TryStreamExt};
+use model::archival::ArchivalChange;
 use model::catalog::{Database, User};
 use model::presets::SavedPresets;
 use model::recovery::{Followed, Link, RecoveryChange, Standby};
-use model::{Catalog, Result, SqlState};
-use tokio::time::Instant;
+use model::{Catalog, DatabaseId, Result, SqlState, error};
+use tokio::time::{Instant, timeout};
 
 use super::restore::{is_worth, proposal};
+use super::successor::{check_heir, check_no_successor, find_heir};
+use super::watch::LATE_MS;
 use crate::catalog::ROOT;
-use crate::catalog::recovery::{restores, standby};
+use crate::catalog::recovery::{INTERVAL_S, restores, standby};
 use crate::node::Node;
 use crate::peers::recovery::Task;
 
@@ -36,36 +40,79 @@ pub(super) struct Follower {
     restores: BTreeMap<String, (u64, Instant)>,
     /// Timelines that end with a DROP.
     dropped: BTreeSet<u64>,
+    /// The last cut that was taken of each database.
+    last_cuts: BTreeMap<DatabaseId, LastCut>,
+}
+
+/// The facts of a cut that tell whether, and when, the next one is due.
+#[derive(Clone, Copy)]
+struct LastCut {
+    number: u64,
+    ended: bool,
+    interval_s: u32,
+}
+
+impl From<&Cut> for LastCut {
+    fn from(cut: &Cut) -> Self {
+        let interval_s = if cut.interval_s == 0 { INTERVAL_S } else { cut.interval_s };
+        Self { number: cut.number, ended: cut.ended, interval_s }
+    }
 }
 
 impl Node {
     pub(super) async fn keep_following(self: &Arc<Self>) {
         loop {
-            let trouble = self.follow().await.err().map(|error| error.to_string());
-            if self.catalog().recovery.standby.as_ref().is_some_and(|own| own.trouble.is_some() != trouble.is_some()) {
-                // If this fails it is said after the next step.
-                let _ = self.record(RecoveryChange::Trouble(trouble)).await;
+            let (mut step, patience) = (pin!(self.follow()), self.store_patience());
+            if timeout(patience, &mut step).await.is_err() {
+                let slow = format!("taking the next cuts from the store lasts more than {} s", patience.as_secs());
+                // The step reports its own failure.
+                let _ = tokio::join!(self.report_troubles(vec![slow]), step);
             }
             tokio::time::sleep(self.tick()).await;
         }
     }
 
-    /// One step of every database. Whether they have all that the store had at the call.
+    /// Takes one step of every database. Returns whether they have all that the store had at the call.
     pub(super) async fn follow(self: &Arc<Self>) -> Result<bool> {
-        let Follower { backups, restores, dropped } = &mut *self.recovery.follower.lock().await;
+        let (mut follower, mut troubles) = (self.recovery.follower.lock().await, Vec::new());
+        let outcome = self.take_step(&mut follower, &mut troubles).await;
+        if let Some(error) = outcome.as_ref().err().map(ToString::to_string)
+            && !troubles.iter().any(|known| known.ends_with(&error))
+        {
+            troubles.insert(0, error);
+        }
+        self.report_troubles(troubles).await;
+        outcome
+    }
+
+    async fn take_step(self: &Arc<Self>, follower: &mut Follower, troubles: &mut Vec<String>) -> Result<bool> {
+        let Follower { backups, restores, dropped, last_cuts } = follower;
         let catalog = self.plane().refresh().await?;
         let standby = catalog.recovery.standby.as_ref().ok_or_else(standby::none)?;
         let archive = self.archive(&standby.options.url)?;
+        // In this order: a takeover is complete only when the heir has its bases.
+        let heir = find_heir(&archive, standby).await;
         *backups = archive.backups(std::mem::take(backups)).await?;
-        let bases = choose(backups, Choice { cluster: Some(standby.cluster), ..Choice::default() })?;
-        let mut step = Step { node: self, catalog: &catalog, standby, archive, restores, dropped };
-        // One that is stuck does not keep the others back.
-        let mut outcomes = Vec::new();
-        for (manifest, base) in &bases {
-            outcomes.push(step.database(manifest, base).await);
+        last_cuts.retain(|id, _| catalog.database_by_id(*id).is_some());
+        let mut step = Step { node: self, catalog: &catalog, standby, archive, restores, dropped, last_cuts, troubles };
+        match (step.run(backups).await, heir?) {
+            (Ok(false), _) => Ok(false),
+            // The standby has all of the old source, or the store no longer has it.
+            (_, Some(heir)) => {
+                check_heir(&self.catalog(), backups, heir)?;
+                tracing::info!("the standby follows cluster {heir:016x}, which has taken over from its source");
+                self.record(ArchivalChange::FollowHeir(heir).into()).await.map(|_| false)
+            }
+            (outcome, None) => outcome.and_then(|_| check_no_successor(&self.catalog(), backups)).map(|()| true),
         }
-        step.drop_missing(&bases).await?;
-        outcomes.into_iter().try_fold(true, |all, current| Ok(current? && all))
+    }
+
+    async fn report_troubles(self: &Arc<Self>, troubles: Vec<String>) {
+        let trouble = (!troubles.is_empty()).then(|| troubles.join("; "));
+        if self.catalog().recovery.standby.as_ref().is_some_and(|own| own.trouble != trouble) {
+            // If this fails it is said after the next step.
+            let _ = self.record(RecoveryChange::Trouble(trouble)).await;
+        }
     }
 }
 
@@ -76,9 +123,68 @@ struct Step<'a> {
     archive: Archive,
     restores: &'a mut BTreeMap<String, (u64, Instant)>,
     dropped: &'a mut BTreeSet<u64>,
+    last_cuts: &'a mut BTreeMap<DatabaseId, LastCut>,
+    /// Why databases are stuck or behind. Only failures keep the standby from being promoted.
+    troubles: &'a mut Vec<String>,
 }
 
 impl Step<'_> {
+    /// Returns whether every database has all that the source has stored. One that is stuck does not keep the others back.
+    async fn run(&mut self, backups: &[Found]) -> Result<bool> {
+        let standby = self.standby;
+        let bases = choose(backups, Choice { cluster: Some(standby.cluster), ..Choice::default() })?;
+        let mut outcomes = Vec::new();
+        for (manifest, base) in &bases {
+            outcomes.push((base.name(), self.database(manifest, base).await));
+        }
+        self.drop_missing(&bases).await?;
+        for (name, followed) in &standby.databases {
+            if bases.iter().all(|(_, base)| base.name() != name) {
+                outcomes.push((name, self.advance_without_base(name, followed).await));
+            }
+        }
+        let failed = outcomes.iter().filter_map(|(name, outcome)| Some((name, outcome.as_ref().err()?)));
+        self.troubles.extend(failed.map(|(name, error)| format!("database \"{name}\": {error}")));
+        self.note_lags();
+        outcomes.into_iter().try_fold(true, |all, (_, current)| Ok(current? && all))
+    }
+
+    /// Notes the databases whose archive has ended, and those that lag by much more than their interval.
+    fn note_lags(&mut self) {
+        let (catalog, now_ms) = (self.node.catalog(), self.node.time_ms());
+        for (name, followed) in catalog.recovery.standby.iter().flat_map(|standby| &standby.databases) {
+            let Some(own) = catalog.database(name).filter(|_| followed.link.is_some()) else { continue };
+            let (last, until) = (self.last_cuts.get(&own.id), time(followed.until_ms));
+            let interval_ms = i64::from(last.map_or(INTERVAL_S, |last| last.interval_s)) * 1_000;
+            if last.is_some_and(|last| last.ended) {
+                self.troubles.push(format!("the source ended the archive of database \"{name}\" at {until}"));
+            } else if followed.lag_ms(now_ms) > interval_ms + LATE_MS {
+                self.troubles
+                    .push(format!("database \"{name}\" has received nothing newer than {until} from the source"));
+            }
+        }
+    }
+
+    /// Brings on a database whose bases are gone from the store: its cuts may still arrive.
+    async fn advance_without_base(&mut self, name: &str, followed: &Followed) -> Result<bool> {
+        let catalog = self.node.catalog();
+        let Some((own, link)) = catalog.database(name).zip(followed.link) else { return Ok(true) };
+        let current = self.advance(own, followed, link).await?;
+        current.ok_or_else(|| error!(UndefinedObject, "a vgroup was split, and the store has no base to restore from"))
+    }
+
+    /// Takes up the time until which the source has had nothing to add to the last cut.
+    async fn take_idle_time(&mut self, database: DatabaseId, followed: &Followed, link: Link) -> Result<()> {
+        if self.last_cuts.get(&database).is_none_or(|last| last.number != link.cut) {
+            self.last_cuts.insert(database, LastCut::from(&self.archive.cut(link.timeline, link.cut).await?));
+        }
+        let idle_ms = self.archive.idle_until(link.timeline, link.cut).await?;
+        if let Some(until_ms) = idle_ms.filter(|idle_ms| *idle_ms > followed.until_ms) {
+            self.node.record(RecoveryChange::Followed { database, cut: link.cut, until_ms, dropped: false }).await?;
+        }
+        Ok(())
+    }
+
     /// Brings on the database whose newest base this is. Whether it has all.
     async fn database(&mut self, manifest: &Manifest, base: &Saved) -> Result<bool> {
         let name = base.name();
@@ -108,10 +214,12 @@ impl Step<'_> {
     }
 
     /// Takes some cuts. Whether these were all; None if a vgroup was split in them.
-    async fn advance(&self, own: &Database, followed: &Followed, link: Link) -> Result<Option<bool>> {
+    async fn advance(&mut self, own: &Database, followed: &Followed, link: Link) -> Result<Option<bool>> {
         let behind = self.archive.behind(link).await?;
         let cuts: Vec<Cut> = self.archive.cuts(link.timeline, behind.clone()).take(CUTS_MAX).try_collect().await?;
-        let Some(last) = cuts.last() else { return Ok(Some(true)) };
+        let Some(last) = cuts.last() else {
+            return self.take_idle_time(own.id, followed, link).await.map(|()| Some(true));
+        };
         let (node, database) = (self.node, own.id);
         if !last.dropped {
             let mut tasks = Vec::new();
@@ -134,6 +242,7 @@ impl Step<'_> {
         self.take_users(last.users.as_ref(), &last.presets, last.moment.ended_ms).await?;
         let (cut, until_ms, dropped) = (last.number, last.moment.began_ms, last.dropped);
         node.record(RecoveryChange::Followed { database, cut, until_ms, dropped }).await?;
+        self.last_cuts.insert(database, last.into());
         Ok(Some(cut == *behind.end()))
     }
 
@@ -158,7 +267,10 @@ impl Step<'_> {
         let changed: BTreeMap<_, _> =
             changed.map(|name| (name.clone(), presets.users.get(name).cloned().unwrap_or_default())).collect();
         let differ = |users: &&Vec<User>| {
-            !changed.is_empty() || users.iter().filter(other).ne(self.catalog.users.values().filter(other))
+            // The first time is recorded in any case: from then on the users cannot be changed here.
+            self.standby.users_ms == 0
+                || !changed.is_empty()
+                || users.iter().filter(other).ne(self.catalog.users.values().filter(other))
         };
         let newest_ms = self.standby.databases.values().map(|of| of.until_ms).fold(self.standby.users_ms + 1, i64::max);
         if let Some(users) = users.filter(differ).filter(|_| time_ms >= newest_ms) {

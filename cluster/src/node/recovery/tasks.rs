@@ -70,6 +70,7 @@ impl Node {
                 Task::Taken(vgroup, hashes) => self.taken(vgroup, hashes).await.map(Report::Taken),
                 Task::Store(database) => self.await_round(database).await.map(done),
                 Task::Refresh => self.plane().refresh().await.map(|_| Report::Done),
+                Task::RefreshLeader(vgroup) => self.refresh_as_leader(vgroup).await.map(done),
             }
         })
     }

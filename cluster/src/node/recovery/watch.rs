@@ -4,12 +4,13 @@ use model::Catalog;
 use model::recovery::{Archiving, Health};
 
 use super::archiver::BASE_MS;
+use crate::catalog::recovery::archival::unarchived;
 use crate::catalog::recovery::is_untouched;
 use crate::node::Node;
 use crate::node::alerts::Wrong;
 
 /// How long a cut may take beyond its interval.
-const LATE_MS: i64 = 60_000;
+pub(super) const LATE_MS: i64 = 60_000;
 
 fn archived(catalog: &Catalog) -> impl Iterator<Item = (&String, &Archiving)> {
     catalog.databases.iter().filter_map(|(name, database)| Some((name, catalog.recovery.archives.get(&database.id)?)))
@@ -48,6 +49,36 @@ impl Node {
         archived(&catalog).map(|(name, own)| (name.clone(), lag_ms(name, own))).collect()
     }
 
+    /// Returns for each archived database whether its archive has an alert.
+    pub(in crate::node) fn failing_archives(&self) -> Vec<(String, bool)> {
+        archived(&self.catalog()).map(|(name, own)| (name.clone(), self.archive_trouble(own).is_some())).collect()
+    }
+
+    /// Returns the milliseconds that each database of a standby is behind its source.
+    pub(in crate::node) fn standby_lags(&self) -> Vec<(String, i64)> {
+        let (catalog, now_ms) = (self.catalog(), self.time_ms());
+        let followed = catalog.recovery.standby.iter().flat_map(|standby| &standby.databases);
+        followed.map(|(name, own)| (name.clone(), own.lag_ms(now_ms))).collect()
+    }
+
+    /// Returns why this cluster, if it is a standby, is stuck or behind.
+    pub(in crate::node) fn standby_trouble(&self) -> Option<String> {
+        let known = self.catalog().recovery.standby.as_ref()?.trouble.clone();
+        self.leaderless().map(|why| why.to_string()).or(known)
+    }
+
+    /// Returns the databases without an archive, in a cluster that archives others.
+    pub(in crate::node) fn unarchived_databases(&self) -> Vec<String> {
+        let catalog = self.catalog();
+        let archives = catalog.archival.cluster.is_some() || !catalog.recovery.archives.is_empty();
+        unarchived(&catalog).filter(|_| archives).map(|database| database.name.clone()).collect()
+    }
+
+    /// Without a leader of the metadata no cut is made, and the catalog cannot say so.
+    fn archive_trouble(&self, own: &Archiving) -> Option<String> {
+        self.leaderless().map(|why| format!("fails: {why}")).or_else(|| trouble(own, self.time_ms()))
+    }
+
     pub(in crate::node) fn unprotected(&self, catalog: &Catalog) -> Vec<Wrong> {
         let most = self.settings.backup_age_max_s;
         let old = self
@@ -57,16 +88,17 @@ impl Node {
         let old = old.map(|(name, ms)| format!("database \"{name}\" has had no backup for {} s", ms / 1_000));
         let failing = archived(catalog).filter_map(|(name, own)| {
             let what = if is_remote(catalog, name) { "remote log" } else { "archive of the log" };
-            Some(format!("the {what} of \"{name}\" {}", trouble(own, self.time_ms())?))
+            Some(format!("the {what} of \"{name}\" {}", self.archive_trouble(own)?))
         });
-        let stuck = catalog
-            .recovery
-            .standby
-            .iter()
-            .flat_map(|own| &own.trouble)
-            .map(|why| format!("the standby is stuck: {why}"));
-        let all: [(_, Vec<String>); 3] =
-            [("backup", old.collect()), ("archive", failing.collect()), ("standby", stuck.collect())];
+        let stuck = self.standby_trouble().into_iter().map(|why| format!("the standby is stuck: {why}"));
+        let left_out =
+            self.unarchived_databases().into_iter().map(|name| format!("database \"{name}\" is not archived"));
+        let all: [(_, Vec<String>); 4] = [
+            ("backup", old.collect()),
+            ("archive", failing.collect()),
+            ("standby", stuck.collect()),
+            ("unarchived", left_out.collect()),
+        ];
         all.into_iter()
             .filter(|(_, said)| !said.is_empty())
             .map(|(name, said)| (self.dnode(), name, said.join("; ")))

@@ -21,21 +21,29 @@ fn because(error: Error, why: &Error) -> Error {
 }
 
 impl Node {
-    /// Does work in a database, and answers when its remote log, if it has one, has what was done. `waits` is false of work
-    /// that has failed as a whole.
+    /// Does work in a database, and answers when its remote log, if it has one, has what was done. If it is archived, the work
+    /// also waits for a DROP DATABASE under way. `waits` is false of work that has failed as a whole.
     pub(crate) async fn once_stored<T>(
         self: &Arc<Self>,
         database: DatabaseId,
         work: impl Future<Output = Result<T>>,
         waits: impl FnOnce(&T) -> bool,
     ) -> Result<T> {
+        let is_archived = || self.catalog().recovery.archives.contains_key(&database);
+        let was_archived = is_archived();
         // In boxes: all writes come by here, and few wait.
+        if was_archived {
+            Box::pin(self.await_unlocked(database)).await?;
+        }
         if self.is_remote(database) {
             Box::pin(self.refuse_if_failing(database)).await?;
         }
         let done = work.await?;
-        if self.is_remote(database) && waits(&done) {
-            Box::pin(self.stored(database)).await?;
+        if (was_archived || is_archived()) && waits(&done) {
+            match self.is_remote(database) {
+                true => Box::pin(self.stored(database)).await?,
+                false => Box::pin(self.confirm_not_dropped(database)).await?,
+            }
         }
         Ok(done)
     }
@@ -51,7 +59,11 @@ impl Node {
             // Never refused: a user must be locked out whatever a store does.
             Concern::Users if self.recovery.key.is_some() => {
                 let defined = work.await?;
-                try_join_all(self.catalog().remote_logs.keys().map(|database| self.stored(*database))).await?;
+                let stored = |database| async move {
+                    let stored = self.stored(database).await;
+                    if self.check_exists(database).is_ok() { stored } else { Ok(()) }
+                };
+                try_join_all(self.catalog().remote_logs.keys().copied().map(stored)).await?;
                 Ok(defined)
             }
             Concern::Users | Concern::Nobody => work.await,
@@ -80,17 +92,24 @@ impl Node {
     pub(super) async fn stored(self: &Arc<Self>, database: DatabaseId) -> Result<()> {
         let deadline = self.deadline();
         while let Err(why) = self.ask_for_round(database, self.store_patience()).await {
-            if Instant::now() > deadline || matches!(why.state(), SqlState::ObjectInUse | SqlState::AdminShutdown) {
+            let is_final =
+                Instant::now() > deadline || matches!(why.state(), SqlState::ObjectInUse | SqlState::AdminShutdown);
+            if !is_final {
+                tokio::time::sleep(PAUSE).await;
+            }
+            // Ending the remote log does not make up for a round that has failed.
+            if is_final || !self.is_remote(database) {
                 let unknown = "it is not known whether the change lasts: it was made, and the remote log may lack it";
                 return Err(because(Error::new(SqlState::StatementCompletionUnknown, unknown), &why));
             }
-            tokio::time::sleep(PAUSE).await;
         }
         Ok(())
     }
 
     async fn ask_for_round(self: &Arc<Self>, database: DatabaseId, patience: Duration) -> Result<()> {
-        let Some(linger_ms) = self.catalog().remote_logs.get(&database).copied() else { return Ok(()) };
+        let Some(linger_ms) = self.catalog().remote_logs.get(&database).copied() else {
+            return self.check_exists(database);
+        };
         let patience = patience + Duration::from_millis(linger_ms.into());
         let asked = timeout(patience, self.assign_to_leader(VgroupId::MNODE, Task::Store(database))).await;
         asked.map_err(|_| error!(IoError, "the remote log has not got on for {} s", patience.as_secs()))?.map(drop)

@@ -25,6 +25,11 @@ fn deposed(archive: &Archive, heir: Owner) -> Error {
         .with_hint("Connect to that one, and stop this one")
 }
 
+/// 3D000: no round can store anything for a database that is gone.
+fn dropped() -> Error {
+    error!(InvalidCatalogName, "the database was dropped")
+}
+
 impl Node {
     /// The claim by which this cluster owns a store.
     pub(super) async fn ownership(&self, archive: &Archive) -> Result<Owner> {
@@ -37,7 +42,7 @@ impl Node {
     }
 
     /// How long a store may say nothing: a piece has 30 s.
-    fn store_patience(&self) -> Duration {
+    pub(super) fn store_patience(&self) -> Duration {
         Duration::from_millis(self.settings.leader_wait_ms) * 3
     }
 }

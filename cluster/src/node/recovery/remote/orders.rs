@@ -7,8 +7,9 @@ use archive::{Archive, Owner};
 use futures::future::join_all;
 use model::recovery::{Health, RecoveryChange};
 use model::{DatabaseId, Result, error, fail, level};
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, timeout_at};
 
+use crate::catalog::recovery::archival::in_cluster_archive;
 use crate::catalog::recovery::{backups, standby};
 use crate::node::Node;
 use crate::peers::recovery::Task;
@@ -61,7 +62,8 @@ impl Node {
     async fn archive_with_base(self: &Arc<Self>, database: DatabaseId, url: &str) -> Result<()> {
         let (archive, is_owned) = self.probe_remote(url).await?;
         let (catalog, url) = (self.catalog(), archive.url());
-        if let Some(other) = catalog.recovery.archives.get(&database).filter(|own| own.url != url) {
+        let is_own_choice = !in_cluster_archive(&catalog).contains(&database);
+        if let Some(other) = catalog.recovery.archives.get(&database).filter(|own| own.url != url && is_own_choice) {
             let option = if self.is_remote(database) { "WAL_REMOTE" } else { "WAL_ARCHIVE" };
             return Err(error!(ObjectNotInPrerequisiteState, "the log of the database goes to {} already", other.url)
                 .with_hint(format!("It has one store: name that, or end it first by {option} ''")));
@@ -70,8 +72,9 @@ impl Node {
             archive.claim(Owner { number: 0, cluster: catalog.cluster_id, source: catalog.cluster_id }).await?;
         }
         let timeline = self.world.randomness.id();
-        self.record(RecoveryChange::Archive { database, url: Some(url.to_owned()), interval_s: None, timeline })
-            .await?;
+        let change = RecoveryChange::Archive { database, url: Some(url.to_owned()), interval_s: None, timeline };
+        // A store that fails is reported below, or by the first round.
+        self.change_archives(&[database], Some(url), change).await?;
         let mut deadline = Instant::now() + self.store_patience();
         while !self.await_base(database).await {
             let catalog = self.plane().refresh().await?;
@@ -101,13 +104,18 @@ impl Node {
         join_all(catalog.dnodes.keys().copied().map(tell)).await.into_iter().flatten().collect()
     }
 
-    /// Whatever the store does: this is the way out when it is gone.
+    /// Ends a remote log whatever the store does: this is the way out when it is gone. The cluster's archive takes its place.
     async fn end_remote(self: &Arc<Self>, database: DatabaseId) -> Result<Vec<String>> {
         self.record(RecoveryChange::Remote { database, linger_ms: None }).await?;
-        let told = matches!(timeout(self.store_patience(), self.ask_for_cut(database)).await, Ok(Ok(())));
-        self.record(RecoveryChange::Archive { database, url: Some(String::new()), interval_s: None, timeline: 0 })
-            .await?;
-        let untold = "the store has not heard of the end: --recover-from would bring the database as of its last cut";
-        Ok((!told).then(|| untold.to_owned()).into_iter().collect())
+        let (url, interval_s) = self.catalog().archival.cluster.clone().map(|of| (of.url, of.interval_s)).unzip();
+        let (url, timeline) = (url.unwrap_or_default(), self.world.randomness.id());
+        let change = RecoveryChange::Archive { database, url: Some(url.clone()), interval_s, timeline };
+        let mut notes = self.change_archives(&[database], Some(&url), change).await?;
+        if !notes.is_empty() {
+            let untold =
+                "the store may not have heard of the end: --recover-from would bring the database as of its last cut";
+            notes.push(untold.to_owned());
+        }
+        Ok(notes)
     }
 }

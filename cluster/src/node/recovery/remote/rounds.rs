@@ -11,7 +11,7 @@ use model::{DatabaseId, Error, Result, SqlState, error};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
-use super::PAUSE;
+use super::{PAUSE, dropped};
 use crate::node::Node;
 use crate::node::recovery::archiver::When;
 use crate::node::recovery::log::LOST;
@@ -40,19 +40,24 @@ impl Node {
         rounds.wanted.notify_one();
         loop {
             if let Ok(Ok(last)) = timeout(PAUSE, ended.wait_for(|(number, _)| *number >= next)).await {
-                return last.1.clone();
+                return last.1.clone().and_then(|()| self.check_exists(database));
             }
             if !self.mnode.is_leader() {
                 return Err(not_leading(()));
             }
             if !self.is_remote(database) && !self.plane().refresh().await?.remote_logs.contains_key(&database) {
-                return Ok(());
+                return self.check_exists(database);
             }
             // Whoever has asked is gone by now.
             if asked.elapsed() > self.store_patience() + Duration::from_millis(LINGER_MS_MAX.into()) {
                 return Err(error!(IoError, "the store does not answer"));
             }
         }
+    }
+
+    /// Fails if a database is gone. A round finds nothing to do then, which does not mean that the store has everything.
+    pub(super) fn check_exists(&self, database: DatabaseId) -> Result<()> {
+        self.catalog().database_by_id(database).map(drop).ok_or_else(dropped)
     }
 
     /// Makes rounds for as long as the log of a database is remote.
@@ -130,7 +135,11 @@ impl Node {
     }
 
     /// Tells the catalog if a round fails or hangs. One that is slow is not ended: the next would have more to do.
-    async fn watched(self: &Arc<Self>, own: &Archiving, round: impl Future<Output = Result<()>>) -> Result<()> {
+    pub(in crate::node::recovery) async fn watched(
+        self: &Arc<Self>,
+        own: &Archiving,
+        round: impl Future<Output = Result<()>>,
+    ) -> Result<()> {
         let (mut round, patience) = (pin!(round), self.store_patience());
         let made = match timeout(patience, &mut round).await {
             Ok(made) => made,
@@ -146,7 +155,7 @@ impl Node {
     }
 
     /// Of the failures of a store the first is kept; that another cluster has it comes before all.
-    async fn say_failing(self: &Arc<Self>, own: &Archiving, error: &Error) {
+    pub(in crate::node::recovery) async fn say_failing(self: &Arc<Self>, own: &Archiving, error: &Error) {
         let health = Health::Failing(error.to_string());
         let replaces = error.state() == SqlState::ObjectInUse && own.health != health;
         if replaces || !matches!(own.health, Health::Failing(_)) {

@@ -15,6 +15,9 @@ pub(super) fn alter(cursor: &mut Cursor<'_>) -> Result<Statement> {
         Some("STABLE" | "TABLE") => table(cursor),
         Some("USER" | "ROLE") => user::alter(cursor),
         Some("REPLICA") => replica::alter(cursor),
+        Some("CLUSTER") if cursor.is(1, "WAL_ARCHIVE") || cursor.is(1, "ARCHIVE_INTERVAL") => {
+            super::backup::archive_cluster(cursor)
+        }
         Some("DNODE" | "ALL" | "LOCAL" | "CLUSTER") => cluster(cursor, "ALTER"),
         Some(what) => refuse_object(cursor, "ALTER", what),
         None => Err(cursor.unexpected()),

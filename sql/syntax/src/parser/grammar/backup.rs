@@ -90,6 +90,16 @@ pub(super) fn either(cursor: &mut Cursor<'_>, name: &str, [first, second]: [&str
     Ok(value == first)
 }
 
+/// `CLUSTER [WAL_ARCHIVE 'url'] [ARCHIVE_INTERVAL n]`, behind ALTER.
+pub(super) fn archive_cluster(cursor: &mut Cursor<'_>) -> Result<Statement> {
+    cursor.expect("CLUSTER")?;
+    let mut options = Vec::new();
+    while cursor.is_any(&["WAL_ARCHIVE", "ARCHIVE_INTERVAL"]) {
+        options.push(database::option(cursor, true)?);
+    }
+    Ok(Statement::ArchiveCluster(options))
+}
+
 /// `PROMOTE STANDBY [FORCE]`.
 pub(super) fn promote(cursor: &mut Cursor<'_>) -> Result<Statement> {
     cursor.expect("PROMOTE")?;

@@ -1,0 +1,119 @@
+//! Applies [`ArchivalChange`]s, and gives the cluster's archive to databases as they appear.
+
+use model::archival::{ArchivalChange, ClusterArchive};
+use model::catalog::{CatalogChange, Database};
+use model::{Catalog, DatabaseId, Result, error, fail, level};
+
+use super::archive::{self, INTERVAL_S};
+use super::{is_untouched, standby};
+use crate::catalog::database;
+
+/// Processes of one dnode whose stop cuts are accepted. A cut stays unread for as long as its store is unreachable.
+const STOP_AUTHORS_MAX: usize = 64;
+
+pub(super) fn apply(catalog: &mut Catalog, change: &ArchivalChange, stamp_ms: i64) -> Result<()> {
+    match change {
+        ArchivalChange::SetClusterArchive { url, interval_s, seed } => {
+            set_cluster_archive(catalog, url.as_deref(), *interval_s, *seed, stamp_ms)?;
+        }
+        ArchivalChange::Lock(id, lock) => {
+            let name = database(catalog, *id)?.name.clone();
+            if catalog.archival.drop_locks.entry(*id).or_insert(*lock) != lock {
+                fail!(ObjectInUse, "database \"{name}\" is being dropped by another session");
+            }
+        }
+        ArchivalChange::Unlock(id, lock) => catalog.archival.drop_locks.retain(|of, held| (of, &*held) != (id, lock)),
+        ArchivalChange::RegisterStopAuthor(dnode, author) => {
+            let all = &mut catalog.archival.stop_authors;
+            all.retain(|dnode, _| catalog.dnodes.contains_key(dnode));
+            let authors = all.entry(*dnode).or_default();
+            authors.push(*author);
+            authors.drain(..authors.len().saturating_sub(STOP_AUTHORS_MAX));
+        }
+        ArchivalChange::FollowHeir(cluster) => standby::follow_heir(catalog, *cluster)?,
+    }
+    Ok(())
+}
+
+/// Refuses to drop an archived database whose writers are not locked out: they may have been acknowledged after its last cut.
+pub(in crate::catalog) fn admit(catalog: &Catalog, change: &CatalogChange) -> Result<()> {
+    let CatalogChange::DropDatabase { database: id } = change else { return Ok(()) };
+    let is_locked = catalog.archival.drop_locks.contains_key(id);
+    if catalog.level < level::FINAL_CUTS || is_locked || !catalog.recovery.archives.contains_key(id) {
+        return Ok(());
+    }
+    let name = &database(catalog, *id)?.name;
+    Err(error!(
+        ObjectNotInPrerequisiteState,
+        "database \"{name}\" is not dropped: its archive may lack the last writes"
+    )
+    .with_hint("Run the statement again"))
+}
+
+/// Returns the databases that are archived in the cluster's store, except those with a remote log.
+pub(crate) fn in_cluster_archive(catalog: &Catalog) -> Vec<DatabaseId> {
+    let url = catalog.archival.cluster.as_ref().map(|setting| &setting.url);
+    let archives = catalog.recovery.archives.iter();
+    archives
+        .filter(|(id, own)| Some(&own.url) == url && !catalog.remote_logs.contains_key(id))
+        .map(|(id, _)| *id)
+        .collect()
+}
+
+/// Returns the databases that need an archive and have none.
+pub(crate) fn unarchived(catalog: &Catalog) -> impl Iterator<Item = &Database> {
+    let all = catalog.databases.values().map(|database| &**database);
+    all.filter(|database| needs_archive(catalog, database) && !catalog.recovery.archives.contains_key(&database.id))
+}
+
+/// An empty `postgres` needs none: its base would be the newest backup of a store that a new cluster is about to be restored from.
+fn needs_archive(catalog: &Catalog, database: &Database) -> bool {
+    !catalog.is_standby() && !is_untouched(database)
+}
+
+fn set_cluster_archive(
+    catalog: &mut Catalog,
+    url: Option<&str>,
+    interval_s: Option<u32>,
+    seed: u64,
+    stamp_ms: i64,
+) -> Result<()> {
+    let mut databases = in_cluster_archive(catalog);
+    let old = catalog.archival.cluster.take();
+    let interval_s = interval_s.or(old.as_ref().map(|old| old.interval_s)).unwrap_or(INTERVAL_S);
+    let new_url = match (url, old) {
+        (Some(""), _) => {
+            return databases.iter().try_for_each(|id| archive::set(catalog, *id, (url, None), 0, stamp_ms));
+        }
+        (Some(url), _) => url.to_owned(),
+        (None, Some(old)) => old.url,
+        (None, None) => {
+            return Err(error!(ObjectNotInPrerequisiteState, "the cluster has no archive")
+                .with_hint("Give WAL_ARCHIVE 'url' together with ARCHIVE_INTERVAL"));
+        }
+    };
+    catalog.archival.cluster = Some(ClusterArchive { url: new_url, interval_s, seed });
+    databases.extend(in_cluster_archive(catalog));
+    if url.is_some() {
+        databases.extend(unarchived(catalog).map(|database| database.id));
+    }
+    databases.into_iter().try_for_each(|id| give_cluster_archive(catalog, id, stamp_ms))
+}
+
+fn give_cluster_archive(catalog: &mut Catalog, database: DatabaseId, stamp_ms: i64) -> Result<()> {
+    let Some(ClusterArchive { url, interval_s, seed }) = catalog.archival.cluster.clone() else { return Ok(()) };
+    // The time keeps apart two copies of a cluster, whose seeds and counters are equal.
+    let timeline = seed ^ catalog.recovery.last_archive.rotate_right(20) ^ stamp_ms.cast_unsigned();
+    archive::set(catalog, database, (Some(&url), Some(interval_s)), timeline, stamp_ms)
+}
+
+/// Archives the databases that need an archive in `catalog` and needed none in `old`: new, restored and promoted ones.
+pub(super) fn follow(old: &Catalog, catalog: &mut Catalog, stamp_ms: i64) {
+    if catalog.archival.cluster.is_none() {
+        return;
+    }
+    let is_new = |id: &DatabaseId| old.database_by_id(*id).is_none_or(|before| !needs_archive(old, before));
+    for id in unarchived(catalog).map(|database| database.id).filter(is_new).collect::<Vec<_>>() {
+        give_cluster_archive(catalog, id, stamp_ms).expect("the database exists and the setting has a URL");
+    }
+}

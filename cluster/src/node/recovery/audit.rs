@@ -1,0 +1,95 @@
+//! Checks that the store still has what the catalog says can be restored: an expiry rule or an operator may have removed it.
+//! An archive that has lost its base, or a part of it, gets a gap and with it a new base.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use archive::{Archive, Manifest};
+use model::recovery::{Archived, Archiving, Health, RecoveryChange};
+use model::{DatabaseId, Result, SqlState};
+use tokio::time::Instant;
+
+use crate::node::Node;
+
+/// Seconds between two checks that the base is listed: the interval of the archive, within these bounds.
+const LISTED_CHECK_S: (u32, u32) = (5, 60);
+
+/// The time between two checks of every piece and cut.
+const THOROUGH_CHECK: Duration = Duration::from_secs(3_600);
+
+/// The audit of one database's archive.
+pub(super) struct BaseAudit<'a> {
+    node: &'a Arc<Node>,
+    database: DatabaseId,
+    /// The timeline of the last check, and the id of the base that it found.
+    found: Option<(u64, String)>,
+}
+
+impl<'a> BaseAudit<'a> {
+    pub(super) const fn new(node: &'a Arc<Node>, database: DatabaseId) -> Self {
+        Self { node, database, found: None }
+    }
+
+    /// Checks periodically, for as long as the database is archived.
+    pub(super) async fn run(mut self) {
+        let (node, database, mut checked) = (self.node, self.database, Instant::now());
+        let archive = || node.catalog().recovery.archives.get(&database).cloned();
+        while let Some(interval_s) = archive().map(|own| own.interval_s) {
+            tokio::time::sleep(Duration::from_secs(interval_s.clamp(LISTED_CHECK_S.0, LISTED_CHECK_S.1).into())).await;
+            let working = archive().filter(|own| own.bases_ms.is_some() && !matches!(own.health, Health::Failing(_)));
+            let Some(own) = working else { continue };
+            let thorough = checked.elapsed() >= THOROUGH_CHECK;
+            // A store that fails is reported by the archiver.
+            if self.check(&own, thorough).await.is_ok() && thorough {
+                checked = Instant::now();
+            }
+        }
+    }
+
+    /// Returns why the end of the archive cannot be restored, if it cannot, and then begins a new timeline.
+    /// Unless the check is `thorough` it looks only for the manifest of a base.
+    pub(super) async fn check(&mut self, own: &Archiving, thorough: bool) -> Result<Option<String>> {
+        let archive = self.node.archive(&own.url)?;
+        if let Some((_, id)) = self.found.as_ref().filter(|(timeline, _)| *timeline == own.timeline && !thorough)
+            && archive.has_manifest(id).await?
+        {
+            return Ok(None);
+        }
+        // A store that is unmounted looks empty. That is a failure, and no reason for a new base.
+        let last_cut = own.cuts.saturating_sub(1);
+        archive.join_timeline(own.timeline, last_cut).await?;
+        let base = newest_base(&archive, own.timeline).await?;
+        self.found = base.as_ref().map(|base| (own.timeline, base.id.clone()));
+        let damage = match &base {
+            None => Some(format!("{} has no base of this archive any more", own.url)),
+            Some(base) if thorough => archive.verify(&[base], false, |_, _| ()).await?.into_iter().next(),
+            Some(_) => None,
+        };
+        let Some(reason) = damage else { return Ok(None) };
+        archive.join_timeline(own.timeline, last_cut).await?;
+        tracing::error!(database = %self.database, reason, "the archive cannot be restored, and gets a new base");
+        let gap = Archived::Gap { reason: reason.clone(), timeline: self.node.world.randomness.id() };
+        self.node.record(RecoveryChange::Archived(own.timeline, gap)).await?;
+        Ok(Some(reason))
+    }
+}
+
+/// Returns the manifest of the newest base of a timeline, without the other databases in it.
+async fn newest_base(archive: &Archive, timeline: u64) -> Result<Option<Manifest>> {
+    let (mut bases, mut unreadable) = (Vec::new(), None);
+    for manifest in archive.backups(Vec::new()).await?.into_iter().filter_map(|found| found.manifest) {
+        match manifest {
+            Ok(mut manifest) => {
+                manifest.databases.retain(|saved| saved.link.is_some_and(|link| link.timeline == timeline));
+                bases.extend(Some(manifest).filter(|manifest| !manifest.databases.is_empty()));
+            }
+            Err(error) if error.state() == SqlState::InsufficientPrivilege => unreadable = Some(error),
+            Err(_) => {}
+        }
+    }
+    let newest = bases.into_iter().max_by_key(|base| (base.databases[0].link.map(|link| link.cut), base.index));
+    match unreadable {
+        Some(error) if newest.is_none() => Err(error),
+        _ => Ok(newest),
+    }
+}

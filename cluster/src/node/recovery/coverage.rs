@@ -1,0 +1,141 @@
+//! Statements that change which databases are archived, and where: WAL_ARCHIVE of a database and of the cluster.
+//! An archive that ends gets a last cut first, and then a mark that tells standbys of its end.
+
+use std::sync::Arc;
+
+use archive::Cut;
+use futures::future::join_all;
+use model::archival::ArchivalChange;
+use model::recovery::{Archiving, RecoveryChange};
+use model::{Catalog, DatabaseId, Result, error, level};
+use tokio::time::timeout;
+
+use crate::catalog::recovery::archival::{in_cluster_archive, unarchived};
+use crate::node::Node;
+
+impl Node {
+    /// ALTER DATABASE … WAL_ARCHIVE. Returns the notices for the client.
+    pub(super) async fn order_archive(
+        self: &Arc<Self>,
+        database: DatabaseId,
+        url: Option<String>,
+        interval_s: Option<u32>,
+    ) -> Result<Vec<String>> {
+        let (url, timeline) = (self.canonical_url(url)?, self.world.randomness.id());
+        let change = RecoveryChange::Archive { database, url: url.clone(), interval_s, timeline };
+        let mut notes = self.change_archives(&[database], url.as_deref(), change).await?;
+        notes.extend(self.await_bases(&[database]).await);
+        Ok(notes)
+    }
+
+    /// ALTER CLUSTER WAL_ARCHIVE. Returns the notices for the client.
+    pub(super) async fn order_cluster_archive(
+        self: &Arc<Self>,
+        url: Option<String>,
+        interval_s: Option<u32>,
+    ) -> Result<Vec<String>> {
+        let before = self.plane().refresh().await?;
+        if before.level < level::FINAL_CUTS {
+            return Err(level::too_low("has no archive for the whole cluster"));
+        }
+        let (url, seed) = (self.canonical_url(url)?, self.world.randomness.id());
+        let change = ArchivalChange::SetClusterArchive { url: url.clone(), interval_s, seed };
+        let mut notes = self.change_archives(&in_cluster_archive(&before), url.as_deref(), change.into()).await?;
+        let catalog = self.catalog();
+        notes.extend(self.await_bases(&in_cluster_archive(&catalog)).await);
+        let cluster_url = catalog.archival.cluster.as_ref().map(|setting| &setting.url);
+        for (name, database) in &catalog.databases {
+            let other = catalog.recovery.archives.get(&database.id).filter(|own| Some(&own.url) != cluster_url);
+            notes.extend(other.map(|own| format!("database \"{name}\" keeps its own archive in {}", own.url)));
+        }
+        if catalog.is_standby() && cluster_url.is_some() {
+            notes.push("this cluster is a standby: its databases are archived once it is promoted".to_owned());
+        }
+        Ok(notes)
+    }
+
+    fn canonical_url(&self, url: Option<String>) -> Result<Option<String>> {
+        match url {
+            Some(url) if !url.is_empty() => Ok(Some(self.archive(&url)?.url().to_owned())),
+            other => Ok(other),
+        }
+    }
+
+    /// Makes a cut of each database, and then applies a change that gives them the store `url`, or leaves it if that is `None`.
+    /// Returns a notice for each archive that lacks writes: a failing store must not keep anybody from leaving it.
+    pub(super) async fn change_archives(
+        self: &Arc<Self>,
+        databases: &[DatabaseId],
+        url: Option<&str>,
+        change: RecoveryChange,
+    ) -> Result<Vec<String>> {
+        let before = self.plane().refresh().await?;
+        let ends = |own: &Archiving| url.is_some_and(|url| url != own.url);
+        // An archive that ends before its first cut leaves nothing in the store.
+        let wants_cut = |id: &&DatabaseId| before.recovery.archives.get(id).is_some_and(|of| of.cuts > 0 || !ends(of));
+        let databases: Vec<DatabaseId> = databases.iter().filter(wants_cut).copied().collect();
+        let cuts = join_all(databases.iter().map(|database| self.await_cut(*database))).await;
+        let catalog = self.plane().refresh().await?;
+        self.record(change).await?;
+        let mut notes = Vec::new();
+        for (database, cut) in databases.into_iter().zip(cuts) {
+            let Some(own) = catalog.recovery.archives.get(&database) else { continue };
+            let name = name_of(&catalog, database);
+            if let Err(error) = cut {
+                notes.push(format!("the archive of database \"{name}\" in {} lacks the last writes: {error}", own.url));
+            } else if ends(own)
+                && let Err(error) = self.close_timeline(own, false).await
+            {
+                notes.push(format!("standbys are not told that the archive of database \"{name}\" has ended: {error}"));
+            }
+        }
+        Ok(notes)
+    }
+
+    /// Asks for a cut, and gives up on a store that hangs.
+    pub(super) async fn await_cut(self: &Arc<Self>, database: DatabaseId) -> Result<()> {
+        let limit = self.store_patience();
+        timeout(limit, self.ask_for_cut(database))
+            .await
+            .map_err(|_| error!(IoError, "a cut takes more than {limit:?}"))?
+    }
+
+    /// Appends the cut which says that no other follows, because the database was `dropped` or its archive was ended.
+    pub(super) async fn close_timeline(&self, own: &Archiving, dropped: bool) -> Result<()> {
+        let archive = self.archive(&own.url)?;
+        let mut last = archive.cut(own.timeline, own.cuts.saturating_sub(1)).await?;
+        while !last.dropped && !last.ended {
+            last = archive.offer(own.timeline, Cut { dropped, ended: !dropped, ..last.blank() }).await?;
+        }
+        Ok(())
+    }
+
+    /// Waits briefly for the first base of each archived database. Returns a notice for each that has none by then.
+    async fn await_bases(&self, databases: &[DatabaseId]) -> Vec<String> {
+        let based = join_all(databases.iter().map(|database| self.await_base(*database))).await;
+        let catalog = self.catalog();
+        let waiting = databases.iter().zip(based).filter(|(_, based)| !based).map(|(id, _)| name_of(&catalog, *id));
+        waiting
+            .map(|name| {
+                format!("database \"{name}\" cannot be restored until its first base is made: see SHOW WAL ARCHIVE")
+            })
+            .collect()
+    }
+
+    /// Returns a notice for each of these restored or promoted databases that no archive protects yet.
+    pub(super) async fn protection_notes(&self, databases: &[DatabaseId]) -> Vec<String> {
+        let mut notes = self.await_bases(databases).await;
+        let catalog = self.catalog();
+        notes.extend(unarchived(&catalog).filter(|database| databases.contains(&database.id)).map(|database| {
+            let name = &database.name;
+            format!(
+                "database \"{name}\" is unprotected: it is not archived until WAL_ARCHIVE is set for it or the cluster"
+            )
+        }));
+        notes
+    }
+}
+
+fn name_of(catalog: &Catalog, database: DatabaseId) -> &str {
+    catalog.database_by_id(database).map_or("", |database| &database.name)
+}

@@ -1,0 +1,200 @@
+//! DROP DATABASE of an archived database: check that it can be restored, lock its writers out, make a last cut, drop it.
+//!
+//! The lock is in the catalog. A write that finds it waits before it begins. A write that finds it after it was applied is acknowledged
+//! only if the lock is released with the database still there. The dnode that holds a lock releases it when its statement is over, also
+//! after a restart; the leader of the mnode group releases those of dnodes that have fallen silent.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::{join_all, try_join_all};
+use model::archival::{ArchivalChange, DropLock};
+use model::catalog::Defined;
+use model::recovery::Archiving;
+use model::{Catalog, DatabaseId, DnodeId, Error, Result, SqlState, VgroupId, error, fail, level};
+use parking_lot::Mutex;
+use tokio::time::timeout;
+
+use super::audit::BaseAudit;
+use super::tasks::not_leading;
+use crate::node::Node;
+use crate::peers::recovery::Task;
+
+/// How long a follower may take to confirm that it has seen a lock.
+const FOLLOWER_WAIT: Duration = Duration::from_secs(2);
+
+/// The ids of the DROP DATABASE statements that run in this process.
+#[derive(Default)]
+pub(super) struct RunningDrops(Mutex<BTreeSet<u64>>);
+
+/// One DROP DATABASE statement. Its lock counts as abandoned once this is dropped.
+struct DatabaseDrop<'a> {
+    node: &'a Arc<Node>,
+    database: DatabaseId,
+    name: &'a str,
+    lock: DropLock,
+}
+
+impl Drop for DatabaseDrop<'_> {
+    fn drop(&mut self) {
+        self.node.recovery.drops.0.lock().remove(&self.lock.statement);
+    }
+}
+
+impl<'a> DatabaseDrop<'a> {
+    fn begin(node: &'a Arc<Node>, database: DatabaseId, name: &'a str) -> Self {
+        let lock = DropLock { dnode: node.dnode(), statement: node.world.randomness.id() };
+        node.recovery.drops.0.lock().insert(lock.statement);
+        Self { node, database, name, lock }
+    }
+
+    fn refusal(&self, why: &Error) -> Error {
+        error!(
+            ObjectNotInPrerequisiteState,
+            "database \"{}\" is not dropped, since it could not be restored", self.name
+        )
+        .with_detail(why.to_string())
+        .with_hint("See SHOW WAL ARCHIVE and try again, or do without: ALTER DATABASE … WAL_ARCHIVE ''")
+    }
+
+    /// Checks the archive while writers go on, so that a failing store costs them nothing and the last cut is small.
+    async fn check_archive(&self) -> Result<u64> {
+        self.node.await_cut(self.database).await?;
+        self.node.await_base(self.database).await;
+        let own = self.archive().await?;
+        if let Some(damage) = BaseAudit::new(self.node, self.database).check(&own, true).await? {
+            fail!(DataCorrupted, "{damage}. A new base is being made.");
+        }
+        Ok(own.timeline)
+    }
+
+    async fn archive(&self) -> Result<Archiving> {
+        let catalog = self.node.plane().refresh().await?;
+        let own = catalog.recovery.archives.get(&self.database).filter(|own| own.bases_ms.is_some());
+        own.cloned().ok_or_else(|| error!(ObjectNotInPrerequisiteState, "The archive of its log has no base yet."))
+    }
+
+    /// Returns the archive once it has every acknowledged write.
+    async fn make_last_cut(&self, timeline: u64) -> Result<Archiving> {
+        let cut = async {
+            self.announce_lock().await?;
+            self.node.ask_for_cut(self.database).await
+        };
+        let limit = Duration::from_millis(self.node.settings.leader_wait_ms);
+        timeout(limit, cut).await.map_err(|_| error!(IoError, "The last cut took more than {limit:?}."))??;
+        let own = self.archive().await?;
+        if own.timeline != timeline {
+            fail!(ObjectNotInPrerequisiteState, "The archive of its log has changed meanwhile.");
+        }
+        Ok(own)
+    }
+
+    /// Makes sure that the leader of every vgroup has seen the lock. Followers are told too, since they may be elected.
+    async fn announce_lock(&self) -> Result<()> {
+        let (node, catalog) = (self.node, self.node.catalog());
+        if !catalog.archival.drop_locks.contains_key(&self.database) {
+            return Ok(());
+        }
+        let vgroups = catalog.database_by_id(self.database).map(|own| own.vgroups.clone()).unwrap_or_default();
+        let mut dnodes: BTreeSet<DnodeId> = vgroups.iter().flat_map(|vgroup| node.holders(*vgroup)).collect();
+        dnodes.retain(|dnode| !catalog.work.silent.contains_key(dnode));
+        join_all(dnodes.into_iter().map(|dnode| timeout(FOLLOWER_WAIT, node.assign(dnode, Task::Refresh)))).await;
+        let leaders = vgroups.into_iter().map(|vgroup| node.assign_to_leader(vgroup, Task::RefreshLeader(vgroup)));
+        try_join_all(leaders).await.map(drop)
+    }
+
+    async fn run(&self, dropping: impl Future<Output = Result<Defined>>) -> Result<(Archiving, Defined)> {
+        let timeline = self.check_archive().await.map_err(|why| self.refusal(&why))?;
+        let can_lock = self.node.catalog().level >= level::FINAL_CUTS;
+        if can_lock {
+            self.node.record(ArchivalChange::Lock(self.database, self.lock).into()).await?;
+        }
+        let dropped = match self.make_last_cut(timeline).await {
+            Ok(own) => dropping.await.map(|dropped| (own, dropped)),
+            Err(why) => Err(self.refusal(&why)),
+        };
+        if can_lock && dropped.is_err() {
+            self.node.unlock(self.database, self.lock).await;
+        }
+        dropped
+    }
+}
+
+impl Node {
+    /// Runs `dropping` once the archive of the database, if it has one, holds every acknowledged write. Then records the drop there.
+    pub(crate) async fn archive_to_end(
+        self: &Arc<Self>,
+        database: DatabaseId,
+        dropping: impl Future<Output = Result<Defined>>,
+    ) -> Result<Defined> {
+        self.await_unlocked(database).await?;
+        let catalog = self.plane().refresh().await?;
+        let archived = catalog.database_by_id(database).filter(|_| catalog.recovery.archives.contains_key(&database));
+        let Some(name) = archived.map(|own| own.name.as_str()) else { return dropping.await };
+        let (own, dropped) = DatabaseDrop::begin(self, database, name).run(dropping).await?;
+        let remote = catalog.remote_logs.contains_key(&database);
+        let recorded = async {
+            self.close_timeline(&own, true).await?;
+            if remote { self.ownership(&self.archive(&own.url)?).await.map(drop) } else { Ok(()) }
+        };
+        if let Err(error) = recorded.await {
+            tracing::warn!(%database, %error, "the archive does not say that its database was dropped");
+            if remote {
+                let unknown = "the database is dropped, and may come back from its remote log";
+                return Err(Error::new(SqlState::StatementCompletionUnknown, unknown).with_detail(error.to_string()));
+            }
+        }
+        Ok(dropped)
+    }
+
+    /// Waits until no DROP DATABASE holds a lock on the database.
+    pub(super) async fn await_unlocked(&self, database: DatabaseId) -> Result<()> {
+        let is_unlocked = |catalog: &Catalog| !catalog.archival.drop_locks.contains_key(&database);
+        if is_unlocked(&self.catalog()) || timeout(self.store_patience(), self.catalog_when(is_unlocked)).await.is_ok()
+        {
+            return Ok(());
+        }
+        Err(error!(CannotConnectNow, "the database is being dropped")
+            .with_hint("Try again when DROP DATABASE has ended"))
+    }
+
+    /// Decides whether a write that was applied may be acknowledged. 40003 if the last cut before a drop may lack it.
+    pub(in crate::node) async fn confirm_not_dropped(&self, database: DatabaseId) -> Result<()> {
+        if self.await_unlocked(database).await.is_ok() && self.catalog().database_by_id(database).is_some() {
+            return Ok(());
+        }
+        Err(error!(StatementCompletionUnknown, "it is not known whether the archive has the change")
+            .with_detail("DROP DATABASE ran while the change was made."))
+    }
+
+    /// Brings the catalog up to date, and fails unless this dnode leads the vgroup.
+    pub(super) async fn refresh_as_leader(self: &Arc<Self>, vgroup: VgroupId) -> Result<()> {
+        self.plane().refresh().await?;
+        self.own(vgroup)?.group.barrier().await.map(drop).map_err(not_leading)
+    }
+
+    /// Returns the lock on a database if this dnode has to release it, because its statement will not.
+    pub(super) fn abandoned_lock(&self, catalog: &Catalog, database: DatabaseId) -> Option<DropLock> {
+        let lock = *catalog.archival.drop_locks.get(&database)?;
+        let is_abandoned = if lock.dnode == self.dnode() {
+            !self.recovery.drops.0.lock().contains(&lock.statement)
+        } else {
+            let is_away = catalog.work.silent.contains_key(&lock.dnode) || !catalog.dnodes.contains_key(&lock.dnode);
+            is_away && self.mnode.is_leader()
+        };
+        is_abandoned.then_some(lock)
+    }
+
+    pub(super) async fn release_abandoned_lock(self: &Arc<Self>, database: DatabaseId) {
+        if let Some(lock) = self.abandoned_lock(&self.catalog(), database) {
+            self.unlock(database, lock).await;
+        }
+    }
+
+    async fn unlock(self: &Arc<Self>, database: DatabaseId, lock: DropLock) {
+        if let Err(error) = self.record(ArchivalChange::Unlock(database, lock).into()).await {
+            tracing::warn!(%database, %error, "the lock of DROP DATABASE could not be released; this is retried");
+        }
+    }
+}

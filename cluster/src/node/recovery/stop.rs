@@ -1,0 +1,206 @@
+//! Archives all acknowledged writes when a dnode stops in order.
+//!
+//! An ordinary cut needs leaders for the metadata and for every vgroup, which a cluster that is shutting down soon lacks. So each dnode
+//! ends with a *stop cut*, which needs only the store: it adds what the dnode's own replicas have applied, and leaves the other vgroups
+//! as they were. A write is applied on some dnode before it is acknowledged, so the store has it once that dnode has stopped.
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use archive::{Archive, Cut, Moment, Stretch};
+use futures::future::join_all;
+use model::archival::ArchivalChange;
+use model::catalog::Vgroup;
+use model::recovery::{Archiving, Health, Link};
+use model::{Catalog, DatabaseId, Error, Result, SqlState, fail, level};
+use tokio::time::{Instant, timeout, timeout_at};
+
+use super::archiver::{has_new_metadata, metadata, start};
+use super::log::has_news;
+use crate::node::Node;
+use crate::peers::recovery::Reach;
+use crate::plane::Plane;
+use crate::vgroup::failed;
+
+/// The longest time for the ordinary cuts at the beginning of a stop.
+const ORDINARY_CUTS_MAX: Duration = Duration::from_secs(3);
+
+/// How long a stop waits for an up-to-date catalog.
+const CATALOG_WAIT: Duration = Duration::from_millis(500);
+
+/// How often a failed stop cut is retried, and the pause before each retry.
+const RETRIES: u32 = 3;
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+/// Returns the archives that can lack acknowledged writes. A remote log cannot.
+fn asynchronous(catalog: &Catalog) -> impl Iterator<Item = (DatabaseId, &Archiving)> {
+    let all = catalog.recovery.archives.iter().map(|(id, own)| (*id, own));
+    all.filter(|(id, _)| !catalog.remote_logs.contains_key(id))
+}
+
+impl Node {
+    fn stop_author(&self) -> u64 {
+        *self.recovery.stop_author.get_or_init(|| self.world.randomness.id())
+    }
+
+    /// Returns whether this process may have to write stop cuts, and the catalog does not know its id yet.
+    pub(super) fn must_register(&self, catalog: &Catalog) -> bool {
+        catalog.level >= level::FINAL_CUTS
+            && asynchronous(catalog).next().is_some()
+            && !catalog.archival.is_stop_author(self.stop_author())
+    }
+
+    /// Registers the id of this process, so that its stop cuts are not taken for those of a copy of the cluster.
+    pub(super) async fn register_stop_author(self: &Arc<Self>) {
+        let change = ArchivalChange::RegisterStopAuthor(self.dnode(), self.stop_author());
+        while self.must_register(&self.catalog()) && self.record(change.clone().into()).await.is_err() {
+            tokio::time::sleep(self.tick()).await;
+        }
+    }
+
+    /// Asks for ordinary cuts while this dnode still serves, within a third of the time for the `whole` stop. Unlike stop cuts they
+    /// make every moment up to the stop restorable. [`Self::make_stop_cuts`] covers their failures.
+    pub(in crate::node) async fn cut_before_stop(&self, whole: Duration) {
+        let Some(node) = self.recovery.node.get().and_then(Weak::upgrade) else { return };
+        let catalog = node.catalog();
+        if node.mnode.leader().is_none() || node.dropped().is_some() {
+            return;
+        }
+        let working = asynchronous(&catalog).filter(|(_, own)| !matches!(own.health, Health::Failing(_)));
+        let cuts = working.map(async |(database, _)| {
+            if node.ask_for_cut(database).await.is_ok() {
+                node.await_base(database).await;
+            }
+        });
+        let _ = timeout(ORDINARY_CUTS_MAX.min(whole / 3), join_all(cuts.collect::<Vec<_>>())).await;
+    }
+
+    /// Stops the Raft groups of archived databases and stores what they have applied. Logs each archive that may be incomplete.
+    pub(in crate::node) async fn make_stop_cuts(&self, deadline: Instant) {
+        let Some(node) = self.recovery.node.get().and_then(Weak::upgrade) else { return };
+        let catalog = node.catalog();
+        let has_vnodes = catalog.dnodes.get(&node.dnode()).is_some_and(|own| !own.is_arbitrator());
+        if !has_vnodes || asynchronous(&catalog).next().is_none() {
+            return;
+        }
+        let replicas: Vec<_> = node.replicas.read().values().cloned().collect();
+        join_all(replicas.iter().map(|replica| replica.group.stop())).await;
+        // The entries may name tables that this dnode has not heard of. Without a leader there is nobody to ask.
+        let _ = timeout(CATALOG_WAIT, Plane { node: Arc::clone(&node) }.catch_up()).await;
+        let catalog = node.catalog();
+        let cuts = asynchronous(&catalog).map(|(database, own)| StopCut { node: &node, database }.make(own, deadline));
+        join_all(cuts.collect::<Vec<_>>()).await;
+    }
+}
+
+/// The stop cut of one database.
+struct StopCut<'a> {
+    node: &'a Node,
+    database: DatabaseId,
+}
+
+impl StopCut<'_> {
+    async fn make(self, own: &Archiving, deadline: Instant) {
+        let reason = match timeout_at(deadline, self.retry()).await {
+            Ok(Ok(())) => return,
+            Ok(Err(error)) => error.to_string(),
+            Err(_) => "the store did not answer in time".to_owned(),
+        };
+        let catalog = self.node.catalog();
+        let name = catalog.database_by_id(self.database).map_or("", |database| database.name.as_str());
+        tracing::error!(
+            "the archive of database \"{name}\" in {} may lack acknowledged writes until this dnode is started again: {reason}",
+            own.url
+        );
+    }
+
+    async fn retry(&self) -> Result<()> {
+        let mut failures = 0;
+        loop {
+            match self.attempt().await {
+                Ok(true) => return Ok(()),
+                Ok(false) => {}
+                Err(error) if failures == RETRIES => return Err(error),
+                Err(_) => {
+                    failures += 1;
+                    tokio::time::sleep(RETRY_PAUSE).await;
+                }
+            }
+        }
+    }
+
+    /// Returns whether the store has everything now, or false if another dnode wrote the next cut first.
+    async fn attempt(&self) -> Result<bool> {
+        let (catalog, author) = (self.node.catalog(), self.node.stop_author());
+        let Some(own) = catalog.recovery.archives.get(&self.database) else { return Ok(true) };
+        let archive = self.node.archive(&own.url)?;
+        let last = last_cut(&archive, &catalog, own).await?;
+        if last.dropped || last.ended {
+            return Ok(true);
+        }
+        let is_newer = catalog.index > last.catalog_index && own.edited >= last.edited;
+        let mut next =
+            if is_newer { self.continue_with(&archive, &catalog, own, &last)? } else { last.clone().blank() };
+        // One vgroup that fails must not keep the others out of the store.
+        let shipped = join_all(next.stretches.iter_mut().map(|of| self.ship(&archive, own, last.number + 1, of))).await;
+        let complete = shipped.into_iter().collect::<Result<()>>().map(|()| true);
+        let has_entries = next.stretches.iter().any(|stretch| !stretch.log.is_empty());
+        if !(has_entries || is_newer && has_new_metadata(&archive, &catalog, self.database, &last)) {
+            return complete;
+        }
+        if !catalog.archival.is_stop_author(author) {
+            fail!(ObjectNotInPrerequisiteState, "this dnode has only just started, or others run an older version");
+        }
+        // Other dnodes may have acknowledged more, so the time up to which the archive is complete does not advance.
+        let began_ms = archive.idle_until(own.timeline, last.number).await?.unwrap_or(last.moment.began_ms);
+        let offered = Cut { author, moment: Moment { began_ms, ended_ms: self.node.time_ms() }, ..next };
+        if archive.offer(own.timeline, offered.clone()).await? == offered { complete } else { Ok(false) }
+    }
+
+    /// Returns the cut after `last` with the metadata of `catalog`, and no entries yet.
+    fn continue_with(&self, archive: &Archive, catalog: &Catalog, own: &Archiving, last: &Cut) -> Result<Cut> {
+        let mut next = metadata(archive, catalog, self.database);
+        next.number = last.number + 1;
+        next.edits.retain(|edit| edit.number > last.edited);
+        if last.edited + next.edits.len() as u64 != own.edited {
+            fail!(ObjectNotInPrerequisiteState, "more DDL was done than is kept for a store that cannot be reached");
+        }
+        for id in catalog.database_by_id(self.database).iter().flat_map(|database| &database.vgroups) {
+            let vgroup = Vgroup { replicas: Vec::new(), ..catalog.vgroups[id] };
+            let end = start(last, &vgroup).map_err(|gap| Error::new(SqlState::ObjectNotInPrerequisiteState, gap))?;
+            let before = last.stretches.iter().find(|stretch| stretch.vgroup.id == *id);
+            let heirs = before.map(|stretch| stretch.heirs.clone()).unwrap_or_default();
+            next.stretches.push(Stretch { vgroup, log: Vec::new(), end, heirs });
+        }
+        Ok(next)
+    }
+
+    /// Extends a stretch by the entries that the local replica of its vgroup has applied, if there is one.
+    async fn ship(&self, archive: &Archive, own: &Archiving, cut: u64, stretch: &mut Stretch) -> Result<()> {
+        let Some(replica) = self.node.replica(stretch.vgroup.id) else { return Ok(()) };
+        let applied = replica.shard.vnode().map_err(failed)?.applied();
+        let Some(most) = applied.filter(|applied| applied.index > stretch.end.index) else { return Ok(()) };
+        if has_news(&replica, stretch.end, most).await? {
+            let reach = Reach { vgroup: stretch.vgroup.id, least: most.index, most, time_ms: i64::MAX };
+            let put = |piece| archive.put_entries(own.timeline, cut, piece);
+            (stretch.log, stretch.end) = self.node.store_applied(&replica, stretch.end, reach, put).await?;
+        }
+        Ok(())
+    }
+}
+
+/// Returns the last cut in the store, which may be ahead of the catalog. Refuses a timeline that another cluster has continued.
+async fn last_cut(archive: &Archive, catalog: &Catalog, own: &Archiving) -> Result<Cut> {
+    let Some(known) = own.cuts.checked_sub(1).filter(|_| own.bases_ms.is_some()) else {
+        fail!(ObjectNotInPrerequisiteState, "it has no base yet");
+    };
+    archive.join_timeline(own.timeline, known).await?;
+    let mut last = archive.cut(own.timeline, known).await?;
+    for number in archive.behind(Link { timeline: own.timeline, cut: known, edited: 0 }).await? {
+        last = archive.cut(own.timeline, number).await?;
+        if !own.authors.contains(&last.author) && !catalog.archival.is_stop_author(last.author) {
+            fail!(ObjectInUse, "cut {number} was written by a process that this dnode does not know");
+        }
+    }
+    Ok(last)
+}

@@ -1,0 +1,59 @@
+//! Finds out whether another cluster has continued the databases of a standby's source in the same store.
+//!
+//! An *heir* has taken over the remote log and fenced the source, so the standby follows it. Any other successor, such as a restored
+//! cluster or another promoted standby, may run beside the source: the standby is stuck then, and an operator has to choose.
+
+use archive::{Archive, Choice, Found, Manifest, choose, time};
+use model::catalog::Database;
+use model::recovery::Standby;
+use model::{Catalog, Result, fail, level};
+
+use crate::catalog::recovery::is_untouched;
+
+/// Returns the cluster that has completed a takeover of the remote logs of the standby's source, if there is one.
+pub(super) async fn find_heir(archive: &Archive, standby: &Standby) -> Result<Option<u64>> {
+    let owners = archive.owners().await?;
+    let was_owner = owners.iter().any(|owner| owner.source == standby.cluster);
+    Ok(owners.last().map(|last| last.source).filter(|source| was_owner && *source != standby.cluster))
+}
+
+/// Refuses an heir that lacks one of the standby's databases: the ids of tables from two clusters would collide.
+pub(super) fn check_heir(catalog: &Catalog, backups: &[Found], heir: u64) -> Result<()> {
+    let taken_over = format!("cluster {heir:016x} has taken over the remote log of the source");
+    if catalog.level < level::FINAL_CUTS {
+        fail!(ObjectNotInPrerequisiteState, "{taken_over}, and some dnodes here are too old to follow it");
+    }
+    let bases = choose(backups, Choice { cluster: Some(heir), ..Choice::default() })?;
+    let is_missing = |own: &&Database| !is_untouched(own) && bases.iter().all(|(_, base)| base.name() != own.name);
+    if let Some(Database { name, .. }) = catalog.databases.values().map(|own| &**own).find(is_missing) {
+        fail!(
+            ObjectNotInPrerequisiteState,
+            "{taken_over} without database \"{name}\": restore and archive that there, or set up a new standby"
+        );
+    }
+    Ok(())
+}
+
+/// Fails if another cluster has saved one of the standby's databases later than the source was last heard of.
+pub(super) fn check_no_successor(catalog: &Catalog, backups: &[Found]) -> Result<()> {
+    let Some(standby) = &catalog.recovery.standby else { return Ok(()) };
+    let others = || backups.iter().filter_map(Found::complete).filter(|other| other.cluster != standby.cluster);
+    for (name, followed) in &standby.databases {
+        // A restore keeps the time of creation, which tells a copy from an unrelated database of the same name.
+        let created_ms = catalog.database(name).map(|own| own.created_ms);
+        let continues = |other: &&Manifest| {
+            let mut databases = other.databases.iter().map(|saved| &saved.slice.database);
+            other.moment.began_ms > followed.until_ms
+                && databases.any(|copy| copy.name == *name && Some(copy.created_ms) == created_ms)
+        };
+        if let Some(other) = others().find(continues) {
+            fail!(
+                ObjectNotInPrerequisiteState,
+                "cluster {:016x} has continued database \"{name}\" in this store after {}: set up a new standby to follow it",
+                other.cluster,
+                time(followed.until_ms)
+            );
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,76 @@
+//! Catalog state that all archives of a cluster share: the cluster's archive setting, the locks of DROP DATABASE, and the processes
+//! that may write a cut while they stop.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::id::{DatabaseId, DnodeId};
+use crate::recovery::RecoveryChange;
+
+/// The state. It needs [`crate::level::FINAL_CUTS`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Archival {
+    /// The setting of ALTER CLUSTER WAL_ARCHIVE.
+    pub cluster: Option<ClusterArchive>,
+    /// The databases whose writers wait while DROP DATABASE makes its last cut.
+    pub drop_locks: BTreeMap<DatabaseId, DropLock>,
+    /// The random ids with which the latest processes of each dnode sign their stop cuts, the oldest first.
+    pub stop_authors: BTreeMap<DnodeId, Vec<u64>>,
+}
+
+impl Archival {
+    /// Returns whether a process of this cluster, and not of a copy of it, signs its stop cuts with `author`.
+    #[must_use]
+    pub fn is_stop_author(&self, author: u64) -> bool {
+        self.stop_authors.values().any(|authors| authors.contains(&author))
+    }
+}
+
+/// The archive that a database gets when it is created, restored or promoted.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClusterArchive {
+    /// The store.
+    pub url: String,
+    /// Seconds between two cuts.
+    pub interval_s: u32,
+    /// A random number from which the ids of timelines are derived.
+    pub seed: u64,
+}
+
+/// The lock of one DROP DATABASE statement.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DropLock {
+    /// The dnode that runs the statement.
+    pub dnode: DnodeId,
+    /// A random id of the statement.
+    pub statement: u64,
+}
+
+/// One change of [`Archival`], or of the cluster that a standby follows.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ArchivalChange {
+    /// ALTER CLUSTER WAL_ARCHIVE. An option that is `None` keeps its value.
+    SetClusterArchive {
+        /// The store; an empty URL ends the setting.
+        url: Option<String>,
+        /// Seconds between two cuts.
+        interval_s: Option<u32>,
+        /// See [`ClusterArchive::seed`].
+        seed: u64,
+    },
+    /// Makes the writers of a database wait.
+    Lock(DatabaseId, DropLock),
+    /// Releases this lock, if it is still held.
+    Unlock(DatabaseId, DropLock),
+    /// Registers the id with which a process signs its stop cuts.
+    RegisterStopAuthor(DnodeId, u64),
+    /// Makes a standby follow the cluster that has taken over the remote log of its source.
+    FollowHeir(u64),
+}
+
+impl From<ArchivalChange> for RecoveryChange {
+    fn from(change: ArchivalChange) -> Self {
+        Self::Archival(change)
+    }
+}

@@ -1,0 +1,202 @@
+//! An orderly stop and DROP DATABASE archive every acknowledged row first, or say that they could not.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use tests::{Options, Server, column, free_port, sqlstate, until};
+use tokio::task::JoinHandle;
+use tokio_postgres::Client;
+
+use crate::backup::{Site, run, shows};
+
+pub(crate) const TABLE: &str = "CREATE STABLE d.m (ts TIMESTAMP, v BIGINT) TAGS (n INT)";
+
+/// Waits for a condition that no query can tell.
+pub(crate) async fn eventually(what: &str, holds: impl Fn() -> bool) {
+    let begun = Instant::now();
+    while !holds() {
+        assert!(begun.elapsed() < Duration::from_secs(60), "never: {what}");
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+}
+
+/// Clients that write row after row into tables of their own below `d.m`, each until its first error.
+#[derive(Default)]
+pub(crate) struct Writers {
+    acknowledged: Arc<Mutex<BTreeSet<String>>>,
+    started: u64,
+    running: Vec<JoinHandle<()>>,
+}
+
+impl Writers {
+    /// Starts some more on a server, and waits until each has written.
+    pub(crate) async fn start(&mut self, server: &Server, count: usize) {
+        for _ in 0..count {
+            self.started += 1;
+            let (client, all, n) = (server.connect("postgres").await, Arc::clone(&self.acknowledged), self.started);
+            let first = n * 1_000_000;
+            self.running.push(tokio::spawn(async move {
+                for value in first.. {
+                    let insert =
+                        format!("INSERT INTO d.t{n} USING d.m TAGS ({n}) VALUES (now + {}s, {value})", value - first);
+                    if client.batch_execute(&insert).await.is_err() {
+                        return;
+                    }
+                    all.lock().expect("no writer panics").insert(value.to_string());
+                    tokio::time::sleep(Duration::from_millis(5)).await;
+                }
+            }));
+            eventually("a writer writes", || self.rows().contains(&(first + 2).to_string())).await;
+        }
+    }
+
+    fn rows(&self) -> BTreeSet<String> {
+        self.acknowledged.lock().expect("no writer panics").clone()
+    }
+
+    /// Waits until more rows are acknowledged.
+    async fn write_more(&self) {
+        let before = self.rows().len();
+        eventually("writers go on", || self.rows().len() > before + 10).await;
+    }
+
+    /// Waits for the end of all writers, and checks that a table has every row that was acknowledged to them.
+    pub(crate) async fn assert_all_in(&mut self, client: &Client, table: &str) {
+        for writer in self.running.drain(..) {
+            writer.await.expect("a writer ends");
+        }
+        let found: BTreeSet<String> = column(client, &format!("SELECT v FROM {table}")).await.into_iter().collect();
+        let lost: Vec<String> = self.rows().difference(&found).cloned().collect();
+        assert!(lost.is_empty(), "{} acknowledged rows are lost: {lost:?}", lost.len());
+    }
+}
+
+/// Starts three dnodes, and creates `d` with these options and an archive that makes no cut by itself.
+async fn three_dnodes(site: &Site, options: &str) -> (Vec<Server>, Vec<Options>) {
+    let (ports, mut servers) = ([free_port(), free_port(), free_port()], Vec::new());
+    let shared = Options::default().set(&format!("backup_dir={}", site.path("store").display()));
+    let all: Vec<_> = (0..3).map(|at| shared.clone().dnode(ports[at], (at > 0).then_some(ports[0]))).collect();
+    for (at, own) in all.iter().enumerate() {
+        servers.push(Server::start(&site.path(&at.to_string()), own).await);
+    }
+    let client = servers[0].connect("postgres").await;
+    until(&client, "SELECT count(*) FROM information_schema.ins_mnodes WHERE role IN ('leader', 'follower')", 3).await;
+    run(&client, &format!("CREATE DATABASE d {options} WAL_ARCHIVE '{}' ARCHIVE_INTERVAL 3600; {TABLE}", site.url()))
+        .await;
+    shows(&client, "SHOW WAL ARCHIVE", "|archiving|").await;
+    (servers, all)
+}
+
+async fn restore_elsewhere(site: &Site, writers: &mut Writers) {
+    let server = site.start("new", &[]).await;
+    let client = server.connect("postgres").await;
+    run(&client, "RESTORE DATABASE d FROM '' WITH (REPLICA = 1)").await;
+    writers.assert_all_in(&client, "d.m").await;
+}
+
+#[tokio::test]
+async fn dnodes_that_stop_together_archive_every_row() {
+    let (site, mut writers) = (Site::new(), Writers::default());
+    let (mut servers, _) = three_dnodes(&site, "VGROUPS 2 REPLICA 3").await;
+    for server in &servers {
+        writers.start(server, 2).await;
+    }
+    servers.iter().for_each(|server| server.signal("TERM"));
+    for server in &mut servers {
+        assert!(server.wait(Duration::from_secs(60)).await.success());
+    }
+    restore_elsewhere(&site, &mut writers).await;
+}
+
+/// Each vgroup has one replica, so no ordinary cut is possible after the first stop, and the metadata have no leader after the second.
+#[tokio::test]
+async fn dnodes_that_stop_one_after_another_archive_what_the_others_still_take() {
+    let (site, mut writers) = (Site::new(), Writers::default());
+    let (mut servers, options) = three_dnodes(&site, "VGROUPS 3").await;
+    writers.start(&servers[2], 12).await;
+    servers[0].stop().await;
+    run(&servers[2].connect("postgres").await, "ALTER DATABASE d COMMENT 'late'").await;
+    servers[1].stop().await;
+    writers.write_more().await;
+    servers[2].stop().await;
+    restore_elsewhere(&site, &mut writers).await;
+    let restored = site.start("new", &[]).await;
+    shows(&restored.connect("d").await, "SHOW CREATE DATABASE d", "COMMENT 'late'").await;
+    drop(restored);
+
+    // The cluster recognises the three stop cuts as its own.
+    let _others = [1, 2].map(|at| Server::spawn(&servers[at].data, &options[at]));
+    let first = Server::start(&servers[0].data, &options[0]).await;
+    let client = first.connect("postgres").await;
+    run(&client, "ALTER DATABASE d ARCHIVE_INTERVAL 1").await;
+    shows(&client, "SHOW WAL ARCHIVE", "|archiving|").await;
+    run(&client, "DROP DATABASE d; RESTORE DATABASE d FROM ''").await;
+    writers.assert_all_in(&client, "d.m").await;
+}
+
+#[tokio::test]
+async fn a_stop_without_the_store_says_so_and_the_next_start_catches_up() {
+    let site = Site::new();
+    let mut server = site.start("one", &[]).await;
+    let client = server.connect("postgres").await;
+    run(&client, &format!("CREATE DATABASE d VGROUPS 1 WAL_ARCHIVE '{}'; {TABLE}", site.url())).await;
+    shows(&client, "SHOW WAL ARCHIVE", "|archiving|").await;
+    let (store, aside) = (site.path("store"), site.path("aside"));
+    std::fs::rename(&store, &aside).and_then(|()| std::fs::write(&store, "no folder")).expect("moved");
+    assert_eq!(sqlstate(&client, "DROP DATABASE d").await, "55000");
+    run(&client, "INSERT INTO d.t USING d.m TAGS (1) VALUES (now, 7)").await;
+    assert!(server.stop().await.success());
+    eventually("the log tells", || server.log().contains("may lack acknowledged writes")).await;
+
+    std::fs::remove_file(&store).and_then(|()| std::fs::rename(&aside, &store)).expect("moved back");
+    let server = site.start("one", &[]).await;
+    let client = server.connect("postgres").await;
+    run(&client, "RESTORE DATABASE d FROM '' AS e").await;
+    assert_eq!(column(&client, "SELECT v FROM e.m").await, ["7"]);
+}
+
+#[tokio::test]
+async fn a_drop_under_writers_at_every_dnode_loses_no_row() {
+    let (site, mut writers) = (Site::new(), Writers::default());
+    let (servers, _) = three_dnodes(&site, "VGROUPS 3").await;
+    for server in &servers {
+        writers.start(server, 2).await;
+    }
+    let client = servers[1].connect("postgres").await;
+    run(&client, "DROP DATABASE d; RESTORE DATABASE d FROM '' AS e").await;
+    writers.assert_all_in(&client, "e.m").await;
+}
+
+#[tokio::test]
+async fn a_drop_of_a_remote_log_under_writers_loses_no_row() {
+    let (site, mut writers) = (Site::new(), Writers::default());
+    let server = site.start("one", &[]).await;
+    let client = server.connect("postgres").await;
+    run(&client, &format!("CREATE DATABASE d VGROUPS 1 WAL_REMOTE '{}' LINGER 100; {TABLE}", site.url())).await;
+    writers.start(&server, 6).await;
+    run(&client, "DROP DATABASE d; RESTORE DATABASE d FROM '' AS e").await;
+    writers.assert_all_in(&client, "e.m").await;
+}
+
+#[tokio::test]
+async fn an_archive_that_has_lost_its_base_refuses_a_drop_and_gets_a_new_one() {
+    let site = Site::new();
+    let server = site.start("one", &[]).await;
+    let client = server.connect("postgres").await;
+    run(&client, &format!("CREATE DATABASE d VGROUPS 1 WAL_ARCHIVE '{}' ARCHIVE_INTERVAL 1; {TABLE}", site.url()))
+        .await;
+    run(&client, "INSERT INTO d.t USING d.m TAGS (1) VALUES (now, 7)").await;
+    shows(&client, "SHOW WAL ARCHIVE", "|archiving|").await;
+    until(&client, "SELECT count(*) FROM information_schema.ins_transactions", 0).await;
+    std::fs::remove_dir_all(site.path("store/backup")).expect("removed");
+    shows(&client, "SHOW WAL ARCHIVE", "has no base of this archive").await;
+    shows(&client, "SHOW WAL ARCHIVE", "|archiving|").await;
+
+    std::fs::remove_dir_all(site.path("store/piece")).expect("removed");
+    assert_eq!(sqlstate(&client, "DROP DATABASE d").await, "55000");
+    run(&client, "INSERT INTO d.t VALUES (now + 1s, 8)").await;
+    shows(&client, "SHOW WAL ARCHIVE", "|archiving|").await;
+    run(&client, "DROP DATABASE d; RESTORE DATABASE d FROM ''").await;
+    assert_eq!(column(&client, "SELECT v FROM d.m ORDER BY 1").await, ["7", "8"]);
+}

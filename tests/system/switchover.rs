@@ -1,0 +1,174 @@
+//! One archive setting covers every database, a standby tells when it cannot follow, and a planned switchover loses nothing.
+
+use std::process::Command;
+
+use tests::raw::Raw;
+use tests::{Server, column, sqlstate, until};
+use tokio_postgres::Client;
+
+use crate::backup::{Site, command, lines, run, shows};
+use crate::last_cuts::{TABLE, Writers, eventually};
+
+const ROW: &str = "INSERT INTO d.t USING d.m TAGS (1) VALUES";
+
+fn metric(server: &Server, series: &str) -> Option<f64> {
+    let address = format!("http://127.0.0.1:{}/metrics", server.http_port);
+    let page = Command::new("curl").args(["-sS", "--max-time", "10", &address]).output().expect("curl can be run");
+    String::from_utf8_lossy(&page.stdout).lines().find_map(|line| line.strip_prefix(series)?.trim().parse().ok())
+}
+
+/// Runs a statement that must succeed, and returns its notices.
+fn notices(server: &Server, sql: &str) -> String {
+    let answers = Raw::connect(server.port, "postgres").query(sql).join("\n");
+    assert!(answers.contains("complete "), "{sql}: {answers}");
+    answers
+}
+
+/// Returns `name|url` of each database that SHOW WAL ARCHIVE lists, with the site's URL left out.
+async fn archives(site: &Site, client: &Client) -> Vec<String> {
+    let rows = lines(client, "SHOW WAL ARCHIVE").await;
+    rows.iter().map(|row| row.split('|').take(2).collect::<Vec<_>>().join("|").replace(&site.url(), "")).collect()
+}
+
+/// Sets up a standby as the manual says.
+async fn standby(site: &Site, name: &str) -> (Server, Client) {
+    let server = site.start(name, &[&site.key()]).await;
+    let client = server.connect("postgres").await;
+    run(&client, &format!("ALTER CLUSTER WAL_ARCHIVE '{0}'; RESTORE CLUSTER FROM '{0}' FOLLOW", site.url())).await;
+    (server, client)
+}
+
+/// Follows the steps of docs/recovery.md, "Planned switchover".
+#[tokio::test]
+async fn a_switchover_and_the_way_back_lose_no_row() {
+    let (site, mut writers) = (Site::new(), Writers::default());
+    let mut primary = site.start("a", &[&site.key()]).await;
+    let client = primary.connect("postgres").await;
+    run(&client, &format!("ALTER CLUSTER WAL_ARCHIVE '{}'; CREATE DATABASE d VGROUPS 2; {TABLE}", site.url())).await;
+    for (round, name) in ["b", "a-again"].into_iter().enumerate() {
+        let (next, client) = standby(&site, name).await;
+        writers.start(&primary, 2).await;
+        shows(&client, "SHOW WAL ARCHIVE", "|following|").await;
+        let late = format!(
+            "CREATE DATABASE late{round} VGROUPS 1; CREATE VIEW late{round}.v AS SELECT 1; CREATE USER u{round}"
+        );
+        run(&primary.connect("postgres").await, &late).await;
+        assert!(primary.stop().await.success());
+        assert!(!primary.log().contains("may lack acknowledged writes"), "{}", primary.log());
+        let said = notices(&next, "PROMOTE STANDBY");
+        assert!(!said.contains("unprotected") && !said.contains("may lack"), "{said}");
+        writers.assert_all_in(&client, "d.m").await;
+        until(&client, "SELECT count(*) FROM information_schema.ins_transactions", 0).await;
+        primary = next;
+    }
+    let client = primary.connect("postgres").await;
+    assert_eq!(column(&client, "SELECT * FROM late0.v UNION ALL SELECT * FROM late1.v").await, ["1", "1"]);
+    assert_eq!(column(&client, "SHOW USERS").await, ["root", "u0", "u1"]);
+    assert_eq!(archives(&site, &client).await, ["d|", "late0|", "late1|", "*|"]);
+}
+
+#[tokio::test]
+async fn the_cluster_archive_covers_every_database_and_its_absence_is_reported() {
+    let site = Site::new();
+    let (server, url) = (site.start("one", &["background_ms=200"]).await, site.url());
+    let client = server.connect("postgres").await;
+    run(&client, &format!("CREATE DATABASE d VGROUPS 1; CREATE DATABASE own VGROUPS 1 WAL_ARCHIVE '{url}/own'")).await;
+    shows(&client, "SHOW ALERTS", "database \"d\" is not archived").await;
+    assert_eq!(metric(&server, "marigraph_databases_unarchived "), Some(1.0));
+    run(&client, "BACKUP DATABASE d TO ''; CREATE USER u CREATEDB").await;
+    assert!(notices(&server, "RESTORE DATABASE d FROM '' AS e").contains("database \"e\" is unprotected"));
+    assert_eq!(sqlstate(&client, "ALTER CLUSTER ARCHIVE_INTERVAL 5").await, "22023");
+    assert_eq!(sqlstate(&client, "ALTER CLUSTER WAL_ARCHIVE 'nowhere'").await, "0A000");
+    let user = server.connect("postgres user=u").await;
+    assert_eq!(sqlstate(&user, "ALTER CLUSTER WAL_ARCHIVE ''").await, "42501");
+
+    let said = notices(&server, &format!("ALTER CLUSTER WAL_ARCHIVE '{url}' ARCHIVE_INTERVAL 2"));
+    assert!(said.contains("database \"own\" keeps its own archive"), "{said}");
+    run(&user, "CREATE DATABASE new VGROUPS 1").await;
+    assert!(!notices(&server, "RESTORE DATABASE d FROM '' AS f").contains("unprotected"));
+    run(&client, &format!("CREATE DATABASE remote VGROUPS 1 WAL_REMOTE '{url}/remote'")).await;
+    run(&client, "CREATE DATABASE scratch VGROUPS 1 WAL_ARCHIVE ''; CREATE TABLE t (ts TIMESTAMP, v INT)").await;
+    let all = ["d|", "e|", "f|", "new|", "own|/own", "postgres|", "remote|/remote", "*|"];
+    assert_eq!(archives(&site, &client).await, all);
+    shows(&client, "SHOW CREATE DATABASE new", "ARCHIVE_INTERVAL 2").await;
+    shows(&client, "SHOW ALERTS", "database \"scratch\" is not archived").await;
+    shows(&client, "SHOW BACKUPS", "|postgres|").await;
+    assert!(lines(&client, "SHOW BACKUPS").await.iter().all(|row| !row.contains("scratch") && !row.contains("remote")));
+
+    run(&client, "ALTER DATABASE remote WAL_REMOTE ''").await;
+    assert!(archives(&site, &client).await.contains(&"remote|".to_owned()));
+    run(&client, "ALTER CLUSTER WAL_ARCHIVE ''; CREATE DATABASE after VGROUPS 1").await;
+    assert_eq!(archives(&site, &client).await, ["own|/own"]);
+}
+
+#[tokio::test]
+async fn a_standby_follows_the_heir_of_a_remote_log() {
+    let site = Site::new();
+    let (key, url) = (site.key(), site.url());
+    let mut owner = site.start("one", &[&key]).await;
+    let create =
+        format!("CREATE DATABASE d VGROUPS 1 WAL_REMOTE '{url}'; CREATE DATABASE e VGROUPS 1 WAL_ARCHIVE '{url}'");
+    run(&owner.connect("postgres").await, &format!("{create}; {TABLE}; {ROW} (now, 1)")).await;
+    let (server, client) = standby(&site, "standby").await;
+    owner.kill();
+    let heir = site.start("two", &[&key, &format!("recover_from={url}")]).await;
+    let writer = heir.connect("postgres").await;
+    run(&writer, &format!("{ROW} (now, 2)")).await;
+
+    shows(&client, "SHOW WAL ARCHIVE", "without database \"e\"").await;
+    assert_eq!(metric(&server, "marigraph_standby_stuck "), Some(1.0));
+    assert_eq!(sqlstate(&client, "PROMOTE STANDBY").await, "55000");
+    run(&writer, &format!("RESTORE DATABASE e FROM ''; ALTER DATABASE e WAL_ARCHIVE '{url}'; {ROW} (now, 3)")).await;
+    run(&client, "PROMOTE STANDBY").await;
+    assert_eq!(column(&client, "SELECT v FROM d.m ORDER BY 1").await, ["1", "2", "3"]);
+}
+
+#[tokio::test]
+async fn a_standby_knows_its_lag_and_says_why_it_gets_nothing() {
+    let site = Site::new();
+    let (key, url) = (site.key(), site.url());
+    let source = site.start("one", &[&key]).await;
+    let writer = source.connect("postgres").await;
+    run(&writer, &format!("CREATE DATABASE d VGROUPS 1 WAL_ARCHIVE '{url}' ARCHIVE_INTERVAL 1; {TABLE}")).await;
+    shows(&writer, "SHOW WAL ARCHIVE", "|archiving|").await;
+    let server = site.start("two", &[&key, "background_ms=200"]).await;
+    let client = server.connect("postgres").await;
+    run(&client, "RESTORE CLUSTER FROM '' FOLLOW").await;
+    assert_eq!(sqlstate(&client, "CREATE USER u").await, "25006");
+    run(&client, "ALTER USER root SYSINFO 1").await;
+    // The lag falls again and again while the source is idle, and not only with the last cut.
+    let lag = || metric(&server, "marigraph_standby_lag_seconds{database=\"d\"}").expect("it is exported");
+    for _ in 0..4 {
+        let last = std::cell::Cell::new(lag());
+        eventually("the lag falls", || last.replace(lag()) > last.get()).await;
+    }
+    assert_eq!(metric(&server, "marigraph_standby_stuck "), Some(0.0));
+
+    run(&writer, &format!("{ROW} (now, 1)")).await;
+    run(&writer, "ALTER DATABASE d WAL_ARCHIVE ''").await;
+    shows(&client, "SHOW ALERTS", "the source ended the archive of database \"d\"").await;
+    shows(&client, "SHOW WAL ARCHIVE", "|failing|").await;
+    assert_eq!(column(&client, "SELECT v FROM d.m").await, ["1"]);
+
+    // Another cluster goes on with the database in the same store.
+    let other = site.start("three", &[&key]).await;
+    run(&other.connect("postgres").await, &format!("RESTORE CLUSTER FROM ''; {ROW} (now, 2); BACKUP CLUSTER TO ''"))
+        .await;
+    command(&server, "standby promote", 2, "has continued database \"d\"");
+    let said = notices(&server, "PROMOTE STANDBY FORCE");
+    assert!(said.contains("may lack writes") && said.contains("database \"d\" is unprotected"), "{said}");
+}
+
+#[tokio::test]
+async fn a_remote_log_that_fails_shows_in_a_metric() {
+    let site = Site::new();
+    let server = site.start("one", &[]).await;
+    let client = server.connect("postgres").await;
+    run(&client, &format!("CREATE DATABASE d VGROUPS 1 WAL_REMOTE '{}'; {TABLE}", site.url())).await;
+    let failing = || metric(&server, "marigraph_archive_failing{database=\"d\"}");
+    assert_eq!(failing(), Some(0.0));
+    std::fs::rename(site.path("store"), site.path("aside"))
+        .and_then(|()| std::fs::write(site.path("store"), ""))
+        .expect("moved");
+    eventually("the metric tells", || failing() == Some(1.0)).await;
+}
