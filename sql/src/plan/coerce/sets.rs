@@ -180,6 +180,10 @@ fn converted(rewriter: &Rewriter<'_>, expr: Expr, to: &Typed) -> Result<Expr> {
     match rewriter.type_of(&expr) {
         // A column of NULL alone, as DISTINCT makes one.
         Some(arrow) if arrow.is_null() => Ok(super::cast_to(expr, to.arrow.clone())),
+        // Arrow has several layouts of text. They are one type to SQL, but a union needs the same one in every input.
+        Some(arrow) if arrow != to.arrow && arrow.is_string() && to.arrow.is_string() => {
+            Ok(super::cast_to(expr, to.arrow.clone()))
+        }
         Some(arrow) if arrow != to.arrow => rewriter.converted(expr, &Typed::of_arrow(arrow), to),
         _ => Ok(expr),
     }
@@ -266,7 +270,12 @@ fn written(expr: Expr) -> Expr {
 
 impl Rewriter<'_> {
     fn column_of_values(&self, column: Vec<Expr>, at: usize) -> Result<Vec<Expr>> {
-        let all = self.as_common("VALUES", column);
-        all.map_err(|fault| moved(fault, at))
+        let all = self.as_common("VALUES", column).map_err(|fault| moved(fault, at))?;
+        // The rows become one array, which has one layout of text.
+        let in_one_layout = |expr: Expr| match self.type_of(&expr) {
+            Some(DataType::Utf8View | DataType::LargeUtf8) => super::cast_to(expr, DataType::Utf8),
+            _ => expr,
+        };
+        Ok(all.into_iter().map(in_one_layout).collect())
     }
 }
