@@ -1,7 +1,8 @@
 //! Data of released versions: every later one opens their directories, and answers what they answered.
 //!
 //! `tests/data/released/VERSION` holds a directory that was stopped in order, one whose server was killed, and `answers.txt`: questions
-//! (`-- database: statement`), each with what psql printed.
+//! (`-- database: statement`), each with what psql printed. `store.tar.zst`, where there is one, holds a backup of databases `a` and
+//! `b` (`full`) and the archived log of database `b` (`log`).
 
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
@@ -22,14 +23,14 @@ fn ask(server: &Server, database: &str, question: &str) -> String {
     said
 }
 
-/// Everything that differs from what is written down.
-fn differences(server: &Server, answers: &str) -> Vec<String> {
+/// Asks the questions of the selected databases. Returns every answer that differs from the recorded one.
+fn differences(server: &Server, answers: &str, is_selected: impl Fn(&str) -> bool) -> Vec<String> {
     let questions = answers.split("-- ").filter(|part| !part.is_empty());
     questions
         .filter_map(|part| {
             let (asked, wanted) = part.split_once('\n').expect("an answer follows its question");
             let (database, question) = asked.split_once(": ").expect("a question names its database");
-            let said = ask(server, database, question);
+            let said = is_selected(database).then(|| ask(server, database, question))?;
             (said != wanted).then(|| format!("{database}: {question}\n{said}instead of\n{wanted}"))
         })
         .collect()
@@ -44,7 +45,7 @@ async fn opens_whole(version: &str, archive: &str) {
     std::fs::set_permissions(folder.path(), Permissions::from_mode(0o755)).expect("the folder is ours");
     for start in ["first", "second"] {
         let mut server = Server::start(folder.path(), &Options::default()).await;
-        let differences = differences(&server, &answers);
+        let differences = differences(&server, &answers, |_| true);
         assert!(differences.is_empty(), "{start} start of {version}/{archive}\n{}", differences.join("\n"));
         assert_eq!(open_to_others(folder.path()), "", "{start} start of {version}/{archive}");
         assert_eq!(ask(&server, "postgres", "SHOW data_directory_mode"), "SET\n0700\n");
@@ -71,4 +72,40 @@ async fn a_directory_that_was_stopped_in_order_opens_whole() {
 #[tokio::test]
 async fn a_directory_whose_server_was_killed_opens_whole() {
     opens_whole("c9b4cb0", "killed.tar.zst").await;
+}
+
+#[tokio::test]
+async fn a_directory_of_the_second_release_that_was_stopped_in_order_opens_whole() {
+    opens_whole("7503629", "clean.tar.zst").await;
+}
+
+#[tokio::test]
+async fn a_directory_of_the_second_release_whose_server_was_killed_opens_whole() {
+    opens_whole("7503629", "killed.tar.zst").await;
+}
+
+const ANSWERS: &str = include_str!("../data/released/7503629/answers.txt");
+
+/// Runs `restore` on a new cluster, with `URL` standing for the URL of the released store, and compares the answers of `databases`.
+async fn restores_whole(restore: &str, answers: &str, databases: &[&str]) {
+    let released = root().join("tests/data/released/7503629");
+    let (store, data) = (tempfile::tempdir().expect("a folder"), tempfile::tempdir().expect("a folder"));
+    unpack(&released.join("store.tar.zst"), store.path());
+    let options = Options::default().set(&format!("backup_dir={}", store.path().display()));
+    let server = Server::start(data.path(), &options).await;
+    ask(&server, "postgres", &restore.replace("URL", &format!("file://{}", store.path().display())));
+    let differences = differences(&server, answers, |database| databases.contains(&database));
+    assert!(differences.is_empty(), "{restore}\n{}", differences.join("\n"));
+}
+
+#[tokio::test]
+async fn a_backup_of_the_second_release_is_restored_whole() {
+    // The backup is older than the last writes to `b.r`. This is what the release itself restores from it.
+    let answers = ANSWERS.replace("2000500.0000000002\nr2|9|1666|-4165833|\n", "3125625.0000000005\n");
+    restores_whole("RESTORE CLUSTER FROM 'URL/full'", &answers, &["a", "b"]).await;
+}
+
+#[tokio::test]
+async fn an_archived_log_of_the_second_release_is_restored_whole() {
+    restores_whole("RESTORE DATABASE b FROM 'URL/log'", ANSWERS, &["b"]).await;
 }
