@@ -14,6 +14,7 @@ mod client;
 mod config;
 mod http;
 mod inspect;
+mod logging;
 mod manual;
 mod privacy;
 mod process;
@@ -119,15 +120,7 @@ fn threads(name: &str, count: usize, nice: i32) -> std::io::Result<tokio::runtim
 
 /// What every process does before it has threads. Gives the mode of the data directory.
 fn prepare(config: &Config) -> Option<u32> {
-    let filter = config.log.parse::<tracing_subscriber::EnvFilter>().unwrap_or_default();
-    let colours = std::io::IsTerminal::is_terminal(&std::io::stderr());
-    let log = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).with_ansi(colours);
-    // A line that cannot be written is lost. To tell of that on stderr, too, would panic, and the panic be logged again.
-    log.log_internal_errors(false).init();
-    std::panic::set_hook(Box::new(|panic| {
-        let trace = std::backtrace::Backtrace::force_capture();
-        tracing::error!("{panic}\n{trace}");
-    }));
+    logging::start(&config.log);
     raise_open_files();
     // One that cannot be made is refused soon, in plain words.
     privacy::guard(&config.data_dir).ok()

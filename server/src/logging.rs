@@ -1,0 +1,66 @@
+//! Sets up the server's log on standard error.
+
+use std::fmt::{Debug, Write as _};
+use std::io::IsTerminal;
+
+use tracing::field::Field;
+use tracing::{Event, Level, Subscriber};
+use tracing_subscriber::layer::{Context, SubscriberExt};
+use tracing_subscriber::util::SubscriberInitExt;
+use tracing_subscriber::{EnvFilter, Layer};
+
+/// Parts of the errors that the Raft library logs when a call meets a group that has been stopped.
+const STOPPED_GROUP: [&str; 3] = ["raft stopped", "failed to receive from RaftCore", "to RaftCore; when"];
+
+/// Starts logging what `filter` selects, and every panic.
+pub(crate) fn start(filter: &str) {
+    let filter = filter.parse::<EnvFilter>().unwrap_or_default();
+    let colours = std::io::stderr().is_terminal();
+    let log = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).with_ansi(colours);
+    // A line that cannot be written is lost. Reporting that on stderr would panic, and the panic would be logged again.
+    log.log_internal_errors(false).finish().with(HideStoppedGroups).init();
+    std::panic::set_hook(Box::new(|panic| {
+        let trace = std::backtrace::Backtrace::force_capture();
+        tracing::error!("{panic}\n{trace}");
+    }));
+}
+
+/// Hides the errors about calls to a stopped Raft group.
+///
+/// Such calls are normal at a shutdown, a move or DROP DATABASE, and their callers handle the result. A group that stops because
+/// it has failed logs the cause in an error of its own.
+struct HideStoppedGroups;
+
+impl<S: Subscriber> Layer<S> for HideStoppedGroups {
+    fn event_enabled(&self, event: &Event<'_>, _: Context<'_, S>) -> bool {
+        let metadata = event.metadata();
+        if *metadata.level() != Level::ERROR || !metadata.target().starts_with("openraft") {
+            return true;
+        }
+        let mut text = String::new();
+        event.record(&mut |_: &Field, value: &dyn Debug| {
+            let _ = write!(text, "{value:?}");
+        });
+        !STOPPED_GROUP.iter().any(|part| text.contains(part))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+
+    #[test]
+    fn calls_to_a_stopped_group_are_hidden_and_failures_are_not() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let log = tracing_subscriber::fmt().with_writer(Arc::new(file.reopen().unwrap())).finish();
+        tracing::subscriber::with_default(log.with(HideStoppedGroups), || {
+            tracing::error!(target: "openraft", "failed to send RaftMsg to RaftCore: Vote, error: {}", "raft stopped");
+            tracing::error!(target: "openraft", "RaftCore::main error: disk failed");
+            tracing::error!(target: "cluster", "a move failed: raft stopped");
+        });
+        let log = std::fs::read_to_string(file.path()).unwrap();
+        assert!(!log.contains("RaftMsg") && log.contains("disk failed") && log.contains("a move failed"), "{log}");
+    }
+}
