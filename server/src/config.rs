@@ -146,7 +146,7 @@ settings! {
     /// Which log lines go to stderr: a level, or target=level, … as in RUST_LOG.
     /// openraft tells of every message that a dead peer does not answer; this server tells of the peer, once.
     log: String = "warn,openraft=error,h2=error".to_owned();
-    /// Most sessions at a time; the next client is refused with 53300.
+    /// Most sessions at a time; the next client is refused with 53300. If other users hold some, superusers get three more.
     pg_connections_max: usize = 1000;
     /// Milliseconds that running statements have to end when the process is told to stop.
     drain_ms: u64 = 3_000;
@@ -169,7 +169,7 @@ settings! {
     /// The zone of this dnode (a rack, a room, a site): replicas of a vgroup are kept in different ones where there are enough.
     /// Empty: none.
     zone: String = Settings::default().zone;
-    /// A secret that dnodes must share to join; empty: none.
+    /// A secret that dnodes must share to join. Without it or rpc_tls_dir, only this operating-system user reaches rpc_listen.
     join_token: String = Settings::default().join_token;
     /// Replicas of the metadata that the cluster grows to as dnodes join: 1 or 3. 2 is 3: until there is a third, the second has no vote.
     num_of_mnodes: u32 = Settings::default().num_of_mnodes;

@@ -119,7 +119,7 @@ pub(crate) async fn run(config: Config, data_mode: Option<u32>, queries: Handle)
     let (certificates, encryption) = (certificates(&config, &settings.endpoint)?, encryption(&config)?);
     // Other dnodes may speak before this one is up: a new one hears of its cluster that way.
     let network = WireNetwork::new(&settings.endpoint, certificates);
-    let peers = tokio::spawn(peers(Arc::clone(&network), ports.rpc));
+    let peers = tokio::spawn(peers(Arc::clone(&network), ports.rpc, only_peer_user(&config)));
     let bound = (ports.pg.local_addr(), ports.http.local_addr());
     let site = http::Site::default();
     let answering = tokio::spawn(http::serve(ports.http, site.clone()));
@@ -221,7 +221,7 @@ pub(crate) async fn arbitrate(config: Config) -> Result<(), StartError> {
         data.display()
     ));
     let network = WireNetwork::new(&endpoint, certificates(&config, &endpoint)?);
-    let peers = tokio::spawn(peers(Arc::clone(&network), rpc));
+    let peers = tokio::spawn(peers(Arc::clone(&network), rpc, only_peer_user(&config)));
     let node = tokio::select! {
         node = Node::start(world(network), settings) => node?,
         _ = interrupt.recv() => return Ok(()),
@@ -282,9 +282,21 @@ fn temp_files(config: &Config) -> Result<TempFiles, StartError> {
     Ok(TempFiles { bytes_max: config.temp_bytes.bytes(free, share(free, 50)), folder })
 }
 
+/// Returns the only operating-system user whose processes may reach the port for dnodes, if nothing else guards that port.
+fn only_peer_user(config: &Config) -> Option<u32> {
+    if !config.join_token.is_empty() || !config.rpc_tls_dir.is_empty() {
+        return None;
+    }
+    if !cfg!(target_os = "linux") {
+        tracing::warn!("every user of this machine can join the cluster: set join_token");
+        return None;
+    }
+    Some(rustix::process::geteuid().as_raw())
+}
+
 /// Answers other dnodes until it is aborted.
-async fn peers(network: Arc<WireNetwork>, listener: TcpListener) {
-    if let Err(fault) = cluster::peers::wire::serve(network, listener, std::future::pending()).await {
+async fn peers(network: Arc<WireNetwork>, listener: TcpListener, only_user: Option<u32>) {
+    if let Err(fault) = cluster::peers::wire::serve(network, listener, only_user, std::future::pending()).await {
         tracing::error!(%fault, "other dnodes cannot reach this one any more");
     }
 }

@@ -57,7 +57,8 @@ fn rename(page: &mut String) {
 }
 
 /// What the series say that go up.
-const COUNTERS: [(&str, &str); 18] = [
+const COUNTERS: [(&str, &str); 19] = [
+    ("marigraph_pg_login_failures_total", "Logins with a wrong password or an unknown user."),
     ("marigraph_pg_statements_total", "Statements that were begun."),
     ("marigraph_pg_errors_total", "Statements that failed, by SQLSTATE."),
     ("marigraph_near_scans_total", "Scans of vgroups that a near replica answered, by `max_staleness`."),

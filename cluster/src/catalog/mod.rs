@@ -15,6 +15,7 @@ pub(crate) mod recovery;
 mod relation;
 mod serial;
 pub(crate) mod split;
+mod users;
 
 use std::sync::Arc;
 
@@ -64,8 +65,9 @@ pub fn apply(catalog: &Catalog, change: &CatalogChange, stamp_ms: i64) -> Result
             create_view(&mut next, *database, name, query, *or_replace, stamp_ms)?
         }
         CatalogChange::DropView { database, name } => drop_view(&mut next, *database, name)?,
-        CatalogChange::PutUser { user, create } => put_user(&mut next, user, *create, stamp_ms)?,
-        CatalogChange::DropUser { name } => drop_user(&mut next, name)?,
+        CatalogChange::PutUser { user, create } => users::put(&mut next, user, *create, stamp_ms)?,
+        CatalogChange::AlterUser { name, created_ms, fields } => users::alter(&mut next, name, *created_ms, fields)?,
+        CatalogChange::DropUser { name } => users::drop(&mut next, name)?,
         CatalogChange::TakeWriter => take_writer(&mut next),
         CatalogChange::CreateDnode { endpoint, support_vnodes } => {
             dnodes::create(&mut next, endpoint, *support_vnodes, stamp_ms)?
@@ -253,32 +255,6 @@ fn drop_view(catalog: &mut Catalog, id: DatabaseId, name: &str) -> Result<Define
     match database_mut(catalog, id)?.views.remove(name) {
         Some(_) => Ok(Defined::Done),
         None => Err(error!(UndefinedTable, "view \"{name}\" does not exist")),
-    }
-}
-
-fn put_user(catalog: &mut Catalog, user: &User, create: bool, stamp_ms: i64) -> Result<Defined> {
-    limits::name("user", &user.name, limits::USER_NAME_BYTES)?;
-    let old = catalog.users.get(&user.name);
-    match (old, create) {
-        (Some(_), true) => fail!(DuplicateObject, "role \"{}\" already exists", user.name),
-        (None, false) => fail!(UndefinedObject, "role \"{}\" does not exist", user.name),
-        _ => {}
-    }
-    let created_ms = old.map_or(stamp_ms, |old| old.created_ms);
-    if user.name == ROOT && !(user.superuser && user.enabled) {
-        fail!(InsufficientPrivilege, "user \"{ROOT}\" must stay an enabled superuser");
-    }
-    catalog.users.insert(user.name.clone(), User { created_ms, ..user.clone() });
-    Ok(Defined::Done)
-}
-
-fn drop_user(catalog: &mut Catalog, name: &str) -> Result<Defined> {
-    if name == ROOT {
-        fail!(InsufficientPrivilege, "user \"{ROOT}\" cannot be dropped");
-    }
-    match catalog.users.remove(name) {
-        Some(_) => Ok(Defined::Done),
-        None => Err(error!(UndefinedObject, "role \"{name}\" does not exist")),
     }
 }
 

@@ -16,15 +16,18 @@ use crate::raft::group::Lost;
 use crate::raft::types::{Answer, encode};
 
 impl Plane {
-    /// One step, with all that belongs to it: a database has leaders when this returns, a normal or plain table its
+    /// One step, with all that belongs to it: a database has leaders when this returns (or is `NotReady`), a normal or plain table its
     /// one series, and what is dropped is gone from the vgroups.
     pub(super) async fn define_all(&self, change: CatalogChange) -> Result<Defined> {
         match &change {
             CatalogChange::CreateDatabase { name, options, .. } => {
                 self.node.has_space_for_vnodes(options.vgroups)?;
                 let defined = self.define_one(change.clone()).await?;
-                self.wait_for_leaders(name).await?;
-                Ok(defined)
+                match self.wait_for_leaders(name).await {
+                    // The database exists: an error would tell the client that the statement had no effect.
+                    Err(error) if defined == Defined::Done => Ok(Defined::NotReady(error.to_string())),
+                    led => led.map(|()| defined),
+                }
             }
             CatalogChange::CreateRelation { database, name, kind, .. } => {
                 self.shadowed(*database, name).await?;
@@ -128,6 +131,7 @@ impl Plane {
             Err(error) => {
                 if let Err(kept) = self.define_one(CatalogChange::DropRelation { suid }).await {
                     tracing::warn!(table = name, %kept, "a table that could not be made could not be undone");
+                    return Err(unknown(&format!("{error}; removing the table again failed too: {kept}")));
                 }
                 Err(error)
             }
@@ -148,12 +152,13 @@ impl Plane {
         }
     }
 
-    /// Returns when every vgroup of a database has a leader that can be reached.
+    /// Returns when every vgroup of a database has a leader that can be reached. Each vgroup gets the full wait, because
+    /// a dnode opens its vnodes one after the other.
     pub(crate) async fn wait_for_leaders(&self, name: &str) -> Result<()> {
-        let deadline = self.deadline();
         let catalog = self.node.catalog();
         let Some(database) = catalog.database(name) else { return Ok(()) };
         for vgroup in &database.vgroups {
+            let deadline = self.deadline();
             while !self.led(*vgroup).await {
                 if Instant::now() > deadline || self.node.broken(*vgroup).is_some() {
                     return Err(self.no_leader(*vgroup).await);

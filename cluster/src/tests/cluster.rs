@@ -123,7 +123,7 @@ impl Cluster {
                 socket.bind(settings.endpoint.parse().expect("an address")).expect("the port is free");
                 let listener = socket.listen(64).expect("listens");
                 let (stop, stopped) = oneshot::channel();
-                let serving = wire::serve(network.clone(), listener, async { drop(stopped.await) });
+                let serving = wire::serve(network.clone(), listener, None, async { drop(stopped.await) });
                 self.served[at] = Some(Served { stop, task: tokio::spawn(serving) });
                 World::real(network)
             }

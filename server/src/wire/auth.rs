@@ -109,7 +109,7 @@ impl Exchange {
     }
 
     fn failed(&self) -> model::Error {
-        error!(InvalidPassword, "password authentication failed for user \"{}\"", self.user)
+        wrong_password(&self.user)
     }
 
     /// Takes the next message of the client and gives the answer; true when the user is who it says.
@@ -154,6 +154,11 @@ impl Exchange {
         }
         Ok(rest.slice(4..))
     }
+}
+
+/// Returns the error for a wrong password, which is also the one for an unknown user.
+pub(crate) fn wrong_password(user: &str) -> model::Error {
+    error!(InvalidPassword, "password authentication failed for user \"{user}\"")
 }
 
 fn malformed(fault: &pgwire::error::PgWireError) -> model::Error {

@@ -17,7 +17,7 @@ use super::backend::WireSession;
 use super::charset::Charset;
 use super::extended::{Portal, Statement};
 use super::frame::{Gone, Input};
-use super::guard::{Guard, Phase, Stop, shutting_down};
+use super::guard::{Guard, Phase, Stop};
 use super::output::Output;
 use super::registry::Activity;
 use super::rows::{self, Cursor, Fetched};
@@ -145,7 +145,7 @@ where
                 biased;
                 // A cancel that came while nothing ran has nothing to cancel.
                 read = self.input.fill() => { read?; self.idle_until = None; self.guard.cancel.clear(); },
-                () = self.guard.ended(Phase::Draining) => return Err(Stop::Fatal(shutting_down())),
+                () = self.guard.ended(Phase::Draining) => return Err(Stop::Fatal(self.guard.cancel.termination_error())),
                 () = too_long => return Err(Stop::Fatal(self.idle_too_long())),
             }
         }

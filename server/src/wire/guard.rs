@@ -139,7 +139,7 @@ impl Guard {
                 Err(Stop::Error(error!(QueryCanceled, "canceling statement due to user request")))
             }
             () = timeout => Err(Stop::Error(error!(QueryCanceled, "canceling statement due to statement timeout"))),
-            () = self.ended(Phase::Stopping) => Err(Stop::Fatal(shutting_down())),
+            () = self.ended(Phase::Stopping) => Err(Stop::Fatal(cancel.termination_error())),
             done = work => told(done),
         }
     }

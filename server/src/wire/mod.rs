@@ -22,6 +22,7 @@ mod rows;
 mod startup;
 #[cfg(test)]
 mod tests;
+mod throttle;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -42,6 +43,7 @@ use lobby::Lobby;
 use output::Output;
 use registry::Registry;
 use startup::Opened;
+use throttle::LoginThrottle;
 
 pub(crate) use auth::verifier;
 pub(crate) use early::turn_away;
@@ -57,6 +59,8 @@ const SILENCE_MAX: Duration = Duration::from_secs(10);
 const FAREWELL: Duration = Duration::from_millis(500);
 /// Pause after a failure to accept, such as too many open files.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// Time between two searches for sessions of disabled users.
+const DISABLED_USERS_INTERVAL: Duration = Duration::from_millis(500);
 
 /// What all connections share.
 pub(crate) struct Shared<B> {
@@ -65,6 +69,7 @@ pub(crate) struct Shared<B> {
     /// None: no connection is encrypted.
     pub(crate) encryption: Option<Encryption>,
     lobby: Arc<Lobby>,
+    throttle: LoginThrottle,
 }
 
 impl<B: Backend> Shared<B> {
@@ -75,6 +80,7 @@ impl<B: Backend> Shared<B> {
             encryption,
             registry: Arc::new(Registry::new(connections_max)),
             lobby: Lobby::new(getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)),
+            throttle: LoginThrottle::default(),
         })
     }
 
@@ -91,11 +97,18 @@ pub(crate) async fn serve<B: Backend>(
     mut phase: watch::Receiver<Phase>,
 ) {
     let mut connections = JoinSet::new();
+    let mut user_checks = tokio::time::interval(DISABLED_USERS_INTERVAL);
+    user_checks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         let accepted = tokio::select! {
             biased;
             _ = phase.wait_for(|now| *now > Phase::Serving) => break,
             Some(_) = connections.join_next(), if !connections.is_empty() => continue,
+            _ = user_checks.tick() => {
+                // A user may be disabled on any dnode, or by a paired cluster: only the catalog tells.
+                shared.registry.end_sessions(|name| shared.backend.user(name)?.check_enabled().err());
+                continue;
+            }
             accepted = listener.accept() => accepted,
         };
         let (stream, peer) = match accepted {

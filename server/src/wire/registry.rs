@@ -1,12 +1,12 @@
 //! Who is connected and what it does: process ids and secret keys for cancel requests, and the cap on connections.
 
 use std::collections::HashMap;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use model::connection::{Connection, Connections, State, Stop};
-use model::{DnodeId, Result, error};
+use model::{DnodeId, Error, Result, error};
 use parking_lot::Mutex;
 use sql::catalogs::Observer;
 use sql::session::{Login, TransactionStatus};
@@ -14,6 +14,9 @@ use tokio::sync::Notify;
 
 /// Most bytes of a statement that are shown to others, as PostgreSQL's `track_activity_query_size`.
 const SHOWN_BYTES_MAX: usize = 1024;
+
+/// Sessions that superusers may open beyond the limit, while other users hold a part of it.
+const RESERVED_SESSIONS: usize = 3;
 
 const NOTHING: u8 = 0;
 const CANCEL: u8 = 1;
@@ -24,12 +27,19 @@ const TERMINATE: u8 = 2;
 pub(crate) struct Cancel {
     asked: AtomicU8,
     notify: Notify,
+    /// Why the connection is ended, unless an administrator asked for it.
+    reason: OnceLock<Error>,
 }
 
 impl Cancel {
     fn ask(&self, what: u8) {
         self.asked.fetch_max(what, Ordering::AcqRel);
         self.notify.notify_waiters();
+    }
+
+    /// Returns the error that tells the client why its connection ends.
+    pub(crate) fn termination_error(&self) -> Error {
+        self.reason.get().cloned().unwrap_or_else(super::guard::shutting_down)
     }
 
     /// Forgets requests to cancel that came while nothing ran.
@@ -158,6 +168,9 @@ fn now_ms() -> i64 {
 }
 
 struct Entry {
+    superuser: bool,
+    /// It is one of the [`RESERVED_SESSIONS`].
+    reserved: bool,
     secret: i32,
     cancel: Arc<Cancel>,
     activity: Arc<Activity>,
@@ -187,16 +200,25 @@ impl Registry {
         Self { entries: Mutex::default(), connections_max }
     }
 
-    /// Takes a place.
+    /// Takes a place for a session. `open_files` says whether the process has enough open files left for one.
     ///
     /// # Errors
     ///
-    /// `TooManyConnections` at the cap.
-    pub(crate) fn enter(self: &Arc<Self>) -> Result<Seat> {
+    /// `TooManyConnections` at either limit, unless a superuser can have a reserved place.
+    pub(crate) fn enter(self: &Arc<Self>, superuser: bool, open_files: Result<()>) -> Result<Seat> {
         let mut entries = self.entries.lock();
-        if entries.len() >= self.connections_max {
-            return Err(error!(TooManyConnections, "sorry, too many clients already")
-                .with_hint("Close connections, or raise pg_connections_max."));
+        let room = if entries.len() < self.connections_max {
+            open_files
+        } else {
+            Err(error!(TooManyConnections, "sorry, too many clients already")
+                .with_hint("Close connections, or raise pg_connections_max."))
+        };
+        let reserved = room.is_err()
+            && superuser
+            && entries.values().any(|entry| !entry.superuser)
+            && entries.values().filter(|entry| entry.reserved).count() < RESERVED_SESSIONS;
+        if !reserved {
+            room?;
         }
         let pid = loop {
             let pid = rand::random_range(1..i32::MAX);
@@ -205,7 +227,10 @@ impl Registry {
             }
         };
         let (secret, cancel, activity) = (rand::random(), Arc::<Cancel>::default(), Arc::<Activity>::default());
-        entries.insert(pid, Entry { secret, cancel: Arc::clone(&cancel), activity: Arc::clone(&activity) });
+        entries.insert(
+            pid,
+            Entry { superuser, reserved, secret, cancel: Arc::clone(&cancel), activity: Arc::clone(&activity) },
+        );
         metrics::gauge!("marigraph_pg_connections").set(entries.len() as f64);
         Ok(Seat { registry: Arc::clone(self), pid, secret, cancel, activity })
     }
@@ -214,6 +239,16 @@ impl Registry {
     pub(crate) fn cancel(&self, pid: i32, secret: i32) {
         if let Some(entry) = self.entries.lock().get(&pid).filter(|entry| entry.secret == secret) {
             entry.cancel.ask(CANCEL);
+        }
+    }
+
+    /// Ends the sessions of each user for whose name `refusal` returns an error, and tells their clients that error.
+    pub(crate) fn end_sessions(&self, refusal: impl Fn(&str) -> Option<Error>) {
+        for entry in self.entries.lock().values() {
+            if let Some(error) = refusal(&entry.activity.0.lock().user) {
+                entry.cancel.reason.get_or_init(|| error);
+                entry.cancel.ask(TERMINATE);
+            }
         }
     }
 

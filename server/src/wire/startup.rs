@@ -3,11 +3,13 @@
 use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
-use model::{Result, error, fail};
+use model::catalog::User;
+use model::{Result, SqlState, error, fail};
 use pgwire::messages::PgWireFrontendMessage as Message;
 use pgwire::messages::startup::{Authentication, BackendKeyData, NegotiateProtocolVersion, SecretKey};
 use sql::session::{Login, TransactionStatus};
 use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::time::Instant;
 
 use super::backend::{Backend, WireSession};
 use super::encryption::Caller;
@@ -15,6 +17,7 @@ use super::frame::{Gone, Input};
 use super::guard::Stop;
 use super::output::Output;
 use super::registry::Seat;
+use super::throttle::LoginThrottle;
 use super::{Shared, auth};
 
 pub(super) const SSL_REQUEST: u32 = 80_877_103;
@@ -24,6 +27,8 @@ const CANCEL_REQUEST: u32 = 80_877_102;
 const PROTOCOL: i32 = 3 << 16;
 /// Answer to a request for encryption that is refused.
 pub(super) const REFUSED: &[u8] = b"N";
+/// The log shows this much of the user name in a failed login.
+const LOGGED_NAME_BYTES_MAX: usize = 64;
 
 /// What a new connection turned out to be.
 pub(crate) enum Opened<S> {
@@ -54,7 +59,6 @@ where
     let packet = tokio::time::timeout(super::SILENCE_MAX, packet).await;
     let Some(startup) = packet.unwrap_or_else(|_| Err(super::too_late()))? else { return Ok(Opened::Cancel) };
     let fatal = Stop::Fatal;
-    caller.guest.may_stay().map_err(fatal)?;
     if caller.shown.is_none() && shared.encryption.as_ref().is_some_and(|offered| offered.required) {
         let error = error!(InvalidAuthorizationSpecification, "this server takes encrypted connections only");
         return Err(fatal(error.with_hint("Connect with sslmode=require.")));
@@ -65,9 +69,9 @@ where
         output.put(&NegotiateProtocolVersion::new(PROTOCOL, unsupported));
     }
     let mut login = login_of(startup.parameters, caller).map_err(fatal)?;
-    authenticate(shared, caller, &login.user, input, output).await?;
+    let user = authenticate(shared, caller, &login.user, input, output).await?;
     // Only now: whoever has no password takes no session from others.
-    let seat = shared.registry.enter().map_err(fatal)?;
+    let seat = shared.registry.enter(user.superuser, caller.guest.may_stay()).map_err(fatal)?;
     login.backend = seat.pid;
     let activity = Arc::clone(&seat.activity);
     let session = shared.backend.open(login.clone()).await.map_err(fatal)?;
@@ -204,13 +208,14 @@ fn options(text: &str) -> Result<Vec<(String, String)>> {
     Ok(settings)
 }
 
+/// Checks that the client is the user that it names, and that this user may log in.
 async fn authenticate<B: Backend, R, W>(
     shared: &Shared<B>,
     caller: &Caller,
     name: &str,
     input: &mut Input<R>,
     output: &mut Output<W>,
-) -> std::result::Result<(), Stop>
+) -> std::result::Result<User, Stop>
 where
     R: AsyncRead + Unpin,
     W: AsyncWrite + Unpin,
@@ -218,26 +223,52 @@ where
     let user = shared.backend.user(name);
     let login = auth::Login::begin(name, user.as_ref(), caller).map_err(Stop::Fatal)?;
     if let auth::Login::Scram(mut exchange) = login {
-        output.put(&exchange.offer());
-        output.flush().await?;
-        loop {
-            let message = next_message(caller, input).await?;
-            let Message::PasswordMessageFamily(message) = message else {
+        let mut challenge = exchange.offer();
+        let verdict = loop {
+            output.put(&challenge);
+            output.flush().await?;
+            let Message::PasswordMessageFamily(message) = next_message(caller, input).await? else {
                 return Err(Stop::Fatal(error!(ProtocolViolation, "expected SASL response")));
             };
-            let (answer, done) = exchange.step(message).map_err(Stop::Fatal)?;
-            output.put(&answer);
-            if done {
-                break;
+            match exchange.step(message) {
+                Ok((answer, false)) => challenge = answer,
+                Ok((answer, true)) => break Ok(answer),
+                Err(error) if error.state() == SqlState::InvalidPassword => break Err(error),
+                Err(error) => return Err(Stop::Fatal(error)),
             }
-            output.flush().await?;
-        }
+        };
+        delay_verdict(&shared.throttle, caller, name, verdict.is_ok()).await?;
+        output.put(&verdict.map_err(Stop::Fatal)?);
     }
-    if user.is_some_and(|user| !user.enabled) {
-        let error = error!(InvalidAuthorizationSpecification, "role \"{name}\" is not permitted to log in");
-        return Err(Stop::Fatal(error));
+    // The client decides how long the exchange takes. Its user may have been changed meanwhile.
+    let user = shared.backend.user(name).filter(|current| user.is_some_and(|user| user.password == current.password));
+    let user = user.ok_or_else(|| Stop::Fatal(auth::wrong_password(name)))?;
+    user.check_enabled().map_err(Stop::Fatal)?;
+    Ok(user)
+}
+
+/// Logs a wrong password, and waits until the client may be told whether its password was right.
+async fn delay_verdict(
+    throttle: &LoginThrottle,
+    caller: &Caller,
+    name: &str,
+    accepted: bool,
+) -> std::result::Result<(), Stop> {
+    let (address, now) = (caller.address.ip().to_canonical(), Instant::now());
+    let answer_at = if accepted {
+        throttle.record_success(address, name, now)
+    } else {
+        let failures = throttle.record_failure(address, name, now);
+        let user = &name[..name.floor_char_boundary(LOGGED_NAME_BYTES_MAX)];
+        tracing::warn!(?user, peer = %caller.address, failures = failures.count, "password authentication failed");
+        metrics::counter!("marigraph_pg_login_failures_total").increment(1);
+        Some(failures.answer_at)
+    };
+    match answer_at {
+        // A delayed connection counts as silent, so that it gives its place in the lobby to a new one.
+        Some(answer_at) => caller.guest.hears(tokio::time::sleep_until(answer_at)).await,
+        None => Ok(()),
     }
-    Ok(())
 }
 
 async fn next_message<R: AsyncRead + Unpin>(

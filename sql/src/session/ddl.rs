@@ -1,6 +1,6 @@
-//! DDL: databases, tables, views and users. Each takes effect at once, also inside a transaction block, with a NOTICE.
+//! DDL: databases, tables and views. Each takes effect at once, also inside a transaction block, with a NOTICE.
 
-use model::catalog::{CatalogChange, Database, Defined, RelationChange, User};
+use model::catalog::{CatalogChange, Database, Defined, RelationChange};
 use model::options::DatabaseOptions;
 use model::schema::{ChildTable, Column, Relation, RelationKind, Table};
 use model::write::{Change, NewTable, TableRef, WriteBatch};
@@ -8,7 +8,7 @@ use model::{DataType, Precision, Result, SqlState, error, fail, level};
 
 use super::resolve::{self, Object, Resolved};
 use super::{Notice, Session};
-use syntax::statement::{AlterTable, CreateChild, CreateTable, DatabaseOption, Expiry, TableName, UserOptions, Using};
+use syntax::statement::{AlterTable, CreateChild, CreateTable, DatabaseOption, Expiry, TableName, Using};
 
 impl Session {
     pub(super) async fn create_database(
@@ -24,7 +24,12 @@ impl Session {
         self.check_remote(given, &options, None).await?;
         self.check_archive(given, self.plane().catalog().archival.cluster.is_some()).await?;
         let change = CatalogChange::CreateDatabase { name: name.to_owned(), options, if_not_exists };
-        if self.engine.plane.define(change).await? == Defined::Existed {
+        let defined = self.engine.plane.define(change).await?;
+        if let Defined::NotReady(reason) = &defined {
+            let message = format!("database \"{name}\" was created, but is not ready yet: {reason}");
+            self.notices.push(Notice { severity: "WARNING", code: "01000", message });
+        }
+        if defined == Defined::Existed {
             self.notice("42P04", format!("database \"{name}\" already exists, skipping"));
         } else {
             self.place_leaders(name, given).await?;
@@ -492,99 +497,9 @@ impl Session {
         Ok("DROP VIEW".to_owned())
     }
 
-    pub(super) async fn create_user(
-        &mut self,
-        name: &str,
-        options: &UserOptions,
-        if_not_exists: bool,
-    ) -> Result<String> {
-        let catalog = self.engine.plane.refresh().await?;
-        if if_not_exists && catalog.users.contains_key(name) {
-            self.notice("42710", format!("role \"{name}\" already exists, skipping"));
-            return Ok("CREATE ROLE".to_owned());
-        }
-        let fresh = User {
-            name: name.to_owned(),
-            password: None,
-            superuser: false,
-            enabled: true,
-            sysinfo: true,
-            createdb: false,
-            created_ms: 0,
-        };
-        self.put_user(fresh, options, true).await?;
-        Ok("CREATE ROLE".to_owned())
-    }
-
-    pub(super) async fn alter_user(&mut self, name: &str, options: &UserOptions) -> Result<String> {
-        let catalog = self.engine.plane.refresh().await?;
-        let user = catalog.users.get(name).cloned();
-        let user = user.ok_or_else(|| error!(UndefinedObject, "role \"{name}\" does not exist"))?;
-        self.put_user(user, options, false).await?;
-        Ok("ALTER ROLE".to_owned())
-    }
-
-    async fn put_user(&mut self, mut user: User, options: &UserOptions, create: bool) -> Result<()> {
-        if let Some(password) = &options.password {
-            let cleared = password.as_deref() == Some("") && !options.pass;
-            if cleared {
-                self.notice("00000", "empty string is not a valid password, clearing password".to_owned());
-            }
-            user.password = match password {
-                Some(password) if !cleared => {
-                    check_password(password, options.pass)?;
-                    Some((self.engine.scram)(password)?)
-                }
-                _ => None,
-            };
-        }
-        user.enabled = options.enabled.unwrap_or(user.enabled);
-        user.sysinfo = options.sysinfo.unwrap_or(user.sysinfo);
-        user.createdb = options.createdb.unwrap_or(user.createdb);
-        user.superuser = options.superuser.unwrap_or(user.superuser);
-        self.engine.plane.define(CatalogChange::PutUser { user, create }).await?;
-        Ok(())
-    }
-
-    pub(super) async fn drop_user(&mut self, name: &str, if_exists: bool) -> Result<String> {
-        let catalog = self.engine.plane.refresh().await?;
-        if if_exists && !catalog.users.contains_key(name) {
-            self.notice("00000", format!("role \"{name}\" does not exist, skipping"));
-            return Ok("DROP ROLE".to_owned());
-        }
-        if name == self.login.user {
-            fail!(ObjectInUse, "current user cannot be dropped");
-        }
-        self.engine.plane.define(CatalogChange::DropUser { name: name.to_owned() }).await?;
-        Ok("DROP ROLE".to_owned())
-    }
-
     pub(super) fn notice(&mut self, code: &'static str, message: String) {
         self.notices.push(Notice { severity: "NOTICE", code, message });
     }
-}
-
-/// TDengine's rules for PASS; PostgreSQL has none for PASSWORD, but takes what was hashed by the client, which we cannot.
-fn check_password(password: &str, pass: bool) -> Result<()> {
-    let md5 = |hash: &str| hash.len() == 32 && hash.bytes().all(|byte| byte.is_ascii_hexdigit());
-    if password.starts_with("SCRAM-SHA-256$") || password.strip_prefix("md5").is_some_and(md5) {
-        return Err(error!(FeatureNotSupported, "a password that the client has hashed is not supported")
-            .with_hint("Send the password itself: ALTER USER … PASSWORD '…'."));
-    }
-    if !pass {
-        return Ok(());
-    }
-    if !(8..=255).contains(&password.chars().count()) {
-        return Err(error!(InvalidParameterValue, "a password has 8 to 255 characters")
-            .with_hint("PASSWORD '…' takes shorter ones."));
-    }
-    let classes: [fn(char) -> bool; 4] =
-        [|c| c.is_uppercase(), |c| c.is_lowercase(), |c| c.is_numeric(), |c| !c.is_alphanumeric()];
-    if classes.iter().filter(|class| password.chars().any(**class)).count() < 3 {
-        return Err(error!(InvalidParameterValue, "a password needs three of: upper case, lower case, digits, others")
-            .with_hint("PASSWORD '…' takes simpler ones."));
-    }
-    Ok(())
 }
 
 /// Tables of the same relation that follow one another are one change.

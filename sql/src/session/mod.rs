@@ -40,6 +40,7 @@ mod transact;
 mod transaction;
 mod unique;
 mod update;
+mod users;
 
 use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
@@ -180,6 +181,7 @@ impl Engine {
         let settings = LiveSettings::default();
         settings.change(|settings| {
             settings.state("session_authorization", &login.user);
+            settings.state("is_superuser", if superuser { "on" } else { "off" });
             self.stated.get().into_iter().flatten().for_each(|(name, value)| settings.state(name, value));
             presets::begin(settings, &self.plane.catalog(), &login, &database)
         })?;

@@ -5,20 +5,22 @@ use model::presets::Owner;
 use model::{Catalog, Result, error, fail};
 
 use super::Session;
-use syntax::statement::{Show, Statement, UserOptions};
+use syntax::statement::{Cluster, Show, Statement, UserOptions};
 
 impl Session {
     /// Its user, as the catalog has it now. One that was dropped is gone for good, also if another has its name by now.
     ///
     /// # Errors
     ///
-    /// 28000.
+    /// 28000 if the user was dropped or disabled.
     pub(super) fn role<'a>(&self, catalog: &'a Catalog) -> Result<&'a User> {
         let user = catalog.users.get(&self.login.user).filter(|user| user.created_ms == self.role_created_ms);
-        user.ok_or_else(|| gone(&self.login.user))
+        let user = user.ok_or_else(|| gone(&self.login.user))?;
+        user.check_enabled()?;
+        Ok(user)
     }
 
-    /// Nothing runs for a user who was dropped.
+    /// Nothing runs for a user who was dropped or disabled.
     pub(super) fn check_role(&self) -> Result<()> {
         self.role(&self.engine.plane.catalog()).map(drop)
     }
@@ -43,6 +45,8 @@ impl Session {
             Statement::AlterDatabase { .. }
             | Statement::Preset { owner: Some(Owner::Database(_)), .. }
             | Statement::DropDatabase { .. } => "to change or drop a database",
+            // The owner of the target is checked when it is known.
+            Statement::Cluster(Cluster::Kill(_)) => return Ok(()),
             Statement::CreateDnode { .. } | Statement::CreateMnode { .. } | Statement::Cluster(_) => {
                 "to change the cluster"
             }

@@ -501,6 +501,15 @@ pub enum CatalogChange {
         /// Where it is to be.
         to: DnodeId,
     },
+    /// Changes single fields of a user, so that concurrent statements do not undo each other.
+    AlterUser {
+        /// The user's name.
+        name: String,
+        /// The user's creation time. A later user of the same name is not changed.
+        created_ms: i64,
+        /// The new values.
+        fields: crate::user::UserFields,
+    },
 }
 
 /// One ALTER of a relation.
@@ -545,4 +554,6 @@ pub enum Defined {
     Serial(i64),
     /// The transaction that was begun.
     Transaction(u64),
+    /// The database was created, but a vgroup has no leader yet, for this reason. Never sent between dnodes.
+    NotReady(String),
 }

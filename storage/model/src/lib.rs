@@ -27,6 +27,7 @@ pub mod schema;
 pub mod sqlstate;
 pub mod time;
 pub mod types;
+pub mod user;
 pub mod write;
 
 pub use catalog::Catalog;

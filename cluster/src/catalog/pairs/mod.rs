@@ -69,7 +69,10 @@ pub(super) fn follow(catalog: &mut Catalog, change: &CatalogChange, stamp_ms: i6
     if replication.pairs.is_empty() && replication.replicas.is_empty() {
         return replication.users_ms.clear();
     }
-    if let CatalogChange::PutUser { user: User { name, .. }, .. } | CatalogChange::DropUser { name } = change {
+    if let CatalogChange::PutUser { user: User { name, .. }, .. }
+    | CatalogChange::AlterUser { name, .. }
+    | CatalogChange::DropUser { name } = change
+    {
         let time_ms = replication.users_ms.entry(name.clone()).or_default();
         *time_ms = stamp_ms.max(*time_ms + 1);
     }

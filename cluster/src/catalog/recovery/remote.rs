@@ -63,7 +63,7 @@ impl Concern {
             Preset(PresetChange::Set(Owner::Database(name), ..) | PresetChange::Reset(Owner::Database(name), _)) => {
                 catalog.database(name).map(|database| database.id)
             }
-            PutUser { .. } | DropUser { .. } | Preset(_) => return Self::Users,
+            PutUser { .. } | CatalogChange::AlterUser { .. } | DropUser { .. } | Preset(_) => return Self::Users,
             _ => None,
         };
         database.map_or(Self::Nobody, Self::Database)

@@ -7,6 +7,7 @@
 mod client;
 mod frames;
 mod heartbeats;
+mod local_user;
 mod server;
 
 use std::collections::HashMap;
@@ -68,7 +69,7 @@ pub struct WireNetwork {
     myself: Weak<Self>,
     /// Its own endpoint: what goes there needs no wire.
     own: String,
-    /// None: nothing is encrypted, and anybody is let in.
+    /// None: nothing is encrypted.
     tls: Option<Arc<PeerTls>>,
     caller: RwLock<Caller>,
     service: RwLock<Option<Weak<dyn Service>>>,

@@ -16,7 +16,6 @@ use futures::{Stream, StreamExt};
 use model::level;
 use parking_lot::Mutex;
 use tokio::net::{TcpListener, TcpStream};
-use tokio_rustls::server::TlsStream;
 use tonic::body::Body;
 use tonic::codegen::http;
 use tonic::codegen::{BoxFuture, Service as HttpService};
@@ -25,10 +24,9 @@ use tonic::transport::Server;
 use tonic::transport::server::TcpIncoming;
 use tonic::{Request, Response, Status};
 
-use super::{CALL, Envelope, MESSAGE_BYTES_MAX, PROTOCOL, Raw, SCAN, SCAN_NEAR, WireNetwork, frames};
+use super::{CALL, Envelope, MESSAGE_BYTES_MAX, PROTOCOL, Raw, SCAN, SCAN_NEAR, WireNetwork, frames, local_user};
 use crate::peers::{Caller, Service};
 use crate::raft::types::{decode, decode_first, encode};
-use crate::tls::PeerTls;
 
 /// Between two probes of a silent connection, and until an unanswered one ends it: its answer may stand behind much that is
 /// sent over a slow link.
@@ -46,11 +44,17 @@ const REFUSALS_MAX: usize = 256;
 const LOOK_AT_END: Duration = Duration::from_secs(24 * 3600);
 
 /// Answers other dnodes on `listener` until `stop` is there. What is asked before the dnode is up is refused as unavailable.
+/// Without certificates, `only_user` names the one operating-system user whose processes are served.
 ///
 /// # Errors
 ///
 /// If the listener fails.
-pub async fn serve(network: Arc<WireNetwork>, listener: TcpListener, stop: impl Future<Output = ()>) -> io::Result<()> {
+pub async fn serve(
+    network: Arc<WireNetwork>,
+    listener: TcpListener,
+    only_user: Option<u32>,
+    stop: impl Future<Output = ()>,
+) -> io::Result<()> {
     let incoming = TcpIncoming::from(listener).with_nodelay(Some(true));
     let server = Server::builder()
         .initial_stream_window_size(AHEAD_BYTES)
@@ -58,9 +62,14 @@ pub async fn serve(network: Arc<WireNetwork>, listener: TcpListener, stop: impl 
         .http2_keepalive_interval(Some(PROBE))
         .http2_keepalive_timeout(Some(PROBE_BEHIND_BULK));
     let Some(tls) = network.tls.clone() else {
+        let incoming = admit(incoming, move |stream| check_user(stream, only_user));
         return server.serve_with_incoming_shutdown(Routes(network), incoming, stop).await.map_err(io::Error::other);
     };
-    let incoming = encrypted(incoming, Arc::clone(&tls));
+    let acceptor = Arc::clone(&tls);
+    let incoming = admit(incoming, move |stream| {
+        let tls = Arc::clone(&acceptor);
+        async move { tls.accept(stream).await }
+    });
     let serving = server.serve_with_incoming_shutdown(Routes(network), incoming, stop);
     let looking = async {
         loop {
@@ -74,28 +83,45 @@ pub async fn serve(network: Arc<WireNetwork>, listener: TcpListener, stop: impl 
     }
 }
 
-/// Connections whose peers have shown that they belong here. Of others nothing is read but their handshake.
-fn encrypted(incoming: TcpIncoming, tls: Arc<PeerTls>) -> impl Stream<Item = io::Result<TlsStream<TcpStream>>> {
+/// Returns the connections that pass `check`, and logs the others. No request of those is read.
+fn admit<T, F: Future<Output = io::Result<T>>>(
+    incoming: TcpIncoming,
+    check: impl Fn(TcpStream) -> F,
+) -> impl Stream<Item = io::Result<T>> {
     let refusals = Arc::new(Refusals::default());
-    let shaking = incoming.map(move |accepted| {
-        let (tls, refusals) = (Arc::clone(&tls), Arc::clone(&refusals));
+    let checks = incoming.map(move |accepted| {
+        let refusals = Arc::clone(&refusals);
+        let checking = accepted.map(|stream| (stream.peer_addr(), check(stream)));
         async move {
-            let stream = match accepted {
-                Ok(stream) => stream,
+            let (peer, checking) = match checking {
+                Ok(checking) => checking,
                 Err(fault) => return Some(Err(fault)),
             };
-            let peer = stream.peer_addr().map(|peer| peer.ip());
-            match (tls.accept(stream).await, peer) {
+            match (checking.await, peer) {
                 (Ok(stream), _) => Some(Ok(stream)),
                 (Err(fault), Ok(peer)) => {
-                    refusals.tell(peer, fault.to_string());
+                    refusals.tell(peer.ip(), fault.to_string());
                     None
                 }
                 (Err(_), Err(_)) => None,
             }
         }
     });
-    shaking.buffer_unordered(HANDSHAKES_MAX).filter_map(std::future::ready)
+    checks.buffer_unordered(HANDSHAKES_MAX).filter_map(std::future::ready)
+}
+
+/// Refuses a connection that does not come from a process of `only_user`.
+async fn check_user(stream: TcpStream, only_user: Option<u32>) -> io::Result<TcpStream> {
+    let Some(allowed) = only_user else { return Ok(stream) };
+    let (client, server) = (stream.peer_addr()?, stream.local_addr()?);
+    let owner = match tokio::task::spawn_blocking(move || local_user::find_owner(client, server)).await? {
+        Ok(owner) if owner == allowed => return Ok(stream),
+        Ok(owner) => format!("it comes from operating-system user {owner}"),
+        Err(error) => format!("its operating-system user is unknown ({error})"),
+    };
+    Err(io::Error::other(format!(
+        "{owner}; without join_token or rpc_tls_dir only user {allowed}, who runs this server, is served"
+    )))
 }
 
 /// What the operator was told of connections that were refused: whoever is refused comes again at once.

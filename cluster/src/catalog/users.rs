@@ -1,0 +1,41 @@
+//! Creates, alters and drops users.
+
+use model::catalog::{Catalog, Defined, User};
+use model::user::UserFields;
+use model::{Result, error, fail};
+
+use super::{ROOT, limits};
+
+pub(super) fn put(catalog: &mut Catalog, user: &User, create: bool, stamp_ms: i64) -> Result<Defined> {
+    limits::name("user", &user.name, limits::USER_NAME_BYTES)?;
+    let old = catalog.users.get(&user.name);
+    match (old, create) {
+        (Some(_), true) => fail!(DuplicateObject, "role \"{}\" already exists", user.name),
+        (None, false) => fail!(UndefinedObject, "role \"{}\" does not exist", user.name),
+        _ => {}
+    }
+    let created_ms = old.map_or(stamp_ms, |old| old.created_ms);
+    if user.name == ROOT && !(user.superuser && user.enabled) {
+        fail!(InsufficientPrivilege, "user \"{ROOT}\" must stay an enabled superuser");
+    }
+    catalog.users.insert(user.name.clone(), User { created_ms, ..user.clone() });
+    Ok(Defined::Done)
+}
+
+pub(super) fn alter(catalog: &mut Catalog, name: &str, created_ms: i64, fields: &UserFields) -> Result<Defined> {
+    let Some(user) = catalog.users.get(name).filter(|user| user.created_ms == created_ms) else {
+        fail!(UndefinedObject, "role \"{name}\" does not exist");
+    };
+    let user = fields.apply_to(user.clone());
+    put(catalog, &user, false, created_ms)
+}
+
+pub(super) fn drop(catalog: &mut Catalog, name: &str) -> Result<Defined> {
+    if name == ROOT {
+        fail!(InsufficientPrivilege, "user \"{ROOT}\" cannot be dropped");
+    }
+    match catalog.users.remove(name) {
+        Some(_) => Ok(Defined::Done),
+        None => Err(error!(UndefinedObject, "role \"{name}\" does not exist")),
+    }
+}

@@ -1,0 +1,112 @@
+//! Delays wrong passwords, so that guessing is slow.
+//!
+//! Failures are counted per client address and user name. Their delays double and queue behind each other, so parallel connections
+//! gain little. A right password waits for that queue too: otherwise a client would learn from a missing quick answer that its
+//! guess was wrong, and leave. Nobody is locked out, and no answer waits longer than [`WAIT_MAX`].
+
+use std::collections::HashMap;
+use std::hash::{BuildHasher, RandomState};
+use std::net::IpAddr;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+/// The delay of the first failure, and the longest delay of one failure.
+const DELAY_MIN: Duration = Duration::from_millis(250);
+const DELAY_MAX: Duration = Duration::from_secs(2);
+/// The longest wait, including the delays of earlier failures.
+const WAIT_MAX: Duration = Duration::from_secs(5);
+/// The count starts again after this long without a failure.
+const FORGET_AFTER: Duration = Duration::from_secs(600);
+/// The most pairs of address and user that are remembered.
+const CLIENTS_MAX: usize = 4096;
+
+/// The recent login failures of one process.
+#[derive(Default)]
+pub(super) struct LoginThrottle {
+    /// Keyed by a hash of address and user name, because the client chooses the length of the name.
+    failures: Mutex<HashMap<u64, Failures>>,
+    hasher: RandomState,
+}
+
+/// Consecutive failures of one user from one address.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Failures {
+    /// How many there were.
+    pub(super) count: u32,
+    /// When the last one may be answered.
+    pub(super) answer_at: Instant,
+}
+
+impl LoginThrottle {
+    /// Records a wrong password.
+    pub(super) fn record_failure(&self, address: IpAddr, user: &str, now: Instant) -> Failures {
+        let key = self.hasher.hash_one((address, user));
+        let mut all = self.failures.lock();
+        let earlier = all.remove(&key).filter(|earlier| now < earlier.answer_at + FORGET_AFTER);
+        let earlier = earlier.unwrap_or(Failures { count: 0, answer_at: now });
+        let delay = DELAY_MIN.saturating_mul(2_u32.saturating_pow(earlier.count)).min(DELAY_MAX);
+        let answer_at = (earlier.answer_at.max(now) + delay).min(now + WAIT_MAX);
+        if all.len() >= CLIENTS_MAX
+            && let Some((&oldest, _)) = all.iter().min_by_key(|(_, failures)| failures.answer_at)
+        {
+            all.remove(&oldest);
+        }
+        let failures = Failures { count: earlier.count.saturating_add(1), answer_at };
+        all.insert(key, failures);
+        failures
+    }
+
+    /// Records a right password. Returns when it may be answered, if earlier failures are still being delayed.
+    pub(super) fn record_success(&self, address: IpAddr, user: &str, now: Instant) -> Option<Instant> {
+        let key = self.hasher.hash_one((address, user));
+        let mut all = self.failures.lock();
+        let pending = all.get(&key).map(|failures| failures.answer_at).filter(|answer_at| *answer_at > now);
+        if pending.is_none() {
+            all.remove(&key);
+        }
+        pending
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::Ipv4Addr;
+
+    use super::*;
+
+    const HERE: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
+
+    #[test]
+    fn delays_double_until_the_right_password_arrives() {
+        let (throttle, mut now) = (LoginThrottle::default(), Instant::now());
+        for expected_ms in [250, 500, 1000, 2000, 2000] {
+            let answer_at = throttle.record_failure(HERE, "ann", now).answer_at;
+            assert_eq!((answer_at - now).as_millis(), expected_ms);
+            now = answer_at;
+        }
+        assert_eq!(throttle.record_success(HERE, "ann", now), None);
+        assert_eq!(throttle.record_failure(HERE, "ann", now).count, 1);
+        assert_eq!(throttle.record_failure(HERE, "ann", now + FORGET_AFTER * 2).count, 1);
+    }
+
+    #[test]
+    fn parallel_guesses_queue_and_delay_only_their_own_user_and_address() {
+        let (throttle, now) = (LoginThrottle::default(), Instant::now());
+        let waits = (0..6).map(|_| (throttle.record_failure(HERE, "ann", now).answer_at - now).as_millis());
+        assert_eq!(waits.collect::<Vec<_>>(), [250, 750, 1750, 3750, 5000, 5000]);
+        assert_eq!(throttle.record_success(HERE, "ann", now), Some(now + WAIT_MAX));
+        assert_eq!(throttle.record_success(HERE, "bob", now), None);
+        assert_eq!(throttle.record_success(Ipv4Addr::new(127, 0, 0, 2).into(), "ann", now), None);
+    }
+
+    #[test]
+    fn the_number_of_remembered_clients_is_bounded() {
+        let (throttle, now) = (LoginThrottle::default(), Instant::now());
+        for user in 0..CLIENTS_MAX + 10 {
+            throttle.record_failure(HERE, &user.to_string(), now);
+        }
+        assert_eq!(throttle.failures.lock().len(), CLIENTS_MAX);
+    }
+}

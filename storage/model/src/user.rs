@@ -1,0 +1,50 @@
+//! Checks a user, and changes single fields of one.
+
+use serde::{Deserialize, Serialize};
+
+use crate::catalog::{ScramVerifier, User};
+use crate::{Result, fail};
+
+impl User {
+    /// Checks that the user may log in and run statements.
+    ///
+    /// # Errors
+    ///
+    /// 28000 after `ENABLE 0` or `NOLOGIN`.
+    pub fn check_enabled(&self) -> Result<()> {
+        if !self.enabled {
+            fail!(InvalidAuthorizationSpecification, "role \"{}\" is not permitted to log in", self.name);
+        }
+        Ok(())
+    }
+}
+
+/// The fields that one CREATE USER or ALTER USER names. `None` leaves a field as it is.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct UserFields {
+    /// The new password; `Some(None)` removes it.
+    pub password: Option<Option<ScramVerifier>>,
+    /// See [`User::superuser`].
+    pub superuser: Option<bool>,
+    /// See [`User::enabled`].
+    pub enabled: Option<bool>,
+    /// See [`User::sysinfo`].
+    pub sysinfo: Option<bool>,
+    /// See [`User::createdb`].
+    pub createdb: Option<bool>,
+}
+
+impl UserFields {
+    /// Returns `user` with the named fields replaced.
+    #[must_use]
+    pub fn apply_to(&self, user: User) -> User {
+        User {
+            password: self.password.clone().unwrap_or(user.password),
+            superuser: self.superuser.unwrap_or(user.superuser),
+            enabled: self.enabled.unwrap_or(user.enabled),
+            sysinfo: self.sysinfo.unwrap_or(user.sysinfo),
+            createdb: self.createdb.unwrap_or(user.createdb),
+            ..user
+        }
+    }
+}

@@ -1,0 +1,145 @@
+//! Logins: disabled users, wrong passwords, the sessions reserved for superusers, and the port for dnodes.
+
+use std::os::unix::fs::MetadataExt;
+use std::os::unix::process::CommandExt;
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use tests::raw::Raw;
+use tests::{Options, Server, column, free_port, sqlstate, until};
+use tokio_postgres::{Client, NoTls};
+
+/// Returns a session, or the SQLSTATE with which the login was refused.
+async fn log_in(server: &Server, user: &str, password: &str) -> Result<Client, String> {
+    let config = format!("host=127.0.0.1 port={} user={user} password='{password}' dbname=postgres", server.port);
+    let connected = tokio_postgres::connect(&config, NoTls).await;
+    let (client, connection) = connected.map_err(|error| error.code().expect("a refusal").code().to_owned())?;
+    tokio::spawn(connection);
+    Ok(client)
+}
+
+const SESSIONS_OF_ANN: &str = "SELECT count(*) FROM pg_stat_activity WHERE usename = 'ann'";
+
+#[tokio::test]
+async fn the_sessions_of_a_disabled_user_end_on_every_dnode() {
+    let (folder, port) = (tempfile::tempdir().expect("a folder"), free_port());
+    let first = Server::start(&folder.path().join("1"), &Options::default().dnode(port, None)).await;
+    let second = Server::start(&folder.path().join("2"), &Options::default().dnode(free_port(), Some(port))).await;
+    let (root, root_at_second) = (first.connect("postgres").await, second.connect("postgres").await);
+    root_at_second.batch_execute("CREATE USER ann").await.expect("created");
+    let mut idle = Raw::connect_as(second.port, "ann", "postgres");
+    let busy = log_in(&second, "ann", "").await.expect("ann is enabled");
+    let running = tokio::spawn(async move { sqlstate(&busy, "SELECT pg_sleep(600)").await });
+    until(&root_at_second, &format!("{SESSIONS_OF_ANN} AND state = 'active'"), 1).await;
+
+    root.batch_execute("ALTER USER ann ENABLE 0").await.expect("disabled");
+    until(&root_at_second, SESSIONS_OF_ANN, 0).await;
+    assert_eq!(running.await.expect("the statement fails"), "28000");
+    assert_eq!(idle.until_ready(), ["fatal 28000 role \"ann\" is not permitted to log in", "end"]);
+    assert_eq!(log_in(&second, "ann", "").await.err().as_deref(), Some("28000"));
+}
+
+#[tokio::test]
+async fn changing_the_password_in_a_loop_does_not_undo_other_changes() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let server = Server::start(folder.path(), &Options::default()).await;
+    let root = server.connect("postgres").await;
+    root.batch_execute("CREATE USER ann PASSWORD 'p'").await.expect("created");
+    for _ in 0..10 {
+        root.batch_execute("ALTER USER ann ENABLE 1; ALTER USER ann SYSINFO 1").await.expect("enabled");
+        let ann = log_in(&server, "ann", "p").await.expect("ann is enabled");
+        ann.batch_execute("ALTER USER ann PASSWORD 'p'").await.expect("her own password");
+        let changing = tokio::spawn(async move {
+            for _ in 0..20 {
+                if ann.batch_execute("ALTER USER ann PASSWORD 'p'").await.is_err() {
+                    return;
+                }
+            }
+        });
+        root.batch_execute("ALTER USER ann SYSINFO 0; ALTER USER ann ENABLE 0").await.expect("disabled");
+        changing.await.expect("the loop ends");
+        let flags = "SELECT concat(enable, sysinfo) FROM information_schema.ins_users WHERE name = 'ann'";
+        assert_eq!(column(&root, flags).await, ["00"]);
+        until(&root, SESSIONS_OF_ANN, 0).await;
+    }
+}
+
+#[tokio::test]
+async fn wrong_passwords_are_delayed_and_logged() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let mut server = Server::start(folder.path(), &Options::default()).await;
+    server.connect("postgres").await.batch_execute("CREATE USER ann PASSWORD 'right'").await.expect("created");
+    for user in ["ann", "nobody"] {
+        let began = Instant::now();
+        for _ in 0..3 {
+            assert_eq!(log_in(&server, user, "a guess").await.err().as_deref(), Some("28P01"));
+        }
+        assert!(began.elapsed() >= Duration::from_millis(250 + 500 + 1000), "{user}: {:?}", began.elapsed());
+    }
+    log_in(&server, "ann", "right").await.expect("ann is not locked out");
+    assert!(server.stop().await.success());
+    let log = server.log();
+    assert_eq!(log.matches("password authentication failed user=\"ann\" peer=127.0.0.1:").count(), 3, "{log}");
+    assert!(!log.contains("a guess"), "{log}");
+}
+
+#[tokio::test]
+async fn a_superuser_logs_in_while_another_user_holds_every_session() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let server = Server::start(folder.path(), &Options::default().set("pg_connections_max=4")).await;
+    let root = server.connect("postgres").await;
+    root.batch_execute("CREATE USER ann").await.expect("created");
+    until(&root, "SELECT count(*) FROM pg_stat_activity", 1).await;
+    let mut sessions = Vec::new();
+    for user in ["ann", "root"] {
+        for _ in 0..3 {
+            sessions.push(log_in(&server, user, "").await.expect(user));
+        }
+        assert_eq!(log_in(&server, user, "").await.err().as_deref(), Some("53300"), "{user}");
+    }
+}
+
+#[tokio::test]
+async fn a_user_is_no_superuser_and_may_kill_only_its_own_statements() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let server = Server::start(folder.path(), &Options::default()).await;
+    let root = server.connect("postgres").await;
+    root.batch_execute("CREATE USER ann; CREATE USER bob").await.expect("created");
+    let session = async |user| log_in(&server, user, "").await.expect("logged in");
+    let (ann, bob, busy) = (session("ann").await, session("bob").await, session("ann").await);
+    assert_eq!(column(&ann, "SHOW is_superuser").await, ["off"]);
+    assert_eq!(column(&root, "SHOW is_superuser").await, ["on"]);
+
+    let running = tokio::spawn(async move { sqlstate(&busy, "SELECT pg_sleep(600)").await });
+    let sleeping = "FROM performance_schema.perf_queries WHERE \"sql\" LIKE 'SELECT pg_sleep%'";
+    until(&ann, &format!("SELECT count(*) {sleeping}"), 1).await;
+    let kill = format!("KILL QUERY '{}'", column(&ann, &format!("SELECT kill_id {sleeping}")).await[0]);
+    assert_eq!(sqlstate(&bob, &kill).await, "42501");
+    ann.batch_execute(&kill).await.expect("her own statement");
+    assert_eq!(running.await.expect("the statement fails"), "57014");
+}
+
+/// Returns whether the port for dnodes greets a process of the operating-system user `uid`.
+fn is_served(port: u16, uid: u32) -> bool {
+    let script = format!("exec 3<>/dev/tcp/127.0.0.1/{port} && head -c 1 <&3");
+    let output = Command::new("bash").args(["-c", &script]).current_dir("/").uid(uid).output();
+    !output.expect("bash runs").stdout.is_empty()
+}
+
+#[tokio::test]
+async fn without_a_token_the_port_for_dnodes_serves_only_the_user_of_the_server() {
+    const NOBODY: u32 = 65534;
+    for token in ["", "secret"] {
+        let (folder, port) = (tempfile::tempdir().expect("a folder"), free_port());
+        let options = Options::default().dnode(port, None).set(&format!("join_token={token}"));
+        let mut server = Server::start(folder.path(), &options).await;
+        let own = folder.path().metadata().expect("the folder exists").uid();
+        assert!(is_served(port, own));
+        // Only root can start a process of another user.
+        if own == 0 {
+            assert_eq!(is_served(port, NOBODY), !token.is_empty(), "join_token={token}");
+            assert!(server.stop().await.success());
+            assert_eq!(server.log().contains("operating-system user 65534"), token.is_empty(), "{}", server.log());
+        }
+    }
+}
