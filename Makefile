@@ -20,9 +20,13 @@ cluster: setup        ## Builds the server and starts three dnodes of one cluste
 	@$(CARGO) build --release -p marigraph
 	@exec scripts/cluster $(ARGS)
 
+FULL_TEST = $(CARGO) test --workspace --features marigraph/failpoints
+
+# The tests that bound a latency run last, one at a time.
 test:                 ## Sets up, builds the server with failpoints and passes every test; ARGS go to cargo test.
 	@scripts/setup test
-	$(CARGO) test --workspace --features marigraph/failpoints $(ARGS)
+	$(FULL_TEST) $(ARGS) $(if $(filter --,$(ARGS)),,--) --skip latency::
+	$(if $(filter-out --no-fail-fast,$(ARGS)),,$(FULL_TEST) --test system latency:: -- --test-threads=1)
 
 # The development loop. Its targets share one incremental build, and the compiled dependencies of `make test`.
 QUICK_TEST = $(CARGO) --config .cargo/quick.toml test --features marigraph/failpoints
@@ -73,6 +77,7 @@ test-packages:        ## Installs, starts, asks and removes each of them in a cl
 verify: setup         ## Formatting, clippy with warnings as errors, and every test. CI does the same, and simulates clusters.
 	$(CARGO) fmt --all --check
 	$(CARGO) clippy --workspace --all-targets --features marigraph/failpoints -- -D warnings
+	scripts/lint-python
 	$(MAKE) test
 
 fix:                  ## Formats, and applies what clippy can fix.

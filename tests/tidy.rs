@@ -6,6 +6,10 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+// Dependencies that are there only for their features: see `Cargo.toml`.
+use goldenscript as _;
+use proptest as _;
+
 /// Most lines of a source file.
 const FILE_LINES_MAX: usize = 700;
 /// Most lines of a function, from `fn` to its closing brace.
@@ -118,8 +122,11 @@ fn arrows_point_down() {
             .iter()
             .find(|(known, _)| *known == room)
             .unwrap_or_else(|| panic!("{room} is a new room: say what it may name"));
+        let of_product = dependencies(&manifest, false);
         for dependency in dependencies(&manifest, true) {
-            if rooms.contains(&dependency.as_str()) {
+            // The tests of any crate may use the helpers in `tests`.
+            let is_test_helper = dependency == "tests" && !of_product.contains(&dependency);
+            if rooms.contains(&dependency.as_str()) && !is_test_helper {
                 assert!(allowed.contains(&dependency.as_str()), "{room} must not name {dependency}");
             }
         }
@@ -187,7 +194,7 @@ fn every_dependency_is_named_in_the_sources() {
         let texts: Vec<String> = sources_of(&folder).iter().map(|path| read(path)).collect();
         for dependency in dependencies(&manifest, true) {
             let name = dependency.replace('-', "_");
-            let forms = [format!("{name}::"), format!("{name}!"), format!("use {name};")];
+            let forms = [format!("{name}::"), format!("{name}!"), format!("use {name};"), format!("use {name} as _;")];
             if !texts.iter().any(|text| forms.iter().any(|form| text.contains(form))) {
                 wrong.push(format!("{}: nothing names {dependency}", folder.display()));
             }

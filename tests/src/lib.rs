@@ -23,6 +23,9 @@ const START_MAX: Duration = Duration::from_secs(60);
 /// Longest time that [`until`] waits.
 const UNTIL_MAX: Duration = Duration::from_secs(60);
 
+/// A failed test shows this much of the end of each server's log.
+const LOG_SHOWN_BYTES_MAX: usize = 16 << 10;
+
 /// A server process.
 pub struct Server {
     child: Child,
@@ -310,6 +313,11 @@ impl Drop for Server {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
+        if std::thread::panicking() {
+            let log = self.log();
+            let tail = &log[log.ceil_char_boundary(log.len().saturating_sub(LOG_SHOWN_BYTES_MAX))..];
+            eprintln!("---- log of the server on port {} ----\n{tail}", self.port);
+        }
     }
 }
 

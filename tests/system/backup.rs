@@ -436,18 +436,3 @@ async fn a_store_of_the_first_format_is_restored() {
     );
     assert_eq!(column(&client, "SHOW USERS").await, ["root", "u"]);
 }
-
-/// Over three dnodes and a real S3 server, with psycopg and pgjdbc.
-#[test]
-fn every_drill_passes_at_a_small_size() {
-    let mut drill = Command::new(root().join("target/venv/bin/python3"));
-    let output =
-        drill.arg(root().join("scripts/drill")).args(["all", "--small"]).env("BINARY", tests::binary()).output();
-    let output = output.expect("scripts/setup test has made the environment");
-    assert!(
-        output.status.success(),
-        "{}\nBefore that:\n{}",
-        String::from_utf8_lossy(&output.stderr),
-        String::from_utf8_lossy(&output.stdout)
-    );
-}

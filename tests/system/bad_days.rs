@@ -1,10 +1,10 @@
-//! Bad days of a machine: a full disk, clients that never answer, few open files.
+//! Bad days of a machine: a full disk, few open files.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use tests::raw::{Raw, query};
+use tests::raw::Raw;
 use tests::{Options, Server, column, sqlstate, until};
 
 /// A file system of its own, unmounted on every way out.
@@ -200,36 +200,16 @@ async fn a_backup_waits_for_room_and_a_restore_is_refused_without() {
 }
 
 #[tokio::test]
-async fn clients_that_never_answer_hold_up_nobody() {
+async fn a_database_whose_vnodes_do_not_open_is_reported_as_created() {
     let folder = tempfile::tempdir().expect("a temporary folder can be made");
-    let mut server = Server::start(folder.path(), &Options::default()).await;
-    let port = server.port;
-    // One says nothing at all, one stops in the middle of a message, some never read what they asked for.
-    let silent = std::net::TcpStream::connect(("127.0.0.1", port)).expect("the server listens");
-    let mut halfway = Raw::connect(port, "postgres");
-    halfway.send(&query("SELECT 1")[..7]);
-    let deaf: Vec<Raw> = (0..8)
-        .map(|_| {
-            let mut raw = Raw::connect(port, "postgres");
-            raw.send(&query("SELECT repeat('x', 1000) FROM generate_series(1, 10000000)"));
-            raw
-        })
-        .collect();
-    tokio::time::sleep(Duration::from_secs(1)).await;
-    let memory = server.memory();
+    let server = Server::start(folder.path(), &Options::default()).await;
     let client = server.connect("postgres").await;
-    for _ in 0..20 {
-        let began = Instant::now();
-        assert_eq!(column(&client, "SELECT 1").await, ["1"]);
-        assert!(began.elapsed() < Duration::from_secs(1), "{:?}", began.elapsed());
-    }
-    tokio::time::sleep(Duration::from_secs(2)).await;
-    let grown = server.memory().saturating_sub(memory);
-    assert!(grown < 200 << 20, "rows that nobody reads take {} MiB", grown >> 20);
-    drop(client);
-    let status = server.stop().await;
-    assert_eq!(status.code(), Some(0), "{}", server.log());
-    drop((silent, halfway, deaf));
+    let next = column(&client, "SELECT max(vgroup_id) + 1 FROM information_schema.ins_vgroups").await.remove(0);
+    std::fs::write(folder.path().join("vnode").join(next), "a file in place of the directory").expect("written");
+    let answers = Raw::connect(server.port, "postgres").query("CREATE DATABASE d VGROUPS 1");
+    assert!(answers.iter().any(|answer| answer.contains("was created, but is not ready yet")), "{answers:?}");
+    assert!(answers.contains(&"complete CREATE DATABASE".to_owned()), "{answers:?}");
+    assert_eq!(sqlstate(&client, "CREATE DATABASE d").await, "42P04");
 }
 
 #[tokio::test]

@@ -1,18 +1,10 @@
-//! What ends a statement or a session from outside: idling for too long, another session, a cancel request while a join
-//! holds the processors. Whoever is not meant goes on.
+//! Statements and sessions that are ended from outside, by an idle timeout or by another session. Other sessions go on.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use tests::postgres::Postgres;
 use tests::raw::Raw;
-use tests::{Options, Server, column};
-use tokio_postgres::{Client, NoTls};
-
-/// A join that no index helps and that gives a row at its end only: it does not yield for a long time.
-const JOIN: &str = "SELECT count(*) FROM generate_series(1, 300000) a (x) JOIN generate_series(1, 300000) b (y)
-                    ON a.x * b.y % 1000003 = 7 AND a.x + b.y < 0";
-/// Between a cancel request and the answer.
-const CANCEL_MAX: Duration = Duration::from_secs(1);
+use tests::{Options, Server};
 
 /// Lets time pass that a test is about.
 #[expect(clippy::disallowed_methods, reason = "the raw clients run on threads that may block")]
@@ -87,48 +79,4 @@ async fn a_session_cancels_and_ends_another() {
         assert!(refused.iter().any(|answer| answer.starts_with("error 42501")), "{refused:?}");
     });
     done.await.expect("both are stopped");
-}
-
-/// A client and what cancels its statement.
-async fn client(server: &Server) -> Client {
-    server.connect("postgres").await
-}
-
-/// How long `SELECT 1` takes.
-async fn answer_time(client: &Client) -> Duration {
-    let began = Instant::now();
-    assert_eq!(column(client, "SELECT 1").await, ["1"]);
-    began.elapsed()
-}
-
-#[tokio::test]
-async fn joins_that_hold_the_processors_are_cancelled_and_starve_nobody() {
-    let folder = tempfile::tempdir().expect("a temporary folder can be made");
-    let server = Server::start(folder.path(), &Options::default()).await;
-    let bystander = client(&server).await;
-    let mut joins = Vec::new();
-    for _ in 0..16 {
-        let client = client(&server).await;
-        let cancel = client.cancel_token();
-        let running = tokio::spawn(async move { client.simple_query(JOIN).await.map(|_| ()) });
-        joins.push((cancel, running));
-    }
-    tokio::time::sleep(Duration::from_secs(2)).await;
-    let mut times = Vec::new();
-    for _ in 0..20 {
-        times.push(answer_time(&bystander).await);
-    }
-    times.sort_unstable();
-    // The machine is shared with other tests: the usual time counts.
-    assert!(times[times.len() / 2] < CANCEL_MAX, "SELECT 1 beside 16 joins takes {times:?}");
-    println!("SELECT 1 beside 16 joins: least {:?}, median {:?}, most {:?}", times[0], times[10], times[19]);
-    for (cancel, running) in joins {
-        assert!(!running.is_finished(), "the join is too short for this test");
-        let began = Instant::now();
-        cancel.cancel_query(NoTls).await.expect("the request is taken");
-        let error = running.await.expect("the client ends").expect_err("it was cancelled");
-        assert_eq!(error.code().map(|code| code.code()), Some("57014"), "{error:?}");
-        assert!(began.elapsed() < CANCEL_MAX, "cancelled after {:?}", began.elapsed());
-    }
-    assert!(answer_time(&bystander).await < CANCEL_MAX);
 }

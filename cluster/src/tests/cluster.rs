@@ -10,7 +10,7 @@ use model::plane::{Command, Reply, Status};
 use model::schema::{RelationKind, Table};
 use model::write::{Change, Tables};
 use model::{DataPlane, TimeRange, VgroupId};
-use tokio::net::{TcpListener, TcpSocket};
+use tokio::net::TcpSocket;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
@@ -97,10 +97,7 @@ impl Cluster {
         let number = self.settings.len() + 1;
         let endpoint = match &self.network {
             Some(_) => format!("d{number}:6030"),
-            None => {
-                let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-                listener.local_addr().expect("bound").to_string()
-            }
+            None => format!("127.0.0.1:{}", ::tests::free_port()),
         };
         let first_ep = self.settings.first().map_or(String::new(), |first: &Settings| first.endpoint.clone());
         let path = self.directory.path().join(number.to_string());

@@ -301,7 +301,9 @@ async fn a_killed_transaction_leaves_everything_as_it_was() {
     let redistribute = CatalogChange::Redistribute { vgroup, dnodes: vec![DnodeId(3)] };
     let gateway = (0..2).find(|at| *at != 2).expect("one");
     cluster.define(gateway, redistribute).await.expect("begun");
-    tokio::time::sleep(Duration::from_millis(500)).await;
+    let has_added_a_member =
+        |at: usize| cluster.node(at).replica(vgroup).is_some_and(|of| of.group.members().len() > 1);
+    until("the move begins", async || (0..2).any(has_added_a_member)).await;
     let catalog = cluster.plane(gateway).refresh().await.expect("led");
     let transaction = *catalog.work.transactions.keys().next().expect("under way");
     let unknown = cluster.define(gateway, CatalogChange::KillTransaction(99)).await.expect_err("there is none");
@@ -387,7 +389,11 @@ async fn a_dnode_that_is_silent_for_too_long_is_dropped_and_its_replicas_made_an
 
     // The next one is not: there is nobody to take what it has.
     cluster.kill(3).await;
-    tokio::time::sleep(Duration::from_secs(9)).await;
+    until("it is noticed", async || cluster.plane(0).catalog().work.silent.contains_key(&DnodeId(4))).await;
+    // The leader proposes the same change when the threshold has passed.
+    let automatic = CatalogChange::DropDnode { dnode: DnodeId(4), force: true, automatic: true };
+    let refused = cluster.define(0, automatic).await.expect_err("no dnode can take its replicas");
+    assert_eq!(refused.state(), SqlState::ConfigurationLimitExceeded, "{refused}");
     let catalog = cluster.plane(0).refresh().await.expect("led");
     assert!(catalog.dnodes.contains_key(&DnodeId(4)) && catalog.work.silent.contains_key(&DnodeId(4)));
     assert_eq!(catalog.work.draining(DnodeId(4)), None);

@@ -9,7 +9,7 @@ use model::schema::{Relation, RelationKind, Table};
 use model::{DataPlane, DatabaseId, SqlState, VgroupId};
 
 use super::cluster::Cluster;
-use super::dnode::{PATIENCE, create, create_database, read, read_vnode, rows, write};
+use super::dnode::{PATIENCE, create, create_database, read, read_vnode, rows, until, write};
 use super::moves::{Writers, by_hand};
 use crate::peers::local::LocalNetwork;
 
@@ -178,8 +178,10 @@ async fn a_split_that_cannot_be_done_keeps_no_writer_waiting_for_ever() {
     let part = cluster.plane(0).refresh().await.expect("a catalog").next.vgroup;
     let copy = cluster.settings[other].data_dir.join("vnode").join(format!("{}.copy", part.0));
     std::fs::write(copy, b"in the way").expect("written");
+    let epoch = || cluster.node(other).replica(whole[0]).expect("it has one").shard.vnode().expect("open").epoch();
+    let before = epoch();
     cluster.define(0, CatalogChange::Split(whole[0])).await.expect("begun");
-    tokio::time::sleep(std::time::Duration::from_millis(500)).await;
+    until("the vgroup refuses writes", async || epoch() > before).await;
     let begun = std::time::Instant::now();
     write(&*cluster.plane(1), database, rows(&meters, &["a", "b"], 50, 50)).await.expect("written in the end");
     assert!(begun.elapsed() > std::time::Duration::from_secs(1), "it had to wait");

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -23,7 +24,7 @@ use super::dnode::{PATIENCE, until};
 use crate::hlc::Uids;
 use crate::mnode;
 use crate::peers::local::LocalNetwork;
-use crate::peers::{Caller, Reached, Request, Response, Service};
+use crate::peers::{Caller, RaftCall, Reached, Request, Response, Service};
 use crate::plane::define;
 use crate::raft::group::{Group, Lost, Parts};
 use crate::raft::inbox::Inbox;
@@ -53,6 +54,8 @@ struct Voter {
     catalog: mnode::Machine,
     replica: Arc<Replica>,
     world: World,
+    /// How often another replica of the vgroup has asked it for a vote.
+    votes_asked: AtomicU64,
 }
 
 fn endpoint(number: u64) -> String {
@@ -68,6 +71,9 @@ impl Service for Voter {
     async fn answer(&self, _caller: &Caller, request: Request) -> Response {
         let Request::Raft { group, replica, call } = request else { return Response::NotLeader(None) };
         assert_eq!(replica, self.number);
+        if group == VGROUP && matches!(call, RaftCall::Vote(_) | RaftCall::PreVote(_)) {
+            self.votes_asked.fetch_add(1, Ordering::Relaxed);
+        }
         let answered = match group {
             VgroupId::MNODE => self.mnode.answer(call).await,
             _ => self.replica.group.answer(call).await,
@@ -113,7 +119,7 @@ impl Voter {
         let group = Parts { id, replica: number, store, machine, network, suspicion, inbox };
         let group = Group::start(group, &settings).await.expect("the vgroup starts");
         let replica = Replica::new(group, shard, Arc::new(SystemClock), Arc::new(Uids::new(number)));
-        let voter = Arc::new(Self { number, wal, mnode, catalog, replica, world });
+        let voter = Arc::new(Self { number, wal, mnode, catalog, replica, world, votes_asked: AtomicU64::new(0) });
         let service: Arc<dyn Service> = voter.clone();
         let service: Weak<dyn Service> = Arc::downgrade(&service);
         voter.world.network.serve(&endpoint(number), service);
@@ -411,10 +417,16 @@ async fn a_suspect_decides_nothing_until_it_has_caught_up() {
 
     // Without the leader there are a sound replica and a suspect: nobody can be elected.
     cluster.network.cut(&endpoint(leader));
-    tokio::time::sleep(Duration::from_millis(2_500)).await;
-    for number in [suspect, other] {
-        assert!(!cluster.voters[&number].replica.group.is_leader(), "voter {number} leads by a suspect's vote");
-    }
+    let votes_asked = || cluster.voters[&suspect].votes_asked.load(Ordering::Relaxed);
+    let before = votes_asked();
+    // A successful election asks twice, for a pre-vote and for a vote.
+    until("the sound replica has lost elections", async || {
+        for number in [suspect, other] {
+            assert!(!cluster.voters[&number].replica.group.is_leader(), "voter {number} leads by a suspect's vote");
+        }
+        votes_asked() > before + 2
+    })
+    .await;
     // A second start does not make it sound.
     cluster.restart(suspect, false).await;
     assert_eq!(cluster.voters[&suspect].replica.group.role(), "unsynced");

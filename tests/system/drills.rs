@@ -1,0 +1,40 @@
+//! Runs each drill of `scripts/drill` at a small size: three dnodes, a real S3 server, psycopg and pgjdbc.
+
+use std::process::Command;
+
+use tests::root;
+
+fn run_drill(name: &str) {
+    let mut drill = Command::new(root().join("target/venv/bin/python3"));
+    let output =
+        drill.arg(root().join("scripts/drill")).args([name, "--small"]).env("BINARY", tests::binary()).output();
+    let output = output.expect("scripts/setup test has made the environment");
+    assert!(
+        output.status.success(),
+        "{}\nBefore that:\n{}",
+        String::from_utf8_lossy(&output.stderr),
+        String::from_utf8_lossy(&output.stdout)
+    );
+}
+
+macro_rules! drills {
+    ($($name:ident),*) => {
+        const DRILLS: &[&str] = &[$(stringify!($name)),*];
+        $(
+            #[test]
+            fn $name() {
+                run_drill(stringify!($name));
+            }
+        )*
+    };
+}
+
+drills!(backup, faults, time, drop, standby, active, remote, regions);
+
+#[test]
+fn every_drill_has_a_test() {
+    let mut drill = Command::new(root().join("target/venv/bin/python3"));
+    let help = drill.arg(root().join("scripts/drill")).arg("--help").output().expect("Python runs").stdout;
+    let help = String::from_utf8_lossy(&help);
+    assert!(help.contains(&format!("{{{},all}}", DRILLS.join(","))), "{help}");
+}

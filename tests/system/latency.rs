@@ -1,0 +1,85 @@
+//! Tests that bound how long a client waits beside others. They depend on the load of the machine, so `make test` runs them
+//! one at a time, after all other tests.
+
+use std::time::{Duration, Instant};
+
+use tests::raw::{Raw, query};
+use tests::{Options, Server, column};
+use tokio_postgres::{Client, NoTls};
+
+/// A join that no index helps and that gives a row at its end only: it does not yield for a long time.
+const JOIN: &str = "SELECT count(*) FROM generate_series(1, 300000) a (x) JOIN generate_series(1, 300000) b (y)
+                    ON a.x * b.y % 1000003 = 7 AND a.x + b.y < 0";
+/// Between a cancel request and the answer.
+const CANCEL_MAX: Duration = Duration::from_secs(1);
+
+/// How long `SELECT 1` takes.
+async fn answer_time(client: &Client) -> Duration {
+    let began = Instant::now();
+    assert_eq!(column(client, "SELECT 1").await, ["1"]);
+    began.elapsed()
+}
+
+#[tokio::test]
+async fn joins_that_hold_the_processors_are_cancelled_and_starve_nobody() {
+    let folder = tempfile::tempdir().expect("a temporary folder can be made");
+    let server = Server::start(folder.path(), &Options::default()).await;
+    let bystander = server.connect("postgres").await;
+    let mut joins = Vec::new();
+    for _ in 0..16 {
+        let client = server.connect("postgres").await;
+        let cancel = client.cancel_token();
+        let running = tokio::spawn(async move { client.simple_query(JOIN).await.map(|_| ()) });
+        joins.push((cancel, running));
+    }
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    let mut times = Vec::new();
+    for _ in 0..20 {
+        times.push(answer_time(&bystander).await);
+    }
+    times.sort_unstable();
+    assert!(times[times.len() / 2] < CANCEL_MAX, "SELECT 1 beside 16 joins takes {times:?}");
+    println!("SELECT 1 beside 16 joins: least {:?}, median {:?}, most {:?}", times[0], times[10], times[19]);
+    for (cancel, running) in joins {
+        assert!(!running.is_finished(), "the join is too short for this test");
+        let began = Instant::now();
+        cancel.cancel_query(NoTls).await.expect("the request is taken");
+        let error = running.await.expect("the client ends").expect_err("it was cancelled");
+        assert_eq!(error.code().map(|code| code.code()), Some("57014"), "{error:?}");
+        assert!(began.elapsed() < CANCEL_MAX, "cancelled after {:?}", began.elapsed());
+    }
+    assert!(answer_time(&bystander).await < CANCEL_MAX);
+}
+
+#[tokio::test]
+async fn clients_that_never_answer_hold_up_nobody() {
+    let folder = tempfile::tempdir().expect("a temporary folder can be made");
+    let mut server = Server::start(folder.path(), &Options::default()).await;
+    let port = server.port;
+    // One says nothing at all, one stops in the middle of a message, some never read what they asked for.
+    let silent = std::net::TcpStream::connect(("127.0.0.1", port)).expect("the server listens");
+    let mut halfway = Raw::connect(port, "postgres");
+    halfway.send(&query("SELECT 1")[..7]);
+    let deaf: Vec<Raw> = (0..8)
+        .map(|_| {
+            let mut raw = Raw::connect(port, "postgres");
+            raw.send(&query("SELECT repeat('x', 1000) FROM generate_series(1, 10000000)"));
+            raw
+        })
+        .collect();
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    let memory = server.memory();
+    let client = server.connect("postgres").await;
+    for _ in 0..20 {
+        let began = Instant::now();
+        assert_eq!(column(&client, "SELECT 1").await, ["1"]);
+        assert!(began.elapsed() < Duration::from_secs(1), "{:?}", began.elapsed());
+    }
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    let grown = server.memory().saturating_sub(memory);
+    assert!(grown < 200 << 20, "rows that nobody reads take {} MiB", grown >> 20);
+    drop(client);
+    let status = server.stop().await;
+    assert_eq!(status.code(), Some(0), "{}", server.log());
+    drop((silent, halfway, deaf));
+}
