@@ -51,7 +51,9 @@ impl Plane {
             CatalogChange::DropDatabase { database } => {
                 Box::pin(self.node.archive_to_end(*database, self.define_one(change.clone()))).await
             }
-            CatalogChange::PutUser { user: User { name, .. }, .. } | CatalogChange::DropUser { name } => {
+            CatalogChange::PutUser { user: User { name, .. }, .. }
+            | CatalogChange::AlterUser { name, .. }
+            | CatalogChange::DropUser { name } => {
                 standby::check_user_change(&self.node.catalog(), name)?;
                 self.define_one(change).await
             }
