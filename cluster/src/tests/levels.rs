@@ -91,7 +91,7 @@ async fn the_level_rises_when_the_last_dnode_is_new_and_older_ones_are_refused_t
     let Err(refused) = versions.start(3, level::FIRST).await else { panic!("an older dnode has joined") };
     let refused = refused.to_string();
     assert!(refused.contains("runs marigraph 0.1.0, which is too old"), "{refused}");
-    assert!(refused.contains("Install marigraph 0.2.0 or newer"), "{refused}");
+    assert!(refused.contains("Install marigraph 0.3.0 or newer"), "{refused}");
 
     // One that has not heard of the new level yet, as the version that it was.
     let caller = Caller { identity: two.identity(), knows: level::FIRST, speaks: level::FIRST };

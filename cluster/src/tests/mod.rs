@@ -7,6 +7,7 @@ mod backups;
 mod clocks;
 mod cluster;
 mod dnode;
+mod drops;
 mod levels;
 mod losses;
 mod mishaps;
