@@ -36,6 +36,7 @@ mod roster;
 mod service;
 mod space;
 mod splitter;
+mod stamp_clock;
 pub(crate) mod start;
 mod status;
 mod waiting;

@@ -67,6 +67,8 @@ pub struct Settings {
     pub backup_age_max_s: u64,
     /// Bytes of log that are kept for archives which lag.
     pub archive_log_bytes: u64,
+    /// Deletes and drops that one vgroup keeps in memory for a link to another cluster that makes no progress.
+    pub replica_deletes_max: u64,
     /// Seconds of writes to a remote log after which it gets a new base.
     pub remote_base_s: u64,
     /// The store whose remote logs a new data directory takes over. Empty: none.
@@ -115,6 +117,7 @@ impl Default for Settings {
             backup_key_file: PathBuf::new(),
             backup_age_max_s: 0,
             archive_log_bytes: 4 << 30,
+            replica_deletes_max: 1_000_000,
             remote_base_s: 600,
             recover_from: String::new(),
             balance: true,

@@ -193,6 +193,8 @@ settings! {
     backup_age_max: u64 = Settings::default().backup_age_max_s;
     /// Bytes of log that a dnode keeps while an archive's store cannot be reached. Beyond them the archive gets a gap.
     archive_log_bytes: u64 = Settings::default().archive_log_bytes;
+    /// Deletes and drops that a vgroup keeps in memory for another cluster. Beyond them a link that stands still for a minute is abandoned.
+    replica_deletes_max: u64 = Settings::default().replica_deletes_max;
     /// Seconds of writes after which a remote log gets a new base. `recover_from` replays what came after the last one.
     remote_base_interval: u64 = Settings::default().remote_base_s;
     /// With an empty data directory: the store whose remote logs this server takes over from their owner. Else it has no effect.
@@ -259,6 +261,7 @@ impl Config {
             backup_key_file: PathBuf::from(&self.backup_key_file),
             backup_age_max_s: self.backup_age_max,
             archive_log_bytes: self.archive_log_bytes,
+            replica_deletes_max: self.replica_deletes_max,
             remote_base_s: self.remote_base_interval,
             recover_from: self.recover_from.clone(),
             support_vnodes: self.support_vnodes,

@@ -44,6 +44,7 @@ mod pushdown;
 mod regions;
 mod released;
 mod remote;
+mod replica_contents;
 mod replicas;
 mod session;
 mod space;

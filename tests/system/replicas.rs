@@ -11,13 +11,13 @@ const STATUS: &str =
     "SELECT status FROM information_schema.ins_replicas WHERE db_name = 'd' AND status <> 'subscribed'";
 
 /// Two clusters of one dnode each.
-struct Two {
-    servers: [Server; 2],
+pub(crate) struct Two {
+    pub(crate) servers: [Server; 2],
     folder: tempfile::TempDir,
 }
 
 impl Two {
-    async fn start(options: &Options) -> Self {
+    pub(crate) async fn start(options: &Options) -> Self {
         let folder = tempfile::tempdir().expect("a temporary folder");
         let options = options.clone().set(&format!("backup_dir={}/backups", folder.path().display()));
         let data = ["a", "b"].map(|name| folder.path().join(name));
@@ -32,7 +32,7 @@ impl Two {
     }
 
     /// The exit code of `marigraph replica` for one of them, and what it says.
-    fn command(&self, sink: usize, words: &str) -> (i32, String) {
+    pub(crate) fn command(&self, sink: usize, words: &str) -> (i32, String) {
         let mut command = Command::new(tests::binary());
         let output =
             command.arg("replica").args(words.split(' ')).args(["-t", &self.host(sink)]).output().expect("it runs");
@@ -42,19 +42,19 @@ impl Two {
         )
     }
 
-    fn says(&self, sink: usize, words: &str) -> String {
+    pub(crate) fn says(&self, sink: usize, words: &str) -> String {
         let (code, said) = self.command(sink, words);
         assert_eq!(code, 0, "{words}: {said}");
         said
     }
 
     /// Has one take the other's changes.
-    fn link(&self, sink: usize, words: &str) -> String {
+    pub(crate) fn link(&self, sink: usize, words: &str) -> String {
         self.says(sink, format!("start -f {} {words}", self.host(1 - sink)).trim_end())
     }
 
     /// Sessions in `d`, which both have with other vgroups and take of each other, with these tables.
-    async fn active(&self, schema: &str) -> [Client; 2] {
+    pub(crate) async fn active(&self, schema: &str) -> [Client; 2] {
         for (server, vgroups) in self.servers.iter().zip([2, 3]) {
             run(&server.connect("postgres").await, &format!("CREATE DATABASE d VGROUPS {vgroups} KEEP 36500")).await;
         }
@@ -66,24 +66,24 @@ impl Two {
         both
     }
 
-    fn both(&self, words: &str) {
+    pub(crate) fn both(&self, words: &str) {
         (0..2).for_each(|sink| _ = self.says(sink, words));
     }
 }
 
-async fn run(client: &Client, sql: &str) {
+pub(crate) async fn run(client: &Client, sql: &str) {
     client.batch_execute(sql).await.unwrap_or_else(|error| panic!("{sql}: {error:?}"));
 }
 
 /// Waits until each has all rows of the other.
-async fn level(all: &[Client]) {
+pub(crate) async fn level(all: &[Client]) {
     for client in all {
         until(client, "SELECT bool_and(coalesce(diff, 1) = 0) FROM information_schema.ins_replica_vgroups", "t").await;
     }
 }
 
 /// What both answer, once they are level.
-async fn agreed(both: &[Client; 2], sql: &str) -> Vec<String> {
+pub(crate) async fn agreed(both: &[Client; 2], sql: &str) -> Vec<String> {
     level(both).await;
     let answer = lines(&both[0], sql).await;
     assert_eq!(answer, lines(&both[1], sql).await, "{sql}");

@@ -108,6 +108,8 @@ pub fn apply(catalog: &Catalog, change: &CatalogChange, stamp_ms: i64) -> Result
     recovery::remote::check(catalog, &next)?;
     presets::follow(catalog, &mut next, stamp_ms);
     pairs::follow(&mut next, change, stamp_ms);
+    pairs::lifetimes::follow(&mut next, change, stamp_ms);
+    pairs::abandoned::follow(&mut next);
     if !next.serials.is_empty() {
         serial::forget(&mut next, change);
     }

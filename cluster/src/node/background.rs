@@ -94,10 +94,27 @@ pub(super) async fn run(node: Arc<Node>) {
 
 /// Each leader sees to its vgroup, and the one of the metadata to the tables that the catalog has.
 async fn expire(node: &Arc<Node>, replicas: &[Arc<Replica>], now_ms: i64) {
-    for replica in replicas {
-        report("delete what KEEP and TTL have left behind", replica.id(), node.expire(replica, now_ms).await);
-    }
     let catalog = node.catalog();
+    for replica in replicas {
+        report("delete what KEEP has left behind", replica.id(), node.expire(replica, now_ms).await);
+        let is_sink = catalog.vgroups.get(&replica.id()).is_some_and(|own| catalog.inbound(own.database).is_some());
+        let (mut stop, node, replica) = (node.stop.subscribe(), Arc::clone(node), Arc::clone(replica));
+        let drop_children = async move {
+            report("drop children by their TTL", replica.id(), node.drop_ended_children(&replica, now_ms).await);
+        };
+        if is_sink {
+            // That waits for another cluster, and flushes must not.
+            tokio::spawn(async move {
+                tokio::select! {
+                    biased;
+                    _ = stop.wait_for(|stop| *stop) => {}
+                    () = drop_children => {}
+                }
+            });
+        } else {
+            drop_children.await;
+        }
+    }
     for &database in catalog.presets.databases.keys() {
         if node.mnode.leading_term().is_some() && !super::expiry::ended(&catalog, database, now_ms).is_empty() {
             let node = Arc::clone(node);

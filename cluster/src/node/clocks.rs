@@ -108,7 +108,8 @@ impl Node {
     pub(super) fn recall_time(&self) {
         let replicas = self.replicas.read();
         let last = replicas.values().filter_map(|replica| replica.last_stamp()).max();
-        if let Some(last_ms) = last.and_then(|stamp| i64::try_from(stamp >> COUNTER_BITS).ok()) {
+        // The entries that begin a link to another cluster carry no time.
+        if let Some(last_ms) = last.and_then(|stamp| i64::try_from(stamp >> COUNTER_BITS).ok()).filter(|ms| *ms > 0) {
             self.clocks.recall(Instant::now(), last_ms);
         }
     }

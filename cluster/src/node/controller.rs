@@ -204,7 +204,7 @@ impl Node {
 
     /// Opens the vnode and starts its Raft replica.
     async fn open(
-        &self,
+        self: &Arc<Self>,
         catalog: &Catalog,
         database: &Database,
         vgroup: &Vgroup,
@@ -245,7 +245,8 @@ impl Node {
             let before = vgroup.vnodes().filter(|other| other.id > replica).count();
             group.found(members.collect::<BTreeMap<_, _>>(), before as u32).await?;
         }
-        let replica = Replica::new(group, shard, self.world.clock.clone(), self.uids.read().clone());
+        let clock = Arc::new(super::stamp_clock::StampClock::new(self, database.id));
+        let replica = Replica::new(group, shard, clock, self.uids.read().clone());
         replica.follow_epoch(vgroup.epoch);
         Ok(replica)
     }

@@ -28,7 +28,7 @@ pub(super) fn ended(catalog: &Catalog, id: DatabaseId, now_ms: i64) -> Vec<Suid>
 }
 
 impl Node {
-    /// Deletes the rows and drops the children that have ended at `now_ms`, if the replica leads its vgroup.
+    /// Deletes the rows that have ended at `now_ms`, if the replica leads its vgroup.
     pub(super) async fn expire(&self, replica: &Replica, now_ms: i64) -> Result<()> {
         let catalog = self.catalog();
         let database = catalog.vgroups.get(&replica.id()).and_then(|own| expiring(&catalog, own.database));
@@ -44,7 +44,18 @@ impl Node {
                     .await?;
             }
         }
-        replica.drop_ended(database.id, now_ms, self.deadline()).await
+        Ok(())
+    }
+
+    /// Drops the children that have ended at `now_ms`, if the replica leads its vgroup. It may wait for another cluster.
+    pub(super) async fn drop_ended_children(&self, replica: &Replica, now_ms: i64) -> Result<()> {
+        let catalog = self.catalog();
+        let database = catalog.vgroups.get(&replica.id()).and_then(|own| expiring(&catalog, own.database));
+        let Some(id) = database.map(|own| own.id).filter(|id| !catalog.presets.spares(*id, now_ms)) else {
+            return Ok(());
+        };
+        let names = self.confirm_ended_children(replica, id, replica.ended_children(now_ms).await?).await;
+        replica.drop_ended(id, &names, now_ms, &|| self.next_seq(), self.deadline()).await
     }
 
     /// Has the leader of a replica's vgroup expire what has ended by now. 57P03 if that changes meanwhile.
@@ -59,6 +70,7 @@ impl Node {
         // Only rows on disk are looked at.
         replica.flush().await?;
         self.expire(replica, now_ms).await?;
+        self.drop_ended_children(replica, now_ms).await?;
         match replica.group.leading_term() == Some(term) {
             true => Ok(()),
             false => Err(replica.changing(&Lost::NotLeader(replica.group.leader()))),
@@ -68,7 +80,8 @@ impl Node {
     /// Drops what [`ended`] finds.
     pub(crate) async fn drop_ended(self: &Arc<Self>, database: DatabaseId) -> Result<()> {
         let plane = self.plane();
-        for suid in ended(&self.catalog(), database, self.clocks.now_ms(Instant::now())) {
+        let suids = ended(&self.catalog(), database, self.clocks.now_ms(Instant::now()));
+        for suid in self.confirm_ended_relations(database, suids).await {
             // It may have been given more time, of which this dnode has not heard yet.
             if ended(&*plane.refresh().await?, database, self.agreed_time().await?).contains(&suid) {
                 tracing::info!(%database, %suid, "dropping a table whose TTL has ended");

@@ -6,7 +6,7 @@ use model::command::{Heard, Position};
 use model::pair::{Hashes, Mark};
 use model::{DatabaseId, VgroupId};
 use serde::{Deserialize, Serialize};
-use storage::vnode::{Cursor, Wish};
+use storage::vnode::{Cursor, Pairing, Wish};
 
 /// What is asked.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -61,6 +61,10 @@ pub enum Task {
     Refresh,
     /// To the leader of a vgroup: the same.
     RefreshLeader(VgroupId),
+    /// To the leader of a vgroup: report its links to another cluster.
+    Pairing(VgroupId),
+    /// To the leader of a vgroup: move its clock to this version.
+    AcceptLead(VgroupId, u64),
 }
 
 /// A sink's question for a page.
@@ -142,6 +146,13 @@ pub enum Report {
     },
     /// To [`Task::Taken`].
     Taken(Taken),
+    /// To [`Task::Pairing`].
+    Pairing {
+        /// None if it has no link.
+        pairing: Option<Box<Pairing>>,
+        /// The version of its last entry.
+        clock: u64,
+    },
 }
 
 /// What the leader of a vgroup sees.

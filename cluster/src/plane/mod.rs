@@ -351,6 +351,7 @@ impl DataPlane for Plane {
             Command::Replication(order) => Box::pin(self.node.replicate(order)).await.map(Reply::Notes),
             Command::ReplicationProgress => self.node.replication_progress().await.map(Reply::ReplicationProgress),
             Command::Subscribe(question) => self.node.answer_sink(&question).await.map(Reply::Subscribed),
+            Command::VerifyReplica(request) => Box::pin(self.node.verify_replica(request)).await.map(Reply::Findings),
             Command::Connections => Ok(Reply::Connections(self.node.connections().await)),
             Command::Stop { dnode, backend, what } => self.node.stop(dnode, backend, what).await.map(|()| Reply::Done),
         }

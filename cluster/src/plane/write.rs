@@ -58,7 +58,7 @@ enum Attempt {
 }
 
 impl Plane {
-    pub(super) async fn write_all(&self, batch: WriteBatch) -> Result<Outcome> {
+    pub(crate) async fn write_all(&self, batch: WriteBatch) -> Result<Outcome> {
         // Whoever was admitted and waits for a split keeps others out.
         let begun = Instant::now();
         while self.node.splitting.lock().values().any(|of| *of == batch.database) && begun.elapsed() < SPLIT_MAX {

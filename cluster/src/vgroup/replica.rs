@@ -9,7 +9,7 @@ use std::time::Duration;
 use arrow::array::RecordBatch;
 use futures::stream;
 use model::catalog::Vgroup;
-use model::command::{Applied, Heard, Operation, Rejection, Stamp};
+use model::command::{Applied, COUNTER_BITS, Heard, Operation, Rejection, Stamp};
 use model::presets::Ttl;
 use model::scan::{RowStream, ScanRequest, cell_bytes};
 use model::{DatabaseId, Suid, VgroupId};
@@ -27,6 +27,7 @@ use crate::catalog::split::EPOCHS;
 use crate::hlc::{Hlc, Uids};
 use crate::peers::FoundTable;
 use crate::raft::group::{Group, Lost, Pending};
+use crate::raft::log_store::NORMAL;
 use crate::raft::types::Answer;
 use crate::world::{Clock, blocking};
 
@@ -36,6 +37,9 @@ const VISIT_ROWS: usize = 4096;
 const VISIT_BYTES: usize = 1 << 20;
 /// Bytes of a visit beside which no other is made.
 const WIDE_BYTES: usize = 4 * VISIT_BYTES;
+
+/// Bytes of a log entry that a paired vgroup leaves free: the other cluster needs them for a row's table and version.
+const PAGE_HEAD_BYTES: usize = 2048;
 
 /// The replica of one vgroup on this dnode.
 pub(crate) struct Replica {
@@ -145,7 +149,7 @@ impl Replica {
 
     /// Begins an epoch of the vgroup's hash range: what was meant for an older one is refused from there on.
     pub(crate) async fn begin_epoch(&self, vgroup: &Vgroup, epoch: u64, deadline: Instant) -> io::Result<()> {
-        let said = self.say(vgroup.database, epoch, &[], deadline).await;
+        let said = self.say(vgroup.database, epoch, &[], self.clock.now_ms(), deadline).await;
         said.map(drop).map_err(|lost| io::Error::other(format!("{lost:?}")))
     }
 
@@ -175,25 +179,36 @@ impl Replica {
         tracing::info!(vgroup = %self.id(), floor, relations = deletes.len(), "deleting what KEEP has left behind");
         let items: Vec<Item<'_>> = deletes.iter().map(Item::Other).collect();
         let epoch = self.epoch.load(Ordering::Acquire);
-        self.say(database, epoch, &items, deadline).await.map(drop).map_err(lost)
+        self.say(database, epoch, &items, self.clock.now_ms(), deadline).await.map(drop).map_err(lost)
     }
 
-    /// Drops the children whose TTL has ended at `now_ms`, if this replica leads.
+    /// Returns the children whose TTL has ended at `now_ms`, if this replica leads.
+    pub(crate) async fn ended_children(&self, now_ms: i64) -> Result<Vec<String>, model::Error> {
+        if self.group.leading_term().is_none() {
+            return Ok(Vec::new());
+        }
+        let vnode = self.shard.vnode().map_err(failed)?;
+        blocking(move || vnode.ended(now_ms)).await.map_err(model::Error::internal)
+    }
+
+    /// Drops those of some children whose TTL has still ended at `now_ms`, if this replica leads. Each entry gets a writer and its
+    /// number from `next_seq`, as a client's does, so that the drop reaches the other cluster of a pair.
     pub(crate) async fn drop_ended(
         &self,
         database: DatabaseId,
+        names: &[String],
         now_ms: i64,
+        next_seq: &(dyn Fn() -> (u128, u64) + Sync),
         deadline: Instant,
     ) -> Result<(), model::Error> {
         const AT_ONCE: usize = 4096;
         let Some(term) = self.group.leading_term() else { return Ok(()) };
-        let vnode = self.shard.vnode().map_err(failed)?;
-        let names = blocking(move || vnode.ended(now_ms)).await.map_err(model::Error::internal)?;
         for names in names.chunks(AT_ONCE) {
             // A name may get another table or more time. So nothing is let into the log between the last look and the drop.
             let mut hlc = self.order.lock().await;
             let mut say = |operations: &[Operation]| {
-                let stamp = Stamp { hlc: hlc.next(self.clock.now_ms(), self.shard.hlc()), ..Stamp::default() };
+                let (writer, seq) = next_seq();
+                let stamp = Stamp { hlc: hlc.next(self.clock.now_ms(), self.shard.hlc()), origin: 0, writer, seq };
                 let items: Vec<Item<'_>> = operations.iter().map(Item::Other).collect();
                 let bytes = encode_items(stamp, database, self.epoch.load(Ordering::Acquire), &items);
                 async move { self.group.answer_to(self.group.propose(bytes).await?, deadline).await }
@@ -219,19 +234,22 @@ impl Replica {
             .with_detail(format!("{lost:?}"))
     }
 
-    /// Tells all replicas how far a reader of the log has come.
+    /// Tells all replicas how far a reader of the log has come. That needs no time, and so spreads no wrong one.
     pub(crate) async fn hear(&self, heard: Heard, deadline: Instant) -> Result<(), Lost> {
-        self.say(DatabaseId::default(), 0, &[Item::Other(&Operation::Heard(heard))], deadline).await.map(drop)
+        self.say(DatabaseId::default(), 0, &[Item::Other(&Operation::Heard(heard))], 0, deadline).await.map(drop)
     }
 
-    /// Puts what concerns the other cluster of a pair into the log, and waits until it is applied.
+    /// Puts what concerns the other cluster of a pair into the log, and waits until it is applied. The entry is stamped no later
+    /// than the other cluster's version `latest`: only the writes of clients let a wrong clock into a vgroup's versions.
     pub(crate) async fn say_for_pair(
         &self,
         vgroup: &Vgroup,
         items: &[Item<'_>],
+        latest: u64,
         deadline: Instant,
     ) -> model::Result<()> {
-        let said = self.say(vgroup.database, vgroup.epoch, items, deadline).await;
+        let time_ms = self.clock.now_ms().min((latest >> COUNTER_BITS) as i64);
+        let said = self.say(vgroup.database, vgroup.epoch, items, time_ms, deadline).await;
         match applied(said.map_err(|lost| self.changing(&lost))?.1)? {
             Applied::Done(_) => Ok(()),
             Applied::Rejected(Rejection::OtherRelation(name)) => Err(model::error!(
@@ -251,11 +269,12 @@ impl Replica {
         database: DatabaseId,
         epoch: u64,
         items: &[Item<'_>],
+        time_ms: i64,
         deadline: Instant,
     ) -> Result<(u64, Answer), Lost> {
         let proposed = {
             let mut hlc = self.order.lock().await;
-            let stamp = Stamp { hlc: hlc.next(self.clock.now_ms(), self.shard.hlc()), ..Stamp::default() };
+            let stamp = Stamp { hlc: hlc.next(time_ms, self.shard.hlc()), ..Stamp::default() };
             let bytes = encode_items(stamp, database, epoch, items);
             if bytes.len() > storage::wal::RECORD_PAYLOAD_BYTES_MAX {
                 return Err(Lost::Stopped(format!("a log entry of {} bytes is too long", bytes.len())));
@@ -294,9 +313,19 @@ impl Replica {
         sound.err().filter(|halt| !matches!(halt, Halt::Closed))
     }
 
-    /// The stamp of the last entry that was applied, if there was any.
+    /// Returns the stamp of the last entry, if there was any. After a crash that entry may be in the log and not applied yet.
     pub(crate) fn last_stamp(&self) -> Option<u64> {
-        self.shard.vnode().ok().map(|vnode| vnode.clock()).filter(|clock| *clock > 0)
+        /// Raft's own entries have no stamp, so several are looked at.
+        const LOOK_BACK: usize = 16;
+        let (vnode, log) = (self.shard.vnode().ok()?, self.group.store.log());
+        let pending =
+            vnode.applied().map_or(0, |applied| applied.index + 1)..=self.group.last().map_or(0, |last| last.index);
+        let stamp = |index: u64| {
+            log.position_at(index)?;
+            let record = log.read(index..index + 1, usize::MAX).ok()?.pop().filter(|record| record.kind == NORMAL)?;
+            storage::entry::stamp(&record.payload).map(|stamp| stamp.hlc)
+        };
+        pending.rev().take(LOOK_BACK).find_map(stamp).max(Some(vnode.clock())).filter(|stamp| *stamp > 0)
     }
 
     /// Turns names into sids, stamps and proposes. Parts that one caller proposes one after the other stand in the
@@ -317,12 +346,15 @@ impl Replica {
         }
         let items: Vec<Item<'_>> = resolved.iter().zip(&part.steps).map(|(one, step)| one.item(step)).collect();
         let bytes = encode_items(stamp, part.database, part.epoch, &items);
-        if bytes.len() > storage::wal::RECORD_PAYLOAD_BYTES_MAX {
+        let mut most = storage::wal::RECORD_PAYLOAD_BYTES_MAX;
+        if bytes.len() > most - PAGE_HEAD_BYTES && vnode.pairing().is_some() {
+            most -= PAGE_HEAD_BYTES;
+        }
+        if bytes.len() > most {
             return Err(NotWritten::Refused(model::error!(
                 StatementTooComplex,
-                "one row or definition makes a log entry of {} bytes, at most {} are possible",
-                bytes.len(),
-                storage::wal::RECORD_PAYLOAD_BYTES_MAX
+                "one row or definition makes a log entry of {} bytes, at most {most} are possible",
+                bytes.len()
             )));
         }
         for delete in resolved.iter().filter_map(|one| one.delete(&vnode)) {

@@ -4,6 +4,7 @@
 mod remote;
 mod replica;
 mod store;
+mod verify;
 
 use std::fmt::Write;
 use std::process::ExitCode;

@@ -36,6 +36,16 @@ fn table(rows: &[Vec<&str>]) -> Vec<String> {
     [rule.clone(), line(names), rule.clone()].into_iter().chain(rows[1..].iter().map(line)).chain([rule]).collect()
 }
 
+/// Formats the rows among the results of statements as a table.
+pub(super) fn message_table(messages: &[SimpleQueryMessage]) -> Vec<String> {
+    let rows = messages.iter().filter_map(|message| match message {
+        SimpleQueryMessage::RowDescription(columns) => Some(columns.iter().map(|column| column.name()).collect()),
+        SimpleQueryMessage::Row(row) => Some((0..row.len()).map(|at| row.get(at).unwrap_or_default()).collect()),
+        _ => None,
+    });
+    table(&rows.collect::<Vec<_>>())
+}
+
 impl Server {
     pub(super) fn at(server: &str) -> Self {
         Self { server: server.to_owned() }
@@ -51,6 +61,12 @@ impl Server {
 
     /// Runs statements, and gives their notices and their rows as a table.
     pub(super) async fn tell(&self, statements: &str) -> Result<Answer> {
+        let (notices, messages) = self.query(statements).await?;
+        Ok(Answer { lines: [notices, message_table(&messages)].concat(), damaged: false })
+    }
+
+    /// Runs statements, and returns their notices and their results.
+    pub(super) async fn query(&self, statements: &str) -> Result<(Vec<String>, Vec<SimpleQueryMessage>)> {
         let lost = |why| {
             error!(StatementCompletionUnknown, "{why}")
                 .with_hint("The cluster may go on with it: see SHOW TRANSACTIONS")
@@ -58,12 +74,7 @@ impl Server {
         let (notices, heard) = channel();
         let said =
             self.connect(notices).await?.simple_query(statements).await.map_err(|fault| failure(&fault, lost))?;
-        let rows = said.iter().filter_map(|message| match message {
-            SimpleQueryMessage::RowDescription(columns) => Some(columns.iter().map(|column| column.name()).collect()),
-            SimpleQueryMessage::Row(row) => Some((0..row.len()).map(|at| row.get(at).unwrap_or_default()).collect()),
-            _ => None,
-        });
-        Ok(Answer { lines: heard.try_iter().chain(table(&rows.collect::<Vec<_>>())).collect(), damaged: false })
+        Ok((heard.try_iter().collect(), said))
     }
 
     /// The same, showing how far the transactions of this `operation` are.

@@ -45,6 +45,14 @@ pub(crate) enum Replica {
     },
     /// Show how far each vgroup is behind, in entries of the source's log and in seconds.
     Diff(Tasks),
+    /// Compare the contents of the sink and the source, and name the differences. Writers go on.
+    #[command(after_help = super::verify::EXIT_CODES)]
+    Verify {
+        #[command(flatten)]
+        verify: super::verify::VerifyOptions,
+        #[command(flatten)]
+        sink: Sink,
+    },
     /// End what is stopped. All rows stay.
     Remove {
         /// Of this replica. Left out: of all.
@@ -221,6 +229,7 @@ impl Replica {
                 ))
                 .await
             }
+            Self::Verify { verify, sink } => verify.answer(&sink.server()).await,
             Self::Remove { id, force, sink } => {
                 sink.run(&format!("DROP REPLICA {}{}", which(id.as_ref()), if force { " FORCE" } else { "" })).await
             }

@@ -7,6 +7,8 @@ use model::replication::Replica;
 use super::CatalogContext;
 use super::rows::{Cell, Rows};
 
+const ABANDONED: &str = "abandoned: more than replica_deletes_max deletes were kept for it. See SHOW ALERTS";
+
 /// One row for each database that is taken, one for each that has a subscriber, and one for a replica without any.
 pub(super) fn links(context: &CatalogContext, rows: &mut Rows) {
     let catalog = &context.catalog;
@@ -30,7 +32,7 @@ pub(super) fn links(context: &CatalogContext, rows: &mut Rows) {
             ("sink", (&outbound.sink).into()),
             ("db_name", (&database.name).into()),
             ("status", "subscribed".into()),
-            ("note", "".into()),
+            ("note", if catalog.abandoned_links.contains(&outbound.link) { ABANDONED } else { "" }.into()),
             ("mode", outbound.mode.name().into()),
         ]);
     }

@@ -126,6 +126,7 @@ impl Session {
                 Ok((Vec::new(), self.cursor(cursor).map(|(columns, _)| columns)))
             }
             Statement::Subscribe => Ok((vec![PgType::BYTEA], Some(super::replica::answer_columns()))),
+            Statement::VerifyReplica(_) => Ok((Vec::new(), Some(super::verify::columns()))),
             Statement::ShowSetting(name) => Ok((Vec::new(), Some(self.setting_columns(name)))),
             Statement::Show(_) | Statement::Describe(_) => {
                 Ok((Vec::new(), Some(self.show_columns(&parsed.statement).await?)))
@@ -245,6 +246,7 @@ impl Session {
                 return self.show(&prepared.parsed.statement).await.map(Outcome::Rows);
             }
             Statement::Subscribe => return self.subscribe(&parameters).await.map(Outcome::Rows),
+            Statement::VerifyReplica(request) => return self.verify_replica(*request).await.map(Outcome::Rows),
             Statement::ShowSetting(name) => return self.show_setting(&name).map(Outcome::Rows),
             Statement::Declare { name, hold, scroll, query, binary } => {
                 self.declare(super::cursor::Declare { name, hold, scroll, binary }, &query, &bound).await?

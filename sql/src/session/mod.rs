@@ -41,6 +41,7 @@ mod transaction;
 mod unique;
 mod update;
 mod users;
+mod verify;
 
 use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};

@@ -71,6 +71,7 @@ pub(super) fn writes(statement: &Statement) -> Option<&'static str> {
         Statement::Restore(..) => "RESTORE",
         Statement::ArchiveCluster(_) => "ALTER CLUSTER",
         Statement::Promote { .. } => "PROMOTE STANDBY",
+        Statement::VerifyReplica(request) if request.repair => "VERIFY REPLICA with REPAIR",
         Statement::Replica(order) => super::replica::tag(order),
         // What only moves bytes is allowed, as VACUUM is.
         Statement::Other(Other::Accept(tag)) if !matches!(*tag, "VACUUM" | "ANALYZE" | "REINDEX" | "CLUSTER") => tag,

@@ -55,7 +55,7 @@ impl Session {
             | Statement::ArchiveCluster(_)
             | Statement::Promote { .. }
             | Statement::Show(Show::Backups(_) | Show::WalArchive) => "for backups",
-            Statement::Replica(_) | Statement::Subscribe => "for replicas",
+            Statement::Replica(_) | Statement::Subscribe | Statement::VerifyReplica(_) => "for replicas",
             Statement::CreateUser { .. } | Statement::DropUser { .. } => "to create or drop users",
             Statement::AlterUser { name, options } => {
                 let own =

@@ -335,6 +335,8 @@ pub enum Statement {
     Replica(Box<model::replication::Order>),
     /// `SUBSCRIBE $1`: a question of another cluster.
     Subscribe,
+    /// VERIFY REPLICA.
+    VerifyReplica(Box<model::verification::Verification>),
 }
 
 /// A statement about dnodes and where vgroups are.

@@ -57,6 +57,10 @@ pub struct Catalog {
     pub remote_logs: BTreeMap<DatabaseId, u32>,
     /// State that all archives of the log share.
     pub archival: Archival,
+    /// When the TTL or KEEP of each relation was last set or removed, in milliseconds since the epoch.
+    pub lifetimes_ms: BTreeMap<Suid, i64>,
+    /// The links to other clusters for which this cluster has stopped keeping deletes.
+    pub abandoned_links: BTreeSet<u64>,
 }
 
 /// The ids that the next created objects get.

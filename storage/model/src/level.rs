@@ -43,6 +43,8 @@ levels! {
     FINAL_CUTS "0.3.0",
     /// ALTER USER changes only the fields that it names.
     ALTER_USER "0.3.0",
+    /// Pairs check pages against drops, replicate lifetimes, abandon links, accept a clock's lead and verify their contents.
+    PAIR_CHECKS "0.3.0",
 }
 
 /// The newest level that this version knows.

@@ -28,6 +28,7 @@ pub mod sqlstate;
 pub mod time;
 pub mod types;
 pub mod user;
+pub mod verification;
 pub mod write;
 
 pub use catalog::Catalog;

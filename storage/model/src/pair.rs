@@ -115,6 +115,23 @@ pub enum Pair {
     },
     /// Changes of the source. The rest of the entry are their rows, by the names of tables and with [`VERSIONS`].
     Take(Box<Page>),
+    /// Replaces [`Pair::Take`] from level `PAIR_CHECKS` on. A DROP also discards the deletes that were made without knowing of it,
+    /// and a page is refused if it is older than the drops that the vnode remembers.
+    TakeChecked {
+        /// The changes.
+        page: Box<Page>,
+        /// The normal and plain tables that the page concerns, ascending. The DROP of a child of the same name leaves them alone.
+        standalone: Vec<Suid>,
+    },
+    /// Raises the floor of a new inbound link to that of its source, so that all rows of the first copy are marked as copied.
+    RaiseFloor {
+        /// Which link.
+        link: u64,
+        /// The new floor.
+        floor: u64,
+    },
+    /// Moves the vnode's clock to a version in the future that an operator has accepted.
+    AcceptLead(u64),
 }
 
 /// A part of a *round*, which brings all changes between two marks.

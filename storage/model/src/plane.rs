@@ -17,6 +17,7 @@ use crate::replication;
 use crate::scan::{RowStream, ScanRequest};
 use crate::schema::Table;
 use crate::time::TimeRange;
+use crate::verification::{Finding, Verification};
 use crate::write::{Outcome, WriteBatch};
 
 /// Metadata, rows and commands of a cluster, from the view of one dnode.
@@ -135,6 +136,8 @@ pub enum Command {
     ReplicationProgress,
     /// SUBSCRIBE: the question of a sink, which only clusters understand.
     Subscribe(Vec<u8>),
+    /// VERIFY REPLICA.
+    VerifyReplica(Verification),
 }
 
 /// The answer to a [`Command`].
@@ -160,6 +163,8 @@ pub enum Reply {
     ReplicationProgress(Vec<replication::Progress>),
     /// To [`Command::Subscribe`].
     Subscribed(Vec<u8>),
+    /// To [`Command::VerifyReplica`].
+    Findings(Vec<Finding>),
 }
 
 /// What the cluster looks like from this dnode.

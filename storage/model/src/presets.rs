@@ -53,6 +53,17 @@ pub enum Lifetime {
     Ttl(Ttl),
 }
 
+/// The lifetime of a relation as it travels between paired clusters.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DatedLifetime {
+    /// The relation.
+    pub suid: Suid,
+    /// None if it was removed.
+    pub lifetime: Option<Lifetime>,
+    /// When it was set or removed, in milliseconds since the epoch; 0 if that was not recorded.
+    pub time_ms: i64,
+}
+
 /// A table is dropped some days after this was said.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ttl {

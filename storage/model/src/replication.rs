@@ -196,6 +196,10 @@ pub enum ReplicationChange {
     Join(u64, u64, Joined),
     /// Takes up those of the source's users that were changed later than here. The site is this cluster's.
     Users(Vec<UserState>, Site),
+    /// Takes those of the source's lifetimes that were set later than here. The suids are this cluster's.
+    Lifetimes(DatabaseId, Vec<crate::presets::DatedLifetime>),
+    /// Stops keeping deletes for this link, which can then never continue.
+    Abandon(u64),
 }
 
 impl From<ReplicationChange> for CatalogChange {
@@ -281,6 +285,8 @@ pub enum Action {
         /// Of these databases, or of all if none is named. None: of the replica as a whole.
         databases: Option<Vec<String>>,
     },
+    /// ACCEPT CLOCK LEAD.
+    AcceptClockLead,
     /// SET.
     Set(Vec<Alteration>),
     /// DROP REPLICA.

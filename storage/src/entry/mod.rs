@@ -21,6 +21,7 @@ mod tests;
 
 use bytes::Bytes;
 use model::command::{Chunk, Entry, Operation, Stamp, Target as Table};
+use model::pair::Pair;
 use model::write::{Keys, WriteColumn};
 use model::{DatabaseId, Sid};
 use serde::Deserialize;
@@ -29,8 +30,10 @@ use crate::Corrupt;
 use buffers::{Source, Target};
 use head::{Head, HeadChunk, HeadKeys, HeadOperation, HeadTargets, first, second};
 
-/// The newest format: that of entries with `Pair`.
-const FORMAT: u8 = 5;
+/// The newest format: that of entries with `TakeChecked`, `RaiseFloor` or `AcceptLead`.
+const FORMAT: u8 = 6;
+/// That of other entries with `Pair`.
+const PAIRED: u8 = 5;
 /// That of entries with `Heard` or `Arrived`.
 const BOOKMARKED: u8 = 4;
 /// The format of all others. 1 has every number in the bytes of its type, 1 and 2 list all tables in the head.
@@ -59,6 +62,9 @@ impl<'a> Item<'a> {
     /// The lowest format that holds it.
     fn format(&self) -> u8 {
         match self {
+            Self::Other(Operation::Pair(Pair::Begin { .. } | Pair::End(_) | Pair::Confirm { .. } | Pair::Take(_))) => {
+                PAIRED
+            }
             Self::Other(Operation::Pair(_)) => FORMAT,
             Self::Other(operation) if operation.is_bookmark() => BOOKMARKED,
             _ => PLAIN,

@@ -26,6 +26,12 @@ impl Tombstones {
         self.all.len() + self.series.values().map(Vec::len).sum::<usize>() + self.keys.len()
     }
 
+    /// Counts the deletes above a version.
+    pub(crate) fn count_above(&self, version: u64) -> usize {
+        let ranges = self.all.iter().chain(self.series.values().flatten()).map(|(_, at)| at);
+        ranges.chain(self.keys.values()).filter(|at| **at > version).count()
+    }
+
     /// It takes the place of the deletes inside its range whose versions are at most `replaces`.
     pub(crate) fn delete_range(&mut self, sids: Option<&[u32]>, range: TimeRange, version: u64, replaces: u64) {
         let add = |list: &mut Vec<(TimeRange, u64)>| {

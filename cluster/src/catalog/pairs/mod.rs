@@ -1,6 +1,8 @@
 //! Replicas and the links of paired databases, as far as they are metadata. The work is done in `node/recovery/pair/`.
 
+pub(crate) mod abandoned;
 pub(crate) mod join;
+pub(crate) mod lifetimes;
 
 use std::sync::Arc;
 
@@ -37,6 +39,8 @@ pub(super) fn apply(catalog: &mut Catalog, change: &ReplicationChange, stamp_ms:
         ReplicationChange::Subscribe(database, other, outbound) => {
             pair(catalog, *database, *other)?.outbound = Some(outbound.clone());
         }
+        ReplicationChange::Lifetimes(database, theirs) => lifetimes::take(catalog, *database, theirs)?,
+        ReplicationChange::Abandon(link) => _ = catalog.abandoned_links.insert(*link),
         ReplicationChange::Mode(link, mode) => {
             paired(catalog, *link)?.outbound.iter_mut().for_each(|outbound| outbound.mode = *mode);
         }

@@ -66,6 +66,8 @@ impl Node {
                 Task::Progress => Ok(Report::Progress(self.own_progress())),
                 Task::Give(vgroup, pull) => self.give(vgroup, *pull).await.map(Report::Given),
                 Task::Await(vgroup) => self.await_mark(vgroup).await.map(done),
+                Task::Pairing(vgroup) => self.report_pairing(vgroup).await,
+                Task::AcceptLead(vgroup, version) => self.accept_lead(vgroup, version).await.map(done),
                 Task::Head(vgroup) => self.head(vgroup).await,
                 Task::Taken(vgroup, hashes) => self.taken(vgroup, hashes).await.map(Report::Taken),
                 Task::Store(database) => self.await_round(database).await.map(done),

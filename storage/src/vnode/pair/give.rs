@@ -14,7 +14,7 @@ use model::write::{Keys, WriteColumn};
 use model::{DataType, Suid, TimeRange, Value};
 use serde::{Deserialize, Serialize};
 
-use super::histories::Age;
+use super::histories::{Age, MARGIN};
 use crate::halt::Halt;
 use crate::vnode::read::layers::Gaps;
 use crate::vnode::read::merge::{BATCH_BYTES, Picks, SeriesMerge};
@@ -22,9 +22,10 @@ use crate::vnode::read::segment::{SeriesFilter, Wanted, WantedColumn};
 use crate::vnode::read::view::View;
 use crate::vnode::state::State;
 use crate::vnode::write::memtable::some_set;
+use crate::vnode::write::registry::Series;
 use crate::vnode::{BATCH_ROWS_MAX, Vnode};
 
-/// Bytes after which a page ends, about. It becomes one entry of the sink's log.
+/// Bytes after which a page ends, about. The sink cuts one that is too long for an entry of its log.
 const PAGE_BYTES: usize = if cfg!(test) { 600 } else { 2 << 20 };
 
 /// What a row or a table counts that is looked at and passed over: a page takes a bounded time, however little is found.
@@ -99,19 +100,21 @@ struct Sieve {
     first: bool,
     /// But for those of this version: they were copied from the sink.
     copied: Option<u64>,
+    /// And but for those up to this version: all of them came from the sink.
+    returned: u64,
 }
 
 impl Sieve {
     fn passes(self, version: u64) -> bool {
         match version <= self.after {
-            true => self.first && Some(version) != self.copied,
+            true => self.first && version > self.returned && Some(version) != self.copied,
             false => version <= self.until && self.site.made(version),
         }
     }
 
     /// Whether something of versions up to this one can pass.
     const fn may_pass(self, version_max: u64) -> bool {
-        self.first || version_max > self.after
+        version_max > self.after || (self.first && version_max > self.returned)
     }
 }
 
@@ -123,6 +126,8 @@ struct Filling<'a> {
     sieve: Sieve,
     given: Given,
     bytes: usize,
+    /// The sids of the tables that it mentions.
+    sids: Vec<u32>,
 }
 
 impl Vnode {
@@ -132,7 +137,20 @@ impl Vnode {
     ///
     /// As [`Vnode::scan`].
     pub fn give(&self, wish: &Wish, database: &Database) -> Result<Option<Given>, Halt> {
-        self.check()?;
+        loop {
+            self.check()?;
+            let horizon = self.inner.read().state.horizon();
+            let Some((given, sids)) = self.fill_page(wish, database)? else { return Ok(None) };
+            // A page names one incarnation of each table. It is read again if a DROP came in between, or may have been forgotten.
+            let state = &self.inner.read().state;
+            if sids.iter().all(|sid| state.by_sid(*sid).is_some()) && state.horizon() < horizon.saturating_add(MARGIN) {
+                return Ok(Some(given));
+            }
+        }
+    }
+
+    /// Reads a page while writes go on, and also returns the sids of the tables that it mentions.
+    fn fill_page(&self, wish: &Wish, database: &Database) -> Result<Option<(Given, Vec<u32>)>, Halt> {
         let (pairing, applied) = {
             let state = &self.inner.read().state;
             (state.pairing.clone(), state.applied)
@@ -140,7 +158,13 @@ impl Vnode {
         let Some(pairing) = pairing else { return Ok(None) };
         let Some(flow) = pairing.outbound.as_ref().filter(|flow| flow.link == wish.link) else { return Ok(None) };
         let after = wish.after.map_or(flow.floor.max(wish.floor), |mark| mark.version);
-        let (first, copied) = (wish.after.is_none(), pairing.inbound.as_ref().map(super::Flow::copied));
+        let first = wish.after.is_none();
+        // A sink whose floor is above all that came from it was paired again since, and may have lost what it once gave.
+        let taken = pairing.inbound.as_ref().map(|flow| (flow.copied(), flow.mark(wish.hashes)));
+        let taken = taken.filter(|(_, mark)| mark.is_none_or(|mark| mark.version >= wish.floor));
+        let copied = taken.map(|(copied, _)| copied);
+        let returned =
+            if pairing.is_mere_copy() && taken.is_some_and(|(_, mark)| mark.is_some()) { wish.floor } else { 0 };
         let Cursor { end, mut next } = wish.cursor.clone().unwrap_or_else(|| Cursor {
             end: Mark { version: pairing.latest | SITE_BITS, index: applied.map_or(0, |applied| applied.index) },
             next: if first { Next::Tables(0) } else { Next::Histories((after, String::new())) },
@@ -150,9 +174,11 @@ impl Vnode {
         let (tables, deletes, plain) = (Vec::new(), Vec::new(), Vec::new());
         let page =
             Page { link: wish.link, hashes: wish.hashes, after: wish.after, seen, tables, deletes, plain, end: None };
-        let (sieve, given) =
-            (Sieve { site: pairing.site, after, until, first, copied }, Given { page, rows: Vec::new(), cursor: None });
-        let mut filling = Filling { vnode: self, wish, database, sieve, given, bytes: 0 };
+        let (sieve, given) = (
+            Sieve { site: pairing.site, after, until, first, copied, returned },
+            Given { page, rows: Vec::new(), cursor: None },
+        );
+        let mut filling = Filling { vnode: self, wish, database, sieve, given, bytes: 0, sids: Vec::new() };
         while next != Next::Nothing && filling.has_room() {
             next = match next {
                 _ if !first && pairing.written <= after => Next::Nothing,
@@ -167,7 +193,7 @@ impl Vnode {
             Next::Nothing => filling.given.page.end = Some(end),
             next => filling.given.cursor = Some(Cursor { end, next }),
         }
-        Ok(Some(filling.given))
+        Ok(Some((filling.given, filling.sids)))
     }
 }
 
@@ -187,10 +213,21 @@ impl Filling<'_> {
     }
 
     /// A DROP from before the link is nothing to the sink.
-    fn describe(&self, state: &State, name: &str) -> TableState {
+    fn describe(&mut self, state: &State, name: &str) -> TableState {
+        self.sids.extend(state.by_name(name).map(|series| series.sid));
         let table = state.table_state(name);
         let is_old = self.sieve.first && table.dropped <= self.sieve.after && self.sieve.site.made(table.dropped);
         TableState { dropped: if is_old { 0 } else { table.dropped }, ..table }
+    }
+
+    /// Says which incarnation of a table the rows or deletes that follow belong to.
+    fn name_incarnation(&mut self, state: &State, series: &Series) {
+        if self.wish.described || state.histories.dropped(&series.name) > 0 {
+            let table = self.describe(state, &series.name);
+            self.add_table(TableState { living: table.living.filter(|_| self.wish.described), ..table });
+        } else {
+            self.sids.push(series.sid);
+        }
     }
 
     fn tables(&mut self, from: u32) -> Next {
@@ -201,7 +238,8 @@ impl Filling<'_> {
             }
             self.bytes += 16 * PASSED_BYTES;
             if let Some(series) = state.by_sid(sid).filter(|series| self.wish.hashes.has(&series.name)) {
-                self.add_table(self.describe(state, &series.name));
+                let table = self.describe(state, &series.name);
+                self.add_table(table);
             }
         }
         Next::Histories((self.sieve.after, String::new()))
@@ -212,7 +250,8 @@ impl Filling<'_> {
         for (last, name, history) in state.histories.behind(done) {
             self.bytes += 16 * PASSED_BYTES;
             if history.written > self.sieve.after && self.wish.hashes.has(name) {
-                self.add_table(self.describe(state, name));
+                let table = self.describe(state, name);
+                self.add_table(table);
             }
             if !self.has_room() {
                 return Next::Histories((last, name.to_owned()));
@@ -293,10 +332,7 @@ impl Filling<'_> {
             }
             targets.push(Target::Create(Creation { name: series.name.to_string(), uid: 0, tags: Vec::new() }.into()));
             self.bytes += 16 + series.name.len();
-            if self.wish.described || inner.state.histories.dropped(&series.name) > 0 {
-                let table = self.describe(&inner.state, &series.name);
-                self.add_table(TableState { living: table.living.filter(|_| self.wish.described), ..table });
-            }
+            self.name_incarnation(&inner.state, series);
         }
         drop(inner);
         self.bytes += sids.len() * PASSED_BYTES;
@@ -350,6 +386,9 @@ impl Filling<'_> {
         for place @ (suid, sid, min, max, version) in places {
             let series = sid.map(|sid| state.by_sid(sid).filter(|series| self.wish.hashes.has(&series.name)));
             if !matches!(series, Some(None)) {
+                if let Some(series) = series.flatten().filter(|series| self.sids.last() != Some(&series.sid)) {
+                    self.name_incarnation(state, series);
+                }
                 let table = series.flatten().map(|series| series.name.to_string());
                 self.bytes += 40 + table.as_ref().map_or(0, String::len);
                 self.given.page.deletes.push(Delete { suid, table, range: TimeRange { min, max }, version });

@@ -13,7 +13,7 @@ use crate::vnode::state::State;
 use crate::vnode::write::registry::Series;
 
 /// How far behind the horizon a history is forgotten: a page that was read before a DROP arrived there may still be on its way.
-const MARGIN: u64 = 60_000 << COUNTER_BITS;
+pub(super) const MARGIN: u64 = 60_000 << COUNTER_BITS;
 
 /// What has lately become of one name.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -77,6 +77,15 @@ impl Histories {
     pub(super) fn behind(&self, (version, name): &Age) -> impl Iterator<Item = (u64, &str, &History)> {
         let from = Bound::Excluded((*version, Arc::from(name.as_str())));
         self.by_age.range((from, Bound::Unbounded)).map(|(last, name)| (*last, &**name, &self.by_name[name]))
+    }
+
+    /// Counts the drops above a version.
+    pub(super) fn drops_above(&self, version: u64) -> usize {
+        self.behind(&(version, String::new())).filter(|(_, _, history)| history.dropped > version).count()
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.by_name.len()
     }
 
     pub(super) fn forget_before(&mut self, horizon: u64) {

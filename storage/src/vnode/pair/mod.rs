@@ -15,6 +15,7 @@ use std::collections::BTreeMap;
 use model::pair::{Direction, Hashes, Mark, Pair, SITE_BITS, Site};
 use serde::{Deserialize, Serialize};
 
+use crate::vnode::Vnode;
 use crate::vnode::state::State;
 pub use give::{Cursor, Given, Wish};
 
@@ -89,6 +90,20 @@ impl Pairing {
         }
     }
 
+    /// Whether the floor of the inbound link may still be raised: the pairing is as old as the link, nothing has arrived, and no change
+    /// of this cluster is on its way that would fall below the new floor.
+    #[must_use]
+    pub fn may_raise_floor(&self) -> bool {
+        let is_new =
+            |flow: &Flow| flow.floor == self.born && flow.rows == 0 && flow.marks.values().all(Option::is_none);
+        self.inbound.as_ref().is_some_and(is_new) && (self.outbound.is_none() || self.written == 0)
+    }
+
+    /// Whether every row here came from the other cluster: the vnode was new when it was paired, and no client has written to it.
+    const fn is_mere_copy(&self) -> bool {
+        self.born == SITE_BITS && self.written == 0
+    }
+
     /// Whether the other cluster's value wins over another one here of the same version, which only changes from before the pairing
     /// can have. The first source wins; if both are sources at once, the higher site.
     fn yields(&self) -> bool {
@@ -143,7 +158,9 @@ impl State {
                     self.observe(above);
                 }
             }
-            Pair::Take(_) => {}
+            Pair::RaiseFloor { link, floor } => self.raise_floor(link, floor),
+            Pair::AcceptLead(version) => self.observe(version),
+            Pair::Take(_) | Pair::TakeChecked { .. } => {}
         }
         self.settle(own);
     }
@@ -159,6 +176,14 @@ impl State {
             Direction::In => pairing.inbound.get_or_insert(flow),
             Direction::Out => pairing.outbound.get_or_insert(flow),
         };
+        self.observe(copied);
+    }
+
+    fn raise_floor(&mut self, link: u64, floor: u64) {
+        let Some(pairing) = self.pairing.as_mut().filter(|pairing| pairing.may_raise_floor()) else { return };
+        let Some(flow) = pairing.inbound.as_mut().filter(|flow| flow.link == link) else { return };
+        flow.floor = flow.floor.max(floor | SITE_BITS);
+        let copied = flow.copied();
         self.observe(copied);
     }
 
@@ -182,6 +207,20 @@ impl State {
                 self.histories.forget_before(u64::MAX);
             }
         }
+    }
+}
+
+impl Vnode {
+    /// Whether more than `limit` deletes and drops are kept in memory only because the other cluster has not caught up.
+    #[must_use]
+    pub fn backlog_exceeds(&self, limit: usize) -> bool {
+        let state = &self.inner.read().state;
+        let Some(horizon) = state.pairing.as_ref().map(|pairing| pairing.horizon) else { return false };
+        let tombstones = || state.all_tombstones().map(|(_, tombstones)| tombstones);
+        // The first sum is cheap, and nearly always decides.
+        tombstones().map(|of| of.len()).sum::<usize>() + state.histories.len() > limit
+            && tombstones().map(|of| of.count_above(horizon)).sum::<usize>() + state.histories.drops_above(horizon)
+                > limit
     }
 }
 

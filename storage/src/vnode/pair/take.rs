@@ -1,7 +1,8 @@
 //! Applies a page of the other cluster's changes. Of each tag, cell and delete the greater version counts, so a page that comes twice
 //! changes nothing.
 //!
-//! A DROP takes a table with all that was done to it by whoever had not heard of that DROP.
+//! A DROP takes a child table with all that was done to it without knowing of that DROP. So every item of a page belongs to one
+//! *incarnation* of its table, which the last DROP that the source knew identifies: see [`State::outlives`].
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,16 +10,50 @@ use std::sync::Arc;
 use arrow::array::AsArray;
 use arrow::datatypes::{DataType as Arrow, UInt64Type};
 use model::command::{COUNTER_BITS, Chunk, Operation, Rejection, Target};
-use model::pair::{Delete, Living, Page, TableState, VERSIONS};
+use model::pair::{Delete, Living, Page, Pair, TableState, VERSIONS};
 use model::write::Keys;
-use model::{ColumnId, Value};
+use model::{ColumnId, Suid, Value};
 
 use crate::vnode::pair::Pairing;
-use crate::vnode::pair::histories::History;
+use crate::vnode::pair::histories::{History, MARGIN};
 use crate::vnode::state::{FIRST_ROW_ID, State};
 use crate::vnode::write::memtable::{MemChunk, as_type};
 use crate::vnode::write::registry::Series;
 use crate::vnode::{Inner, VnodeOptions};
+
+/// A page in the sink's log.
+pub(crate) struct Incoming {
+    page: Box<Page>,
+    /// Whether the rules of [`Pair::TakeChecked`] apply. An entry of an older version is applied as that version does it.
+    checked: bool,
+    /// The relations that are normal or plain tables, ascending.
+    standalone: Vec<Suid>,
+    /// The last DROP that the source knew of each name that the page describes.
+    dropped: BTreeMap<String, u64>,
+}
+
+impl Incoming {
+    /// Returns the page that a change carries, if it carries one.
+    pub(crate) fn of(change: &Pair) -> Option<Self> {
+        let (page, checked, standalone) = match change {
+            Pair::Take(page) => (page, false, Vec::new()),
+            Pair::TakeChecked { page, standalone } => (page, true, standalone.clone()),
+            _ => return None,
+        };
+        let drops = page.tables.iter().filter(|table| table.dropped > 0);
+        let dropped = drops.map(|table| (table.name.clone(), table.dropped)).collect();
+        Some(Self { page: page.clone(), checked, standalone, dropped })
+    }
+
+    fn is_standalone(&self, suid: Suid) -> bool {
+        self.standalone.binary_search(&suid).is_ok()
+    }
+
+    /// Whether the vnode may have forgotten a DROP that the source did not know when it read the page.
+    fn is_outdated(&self, pairing: &Pairing) -> bool {
+        self.checked && pairing.outbound.is_some() && self.page.seen.saturating_add(MARGIN) < pairing.horizon
+    }
+}
 
 /// The versions of a page's rows; None if they lack them.
 pub(super) fn versions(chunk: &Chunk) -> Option<Vec<u64>> {
@@ -38,9 +73,13 @@ pub(super) fn names(chunk: &Chunk) -> impl Iterator<Item = &str> {
 pub(crate) fn check(
     state: &State,
     options: &VnodeOptions,
-    page: &Page,
+    incoming: &Incoming,
     rows: &[Operation],
 ) -> Result<Vec<Chunk>, Rejection> {
+    let page = &*incoming.page;
+    if state.pairing.as_ref().is_some_and(|pairing| incoming.is_outdated(pairing)) {
+        return Err(Rejection::Stale);
+    }
     let flow = state.pairing.as_ref().and_then(|pairing| pairing.inbound.as_ref());
     if !flow.is_some_and(|flow| flow.link == page.link && flow.mark(page.hashes) == page.after) {
         return Err(Rejection::Stale);
@@ -50,7 +89,8 @@ pub(crate) fn check(
     }
     for table in &page.tables {
         let Some((living, known)) = table.living.as_ref().zip(state.by_name(&table.name)) else { continue };
-        if living.suid != known.suid && !state.drops(page, table) && !state.outlives(page, &table.name, table.dropped) {
+        let is_removed = state.drops(page, table) && !incoming.is_standalone(known.suid);
+        if living.suid != known.suid && !is_removed && !state.outlives(incoming, living.suid, &table.name) {
             return Err(Rejection::OtherRelation(table.name.clone()));
         }
     }
@@ -71,24 +111,38 @@ impl State {
         table.dropped > reached.fold(self.histories.dropped(&table.name), u64::max) && !self.shares(table.dropped)
     }
 
-    /// Whether a DROP here has yet to reach the source, whose last one of that name is `dropped`: it takes all that the page says of it.
-    fn outlives(&self, page: &Page, name: &str, dropped: u64) -> bool {
+    /// Whether a DROP here had not reached the source when it read the page. The page then speaks of an earlier incarnation of the table.
+    fn outlives(&self, incoming: &Incoming, suid: Suid, name: &str) -> bool {
         let own = self.histories.dropped(name);
+        let known = || incoming.dropped.get(name).copied().unwrap_or(0).max(incoming.page.seen);
         let outbound = self.pairing.as_ref().and_then(|pairing| pairing.outbound.as_ref());
-        outbound.is_some_and(|flow| own > dropped.max(page.seen).max(flow.floor)) && self.shares(own)
+        self.shares(own) && !incoming.is_standalone(suid) && outbound.is_some_and(|flow| own > known().max(flow.floor))
     }
 
-    fn take_table(&mut self, page: &Page, table: &TableState) {
-        if self.outlives(page, &table.name, table.dropped) {
+    /// Returns the sid of the table that rows or a delete of a page are for, unless it was dropped here.
+    fn target(&self, incoming: &Incoming, suid: Suid, name: &str) -> Option<u32> {
+        let series = self.by_name(name).filter(|series| series.suid == suid)?;
+        (!self.outlives(incoming, suid, name)).then_some(series.sid)
+    }
+
+    fn take_drop(&mut self, incoming: &Incoming, table: &TableState) {
+        let mut history = History::default();
+        match self.by_name(&table.name).map(|series| (series.suid, series.sid)) {
+            Some((suid, _)) if incoming.is_standalone(suid) => history = self.histories.of(&table.name),
+            Some((_, sid)) => self.remove_series(sid),
+            None => {}
+        }
+        self.histories.put(&table.name, History { dropped: table.dropped, ..history }, 0);
+    }
+
+    fn take_table(&mut self, incoming: &Incoming, table: &TableState) {
+        if self.drops(&incoming.page, table) {
+            self.take_drop(incoming, table);
+        }
+        let Some(theirs) = &table.living else { return };
+        if self.dropped.contains(&theirs.suid) || self.outlives(incoming, theirs.suid, &table.name) {
             return;
         }
-        if self.drops(page, table) {
-            if let Some(sid) = self.by_name(&table.name).map(|series| series.sid) {
-                self.remove_series(sid);
-            }
-            self.histories.put(&table.name, History { dropped: table.dropped, ..History::default() }, 0);
-        }
-        let Some(theirs) = table.living.as_ref().filter(|living| !self.dropped.contains(&living.suid)) else { return };
         let known = self.by_name(&table.name).cloned();
         let yields = self.pairing.as_ref().is_some_and(Pairing::yields);
         let joined = known.as_ref().map_or_else(|| theirs.clone(), |known| join(&self.living(known), theirs, yields));
@@ -104,9 +158,11 @@ impl State {
         self.histories.put(&table.name, history, self.horizon());
     }
 
-    fn take_delete(&mut self, page: &Page, delete: &Delete, options: &VnodeOptions) {
+    fn take_delete(&mut self, incoming: &Incoming, delete: &Delete, options: &VnodeOptions) {
         let Delete { suid, range, version, .. } = *delete;
+        let page = &incoming.page;
         let sids: Option<Vec<u32>> = match &delete.table {
+            Some(name) if incoming.checked => Some(self.target(incoming, suid, name).into_iter().collect()),
             Some(name) => Some(self.by_name(name).filter(|of| of.suid == suid).map(|of| of.sid).into_iter().collect()),
             None if page.hashes.covers(options.hashes()) => None,
             // The source's other vgroups have deletes of their own, with other versions.
@@ -134,14 +190,12 @@ fn join(own: &Living, theirs: &Living, yields: bool) -> Living {
 
 impl Inner {
     /// Applies what [`check`] has let pass.
-    pub(crate) fn take(&mut self, page: &Page, rows: Vec<Chunk>, options: &VnodeOptions) {
-        let state = &mut self.state;
-        page.tables.iter().for_each(|table| state.take_table(page, table));
-        let dropped: BTreeMap<&str, u64> =
-            page.tables.iter().map(|table| (table.name.as_str(), table.dropped)).collect();
+    pub(crate) fn take(&mut self, incoming: &Incoming, rows: Vec<Chunk>, options: &VnodeOptions) {
+        let (state, page) = (&mut self.state, &incoming.page);
+        page.tables.iter().for_each(|table| state.take_table(incoming, table));
         let (mut taken, mut latest) = (0, page.latest());
         for chunk in rows {
-            let Some(rows) = state.rows_of(page, &chunk, &dropped) else { continue };
+            let Some(rows) = state.rows_of(incoming, &chunk) else { continue };
             if page.plain.contains(&chunk.suid) {
                 // It may be written to when the link has ended.
                 let next = state.row_ids.get(&chunk.suid).copied().unwrap_or(FIRST_ROW_ID);
@@ -153,7 +207,7 @@ impl Inner {
         }
         for delete in &page.deletes {
             if !state.dropped.contains(&delete.suid) {
-                state.take_delete(page, delete, options);
+                state.take_delete(incoming, delete, options);
             }
         }
         if let Some(flow) = state.pairing.as_mut().and_then(|pairing| pairing.inbound.as_mut()) {
@@ -167,15 +221,12 @@ impl Inner {
 
 impl State {
     /// The rows of a chunk whose tables are here.
-    fn rows_of(&self, page: &Page, chunk: &Chunk, dropped: &BTreeMap<&str, u64>) -> Option<MemChunk> {
+    fn rows_of(&self, incoming: &Incoming, chunk: &Chunk) -> Option<MemChunk> {
         const NOBODY: u32 = u32::MAX;
         let (Keys::Given(keys), least) = (&chunk.keys, self.pairing.as_ref()?.inbound.as_ref()?.copied()) else {
             return None;
         };
-        let sid = |name: &str| {
-            let lives = !self.outlives(page, name, dropped.get(name).copied().unwrap_or(0));
-            self.by_name(name).filter(|series| series.suid == chunk.suid && lives).map_or(NOBODY, |series| series.sid)
-        };
+        let sid = |name: &str| self.target(incoming, chunk.suid, name).unwrap_or(NOBODY);
         let tables: Vec<u32> = names(chunk).map(sid).collect();
         let sids = (0..keys.len()).map(|row| tables[chunk.ordinals.get(row).map_or(0, |at| *at as usize)]).collect();
         let versions = versions(chunk)?.into_iter().map(|version| version.max(least)).collect();

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use model::catalog::Database;
-use model::command::{Applied, Arrived, Entry, Operation, Reader, Stamp, Target};
+use model::command::{Applied, Arrived, Entry, Operation, Reader, Rejection, Stamp, Target};
 use model::pair::{Direction, Hashes, Pair, Site};
 use model::scan::{Order, ScanRequest};
 use model::schema::RelationKind;
@@ -17,7 +17,7 @@ use rand::{Rng, SeedableRng};
 
 use super::{Bench, Cell, chunk, creation, random, relation, request};
 use crate::entry::{self, Item, Rows};
-use crate::vnode::{Cursor, StorageEnv, Wish};
+use crate::vnode::{Cursor, Given, StorageEnv, Wish};
 
 const SUID: u32 = 7;
 const TAG: ColumnId = ColumnId(9);
@@ -26,23 +26,42 @@ const TAG: ColumnId = ColumnId(9);
 const PARTS: [Hashes; 2] =
     [Hashes { first: 0, last: u32::MAX / 2 }, Hashes { first: u32::MAX / 2 + 1, last: u32::MAX }];
 
-/// What must be there at the end: of each cell and tag the greatest version that no delete hides.
+/// The name of a table, and the version of the last DROP of that name which was known where it was created.
+type Incarnation = (String, u64);
+
+/// What must be there at the end: of each cell and tag the greatest version that no delete hides, in the last incarnation of each table.
 #[derive(Default)]
 struct Ledger {
-    rows: BTreeMap<(String, i64), BTreeMap<u64, [Cell; 3]>>,
-    deletes: Vec<(Option<String>, TimeRange, u64)>,
-    tags: BTreeMap<String, (u64, i64)>,
+    rows: BTreeMap<(Incarnation, i64), BTreeMap<u64, [Cell; 3]>>,
+    deletes: Vec<(Option<Incarnation>, TimeRange, u64)>,
+    tags: BTreeMap<Incarnation, (u64, i64)>,
+    drops: Drops,
+}
+
+/// The version of the last DROP of each name.
+#[derive(Default)]
+struct Drops(BTreeMap<String, u64>);
+
+impl Drops {
+    fn note(&mut self, name: &str, version: u64) {
+        let known = self.0.entry(name.to_owned()).or_default();
+        *known = version.max(*known);
+    }
+
+    fn incarnation(&self, name: &str) -> Incarnation {
+        (name.to_owned(), self.0.get(name).copied().unwrap_or(0))
+    }
 }
 
 impl Ledger {
-    fn tag(&mut self, name: &str, tag: i64, version: u64) {
-        let known = self.tags.entry(name.to_owned()).or_default();
+    fn tag(&mut self, table: Incarnation, tag: i64, version: u64) {
+        let known = self.tags.entry(table).or_default();
         *known = (version, tag).max(*known);
     }
 
     fn lines(&self) -> Vec<Vec<String>> {
-        let line = |((name, key), versions): (&(String, i64), &BTreeMap<u64, [Cell; 3]>)| {
-            let hits = |(table, range, _): &&(Option<String>, TimeRange, u64)| {
+        let line = |((name, key), versions): (&(Incarnation, i64), &BTreeMap<u64, [Cell; 3]>)| {
+            let hits = |(table, range, _): &&(Option<Incarnation>, TimeRange, u64)| {
                 range.contains(*key) && table.as_ref().is_none_or(|table| table == name)
             };
             let deleted = self.deletes.iter().filter(hits).map(|(.., version)| *version).max().unwrap_or(0);
@@ -53,8 +72,8 @@ impl Ledger {
                 Some(Cell::Text(value)) => value.clone(),
                 _ => "-".to_owned(),
             };
-            let line = vec![name.clone(), key.to_string(), cell(0), cell(1), cell(2), self.tags[name].1.to_string()];
-            (!living.is_empty()).then_some(line)
+            let line = vec![name.0.clone(), key.to_string(), cell(0), cell(1), cell(2), self.tags[name].1.to_string()];
+            (!living.is_empty() && *name == self.drops.incarnation(&name.0)).then_some(line)
         };
         let mut lines: Vec<Vec<String>> = self.rows.iter().filter_map(line).collect();
         lines.sort();
@@ -67,6 +86,10 @@ struct Side {
     bench: Bench,
     /// Of each part the round that it takes now.
     rounds: [Option<Cursor>; 2],
+    /// Of each part a page that was read and has not arrived.
+    delayed: [Option<(Wish, Given)>; 2],
+    /// The drops that it has heard of.
+    drops: Drops,
 }
 
 struct Two {
@@ -83,8 +106,12 @@ const fn link(sink: usize) -> u64 {
 
 impl Two {
     fn new(seed: u64) -> Self {
-        let side =
-            || Side { bench: Bench::new(StorageEnv::in_memory(), Path::new("/memory/vnode")), rounds: [None, None] };
+        let side = || Side {
+            bench: Bench::new(StorageEnv::in_memory(), Path::new("/memory/vnode")),
+            rounds: [None, None],
+            delayed: [None, None],
+            drops: Drops::default(),
+        };
         let (random, ledger) = (StdRng::seed_from_u64(seed), Ledger::default());
         Self { sides: [side(), side()], random, now_ms: 1_000_000, ledger }
     }
@@ -110,6 +137,8 @@ impl Two {
             let site = [Site::Lower, Site::Higher][at];
             self.apply(at, 0, Operation::Pair(Pair::Begin { direction, link: link(sink), site }));
         }
+        let floor = self.sides[1 - sink].bench.vnode().pairing().and_then(|of| of.outbound).expect("linked").floor;
+        self.apply(sink, 0, Operation::Pair(Pair::RaiseFloor { link: link(sink), floor }));
     }
 
     fn write(&mut self, at: usize) {
@@ -130,11 +159,12 @@ impl Two {
         let is_new = self.sides[at].bench.vnode().lookup(std::slice::from_ref(&name))[0].is_none();
         let write = chunk(SUID, vec![Target::Create(creation(&name, tag).into())], Vec::new(), keys.clone(), &rows);
         let version = self.apply(at, 7, write).expect("written");
+        let table = self.sides[at].drops.incarnation(&name);
         if is_new {
-            self.ledger.tag(&name, tag, version);
+            self.ledger.tag(table.clone(), tag, version);
         }
         for (key, cells) in keys.into_iter().zip(rows) {
-            let versions = self.ledger.rows.entry((name.clone(), key)).or_default();
+            let versions = self.ledger.rows.entry((table.clone(), key)).or_default();
             let known = versions.entry(version).or_insert_with(|| cells.clone());
             known.iter_mut().zip(cells).filter(|(_, new)| *new != Cell::Absent).for_each(|(known, new)| *known = new);
         }
@@ -146,45 +176,64 @@ impl Two {
         let Some(table) = self.sides[at].bench.vnode().lookup(std::slice::from_ref(&name)).remove(0) else { return };
         let (min, tag) = (self.random.random_range(90..105), self.random.random_range(0..1000));
         let range = TimeRange { min, max: min + self.random.random_range(0..6) };
+        let incarnation = self.sides[at].drops.incarnation(&name);
         let (operation, delete) = match self.random.random_range(0..if drops { 6 } else { 4 }) {
             0 => (Operation::DeleteRange { suid, sids: None, range, counted: 0 }, Some((None, range))),
             1 => (
                 Operation::DeleteRange { suid, sids: Some(vec![table.sid]), range, counted: 0 },
-                Some((Some(name.clone()), range)),
+                Some((Some(incarnation.clone()), range)),
             ),
             2 => {
                 let operation = Operation::DeleteKeys { suid, sids: vec![table.sid], keys: vec![min], counted: 0 };
-                (operation, Some((Some(name.clone()), TimeRange { min, max: min })))
+                (operation, Some((Some(incarnation.clone()), TimeRange { min, max: min })))
             }
             3 => (Operation::SetTags { suid, name: name.clone(), values: vec![(TAG, Value::Int(tag))] }, None),
             _ => (Operation::DropTables { suid, names: vec![name.clone()] }, None),
         };
+        let is_drop = matches!(operation, Operation::DropTables { .. });
         let version = self.apply(at, 7, operation).expect("applied");
         match delete {
             Some((table, range)) => self.ledger.deletes.push((table, range, version)),
-            None => self.ledger.tag(&name, tag, version),
+            None if is_drop => {
+                self.ledger.drops.note(&name, version);
+                self.sides[at].drops.note(&name, version);
+            }
+            None => self.ledger.tag(incarnation, tag, version),
         }
+    }
+
+    /// Has the source of a side read a page.
+    fn read(&self, sink: usize, wish: &Wish) -> Given {
+        let mut given = self.sides[1 - sink].bench.vnode().give(wish, &database()).expect("read").expect("linked");
+        given.page.seen = given.page.seen.max(self.sides[sink].bench.vnode().pairing().expect("paired").horizon);
+        given
+    }
+
+    /// Asks for the next page of a part, unless one is on its way.
+    fn request(&mut self, sink: usize, part: usize) {
+        let (link, hashes) = (link(sink), PARTS[part]);
+        let own = self.sides[sink].bench.vnode().pairing().expect("paired");
+        let Some(flow) = own.inbound.filter(|_| self.sides[sink].delayed[part].is_none()) else { return };
+        let (after, cursor) = (flow.mark(hashes), self.sides[sink].rounds[part].take());
+        if cursor.is_none() {
+            self.apply(1 - sink, 0, Operation::Pair(Pair::Confirm { link, hashes, mark: after, above: own.latest }));
+        }
+        let (described, eager) = (self.random.random_bool(0.1), self.random.random_bool(0.3));
+        let wish = Wish { link, hashes, after, floor: flow.floor, cursor, described, eager };
+        let given = self.read(sink, &wish);
+        self.sides[sink].delayed[part] = Some((wish, given));
     }
 
     /// One page into a side, as the two leaders handle it. Whether it has brought the side on.
     fn pull(&mut self, sink: usize, part: usize) -> bool {
-        let (source, link, hashes) = (1 - sink, link(sink), PARTS[part]);
-        let own = self.sides[sink].bench.vnode().pairing().expect("paired");
-        let Some(flow) = own.inbound else { return false };
-        let (after, cursor) = (flow.mark(hashes), self.sides[sink].rounds[part].take());
-        if cursor.is_none() {
-            self.apply(source, 0, Operation::Pair(Pair::Confirm { link, hashes, mark: after, above: own.latest }));
-        }
-        let (described, eager) = (self.random.random_bool(0.1), self.random.random_bool(0.3));
-        let wish = Wish { link, hashes, after, floor: flow.floor, cursor, described, eager };
-        let vnode = Arc::clone(self.sides[sink].bench.vnode());
-        let give =
-            |wish: &Wish| self.sides[source].bench.vnode().give(wish, &database()).expect("read").expect("linked");
-        let mut given = give(&wish);
+        let was_delayed = self.sides[sink].delayed[part].is_some();
+        self.request(sink, part);
+        let Some((wish, mut given)) = self.sides[sink].delayed[part].take() else { return false };
+        let (vnode, after) = (Arc::clone(self.sides[sink].bench.vnode()), wish.after);
         let is_missing =
             |target: &Target| matches!(target, Target::Create(of) if vnode.find(&[(&of.name).into()])[0].is_none());
-        if given.rows.iter().flat_map(|chunk| &chunk.targets).any(is_missing) {
-            given = give(&Wish { described: true, ..wish });
+        if !wish.described && given.rows.iter().flat_map(|chunk| &chunk.targets).any(is_missing) {
+            given = self.read(sink, &Wish { described: true, ..wish.clone() });
         }
         let is_news = given.page.end.is_none_or(|end| after.is_none_or(|after| end.version > after.version));
         let picked: Vec<Option<Vec<u32>>> = given.rows.iter().map(|chunk| vnode.sift(chunk).expect("read")).collect();
@@ -194,16 +243,23 @@ impl Two {
                     picked.iter().map(|row| (keys[*row as usize], chunk.ordinals[*row as usize])).unzip();
             }
         }
-        let take = Operation::Pair(Pair::Take(given.page.into()));
+        let take = Operation::Pair(Pair::TakeChecked { page: given.page.clone().into(), standalone: Vec::new() });
         let rows = given.rows.iter().zip(&picked);
         let rows =
             rows.map(|(chunk, picked)| Item::Rows(Rows { chunk, targets: &chunk.targets, picked: picked.as_deref() }));
         let items: Vec<Item<'_>> = [Item::Other(&take)].into_iter().chain(rows).collect();
         let entry =
             entry::decode(entry::encode_items(self.stamp(sink, 0), DatabaseId(1), 0, &items)).expect("an entry");
-        assert!(matches!(self.sides[sink].bench.apply_entry(entry), Applied::Done(_)));
-        self.sides[sink].rounds[part] = given.cursor;
-        is_news
+        let side = &mut self.sides[sink];
+        match side.bench.apply_entry(entry) {
+            Applied::Done(_) => {
+                given.page.tables.iter().for_each(|table| side.drops.note(&table.name, table.dropped));
+                side.rounds[part] = given.cursor;
+            }
+            Applied::Rejected(Rejection::Stale) if was_delayed => side.rounds[part] = wish.cursor,
+            Applied::Rejected(why) => panic!("a page was refused: {why:?}"),
+        }
+        is_news || was_delayed
     }
 
     /// What happens to a disk. After a crash rounds begin again, if they may.
@@ -236,6 +292,10 @@ impl Two {
                 _ if self.sides[at].bench.vnode().pairing().is_some() && self.random.random_bool(pace[at]) => {
                     let part = self.random.random_range(0..2);
                     (0..self.random.random_range(1..8)).for_each(|_| _ = self.pull(at, part));
+                    // This page arrives at the next turn of its part, which may be much later.
+                    if self.random.random_bool(0.5) {
+                        self.request(at, part);
+                    }
                 }
                 _ => {}
             }
@@ -305,6 +365,17 @@ fn of_each_cell_the_last_writer_wins_and_nothing_comes_back() {
         two.begin(1);
         two.settle();
         two.run(200, false, false);
+        assert_eq!(two.settle(), two.ledger.lines());
+    });
+}
+
+#[test]
+fn a_drop_takes_all_that_was_done_without_knowing_of_it() {
+    histories(0..6, |mut two| {
+        two.begin(0);
+        two.begin(1);
+        two.settle();
+        two.run(200, true, false);
         assert_eq!(two.settle(), two.ledger.lines());
     });
 }
@@ -398,4 +469,69 @@ fn of_rows_that_both_had_before_the_later_one_stays_whole() {
     two.begin(0);
     two.begin(1);
     assert_eq!(two.settle()[..2], [["t0", "1", "-", "-", "2", "0"], ["t0", "2", "1", "-", "-", "0"]]);
+}
+
+const ROW: [Cell; 3] = [Cell::Int(1), Cell::Null, Cell::Null];
+
+/// Both sides had `t0`. Side 0 has dropped it, and written row 2 to a new one. Side 1 has not heard of that.
+fn with_unknown_drop() -> Two {
+    let mut two = Two::new(1);
+    two.begin(0);
+    two.begin(1);
+    put(&mut two, 0, 1, ROW);
+    two.settle();
+    two.apply(0, 7, Operation::DropTables { suid: Suid(SUID), names: vec!["t0".to_owned()] });
+    put(&mut two, 0, 2, ROW);
+    two.now_ms += 10;
+    two
+}
+
+#[test]
+fn a_delete_in_a_dropped_table_spares_its_successor() {
+    let mut two = with_unknown_drop();
+    let sids = Some(vec![two.sides[1].bench.vnode().find(&["t0".into()])[0].expect("there").sid]);
+    two.apply(1, 7, Operation::DeleteRange { suid: Suid(SUID), sids, range: TimeRange::ALL, counted: 0 });
+    (0..2).for_each(|part| two.request(0, part));
+    assert_eq!(two.settle(), [["t0", "2", "1", "-", "-", "0"]]);
+}
+
+#[test]
+fn a_page_is_refused_when_the_drop_that_outlives_it_is_forgotten() {
+    let mut two = with_unknown_drop();
+    let exchange = |two: &mut Two, sink| (0..20).for_each(|page| _ = two.pull(sink, page % 2));
+    two.now_ms += 600_000;
+    put(&mut two, 1, 3, ROW);
+    exchange(&mut two, 0);
+    put(&mut two, 1, 4, ROW);
+    (0..2).for_each(|part| two.request(0, part));
+    exchange(&mut two, 1);
+    assert_eq!(two.settle(), [["t0", "2", "1", "-", "-", "0"]]);
+}
+
+#[test]
+fn the_second_link_does_not_return_what_the_first_has_brought() {
+    // Rows from before the first link stay even if the sink has written since; later ones if it has not.
+    for sink_writes in [false, true] {
+        let mut two = Two::new(1);
+        put(&mut two, 0, 1, ROW);
+        two.begin(1);
+        (0..10).for_each(|page| _ = two.pull(1, page % 2));
+        put(&mut two, usize::from(sink_writes), 2, ROW);
+        (0..20).for_each(|page| _ = two.pull(1, page % 2));
+        two.begin(0);
+        let first = Wish {
+            link: link(0),
+            hashes: PARTS[0],
+            after: None,
+            floor: 0,
+            cursor: None,
+            described: false,
+            eager: false,
+        };
+        let floor = two.sides[0].bench.vnode().pairing().and_then(|of| of.inbound).expect("linked").floor;
+        let pages = PARTS.map(|hashes| two.read(0, &Wish { hashes, floor, ..first.clone() }));
+        let returned: usize = pages.iter().flat_map(|page| &page.rows).map(|chunk| chunk.keys.len()).sum();
+        assert_eq!(returned, usize::from(sink_writes));
+        assert_eq!(two.settle().len(), 2);
+    }
 }

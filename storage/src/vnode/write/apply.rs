@@ -4,13 +4,13 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 use model::command::{Applied, Chunk, Creation, Entry, Operation, Rejection, Target};
-use model::pair::{Page, Pair};
+use model::pair::Pair;
 use model::types::Value;
 use model::write::{Effect, Keys};
 use model::{ColumnId, Sid, Suid, TimeRange};
 
 use crate::vnode::pair::histories::Event;
-use crate::vnode::pair::take;
+use crate::vnode::pair::take::{self, Incoming};
 use crate::vnode::state::{FIRST_ROW_ID, State};
 use crate::vnode::write::memtable::{MemChunk, Memtable};
 use crate::vnode::write::registry::Series;
@@ -34,7 +34,7 @@ enum Step {
     DeleteRange { suid: Suid, sids: Option<Vec<u32>>, range: TimeRange },
     DeleteKeys { suid: Suid, sids: Vec<u32>, keys: Vec<i64> },
     Pair(Pair),
-    Take(Box<Page>, Vec<Chunk>),
+    Take(Incoming, Vec<Chunk>),
 }
 
 /// The state as it will be after the steps planned so far.
@@ -85,10 +85,12 @@ pub(crate) fn plan(state: &State, options: &VnodeOptions, entry: &Entry) -> Verd
     if entry.database != options.database || entry.epoch < state.epoch {
         return Verdict::Misled;
     }
-    if let [Operation::Pair(Pair::Take(page)), rows @ ..] = &entry.operations[..] {
-        return match take::check(state, options, page, rows) {
+    if let [Operation::Pair(change), rows @ ..] = &entry.operations[..]
+        && let Some(incoming) = Incoming::of(change)
+    {
+        return match take::check(state, options, &incoming, rows) {
             Ok(rows) => {
-                Verdict::Go(Plan { version, steps: vec![Step::Take(page.clone(), rows)], effect: Effect::default() })
+                Verdict::Go(Plan { version, steps: vec![Step::Take(incoming, rows)], effect: Effect::default() })
             }
             Err(rejection) => Verdict::Refused(Applied::Rejected(rejection)),
         };
@@ -342,7 +344,7 @@ impl Inner {
         }
         match step {
             Step::Pair(change) => state.pair(&change, options.hashes()),
-            Step::Take(page, rows) => self.take(&page, rows, options),
+            Step::Take(incoming, rows) => self.take(&incoming, rows, options),
             Step::Create(series) => {
                 state.note_table(&series.name, Event::Created, version);
                 state.next_sid = state.next_sid.max(series.sid + 1);

@@ -7,14 +7,26 @@
 //! | schema, users, new databases | `schema.rs`, on the leader of the mnode group | the same |
 //! | tables and rows | `sink.rs` with `translate.rs`, on the leader of each vgroup | the leader of each vgroup |
 //!
-//! `talk.rs` has what they say to each other, `watch.rs` what people are told. Start reading at [`Node::pair_jobs`].
+//! `talk.rs` has what they say to each other, `watch.rs` what people are told. `backlog.rs` bounds what is kept for the other
+//! cluster, `lead.rs` guards against its clock, `lifetimes.rs` carries TTL and KEEP, and `verify.rs` compares the contents of both;
+//! these ask by `inquiry.rs`. Start reading at [`Node::pair_jobs`].
 
+mod backlog;
+mod checksum;
+mod compare;
+mod findings;
+mod inquiry;
+mod lead;
+mod lifetimes;
 mod orders;
+mod pieces;
+mod repair;
 mod schema;
 mod sink;
 mod source;
 mod talk;
 mod translate;
+mod verify;
 mod watch;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,13 +34,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use model::catalog::Defined;
-use model::command::{COUNTER_BITS, Operation};
+use model::command::Operation;
 use model::pair::{Direction, Hashes, Pair};
 use model::replication::ReplicationChange;
-use model::{Catalog, DatabaseId, Error, Result, VgroupId, error};
+use model::{Catalog, DatabaseId, Error, Result, VgroupId};
 use parking_lot::Mutex;
 use storage::entry::Item;
-use storage::vnode::Pairing;
+use storage::vnode::{Cursor, Pairing};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
@@ -41,9 +53,6 @@ use crate::vgroup::{Replica, failed};
 /// Until what has failed is tried again.
 const AGAIN: Duration = Duration::from_millis(500);
 
-/// How far the other cluster's clock may be ahead of this one's. What it writes wins over all that is written here for that long.
-const AHEAD_MAX_MS: i64 = 60_000;
-
 /// Pages that a dnode reads at a time; and as many that it takes of rounds with more than one.
 const PAGES_MAX: usize = 4;
 
@@ -53,6 +62,8 @@ pub(super) struct Pairs {
     taking: Semaphore,
     /// When the subscribers of the vgroups that are led here have asked last.
     asked: Mutex<BTreeMap<VgroupId, Instant>>,
+    /// The places in long rounds that they have asked for last.
+    cursors: Mutex<BTreeMap<VgroupId, Cursor>>,
     /// Those of them that writers do not wait for until they have caught up.
     unawaited: Mutex<BTreeSet<VgroupId>>,
     /// Of the vgroups that take changes here: they have all that was acknowledged before this millisecond.
@@ -62,7 +73,14 @@ pub(super) struct Pairs {
 impl Default for Pairs {
     fn default() -> Self {
         let (giving, taking) = (Semaphore::new(PAGES_MAX), Semaphore::new(PAGES_MAX));
-        Self { giving, taking, asked: Mutex::default(), unawaited: Mutex::default(), taken_ms: Mutex::default() }
+        Self {
+            giving,
+            taking,
+            asked: Mutex::default(),
+            cursors: Mutex::default(),
+            unawaited: Mutex::default(),
+            taken_ms: Mutex::default(),
+        }
     }
 }
 
@@ -73,6 +91,8 @@ pub(super) enum Job {
     Align(VgroupId),
     /// Takes its changes, over this link.
     Take(VgroupId, u64),
+    /// Abandons its links if they stand still: it keeps too many deletes for them.
+    LimitBacklog(VgroupId),
     /// Takes the schema of a database, over this link.
     Schema(DatabaseId, u64),
     /// Takes users and new databases of the cluster with this id.
@@ -88,6 +108,7 @@ fn alignment(catalog: &Catalog, replica: &Replica) -> Vec<Pair> {
     let wanted = [catalog.inbound(id).map(|of| of.link), catalog.outbound(id).map(|of| of.link)];
     for (direction, wanted) in [Direction::In, Direction::Out].into_iter().zip(wanted) {
         let own = pairing.as_ref().and_then(|pairing| pairing.flow(direction)).map(|flow| flow.link);
+        let wanted = wanted.filter(|link| !catalog.abandoned_links.contains(link));
         if own != wanted {
             ends.extend(own.map(Pair::End));
             begins.extend(wanted.zip(catalog.site(id)).map(|(link, site)| Pair::Begin { direction, link, site }));
@@ -117,6 +138,7 @@ impl Node {
         for vgroup in catalog.vgroups.values().filter(|_| catalog.level >= model::level::PAIRS) {
             let Some(replica) = self.replica(vgroup.id).filter(|own| own.group.is_leader()) else { continue };
             jobs.extend((!alignment(catalog, &replica).is_empty()).then_some(Job::Align(vgroup.id)));
+            jobs.extend(self.is_backlogged(catalog, &replica).then_some(Job::LimitBacklog(vgroup.id)));
             jobs.extend(running(vgroup.database).map(|link| Job::Take(vgroup.id, link)));
         }
         if self.mnode.is_leader() {
@@ -134,6 +156,11 @@ impl Node {
                     tokio::time::sleep(AGAIN).await;
                 }
             }
+            Job::LimitBacklog(vgroup) => {
+                if let Err(error) = self.limit_backlog(vgroup).await {
+                    tracing::warn!(%vgroup, %error, "could not limit the deletes that are kept for another cluster");
+                }
+            }
             Job::Take(vgroup, link) => self.keep_taking(vgroup, link).await,
             Job::Schema(database, link) => self.keep_joining(database, link).await,
             Job::Replicas(cluster) => self.keep_looking(cluster).await,
@@ -148,16 +175,17 @@ impl Node {
             // A link that is ended cannot go on: this dnode's catalog must not be merely old.
             let catalog = self.plane().refresh().await?;
             let operations: Vec<Operation> = alignment(&catalog, &replica).into_iter().map(Operation::Pair).collect();
-            self.write_pair(&replica, &operations.iter().map(Item::Other).collect::<Vec<_>>()).await?;
+            self.write_pair(&replica, &operations.iter().map(Item::Other).collect::<Vec<_>>(), 0).await?;
         }
         Ok(replica)
     }
 
-    /// Puts an entry into the log of a vgroup that is led here, and waits until it is applied.
-    async fn write_pair(&self, replica: &Replica, items: &[Item<'_>]) -> Result<()> {
+    /// Puts an entry into the log of a vgroup that is led here, and waits until it is applied. `latest` is the other cluster's
+    /// version that it follows, or 0.
+    async fn write_pair(&self, replica: &Replica, items: &[Item<'_>], latest: u64) -> Result<()> {
         let catalog = self.catalog();
         let vgroup = catalog.vgroups.get(&replica.id()).ok_or_else(|| gone(replica.id()))?;
-        replica.say_for_pair(vgroup, items, self.deadline()).await
+        replica.say_for_pair(vgroup, items, latest, self.deadline()).await
     }
 
     /// One step of the catalog.
@@ -176,18 +204,5 @@ impl Node {
             // If this fails it is said after the next try.
             let _ = self.change_pairs(ReplicationChange::Note(link, vgroup, note)).await;
         }
-    }
-
-    /// Refuses a version of the other cluster, which is the `role` of the link, that lies in the future.
-    fn check_clock(&self, version: u64, role: &str) -> Result<()> {
-        if (version >> COUNTER_BITS) as i64 > self.time_ms() + AHEAD_MAX_MS {
-            let seconds = AHEAD_MAX_MS / 1_000;
-            return Err(error!(
-                ObjectNotInPrerequisiteState,
-                "the {role} has written at a time more than {seconds} s ahead of the other's clock"
-            )
-            .with_hint("Set the clocks right: it goes on when that time has come"));
-        }
-        Ok(())
     }
 }

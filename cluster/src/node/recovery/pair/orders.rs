@@ -272,6 +272,7 @@ impl Node {
                 }
                 Ok(Vec::new())
             }
+            Action::AcceptClockLead => self.accept_clock_lead(name).await,
             Action::Drop { force } => self.drop_replica(name, replica, *force).await,
         }
     }

@@ -79,6 +79,7 @@ impl Node {
                 other => other.map(drop)?,
             }
         }
+        self.take_lifetimes(talk, id, link).await?;
         failure.map_or(Ok(schema.index), Err)
     }
 

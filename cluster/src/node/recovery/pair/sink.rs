@@ -1,6 +1,6 @@
 //! The leader of a sink's vgroup takes the changes of its tables: from each vgroup of the source that has some of them, page by page.
 //!
-//! A page is one entry of its log, and the last of a round has the new mark. So no crash parts rows from their position, and a round that
+//! A page is one entry of its log, unless it is too long (`pieces.rs`), and the last of a round has the new mark. So no crash parts rows from their position, and a round that
 //! is begun again brings nothing twice that counts. Start reading at [`Taking::keep_taking`].
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,14 +14,17 @@ use model::command::{Chunk, Operation, Target};
 use model::pair::{Direction, Hashes, Mark, Page, Pair};
 use model::replication::Mode;
 use model::write::Keys;
-use model::{DatabaseId, Error, Name, Result, VgroupId};
+use model::{DatabaseId, Error, Name, Result, SqlState, Suid, VgroupId, level};
 use parking_lot::Mutex;
 use storage::entry::{Item, Rows};
-use storage::vnode::{Cursor, Vnode, Wish};
+use storage::vnode::{Cursor, Pairing, Vnode, Wish};
 
+use super::inquiry::{Inquiry, LinkState};
+use super::pieces::cut_page;
 use super::talk::{Head, Question, Talk};
 use super::translate::{Stranger, Translation, unpacked};
 use super::{AGAIN, pairing};
+use crate::catalog::pairs::abandoned;
 use crate::catalog::split::gone;
 use crate::node::Node;
 use crate::node::recovery::on_disk;
@@ -66,14 +69,35 @@ impl Node {
 
 impl Taking<'_> {
     async fn take_all(&self) -> Result<Infallible> {
+        abandoned::check(&self.node.catalog(), self.link)?;
         let replica = self.node.aligned(self.vgroup).await?;
         let own = self.node.catalog().vgroups.get(&self.vgroup).ok_or_else(|| gone(self.vgroup))?.hashes();
-        let heads: Vec<Head> = self.node.talk_about(self.database).await?.ask(Question::Heads(self.link)).await?;
+        let talk = self.node.talk_about(self.database).await?;
+        let heads: Vec<Head> = talk.ask(Question::Heads(self.link)).await?;
+        self.raise_floor(&replica, talk, own).await?;
         let parts: Vec<Hashes> = heads.iter().filter_map(|head| head.hashes.intersect(own)).collect();
         self.node.recovery.pairs.taken_ms.lock().retain(|(of, part), _| *of != self.vgroup || parts.contains(part));
         *self.doubtful.lock() = parts.iter().copied().collect();
         try_join_all(parts.iter().map(|hashes| self.keep_taking(&replica, *hashes))).await?;
         Err(Error::internal("the source has no vgroup for these tables"))
+    }
+
+    /// Raises the floor of a new link to the source's. All rows of the first copy then get the version that marks them as copied,
+    /// and a link in the other direction does not send them back.
+    async fn raise_floor(&self, replica: &Replica, talk: Talk, own: Hashes) -> Result<()> {
+        let (pairing, flow) = pairing(replica, Direction::In, self.link)?;
+        if self.node.catalog().level < level::PAIR_CHECKS || !pairing.may_raise_floor() {
+            return Ok(());
+        }
+        let Some(source) = talk.try_inquire::<LinkState>(self.link, Inquiry::Links).await? else { return Ok(()) };
+        let sources = source.vgroups.iter().filter(|vgroup| vgroup.hashes.intersect(own).is_some());
+        let floor = sources.filter_map(|vgroup| Some(vgroup.flow(Direction::Out)?.floor)).max().unwrap_or(0);
+        if floor <= flow.floor {
+            return Ok(());
+        }
+        self.node.check_clock(floor, &pairing, "source")?;
+        let raise = Operation::Pair(Pair::RaiseFloor { link: self.link, floor });
+        self.node.write_pair(replica, &[Item::Other(&raise)], floor).await
     }
 
     /// Takes the changes of the tables with these hashes until something fails.
@@ -93,7 +117,13 @@ impl Taking<'_> {
             let slot = if is_long { Some(node.recovery.pairs.taking.acquire().await) } else { None };
             let wish =
                 Wish { link: self.link, hashes, after, floor: flow.floor, cursor, described: false, eager: false };
-            let cursor = self.take_page(replica, &talk, Pull { wish, above: pairing.latest }).await?;
+            let has_moved =
+                || self::pairing(replica, Direction::In, self.link).is_ok_and(|now| now.0.horizon > pairing.horizon);
+            let cursor = match self.take_page(replica, &talk, &pairing, wish).await {
+                // The vnode refuses a page if its horizon has moved far since the page was read.
+                Err(error) if error.state() == SqlState::SerializationFailure && has_moved() => continue,
+                taken => taken?,
+            };
             drop(slot);
             self.succeeded(hashes).await;
             if let Some(cursor) = cursor {
@@ -116,19 +146,26 @@ impl Taking<'_> {
         }
     }
 
-    /// Gives where the round goes on, unless it has ended.
-    async fn take_page(&self, replica: &Arc<Replica>, talk: &Talk, mut pull: Pull) -> Result<Option<Cursor>> {
+    /// Gives where the round goes on, unless it has ended. `own` is from before the call.
+    async fn take_page(
+        &self,
+        replica: &Arc<Replica>,
+        talk: &Talk,
+        own: &Pairing,
+        wish: Wish,
+    ) -> Result<Option<Cursor>> {
+        let mut pull = Pull { wish, above: own.latest };
         let (node, vnode) = (self.node, replica.shard.vnode().map_err(failed)?);
-        let (page, rows, cursor, bytes) = loop {
+        let (mut page, rows, cursor, bytes, latest) = loop {
             let Pulled { entry, cursor, latest } = talk.ask(Question::Pull(pull.clone())).await?;
             if entry.is_empty() {
                 return Ok(None);
             }
-            node.check_clock(latest, "source")?;
+            node.check_clock(latest, own, "source")?;
             let bytes = entry.len() as u64;
             let (page, rows) = self.translated(talk, unpacked(entry)?).await?;
             if pull.wish.described || !lacks_tables(&vnode, &page, &rows) {
-                break (page, rows, cursor, bytes);
+                break (page, rows, cursor, bytes, latest);
             }
             pull.wish.described = true;
         };
@@ -136,14 +173,40 @@ impl Taking<'_> {
             node.has_space_for_vnodes(0)?;
         }
         let _room = node.room(bytes, node.deadline()).await?;
-        let sifted =
-            on_disk(move || rows.into_iter().map(|chunk| sifted(&vnode, chunk)).collect::<Result<Vec<_>, _>>());
-        let (rows, take) = (sifted.await?, Operation::Pair(Pair::Take(page.into())));
-        let rows = rows
-            .iter()
-            .map(|(chunk, picked)| Item::Rows(Rows { chunk, targets: &chunk.targets, picked: picked.as_deref() }));
-        node.write_pair(replica, &[Item::Other(&take)].into_iter().chain(rows).collect::<Vec<_>>()).await?;
+        // The source has all below the horizon, or will never get it.
+        page.seen = page.seen.max(own.horizon);
+        for (page, rows) in cut_page(page, rows) {
+            let (take, vnode) = (Operation::Pair(self.take_operation(&vnode, page, &rows)?), Arc::clone(&vnode));
+            let sifted =
+                on_disk(move || rows.into_iter().map(|chunk| sifted(&vnode, chunk)).collect::<Result<Vec<_>, _>>());
+            let rows = sifted.await?;
+            let rows = rows
+                .iter()
+                .map(|(chunk, picked)| Item::Rows(Rows { chunk, targets: &chunk.targets, picked: picked.as_deref() }));
+            node.write_pair(replica, &[Item::Other(&take)].into_iter().chain(rows).collect::<Vec<_>>(), latest).await?;
+        }
         Ok(cursor)
+    }
+
+    /// Returns the operation that applies a translated page. The DROP of a child is nothing to a normal or plain table of its name.
+    fn take_operation(&self, vnode: &Vnode, mut page: Page, rows: &[Chunk]) -> Result<Pair> {
+        let catalog = self.node.catalog();
+        let translation = Translation::new(&catalog, self.database)?;
+        let holder = |name: &str| vnode.find(&[Name::from(name)])[0].map(|table| table.suid);
+        if catalog.level < level::PAIR_CHECKS {
+            for table in page.tables.iter_mut().filter(|table| table.dropped > 0) {
+                if holder(&table.name).is_some_and(|suid| translation.is_standalone(suid)) {
+                    table.dropped = 0;
+                }
+            }
+            return Ok(Pair::Take(page.into()));
+        }
+        let holders = page.tables.iter().filter(|table| table.dropped > 0).filter_map(|table| holder(&table.name));
+        let living = page.tables.iter().flat_map(|table| &table.living).map(|table| table.suid);
+        let changed = rows.iter().map(|chunk| chunk.suid).chain(page.deletes.iter().map(|delete| delete.suid));
+        let suids: BTreeSet<Suid> = holders.chain(living).chain(changed).collect();
+        let standalone = suids.into_iter().filter(|suid| translation.is_standalone(*suid)).collect();
+        Ok(Pair::TakeChecked { page: page.into(), standalone })
     }
 
     /// A page with the ids of this cluster. What the schema lacks that was taken after the page, the source has dropped.

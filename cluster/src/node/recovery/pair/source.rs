@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use super::talk::{Head, Hello, Question};
 use super::{note_of, pairing};
 use crate::catalog::pairs::join::Schema;
-use crate::catalog::pairs::{ended, linked, users};
+use crate::catalog::pairs::{abandoned, ended, linked, users};
 use crate::catalog::split::gone;
 use crate::node::Node;
 use crate::node::recovery::on_disk;
@@ -34,6 +34,7 @@ const CAUGHT_UP: u64 = 1_000 << COUNTER_BITS;
 
 /// The database that a subscriber's link is of.
 fn subscribed(catalog: &Catalog, link: u64) -> Result<&Arc<Database>> {
+    abandoned::check(catalog, link)?;
     linked(catalog, link).and_then(|id| catalog.database_by_id(id)).ok_or_else(|| {
         error!(
             UndefinedObject,
@@ -86,6 +87,9 @@ impl Node {
             ),
             Question::Unsubscribe(link) => encode(&self.change_pairs(ReplicationChange::Unlink(link)).await.map(drop)?),
             Question::Schema { link, known, mode } => encode(&self.tell_schema(link, known, mode).await?),
+            Question::Inquire(link, inquiry) => {
+                Box::pin(self.answer_inquiry(subscribed(&catalog, link)?.id, inquiry)).await?
+            }
             Question::Heads(link) => {
                 let vgroups = subscribed(&catalog, link)?.vgroups.iter().map(|id| &catalog.vgroups[id]);
                 encode(&try_join_all(vgroups.map(|vgroup| self.ask_head(vgroup))).await?)
@@ -137,7 +141,9 @@ impl Node {
         let (replica, catalog) = (self.aligned(vgroup).await?, self.catalog());
         let database = Arc::clone(subscribed(&catalog, link)?);
         self.recovery.pairs.asked.lock().insert(vgroup, Instant::now());
-        if wish.cursor.is_none() {
+        if let Some(cursor) = &wish.cursor {
+            self.recovery.pairs.cursors.lock().insert(vgroup, cursor.clone());
+        } else {
             self.confirm(&replica, wish, *above).await?;
             let has_news = || {
                 let latest = pairing(&replica, Direction::Out, link)?.0.latest;
@@ -165,10 +171,10 @@ impl Node {
             return Err(error!(ObjectNotInPrerequisiteState, "one of the clusters has lost what the other had of it")
                 .with_hint("Remove the database from the replica and add it again"));
         }
-        self.check_clock(above, "sink")?;
+        self.check_clock(above, &pairing, "sink")?;
         if mark != flow.mark(hashes) || above > pairing.latest | SITE_BITS {
             let confirm = Operation::Pair(Pair::Confirm { link, hashes, mark, above });
-            self.write_pair(replica, &[Item::Other(&confirm)]).await?;
+            self.write_pair(replica, &[Item::Other(&confirm)], above).await?;
         }
         if mark.is_some_and(|mark| mark.version + CAUGHT_UP >= pairing.written) {
             self.recovery.pairs.unawaited.lock().remove(&replica.id());

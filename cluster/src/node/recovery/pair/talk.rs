@@ -33,6 +33,8 @@ pub(super) enum Question {
     Heads(u64),
     /// A page: [`Pulled`](crate::peers::recovery::Pulled).
     Pull(Pull),
+    /// A request about the database of a link, which names its answer.
+    Inquire(u64, super::inquiry::Inquiry),
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -43,6 +43,11 @@ impl<'a> Translation<'a> {
         Ok(Self { database, twins: &inbound.twins, relations })
     }
 
+    /// Whether a relation of this cluster is a normal or a plain table.
+    pub(super) fn is_standalone(&self, suid: Suid) -> bool {
+        self.relations.get(&suid).is_some_and(|relation| relation.kind != RelationKind::Super)
+    }
+
     /// What a page names that has no twin.
     pub(super) fn strangers(&self, page: &Page, rows: &[Chunk]) -> BTreeSet<Stranger> {
         let tables = page.tables.iter().flat_map(|table| &table.living).flat_map(|table| {
@@ -98,8 +103,7 @@ impl<'a> Translation<'a> {
     fn table(&self, TableState { name, dropped, living }: TableState, uids: &Uids) -> Result<TableState> {
         let is_defined = self.database.relations.contains_key(&name) || self.database.views.contains_key(&name);
         let Some(((twin, relation), living)) = living.and_then(|of| Some((self.relation(of.suid)?, of))) else {
-            // The DROP of a child there is nothing to a table of its own here.
-            return Ok(TableState { name, dropped: if is_defined { 0 } else { dropped }, living: None });
+            return Ok(TableState { name, dropped, living: None });
         };
         if relation.kind == RelationKind::Super && is_defined {
             return Err(error!(

@@ -139,8 +139,14 @@ impl Node {
         let is_led = |id: &VgroupId| led.iter().any(|(_, vgroup, _)| vgroup.id == *id);
         pairs.taken_ms.lock().retain(|(id, _), _| is_led(id));
         let (mut asked, mut unawaited, mut said) = (pairs.asked.lock(), pairs.unawaited.lock(), BTreeMap::new());
-        let gives = |id: &VgroupId| is_led(id) && catalog.outbound(catalog.vgroups[id].database).is_some();
+        let gives = |id: &VgroupId| {
+            is_led(id)
+                && catalog
+                    .outbound(catalog.vgroups[id].database)
+                    .is_some_and(|own| !catalog.abandoned_links.contains(&own.link))
+        };
         asked.retain(|id, _| gives(id));
+        pairs.cursors.lock().retain(|id, _| gives(id));
         unawaited.retain(gives);
         for (name, vgroup, _) in led.iter().filter(|(_, vgroup, _)| gives(&vgroup.id)) {
             let is_silent = asked.entry(vgroup.id).or_insert_with(Instant::now).elapsed() > SILENT_MAX;
@@ -156,6 +162,6 @@ impl Node {
                 ),
             );
         }
-        said.into_values().collect()
+        said.into_values().chain(super::backlog::abandoned_subscribers(catalog)).collect()
     }
 }

@@ -63,6 +63,7 @@ fn one(cursor: &mut Cursor<'_>) -> Result<Statement> {
         "BACKUP" => backup::back_up(cursor),
         "PROMOTE" => backup::promote(cursor),
         "SUBSCRIBE" => replica::subscribe(cursor),
+        "VERIFY" if cursor.is(1, "REPLICA") => replica::verify(cursor),
         "SPLIT" if cursor.is(1, "VGROUP") => dnode::split(cursor),
         "DESC" | "DESCRIBE" => show::describe(cursor),
         "SHOW" => show::show(cursor),

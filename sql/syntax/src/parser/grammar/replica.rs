@@ -22,7 +22,12 @@ pub(super) fn create(cursor: &mut Cursor<'_>) -> Result<Statement> {
 /// `REPLICA { name | ALL } { ADD … | DROP … | STOP … | RESTART … | SET (…) }`, behind ALTER.
 pub(super) fn alter(cursor: &mut Cursor<'_>) -> Result<Statement> {
     let name = which(cursor)?;
-    let action = match cursor.eat_any(&["ADD", "DROP", "STOP", "RESTART", "SET"]) {
+    let action = match cursor.eat_any(&["ADD", "DROP", "STOP", "RESTART", "SET", "ACCEPT"]) {
+        Some("ACCEPT") => {
+            cursor.expect("CLOCK")?;
+            cursor.expect("LEAD")?;
+            Action::AcceptClockLead
+        }
         Some("ADD") => Action::Add(databases(cursor)?),
         Some("DROP") => Action::Remove(databases(cursor)?),
         Some("SET") => Action::Set(cursor.parenthesized(|cursor| match cursor.eat("SOURCE") {
@@ -34,7 +39,11 @@ pub(super) fn alter(cursor: &mut Cursor<'_>) -> Result<Statement> {
             let databases = if all.is_none() && cursor.is(0, "DATABASE") { Some(databases(cursor)?) } else { all };
             Action::Stop { stopped: word == "STOP", databases }
         }
-        None => return Err(cursor.unexpected().with_hint("ALTER REPLICA takes ADD, DROP, STOP, RESTART and SET")),
+        None => {
+            return Err(cursor
+                .unexpected()
+                .with_hint("ALTER REPLICA takes ADD, DROP, STOP, RESTART, SET and ACCEPT CLOCK LEAD"));
+        }
     };
     Ok(Statement::Replica(Order::Change(name, action).into()))
 }
@@ -49,6 +58,16 @@ pub(super) fn drop(cursor: &mut Cursor<'_>) -> Result<Statement> {
         Order::Change(which(cursor)?, Action::Drop { force: cursor.eat("FORCE") })
     };
     Ok(Statement::Replica(order.into()))
+}
+
+/// `VERIFY REPLICA { name | ALL } [DATABASE d [, …]] [REPAIR]`.
+pub(super) fn verify(cursor: &mut Cursor<'_>) -> Result<Statement> {
+    cursor.expect("VERIFY")?;
+    let replica = which(cursor)?;
+    let databases = if cursor.is(0, "DATABASE") { databases(cursor)? } else { Vec::new() };
+    Ok(Statement::VerifyReplica(
+        model::verification::Verification { replica, databases, repair: cursor.eat("REPAIR") }.into(),
+    ))
 }
 
 /// `SUBSCRIBE $1`.

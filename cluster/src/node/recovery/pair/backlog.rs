@@ -1,0 +1,71 @@
+//! Bounds the deletes and drops that a vgroup keeps in memory for another cluster.
+//!
+//! Without them the link could not make both sides equal. So a link that holds back too many and makes no progress is abandoned, as
+//! PostgreSQL invalidates a replication slot, and both clusters say so. A large delete over a working link is no reason for that.
+
+use std::sync::Arc;
+
+use model::pair::Direction;
+use model::replication::ReplicationChange;
+use model::{Catalog, Result, VgroupId, level};
+use storage::vnode::Cursor;
+
+use super::note_of;
+use crate::catalog::pairs::abandoned;
+use crate::catalog::split::gone;
+use crate::node::Node;
+use crate::vgroup::{Replica, failed};
+
+/// The rounds of background work, a minute by default, for which a link must stand still before it is abandoned.
+const PATIENCE_ROUNDS: u32 = 60;
+
+/// The position of a link that holds back a vnode's horizon.
+#[derive(PartialEq)]
+struct Position {
+    link: u64,
+    reached: u64,
+    /// The place in a long round that the sink has asked for last.
+    cursor: Option<Cursor>,
+}
+
+impl Node {
+    /// Whether a vgroup keeps more for the other cluster than it may.
+    pub(super) fn is_backlogged(&self, catalog: &Catalog, replica: &Replica) -> bool {
+        let limit = usize::try_from(self.settings.replica_deletes_max).unwrap_or(usize::MAX);
+        catalog.level >= level::PAIR_CHECKS && replica.shard.vnode().is_ok_and(|vnode| vnode.backlog_exceeds(limit))
+    }
+
+    /// Abandons the links of a backlogged vgroup that make no progress within the patience.
+    pub(super) async fn limit_backlog(self: &Arc<Self>, vgroup: VgroupId) -> Result<()> {
+        let before = self.lagging_links(vgroup)?;
+        tokio::time::sleep(self.tick() * PATIENCE_ROUNDS).await;
+        for position in self.lagging_links(vgroup)?.into_iter().filter(|position| before.contains(position)) {
+            tracing::warn!(%vgroup, "abandoning a link to another cluster: too many deletes are kept for it");
+            self.change_pairs(ReplicationChange::Abandon(position.link)).await?;
+        }
+        Ok(())
+    }
+
+    fn lagging_links(&self, id: VgroupId) -> Result<Vec<Position>> {
+        let catalog = self.catalog();
+        let vgroup = catalog.vgroups.get(&id).ok_or_else(|| gone(id))?;
+        let Some(pairing) = self.own(id)?.shard.vnode().map_err(failed)?.pairing() else { return Ok(Vec::new()) };
+        let position = |direction, cursor| {
+            let flow = pairing.flow(direction)?;
+            let reached = flow.reached(vgroup.hashes());
+            (reached <= pairing.horizon).then_some(Position { link: flow.link, reached, cursor })
+        };
+        let is_down = catalog.inbound(vgroup.database).is_some_and(|own| own.stopped || !own.notes.is_empty());
+        let inbound = position(Direction::In, None).filter(|_| is_down);
+        let outbound = position(Direction::Out, self.recovery.pairs.cursors.lock().get(&id).cloned());
+        Ok(inbound.into_iter().chain(outbound).collect())
+    }
+}
+
+/// Returns the alerts for the subscribers that were abandoned.
+pub(super) fn abandoned_subscribers(catalog: &Catalog) -> impl Iterator<Item = String> {
+    catalog.databases.values().filter_map(|database| {
+        let error = abandoned::check(catalog, catalog.outbound(database.id)?.link).err()?;
+        Some(format!("the subscriber of \"{}\" is interrupted: {}", database.name, note_of(&error)))
+    })
+}

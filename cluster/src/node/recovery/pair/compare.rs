@@ -1,0 +1,147 @@
+//! Finds where two clusters differ, while clients write to both.
+//!
+//! Checksums of days narrow the search down to single rows. A row or table that differs is only a *suspect*: its change may be on
+//! its way. It counts as different when it has stayed the same on both sides while the links caught up, twice in a row.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use futures::future::try_join;
+use model::{Result, TimeRange};
+
+use super::checksum::{Bucket, Checksum, Checksums, Probe, RowProbe, Scanned};
+use super::inquiry::{Inquiry, Party};
+
+/// The most rows whose checksums are compared one by one at a time, about.
+const ROWS_MAX: u64 = 50_000;
+
+/// The number of narrower buckets that a bucket with more rows is divided into.
+const FAN_OUT: i64 = 64;
+
+/// How often a suspect must be found unchanged, and how often it is read at most.
+const CONFIRMATIONS: usize = 2;
+const ATTEMPTS: usize = 5;
+
+/// The time that a change of the schema is given to arrive, for each confirmation.
+const SCHEMA_WAIT: Duration = Duration::from_millis(2_500);
+
+/// The buckets that differ, with their checksums here and at the source; None where a cluster has nothing.
+pub(super) type Differences = BTreeMap<Bucket, [Option<Checksum>; 2]>;
+
+/// The suspects that did not turn out to be lag.
+#[derive(Default)]
+pub(super) struct Confirmed {
+    pub(super) different: Differences,
+    /// Those that were written to between all attempts.
+    pub(super) changing: Differences,
+}
+
+/// This cluster and its source.
+pub(super) struct Comparison<'a>(pub(super) [Party<'a>; 2]);
+
+impl Comparison<'_> {
+    /// Returns the checksums here and at the source.
+    pub(super) async fn read(&self, probe: &Probe) -> Result<[Checksums; 2]> {
+        Ok(try_join(read_all(&self.0[0], probe), read_all(&self.0[1], probe)).await?.into())
+    }
+
+    /// Returns the suspects that still differ after both links have caught up.
+    pub(super) async fn recheck(&self, probe: &Probe, suspects: &Differences) -> Result<Differences> {
+        let ([here, source], is_schema) = (&self.0, matches!(probe, Probe::Definitions));
+        here.catch_up(source, is_schema).await?;
+        source.catch_up(here, is_schema).await?;
+        if is_schema {
+            tokio::time::sleep(SCHEMA_WAIT).await;
+        }
+        let mut now = differences(&self.read(&narrow_to(probe, suspects)).await?);
+        now.retain(|bucket, _| suspects.contains_key(bucket));
+        Ok(now)
+    }
+
+    /// Tells lag from differences.
+    pub(super) async fn confirm(&self, probe: &Probe, mut suspects: Differences) -> Result<Confirmed> {
+        let mut unchanged: BTreeMap<Bucket, usize> = suspects.keys().map(|bucket| (bucket.clone(), 0)).collect();
+        for _ in 0..ATTEMPTS {
+            if unchanged.values().all(|times| *times >= CONFIRMATIONS) {
+                break;
+            }
+            let now = self.recheck(probe, &suspects).await?;
+            unchanged.retain(|bucket, times| {
+                *times = if now.get(bucket) == suspects.get(bucket) { *times + 1 } else { 0 };
+                now.contains_key(bucket)
+            });
+            suspects = now;
+        }
+        let (different, changing) = suspects.into_iter().partition(|(bucket, _)| unchanged[bucket] >= CONFIRMATIONS);
+        Ok(Confirmed { different, changing })
+    }
+}
+
+/// Asks one cluster until it has scanned all that a probe means.
+async fn read_all(party: &Party<'_>, probe: &Probe) -> Result<Checksums> {
+    let (mut all, mut pending) = (Checksums::new(), vec![probe.clone()]);
+    while let Some(probe) = pending.pop() {
+        let Scanned { checksums, stopped_at } = party.ask(Inquiry::Checksums(probe.clone())).await?;
+        if let (Probe::Rows(probe), Some((table, key))) = (probe, stopped_at) {
+            let begun: BTreeSet<&String> = checksums.keys().map(|(table, _)| table).collect();
+            let tables = probe.tables.iter().filter(|table| !begun.contains(table)).cloned().collect();
+            pending.push(Probe::Rows(RowProbe { tables, ..probe.clone() }));
+            if key < probe.range.max {
+                let range = TimeRange { min: key + 1, ..probe.range };
+                pending.push(Probe::Rows(RowProbe { tables: vec![table], range, ..probe }));
+            }
+        }
+        checksums.into_iter().for_each(|(bucket, checksum)| all.entry(bucket).or_default().add(checksum));
+    }
+    Ok(all)
+}
+
+/// Returns the buckets whose checksums differ.
+pub(super) fn differences([here, source]: &[Checksums; 2]) -> Differences {
+    let both = |bucket: &Bucket| [here.get(bucket).copied(), source.get(bucket).copied()];
+    let buckets = here.keys().chain(source.keys()).filter(|bucket| here.get(*bucket) != source.get(*bucket));
+    buckets.map(|bucket| (bucket.clone(), both(bucket))).collect()
+}
+
+fn tables_of(differences: &Differences) -> Vec<String> {
+    let mut tables: Vec<&String> = differences.keys().map(|(table, _)| table).collect();
+    tables.dedup();
+    tables.into_iter().cloned().collect()
+}
+
+/// Returns a probe that reads little more than some suspects. Those of rows are single rows.
+fn narrow_to(probe: &Probe, suspects: &Differences) -> Probe {
+    let Probe::Rows(rows) = probe else { return probe.clone() };
+    let range = TimeRange::of(suspects.keys().map(|(_, key)| *key));
+    Probe::Rows(RowProbe { relation: rows.relation.clone(), tables: tables_of(suspects), range, width: 1 })
+}
+
+/// Returns the probes that look closer at the buckets which differ, in the order of their keys. Neighbouring buckets with few rows
+/// share one probe of single rows.
+pub(super) fn refine(probe: &RowProbe, checksums: &[Checksums; 2]) -> Vec<RowProbe> {
+    let differing = differences(checksums);
+    let (tables, numbers): (_, BTreeSet<i64>) = (tables_of(&differing), differing.keys().map(|of| of.1).collect());
+    let mut rows: BTreeMap<i64, u64> = BTreeMap::new();
+    for ((_, number), checksum) in checksums.iter().flatten().filter(|(of, _)| tables.binary_search(&of.0).is_ok()) {
+        *rows.entry(*number).or_default() += checksum.rows;
+    }
+    let (mut probes, mut room): (Vec<RowProbe>, u64) = (Vec::new(), 0);
+    for (number, rows) in rows {
+        let fits = rows <= room;
+        room = room.saturating_sub(rows);
+        if !numbers.contains(&number) {
+            continue;
+        }
+        let max = (number + 1).saturating_mul(probe.width).saturating_sub(1);
+        let range = probe.range.intersect(TimeRange { min: number.saturating_mul(probe.width), max });
+        match probes.last_mut().filter(|_| fits) {
+            Some(last) => last.range.max = range.max,
+            None => {
+                let width = if rows <= ROWS_MAX { 1 } else { (probe.width / FAN_OUT).max(1) };
+                probes.push(RowProbe { relation: probe.relation.clone(), tables: tables.clone(), range, width });
+                room = ROWS_MAX.saturating_sub(rows);
+            }
+        }
+    }
+    probes
+}

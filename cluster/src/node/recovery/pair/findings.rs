@@ -1,0 +1,103 @@
+//! Puts the differences of one database into words, for the result of VERIFY REPLICA.
+
+use std::collections::BTreeMap;
+
+use model::TimeRange;
+use model::verification::{Finding, FindingStatus};
+
+use super::checksum::Checksum;
+use super::compare::Differences;
+
+/// The most findings of one status that are listed for a database. The others are counted.
+const LISTED_MAX: u64 = 1_000;
+
+/// The kind of the things that were compared.
+#[derive(Clone, Copy)]
+pub(super) enum Subject {
+    Definitions,
+    Children,
+    /// Rows whose keys are ticks of so many nanoseconds, or row ids.
+    Rows(Option<i64>),
+}
+
+/// The findings of one database.
+pub(super) struct Findings {
+    database: String,
+    listed: Vec<Finding>,
+    counts: BTreeMap<FindingStatus, u64>,
+    /// The tables that were compared.
+    pub(super) tables: u64,
+    /// The rows that these have here.
+    pub(super) rows: u64,
+}
+
+/// The ways in which two clusters differ, as [`difference_kind`] numbers them.
+const ROW_KINDS: [&str; 3] = ["only here", "only at the source", "with other values"];
+
+fn difference_kind(checksums: &[Option<Checksum>; 2]) -> usize {
+    match checksums {
+        [_, None] => 0,
+        [None, _] => 1,
+        _ => 2,
+    }
+}
+
+fn key_text(key: i64, tick_ns: Option<i64>) -> String {
+    let Some(tick_ns) = tick_ns else { return format!("row id {key}") };
+    let time = match tick_ns {
+        1 => arrow::temporal_conversions::timestamp_ns_to_datetime(key),
+        _ => arrow::temporal_conversions::timestamp_us_to_datetime(key.saturating_mul(tick_ns / 1_000)),
+    };
+    time.map_or_else(|| key.to_string(), |time| format!("{time}+00"))
+}
+
+impl Findings {
+    pub(super) fn new(database: &str) -> Self {
+        Self { database: database.to_owned(), listed: Vec::new(), counts: BTreeMap::new(), tables: 0, rows: 0 }
+    }
+
+    fn finding(&self, table: Option<&str>, status: FindingStatus, detail: String) -> Finding {
+        Finding { database: self.database.clone(), table: table.map(str::to_owned), status, detail }
+    }
+
+    pub(super) fn add(&mut self, table: Option<&str>, status: FindingStatus, detail: String) {
+        let count = self.counts.entry(status).or_default();
+        *count += 1;
+        if *count <= LISTED_MAX {
+            self.listed.push(self.finding(table, status, detail));
+        }
+    }
+
+    /// Adds one finding for each table among some differences.
+    pub(super) fn add_all(&mut self, subject: Subject, status: FindingStatus, differences: &Differences) {
+        let all: Vec<(&str, i64, usize)> =
+            differences.iter().map(|((table, key), both)| (table.as_str(), *key, difference_kind(both))).collect();
+        for of_table in all.chunk_by(|a, b| a.0 == b.0) {
+            let (table, _, kind) = of_table[0];
+            let detail = match (subject, kind) {
+                (Subject::Rows(tick_ns), _) => {
+                    let count = |kind| of_table.iter().filter(|row| row.2 == kind).count();
+                    let counts = (0..ROW_KINDS.len()).map(|kind| (count(kind), ROW_KINDS[kind])).filter(|of| of.0 > 0);
+                    let counts: Vec<String> = counts.map(|(count, kind)| format!("{count} {kind}")).collect();
+                    let TimeRange { min, max } = TimeRange::of(of_table.iter().map(|row| row.1));
+                    format!("rows from {} to {}: {}", key_text(min, tick_ns), key_text(max, tick_ns), counts.join(", "))
+                }
+                (Subject::Definitions, 2) => "its definition differs".to_owned(),
+                (Subject::Children, 2) => "its tags or its TTL differ".to_owned(),
+                (_, kind) => format!("it exists {}", ROW_KINDS[kind]),
+            };
+            self.add(Some(table), status, detail);
+        }
+    }
+
+    /// Returns the rows of the result. The last one sums the database up.
+    pub(super) fn finish(mut self) -> Vec<Finding> {
+        for (status, count) in self.counts.iter().filter(|(_, count)| **count > LISTED_MAX) {
+            self.listed.push(self.finding(None, *status, format!("{} more are not listed", count - LISTED_MAX)));
+        }
+        let status = self.counts.keys().copied().max().unwrap_or(FindingStatus::Equal);
+        let summary = self.finding(None, status, format!("compared {} tables with {} rows", self.tables, self.rows));
+        self.listed.push(summary);
+        self.listed
+    }
+}

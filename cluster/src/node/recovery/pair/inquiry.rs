@@ -1,0 +1,206 @@
+//! Requests that either cluster of a pair answers about one database, in the same way. A [`Party`] hides which cluster is asked.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::try_join_all;
+use model::pair::{Direction, Hashes};
+use model::{DataPlane, DatabaseId, Error, Result, SqlState, VgroupId, error, level};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use storage::vnode::{Flow, Pairing};
+use tokio::time::Instant;
+
+use super::checksum::{Contents, Probe, RelationShape};
+use super::repair::Repair;
+use super::talk::{Question, Talk};
+use crate::catalog::pairs::{ended, lifetimes};
+use crate::node::Node;
+use crate::node::recovery::tasks::unexpected;
+use crate::peers::recovery::{Report, Task};
+use crate::raft::types::{decode, encode};
+use crate::vgroup::failed;
+
+/// Between two looks whether a link has caught up.
+pub(super) const POLL: Duration = Duration::from_millis(50);
+
+/// A request, and the type of its answer. Each may be repeated.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) enum Inquiry {
+    /// The state of the links: [`LinkState`].
+    Links,
+    /// Moves the clocks of all vgroups to this version: `()`.
+    AcceptLead(u64),
+    /// The lifetimes of relations: `Vec<DatedLifetime>`.
+    Lifetimes,
+    /// Whether each of these names is a child with a TTL: `Vec<bool>`.
+    HasTtl(Vec<String>),
+    /// The oldest key that KEEP leaves of a relation: `i64`.
+    KeepFloor(RelationShape),
+    /// Checksums: [`Scanned`](super::checksum::Scanned).
+    Checksums(Probe),
+    /// A write that removes differences: `()`.
+    Repair(RelationShape, Repair),
+}
+
+/// The links of a database in one cluster.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct LinkState {
+    pub(super) vgroups: Vec<VgroupState>,
+    /// Whether it takes the other cluster's changes.
+    pub(super) is_sink: bool,
+    /// Whether an operator has stopped that.
+    stopped: bool,
+    /// Why that fails.
+    note: Option<String>,
+}
+
+/// The links of one vgroup.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct VgroupState {
+    pub(super) hashes: Hashes,
+    pub(super) pairing: Option<Pairing>,
+    /// The version of its last entry.
+    pub(super) clock: u64,
+}
+
+impl VgroupState {
+    pub(super) fn flow(&self, direction: Direction) -> Option<&Flow> {
+        self.pairing.as_ref()?.flow(direction)
+    }
+}
+
+impl LinkState {
+    /// Whether this sink has all that the clients of its source had written in that state.
+    fn has_all_of(&self, source: &Self) -> bool {
+        let has_all = |own: &VgroupState, theirs: &VgroupState| {
+            let Some(hashes) = own.hashes.intersect(theirs.hashes) else { return true };
+            let mark = own.flow(Direction::In).and_then(|flow| flow.mark(hashes));
+            mark.zip(theirs.pairing.as_ref()).is_some_and(|(mark, theirs)| mark.version >= theirs.written)
+        };
+        self.vgroups.iter().all(|own| source.vgroups.iter().all(|theirs| has_all(own, theirs)))
+    }
+
+    /// Returns a value that changes whenever this sink takes something.
+    fn progress(&self) -> Vec<Option<&Flow>> {
+        self.vgroups.iter().map(|own| own.flow(Direction::In)).collect()
+    }
+
+    fn behind(&self) -> Error {
+        let why = if self.stopped { "it is stopped" } else { self.note.as_deref().unwrap_or("it makes no progress") };
+        error!(ObjectNotInPrerequisiteState, "a link has not caught up: {why}")
+    }
+}
+
+/// One of the two clusters of a paired database.
+pub(super) struct Party<'a> {
+    node: &'a Arc<Node>,
+    database: DatabaseId,
+    /// The connection and the link, if it is the source.
+    source: Option<(Talk, u64)>,
+}
+
+impl<'a> Party<'a> {
+    /// Returns this cluster and, connected, the source of the database.
+    pub(super) async fn both(node: &'a Arc<Node>, database: DatabaseId) -> Result<[Self; 2]> {
+        let link = node.catalog().inbound(database).ok_or_else(ended)?.link;
+        let source = Some((node.talk_about(database).await?, link));
+        Ok([Self { node, database, source: None }, Self { node, database, source }])
+    }
+
+    pub(super) async fn ask<T: DeserializeOwned>(&self, inquiry: Inquiry) -> Result<T> {
+        match &self.source {
+            Some((talk, link)) => talk.ask(Question::Inquire(*link, inquiry)).await,
+            None => decode(&self.node.answer_inquiry(self.database, inquiry).await?).map_err(Error::internal),
+        }
+    }
+
+    /// Waits until this cluster has all that was written to the other one before the call, if it takes that at all. Schemas have no
+    /// marks, so `with_schema` also waits until the link works. Fails if it stands still for `leader_wait_ms`.
+    pub(super) async fn catch_up(&self, other: &Self, with_schema: bool) -> Result<()> {
+        let target: LinkState = other.ask(Inquiry::Links).await?;
+        let (mut state, mut deadline): (LinkState, _) = (self.ask(Inquiry::Links).await?, self.node.deadline());
+        loop {
+            let works = !state.stopped && state.note.is_none();
+            if !state.is_sink || (state.has_all_of(&target) && (works || !with_schema)) {
+                return Ok(());
+            }
+            if state.stopped || Instant::now() > deadline {
+                return Err(state.behind());
+            }
+            tokio::time::sleep(POLL).await;
+            let next: LinkState = self.ask(Inquiry::Links).await?;
+            if works && next.progress() != state.progress() {
+                deadline = self.node.deadline();
+            }
+            state = next;
+        }
+    }
+}
+
+impl Talk {
+    /// Asks the source of a link. Returns None if it runs a version without inquiries.
+    pub(super) async fn try_inquire<T: DeserializeOwned>(&self, link: u64, inquiry: Inquiry) -> Result<Option<T>> {
+        match self.ask(Question::Inquire(link, inquiry)).await {
+            Err(error) if error.state() == SqlState::FeatureNotSupported => Ok(None),
+            answer => answer.map(Some),
+        }
+    }
+}
+
+impl Node {
+    /// Returns the encoded answer.
+    pub(super) async fn answer_inquiry(self: &Arc<Self>, id: DatabaseId, inquiry: Inquiry) -> Result<bytes::Bytes> {
+        if self.catalog().level < level::PAIR_CHECKS {
+            return Err(error!(
+                FeatureNotSupported,
+                "some dnodes run an older version, which cannot compare two clusters"
+            )
+            .with_hint("SHOW VERSIONS names them: upgrade both clusters first"));
+        }
+        let contents = Contents::new(self, id)?;
+        let Contents { plane, catalog, database } = &contents;
+        Ok(match inquiry {
+            Inquiry::Links => {
+                let vgroups =
+                    try_join_all(database.vgroups.iter().map(|id| self.ask_vgroup_state(&catalog.vgroups[id])));
+                let inbound = catalog.inbound(id);
+                encode(&LinkState {
+                    vgroups: vgroups.await?,
+                    is_sink: inbound.is_some(),
+                    stopped: inbound.is_some_and(|own| own.stopped),
+                    note: inbound.and_then(|own| own.notes.values().next().cloned()),
+                })
+            }
+            Inquiry::AcceptLead(version) => {
+                for vgroup in &database.vgroups {
+                    self.assign_to_leader(*vgroup, Task::AcceptLead(*vgroup, version)).await?;
+                }
+                encode(&())
+            }
+            Inquiry::Lifetimes => encode(&lifetimes::list(catalog, database)),
+            Inquiry::HasTtl(names) => {
+                let has_ttl = |table| matches!(table, Some(model::schema::Table::Child(child)) if child.ttl.is_some());
+                encode(&plane.lookup(id, &names).await?.into_iter().map(has_ttl).collect::<Vec<bool>>())
+            }
+            Inquiry::KeepFloor(shape) => encode(&contents.keep_floor(&shape, self.time_ms() - self.ahead_ms())?),
+            Inquiry::Checksums(probe) => encode(&contents.scan(&probe).await?),
+            Inquiry::Repair(shape, repair) => encode(&repair.apply(&contents, &shape).await?),
+        })
+    }
+
+    async fn ask_vgroup_state(self: &Arc<Self>, vgroup: &model::catalog::Vgroup) -> Result<VgroupState> {
+        match self.assign_to_leader(vgroup.id, Task::Pairing(vgroup.id)).await? {
+            Report::Pairing { pairing, clock } => {
+                Ok(VgroupState { hashes: vgroup.hashes(), pairing: pairing.map(|pairing| *pairing), clock })
+            }
+            other => Err(unexpected(&other)),
+        }
+    }
+
+    /// Reports the links of a vgroup that is led here.
+    pub(in crate::node::recovery) async fn report_pairing(self: &Arc<Self>, vgroup: VgroupId) -> Result<Report> {
+        let vnode = self.aligned(vgroup).await?.shard.vnode().map_err(failed)?;
+        Ok(Report::Pairing { pairing: vnode.pairing().map(Box::new), clock: vnode.clock() })
+    }
+}

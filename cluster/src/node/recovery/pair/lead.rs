@@ -1,0 +1,69 @@
+//! Guards a cluster against the other one's wrong clock, and lets an operator accept the lead that such a clock has left behind.
+
+use std::sync::Arc;
+
+use model::command::{COUNTER_BITS, Operation};
+use model::pair::Pair;
+use model::{Result, VgroupId, error};
+use storage::entry::Item;
+use storage::vnode::Pairing;
+
+use super::inquiry::{Inquiry, LinkState, Party};
+use crate::catalog::pairs::links;
+use crate::node::Node;
+
+/// How far the other cluster's clock may be ahead of this one's. What it writes wins over all that is written here for that long.
+const AHEAD_MAX_MS: i64 = 60_000;
+
+const fn version_ms(version: u64) -> i64 {
+    (version >> COUNTER_BITS) as i64
+}
+
+impl Node {
+    /// Refuses a version of the other cluster, which is the `role` of the link, that lies in the future. A vnode whose own versions
+    /// are in the future goes by these.
+    pub(super) fn check_clock(&self, version: u64, own: &Pairing, role: &str) -> Result<()> {
+        let (now_ms, own_ms) = (self.time_ms() - self.ahead_ms().min(0), version_ms(own.latest));
+        let limit_ms = if own_ms > now_ms + AHEAD_MAX_MS { own_ms } else { now_ms } + AHEAD_MAX_MS;
+        if version_ms(version) <= limit_ms {
+            return Ok(());
+        }
+        let seconds = AHEAD_MAX_MS / 1_000;
+        Err(error!(
+            ObjectNotInPrerequisiteState,
+            "the {role} has written at a time more than {seconds} s ahead of the other's clock"
+        )
+        .with_hint(
+            "Set the clocks right. It goes on when that time has come, or after ALTER REPLICA … ACCEPT CLOCK LEAD",
+        ))
+    }
+
+    /// Runs ALTER REPLICA … ACCEPT CLOCK LEAD: all vgroups of both clusters continue above the greatest version that any of them has.
+    pub(super) async fn accept_clock_lead(self: &Arc<Self>, replica: &str) -> Result<Vec<String>> {
+        let (catalog, mut notes) = (self.catalog(), Vec::new());
+        let databases: Vec<_> = links(&catalog, replica).filter_map(|(id, _)| catalog.database_by_id(id)).collect();
+        for database in databases {
+            let (parties, mut version) = (Party::both(self, database.id).await?, 0);
+            for party in &parties {
+                let state: LinkState = party.ask(Inquiry::Links).await?;
+                version = state.vgroups.iter().map(|vgroup| vgroup.clock).fold(version, u64::max);
+            }
+            let (name, lead_ms) = (&database.name, version_ms(version) - self.time_ms());
+            if lead_ms <= AHEAD_MAX_MS {
+                notes.push(format!("database \"{name}\" has no lead over this cluster's clock"));
+                continue;
+            }
+            for party in &parties {
+                party.ask::<()>(Inquiry::AcceptLead(version)).await?;
+            }
+            notes.push(format!("both clusters date the changes of database \"{name}\" {} s ahead", lead_ms / 1_000));
+        }
+        Ok(notes)
+    }
+
+    /// Moves the clock of a vgroup that is led here.
+    pub(in crate::node::recovery) async fn accept_lead(self: &Arc<Self>, vgroup: VgroupId, version: u64) -> Result<()> {
+        let replica = self.aligned(vgroup).await?;
+        self.write_pair(&replica, &[Item::Other(&Operation::Pair(Pair::AcceptLead(version)))], version).await
+    }
+}

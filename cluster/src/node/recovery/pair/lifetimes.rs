@@ -1,0 +1,121 @@
+//! Takes the source's lifetimes, and decides which tables of a paired database may be dropped by their TTL.
+//!
+//! The other cluster may have extended a TTL. So a sink drops a table only right after it has taken all of its source's changes; the drop
+//! then travels like any other. A sink whose drops do not travel leaves the source's tables to the source.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use model::pair::Direction;
+use model::presets::DatedLifetime;
+use model::replication::ReplicationChange;
+use model::{Catalog, DatabaseId, Result, Suid, VgroupId, fail, level};
+
+use super::inquiry::{Inquiry, POLL};
+use super::pairing;
+use super::talk::{Head, Question, Talk};
+use crate::catalog::pairs::{ended, lifetimes};
+use crate::catalog::split::gone;
+use crate::node::Node;
+use crate::vgroup::Replica;
+
+/// Returns the link of a sink, unless an operator has stopped it.
+fn running_link(catalog: &Catalog, database: DatabaseId) -> Result<u64> {
+    let inbound = catalog.inbound(database).ok_or_else(ended)?;
+    if inbound.stopped {
+        fail!(ObjectNotInPrerequisiteState, "replica {} is stopped", inbound.replica);
+    }
+    Ok(inbound.link)
+}
+
+/// Returns the tables that the source has confirmed, and none if it could not be asked: the replica's status says why.
+fn or_postponed<T>(vgroup: VgroupId, confirmed: Result<Vec<T>>) -> Vec<T> {
+    confirmed.unwrap_or_else(|error| {
+        tracing::info!(%vgroup, %error, "tables whose TTL has ended stay until the other cluster confirms that");
+        Vec::new()
+    })
+}
+
+impl Node {
+    /// Takes the lifetimes that the source has set later than this cluster. Returns all of the source's, with the suids here.
+    pub(super) async fn take_lifetimes(
+        self: &Arc<Self>,
+        talk: &Talk,
+        id: DatabaseId,
+        link: u64,
+    ) -> Result<Vec<DatedLifetime>> {
+        if self.catalog().level < level::PAIR_CHECKS {
+            return Ok(Vec::new());
+        }
+        let theirs: Vec<DatedLifetime> = talk.try_inquire(link, Inquiry::Lifetimes).await?.unwrap_or_default();
+        let catalog = self.catalog();
+        let twins = &catalog.inbound(id).ok_or_else(ended)?.twins;
+        let translate = |of: DatedLifetime| Some(DatedLifetime { suid: twins.get(&of.suid)?.own, ..of });
+        let theirs: Vec<DatedLifetime> = theirs.into_iter().filter_map(translate).collect();
+        let relations = catalog.database_by_id(id).into_iter().flat_map(|database| database.relations.values());
+        let suids: BTreeSet<Suid> = relations.map(|relation| relation.suid).collect();
+        let is_news = |of: &DatedLifetime| suids.contains(&of.suid) && lifetimes::is_later(&catalog, id, of);
+        let news: Vec<DatedLifetime> = theirs.iter().copied().filter(is_news).collect();
+        if !news.is_empty() {
+            self.change_pairs(ReplicationChange::Lifetimes(id, news)).await?;
+        }
+        Ok(theirs)
+    }
+
+    /// Returns those of some normal and plain tables that may be dropped, if their TTL has still ended after this call.
+    pub(in crate::node) async fn confirm_ended_relations(
+        self: &Arc<Self>,
+        id: DatabaseId,
+        mut suids: Vec<Suid>,
+    ) -> Vec<Suid> {
+        let catalog = self.catalog();
+        if suids.is_empty() || catalog.inbound(id).is_none() {
+            return suids;
+        }
+        let confirm = async {
+            let link = running_link(&catalog, id)?;
+            let theirs = self.take_lifetimes(&self.talk_about(id).await?, id, link).await?;
+            if catalog.outbound(id).is_none() {
+                suids.retain(|suid| !theirs.iter().any(|of| of.suid == *suid && of.lifetime.is_some()));
+            }
+            Ok(suids)
+        };
+        or_postponed(VgroupId::MNODE, confirm.await)
+    }
+
+    /// Returns those of some children that may be dropped, if their TTL has still ended after this call.
+    pub(in crate::node) async fn confirm_ended_children(
+        &self,
+        replica: &Replica,
+        id: DatabaseId,
+        names: Vec<String>,
+    ) -> Vec<String> {
+        if names.is_empty() || self.catalog().inbound(id).is_none() {
+            return names;
+        }
+        or_postponed(replica.id(), self.await_source(replica, id, names).await)
+    }
+
+    /// Waits until a vgroup has all that its source has now. Returns the children that are not the source's to drop.
+    async fn await_source(&self, replica: &Replica, id: DatabaseId, mut names: Vec<String>) -> Result<Vec<String>> {
+        let catalog = self.catalog();
+        let (link, deadline) = (running_link(&catalog, id)?, self.deadline());
+        let talk = self.talk_about(id).await?;
+        if catalog.outbound(id).is_none() {
+            let has_ttl: Vec<bool> = talk.try_inquire(link, Inquiry::HasTtl(names.clone())).await?.unwrap_or_default();
+            let mut has_ttl = has_ttl.into_iter();
+            names.retain(|_| !has_ttl.next().unwrap_or(false));
+        }
+        let own = catalog.vgroups.get(&replica.id()).ok_or_else(|| gone(replica.id()))?.hashes();
+        for head in talk.ask::<Vec<Head>>(Question::Heads(link)).await? {
+            let Some(hashes) = head.hashes.intersect(own) else { continue };
+            while pairing(replica, Direction::In, link)?.1.mark(hashes).is_none_or(|mark| mark.version < head.written) {
+                if tokio::time::Instant::now() > deadline {
+                    fail!(ObjectNotInPrerequisiteState, "the link has not caught up");
+                }
+                tokio::time::sleep(POLL).await;
+            }
+        }
+        Ok(names)
+    }
+}

@@ -1,0 +1,120 @@
+//! Cuts a page that is too long for one log entry into several: first its tables, then its rows, and last its deletes and its mark.
+//!
+//! A crash in between leaves the mark where it was, and the page comes again. The parts of a row that is cut by columns have the same
+//! version, and are merged like partial updates.
+
+use std::collections::BTreeSet;
+
+use model::command::{Chunk, Target};
+use model::pair::{Page, TableState, VERSIONS};
+use model::scan::column_bytes;
+use model::write::{Keys, WriteColumn};
+use storage::wal::RECORD_PAYLOAD_BYTES_MAX;
+
+/// The most bytes of rows in one entry, unless a single row is longer.
+const ROW_BYTES_MAX: usize = RECORD_PAYLOAD_BYTES_MAX / 4;
+
+/// The most bytes of a single row in one entry. Only partial updates make a longer one, so rows of plain tables are never cut.
+const SINGLE_ROW_BYTES_MAX: usize = RECORD_PAYLOAD_BYTES_MAX - 1024;
+
+/// Returns the entries that a page becomes: nearly always one.
+pub(super) fn cut_page(mut page: Page, rows: Vec<Chunk>) -> Vec<(Page, Vec<Chunk>)> {
+    if rows.iter().map(chunk_bytes).sum::<usize>() <= ROW_BYTES_MAX {
+        return vec![(page, rows)];
+    }
+    let (tables, deletes, end) = (std::mem::take(&mut page.tables), std::mem::take(&mut page.deletes), page.end.take());
+    let plain = std::mem::take(&mut page.plain);
+    // Rows and deletes need the last DROP of their tables beside them.
+    let drops = tables.iter().filter(|table| table.dropped > 0);
+    let drops: Vec<TableState> = drops.map(|table| TableState { living: None, ..table.clone() }).collect();
+    let mut entries = vec![(Page { tables, ..page.clone() }, Vec::new())];
+    for rows in group_chunks(rows.into_iter().flat_map(cut_chunk)) {
+        let names: BTreeSet<&str> = rows.iter().flat_map(|chunk| &chunk.targets).map(target_name).collect();
+        let tables = drops.iter().filter(|table| names.contains(table.name.as_str())).cloned().collect();
+        let plain = rows.iter().map(|chunk| chunk.suid).filter(|suid| plain.contains(suid)).collect();
+        entries.push((Page { tables, plain, ..page.clone() }, rows));
+    }
+    entries.push((Page { tables: drops, deletes, end, ..page }, Vec::new()));
+    entries
+}
+
+fn target_name(target: &Target) -> &str {
+    match target {
+        Target::Create(table) => &table.name,
+        Target::Existing { .. } => "",
+    }
+}
+
+fn chunk_bytes(chunk: &Chunk) -> usize {
+    let cells: usize = chunk.columns.iter().map(|column| column_bytes(&column.values)).sum();
+    let names: usize = chunk.targets.iter().map(|target| 16 + target_name(target).len()).sum();
+    cells + names + chunk.keys.len() * 12
+}
+
+/// Groups chunks, in their order, into as few entries as they fit.
+fn group_chunks(chunks: impl Iterator<Item = Chunk>) -> Vec<Vec<Chunk>> {
+    let (mut groups, mut bytes): (Vec<Vec<Chunk>>, usize) = (Vec::new(), 0);
+    for chunk in chunks {
+        let more = chunk_bytes(&chunk);
+        match groups.last_mut().filter(|_| bytes + more <= ROW_BYTES_MAX) {
+            Some(group) => {
+                bytes += more;
+                group.push(chunk);
+            }
+            None => {
+                bytes = more;
+                groups.push(vec![chunk]);
+            }
+        }
+    }
+    groups
+}
+
+/// Halves a chunk until each part fits.
+fn cut_chunk(chunk: Chunk) -> Vec<Chunk> {
+    match &chunk.keys {
+        Keys::Given(keys) if chunk_bytes(&chunk) > ROW_BYTES_MAX => match keys.len() {
+            0 | 1 if chunk_bytes(&chunk) <= SINGLE_ROW_BYTES_MAX => vec![chunk],
+            0 | 1 => cut_row(&chunk),
+            rows => {
+                let halves = [0..rows / 2, rows / 2..rows].map(|half| slice_chunk(&chunk, keys, half));
+                halves.into_iter().flat_map(cut_chunk).collect()
+            }
+        },
+        _ => vec![chunk],
+    }
+}
+
+fn slice_chunk(chunk: &Chunk, keys: &[i64], rows: std::ops::Range<usize>) -> Chunk {
+    let ordinals = chunk.ordinals.get(rows.clone()).unwrap_or_default();
+    let first = ordinals.iter().copied().min().unwrap_or(0);
+    let last = ordinals.iter().copied().max().unwrap_or(0);
+    let slice = |column: &WriteColumn| WriteColumn {
+        values: column.values.slice(rows.start, rows.len()),
+        absent: column.absent.as_ref().map(|absent| absent.slice(rows.start, rows.len())),
+        ..*column
+    };
+    Chunk {
+        targets: chunk.targets[first as usize..=last as usize].to_vec(),
+        ordinals: ordinals.iter().map(|ordinal| ordinal - first).collect(),
+        keys: Keys::Given(keys[rows.clone()].to_vec()),
+        columns: chunk.columns.iter().map(slice).collect(),
+        ..*chunk
+    }
+}
+
+/// Cuts a single row by columns.
+fn cut_row(chunk: &Chunk) -> Vec<Chunk> {
+    let (versions, columns): (Vec<_>, Vec<_>) = chunk.columns.iter().cloned().partition(|of| of.id == VERSIONS);
+    let (mut parts, mut bytes): (Vec<Chunk>, usize) = (Vec::new(), 0);
+    for column in columns {
+        let more = column_bytes(&column.values);
+        if parts.is_empty() || bytes + more > ROW_BYTES_MAX {
+            parts.push(Chunk { columns: versions.clone(), ..chunk.clone() });
+            bytes = 0;
+        }
+        bytes += more;
+        parts.last_mut().expect("a part was just begun").columns.push(column);
+    }
+    parts
+}

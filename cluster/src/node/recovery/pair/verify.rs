@@ -1,0 +1,253 @@
+//! VERIFY REPLICA, on the dnode of the sink that was asked: compares definitions, then children, then rows, and repairs them if asked to.
+//!
+//! `checksum.rs` reads one cluster, `compare.rs` tells differences from lag, `repair.rs` writes, and `findings.rs` words the result.
+//! Start reading at [`Verifier::verify_database`].
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use model::catalog::Database;
+use model::replication::{Joined, ReplicationChange};
+use model::schema::{Relation, RelationKind};
+use model::verification::{Finding, FindingStatus, Verification};
+use model::{Catalog, Result, Suid, TimeRange, error};
+
+use super::checksum::{Bucket, Probe, RelationShape, RowProbe};
+use super::compare::{Comparison, Confirmed, Differences, differences, refine};
+use super::findings::{Findings, Subject};
+use super::inquiry::{Inquiry, LinkState, Party};
+use super::note_of;
+use super::repair::Repair;
+use crate::catalog::pairs::{ended, may_write, no_replica};
+use crate::node::Node;
+
+/// The tables whose rows are compared together.
+const TABLES_AT_ONCE: usize = 256;
+
+/// The width of the widest buckets: a day of a time series, and so many row ids of a plain table.
+const DAY_S: i64 = 86_400;
+const ROW_IDS: i64 = 1 << 14;
+
+/// The indexes of the two clusters in a [`Comparison`].
+const HERE: usize = 0;
+const SOURCE: usize = 1;
+
+/// Returns the databases that a statement means.
+fn chosen_databases(catalog: &Catalog, request: &Verification) -> Result<Vec<Arc<Database>>> {
+    if let Some(name) = request.replica.as_ref().filter(|name| !catalog.replication.replicas.contains_key(*name)) {
+        return Err(no_replica(name));
+    }
+    let is_chosen = |database: &&Arc<Database>| {
+        let replica = catalog.inbound(database.id).map(|inbound| &inbound.replica);
+        replica.is_some_and(|replica| request.replica.as_ref().is_none_or(|name| name == replica))
+            && (request.databases.is_empty() || request.databases.contains(&database.name))
+    };
+    let chosen: Vec<Arc<Database>> = catalog.databases.values().filter(is_chosen).cloned().collect();
+    let refusal = match request.databases.iter().find(|name| chosen.iter().all(|database| database.name != **name)) {
+        Some(name) => error!(UndefinedObject, "database \"{name}\" is not taken by this replica"),
+        None if chosen.is_empty() => error!(UndefinedObject, "this cluster takes no database of another one"),
+        None => return Ok(chosen),
+    };
+    Err(refusal.with_hint("Run it at the sink. SHOW REPLICAS lists what a cluster takes"))
+}
+
+impl Node {
+    pub(crate) async fn verify_replica(self: &Arc<Self>, request: Verification) -> Result<Vec<Finding>> {
+        self.may_pair()?;
+        let (catalog, mut result) = (self.plane().refresh().await?, Vec::new());
+        for database in chosen_databases(&catalog, &request)? {
+            let mut findings = Findings::new(&database.name);
+            let verify = async {
+                let comparison = Comparison(Party::both(self, database.id).await?);
+                let two_way = comparison.0[SOURCE].ask::<LinkState>(Inquiry::Links).await?.is_sink;
+                let (findings, repair) = (&mut findings, request.repair);
+                Verifier { node: self, database: &database, comparison, two_way, repair, findings }
+                    .verify_database()
+                    .await
+            };
+            if let Err(error) = verify.await {
+                findings.add(None, FindingStatus::Unknown, note_of(&error));
+            }
+            result.extend(findings.finish());
+        }
+        Ok(result)
+    }
+}
+
+/// The verification of one database.
+struct Verifier<'a> {
+    node: &'a Arc<Node>,
+    database: &'a Database,
+    comparison: Comparison<'a>,
+    /// Whether the source takes this cluster's changes too.
+    two_way: bool,
+    repair: bool,
+    findings: &'a mut Findings,
+}
+
+impl Verifier<'_> {
+    async fn verify_database(&mut self) -> Result<()> {
+        let suspects = differences(&self.comparison.read(&Probe::Definitions).await?);
+        let confirmed = self.comparison.confirm(&Probe::Definitions, suspects).await?;
+        let reported = self.conclude(&Probe::Definitions, Subject::Definitions, confirmed).await?;
+        let [here, source] = self.comparison.read(&Probe::Definitions).await?;
+        let catalog = self.node.catalog();
+        let database = catalog.database_by_id(self.database.id).ok_or_else(ended)?;
+        for (name, relation) in &database.relations {
+            let bucket = (name.clone(), 0);
+            match here.get(&bucket).filter(|own| source.get(&bucket) == Some(*own)) {
+                Some(definition) => {
+                    let shape = RelationShape { name: name.clone(), definition: definition.sum };
+                    self.verify_relation(&catalog, relation, &shape).await?;
+                }
+                None if reported.contains_key(&bucket) => {}
+                None => self.findings.add(Some(name), FindingStatus::Unknown, "it was altered meanwhile".to_owned()),
+            }
+        }
+        Ok(())
+    }
+
+    async fn verify_relation(&mut self, catalog: &Catalog, relation: &Relation, shape: &RelationShape) -> Result<()> {
+        if relation.kind != RelationKind::Super {
+            return self.verify_rows(relation, shape, vec![relation.name.clone()]).await;
+        }
+        for vgroup in catalog.vgroups.values() {
+            if vgroup.database != self.database.id {
+                continue;
+            }
+            let probe = Probe::Children(shape.clone(), vgroup.hashes());
+            let children = self.comparison.read(&probe).await?;
+            let confirmed = self.comparison.confirm(&probe, differences(&children)).await?;
+            let left = self.conclude(&probe, Subject::Children, confirmed).await?;
+            // The rows of a table that one side lacks need no finding of their own.
+            let is_on_both = |child: &Bucket| left.get(child).is_none_or(|both| both.iter().all(Option::is_some));
+            let [here, source] = children;
+            let names: BTreeSet<Bucket> = here.into_keys().chain(source.into_keys()).filter(is_on_both).collect();
+            let names: Vec<String> = names.into_iter().map(|child| child.0).collect();
+            for tables in names.chunks(TABLES_AT_ONCE) {
+                self.verify_rows(relation, shape, tables.to_vec()).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the oldest key that KEEP leaves on both sides.
+    async fn keep_floor(&self, shape: &RelationShape) -> Result<i64> {
+        let [here, source] = &self.comparison.0;
+        let own: i64 = here.ask(Inquiry::KeepFloor(shape.clone())).await?;
+        Ok(own.max(source.ask(Inquiry::KeepFloor(shape.clone())).await?))
+    }
+
+    async fn verify_rows(&mut self, relation: &Relation, shape: &RelationShape, tables: Vec<String>) -> Result<()> {
+        let precision = self.database.options.precision;
+        let subject = Subject::Rows(relation.is_time_series().then_some(precision.nanos_per_tick()));
+        let width = if relation.is_time_series() { DAY_S * precision.ticks_per_second() } else { ROW_IDS };
+        let range = TimeRange { min: self.keep_floor(shape).await?, max: i64::MAX };
+        self.findings.tables += tables.len() as u64;
+        let mut pending = vec![RowProbe { relation: shape.clone(), tables, range, width }];
+        while let Some(rows) = pending.pop() {
+            let probe = Probe::Rows(rows.clone());
+            let checksums = self.comparison.read(&probe).await?;
+            if rows.width == width {
+                self.findings.rows += checksums[HERE].values().map(|checksum| checksum.rows).sum::<u64>();
+            }
+            if rows.width > 1 {
+                pending.extend(refine(&rows, &checksums).into_iter().rev());
+                continue;
+            }
+            let mut confirmed = self.comparison.confirm(&probe, differences(&checksums)).await?;
+            if !confirmed.different.is_empty() {
+                // KEEP has moved on since the range was chosen.
+                let floor = self.keep_floor(shape).await?;
+                confirmed.different.retain(|(_, key), _| *key >= floor);
+            }
+            self.conclude(&probe, subject, confirmed).await?;
+        }
+        Ok(())
+    }
+
+    /// Repairs differences if that was asked for, and reports them. Returns those that are left.
+    async fn conclude(&mut self, probe: &Probe, subject: Subject, confirmed: Confirmed) -> Result<Differences> {
+        let Confirmed { mut different, changing } = confirmed;
+        self.findings.add_all(subject, FindingStatus::Changing, &changing);
+        let mut failure = Ok(());
+        if self.repair && !different.is_empty() {
+            match self.repair_differences(probe, &different).await {
+                Ok(left) => {
+                    let repaired: Differences;
+                    (different, repaired) = different.into_iter().partition(|(bucket, _)| left.contains_key(bucket));
+                    self.findings.add_all(subject, FindingStatus::Repaired, &repaired);
+                }
+                Err(error) => failure = Err(error),
+            }
+        }
+        self.findings.add_all(subject, FindingStatus::Different, &different);
+        failure.map(|()| different)
+    }
+
+    /// Returns the differences that are left after the repair has travelled.
+    async fn repair_differences(&self, probe: &Probe, different: &Differences) -> Result<Differences> {
+        match probe {
+            Probe::Definitions => self.take_definitions_again(different).await?,
+            Probe::Children(shape, _) | Probe::Rows(RowProbe { relation: shape, .. }) => {
+                for (party, repair) in self.plan_repairs(shape, different, matches!(probe, Probe::Rows(_)))? {
+                    self.comparison.0[party].ask::<()>(Inquiry::Repair(shape.clone(), repair)).await?;
+                }
+            }
+        }
+        let left = self.comparison.recheck(probe, different).await?;
+        Ok(self.comparison.confirm(probe, left).await?.different)
+    }
+
+    /// Decides which cluster writes what. The source wins, or the owner of a plain table. What only the other cluster has is copied
+    /// to the winner if its changes can get there, and removed if they cannot.
+    fn plan_repairs(
+        &self,
+        shape: &RelationShape,
+        different: &Differences,
+        of_rows: bool,
+    ) -> Result<Vec<(usize, Repair)>> {
+        let catalog = self.node.catalog();
+        let relation = catalog.database_by_id(self.database.id).and_then(|own| own.relations.get(&shape.name));
+        let relation = relation.ok_or_else(ended)?;
+        let is_plain = !relation.is_time_series();
+        let is_owner = is_plain && self.two_way && may_write(&catalog, self.database.id, relation.suid).is_ok();
+        let (winner, loser) = if is_owner { (HERE, SOURCE) } else { (SOURCE, HERE) };
+        let (winning, extra): (Vec<Bucket>, Vec<Bucket>) =
+            different.keys().cloned().partition(|bucket| different[bucket][winner].is_some());
+        let copies_extra = self.two_way && !is_plain;
+        let repair = |(party, buckets, keeps): (usize, Vec<Bucket>, bool)| {
+            let names = || buckets.iter().map(|bucket| bucket.0.clone()).collect();
+            let repair = match (of_rows, keeps) {
+                (false, true) => Repair::RewriteChildren(names()),
+                (false, false) => Repair::DropChildren(names()),
+                (true, true) => Repair::RewriteRows(buckets),
+                (true, false) => Repair::DeleteRows(buckets),
+            };
+            (party, repair)
+        };
+        let steps = [(winner, winning, true), (loser, extra, copies_extra)];
+        Ok(steps.into_iter().filter(|step| !step.1.is_empty()).map(repair).collect())
+    }
+
+    /// Brings back the tables, views and columns of the source that were dropped at a sink whose changes do not travel. Between two
+    /// active clusters definitions become equal by themselves, or the link says why not.
+    async fn take_definitions_again(&self, different: &Differences) -> Result<()> {
+        if self.two_way {
+            return Ok(());
+        }
+        let (catalog, id) = (self.node.catalog(), self.database.id);
+        let (database, inbound) = catalog.database_by_id(id).zip(catalog.inbound(id)).ok_or_else(ended)?;
+        let is_sound = |of: &&Arc<Relation>| !of.is_time_series() || !different.contains_key(&(of.name.clone(), 0));
+        let relations = database.relations.values().filter(is_sound).map(|relation| relation.suid);
+        let sound: BTreeSet<Suid> = relations.chain(database.views.values().map(|view| view.suid)).collect();
+        for (suid, twin) in &inbound.twins {
+            if !sound.contains(&twin.own) {
+                self.node
+                    .change_pairs(ReplicationChange::Join(inbound.link, inbound.index, Joined::Forget(*suid)))
+                    .await?;
+            }
+        }
+        self.node.join_schema(&self.node.talk_about(id).await?, id, inbound.link, 0).await.map(drop)
+    }
+}

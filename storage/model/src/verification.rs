@@ -1,0 +1,54 @@
+//! The request and the result of VERIFY REPLICA, which compares the contents of two paired clusters.
+
+/// A VERIFY REPLICA statement.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Verification {
+    /// The replica whose databases are compared; None means all replicas.
+    pub replica: Option<String>,
+    /// The databases to compare; empty means all of the replica.
+    pub databases: Vec<String>,
+    /// Whether differences are repaired.
+    pub repair: bool,
+}
+
+/// One row of the result.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Finding {
+    /// The name of the database.
+    pub database: String,
+    /// The name of the table or view; None if the finding concerns the whole database.
+    pub table: Option<String>,
+    /// The outcome.
+    pub status: FindingStatus,
+    /// The difference in words.
+    pub detail: String,
+}
+
+/// The outcome of comparing a part of a database.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum FindingStatus {
+    /// No difference was found.
+    Equal,
+    /// It was written to during every attempt to compare it.
+    Changing,
+    /// It differed, and is equal now.
+    Repaired,
+    /// It could not be compared, for example because the link is behind.
+    Unknown,
+    /// It differs although the link has caught up.
+    Different,
+}
+
+impl FindingStatus {
+    /// Returns the text of the `status` column.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Equal => "equal",
+            Self::Changing => "changing",
+            Self::Repaired => "repaired",
+            Self::Unknown => "unknown",
+            Self::Different => "different",
+        }
+    }
+}
