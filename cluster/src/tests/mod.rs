@@ -12,6 +12,7 @@ mod levels;
 mod losses;
 mod mishaps;
 mod moves;
+mod pair_clocks;
 mod regions;
 mod remote;
 mod rot;

@@ -1,0 +1,242 @@
+//! Two paired clusters whose clocks are wrong, or pass the end of a TTL while the link is cut.
+
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
+use std::sync::{Arc, Weak};
+
+use async_trait::async_trait;
+use model::catalog::CatalogChange;
+use model::options::DatabaseOptions;
+use model::plane::{Command, Reply};
+use model::presets::{Lifetime, PresetChange, Ttl};
+use model::replication::{Action, Order, Url};
+use model::schema::{Relation, RelationKind};
+use model::write::Change;
+use model::{DatabaseId, Result, Value, error};
+use parking_lot::Mutex;
+
+use super::dnode::{create, create_database, read, rows, settings, stop, until, write};
+use crate::peers::local::LocalNetwork;
+use crate::world::{Clock, Source, Sources, SystemClock};
+use crate::{Node, Settings, World};
+
+const HOUR_MS: i64 = 3_600_000;
+const DAY_MS: i64 = 24 * HOUR_MS;
+
+/// The machine of one cluster: its clock, and the port at which the other cluster asks it.
+#[derive(Default)]
+struct Machine {
+    ahead_ms: AtomicI64,
+    node: Mutex<Weak<Node>>,
+    is_cut_off: AtomicBool,
+}
+
+impl Clock for Machine {
+    fn now_ms(&self) -> i64 {
+        SystemClock.now_ms() + self.ahead_ms.load(Ordering::Relaxed)
+    }
+}
+
+struct Connection(Arc<Machine>);
+
+#[async_trait]
+impl Sources for Connection {
+    fn hosts(&self, url: &Url) -> Result<String> {
+        Ok(url.0.clone())
+    }
+
+    async fn connect(&self, _url: &Url) -> Result<Box<dyn Source>> {
+        Ok(Box::new(Self(Arc::clone(&self.0))))
+    }
+}
+
+#[async_trait]
+impl Source for Connection {
+    async fn ask(&self, question: Vec<u8>) -> Result<Vec<u8>> {
+        let reach = || {
+            let node = self.0.node.lock().upgrade().filter(|_| !self.0.is_cut_off.load(Ordering::Relaxed));
+            node.ok_or_else(|| error!(CannotConnectNow, "the link is cut"))
+        };
+        let Reply::Subscribed(answer) = reach()?.plane().admin(Command::Subscribe(question)).await? else {
+            panic!("SUBSCRIBE gives an answer")
+        };
+        reach().map(|_| answer)
+    }
+}
+
+/// Two clusters of one dnode each, which take the database `d` of each other. It has the super table `s` and the normal table `n`.
+struct Pair {
+    directory: tempfile::TempDir,
+    machines: [Arc<Machine>; 2],
+    clock_proven_s: u64,
+    nodes: Vec<Arc<Node>>,
+}
+
+impl Pair {
+    async fn new(clock_proven_s: u64) -> Self {
+        let directory = tempfile::tempdir().expect("a directory");
+        let mut pair = Self { directory, machines: Default::default(), clock_proven_s, nodes: Vec::new() };
+        pair.nodes = vec![pair.start(0).await, pair.start(1).await];
+        let plane = pair.nodes[0].plane();
+        let database =
+            create_database(&*plane, "d", DatabaseOptions { vgroups: 1, ..DatabaseOptions::default() }).await;
+        create(&*plane, database, "s", RelationKind::Super).await;
+        create(&*plane, database, "n", RelationKind::Normal).await;
+        pair.write(0, "first").await;
+        for sink in [1, 0] {
+            let (url, databases) = (Url("other".to_owned()), vec!["d".to_owned()]);
+            pair.order(sink, Order::Create { name: None, url, databases, options: Vec::new() }).await;
+        }
+        pair.until_rows(1).await;
+        pair
+    }
+
+    async fn start(&self, at: usize) -> Arc<Node> {
+        let own = settings(&self.directory.path().join(at.to_string()));
+        let own = Settings { background_ms: 20, clock_proven_s: self.clock_proven_s, ..own };
+        let sources: Arc<dyn Sources> = Arc::new(Connection(Arc::clone(&self.machines[1 - at])));
+        let world =
+            World { clock: self.machines[at].clone(), sources: Some(sources), ..LocalNetwork::new().world(&own) };
+        let node = Node::start(world, own).await.expect("starts");
+        *self.machines[at].node.lock() = Arc::downgrade(&node);
+        node
+    }
+
+    /// Restarts the first cluster with a clock that is so far ahead.
+    async fn restart(&mut self, ahead_ms: i64) {
+        let node = self.nodes.remove(0);
+        let stopped = std::mem::take(&mut *self.machines[0].node.lock());
+        stop(node).await;
+        until("the other cluster has let go of it", async || stopped.strong_count() == 0).await;
+        self.machines[0].ahead_ms.store(ahead_ms, Ordering::Relaxed);
+        let node = self.start(0).await;
+        self.nodes.insert(0, node);
+    }
+
+    /// Sets the clock of a running cluster, and waits until it believes it.
+    async fn set_clock(&self, at: usize, ahead_ms: i64) {
+        self.machines[at].ahead_ms.store(ahead_ms, Ordering::Relaxed);
+        until("the clock is believed", async || self.nodes[at].ahead_ms() == 0).await;
+    }
+
+    fn cut(&self, is_cut: bool) {
+        self.machines.iter().for_each(|machine| machine.is_cut_off.store(is_cut, Ordering::Relaxed));
+    }
+
+    fn database(&self, at: usize) -> DatabaseId {
+        self.nodes[at].catalog().databases["d"].id
+    }
+
+    fn relation(&self, at: usize, name: &str) -> Arc<Relation> {
+        Arc::clone(&self.nodes[at].catalog().databases["d"].relations[name])
+    }
+
+    async fn order(&self, at: usize, order: Order) {
+        self.nodes[at].plane().admin(Command::Replication(order)).await.expect("accepted");
+    }
+
+    /// Writes one row to a new child.
+    async fn write(&self, at: usize, child: &str) {
+        let change = rows(&self.relation(at, "s"), &[child], 0, 1);
+        write(&*self.nodes[at].plane(), self.database(at), change).await.expect("written");
+    }
+
+    async fn until_rows(&self, count: usize) {
+        for (at, node) in self.nodes.iter().enumerate() {
+            let meters = self.relation(at, "s");
+            until("both have all rows", async || read(&*node.plane(), &meters).await.len() == count).await;
+        }
+    }
+
+    /// Sets the TTL of the child `first` and of the normal table.
+    async fn set_ttl(&self, at: usize, days: u32) {
+        let (plane, ttl) = (self.nodes[at].plane(), Ttl::new(days, self.machines[at].now_ms()));
+        let values = vec![(Ttl::TAG, ttl.map_or(Value::Null, Ttl::value))];
+        let change = Change::SetTags { suid: self.relation(at, "s").suid, name: "first".to_owned(), values };
+        write(&*plane, self.database(at), change).await.expect("set");
+        let change = PresetChange::Lifetime(self.relation(at, "n").suid, ttl.map(Lifetime::Ttl));
+        plane.define(CatalogChange::Preset(change)).await.expect("set");
+    }
+
+    /// Returns the TTL in days of each of the two that exists.
+    async fn ttls(&self, at: usize) -> Vec<u32> {
+        let (catalog, id) = (self.nodes[at].catalog(), self.database(at));
+        let tables = self.nodes[at].plane().lookup(id, &["first".to_owned(), "n".to_owned()]).await.expect("found");
+        let days = |table| match table {
+            model::schema::Table::Child(child) => child.ttl.map_or(0, |ttl| ttl.days),
+            model::schema::Table::Relation(relation) => match catalog.presets.lifetime(id, relation.suid) {
+                Some(Lifetime::Ttl(ttl)) => ttl.days,
+                _ => 0,
+            },
+        };
+        tables.into_iter().flatten().map(days).collect()
+    }
+
+    async fn trim(&self, at: usize) {
+        self.nodes[at].plane().admin(Command::Trim(self.database(at))).await.expect("trimmed");
+    }
+
+    async fn stop(self) {
+        for node in self.nodes {
+            stop(node).await;
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_start_with_the_clock_ahead_leaves_no_lead() {
+    let mut pair = Pair::new(3_600).await;
+    // An hour is too little to be doubted, but the link's own entries take no time from that clock.
+    pair.restart(HOUR_MS).await;
+    pair.write(1, "taken").await;
+    pair.until_rows(2).await;
+    // A month is doubted, so the writes of clients take none either.
+    pair.restart(30 * DAY_MS).await;
+    pair.write(0, "written").await;
+    pair.restart(0).await;
+    pair.write(0, "here").await;
+    pair.write(1, "there").await;
+    pair.until_rows(5).await;
+    pair.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_lead_interrupts_the_link_until_it_is_accepted() {
+    let pair = Pair::new(0).await;
+    pair.set_clock(0, DAY_MS).await;
+    pair.write(0, "ahead").await;
+    pair.set_clock(0, 0).await;
+    let says_why = || {
+        let catalog = pair.nodes[1].catalog();
+        catalog.inbound(pair.database(1)).is_some_and(|own| own.notes.values().any(|note| note.contains("CLOCK LEAD")))
+    };
+    until("the link says why it is interrupted", async || says_why()).await;
+    pair.order(1, Order::Change(None, Action::AcceptClockLead)).await;
+    pair.write(1, "later").await;
+    pair.until_rows(3).await;
+    pair.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_ttl_ends_on_both_sides_or_on_neither() {
+    let pair = Pair::new(0).await;
+    pair.set_ttl(0, 1).await;
+    until("the TTL has travelled", async || pair.ttls(1).await == [1, 1]).await;
+    pair.cut(true);
+    pair.set_ttl(0, 5).await;
+    for at in 0..2 {
+        pair.set_clock(at, 2 * DAY_MS).await;
+    }
+    pair.trim(1).await;
+    assert_eq!(pair.ttls(1).await, [1, 1], "the other cluster has not confirmed");
+    pair.cut(false);
+    pair.trim(1).await;
+    assert_eq!(pair.ttls(1).await, [5, 5]);
+
+    for at in 0..2 {
+        pair.set_clock(at, 6 * DAY_MS).await;
+    }
+    pair.trim(1).await;
+    assert_eq!(pair.ttls(1).await, [0; 0]);
+    until("the drops have travelled", async || pair.ttls(0).await.is_empty()).await;
+    pair.stop().await;
+}
