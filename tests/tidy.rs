@@ -38,6 +38,7 @@ const FLOORS: [(&str, &[&str]); 2] = [
             "stack",
             "visit",
             "build",
+            "calls",
             "functions",
             "pgtype",
             "pgvalue",

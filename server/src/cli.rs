@@ -39,6 +39,10 @@ pub(crate) enum Command {
         after_help = "Exit codes: 0 done, 2 refused or failed, 3 the outcome is not known (see status)."
     )]
     Replica(backup::Replica),
+    /// Run a proxy beside an application. It keeps the application's connections open, and moves them to another server when one fails.
+    ///
+    /// It never promotes a standby or takes over a site. SIGUSR1 makes it return to the primary.
+    Proxy(crate::proxy::Options),
     /// Print the effective configuration, with its comments.
     Config(Options),
     /// Make certificates, for encryption between dnodes and for PostgreSQL clients.

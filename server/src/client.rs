@@ -3,7 +3,7 @@
 //! The hosts of a connection string are tried one after another, each with its own time limit. Start reading at [`log_in`].
 
 mod config;
-mod probe;
+pub(crate) mod probe;
 
 use std::collections::HashMap;
 use std::error::Error as _;
@@ -21,7 +21,7 @@ use tokio_postgres::config::LoadBalanceHosts;
 use tokio_postgres::types::Type;
 use tokio_postgres::{AsyncMessage, Client};
 
-pub(crate) use config::{Address, Config};
+pub(crate) use config::{Address, Config, Tls};
 use probe::ProbeError;
 
 /// How long one host may take for a login, unless `connect_timeout` is given.

@@ -18,6 +18,7 @@ mod logging;
 mod manual;
 mod privacy;
 mod process;
+mod proxy;
 #[cfg(test)]
 mod reference;
 mod say;
@@ -50,6 +51,7 @@ fn main() -> ExitCode {
         Command::Backup(what) => backup::run(what.answer()),
         Command::Standby(what) => backup::run(what.answer()),
         Command::Replica(what) => backup::run(what.answer()),
+        Command::Proxy(options) => run_proxy(options),
         Command::Config(options) => effective(options).map_or_else(|code| code, |config| say::output(&config.print())),
         Command::Completions { shell } => manual::completions(shell),
         Command::Man { out } => manual::pages(&out),
@@ -135,6 +137,19 @@ fn arbitrate(config: Config) -> ExitCode {
     match threads("serve", cores(), 0) {
         Ok(runtime) => {
             let done = runtime.block_on(process::arbitrate(config));
+            runtime.shutdown_background();
+            told(done)
+        }
+        Err(fault) => told(Err(format!("cannot start threads: {fault}"))),
+    }
+}
+
+fn run_proxy(options: proxy::Options) -> ExitCode {
+    logging::start(&options.log);
+    raise_open_files();
+    match threads("proxy", cores(), 0) {
+        Ok(runtime) => {
+            let done = runtime.block_on(proxy::run(options));
             runtime.shutdown_background();
             told(done)
         }

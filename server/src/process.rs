@@ -76,7 +76,7 @@ fn bind(address: SocketAddr) -> std::io::Result<TcpListener> {
     socket.listen(BACKLOG)
 }
 
-fn listen(address: SocketAddr, what: &'static str, setting: &str) -> Result<TcpListener, StartError> {
+pub(crate) fn listen(address: SocketAddr, what: &'static str, setting: &str) -> Result<TcpListener, StartError> {
     bind(address).map_err(|source| {
         let hint = match source.kind() {
             std::io::ErrorKind::AddrInUse => format!("; another process has it: stop that one, or set {setting}"),

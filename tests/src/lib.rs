@@ -183,6 +183,23 @@ impl Server {
         Self::run(command, data, (0, 0), false)
     }
 
+    /// Starts `marigraph proxy` with these flags on a free port, and waits until it listens.
+    ///
+    /// # Panics
+    ///
+    /// If it does not come up: the message holds its log.
+    pub async fn proxy(flags: &[&str]) -> Self {
+        let (port, mut command, start) = (free_port(), Command::new(binary()), Instant::now());
+        command.args(["proxy", "--listen", &format!("127.0.0.1:{port}")]).args(flags).env_remove("PGPASSFILE");
+        let mut proxy = Self::run(command, Path::new(""), (port, 0), false);
+        while std::net::TcpStream::connect(("127.0.0.1", port)).is_err() {
+            let ended = proxy.child.try_wait().expect("a child can be waited for");
+            assert!(ended.is_none() && start.elapsed() < START_MAX, "the proxy does not listen:\n{}", proxy.log());
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+        proxy
+    }
+
     fn run(mut command: Command, data: &Path, (port, http_port): (u16, u16), unheard: bool) -> Self {
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
         if unheard {

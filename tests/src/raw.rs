@@ -153,6 +153,15 @@ impl Raw {
         }
     }
 
+    /// Returns the next answer; None at the end of the connection.
+    ///
+    /// # Panics
+    ///
+    /// If nothing comes for long.
+    pub fn next_answer(&mut self) -> Option<String> {
+        self.answer().and_then(|(kind, body)| shown(kind, &body))
+    }
+
     fn answer(&mut self) -> Option<(u8, Vec<u8>)> {
         let mut head = [0; 5];
         match self.stream.read_exact(&mut head) {

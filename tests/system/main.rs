@@ -40,6 +40,8 @@ mod postgres;
 mod power;
 mod prepared;
 mod process;
+mod proxy;
+mod proxy_sites;
 mod pushdown;
 mod regions;
 mod released;

@@ -81,6 +81,13 @@ impl Config {
         Ok(Self { addresses: addresses(&login).ok_or_else(invalid_address)?, tls, login })
     }
 
+    /// Returns whether the string sets anything but hosts, ports and TLS.
+    pub(crate) fn has_login_parameters(&self) -> bool {
+        let bare = Self { login: tokio_postgres::Config::new(), ..self.clone() };
+        let differs = |address| self.for_address(address) != bare.for_address(address);
+        self.login.get_connect_timeout().is_some() || self.addresses.iter().any(differs)
+    }
+
     /// Returns the settings for one host. tokio-postgres cannot remove hosts from a configuration, so the rest is copied.
     pub(super) fn for_address(&self, address: &Address) -> tokio_postgres::Config {
         let (all, mut one) = (&self.login, tokio_postgres::Config::new());

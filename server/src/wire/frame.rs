@@ -68,6 +68,11 @@ impl<R: AsyncRead + Unpin> Input<R> {
         Self { reserve: Some(reserve), ..self }
     }
 
+    /// Returns the stream, and the bytes that have been read from it and not used.
+    pub(crate) fn into_parts(self) -> (R, BytesMut) {
+        (self.reader, self.buffer)
+    }
+
     /// Passes over what has come of a message that was refused.
     fn pass_over(&mut self) {
         let here = self.refused.min(self.buffer.len());

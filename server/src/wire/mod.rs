@@ -7,22 +7,22 @@
 
 mod auth;
 pub(crate) mod backend;
-mod charset;
+pub(crate) mod charset;
 mod connection;
 mod early;
-mod encryption;
+pub(crate) mod encryption;
 mod engine;
 mod extended;
-mod frame;
-mod guard;
-mod lobby;
-mod output;
+pub(crate) mod frame;
+pub(crate) mod guard;
+pub(crate) mod lobby;
+pub(crate) mod output;
 mod registry;
 mod rows;
-mod startup;
+pub(crate) mod startup;
 #[cfg(test)]
 mod tests;
-mod throttle;
+pub(crate) mod throttle;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -52,11 +52,11 @@ pub(crate) use engine::EngineBackend;
 pub(crate) use guard::Phase;
 
 /// A connection that has not logged in by then is closed.
-const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
+pub(crate) const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
 /// One whose client has not said by then what it wants is closed, too.
-const SILENCE_MAX: Duration = Duration::from_secs(10);
+pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(10);
 /// How long a closing connection tries to send its last message.
-const FAREWELL: Duration = Duration::from_millis(500);
+pub(crate) const FAREWELL: Duration = Duration::from_millis(500);
 /// Pause after a failure to accept, such as too many open files.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// Time between two searches for sessions of disabled users.
@@ -171,7 +171,7 @@ async fn welcome<B: Backend>(
     }
 }
 
-fn too_late() -> Stop {
+pub(crate) fn too_late() -> Stop {
     Stop::Fatal(error!(QueryCanceled, "canceling authentication due to timeout"))
 }
 

@@ -39,9 +39,20 @@ pub(crate) enum Opened<S> {
 }
 
 /// Parameters of the startup packet.
-struct Startup {
+pub(crate) struct Startup {
     minor: u16,
-    parameters: Vec<(String, String)>,
+    pub(crate) parameters: Vec<(String, String)>,
+}
+
+impl Startup {
+    /// Tells a client that asks for a later protocol or for its options which one is spoken.
+    pub(crate) fn negotiate<W: AsyncWrite + Unpin>(&self, output: &mut Output<W>) {
+        let unsupported: Vec<_> =
+            self.parameters.iter().map(|(name, _)| name.clone()).filter(|name| name.starts_with("_pq_.")).collect();
+        if self.minor > 0 || !unsupported.is_empty() {
+            output.put(&NegotiateProtocolVersion::new(PROTOCOL, unsupported));
+        }
+    }
 }
 
 /// Brings a connection to its first ReadyForQuery.
@@ -55,7 +66,7 @@ where
     R: AsyncRead + Unpin,
     W: AsyncWrite + Unpin,
 {
-    let packet = startup_packet(shared, caller, input, output);
+    let packet = startup_packet(|pid, secret| shared.registry.cancel(pid, secret), caller, input, output);
     let packet = tokio::time::timeout(super::SILENCE_MAX, packet).await;
     let Some(startup) = packet.unwrap_or_else(|_| Err(super::too_late()))? else { return Ok(Opened::Cancel) };
     let fatal = Stop::Fatal;
@@ -63,13 +74,10 @@ where
         let error = error!(InvalidAuthorizationSpecification, "this server takes encrypted connections only");
         return Err(fatal(error.with_hint("Connect with sslmode=require.")));
     }
-    let unsupported: Vec<_> =
-        startup.parameters.iter().map(|(name, _)| name.clone()).filter(|name| name.starts_with("_pq_.")).collect();
-    if startup.minor > 0 || !unsupported.is_empty() {
-        output.put(&NegotiateProtocolVersion::new(PROTOCOL, unsupported));
-    }
+    startup.negotiate(output);
     let mut login = login_of(startup.parameters, caller).map_err(fatal)?;
-    let user = authenticate(shared, caller, &login.user, input, output).await?;
+    let user =
+        authenticate(|name| shared.backend.user(name), &shared.throttle, caller, &login.user, input, output).await?;
     // Only now: whoever has no password takes no session from others.
     let seat = shared.registry.enter(user.superuser, caller.guest.may_stay()).map_err(fatal)?;
     login.backend = seat.pid;
@@ -85,9 +93,9 @@ where
     Ok(Opened::Session(Box::new(session), seat))
 }
 
-/// The startup packet, after any requests for encryption; None after a cancel request.
-async fn startup_packet<B: Backend, R, W>(
-    shared: &Shared<B>,
+/// The startup packet, after any requests for encryption; None after a cancel request, whose key goes to `cancel`.
+pub(crate) async fn startup_packet<R, W>(
+    cancel: impl FnOnce(i32, i32),
     caller: &Caller,
     input: &mut Input<R>,
     output: &mut Output<W>,
@@ -108,7 +116,7 @@ where
             SSL_REQUEST if !ssl => ssl = true,
             GSS_REQUEST if !gss => gss = true,
             CANCEL_REQUEST if packet.len() == 8 => {
-                shared.registry.cancel(packet.get_i32(), packet.get_i32());
+                cancel(packet.get_i32(), packet.get_i32());
                 return Ok(None);
             }
             // A longer secret is of a later protocol, which was not agreed upon.
@@ -157,7 +165,7 @@ fn startup_of(version: u32, packet: Bytes) -> Result<Startup> {
 }
 
 /// Splits what is a setting from what is not.
-fn login_of(parameters: Vec<(String, String)>, caller: &Caller) -> Result<Login> {
+pub(crate) fn login_of(parameters: Vec<(String, String)>, caller: &Caller) -> Result<Login> {
     let (address, encrypted) = (caller.address.to_string(), caller.shown.is_some());
     let mut login = Login { address, encrypted, ..Login::default() };
     for (name, value) in parameters {
@@ -209,8 +217,9 @@ fn options(text: &str) -> Result<Vec<(String, String)>> {
 }
 
 /// Checks that the client is the user that it names, and that this user may log in.
-async fn authenticate<B: Backend, R, W>(
-    shared: &Shared<B>,
+pub(crate) async fn authenticate<R, W>(
+    find_user: impl Fn(&str) -> Option<User>,
+    throttle: &LoginThrottle,
     caller: &Caller,
     name: &str,
     input: &mut Input<R>,
@@ -220,7 +229,7 @@ where
     R: AsyncRead + Unpin,
     W: AsyncWrite + Unpin,
 {
-    let user = shared.backend.user(name);
+    let user = find_user(name);
     let login = auth::Login::begin(name, user.as_ref(), caller).map_err(Stop::Fatal)?;
     if let auth::Login::Scram(mut exchange) = login {
         let mut challenge = exchange.offer();
@@ -237,11 +246,11 @@ where
                 Err(error) => return Err(Stop::Fatal(error)),
             }
         };
-        delay_verdict(&shared.throttle, caller, name, verdict.is_ok()).await?;
+        delay_verdict(throttle, caller, name, verdict.is_ok()).await?;
         output.put(&verdict.map_err(Stop::Fatal)?);
     }
     // The client decides how long the exchange takes. Its user may have been changed meanwhile.
-    let user = shared.backend.user(name).filter(|current| user.is_some_and(|user| user.password == current.password));
+    let user = find_user(name).filter(|current| user.is_some_and(|user| user.password == current.password));
     let user = user.ok_or_else(|| Stop::Fatal(auth::wrong_password(name)))?;
     user.check_enabled().map_err(Stop::Fatal)?;
     Ok(user)

@@ -24,7 +24,7 @@ const CLIENTS_MAX: usize = 4096;
 
 /// The recent login failures of one process.
 #[derive(Default)]
-pub(super) struct LoginThrottle {
+pub(crate) struct LoginThrottle {
     /// Keyed by a hash of address and user name, because the client chooses the length of the name.
     failures: Mutex<HashMap<u64, Failures>>,
     hasher: RandomState,

@@ -8,6 +8,7 @@
 extern crate self as syntax;
 
 pub mod build;
+pub mod calls;
 pub mod functions;
 pub mod insert;
 pub mod kill;

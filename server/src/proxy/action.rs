@@ -1,0 +1,231 @@
+//! Classifies statements by what they change, with the server's own parser.
+//!
+//! A statement is a read only when that is certain. Anything that the parser refuses or this file does not name may write.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use syntax::calls::{Argument, SetConfig, side_effects};
+use syntax::insert::is_insert;
+use syntax::parser::{self, split::split};
+use syntax::pgtype::PgType;
+use syntax::statement::{ParserOptions, Statement};
+
+/// The effect of one statement.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Action {
+    /// An empty query.
+    Empty,
+    /// Changes nothing that outlives its transaction.
+    Read,
+    /// Changes rows. In a transaction block they are held until COMMIT.
+    WriteRows,
+    /// COPY FROM, which writes rows that the client sends.
+    CopyIn,
+    /// May take effect at once, even in a transaction block: DDL, administration, and anything unknown.
+    Immediate,
+    Begin,
+    Commit {
+        chain: bool,
+    },
+    Rollback {
+        chain: bool,
+    },
+    Savepoint(String),
+    Release(String),
+    RollbackTo(String),
+    /// Changes settings for the session.
+    Set(Vec<Setting>),
+    /// A query that calls `set_config`.
+    SetConfig(Vec<SetConfig>),
+    ResetAll,
+    DiscardAll,
+    Use(String),
+    Prepare(String, Arc<Prepared>),
+    Execute(String),
+    /// None is ALL.
+    Deallocate(Option<String>),
+    /// Declares a cursor WITH HOLD.
+    HoldCursor(String),
+    /// None is ALL.
+    CloseCursor(Option<String>),
+}
+
+/// A setting and the values that SET gave it; None is RESET.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Setting {
+    pub(super) name: String,
+    pub(super) values: Option<Vec<String>>,
+    /// The value came from `set_config`, which takes a list as one string.
+    pub(super) joined: bool,
+}
+
+/// A statement prepared by Parse or by PREPARE. The two share their names.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Prepared {
+    pub(super) text: String,
+    /// The OIDs of the parameters' types; 0 lets the server infer one.
+    pub(super) types: Vec<u32>,
+    pub(super) action: Action,
+}
+
+impl Prepared {
+    pub(super) fn new(text: String, types: Vec<u32>, escapes: bool) -> Arc<Self> {
+        let mut actions = classify(&text, escapes);
+        let action = actions.pop_front().filter(|_| actions.is_empty()).unwrap_or(Action::Immediate);
+        Arc::new(Self { text, types, action })
+    }
+}
+
+/// Returns the action of each statement in `text`, at least one. `escapes` says whether backslashes are escapes in strings.
+pub(super) fn classify(text: &str, escapes: bool) -> VecDeque<Action> {
+    // Servers do not report `double_quotes`, so both of its values are tried. TDengine's dialect sets it together with escapes.
+    let [likely, unlikely] = [escapes, !escapes].map(|double_quotes_are_strings| ParserOptions {
+        double_quotes_are_strings,
+        backslash_escapes: escapes,
+        written_names: false,
+    });
+    let pieces = split(text, likely);
+    let classify_one = |text: &str| {
+        if is_insert(text) {
+            return Action::WriteRows;
+        }
+        let statement = parser::statement(text, &likely).or_else(|_| parser::statement(text, &unlikely));
+        statement.map_or(Action::Immediate, |statement| action_of(statement, escapes))
+    };
+    let mut actions: VecDeque<Action> = pieces.iter().map(|piece| classify_one(piece.text)).collect();
+    if likely.finds_escapes(text) && split(text, unlikely) != pieces {
+        actions.push_back(Action::Immediate);
+    }
+    if actions.is_empty() {
+        actions.push_back(Action::Empty);
+    }
+    actions
+}
+
+fn action_of(statement: Statement, escapes: bool) -> Action {
+    let setting = |name, values| Setting { name, values, joined: false };
+    match statement {
+        Statement::Empty => Action::Empty,
+        Statement::Query(query) => match side_effects(&query) {
+            effects if effects.writes => Action::Immediate,
+            effects if effects.settings.is_empty() => Action::Read,
+            effects => Action::SetConfig(effects.settings),
+        },
+        Statement::Explain { analyze: true, statement, .. } => read_without_rows(action_of(*statement, escapes)),
+        Statement::Declare { name, hold, query, .. } => match action_of(Statement::Query(query), escapes) {
+            Action::Read if hold => Action::HoldCursor(name),
+            action => read_without_rows(action),
+        },
+        Statement::Copy(copy) if copy.from => Action::CopyIn,
+        Statement::Copy(copy) => {
+            copy.query.map_or(Action::Read, |query| read_without_rows(action_of(Statement::Query(query), escapes)))
+        }
+        Statement::Explain { analyze: false, .. }
+        | Statement::Describe(_)
+        | Statement::Show(_)
+        | Statement::ShowSetting(_)
+        | Statement::Fetch { .. }
+        | Statement::Accepted(_)
+        | Statement::Set { local: true, .. }
+        | Statement::SetTransaction { session: false, .. } => Action::Read,
+        Statement::Insert(_) | Statement::Update { .. } | Statement::Delete { .. } | Statement::Truncate(_) => {
+            Action::WriteRows
+        }
+        Statement::Begin { .. } => Action::Begin,
+        Statement::Commit { chain } => Action::Commit { chain },
+        Statement::Rollback { chain } => Action::Rollback { chain },
+        Statement::Savepoint(name) => Action::Savepoint(name),
+        Statement::Release(name) => Action::Release(name),
+        Statement::RollbackTo(name) => Action::RollbackTo(name),
+        Statement::Set { name, values, .. } => Action::Set(vec![setting(name, values)]),
+        Statement::SetTransaction { modes, .. } => {
+            let default =
+                |(name, value): (&str, &str)| setting(format!("default_{name}"), Some(vec![value.to_owned()]));
+            Action::Set(modes.into_iter().map(default).collect())
+        }
+        Statement::Reset(name) if name == "all" => Action::ResetAll,
+        Statement::Reset(name) => Action::Set(vec![setting(name, None)]),
+        Statement::Discard(what) if what.eq_ignore_ascii_case("all") => Action::DiscardAll,
+        Statement::Discard(_) => Action::Read,
+        Statement::Use(database) => Action::Use(database),
+        Statement::Prepare { name, types, text } => {
+            let oid = |name: &String| PgType::of_name(name).filter(|of| *of != PgType::UNKNOWN).map_or(0, |of| of.oid);
+            Action::Prepare(name, Prepared::new(text, types.iter().map(oid).collect(), escapes))
+        }
+        Statement::Execute { name, arguments } if !arguments.iter().any(syntax::calls::has_side_effects) => {
+            Action::Execute(name)
+        }
+        Statement::Deallocate(name) => Action::Deallocate(name),
+        Statement::Close(name) => Action::CloseCursor(name),
+        _ => Action::Immediate,
+    }
+}
+
+/// Returns the action of a statement that runs a query, but does not return its rows as they are.
+fn read_without_rows(query: Action) -> Action {
+    match query {
+        Action::Read => Action::Read,
+        Action::SetConfig(calls) => {
+            Action::SetConfig(calls.into_iter().map(|call| SetConfig { column: None, ..call }).collect())
+        }
+        _ => Action::Immediate,
+    }
+}
+
+impl Action {
+    /// Fills in the arguments of `set_config` that are parameters. `parameters` is called only if there are any.
+    pub(super) fn bind(&self, parameters: impl FnOnce() -> Vec<Option<String>>) -> Self {
+        let Self::SetConfig(calls) = self else { return self.clone() };
+        let parameters = parameters();
+        let bound = |argument: &Argument| match argument {
+            Argument::Parameter(at) => {
+                parameters.get(*at).cloned().flatten().map_or(Argument::Computed, Argument::Literal)
+            }
+            other => other.clone(),
+        };
+        let bind = |call: &SetConfig| SetConfig { name: bound(&call.name), is_local: bound(&call.is_local), ..*call };
+        Self::SetConfig(calls.iter().map(bind).collect())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_certain_reads_are_reads() {
+        for text in [
+            "/* INSERT */ SELECT 'DELETE; DROP TABLE t'",
+            "WITH a AS (SELECT 1) SELECT * FROM a",
+            "SELECT avg(v) FROM m PARTITION BY tbname INTERVAL(1m)",
+            "EXPLAIN ANALYZE SELECT 1",
+            "COPY t TO STDOUT",
+            "SHOW STABLES",
+            "SELECT set_config('a.b', 'c', true)",
+        ] {
+            assert_eq!(classify(text, false), [Action::Read], "{text}");
+        }
+        for text in [
+            "SELECT 1 INTO t",
+            "WITH a AS (DELETE FROM t RETURNING 1) SELECT * FROM a",
+            "SELECT (SELECT pg_catalog.PG_TERMINATE_BACKEND(7))",
+            "COPY (SELECT pg_cancel_backend(7)) TO STDOUT",
+            "EXECUTE p(pg_cancel_backend(7))",
+            "FLUSH DATABASE d",
+            "A STATEMENT OF A LATER VERSION",
+        ] {
+            assert_eq!(classify(text, false), [Action::Immediate], "{text}");
+        }
+    }
+
+    #[test]
+    fn statements_are_split_as_the_server_splits_them() {
+        let text = r"SELECT 'a\'; DELETE FROM t; --'";
+        assert_eq!(classify(text, false), [Action::Read, Action::WriteRows]);
+        assert_eq!(classify(text, true), [Action::Read]);
+        let ambiguous = r#"SELECT "a\"; DELETE FROM t; --""#;
+        assert_eq!(classify(ambiguous, true), [Action::Read, Action::Immediate]);
+        assert_eq!(classify("-- ping", false), [Action::Empty]);
+    }
+}

@@ -1,0 +1,332 @@
+//! The messages of a client up to a Sync or a Query, and how far the server has answered them.
+//!
+//! Only one batch is in flight at a time. It knows whether its requests can be sent to another server ([`Batch::is_repeatable`]), and
+//! whether they may have written anything ([`Batch::may_have_written`]).
+
+use std::collections::{HashMap, VecDeque};
+use std::sync::Arc;
+
+use model::{Error, Result, fail};
+use sql::session::TransactionStatus;
+
+use super::action::{Action, Prepared, classify};
+use super::message::{Message, reply, request};
+use super::state::SessionState;
+use crate::wire::charset::Charset;
+
+/// A client's message that the server answers.
+pub(super) struct Request {
+    pub(super) message: Message,
+    pub(super) kind: RequestKind,
+}
+
+/// The meaning of a request. Actions are those of the statement that it names.
+pub(super) enum RequestKind {
+    Parse(String, Arc<Prepared>),
+    Bind(Action),
+    Describe(Action),
+    /// The action forgets the statement or the cursor.
+    Close(Action),
+    Execute(Action),
+    /// The statements that have not completed yet.
+    Query(VecDeque<Action>),
+    Sync,
+}
+
+impl RequestKind {
+    /// Returns the action of the statement that is being answered.
+    pub(super) fn action(&self) -> Option<&Action> {
+        match self {
+            Self::Parse(_, statement) => Some(&statement.action),
+            Self::Bind(action) | Self::Describe(action) | Self::Execute(action) => Some(action),
+            Self::Query(actions) => actions.front(),
+            Self::Close(_) | Self::Sync => None,
+        }
+    }
+
+    /// Returns whether the server answers it with ReadyForQuery.
+    pub(super) fn ends_batch(&self) -> bool {
+        matches!(self, Self::Query(_) | Self::Sync)
+    }
+}
+
+/// How the server reads the client's text.
+#[derive(Clone, Copy, Default)]
+pub(super) struct TextFormat {
+    pub(super) charset: Charset,
+    /// Backslashes are escapes in strings.
+    pub(super) escapes: bool,
+}
+
+/// The batch in flight.
+#[derive(Default)]
+pub(super) struct Batch {
+    /// The requests whose answers the client has not received in full, oldest first.
+    pending: VecDeque<Request>,
+    /// The statements that this batch prepares, which it may use before the server has confirmed them.
+    prepared: HashMap<String, Arc<Prepared>>,
+    transaction: Transaction,
+    /// The batch has at least one request.
+    pub(super) started: bool,
+    /// Its Sync or Query has been sent.
+    pub(super) closed: bool,
+    /// The number of pending requests that came before the last Flush.
+    flushed: usize,
+    /// After an error, requests are discarded until Sync.
+    pub(super) skipping: bool,
+    /// The server waits for the data of a COPY FROM.
+    pub(super) copying: bool,
+    /// The client has received a result, or holds a portal.
+    answered: bool,
+    /// The client has received the first half of the answer to a Describe.
+    half_described: bool,
+    /// A request may have changed something durably, or will by the end of the batch.
+    may_have_written: bool,
+    /// The error that the client gets for its next request, because none was pending when it occurred.
+    pub(super) deferred_error: Option<Error>,
+}
+
+/// The transaction as it is once all requests have succeeded. A transaction block outlives the batch.
+#[derive(Default)]
+struct Transaction {
+    in_block: bool,
+    holds_writes: bool,
+    portals: HashMap<String, Action>,
+}
+
+impl Batch {
+    /// Decodes a message and adds it to the pending requests. A malformed one is left for the server to refuse.
+    ///
+    /// # Errors
+    ///
+    /// 08P01 for an unknown type of message.
+    pub(super) fn push(&mut self, message: Message, state: &SessionState, format: TextFormat) -> Result<()> {
+        let unknown = Action::Immediate;
+        let kind = match message.kind() {
+            request::SYNC => RequestKind::Sync,
+            request::FUNCTION_CALL => RequestKind::Query([unknown].into()),
+            request::QUERY => self.decode_query(&message, state, format),
+            request::PARSE | request::BIND | request::DESCRIBE | request::CLOSE | request::EXECUTE => {
+                self.decode_extended(&message, state, format).unwrap_or(RequestKind::Execute(unknown))
+            }
+            other => fail!(ProtocolViolation, "invalid frontend message type {other}"),
+        };
+        match &kind {
+            RequestKind::Execute(action) => self.anticipate(action),
+            RequestKind::Query(actions) => actions.iter().for_each(|action| self.anticipate(action)),
+            _ => {}
+        }
+        self.skipping &= matches!(kind, RequestKind::Sync);
+        (self.started, self.closed) = (true, kind.ends_batch());
+        self.pending.push_back(Request { message, kind });
+        Ok(())
+    }
+
+    fn decode_query(&mut self, message: &Message, state: &SessionState, format: TextFormat) -> RequestKind {
+        // A Query runs even if earlier requests of its batch have failed, so nothing that they prepare can be relied on.
+        self.may_have_written |= self.started;
+        let Some(text) = message.fields(format.charset).string() else {
+            return RequestKind::Query([Action::Immediate].into());
+        };
+        let actions = classify(&text, format.escapes);
+        RequestKind::Query(actions.into_iter().map(|action| self.resolve(action, state)).collect())
+    }
+
+    fn decode_extended(&mut self, message: &Message, state: &SessionState, format: TextFormat) -> Option<RequestKind> {
+        let mut fields = message.fields(format.charset);
+        let names_statement =
+            matches!(message.kind(), request::DESCRIBE | request::CLOSE) && fields.byte()? == request::STATEMENT;
+        let name = fields.string()?;
+        // A portal that Bind has not made is a cursor.
+        let portal = self.transaction.portals.get(&name).cloned().unwrap_or(Action::Read);
+        Some(match message.kind() {
+            request::PARSE => {
+                let (text, types) = (fields.string()?, fields.list(|fields| fields.int32().map(i32::cast_unsigned))?);
+                let statement = Prepared::new(text, types, format.escapes);
+                self.prepared.insert(name.clone(), Arc::clone(&statement));
+                RequestKind::Parse(name, statement)
+            }
+            request::BIND => {
+                let action = self.action_of(&fields.string()?, state).bind(|| {
+                    let formats = fields.list(|fields| fields.int16());
+                    formats.and_then(|_| fields.values()).unwrap_or_default()
+                });
+                self.transaction.portals.insert(name, action.clone());
+                RequestKind::Bind(action)
+            }
+            request::DESCRIBE if names_statement => RequestKind::Describe(self.action_of(&name, state)),
+            request::DESCRIBE => RequestKind::Describe(portal),
+            request::CLOSE if names_statement => RequestKind::Close(Action::Deallocate(Some(name))),
+            request::CLOSE => {
+                self.transaction.portals.remove(&name);
+                RequestKind::Close(Action::CloseCursor(Some(name)))
+            }
+            _ => RequestKind::Execute(self.resolve(portal, state)),
+        })
+    }
+
+    /// Returns the action of a prepared statement.
+    fn action_of(&self, name: &str, state: &SessionState) -> Action {
+        let statement = self.prepared.get(name).or_else(|| state.statements.get(name));
+        statement.map_or(Action::Immediate, |statement| statement.action.clone())
+    }
+
+    /// Replaces EXECUTE by the action of its statement, and notes PREPARE for the statements behind it.
+    fn resolve(&mut self, action: Action, state: &SessionState) -> Action {
+        let action = match action {
+            Action::Execute(name) => self.action_of(&name, state),
+            other => other,
+        };
+        if let Action::Prepare(name, statement) = &action {
+            self.prepared.insert(name.clone(), Arc::clone(statement));
+        }
+        action
+    }
+
+    /// Assumes that a statement which is being sent will succeed.
+    fn anticipate(&mut self, action: &Action) {
+        let transaction = &mut self.transaction;
+        match action {
+            Action::WriteRows | Action::CopyIn if transaction.in_block => transaction.holds_writes = true,
+            Action::WriteRows | Action::CopyIn | Action::Immediate | Action::Execute(_) => self.may_have_written = true,
+            Action::Begin => transaction.in_block = true,
+            Action::Commit { chain } => {
+                self.may_have_written |= std::mem::take(&mut transaction.holds_writes);
+                transaction.in_block = *chain;
+            }
+            Action::Rollback { chain } => (transaction.in_block, transaction.holds_writes) = (*chain, false),
+            _ => {}
+        }
+    }
+
+    /// Records a reply that the client is about to receive, and applies it to `state`. ReadyForQuery starts the next batch.
+    pub(super) fn record(&mut self, message: &Message, state: &mut SessionState, charset: Charset) {
+        let kind = message.kind();
+        match (kind, self.pending.front_mut().map(|request| &mut request.kind)) {
+            (reply::NOTICE | reply::PARAMETER_STATUS, _) => {}
+            (reply::READY, _) => {
+                let status = match message.body() {
+                    b"I" => TransactionStatus::Idle,
+                    b"T" => TransactionStatus::InBlock,
+                    _ => TransactionStatus::Failed,
+                };
+                self.finish(status, state);
+            }
+            (reply::ERROR, _) => self.record_error(state),
+            (reply::PARAMETER_DESCRIPTION, _) => self.half_described = true,
+            (reply::COPY_IN, running) => {
+                (self.answered, self.copying) = (true, true);
+                // The server ignores a Sync that was sent before the data, and waits for another one.
+                if matches!(running, Some(RequestKind::Execute(_))) {
+                    self.pending.retain(|request| !matches!(request.kind, RequestKind::Sync));
+                    self.closed = false;
+                }
+            }
+            (reply::COMMAND_COMPLETE | reply::EMPTY_QUERY, Some(RequestKind::Query(actions))) => {
+                self.answered = true;
+                actions.pop_front().into_iter().for_each(|action| state.complete(action));
+            }
+            (reply::ROW_DESCRIPTION | reply::NO_DATA, Some(RequestKind::Describe(_)))
+            | (reply::PARSE_COMPLETE | reply::BIND_COMPLETE | reply::CLOSE_COMPLETE, _)
+            | (reply::COMMAND_COMPLETE | reply::EMPTY_QUERY | reply::PORTAL_SUSPENDED, _) => {
+                self.complete_request(state)
+            }
+            (_, running) => {
+                self.answered = true;
+                if let (reply::DATA_ROW, Some(Action::SetConfig(calls))) = (kind, running.and_then(|of| of.action())) {
+                    state.record_row(calls, &message.fields(charset).values().unwrap_or_default());
+                }
+            }
+        }
+    }
+
+    fn complete_request(&mut self, state: &mut SessionState) {
+        self.flushed = self.flushed.saturating_sub(1);
+        match self.pending.pop_front().map(|request| request.kind) {
+            Some(RequestKind::Parse(name, statement)) => state.complete(Action::Prepare(name, statement)),
+            Some(RequestKind::Describe(_)) => self.half_described = false,
+            Some(RequestKind::Close(action)) => state.complete(action),
+            Some(RequestKind::Execute(action)) => {
+                self.answered = true;
+                state.complete(action);
+            }
+            _ => self.answered = true,
+        }
+    }
+
+    /// Records an error. The server discards the remaining requests, up to the one that ends the batch.
+    pub(super) fn record_error(&mut self, state: &mut SessionState) {
+        let failed = self.pending.front().map(|request| &request.kind);
+        let runs = matches!(failed, Some(RequestKind::Execute(_) | RequestKind::Query(_)));
+        let ends_block = runs && matches!(failed.and_then(RequestKind::action), Some(Action::Commit { .. }));
+        if matches!(failed, Some(RequestKind::Parse(name, _)) if name.is_empty()) {
+            state.statements.remove("");
+        }
+        state.fail(ends_block);
+        // The COMMIT or ROLLBACK that was anticipated may have been discarded.
+        self.transaction.in_block = state.in_block();
+        self.transaction.holds_writes = state.in_block();
+        self.pending.retain(|request| request.kind.ends_batch());
+        self.prepared.clear();
+        (self.answered, self.skipping, self.copying) = (true, true, false);
+    }
+
+    /// Records ReadyForQuery and starts the next batch.
+    pub(super) fn finish(&mut self, status: TransactionStatus, state: &mut SessionState) {
+        if self.pending.back().is_some_and(|request| request.message.kind() == request::QUERY) {
+            state.statements.remove("");
+        }
+        state.ready(status);
+        let transaction = if state.in_block() { std::mem::take(&mut self.transaction) } else { Transaction::default() };
+        *self = Self { transaction: Transaction { in_block: state.in_block(), ..transaction }, ..Self::default() };
+    }
+
+    /// Records Flush.
+    pub(super) fn flush(&mut self) {
+        self.flushed = self.pending.len();
+    }
+
+    /// Returns whether the next reply must be passed on at once: the client may not send its Sync before it has received it.
+    pub(super) fn is_awaited(&self) -> bool {
+        self.pending.is_empty() || (self.flushed > 0 && !self.closed)
+    }
+
+    /// Returns the oldest request that has not been answered.
+    pub(super) fn running(&self) -> Option<&Request> {
+        self.pending.front()
+    }
+
+    /// Returns whether a pending statement will ask for COPY data.
+    pub(super) fn expects_copy(&self) -> bool {
+        self.pending.iter().any(|request| match &request.kind {
+            RequestKind::Execute(action) => *action == Action::CopyIn,
+            RequestKind::Query(actions) => actions.contains(&Action::CopyIn),
+            _ => false,
+        })
+    }
+
+    /// Returns whether the pending requests can be handled again from the start, unnoticed by the client.
+    pub(super) fn is_repeatable(&self) -> bool {
+        !self.answered && !self.half_described && !self.may_have_written
+    }
+
+    pub(super) fn may_have_written(&self) -> bool {
+        self.may_have_written
+    }
+
+    /// Returns whether the client expects to be in a transaction block at the end of the batch.
+    pub(super) fn ends_in_block(&self) -> bool {
+        self.transaction.in_block
+    }
+
+    /// Starts the batch again, and returns the messages that must be handled again.
+    pub(super) fn rewind(&mut self, state: &SessionState) -> Vec<Message> {
+        let flush = (self.flushed > 0 && !self.closed).then(|| Message::new(request::FLUSH, &[]));
+        let messages = self.pending.drain(..).map(|request| request.message).chain(flush).collect();
+        *self = Self {
+            transaction: Transaction { in_block: state.in_block(), ..Transaction::default() },
+            ..Self::default()
+        };
+        messages
+    }
+}

@@ -1,0 +1,64 @@
+//! Cancel requests. A client keeps the key that it got at its login, while the server behind its session changes.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Weak};
+
+use parking_lot::Mutex;
+use tokio::sync::watch;
+
+use super::server::Backend;
+
+/// The sessions, by the process id and the secret that their clients know.
+#[derive(Default)]
+pub(super) struct CancelRegistry(Mutex<HashMap<(i32, i32), Weak<CancelTarget>>>);
+
+/// The link between one session and the cancel requests for it.
+pub(super) struct CancelTarget {
+    pub(super) key: (i32, i32),
+    /// The session on the current server.
+    backend: Mutex<Backend>,
+    /// A request has come during the current batch.
+    requested: watch::Sender<bool>,
+}
+
+impl CancelRegistry {
+    /// Registers a session until [`CancelRegistry::remove`]. Its process id is that of its first server.
+    pub(super) fn register(&self, backend: &Backend) -> Arc<CancelTarget> {
+        let mut sessions = self.0.lock();
+        let mut key = (backend.pid, rand::random());
+        while sessions.contains_key(&key) {
+            key.1 = rand::random();
+        }
+        let target =
+            Arc::new(CancelTarget { key, backend: Mutex::new(backend.clone()), requested: watch::Sender::new(false) });
+        sessions.insert(key, Arc::downgrade(&target));
+        target
+    }
+
+    pub(super) fn remove(&self, target: &CancelTarget) {
+        self.0.lock().remove(&target.key);
+    }
+
+    /// Cancels the running statement of the session with this key, if there is one.
+    pub(super) async fn cancel(&self, key: (i32, i32)) {
+        let Some(target) = self.0.lock().get(&key).and_then(Weak::upgrade) else { return };
+        target.requested.send_replace(true);
+        let backend = target.backend.lock().clone();
+        backend.cancel().await;
+    }
+}
+
+impl CancelTarget {
+    pub(super) fn move_to(&self, backend: &Backend) {
+        *self.backend.lock() = backend.clone();
+    }
+
+    /// Forgets a request that came while nothing was running.
+    pub(super) fn clear(&self) {
+        self.requested.send_replace(false);
+    }
+
+    pub(super) async fn until_requested(&self) {
+        let _ = self.requested.subscribe().wait_for(|requested| *requested).await;
+    }
+}

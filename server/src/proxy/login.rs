@@ -1,0 +1,139 @@
+//! The start of a client's connection: the startup packet, the check of its password, and its first server.
+//!
+//! SCRAM cannot be replayed, so the proxy checks the client against the password file and logs in to each server itself. It uses the
+//! server's code for that, with the same limits on silent clients and wrong passwords.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use model::catalog::User;
+use model::{Error, Result, error};
+use pgwire::messages::startup::Authentication;
+use tokio::net::TcpStream;
+use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
+use tokio::time::timeout;
+
+use super::Proxy;
+use super::message::MessageReader;
+use super::passfile::{Passfile, Passwords};
+use super::session::Session;
+use super::state::SessionState;
+use crate::client::Address;
+use crate::wire::encryption::Caller;
+use crate::wire::frame::{Input, MESSAGE_BYTES_MAX};
+use crate::wire::guard::Stop;
+use crate::wire::lobby::Guest;
+use crate::wire::output::Output;
+use crate::wire::{self, SILENCE_MAX, STARTUP_TIMEOUT, startup};
+
+/// A client that has been authenticated.
+pub(super) struct Login {
+    pub(super) user: String,
+    database: String,
+    /// The client's startup parameters, which every server gets unchanged.
+    pub(super) parameters: Vec<(String, String)>,
+    /// The client connects from loopback.
+    pub(super) is_local: bool,
+    /// The client has proved that it knows a password.
+    has_password: bool,
+    passfile: Passfile,
+}
+
+impl Login {
+    /// Returns the password for a server that asks for one.
+    pub(super) fn server_password(&self, server: &Address) -> Result<String> {
+        let passwords = read_passwords(&self.passfile)?;
+        // A password that was added to the file later is not for a client that came in without one.
+        let password = passwords.find(server, &self.database, &self.user).filter(|_| self.has_password);
+        password.filter(|password| !password.is_empty()).map(str::to_owned).ok_or_else(|| {
+            error!(InvalidPassword, "the proxy has no password for user \"{}\" on {server}", self.user)
+                .with_hint("Add a line to the file that the proxy's --passfile names, and connect again.")
+        })
+    }
+}
+
+/// Reads the password file. The reason for a failure goes to the log only, since the client may not have logged in.
+fn read_passwords(passfile: &Passfile) -> Result<Passwords> {
+    passfile.read().map_err(|reason| {
+        tracing::error!("{reason}");
+        error!(IoError, "the proxy cannot use its password file").with_hint("The proxy's log says why.")
+    })
+}
+
+/// Serves one connection, from its first byte to its last.
+pub(super) async fn serve(proxy: Arc<Proxy>, stream: TcpStream, address: SocketAddr, guest: Guest) {
+    let _ = stream.set_nodelay(true);
+    let (reader, writer) = stream.into_split();
+    let (mut input, mut output) = (Input::new(reader), Output::new(writer));
+    let caller = Caller { address, guest, shown: None };
+    let admitted = timeout(STARTUP_TIMEOUT, admit(&proxy, &caller, &mut input, &mut output)).await;
+    // Waiting for a server must not take a place from clients that have yet to log in.
+    drop(caller);
+    let login = match admitted.unwrap_or_else(|_| Err(wire::too_late())) {
+        Ok(Some(login)) => login,
+        Ok(None) | Err(Stop::Gone) => return,
+        Err(Stop::Error(error) | Stop::Fatal(error)) => return refuse(address, &mut output, &error).await,
+    };
+    let state = SessionState::new();
+    let connected = tokio::select! {
+        connected = proxy.router.connect(&login, &state) => connected,
+        _ = input.until_gone() => return,
+    };
+    match connected {
+        Ok(server) => {
+            output.put(&Authentication::Ok);
+            let (reader, buffer) = input.into_parts();
+            Session::new(proxy, login, MessageReader::new(reader, buffer, MESSAGE_BYTES_MAX), output, server)
+                .run()
+                .await;
+        }
+        Err(error) => refuse(address, &mut output, &error).await,
+    }
+}
+
+/// Authenticates the client. Returns None after a cancel request.
+async fn admit(
+    proxy: &Proxy,
+    caller: &Caller,
+    input: &mut Input<OwnedReadHalf>,
+    output: &mut Output<OwnedWriteHalf>,
+) -> Result<Option<Login>, Stop> {
+    let mut cancel_key = None;
+    let packet = startup::startup_packet(|pid, secret| cancel_key = Some((pid, secret)), caller, input, output);
+    let Some(packet) = timeout(SILENCE_MAX, packet).await.unwrap_or_else(|_| Err(wire::too_late()))? else {
+        if let Some(key) = cancel_key {
+            proxy.cancels.cancel(key).await;
+        }
+        return Ok(None);
+    };
+    caller.guest.may_stay()?;
+    packet.negotiate(output);
+    let mut parameters = packet.parameters;
+    parameters.retain(|(name, _)| !name.starts_with("_pq_."));
+    let sql::session::Login { user, database, .. } = startup::login_of(parameters.clone(), caller)?;
+    let account = account(proxy, &database, &user)?;
+    startup::authenticate(|_| Some(account.clone()), &proxy.throttle, caller, &user, input, output).await?;
+    let (is_local, has_password) = (caller.address.ip().to_canonical().is_loopback(), account.password.is_some());
+    Ok(Some(Login { user, database, parameters, is_local, has_password, passfile: proxy.passfile.clone() }))
+}
+
+/// Returns the user as the password file describes it. The password is that of the first server that has one. A user without any line
+/// gets a password that nobody knows, and fails like one with a wrong password.
+fn account(proxy: &Proxy, database: &str, user: &str) -> Result<User> {
+    let passwords = read_passwords(&proxy.passfile)?;
+    let found: Vec<&str> =
+        proxy.router.hosts().iter().filter_map(|host| passwords.find(&host.address, database, user)).collect();
+    let password = match found.iter().find(|password| !password.is_empty()) {
+        Some(password) => Some(wire::verifier(password)?),
+        None if found.is_empty() => Some(wire::verifier(&rand::random::<u128>().to_string())?),
+        None => None,
+    };
+    let name = user.to_owned();
+    Ok(User { name, password, superuser: false, enabled: true, sysinfo: false, createdb: false, created_ms: 0 })
+}
+
+async fn refuse(peer: SocketAddr, output: &mut Output<OwnedWriteHalf>, error: &Error) {
+    tracing::info!(%peer, sqlstate = error.state().code(), %error, "connection refused");
+    output.fatal(error);
+    let _ = timeout(wire::FAREWELL, output.flush()).await;
+}

@@ -1,0 +1,205 @@
+//! Protocol messages as the proxy relays them: cut into frames, and decoded only as far as it needs.
+
+use bytes::{Buf, Bytes, BytesMut};
+use model::{Error, Result, SqlState, fail};
+use tokio::io::{AsyncRead, AsyncReadExt};
+
+use crate::wire::charset::Charset;
+
+/// The type and the length.
+const HEADER_BYTES: usize = 5;
+const READ_BYTES: usize = 16 << 10;
+/// The capacity that a drained buffer may keep.
+const KEEP_BYTES_MAX: usize = 256 << 10;
+
+/// The types of the messages that clients send.
+pub(super) mod request {
+    pub(in crate::proxy) const BIND: u8 = b'B';
+    pub(in crate::proxy) const CLOSE: u8 = b'C';
+    pub(in crate::proxy) const COPY_DATA: u8 = b'd';
+    pub(in crate::proxy) const COPY_DONE: u8 = b'c';
+    pub(in crate::proxy) const COPY_FAIL: u8 = b'f';
+    pub(in crate::proxy) const DESCRIBE: u8 = b'D';
+    pub(in crate::proxy) const EXECUTE: u8 = b'E';
+    pub(in crate::proxy) const FLUSH: u8 = b'H';
+    pub(in crate::proxy) const FUNCTION_CALL: u8 = b'F';
+    pub(in crate::proxy) const PARSE: u8 = b'P';
+    pub(in crate::proxy) const QUERY: u8 = b'Q';
+    pub(in crate::proxy) const SYNC: u8 = b'S';
+    pub(in crate::proxy) const TERMINATE: u8 = b'X';
+    /// The first byte of Describe and Close for a prepared statement, as opposed to a portal.
+    pub(in crate::proxy) const STATEMENT: u8 = b'S';
+}
+
+/// The types of the messages that servers send.
+pub(super) mod reply {
+    pub(in crate::proxy) const AUTHENTICATION: u8 = b'R';
+    pub(in crate::proxy) const BACKEND_KEY: u8 = b'K';
+    pub(in crate::proxy) const BIND_COMPLETE: u8 = b'2';
+    pub(in crate::proxy) const CLOSE_COMPLETE: u8 = b'3';
+    pub(in crate::proxy) const COMMAND_COMPLETE: u8 = b'C';
+    pub(in crate::proxy) const COPY_IN: u8 = b'G';
+    pub(in crate::proxy) const DATA_ROW: u8 = b'D';
+    pub(in crate::proxy) const EMPTY_QUERY: u8 = b'I';
+    pub(in crate::proxy) const ERROR: u8 = b'E';
+    pub(in crate::proxy) const NO_DATA: u8 = b'n';
+    pub(in crate::proxy) const NOTICE: u8 = b'N';
+    pub(in crate::proxy) const PARAMETER_DESCRIPTION: u8 = b't';
+    pub(in crate::proxy) const PARAMETER_STATUS: u8 = b'S';
+    pub(in crate::proxy) const PARSE_COMPLETE: u8 = b'1';
+    pub(in crate::proxy) const PORTAL_SUSPENDED: u8 = b's';
+    pub(in crate::proxy) const READY: u8 = b'Z';
+    pub(in crate::proxy) const ROW_DESCRIPTION: u8 = b'T';
+}
+
+/// One complete message, with its header.
+#[derive(Clone, Debug)]
+pub(super) struct Message(Bytes);
+
+impl Message {
+    pub(super) fn new(kind: u8, body: &[u8]) -> Self {
+        Self([&[kind], &(body.len() as u32 + 4).to_be_bytes()[..], body].concat().into())
+    }
+
+    pub(super) fn kind(&self) -> u8 {
+        self.0[0]
+    }
+
+    pub(super) fn bytes(&self) -> &[u8] {
+        &self.0
+    }
+
+    pub(super) fn body(&self) -> &[u8] {
+        &self.0[HEADER_BYTES..]
+    }
+
+    /// Returns a reader of the fields, whose strings are in `charset`.
+    pub(super) fn fields(&self, charset: Charset) -> Fields<'_> {
+        Fields { rest: self.body(), charset }
+    }
+
+    /// Decodes ParameterStatus.
+    pub(super) fn parameter(&self, charset: Charset) -> Option<(String, String)> {
+        let mut fields = self.fields(charset);
+        Some((fields.string()?, fields.string()?))
+    }
+
+    /// Returns a field of ErrorResponse or NoticeResponse.
+    fn error_field(&self, code: u8) -> Option<String> {
+        let field = self.body().split(|byte| *byte == 0).find_map(|field| field.strip_prefix(&[code]))?;
+        Some(String::from_utf8_lossy(field).into_owned())
+    }
+
+    /// Decodes ErrorResponse or NoticeResponse.
+    pub(super) fn error(&self) -> Error {
+        let state = self.error_field(b'C').and_then(|code| SqlState::from_code(&code));
+        let error = Error::new(state.unwrap_or(SqlState::InternalError), self.error_field(b'M').unwrap_or_default());
+        let error = self.error_field(b'D').into_iter().fold(error, Error::with_detail);
+        self.error_field(b'H').into_iter().fold(error, Error::with_hint)
+    }
+
+    /// Returns whether this is an error after which the server closes the connection.
+    pub(super) fn is_fatal(&self) -> bool {
+        self.kind() == reply::ERROR && matches!(self.error_field(b'S').as_deref(), Some("FATAL" | "PANIC"))
+    }
+}
+
+/// Reads the fields of a message. Every method returns None if the message is malformed.
+pub(super) struct Fields<'a> {
+    rest: &'a [u8],
+    charset: Charset,
+}
+
+impl<'a> Fields<'a> {
+    pub(super) fn byte(&mut self) -> Option<u8> {
+        self.rest.try_get_u8().ok()
+    }
+
+    pub(super) fn int16(&mut self) -> Option<u16> {
+        self.rest.try_get_u16().ok()
+    }
+
+    pub(super) fn int32(&mut self) -> Option<i32> {
+        self.rest.try_get_i32().ok()
+    }
+
+    pub(super) fn string(&mut self) -> Option<String> {
+        let (text, rest) = self.rest.split_at(memchr::memchr(0, self.rest)?);
+        self.rest = &rest[1..];
+        self.decode(text)
+    }
+
+    /// Reads a count and that many items.
+    pub(super) fn list<T>(&mut self, item: impl Fn(&mut Self) -> Option<T>) -> Option<Vec<T>> {
+        (0..self.int16()?).map(|_| item(self)).collect()
+    }
+
+    /// Reads the parameters of Bind or the columns of DataRow as text. NULL and values that are not text are None.
+    pub(super) fn values(&mut self) -> Option<Vec<Option<String>>> {
+        self.list(|fields| {
+            let Ok(length) = usize::try_from(fields.int32()?) else { return Some(None) };
+            let (value, rest) = fields.rest.split_at_checked(length)?;
+            fields.rest = rest;
+            Some(fields.decode(value))
+        })
+    }
+
+    fn decode(&self, text: &'a [u8]) -> Option<String> {
+        String::from_utf8(self.charset.read(text).ok()?.into_owned()).ok()
+    }
+}
+
+/// Cuts a stream into messages. It allocates only for bytes that have arrived.
+pub(super) struct MessageReader<R> {
+    reader: R,
+    buffer: BytesMut,
+    length_max: usize,
+}
+
+impl<R: AsyncRead + Unpin> MessageReader<R> {
+    /// Reads messages of up to `length_max` bytes from `buffer`, and then from `reader`.
+    pub(super) fn new(reader: R, buffer: BytesMut, length_max: usize) -> Self {
+        Self { reader, buffer, length_max }
+    }
+
+    /// Reads more bytes. It is cancel-safe.
+    pub(super) async fn fill(&mut self) -> std::io::Result<()> {
+        if self.buffer.is_empty() && self.buffer.capacity() > KEEP_BYTES_MAX {
+            self.buffer = BytesMut::new();
+        }
+        self.buffer.reserve(READ_BYTES);
+        match self.reader.read_buf(&mut self.buffer).await? {
+            0 => Err(std::io::Error::other("the connection was closed")),
+            _ => Ok(()),
+        }
+    }
+
+    /// Reads ahead until the stream ends. Once `limit` bytes are buffered, it waits for ever.
+    pub(super) async fn until_closed(&mut self, limit: usize) {
+        while self.buffer.len() < limit {
+            if self.fill().await.is_err() {
+                return;
+            }
+        }
+        std::future::pending().await
+    }
+
+    /// Returns the number of bytes that have been read and not taken.
+    pub(super) fn buffered(&self) -> usize {
+        self.buffer.len()
+    }
+
+    /// Takes the next message, if it is complete.
+    ///
+    /// # Errors
+    ///
+    /// 08P01 for an invalid length. The stream is useless from then on.
+    pub(super) fn next(&mut self) -> Result<Option<Message>> {
+        let Some([_, length @ ..]) = self.buffer.first_chunk::<HEADER_BYTES>() else { return Ok(None) };
+        let length = u32::from_be_bytes(*length) as usize;
+        if !(4..=self.length_max).contains(&length) {
+            fail!(ProtocolViolation, "invalid message length {length}");
+        }
+        Ok((self.buffer.len() > length).then(|| Message(self.buffer.split_to(length + 1).freeze())))
+    }
+}

@@ -1,0 +1,144 @@
+//! `marigraph proxy`: keeps the connections of an application open while the servers behind them fail.
+//!
+//! Each client has one [`session`] and at most one connection to a [`server`]. The session relays messages unchanged and follows them
+//! to know what a failover must restore ([`state`]) and what was in flight ([`batch`], over [`action`]). The [`router`] chooses the
+//! server by the health of each [`host`]. [`login`] checks clients against the [`passfile`], and [`cancel`] relays cancel requests.
+//!
+//! Start reading at [`session::Session::run`].
+
+mod action;
+mod batch;
+mod cancel;
+mod host;
+mod login;
+mod message;
+mod passfile;
+mod router;
+mod server;
+mod session;
+mod state;
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use clap::Args;
+use rustix::process::{Resource, getrlimit};
+use tokio::net::TcpListener;
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+
+use crate::wire::lobby::Lobby;
+use crate::wire::throttle::LoginThrottle;
+use crate::{process, say};
+use cancel::CancelRegistry;
+use passfile::Passfile;
+use router::Router;
+
+/// How long running statements and open transactions may take to finish after SIGTERM.
+const DRAIN_MAX: Duration = Duration::from_secs(5);
+/// The pause after a failure to accept, such as too many open files.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+
+/// The flags of `marigraph proxy`.
+#[derive(Args, Debug)]
+pub(crate) struct Options {
+    /// The servers of the preferred site: host:port[,host:port…], or a URL with sslmode and sslrootcert.
+    #[arg(long, value_name = "SERVERS")]
+    primary: String,
+    /// The servers of the other site: a standby, or the other cluster of a pair.
+    #[arg(long, value_name = "SERVERS")]
+    secondary: Option<String>,
+    /// The address for clients. Their connections are not encrypted.
+    #[arg(long, value_name = "ADDR:PORT", default_value = "127.0.0.1:6433")]
+    listen: SocketAddr,
+    /// The pause between two attempts to reach a site.
+    #[arg(long, value_name = "MS", default_value_t = 2000)]
+    reconnect_interval_ms: u64,
+    /// How often a site is tried again before the proxy moves to the other one, or reports an error.
+    #[arg(long, value_name = "N", default_value_t = 3)]
+    reconnect_retry_count: u32,
+    /// How long a server may ignore the proxy's probes before it counts as failed. This does not limit statements.
+    #[arg(long, value_name = "MS", default_value_t = 5000, value_parser = clap::value_parser!(u32).range(1..))]
+    server_timeout_ms: u32,
+    /// Return to the primary once it has answered for so long. For pairs only; without it, only SIGUSR1 or a failure does.
+    #[arg(long, value_name = "MS", requires = "secondary")]
+    failback_after_ms: Option<u64>,
+    /// Passwords in the format of .pgpass, for checking clients and for logging in. Without it, only users without a password can
+    /// connect, from loopback.
+    #[arg(long, value_name = "FILE", env = "PGPASSFILE")]
+    passfile: Option<PathBuf>,
+    /// Which log lines go to stderr, as in RUST_LOG.
+    #[arg(long, value_name = "FILTER", default_value = "info")]
+    pub(crate) log: String,
+}
+
+/// The state that all sessions share.
+struct Proxy {
+    router: Router,
+    passfile: Passfile,
+    throttle: LoginThrottle,
+    cancels: CancelRegistry,
+    /// True once the process has been told to stop.
+    stopping: watch::Sender<bool>,
+}
+
+/// Runs the proxy until SIGINT or SIGTERM.
+///
+/// # Errors
+///
+/// The reason why it cannot start.
+pub(crate) async fn run(options: Options) -> Result<(), String> {
+    let listen_for = |kind| signal(kind).map_err(|fault| format!("cannot handle signals: {fault}"));
+    let (mut interrupt, mut terminate) = (listen_for(SignalKind::interrupt())?, listen_for(SignalKind::terminate())?);
+    let mut fail_back = listen_for(SignalKind::user_defined1())?;
+    if options.passfile.is_none() && !options.listen.ip().is_loopback() {
+        return Err(format!("--listen {} is not a loopback address, so --passfile is required", options.listen));
+    }
+    let proxy = Arc::new(Proxy {
+        router: Router::new(&options)?,
+        passfile: Passfile::open(options.passfile.clone())?,
+        throttle: LoginThrottle::default(),
+        cancels: CancelRegistry::default(),
+        stopping: watch::Sender::new(false),
+    });
+    let listener = process::listen(options.listen, "clients", "--listen").map_err(|fault| fault.to_string())?;
+    say::news(format_args!("marigraph proxy is ready on {}", listener.local_addr().unwrap_or(options.listen)));
+
+    let mut sessions = JoinSet::new();
+    let follow_operator = async {
+        while fail_back.recv().await.is_some() {
+            proxy.router.fail_back("the operator sent SIGUSR1");
+        }
+    };
+    tokio::select! {
+        () = accept(listener, &proxy, &mut sessions) => {}
+        () = proxy.router.monitor() => {}
+        () = follow_operator => {}
+        _ = interrupt.recv() => {}
+        _ = terminate.recv() => {}
+    }
+    proxy.stopping.send_replace(true);
+    let _ = tokio::time::timeout(DRAIN_MAX, sessions.join_all()).await;
+    Ok(())
+}
+
+/// Starts a task for each client. The lobby limits those that have not logged in, as it does in a server.
+async fn accept(listener: TcpListener, proxy: &Arc<Proxy>, sessions: &mut JoinSet<()>) {
+    let lobby = Lobby::new(getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX));
+    loop {
+        match listener.accept().await {
+            Ok((stream, address)) => {
+                let guest = lobby.enter(&stream).await;
+                sessions.spawn(login::serve(Arc::clone(proxy), stream, address, guest));
+            }
+            Err(fault) => {
+                tracing::warn!(%fault, "cannot accept a connection");
+                tokio::time::sleep(ACCEPT_PAUSE).await;
+            }
+        }
+        while sessions.try_join_next().is_some() {}
+    }
+}

@@ -1,0 +1,114 @@
+//! The password file, in the format of `.pgpass`: lines of `host:port:database:user:password`.
+//!
+//! It is read at every login, so that a changed password needs no restart.
+
+use std::io::Read;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+
+use crate::client::Address;
+
+/// The password file, if there is one.
+#[derive(Clone)]
+pub(super) struct Passfile(Option<PathBuf>);
+
+/// The lines of the file.
+pub(super) struct Passwords(Vec<Entry>);
+
+struct Entry {
+    /// Host, port, database and user. None is `*`, which matches anything.
+    keys: [Option<String>; 4],
+    password: String,
+}
+
+impl Passfile {
+    /// Checks that the file can be used.
+    pub(super) fn open(path: Option<PathBuf>) -> Result<Self, String> {
+        let file = Self(path);
+        file.read().map(|_| file)
+    }
+
+    /// Reads the file. No file is the same as the line `*:*:*:*:`, which gives every user an empty password.
+    pub(super) fn read(&self) -> Result<Passwords, String> {
+        let Some(path) = &self.0 else { return Passwords::parse("*:*:*:*:") };
+        let passwords = read_private(path).and_then(|text| Passwords::parse(&text));
+        passwords.map_err(|reason| format!("cannot use the password file {}: {reason}", path.display()))
+    }
+}
+
+fn read_private(path: &Path) -> Result<String, String> {
+    if !path.metadata().map_err(|fault| fault.to_string())?.is_file() {
+        return Err("it is not a regular file".to_owned());
+    }
+    let mut file = std::fs::File::open(path).map_err(|fault| fault.to_string())?;
+    if file.metadata().map_err(|fault| fault.to_string())?.permissions().mode() & 0o077 != 0 {
+        return Err("its group or other users have access to it; run chmod 600 on it".to_owned());
+    }
+    let mut text = String::new();
+    file.read_to_string(&mut text).map_err(|fault| fault.to_string())?;
+    Ok(text)
+}
+
+impl Passwords {
+    fn parse(text: &str) -> Result<Self, String> {
+        let lines = text.lines().enumerate().filter(|(_, line)| !line.trim().is_empty() && !line.starts_with('#'));
+        let entry = |(at, line): (usize, &str)| {
+            Entry::parse(line).ok_or_else(|| format!("line {} is not host:port:database:user:password", at + 1))
+        };
+        lines.map(entry).collect::<Result<_, _>>().map(Self)
+    }
+
+    /// Returns the password of the first line that matches.
+    pub(super) fn find(&self, server: &Address, database: &str, user: &str) -> Option<&str> {
+        let port = server.port.to_string();
+        let wanted = [server.host.as_str(), &port, database, user];
+        let matches = |entry: &&Entry| {
+            entry.keys.iter().zip(wanted).all(|(key, wanted)| key.as_deref().is_none_or(|key| key == wanted))
+        };
+        self.0.iter().find(matches).map(|entry| entry.password.as_str())
+    }
+}
+
+impl Entry {
+    fn parse(line: &str) -> Option<Self> {
+        // Each field, and whether it contains an escape: `\*` is a name and not a wildcard.
+        let mut fields = vec![(String::new(), false)];
+        let mut characters = line.chars();
+        while let Some(character) = characters.next() {
+            let (field, escaped) = fields.last_mut()?;
+            match character {
+                ':' => fields.push(Default::default()),
+                '\\' => {
+                    field.push(characters.next().unwrap_or('\\'));
+                    *escaped = true;
+                }
+                other => field.push(other),
+            }
+        }
+        // As in libpq, an unescaped colon ends the password.
+        fields.truncate(5);
+        let [keys @ .., (password, _)] = <[(String, bool); 5]>::try_from(fields).ok()?;
+        Some(Self { keys: keys.map(|(key, escaped)| (escaped || key != "*").then_some(key)), password })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::client::Config;
+
+    #[test]
+    fn the_first_matching_line_wins() {
+        let text = "# sites\r\na:1:d:ann:first\r\n\n*:*:\\*:ann:star\n\\:\\:1:*:*:ann:v6\n*:*:*:ann:a\\:b\\\\c\n";
+        let passwords = Passwords::parse(text).unwrap();
+        let find =
+            |server, database, user| passwords.find(&Config::parse(server).unwrap().addresses[0], database, user);
+        assert_eq!(find("a:1", "d", "ann"), Some("first"));
+        assert_eq!(find("a:2", "d", "ann"), Some(r"a:b\c"));
+        assert_eq!(find("a:2", "*", "ann"), Some("star"));
+        assert_eq!(find("[::1]:2", "d", "ann"), Some("v6"));
+        assert_eq!(find("a:1", "d", "bob"), None);
+        let complaint = Passwords::parse("a:1:d:ann:x\nann:secret").err().unwrap();
+        assert_eq!(complaint, "line 2 is not host:port:database:user:password");
+    }
+}

@@ -1,0 +1,228 @@
+//! Chooses the server for a session.
+//!
+//! All sessions use one site, so that they see each other's writes. The proxy leaves that site when none of its servers has been
+//! available for all retries, or when it is a standby and the other site takes writes. It does not return by itself unless it is told
+//! to: a primary that comes back may lack rows, or its standby may have been promoted.
+//!
+//! Start reading at [`Router::connect`].
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::{join, join_all};
+use model::{Error, Result, SqlState, error};
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use super::Options;
+use super::host::Host;
+use super::login::Login;
+use super::server::Server;
+use super::state::SessionState;
+use crate::client::probe::PROBE_INTERVAL;
+use crate::client::{Config, Fault};
+
+/// One of the two sites.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Site {
+    Primary,
+    Secondary,
+}
+
+/// The servers of both sites, and which site is in use.
+pub(super) struct Router {
+    /// Those of the primary come first.
+    hosts: Vec<Arc<Host>>,
+    interval: Duration,
+    retries: u32,
+    failback_after: Option<Duration>,
+    /// The site in use, and since when.
+    current: Mutex<(Site, Instant)>,
+}
+
+impl Site {
+    fn other(self) -> Self {
+        match self {
+            Self::Primary => Self::Secondary,
+            Self::Secondary => Self::Primary,
+        }
+    }
+}
+
+impl Router {
+    pub(super) fn new(options: &Options) -> Result<Self, String> {
+        let (mut hosts, timeout) = (Vec::new(), Duration::from_millis(options.server_timeout_ms.into()));
+        let secondary = options.secondary.as_ref().map(|servers| (Site::Secondary, "--secondary", servers));
+        for (site, flag, servers) in [(Site::Primary, "--primary", &options.primary)].into_iter().chain(secondary) {
+            let Config { addresses, tls, .. } = parse_site(servers).map_err(|reason| format!("{flag}: {reason}"))?;
+            for address in addresses {
+                if address.is_unix() {
+                    return Err(format!("{flag}: Unix sockets are not supported"));
+                }
+                if address.to_string() == options.listen.to_string() {
+                    return Err(format!("{flag}: {address} is the proxy's own address"));
+                }
+                hosts.push(Arc::new(Host::new(address, tls.clone(), site, timeout)));
+            }
+        }
+        Ok(Self {
+            hosts,
+            interval: Duration::from_millis(options.reconnect_interval_ms),
+            retries: options.reconnect_retry_count,
+            failback_after: options.failback_after_ms.map(Duration::from_millis),
+            current: Mutex::new((Site::Primary, Instant::now())),
+        })
+    }
+
+    pub(super) fn hosts(&self) -> &[Arc<Host>] {
+        &self.hosts
+    }
+
+    fn hosts_of(&self, site: Site) -> impl Iterator<Item = &Arc<Host>> {
+        self.hosts.iter().filter(move |host| host.site == site)
+    }
+
+    fn current(&self) -> Site {
+        self.current.lock().0
+    }
+
+    /// Logs in and restores `state`, with retries. The current site gets its retries first, and then the other site gets as many.
+    ///
+    /// # Errors
+    ///
+    /// 57P03 if no server is available, or the refusal of the current site, such as a wrong password.
+    pub(super) async fn connect(&self, login: &Login, state: &SessionState) -> Result<Server> {
+        let (mut attempts, mut attempts_everywhere) = (0_u32, 0_u32);
+        loop {
+            let may_switch = attempts >= self.retries || self.is_exhausted(self.current());
+            let error = match self.try_sites(login, state, may_switch).await {
+                Err(error) if error.state() == SqlState::CannotConnectNow => error,
+                outcome => return outcome,
+            };
+            if may_switch && attempts_everywhere == self.retries {
+                return Err(error);
+            }
+            attempts = attempts.saturating_add(1);
+            attempts_everywhere += u32::from(may_switch);
+            tokio::time::sleep(self.interval).await;
+        }
+    }
+
+    /// Returns whether there is no reason to wait for a site: it is the only one, or it has been failing for as long as all retries take.
+    fn is_exhausted(&self, site: Site) -> bool {
+        let patience = self.interval.saturating_mul(self.retries);
+        let has_failed =
+            |host: &Arc<Host>| host.health().failing_since.is_some_and(|since| since.elapsed() >= patience);
+        self.hosts_of(site.other()).next().is_none() || self.hosts_of(site).all(has_failed)
+    }
+
+    /// Tries the current site once. It tries the other site too if the current one is a standby, or is unavailable and `may_switch`.
+    ///
+    /// A refusal is never a reason to switch: one user's wrong password must not move everybody.
+    pub(super) async fn try_sites(&self, login: &Login, state: &SessionState, may_switch: bool) -> Result<Server> {
+        let (current, mut reasons) = (self.current(), Vec::new());
+        let standby = match self.try_site(current, login, state, &mut reasons).await? {
+            Some(server) if !server.is_standby() => return Ok(server),
+            None if !may_switch => return Err(unavailable(&reasons)),
+            standby => standby,
+        };
+        let other = self.try_site(current.other(), login, state, &mut reasons).await.ok().flatten();
+        match (standby, other) {
+            (None, Some(server)) => {
+                self.switch_to(current.other(), "the previous site is unavailable");
+                Ok(server)
+            }
+            (Some(_), Some(server)) if !server.is_standby() => {
+                self.switch_to(current.other(), "the previous site is a standby");
+                Ok(server)
+            }
+            (Some(standby), _) => Ok(standby),
+            (None, None) => Err(unavailable(&reasons)),
+        }
+    }
+
+    /// Tries each server of a site once, the healthy ones first. Returns None if none is available, and an error if one refuses.
+    async fn try_site(
+        &self,
+        site: Site,
+        login: &Login,
+        state: &SessionState,
+        reasons: &mut Vec<String>,
+    ) -> Result<Option<Server>> {
+        let (mut hosts, mut refusal) = (self.hosts_of(site).collect::<Vec<_>>(), None);
+        hosts.sort_by_cached_key(|host| host.health().failing_since.is_some());
+        for host in hosts {
+            let (available, reason) = match Server::connect(host, login, state).await {
+                Ok(server) => {
+                    host.record_login(true);
+                    return Ok(Some(server));
+                }
+                Err(Fault::Connection(reason)) => (false, reason),
+                Err(Fault::Refused(error)) => {
+                    let available = !matches!(error.state(), SqlState::CannotConnectNow | SqlState::AdminShutdown);
+                    refusal = refusal.or(available.then(|| error.clone()));
+                    (available, error.to_string())
+                }
+            };
+            host.record_login(available);
+            reasons.push(format!("{}: {reason}", host.address));
+        }
+        refusal.map_or(Ok(None), Err)
+    }
+
+    /// Returns whether a session on `server` should look for another one.
+    pub(super) fn prefers_other_than(&self, server: &Server) -> bool {
+        let site = server.host().site;
+        site != self.current() || (server.is_standby() && self.hosts_of(site.other()).any(|host| host.health().answers))
+    }
+
+    /// Makes the primary the current site. Sessions follow between their transactions.
+    pub(super) fn fail_back(&self, reason: &str) {
+        self.switch_to(Site::Primary, reason);
+    }
+
+    fn switch_to(&self, site: Site, reason: &str) {
+        let mut current = self.current.lock();
+        if current.0 != site {
+            *current = (site, Instant::now());
+            tracing::warn!(?site, reason, "switched sites");
+        }
+    }
+
+    /// Probes all servers for ever, and fails back if that is configured.
+    pub(super) async fn monitor(&self) {
+        let fail_back = async {
+            let Some(delay) = self.failback_after else { return };
+            loop {
+                tokio::time::sleep(PROBE_INTERVAL).await;
+                let is_stable =
+                    |host: &Arc<Host>| host.health().answers && host.health().last_failure.elapsed() >= delay;
+                let switched = self.current.lock().1;
+                if switched.elapsed() >= delay && self.hosts_of(Site::Primary).any(is_stable) {
+                    self.fail_back("the primary has answered for --failback-after-ms");
+                }
+            }
+        };
+        join(join_all(self.hosts.iter().map(|host| host.monitor())), fail_back).await;
+    }
+}
+
+fn parse_site(servers: &str) -> Result<Config, String> {
+    let config = Config::parse(servers).map_err(|error| match &error.fields().hint {
+        Some(hint) => format!("{error}. {hint}"),
+        None => error.to_string(),
+    })?;
+    if config.has_login_parameters() {
+        return Err("only hosts, ports, sslmode and sslrootcert are allowed; \
+            each client names its user and database, and passwords belong in --passfile"
+            .to_owned());
+    }
+    config.tls.connector()?;
+    Ok(config)
+}
+
+fn unavailable(reasons: &[String]) -> Error {
+    error!(CannotConnectNow, "the proxy cannot reach any server")
+        .with_detail(reasons.join("\n"))
+        .with_hint("Nothing was changed. Try again later.")
+}

@@ -1,0 +1,351 @@
+//! A session's connection to a server: TLS, the login, and the restoration of the session's state.
+
+use std::collections::BTreeMap;
+use std::fmt::Display;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::BytesMut;
+use model::{Error, SqlState, error};
+use postgres_protocol::authentication::sasl::{ChannelBinding, SCRAM_SHA_256, ScramSha256};
+use postgres_protocol::message::frontend;
+use syntax::pgtype::PgType;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadHalf, WriteHalf};
+use tokio::net::TcpStream;
+use tokio::time::Instant;
+use tokio_postgres::config::SslMode;
+use tokio_postgres::tls::{MakeTlsConnect, TlsConnect};
+
+use super::action::Prepared;
+use super::host::Host;
+use super::login::Login;
+use super::message::{Message, MessageReader, reply, request};
+use super::state::{SessionState, quote_name};
+use crate::client::Fault;
+use crate::wire::charset::Charset;
+use crate::wire::output::Output;
+
+/// How long a server that answers probes may take for a login.
+const LOGIN_MAX: Duration = Duration::from_secs(30);
+/// The longest reply; PostgreSQL has the same limit.
+const REPLY_BYTES_MAX: usize = 1 << 30;
+
+/// The codes of Authentication messages.
+const AUTHENTICATION_OK: i32 = 0;
+const SASL: i32 = 10;
+const SASL_CONTINUE: i32 = 11;
+const SASL_FINAL: i32 = 12;
+
+trait Stream: AsyncRead + AsyncWrite + Send + Sync + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Sync + Unpin> Stream for T {}
+
+/// A session on a server.
+pub(super) struct Server {
+    reader: MessageReader<ReadHalf<Box<dyn Stream>>>,
+    output: Output<WriteHalf<Box<dyn Stream>>>,
+    /// TLS may still hold bytes when the output's buffer is empty.
+    unflushed: bool,
+    /// The time at which the last bytes arrived.
+    heard: Instant,
+    backend: Backend,
+    /// The values of ParameterStatus.
+    pub(super) parameters: BTreeMap<String, String>,
+    /// The names of the prepared statements that could not be restored, and the reasons.
+    pub(super) unrestored: Vec<(String, Error)>,
+}
+
+/// Identifies a session on a server, for cancel requests.
+#[derive(Clone)]
+pub(super) struct Backend {
+    host: Arc<Host>,
+    pub(super) pid: i32,
+    secret: i32,
+}
+
+fn broken(reason: impl Display) -> Fault {
+    Fault::Connection(reason.to_string())
+}
+
+/// Opens a connection, and encrypts it as `sslmode` says.
+async fn open_stream(host: &Host) -> Result<Box<dyn Stream>, Fault> {
+    let mut stream = host.address.connect_tcp().await.map_err(broken)?;
+    if host.tls.ssl_mode() == SslMode::Disable {
+        return Ok(Box::new(stream));
+    }
+    let mut request = BytesMut::new();
+    frontend::ssl_request(&mut request);
+    stream.write_all(&request).await.map_err(broken)?;
+    match stream.read_u8().await.map_err(broken)? {
+        b'S' => {
+            let mut connector = host.tls.connector().map_err(broken)?;
+            let Ok(tls) = MakeTlsConnect::<TcpStream>::make_tls_connect(&mut connector, &host.address.host);
+            Ok(Box::new(tls.connect(stream).await.map_err(broken)?))
+        }
+        b'N' if host.tls.ssl_mode() == SslMode::Prefer => Ok(Box::new(stream)),
+        _ => Err(broken("the server does not offer TLS")),
+    }
+}
+
+impl Backend {
+    /// Asks the server to cancel the running statement, and waits until it has read the request.
+    pub(super) async fn cancel(&self) {
+        let send = async {
+            let (mut stream, mut request) = (open_stream(&self.host).await.ok()?, BytesMut::new());
+            frontend::cancel_request(self.pid, self.secret, &mut request);
+            stream.write_all(&request).await.ok()?;
+            stream.flush().await.ok()?;
+            stream.read_u8().await.ok()
+        };
+        let _ = tokio::time::timeout(self.host.timeout, send).await;
+    }
+}
+
+impl Server {
+    /// Logs in at `host` and restores `state` there.
+    pub(super) async fn connect(host: &Arc<Host>, login: &Login, state: &SessionState) -> Result<Self, Fault> {
+        // A host that was silent a moment ago costs no time-out, and the monitor finds out when it answers again.
+        let opened = tokio::select! {
+            biased;
+            () = host.until_silent() => return Err(broken(host.silence())),
+            opened = tokio::time::timeout(LOGIN_MAX, Self::log_in(host, login)) => opened,
+        };
+        let mut server = match opened.map_err(|_| broken(format_args!("no login within {} s", LOGIN_MAX.as_secs())))? {
+            // The probe recognizes a wrong port.
+            Err(Fault::Connection(reason)) => {
+                return Err(host.address.probe(host.timeout).await.map_or_else(broken, |()| broken(reason)));
+            }
+            other => other?,
+        };
+        server.check_leader().await?;
+        server.restore(state).await?;
+        Ok(server)
+    }
+
+    async fn log_in(host: &Arc<Host>, login: &Login) -> Result<Self, Fault> {
+        let (reader, writer) = tokio::io::split(open_stream(host).await?);
+        let mut server = Self {
+            reader: MessageReader::new(reader, BytesMut::new(), REPLY_BYTES_MAX),
+            output: Output::new(writer),
+            unflushed: false,
+            heard: Instant::now(),
+            backend: Backend { host: Arc::clone(host), pid: 0, secret: 0 },
+            parameters: BTreeMap::new(),
+            unrestored: Vec::new(),
+        };
+        let parameters = login.parameters.iter().map(|(name, value)| (name.as_str(), value.as_str()));
+        frontend::startup_message(parameters, server.buffer()).map_err(broken)?;
+        server.authenticate(login).await?;
+        server.until_ready().await?.map_or(Ok(server), |error| Err(Fault::Refused(error)))
+    }
+
+    async fn authenticate(&mut self, login: &Login) -> Result<(), Fault> {
+        let (user, address) = (&login.user, self.host().address.clone());
+        match self.authentication().await?.0 {
+            // The server may trust the proxy's loopback address, which must not extend to clients on other machines.
+            AUTHENTICATION_OK if !login.is_local => Err(Fault::Refused(
+                error!(InvalidAuthorizationSpecification, "user \"{user}\" has no password")
+                    .with_hint("A user without a password may connect from loopback only."),
+            )),
+            AUTHENTICATION_OK => Ok(()),
+            SASL => {
+                let password = login.server_password(&address).map_err(Fault::Refused)?;
+                let mut scram = ScramSha256::new(password.as_bytes(), ChannelBinding::unsupported());
+                frontend::sasl_initial_response(SCRAM_SHA_256, scram.message(), self.buffer()).map_err(broken)?;
+                scram.update(&self.expect(SASL_CONTINUE).await?).map_err(broken)?;
+                frontend::sasl_response(scram.message(), self.buffer()).map_err(broken)?;
+                scram.finish(&self.expect(SASL_FINAL).await?).map_err(broken)?;
+                self.expect(AUTHENTICATION_OK).await.map(drop)
+            }
+            _ => Err(broken("the server asks for another kind of authentication than SCRAM-SHA-256")),
+        }
+    }
+
+    /// Reads an Authentication message, and returns its code and its data.
+    async fn authentication(&mut self) -> Result<(i32, Vec<u8>), Fault> {
+        let message = self.receive().await?;
+        match (message.kind(), message.body().split_first_chunk()) {
+            (reply::AUTHENTICATION, Some((code, data))) => Ok((i32::from_be_bytes(*code), data.to_vec())),
+            (reply::ERROR, _) => Err(Fault::Refused(message.error())),
+            _ => Err(broken("unexpected message during authentication")),
+        }
+    }
+
+    async fn expect(&mut self, expected: i32) -> Result<Vec<u8>, Fault> {
+        let (code, data) = self.authentication().await?;
+        if code == expected { Ok(data) } else { Err(broken("unexpected message during authentication")) }
+    }
+
+    /// Refuses a dnode that has lost its cluster. It admits superusers to a read-only session, and warns them at their first statement.
+    async fn check_leader(&mut self) -> Result<(), Fault> {
+        if self.is_on("default_transaction_read_only") && !self.is_standby() {
+            frontend::query("", self.buffer()).map_err(broken)?;
+            self.until_ready().await?;
+        }
+        Ok(())
+    }
+
+    async fn restore(&mut self, state: &SessionState) -> Result<(), Fault> {
+        if state.is_fresh() {
+            return Ok(());
+        }
+        let (statements, encoding) = state.restoring_statements();
+        for statement in ["SET client_encoding = 'UTF8'"].into_iter().chain(statements.iter().map(String::as_str)) {
+            frontend::query(statement, self.buffer()).map_err(broken)?;
+        }
+        for _ in 0..=statements.len() {
+            if let Some(error) = self.until_ready().await? {
+                let context = format!("The proxy was restoring the session on {}.", self.host().address);
+                return Err(Fault::Refused(error.with_detail(context)));
+            }
+        }
+        let named: Vec<_> = state.statements.iter().filter(|(name, _)| !name.is_empty()).collect();
+        for (name, statement) in &named {
+            self.send_parse(name, statement)?;
+        }
+        let mut refused = Vec::new();
+        for (name, statement) in named {
+            refused.extend(self.until_ready().await?.map(|error| (name, statement, error)));
+        }
+        // PREPARE does not look at tables. If one is missing here, the client is told when it runs the statement.
+        for (name, statement, error) in refused {
+            frontend::query(&prepare_statement(name, statement), self.buffer()).map_err(broken)?;
+            if self.until_ready().await?.is_some() {
+                self.unrestored.push((name.clone(), error));
+            }
+        }
+        self.restore_unnamed(state.statements.get(""), &encoding).await
+    }
+
+    /// Restores the unnamed statement and then the encoding, by a named statement: a Query would discard the unnamed one.
+    async fn restore_unnamed(&mut self, unnamed: Option<&Arc<Prepared>>, encoding: &str) -> Result<(), Fault> {
+        const NAME: &str = "marigraph proxy";
+        if let Some(statement) = unnamed {
+            self.send_parse("", statement)?;
+            // Drivers rarely use it again, so a failure is left for the server to report then.
+            self.until_ready().await?;
+        }
+        frontend::parse(NAME, encoding, [], self.buffer()).map_err(broken)?;
+        self.send(&Message::new(request::BIND, format!("\0{NAME}\0\0\0\0\0\0\0").as_bytes()));
+        frontend::execute("", 0, self.buffer()).map_err(broken)?;
+        frontend::close(request::STATEMENT, NAME, self.buffer()).map_err(broken)?;
+        frontend::sync(self.buffer());
+        self.until_ready().await?.map_or(Ok(()), |error| Err(Fault::Refused(error)))
+    }
+
+    fn send_parse(&mut self, name: &str, statement: &Prepared) -> Result<(), Fault> {
+        frontend::parse(name, &statement.text, statement.types.iter().copied(), self.buffer()).map_err(broken)?;
+        frontend::sync(self.buffer());
+        Ok(())
+    }
+
+    /// Reads up to ReadyForQuery, and returns the error among the replies. A fatal error and 57P03, even as a warning, are faults.
+    async fn until_ready(&mut self) -> Result<Option<Error>, Fault> {
+        let mut error = None;
+        loop {
+            let message = self.receive().await?;
+            match message.kind() {
+                reply::READY => return Ok(error),
+                reply::ERROR | reply::NOTICE
+                    if message.is_fatal() || message.error().state() == SqlState::CannotConnectNow =>
+                {
+                    return Err(Fault::Refused(message.error()));
+                }
+                reply::ERROR => error = Some(message.error()),
+                reply::BACKEND_KEY => {
+                    let mut fields = message.fields(Charset::Utf8);
+                    (self.backend.pid, self.backend.secret) = fields.int32().zip(fields.int32()).unwrap_or_default();
+                }
+                _ => {}
+            }
+        }
+    }
+
+    async fn receive(&mut self) -> Result<Message, Fault> {
+        loop {
+            match self.next().map_err(broken)? {
+                Some(message) => return Ok(message),
+                None => self.exchange(true).await.map_err(broken)?,
+            }
+        }
+    }
+
+    /// Takes the next reply, if it is complete.
+    pub(super) fn next(&mut self) -> model::Result<Option<Message>> {
+        let message = self.reader.next()?;
+        if let Some(status) = message.as_ref().filter(|message| message.kind() == reply::PARAMETER_STATUS) {
+            let charset = Charset::of(self.parameters.get("client_encoding").map_or("", String::as_str));
+            self.parameters.extend(status.parameter(charset));
+        }
+        Ok(message)
+    }
+
+    /// Queues a message for [`Server::exchange`].
+    pub(super) fn send(&mut self, message: &Message) {
+        self.buffer().extend_from_slice(message.bytes());
+    }
+
+    fn buffer(&mut self) -> &mut BytesMut {
+        self.unflushed = true;
+        self.output.buffer()
+    }
+
+    /// Returns the number of bytes that are queued.
+    pub(super) fn unsent(&mut self) -> usize {
+        self.output.buffer().len()
+    }
+
+    /// Waits until the queued messages are sent or, if `read`, more bytes have arrived. It is cancel-safe.
+    ///
+    /// # Errors
+    ///
+    /// The reason why the connection is lost.
+    pub(super) async fn exchange(&mut self, read: bool) -> Result<(), String> {
+        let host = &self.backend.host;
+        tokio::select! {
+            biased;
+            sent = self.output.flush(), if self.unflushed => {
+                // After a failed write the server's last replies can still be read, and the read after them fails too.
+                if sent.is_err() {
+                    self.output.buffer().clear();
+                }
+                self.unflushed = false;
+                Ok(())
+            }
+            filled = self.reader.fill(), if read => {
+                self.heard = Instant::now();
+                filled.map_err(|fault| fault.to_string())
+            }
+            () = host.until_dead(self.heard), if read => Err(host.silence()),
+            else => std::future::pending().await,
+        }
+    }
+
+    pub(super) fn host(&self) -> &Host {
+        &self.backend.host
+    }
+
+    pub(super) fn backend(&self) -> &Backend {
+        &self.backend
+    }
+
+    pub(super) fn is_standby(&self) -> bool {
+        self.is_on("in_hot_standby")
+    }
+
+    fn is_on(&self, parameter: &str) -> bool {
+        self.parameters.get(parameter).is_some_and(|value| value == "on")
+    }
+}
+
+/// Returns the PREPARE that is equivalent to a Parse.
+fn prepare_statement(name: &str, statement: &Prepared) -> String {
+    let type_name = |oid: &u32| match PgType::from_oid(*oid).map(|of| (of.name, PgType::from_oid(of.element))) {
+        Some((_, Some(element))) => format!("{}[]", element.name),
+        Some((name, None)) => name.to_owned(),
+        None => "unknown".to_owned(),
+    };
+    let types = statement.types.iter().map(type_name).collect::<Vec<_>>().join(", ");
+    let types = if types.is_empty() { types } else { format!("({types})") };
+    format!("PREPARE {} {types} AS {}", quote_name(name), statement.text)
+}

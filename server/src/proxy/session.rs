@@ -1,0 +1,501 @@
+//! Relays one client's messages to its server and back, and moves the session when the server fails.
+//!
+//! Replies are [held back](HeldReplies) until the client waits for them. Each direction stops reading when the other side stops taking,
+//! which bounds the memory.
+//!
+//! Start reading at [`Session::run`]; [`Session::lose_server`] decides what a failure means for the client.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use model::{Error, SqlState, error};
+use pgwire::messages::startup::{BackendKeyData, SecretKey};
+use sql::session::Notice;
+use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
+use tokio::time::Instant;
+
+use super::Proxy;
+use super::action::Action;
+use super::batch::{Batch, RequestKind, TextFormat};
+use super::cancel::CancelTarget;
+use super::login::Login;
+use super::message::{Message, MessageReader, reply, request};
+use super::server::Server;
+use super::state::SessionState;
+use crate::wire::FAREWELL;
+use crate::wire::charset::Charset;
+use crate::wire::frame::READ_AHEAD_BYTES_MAX;
+use crate::wire::guard::shutting_down;
+use crate::wire::output::Output;
+
+/// The bytes of replies that are held back so that their batch can be repeated.
+const HELD_BYTES_MAX: usize = 16 << 10;
+/// The bytes of requests that may be sent meanwhile. They stay in memory until their replies are released.
+const RETAINED_BYTES_MAX: usize = 1 << 20;
+/// The bytes that may wait for one side before the other side is no longer read.
+const UNSENT_BYTES_MAX: usize = 256 << 10;
+/// How often one batch is repeated, at most. It may be the reason why its servers fail.
+const REPEATS_MAX: u32 = 3;
+/// The pause between two attempts of a session to leave a server that works.
+const MOVE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The reason why a session ends.
+enum End {
+    /// The client has left, or has been told why it must.
+    Closed,
+    Fatal(Error),
+}
+
+impl From<Error> for End {
+    fn from(error: Error) -> Self {
+        Self::Fatal(error)
+    }
+}
+
+/// Replies that have not been recorded or passed on yet. A failure discards them.
+///
+/// While a batch can be repeated they add up to a small limit, so that the client gets all of a short result or nothing of it. Otherwise
+/// only the latest one is held. A failed commit is then reported for the last statement of a pipeline and not for its Sync, where
+/// psycopg cannot handle an error.
+#[derive(Default)]
+struct HeldReplies {
+    replies: Vec<Message>,
+    reply_bytes: usize,
+    /// The bytes of requests that have been sent since the first of the replies arrived.
+    request_bytes: usize,
+}
+
+/// One client.
+pub(super) struct Session {
+    proxy: Arc<Proxy>,
+    login: Login,
+    cancel: Arc<CancelTarget>,
+    input: MessageReader<OwnedReadHalf>,
+    /// Messages that were taken from `input` and must be handled before the rest of it.
+    queue: VecDeque<Message>,
+    output: Output<OwnedWriteHalf>,
+    /// The values of ParameterStatus that the client has received.
+    parameters: BTreeMap<String, String>,
+    state: SessionState,
+    batch: Batch,
+    held: HeldReplies,
+    /// How often the batch has been repeated.
+    repeats: u32,
+    /// None from a failure until the next request that needs a server. A transaction block without a server is lost.
+    server: Option<Server>,
+    /// The server has reported an error that suggests that it is cut off from its cluster.
+    suspect: bool,
+    /// The time before which the session does not try to leave a server that works.
+    next_move: Instant,
+    /// The last failure of a server, as the detail of errors.
+    failure: String,
+    /// The client has been told that its transaction block is lost.
+    loss_reported: bool,
+}
+
+impl Session {
+    /// Completes the client's login.
+    pub(super) fn new(
+        proxy: Arc<Proxy>,
+        login: Login,
+        input: MessageReader<OwnedReadHalf>,
+        output: Output<OwnedWriteHalf>,
+        server: Server,
+    ) -> Self {
+        let mut session = Self {
+            cancel: proxy.cancels.register(server.backend()),
+            proxy,
+            login,
+            input,
+            queue: VecDeque::new(),
+            output,
+            parameters: BTreeMap::new(),
+            state: SessionState::new(),
+            batch: Batch::default(),
+            held: HeldReplies::default(),
+            repeats: 0,
+            server: None,
+            suspect: false,
+            next_move: Instant::now(),
+            failure: String::new(),
+            loss_reported: false,
+        };
+        session.adopt(server);
+        let (pid, secret) = session.cancel.key;
+        session.output.put(&BackendKeyData::new(pid, SecretKey::I32(secret)));
+        session.ready();
+        session
+    }
+
+    /// Serves the client until it leaves, an administrator ends its session, or the proxy stops.
+    pub(super) async fn run(mut self) {
+        let end = loop {
+            if let Err(end) = self.step().await {
+                break end;
+            }
+        };
+        self.server = None;
+        if let End::Fatal(error) = end {
+            self.output.fatal(&error);
+        }
+        let _ = tokio::time::timeout(FAREWELL, self.output.flush()).await;
+    }
+
+    /// Handles all complete messages, and then waits until a socket is ready.
+    async fn step(&mut self) -> Result<(), End> {
+        self.handle_replies().await?;
+        // All at once: the server treats an Execute differently if its Sync has not arrived yet.
+        while let Some(message) = self.next_request()? {
+            self.handle_request(message).await?;
+        }
+        if self.batch.is_awaited() {
+            self.release();
+            // A reply may have allowed the next request.
+            if self.queue.front().is_some_and(|message| self.accepts(message)) {
+                return Ok(());
+            }
+        }
+        let unsent = self.output.buffer().len();
+        let read_server = unsent < UNSENT_BYTES_MAX;
+        let read_client = read_server
+            && self.server.as_mut().is_none_or(|server| server.unsent() < UNSENT_BYTES_MAX)
+            && (self.queue.is_empty() || self.input.buffered() < READ_AHEAD_BYTES_MAX);
+        let is_idle = unsent == 0 && !self.batch.started && !self.state.in_block();
+        let (server, mut stopping) = (&mut self.server, self.proxy.stopping.subscribe());
+        let exchange = async move {
+            match server {
+                Some(server) => server.exchange(read_server).await,
+                None => std::future::pending().await,
+            }
+        };
+        let exchanged = tokio::select! {
+            biased;
+            sent = self.output.flush(), if unsent > 0 => return sent.map_err(|_| End::Closed),
+            exchanged = exchange => exchanged,
+            _ = stopping.wait_for(|stopping| *stopping), if is_idle => return Err(shutting_down().into()),
+            read = self.input.fill(), if read_client => return read.map_err(|_| End::Closed),
+        };
+        if let Err(reason) = exchanged {
+            self.lose_server(&reason);
+        }
+        Ok(())
+    }
+
+    /// Returns the client's next message, unless it has to wait.
+    fn next_request(&mut self) -> Result<Option<Message>, End> {
+        if self.queue.is_empty() {
+            self.queue.extend(self.input.next()?);
+        }
+        let accepted = self.queue.front().is_some_and(|message| self.accepts(message));
+        Ok(if accepted { self.queue.pop_front() } else { None })
+    }
+
+    /// Returns whether a message can be handled now. COPY data waits until the server asks for it, and a batch for the one before.
+    fn accepts(&self, message: &Message) -> bool {
+        match message.kind() {
+            _ if self.batch.copying => true,
+            request::COPY_DATA | request::COPY_DONE | request::COPY_FAIL => !self.batch.expects_copy(),
+            _ => !self.batch.closed,
+        }
+    }
+
+    async fn handle_request(&mut self, message: Message) -> Result<(), End> {
+        match message.kind() {
+            request::TERMINATE => return Err(End::Closed),
+            // The server ignores these during a COPY, unless the COPY has just failed. The proxy could not know which.
+            request::SYNC | request::FLUSH if self.batch.copying => {}
+            kind if self.batch.copying => {
+                self.batch.copying = kind == request::COPY_DATA;
+                self.send(&message);
+            }
+            // These are the rest of a COPY that has failed.
+            request::COPY_DATA | request::COPY_DONE | request::COPY_FAIL => {}
+            request::FLUSH => {
+                self.batch.flush();
+                self.send(&message);
+            }
+            kind if self.batch.skipping && !matches!(kind, request::SYNC | request::QUERY) => {}
+            _ => {
+                if !self.batch.started {
+                    self.start_batch().await;
+                }
+                self.batch.push(message.clone(), &self.state, self.text_format())?;
+                if let Some(error) = self.batch.deferred_error.take() {
+                    self.reject(&error);
+                } else if self.server.is_some() || (!self.answer_without_server() && self.reconnect().await?) {
+                    self.send(&message);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn send(&mut self, message: &Message) {
+        if let Some(server) = &mut self.server {
+            server.send(message);
+            if !self.held.replies.is_empty() {
+                self.held.request_bytes += message.bytes().len();
+            }
+        }
+    }
+
+    /// Moves the session to a better server, if there is one and nothing is lost by it.
+    async fn start_batch(&mut self) {
+        if self.repeats == 0 {
+            self.cancel.clear();
+        }
+        let Some(server) = self.server.as_ref().filter(|_| self.state.is_movable()) else { return };
+        if self.suspect {
+            self.server = None;
+        } else if self.proxy.router.prefers_other_than(server) && Instant::now() >= self.next_move {
+            if let Ok(server) = self.proxy.router.try_sites(&self.login, &self.state, false).await {
+                self.adopt(server);
+            }
+            self.next_move = Instant::now() + MOVE_INTERVAL;
+        }
+    }
+
+    /// Connects to a server for the pending request. Returns false after it has rejected the request instead.
+    async fn reconnect(&mut self) -> Result<bool, End> {
+        let connected = tokio::select! {
+            biased;
+            () = self.cancel.until_requested() => Err(error!(QueryCanceled, "canceling statement due to user request")),
+            connected = self.proxy.router.connect(&self.login, &self.state) => connected,
+            () = self.input.until_closed(READ_AHEAD_BYTES_MAX) => return Err(End::Closed),
+        };
+        match connected {
+            Ok(server) => self.adopt(server),
+            Err(error) => self.reject(&error),
+        }
+        Ok(self.server.is_some())
+    }
+
+    /// Makes `server` the session's server, and tells the client what differs there.
+    fn adopt(&mut self, mut server: Server) {
+        tracing::debug!(user = self.login.user, server = %server.host().address, "connected");
+        for (name, value) in &server.parameters {
+            if self.parameters.get(name) != Some(value) {
+                self.record_parameter(name.clone(), value.clone());
+                self.output.parameters(vec![(name.clone(), value.clone())]);
+            }
+        }
+        let mut losses = self.state.take_losses();
+        for (name, error) in server.unrestored.drain(..) {
+            self.state.statements.remove(&name);
+            losses.push(format!("prepared statement \"{name}\" could not be restored: {error}"));
+        }
+        let warning = |message| Notice { severity: "WARNING", code: "01000", message };
+        self.output.notices(losses.into_iter().map(warning).collect());
+        self.cancel.move_to(server.backend());
+        (self.server, self.suspect) = (Some(server), false);
+    }
+
+    /// Answers the pending request if it needs no server, or belongs to a lost transaction. Returns whether it did.
+    fn answer_without_server(&mut self) -> bool {
+        let Some(request) = self.batch.running() else { return true };
+        let action = request.kind.action();
+        let is_single = !matches!(&request.kind, RequestKind::Query(actions) if actions.len() > 1);
+        let is_rollback = action == Some(&Action::Rollback { chain: false });
+        let is_allowed = is_rollback || matches!(action, Some(Action::Empty | Action::Commit { .. }));
+        let replies: &[(u8, &str)] = match &request.kind {
+            RequestKind::Sync => &[],
+            RequestKind::Close(_) => &[(reply::CLOSE_COMPLETE, "")],
+            _ if !self.state.in_block() => return false,
+            RequestKind::Parse(..) if is_allowed => &[(reply::PARSE_COMPLETE, "")],
+            RequestKind::Bind(_) if is_allowed => &[(reply::BIND_COMPLETE, "")],
+            RequestKind::Describe(_) if is_allowed && request.message.body().starts_with(&[request::STATEMENT]) => {
+                &[(reply::PARAMETER_DESCRIPTION, "\0\0"), (reply::NO_DATA, "")]
+            }
+            RequestKind::Describe(_) if is_allowed => &[(reply::NO_DATA, "")],
+            _ if action == Some(&Action::Empty) => &[(reply::EMPTY_QUERY, "")],
+            _ if is_rollback && is_single => &[(reply::COMMAND_COMPLETE, "ROLLBACK\0")],
+            // The statements behind the ROLLBACK need a server, which only warns that there is no transaction.
+            _ if is_rollback => {
+                self.state.abort(false);
+                return false;
+            }
+            _ => {
+                let is_end =
+                    matches!(action, Some(Action::Commit { .. } | Action::Rollback { .. } | Action::RollbackTo(_)));
+                let error = if self.loss_reported && !is_end { aborted() } else { transaction_lost(&self.failure) };
+                self.loss_reported = true;
+                self.reject(&error);
+                return true;
+            }
+        };
+        for (kind, body) in replies {
+            self.deliver(&Message::new(*kind, body.as_bytes()));
+        }
+        if self.batch.closed {
+            self.ready();
+        }
+        true
+    }
+
+    async fn handle_replies(&mut self) -> Result<(), End> {
+        while let Some(server) = &mut self.server {
+            let Some(message) = server.next()? else { break };
+            if message.is_fatal() {
+                return self.handle_fatal(&message).await;
+            }
+            let state = (message.kind() == reply::ERROR).then(|| message.error().state());
+            if matches!(state, Some(SqlState::CannotConnectNow | SqlState::StatementCompletionUnknown)) {
+                self.suspect = self.proxy.router.hosts().len() > 1;
+                if self.suspect && self.repeats == 0 && self.batch.is_repeatable() && self.state.is_movable() {
+                    self.lose_server(&message.error().to_string());
+                    break;
+                }
+            }
+            self.hold_or_deliver(message);
+        }
+        Ok(())
+    }
+
+    /// Fails over if the server is stopping. Any other fatal error is meant for this session, and ends it.
+    async fn handle_fatal(&mut self, message: &Message) -> Result<(), End> {
+        let error = message.error();
+        // pg_terminate_backend sends the same error as a stopping server, but that one has closed its port before.
+        if let (Some(server), SqlState::AdminShutdown | SqlState::CannotConnectNow) = (&self.server, error.state())
+            && server.host().address.probe(server.host().timeout).await.is_err()
+        {
+            self.lose_server("the server is stopping");
+            return Ok(());
+        }
+        self.release();
+        self.output.buffer().extend_from_slice(message.bytes());
+        Err(End::Closed)
+    }
+
+    fn hold_or_deliver(&mut self, message: Message) {
+        if self.batch.is_awaited() || matches!(message.kind(), reply::READY | reply::ERROR | reply::COPY_IN) {
+            self.release();
+            return self.deliver(&message);
+        }
+        let is_full = self.held.reply_bytes >= HELD_BYTES_MAX || self.held.request_bytes >= RETAINED_BYTES_MAX;
+        if is_full || !self.batch.is_repeatable() {
+            self.release();
+        }
+        self.held.reply_bytes += message.bytes().len();
+        self.held.replies.push(message);
+    }
+
+    fn release(&mut self) {
+        for message in std::mem::take(&mut self.held).replies {
+            self.deliver(&message);
+        }
+    }
+
+    /// Records a reply and passes it to the client.
+    fn deliver(&mut self, message: &Message) {
+        let charset = self.output.charset;
+        match message.kind() {
+            reply::PARAMETER_STATUS => {
+                message.parameter(charset).into_iter().for_each(|(name, value)| self.record_parameter(name, value));
+            }
+            reply::READY => self.repeats = 0,
+            _ => {}
+        }
+        self.batch.record(message, &mut self.state, charset);
+        self.output.buffer().extend_from_slice(message.bytes());
+    }
+
+    fn record_parameter(&mut self, name: String, value: String) {
+        if name == "client_encoding" {
+            self.output.charset = Charset::of(&value);
+        }
+        self.parameters.insert(name, value);
+    }
+
+    fn text_format(&self) -> TextFormat {
+        let escapes = self.parameters.get("standard_conforming_strings").is_some_and(|value| value == "off");
+        TextFormat { charset: self.output.charset, escapes }
+    }
+
+    /// Gives up the server. The batch is handled again if the client cannot notice that, and fails otherwise.
+    ///
+    /// A transaction block is lost in both cases. If its batch is handled again, [`Session::answer_without_server`] says so.
+    fn lose_server(&mut self, reason: &str) {
+        let Some(server) = self.server.take() else { return };
+        tracing::info!(user = self.login.user, server = %server.host().address, reason, "a session lost its server");
+        self.failure = format!("The connection to {} failed: {reason}.", server.host().address);
+        (self.held, self.loss_reported) = (HeldReplies::default(), false);
+        if self.batch.is_repeatable() && self.repeats < REPEATS_MAX {
+            self.state.abort(self.state.in_block());
+            self.repeats += u32::from(self.batch.started);
+            for message in self.batch.rewind(&self.state).into_iter().rev() {
+                self.queue.push_front(message);
+            }
+            return;
+        }
+        let was_in_block = self.state.in_block();
+        self.state.abort(self.batch.ends_in_block());
+        if self.batch.skipping {
+            // The client has had its error for this batch.
+            if self.batch.closed {
+                self.ready();
+            }
+            return;
+        }
+        let error = if self.batch.may_have_written() {
+            outcome_unknown(&self.failure)
+        } else if was_in_block || self.state.in_block() {
+            transaction_lost(&self.failure)
+        } else {
+            read_interrupted(&self.failure)
+        };
+        self.loss_reported = true;
+        self.reject(&error);
+    }
+
+    /// Answers the pending request with an error, as a server would. If none is pending, the next one gets the error.
+    fn reject(&mut self, error: &Error) {
+        if self.batch.running().is_none() {
+            self.batch.deferred_error = Some(error.clone());
+            return;
+        }
+        self.output.error(error);
+        self.batch.record_error(&mut self.state);
+        if self.batch.closed {
+            self.ready();
+        }
+    }
+
+    /// Ends the batch without a server.
+    fn ready(&mut self) {
+        let status = self.state.status();
+        self.output.ready(status);
+        self.batch.finish(status, &mut self.state);
+        self.repeats = 0;
+    }
+}
+
+impl Drop for Session {
+    fn drop(&mut self) {
+        self.proxy.cancels.remove(&self.cancel);
+    }
+}
+
+fn outcome_unknown(failure: &str) -> Error {
+    error!(StatementCompletionUnknown, "the server failed during a write, whose outcome is unknown")
+        .with_detail(failure)
+        .with_hint(
+            "Check whether it took effect, or write again if the rows have a key. The connection is still usable.",
+        )
+}
+
+fn transaction_lost(failure: &str) -> Error {
+    error!(SerializationFailure, "the transaction was rolled back because its server failed")
+        .with_detail(failure)
+        .with_hint("End the transaction with ROLLBACK, and run it again on this connection.")
+}
+
+fn read_interrupted(failure: &str) -> Error {
+    error!(SerializationFailure, "the server failed before the result was complete")
+        .with_detail(failure)
+        .with_hint("Run the statement again on this connection.")
+}
+
+fn aborted() -> Error {
+    error!(InFailedSqlTransaction, "current transaction is aborted, commands ignored until end of transaction block")
+}

@@ -1,0 +1,237 @@
+//! The part of a session that a failover restores: the database, the settings and the prepared statements.
+//!
+//! It changes only when the client is told that a statement has succeeded. Settings follow transactions and savepoints as they do on
+//! the server. USE and prepared statements take effect at once, and no ROLLBACK undoes them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use sql::session::TransactionStatus;
+use syntax::calls::{Argument, SetConfig};
+
+use super::action::{Action, Prepared, Setting};
+
+/// A session as its client knows it.
+pub(super) struct SessionState {
+    status: TransactionStatus,
+    /// The database of the last USE.
+    database: Option<String>,
+    /// The settings as of now.
+    settings: Settings,
+    /// The settings at the start of the transaction.
+    committed: Settings,
+    /// The settings at each savepoint, oldest first.
+    savepoints: Vec<(String, Settings)>,
+    /// The unnamed statement has the empty name.
+    pub(super) statements: BTreeMap<String, Arc<Prepared>>,
+    /// The cursors WITH HOLD, which a failover loses.
+    held_cursors: BTreeSet<String>,
+}
+
+/// The changes of settings since the login.
+#[derive(Clone, Default)]
+struct Settings {
+    /// In the order in which they were made, because some settings overwrite others.
+    changes: Arc<Vec<Setting>>,
+    /// `set_config` made a change whose name or value the proxy did not see.
+    incomplete: bool,
+}
+
+impl Settings {
+    fn set(&mut self, setting: Setting) {
+        // These three belong to one transaction, however they are set.
+        if setting.name.starts_with("transaction_") && !setting.name.contains('.') {
+            return;
+        }
+        // A DateStyle may name only the format or only the order, and then keeps the other half of an earlier one.
+        let partial = setting.name == "datestyle" && setting.values.is_some();
+        let changes = Arc::make_mut(&mut self.changes);
+        changes.retain(|earlier| if partial { *earlier != setting } else { earlier.name != setting.name });
+        changes.push(setting);
+    }
+}
+
+impl SessionState {
+    pub(super) fn new() -> Self {
+        Self {
+            status: TransactionStatus::Idle,
+            database: None,
+            settings: Settings::default(),
+            committed: Settings::default(),
+            savepoints: Vec::new(),
+            statements: BTreeMap::new(),
+            held_cursors: BTreeSet::new(),
+        }
+    }
+
+    pub(super) fn status(&self) -> TransactionStatus {
+        self.status
+    }
+
+    pub(super) fn in_block(&self) -> bool {
+        self.status != TransactionStatus::Idle
+    }
+
+    /// Records that a statement has succeeded.
+    pub(super) fn complete(&mut self, action: Action) {
+        match action {
+            Action::Begin => self.status = TransactionStatus::InBlock,
+            Action::Commit { chain } => self.end_transaction(self.status != TransactionStatus::Failed, chain),
+            Action::Rollback { chain } => self.end_transaction(false, chain),
+            Action::Savepoint(name) => self.savepoints.push((name, self.settings.clone())),
+            Action::Release(name) => self.savepoints.truncate(self.savepoint(&name).unwrap_or(usize::MAX)),
+            Action::RollbackTo(name) => {
+                if let Some(at) = self.savepoint(&name) {
+                    self.savepoints.truncate(at + 1);
+                    self.settings = self.savepoints[at].1.clone();
+                }
+                self.status = TransactionStatus::InBlock;
+            }
+            Action::Set(settings) => settings.into_iter().for_each(|setting| self.settings.set(setting)),
+            Action::SetConfig(calls) => self.settings.incomplete |= calls.iter().any(is_untracked),
+            Action::ResetAll => (self.settings, self.database) = Default::default(),
+            Action::DiscardAll => {
+                for action in [Action::ResetAll, Action::Deallocate(None), Action::CloseCursor(None)] {
+                    self.complete(action);
+                }
+            }
+            Action::Use(database) => self.database = Some(database),
+            Action::Prepare(name, statement) => _ = self.statements.insert(name, statement),
+            Action::Deallocate(Some(name)) => _ = self.statements.remove(&name),
+            Action::Deallocate(None) => self.statements.retain(|name, _| name.is_empty()),
+            Action::HoldCursor(name) => _ = self.held_cursors.insert(name),
+            Action::CloseCursor(Some(name)) => _ = self.held_cursors.remove(&name),
+            Action::CloseCursor(None) => self.held_cursors.clear(),
+            Action::Empty
+            | Action::Read
+            | Action::WriteRows
+            | Action::CopyIn
+            | Action::Immediate
+            | Action::Execute(_) => {}
+        }
+    }
+
+    /// Records the values that calls of `set_config` have returned in a row.
+    pub(super) fn record_row(&mut self, calls: &[SetConfig], row: &[Option<String>]) {
+        for call in calls.iter().filter(|call| truth(&call.is_local) == Some(false)) {
+            if let (Argument::Literal(name), Some(Some(value))) = (&call.name, call.column.and_then(|at| row.get(at))) {
+                let (name, values) = (name.to_ascii_lowercase(), Some(vec![value.clone()]));
+                self.settings.set(Setting { name, values, joined: true });
+            }
+        }
+    }
+
+    /// Records an error. A transaction block fails and stays open, unless `ends_block`; any other transaction is rolled back.
+    pub(super) fn fail(&mut self, ends_block: bool) {
+        if self.in_block() && !ends_block {
+            self.status = TransactionStatus::Failed;
+        } else {
+            self.end_transaction(false, false);
+        }
+    }
+
+    /// Records ReadyForQuery, which commits an implicit transaction.
+    pub(super) fn ready(&mut self, status: TransactionStatus) {
+        if status == TransactionStatus::Idle {
+            self.end_transaction(self.status != TransactionStatus::Failed, false);
+        }
+        self.status = status;
+    }
+
+    /// Rolls back the settings, and leaves a transaction block failed if there is to be one.
+    pub(super) fn abort(&mut self, in_block: bool) {
+        self.end_transaction(false, false);
+        if in_block {
+            self.status = TransactionStatus::Failed;
+        }
+    }
+
+    fn end_transaction(&mut self, commit: bool, chain: bool) {
+        if commit {
+            self.committed = self.settings.clone();
+        } else {
+            self.settings = self.committed.clone();
+        }
+        self.savepoints.clear();
+        self.status = if chain { TransactionStatus::InBlock } else { TransactionStatus::Idle };
+    }
+
+    fn savepoint(&self, name: &str) -> Option<usize> {
+        self.savepoints.iter().rposition(|(own, _)| own == name)
+    }
+
+    /// Returns whether there is nothing to restore.
+    pub(super) fn is_fresh(&self) -> bool {
+        self.database.is_none() && self.committed.changes.is_empty() && self.statements.is_empty()
+    }
+
+    /// Returns whether another server can take the session over without losing anything.
+    pub(super) fn is_movable(&self) -> bool {
+        !self.in_block() && self.held_cursors.is_empty() && !self.committed.incomplete
+    }
+
+    /// Forgets what a new server does not have, and returns a warning for each loss.
+    pub(super) fn take_losses(&mut self) -> Vec<String> {
+        let cursor = |name| format!("cursor \"{name}\" was lost with the connection to the server");
+        let mut losses: Vec<String> = std::mem::take(&mut self.held_cursors).into_iter().map(cursor).collect();
+        self.settings.incomplete = false;
+        if std::mem::take(&mut self.committed.incomplete) {
+            losses.push("a setting changed by set_config was lost with the connection to the server".to_owned());
+        }
+        losses
+    }
+
+    /// Returns the statements that restore the database and the settings, in UTF-8.
+    ///
+    /// The statement that restores `client_encoding` is separate, because it must come after all other text.
+    pub(super) fn restoring_statements(&self) -> (Vec<String>, String) {
+        let (mut statements, mut encoding) = (Vec::new(), "RESET client_encoding".to_owned());
+        statements.extend(self.database.iter().map(|database| format!("USE {}", quote_name(database))));
+        for setting in self.committed.changes.iter() {
+            let name = setting.name.split('.').map(quote_name).collect::<Vec<_>>().join(".");
+            let values = setting.values.as_ref().map(|values| values.iter().map(|value| quote_text(value)));
+            let statement = match values.map(|values| values.collect::<Vec<_>>().join(", ")) {
+                None => format!("RESET {name}"),
+                Some(value) if setting.joined => {
+                    format!("SELECT set_config({}, {value}, false)", quote_text(&setting.name))
+                }
+                Some(values) => format!("SET {name} = {values}"),
+            };
+            if setting.name == "client_encoding" {
+                encoding = statement;
+            } else {
+                statements.push(statement);
+            }
+        }
+        (statements, encoding)
+    }
+}
+
+/// Returns whether a call may have changed the session in a way that [`SessionState::record_row`] cannot follow.
+fn is_untracked(call: &SetConfig) -> bool {
+    match truth(&call.is_local) {
+        Some(true) => false,
+        Some(false) => call.column.is_none() || !matches!(call.name, Argument::Literal(_)),
+        None => true,
+    }
+}
+
+/// Reads a boolean argument in text or binary format.
+fn truth(argument: &Argument) -> Option<bool> {
+    let Argument::Literal(text) = argument else { return None };
+    match text.to_ascii_lowercase().as_str() {
+        "t" | "true" | "on" | "1" | "\u{1}" => Some(true),
+        "f" | "false" | "off" | "0" | "\0" => Some(false),
+        _ => None,
+    }
+}
+
+/// Quotes a name with backticks, which mean the same in both dialects.
+pub(super) fn quote_name(name: &str) -> String {
+    format!("`{}`", name.replace('`', "``"))
+}
+
+/// Quotes a string as `E'…'`, which means the same in both dialects.
+fn quote_text(text: &str) -> String {
+    format!("E'{}'", text.replace('\\', "\\\\").replace('\'', "''"))
+}
