@@ -1,19 +1,16 @@
-//! Old backups go, and with them the pieces and the log that no other one needs.
+//! Deletes old backups, and with them the pieces and the log that no other backup needs.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::try_join_all;
-use model::recovery::Link;
 use model::{Result, SqlState, error};
 
-use crate::manifest::{begun, manifest, newest_first};
-use crate::{Archive, Manifest, timeline};
+use crate::lease::{EXPIRY, Lease};
+use crate::manifest::{DatabaseKey, begun, manifest, newest_first};
+use crate::{Archive, Found, Known, Manifest, Part, Saved, timeline};
 
-/// Says that pieces are being removed.
+/// The lease of a running delete.
 pub(crate) const DELETING: &str = "deleting";
-
-/// A backup or a delete that has not said for so long that it goes on was cut off.
-const SILENT_MS: i64 = 15 * 60_000;
 
 /// Objects that are removed at once.
 const AT_ONCE: usize = 64;
@@ -27,92 +24,212 @@ pub struct Kept {
     pub days: u32,
 }
 
-impl Kept {
-    /// Those that stay, and those that go.
-    fn divide(self, mut all: Vec<Manifest>, now_ms: i64) -> (Vec<Manifest>, Vec<Manifest>) {
-        let horizon = if self.days == 0 { i64::MAX } else { now_ms - i64::from(self.days) * 86_400_000 };
-        newest_first(&mut all);
-        // How many are newer, and when the next one was made.
-        let mut newer: BTreeMap<(u64, String), (usize, i64)> = BTreeMap::new();
-        all.into_iter().partition(|manifest| {
-            let (time_ms, mut stays) = (manifest.moment.ended_ms, false);
-            for saved in &manifest.databases {
-                let (count, next_ms) = newer.entry((manifest.cluster, saved.name().to_owned())).or_insert((0, time_ms));
-                let serves_until = if saved.link.is_some() { *next_ms } else { time_ms };
-                stays |= *count < self.newest.max(1) || serves_until > horizon;
-                (*count, *next_ms) = (*count + 1, time_ms);
-            }
-            stays
-        })
+/// The intact backups of one database that are newer than the one being judged.
+#[derive(Default)]
+struct NewerBackups {
+    count: usize,
+    /// The moments of the newest and of the oldest of them.
+    moments_ms: Option<(i64, i64)>,
+    /// The timelines of which they are bases.
+    timelines: BTreeSet<u64>,
+}
+
+impl NewerBackups {
+    fn add(&mut self, saved: &Saved, time_ms: i64) {
+        self.count += 1;
+        self.moments_ms = Some((self.moments_ms.map_or(time_ms, |(newest_ms, _)| newest_ms), time_ms));
+        self.timelines.extend(saved.link.map(|link| link.timeline));
     }
 }
 
-fn links(manifests: &[Manifest]) -> impl Iterator<Item = Link> {
-    manifests.iter().flat_map(|manifest| &manifest.databases).filter_map(|saved| saved.link)
+impl Kept {
+    /// Returns whether the policy asks for a database's backup of `time_ms`.
+    fn requires(self, saved: &Saved, time_ms: i64, newer: &NewerBackups, now_ms: i64) -> bool {
+        let next_ms = newer.moments_ms.filter(|_| saved.link.is_some()).map(|(_, next_ms)| next_ms);
+        let serves_until_ms = next_ms.map_or(time_ms, |next_ms| next_ms.max(time_ms));
+        newer.count < self.newest.max(1)
+            || self.days > 0 && serves_until_ms > now_ms - i64::from(self.days) * 86_400_000
+    }
+}
+
+/// The changes that a delete makes, in this order.
+#[derive(Default)]
+struct Plan {
+    /// Backups that stay for some of their databases. The others lose their log, and so their links.
+    unlinked: Vec<Manifest>,
+    /// The ids of the backups that go, the oldest first.
+    expired: Vec<String>,
+    /// The other objects that go, with their sizes.
+    unneeded: Vec<(String, u64)>,
+}
+
+impl Plan {
+    fn summary(self) -> (Vec<String>, u64) {
+        (self.expired, self.unneeded.iter().map(|(_, bytes)| bytes).sum())
+    }
 }
 
 impl Archive {
-    /// Whether the object is there by which somebody says that work goes on, and is not old.
-    pub(crate) async fn is_alive(&self, name: &str, now_ms: i64) -> Result<bool> {
-        match self.read::<i64>(name).await {
-            Err(error) if error.state() == SqlState::DataCorrupted => Ok(false),
-            said => Ok(said?.is_some_and(|said_ms| (now_ms - said_ms).abs() < SILENT_MS)),
-        }
-    }
-
-    /// Deletes all backups but those of `kept`, and gives the ids of those that went and how many bytes. Wherever it ends, what
-    /// is listed is whole.
+    /// Deletes all backups but those of `kept` and those being restored. Returns the ids of the deleted ones and the bytes freed.
+    /// Wherever it is interrupted, every listed backup is whole.
     ///
     /// # Errors
     ///
-    /// 55006 while a backup is made here; why a manifest cannot be read, since nobody knows what that one needs.
+    /// 55006 while a backup is made here; the error of an unreadable manifest, since that backup's needs are unknown.
     pub async fn delete(&self, kept: Kept, now_ms: impl Fn() -> i64) -> Result<(Vec<String>, u64)> {
-        if self.is_alive(DELETING, now_ms()).await? {
-            return Err(busy("another delete"));
-        }
-        self.write(DELETING, &now_ms()).await?;
-        let done = self.delete_alone(kept, now_ms).await;
-        self.remove(DELETING).await?;
-        done
+        self.delete_until(kept, now_ms(), std::future::pending()).await
     }
 
-    async fn delete_alone(&self, kept: Kept, now_ms: impl Fn() -> i64) -> Result<(Vec<String>, u64)> {
-        let (mut complete, mut unneeded) = (Vec::new(), Vec::new());
-        let unknown = "Nobody knows what that backup needs. If it is of no use any more, remove its manifest.";
-        for found in self.backups(Vec::new()).await? {
-            if found.manifest.is_none() && self.is_alive(&begun(&found.id), now_ms()).await? {
-                return Err(busy(&format!("backup {}", found.id)));
+    /// Like [`Archive::delete`], but ends with 57014 and unlocks the store as soon as `cancelled` completes.
+    pub async fn delete_until(
+        &self,
+        kept: Kept,
+        now_ms: i64,
+        cancelled: impl Future<Output = ()>,
+    ) -> Result<(Vec<String>, u64)> {
+        if self.is_alive(DELETING, now_ms).await? {
+            return Err(busy("another delete"));
+        }
+        let mut lease = Lease::start(self, DELETING, now_ms);
+        let deletion = async {
+            let plan = self.plan(kept, now_ms).await?;
+            self.carry_out(&plan).await.map(|()| plan.summary())
+        };
+        let outcome = match self.write(DELETING, &now_ms).await {
+            Ok(()) => tokio::select! {
+                biased;
+                () = cancelled => Err(error!(QueryCanceled, "the delete was cancelled").with_hint("Run it again to finish it")),
+                error = lease.lost() => Err(error),
+                outcome = deletion => outcome,
+            },
+            Err(error) => Err(error),
+        };
+        lease.release().await;
+        outcome
+    }
+
+    /// Returns what [`Archive::delete`] would, and writes nothing.
+    pub async fn preview_delete(&self, kept: Kept, now_ms: i64) -> Result<(Vec<String>, u64)> {
+        self.plan(kept, now_ms).await.map(Plan::summary)
+    }
+
+    async fn carry_out(&self, plan: &Plan) -> Result<()> {
+        for backup in &plan.unlinked {
+            let archive = if backup.encrypted { self.clone() } else { self.unencrypted() };
+            archive.write(&manifest(&backup.id), backup).await?;
+        }
+        for id in &plan.expired {
+            self.remove(&manifest(id)).await?;
+        }
+        for batch in plan.unneeded.chunks(AT_ONCE) {
+            try_join_all(batch.iter().map(|(name, _)| self.remove(name))).await?;
+        }
+        Ok(())
+    }
+
+    async fn plan(&self, kept: Kept, now_ms: i64) -> Result<Plan> {
+        let (mut backups, leftovers) = self.complete_backups(now_ms).await?;
+        let pieces = self.known().await?;
+        self.check_all_read(&backups).await?;
+        let (pinned, expired_pins) = self.pins(now_ms).await?;
+        newest_first(&mut backups);
+
+        // For each timeline, the first cut that a required backup needs, if any does.
+        let mut first_cuts: BTreeMap<u64, Option<u64>> = BTreeMap::new();
+        let mut history: BTreeMap<DatabaseKey, NewerBackups> = BTreeMap::new();
+        let (mut plan, mut staying) = (Plan::default(), Vec::new());
+        for backup in backups {
+            let (time_ms, mut stays) = (backup.moment.ended_ms, false);
+            for saved in &backup.databases {
+                let newer = history.entry(backup.key_of(saved)).or_default();
+                let required = pinned.contains(&backup.id)
+                    || kept.requires(saved, time_ms, newer, now_ms)
+                    || self.leads_past(saved, newer).await?;
+                if let Some(link) = saved.link {
+                    let first = first_cuts.entry(link.timeline).or_default();
+                    *first = first.iter().copied().chain(required.then_some(link.cut)).min();
+                }
+                // A backup that has lost pieces cannot replace an older one.
+                if saved.parts.iter().flat_map(Part::pieces).all(|piece| pieces.has(piece)) {
+                    newer.add(saved, time_ms);
+                }
+                stays |= required;
+            }
+            if stays { staying.push(backup) } else { plan.expired.push(backup.id) }
+        }
+        plan.expired.reverse();
+
+        plan.unneeded.extend(leftovers.into_iter().chain(expired_pins).map(|name| (name, 0)));
+        plan.unneeded.extend(unneeded_pieces(pieces, &staying));
+        for (timeline, first) in &first_cuts {
+            // The cut of a base stays: it may be the last one, from which the archiver goes on.
+            let is_old =
+                |name: &str| first.is_none_or(|first| timeline::number_of(name).is_some_and(|cut| cut < first));
+            let objects = self.list(&timeline::folder(*timeline), "").await?;
+            plan.unneeded.extend(objects.into_iter().filter(|(name, _)| is_old(name)));
+        }
+        plan.unlinked = staying.into_iter().filter_map(|backup| unlink(backup, &first_cuts)).collect();
+        Ok(plan)
+    }
+
+    /// Returns all complete backups, and the names of the leases that backups have left behind.
+    async fn complete_backups(&self, now_ms: i64) -> Result<(Vec<Manifest>, Vec<String>)> {
+        let (mut complete, mut leftovers) = (Vec::new(), Vec::new());
+        let unknown = "It is not known what that backup needs. If it is of no use any more, remove its manifest.";
+        for Found { id, manifest } in self.backups(Vec::new()).await? {
+            if manifest.is_none() && self.is_alive(&begun(&id), now_ms).await? {
+                return Err(busy(&format!("backup {id}")));
             }
             // It may have ended since it was listed.
-            let manifest = match found.manifest {
-                None => self.manifest(&found.id).await,
+            let manifest = match manifest {
+                None => self.manifest(&id).await,
                 listed => listed.transpose(),
             };
             complete.extend(manifest.map_err(|error| error.with_detail(unknown))?);
-            unneeded.push((begun(&found.id), 0));
+            leftovers.push(begun(&id));
         }
-        let (stay, go) = kept.divide(complete, now_ms());
-        for old in &go {
-            self.remove(&manifest(&old.id)).await?;
-        }
-        let needed: BTreeSet<&String> = stay.iter().flat_map(Manifest::pieces).map(|piece| &piece.name).collect();
-        unneeded.extend(self.list("piece", "").await?.into_iter().filter(|(name, _)| !needed.contains(name)));
-        for timeline in links(&stay).chain(links(&go)).map(|link| link.timeline).collect::<BTreeSet<_>>() {
-            // The cut of a base stays: it may be the last one, from which the archiver goes on.
-            let first = links(&stay).filter(|link| link.timeline == timeline).map(|link| link.cut).min();
-            let old = |name: &str| first.is_none_or(|first| timeline::number_of(name).is_some_and(|cut| cut < first));
-            unneeded
-                .extend(self.list(&timeline::folder(timeline), "").await?.into_iter().filter(|(name, _)| old(name)));
-        }
-        for some in unneeded.chunks(AT_ONCE) {
-            self.write(DELETING, &now_ms()).await?;
-            try_join_all(some.iter().map(|(name, _)| self.remove(name))).await?;
-        }
-        Ok((go.into_iter().rev().map(|old| old.id).collect(), unneeded.iter().map(|(_, bytes)| bytes).sum()))
+        Ok((complete, leftovers))
     }
+
+    /// Fails if the store has a manifest that is not among `backups`. A share that was unmounted for a moment hides manifests, and
+    /// their pieces would seem to be unneeded.
+    async fn check_all_read(&self, backups: &[Manifest]) -> Result<()> {
+        let read: BTreeSet<String> = backups.iter().map(|backup| manifest(&backup.id)).collect();
+        let names = self.list("backup", "").await?;
+        match names.iter().find(|(name, _)| name.ends_with("/manifest") && !read.contains(name)) {
+            Some((name, _)) => Err(error!(ObjectInUse, "{}/{name} has appeared while the store was read", self.url)
+                .with_hint("Nothing was deleted: try again")),
+            None => Ok(()),
+        }
+    }
+
+    /// Returns whether a backup is the last base of a log that continues past the newest backup of its database.
+    async fn leads_past(&self, saved: &Saved, newer: &NewerBackups) -> Result<bool> {
+        let Some(link) = saved.link.filter(|link| !newer.timelines.contains(&link.timeline)) else { return Ok(false) };
+        match self.timeline_end(link).await {
+            Err(error) if error.state() == SqlState::DataCorrupted => Ok(false),
+            end => Ok(Some(end?.time_ms) > newer.moments_ms.map(|(newest_ms, _)| newest_ms)),
+        }
+    }
+}
+
+fn unneeded_pieces(mut pieces: Known, staying: &[Manifest]) -> impl Iterator<Item = (String, u64)> + use<> {
+    for piece in staying.iter().flat_map(Manifest::pieces) {
+        pieces.sizes.remove(&piece.name);
+    }
+    pieces.sizes.into_iter().collect::<BTreeMap<_, _>>().into_iter()
+}
+
+/// Removes a backup's links to log that is about to be deleted. Returns the backup if it had any.
+fn unlink(mut backup: Manifest, first_cuts: &BTreeMap<u64, Option<u64>>) -> Option<Manifest> {
+    let mut changed = false;
+    for saved in &mut backup.databases {
+        changed |= saved.link.take_if(|link| first_cuts[&link.timeline].is_none_or(|first| link.cut < first)).is_some();
+    }
+    changed.then_some(backup)
 }
 
 fn busy(what: &str) -> model::Error {
     error!(ObjectInUse, "{what} is under way in the store")
-        .with_hint(format!("Try again when it is done, or {} minutes after it was cut off", SILENT_MS / 60_000))
+        .with_hint(format!("Try again when it is done, or {} minutes after it was cut off", EXPIRY.as_secs() / 60))
 }

@@ -1,17 +1,24 @@
 //! A backup: what it says of itself, how it begins and becomes complete, and how it is found again.
 
 use std::borrow::Borrow;
-use std::collections::{BTreeMap, BTreeSet, btree_map};
+use std::collections::{BTreeMap, BTreeSet};
 
-use model::backup::BackupStatus;
+use futures::{StreamExt, TryStreamExt, stream};
 use model::catalog::User;
 use model::presets::SavedPresets;
 use model::recovery::{Link, Slice};
-use model::{DnodeId, Precision, Result, SqlState, TimeRange, VgroupId, error, fail};
+use model::{DatabaseId, DnodeId, Precision, Result, SqlState, TimeRange, VgroupId, error, fail};
 use serde::{Deserialize, Serialize};
 
 use crate::delete::DELETING;
-use crate::{Archive, Piece, bytes_of, time};
+use crate::{Archive, Piece, time};
+
+/// Manifests that are read at once.
+const MANIFESTS_AT_ONCE: usize = 8;
+
+/// Identifies a database by its cluster, its id and the time of its creation. Names are used again after a DROP, and ids after an
+/// older data directory was put back.
+pub(crate) type DatabaseKey = (u64, DatabaseId, i64);
 
 /// One backup. Each is complete in itself.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -22,8 +29,11 @@ pub struct Manifest {
     pub version: String,
     /// Of which cluster it is.
     pub cluster: u64,
-    /// The index of that cluster's catalog.
+    /// Orders the backups of that cluster: the index of its catalog, raised above those of its earlier backups in the store.
     pub index: u64,
+    /// Orders the backups of different clusters: its moment, raised above that of all earlier backups. Older versions wrote none.
+    #[serde(default)]
+    pub order_ms: i64,
     /// It has every database that the cluster had.
     pub whole: bool,
     /// Whether its pieces are.
@@ -144,13 +154,42 @@ impl Manifest {
     pub fn pieces(&self) -> impl Iterator<Item = &Piece> {
         self.databases.iter().flat_map(|saved| &saved.parts).flat_map(Part::pieces)
     }
+
+    pub(crate) fn rank_ms(&self) -> i64 {
+        self.order_ms.max(self.moment.ended_ms)
+    }
+
+    pub(crate) const fn key_of(&self, saved: &Saved) -> DatabaseKey {
+        (self.cluster, saved.slice.database.id, saved.slice.database.created_ms)
+    }
 }
 
-/// Sorts backups, the newest first: clusters by their clocks, and those of one cluster by its catalog, since a clock may have been wrong.
+/// A place in the order of a store's backups. Neither a cluster's catalog nor its clock is enough to order them: the catalog goes
+/// back with an older data directory, and the clock may have been wrong.
+#[derive(Clone, Copy, Debug)]
+pub struct BackupRank {
+    /// The least [`Manifest::index`].
+    pub index: u64,
+    /// The least [`Manifest::order_ms`].
+    pub order_ms: i64,
+}
+
+impl BackupRank {
+    /// Returns the first place for a backup of `cluster` that follows all that were `found`.
+    #[must_use]
+    pub fn after(found: &[Found], cluster: u64) -> Self {
+        let all = || found.iter().filter_map(Found::complete);
+        let index = all().filter(|backup| backup.cluster == cluster).map(|backup| backup.index).max();
+        let order_ms = all().map(Manifest::rank_ms).max();
+        Self { index: index.unwrap_or(0).saturating_add(1), order_ms: order_ms.unwrap_or(0).saturating_add(1) }
+    }
+}
+
+/// Sorts backups, the newest first: those of one cluster by their index, and clusters by their newest backup.
 pub(crate) fn newest_first<M: Borrow<Manifest>>(all: &mut [M]) {
     all.sort_by_key(|of| (of.borrow().index, of.borrow().moment.ended_ms));
-    let last: BTreeMap<u64, i64> = all.iter().map(|of| (of.borrow().cluster, of.borrow().moment.ended_ms)).collect();
-    all.sort_by_key(|of| last[&of.borrow().cluster]);
+    let last: BTreeMap<u64, i64> = all.iter().map(|of| (of.borrow().cluster, of.borrow().rank_ms())).collect();
+    all.sort_by_key(|of| (last[&of.borrow().cluster], of.borrow().cluster));
     all.reverse();
 }
 
@@ -184,7 +223,7 @@ impl Archive {
 
     /// 55000 unless this is the store in which another dnode has begun a backup.
     pub async fn join(&self, id: &str) -> Result<()> {
-        self.shares(&begun(id)).await
+        Self { mark: None, ..self.clone() }.shares(&begun(id)).await
     }
 
     /// Forgets that a backup has begun. Its pieces stay for the next one.
@@ -199,7 +238,15 @@ impl Archive {
         if let Some(piece) = whole.pieces().find(|piece| !known.has(piece)) {
             fail!(IoError, "{}/{} has gone while the backup was made", self.url, piece.name);
         }
-        self.write_once(&manifest(&whole.id), whole).await
+        let name = manifest(&whole.id);
+        match self.write_once(&name, whole.clone()).await {
+            // A store without conditional writes lets the later leader win. Both manifests are of a complete backup.
+            Err(error) if error.state() == SqlState::FeatureNotSupported => match self.read(&name).await? {
+                Some(first) => Ok(first),
+                None => self.write(&name, &whole).await.map(|()| whole),
+            },
+            first => first,
+        }
     }
 
     /// Returns whether a backup has a manifest, without reading it.
@@ -215,55 +262,21 @@ impl Archive {
     /// All backups, the oldest first. Those that were complete `before` are not read again.
     pub async fn backups(&self, mut before: Vec<Found>) -> Result<Vec<Found>> {
         let names = self.list("backup", "").await?;
-        let ids: BTreeSet<&str> = names.iter().filter_map(|(name, _)| id_of(name)).collect();
-        let mut found = Vec::with_capacity(ids.len());
-        for id in ids {
-            let known =
-                before.binary_search_by(|of| of.id.as_str().cmp(id)).ok().and_then(|at| before[at].manifest.take());
-            let manifest = match known {
-                Some(Ok(known)) => Ok(Some(known)),
-                _ => self.manifest(id).await,
-            };
-            match manifest {
-                Err(error) if error.state() == SqlState::IoError => return Err(error),
-                read => found.push(Found { id: id.to_owned(), manifest: read.transpose() }),
-            }
-        }
-        Ok(found)
-    }
-
-    /// The same, as people are shown them.
-    pub async fn statuses(&self, found: Vec<Found>) -> Vec<BackupStatus> {
-        let mut ends = BTreeMap::new();
-        let mut all = Vec::new();
-        // The newest base has the shortest way to the end of its timeline.
-        for Found { id, manifest } in found.into_iter().rev() {
-            let Some(Ok(manifest)) = manifest else {
-                let state =
-                    manifest.and_then(Result::err).map_or("under way, or cut off".to_owned(), |why| why.to_string());
-                all.push(BackupStatus { id, state, ..BackupStatus::default() });
-                continue;
-            };
-            for link in manifest.databases.iter().filter_map(|saved| saved.link) {
-                if let btree_map::Entry::Vacant(end) = ends.entry(link.timeline) {
-                    end.insert(self.end_ms(link).await.ok());
+        let ids: BTreeSet<String> = names.iter().filter_map(|(name, _)| id_of(name)).map(str::to_owned).collect();
+        let read = |id: String| {
+            let known = before.binary_search_by(|of| of.id.cmp(&id)).ok().and_then(|at| before[at].manifest.take());
+            async move {
+                let manifest = match known {
+                    Some(Ok(known)) => Ok(Some(known)),
+                    _ => self.manifest(&id).await,
+                };
+                match manifest {
+                    Err(error) if error.state() == SqlState::IoError => Err(error),
+                    read => Ok(Found { id, manifest: read.transpose() }),
                 }
             }
-            let time_ms = manifest.moment.ended_ms;
-            let until =
-                |saved: &Saved| saved.link.map(|link| ends[&link.timeline].map_or(time_ms, |end| end.max(time_ms)));
-            all.push(BackupStatus {
-                id,
-                databases: manifest.databases.iter().map(|saved| saved.name().to_owned()).collect(),
-                time_ms: Some(time_ms),
-                until_ms: manifest.databases.iter().map(until).min().flatten(),
-                bytes: Some(bytes_of(manifest.pieces())),
-                new_bytes: Some(manifest.new_bytes),
-                state: "complete".to_owned(),
-            });
-        }
-        all.reverse();
-        all
+        };
+        stream::iter(ids).map(read).buffered(MANIFESTS_AT_ONCE).try_collect().await
     }
 }
 

@@ -2,7 +2,8 @@
 
 use std::collections::HashMap;
 use std::fs::File;
-use std::io::{ErrorKind, Write};
+use std::io::{BufReader, ErrorKind};
+use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
@@ -18,7 +19,7 @@ use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use crate::seal::hash;
-use crate::{Archive, aside};
+use crate::{Archive, Chunking, aside};
 
 /// Bytes of a piece. Memory is bounded by it, and what is cut off goes on at the last one.
 pub const PIECE_BYTES: usize = 8 << 20;
@@ -74,6 +75,12 @@ impl Throttle {
         Self { at_once, slots: Semaphore::new(at_once), bytes_per_second, due: Mutex::new(Instant::now()) }
     }
 
+    /// Returns the bytes that a transfer may hold in memory.
+    #[must_use]
+    pub const fn memory_bytes(&self) -> usize {
+        self.at_once * PIECE_BYTES
+    }
+
     /// When so many more bytes may be read.
     fn turn(&self, bytes: u64) -> Instant {
         let mut due = self.due.lock();
@@ -84,7 +91,7 @@ impl Throttle {
 }
 
 /// A failure of this dnode's own disk.
-fn local(path: &Path) -> impl Fn(std::io::Error) -> Error + use<> {
+pub(crate) fn local(path: &Path) -> impl Fn(std::io::Error) -> Error + use<> {
     let path = path.display().to_string();
     move |fault| {
         let state = if fault.kind() == ErrorKind::StorageFull { SqlState::DiskFull } else { SqlState::IoError };
@@ -115,7 +122,7 @@ impl Archive {
         if !known.has(&piece) {
             let (archive, name) = (self.clone(), piece.name.clone());
             let sealed = aside(move || Ok(archive.seal(&name, &content))).await?;
-            self.objects.put(&piece.name, sealed).await.map_err(self.failed("write to"))?;
+            self.write_checked(self.objects.put(&piece.name, sealed)).await?;
             known.added.fetch_add(piece.bytes, Ordering::Relaxed);
         }
         Ok(piece)
@@ -125,14 +132,17 @@ impl Archive {
     pub async fn put_file(
         &self,
         path: &Path,
+        chunking: Chunking,
         known: &Known,
         throttle: &Throttle,
         done: &AtomicU64,
     ) -> Result<Vec<Piece>> {
         let file = &Arc::new(File::open(path).map_err(local(path))?);
         let length = file.metadata().map_err(local(path))?.len();
-        let put = |offset: u64| async move {
-            let (file, failed, bytes) = (Arc::clone(file), local(path), (length - offset).min(PIECE_BYTES as u64));
+        let (reader, failed) = (BufReader::new(Arc::clone(file)), local(path));
+        let ranges = aside(move || chunking.split(reader, length).map_err(failed)).await?;
+        let put = |range: Range<u64>| async move {
+            let (file, failed, offset, bytes) = (Arc::clone(file), local(path), range.start, range.end - range.start);
             let _slot = throttle.slots.acquire().await;
             tokio::time::sleep_until(throttle.turn(bytes)).await;
             let mut content = vec![0; bytes as usize];
@@ -141,7 +151,7 @@ impl Archive {
             done.fetch_add(bytes, Ordering::Relaxed);
             Ok(piece)
         };
-        stream::iter((0..length).step_by(PIECE_BYTES)).map(put).buffered(throttle.at_once).try_collect().await
+        stream::iter(ranges).map(put).buffered(throttle.at_once).try_collect().await
     }
 
     /// What a piece holds.
@@ -159,17 +169,5 @@ impl Archive {
             }
         })
         .await
-    }
-
-    /// Puts a file together again. `done` counts its bytes.
-    pub async fn get_file(&self, pieces: &[Piece], path: &Path, throttle: &Throttle, done: &AtomicU64) -> Result<()> {
-        let mut file = File::create(path).map_err(local(path))?;
-        let mut contents = stream::iter(0..pieces.len()).map(|at| self.piece(&pieces[at])).buffered(throttle.at_once);
-        while let Some(content) = contents.try_next().await? {
-            done.fetch_add(content.len() as u64, Ordering::Relaxed);
-            let failed = local(path);
-            file = aside(move || file.write_all(&content).map(|()| file).map_err(failed)).await?;
-        }
-        Ok(())
     }
 }

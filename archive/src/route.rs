@@ -209,7 +209,13 @@ impl Archive {
     /// Leads a route on from its base: to its time, to the end of the archived log, or to a cut that is damaged.
     pub async fn extend(&self, route: &mut Route) -> Result<()> {
         let Some(link) = route.base.link else { return Ok(()) };
-        let mut cuts = self.cuts(link.timeline, self.behind(link).await?);
+        let mut cuts = match self.behind_base(link).await {
+            Err(error) if error.state() == SqlState::DataCorrupted => {
+                route.damage = Some(error).filter(|_| route.time_ms != Some(route.reached_ms()));
+                return Ok(());
+            }
+            numbers => self.cuts(link.timeline, numbers?),
+        };
         while route.time_ms != Some(route.reached_ms()) && route.damage.is_none() {
             match cuts.next().await {
                 None => break,
@@ -227,7 +233,9 @@ impl Archive {
         let manifest = self.manifest(&point.backup).await?.ok_or_else(gone)?;
         let base = manifest.databases.iter().find(|saved| saved.name() == point.database).ok_or_else(gone)?;
         let mut route = Route::new(&manifest, base, point.time_ms);
-        if let Some((link, last)) = base.link.zip(point.cut) {
+        if let Some(last) = point.cut {
+            let deleted = || error!(DataCorrupted, "the log behind backup {} has been deleted", point.backup);
+            let link = base.link.ok_or_else(deleted)?;
             route.cuts = self.cuts(link.timeline, link.cut + 1..=last).try_collect().await?;
         }
         Ok(route)

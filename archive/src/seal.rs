@@ -12,6 +12,7 @@ use std::io::Read;
 use std::path::Path;
 
 use bytes::Bytes;
+use model::stores::KeyId;
 use model::{Result, error};
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce};
 use ring::{digest, hkdf, hmac};
@@ -25,7 +26,6 @@ const SALT: usize = 32;
 const TAG: usize = 16;
 const KEY_BYTES: usize = 32;
 
-type KeyId = [u8; 6];
 const NO_KEY: KeyId = [0; 6];
 
 /// What `backup_key_file` holds.
@@ -91,13 +91,15 @@ pub(crate) fn hash(key: Option<&Key>, content: &[u8]) -> String {
 }
 
 impl Archive {
-    fn key_id(&self) -> KeyId {
-        self.key.as_ref().map_or(NO_KEY, |key| key.id)
+    /// Returns the id of the key that encrypts what is written.
+    #[must_use]
+    pub fn key_id(&self) -> Option<KeyId> {
+        self.key.as_ref().map(|key| key.id)
     }
 
     /// Whether an object was sealed as this archive would.
     pub(crate) fn has_own_key(&self, sealed: &[u8]) -> bool {
-        sealed.get(10..HEADER) == Some(&self.key_id()[..])
+        sealed.get(10..HEADER) == Some(&self.key_id().unwrap_or(NO_KEY)[..])
     }
 
     /// The size in the store of so much content.
@@ -107,7 +109,7 @@ impl Archive {
 
     pub(crate) fn seal(&self, name: &str, content: &[u8]) -> Bytes {
         let mut sealed = Vec::with_capacity(self.sealed_bytes(content.len()));
-        sealed.extend([&MAGIC[..], &[0; 4], &FORMAT.to_le_bytes(), &self.key_id()].concat());
+        sealed.extend([&MAGIC[..], &[0; 4], &FORMAT.to_le_bytes(), &self.key_id().unwrap_or(NO_KEY)].concat());
         if let Some(key) = &self.key {
             let salt: [u8; SALT] = rand::random();
             sealed.extend_from_slice(&salt);

@@ -29,7 +29,7 @@ async fn live_a_day(archive: &Archive, name: &str, day: u64) -> Manifest {
     let log = vec![archive.put_piece(b"shared".to_vec(), &known).await.expect("stored")];
     let (options, relations, views) = Default::default();
     let database = Database {
-        id: DatabaseId(1),
+        id: DatabaseId(if name == "d" { 1 } else { 2 }),
         name: name.to_owned(),
         options,
         created_ms: 0,
@@ -49,6 +49,7 @@ async fn live_a_day(archive: &Archive, name: &str, day: u64) -> Manifest {
         version,
         cluster: 1,
         index: day,
+        order_ms: 0,
         whole: false,
         encrypted: false,
         moment,

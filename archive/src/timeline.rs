@@ -13,10 +13,7 @@ use model::recovery::{Edit, Link, Numbers};
 use model::{Result, SqlState, VgroupId, error};
 use serde::{Deserialize, Serialize};
 
-use crate::{Archive, Known, Moment, Piece};
-
-/// Cuts that are read at once.
-const AT_ONCE: usize = 16;
+use crate::{Archive, Known, Moment, Piece, REQUESTS_MAX};
 
 /// What a database has got since the cut before. The first one of a timeline only says where the logs stood.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -69,6 +66,15 @@ pub struct Stretch {
     pub heirs: Vec<VgroupId>,
 }
 
+/// The end of a timeline.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct TimelineEnd {
+    /// The last time that can be restored.
+    pub(crate) time_ms: i64,
+    /// The database was dropped then.
+    pub(crate) dropped: bool,
+}
+
 impl Cut {
     /// The next one, if nothing is new.
     #[must_use]
@@ -109,11 +115,13 @@ impl Archive {
         let twice = self.objects.create(&name, self.document(&name, &1)).await;
         // Who may not delete can still archive.
         let _ = self.remove(&name).await;
-        if twice.map_err(self.failed("write to"))? {
-            return Err(error!(FeatureNotSupported, "{} overwrites what it is asked to create", self.url)
-                .with_hint("An archive of the log needs a store that honours If-None-Match; BACKUP does not"));
-        }
-        Ok(())
+        let refusal = match twice.map_err(self.failed("write to")) {
+            Ok(false) => return Ok(()),
+            Ok(true) => error!(FeatureNotSupported, "{} overwrites what it is asked to create", self.url),
+            Err(error) if error.state() == SqlState::FeatureNotSupported => error,
+            Err(error) => return Err(error),
+        };
+        Err(refusal.with_hint("An archive of the log needs a store that honours If-None-Match; BACKUP does not"))
     }
 
     /// 55000 unless this is the store in which another dnode has written a cut.
@@ -138,11 +146,21 @@ impl Archive {
         cut.ok_or_else(|| self.damaged(&name, "is missing"))
     }
 
-    /// The last cut of a timeline, to go on from; or why that cannot be done.
+    /// Returns the last cut of a timeline, to go on from; or the reason why a new timeline has to begin.
+    ///
+    /// # Errors
+    ///
+    /// 58030 if the store has nothing of the timeline, and 55000 if the cut's key is missing: both may come back.
     pub async fn resume(&self, timeline: u64, number: u64) -> Result<Result<Cut, String>> {
         let name = name(timeline, "cut", number);
-        if self.get(&name).await?.is_some_and(|sealed| !self.has_own_key(&sealed)) {
-            return Ok(Err("backup_key_file has changed".to_owned()));
+        match self.get(&name).await? {
+            None if self.list(&folder(timeline), "").await?.is_empty() => return Err(self.lost("the archived log")),
+            Some(sealed) if !self.has_own_key(&sealed) => match self.unseal(&name, sealed) {
+                Ok(_) => return Ok(Err("backup_key_file has changed".to_owned())),
+                Err(error) if error.state() == SqlState::ObjectNotInPrerequisiteState => return Err(self.key_missing()),
+                Err(_) => {}
+            },
+            _ => {}
         }
         match self.cut(timeline, number).await {
             Err(error) if error.state() == SqlState::DataCorrupted => Ok(Err(error.to_string())),
@@ -152,31 +170,53 @@ impl Archive {
 
     /// Some of them, in order.
     pub fn cuts(&self, timeline: u64, numbers: RangeInclusive<u64>) -> impl Stream<Item = Result<Cut>> + Send + Unpin {
-        stream::iter(numbers).map(move |number| self.cut(timeline, number)).buffered(AT_ONCE).boxed()
+        stream::iter(numbers).map(move |number| self.cut(timeline, number)).buffered(REQUESTS_MAX).boxed()
     }
 
-    /// The numbers of the cuts behind a place.
+    /// Returns the numbers of the cuts behind a place. They include a last cut that is lost, if the note of idleness names it.
     pub async fn behind(&self, link: Link) -> Result<RangeInclusive<u64>> {
-        let names = self.list(&format!("{}/cut", folder(link.timeline)), &name(link.timeline, "cut", link.cut)).await?;
-        Ok(link.cut + 1..=names.iter().filter_map(|(name, _)| number_of(name)).max().unwrap_or(link.cut))
+        let (cuts, after) = (format!("{}/cut", folder(link.timeline)), name(link.timeline, "cut", link.cut));
+        let (names, idle) = tokio::try_join!(biased; self.list(&cuts, &after), self.idle_note(link.timeline))?;
+        let numbers = names.iter().filter_map(|(name, _)| number_of(name)).chain(idle.map(|(cut, _)| cut));
+        Ok(link.cut + 1..=numbers.fold(link.cut, u64::max))
+    }
+
+    /// Returns the numbers of the cuts that a restore from a base replays.
+    ///
+    /// # Errors
+    ///
+    /// XX001 if the whole log is gone: not even the cut at which the base was made is there.
+    pub(crate) async fn behind_base(&self, link: Link) -> Result<RangeInclusive<u64>> {
+        let numbers = self.behind(link).await?;
+        if numbers.is_empty() {
+            self.cut(link.timeline, link.cut).await?;
+        }
+        Ok(numbers)
     }
 
     /// Says that up to a time nothing was written behind a cut. Without it an idle database could not be told from a lost archive.
     pub async fn note_idle(&self, timeline: u64, cut: u64, until_ms: i64) -> Result<()> {
+        // Nothing else reads an idle database's last cut, so its loss would go unnoticed.
+        self.cut(timeline, cut).await?;
         self.write(&format!("{}/idle", folder(timeline)), &(cut, until_ms)).await
+    }
+
+    async fn idle_note(&self, timeline: u64) -> Result<Option<(u64, i64)>> {
+        match self.read(&format!("{}/idle", folder(timeline))).await {
+            Err(error) if error.state() == SqlState::DataCorrupted => Ok(None),
+            note => note,
+        }
     }
 
     /// What was said so of this cut.
     pub async fn idle_until(&self, timeline: u64, cut: u64) -> Result<Option<i64>> {
-        match self.read::<(u64, i64)>(&format!("{}/idle", folder(timeline))).await {
-            Err(error) if error.state() == SqlState::DataCorrupted => Ok(None),
-            said => Ok(said?.filter(|(of, _)| *of == cut).map(|(_, until_ms)| until_ms)),
-        }
+        Ok(self.idle_note(timeline).await?.filter(|(of, _)| *of == cut).map(|(_, until_ms)| until_ms))
     }
 
-    /// Up to when a timeline leads from a place.
-    pub(crate) async fn end_ms(&self, link: Link) -> Result<i64> {
+    /// Returns the end of the timeline that leads on from a place.
+    pub(crate) async fn timeline_end(&self, link: Link) -> Result<TimelineEnd> {
         let last = self.cut(link.timeline, *self.behind(link).await?.end()).await?;
-        Ok(self.idle_until(link.timeline, last.number).await?.unwrap_or(last.moment.began_ms))
+        let time_ms = self.idle_until(link.timeline, last.number).await?.unwrap_or(last.moment.began_ms);
+        Ok(TimelineEnd { time_ms, dropped: last.dropped })
     }
 }

@@ -6,7 +6,7 @@ use futures::StreamExt;
 use model::recovery::Link;
 use model::{Result, SqlState};
 
-use crate::{Archive, Manifest, Piece, bytes_of, time, timeline};
+use crate::{Archive, Manifest, PIECE_BYTES, Piece, bytes_of, time, timeline};
 
 /// Pieces by name, each with what is in it, for people.
 type Needed = BTreeMap<String, (Piece, String)>;
@@ -40,7 +40,9 @@ impl Archive {
         }
         let (mut known, mut remote) = (self.known().await?, false);
         for (link, name) in links.into_values() {
-            let mut cuts = self.cuts(link.timeline, self.behind(link).await?);
+            let numbers = unless_damaged(self.behind_base(link).await, &format!("the log of \"{name}\""), &mut wrong)?;
+            let Some(numbers) = numbers else { continue };
+            let mut cuts = self.cuts(link.timeline, numbers);
             while let Some(cut) = cuts.next().await {
                 let Some(cut) = unless_damaged(cut, &format!("a cut of \"{name}\""), &mut wrong)? else { continue };
                 remote |= cut.linger_ms.is_some();
@@ -54,9 +56,12 @@ impl Archive {
             wrong.push(format!("{}: {what}", self.damaged("owner", "is missing")));
         }
         let (mut done, all) = (0, bytes_of(needed.values().map(|(piece, _)| piece)));
+        let is_read = |piece: &Piece| read || !known.has(piece);
+        let pieces: Vec<&Piece> = needed.values().map(|(piece, _)| piece).filter(|piece| is_read(piece)).collect();
+        let mut contents = self.read_ahead(pieces, 4 * PIECE_BYTES);
         for (piece, what) in needed.values() {
-            if read || !known.has(piece) {
-                unless_damaged(self.piece(piece).await, what, &mut wrong)?;
+            if is_read(piece) {
+                unless_damaged(contents.next_piece().await, what, &mut wrong)?;
             }
             done += piece.bytes;
             progress(done, all);

@@ -70,7 +70,7 @@ def faults(site):
             connection.execute(f"BACKUP DATABASE d TO '{URL}' WITH (FULL)")
 
     def complete():
-        return sum(row[-1] == "complete" for row in admin.execute(f"SHOW BACKUPS FROM '{URL}'"))
+        return sum(row[6] == "complete" for row in admin.execute(f"SHOW BACKUPS FROM '{URL}'"))
 
     mishaps = {"an uploader is killed": uploader, "the leader is killed": lambda: leader(admin), "the store says 503": lambda: None}
     for before, (mishap, victim) in enumerate(mishaps.items()):

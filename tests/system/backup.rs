@@ -144,7 +144,7 @@ pub(crate) async fn shows(client: &Client, sql: &str, wanted: &str) {
 }
 
 /// A time between what was done and what will be.
-async fn now(client: &Client) -> String {
+pub(crate) async fn now(client: &Client) -> String {
     tokio::time::sleep(Duration::from_millis(3)).await;
     let now = column(client, "SELECT now()").await.remove(0);
     tokio::time::sleep(Duration::from_millis(3)).await;

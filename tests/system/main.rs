@@ -11,11 +11,13 @@
 //! runs the examples of the docs, [`dialect`] logs in as TDengine's applications do, [`walks`] asks PostgreSQL in plain SQL what
 //! their clauses mean, [`replicas`] has two clusters take each other's changes,
 //! [`remote`] burns a server whose log lives elsewhere,
+//! [`stores`] loses, prunes and rolls back stores of backups, [`buckets`] uses S3 servers that lack features,
 //! [`regions`] reads near replicas.
 
 mod arbitrator;
 mod backup;
 mod bad_days;
+mod buckets;
 mod clients;
 mod cluster;
 mod dialect;
@@ -53,6 +55,7 @@ mod space;
 mod spilling;
 mod statements;
 mod stopping;
+mod stores;
 mod switchover;
 mod walks;
 mod wide;

@@ -190,7 +190,7 @@ async fn old_bases_can_go_and_an_old_copy_of_the_disk_begins_no_new_one() {
     let mut server = site.start("one", &["remote_base_interval=1"]).await;
     let client = server.connect("d").await;
     let mut last = 1;
-    let complete = async || lines(&client, "SHOW BACKUPS").await.iter().filter(|of| of.ends_with("complete")).count();
+    let complete = async || lines(&client, "SHOW BACKUPS").await.iter().filter(|of| of.contains("|complete|")).count();
     while complete().await < 3 {
         last += 1;
         assert!(last < 1_000, "there is no new base");

@@ -1,88 +1,228 @@
 //! Objects in a bucket of S3, or of a store that speaks like it. Endpoint and credentials come from the environment: statements
 //! are shown to others.
+//!
+//! Stores differ in what they implement and demand. Where one refuses a request for such a reason, the bucket switches to another
+//! kind of request and keeps to it.
 
+use std::error::Error as StdError;
 use std::io::{self, ErrorKind};
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::TryStreamExt;
 use model::{Result, error};
-use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey as Setting};
+use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey as Setting, Checksum};
+use object_store::client::{HttpClient, HttpConnector, HttpError, HttpRequest, HttpRequestBody, ReqwestConnector};
 use object_store::path::Path;
 use object_store::prefix::PrefixStore;
-use object_store::{ClientConfigKey, Error, ObjectStore, ObjectStoreExt, PutMode, RetryConfig};
+use object_store::signer::Signer;
+use object_store::{ClientConfigKey, ClientOptions, Error, ObjectStore, ObjectStoreExt, PutMode, RetryConfig};
 
 use super::Objects;
 
-/// The ways to credentials. Without any the library would wait for a cloud's metadata service, wherever it runs.
-const CREDENTIALS: [Setting; 5] = [
-    Setting::AccessKeyId,
-    Setting::WebIdentityTokenFile,
-    Setting::ContainerCredentialsRelativeUri,
-    Setting::ContainerCredentialsFullUri,
-    Setting::MetadataEndpoint,
+/// The sources of credentials, each with all the settings that it needs. Without a complete one the library would ask a cloud's
+/// metadata service, wherever it runs.
+const CREDENTIAL_SOURCES: [&[Setting]; 5] = [
+    &[Setting::AccessKeyId, Setting::SecretAccessKey],
+    &[Setting::WebIdentityTokenFile, Setting::RoleArn],
+    &[Setting::ContainerCredentialsRelativeUri],
+    &[Setting::ContainerCredentialsFullUri, Setting::ContainerAuthorizationTokenFile],
+    &[Setting::MetadataEndpoint],
 ];
 
+/// Retries of one request. Longer outages are for the caller, which reports them meanwhile.
+const RETRIES: u32 = 4;
+
 /// A prefix in a bucket.
-pub(super) struct Bucket(PrefixStore<AmazonS3>);
+pub(super) struct Bucket {
+    builder: AmazonS3Builder,
+    client_options: ClientOptions,
+    prefix: Path,
+    s3: AmazonS3,
+    store: PrefixStore<AmazonS3>,
+    /// Set once the store has demanded a checksum with each upload, as Object Lock does.
+    checksummed: OnceLock<PrefixStore<AmazonS3>>,
+    /// Set once the store has refused `DeleteObjects` and accepted a plain `DELETE`.
+    single_deletes: OnceLock<HttpClient>,
+}
 
 impl Bucket {
-    pub(super) fn new(bucket: &str, prefix: &str) -> Result<Self> {
+    /// Opens a bucket with the `AWS_` settings among `environment`. Sends no request.
+    pub(super) fn new(bucket: &str, prefix: &str, environment: impl Iterator<Item = (String, String)>) -> Result<Self> {
         let wrong = |why: String| error!(InvalidParameterValue, "s3://{bucket}/{prefix} cannot be used: {why}");
         let prefix = Path::parse(prefix).map_err(|fault| wrong(fault.to_string()))?;
-        // Briefly: longer outages are for the caller, who says so meanwhile.
-        let retry = RetryConfig { max_retries: 4, retry_timeout: Duration::from_secs(10), ..RetryConfig::default() };
-        let builder = AmazonS3Builder::from_env().with_bucket_name(bucket).with_retry(retry);
-        if CREDENTIALS.iter().all(|way| builder.get_config_value(way).is_none()) {
-            return Err(error!(ObjectNotInPrerequisiteState, "this process has no credentials for S3").with_hint(
-                "Start it with AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_REGION, and AWS_ENDPOINT for another store",
-            ));
+        let (mut builder, mut client_options) = (AmazonS3Builder::new(), ClientOptions::new());
+        for (name, value) in environment.filter(|(name, _)| name.starts_with("AWS_")) {
+            match name.to_ascii_lowercase().parse() {
+                Ok(Setting::Client(key)) => client_options = client_options.with_config(key, value),
+                Ok(setting) => builder = builder.with_config(setting, value),
+                Err(_) => {}
+            }
         }
-        let endpoint = builder.get_config_value(&Setting::Endpoint);
-        let builder = match endpoint.as_deref().map(|endpoint| endpoint.split("://").next()) {
-            None | Some(Some("https")) => builder,
-            Some(Some("http")) => builder.with_config(Setting::Client(ClientConfigKey::AllowHttp), "true"),
+        check_credentials(|setting| builder.get_config_value(setting).is_some())?;
+        let endpoint = builder.get_config_value(&Setting::S3Endpoint).or(builder.get_config_value(&Setting::Endpoint));
+        match endpoint.as_deref().map(|endpoint| endpoint.split("://").next()) {
+            None | Some(Some("https")) => {}
+            Some(Some("http")) => client_options = client_options.with_config(ClientConfigKey::AllowHttp, "true"),
             Some(_) => return Err(wrong("AWS_ENDPOINT begins with neither https:// nor http://".to_owned())),
+        }
+        let retry = RetryConfig {
+            max_retries: RETRIES as usize,
+            retry_timeout: Duration::from_secs(10),
+            ..RetryConfig::default()
         };
-        Ok(Self(PrefixStore::new(builder.build().map_err(|fault| wrong(fault.to_string()))?, prefix)))
+        let builder = builder.with_bucket_name(bucket).with_retry(retry).with_client_options(client_options.clone());
+        let s3 = builder.clone().build().map_err(|fault| wrong(fault.to_string()))?;
+        let store = PrefixStore::new(s3.clone(), prefix.clone());
+        Ok(Self {
+            builder,
+            client_options,
+            prefix,
+            s3,
+            store,
+            checksummed: OnceLock::new(),
+            single_deletes: OnceLock::new(),
+        })
+    }
+
+    async fn upload(&self, name: &str, bytes: Bytes, mode: PutMode) -> Result<(), Error> {
+        let path = Path::from(name);
+        if self.checksummed.get().is_none() {
+            match self.store.put_opts(&path, bytes.clone().into(), mode.clone().into()).await {
+                Err(error) if mentions(&error, &["Content-MD5", "x-amz-checksum"]) => {}
+                uploaded => return uploaded.map(drop),
+            }
+        }
+        let store = match self.checksummed.get() {
+            Some(store) => store,
+            None => {
+                let s3 = self.builder.clone().with_checksum_algorithm(Checksum::SHA256).build()?;
+                self.checksummed.get_or_init(|| PrefixStore::new(s3, self.prefix.clone()))
+            }
+        };
+        store.put_opts(&path, bytes.into(), mode.into()).await.map(drop)
+    }
+
+    /// Deletes an object with a presigned `DELETE`: the library itself only sends `DeleteObjects`.
+    async fn delete_single(&self, client: &HttpClient, name: &str) -> io::Result<()> {
+        let path: Path = self.prefix.parts().chain(Path::from(name).parts()).collect();
+        let mut request = HttpRequest::new(HttpRequestBody::empty());
+        *request.method_mut() = "DELETE".parse().map_err(io::Error::other)?;
+        let url =
+            self.s3.signed_url(request.method().clone(), &path, Duration::from_secs(900)).await.map_err(failed)?;
+        *request.uri_mut() = url.as_str().parse().map_err(io::Error::other)?;
+        let mut retries = 0;
+        loop {
+            let response = client.execute(request.clone()).await.map_err(|error| io::Error::other(explain(&error)))?;
+            let status = response.status();
+            let body = response.into_body().bytes().await.unwrap_or_default();
+            let body = String::from_utf8_lossy(&body);
+            let kind = match status.as_u16() {
+                200..300 => return Ok(()),
+                404 if body.contains("NoSuchKey") => return Ok(()),
+                429 | 500.. if retries < RETRIES => {
+                    tokio::time::sleep(Duration::from_millis(100 << retries)).await;
+                    retries += 1;
+                    continue;
+                }
+                401 | 403 => ErrorKind::PermissionDenied,
+                _ => ErrorKind::Other,
+            };
+            return Err(io::Error::new(kind, format!("DELETE of {path} was answered by {status}: {body}")));
+        }
     }
 }
 
+/// Refuses an environment without a complete source of credentials.
+fn check_credentials(is_set: impl Fn(&Setting) -> bool) -> Result<()> {
+    if CREDENTIAL_SOURCES.iter().any(|source| source.iter().all(&is_set)) {
+        return Ok(());
+    }
+    let incomplete = CREDENTIAL_SOURCES.iter().find_map(|source| {
+        Some((source.iter().find(|setting| is_set(setting))?, source.iter().find(|setting| !is_set(setting))?))
+    });
+    let variable = |setting: &Setting| setting.as_ref().to_ascii_uppercase();
+    let why = incomplete.map(|(set, unset)| format!(": {} is set, but {} is not", variable(set), variable(unset)));
+    Err(error!(ObjectNotInPrerequisiteState, "this process has no credentials for S3{}", why.unwrap_or_default())
+        .with_hint(
+            "Start it with AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_REGION, and AWS_ENDPOINT for another store",
+        ))
+}
+
+/// Returns an error, its source, the source of that, and so on.
+fn causes<'a>(error: &'a (dyn StdError + 'static)) -> impl Iterator<Item = &'a (dyn StdError + 'static)> {
+    std::iter::successors(Some(error), |&cause| cause.source())
+}
+
+/// Returns an error's message with those of its sources, which alone tell a refused connection from an unknown certificate.
+fn explain(error: &(dyn StdError + 'static)) -> String {
+    causes(error)
+        .skip(1)
+        .map(ToString::to_string)
+        .fold(error.to_string(), |text, cause| if text.contains(&cause) { text } else { format!("{text}: {cause}") })
+}
+
+/// Returns whether the store's answer contains one of `words`. The library has no type for the answer.
+fn mentions(error: &Error, words: &[&str]) -> bool {
+    let answer = causes(error).last().map(ToString::to_string).unwrap_or_default();
+    words.iter().any(|word| answer.contains(word))
+}
+
 fn failed(error: Error) -> io::Error {
-    let refused = matches!(error, Error::PermissionDenied { .. } | Error::Unauthenticated { .. });
-    io::Error::new(if refused { ErrorKind::PermissionDenied } else { ErrorKind::Other }, error)
+    let kind = match error {
+        Error::PermissionDenied { .. } | Error::Unauthenticated { .. } => ErrorKind::PermissionDenied,
+        _ => ErrorKind::Other,
+    };
+    io::Error::new(kind, explain(&error))
 }
 
 #[async_trait]
 impl Objects for Bucket {
     async fn put(&self, name: &str, bytes: Bytes) -> io::Result<()> {
-        self.0.put(&name.into(), bytes.into()).await.map(drop).map_err(failed)
+        self.upload(name, bytes, PutMode::Overwrite).await.map_err(failed)
     }
 
     async fn create(&self, name: &str, bytes: Bytes) -> io::Result<bool> {
-        match self.0.put_opts(&name.into(), bytes.into(), PutMode::Create.into()).await {
+        match self.upload(name, bytes, PutMode::Create).await {
+            Ok(()) => Ok(true),
             Err(Error::AlreadyExists { .. }) => Ok(false),
-            created => created.map(|_| true).map_err(failed),
+            Err(error)
+                if matches!(error, Error::NotImplemented { .. })
+                    || mentions(&error, &["501 Not Implemented", "NotImplemented"]) =>
+            {
+                Err(io::Error::new(ErrorKind::Unsupported, "it does not implement If-None-Match"))
+            }
+            Err(error) => Err(failed(error)),
         }
     }
 
     async fn get(&self, name: &str) -> io::Result<Option<Bytes>> {
-        match self.0.get(&name.into()).await {
-            Err(Error::NotFound { .. }) => Ok(None),
+        match self.store.get(&name.into()).await {
+            // Any other 404 is about the bucket, or comes from a proxy.
+            Err(error @ Error::NotFound { .. }) if mentions(&error, &["NoSuchKey"]) => Ok(None),
             found => found.map_err(failed)?.bytes().await.map(Some).map_err(failed),
         }
     }
 
     async fn list(&self, folder: &str, after: &str) -> io::Result<Vec<(String, u64)>> {
-        let found = self.0.list_with_offset(Some(&folder.into()), &after.max(folder).into());
+        let found = self.store.list_with_offset(Some(&folder.into()), &after.max(folder).into());
         found.map_ok(|object| (object.location.to_string(), object.size)).try_collect().await.map_err(failed)
     }
 
     async fn remove(&self, name: &str) -> io::Result<()> {
-        match self.0.delete(&name.into()).await {
-            Err(Error::NotFound { .. }) => Ok(()),
-            removed => removed.map_err(failed),
+        if let Some(client) = self.single_deletes.get() {
+            return self.delete_single(client, name).await;
         }
+        let Err(error) = self.store.delete(&name.into()).await else { return Ok(()) };
+        // The store has not refused the request: it was not reached.
+        if causes(&error).any(|cause| cause.is::<HttpError>()) {
+            return Err(failed(error));
+        }
+        let client = ReqwestConnector::default().connect(&self.client_options).map_err(failed)?;
+        self.delete_single(&client, name).await?;
+        self.single_deletes.get_or_init(|| client);
+        Ok(())
     }
 }

@@ -109,4 +109,8 @@ impl Objects for Folder {
         })
         .await
     }
+
+    fn is_mounted(&self) -> bool {
+        true
+    }
 }

@@ -30,6 +30,11 @@ pub trait Objects: Send + Sync {
 
     /// Removes an object, if it is there.
     async fn remove(&self, name: &str) -> io::Result<()>;
+
+    /// Returns whether the store is a file system, which turns into an empty folder when it is unmounted.
+    fn is_mounted(&self) -> bool {
+        false
+    }
 }
 
 /// Objects in memory, for tests and the simulator.

@@ -29,7 +29,9 @@ pub(crate) fn open(url: &str, below: Option<&Path>) -> Result<(String, Arc<dyn O
             "Endpoint and credentials come from the environment: AWS_ENDPOINT, AWS_ACCESS_KEY_ID and their kin",
         ));
     }
-    Ok((format!("s3://{rest}"), Arc::new(Bucket::new(bucket, prefix)?)))
+    let environment =
+        std::env::vars_os().filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
+    Ok((format!("s3://{rest}"), Arc::new(Bucket::new(bucket, prefix, environment)?)))
 }
 
 /// The folder of a `file://` URL. What stands behind that is the path, letter for letter.

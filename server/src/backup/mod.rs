@@ -50,6 +50,9 @@ pub(crate) enum Backup {
         /// And all that it takes to restore any time of so many days.
         #[arg(long, value_name = "DAYS", default_value_t = 0)]
         keep_days: u32,
+        /// Only say what would be deleted. Nothing is written to the store.
+        #[arg(long)]
+        dry_run: bool,
     },
     /// Have a server bring back a database, or all of them.
     Restore(Restore),
@@ -68,6 +71,9 @@ pub(crate) struct Create {
     /// Take users along though the server has no backup_key_file. Who reads the store can then log in as any of them.
     #[arg(long)]
     plain_users: bool,
+    /// Start over in a store that the cluster has written to before, and that was emptied or whose key is lost.
+    #[arg(long)]
+    new_store: bool,
     #[command(flatten)]
     server: Server,
 }
@@ -128,8 +134,8 @@ impl Backup {
             Self::Create(create) => create.server.run(&create.statement(), "backup").await,
             Self::List(store) => store.list().await,
             Self::Verify { store, id, read } => store.verify(id.as_deref(), read).await,
-            Self::Delete { store, keep, keep_days } => {
-                store.delete(Kept { newest: keep as usize, days: keep_days }).await
+            Self::Delete { store, keep, keep_days, dry_run } => {
+                store.delete(Kept { newest: keep as usize, days: keep_days }, dry_run).await
             }
             Self::Restore(restore) => restore.server.run(&restore.statement(), "restore").await,
         }
@@ -160,7 +166,8 @@ impl Create {
     fn statement(&self) -> String {
         let (subject, url) = (subject(&self.database), literal(self.url.as_deref().unwrap_or_default()));
         let users = if self.plain_users { "plain" } else { "encrypted" };
-        format!("BACKUP {subject} TO {url} WITH (FULL = {}, USERS = '{users}')", self.full)
+        let new_store = if self.new_store { ", NEW_STORE" } else { "" };
+        format!("BACKUP {subject} TO {url} WITH (FULL = {}, USERS = '{users}'{new_store})", self.full)
     }
 }
 
@@ -176,7 +183,9 @@ impl Restore {
             self.replica.map(|replica| format!(", REPLICA = {replica}")),
             self.keep_days.map(|days| format!(", KEEP = {days}")),
         ];
-        format!("RESTORE {subject} FROM {url}{})", clauses.into_iter().flatten().collect::<String>())
+        // The user or the database may have a time zone of their own.
+        let zone = if self.time.is_some() { "SET TimeZone = 'UTC'; " } else { "" };
+        format!("{zone}RESTORE {subject} FROM {url}{})", clauses.into_iter().flatten().collect::<String>())
     }
 }
 

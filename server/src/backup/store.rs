@@ -6,7 +6,8 @@ use std::sync::Arc;
 use archive::{Archive, Found, Kept, Key, time};
 use clap::Args;
 use cluster::world::{Clock, SystemClock};
-use model::{Result, SqlState, fail};
+use model::{Error, Result, SqlState, fail};
+use tokio::signal::unix::{SignalKind, signal};
 
 use super::{Answer, progress_bar};
 
@@ -42,11 +43,15 @@ impl Store {
             format!("{id:<25}{time:<28}{until:<26}{all:>10}{new:>10}  {what}")
         };
         let mut lines = vec![line(["id", "time", "log until", "MB", "new MB", "databases"].map(str::to_owned))];
-        for of in archive.statuses(found).await {
+        for of in archive.statuses(found, None).await {
             let [time, until] = [of.time_ms, of.until_ms].map(|ms| ms.map(time).unwrap_or_default());
             lines.push(match of.bytes {
                 Some(_) => {
-                    line([of.id, time, until, megabytes(of.bytes), megabytes(of.new_bytes), of.databases.join(", ")])
+                    let mut databases = of.databases.join(", ");
+                    if !of.dropped.is_empty() {
+                        databases = format!("{databases} (dropped: {})", of.dropped.join(", "));
+                    }
+                    line([of.id, time, until, megabytes(of.bytes), megabytes(of.new_bytes), databases])
                 }
                 None => format!("{:<25}{}", of.id, of.state),
             });
@@ -76,12 +81,26 @@ impl Store {
         Ok(Answer { lines, damaged: wrong > 0 })
     }
 
-    pub(super) async fn delete(&self, kept: Kept) -> Result<Answer> {
-        let (gone, bytes) = self.open().await?.0.delete(kept, || SystemClock.now_ms()).await?;
-        let lines = gone.iter().map(|id| format!("deleted {id}"));
-        Ok(Answer {
-            lines: lines.chain([format!("{} MB were freed", megabytes(Some(bytes)))]).collect(),
-            damaged: false,
-        })
+    pub(super) async fn delete(&self, kept: Kept, dry_run: bool) -> Result<Answer> {
+        let (archive, now_ms) = (self.open().await?.0, SystemClock.now_ms());
+        let ((ids, bytes), deleted, freed) = if dry_run {
+            (archive.preview_delete(kept, now_ms).await?, "would delete", "would be freed")
+        } else {
+            (archive.delete_until(kept, now_ms, interruption()?).await?, "deleted", "were freed")
+        };
+        let lines = ids.iter().map(|id| format!("{deleted} {id}"));
+        Ok(Answer { lines: lines.chain([format!("{} MB {freed}", megabytes(Some(bytes)))]).collect(), damaged: false })
     }
+}
+
+/// Catches the signals that ask a process to end, and returns a future that completes at the first one.
+fn interruption() -> Result<impl Future<Output = ()>> {
+    let catch = |kind| signal(kind).map_err(Error::internal);
+    let (mut interrupt, mut terminate) = (catch(SignalKind::interrupt())?, catch(SignalKind::terminate())?);
+    Ok(async move {
+        tokio::select! {
+            _ = interrupt.recv() => {}
+            _ = terminate.recv() => {}
+        }
+    })
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use datafusion::arrow::array::{
     ArrayRef, Float64Array, Int64Array, RecordBatch, StringArray, TimestampMillisecondArray,
@@ -10,6 +11,10 @@ use model::backup::{BackupStatus, Order};
 use model::plane::{Command, Reply};
 use model::recovery::{Archiving, Health, Standby};
 use model::{DataPlane, DataType, Error, Precision, Result};
+use tokio::time::{Instant, timeout_at};
+
+/// The longest time for which SHOW WAL ARCHIVE waits for stores. It is needed most when one of them hangs.
+const STORE_PATIENCE: Duration = Duration::from_secs(2);
 
 async fn list(plane: &dyn DataPlane, url: &str) -> Result<Vec<BackupStatus>> {
     match plane.admin(Command::Recovery(Order::List(url.to_owned()))).await? {
@@ -29,6 +34,7 @@ pub(crate) async fn stored(plane: &dyn DataPlane, url: &str) -> Result<RecordBat
         ("bytes", numbers(&all, |of| of.bytes)),
         ("new_bytes", numbers(&all, |of| of.new_bytes)),
         ("state", texts(&all, |of| of.state.clone())),
+        ("dropped", texts(&all, |of| of.dropped.join(", "))),
     ])
 }
 
@@ -47,13 +53,15 @@ struct Span<'a> {
 /// One row for each gap, and one for what can be restored since; of a standby, one for each database that it follows.
 pub(crate) async fn archives(plane: &dyn DataPlane, now_ms: i64) -> Result<RecordBatch> {
     let (catalog, mut stores, mut all) = (plane.catalog(), BTreeMap::new(), Vec::new());
+    let deadline = Instant::now() + STORE_PATIENCE;
     for (name, database) in &catalog.databases {
         let Some(own) = catalog.recovery.archives.get(&database.id) else { continue };
         // Only the store knows which bases were deleted. If it cannot be asked, the rest is still of use.
         if !stores.contains_key(&own.url) && !matches!(own.health, Health::Failing(_)) {
-            stores.insert(&own.url, list(plane, &own.url).await.unwrap_or_default());
+            let listed = timeout_at(deadline, list(plane, &own.url)).await;
+            stores.insert(&own.url, listed.ok().and_then(Result::ok).unwrap_or_default());
         }
-        let kept = stores.get(&own.url).into_iter().flatten().filter(|backup| backup.databases.contains(name));
+        let kept = stores.get(&own.url).into_iter().flatten().filter(|backup| backup.timelines.contains(&own.timeline));
         let oldest =
             |(first, _)| kept.filter_map(|backup| backup.time_ms).filter(|ms| *ms >= first).min().unwrap_or(first);
         all.extend(archived(name, own, own.bases_ms.map(oldest), now_ms));

@@ -32,10 +32,18 @@ impl Session {
     }
 
     /// Saves databases, or all where none is named.
-    pub(super) async fn back_up(&mut self, names: &[String], options: BackupOptions) -> Result<String> {
+    pub(super) async fn back_up(
+        &mut self,
+        names: &[String],
+        options: BackupOptions,
+        new_store: bool,
+    ) -> Result<String> {
         let mut databases = BTreeSet::new();
         for name in names {
             databases.insert(resolve::database(self.plane(), name).await?.id);
+        }
+        if new_store {
+            self.order(Order::NewStore(options.url.clone()), "").await?;
         }
         self.order(Order::BackUp { databases: databases.into_iter().collect(), options }, "BACKUP").await
     }

@@ -332,7 +332,7 @@ impl Session {
             Statement::DropUser { name, if_exists } => self.drop_user(&name, if_exists).await,
             Statement::Flush(name) => self.operate(&name, model::plane::Command::Flush, "FLUSH DATABASE").await,
             Statement::Compact { name, start, end } => self.compact(&name, start.as_ref(), end.as_ref()).await,
-            Statement::BackUp { databases, options } => self.back_up(&databases, options).await,
+            Statement::BackUp { databases, options, new_store } => self.back_up(&databases, options, new_store).await,
             Statement::Restore(order, time) => self.restore_databases(*order, time).await,
             Statement::ArchiveCluster(options) => self.archive_cluster(&options).await,
             Statement::Promote { force } => self.order(Order::Promote { force }, "PROMOTE STANDBY").await,

@@ -321,6 +321,8 @@ pub enum Statement {
         databases: Vec<String>,
         /// Where to, and how.
         options: model::backup::BackupOptions,
+        /// NEW_STORE: the store may be empty or have another key, although the cluster has written to it before.
+        new_store: bool,
     },
     /// RESTORE DATABASE, RESTORE CLUSTER, with the time of TO TIMESTAMP, which the session reads.
     Restore(Box<model::backup::RestoreOrder>, Option<TimeBound>),

@@ -14,6 +14,8 @@ pub enum Order {
         /// Where to, and how.
         options: BackupOptions,
     },
+    /// NEW_STORE: accept the store at a URL as it is, whatever the cluster wrote there before.
+    NewStore(String),
     /// SHOW BACKUPS of a URL.
     List(String),
     /// RESTORE DATABASE, RESTORE CLUSTER.
@@ -112,6 +114,10 @@ pub struct BackupStatus {
     pub new_bytes: Option<u64>,
     /// `complete`, or what is wrong with it.
     pub state: String,
+    /// Those of its databases that are known to have been dropped since.
+    pub dropped: Vec<String>,
+    /// The timelines of which it is a base.
+    pub timelines: Vec<u64>,
 }
 
 /// One dnode's share of a backup or a restore.

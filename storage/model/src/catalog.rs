@@ -16,6 +16,7 @@ use crate::presets::{PresetChange, Presets};
 use crate::recovery::{Recovery, RecoveryChange};
 use crate::replication::{Replication, ReplicationChange};
 use crate::schema::{Column, Relation, RelationKind};
+use crate::stores::Stores;
 
 /// All metadata at one index of the mnode group's log.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -57,6 +58,8 @@ pub struct Catalog {
     pub remote_logs: BTreeMap<DatabaseId, u32>,
     /// State that all archives of the log share.
     pub archival: Archival,
+    /// The stores that the cluster has written to.
+    pub stores: Stores,
     /// When the TTL or KEEP of each relation was last set or removed, in milliseconds since the epoch.
     pub lifetimes_ms: BTreeMap<Suid, i64>,
     /// The links to other clusters for which this cluster has stopped keeping deletes.

@@ -41,6 +41,8 @@ levels! {
     ZONED_VOTES "0.2.0",
     /// Stop cuts, the locks of DROP DATABASE, `ALTER CLUSTER WAL_ARCHIVE`, and standbys that follow an heir.
     FINAL_CUTS "0.3.0",
+    /// The catalog remembers the stores that the cluster has written to.
+    STORE_MARKS "0.3.0",
     /// ALTER USER changes only the fields that it names.
     ALTER_USER "0.3.0",
     /// Pairs check pages against drops, replicate lifetimes, abandon links, accept a clock's lead and verify their contents.

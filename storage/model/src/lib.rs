@@ -25,6 +25,7 @@ pub mod replication;
 pub mod scan;
 pub mod schema;
 pub mod sqlstate;
+pub mod stores;
 pub mod time;
 pub mod types;
 pub mod user;

@@ -15,6 +15,7 @@ use crate::options::DatabaseOptions;
 use crate::presets::{DatabasePresets, Values};
 use crate::refusal::Refusal;
 use crate::schema::Relation;
+use crate::stores::MarkedStore;
 
 /// The longest LINGER of a remote log.
 pub const LINGER_MS_MAX: u32 = 10_000;
@@ -373,6 +374,8 @@ pub enum RecoveryChange {
     },
     /// A change of the state that all archives share.
     Archival(crate::archival::ArchivalChange),
+    /// The cluster has written its mark to a store.
+    MarkStore(MarkedStore),
 }
 
 /// What an archiver says.

@@ -5,6 +5,7 @@ mod archive;
 pub(crate) mod remote;
 mod restore;
 pub(crate) mod standby;
+mod stores;
 
 use std::sync::Arc;
 
@@ -62,6 +63,7 @@ pub(super) fn apply(catalog: &mut Catalog, change: &RecoveryChange, stamp_ms: i6
         RecoveryChange::UserPresets(users) => catalog.presets.users.extend(users.clone()),
         RecoveryChange::Remote { database, linger_ms } => remote::set(catalog, *database, *linger_ms)?,
         RecoveryChange::Archival(change) => archival::apply(catalog, change, stamp_ms)?,
+        RecoveryChange::MarkStore(store) => stores::mark(catalog, store),
     }
     Ok(Defined::Done)
 }
@@ -71,6 +73,7 @@ pub(super) fn follow(old: &Catalog, catalog: &mut Catalog, stamp_ms: i64) {
     restore::settle(catalog);
     archival::follow(old, catalog, stamp_ms);
     archive::note_edits(old, catalog, stamp_ms);
+    stores::note_abandoned(old, catalog);
 }
 
 /// Forgets what is known of a database that is gone.

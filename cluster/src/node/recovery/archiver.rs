@@ -259,7 +259,7 @@ impl Round<'_> {
 
     async fn run(&self, known: &mut Last, when: When) -> Result<(), Setback> {
         let Self { node, catalog, own, .. } = *self;
-        let archive = node.archive(&own.url)?;
+        let archive = node.writable_store(&own.url).await?;
         let last = self.last(&archive, known).await?;
         let mut starts = Vec::new();
         for vgroup in &catalog.database_by_id(self.database).ok_or(Setback::Again)?.vgroups {

@@ -7,11 +7,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use archive::{Archive, Found, Manifest, Part, Saved, bytes_of};
+use archive::{Archive, BackupRank, Cut, Found, Manifest, Part, Saved, bytes_of};
 use futures::future::try_join_all;
 use model::catalog::Database;
 use model::recovery::{Backup, Link, RecoveryChange, Slice};
-use model::{Catalog, DatabaseId, DnodeId, Error, Result, VgroupId, error, fail};
+use model::{Catalog, DatabaseId, DnodeId, Error, Result, SqlState, VgroupId, error, fail};
 use parking_lot::Mutex;
 
 use super::moment::Fixed;
@@ -46,7 +46,7 @@ impl Node {
     pub(super) async fn back_up(self: &Arc<Self>, transaction: u64) {
         let catalog = self.catalog();
         let Some((_, backup)) = backups(&catalog).find(|(id, _)| *id == transaction) else { return };
-        let archive = match self.archive(&backup.options.url) {
+        let archive = match self.shared_store(&backup.options.url).await {
             Ok(archive) => archive,
             Err(error) => return self.give_up(transaction, error).await,
         };
@@ -62,6 +62,17 @@ impl Node {
             Ok(manifest) => drop(self.record(completed(transaction, &manifest)).await),
             Err(error) => self.give_up(transaction, error).await,
         }
+    }
+
+    /// Opens the store of a backup. The dnode that began the backup has just seen its mark, so if this one does not, waiting is
+    /// unlikely to help.
+    async fn shared_store(&self, url: &str) -> Result<Archive> {
+        let archive = self.archive(url)?;
+        if archive.lacks_mark().await == Ok(true) {
+            return Err(error!(ObjectNotInPrerequisiteState, "{url} is missing or empty on dnode {}", self.dnode().0)
+                .with_hint("All dnodes must see the same store: a backup_dir has to be a shared folder, and mounted"));
+        }
+        Ok(archive)
     }
 }
 
@@ -86,13 +97,15 @@ impl Director<'_> {
     }
 
     async fn attempt(&self) -> Result<Manifest> {
-        let Self { node, backup, archive, .. } = self;
+        let Self { node, backup, .. } = self;
+        let archive = node.writable_store(&backup.options.url).await?;
         archive.begin(&backup.id, node.time_ms()).await?;
         let found = archive.backups(Vec::new()).await?;
         if let Some(made) = found.iter().filter_map(Found::complete).find(|of| of.id == backup.id) {
             return Ok(made.clone());
         }
         let catalog = node.plane().refresh().await?;
+        let rank = BackupRank::after(&found, catalog.cluster_id);
         let before = self.last_parts(found, &catalog);
         let databases = databases(&catalog, &backup.databases)?;
         let vgroups: Vec<VgroupId> = databases.iter().flat_map(|database| database.vgroups.clone()).collect();
@@ -105,14 +118,19 @@ impl Director<'_> {
         let first = node.glance(vgroups.iter().map(|vgroup| (*vgroup, None)).collect()).await?;
         let fixed = node.fix(&first).await?;
         let saved = databases.iter().map(|database| self.describe(database.id, &catalog, &fixed.catalog));
-        let saved = saved.collect::<Result<Vec<_>>>()?;
+        let mut saved = saved.collect::<Result<Vec<_>>>()?;
+        for database in &mut saved {
+            if !self.continues_in_store(&archive, database).await? {
+                database.link = None;
+            }
+        }
         let upload = |own: &BTreeSet<VgroupId>| {
             let reaches = fixed.reaches.iter().filter(|reach| own.contains(&reach.vgroup)).copied();
             let runs = own.iter().filter_map(|vgroup| before.get(vgroup)).flat_map(|part| part.runs.clone());
             Task::Upload(attempt, reaches.collect(), runs.collect())
         };
         let reports = self.assign(&shares, upload).await?;
-        archive.finish(self.manifest(&fixed, saved, reports)?).await
+        archive.finish(self.manifest(&fixed, rank, saved, reports)?).await
     }
 
     /// What the store has got last of each vgroup.
@@ -168,11 +186,39 @@ impl Director<'_> {
         Ok(Saved { slice, parts: Vec::new(), link, presets: after.presets.saved(id, self.takes_users()) })
     }
 
+    /// Returns whether the log in the store continues a saved database. It does not if that log is lost, or if it is another history
+    /// than this cluster's: that of a copy, or the one from before an older data directory was put back.
+    async fn continues_in_store(&self, archive: &Archive, saved: &Saved) -> Result<bool> {
+        let Some(link) = saved.link else { return Ok(false) };
+        let last = *archive.behind(link).await?.end();
+        // The catalog is read second, so it knows the author of each listed cut of this cluster that it does not count yet.
+        let catalog = self.node.plane().refresh().await?;
+        let own = catalog.recovery.archives.get(&saved.slice.database.id).filter(|own| own.timeline == link.timeline);
+        let Some(own) = own else { return Ok(true) };
+        let is_own = |cut: &Cut| {
+            cut.number < own.cuts || own.authors.contains(&cut.author) || catalog.archival.is_stop_author(cut.author)
+        };
+        for number in own.cuts.min(last)..=last {
+            match archive.cut(link.timeline, number).await {
+                Ok(cut) if is_own(&cut) => {}
+                Err(error) if error.state() != SqlState::DataCorrupted => return Err(error),
+                _ => return Ok(false),
+            }
+        }
+        Ok(true)
+    }
+
     fn takes_users(&self) -> bool {
         self.archive.is_encrypted() || self.backup.options.plain_users
     }
 
-    fn manifest(&self, fixed: &Fixed, mut databases: Vec<Saved>, reports: Vec<Report>) -> Result<Manifest> {
+    fn manifest(
+        &self,
+        fixed: &Fixed,
+        rank: BackupRank,
+        mut databases: Vec<Saved>,
+        reports: Vec<Report>,
+    ) -> Result<Manifest> {
         let (mut parts, mut new_bytes) = (BTreeMap::new(), 0);
         for report in reports {
             let Report::Uploaded(some, bytes) = report else { return Err(unexpected(&report)) };
@@ -188,7 +234,8 @@ impl Director<'_> {
             id: self.backup.id.clone(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             cluster: catalog.cluster_id,
-            index: catalog.index,
+            index: catalog.index.max(rank.index),
+            order_ms: fixed.moment.ended_ms.max(rank.order_ms),
             // One may have been created meanwhile.
             whole: self.backup.databases.is_empty() && databases.len() == catalog.databases.len(),
             encrypted,

@@ -30,6 +30,7 @@ mod restore;
 mod scratch;
 mod standby;
 mod stop;
+mod stores;
 mod successor;
 mod tasks;
 mod upload;
@@ -198,11 +199,6 @@ impl Node {
             Job::Follow => self.keep_following().await,
             Job::Pair(job) => self.work_on_pair(job).await,
         }
-    }
-
-    /// The store of a URL.
-    pub(crate) fn archive(&self, url: &str) -> Result<Archive> {
-        self.recovery.archive(&self.world, &self.settings, url)
     }
 
     /// One step of the catalog.

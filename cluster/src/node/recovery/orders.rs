@@ -18,15 +18,18 @@ impl Node {
         let notes = match order {
             Order::List(url) => {
                 let archive = self.archive(&url)?;
-                return Ok(Reply::Backups(archive.statuses(archive.backups(Vec::new()).await?).await));
+                let found = archive.backups(Vec::new()).await?;
+                return Ok(Reply::Backups(archive.statuses(found, Some(&*self.catalog())).await));
             }
             _ if self.catalog().level < level::BACKUPS => {
                 return Err(level::too_low("has no backups"));
             }
             Order::Progress => return Ok(Reply::Progress(self.cluster_progress().await)),
             Order::Probe(url) => {
-                return self.archive(&url)?.probe(self.world.randomness.id()).await.map(|()| Reply::Done);
+                let archive = self.store_for_archive(&url).await?;
+                return archive.probe(self.world.randomness.id()).await.map(|()| Reply::Done);
             }
+            Order::NewStore(url) => return self.mark_store(&url).await.map(|_| Reply::Done),
             Order::ProbeRemote(url) => return self.probe_remote(&url).await.map(|_| Reply::Done),
             Order::Remote { database, url, linger_ms } => self.order_remote(database, url, linger_ms).await,
             Order::BackUp { databases, options } => self.order_backup(databases, options).await,
@@ -39,7 +42,7 @@ impl Node {
     }
 
     async fn order_backup(self: &Arc<Self>, named: Vec<DatabaseId>, options: BackupOptions) -> Result<Vec<String>> {
-        let (archive, catalog) = (self.archive(&options.url)?, self.plane().refresh().await?);
+        let (catalog, archive) = (self.plane().refresh().await?, self.writable_store(&options.url).await?);
         let vgroups: Vec<_> =
             databases(&catalog, &named)?.iter().flat_map(|of| &of.vgroups).map(|id| (*id, None)).collect();
         self.glance(vgroups).await?;

@@ -9,7 +9,6 @@ use std::sync::Arc;
 
 use archive::{Archive, Leg, Part, Route, bytes_of, time};
 use bytes::Bytes;
-use futures::{StreamExt, stream};
 use model::catalog::Vgroup;
 use model::command::{Arrived, Entry, Operation, Reader, Stamp};
 use model::recovery::{RecoveryChange, Restore};
@@ -27,9 +26,6 @@ use crate::catalog::recovery::restores;
 use crate::node::Node;
 use crate::node::place::vnode_options;
 use crate::node::splitter::BEGIN;
-
-/// Pieces of log that are fetched ahead.
-const AHEAD: usize = 4;
 
 impl Node {
     /// The replicas of a restore that this dnode has yet to build.
@@ -50,6 +46,7 @@ impl Node {
 
     async fn rebuild_all(self: &Arc<Self>, transaction: u64, restore: &Arc<Restore>) -> Result<()> {
         let archive = self.archive(&restore.options.url)?;
+        let mut pin = Some(self.pin_backup(&archive, &restore.point.backup).await);
         let route = self.persist(transaction, || archive.route(&restore.point)).await?;
         let builder = Builder { node: self, restore, archive, route, tally: self.tally(transaction) };
         let mut replicas = Vec::new();
@@ -58,6 +55,7 @@ impl Node {
             replicas.push((vgroup, replica, bytes_of(part.pieces().chain(legs[1..].iter().flat_map(|leg| leg.log)))));
         }
         let (mut done, all) = (0, replicas.iter().map(|(.., bytes)| bytes).sum());
+        let last = replicas.last().map(|(_, replica, _)| *replica);
         for (vgroup, replica, bytes) in replicas {
             let build = || {
                 builder.tally.set(done, all);
@@ -65,6 +63,10 @@ impl Node {
             };
             let built =
                 RecoveryChange::Built { transaction, replica, damaged: self.persist(transaction, build).await? };
+            // The last report ends this job, and may end the statement.
+            if let Some(pin) = pin.take_if(|_| Some(replica) == last) {
+                pin.release().await;
+            }
             self.persist(transaction, || self.record(built.clone())).await?;
             done += bytes;
         }
@@ -123,9 +125,11 @@ impl Builder<'_> {
             let (dnode, free, needed) = (node.dnode().0, free >> 20, needed >> 20);
             return Err(error!(DiskFull, "dnode {dnode} has {free} MiB free, and a restored vgroup takes {needed}"));
         }
-        let (folder, throttle) = (node.scratch(id, "restore")?, &node.recovery.throttle);
+        let folder = node.scratch(id, "restore")?;
+        let pieces: Vec<_> = part.meta.iter().chain(part.runs.iter().flat_map(|run| &run.pieces)).collect();
+        let mut files = archive.read_ahead(pieces, node.recovery.throttle.memory_bytes());
         let (meta, mut runs) = (folder.0.join("meta"), Vec::new());
-        archive.get_file(&part.meta, &meta, throttle, &tally.done).await.map_err(|error| {
+        files.next_file(part.meta.len(), &meta, &tally.done).await.map_err(|error| {
             error.with_detail(format!(
                 "It has the tables of vgroup {}: only another backup can replace it.",
                 source.id.0
@@ -135,7 +139,7 @@ impl Builder<'_> {
         for (number, run) in part.runs.iter().enumerate() {
             let path = folder.0.join(format!("run-{number}"));
             let lost = format!("{} in vgroup {}", run.describe(database.options.precision), source.id.0);
-            match archive.get_file(&run.pieces, &path, throttle, &tally.done).await {
+            match files.next_file(run.pieces.len(), &path, &tally.done).await {
                 Ok(()) => runs.push(path),
                 Err(error) => self.skip(error, lost, damaged)?,
             }
@@ -156,11 +160,10 @@ impl Builder<'_> {
 
     async fn replay(&self, mut draft: Draft, legs: &[Leg<'_>], damaged: &mut Vec<String>) -> Result<Draft> {
         let pieces: Vec<_> = legs.iter().flat_map(|leg| leg.log.iter().map(move |piece| (leg, piece))).collect();
-        let mut contents =
-            stream::iter(0..pieces.len()).map(|at| self.archive.piece(pieces[at].1)).buffered(AHEAD).enumerate();
-        while let Some((at, content)) = contents.next().await {
-            let (leg, piece) = pieces[at];
-            let content = match content {
+        let bytes_max = self.node.recovery.throttle.memory_bytes();
+        let mut contents = self.archive.read_ahead(legs.iter().flat_map(|leg| leg.log), bytes_max);
+        for (leg, piece) in pieces {
+            let content = match contents.next_piece().await {
                 Ok(content) => content,
                 Err(error) => {
                     let lost = format!("what vgroup {} got after {}", leg.vgroup.id.0, time(leg.since_ms));

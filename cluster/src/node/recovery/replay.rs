@@ -1,7 +1,7 @@
 //! A standby's vgroup takes the entries of its source into its own log, so it has as many replicas as it likes. Each keeps its stamp
 //! and its epoch, and so is applied, refused or known for a repetition as it was there.
 
-use archive::Piece;
+use archive::{PIECE_BYTES, Piece};
 use model::command::{Arrived, Entry, Operation, Reader, Stamp};
 use model::{DatabaseId, Error, Result, VgroupId, fail};
 use storage::wal::RECORD_PAYLOAD_BYTES_MAX;
@@ -32,13 +32,16 @@ fn arrived(replica: &Replica, source: VgroupId) -> Result<u64> {
 impl Node {
     pub(super) async fn replay(&self, vgroup: VgroupId, source: VgroupId, log: &[Piece]) -> Result<()> {
         let replica = self.own(vgroup)?;
-        for piece in log {
+        let archive = self.archive(&self.catalog().recovery.standby.as_ref().ok_or_else(standby::none)?.options.url)?;
+        let (_slot, mut contents) = (self.recovery.shipping.acquire().await, archive.read_ahead(log, PIECE_BYTES));
+        for _ in log {
             replica.group.barrier().await.map_err(not_leading)?;
-            let (_slot, catalog) = (self.recovery.shipping.acquire().await, self.catalog());
-            let url = &catalog.recovery.standby.as_ref().ok_or_else(standby::none)?.options.url;
+            let catalog = self.catalog();
+            // It may have been promoted meanwhile.
+            catalog.recovery.standby.as_ref().ok_or_else(standby::none)?;
             let database = catalog.vgroups.get(&vgroup).ok_or_else(|| gone(vgroup))?.database;
             self.has_space_for_vnodes(0)?;
-            let (content, mut last) = (self.archive(url)?.piece(piece).await?, arrived(&replica, source)?);
+            let (content, mut last) = (contents.next_piece().await?, arrived(&replica, source)?);
             let encode = move |index, entry| (index, storage::entry::encode(&foreign(entry, source, index, database)));
             let entries =
                 on_disk(move || unpack(content).map(|of| of.map(|(at, entry)| encode(at.index, entry))).collect());

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use archive::{Known, Part, Piece, Run, bytes_of};
+use archive::{Chunking, Known, Part, Piece, Run, bytes_of};
 use model::{Result, VgroupId, error};
 use storage::vnode::{Export, ExportedRun};
 
@@ -73,7 +73,7 @@ impl Node {
                 let is_new = same.is_none();
                 let pieces = match same.inspect(|pieces| tally.add(bytes_of(pieces))) {
                     Some(pieces) => pieces,
-                    None => archive.put_file(&file.path, &known, throttle, &tally.done).await?,
+                    None => archive.put_file(&file.path, Chunking::Fixed, &known, throttle, &tally.done).await?,
                 };
                 let run = Run { pieces, origin: file.origin, rows, times };
                 tally.uploaded.lock().extend(is_new.then(|| run.clone()));
@@ -81,7 +81,7 @@ impl Node {
                 // What a merge has replaced meanwhile keeps its place on the disk no longer than it must.
                 on_disk(move || Ok(std::fs::remove_file(file.path).ok())).await?;
             }
-            let meta = archive.put_file(&export.meta, &known, throttle, &tally.done).await?;
+            let meta = archive.put_file(&export.meta, Chunking::ContentDefined, &known, throttle, &tally.done).await?;
             parts.push(Part { vgroup, dnode: self.dnode(), meta, runs, log });
         }
         Ok(Report::Uploaded(parts, known.added()))

@@ -19,7 +19,7 @@ const LINGER_MS: u32 = 250;
 
 impl Node {
     /// Refuses a store that cannot keep a remote log of this cluster. Gives it, and whether it has an owner.
-    pub(in crate::node::recovery) async fn probe_remote(&self, url: &str) -> Result<(Archive, bool)> {
+    pub(in crate::node::recovery) async fn probe_remote(self: &Arc<Self>, url: &str) -> Result<(Archive, bool)> {
         let catalog = self.catalog();
         if catalog.level < level::REMOTE_LOG {
             return Err(level::too_low("has no remote log"));
@@ -27,7 +27,7 @@ impl Node {
         if catalog.is_standby() {
             return Err(standby::read_only());
         }
-        let archive = self.archive(url)?;
+        let archive = self.store_for_archive(url).await?;
         archive.probe(self.world.randomness.id()).await?;
         match archive.owners().await?.pop() {
             Some(other) if other.cluster != catalog.cluster_id => {
@@ -69,7 +69,8 @@ impl Node {
                 .with_hint(format!("It has one store: name that, or end it first by {option} ''")));
         }
         if !is_owned {
-            archive.claim(Owner { number: 0, cluster: catalog.cluster_id, source: catalog.cluster_id }).await?;
+            let owner = Owner { number: 0, cluster: catalog.cluster_id, source: catalog.cluster_id };
+            self.writable_store(url).await?.claim(owner).await?;
         }
         let timeline = self.world.randomness.id();
         let change = RecoveryChange::Archive { database, url: Some(url.to_owned()), interval_s: None, timeline };

@@ -18,15 +18,19 @@ pub(super) fn back_up(cursor: &mut Cursor<'_>) -> Result<Statement> {
     }
     cursor.expect("TO")?;
     let mut options = BackupOptions { url: cursor.string()?, ..BackupOptions::default() };
+    let mut new_store = false;
     with(cursor, |cursor| {
-        match cursor.eat_any(&["FULL", "USERS"]) {
+        match cursor.eat_any(&["FULL", "NEW_STORE", "USERS"]) {
+            Some("NEW_STORE") => {
+                new_store = !cursor.is_token(&Token::Eq) || either(cursor, "NEW_STORE", ["true", "false"])?;
+            }
             Some("FULL") => options.full = !cursor.is_token(&Token::Eq) || either(cursor, "FULL", ["true", "false"])?,
             Some(name) => options.plain_users = either(cursor, name, ["plain", "encrypted"])?,
-            None => return Err(cursor.unexpected().with_hint("BACKUP takes FULL and USERS")),
+            None => return Err(cursor.unexpected().with_hint("BACKUP takes FULL, NEW_STORE and USERS")),
         }
         Ok(())
     })?;
-    Ok(Statement::BackUp { databases, options })
+    Ok(Statement::BackUp { databases, options, new_store })
 }
 
 /// `RESTORE { DATABASE d | CLUSTER } FROM 'url' [AS e] [TO TIMESTAMP 't'] [FOLLOW] [WITH (…)]`.

@@ -1,0 +1,65 @@
+//! Decides where a file is split into pieces.
+
+use std::io::{self, BufRead};
+use std::ops::Range;
+
+use crate::PIECE_BYTES;
+
+/// The bounds on a content-defined piece. Most have about 100 KiB.
+const CHUNK_BYTES: Range<u64> = 32 << 10..512 << 10;
+
+/// A piece ends where so many leading bits of the rolling hash are zero.
+const BOUNDARY_BITS: u32 = 16;
+
+/// A way to split a file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Chunking {
+    /// Pieces of [`PIECE_BYTES`], for a file that never changes.
+    Fixed,
+    /// Small pieces whose ends depend on the 64 bytes before them, for a file that changes a little between backups. An insertion
+    /// then changes one piece, and not all that follow it.
+    ContentDefined,
+}
+
+impl Chunking {
+    /// Returns the byte ranges of the pieces of a file of `length` bytes. May read the whole file, and blocks.
+    pub(crate) fn split(self, file: impl BufRead, length: u64) -> io::Result<Vec<Range<u64>>> {
+        let mut starts = match self {
+            Self::Fixed => (0..length).step_by(PIECE_BYTES).collect(),
+            Self::ContentDefined => find_starts(file)?,
+        };
+        starts.push(length);
+        Ok(starts.windows(2).map(|pair| pair[0]..pair[1]).filter(|range| !range.is_empty()).collect())
+    }
+}
+
+/// Finds the offsets at which pieces start, with the gear hash of FastCDC.
+fn find_starts(mut file: impl BufRead) -> io::Result<Vec<u64>> {
+    let gear: [u64; 256] = std::array::from_fn(|byte| splitmix64(byte as u64));
+    let (mut starts, mut start, mut offset, mut hash) = (vec![0], 0, 0, 0_u64);
+    loop {
+        let buffer = file.fill_buf()?;
+        let length = buffer.len();
+        if length == 0 {
+            return Ok(starts);
+        }
+        for &byte in buffer {
+            hash = (hash << 1).wrapping_add(gear[byte as usize]);
+            offset += 1;
+            let is_boundary = hash >> (u64::BITS - BOUNDARY_BITS) == 0 && offset - start >= CHUNK_BYTES.start;
+            if is_boundary || offset - start == CHUNK_BYTES.end {
+                start = offset;
+                starts.push(start);
+            }
+        }
+        file.consume(length);
+    }
+}
+
+/// A fixed pseudo-random function. Changing it would make the next backup upload every such file again.
+const fn splitmix64(seed: u64) -> u64 {
+    let mixed = (seed + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    let mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+    mixed ^ (mixed >> 31)
+}

@@ -1,0 +1,119 @@
+//! Leases tell other processes that work is in progress in a store. A lease is an object that holds the time of its last renewal,
+//! so it expires when its holder dies.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use model::{Error, Result, SqlState};
+use tokio::runtime::Handle;
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::Archive;
+
+/// A lease expires when it has not been renewed for this long.
+pub(crate) const EXPIRY: Duration = Duration::from_secs(15 * 60);
+
+const RENEWAL_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The longest wait for a pin, and for the release of a lease.
+const PATIENCE: Duration = Duration::from_secs(10);
+
+/// The folder of pins: `restoring/<backup>/<random>`.
+const PINS: &str = "restoring";
+
+/// A lease that is renewed in the background. Dropping it releases it, also in the background.
+pub struct Lease {
+    /// The store and the object's name, until the lease is released.
+    object: Option<(Archive, String)>,
+    renewal: JoinHandle<Error>,
+}
+
+impl Lease {
+    /// Starts to renew the object `name`, which the caller writes at `now_ms`.
+    pub(crate) fn start(archive: &Archive, name: &str, now_ms: i64) -> Self {
+        let renewal = tokio::spawn(renew(archive.clone(), name.to_owned(), now_ms));
+        Self { object: Some((archive.clone(), name.to_owned())), renewal }
+    }
+
+    /// Waits until renewals have failed for so long that the lease is about to expire, and returns the last error.
+    pub(crate) async fn lost(&mut self) -> Error {
+        (&mut self.renewal).await.unwrap_or_else(Error::internal)
+    }
+
+    /// Releases the lease. If the store does not answer, the lease expires instead.
+    pub async fn release(mut self) {
+        self.renewal.abort();
+        if let Some((archive, name)) = self.object.take() {
+            remove(archive, name).await;
+        }
+    }
+}
+
+impl Drop for Lease {
+    fn drop(&mut self) {
+        self.renewal.abort();
+        if let (Some((archive, name)), Ok(runtime)) = (self.object.take(), Handle::try_current()) {
+            runtime.spawn(remove(archive, name));
+        }
+    }
+}
+
+async fn renew(archive: Archive, name: String, started_ms: i64) -> Error {
+    let started = Instant::now();
+    let mut renewed = started;
+    loop {
+        sleep(RENEWAL_INTERVAL).await;
+        match archive.write(&name, &(started_ms + started.elapsed().as_millis() as i64)).await {
+            Ok(()) => renewed = Instant::now(),
+            Err(error) if renewed.elapsed() > EXPIRY / 2 => return error,
+            Err(_) => {}
+        }
+    }
+}
+
+async fn remove(archive: Archive, name: String) {
+    let removal = async {
+        // Credentials that may write but not delete can still make the lease expire.
+        if archive.remove(&name).await.is_err() {
+            let _ = archive.write(&name, &0).await;
+        }
+    };
+    let _ = timeout(PATIENCE, removal).await;
+}
+
+impl Archive {
+    /// Returns whether the lease `name` exists and has not expired.
+    pub(crate) async fn is_alive(&self, name: &str, now_ms: i64) -> Result<bool> {
+        let is_recent = |renewed_ms: i64| Duration::from_millis(now_ms.abs_diff(renewed_ms)) < EXPIRY;
+        match self.read::<i64>(name).await {
+            Err(error) if error.state() == SqlState::DataCorrupted => Ok(false),
+            renewed => Ok(renewed?.is_some_and(is_recent)),
+        }
+    }
+
+    /// Keeps [`Archive::delete`] away from a backup and its log while they are restored. This never fails, because a restore must
+    /// also work from a store that is read-only.
+    pub async fn pin(&self, backup: &str, random: u64, now_ms: i64) -> Lease {
+        let (archive, name) = (self.unencrypted(), format!("{PINS}/{backup}/{random:016x}"));
+        let mut lease = Lease::start(&archive, &name, now_ms);
+        if !matches!(timeout(PATIENCE, archive.write(&name, &now_ms)).await, Ok(Ok(()))) {
+            lease.renewal.abort();
+            lease.object = None;
+        }
+        lease
+    }
+
+    /// Returns the ids of the pinned backups, and the names of the pins that have expired.
+    pub(crate) async fn pins(&self, now_ms: i64) -> Result<(BTreeSet<String>, Vec<String>)> {
+        let (mut pinned, mut expired) = (BTreeSet::new(), Vec::new());
+        for (name, _) in self.list(PINS, "").await? {
+            if self.is_alive(&name, now_ms).await? {
+                pinned.extend(name.split('/').nth(1).map(str::to_owned));
+            } else {
+                expired.push(name);
+            }
+        }
+        Ok((pinned, expired))
+    }
+}

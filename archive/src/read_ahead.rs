@@ -1,0 +1,83 @@
+//! Reads pieces in order while the next ones are already on their way, so that many small pieces do not cost a round trip each.
+
+use std::collections::VecDeque;
+use std::fs::File;
+use std::io::Write;
+use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use futures::stream::FuturesOrdered;
+use futures::{FutureExt, StreamExt};
+use model::Result;
+
+use crate::pieces::local;
+use crate::{Archive, Piece, REQUESTS_MAX, aside};
+
+/// A sequence of pieces that are fetched ahead of their reader, within a budget of bytes.
+pub struct ReadAhead<'a> {
+    archive: &'a Archive,
+    waiting: VecDeque<&'a Piece>,
+    /// Each request gives its piece's size and content.
+    requests: FuturesOrdered<BoxFuture<'a, (u64, Result<Bytes>)>>,
+    requested_bytes: u64,
+    bytes_max: u64,
+}
+
+impl Archive {
+    /// Starts to read `pieces`. At most `bytes_max` are fetched ahead, or one piece if that is larger.
+    pub fn read_ahead<'a>(&'a self, pieces: impl IntoIterator<Item = &'a Piece>, bytes_max: usize) -> ReadAhead<'a> {
+        let (waiting, requests) = (pieces.into_iter().collect(), FuturesOrdered::new());
+        ReadAhead { archive: self, waiting, requests, requested_bytes: 0, bytes_max: bytes_max as u64 }
+    }
+}
+
+impl ReadAhead<'_> {
+    /// Returns the content of the next piece. An error concerns that piece alone.
+    ///
+    /// # Panics
+    ///
+    /// If all pieces have been read.
+    pub async fn next_piece(&mut self) -> Result<Bytes> {
+        while let Some(&piece) = self.waiting.front()
+            && self.has_room_for(piece)
+        {
+            let archive = self.archive;
+            self.waiting.pop_front();
+            self.requested_bytes += piece.bytes;
+            self.requests.push_back(async move { (piece.bytes, archive.piece(piece).await) }.boxed());
+        }
+        let (bytes, content) = self.requests.next().await.expect("the caller reads no more pieces than it has listed");
+        self.requested_bytes -= bytes;
+        content
+    }
+
+    fn has_room_for(&self, piece: &Piece) -> bool {
+        self.requests.is_empty()
+            || self.requests.len() < REQUESTS_MAX && self.requested_bytes.saturating_add(piece.bytes) <= self.bytes_max
+    }
+
+    /// Writes the next `count` pieces to a file, and adds its bytes to `done`. After an error the file's other pieces are skipped.
+    pub async fn next_file(&mut self, count: usize, path: &Path, done: &AtomicU64) -> Result<()> {
+        let left_after = self.requests.len() + self.waiting.len() - count;
+        let written = self.write_file(count, path, done).await;
+        let unread = self.requests.len() + self.waiting.len() - left_after;
+        let requested = unread.min(self.requests.len());
+        self.waiting.drain(..unread - requested);
+        for _ in 0..requested {
+            self.requested_bytes -= self.requests.next().await.map_or(0, |(bytes, _)| bytes);
+        }
+        written
+    }
+
+    async fn write_file(&mut self, count: usize, path: &Path, done: &AtomicU64) -> Result<()> {
+        let mut file = File::create(path).map_err(local(path))?;
+        for _ in 0..count {
+            let (content, failed) = (self.next_piece().await?, local(path));
+            done.fetch_add(content.len() as u64, Ordering::Relaxed);
+            file = aside(move || file.write_all(&content).map(|()| file).map_err(failed)).await?;
+        }
+        Ok(())
+    }
+}

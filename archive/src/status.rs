@@ -1,0 +1,89 @@
+//! Describes the backups of a store to people: how far the log leads from each, and which of their databases were dropped.
+
+use std::collections::{BTreeMap, BTreeSet, btree_map};
+
+use model::Catalog;
+use model::backup::BackupStatus;
+use model::recovery::Link;
+
+use crate::manifest::{DatabaseKey, newest_first};
+use crate::timeline::TimelineEnd;
+use crate::{Archive, Found, Manifest, Saved, bytes_of};
+
+/// The ends of timelines; None where the last cut cannot be read.
+type TimelineEnds = BTreeMap<u64, Option<TimelineEnd>>;
+
+impl Archive {
+    /// Describes backups in the order in which they were made. `catalog` tells which databases its cluster still has.
+    pub async fn statuses(&self, found: Vec<Found>, catalog: Option<&Catalog>) -> Vec<BackupStatus> {
+        let mut backups: Vec<&Manifest> = found.iter().filter_map(Found::complete).collect();
+        newest_first(&mut backups);
+        // The newest base has the shortest way to the end of its timeline.
+        let mut ends = TimelineEnds::new();
+        for link in links(&backups) {
+            if let btree_map::Entry::Vacant(end) = ends.entry(link.timeline) {
+                end.insert(self.timeline_end(link).await.ok());
+            }
+        }
+        let dropped = dropped_databases(&backups, &ends, catalog);
+        // An incomplete backup stays behind the one whose id precedes its own.
+        let (mut rank_ms, mut all) = (i64::MIN, Vec::new());
+        for backup in &found {
+            rank_ms = backup.complete().map_or(rank_ms, Manifest::rank_ms);
+            let status = match backup.complete() {
+                Some(manifest) => describe(manifest, &ends, &dropped),
+                None => BackupStatus {
+                    id: backup.id.clone(),
+                    state: backup.fault().map_or("under way, or cut off".to_owned(), ToString::to_string),
+                    ..BackupStatus::default()
+                },
+            };
+            all.push((rank_ms, status));
+        }
+        all.sort_by_key(|(rank_ms, _)| *rank_ms);
+        all.into_iter().map(|(_, status)| status).collect()
+    }
+}
+
+fn links(backups: &[&Manifest]) -> Vec<Link> {
+    backups.iter().flat_map(|backup| &backup.databases).filter_map(|saved| saved.link).collect()
+}
+
+/// Returns the databases that are known to be dropped: by the end of their log, by a later backup of the whole cluster that lacks
+/// them, or by the catalog. `backups` begin with the newest.
+fn dropped_databases(backups: &[&Manifest], ends: &TimelineEnds, catalog: Option<&Catalog>) -> BTreeSet<DatabaseKey> {
+    let (mut seen, mut dropped, mut saved_whole) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
+    for backup in backups {
+        let catalog = catalog.filter(|catalog| catalog.cluster_id == backup.cluster);
+        for saved in backup.databases.iter().filter(|saved| seen.insert(backup.key_of(saved))) {
+            let database = &saved.slice.database;
+            let is_gone = |catalog: &Catalog| {
+                catalog.database_by_id(database.id).is_none_or(|now| now.created_ms != database.created_ms)
+            };
+            let log_ends = saved.link.and_then(|link| ends[&link.timeline]).is_some_and(|end| end.dropped);
+            if log_ends || saved_whole.contains(&backup.cluster) || catalog.is_some_and(is_gone) {
+                dropped.insert(backup.key_of(saved));
+            }
+        }
+        saved_whole.extend(backup.whole.then_some(backup.cluster));
+    }
+    dropped
+}
+
+fn describe(backup: &Manifest, ends: &TimelineEnds, dropped: &BTreeSet<DatabaseKey>) -> BackupStatus {
+    let (time_ms, databases) = (backup.moment.ended_ms, || backup.databases.iter());
+    let name = |saved: &Saved| saved.name().to_owned();
+    let until =
+        |saved: &Saved| saved.link.map(|link| ends[&link.timeline].map_or(time_ms, |end| end.time_ms.max(time_ms)));
+    BackupStatus {
+        id: backup.id.clone(),
+        databases: databases().map(name).collect(),
+        time_ms: Some(time_ms),
+        until_ms: databases().map(until).min().flatten(),
+        bytes: Some(bytes_of(backup.pieces())),
+        new_bytes: Some(backup.new_bytes),
+        state: "complete".to_owned(),
+        dropped: databases().filter(|saved| dropped.contains(&backup.key_of(saved))).map(name).collect(),
+        timelines: databases().filter_map(|saved| Some(saved.link?.timeline)).collect(),
+    }
+}
