@@ -8,7 +8,7 @@ use tests::{Options, Server, column, free_port, sqlstate, until};
 use tokio::task::JoinHandle;
 use tokio_postgres::Client;
 
-use crate::backup::{Site, run, shows};
+use crate::backup::{Site, lines, run, shows};
 
 pub(crate) const TABLE: &str = "CREATE STABLE d.m (ts TIMESTAMP, v BIGINT) TAGS (n INT)";
 
@@ -190,6 +190,8 @@ async fn an_archive_that_has_lost_its_base_refuses_a_drop_and_gets_a_new_one() {
     shows(&client, "SHOW WAL ARCHIVE", "|archiving|").await;
     until(&client, "SELECT count(*) FROM information_schema.ins_transactions", 0).await;
     std::fs::remove_dir_all(site.path("store/backup")).expect("removed");
+    let at_once = lines(&client, "SHOW WAL ARCHIVE").await;
+    assert!(at_once.iter().any(|row| row.contains("|failing|") || row.contains("|gap|")), "{at_once:?}");
     shows(&client, "SHOW WAL ARCHIVE", "has no base of this archive").await;
     shows(&client, "SHOW WAL ARCHIVE", "|archiving|").await;
 

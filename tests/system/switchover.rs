@@ -55,6 +55,8 @@ async fn a_switchover_and_the_way_back_lose_no_row() {
         run(&primary.connect("postgres").await, &late).await;
         assert!(primary.stop().await.success());
         assert!(!primary.log().contains("may lack acknowledged writes"), "{}", primary.log());
+        // A backup of the standby itself is not mistaken for a cluster that has continued the databases.
+        run(&client, "BACKUP DATABASE d TO ''").await;
         let said = notices(&next, "PROMOTE STANDBY");
         assert!(!said.contains("unprotected") && !said.contains("may lack"), "{said}");
         writers.assert_all_in(&client, "d.m").await;

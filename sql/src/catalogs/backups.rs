@@ -16,6 +16,8 @@ use tokio::time::{Instant, timeout_at};
 /// The longest time for which SHOW WAL ARCHIVE waits for stores. It is needed most when one of them hangs.
 const STORE_PATIENCE: Duration = Duration::from_secs(2);
 
+const BASE_LOST: &str = "its bases are gone from the store; a new one will be made";
+
 async fn list(plane: &dyn DataPlane, url: &str) -> Result<Vec<BackupStatus>> {
     match plane.admin(Command::Recovery(Order::List(url.to_owned()))).await? {
         Reply::Backups(all) => Ok(all),
@@ -59,12 +61,18 @@ pub(crate) async fn archives(plane: &dyn DataPlane, now_ms: i64) -> Result<Recor
         // Only the store knows which bases were deleted. If it cannot be asked, the rest is still of use.
         if !stores.contains_key(&own.url) && !matches!(own.health, Health::Failing(_)) {
             let listed = timeout_at(deadline, list(plane, &own.url)).await;
-            stores.insert(&own.url, listed.ok().and_then(Result::ok).unwrap_or_default());
+            stores.insert(&own.url, listed.ok().and_then(Result::ok));
         }
-        let kept = stores.get(&own.url).into_iter().flatten().filter(|backup| backup.timelines.contains(&own.timeline));
+        let listed = stores.get(&own.url).and_then(Option::as_ref);
+        let kept = || listed.into_iter().flatten().filter(|backup| backup.timelines.contains(&own.timeline));
         let oldest =
-            |(first, _)| kept.filter_map(|backup| backup.time_ms).filter(|ms| *ms >= first).min().unwrap_or(first);
+            |(first, _)| kept().filter_map(|backup| backup.time_ms).filter(|ms| *ms >= first).min().unwrap_or(first);
         all.extend(archived(name, own, own.bases_ms.map(oldest), now_ms));
+        // The server notices this too, within a minute, and makes a new base.
+        let has_lost_base = listed.is_some() && kept().next().is_none();
+        if let Some(last) = all.last_mut().filter(|last| has_lost_base && last.state == "archiving") {
+            *last = Span { state: "failing", since_ms: None, until_ms: None, reason: BASE_LOST, ..*last };
+        }
         if let Some(last) = all.last_mut().filter(|_| catalog.remote_logs.contains_key(&database.id)) {
             // Nothing is acknowledged that the store lacks.
             last.lag_ms = Some(0);

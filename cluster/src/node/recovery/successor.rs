@@ -37,7 +37,9 @@ pub(super) fn check_heir(catalog: &Catalog, backups: &[Found], heir: u64) -> Res
 /// Fails if another cluster has saved one of the standby's databases later than the source was last heard of.
 pub(super) fn check_no_successor(catalog: &Catalog, backups: &[Found]) -> Result<()> {
     let Some(standby) = &catalog.recovery.standby else { return Ok(()) };
-    let others = || backups.iter().filter_map(Found::complete).filter(|other| other.cluster != standby.cluster);
+    // The standby's own backups hold nothing that it lacks.
+    let is_other = |manifest: &&Manifest| ![standby.cluster, catalog.cluster_id].contains(&manifest.cluster);
+    let others = || backups.iter().filter_map(Found::complete).filter(is_other);
     for (name, followed) in &standby.databases {
         // A restore keeps the time of creation, which tells a copy from an unrelated database of the same name.
         let created_ms = catalog.database(name).map(|own| own.created_ms);
