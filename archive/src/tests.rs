@@ -178,6 +178,71 @@ async fn a_store_has_one_owner_after_the_other_and_forgets_none() {
     assert!(wrong().await.contains("owner/00000000 is missing"));
 }
 
+const KEEP_ONE: Kept = Kept { newest: 1, days: 0 };
+
+#[tokio::test]
+async fn a_backup_follows_those_of_a_cluster_whose_clock_was_ahead() {
+    let archive = in_memory(&Arc::default(), None);
+    let ahead = live_a_day(&archive, "d", 9).await;
+    let BackupRank { index, order_ms } = BackupRank::after(&archive.backups(Vec::new()).await.expect("listed"), 2);
+    let later = Manifest { id: "0".to_owned(), cluster: 2, index, order_ms, moment: Moment::default(), ..ahead };
+    archive.finish(later).await.expect("complete");
+    let found = archive.backups(Vec::new()).await.expect("listed");
+    assert_eq!(choose(&found, Choice::default()).expect("chosen")[0].0.id, "0");
+    assert_eq!(archive.statuses(found, None).await[1].id, "0");
+}
+
+#[tokio::test]
+async fn a_backup_that_has_lost_a_piece_replaces_no_older_one() {
+    let archive = in_memory(&Arc::default(), None);
+    let (first, _, third) =
+        (live_a_day(&archive, "d", 1).await, live_a_day(&archive, "d", 2).await, live_a_day(&archive, "d", 3).await);
+    archive.remove(&third.databases[0].parts[0].meta[0].name).await.expect("removed");
+    // The server deletes in a task of its own.
+    let deleted = tokio::spawn(async move { archive.delete(KEEP_ONE, || 3 * DAY).await }).await.expect("it ends");
+    assert_eq!(deleted.expect("deleted").0, [first.id]);
+}
+
+#[tokio::test]
+async fn the_last_base_of_a_log_that_goes_on_stays() {
+    let archive = in_memory(&Arc::default(), None);
+    let base = live_a_day(&archive, "d", 1).await;
+    let mut unlinked = Manifest { id: "9".to_owned(), index: 2, ..base.clone() };
+    unlinked.databases[0].link = None;
+    archive.finish(unlinked).await.expect("complete");
+    assert_eq!(archive.preview_delete(KEEP_ONE, 2 * DAY).await.expect("planned").0, [base.id]);
+    archive.note_idle(TIMELINE, 1, 2 * DAY).await.expect("written");
+    assert_eq!(archive.delete(KEEP_ONE, || 2 * DAY).await, Ok((Vec::new(), 0)));
+}
+
+#[tokio::test]
+async fn a_pinned_backup_stays_until_its_pin_is_released_or_expires() {
+    let archive = in_memory(&Arc::default(), Some(1));
+    let (first, _) = (live_a_day(&archive, "d", 1).await, live_a_day(&archive, "d", 2).await);
+    let pin = archive.pin(&first.id, 7, 2 * DAY).await;
+    assert_eq!(archive.delete(KEEP_ONE, || 2 * DAY).await, Ok((Vec::new(), 0)));
+    assert_eq!(archive.preview_delete(KEEP_ONE, 3 * DAY).await.expect("planned").0.len(), 1);
+    pin.release().await;
+    assert_eq!(archive.delete(KEEP_ONE, || 2 * DAY).await.expect("deleted").0, [first.id]);
+}
+
+#[tokio::test]
+async fn reading_ahead_goes_on_with_the_file_behind_a_damaged_one() {
+    let (archive, folder) = (in_memory(&Arc::default(), None), tempfile::tempdir().expect("a folder"));
+    let mut pieces = Vec::new();
+    for byte in b"abcdef" {
+        pieces.push(archive.put_piece(vec![*byte], &Known::default()).await.expect("stored"));
+    }
+    archive.remove(&pieces[1].name).await.expect("removed");
+    let (path, done) = (folder.path().join("file"), Default::default());
+    for bytes_max in [0, 40, PIECE_BYTES] {
+        let mut files = archive.read_ahead(&pieces, bytes_max);
+        assert_eq!(state(files.next_file(4, &path, &done).await), "XX001");
+        files.next_file(2, &path, &done).await.expect("it is whole");
+        assert_eq!(std::fs::read(&path).expect("read"), b"ef");
+    }
+}
+
 #[test]
 fn a_key_is_read_as_editors_save_it() {
     let file = tempfile::NamedTempFile::new().expect("a file");

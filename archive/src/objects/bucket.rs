@@ -226,3 +226,22 @@ impl Objects for Bucket {
         Ok(())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn half_a_source_of_credentials_is_refused() {
+        let check = |set: &[Setting]| check_credentials(|setting| set.contains(setting)).map_err(|why| why.to_string());
+        CREDENTIAL_SOURCES.iter().for_each(|source| assert_eq!(check(source), Ok(())));
+        for (set, says) in [
+            (&[][..], "no credentials for S3"),
+            (&[Setting::WebIdentityTokenFile], "AWS_ROLE_ARN is not"),
+            (&[Setting::ContainerCredentialsFullUri], "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE is not"),
+            (&[Setting::SecretAccessKey, Setting::RoleArn], "AWS_ACCESS_KEY_ID is not"),
+        ] {
+            assert!(check(set).is_err_and(|why| why.ends_with(says)), "{set:?}: {:?}", check(set));
+        }
+    }
+}
