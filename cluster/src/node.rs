@@ -28,6 +28,7 @@ mod members;
 pub(crate) mod mover;
 mod near;
 mod occupants;
+mod original;
 mod place;
 mod recovery;
 mod renewal;
@@ -69,6 +70,7 @@ use crate::vgroup::Replica;
 use crate::{Settings, World, mnode};
 pub use gauges::{Gauges, VnodeGauges};
 pub(crate) use place::member;
+pub(crate) use recovery::WriteGuard;
 pub use restore::restore;
 pub use waiting::Waiting;
 

@@ -1,5 +1,7 @@
 //! Two clusters take each other's changes: rows, deletes, tags, schema and users; what they refuse, and what `sync` promises.
 
+mod partners;
+
 use std::process::Command;
 
 use tests::{Options, Server, column, sqlstate, until};
@@ -322,7 +324,7 @@ async fn what_cannot_be_joined_is_refused_or_named() {
         CREATE DATABASE plain; CREATE TABLE plain.t (v INT); CREATE USER ann PASS 'Secret-123'";
     let here =
         "CREATE DATABASE ticks PRECISION 'ns'; CREATE DATABASE types; CREATE TABLE types.t (ts TIMESTAMP, v DOUBLE);
-        CREATE DATABASE plain; CREATE TABLE plain.t (v INT)";
+        CREATE DATABASE plain; CREATE TABLE plain.t (v INT); INSERT INTO plain.t VALUES (1)";
     in_turns(&both, &[there, here]).await;
     for (rest, state) in [
         (format!("b FROM '{source}' DATABASE fine, ticks"), "42804"),

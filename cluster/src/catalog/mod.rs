@@ -107,9 +107,7 @@ pub fn apply(catalog: &Catalog, change: &CatalogChange, stamp_ms: i64) -> Result
     recovery::follow(catalog, &mut next, stamp_ms);
     recovery::remote::check(catalog, &next)?;
     presets::follow(catalog, &mut next, stamp_ms);
-    pairs::follow(&mut next, change, stamp_ms);
-    pairs::lifetimes::follow(&mut next, change, stamp_ms);
-    pairs::abandoned::follow(&mut next);
+    pairs::follow(catalog, &mut next, change, stamp_ms);
     if !next.serials.is_empty() {
         serial::forget(&mut next, change);
     }

@@ -70,12 +70,13 @@ impl Metadata {
 
 /// Has the catalog know this dnode by the endpoint under which it is started, if no other dnode has ever joined it. Else they
 /// know it by the old one, and it has to keep that. `stored` is what the catalog's file says, which is enough to see that there is
-/// nothing to do.
+/// nothing to do. If the directory `is_copy`, its replicas of other clusters are stopped too.
 pub(super) async fn take_endpoint(
     stored: &Catalog,
     files: Arc<dyn LogFiles>,
     wal: &Wal,
     own: Member,
+    is_copy: bool,
 ) -> io::Result<()> {
     if stored.dnodes.get(&own.dnode).is_some_and(|known| known.endpoint == own.endpoint) {
         return Ok(());
@@ -98,6 +99,9 @@ pub(super) async fn take_endpoint(
     let change = move |catalog: &mut Catalog| {
         if let Some(known) = catalog.dnodes.get_mut(&dnode) {
             known.endpoint = endpoint;
+        }
+        if is_copy {
+            crate::catalog::pairs::stop_in_copy(catalog);
         }
     };
     metadata.leave_to(own, change).await

@@ -173,6 +173,7 @@ pub(super) async fn start(world: World, settings: Settings, waiting: Waiting) ->
     env.lie_on(Arc::clone(&space));
     let (group, catalog) = open_mnode(&world, &settings, &wal, &marks, identity.dnode).await?;
     check_level(&world, catalog.catalog().level)?;
+    super::original::mark(&directory, &lock);
     let occupants = Occupants::load(marks.clone()).map_err(failed("read", &directory.join("boot")))?;
     let node = Arc::new(Node {
         start_ms: world.clock.now_ms(),
@@ -250,7 +251,10 @@ async fn open_mnode(
     let files = world.disk.files(&directory).map_err(failed("make", &directory))?;
     let own = Member { dnode, endpoint: settings.endpoint.clone() };
     let stored = mnode::Machine::open(files.clone(), None)?.catalog();
-    super::alone::take_endpoint(&stored, files.clone(), wal, own).await.map_err(failed("change", &directory))?;
+    let is_copy = super::original::is_copy(&settings.data_dir);
+    super::alone::take_endpoint(&stored, files.clone(), wal, own, is_copy)
+        .await
+        .map_err(failed("change", &directory))?;
     let replica = mnode_replica(dnode);
     let store = LogStore::open(wal, VgroupId::MNODE, FsyncPolicy::Always)?;
     let machine = mnode::Machine::open(files, Some(&store.log().state()))?;

@@ -26,12 +26,11 @@ use model::write::{Outcome, WriteBatch};
 use model::{DataPlane, DatabaseId, DnodeId, Error, Result, VgroupId, error, fail};
 use tokio::time::Instant;
 
-use crate::catalog::pairs;
 use crate::catalog::recovery::remote::Concern;
 use crate::catalog::recovery::standby;
 use crate::catalog::split::gone;
-use crate::node::Node;
 use crate::node::compact::busy;
+use crate::node::{Node, WriteGuard};
 use crate::peers::{Maintenance, Request, Response, Unreachable};
 use crate::raft::types::Member;
 pub(crate) use leaders::Leaders;
@@ -312,10 +311,16 @@ impl DataPlane for Plane {
         if catalog.is_standby() {
             return Err(standby::read_only());
         }
-        batch.changes.iter().try_for_each(|change| pairs::may_write(&catalog, database, change.suid()))?;
+        let guard = WriteGuard::new(&catalog, &batch);
+        if let Some(guard) = &guard {
+            guard.admit(&self.node).await?;
+        }
         // An empty write is how a session waits for those before it.
         let waits = |Outcome { shares }: &Outcome| shares.is_empty() || shares.iter().any(|share| share.result.is_ok());
         let mut outcome = self.node.once_stored(database, self.write_all(batch), waits).await?;
+        if let Some(guard) = &guard {
+            guard.confirm(&self.node).await?;
+        }
         self.node.await_sink(&catalog, database, &mut outcome).await;
         Ok(outcome)
     }

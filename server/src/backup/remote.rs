@@ -77,7 +77,13 @@ impl Server {
         Ok((heard.try_iter().collect(), said))
     }
 
-    /// The same, showing how far the transactions of this `operation` are.
+    /// Runs a query, and returns its rows.
+    pub(super) async fn rows(&self, query: &str) -> Result<Vec<tokio_postgres::Row>> {
+        let lost = |why| error!(CannotConnectNow, "{why}");
+        self.connect(channel().0).await?.query_typed(query, &[]).await.map_err(|fault| failure(&fault, lost))
+    }
+
+    /// The same as [`Self::tell`], showing how far the transactions of this `operation` are.
     pub(super) async fn run(&self, statement: &str, operation: &str) -> Result<Answer> {
         tokio::select! {
             answer = self.tell(statement) => answer,

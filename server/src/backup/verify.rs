@@ -14,7 +14,7 @@ pub(super) const EXIT_CODES: &str = "Exit codes: 0 equal or repaired, 1 differen
 #[derive(Debug, Args)]
 pub(crate) struct VerifyOptions {
     /// This replica. Left out: all.
-    id: Option<String>,
+    pub(super) id: Option<String>,
     /// These of its databases. Left out: all.
     database: Vec<String>,
     /// Make both sides equal. The source wins where they disagree; with only one direction, what only the sink has is deleted.

@@ -2,7 +2,7 @@
 
 use model::Result;
 use model::plane::{Command, Reply};
-use model::replication::Replica;
+use model::replication::{Mode, Replica};
 
 use super::CatalogContext;
 use super::rows::{Cell, Rows};
@@ -16,23 +16,29 @@ pub(super) fn links(context: &CatalogContext, rows: &mut Rows) {
         let all = catalog.databases.values().filter_map(|database| Some((database, catalog.inbound(database.id)?)));
         let own: Vec<_> = all.filter(|(_, inbound)| inbound.replica == *name).collect();
         for (database, inbound) in &own {
-            let note = inbound.notes.values().next().filter(|_| !inbound.stopped);
+            let note = match inbound.stopped {
+                true => replica.note.clone().filter(|_| replica.stopped),
+                false => catalog.interruption(database.id),
+            };
             let task = [("task", database.id.0.into()), ("db_name", (&database.name).into())];
-            rows.add(taken(name, replica, inbound.stopped, note).into_iter().chain(task));
+            rows.add(taken(name, replica, inbound.stopped, note.as_ref()).into_iter().chain(task));
         }
-        if own.is_empty() || replica.note.is_some() {
+        if own.is_empty() || (replica.note.is_some() && !replica.stopped) {
             rows.add(taken(name, replica, replica.stopped, replica.note.as_ref()));
         }
     }
     for database in catalog.databases.values() {
         let Some(outbound) = catalog.outbound(database.id) else { continue };
+        let is_suspended = outbound.mode != Mode::Async && catalog.is_sync_suspended(database.id);
+        let note =
+            if is_suspended { "taken over: writers do not wait for the sink until it has caught up" } else { "" };
         rows.add([
             ("replica", (&outbound.replica).into()),
             ("source", (&outbound.source).into()),
             ("sink", (&outbound.sink).into()),
             ("db_name", (&database.name).into()),
             ("status", "subscribed".into()),
-            ("note", if catalog.abandoned_links.contains(&outbound.link) { ABANDONED } else { "" }.into()),
+            ("note", if catalog.abandoned_links.contains(&outbound.link) { ABANDONED } else { note }.into()),
             ("mode", outbound.mode.name().into()),
         ]);
     }

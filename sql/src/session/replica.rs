@@ -19,6 +19,7 @@ pub(super) const fn tag(order: &Order) -> &'static str {
         Order::Change(_, Action::Drop { .. }) => "DROP REPLICA",
         Order::Change(..) => "ALTER REPLICA",
         Order::DropSubscriber(_) => "DROP SUBSCRIBER",
+        Order::TakeOver { .. } => "TAKE OVER",
     }
 }
 

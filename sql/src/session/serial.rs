@@ -1,7 +1,8 @@
 //! SERIAL columns: numbers that grow and that no two statements get, whichever dnode they came to.
 //!
 //! The mnode group gives them out ([`CatalogChange::TakeSerials`]), some at a time, so that most statements find one
-//! in memory. The first ones that a process takes lie above the largest number in the table. As with PostgreSQL's
+//! in memory. The first ones that a process takes lie above the largest number in the table, also after the table has
+//! come back from another cluster. As with PostgreSQL's
 //! sequences, numbers that were taken and not used are left out.
 
 use std::collections::HashMap;
@@ -11,6 +12,7 @@ use datafusion::arrow::array::AsArray;
 use datafusion::arrow::compute::cast;
 use datafusion::arrow::datatypes::{DataType, Int64Type};
 use model::catalog::{CatalogChange, Defined};
+use model::partner::Role;
 use model::schema::{Column, Relation, Table};
 use model::{ColumnId, Result, SqlState, Suid, error};
 use sqlparser::ast::{self, Expr};
@@ -29,7 +31,10 @@ const ASKED_MAX: usize = 3;
 
 /// The numbers of each SERIAL column that this process has taken and not used.
 #[derive(Default)]
-pub(super) struct Serials(Mutex<HashMap<(Suid, ColumnId), Range<i64>>>);
+pub(super) struct Serials(Mutex<HashMap<(Suid, ColumnId), Unused>>);
+
+/// Numbers, with the term of the table's ownership in which they were taken. In a later term the other cluster may have used them.
+type Unused = (Option<u64>, Range<i64>);
 
 /// Whether a column's default is a sequence's next number.
 pub(super) fn is_serial(column: &Column) -> bool {
@@ -76,11 +81,16 @@ impl Session {
         column: &Column,
         count: usize,
     ) -> Result<i64> {
+        let catalog = self.engine.plane.catalog();
+        let id = catalog.database(database).map(|database| database.id).unwrap_or_default();
+        catalog.check_writable(id, relation.suid)?;
+        let ownership = catalog.ownership(id, relation.suid);
+        let term = (ownership.role == Role::Original).then_some(ownership.term);
         let mut serials = self.engine.serials.0.lock().await;
         let key = (relation.suid, column.id);
         let wanted = i64::try_from(count).unwrap_or(i64::MAX);
-        let mut left = match serials.get(&key) {
-            Some(left) => left.clone(),
+        let mut left = match serials.get(&key).filter(|(taken_in, _)| term.is_some() && *taken_in == term) {
+            Some((_, left)) => left.clone(),
             None => {
                 let floor = self.largest(database, relation, column).await?.checked_add(1);
                 let floor = floor.ok_or_else(|| exhausted(column))?;
@@ -88,11 +98,12 @@ impl Session {
             }
         };
         if left.end - left.start < wanted {
-            let ahead = u32::try_from(count).map_err(|_| exhausted(column))?.max(TAKEN_AHEAD);
+            let least = if term.is_some() { TAKEN_AHEAD } else { 1 };
+            let ahead = u32::try_from(count).map_err(|_| exhausted(column))?.max(least);
             let first = self.ask_serials(key, left.end, ahead).await?;
             left = first..first + i64::from(ahead);
         }
-        serials.insert(key, left.start + wanted..left.end);
+        serials.insert(key, (term, left.start + wanted..left.end));
         Ok(left.start)
     }
 

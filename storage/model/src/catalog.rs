@@ -64,6 +64,8 @@ pub struct Catalog {
     pub lifetimes_ms: BTreeMap<Suid, i64>,
     /// The links to other clusters for which this cluster has stopped keeping deletes.
     pub abandoned_links: BTreeSet<u64>,
+    /// The records of paired databases that outlast their links.
+    pub partners: crate::partner::Partners,
 }
 
 /// The ids that the next created objects get.

@@ -47,6 +47,8 @@ levels! {
     ALTER_USER "0.3.0",
     /// Pairs check pages against drops, replicate lifetimes, abandon links, accept a clock's lead and verify their contents.
     PAIR_CHECKS "0.3.0",
+    /// The catalog remembers the partners of databases: owners of plain tables, dates of names and users, starts of dnodes.
+    PARTNERS "0.3.0",
 }
 
 /// The newest level that this version knows.

@@ -16,6 +16,7 @@ pub mod level;
 pub mod moves;
 pub mod options;
 pub mod pair;
+pub mod partner;
 pub mod plane;
 pub mod presets;
 pub mod quick;

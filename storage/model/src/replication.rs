@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::catalog::{Catalog, CatalogChange, User, View};
 use crate::id::{ColumnId, DatabaseId, Suid, VgroupId};
 use crate::pair::Site;
+use crate::partner::PartnerChange;
 use crate::schema::Relation;
 
 /// All that the catalog keeps of it.
@@ -20,7 +21,7 @@ pub struct Replication {
     pub replicas: BTreeMap<String, Replica>,
     /// The databases that take or give.
     pub pairs: BTreeMap<DatabaseId, Arc<Paired>>,
-    /// When users were last changed or dropped while there were pairs, in milliseconds since the epoch.
+    /// When users were last changed or dropped, in milliseconds since the epoch. Below [`crate::level::PARTNERS`] only while there are pairs.
     pub users_ms: BTreeMap<String, i64>,
 }
 
@@ -200,6 +201,8 @@ pub enum ReplicationChange {
     Lifetimes(DatabaseId, Vec<crate::presets::DatedLifetime>),
     /// Stops keeping deletes for this link, which can then never continue.
     Abandon(u64),
+    /// A change of the records that outlast links.
+    Partner(PartnerChange),
 }
 
 impl From<ReplicationChange> for CatalogChange {
@@ -227,6 +230,8 @@ pub enum Alteration {
     Stopped(bool),
     /// [`Replica::note`].
     Note(Option<String>),
+    /// The URL at which the source reaches this cluster, for the opposite direction. An option of CREATE REPLICA that is not stored.
+    Reverse(Url),
 }
 
 /// One difference between the source's schema and what was taken of it.
@@ -269,6 +274,13 @@ pub enum Order {
     Change(Option<String>, Action),
     /// DROP SUBSCRIBER OF DATABASE.
     DropSubscriber(String),
+    /// TAKE OVER.
+    TakeOver {
+        /// None at all: every paired one.
+        databases: Vec<String>,
+        /// Without asking the other cluster, which may be lost.
+        force: bool,
+    },
 }
 
 /// What is done with a replica.

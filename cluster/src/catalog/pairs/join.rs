@@ -3,6 +3,9 @@
 //! Each side knows which of its relations, views and columns are *twins* of the other's, and says so with its schema. What has no twin
 //! gets one: that of its name, or a new one. What has lost its twin is dropped. Names and comments are those of the side that altered
 //! the relation last. Start reading at [`differences`].
+//!
+//! [`apply`] joins one relation at a time. It serves partners of an older version, and the logs that such versions wrote; between newer
+//! ones `merge.rs` takes its place.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -26,7 +29,7 @@ pub(crate) struct Schema {
     pub(crate) index: u64,
     pub(crate) database: Arc<Database>,
     /// What the sink's relations and views are there, if it takes them.
-    twins: BTreeMap<Suid, Twin>,
+    pub(crate) twins: BTreeMap<Suid, Twin>,
 }
 
 impl Schema {
@@ -101,13 +104,7 @@ pub(crate) fn apply(catalog: &mut Catalog, link: u64, index: u64, joined: &Joine
             return Ok(());
         }
         Joined::Relation(theirs, taken) => {
-            let twin = match (known.twins.get(&theirs.suid).cloned(), taken.clone()) {
-                (Some(mut twin), Some(taken)) if twin.own == taken.own => {
-                    twin.columns.extend(taken.columns);
-                    Some(twin)
-                }
-                (twin, taken) => twin.or(taken),
-            };
+            let twin = combine_twins(known.twins.get(&theirs.suid), taken.as_ref());
             (theirs.suid, Twin { version: theirs.version, ..join_relation(catalog, id, theirs, twin, stamp_ms)? })
         }
         Joined::View(view, taken) => {
@@ -119,23 +116,32 @@ pub(crate) fn apply(catalog: &mut Catalog, link: u64, index: u64, joined: &Joine
     Ok(())
 }
 
+/// Returns the twin of a relation, from the one that is known here and the one that the source has told.
+pub(super) fn combine_twins(known: Option<&Twin>, taken: Option<&Twin>) -> Option<Twin> {
+    let mut twin = known.or(taken)?.clone();
+    if let Some(taken) = taken.filter(|taken| taken.own == twin.own) {
+        twin.columns.extend(&taken.columns);
+    }
+    Some(twin)
+}
+
 /// Whether what the source has done at one time counts, and not what was done here at another.
-fn is_later(catalog: &Catalog, id: DatabaseId, theirs_ms: i64, own_ms: i64) -> bool {
+pub(super) fn is_later(catalog: &Catalog, id: DatabaseId, theirs_ms: i64, own_ms: i64) -> bool {
     (theirs_ms, catalog.site(id) == Some(Site::Lower)) > (own_ms, false)
 }
 
-fn conflict(name: &str, why: impl std::fmt::Display) -> Error {
+pub(crate) fn conflict(name: &str, why: impl std::fmt::Display) -> Error {
     error!(DatatypeMismatch, "the two clusters disagree about \"{name}\": {why}")
         .with_hint("Drop or rename on one side what stands in the way")
 }
 
-fn new_suid(catalog: &mut Catalog) -> Suid {
+pub(super) fn new_suid(catalog: &mut Catalog) -> Suid {
     let suid = catalog.next.suid;
     catalog.next.suid = suid.next();
     suid
 }
 
-fn join_view(catalog: &mut Catalog, id: DatabaseId, theirs: &View) -> Result<Suid> {
+pub(super) fn join_view(catalog: &mut Catalog, id: DatabaseId, theirs: &View) -> Result<Suid> {
     let owner = database(catalog, id)?;
     if owner.relations.contains_key(&theirs.name) {
         return Err(conflict(&theirs.name, "it is a view there and a table here"));
@@ -170,12 +176,7 @@ fn join_relation(
             let is_later = is_later(catalog, id, theirs.altered_ms, own.altered_ms);
             (merge(own, theirs, &mut twin.columns, is_later)?, twin)
         }
-        None => {
-            let (suid, copy) = (new_suid(catalog), theirs.kind == RelationKind::Plain);
-            let columns = theirs.columns.iter().chain(&theirs.tags).map(|column| (column.id, column.id)).collect();
-            let relation = Relation { suid, version: 1, created_ms: stamp_ms, ..theirs.clone() };
-            (relation, Twin { own: suid, version: 0, copy, columns })
-        }
+        None => copy_of(theirs, new_suid(catalog), stamp_ms),
     };
     relation::check(joined.kind, &joined.columns, &joined.tags).map_err(|error| conflict(&theirs.name, error))?;
     let owner = database_mut(catalog, id)?;
@@ -187,8 +188,15 @@ fn join_relation(
     Ok(twin)
 }
 
+/// Returns a new relation that is defined like one of the source, and its twin.
+pub(super) fn copy_of(theirs: &Relation, suid: Suid, stamp_ms: i64) -> (Relation, Twin) {
+    let columns = theirs.columns.iter().chain(&theirs.tags).map(|column| (column.id, column.id)).collect();
+    let relation = Relation { suid, version: 1, created_ms: stamp_ms, ..theirs.clone() };
+    (relation, Twin { own: suid, version: 0, copy: theirs.kind == RelationKind::Plain, columns })
+}
+
 /// Makes twins of two relations that were created apart, if they can be.
-fn namesake(own: &Relation, theirs: &Relation) -> Result<Twin> {
+pub(super) fn namesake(own: &Relation, theirs: &Relation) -> Result<Twin> {
     let why = match (own.kind, theirs.kind) {
         (RelationKind::Plain, RelationKind::Plain) => "it is a plain table in both, and can be written in one only",
         (own, theirs) if own != theirs => "it is another kind of table there",
@@ -199,7 +207,7 @@ fn namesake(own: &Relation, theirs: &Relation) -> Result<Twin> {
 }
 
 /// One relation of two. `twins` are the ids here of their columns and tags, and get those that are new.
-fn merge(
+pub(super) fn merge(
     own: &Relation,
     theirs: &Relation,
     twins: &mut BTreeMap<ColumnId, ColumnId>,

@@ -1,18 +1,28 @@
 //! Replicas and the links of paired databases, as far as they are metadata. The work is done in `node/recovery/pair/`.
 
 pub(crate) mod abandoned;
+mod dates;
+pub(crate) mod definitions;
 pub(crate) mod join;
 pub(crate) mod lifetimes;
+pub(crate) mod lineage;
+pub(crate) mod merge;
+pub(crate) mod ownership;
+mod partners;
+pub(crate) mod users;
 
 use std::sync::Arc;
 
 use model::catalog::{CatalogChange, Defined, User};
-use model::pair::Site;
-use model::replication::{Alteration, Inbound, Other, Paired, Replica, ReplicationChange, UserState};
-use model::{Catalog, DatabaseId, Error, Result, Suid, VgroupId, error, fail};
+use model::replication::{Alteration, Inbound, Other, Paired, Replica, ReplicationChange};
+use model::{Catalog, DatabaseId, Error, Result, VgroupId, error, fail, level};
 
 use super::recovery::standby;
-use super::{ROOT, database, limits};
+use super::{database, limits};
+
+/// The note of a replica that [`stop_in_copy`] has stopped.
+pub(crate) const STOPPED_IN_COPY: &str = "this is a copy of the data directory, started under another endpoint. \
+    If it replaces the original for good, say ALTER REPLICA ALL RESTART";
 
 pub(super) fn apply(catalog: &mut Catalog, change: &ReplicationChange, stamp_ms: i64) -> Result<Defined> {
     if catalog.is_standby() {
@@ -62,24 +72,30 @@ pub(super) fn apply(catalog: &mut Catalog, change: &ReplicationChange, stamp_ms:
             notes.extend(note.clone().map(|note| (*vgroup, note)));
         }
         ReplicationChange::Join(link, index, joined) => join::apply(catalog, *link, *index, joined, stamp_ms)?,
-        ReplicationChange::Users(users, site) => users.iter().for_each(|user| take_user(catalog, user, *site)),
+        ReplicationChange::Users(states, site) => states.iter().for_each(|state| users::take(catalog, state, *site)),
+        ReplicationChange::Partner(change) => partners::apply(catalog, change, stamp_ms)?,
     }
     Ok(Defined::Done)
 }
 
-/// What follows from a change that has succeeded.
-pub(super) fn follow(catalog: &mut Catalog, change: &CatalogChange, stamp_ms: i64) {
-    let replication = &mut catalog.replication;
-    if replication.pairs.is_empty() && replication.replicas.is_empty() {
-        return replication.users_ms.clear();
-    }
-    if let CatalogChange::PutUser { user: User { name, .. }, .. }
+/// What follows from a change that has made `catalog` of `old`.
+pub(super) fn follow(old: &Catalog, catalog: &mut Catalog, change: &CatalogChange, stamp_ms: i64) {
+    if catalog.level >= level::PARTNERS {
+        partners::follow(catalog, change);
+        dates::follow(old, catalog, change, stamp_ms);
+        lineage::follow(old, catalog, stamp_ms);
+        users::follow(old, catalog, change, stamp_ms);
+    } else if catalog.replication.pairs.is_empty() && catalog.replication.replicas.is_empty() {
+        catalog.replication.users_ms.clear();
+    } else if let CatalogChange::PutUser { user: User { name, .. }, .. }
     | CatalogChange::AlterUser { name, .. }
     | CatalogChange::DropUser { name } = change
     {
-        let time_ms = replication.users_ms.entry(name.clone()).or_default();
-        *time_ms = stamp_ms.max(*time_ms + 1);
+        users::date(catalog, name, stamp_ms);
     }
+    lifetimes::follow(catalog, change, stamp_ms);
+    abandoned::follow(catalog);
+    let replication = &mut catalog.replication;
     // Of a vgroup that was split.
     let is_gone = |vgroup: &VgroupId| *vgroup != VgroupId::MNODE && !catalog.vgroups.contains_key(vgroup);
     for paired in replication.pairs.values_mut() {
@@ -129,13 +145,15 @@ pub(super) fn may_drop(catalog: &Catalog, id: DatabaseId) -> Result<()> {
     Err(error!(ObjectInUse, "database \"{name}\" is replicated with another cluster").with_hint(way_out))
 }
 
-/// Refuses a write to a plain table that is a copy of the other cluster's.
-pub(crate) fn may_write(catalog: &Catalog, database: DatabaseId, suid: Suid) -> Result<()> {
-    let is_copy = |inbound: &&Inbound| inbound.twins.values().any(|twin| twin.copy && twin.own == suid);
-    let Some(Inbound { replica, .. }) = catalog.inbound(database).filter(is_copy) else { return Ok(()) };
-    let name = catalog.relation(suid).map_or("", |(_, relation)| relation.name.as_str());
-    Err(error!(ReadOnlySqlTransaction, "plain table \"{name}\" is a copy of the other cluster's")
-        .with_hint(format!("Write to it there. If that is lost, DROP REPLICA {replica} FORCE makes this the original")))
+/// Stops all replicas in a copy of a data directory. It would confirm changes to the source that the original never gets.
+pub(crate) fn stop_in_copy(catalog: &mut Catalog) {
+    for replica in catalog.replication.replicas.values_mut() {
+        (replica.stopped, replica.note) = (true, Some(STOPPED_IN_COPY.to_owned()));
+    }
+    for inbound in catalog.replication.pairs.values_mut().filter_map(|paired| Arc::make_mut(paired).inbound.as_mut()) {
+        inbound.stopped = true;
+        inbound.notes.clear();
+    }
 }
 
 pub(crate) fn alter(replica: &mut Replica, alteration: &Alteration) {
@@ -148,6 +166,7 @@ pub(crate) fn alter(replica: &mut Replica, alteration: &Alteration) {
         Alteration::Unwanted(name) => drop(replica.unwanted.insert(name)),
         Alteration::Stopped(stopped) => (replica.stopped, replica.note) = (stopped, None),
         Alteration::Note(note) => replica.note = note,
+        Alteration::Reverse(_) => {}
     }
 }
 
@@ -180,35 +199,4 @@ fn paired(catalog: &mut Catalog, link: u64) -> Result<&mut Paired> {
 
 fn inbound(catalog: &mut Catalog, link: u64) -> Result<&mut Inbound> {
     paired(catalog, link)?.inbound.as_mut().filter(|inbound| inbound.link == link).ok_or_else(ended)
-}
-
-/// What every name of a user has come to. `root` is each cluster's own.
-pub(crate) fn users(catalog: &Catalog) -> Vec<UserState> {
-    let names: std::collections::BTreeSet<&String> =
-        catalog.users.keys().chain(catalog.replication.users_ms.keys()).collect();
-    names.into_iter().filter(|name| *name != ROOT).map(|name| user(catalog, name)).collect()
-}
-
-fn user(catalog: &Catalog, name: &str) -> UserState {
-    let user = catalog.users.get(name).cloned();
-    let time_ms = catalog.replication.users_ms.get(name).copied().or(user.as_ref().map(|user| user.created_ms));
-    UserState { name: name.to_owned(), time_ms: time_ms.unwrap_or(0), user }
-}
-
-/// Whether what the source has under the name of a user is later than what is here. The site is this cluster's.
-pub(crate) fn is_later(catalog: &Catalog, theirs: &UserState, site: Site) -> bool {
-    let own = user(catalog, &theirs.name);
-    let rights = |state: &UserState| state.user.clone().map(|user| User { created_ms: 0, ..user });
-    let wins_a_tie = site == Site::Lower && rights(theirs) != rights(&own);
-    theirs.name != ROOT && (theirs.time_ms, wins_a_tie) > (own.time_ms, false)
-}
-
-fn take_user(catalog: &mut Catalog, theirs: &UserState, site: Site) {
-    if is_later(catalog, theirs, site) {
-        // Open sessions know their user by the time of its creation.
-        let created_ms = catalog.users.remove(&theirs.name).map(|own| own.created_ms);
-        let user = theirs.user.clone().map(|user| User { created_ms: created_ms.unwrap_or(user.created_ms), ..user });
-        catalog.users.extend(user.map(|user| (theirs.name.clone(), user)));
-        catalog.replication.users_ms.insert(theirs.name.clone(), theirs.time_ms);
-    }
 }

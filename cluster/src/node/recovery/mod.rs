@@ -54,6 +54,7 @@ use crate::catalog::recovery::{backups, restores};
 use crate::vgroup::failed;
 use crate::world::blocking;
 use crate::{Settings, World};
+pub(crate) use pair::guard::WriteGuard;
 
 /// Stores whose connections are kept.
 const STORES_MAX: usize = 16;

@@ -169,7 +169,7 @@ impl Node {
                     vgroups: vgroups.await?,
                     is_sink: inbound.is_some(),
                     stopped: inbound.is_some_and(|own| own.stopped),
-                    note: inbound.and_then(|own| own.notes.values().next().cloned()),
+                    note: catalog.interruption(id),
                 })
             }
             Inquiry::AcceptLead(version) => {

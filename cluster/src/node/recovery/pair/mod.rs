@@ -3,29 +3,37 @@
 //!
 //! | | the sink | the source (`source.rs`) |
 //! |---|---|---|
-//! | statements | `orders.rs` | the dnode that is asked |
+//! | statements | `orders.rs` with `linking.rs` | the dnode that is asked |
 //! | schema, users, new databases | `schema.rs`, on the leader of the mnode group | the same |
 //! | tables and rows | `sink.rs` with `translate.rs`, on the leader of each vgroup | the leader of each vgroup |
+//! | owners of plain tables | `takeover.rs`, `refill.rs`; `guard.rs` checks writes | `contents.rs`, on the dnode that is asked |
 //!
-//! `talk.rs` has what they say to each other, `watch.rs` what people are told. `backlog.rs` bounds what is kept for the other
+//! `talk.rs` and `partner.rs` have what they say to each other, `watch.rs` what people are told. `backlog.rs` bounds what is kept for the other
 //! cluster, `lead.rs` guards against its clock, `lifetimes.rs` carries TTL and KEEP, and `verify.rs` compares the contents of both;
 //! these ask by `inquiry.rs`. Start reading at [`Node::pair_jobs`].
 
 mod backlog;
 mod checksum;
 mod compare;
+mod contents;
 mod findings;
+pub(crate) mod guard;
 mod inquiry;
 mod lead;
 mod lifetimes;
+mod linking;
 mod orders;
+mod partner;
 mod pieces;
+mod refill;
 mod repair;
 mod schema;
 mod sink;
 mod source;
+mod takeover;
 mod talk;
 mod translate;
+mod users;
 mod verify;
 mod watch;
 

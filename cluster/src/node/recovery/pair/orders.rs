@@ -4,18 +4,29 @@ use std::sync::Arc;
 
 use model::catalog::{CatalogChange, Database};
 use model::options::DatabaseOptions;
-use model::replication::{Action, Alteration, Mode, Order, Other, Outbound, Replica, ReplicationChange, Url};
-use model::{Catalog, DatabaseId, Result, SqlState, error, fail, level};
+use model::replication::{Action, Alteration, Mode, Order, Replica, ReplicationChange, Url};
+use model::{Catalog, DatabaseId, Error, Result, SqlState, error, fail, level};
 
+use super::linking::OppositeStep;
 use super::note_of;
-use super::talk::{Hello, Question, Talk};
-use crate::catalog::pairs::join::{self, Schema, differences};
-use crate::catalog::pairs::{alter, ended, links, no_replica};
+use super::partner::Greeting;
+use super::takeover::{PlainTables, take_over};
+use super::talk::{Question, Talk};
+use crate::catalog::pairs::join::Schema;
+use crate::catalog::pairs::{STOPPED_IN_COPY, alter, ended, links, no_replica};
 use crate::catalog::recovery::standby;
 use crate::node::Node;
 
 /// Between two looks for new databases, where none was named.
 const NEW_DATABASES_S: u32 = 1_800;
+
+/// The databases in which a site keeps its own monitoring data. They are replicated only if they are named.
+const LOCAL_DATABASES: [&str; 2] = ["audit", "log"];
+
+/// Whether a replica that looks for new databases takes the one of this name.
+pub(super) fn is_wanted(replica: &Replica, database: &str) -> bool {
+    !replica.unwanted.contains(database) && !LOCAL_DATABASES.contains(&database)
+}
 
 /// The databases of a replica with these names, or all if none is named; each with its link.
 fn chosen(catalog: &Catalog, replica: &str, names: &[String]) -> Vec<(Arc<Database>, u64)> {
@@ -24,31 +35,32 @@ fn chosen(catalog: &Catalog, replica: &str, names: &[String]) -> Vec<(Arc<Databa
     all.filter(|(database, _)| names.is_empty() || names.contains(&database.name)).collect()
 }
 
-/// Refuses a database of the source that cannot be joined with the one of its name here.
-fn rehearse(catalog: &Catalog, schema: &Schema) -> Result<()> {
-    let (theirs, name) = (&schema.database, &schema.database.name);
-    let Some(own) = catalog.database(name) else { return Ok(()) };
-    if own.options.precision != theirs.options.precision {
-        return Err(error!(DatatypeMismatch, "database \"{name}\" has another PRECISION at the source")
-            .with_hint("Drop it here: the replica creates it as it is there"));
+/// Returns the names of this cluster's replicas and subscribers.
+pub(super) fn replica_names(catalog: &Catalog) -> Vec<String> {
+    let subscribers = catalog.replication.pairs.values().filter_map(|paired| Some(&paired.outbound.as_ref()?.replica));
+    catalog.replication.replicas.keys().chain(subscribers).cloned().collect()
+}
+
+/// Returns the first letter that is none of these names, and is not `in_use` in the other cluster.
+pub(super) fn free_name(catalog: &Catalog, in_use: &[String]) -> String {
+    let own = replica_names(catalog);
+    let mut letters = ('a'..='z').map(String::from).chain((27..).map(|number: u32| format!("r{number}")));
+    letters.find(|name| !own.contains(name) && !in_use.contains(name)).unwrap_or_default()
+}
+
+/// 42704, which names the sink if the replica is that of a subscriber.
+fn unknown_replica(catalog: &Catalog, name: &str) -> Error {
+    let mut subscribers = catalog.replication.pairs.values().filter_map(|paired| paired.outbound.as_ref());
+    match subscribers.find(|outbound| outbound.replica == name) {
+        Some(outbound) => {
+            no_replica(name).with_hint(format!("It belongs to the sink {}: say the statement there", outbound.sink))
+        }
+        None => no_replica(name),
     }
-    let (drops, joined) = differences(own, &std::collections::BTreeMap::new(), schema);
-    if let Some((table, _)) = drops.first() {
-        return Err(error!(
-            ObjectNotInPrerequisiteState,
-            "the source has taken \"{table}\" of database \"{name}\" from here, and dropped it"
-        )
-        .with_hint("Drop it here too; or remove the database from the replica there, and add it again"));
-    }
-    let (mut trial, replica) = (catalog.clone(), String::new());
-    trial.replication.replicas.insert(replica.clone(), unnamed(Url(String::new()), schema.cluster));
-    let link = ReplicationChange::Link(own.id, schema.other(), 0, replica);
-    let (mut trial, _) = crate::catalog::apply(&trial, &link.into(), 0)?;
-    joined.iter().try_for_each(|joined| join::apply(&mut trial, 0, 0, joined, 0))
 }
 
 /// A replica without options.
-fn unnamed(url: Url, cluster: u64) -> Replica {
+pub(super) fn unnamed(url: Url, cluster: u64) -> Replica {
     let (source, sink, unwanted) = Default::default();
     Replica {
         url,
@@ -73,6 +85,7 @@ impl Node {
             Order::Create { name, url, databases, options } => {
                 self.create_replica(name, url, databases, &options).await
             }
+            Order::TakeOver { databases, force } => take_over(self, &catalog, &databases, force).await,
             Order::DropSubscriber(name) => {
                 let database = catalog.database(&name);
                 let database =
@@ -86,7 +99,7 @@ impl Node {
                 let all = catalog.replication.replicas.iter();
                 let replicas: Vec<_> = all.filter(|(of, _)| name.as_ref().is_none_or(|name| name == *of)).collect();
                 if let Some(name) = name.as_ref().filter(|_| replicas.is_empty()) {
-                    return Err(no_replica(name));
+                    return Err(unknown_replica(&catalog, name));
                 }
                 if let Action::Remove(names) | Action::Stop { databases: Some(names), .. } = &action {
                     let has = |name| {
@@ -124,50 +137,67 @@ impl Node {
     ) -> Result<Vec<String>> {
         let (source, catalog) = (self.sources()?.hosts(&url)?, self.catalog());
         let talk = self.talk(&url).await?;
-        let hello: Hello = talk.ask(Question::Hello { users: false }).await?;
+        let Greeting { hello, replicas: in_use, .. } = self.greeting(&talk, false).await?;
         if hello.cluster == catalog.cluster_id {
             return Err(error!(InvalidParameterValue, "{source} is this cluster itself, or a copy of its files")
                 .with_hint("CREATE REPLICA is said to the sink, and names the source"));
         }
         let mut replica = Replica { source, sink: self.settings.endpoint.clone(), ..unnamed(url, hello.cluster) };
+        let is_named = !named.is_empty();
         let databases = if named.is_empty() {
             replica.new_databases_s = NEW_DATABASES_S;
-            hello.databases
+            hello.databases.into_iter().filter(|database| is_wanted(&replica, database)).collect()
         } else {
             replica.unwanted = hello.databases.into_iter().collect();
             named
         };
         options.iter().for_each(|option| alter(&mut replica, option));
         for database in &databases {
-            rehearse(&catalog, &self.describe(&talk, database).await?)?;
+            self.rehearse(&talk, database).await?;
         }
-        let letters = ('a'..='z').map(String::from).chain((27..).map(|number: u32| format!("r{number}")));
-        let name =
-            name.into_iter().chain(letters.filter(|name| !catalog.replication.replicas.contains_key(name))).next();
-        let name = name.unwrap_or_default();
+        let name = name.unwrap_or_else(|| free_name(&catalog, &in_use));
         // Stopped until it has its databases, or they would be found as new ones.
         self.change_pairs(ReplicationChange::Create(name.clone(), Replica { stopped: true, ..replica.clone() }))
             .await?;
-        match self.link_databases(&talk, &name, &replica, &databases).await {
-            Ok(notes) => {
-                self.change_pairs(ReplicationChange::Alter(name.clone(), Alteration::Stopped(false))).await?;
-                Ok([format!("replica {name} takes {} from {}", databases.join(", "), replica.source)]
-                    .into_iter()
-                    .chain(notes)
-                    .collect())
+        let started = async {
+            for option in options {
+                if let Alteration::Reverse(url) = option {
+                    self.create_opposite(&talk, (&name, &replica), url, is_named).await?;
+                }
             }
-            Err(error) => {
-                // If this fails too, SHOW REPLICAS has what is left.
-                let _ = self.drop_replica(&name, &replica, true).await;
-                Err(error)
+            self.start_replica(&talk, &name, &replica, &databases).await
+        };
+        let started = started.await;
+        if started.is_err() {
+            // If this fails too, SHOW REPLICAS has what is left.
+            if let Some(opposite) = self.catalog().partners.opposites.get(&name) {
+                let _ = self.ask_opposite(&talk, OppositeStep::Drop(opposite.clone())).await;
             }
+            let _ = self.drop_replica(&name, &replica, true).await;
         }
+        started
     }
 
-    async fn describe(&self, talk: &Talk, name: &str) -> Result<Schema> {
-        let catalog = self.catalog();
-        let database = catalog.database(name).map(|own| own.id).unwrap_or_default();
-        talk.ask(Question::Describe(name.to_owned(), Other { cluster: catalog.cluster_id, database })).await
+    /// Gives a new replica its databases and users, and lets it run together with its opposite one.
+    async fn start_replica(
+        self: &Arc<Self>,
+        talk: &Talk,
+        name: &str,
+        replica: &Replica,
+        databases: &[String],
+    ) -> Result<Vec<String>> {
+        let (list, opposite) = (databases.join(", "), self.catalog().partners.opposites.get(name).cloned());
+        let mut notes = vec![format!("replica {name} takes {list} from {}", replica.source)];
+        notes.extend(opposite.iter().map(|opposite| format!("replica {opposite} takes {list} from {}", replica.sink)));
+        notes.extend(self.link_databases(talk, name, replica, databases).await?);
+        if replica.users {
+            notes.extend(self.start_users(self.greet(talk, replica).await?, opposite.is_some()).await?);
+        }
+        self.change_pairs(ReplicationChange::Alter(name.to_owned(), Alteration::Stopped(false))).await?;
+        if let Some(opposite) = opposite {
+            self.ask_opposite(talk, OppositeStep::Start(opposite)).await?;
+        }
+        Ok(notes)
     }
 
     async fn link_databases(
@@ -192,17 +222,12 @@ impl Node {
         replica: &Replica,
         database: &str,
     ) -> Result<Vec<String>> {
-        let schema = self.describe(talk, database).await?;
-        rehearse(&self.catalog(), &schema)?;
-        let own = self.database_like(&schema.database).await?;
-        let (link, source) = (self.world.randomness.id(), schema.other());
-        let sink = Other { cluster: self.catalog().cluster_id, database: own.id };
-        let (of, to) = (replica.source.clone(), replica.sink.clone());
-        let outbound = Outbound { link, replica: name.to_owned(), source: of, sink: to, mode: replica.mode };
-        talk.ask::<()>(Question::Subscribe { source, sink, outbound }).await?;
-        self.change_pairs(ReplicationChange::Link(own.id, source, link, name.to_owned())).await?;
-        let (here, there) = (&own.options, &schema.database.options);
-        let mut notes = Vec::new();
+        let rehearsal = self.rehearse(talk, database).await?;
+        let theirs = Arc::clone(&rehearsal.schema.database);
+        let own = self.database_like(&theirs).await?;
+        let (link, note) = self.begin_link(talk, (name, replica), &own, rehearsal).await?;
+        let (here, there) = (&own.options, &theirs.options);
+        let mut notes = Vec::from_iter(note);
         if here.keep_minutes != there.keep_minutes {
             notes.push(format!("database \"{database}\" has another KEEP at the source: each cluster goes by its own"));
         }
@@ -213,14 +238,12 @@ impl Node {
             ));
         }
         // Whoever goes on finds the tables. What fails here is tried again, and SHOW REPLICAS tells.
-        notes.extend(
-            self.join_schema(talk, own.id, link, 0)
-                .await
-                .err()
-                .filter(|of| of.state() != SqlState::SerializationFailure)
-                .as_ref()
-                .map(note_of),
-        );
+        let joined = async {
+            self.join_schema(talk, own.id, link, 0).await?;
+            PlainTables::new(self, own.id).settle(talk, false).await
+        };
+        notes
+            .extend(joined.await.err().filter(|of| of.state() != SqlState::SerializationFailure).as_ref().map(note_of));
         Ok(notes)
     }
 
@@ -261,6 +284,16 @@ impl Node {
                 Ok(Vec::new())
             }
             Action::Set(options) => {
+                let mut notes = Vec::new();
+                if options.contains(&Alteration::Users(true)) && !replica.users {
+                    // If the source is away, its users come when it is back.
+                    let greeted = async {
+                        self.greet(&self.talk(&replica.url).await?, &Replica { users: true, ..replica.clone() }).await
+                    };
+                    if let Ok(greeting) = greeted.await {
+                        notes = self.start_users(greeting, false).await?;
+                    }
+                }
                 for option in options {
                     alter(self.checked(replica, option).await?).await?;
                 }
@@ -270,7 +303,7 @@ impl Node {
                         error.with_detail("The source hears of the mode when the link works again.")
                     })?;
                 }
-                Ok(Vec::new())
+                Ok(notes)
             }
             Action::AcceptClockLead => self.accept_clock_lead(name).await,
             Action::Drop { force } => self.drop_replica(name, replica, *force).await,
@@ -291,7 +324,12 @@ impl Node {
     }
 
     /// Ends the links that are stopped, or all by `force`, and with the last one the replica.
-    async fn drop_replica(self: &Arc<Self>, name: &str, replica: &Replica, force: bool) -> Result<Vec<String>> {
+    pub(super) async fn drop_replica(
+        self: &Arc<Self>,
+        name: &str,
+        replica: &Replica,
+        force: bool,
+    ) -> Result<Vec<String>> {
         let catalog = self.catalog();
         let may_go =
             |(database, _): &(Arc<Database>, u64)| force || catalog.inbound(database.id).is_some_and(|own| own.stopped);
@@ -324,6 +362,12 @@ impl Node {
             self.change_pairs(ReplicationChange::Alter(name.to_owned(), Alteration::Unwanted(database.name.clone())))
                 .await?;
             self.change_pairs(ReplicationChange::Unlink(*link)).await?;
+        }
+        if replica.note.as_deref() == Some(STOPPED_IN_COPY) {
+            return Ok(vec![
+                "the source was not told, since the original of this data directory may still take its changes"
+                    .to_owned(),
+            ]);
         }
         let (talk, mut notes) = (self.talk(&replica.url).await, Vec::new());
         for (database, link) in links {

@@ -14,7 +14,6 @@ use model::{DataPlane, Error, Result, TimeRange, Value, fail};
 use serde::{Deserialize, Serialize};
 
 use super::checksum::{Contents, RelationShape, row_keys, value_columns};
-use crate::catalog::pairs::may_write;
 
 /// One write to a relation. Rows are given by table and key.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -49,7 +48,7 @@ impl Repair {
             Self::RewriteRows(rows) => rewrite_rows(contents, shape, &rows).await,
             Self::DropChildren(names) => write(contents, vec![Change::DropTables { suid, names }]).await,
             Self::DeleteRows(rows) => {
-                if !relation.is_time_series() && may_write(&contents.catalog, database, suid).is_ok() {
+                if !relation.is_time_series() && contents.catalog.check_writable(database, suid).is_ok() {
                     fail!(ObjectNotInPrerequisiteState, "plain table \"{}\" is not a copy on either side", shape.name);
                 }
                 let (names, ordinals, keys) = index_tables(rows.iter().map(|(table, key)| (table.as_str(), *key)));

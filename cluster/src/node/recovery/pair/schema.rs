@@ -5,19 +5,28 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use model::pair::Site;
-use model::replication::{Alteration, Replica, ReplicationChange};
-use model::{DatabaseId, Result, SqlState, VgroupId, fail};
+use model::catalog::CatalogChange;
+use model::partner::PartnerChange;
+use model::replication::{Alteration, Mode, Replica, ReplicationChange};
+use model::{Catalog, DatabaseId, Result, SqlState, VgroupId, fail};
 use tokio::time::Instant;
 
-use super::talk::{Hello, Question, Talk};
+use super::orders::is_wanted;
+use super::partner::{Greeting, PartnerQuestion};
+use super::takeover::PlainTables;
+use super::talk::{Question, Talk};
 use super::{AGAIN, note_of};
+use crate::catalog::pairs::definitions::Definitions;
 use crate::catalog::pairs::join::{Schema, differences, in_order};
-use crate::catalog::pairs::{ended, is_later};
+use crate::catalog::pairs::lineage::Lineage;
+use crate::catalog::pairs::{ended, merge};
 use crate::node::Node;
 
 /// Between two looks at the users of a source.
 const LOOK_AGAIN: Duration = Duration::from_secs(1);
+
+/// Diverged plain tables are compared again after a pause that is this many times as long as the last comparison.
+const RECHECK_PAUSE: u32 = 10;
 
 /// What is remembered of a replica between two looks.
 #[derive(Default)]
@@ -41,8 +50,14 @@ impl Node {
 
     async fn join_schemas(self: &Arc<Self>, database: DatabaseId, link: u64, failed: &mut bool) -> Result<Infallible> {
         let (talk, mut known) = (self.talk_about(database).await?, 0);
+        let mut recheck_at = Instant::now();
         loop {
             known = self.join_schema(&talk, database, link, known).await?;
+            let began = Instant::now();
+            PlainTables::new(self, database).settle(&talk, began >= recheck_at).await?;
+            if began >= recheck_at {
+                recheck_at = Instant::now() + began.elapsed() * RECHECK_PAUSE;
+            }
             *failed = false;
             self.note(database, link, VgroupId::MNODE, None).await;
         }
@@ -57,7 +72,90 @@ impl Node {
         link: u64,
         known: u64,
     ) -> Result<u64> {
-        let mode = self.replica_of(id)?.mode;
+        let (before, mode) = (self.catalog(), self.replica_of(id)?.mode);
+        match self.ask_partner::<Option<Definitions>>(talk, PartnerQuestion::Definitions { link, known, mode }).await? {
+            Some(Some(definitions)) => {
+                let conflict = self.join_definitions(&before, id, link, &definitions).await?;
+                self.take_lifetimes(talk, id, link).await?;
+                conflict.map_or(Ok(definitions.schema.index), Err)
+            }
+            Some(None) => Ok(known),
+            None => self.join_older_schema(talk, id, link, (known, mode)).await,
+        }
+    }
+
+    /// Returns the first conflict, which has not kept the rest back. `before` is the catalog from before the source was asked.
+    async fn join_definitions(
+        self: &Arc<Self>,
+        before: &Catalog,
+        id: DatabaseId,
+        link: u64,
+        definitions: &Definitions,
+    ) -> Result<Option<model::Error>> {
+        let (plane, schema) = (self.plane(), &definitions.schema);
+        definitions.lineage.check(before, &*plane.refresh().await?, id)?;
+        let conflict = 'join: loop {
+            let (catalog, mut conflicts) = (self.catalog(), Vec::new());
+            let (own, inbound) = catalog.database_by_id(id).zip(catalog.inbound(id)).ok_or_else(ended)?;
+            in_order(schema.index, inbound)?;
+            let (drops, joined) = differences(own, &inbound.twins, schema);
+            if !drops.is_empty() {
+                self.drop_twins(drops).await?;
+                plane.refresh().await?;
+                continue;
+            }
+            for step in definitions.steps(own, &inbound.twins, joined) {
+                // A step that has nothing but conflicts stays out of the log.
+                let mut trial = Catalog::clone(&catalog);
+                conflicts.extend(merge::apply(&mut trial, link, &step, 0)?);
+                if trial.inbound(id).is_some_and(|joined| joined.twins != inbound.twins) {
+                    plane.define(PartnerChange::Join(link, step).into()).await?;
+                    continue 'join;
+                }
+            }
+            break conflicts.into_iter().next();
+        };
+        if let Some(step) = definitions.plain_step(&self.catalog(), id) {
+            plane.define(PartnerChange::Join(link, step).into()).await?;
+        }
+        Ok(conflict)
+    }
+
+    async fn drop_twins(self: &Arc<Self>, drops: Vec<(String, CatalogChange)>) -> Result<()> {
+        for (_, drop) in drops {
+            match self.plane().define(drop).await {
+                Err(error) if error.state() != SqlState::UndefinedTable => return Err(error),
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Connects to the source of a link, and refuses to go on if either cluster has lost changes.
+    pub(super) async fn checked_talk(self: &Arc<Self>, database: DatabaseId, link: u64) -> Result<Talk> {
+        let (before, talk) = (self.catalog(), self.talk_about(database).await?);
+        if let Some(lineage) = self.ask_partner::<Lineage>(&talk, PartnerQuestion::Lineage(link)).await? {
+            let (catalog, position) = (self.plane().refresh().await?, lineage.position());
+            lineage.check(&before, &catalog, database)?;
+            if catalog
+                .partner(database)
+                .and_then(|partner| partner.seen)
+                .is_none_or(|seen| seen.start != position.start)
+            {
+                self.plane().define(PartnerChange::Seen(database, position).into()).await?;
+            }
+        }
+        Ok(talk)
+    }
+
+    /// Takes the schema one relation at a time, since one of the clusters runs an older version.
+    async fn join_older_schema(
+        self: &Arc<Self>,
+        talk: &Talk,
+        id: DatabaseId,
+        link: u64,
+        (known, mode): (u64, Mode),
+    ) -> Result<u64> {
         let Some(schema): Option<Schema> = talk.ask(Question::Schema { link, known, mode }).await? else {
             return Ok(known);
         };
@@ -66,12 +164,7 @@ impl Node {
         let (own, inbound) = catalog.database_by_id(id).zip(catalog.inbound(id)).ok_or_else(ended)?;
         in_order(schema.index, inbound)?;
         let (drops, joined) = differences(own, &inbound.twins, &schema);
-        for (_, drop) in drops {
-            match plane.define(drop).await {
-                Err(error) if error.state() != SqlState::UndefinedTable => return Err(error),
-                _ => {}
-            }
-        }
+        self.drop_twins(drops).await?;
         // One relation that the clusters disagree about does not keep the others back.
         for joined in joined {
             match self.change_pairs(ReplicationChange::Join(link, schema.index, joined)).await {
@@ -112,20 +205,24 @@ impl Node {
             Some(talk) => talk,
             None => self.talk(&replica.url).await?,
         };
-        let hello = self.greet(&talk, replica).await?;
+        let greeting = self.greet(&talk, replica).await?;
         // It may have been stopped or lost a database meanwhile.
         let catalog = self.catalog();
         let Some(replica) = catalog.replication.replicas.get(name).filter(|now| !now.stopped) else { return Ok(()) };
-        let site = Site::of(catalog.cluster_id, replica.cluster);
-        let users: Vec<_> = hello.users.into_iter().filter(|user| is_later(&catalog, user, site)).collect();
-        if !users.is_empty() {
-            self.change_pairs(ReplicationChange::Users(users, site)).await?;
-        }
+        let databases = greeting.hello.databases.clone();
+        self.merge_users(greeting).await?;
         if is_due {
-            let is_taken = |name: &String| catalog.database(name).is_some_and(|own| catalog.inbound(own.id).is_some());
+            let is_taken = |name: &String| {
+                let catalog = self.catalog();
+                catalog.database(name).is_some_and(|own| catalog.inbound(own.id).is_some())
+            };
             let mut failure = None;
-            for database in hello.databases.iter().filter(|name| !is_taken(name) && !replica.unwanted.contains(*name)) {
-                failure = failure.or(self.link_database(&talk, name, replica, database).await.err());
+            for database in databases.iter().filter(|name| is_wanted(replica, name)) {
+                if !is_taken(database) {
+                    // The source may begin the same link meanwhile, together with its own.
+                    let linked = self.link_database(&talk, name, replica, database).await;
+                    failure = failure.or(linked.err().filter(|_| !is_taken(database)));
+                }
             }
             failure.map_or(Ok(()), Err)?;
             looking.looked = Some(Instant::now());
@@ -135,15 +232,15 @@ impl Node {
     }
 
     /// What the source of a replica says of itself, if it is that one.
-    pub(super) async fn greet(&self, talk: &Talk, replica: &Replica) -> Result<Hello> {
-        let hello: Hello = talk.ask(Question::Hello { users: replica.users }).await?;
-        if hello.cluster != replica.cluster {
+    pub(super) async fn greet(&self, talk: &Talk, replica: &Replica) -> Result<Greeting> {
+        let greeting = self.greeting(talk, replica.users).await?;
+        if greeting.hello.cluster != replica.cluster {
             fail!(
                 ObjectNotInPrerequisiteState,
                 "another cluster answers at {} than the replica was created for",
                 replica.source
             );
         }
-        Ok(hello)
+        Ok(greeting)
     }
 }

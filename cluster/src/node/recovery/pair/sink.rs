@@ -21,6 +21,7 @@ use storage::vnode::{Cursor, Pairing, Vnode, Wish};
 
 use super::inquiry::{Inquiry, LinkState};
 use super::pieces::cut_page;
+use super::refill::Refill;
 use super::talk::{Head, Question, Talk};
 use super::translate::{Stranger, Translation, unpacked};
 use super::{AGAIN, pairing};
@@ -72,7 +73,7 @@ impl Taking<'_> {
         abandoned::check(&self.node.catalog(), self.link)?;
         let replica = self.node.aligned(self.vgroup).await?;
         let own = self.node.catalog().vgroups.get(&self.vgroup).ok_or_else(|| gone(self.vgroup))?.hashes();
-        let talk = self.node.talk_about(self.database).await?;
+        let talk = self.node.checked_talk(self.database, self.link).await?;
         let heads: Vec<Head> = talk.ask(Question::Heads(self.link)).await?;
         self.raise_floor(&replica, talk, own).await?;
         let parts: Vec<Hashes> = heads.iter().filter_map(|head| head.hashes.intersect(own)).collect();
@@ -104,7 +105,9 @@ impl Taking<'_> {
     async fn keep_taking(&self, replica: &Arc<Replica>, hashes: Hashes) -> Result<Infallible> {
         let (node, talk) = (self.node, self.node.talk_about(self.database).await?);
         let (mut durable, mut began_ms) = (None, None);
+        let mut refill = Refill::new(node, replica, self.database, self.link, hashes);
         loop {
+            refill.prepare().await?;
             let (pairing, flow) = pairing(replica, Direction::In, self.link)?;
             let after = flow.mark(hashes);
             // Whatever the WAL level: the source forgets what it hears is here.
@@ -125,6 +128,9 @@ impl Taking<'_> {
                 taken => taken?,
             };
             drop(slot);
+            if cursor.is_none() {
+                refill.run(&talk).await?;
+            }
             self.succeeded(hashes).await;
             if let Some(cursor) = cursor {
                 self.rounds.lock().insert(hashes, (after, cursor));

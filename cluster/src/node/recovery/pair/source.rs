@@ -33,7 +33,7 @@ const NEWS_WAIT: Duration = Duration::from_secs(1);
 const CAUGHT_UP: u64 = 1_000 << COUNTER_BITS;
 
 /// The database that a subscriber's link is of.
-fn subscribed(catalog: &Catalog, link: u64) -> Result<&Arc<Database>> {
+pub(super) fn subscribed(catalog: &Catalog, link: u64) -> Result<&Arc<Database>> {
     abandoned::check(catalog, link)?;
     linked(catalog, link).and_then(|id| catalog.database_by_id(id)).ok_or_else(|| {
         error!(
@@ -68,7 +68,7 @@ impl Node {
         };
         let answer = match question {
             Question::Hello { users: with_users } => {
-                let users = if with_users { users(&catalog) } else { Vec::new() };
+                let users = if with_users { users::states(&catalog) } else { Vec::new() };
                 encode(&Hello {
                     cluster: catalog.cluster_id,
                     databases: catalog.databases.keys().cloned().collect(),
@@ -90,6 +90,7 @@ impl Node {
             Question::Inquire(link, inquiry) => {
                 Box::pin(self.answer_inquiry(subscribed(&catalog, link)?.id, inquiry)).await?
             }
+            Question::Partner(question) => Box::pin(self.answer_partner(&catalog, *question)).await?,
             Question::Heads(link) => {
                 let vgroups = subscribed(&catalog, link)?.vgroups.iter().map(|id| &catalog.vgroups[id]);
                 encode(&try_join_all(vgroups.map(|vgroup| self.ask_head(vgroup))).await?)
@@ -107,11 +108,12 @@ impl Node {
         Ok(answer.into())
     }
 
-    async fn tell_schema(self: &Arc<Self>, link: u64, known: u64, mode: Mode) -> Result<Option<Schema>> {
+    pub(super) async fn tell_schema(self: &Arc<Self>, link: u64, known: u64, mode: Mode) -> Result<Option<Schema>> {
         let catalog = self.catalog();
         if catalog.outbound(subscribed(&catalog, link)?.id).is_some_and(|outbound| outbound.mode != mode) {
             self.change_pairs(ReplicationChange::Mode(link, mode)).await?;
         }
+        self.resume_sync(subscribed(&catalog, link)?).await?;
         let Ok(catalog) = tokio::time::timeout(NEWS_WAIT, self.catalog_when(|now| now.index > known)).await else {
             return Ok(None);
         };
@@ -119,7 +121,7 @@ impl Node {
         Ok(Some(Schema::of(&catalog, database, catalog.replication.pairs[&database.id].other)))
     }
 
-    async fn ask_head(self: &Arc<Self>, vgroup: &model::catalog::Vgroup) -> Result<Head> {
+    pub(super) async fn ask_head(self: &Arc<Self>, vgroup: &model::catalog::Vgroup) -> Result<Head> {
         match self.assign_to_leader(vgroup.id, Task::Head(vgroup.id)).await? {
             Report::Head { index, written } => Ok(Head { vgroup: vgroup.id, hashes: vgroup.hashes(), index, written }),
             other => Err(unexpected(&other)),
@@ -185,7 +187,8 @@ impl Node {
     /// Holds back the outcome of a write that was cut by the catalog `before` until the sink has it, if the mode says so.
     pub(crate) async fn await_sink(self: &Arc<Self>, before: &Catalog, database: DatabaseId, outcome: &mut Outcome) {
         let catalog = self.catalog();
-        let Some(outbound) = catalog.outbound(database).filter(|outbound| outbound.mode != Mode::Async) else { return };
+        let outbound = catalog.outbound(database).filter(|_| !catalog.is_sync_suspended(database));
+        let Some(outbound) = outbound.filter(|outbound| outbound.mode != Mode::Async) else { return };
         let applied = outcome.shares.iter_mut().filter(|share| share.result.is_ok());
         let awaited = applied.map(|share| async {
             // It may have been split meanwhile.
@@ -242,5 +245,5 @@ fn packed(Given { page, rows, cursor }: Given) -> Pulled {
 fn unconfirmed(sink: &str, why: &Error) -> Error {
     error!(StatementCompletionUnknown, "the write is in this cluster, and it is not known whether in {sink}")
         .with_detail(note_of(why))
-        .with_hint("It gets there when the link works again. If that cluster is lost, DROP SUBSCRIBER OF DATABASE ends the waiting")
+        .with_hint("It gets there when the link works again. If that cluster is lost, TAKE OVER FORCE ends the waiting")
 }

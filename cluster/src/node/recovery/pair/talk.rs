@@ -35,6 +35,8 @@ pub(super) enum Question {
     Pull(Pull),
     /// A request about the database of a link, which names its answer.
     Inquire(u64, super::inquiry::Inquiry),
+    /// One of the questions that came with [`model::level::PARTNERS`].
+    Partner(Box<super::partner::PartnerQuestion>),
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -18,7 +18,7 @@ use super::findings::{Findings, Subject};
 use super::inquiry::{Inquiry, LinkState, Party};
 use super::note_of;
 use super::repair::Repair;
-use crate::catalog::pairs::{ended, may_write, no_replica};
+use crate::catalog::pairs::{ended, no_replica};
 use crate::node::Node;
 
 /// The tables whose rows are compared together.
@@ -211,7 +211,7 @@ impl Verifier<'_> {
         let relation = catalog.database_by_id(self.database.id).and_then(|own| own.relations.get(&shape.name));
         let relation = relation.ok_or_else(ended)?;
         let is_plain = !relation.is_time_series();
-        let is_owner = is_plain && self.two_way && may_write(&catalog, self.database.id, relation.suid).is_ok();
+        let is_owner = is_plain && self.two_way && catalog.check_writable(self.database.id, relation.suid).is_ok();
         let (winner, loser) = if is_owner { (HERE, SOURCE) } else { (SOURCE, HERE) };
         let (winning, extra): (Vec<Bucket>, Vec<Bucket>) =
             different.keys().cloned().partition(|bucket| different[bucket][winner].is_some());

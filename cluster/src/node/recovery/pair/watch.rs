@@ -8,6 +8,7 @@ use futures::future::{join_all, try_join_all};
 use model::catalog::Vgroup;
 use model::command::COUNTER_BITS;
 use model::pair::{Direction, Hashes};
+use model::partner::Role;
 use model::replication::Progress;
 use model::{Catalog, DatabaseId, Result, VgroupId};
 use tokio::time::Instant;
@@ -63,11 +64,13 @@ impl Node {
         let level = head.filter(|head| mark.is_some_and(|mark| mark.version >= head.written));
         // A vgroup that was split has begun its log anew.
         let reached = mark.map(|mark| if head.is_some_and(|head| head.index <= mark.index) { 0 } else { mark.index });
+        // A plain table that is to be replaced counts like a first copy.
+        let is_whole = self.catalog().ownerships(own.database).all(|(_, of)| of.role == Role::Original || of.follows());
         Ok(Progress {
             database: own.database,
             vgroup: own.id,
             source_vgroup: head.map(|head| head.vgroup),
-            current: level.map(|head| head.index).or(reached),
+            current: level.map(|head| head.index).or(reached).filter(|_| is_whole),
             latest: head.map(|head| head.index),
             lag_ms: level.map(|_| 0).or(lag_ms),
             rows,
@@ -120,7 +123,7 @@ impl Node {
                 "replica {} of \"{}\" is interrupted: {}",
                 inbound.replica,
                 database.name,
-                inbound.notes.values().next()?
+                catalog.interruption(database.id).filter(|_| !inbound.stopped)?
             ))
         });
         let replicas = catalog.replication.replicas.iter();

@@ -62,6 +62,7 @@ fn one(cursor: &mut Cursor<'_>) -> Result<Statement> {
         "RESTORE" if cursor.is(1, "DATABASE") || cursor.is(1, "CLUSTER") => backup::restore(cursor),
         "BACKUP" => backup::back_up(cursor),
         "PROMOTE" => backup::promote(cursor),
+        "TAKE" if cursor.is(1, "OVER") => replica::take_over(cursor),
         "SUBSCRIBE" => replica::subscribe(cursor),
         "VERIFY" if cursor.is(1, "REPLICA") => replica::verify(cursor),
         "SPLIT" if cursor.is(1, "VGROUP") => dnode::split(cursor),

@@ -15,7 +15,14 @@ pub(super) fn create(cursor: &mut Cursor<'_>) -> Result<Statement> {
     cursor.expect("FROM")?;
     let url = Url(cursor.string()?);
     let databases = if cursor.is(0, "DATABASE") { databases(cursor)? } else { Vec::new() };
+    let option = |cursor: &mut Cursor<'_>| match cursor.eat("REVERSE") {
+        true => Ok(Alteration::Reverse(Url(text(cursor)?))),
+        false => option(cursor),
+    };
     let options = if cursor.eat("WITH") { cursor.parenthesized(option)? } else { Vec::new() };
+    if options.iter().filter(|option| matches!(option, Alteration::Reverse(_))).count() > 1 {
+        return Err(error!(SyntaxError, "option REVERSE is given more than once"));
+    }
     Ok(Statement::Replica(Order::Create { name, url, databases, options }.into()))
 }
 
@@ -68,6 +75,14 @@ pub(super) fn verify(cursor: &mut Cursor<'_>) -> Result<Statement> {
     Ok(Statement::VerifyReplica(
         model::verification::Verification { replica, databases, repair: cursor.eat("REPAIR") }.into(),
     ))
+}
+
+/// `TAKE OVER [DATABASE d [, …]] [FORCE]`.
+pub(super) fn take_over(cursor: &mut Cursor<'_>) -> Result<Statement> {
+    cursor.expect("TAKE")?;
+    cursor.expect("OVER")?;
+    let databases = if cursor.is(0, "DATABASE") { databases(cursor)? } else { Vec::new() };
+    Ok(Statement::Replica(Order::TakeOver { databases, force: cursor.eat("FORCE") }.into()))
 }
 
 /// `SUBSCRIBE $1`.

@@ -1,0 +1,139 @@
+//! Dates each name, comment and column of a relation by itself, so that a later change of one does not undo an earlier change of another.
+
+use std::cmp::Ordering;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use model::catalog::CatalogChange;
+use model::partner::{ColumnDates, RelationDates};
+use model::schema::{Column, Relation};
+use model::{Catalog, ColumnId, Suid};
+
+fn all_columns(relation: &Relation) -> impl Iterator<Item = &Column> {
+    relation.columns.iter().chain(&relation.tags)
+}
+
+/// Returns the dates of a relation of this `cluster`, with an entry for every column and tag.
+pub(super) fn complete(relation: &Relation, stored: Option<&Arc<RelationDates>>, cluster: u64) -> RelationDates {
+    let stored = stored.map(|dates| RelationDates::clone(dates)).unwrap_or_default();
+    let column = |column: &Column| {
+        let original = ColumnDates { rank: (relation.created_ms, cluster, column.id), name_ms: 0, compression_ms: 0 };
+        (column.id, stored.columns.get(&column.id).copied().unwrap_or(original))
+    };
+    RelationDates { columns: all_columns(relation).map(column).collect(), ..stored }
+}
+
+/// Returns the dates of one of this cluster's relations.
+pub(super) fn of(catalog: &Catalog, relation: &Relation) -> RelationDates {
+    complete(relation, catalog.partners.dates.get(&relation.suid), catalog.cluster_id)
+}
+
+pub(super) fn store(catalog: &mut Catalog, suid: Suid, dates: RelationDates) {
+    Arc::make_mut(&mut catalog.partners.dates).insert(suid, Arc::new(dates));
+}
+
+/// Dates an ALTER, and forgets the dates of dropped relations.
+pub(super) fn follow(old: &Catalog, catalog: &mut Catalog, change: &CatalogChange, stamp_ms: i64) {
+    let mut dropped: Vec<Suid> = Vec::new();
+    match change {
+        CatalogChange::AlterRelation { suid, .. } => {
+            if let Some(((_, before), (_, after))) = old.relation(*suid).zip(catalog.relation(*suid)) {
+                let dates = altered(before, after, of(old, before), (stamp_ms, catalog.cluster_id));
+                store(catalog, *suid, dates);
+            }
+        }
+        CatalogChange::DropRelation { suid } => dropped.push(*suid),
+        CatalogChange::DropDatabase { database } => {
+            let relations = old.database_by_id(*database).into_iter().flat_map(|database| database.relations.values());
+            dropped.extend(relations.map(|relation| relation.suid));
+        }
+        _ => {}
+    }
+    for suid in dropped {
+        if catalog.partners.dates.contains_key(&suid) {
+            Arc::make_mut(&mut catalog.partners.dates).remove(&suid);
+        }
+    }
+}
+
+fn altered(before: &Relation, after: &Relation, dates: RelationDates, (now_ms, cluster): (i64, u64)) -> RelationDates {
+    // The other cluster's clock may be ahead, and a later change must win there too.
+    let date = |is_changed: bool, last_ms: i64| if is_changed { now_ms.max(last_ms + 1) } else { last_ms };
+    let newest_ms = dates.columns.values().map(|column| column.rank.0).max().unwrap_or(0);
+    let earlier: BTreeMap<ColumnId, &Column> = all_columns(before).map(|column| (column.id, column)).collect();
+    let column = |column: &Column| match earlier.get(&column.id).zip(dates.columns.get(&column.id)) {
+        Some((earlier, dates)) => ColumnDates {
+            rank: dates.rank,
+            name_ms: date(earlier.name != column.name, dates.name_ms),
+            compression_ms: date(earlier.compression != column.compression, dates.compression_ms),
+        },
+        None => ColumnDates { rank: (date(true, newest_ms), cluster, column.id), name_ms: 0, compression_ms: 0 },
+    };
+    RelationDates {
+        name_ms: date(before.name != after.name, dates.name_ms),
+        comment_ms: date(before.comment != after.comment, dates.comment_ms),
+        columns: all_columns(after).map(|own| (own.id, column(own))).collect(),
+    }
+}
+
+/// One cluster's version of a relation, with its complete dates.
+#[derive(Clone, Copy)]
+pub(super) struct Dated<'a> {
+    pub(super) relation: &'a Relation,
+    pub(super) dates: &'a RelationDates,
+}
+
+/// Sets `merged` to the later of two values, and returns its date. It stays as it is if the dates are equal.
+fn keep_later<T: Clone>(merged: &mut T, (own, own_ms): (&T, i64), (theirs, their_ms): (&T, i64)) -> i64 {
+    match own_ms.cmp(&their_ms) {
+        Ordering::Greater => merged.clone_from(own),
+        Ordering::Less => merged.clone_from(theirs),
+        Ordering::Equal => {}
+    }
+    own_ms.max(their_ms)
+}
+
+/// Gives a merged relation the later of each name and comment, puts its columns in the order of their creation, and returns its dates.
+/// `twins` maps the ids of the source's columns to those here.
+pub(super) fn resolve(
+    merged: &mut Relation,
+    own: Dated<'_>,
+    theirs: Dated<'_>,
+    twins: &BTreeMap<ColumnId, ColumnId>,
+) -> RelationDates {
+    let here: BTreeMap<ColumnId, (&Column, ColumnDates)> =
+        all_columns(own.relation).map(|column| (column.id, (column, own.dates.columns[&column.id]))).collect();
+    let there: BTreeMap<ColumnId, (&Column, ColumnDates)> = all_columns(theirs.relation)
+        .filter_map(|column| Some((*twins.get(&column.id)?, (column, theirs.dates.columns[&column.id]))))
+        .collect();
+    let mut columns = BTreeMap::new();
+    for column in merged.columns.iter_mut().chain(&mut merged.tags) {
+        let dates = match (here.get(&column.id), there.get(&column.id)) {
+            (Some((own, here)), Some((theirs, there))) => ColumnDates {
+                rank: here.rank.min(there.rank),
+                name_ms: keep_later(&mut column.name, (&own.name, here.name_ms), (&theirs.name, there.name_ms)),
+                compression_ms: keep_later(
+                    &mut column.compression,
+                    (&own.compression, here.compression_ms),
+                    (&theirs.compression, there.compression_ms),
+                ),
+            },
+            (Some((_, dates)), None) | (None, Some((_, dates))) => *dates,
+            (None, None) => continue,
+        };
+        columns.insert(column.id, dates);
+    }
+    for list in [&mut merged.columns, &mut merged.tags] {
+        list.sort_by_key(|column| (column.id != ColumnId::KEY, columns.get(&column.id).map(|dates| dates.rank)));
+    }
+    let (here, there) = (own.relation, theirs.relation);
+    RelationDates {
+        name_ms: keep_later(&mut merged.name, (&here.name, own.dates.name_ms), (&there.name, theirs.dates.name_ms)),
+        comment_ms: keep_later(
+            &mut merged.comment,
+            (&here.comment, own.dates.comment_ms),
+            (&there.comment, theirs.dates.comment_ms),
+        ),
+        columns,
+    }
+}

@@ -1,0 +1,144 @@
+//! A source's description of a database, and the steps of the catalog that a sink derives from it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use model::catalog::Database;
+use model::partner::{Ownership, RelationDates, Role, SchemaChanges, Transfer};
+use model::replication::{Joined, Other, Twin};
+use model::schema::Relation;
+use model::{Catalog, ColumnId, DatabaseId, Suid};
+use serde::{Deserialize, Serialize};
+
+use super::join::Schema;
+use super::lineage::Lineage;
+use super::ownership::reconcile;
+
+/// The number of columns after which a step ends, since each step is one log entry.
+const STEP_COLUMNS: usize = 20_000;
+
+/// A database as its source tells it. All ids are the source's.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Definitions {
+    pub(crate) schema: Schema,
+    pub(crate) lineage: Lineage,
+    /// Whether the source gives or gave this database to the sink.
+    pub(crate) has_given: bool,
+    dates: BTreeMap<Suid, Arc<RelationDates>>,
+    owners: BTreeMap<Suid, Ownership>,
+    serials: Vec<(Suid, ColumnId, i64)>,
+}
+
+/// A plain table that both clusters have.
+pub(crate) struct SharedTable<'a> {
+    pub(crate) own: &'a Arc<Relation>,
+    pub(crate) theirs: &'a Relation,
+    /// The source's ownership record.
+    pub(crate) record: Ownership,
+}
+
+impl Definitions {
+    /// Describes a database to the one that is, or is to be, its `sink`.
+    pub(crate) fn of(catalog: &Catalog, database: &Arc<Database>, sink: Other) -> Self {
+        let partner = catalog.partner(database.id).filter(|partner| partner.other == sink);
+        let dated =
+            |relation: &Arc<Relation>| Some((relation.suid, Arc::clone(catalog.partners.dates.get(&relation.suid)?)));
+        Self {
+            schema: Schema::of(catalog, database, sink),
+            lineage: Lineage::of(catalog, database.id, sink),
+            has_given: partner.is_some_and(|partner| partner.has_given),
+            dates: database.relations.values().filter_map(dated).collect(),
+            owners: partner.map(|partner| partner.tables.clone()).unwrap_or_default(),
+            serials: catalog.numbers(database).serials,
+        }
+    }
+
+    /// Cuts differences into steps. All renames are in the first one, and relations without a twin come last.
+    pub(crate) fn steps(
+        &self,
+        own: &Database,
+        twins: &BTreeMap<Suid, Twin>,
+        mut joined: Vec<Joined>,
+    ) -> Vec<SchemaChanges> {
+        let names: BTreeMap<Suid, &String> = own.relations.values().map(|own| (own.suid, &own.name)).collect();
+        let turn = |joined: &Joined| match joined {
+            Joined::Forget(_) => 0,
+            Joined::Relation(theirs, taken) => match twins.get(&theirs.suid).or(taken.as_ref()) {
+                Some(twin) => u8::from(names.get(&twin.own).is_none_or(|name| **name == theirs.name)),
+                None => 2,
+            },
+            Joined::View(..) => 3,
+        };
+        joined.sort_by_key(turn);
+        let (mut steps, mut step, mut columns) = (Vec::new(), self.empty_step(), 0);
+        for joined in joined {
+            if columns > STEP_COLUMNS && turn(&joined) > 0 {
+                steps.push(std::mem::replace(&mut step, self.empty_step()));
+                columns = 0;
+            }
+            match &joined {
+                Joined::Relation(theirs, _) => {
+                    columns += theirs.columns.len() + theirs.tags.len();
+                    step.dates.extend(self.dates.get(&theirs.suid).map(|dates| (theirs.suid, Arc::clone(dates))));
+                }
+                Joined::View(view, _) => columns += view.query.len() / 64 + 1,
+                Joined::Forget(_) => {}
+            }
+            step.joined.push(joined);
+        }
+        steps.extend(Some(step).filter(|step| !step.joined.is_empty()));
+        steps
+    }
+
+    fn empty_step(&self) -> SchemaChanges {
+        SchemaChanges { position: self.lineage.position(), ..SchemaChanges::default() }
+    }
+
+    /// Returns the plain tables that are twins in a catalog that has joined this schema.
+    pub(crate) fn shared_tables<'a>(&'a self, catalog: &'a Catalog, id: DatabaseId) -> Vec<SharedTable<'a>> {
+        let Some((database, inbound)) = catalog.database_by_id(id).zip(catalog.inbound(id)) else { return Vec::new() };
+        let plain = self.schema.database.relations.values().filter(|theirs| !theirs.is_time_series());
+        let shared = plain.filter_map(|theirs| {
+            // Plain tables are never renamed.
+            let twin = inbound.twins.get(&theirs.suid)?;
+            let own = database.relations.get(&theirs.name).filter(|own| own.suid == twin.own)?;
+            let record = self.owners.get(&theirs.suid).copied();
+            Some(SharedTable {
+                own,
+                theirs,
+                record: record.unwrap_or(Ownership::new(self.schema.cluster, Role::Original)),
+            })
+        });
+        shared.collect()
+    }
+
+    /// Returns the step that brings owners and SERIAL counters up to date in such a catalog, unless they are.
+    pub(crate) fn plain_step(&self, catalog: &Catalog, id: DatabaseId) -> Option<SchemaChanges> {
+        let (cluster, shared, mut step) = (catalog.cluster_id, self.shared_tables(catalog, id), self.empty_step());
+        for SharedTable { own, theirs, record } in &shared {
+            // Both clusters decide if both take, and must agree: the older table stays the original.
+            let is_younger = (own.created_ms, cluster) > (theirs.created_ms, self.schema.cluster);
+            let from = catalog.ownership(id, own.suid);
+            let to = reconcile(cluster, from, *record, is_younger || catalog.outbound(id).is_none());
+            step.transfers.extend((to != from).then_some(Transfer { suid: own.suid, from, to }));
+        }
+        // A table that the source no longer has is this cluster's alone.
+        let shared: BTreeSet<Suid> = shared.iter().map(|table| table.own.suid).collect();
+        for (suid, from) in catalog.ownerships(id).filter(|(suid, _)| !shared.contains(suid)) {
+            let term = from.term + u64::from(from.role != Role::Original);
+            let to = Ownership { term, ..Ownership::new(cluster, Role::Original) };
+            let is_gone = |(_, own): (_, &Arc<Relation>)| !self.schema.database.relations.contains_key(&own.name);
+            if to != from && catalog.relation(suid).is_some_and(is_gone) {
+                step.transfers.push(Transfer { suid, from, to });
+            }
+        }
+        let twins = &catalog.inbound(id)?.twins;
+        let counters = self.serials.iter().filter_map(|(suid, column, next)| {
+            let twin = twins.get(suid).filter(|twin| shared.contains(&twin.own))?;
+            let key = (twin.own, *twin.columns.get(column)?);
+            catalog.serials.get(&key).is_none_or(|own| own < next).then_some((key.0, key.1, *next))
+        });
+        step.serials = counters.collect();
+        (!step.transfers.is_empty() || !step.serials.is_empty()).then_some(step)
+    }
+}

@@ -1,0 +1,94 @@
+//! Decides which cluster writes a plain table. Each has its own record of the table, and adopts the other's if that has a higher term.
+//!
+//! ```text
+//! Original --hands over--> Copy                  Copy --is handed--> Offered --has all rows--> Original
+//! Original --is overruled--> Unchecked --loses nothing--> Stale --is replaced--> Copy
+//!                            Unchecked --has own rows--> Diverged --is emptied--> Stale
+//! ```
+//!
+//! A forced takeover makes any table the original, in a new term. So does the first write after its replica was removed.
+
+use std::sync::Arc;
+
+use model::partner::{Ownership, Role, Transfer};
+use model::{Catalog, DatabaseId, Result, fail};
+
+use super::partners::partner_mut;
+
+/// Replaces ownership records, and has the twins of the database take rows accordingly.
+pub(super) fn apply(catalog: &mut Catalog, database: DatabaseId, transfers: &[Transfer]) -> Result<()> {
+    for Transfer { suid, from, to } in transfers {
+        let Some(name) = catalog.relation(*suid).map(|(_, relation)| relation.name.clone()) else { continue };
+        if ![from, to].contains(&&catalog.ownership(database, *suid)) {
+            fail!(SerializationFailure, "the owner of plain table \"{name}\" has changed meanwhile");
+        }
+        partner_mut(catalog, database)?.tables.insert(*suid, *to);
+    }
+    let (Some(partner), Some(paired)) =
+        (catalog.partners.databases.get(&database), catalog.replication.pairs.get_mut(&database))
+    else {
+        return Ok(());
+    };
+    for twin in Arc::make_mut(paired).inbound.iter_mut().flat_map(|inbound| inbound.twins.values_mut()) {
+        twin.copy = partner.tables.get(&twin.own).is_some_and(Ownership::follows);
+    }
+    Ok(())
+}
+
+/// Returns this cluster's record of a table after it has seen the source's. `yields` decides between two originals of the same term.
+pub(super) fn reconcile(cluster: u64, own: Ownership, theirs: Ownership, yields: bool) -> Ownership {
+    if own.writer == theirs.writer {
+        let dispute = Some(theirs.role).filter(|role| *role == Role::Diverged && own.role == Role::Original);
+        let inherited = if theirs.term > own.term { theirs.inherited } else { own.inherited };
+        return Ownership { term: own.term.max(theirs.term), inherited, dispute, ..own };
+    }
+    let both_write = own.role == Role::Original && theirs.role == Role::Original;
+    let wins_a_tie = if both_write { yields } else { theirs.writer > own.writer };
+    if (theirs.term, wins_a_tie) <= (own.term, false) {
+        return Ownership { dispute: both_write.then_some(Role::Original), ..own };
+    }
+    let role = match own.role {
+        _ if theirs.writer == cluster => Role::Offered,
+        Role::Original => Role::Unchecked,
+        _ => Role::Stale(0),
+    };
+    Ownership { role, dispute: None, ..theirs }
+}
+
+/// Returns the record of a table that this cluster takes without asking. `inherited` is the checksum of its rows.
+pub(crate) const fn claim(cluster: u64, own: Ownership, inherited: Option<u64>) -> Ownership {
+    Ownership { term: own.term + 1, writer: cluster, inherited, role: Role::Original, dispute: Some(Role::Original) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Lets clusters 1 and 2 read each other's record at the same moment, until neither changes.
+    fn exchange(mut records: [Ownership; 2]) -> [Ownership; 2] {
+        for _ in 0..4 {
+            let [one, two] = records;
+            records = [reconcile(1, one, two, false), reconcile(2, two, one, true)];
+        }
+        records
+    }
+
+    #[test]
+    fn any_two_records_end_with_one_writer() {
+        let records = |own: u64| {
+            let roles = [(own, Role::Original), (own, Role::Offered), (3 - own, Role::Copy), (3 - own, Role::Diverged)];
+            roles
+                .into_iter()
+                .flat_map(|(writer, role)| (0..2).map(move |term| Ownership { term, ..Ownership::new(writer, role) }))
+        };
+        for before in records(1).flat_map(|one| records(2).map(move |two| [one, two])) {
+            let after = exchange(before);
+            assert_eq!((after[0].writer, after[0].term), (after[1].writer, after[1].term), "{before:?}");
+            for ((cluster, before), after) in [1, 2].into_iter().zip(before).zip(after) {
+                assert_eq!(matches!(after.role, Role::Original | Role::Offered), after.writer == cluster, "{before:?}");
+                let is_overruled = before.role == Role::Original && after.writer != cluster;
+                assert!(!is_overruled || after.role == Role::Unchecked, "its rows are compared first: {before:?}");
+            }
+        }
+    }
+}

@@ -1,0 +1,104 @@
+//! Keeps the records of [`model::partner`], and begins links together with them.
+
+use std::sync::Arc;
+
+use model::catalog::CatalogChange;
+use model::partner::{Beginning, Ownership, Partner, PartnerChange, Role};
+use model::replication::{Inbound, Other, ReplicationChange};
+use model::{Catalog, DatabaseId, Result};
+
+use super::{ended, lineage, link_in, merge, ownership, pair, users};
+
+pub(super) fn apply(catalog: &mut Catalog, change: &PartnerChange, stamp_ms: i64) -> Result<()> {
+    match change {
+        PartnerChange::Begin(beginning) => begin(catalog, beginning)?,
+        // The dnode that has proposed it reports the conflicts.
+        PartnerChange::Join(link, changes) => drop(merge::apply(catalog, *link, changes, stamp_ms)?),
+        PartnerChange::Seen(database, position) => lineage::see(partner_mut(catalog, *database)?, *position),
+        PartnerChange::Transfer(database, transfers) => ownership::apply(catalog, *database, transfers)?,
+        PartnerChange::SuspendSync(database, suspended) => partner_mut(catalog, *database)?.sync_suspended = *suspended,
+        PartnerChange::Users(records, site) => records.iter().for_each(|one| users::take_record(catalog, one, *site)),
+        PartnerChange::Opposite(own, theirs) => drop(catalog.partners.opposites.insert(own.clone(), theirs.clone())),
+    }
+    Ok(())
+}
+
+pub(super) fn partner_mut(catalog: &mut Catalog, database: DatabaseId) -> Result<&mut Partner> {
+    catalog.partners.databases.get_mut(&database).map(Arc::make_mut).ok_or_else(ended)
+}
+
+/// Returns the record of a database's partner. It begins empty if the database had another partner, or none.
+fn remember(catalog: &mut Catalog, database: DatabaseId, other: Other) -> &mut Partner {
+    let (has_taken, has_given, sync_suspended, seen, tables) = Default::default();
+    let new = Arc::new(Partner { other, has_taken, has_given, sync_suspended, seen, tables });
+    let known = catalog.partners.databases.entry(database).or_insert_with(|| Arc::clone(&new));
+    if known.other != other {
+        *known = new;
+    }
+    Arc::make_mut(known)
+}
+
+fn begin(catalog: &mut Catalog, beginning: &Beginning) -> Result<()> {
+    let Beginning { database, other, restarts, own_loss, partner_loss, .. } = *beginning;
+    let paired = pair(catalog, database, other)?;
+    paired.outbound = beginning.outbound.clone().or(paired.outbound.take());
+    // Both clusters may begin the same links at once.
+    let known = paired.inbound.as_ref().map(|inbound| inbound.link);
+    let new = beginning.inbound.as_ref().filter(|(link, _)| Some(*link) != known);
+    match (new, paired.inbound.as_mut().filter(|_| restarts)) {
+        (Some((link, _)), Some(inbound)) => {
+            // A cluster that has lost changes gives out their suids again.
+            let twins = if own_loss || partner_loss { Default::default() } else { std::mem::take(&mut inbound.twins) };
+            let (replica, stopped) = (inbound.replica.clone(), inbound.stopped);
+            *inbound = Inbound { link: *link, replica, stopped, twins, ..Inbound::default() };
+        }
+        (Some((link, replica)), None) => link_in(catalog, database, other, *link, replica)?,
+        (None, _) => {}
+    }
+    let partner = remember(catalog, database, other);
+    partner.seen.take_if(|_| partner_loss);
+    for record in partner.tables.values_mut() {
+        match record.role {
+            // The copy may have rows that the original has lost.
+            Role::Copy | Role::Stale(_) if partner_loss => record.role = Role::Unchecked,
+            // A first copy brings no deletes.
+            Role::Copy if new.is_some() => record.role = Role::Stale(0),
+            _ => {}
+        }
+    }
+    ownership::apply(catalog, database, &beginning.transfers)
+}
+
+/// Keeps the records in step with the links, also with those that an older version has begun.
+pub(super) fn follow(catalog: &mut Catalog, change: &CatalogChange) {
+    let is_older_join =
+        matches!(change, CatalogChange::Replication(change) if matches!(**change, ReplicationChange::Join(..)));
+    for (id, paired) in catalog.replication.pairs.clone() {
+        let (takes, gives) = (paired.inbound.is_some(), paired.outbound.is_some());
+        let is_current =
+            |known: &Partner| known.other == paired.other && known.has_taken >= takes && known.has_given >= gives;
+        if catalog.partner(id).is_some_and(is_current) && !is_older_join {
+            continue;
+        }
+        let copies = paired.inbound.iter().flat_map(|inbound| inbound.twins.values()).filter(|twin| twin.copy);
+        let copies: Vec<_> = copies.map(|twin| twin.own).filter(|own| catalog.relation(*own).is_some()).collect();
+        let partner = remember(catalog, id, paired.other);
+        (partner.has_taken, partner.has_given) = (partner.has_taken || takes, partner.has_given || gives);
+        for suid in copies {
+            partner.tables.entry(suid).or_insert(Ownership::new(paired.other.cluster, Role::Copy));
+        }
+    }
+    let Catalog { partners, replication, databases, .. } = catalog;
+    partners.opposites.retain(|replica, _| replication.replicas.contains_key(replica));
+    partners.databases.retain(|id, _| databases.values().any(|database| database.id == *id));
+    for (id, partner) in &mut partners.databases {
+        if partner.sync_suspended && replication.pairs.get(id).is_none_or(|paired| paired.outbound.is_none()) {
+            Arc::make_mut(partner).sync_suspended = false;
+        }
+        if let CatalogChange::DropRelation { suid } = change
+            && partner.tables.contains_key(suid)
+        {
+            Arc::make_mut(partner).tables.remove(suid);
+        }
+    }
+}

@@ -1,0 +1,129 @@
+//! Users that travel between two clusters: of each name the last change wins.
+
+use std::collections::BTreeSet;
+
+use model::Catalog;
+use model::catalog::{CatalogChange, User};
+use model::pair::Site;
+use model::partner::UserRecord;
+use model::replication::UserState;
+
+use crate::catalog::ROOT;
+
+/// The number of dropped users whose names are remembered, so that another cluster does not bring them back.
+const DROPPED_MAX: usize = 4096;
+
+/// Dates every user that a change has created, altered or dropped, whether or not the cluster is paired yet.
+pub(super) fn follow(old: &Catalog, catalog: &mut Catalog, change: &CatalogChange, stamp_ms: i64) {
+    // Users of the other cluster come with their dates, and those of a backup are not new.
+    let is_imported = matches!(change, CatalogChange::Replication(_) | CatalogChange::Recovery(_));
+    if is_imported || (old.users == catalog.users && old.presets.users == catalog.presets.users) {
+        return;
+    }
+    let differs = |name: &&String| {
+        old.users.get(*name) != catalog.users.get(*name)
+            || old.presets.users.get(*name) != catalog.presets.users.get(*name)
+    };
+    let changed: BTreeSet<String> = old.users.keys().chain(catalog.users.keys()).filter(differs).cloned().collect();
+    for name in changed {
+        // The user may come from a cluster whose clock is ahead.
+        let time_ms = date(catalog, &name, stamp_ms.max(state(old, &name).time_ms + 1));
+        if !catalog.users.contains_key(&name) {
+            catalog.partners.users_dropped_ms.insert(name, time_ms);
+        }
+    }
+    if catalog.replication.users_ms.len() > catalog.users.len() + DROPPED_MAX {
+        let dropped = catalog.replication.users_ms.iter().filter(|(name, _)| !catalog.users.contains_key(*name));
+        if let Some(oldest) = dropped.min_by_key(|(_, time_ms)| **time_ms).map(|(name, _)| name.clone()) {
+            catalog.replication.users_ms.remove(&oldest);
+            catalog.partners.users_dropped_ms.remove(&oldest);
+        }
+    }
+}
+
+/// Records a change of a user, and returns its date.
+pub(super) fn date(catalog: &mut Catalog, name: &str, stamp_ms: i64) -> i64 {
+    let time_ms = catalog.replication.users_ms.entry(name.to_owned()).or_default();
+    *time_ms = stamp_ms.max(*time_ms + 1);
+    *time_ms
+}
+
+/// Returns the state of every name that a user has or had. `root` is each cluster's own.
+pub(crate) fn states(catalog: &Catalog) -> Vec<UserState> {
+    let names: BTreeSet<&String> = catalog.users.keys().chain(catalog.replication.users_ms.keys()).collect();
+    names.into_iter().filter(|name| *name != ROOT).map(|name| state(catalog, name)).collect()
+}
+
+fn state(catalog: &Catalog, name: &str) -> UserState {
+    let user = catalog.users.get(name).cloned();
+    let time_ms = catalog.replication.users_ms.get(name).copied().or(user.as_ref().map(|user| user.created_ms));
+    UserState { name: name.to_owned(), time_ms: time_ms.unwrap_or(0), user }
+}
+
+/// Returns the state of a name together with the user's settings.
+pub(crate) fn record(catalog: &Catalog, name: &str) -> UserRecord {
+    UserRecord {
+        state: state(catalog, name),
+        is_dated: catalog.replication.users_ms.contains_key(name),
+        dropped_ms: catalog.partners.users_dropped_ms.get(name).copied().unwrap_or(0),
+        settings: catalog.presets.users.get(name).cloned().unwrap_or_default(),
+    }
+}
+
+fn rights(state: &UserState) -> Option<User> {
+    state.user.clone().map(|user| User { created_ms: 0, ..user })
+}
+
+/// Whether two records differ in anything but their dates.
+pub(crate) fn differ(one: &UserRecord, other: &UserRecord) -> bool {
+    rights(&one.state) != rights(&other.state) || one.settings != other.settings
+}
+
+/// Whether the source's state of a name is later than the one here. The site is this cluster's.
+pub(crate) fn is_later(catalog: &Catalog, theirs: &UserState, site: Site) -> bool {
+    let own = state(catalog, &theirs.name);
+    let wins_a_tie = site == Site::Lower && rights(theirs) != rights(&own);
+    theirs.name != ROOT && (theirs.time_ms, wins_a_tie) > (own.time_ms, false)
+}
+
+/// The same of a record. Older versions did not send settings, so in a tie the side that has some wins.
+pub(crate) fn is_later_record(catalog: &Catalog, theirs: &UserRecord, site: Site) -> bool {
+    let own = record(catalog, &theirs.state.name);
+    let wins_a_tie = site == Site::Lower && differ(theirs, &own);
+    let age = |record: &UserRecord| (record.state.time_ms, !record.settings.is_empty());
+    theirs.state.name != ROOT && (age(theirs), wins_a_tie) > (age(&own), false)
+}
+
+/// Takes up a user of a source that sends no settings.
+pub(super) fn take(catalog: &mut Catalog, theirs: &UserState, site: Site) {
+    if is_later(catalog, theirs, site) {
+        replace(catalog, theirs, false);
+    }
+}
+
+/// Takes up a user with its settings.
+pub(super) fn take_record(catalog: &mut Catalog, theirs: &UserRecord, site: Site) {
+    if !is_later_record(catalog, theirs, site) {
+        return;
+    }
+    let name = &theirs.state.name;
+    let was_dropped = theirs.dropped_ms > record(catalog, name).dropped_ms;
+    if was_dropped {
+        catalog.partners.users_dropped_ms.insert(name.clone(), theirs.dropped_ms);
+    }
+    replace(catalog, &theirs.state, was_dropped);
+    catalog.presets.users.insert(name.clone(), theirs.settings.clone());
+}
+
+/// Sessions know their user by the time of its creation. That changes only if the user `was_dropped` in between, which ends them.
+fn replace(catalog: &mut Catalog, theirs: &UserState, was_dropped: bool) {
+    let own_ms = catalog.users.remove(&theirs.name).map(|own| own.created_ms);
+    if let Some(user) = &theirs.user {
+        let created_ms = match own_ms {
+            Some(own_ms) if was_dropped => user.created_ms.max(own_ms + 1),
+            own_ms => own_ms.unwrap_or(user.created_ms),
+        };
+        catalog.users.insert(theirs.name.clone(), User { created_ms, ..user.clone() });
+    }
+    catalog.replication.users_ms.insert(theirs.name.clone(), theirs.time_ms);
+}

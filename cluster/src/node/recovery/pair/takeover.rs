@@ -1,0 +1,278 @@
+//! Moves plain tables from one cluster to the other: TAKE OVER, and the steps of `catalog/pairs/ownership.rs` that need rows.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::{BoxFuture, join_all, try_join_all};
+use model::catalog::Database;
+use model::partner::{Ownership, PartnerChange, Role, Transfer};
+use model::{Catalog, DatabaseId, Error, Result, SqlState, Suid, error, fail, level};
+use tokio::time::{Instant, timeout, timeout_at};
+
+use super::contents::Contents;
+use super::inquiry::{POLL, Party};
+use super::partner::{PartnerQuestion, needs_upgrade};
+use super::talk::Talk;
+use crate::catalog::pairs::ended;
+use crate::catalog::pairs::ownership::claim;
+use crate::node::Node;
+use crate::peers::recovery::Task;
+
+/// How long a subscriber may take to confirm all writes, and still count as caught up.
+const CAUGHT_UP_WAIT: Duration = Duration::from_secs(1);
+
+/// Returns the paired databases with these names, or all if none is named and they have the same partner cluster.
+fn chosen(catalog: &Catalog, names: &[String]) -> Result<Vec<Arc<Database>>> {
+    let pairs = &catalog.replication.pairs;
+    let paired = |name: &String| {
+        let database =
+            catalog.database(name).ok_or_else(|| error!(InvalidCatalogName, "database \"{name}\" does not exist"))?;
+        if !pairs.contains_key(&database.id) {
+            fail!(ObjectNotInPrerequisiteState, "database \"{name}\" is not replicated with another cluster");
+        }
+        Ok(Arc::clone(database))
+    };
+    if !names.is_empty() {
+        return names.iter().map(paired).collect();
+    }
+    let Some(first) = pairs.values().next() else {
+        fail!(ObjectNotInPrerequisiteState, "no database is replicated with another cluster");
+    };
+    if pairs.values().any(|paired| paired.other.cluster != first.other.cluster) {
+        return Err(error!(ObjectNotInPrerequisiteState, "databases are replicated with several clusters")
+            .with_hint("Name those of the one that is meant: TAKE OVER DATABASE d, …"));
+    }
+    Ok(pairs.keys().filter_map(|id| catalog.database_by_id(*id).cloned()).collect())
+}
+
+fn copies(catalog: &Catalog, database: DatabaseId) -> Vec<(Suid, Ownership)> {
+    catalog.ownerships(database).filter(|(_, record)| record.role != Role::Original).collect()
+}
+
+/// Runs TAKE OVER, and returns what the user should know.
+pub(super) async fn take_over(
+    node: &Arc<Node>,
+    catalog: &Catalog,
+    names: &[String],
+    force: bool,
+) -> Result<Vec<String>> {
+    if catalog.level < level::PARTNERS {
+        return Err(level::too_low("cannot take over from another cluster"));
+    }
+    let mut notes = Vec::new();
+    for database in chosen(catalog, names)? {
+        let tables = PlainTables::new(node, database.id);
+        let count = match force {
+            true => tables.seize(&mut notes).await?,
+            false => tables.request_handover(&database.name).await.map_err(|error| match error.fields().hint {
+                Some(_) => error,
+                None => error
+                    .with_hint("Both directions must be running. If the other cluster is lost, say TAKE OVER FORCE"),
+            })?,
+        };
+        notes.push(format!("database \"{}\" is taken over; plain tables that changed hands: {count}", database.name));
+    }
+    node.refresh_dnodes().await;
+    Ok(notes)
+}
+
+/// The plain tables of a database that is or was paired.
+#[derive(Clone, Copy)]
+pub(super) struct PlainTables<'a> {
+    node: &'a Arc<Node>,
+    database: DatabaseId,
+}
+
+impl<'a> PlainTables<'a> {
+    pub(super) const fn new(node: &'a Arc<Node>, database: DatabaseId) -> Self {
+        Self { node, database }
+    }
+
+    fn record(self, suid: Suid) -> Ownership {
+        self.node.catalog().ownership(self.database, suid)
+    }
+
+    /// Replaces the ownership record of a table, unless it has changed since it was read.
+    pub(super) async fn transfer(self, suid: Suid, from: Ownership, to: Ownership) -> Result<()> {
+        let change = PartnerChange::Transfer(self.database, vec![Transfer { suid, from, to }]);
+        self.node.plane().define(change.into()).await.map(drop)
+    }
+
+    /// Takes all tables without asking, and has writers stop waiting for the subscriber. Returns how many changed hands.
+    async fn seize(self, notes: &mut Vec<String>) -> Result<usize> {
+        if self.node.catalog().outbound(self.database).is_some() {
+            self.node.plane().define(PartnerChange::SuspendSync(self.database, true).into()).await?;
+        }
+        let copies = copies(&self.node.catalog(), self.database);
+        for (suid, record) in &copies {
+            let name = self.claim(*suid).await?;
+            if matches!(record.role, Role::Stale(_)) {
+                notes.push(format!(
+                    "plain table \"{name}\" was being replaced by the other cluster's, and may have outdated rows"
+                ));
+            }
+        }
+        Ok(copies.len())
+    }
+
+    /// Makes a table the original as it is, and returns its name.
+    pub(super) async fn claim(self, suid: Suid) -> Result<String> {
+        let contents = Contents::of(self.node, suid)?;
+        let inherited = contents.checksum().await?;
+        let catalog = self.node.plane().refresh().await?;
+        let from = catalog.ownership(self.database, suid);
+        if from.role != Role::Original {
+            let claimed = self.transfer(suid, from, claim(catalog.cluster_id, from, Some(inherited))).await;
+            // Another statement may have been quicker.
+            if claimed.is_err()
+                && self.node.plane().refresh().await?.ownership(self.database, suid).role != Role::Original
+            {
+                claimed?;
+            }
+        }
+        Ok(contents.relation.name.clone())
+    }
+
+    /// Has the source give up its tables, and takes them with all their rows. Returns how many changed hands.
+    async fn request_handover(self, name: &str) -> Result<usize> {
+        let (node, id, catalog) = (self.node, self.database, self.node.catalog());
+        let Some(link) = catalog.inbound(id).filter(|_| catalog.outbound(id).is_some()).map(|inbound| inbound.link)
+        else {
+            return Err(error!(
+                ObjectNotInPrerequisiteState,
+                "database \"{name}\" is replicated in one direction only"
+            )
+            .with_hint("Start the opposite direction first. If the other cluster is lost, say TAKE OVER FORCE"));
+        };
+        let talk = node.talk_about(id).await?;
+        // The job that follows the schema does the same, and either may lose against the other.
+        self.follow_source(&talk, link, true).await.or_else(unless_overtaken)?;
+        // Nobody can write the tables from the handover until this cluster has caught up, so it does most of that before.
+        self.catch_up().await?;
+        let wanted = self.await_copies().await?;
+        let twins = node.catalog().inbound(id).ok_or_else(ended)?.twins.clone();
+        let theirs = twins.iter().filter(|(_, twin)| wanted.contains(&twin.own)).map(|(suid, _)| *suid).collect();
+        let handed: Option<()> = node.ask_partner(&talk, PartnerQuestion::HandOver(link, theirs)).await?;
+        handed.ok_or_else(|| needs_upgrade("hand over plain tables"))?;
+        let deadline = node.deadline();
+        loop {
+            let followed = self.follow_source(&talk, link, false).await;
+            if wanted.iter().all(|suid| self.record(*suid).role == Role::Original) {
+                return Ok(wanted.len());
+            }
+            if Instant::now() > deadline {
+                let why =
+                    followed.err().map_or_else(|| "The source has kept them".to_owned(), |error| error.to_string());
+                return Err(error!(StatementCompletionUnknown, "the handover of database \"{name}\" has not ended")
+                    .with_detail(why)
+                    .with_hint(
+                        "It ends by itself when the link works. TAKE OVER FORCE on either side ends it at once",
+                    ));
+            }
+            tokio::time::sleep(POLL).await;
+        }
+    }
+
+    async fn follow_source(self, talk: &Talk, link: u64, recheck: bool) -> Result<()> {
+        self.node.join_schema(talk, self.database, link, 0).await?;
+        self.settle(talk, recheck).await
+    }
+
+    /// Waits until all copies follow their originals, and returns them.
+    async fn await_copies(self) -> Result<Vec<Suid>> {
+        let database = self.database;
+        let is_ready = |catalog: &Catalog| {
+            catalog.interruption(database).is_some()
+                || copies(catalog, database).iter().all(|(_, record)| record.follows())
+        };
+        let Ok(catalog) = timeout_at(self.node.deadline(), self.node.catalog_when(is_ready)).await else {
+            return Err(error!(ObjectNotInPrerequisiteState, "plain tables are still being replaced by the source's")
+                .with_hint("Try again when `marigraph replica diff` shows 0"));
+        };
+        let copies = copies(&catalog, database);
+        match catalog.interruption(database).filter(|_| copies.iter().any(|(_, record)| !record.follows())) {
+            Some(why) => Err(error!(ObjectNotInPrerequisiteState, "the replica is interrupted: {why}")
+                .with_hint("Resolve that first")),
+            None => Ok(copies.into_iter().map(|(suid, _)| suid).collect()),
+        }
+    }
+
+    /// Gives up tables, as the source.
+    pub(super) async fn hand_over(self, tables: &[Suid]) -> Result<()> {
+        // The sink may have changed these tables when they were last its own. That must arrive while it is still discarded.
+        self.catch_up().await?;
+        let catalog = self.node.catalog();
+        let writer = catalog.partner(self.database).ok_or_else(ended)?.other.cluster;
+        let mut transfers = Vec::new();
+        for suid in tables {
+            let from = catalog.ownership(self.database, *suid);
+            let to = Ownership { term: from.term + 1, ..Ownership::new(writer, Role::Copy) };
+            transfers.extend((from.role == Role::Original).then_some(Transfer { suid: *suid, from, to }));
+        }
+        self.node.plane().define(PartnerChange::Transfer(self.database, transfers).into()).await?;
+        self.node.refresh_dnodes().await;
+        Ok(())
+    }
+
+    /// Accepts the tables that were handed over, and compares those that were overruled. Diverged ones only on a `recheck`.
+    pub(super) async fn settle(self, talk: &Talk, recheck: bool) -> Result<()> {
+        let catalog = self.node.catalog();
+        let (Some(partner), copies) = (catalog.partner(self.database), copies(&catalog, self.database)) else {
+            return Ok(());
+        };
+        if copies.iter().any(|(_, record)| record.role == Role::Offered) {
+            self.catch_up().await?;
+        }
+        for (suid, from) in copies {
+            let role = match from.role {
+                Role::Offered => Role::Original,
+                Role::Unchecked | Role::Diverged if recheck || from.role == Role::Unchecked => {
+                    let contents = Contents::of(self.node, suid)?;
+                    let is_replaceable = contents.is_replaceable(talk, partner.other.database, from.inherited).await?;
+                    if is_replaceable { Role::Stale(0) } else { Role::Diverged }
+                }
+                _ => continue,
+            };
+            if role != from.role && self.record(suid) == from {
+                self.transfer(suid, from, Ownership { role, ..from }).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Waits until this cluster has all that the other one has acknowledged by now.
+    fn catch_up(self) -> BoxFuture<'a, Result<()>> {
+        // Boxed, since the compiler cannot follow futures that are nested any deeper.
+        Box::pin(async move {
+            let [own, source] = Party::both(self.node, self.database).await?;
+            own.catch_up(&source, false).await
+        })
+    }
+}
+
+fn unless_overtaken(error: Error) -> Result<()> {
+    if error.state() == SqlState::SerializationFailure { Ok(()) } else { Err(error) }
+}
+
+impl Node {
+    /// Whether the subscriber of a database confirms all that was written so far within a moment.
+    pub(super) async fn has_subscriber_caught_up(self: &Arc<Self>, database: &Database) -> bool {
+        let waits = database.vgroups.iter().map(|vgroup| self.assign_to_leader(*vgroup, Task::Await(*vgroup)));
+        matches!(timeout(CAUGHT_UP_WAIT, try_join_all(waits)).await, Ok(Ok(_)))
+    }
+
+    /// Has writers wait for a subscriber again that has come back after a forced takeover, once it has caught up.
+    pub(super) async fn resume_sync(self: &Arc<Self>, database: &Database) -> Result<()> {
+        if self.catalog().is_sync_suspended(database.id) && self.has_subscriber_caught_up(database).await {
+            self.plane().define(PartnerChange::SuspendSync(database.id, false).into()).await?;
+        }
+        Ok(())
+    }
+
+    /// Has all dnodes that answer bring their catalogs up to date: each checks the writes of its own clients.
+    pub(super) async fn refresh_dnodes(self: &Arc<Self>) {
+        let (catalog, deadline) = (self.catalog(), self.deadline());
+        let heard = catalog.dnodes.keys().filter(|dnode| !catalog.work.silent.contains_key(dnode));
+        join_all(heard.map(|dnode| timeout_at(deadline, self.assign(*dnode, Task::Refresh)))).await;
+    }
+}

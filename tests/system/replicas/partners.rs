@@ -1,0 +1,354 @@
+//! Two clusters over time: links that begin again, takeovers, renames, users, and data directories that are copied or put back.
+
+use std::path::Path;
+use std::process::Command;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use tests::{Options, Server, column, sqlstate, until};
+use tokio_postgres::Client;
+
+use super::{STATUS, Two, agreed, in_turns, level, run, until_columns};
+use crate::backup::lines;
+
+const METERS: &str = "CREATE STABLE m (ts TIMESTAMP, v INT) TAGS (x INT)";
+const DEVICES: &str = "CREATE TABLE devices (id SERIAL PRIMARY KEY, name TEXT NOT NULL);
+    INSERT INTO devices (name) VALUES ('one'), ('two')";
+const NAMES: &str = "SELECT name FROM devices ORDER BY id";
+const COUNTS: &str = "SELECT tbname, count(*) FROM m GROUP BY 1 ORDER BY 1";
+
+fn insert(name: &str) -> String {
+    format!("INSERT INTO devices (name) VALUES ('{name}')")
+}
+
+async fn until_names(client: &Client, wanted: &str) {
+    until(client, "SELECT string_agg(name, ' ' ORDER BY id) FROM devices", wanted).await;
+}
+
+async fn until_note(client: &Client, status: &str, words: &str) {
+    let condition = format!("db_name = 'd' AND status = '{status}' AND note LIKE '%{words}%'");
+    until(client, &format!("SELECT count(*) FROM information_schema.ins_replicas WHERE {condition}"), 1).await;
+}
+
+fn copy(from: &Path, to: &Path) {
+    assert!(Command::new("cp").arg("-a").args([from, to]).status().expect("cp runs").success());
+}
+
+impl Two {
+    /// Starts a server again, and tells the other one its new port.
+    async fn start_again(&mut self, at: usize, options: &Options) -> Client {
+        self.servers[at] = Server::start(&self.servers[at].data, options).await;
+        let other = self.servers[1 - at].connect("postgres").await;
+        run(&other, &format!("ALTER REPLICA ALL SET (SOURCE = '{}')", self.host(at))).await;
+        self.servers[at].connect("d").await
+    }
+
+    /// Returns sessions in a new database `d` of each cluster.
+    async fn apart(&self) -> [Client; 2] {
+        for server in &self.servers {
+            run(&server.connect("postgres").await, "CREATE DATABASE d VGROUPS 1 KEEP 36500").await;
+        }
+        [self.servers[0].connect("d").await, self.servers[1].connect("d").await]
+    }
+}
+
+#[tokio::test]
+async fn a_database_that_is_added_again_becomes_equal() {
+    let two = Two::start(&Options::default()).await;
+    let rows = "INSERT INTO c USING m TAGS (1) VALUES (1, 1) (2, 2) gone USING m TAGS (1) VALUES (1, 1)";
+    let many = "CREATE TABLE many (v INT); INSERT INTO many SELECT g FROM generate_series(1, 20000) g";
+    let both = two.active(&format!("{METERS}; {rows}; {DEVICES}; {many}")).await;
+    run(&both[1], "ALTER REPLICA a DROP DATABASE d").await;
+    let changes = "DELETE FROM c WHERE ts < 2; DROP TABLE gone; DELETE FROM devices WHERE id = 2; DELETE FROM many WHERE v > 19000";
+    run(&both[0], changes).await;
+    assert!(two.says(1, "start -i a d").contains("rows that only one side has deleted since then come back"));
+    assert_eq!(sqlstate(&both[1], &insert("at b")).await, "25006");
+    run(&both[0], &format!("{}; UPDATE devices SET name = 'ONE' WHERE id = 1", insert("at a"))).await;
+    assert_eq!(agreed(&both, NAMES).await, ["ONE", "at a"]);
+    assert_eq!(agreed(&both, "SELECT count(*), max(v) FROM many").await, ["19000|19000"]);
+    assert_eq!(agreed(&both, COUNTS).await, ["c|2", "gone|1"]);
+
+    // A copy that was written while no link existed is the original from then on.
+    two.both("remove --force");
+    run(&both[1], &insert("at b")).await;
+    assert!(two.command(1, &format!("start -f {} d", two.host(0))).1.contains("start the opposite direction first"));
+    two.link(0, "--both d");
+    assert_eq!(agreed(&both, NAMES).await, ["ONE", "at a", "at b"]);
+    assert_eq!(sqlstate(&both[0], &insert("refused")).await, "25006");
+}
+
+#[tokio::test]
+async fn one_statement_takes_over_and_the_old_primary_takes_back() {
+    let options = Options::default();
+    let mut two = Two::start(&options).await;
+    let [first, second] = two.active(&format!("{METERS}; {DEVICES}")).await;
+    two.says(1, "update a --mode sync");
+    two.says(0, "update b --mode sync");
+    assert_eq!(sqlstate(&second, &insert("early")).await, "25006");
+    run(&first, "INSERT INTO devices (name) SELECT 'n' FROM generate_series(1, 500); DELETE FROM devices WHERE id > 2")
+        .await;
+    run(&first, "CREATE VIEW later AS SELECT 1 AS v").await;
+    until(&second, "SELECT count(*) FROM information_schema.views WHERE table_name = 'later'", 1).await;
+    two.servers[0].kill();
+
+    assert_eq!(sqlstate(&second, "TAKE OVER").await, "57P03");
+    assert!(two.says(1, "takeover --force").contains("plain tables that changed hands: 1"));
+    run(
+        &second,
+        &format!("{}; DELETE FROM devices WHERE id = 2; INSERT INTO c USING m TAGS (1) VALUES (1, 1)", insert("at b")),
+    )
+    .await;
+    assert_eq!(column(&second, "SELECT max(id) > 502 FROM devices").await, ["t"], "no number is given twice");
+
+    let both = [two.start_again(0, &options).await, second];
+    until_names(&both[0], "one at b").await;
+    assert_eq!(agreed(&both, COUNTS).await, ["c|1"]);
+    assert_eq!(sqlstate(&both[0], &insert("refused")).await, "25006");
+    until(&both[1], "SELECT count(*) FROM information_schema.ins_replicas WHERE note <> ''", 0).await;
+    run(&both[1], &insert("in sync")).await;
+    assert_eq!(column(&both[0], NAMES).await, ["one", "at b", "in sync"]);
+
+    run(&both[0], &format!("TAKE OVER DATABASE d; {}", insert("back"))).await;
+    assert_eq!(sqlstate(&both[1], &insert("refused")).await, "25006");
+    run(&both[1], &format!("TAKE OVER; {}", insert("and forth"))).await;
+    assert_eq!(agreed(&both, NAMES).await, ["one", "at b", "in sync", "back", "and forth"]);
+}
+
+#[tokio::test]
+async fn a_handover_under_writers_loses_no_acknowledged_row() {
+    let two = Two::start(&Options::default()).await;
+    let both = two.active(DEVICES).await;
+    let is_over = AtomicBool::new(false);
+    let write = async |server: &Server| {
+        let (client, mut acknowledged) = (server.connect("d").await, Vec::new());
+        for row in (0_u64..).take_while(|_| !is_over.load(Ordering::Relaxed)) {
+            let name = format!("{}-{row}", server.port);
+            match client.batch_execute(&insert(&name)).await {
+                Ok(()) => acknowledged.push(name),
+                Err(error) => assert!(matches!(error.code().map(|of| of.code()), Some("25006" | "40003")), "{error:?}"),
+            }
+        }
+        acknowledged
+    };
+    let hand_over = async {
+        for client in [&both[1], &both[0], &both[1]] {
+            run(client, "TAKE OVER").await;
+            let rows = &column(client, "SELECT count(*) FROM devices").await[0];
+            until(client, &format!("SELECT count(*) > {rows} FROM devices"), "t").await;
+        }
+        is_over.store(true, Ordering::Relaxed);
+    };
+    let (first, second, ()) = tokio::join!(write(&two.servers[0]), write(&two.servers[1]), hand_over);
+    let names = agreed(&both, NAMES).await;
+    assert_eq!(first.iter().chain(&second).find(|name| !names.contains(name)), None);
+    assert_eq!(agreed(&both, "SELECT count(*) - count(DISTINCT id) FROM devices").await, ["0"]);
+}
+
+#[tokio::test]
+async fn rows_that_a_takeover_has_missed_stay_until_the_operator_gives_them_up() {
+    let two = Two::start(&Options::default()).await;
+    let both = two.active(DEVICES).await;
+    two.both("stop");
+    run(&both[0], &insert("missed")).await;
+    run(&both[1], &format!("TAKE OVER FORCE; {}", insert("at b"))).await;
+    two.both("restart");
+    until_note(&both[0], "interrupted", "has rows here that the source").await;
+    until_note(&both[1], "interrupted", "has rows at the source").await;
+    assert_eq!(sqlstate(&both[0], &insert("refused")).await, "25006");
+    run(&both[0], "CREATE TABLE saved AS SELECT name FROM devices; TRUNCATE devices").await;
+    for client in &both {
+        until(client, STATUS, "running").await;
+    }
+    assert_eq!(agreed(&both, NAMES).await, ["one", "two", "at b"]);
+    assert_eq!(agreed(&both, "SELECT name FROM saved ORDER BY 1").await, ["missed", "one", "two"]);
+}
+
+#[tokio::test]
+async fn one_command_at_the_primary_pairs_identical_deployments() {
+    let two = Two::start(&Options::default()).await;
+    let both = two.apart().await;
+    for client in &both {
+        run(client, &format!("{METERS}; {DEVICES}; CREATE TABLE empty (v INT)")).await;
+    }
+    run(&both[0], &format!("{}; CREATE DATABASE log VGROUPS 1; CREATE DATABASE audit VGROUPS 1", insert("three")))
+        .await;
+    let unreachable =
+        format!("CREATE REPLICA FROM '{}' WITH (REVERSE = '127.0.0.1:{}')", two.host(0), tests::free_port());
+    assert_eq!(sqlstate(&both[1], &unreachable).await, "57P03");
+    assert_eq!(
+        two.link(1, "--both --no-new-databases"),
+        format!("replica a takes d, postgres from {}\nreplica b takes d, postgres from {}\n", two.host(0), two.host(1))
+    );
+    in_turns(&both, &[&insert("four"), "INSERT INTO c USING m TAGS (1) VALUES (1, 1)"]).await;
+    assert_eq!(agreed(&both, NAMES).await, ["one", "two", "three", "four"]);
+    assert_eq!(agreed(&both, COUNTS).await, ["c|1"]);
+    assert_eq!(sqlstate(&both[1], "INSERT INTO empty VALUES (1)").await, "25006");
+
+    // Replica a is the sink's, and the source passes commands on.
+    two.says(0, "start -i a log");
+    let tasks = "SELECT db_name, status FROM information_schema.ins_replicas WHERE status <> 'subscribed' ORDER BY 1";
+    two.says(0, "stop a d");
+    assert_eq!(lines(&both[1], tasks).await, ["d|stopped", "log|running", "postgres|running"]);
+    until(&both[0], &format!("SELECT count(*) FROM ({tasks}) WHERE status = 'running'"), 3).await;
+    assert!(two.says(0, "status a").contains("| stopped |"));
+    assert!(two.says(0, "diff a log").contains("| log "));
+    assert!(two.says(0, "verify a log").contains("| log "));
+    two.says(0, "remove a --force");
+    assert_eq!(lines(&both[1], tasks).await, [""; 0]);
+}
+
+#[tokio::test]
+async fn a_new_database_begins_in_both_directions() {
+    let two = Two::start(&Options::default()).await;
+    two.link(1, "--new-database-checking-interval 1");
+    two.link(0, "--new-database-checking-interval 3600");
+    let [first, second] = [two.servers[0].connect("postgres").await, two.servers[1].connect("postgres").await];
+    // Its first look is over, and the next one is an hour away.
+    run(&second, "CREATE TABLE probe (v INT)").await;
+    until(&first, "SELECT count(*) FROM information_schema.tables WHERE table_name = 'probe'", 1).await;
+    let rows = "INSERT INTO c USING m TAGS (1) VALUES (1, 1) (2, 2) e USING m TAGS (1) VALUES (1, 1)";
+    run(&first, &format!("CREATE DATABASE d VGROUPS 1 KEEP 36500; USE d; {METERS}; {rows}")).await;
+    until(&second, "SELECT count(*) FROM information_schema.ins_stables WHERE db_name = 'd'", 1).await;
+    until(&second, "SELECT count(*) FROM d.m", 3).await;
+    run(&second, "USE d; DELETE FROM c WHERE ts < 2; DROP TABLE e").await;
+    until(&first, "SELECT count(*) FROM m", 1).await;
+}
+
+#[tokio::test]
+async fn each_name_has_its_own_date_and_columns_stand_in_the_order_of_their_creation() {
+    let two = Two::start(&Options::default()).await;
+    let stable = |name: &str| {
+        format!(
+            "{}; INSERT INTO {name}1 USING {name} TAGS (1) VALUES (1, 1)",
+            METERS.replace(" m ", &format!(" {name} "))
+        )
+    };
+    let both = two.active(&["m", "p", "q"].map(stable).join(";")).await;
+    two.both("stop");
+    let swap = "ALTER STABLE p RENAME TO tmp; ALTER STABLE q RENAME TO p; ALTER STABLE tmp RENAME TO q";
+    let statements = [
+        &format!(
+            "{swap}; ALTER STABLE m RENAME TO archive; {METERS}; INSERT INTO fresh USING m TAGS (1) VALUES (1, 1)"
+        ),
+        "ALTER STABLE m ADD COLUMN amps INT",
+        "ALTER STABLE archive RENAME TAG x place; ALTER STABLE archive ADD COLUMN volts INT",
+        "ALTER STABLE m ADD COLUMN watts INT",
+    ];
+    in_turns(&both, &statements).await;
+    two.both("restart");
+    until_columns(&both, "archive", "amps place ts v volts watts").await;
+    until_columns(&both, "m", "ts v x").await;
+    let children = "SELECT tbname FROM p; SELECT tbname FROM q; SELECT tbname FROM m; SELECT tbname FROM archive";
+    assert_eq!(agreed(&both, children).await, ["q1", "p1", "fresh", "m1"]);
+    in_turns(&both, &["INSERT INTO m1 VALUES (2, 0, 5, 230, 1150)", "INSERT INTO m1 VALUES (3, 0, 5, 230, 1150)"])
+        .await;
+    assert_eq!(agreed(&both, "SELECT DISTINCT amps, volts, watts FROM archive WHERE ts > 1").await, ["5|230|1150"]);
+}
+
+async fn log_in(server: &Server, user: &str, password: &str) -> Option<Client> {
+    let url = format!("postgresql://{user}:{password}@127.0.0.1:{}/d", server.port);
+    let (client, connection) = tokio_postgres::connect(&url, tokio_postgres::NoTls).await.ok()?;
+    tokio::spawn(connection);
+    Some(client)
+}
+
+#[tokio::test]
+async fn users_keep_their_last_change_from_before_the_start_and_their_settings() {
+    let two = Two::start(&Options::default()).await;
+    let both = two.apart().await;
+    let users = "CREATE USER ann PASSWORD 'old'; CREATE USER bob PASSWORD 'old'; CREATE USER eve PASSWORD 'old'";
+    let changes = "ALTER USER ann PASSWORD 'new'; ALTER USER ann SET dialect = 'tdengine'; ALTER USER bob ENABLE 0; DROP USER eve";
+    in_turns(&both, &[users, users, changes]).await;
+    let said = two.link(1, "--both --users d");
+    for named in ["\"ann\" is overwritten", "\"bob\" is overwritten", "\"eve\" is dropped at the sink"] {
+        assert!(said.contains(named), "{said}");
+    }
+    let enabled = "SELECT string_agg(name || enable, ' ' ORDER BY name) FROM information_schema.ins_users";
+    assert_eq!(agreed(&both, enabled).await, ["ann1 bob0 root1"]);
+    let session = log_in(&two.servers[1], "ann", "new").await.expect("the new password has travelled");
+    assert_eq!(column(&session, "SELECT 7 / 2").await, ["3.5"]);
+
+    // The sink never sees the moment in which the name is free.
+    two.says(1, "stop a");
+    run(&both[0], "DROP USER ann; CREATE USER ann PASSWORD 'newer'; CREATE USER last").await;
+    two.says(1, "restart a");
+    until(&both[1], enabled, "ann1 bob0 last1 root1").await;
+    session.batch_execute("CREATE TABLE t (v INT)").await.expect_err("the session is of the dropped user");
+    let session = log_in(&two.servers[1], "ann", "newer").await.expect("the new user has travelled");
+    assert_eq!(column(&session, "SELECT 7 / 2").await, ["3"]);
+}
+
+#[tokio::test]
+async fn a_copy_of_the_sink_takes_nothing() {
+    let options = Options::default();
+    let mut two = Two::start(&options).await;
+    let [first, _] = two.active(METERS).await;
+    two.servers[1].stop().await;
+    let path = two.folder.path().join("copy");
+    copy(&two.servers[1].data, &path);
+    let mut other = Server::start(&path, &options).await;
+    run(&first, "INSERT INTO c USING m TAGS (1) VALUES (1, 1)").await;
+    let client = other.connect("d").await;
+    until_note(&client, "stopped", "a copy of the data directory").await;
+    run(&client, "DROP REPLICA ALL").await;
+    other.kill();
+    let both = [first, two.start_again(1, &options).await];
+    assert_eq!(agreed(&both, COUNTS).await, ["c|1"]);
+}
+
+#[tokio::test]
+async fn an_older_data_directory_interrupts_the_link_and_loses_nothing_of_the_other_side() {
+    let mut two = Two::start(&Options::default()).await;
+    let [_, second] = two.active(&format!("{METERS}; {DEVICES}")).await;
+    let options = Options::default().dnode(tests::free_port(), None);
+    two.servers[0].stop().await;
+    two.start_again(0, &options).await;
+    two.servers[0].stop().await;
+    let (data, older) = (two.servers[0].data.clone(), two.folder.path().join("older"));
+    copy(&data, &older);
+    let both = [two.start_again(0, &options).await, second];
+    let later = "CREATE TABLE later (ts TIMESTAMP, v INT); INSERT INTO later VALUES (1, 7); INSERT INTO c USING m TAGS (1) VALUES (1, 1)";
+    run(&both[0], &format!("{later}; {}", insert("three"))).await;
+    level(&both).await;
+    two.servers[0].kill();
+    std::fs::remove_dir_all(&data).and_then(|()| std::fs::rename(&older, &data)).expect("it is put back");
+
+    let [_, second] = both;
+    let both = [two.start_again(0, &options).await, second];
+    // It gets the suid that `later` had.
+    run(&both[0], "CREATE TABLE other (ts TIMESTAMP, w DOUBLE); INSERT INTO other VALUES (1, 0.5)").await;
+    until_note(&both[0], "interrupted", "this cluster has lost changes").await;
+    until_note(&both[1], "interrupted", "the source has lost changes").await;
+    run(&both[1], "ALTER REPLICA a DROP DATABASE d; ALTER REPLICA a ADD DATABASE d").await;
+    until_note(&both[1], "interrupted", "has rows here that the source").await;
+    run(&both[1], "TAKE OVER FORCE").await;
+    until_names(&both[0], "one two three").await;
+    assert_eq!(
+        agreed(&both, &format!("SELECT v FROM later; SELECT w FROM other; {COUNTS}")).await,
+        ["7", "0.5", "c|1"]
+    );
+}
+
+#[tokio::test]
+async fn a_sink_with_an_older_data_directory_is_added_again_in_one_direction() {
+    let options = Options::default().dnode(tests::free_port(), None);
+    let mut two = Two::start(&Options::default()).await;
+    let [source, _] = two.apart().await;
+    run(&source, DEVICES).await;
+    two.link(1, "d");
+    two.servers[1].stop().await;
+    level(&[two.start_again(1, &options).await]).await;
+    two.servers[1].stop().await;
+    let (data, older) = (two.servers[1].data.clone(), two.folder.path().join("older"));
+    copy(&data, &older);
+    let sink = two.start_again(1, &options).await;
+    two.says(1, "update a --mode sync");
+    run(&source, &format!("DELETE FROM devices WHERE id = 1; {}", insert("three"))).await;
+    until_names(&sink, "two three").await;
+    two.servers[1].kill();
+    std::fs::remove_dir_all(&data).and_then(|()| std::fs::rename(&older, &data)).expect("it is put back");
+
+    let sink = two.start_again(1, &options).await;
+    until_note(&sink, "interrupted", "has lost").await;
+    run(&sink, "ALTER REPLICA a DROP DATABASE d; ALTER REPLICA a ADD DATABASE d").await;
+    until_names(&sink, "two three").await;
+}
