@@ -24,6 +24,22 @@ pub struct Kept {
     pub days: u32,
 }
 
+/// The databases whose backups a delete may remove. A backup that also has others stays.
+#[derive(Clone, Copy, Debug)]
+pub struct Scope<'a> {
+    /// Their cluster.
+    pub cluster: u64,
+    /// Their newest names in the store; empty: all of the cluster.
+    pub databases: &'a [String],
+}
+
+impl Scope<'_> {
+    fn includes(self, backup: &Manifest, saved: &Saved) -> bool {
+        let is_named = self.databases.is_empty() || self.databases.iter().any(|name| name == saved.name());
+        backup.cluster == self.cluster && is_named
+    }
+}
+
 /// The intact backups of one database that are newer than the one being judged.
 #[derive(Default)]
 struct NewerBackups {
@@ -32,6 +48,8 @@ struct NewerBackups {
     moments_ms: Option<(i64, i64)>,
     /// The timelines of which they are bases.
     timelines: BTreeSet<u64>,
+    /// Whether the database is outside the [`Scope`], by its newest backup.
+    exempt: Option<bool>,
 }
 
 impl NewerBackups {
@@ -87,12 +105,27 @@ impl Archive {
         now_ms: i64,
         cancelled: impl Future<Output = ()>,
     ) -> Result<(Vec<String>, u64)> {
+        self.lock_and_delete(kept, None, now_ms, cancelled).await
+    }
+
+    /// Like [`Archive::delete`], but leaves the backups and the log of all other databases and clusters alone.
+    pub async fn delete_within(&self, kept: Kept, scope: Scope<'_>, now_ms: i64) -> Result<(Vec<String>, u64)> {
+        self.lock_and_delete(kept, Some(scope), now_ms, std::future::pending()).await
+    }
+
+    async fn lock_and_delete(
+        &self,
+        kept: Kept,
+        scope: Option<Scope<'_>>,
+        now_ms: i64,
+        cancelled: impl Future<Output = ()>,
+    ) -> Result<(Vec<String>, u64)> {
         if self.is_alive(DELETING, now_ms).await? {
             return Err(busy("another delete"));
         }
         let mut lease = Lease::start(self, DELETING, now_ms);
         let deletion = async {
-            let plan = self.plan(kept, now_ms).await?;
+            let plan = self.plan(kept, scope, now_ms).await?;
             self.carry_out(&plan).await.map(|()| plan.summary())
         };
         let outcome = match self.write(DELETING, &now_ms).await {
@@ -110,7 +143,7 @@ impl Archive {
 
     /// Returns what [`Archive::delete`] would, and writes nothing.
     pub async fn preview_delete(&self, kept: Kept, now_ms: i64) -> Result<(Vec<String>, u64)> {
-        self.plan(kept, now_ms).await.map(Plan::summary)
+        self.plan(kept, None, now_ms).await.map(Plan::summary)
     }
 
     async fn carry_out(&self, plan: &Plan) -> Result<()> {
@@ -127,7 +160,7 @@ impl Archive {
         Ok(())
     }
 
-    async fn plan(&self, kept: Kept, now_ms: i64) -> Result<Plan> {
+    async fn plan(&self, kept: Kept, scope: Option<Scope<'_>>, now_ms: i64) -> Result<Plan> {
         let (mut backups, leftovers) = self.complete_backups(now_ms).await?;
         let pieces = self.known().await?;
         self.check_all_read(&backups).await?;
@@ -142,7 +175,8 @@ impl Archive {
             let (time_ms, mut stays) = (backup.moment.ended_ms, false);
             for saved in &backup.databases {
                 let newer = history.entry(backup.key_of(saved)).or_default();
-                let required = pinned.contains(&backup.id)
+                let required = *newer.exempt.get_or_insert(scope.is_some_and(|scope| !scope.includes(&backup, saved)))
+                    || pinned.contains(&backup.id)
                     || kept.requires(saved, time_ms, newer, now_ms)
                     || self.leads_past(saved, newer).await?;
                 if let Some(link) = saved.link {

@@ -18,6 +18,7 @@
 
 mod chunking;
 mod delete;
+mod history;
 mod lease;
 mod manifest;
 mod mark;
@@ -45,7 +46,7 @@ use serde::de::DeserializeOwned;
 use tokio::runtime::{Handle, RuntimeFlavor};
 
 pub use chunking::Chunking;
-pub use delete::Kept;
+pub use delete::{Kept, Scope};
 pub use lease::Lease;
 pub use manifest::{BackupRank, Found, Manifest, Moment, Part, Run, Saved, backup_id};
 pub use objects::{Memory, Objects};

@@ -159,7 +159,9 @@ impl Manifest {
         self.order_ms.max(self.moment.ended_ms)
     }
 
-    pub(crate) const fn key_of(&self, saved: &Saved) -> DatabaseKey {
+    /// Identifies one of its databases, whatever that is called.
+    #[must_use]
+    pub const fn key_of(&self, saved: &Saved) -> DatabaseKey {
         (self.cluster, saved.slice.database.id, saved.slice.database.created_ms)
     }
 }

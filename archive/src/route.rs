@@ -1,6 +1,6 @@
 //! The way to a state of a database: which base, which cuts, and what the metadata are by then.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use futures::{StreamExt, TryStreamExt};
 use model::catalog::{User, Vgroup};
@@ -36,14 +36,16 @@ pub fn choose<'a>(all: &'a [Found], choice: Choice<'_>) -> Result<Vec<(&'a Manif
     let mut usable: Vec<&Manifest> = named().filter_map(Found::complete).filter(early).collect();
     newest_first(&mut usable);
     let (mut chosen, mut cluster) = (BTreeMap::new(), choice.cluster);
+    // A database that was renamed counts once, under its newest name.
+    let mut seen = BTreeSet::new();
     for manifest in usable {
         for saved in manifest.databases.iter().filter(wanted) {
-            if *cluster.get_or_insert(manifest.cluster) == manifest.cluster {
+            if *cluster.get_or_insert(manifest.cluster) == manifest.cluster && seen.insert(manifest.key_of(saved)) {
                 chosen.entry(saved.name()).or_insert((manifest, saved));
             }
         }
         // What only older ones have was dropped by then.
-        if manifest.whole && cluster == Some(manifest.cluster) {
+        if manifest.whole && cluster == Some(manifest.cluster) && choice.database.is_none() {
             break;
         }
     }
@@ -118,6 +120,12 @@ impl Route {
     #[must_use]
     pub fn is_dropped(&self) -> bool {
         self.cuts.last().is_some_and(|cut| cut.dropped)
+    }
+
+    /// Whether the database's log was not archived at its end: there is none, or the archive was ended.
+    #[must_use]
+    pub fn is_unarchived(&self) -> bool {
+        self.base.link.is_none() || self.cuts.last().is_some_and(|cut| cut.ended)
     }
 
     /// The newest users that it knows of.

@@ -83,6 +83,7 @@ fn describe(backup: &Manifest, ends: &TimelineEnds, dropped: &BTreeSet<DatabaseK
         bytes: Some(bytes_of(backup.pieces())),
         new_bytes: Some(backup.new_bytes),
         state: "complete".to_owned(),
+        cluster: Some(backup.cluster),
         dropped: databases().filter(|saved| dropped.contains(&backup.key_of(saved))).map(name).collect(),
         timelines: databases().filter_map(|saved| Some(saved.link?.timeline)).collect(),
     }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use futures::{Stream, StreamExt, stream};
 use model::catalog::{User, Vgroup};
 use model::command::Position;
+use model::ddl_log::Erasure;
 use model::presets::SavedPresets;
 use model::recovery::{Edit, Link, Numbers};
 use model::{Result, SqlState, VgroupId, error};
@@ -28,6 +29,9 @@ pub struct Cut {
     pub stretches: Vec<Stretch>,
     /// DDL.
     pub edits: Vec<Arc<Edit>>,
+    /// Drops of child tables and truncations, for the log of DDL. The cut before may have some of them too.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub erasures: Vec<Erasure>,
     /// The number of the last edit, here or before.
     pub edited: u64,
     /// What the catalog would give out next.

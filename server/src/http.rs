@@ -126,6 +126,8 @@ const GAUGES: [Gauge; 7] = [
 
 const VNODES: (&str, &str) = ("marigraph_vnodes", "Vnodes that this dnode carries.");
 const BROKEN: (&str, &str) = ("marigraph_vnodes_broken", "Vnodes that cannot be opened.");
+const STALLED: (&str, &str) = ("marigraph_restores_stalled", "Restores that wait for a dnode or for their store.");
+const SCHEDULES: (&str, &str) = ("marigraph_backup_schedules_failing", "Backup schedules whose last run has failed.");
 const CLOCKS: (&str, &str) = ("marigraph_clock_ahead_seconds", "How far another dnode's clock is ahead of this one's.");
 const BACKUPS: (&str, &str) = ("marigraph_backup_age_seconds", "Time since a database was backed up, or else created.");
 const ARCHIVES: (&str, &str) = ("marigraph_archive_lag_seconds", "How far the archive of a database's log is behind.");
@@ -146,6 +148,7 @@ pub(crate) fn described() -> impl Iterator<Item = (&'static str, &'static str)> 
     GAUGES
         .into_iter()
         .map(|(name, what, _)| (name, what))
+        .chain([STALLED, SCHEDULES])
         .chain([VNODES, BROKEN, CLOCKS, BACKUPS, ARCHIVES, REPLICAS, ROLES])
         .chain([FAILING, UNARCHIVED, STANDBY, STUCK])
 }
@@ -156,7 +159,9 @@ fn vnodes(text: &mut String, own: &Gauges) {
         // Writing to a string cannot fail.
         let _ = writeln!(text, "{line}");
     };
-    let recovery = [(UNARCHIVED, own.unarchived_databases), (STUCK, usize::from(own.standby_stuck))];
+    let troubles = [(STALLED, own.restores_stalled), (SCHEDULES, own.schedules_failing)];
+    let recovery =
+        [(UNARCHIVED, own.unarchived_databases), (STUCK, usize::from(own.standby_stuck))].into_iter().chain(troubles);
     for ((name, what), value) in [(VNODES, own.vnodes.len()), (BROKEN, own.broken.len())].into_iter().chain(recovery) {
         line(format_args!("# HELP {name} {what}\n# TYPE {name} gauge"));
         line(format_args!("{name} {value}"));

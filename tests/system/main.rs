@@ -50,6 +50,8 @@ mod released;
 mod remote;
 mod replica_contents;
 mod replicas;
+mod restore;
+mod schedules;
 mod session;
 mod space;
 mod spilling;

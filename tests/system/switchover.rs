@@ -18,7 +18,7 @@ fn metric(server: &Server, series: &str) -> Option<f64> {
 }
 
 /// Runs a statement that must succeed, and returns its notices.
-fn notices(server: &Server, sql: &str) -> String {
+pub(crate) fn notices(server: &Server, sql: &str) -> String {
     let answers = Raw::connect(server.port, "postgres").query(sql).join("\n");
     assert!(answers.contains("complete "), "{sql}: {answers}");
     answers

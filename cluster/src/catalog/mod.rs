@@ -210,6 +210,11 @@ fn free_name(catalog: &Catalog, name: &str, replace: bool) -> Result<()> {
     }
 }
 
+/// Refuses a name that no table can have.
+pub(crate) fn check_table_name(name: &str) -> Result<()> {
+    limits::name("table", name, limits::TABLE_NAME_BYTES)
+}
+
 fn alter_database(catalog: &mut Catalog, id: DatabaseId, options: &DatabaseOptions, stamp_ms: i64) -> Result<Defined> {
     let old = database(catalog, id)?.options.clone();
     limits::options(options)?;

@@ -89,13 +89,19 @@ pub(crate) fn in_zone_of(catalog: &Catalog, dnode: DnodeId, others: &[DnodeId]) 
 }
 
 /// Replicas of one vgroup on distinct dnodes: those that carry the fewest vnodes, the oldest first among equals; and its
-/// witness. Gives out replica ids.
+/// witness. A dnode that does not answer comes last, unless it is in a better place and the others are still a majority. Gives out
+/// replica ids.
 pub(super) fn place(catalog: &mut Catalog, replica: u8) -> Result<Vec<Replica>> {
     enough(catalog, replica)?;
     let mut left = free(catalog);
     let mut chosen: Vec<DnodeId> = Vec::new();
     while chosen.len() < usize::from(replica) {
-        let rank = |at: &usize| (company(catalog, left[*at].1, &chosen), left[*at]);
+        let is_silent = |dnode: &DnodeId| catalog.level >= level::RESTORES && catalog.work.silent.contains_key(dnode);
+        let needs_alive = 2 * (chosen.iter().filter(|dnode| is_silent(dnode)).count() + 1) >= usize::from(replica);
+        let rank = |at: &usize| {
+            let silent = is_silent(&left[*at].1);
+            (silent && needs_alive, company(catalog, left[*at].1, &chosen), silent, left[*at])
+        };
         let best = (0..left.len()).min_by_key(rank).ok_or_else(exhausted)?;
         chosen.push(left.swap_remove(best).1);
     }

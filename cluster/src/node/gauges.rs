@@ -23,6 +23,10 @@ pub struct Gauges {
     pub broken: BTreeMap<u32, String>,
     /// By how many milliseconds the clocks of other dnodes are ahead of its own.
     pub clocks_ahead: Vec<(u32, i64)>,
+    /// Restores that make no progress, as far as this dnode sees.
+    pub restores_stalled: usize,
+    /// Backup schedules whose last run has failed.
+    pub schedules_failing: usize,
     /// Milliseconds since the last backup of each database.
     pub backup_ages: Vec<(String, i64)>,
     /// Milliseconds that the archive of a database's log is behind.
@@ -78,6 +82,8 @@ impl Node {
             vnodes: self.replicas.read().values().map(|replica| self.vnode_gauges(replica)).collect(),
             broken: self.faults().into_iter().map(|(vgroup, why)| (named(vgroup).0, why)).collect(),
             clocks_ahead: self.clocks_ahead().into_iter().map(|(dnode, ms)| (dnode.0, ms)).collect(),
+            restores_stalled: super::recovery::stalled::stalled_restores(self, &self.catalog()).len(),
+            schedules_failing: super::recovery::schedule::failures(&self.catalog()).len(),
             backup_ages: self.backup_ages(),
             archive_lags: self.archive_lags(),
             failing_archives: self.failing_archives(),

@@ -5,6 +5,7 @@
 //! here knows it. `near.rs` reads other replicas.
 
 pub(crate) mod define;
+mod destructive;
 mod leaders;
 mod near;
 mod read;
@@ -33,6 +34,7 @@ use crate::node::compact::busy;
 use crate::node::{Node, WriteGuard};
 use crate::peers::{Maintenance, Request, Response, Unreachable};
 use crate::raft::types::Member;
+use destructive::Destructive;
 pub(crate) use leaders::Leaders;
 pub(crate) use near::Marks;
 
@@ -302,6 +304,10 @@ impl DataPlane for Plane {
 
     async fn define(&self, change: CatalogChange) -> Result<Defined> {
         self.running()?;
+        let catalog = self.node.catalog();
+        if let Some(destructive) = Destructive::of_definition(&catalog, &change) {
+            self.announce(&catalog, destructive).await;
+        }
         self.node.once_defined(Concern::of(&self.node.catalog(), &change), self.define_all(change)).await
     }
 
@@ -314,6 +320,12 @@ impl DataPlane for Plane {
         let guard = WriteGuard::new(&catalog, &batch);
         if let Some(guard) = &guard {
             guard.admit(&self.node).await?;
+        }
+        for change in &batch.changes {
+            if let Some(destructive) = Destructive::of_write(&catalog, database, change) {
+                // In a box: all writes come by here, and few destroy anything.
+                Box::pin(self.announce(&catalog, destructive)).await;
+            }
         }
         // An empty write is how a session waits for those before it.
         let waits = |Outcome { shares }: &Outcome| shares.is_empty() || shares.iter().any(|share| share.result.is_ok());

@@ -1,6 +1,7 @@
 //! `marigraph backup`, `standby` and `replica`. What changes a cluster becomes a statement for a server (`remote.rs`); the rest needs
 //! the store alone (`store.rs`), since the cluster may be gone.
 
+mod ddl;
 mod remote;
 mod replica;
 mod store;
@@ -29,6 +30,8 @@ pub(crate) enum Backup {
     Create(Create),
     /// List the backups of a store, the oldest first. Needs no server.
     List(Store),
+    /// List the archived DDL of a store, each statement with the time to restore to. Needs no server.
+    Ddl(ddl::Ddl),
     /// Check that all is there that backups and archived logs need. Needs no server.
     Verify {
         #[command(flatten)]
@@ -54,7 +57,7 @@ pub(crate) enum Backup {
         #[arg(long)]
         dry_run: bool,
     },
-    /// Have a server bring back a database, or all of them.
+    /// Have a server bring back a table, a database, or all of them.
     Restore(Restore),
 }
 
@@ -85,7 +88,16 @@ pub(crate) struct Restore {
     /// This database. Left out: the cluster.
     #[arg(long, short)]
     database: Option<String>,
-    /// Under this name, beside the one that runs.
+    /// Only this table of the database.
+    #[arg(long, short, requires = "database")]
+    table: Option<String>,
+    /// Put the table into this database, and not into its own.
+    #[arg(long, value_name = "DATABASE", requires = "table")]
+    into: Option<String>,
+    /// From the backups of this cluster, if the store has those of several.
+    #[arg(long, value_name = "ID")]
+    cluster: Option<String>,
+    /// Under this name, beside the database or table that exists.
     #[arg(long = "as", requires = "database")]
     name: Option<String>,
     /// As it was then, such as "2026-03-01 12:00:00+01"; UTC without an offset. Left out: the last that the store has.
@@ -133,6 +145,7 @@ impl Backup {
         match self {
             Self::Create(create) => create.server.run(&create.statement(), "backup").await,
             Self::List(store) => store.list().await,
+            Self::Ddl(ddl) => ddl.list().await,
             Self::Verify { store, id, read } => store.verify(id.as_deref(), read).await,
             Self::Delete { store, keep, keep_days, dry_run } => {
                 store.delete(Kept { newest: keep as usize, days: keep_days }, dry_run).await
@@ -173,13 +186,21 @@ impl Create {
 
 impl Restore {
     fn statement(&self) -> String {
-        let (subject, url) = (subject(self.database.as_slice()), literal(self.url.as_deref().unwrap_or_default()));
+        let (subject, new_name) = match (&self.database, &self.table) {
+            (Some(database), Some(table)) => {
+                let (into, new) = (self.into.as_ref().unwrap_or(database), self.name.as_ref().unwrap_or(table));
+                (format!("TABLE {}.{}", name(database), name(table)), Some(format!("{}.{}", name(into), name(new))))
+            }
+            _ => (subject(self.database.as_slice()), self.name.as_deref().map(name)),
+        };
+        let url = literal(self.url.as_deref().unwrap_or_default());
         let clauses = [
-            self.name.as_ref().map(|new| format!(" AS {}", name(new))),
+            new_name.map(|new| format!(" AS {new}")),
             self.time.as_ref().map(|time| format!(" TO TIMESTAMP {}", literal(time))),
             self.follow.then(|| " FOLLOW".to_owned()),
             Some(format!(" WITH (DAMAGED = '{}'", if self.skip_damaged { "skip" } else { "fail" })),
             self.id.as_ref().map(|id| format!(", BACKUP = {}", literal(id))),
+            self.cluster.as_ref().map(|cluster| format!(", CLUSTER = {}", literal(cluster))),
             self.replica.map(|replica| format!(", REPLICA = {replica}")),
             self.keep_days.map(|days| format!(", KEEP = {days}")),
         ];

@@ -1,5 +1,6 @@
 //! The commands that work on a store without any server.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -26,7 +27,7 @@ fn megabytes(bytes: Option<u64>) -> String {
 
 impl Store {
     /// With its backups. A store that has none is most likely another one than was meant.
-    async fn open(&self) -> Result<(Archive, Vec<Found>)> {
+    pub(super) async fn open(&self) -> Result<(Archive, Vec<Found>)> {
         let key = self.key_file.as_deref().map(Key::read).transpose()?;
         let archive = Archive::open(&self.url, None, key.map(Arc::new))?;
         let found = archive.backups(Vec::new()).await?;
@@ -43,13 +44,18 @@ impl Store {
             format!("{id:<25}{time:<28}{until:<26}{all:>10}{new:>10}  {what}")
         };
         let mut lines = vec![line(["id", "time", "log until", "MB", "new MB", "databases"].map(str::to_owned))];
-        for of in archive.statuses(found, None).await {
+        let statuses = archive.statuses(found, None).await;
+        let clusters: BTreeSet<u64> = statuses.iter().filter_map(|of| of.cluster).collect();
+        for of in statuses {
             let [time, until] = [of.time_ms, of.until_ms].map(|ms| ms.map(time).unwrap_or_default());
             lines.push(match of.bytes {
                 Some(_) => {
                     let mut databases = of.databases.join(", ");
                     if !of.dropped.is_empty() {
                         databases = format!("{databases} (dropped: {})", of.dropped.join(", "));
+                    }
+                    if let Some(cluster) = of.cluster.filter(|_| clusters.len() > 1) {
+                        databases = format!("{databases} (cluster {cluster:016x})");
                     }
                     line([of.id, time, until, megabytes(of.bytes), megabytes(of.new_bytes), databases])
                 }

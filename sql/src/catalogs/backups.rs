@@ -37,6 +37,7 @@ pub(crate) async fn stored(plane: &dyn DataPlane, url: &str) -> Result<RecordBat
         ("new_bytes", numbers(&all, |of| of.new_bytes)),
         ("state", texts(&all, |of| of.state.clone())),
         ("dropped", texts(&all, |of| of.dropped.join(", "))),
+        ("cluster", texts(&all, |of| of.cluster.map(|id| format!("{id:016x}")).unwrap_or_default())),
     ])
 }
 
@@ -131,20 +132,20 @@ fn followed(standby: &Standby, now_ms: i64) -> impl Iterator<Item = Span<'_>> {
     databases.chain((standby.databases.is_empty() && standby.trouble.is_some()).then_some(span))
 }
 
-fn texts<T>(rows: &[T], of: impl Fn(&T) -> String) -> ArrayRef {
+pub(super) fn texts<T>(rows: &[T], of: impl Fn(&T) -> String) -> ArrayRef {
     Arc::new(StringArray::from_iter_values(rows.iter().map(of)))
 }
 
-fn numbers<T>(rows: &[T], of: impl Fn(&T) -> Option<u64>) -> ArrayRef {
+pub(super) fn numbers<T>(rows: &[T], of: impl Fn(&T) -> Option<u64>) -> ArrayRef {
     Arc::new(rows.iter().map(|row| i64::try_from(of(row)?).ok()).collect::<Int64Array>())
 }
 
-fn times<T>(rows: &[T], of: impl Fn(&T) -> Option<i64>) -> ArrayRef {
+pub(super) fn times<T>(rows: &[T], of: impl Fn(&T) -> Option<i64>) -> ArrayRef {
     let times: TimestampMillisecondArray = rows.iter().map(of).collect();
     Arc::new(times.with_data_type(DataType::Timestamp.arrow(Precision::Milli)))
 }
 
-fn batch<const N: usize>(columns: [(&str, ArrayRef); N]) -> Result<RecordBatch> {
+pub(super) fn batch<const N: usize>(columns: [(&str, ArrayRef); N]) -> Result<RecordBatch> {
     RecordBatch::try_from_iter_with_nullable(columns.map(|(name, values)| (name, values, true)))
         .map_err(Error::internal)
 }

@@ -12,6 +12,7 @@ pub mod names;
 pub mod pg;
 mod presets;
 mod provider;
+pub(crate) mod recovery;
 pub mod relations;
 mod replicas;
 pub mod rows;

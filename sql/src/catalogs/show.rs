@@ -64,6 +64,7 @@ pub fn show(show: &Show, context: &CatalogContext) -> Result<Option<String>> {
         Show::Compact(id) => format!(
             "SELECT * FROM information_schema.ins_compact_details WHERE compact_id = {id} ORDER BY vgroup_id, dnode_id"
         ),
+        Show::ArchivedDdl(_) | Show::BackupSchedules => return Ok(None),
         Show::Thing(thing) => thing_query(thing)?,
         Show::CreateTable(_) | Show::CreateDatabase(_) | Show::CreateView(_) | Show::Backups(_) | Show::WalArchive => {
             return Ok(None);

@@ -30,6 +30,9 @@ pub(super) async fn transactions(context: &CatalogContext, rows: &mut Rows, stat
             (bytes, done, failures) = (bytes + of.bytes, done + of.done, failures + of.failures);
             stages.extend(of.failure.iter().map(|why| format!("tried again after: {why}")));
         }
+        if let Purpose::Restore(restore) = &own.purpose {
+            stages.extend(context.catalog.restore_obstacle(&restore.slice).map(|why| format!("stalled: {why}")));
+        }
         let percent = share.checked_div(u64::from(own.moves)).or((done * 99).checked_div(bytes)).unwrap_or(0);
         let number = |value: u64| Cell::Int(i64::try_from(value).unwrap_or(i64::MAX));
         rows.add([

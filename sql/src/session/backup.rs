@@ -2,12 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use model::backup::{BackupOptions, Order, RestoreOrder};
+use model::backup::{BackupOptions, Order, RestoreOrder, ViewRewriter};
 use model::plane::{Command, Reply};
+use model::schedule::ScheduleChange;
 use model::{Precision, Result, error};
 
 use super::{Session, resolve};
-use syntax::statement::{DatabaseOption, TimeBound};
+use syntax::statement::{BackupSchedule, DatabaseOption, TimeBound};
 
 /// The WAL_ARCHIVE and the ARCHIVE_INTERVAL that were given last.
 pub(super) fn archive_of(given: &[DatabaseOption]) -> (Option<String>, Option<u32>) {
@@ -48,10 +49,37 @@ impl Session {
         self.order(Order::BackUp { databases: databases.into_iter().collect(), options }, "BACKUP").await
     }
 
-    pub(super) async fn restore_databases(&mut self, order: RestoreOrder, time: Option<TimeBound>) -> Result<String> {
-        let micros = time.map(|time| self.tick(&time, Precision::Micro)).transpose()?;
-        self.order(Order::Restore(RestoreOrder { time_ms: micros.map(|of| of.div_euclid(1_000)), ..order }), "RESTORE")
-            .await
+    pub(super) async fn restore_databases(
+        &mut self,
+        mut order: RestoreOrder,
+        time: Option<TimeBound>,
+    ) -> Result<String> {
+        order.time_ms = self.milliseconds(time.as_ref())?;
+        order.view_rewriter = Some(ViewRewriter(syntax::parser::requalify));
+        // RESTORE TABLE leaves the names empty that mean the session's database.
+        if let Some((from, into)) = &mut order.database {
+            [from, into].into_iter().filter(|name| name.is_empty()).for_each(|name| name.clone_from(&self.database));
+        }
+        self.order(Order::Restore(order), "RESTORE").await
+    }
+
+    /// CREATE and DROP BACKUP SCHEDULE.
+    pub(super) async fn define_schedule(&mut self, mut statement: BackupSchedule) -> Result<String> {
+        if let ScheduleChange::Create { schedule, .. } = &mut statement.change {
+            schedule.at_ms = self.milliseconds(statement.at.as_ref())?.unwrap_or(self.now_us() / 1_000);
+            schedule.databases.sort();
+            schedule.databases.dedup();
+            for name in &schedule.databases {
+                resolve::database(self.plane(), name).await?;
+            }
+        }
+        let tag = statement.tag();
+        self.order(Order::Schedule(statement.change), tag).await
+    }
+
+    /// Reads a time in the session's time zone, as the millisecond since the epoch in which it lies.
+    pub(super) fn milliseconds(&self, time: Option<&TimeBound>) -> Result<Option<i64>> {
+        time.map(|time| Ok(self.tick(time, Precision::Micro)?.div_euclid(1_000))).transpose()
     }
 
     /// Refuses options of an archive that cannot work, before anything else is done. The database is `archived` so far, or not.

@@ -295,6 +295,7 @@ impl Session {
                 self.create_database(&name, &options, if_not_exists).await
             }
             Statement::AlterDatabase { name, options } => self.alter_database(&name, &options).await,
+            Statement::RenameDatabase(old, new) => self.rename_database(&old, new).await,
             Statement::DropDatabase { name, if_exists } => self.drop_database(&name, if_exists).await,
             Statement::Use(name) => self.use_database(&name).await,
             Statement::CreateTable(create) => self.create_table(*create).await,
@@ -333,6 +334,7 @@ impl Session {
             Statement::Flush(name) => self.operate(&name, model::plane::Command::Flush, "FLUSH DATABASE").await,
             Statement::Compact { name, start, end } => self.compact(&name, start.as_ref(), end.as_ref()).await,
             Statement::BackUp { databases, options, new_store } => self.back_up(&databases, options, new_store).await,
+            Statement::BackupSchedule(statement) => self.define_schedule(*statement).await,
             Statement::Restore(order, time) => self.restore_databases(*order, time).await,
             Statement::ArchiveCluster(options) => self.archive_cluster(&options).await,
             Statement::Promote { force } => self.order(Order::Promote { force }, "PROMOTE STANDBY").await,

@@ -26,6 +26,7 @@ mod query_rows;
 mod read_only;
 mod refusal;
 mod remote;
+mod rename;
 mod replaced;
 mod replica;
 mod resolve;

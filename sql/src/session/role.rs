@@ -43,6 +43,7 @@ impl Session {
                 "to change this user"
             }
             Statement::AlterDatabase { .. }
+            | Statement::RenameDatabase(..)
             | Statement::Preset { owner: Some(Owner::Database(_)), .. }
             | Statement::DropDatabase { .. } => "to change or drop a database",
             // The owner of the target is checked when it is known.
@@ -51,6 +52,8 @@ impl Session {
                 "to change the cluster"
             }
             Statement::BackUp { .. }
+            | Statement::BackupSchedule(_)
+            | Statement::Show(Show::BackupSchedules | Show::ArchivedDdl(_))
             | Statement::Restore(..)
             | Statement::ArchiveCluster(_)
             | Statement::Promote { .. }

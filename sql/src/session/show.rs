@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use datafusion::arrow::array::RecordBatch;
 use datafusion::arrow::datatypes::Field;
+use model::ddl_log::DdlFilter;
 use model::{Result, fail};
 use sqlparser::ast;
 
@@ -11,7 +12,7 @@ use super::execute::{text_columns, text_rows};
 use super::resolve::{self, Object};
 use super::{Rows, Session};
 use crate::catalogs::backups;
-use crate::catalogs::{self, CatalogContext, describe};
+use crate::catalogs::{self, CatalogContext, describe, recovery};
 use syntax::pgtype::OutputColumn;
 use syntax::statement::{Show, Statement};
 
@@ -85,6 +86,9 @@ impl Session {
 
     /// The columns of a SHOW or DESCRIBE, which does not run for it.
     pub(super) async fn show_columns(&self, statement: &Statement) -> Result<Arc<[OutputColumn]>> {
+        if let Statement::Show(Show::ArchivedDdl(_)) = statement {
+            return Ok(columns_of(&recovery::ddl_batch(&[])?));
+        }
         match self.shown(statement).await? {
             Shown::Rows(batch) => Ok(columns_of(&batch)),
             Shown::Query(query) => Ok(self.plan(&query, &[]).await?.columns),
@@ -136,6 +140,15 @@ impl Session {
             Show::WalArchive => {
                 self.check_privilege(statement)?;
                 backups::archives(self.plane(), chrono::Utc::now().timestamp_millis()).await?
+            }
+            Show::ArchivedDdl(show) => {
+                self.check_privilege(statement)?;
+                let since_ms = self.milliseconds(show.since.as_ref())?;
+                recovery::archived_ddl(self.plane(), DdlFilter { since_ms, ..show.filter.clone() }).await?
+            }
+            Show::BackupSchedules => {
+                self.check_privilege(statement)?;
+                recovery::schedules(&self.plane().catalog(), self.now_us() / 1000)?
             }
             Show::CreateDatabase(name) => {
                 let database = resolve::database(self.plane(), name).await?;

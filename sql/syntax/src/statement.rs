@@ -4,6 +4,7 @@
 
 mod database;
 mod options;
+mod recovery;
 
 use model::connection::Stop;
 use model::schema::Column;
@@ -13,6 +14,7 @@ use crate::kill::Target;
 use crate::pgvalue::CopyFormat;
 pub use database::DatabaseOption;
 pub use options::ParserOptions;
+pub use recovery::{BackupSchedule, ShowArchivedDdl};
 
 /// One statement and where it stood.
 #[derive(Clone, Debug)]
@@ -107,6 +109,8 @@ pub enum Statement {
         /// What was given.
         options: Vec<DatabaseOption>,
     },
+    /// ALTER DATABASE … RENAME TO: the old name and the new one.
+    RenameDatabase(String, String),
     /// DROP DATABASE.
     DropDatabase {
         /// Its name.
@@ -324,7 +328,9 @@ pub enum Statement {
         /// NEW_STORE: the store may be empty or have another key, although the cluster has written to it before.
         new_store: bool,
     },
-    /// RESTORE DATABASE, RESTORE CLUSTER, with the time of TO TIMESTAMP, which the session reads.
+    /// CREATE and DROP BACKUP SCHEDULE.
+    BackupSchedule(Box<BackupSchedule>),
+    /// RESTORE of a table, a database or the cluster, with the time of TO TIMESTAMP, which the session reads.
     Restore(Box<model::backup::RestoreOrder>, Option<TimeBound>),
     /// ALTER CLUSTER with WAL_ARCHIVE and ARCHIVE_INTERVAL.
     ArchiveCluster(Vec<DatabaseOption>),
@@ -643,6 +649,10 @@ pub enum Show {
     Alive(Option<String>),
     /// SHOW BACKUPS [FROM url]; empty: the place of the server.
     Backups(String),
+    /// SHOW BACKUP SCHEDULES.
+    BackupSchedules,
+    /// SHOW ARCHIVED DDL.
+    ArchivedDdl(Box<ShowArchivedDdl>),
     /// SHOW WAL ARCHIVE.
     WalArchive,
     /// SHOW [CLUSTER | LOCAL | DNODE n] VARIABLES [LIKE].

@@ -1,8 +1,12 @@
 //! Backups, as the language and the cluster speak of them. What the catalog keeps is in [`crate::recovery`].
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
-use crate::id::DatabaseId;
+use crate::ddl_log::DdlFilter;
+use crate::id::{DatabaseId, Suid};
+use crate::schedule::ScheduleChange;
 
 /// What a statement asks for. An empty URL is the `backup_dir` of the server.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -18,8 +22,14 @@ pub enum Order {
     NewStore(String),
     /// SHOW BACKUPS of a URL.
     List(String),
-    /// RESTORE DATABASE, RESTORE CLUSTER.
+    /// RESTORE DATABASE, RESTORE CLUSTER, RESTORE TABLE.
     Restore(RestoreOrder),
+    /// SHOW ARCHIVED DDL.
+    ListDdl(DdlFilter),
+    /// ALTER DATABASE … RENAME TO, which the database's store has to follow.
+    Rename(DatabaseRename),
+    /// CREATE and DROP BACKUP SCHEDULE.
+    Schedule(ScheduleChange),
     /// Whether a log can be archived at a URL.
     Probe(String),
     /// WAL_ARCHIVE and ARCHIVE_INTERVAL; what is None stays.
@@ -82,6 +92,47 @@ pub struct RestoreOrder {
     pub time_ms: Option<i64>,
     /// Go on with each new cut, as a standby.
     pub follow: bool,
+    /// From the backups of this cluster. None: of the one that restores if it has any, else of the one with the newest backup.
+    pub cluster: Option<u64>,
+    /// Only this table of `database`, whose second name is then that of the database which gets the table.
+    pub table: Option<Box<TableRestore>>,
+    /// Adapts views to a new name of their database.
+    pub view_rewriter: Option<ViewRewriter>,
+}
+
+/// The table of RESTORE TABLE.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct TableRestore {
+    /// Its name in the store.
+    pub name: String,
+    /// The name that it gets.
+    pub new_name: String,
+    /// CHILD_PREFIX: put in front of the names of a super table's children.
+    pub child_prefix: Option<String>,
+}
+
+/// Takes the text of a view, the old name of its database and the new one, and returns the new text. The cluster has no parser,
+/// so the session brings it.
+#[derive(Clone, Copy, Debug)]
+pub struct ViewRewriter(pub fn(&str, &str, &str) -> crate::Result<String>);
+
+impl PartialEq for ViewRewriter {
+    fn eq(&self, other: &Self) -> bool {
+        std::ptr::fn_addr_eq(self.0, other.0)
+    }
+}
+
+impl Eq for ViewRewriter {}
+
+/// ALTER DATABASE … RENAME TO.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DatabaseRename {
+    /// The database.
+    pub database: DatabaseId,
+    /// Its new name.
+    pub name: String,
+    /// The new text of each of its views.
+    pub views: BTreeMap<Suid, String>,
 }
 
 /// What holds for every database of a RESTORE.
@@ -118,6 +169,8 @@ pub struct BackupStatus {
     pub dropped: Vec<String>,
     /// The timelines of which it is a base.
     pub timelines: Vec<u64>,
+    /// The cluster that made it.
+    pub cluster: Option<u64>,
 }
 
 /// One dnode's share of a backup or a restore.

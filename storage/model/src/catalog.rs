@@ -9,12 +9,14 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::archival::Archival;
+use crate::ddl_log::PendingErasure;
 use crate::id::{ColumnId, DatabaseId, DnodeId, Suid, VgroupId};
 use crate::moves::Work;
 use crate::options::DatabaseOptions;
 use crate::presets::{PresetChange, Presets};
 use crate::recovery::{Recovery, RecoveryChange};
 use crate::replication::{Replication, ReplicationChange};
+use crate::schedule::Schedule;
 use crate::schema::{Column, Relation, RelationKind};
 use crate::stores::Stores;
 
@@ -66,6 +68,10 @@ pub struct Catalog {
     pub abandoned_links: BTreeSet<u64>,
     /// The records of paired databases that outlast their links.
     pub partners: crate::partner::Partners,
+    /// Backup schedules, by name.
+    pub backup_schedules: BTreeMap<String, Schedule>,
+    /// Drops of child tables and truncations that the archive of a database may not have yet.
+    pub erasures: BTreeMap<DatabaseId, Vec<Arc<PendingErasure>>>,
 }
 
 /// The ids that the next created objects get.

@@ -49,6 +49,8 @@ levels! {
     PAIR_CHECKS "0.3.0",
     /// The catalog remembers the partners of databases: owners of plain tables, dates of names and users, starts of dnodes.
     PARTNERS "0.3.0",
+    /// New vgroups avoid dnodes that do not answer; RENAME of databases, backup schedules, and erasures in the log of DDL.
+    RESTORES "0.3.0",
 }
 
 /// The newest level that this version knows.

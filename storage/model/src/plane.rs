@@ -165,6 +165,8 @@ pub enum Reply {
     Subscribed(Vec<u8>),
     /// To [`Command::VerifyReplica`].
     Findings(Vec<Finding>),
+    /// To [`Order::ListDdl`], the oldest first.
+    ArchivedDdl(Vec<crate::ddl_log::ArchivedDdl>),
 }
 
 /// What the cluster looks like from this dnode.

@@ -8,12 +8,13 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::backup::{BackupOptions, RestoreOptions};
+use crate::backup::{BackupOptions, DatabaseRename, RestoreOptions};
 use crate::catalog::{Catalog, CatalogChange, Database, User, Vgroup, View};
 use crate::id::{ColumnId, DatabaseId, DnodeId, Suid, VgroupId};
 use crate::options::DatabaseOptions;
 use crate::presets::{DatabasePresets, Values};
 use crate::refusal::Refusal;
+use crate::schedule::ScheduleChange;
 use crate::schema::Relation;
 use crate::stores::MarkedStore;
 
@@ -190,6 +191,24 @@ impl Catalog {
         let of = |suid| self.serials.range((suid, ColumnId(0))..=(suid, ColumnId(u16::MAX)));
         let serials = database.relations.values().flat_map(|relation| of(relation.suid));
         Numbers { suid: self.next.suid, serials: serials.map(|((suid, id), next)| (*suid, *id, *next)).collect() }
+    }
+
+    /// Returns the dnodes of a vgroup that do not answer, if the replicas on the others are no majority.
+    #[must_use]
+    pub fn awaited_dnodes(&self, vgroup: &Vgroup) -> Vec<DnodeId> {
+        let dnodes = vgroup.vnodes().map(|replica| replica.dnode);
+        let (silent, alive): (Vec<_>, Vec<_>) = dnodes.partition(|dnode| self.work.silent.contains_key(dnode));
+        if alive.len() > silent.len() { Vec::new() } else { silent }
+    }
+
+    /// Names the dnodes without which the restore of a database cannot finish.
+    #[must_use]
+    pub fn restore_obstacle(&self, slice: &Slice) -> Option<String> {
+        let awaited: BTreeSet<DnodeId> = slice.vgroups.iter().flat_map(|vgroup| self.awaited_dnodes(vgroup)).collect();
+        let dnodes = awaited.iter().filter_map(|id| self.dnodes.get(id));
+        let reasons: Vec<_> =
+            dnodes.map(|of| format!("dnode {} at {} does not answer", of.id.0, of.endpoint)).collect();
+        (!reasons.is_empty()).then(|| reasons.join(", "))
     }
 
     /// Whether this cluster follows another one, and takes no writes.
@@ -376,6 +395,12 @@ pub enum RecoveryChange {
     Archival(crate::archival::ArchivalChange),
     /// The cluster has written its mark to a store.
     MarkStore(MarkedStore),
+    /// Renames a database. If its log is archived, a base of this id begins.
+    Rename(DatabaseRename, String),
+    /// A change of the backup schedules.
+    Schedule(ScheduleChange),
+    /// This statement is about to drop child tables or truncate tables of an archived database.
+    Erasure(DatabaseId, String),
 }
 
 /// What an archiver says.

@@ -167,6 +167,12 @@ impl Relation {
         self.tags.iter().find(|tag| tag.name == name)
     }
 
+    /// The word for it in CREATE, ALTER and DROP.
+    #[must_use]
+    pub fn keyword(&self) -> &'static str {
+        if self.kind == RelationKind::Super { "STABLE" } else { "TABLE" }
+    }
+
     /// Whether rows are keyed by time.
     #[must_use]
     pub fn is_time_series(&self) -> bool {

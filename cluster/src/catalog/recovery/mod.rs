@@ -2,8 +2,11 @@
 
 pub(crate) mod archival;
 mod archive;
+pub(crate) mod erasures;
 pub(crate) mod remote;
+pub(crate) mod rename;
 mod restore;
+mod schedule;
 pub(crate) mod standby;
 mod stores;
 
@@ -64,6 +67,9 @@ pub(super) fn apply(catalog: &mut Catalog, change: &RecoveryChange, stamp_ms: i6
         RecoveryChange::Remote { database, linger_ms } => remote::set(catalog, *database, *linger_ms)?,
         RecoveryChange::Archival(change) => archival::apply(catalog, change, stamp_ms)?,
         RecoveryChange::MarkStore(store) => stores::mark(catalog, store),
+        RecoveryChange::Rename(wanted, base) => return rename::apply(catalog, wanted, base, stamp_ms),
+        RecoveryChange::Schedule(change) => return schedule::apply(catalog, change, stamp_ms),
+        RecoveryChange::Erasure(database, statement) => erasures::record(catalog, *database, statement, stamp_ms),
     }
     Ok(Defined::Done)
 }
@@ -72,6 +78,7 @@ pub(super) fn apply(catalog: &mut Catalog, change: &RecoveryChange, stamp_ms: i6
 pub(super) fn follow(old: &Catalog, catalog: &mut Catalog, stamp_ms: i64) {
     restore::settle(catalog);
     archival::follow(old, catalog, stamp_ms);
+    erasures::prune(catalog);
     archive::note_edits(old, catalog, stamp_ms);
     stores::note_abandoned(old, catalog);
 }

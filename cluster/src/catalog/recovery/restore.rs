@@ -6,8 +6,8 @@ use std::sync::Arc;
 use model::catalog::{Database, Defined, Replica, Vgroup};
 use model::moves::Purpose;
 use model::presets::DatabasePresets;
-use model::recovery::{Numbers, Restore};
-use model::{Catalog, Error, Result, Suid, error, fail};
+use model::recovery::{Numbers, Restore, Slice};
+use model::{Catalog, Error, Result, Suid, error, fail, level};
 
 use super::{end, restores, standby};
 use crate::catalog::split::EPOCHS;
@@ -51,26 +51,51 @@ pub(super) fn begin(
     limits::options(options)?;
     database.id = catalog.next.database;
     catalog.next.database = database.id.next();
-    // Placing counts what the catalog shows.
-    let mut shown = catalog.clone();
-    shown.vgroups.extend(catalog.parts().map(|part| (part.id, part.clone())));
-    for vgroup in vgroups.iter_mut() {
-        let replicas = placement::place(&mut shown, options.replica);
-        let replicas = replicas.map_err(hint("Start more dnodes, or ask for fewer replicas: WITH (REPLICA = 1)"))?;
-        // Above all that its vnodes have seen, and never 1, which would found an empty group.
-        let (id, epoch) = (shown.next.vgroup, vgroup.epoch + EPOCHS);
-        *vgroup = Vgroup { id, database: database.id, replicas, epoch, ..*vgroup };
-        shown.next.vgroup = id.next();
-        shown.vgroups.insert(id, vgroup.clone());
-    }
-    catalog.next = shown.next;
-    database.vgroups = vgroups.iter().map(|vgroup| vgroup.id).collect();
+    // Above all that their vnodes have seen, and never 1, which would found an empty group.
+    vgroups.iter_mut().for_each(|vgroup| vgroup.epoch += EPOCHS);
+    let id = database.id;
+    place(catalog, &mut restore.slice, |_, _| true)
+        .map_err(hint("Start more dnodes, or ask for fewer replicas: WITH (REPLICA = 1)"))?;
     if let Some(DatabasePresets { settings, lifetimes }) = presets.cloned() {
         let renamed = |suid| if restore.follow.is_some() { Some(suid) } else { restore.suids.get(&suid).copied() };
         let lifetimes = lifetimes.into_iter().filter_map(|(suid, own)| Some((renamed(suid)?, own))).collect();
-        catalog.presets.databases.insert(database.id, DatabasePresets { settings, lifetimes });
+        catalog.presets.databases.insert(id, DatabasePresets { settings, lifetimes });
     }
     Ok(Defined::Transaction(moves::begin(catalog, Purpose::Restore(Arc::new(restore)), stamp_ms)))
+}
+
+/// Gives the chosen vgroups of a restore new ids and replicas. The catalog stays as it is if that fails.
+fn place(catalog: &mut Catalog, slice: &mut Slice, is_chosen: impl Fn(&Catalog, &Vgroup) -> bool) -> Result<()> {
+    // Placing counts what the catalog shows.
+    let mut shown = catalog.clone();
+    shown.vgroups.extend(catalog.parts().map(|part| (part.id, part.clone())));
+    for vgroup in slice.vgroups.iter_mut().filter(|vgroup| is_chosen(catalog, vgroup)) {
+        let replicas = placement::place(&mut shown, slice.database.options.replica)?;
+        let id = shown.next.vgroup;
+        *vgroup = Vgroup { id, database: slice.database.id, replicas, ..*vgroup };
+        shown.next.vgroup = id.next();
+        shown.vgroups.insert(id, vgroup.clone());
+    }
+    slice.database.vgroups = slice.vgroups.iter().map(|vgroup| vgroup.id).collect();
+    if let Some(why) = catalog.restore_obstacle(slice).filter(|_| catalog.level >= level::RESTORES) {
+        fail!(CannotConnectNow, "database \"{}\" cannot be restored now: {why}", slice.database.name);
+    }
+    catalog.next = shown.next;
+    Ok(())
+}
+
+/// Places the vgroups of a restore again that wait for a dnode, if others can take them. Their replicas are built from the start.
+fn relocate(catalog: &mut Catalog, transaction: u64, restore: &Restore) {
+    let mut moved = restore.clone();
+    if place(catalog, &mut moved.slice, |catalog, vgroup| !catalog.awaited_dnodes(vgroup).is_empty()).is_err() {
+        return;
+    }
+    let replicas: BTreeSet<u64> =
+        moved.slice.vgroups.iter().flat_map(Vgroup::vnodes).map(|replica| replica.id).collect();
+    moved.built.retain(|replica, _| replicas.contains(replica));
+    if let Some(own) = catalog.work.transactions.get_mut(&transaction) {
+        own.purpose = Purpose::Restore(Arc::new(moved));
+    }
 }
 
 /// Gives relations and views new suids: the old ones may be in use here.
@@ -99,6 +124,9 @@ pub(super) fn settle(catalog: &mut Catalog) {
     let all: Vec<_> = restores(catalog).map(|(id, restore)| (id, Arc::clone(restore))).collect();
     for (id, restore) in all {
         match check(catalog, &restore) {
+            Ok(()) if catalog.level >= level::RESTORES && catalog.restore_obstacle(&restore.slice).is_some() => {
+                relocate(catalog, id, &restore);
+            }
             Ok(()) if !restore.slice.vgroups.iter().all(|vgroup| is_built(catalog, &restore, vgroup)) => {}
             checked => {
                 let outcome = checked.and_then(|()| show(catalog, &restore));

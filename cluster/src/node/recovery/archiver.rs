@@ -217,6 +217,7 @@ pub(super) fn metadata(archive: &Archive, catalog: &Catalog, database: DatabaseI
     let own = &catalog.recovery.archives[&database];
     Cut {
         edits: own.edits.clone(),
+        erasures: crate::catalog::recovery::erasures::pending(catalog, database),
         edited: own.edited,
         numbers: catalog.database_by_id(database).map(|database| catalog.numbers(database)).unwrap_or_default(),
         users: users(archive, catalog),

@@ -10,6 +10,7 @@ use model::recovery::{Archiving, RecoveryChange};
 use model::{Catalog, DatabaseId, Result, error, level};
 use tokio::time::timeout;
 
+use super::selection::warn_of_other_clusters;
 use crate::catalog::recovery::archival::{in_cluster_archive, unarchived};
 use crate::node::Node;
 
@@ -25,6 +26,7 @@ impl Node {
         let change = RecoveryChange::Archive { database, url: url.clone(), interval_s, timeline };
         let mut notes = self.change_archives(&[database], url.as_deref(), change).await?;
         notes.extend(self.await_bases(&[database]).await);
+        notes.extend(warn_of_other_clusters(self, url.as_deref()).await);
         Ok(notes)
     }
 
@@ -43,6 +45,7 @@ impl Node {
         let mut notes = self.change_archives(&in_cluster_archive(&before), url.as_deref(), change.into()).await?;
         let catalog = self.catalog();
         notes.extend(self.await_bases(&in_cluster_archive(&catalog)).await);
+        notes.extend(warn_of_other_clusters(self, url.as_deref()).await);
         let cluster_url = catalog.archival.cluster.as_ref().map(|setting| &setting.url);
         for (name, database) in &catalog.databases {
             let other = catalog.recovery.archives.get(&database.id).filter(|own| Some(&own.url) != cluster_url);

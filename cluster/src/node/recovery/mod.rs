@@ -4,7 +4,8 @@
 //! |---|---|---|
 //! | backup | `backup.rs` | `upload.rs` |
 //! | archive of the log | `archiver.rs` | `log.rs` |
-//! | restore | the catalog | `rebuild.rs` |
+//! | restore | the catalog, `stalled.rs` | `rebuild.rs` |
+//! | backup schedule | `schedule.rs` | as for a backup |
 //! | standby | `standby.rs` | `replay.rs` |
 //! | two active clusters | [`pair`] | [`pair`] |
 //! | remote log | `remote/`, over the archive | as for the archive |
@@ -17,6 +18,7 @@ mod archiver;
 mod audit;
 mod backup;
 mod coverage;
+mod ddl_log;
 mod dropping;
 mod log;
 mod moment;
@@ -25,13 +27,18 @@ mod pair;
 mod progress;
 mod rebuild;
 pub(super) mod remote;
+mod rename;
 mod replay;
 mod restore;
+pub(super) mod schedule;
 mod scratch;
+mod selection;
+pub(super) mod stalled;
 mod standby;
 mod stop;
 mod stores;
 mod successor;
+mod table;
 mod tasks;
 mod upload;
 mod watch;
@@ -142,6 +149,8 @@ enum Job {
     Unlock(DatabaseId),
     RegisterStopAuthor,
     Rebuild(u64),
+    RestoreDeadline(u64),
+    Schedule(u64),
     Follow,
     Pair(pair::Job),
 }
@@ -182,6 +191,8 @@ impl Node {
         jobs.extend(self.must_register(catalog).then_some(Job::RegisterStopAuthor));
         if self.mnode.is_leader() {
             jobs.extend(backups(catalog).map(|(id, _)| Job::Backup(id)));
+            jobs.extend(restores(catalog).map(|(id, _)| Job::RestoreDeadline(id)));
+            jobs.extend(catalog.backup_schedules.values().map(|schedule| Job::Schedule(schedule.id)));
             jobs.extend(catalog.recovery.archives.keys().copied().map(Job::Archive));
             jobs.extend(catalog.recovery.archives.keys().copied().map(Job::Audit));
             jobs.extend(catalog.is_standby().then_some(Job::Follow));
@@ -197,6 +208,8 @@ impl Node {
             Job::Unlock(database) => self.release_abandoned_lock(database).await,
             Job::RegisterStopAuthor => self.register_stop_author().await,
             Job::Rebuild(transaction) => self.rebuild(transaction).await,
+            Job::RestoreDeadline(transaction) => stalled::enforce_deadline(&self, transaction).await,
+            Job::Schedule(id) => schedule::run(&self, id).await,
             Job::Follow => self.keep_following().await,
             Job::Pair(job) => self.work_on_pair(job).await,
         }

@@ -10,6 +10,7 @@ use model::recovery::{Backup, RecoveryChange, Standby};
 use model::{DatabaseId, Result, level};
 
 use super::backup::databases;
+use super::{ddl_log, rename, schedule};
 use crate::catalog::recovery::{restores, standby};
 use crate::node::Node;
 
@@ -21,6 +22,7 @@ impl Node {
                 let found = archive.backups(Vec::new()).await?;
                 return Ok(Reply::Backups(archive.statuses(found, Some(&*self.catalog())).await));
             }
+            Order::ListDdl(filter) => return ddl_log::list(self, &filter).await.map(Reply::ArchivedDdl),
             _ if self.catalog().level < level::BACKUPS => {
                 return Err(level::too_low("has no backups"));
             }
@@ -34,6 +36,8 @@ impl Node {
             Order::Remote { database, url, linger_ms } => self.order_remote(database, url, linger_ms).await,
             Order::BackUp { databases, options } => self.order_backup(databases, options).await,
             Order::Restore(order) => self.noting_protection(self.restore_databases(order)).await,
+            Order::Rename(wanted) => rename::rename_database(self, wanted).await,
+            Order::Schedule(change) => schedule::define(self, change).await,
             Order::Archive { database, url, interval_s } => self.order_archive(database, url, interval_s).await,
             Order::ArchiveCluster { url, interval_s } => self.order_cluster_archive(url, interval_s).await,
             Order::Promote { force } => self.promote(force).await,

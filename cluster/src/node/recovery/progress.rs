@@ -16,7 +16,7 @@ use crate::node::Node;
 use crate::peers::recovery::{Report, Task};
 
 /// How long a store or a dnode may be away.
-const PATIENCE: Duration = Duration::from_secs(300);
+pub(super) const PATIENCE: Duration = Duration::from_secs(300);
 
 /// Between two tries: twice as long each time, from the first to the last of these.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(5));
@@ -29,6 +29,8 @@ pub(super) struct Tally {
     /// What earlier tries at a backup have stored: it is not read again.
     pub(super) uploaded: Mutex<Vec<archive::Run>>,
     failures: Mutex<(u32, Option<String>)>,
+    /// The time of the last failure, until a try succeeds.
+    failed_at: Mutex<Option<Instant>>,
 }
 
 impl Tally {
@@ -45,6 +47,7 @@ impl Tally {
     fn fail(&self, error: &Error) {
         let mut failures = self.failures.lock();
         *failures = (failures.0 + 1, Some(error.to_string()));
+        *self.failed_at.lock() = Some(Instant::now());
     }
 }
 
@@ -72,9 +75,19 @@ impl Node {
         self.recovery.tallies.lock().iter().map(progress).collect()
     }
 
+    /// Returns the reason why this dnode's share of a transaction is being retried. A try that has lasted long is making progress.
+    pub(super) fn current_failure(&self, transaction: u64) -> Option<String> {
+        let tally = self.recovery.tallies.lock().get(&transaction).cloned()?;
+        let is_recent = tally.failed_at.lock().is_some_and(|at| at.elapsed() < PATIENCE / 2);
+        tally.failures.lock().1.clone().filter(|_| is_recent)
+    }
+
     /// Of all dnodes that answer.
     pub(super) async fn cluster_progress(self: &Arc<Self>) -> Vec<Progress> {
-        let reports = join_all(self.catalog().dnodes.keys().map(|dnode| self.assign(*dnode, Task::Progress))).await;
+        let catalog = self.catalog();
+        let alive = catalog.dnodes.keys().filter(|dnode| !catalog.work.silent.contains_key(dnode));
+        let asked: Vec<_> = alive.map(|dnode| self.assign(*dnode, Task::Progress)).collect();
+        let reports = join_all(asked).await;
         reports
             .into_iter()
             .flat_map(|report| if let Ok(Report::Progress(all)) = report { all } else { Vec::new() })
@@ -92,7 +105,10 @@ impl Node {
             let begun = Instant::now();
             let error = match attempt().await {
                 Err(error) if may_pass(&error) => error,
-                done => return done,
+                done => {
+                    *self.tally(transaction).failed_at.lock() = None;
+                    return done;
+                }
             };
             // One that has lasted so long has got on.
             since = since.filter(|_| begun.elapsed() < PATIENCE / 2);

@@ -74,18 +74,27 @@ impl Node {
     }
 }
 
-struct Builder<'a> {
-    node: &'a Arc<Node>,
-    restore: &'a Arc<Restore>,
-    archive: Archive,
-    route: Route,
-    tally: Arc<Tally>,
+pub(super) struct Builder<'a> {
+    pub(super) node: &'a Arc<Node>,
+    pub(super) restore: &'a Arc<Restore>,
+    pub(super) archive: Archive,
+    pub(super) route: Route,
+    pub(super) tally: Arc<Tally>,
 }
 
 impl Builder<'_> {
     /// Gives what the replica lacks.
     async fn build(&self, vgroup: &Vgroup) -> Result<Vec<String>> {
         let _turn = self.node.recovery.rebuilding.acquire().await;
+        let (draft, damaged) = self.draft(vgroup).await?;
+        // It comes to its end, whoever waits for it.
+        let installed = tokio::spawn(install(Arc::clone(self.node), draft, Arc::clone(self.restore), vgroup.clone()));
+        installed.await.map_err(Error::internal)??;
+        Ok(damaged)
+    }
+
+    /// Builds a vgroup of the old database as of the end of the route. Returns it with the damage that it lacks rows for.
+    pub(super) async fn draft(&self, vgroup: &Vgroup) -> Result<(Draft, Vec<String>)> {
         let (part, legs) = self.route.legs(vgroup.hash_begin)?;
         let mut damaged = Vec::new();
         let draft = self.fetch(vgroup.id, part, legs[0].vgroup, &mut damaged).await?;
@@ -98,10 +107,7 @@ impl Builder<'_> {
             let restore = Arc::clone(self.restore);
             draft = on_disk(move || draft.delete_torn(&restore).map(|()| draft)).await?;
         }
-        // It comes to its end, whoever waits for it.
-        let installed = tokio::spawn(install(Arc::clone(self.node), draft, Arc::clone(self.restore), vgroup.clone()));
-        installed.await.map_err(Error::internal)??;
-        Ok(damaged)
+        Ok((draft, damaged))
     }
 
     /// Notes what is lost with a damaged piece, if that was allowed.
@@ -187,8 +193,8 @@ impl Builder<'_> {
 }
 
 /// A vnode of the old database, on its way through the archived log. All that it does blocks.
-struct Draft {
-    vnode: Arc<Vnode>,
+pub(super) struct Draft {
+    pub(super) vnode: Arc<Vnode>,
     /// Whose entries it takes.
     source: VgroupId,
     options: VnodeOptions,

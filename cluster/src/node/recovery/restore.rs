@@ -1,17 +1,20 @@
 //! RESTORE, on the dnode that was asked: finds the routes, refuses what would not do, begins a transaction for each database and
 //! waits for them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use archive::{Archive, Choice, Manifest, Route, Saved, choose, time};
+use archive::{Archive, Found, Lease, Manifest, Route, Saved, time};
 use futures::future::join_all;
-use model::backup::{RestoreOptions, RestoreOrder};
-use model::presets::{DatabasePresets, Lifetime};
+use model::backup::{RestoreOptions, RestoreOrder, ViewRewriter};
+use model::catalog::User;
+use model::presets::{DatabasePresets, Lifetime, Values};
 use model::recovery::{RecoveryChange, Restore, Slice};
 use model::{Catalog, Result, VgroupId, error};
 use storage::wal::RECORD_PAYLOAD_BYTES_MAX;
 
+use super::selection::{self, Base};
+use super::table::restore_table;
 use crate::catalog::recovery::is_untouched;
 use crate::node::Node;
 use crate::peers::recovery::{Report, Task};
@@ -42,6 +45,23 @@ pub(super) fn is_worth(base: &Saved) -> bool {
 pub(super) fn proposal(route: &Route, name: &str, options: &RestoreOptions, follow: bool) -> Result<RecoveryChange> {
     let mut slice = route.slice();
     name.clone_into(&mut slice.database.name);
+    propose_slice(route, slice, options, follow)
+}
+
+/// Gives a restored database another name, also in its views. Returns a notice for each view that could not be adapted.
+fn rename(slice: &mut Slice, new: &str, rewriter: Option<ViewRewriter>) -> Vec<String> {
+    let old = std::mem::replace(&mut slice.database.name, new.to_owned());
+    let mut notes = Vec::new();
+    for view in slice.database.views.values_mut().filter(|_| old != new) {
+        match rewriter.and_then(|rewriter| rewriter.0(&view.query, &old, new).ok()) {
+            Some(query) => Arc::make_mut(view).query = query,
+            None => notes.push(format!("view \"{}\" may still read database \"{old}\": define it again", view.name)),
+        }
+    }
+    notes
+}
+
+fn propose_slice(route: &Route, slice: Slice, options: &RestoreOptions, follow: bool) -> Result<RecoveryChange> {
     check_size(&slice)?;
     let (options, point, follow) = (options.clone(), route.point(), follow.then(|| route.followed()));
     let presets = wanted(route.presets().database, &options);
@@ -100,41 +120,117 @@ fn check_end(route: &Route, base: &Saved, order: &RestoreOrder) -> Result<Option
         .with_hint("SHOW BACKUPS FROM 'url' tells which times it has; without TO TIMESTAMP you get the last"))
 }
 
+/// Says where a restored database or table comes from.
+fn describe_origin(name: &str, manifest: &Manifest, route: &Route) -> String {
+    let Manifest { id, cluster, .. } = manifest;
+    format!("database \"{name}\" as of {}, from backup {id} of cluster {cluster:016x}", time(route.reached_ms()))
+}
+
+/// The steps of a RESTORE DATABASE or RESTORE CLUSTER, found before any is taken.
+#[derive(Default)]
+struct RestorePlan {
+    /// One for each database.
+    changes: Vec<RecoveryChange>,
+    /// The names that the databases get.
+    names: Vec<String>,
+    /// The newest users in the store: their moment, and their settings.
+    users: Option<(i64, Vec<User>, BTreeMap<String, Values>)>,
+    notes: Vec<String>,
+}
+
+impl RestorePlan {
+    async fn new(
+        node: &Arc<Node>,
+        (archive, found): (&Archive, &[Found]),
+        bases: Vec<Base<'_>>,
+        order: &RestoreOrder,
+    ) -> Result<Self> {
+        let ((first, saved), is_cluster) = (bases[0], order.database.is_none());
+        let users = first.users.clone().map(|all| (first.moment.ended_ms, all, saved.presets.users.clone()));
+        let (mut plan, mut restored, mut too_late) = (Self { users, ..Self::default() }, Vec::new(), Vec::new());
+        for (manifest, base) in bases {
+            if is_cluster && !is_worth(base) {
+                continue;
+            }
+            let route = node.find_route(archive, manifest, base, order).await?;
+            if is_cluster && route.is_dropped() {
+                continue;
+            }
+            let name = order.database.as_ref().map_or(base.name(), |(_, new)| new.as_str());
+            plan.notes.push(describe_origin(name, manifest, &route));
+            match check_end(&route, base, order) {
+                // A database with only backups does not keep the others from their time.
+                Err(error) if is_cluster && route.is_unarchived() => {
+                    plan.notes
+                        .push(format!("\"{name}\" is older than the time asked for: its log was not archived then"));
+                    too_late.push(error);
+                }
+                checked => plan.notes.extend(checked?),
+            }
+            plan.notes.extend(selection::namesakes(archive, found, (manifest, base)).await);
+            plan.add(&route, (base, name), order, node.time_ms())?;
+            restored.push((manifest, base));
+        }
+        if too_late.len() == restored.len()
+            && let Some(error) = too_late.pop()
+        {
+            return Err(error);
+        }
+        if is_cluster {
+            plan.notes.extend(selection::left_out(found, &restored, archive.url()));
+            plan.notes.extend(plan.users.is_none().then(|| NO_USERS.to_owned()));
+        }
+        Ok(plan)
+    }
+
+    /// Adds the database at the end of a route, under a name.
+    fn add(&mut self, route: &Route, (base, name): (&Saved, &str), order: &RestoreOrder, now_ms: i64) -> Result<()> {
+        if order.follow && base.link.is_none() {
+            self.notes.push(format!("the log of \"{name}\" is not archived there: only newer backups bring it on"));
+        } else if !order.follow && order.options.keep_minutes.is_none() {
+            check_keep(route, now_ms)?;
+        }
+        let newer = route.users().map(|all| (route.reached_ms(), all.clone(), route.presets().users));
+        self.users = self.users.take().into_iter().chain(newer).max_by_key(|(time_ms, ..)| *time_ms);
+        let mut slice = route.slice();
+        self.notes.extend(rename(&mut slice, name, order.view_rewriter));
+        self.changes.push(propose_slice(route, slice, &order.options, order.follow)?);
+        self.names.push(name.to_owned());
+        Ok(())
+    }
+}
+
 impl Node {
     pub(super) async fn restore_databases(self: &Arc<Self>, mut order: RestoreOrder) -> Result<Vec<String>> {
         let archive = self.archive(&order.options.url)?;
         archive.url().clone_into(&mut order.options.url);
         let found = archive.backups(Vec::new()).await?;
-        let (database, renamed) = order.database.as_ref().map(|(old, new)| (old.as_str(), new.as_str())).unzip();
-        let mut bases = choose(
-            &found,
-            Choice { database, backup: order.backup.as_deref(), cluster: None, time_ms: order.time_ms },
-        )?;
-        let (cluster, mut users) = (
-            bases[0].0.cluster,
-            bases[0].0.users.clone().map(|all| (bases[0].0.moment.ended_ms, all, bases[0].1.presets.users.clone())),
-        );
-        bases.retain(|(_, base)| database.is_some() || is_worth(base));
-        let (mut changes, mut names, mut notes) = (Vec::new(), Vec::new(), Vec::new());
-        for (manifest, base) in bases {
-            let route = self.find_route(&archive, manifest, base, &order).await?;
-            if database.is_none() && route.is_dropped() {
-                continue;
-            }
-            let name = renamed.unwrap_or(base.name());
-            notes.push(format!("database \"{name}\" as of {}, from backup {}", time(route.reached_ms()), manifest.id));
-            notes.extend(check_end(&route, base, &order)?);
-            if order.follow && base.link.is_none() {
-                notes.push(format!("the log of \"{name}\" is not archived there: only newer backups bring it on"));
-            } else if !order.follow && order.options.keep_minutes.is_none() {
-                check_keep(&route, self.time_ms())?;
-            }
-            let newer = route.users().map(|all| (route.reached_ms(), all.clone(), route.presets().users));
-            users = users.into_iter().chain(newer).max_by_key(|(time_ms, ..)| *time_ms);
-            changes.push(proposal(&route, name, &order.options, order.follow)?);
-            names.push(name);
+        let bases = selection::select(&found, &order, self.catalog().cluster_id)?;
+        let mut pins = Vec::new();
+        for id in bases.iter().map(|(manifest, _)| manifest.id.clone()).collect::<BTreeSet<_>>() {
+            pins.push(self.pin_backup(&archive, &id).await);
         }
-        notes.extend((database.is_none() && users.is_none()).then(|| NO_USERS.to_owned()));
+        let (manifest, base) = bases[0];
+        let notes = async {
+            let Some(((_, into), table)) = order.database.as_ref().zip(order.table.as_deref()) else {
+                let plan = RestorePlan::new(self, (&archive, &found), bases, &order).await?;
+                return self.run_plan(plan, &order, manifest.cluster).await;
+            };
+            let route = self.find_route(&archive, manifest, base, &order).await?;
+            let mut notes = vec![describe_origin(base.name(), manifest, &route)];
+            notes.extend(check_end(&route, base, &order)?);
+            notes.extend(selection::namesakes(&archive, &found, (manifest, base)).await);
+            notes.extend(Box::pin(restore_table(self, (archive.clone(), route), &order.options, (into, table))).await?);
+            Ok(notes)
+        };
+        let notes = notes.await;
+        join_all(pins.into_iter().map(Lease::release)).await;
+        notes
+    }
+
+    /// Restores the databases of a plan, which are those of `cluster`.
+    async fn run_plan(self: &Arc<Self>, plan: RestorePlan, order: &RestoreOrder, cluster: u64) -> Result<Vec<String>> {
+        let RestorePlan { changes, names, users, mut notes } = plan;
         let follow = order.follow.then(|| RecoveryChange::Follow(order.options.clone(), cluster));
         rehearse(&*self.plane().refresh().await?, follow.iter().chain(&changes))?;
         if let Some(follow) = follow {
@@ -143,7 +239,7 @@ impl Node {
                 .await
                 .map_err(|error| error.with_detail("The cluster is a standby now, and goes on trying."))?;
         } else {
-            if let Some((time_ms, users, mut presets)) = users.filter(|_| database.is_none()) {
+            if let Some((time_ms, users, mut presets)) = users.filter(|_| order.database.is_none()) {
                 // Users who are here already stay as they are.
                 presets.retain(|name, _| !self.catalog().users.contains_key(name));
                 self.record(RecoveryChange::Users(users, time_ms)).await?;
@@ -155,7 +251,7 @@ impl Node {
         }
         for name in names {
             // It is restored, and its leaders come when they come.
-            let led = Plane { node: Arc::clone(self) }.wait_for_leaders(name).await;
+            let led = Plane { node: Arc::clone(self) }.wait_for_leaders(&name).await;
             notes.extend(led.err().map(|error| error.to_string()));
         }
         Ok(notes)

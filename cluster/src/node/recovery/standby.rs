@@ -303,11 +303,16 @@ impl Step<'_> {
         Ok(false)
     }
 
-    /// Drops what a later backup of the whole cluster does not have.
+    /// Drops what a later backup of the whole cluster does not have, and a renamed database once it is here under its new name.
     async fn drop_missing(&self, bases: &[(&Manifest, &Saved)]) -> Result<()> {
         let whole_ms = bases.iter().filter(|(of, _)| of.whole).map(|(of, _)| of.moment.began_ms).max();
         for (name, followed) in &self.standby.databases {
-            if Some(followed.until_ms) < whole_ms && bases.iter().all(|(_, base)| base.name() != name) {
+            let timeline = |of: &Followed| of.link.map(|link| link.timeline);
+            let is_same = |other: &Followed| {
+                timeline(other) == timeline(followed) && (other.link.is_some() || other.sources == followed.sources)
+            };
+            let is_renamed = bases.iter().any(|(_, base)| self.standby.databases.get(base.name()).is_some_and(is_same));
+            if (is_renamed || Some(followed.until_ms) < whole_ms) && bases.iter().all(|(_, base)| base.name() != name) {
                 self.drop_database(name).await?;
             }
         }

@@ -100,6 +100,8 @@ impl Node {
             ("unarchived", left_out.collect()),
         ];
         all.into_iter()
+            .chain([("restore", super::stalled::stalled_restores(self, catalog))])
+            .chain([("schedule", super::schedule::failures(catalog))])
             .filter(|(_, said)| !said.is_empty())
             .map(|(name, said)| (self.dnode(), name, said.join("; ")))
             .collect()

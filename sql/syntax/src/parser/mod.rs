@@ -16,6 +16,7 @@ mod labels;
 mod lexer;
 mod lists;
 pub mod markers;
+mod requalify;
 pub mod scan;
 pub mod split;
 mod stored;
@@ -30,6 +31,7 @@ use crate::statement::{Insert, ParserOptions, Statement};
 use cursor::Cursor;
 use dialect::Marigraph;
 pub use lexer::excerpt;
+pub use requalify::requalify;
 
 /// A message without the semicolon at its end and white space around that.
 pub fn without_end(sql: &str) -> &str {

@@ -31,6 +31,11 @@ pub(super) fn respell(text: &str, options: ParserOptions, labels: &[Label], posi
         let at = label.end - u64::from(position);
         edits.push((at, at, format!(" AS {}", quoted(&label.text, "`"))));
     }
+    Ok(splice(text, edits))
+}
+
+/// Replaces ranges of characters, which do not overlap.
+pub(super) fn splice(text: &str, mut edits: Vec<(u64, u64, String)>) -> String {
     edits.sort();
     let letters: Vec<char> = text.chars().collect();
     let (mut respelled, mut done) = (String::new(), 0);
@@ -40,9 +45,9 @@ pub(super) fn respell(text: &str, options: ParserOptions, labels: &[Label], posi
         done = end as usize;
     }
     respelled.extend(&letters[done..]);
-    Ok(respelled)
+    respelled
 }
 
-fn quoted(text: &str, quote: &str) -> String {
+pub(super) fn quoted(text: &str, quote: &str) -> String {
     format!("{quote}{}{quote}", text.replace(quote, &quote.repeat(2)))
 }

@@ -216,6 +216,7 @@ pub(super) fn drop(cursor: &mut Cursor<'_>) -> Result<Statement> {
             Ok(Statement::Other(Other::Accept("DROP INDEX")))
         }
         "REPLICA" | "SUBSCRIBER" => replica::drop(cursor),
+        "BACKUP" => super::schedule::drop(cursor),
         "DNODE" => dnode::drop_dnode(cursor),
         "MNODE" => dnode::drop_mnode(cursor),
         "QNODE" | "SNODE" | "BNODE" => cluster(cursor, "DROP"),

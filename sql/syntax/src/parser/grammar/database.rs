@@ -128,8 +128,12 @@ pub(super) fn alter(cursor: &mut Cursor<'_>) -> Result<Statement> {
     if cursor.is_any(&["SET", "RESET"]) {
         return super::session::preset(cursor, Some(model::presets::Owner::Database(name)));
     }
-    if cursor.is_any(&["RENAME", "OWNER", "REFRESH"]) {
-        return Err(cursor.refuse("ALTER DATABASE … RENAME and OWNER"));
+    if cursor.eat("RENAME") {
+        cursor.expect("TO")?;
+        return Ok(Statement::RenameDatabase(name, cursor.identifier()?));
+    }
+    if cursor.is_any(&["OWNER", "REFRESH"]) {
+        return Err(cursor.refuse("ALTER DATABASE … OWNER and REFRESH"));
     }
     if cursor.at_end() {
         return Err(cursor.unexpected());
@@ -385,19 +389,22 @@ fn tiers_of(tiers: &[u32], position: u32) -> Result<DatabaseOption> {
 /// A length of time: `10d`, `240h`, `14400m`, or days without a unit; in quotes too.
 pub(super) fn minutes(cursor: &mut Cursor<'_>, name: &str) -> Result<u32> {
     let position = cursor.position();
-    let text = if cursor.is_string() {
-        cursor.string()?
-    } else {
-        let Token::Number(digits, _) = &cursor.peek(0).token else { return Err(cursor.unexpected()) };
-        let mut text = digits.clone();
-        let adjacent = cursor.peek(0).span.end == cursor.peek(1).span.start;
-        cursor.skip();
-        if adjacent && cursor.word_ahead().is_some() {
-            text.push_str(&cursor.identifier()?);
-        }
-        text
-    };
-    to_minutes(&text, name, position)
+    to_minutes(&duration_text(cursor)?, name, position)
+}
+
+/// Reads a length of time as it is written: a string, or a number with its unit.
+pub(super) fn duration_text(cursor: &mut Cursor<'_>) -> Result<String> {
+    if cursor.is_string() {
+        return cursor.string();
+    }
+    let Token::Number(digits, _) = &cursor.peek(0).token else { return Err(cursor.unexpected()) };
+    let mut text = digits.clone();
+    let adjacent = cursor.peek(0).span.end == cursor.peek(1).span.start;
+    cursor.skip();
+    if adjacent && cursor.word_ahead().is_some() {
+        text.push_str(&cursor.identifier()?);
+    }
+    Ok(text)
 }
 
 fn to_minutes(text: &str, name: &str, position: u32) -> Result<u32> {

@@ -8,6 +8,7 @@ mod dnode;
 mod insert;
 mod query;
 mod replica;
+mod schedule;
 mod session;
 mod show;
 mod table;
@@ -59,7 +60,9 @@ fn one(cursor: &mut Cursor<'_>) -> Result<Statement> {
         "REDISTRIBUTE" if cursor.is(1, "VGROUP") => dnode::redistribute(cursor),
         "BALANCE" if cursor.is(1, "VGROUP") => dnode::balance(cursor),
         "RESTORE" if cursor.is(1, "VGROUP") => dnode::restore(cursor),
-        "RESTORE" if cursor.is(1, "DATABASE") || cursor.is(1, "CLUSTER") => backup::restore(cursor),
+        "RESTORE" if ["DATABASE", "CLUSTER", "TABLE", "STABLE"].iter().any(|word| cursor.is(1, word)) => {
+            backup::restore(cursor)
+        }
         "BACKUP" => backup::back_up(cursor),
         "PROMOTE" => backup::promote(cursor),
         "TAKE" if cursor.is(1, "OVER") => replica::take_over(cursor),
@@ -102,6 +105,7 @@ fn create(cursor: &mut Cursor<'_>) -> Result<Statement> {
         }
         Some("INDEX") => Ok(accept(cursor, "CREATE INDEX")),
         Some("REPLICA") => replica::create(cursor),
+        Some("BACKUP") => schedule::create(cursor),
         Some("DNODE") => dnode::create_dnode(cursor),
         Some("MNODE") => dnode::create_mnode(cursor),
         Some("QNODE" | "SNODE" | "BNODE") => cluster(cursor, "CREATE"),

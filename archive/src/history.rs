@@ -1,0 +1,183 @@
+//! The DDL in the archived logs of a store, with the time before each statement. Only manifests and cuts are read, no entries.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures::StreamExt;
+use model::catalog::Database;
+use model::ddl_log::{ArchivedDdl, DdlFilter, quote_name};
+use model::recovery::{Edit, Link};
+use model::schema::{Column, Relation};
+use model::{Result, SqlState};
+
+use crate::{Archive, Cut, Found, Manifest, Saved};
+
+/// A backup of one database from which a timeline leads on.
+#[derive(Clone, Copy)]
+struct Base<'a> {
+    manifest: &'a Manifest,
+    saved: &'a Saved,
+    link: Link,
+}
+
+impl Base<'_> {
+    fn time_ms(&self) -> i64 {
+        self.manifest.moment.ended_ms
+    }
+}
+
+/// Collects the statements of one timeline.
+struct TimelineHistory<'a> {
+    /// The oldest first; at least one.
+    bases: &'a [Base<'a>],
+    /// A set, because two cuts may have the same erasure.
+    rows: BTreeSet<ArchivedDdl>,
+}
+
+impl Archive {
+    /// Lists the archived DDL behind these backups, the oldest first.
+    ///
+    /// # Errors
+    ///
+    /// The store's failure, or that of a manifest which has another key. Damage is listed as a row.
+    pub async fn ddl_log(&self, found: &[Found], filter: &DdlFilter) -> Result<Vec<ArchivedDdl>> {
+        if let Some(closed) = found.iter().filter_map(Found::fault).find(|of| of.state() != SqlState::DataCorrupted) {
+            return Err(closed.clone());
+        }
+        let mut timelines: BTreeMap<u64, Vec<Base<'_>>> = BTreeMap::new();
+        for manifest in found.iter().filter_map(Found::complete) {
+            for saved in &manifest.databases {
+                let Some(link) = saved.link else { continue };
+                timelines.entry(link.timeline).or_default().push(Base { manifest, saved, link });
+            }
+        }
+        let mut rows = Vec::new();
+        for mut bases in timelines.into_values() {
+            if filter.database.as_ref().is_some_and(|name| bases.iter().all(|base| base.saved.name() != name)) {
+                continue;
+            }
+            bases.sort_by_key(|base| (base.link.cut, base.time_ms()));
+            let first = bases.iter().rposition(|base| Some(base.time_ms()) < filter.since_ms).unwrap_or(0);
+            let mut history = TimelineHistory { bases: &bases[first..], rows: BTreeSet::new() };
+            history.read(self).await?;
+            rows.extend(history.rows.into_iter().filter(|row| Some(row.time_ms) >= filter.since_ms));
+        }
+        rows.sort();
+        Ok(rows)
+    }
+
+    /// Returns the last millisecond to which a database of a backup can be restored.
+    pub async fn restorable_until(&self, manifest: &Manifest, saved: &Saved) -> Result<i64> {
+        let Some(link) = saved.link else { return Ok(manifest.moment.ended_ms) };
+        Ok(self.timeline_end(link).await?.time_ms.max(manifest.moment.ended_ms))
+    }
+}
+
+impl TimelineHistory<'_> {
+    async fn read(&mut self, archive: &Archive) -> Result<()> {
+        let bases = self.bases;
+        for pair in bases.windows(2).filter(|pair| pair[0].saved.name() != pair[1].saved.name()) {
+            let statement = format!("ALTER DATABASE RENAME TO {}", quote_name(pair[1].saved.name()));
+            self.add(pair[1].time_ms(), false, statement);
+        }
+        let mut next = bases.first();
+        while let Some(base) = next {
+            let Some(unreadable) = self.read_from(archive, base).await? else { break };
+            next = bases.iter().find(|later| later.link.cut >= unreadable);
+        }
+        Ok(())
+    }
+
+    /// Reads the cuts behind a base. Returns the number of the first one that is missing or damaged.
+    async fn read_from(&mut self, archive: &Archive, base: &Base<'_>) -> Result<Option<u64>> {
+        let (mut database, mut until_ms) = (base.saved.slice.database.clone(), base.time_ms());
+        let mut cuts = archive.cuts(base.link.timeline, archive.behind(base.link).await?);
+        let mut number = base.link.cut;
+        while let Some(cut) = cuts.next().await {
+            number += 1;
+            match cut {
+                Ok(cut) => {
+                    until_ms = until_ms.max(cut.moment.began_ms);
+                    self.add_cut(base, &cut, &mut database);
+                    if cut.dropped {
+                        self.add(until_ms + 1, true, "DROP DATABASE".to_owned());
+                        break;
+                    }
+                }
+                Err(error) if error.state() == SqlState::DataCorrupted => {
+                    self.add(until_ms + 1, false, format!("-- unknown from here to the next backup: {error}"));
+                    return Ok(Some(number));
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(None)
+    }
+
+    /// Adds the statements of a cut that came after the base, and applies its edits to `database`.
+    fn add_cut(&mut self, base: &Base<'_>, cut: &Cut, database: &mut Database) {
+        for edit in cut.edits.iter().filter(|edit| edit.number > base.link.edited) {
+            describe(edit, database).into_iter().for_each(|statement| self.add(edit.time_ms, true, statement));
+            edit.apply(database);
+        }
+        for erasure in cut.erasures.iter().filter(|erasure| erasure.time_ms > base.time_ms()) {
+            self.add(erasure.time_ms, true, erasure.statement.clone());
+        }
+    }
+
+    fn add(&mut self, time_ms: i64, is_restore_point: bool, statement: String) {
+        let base = self.bases.iter().rfind(|base| base.time_ms() < time_ms).unwrap_or(&self.bases[0]);
+        let (database, cluster) = (base.saved.name().to_owned(), base.manifest.cluster);
+        let restore_to_ms = is_restore_point.then_some(time_ms - 1);
+        self.rows.insert(ArchivedDdl { time_ms, restore_to_ms, database, statement, cluster });
+    }
+}
+
+/// Names the statements that made an edit of the database `before`.
+fn describe(edit: &Edit, before: &Database) -> Vec<String> {
+    let mut statements: Vec<String> = edit.options.iter().map(|_| "ALTER DATABASE".to_owned()).collect();
+    let defined = || edit.relations.iter().filter_map(|(_, relation)| relation.as_ref());
+    for (name, relation) in &edit.relations {
+        let (old, name) = (before.relations.get(name), quote_name(name));
+        statements.extend(match (old, relation) {
+            (Some(old), None) => Some(match defined().find(|new| new.suid == old.suid) {
+                Some(new) => format!("ALTER {} {name} RENAME TO {}", old.keyword(), quote_name(&new.name)),
+                None => format!("DROP {} {name}", old.keyword()),
+            }),
+            (Some(old), Some(new)) => Some(format!("ALTER {} {name}{}", old.keyword(), alterations(old, new))),
+            (None, Some(new)) if before.relations.values().all(|old| old.suid != new.suid) => {
+                Some(format!("CREATE {} {name}", new.keyword()))
+            }
+            (None, _) => None,
+        });
+    }
+    for (name, view) in &edit.views {
+        let verb = match view {
+            None => "DROP",
+            Some(_) if before.views.contains_key(name) => "CREATE OR REPLACE",
+            Some(_) => "CREATE",
+        };
+        statements.push(format!("{verb} VIEW {}", quote_name(name)));
+    }
+    statements
+}
+
+/// The clauses of ALTER TABLE that make `new` of `old`, each behind a space.
+fn alterations(old: &Relation, new: &Relation) -> String {
+    let mut clauses = Vec::new();
+    for (kind, old, new) in [("COLUMN", &old.columns, &new.columns), ("TAG", &old.tags, &new.tags)] {
+        for column in old {
+            let name = quote_name(&column.name);
+            match new.iter().find(|now| now.id == column.id) {
+                None => clauses.push(format!(" DROP {kind} {name}")),
+                Some(now) if now.name != column.name => {
+                    clauses.push(format!(" RENAME {kind} {name} TO {}", quote_name(&now.name)));
+                }
+                Some(now) if now != column => clauses.push(format!(" MODIFY {kind} {name}")),
+                Some(_) => {}
+            }
+        }
+        let is_added = |column: &&Column| old.iter().all(|was| was.id != column.id);
+        clauses.extend(new.iter().filter(is_added).map(|column| format!(" ADD {kind} {}", quote_name(&column.name))));
+    }
+    clauses.concat()
+}

@@ -1,0 +1,36 @@
+//! Keeps the [`Erasure`]s of archived databases until a cut has them.
+
+use std::sync::Arc;
+
+use model::ddl_log::{Erasure, PendingErasure};
+use model::{Catalog, DatabaseId};
+
+/// The most erasures of one database that wait for a cut.
+const PENDING_MAX: usize = 10_000;
+
+/// Records a statement that is about to run. It runs no earlier than the millisecond after `stamp_ms`.
+pub(super) fn record(catalog: &mut Catalog, database: DatabaseId, statement: &str, stamp_ms: i64) {
+    let Some(archiving) = catalog.recovery.archives.get(&database) else { return };
+    let pending = catalog.erasures.entry(database).or_default();
+    let statement = match pending.len() {
+        PENDING_MAX.. => return,
+        count if count + 1 == PENDING_MAX => format!("{statement} -- further ones up to the next cut are not listed"),
+        _ => statement.to_owned(),
+    };
+    let erasure = Erasure { time_ms: stamp_ms + 1, statement };
+    pending.push(Arc::new(PendingErasure { timeline: archiving.timeline, cut: archiving.cuts, erasure }));
+}
+
+/// Forgets the erasures that are in the store, and those whose timeline has ended.
+pub(super) fn prune(catalog: &mut Catalog) {
+    catalog.erasures.retain(|database, pending| {
+        let Some(archiving) = catalog.recovery.archives.get(database) else { return false };
+        pending.retain(|of| of.timeline == archiving.timeline && of.cut + 1 >= archiving.cuts);
+        !pending.is_empty()
+    });
+}
+
+/// Returns the erasures for the next cut of a database.
+pub(crate) fn pending(catalog: &Catalog, database: DatabaseId) -> Vec<Erasure> {
+    catalog.erasures.get(&database).into_iter().flatten().map(|of| of.erasure.clone()).collect()
+}

@@ -1,0 +1,62 @@
+//! ALTER DATABASE … RENAME TO. The catalog refers to databases by id, so only the name and the text of views change.
+//!
+//! A store finds a database by the name in its backups. An archived database therefore gets a new base in the same step; its
+//! timeline goes on without a gap.
+
+use std::sync::Arc;
+
+use model::backup::{BackupOptions, DatabaseRename};
+use model::catalog::{Database, Defined};
+use model::recovery::Backup;
+use model::{Catalog, DatabaseId, Result, error, fail};
+
+use super::{back_up, backups, standby};
+use crate::catalog::{FIRST_DATABASE, database, free_name};
+
+/// Returns a backup under way that includes the database. If it ended after the new base, the old name would count as the newest.
+pub(crate) fn backup_under_way(catalog: &Catalog, id: DatabaseId) -> Option<u64> {
+    let includes = |backup: &Backup| backup.databases.is_empty() || backup.databases.contains(&id);
+    backups(catalog).find(|(_, backup)| includes(backup)).map(|(transaction, _)| transaction)
+}
+
+/// Refuses a rename for the reasons that waiting does not remove.
+pub(crate) fn check(catalog: &Catalog, rename: &DatabaseRename) -> Result<()> {
+    if catalog.is_standby() {
+        return Err(standby::read_only());
+    }
+    let name = &database(catalog, rename.database)?.name;
+    if name == FIRST_DATABASE {
+        fail!(ObjectInUse, "database \"{name}\" cannot be renamed: clients connect to it by default");
+    }
+    if catalog.replication.pairs.contains_key(&rename.database) {
+        return Err(error!(
+            ObjectInUse,
+            "database \"{name}\" cannot be renamed: it is replicated with another cluster"
+        )
+        .with_hint("Remove it from the replicas of both clusters, rename it in both, and add it again"));
+    }
+    free_name(catalog, &rename.name, false)
+}
+
+/// Renames a database. Returns the transaction of its new base, named `base`, if its log is archived.
+pub(super) fn apply(catalog: &mut Catalog, rename: &DatabaseRename, base: &str, stamp_ms: i64) -> Result<Defined> {
+    check(catalog, rename)?;
+    let mut renamed = Database::clone(database(catalog, rename.database)?);
+    let old = std::mem::replace(&mut renamed.name, rename.name.clone());
+    if let Some(transaction) = backup_under_way(catalog, rename.database) {
+        return Err(error!(ObjectInUse, "database \"{old}\" cannot be renamed while it is backed up")
+            .with_hint(format!("Try again when transaction {transaction} has ended: see SHOW TRANSACTIONS")));
+    }
+    for view in renamed.views.values_mut() {
+        let Some(query) = rename.views.get(&view.suid) else {
+            return Err(error!(SerializationFailure, "view \"{}\" was defined while \"{old}\" was renamed", view.name)
+                .with_hint("Run the statement again"));
+        };
+        Arc::make_mut(view).query.clone_from(query);
+    }
+    catalog.databases.remove(&old);
+    catalog.databases.insert(rename.name.clone(), Arc::new(renamed));
+    let Some(archiving) = catalog.recovery.archives.get(&rename.database) else { return Ok(Defined::Done) };
+    let options = BackupOptions { url: archiving.url.clone(), ..BackupOptions::default() };
+    back_up(catalog, &Backup { id: base.to_owned(), databases: vec![rename.database], options }, stamp_ms)
+}

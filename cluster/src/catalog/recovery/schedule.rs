@@ -1,0 +1,69 @@
+//! Backup schedules and the state of their runs. The leader of the mnode group runs them (`node/recovery/schedule.rs`).
+
+use model::catalog::Defined;
+use model::schedule::{Schedule, ScheduleChange};
+use model::{Catalog, Result, error, fail};
+
+use super::back_up;
+use crate::catalog::limits;
+
+/// The most schedules of a cluster.
+const SCHEDULES_MAX: usize = 64;
+
+pub(super) fn apply(catalog: &mut Catalog, change: &ScheduleChange, stamp_ms: i64) -> Result<Defined> {
+    match change {
+        ScheduleChange::Create { name, if_not_exists: true, .. } if catalog.backup_schedules.contains_key(name) => {
+            return Ok(Defined::Existed);
+        }
+        ScheduleChange::Create { name, schedule, .. } => create(catalog, name, schedule)?,
+        ScheduleChange::Drop { name, if_exists } => match catalog.backup_schedules.remove(name) {
+            Some(_) => {}
+            None if *if_exists => return Ok(Defined::Existed),
+            None => {
+                return Err(error!(UndefinedObject, "backup schedule \"{name}\" does not exist")
+                    .with_hint("SHOW BACKUP SCHEDULES lists them"));
+            }
+        },
+        ScheduleChange::Advance { id, from, to, backup } => {
+            let is_unchanged = |schedule: &Schedule| schedule.id == *id && schedule.status == *from;
+            if !catalog.backup_schedules.values().any(is_unchanged) {
+                return Ok(Defined::Existed);
+            }
+            let mut status = to.clone();
+            if let Some(backup) = backup {
+                back_up(catalog, backup, stamp_ms)?;
+                status.transaction = Some(catalog.work.last_transaction);
+            }
+            if let Some(schedule) = catalog.backup_schedules.values_mut().find(|schedule| schedule.id == *id) {
+                schedule.status = status;
+            }
+        }
+    }
+    Ok(Defined::Done)
+}
+
+fn create(catalog: &mut Catalog, name: &str, schedule: &Schedule) -> Result<()> {
+    limits::name("backup schedule", name, limits::DATABASE_NAME_BYTES)?;
+    let schedules = &mut catalog.backup_schedules;
+    if schedules.contains_key(name) {
+        fail!(DuplicateObject, "backup schedule \"{name}\" already exists");
+    }
+    if schedules.len() >= SCHEDULES_MAX {
+        return Err(error!(ConfigurationLimitExceeded, "the cluster has {SCHEDULES_MAX} backup schedules already")
+            .with_hint("One schedule takes any number of databases"));
+    }
+    // The shorter retention would delete the backups that the other schedule promises to keep.
+    let url = &schedule.options.url;
+    let overlaps = |other: &Schedule| {
+        let (own, others) = (&schedule.databases, &other.databases);
+        own.is_empty() || others.is_empty() || own.iter().any(|name| others.contains(name))
+    };
+    let conflicts = |other: &Schedule| other.options.url == *url && other.retention != schedule.retention;
+    if let Some((other, _)) = schedules.iter().find(|(_, other)| conflicts(other) && overlaps(other)) {
+        let message = format!("backup schedule \"{other}\" saves the same databases to {url} with another retention");
+        return Err(error!(InvalidParameterValue, "{message}")
+            .with_hint("Give both the same KEEP_BACKUPS and KEEP_DAYS, or different URLs"));
+    }
+    schedules.insert(name.to_owned(), schedule.clone());
+    Ok(())
+}

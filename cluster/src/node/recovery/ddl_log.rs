@@ -1,0 +1,40 @@
+//! SHOW ARCHIVED DDL, on the dnode that was asked.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use futures::future::join_all;
+use model::Result;
+use model::ddl_log::{ArchivedDdl, DdlFilter};
+
+use crate::node::Node;
+
+/// Lists the DDL in the stores that the filter means, the oldest first.
+pub(super) async fn list(node: &Arc<Node>, filter: &DdlFilter) -> Result<Vec<ArchivedDdl>> {
+    let catalog = node.catalog();
+    let canonical = |url: &str| node.archive(url).map(|archive| archive.url().to_owned());
+    let archives = &catalog.recovery.archives;
+    let mut urls = BTreeSet::new();
+    if let Some(url) = &filter.url {
+        urls.insert(canonical(url)?);
+    } else {
+        urls.extend(archives.values().map(|archiving| archiving.url.clone()));
+        urls.extend(catalog.recovery.standby.iter().map(|standby| standby.options.url.clone()));
+        match canonical("") {
+            Err(error) if urls.is_empty() => return Err(error),
+            folder => urls.extend(folder.ok()),
+        }
+    }
+    // The mistake may be younger than the last cut. An archive that fails says so itself, and has its older DDL listed.
+    let wanted = catalog.databases.values().filter(|of| filter.database.as_ref().is_none_or(|name| *name == of.name));
+    let archived = wanted.map(|of| of.id).filter(|id| archives.get(id).is_some_and(|own| urls.contains(&own.url)));
+    let cuts: Vec<_> = archived.map(|database| node.await_cut(database)).collect();
+    join_all(cuts).await;
+    let mut rows = Vec::new();
+    for url in &urls {
+        let archive = node.archive(url)?;
+        rows.extend(archive.ddl_log(&archive.backups(Vec::new()).await?, filter).await?);
+    }
+    rows.sort();
+    Ok(rows)
+}

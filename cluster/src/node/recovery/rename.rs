@@ -1,0 +1,53 @@
+//! ALTER DATABASE … RENAME TO, on the dnode that was asked: the rename, and what stores need to follow it.
+
+use std::sync::Arc;
+
+use archive::backup_id;
+use model::backup::DatabaseRename;
+use model::catalog::Defined;
+use model::recovery::RecoveryChange;
+use model::{Catalog, Result, error, level};
+
+use crate::catalog::recovery::rename::{backup_under_way, check};
+use crate::node::Node;
+
+/// Renames a database, and waits until its archive has a base under the new name. Returns the notices.
+pub(super) async fn rename_database(node: &Arc<Node>, rename: DatabaseRename) -> Result<Vec<String>> {
+    let (catalog, database, new) = (node.plane().refresh().await?, rename.database, rename.name.clone());
+    if catalog.level < level::RESTORES {
+        return Err(level::too_low("cannot rename a database"));
+    }
+    check(&catalog, &rename)?;
+    let old = catalog.database_by_id(database).map(|of| of.name.clone()).unwrap_or_default();
+    node.await_cut(database).await.map_err(|why| {
+        error!(ObjectNotInPrerequisiteState, "database \"{old}\" is not renamed, since its archive fails")
+            .with_detail(why.to_string())
+            .with_hint("See SHOW WAL ARCHIVE and try again")
+    })?;
+    node.catalog_when(|catalog| backup_under_way(catalog, database).is_none()).await;
+    let base = backup_id(node.time_ms(), node.world.randomness.id());
+    let defined = node.record(RecoveryChange::Rename(rename, base)).await?;
+    tracing::info!(from = old, to = new, "renamed a database");
+    let mut notes = named_elsewhere(&catalog, &old);
+    if catalog.recovery.backed_up.contains_key(&database) {
+        notes.push(format!("backups and archived log from before now are restored under the name \"{old}\""));
+    }
+    if let Defined::Transaction(base) = defined
+        && let Err(why) = node.outcome(base).await
+    {
+        let stale = format!("the database is renamed, but its store knows it as \"{old}\" until the next base");
+        if catalog.remote_logs.contains_key(&database) {
+            return Err(error!(StatementCompletionUnknown, "{stale}")
+                .with_detail(why.to_string())
+                .with_hint("BACKUP DATABASE to the URL of the remote log makes a base"));
+        }
+        notes.push(format!("{stale}: {why}"));
+    }
+    Ok(notes)
+}
+
+/// Names the backup schedules that list the old name. They go on with whichever database has it.
+fn named_elsewhere(catalog: &Catalog, old: &str) -> Vec<String> {
+    let naming = catalog.backup_schedules.iter().filter(|(_, of)| of.databases.iter().any(|name| name == old));
+    naming.map(|(name, _)| format!("backup schedule \"{name}\" still names \"{old}\", and not this database")).collect()
+}

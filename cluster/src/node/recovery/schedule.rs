@@ -1,0 +1,156 @@
+//! Backup schedules, as the leader of the mnode group runs them. A run is a backup and then the deletion of old ones.
+//!
+//! The catalog has the state of the run, so the next leader finishes what this one began, and none runs twice.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use archive::{Kept, Scope, backup_id};
+use model::catalog::Defined;
+use model::recovery::{Backup, RecoveryChange};
+use model::schedule::{Retention, Schedule, ScheduleChange, ScheduleStatus};
+use model::{Catalog, Error, Result, SqlState, error, level};
+use tokio::time::Instant;
+
+use crate::node::Node;
+
+/// How long retention waits for other backups and deletes in the store.
+const BUSY_MAX: Duration = Duration::from_secs(300);
+
+/// Describes each schedule whose last run has failed.
+pub(in crate::node) fn failures(catalog: &Catalog) -> Vec<String> {
+    let describe = |(name, schedule): (&String, &Schedule)| {
+        Some(format!("backup schedule \"{name}\" fails: {}", schedule.status.failure.as_ref()?))
+    };
+    catalog.backup_schedules.iter().filter_map(describe).collect()
+}
+
+/// Runs CREATE or DROP BACKUP SCHEDULE. Returns its notices.
+pub(super) async fn define(node: &Arc<Node>, mut change: ScheduleChange) -> Result<Vec<String>> {
+    if node.catalog().level < level::RESTORES {
+        return Err(level::too_low("has no backup schedules"));
+    }
+    let skipped = match &mut change {
+        ScheduleChange::Create { name, schedule, .. } => {
+            let (archive, id) = (node.writable_store(&schedule.options.url).await?, node.world.randomness.id());
+            // A store that takes no backup is refused now, and not at night.
+            let trial = backup_id(node.time_ms(), id);
+            match archive.begin(&trial, node.time_ms()).await {
+                Err(error) if error.state() != SqlState::ObjectInUse => return Err(error),
+                _ => archive.abandon(&trial).await,
+            }
+            (schedule.id, schedule.options.url) = (id, archive.url().to_owned());
+            format!("backup schedule \"{name}\" already exists, skipping")
+        }
+        ScheduleChange::Drop { name, .. } => format!("backup schedule \"{name}\" does not exist, skipping"),
+        ScheduleChange::Advance { .. } => return Err(Error::internal("no statement advances a schedule")),
+    };
+    let defined = node.record(RecoveryChange::Schedule(change)).await?;
+    Ok((defined == Defined::Existed).then_some(skipped).into_iter().collect())
+}
+
+/// Runs the schedule of this id until it is dropped.
+pub(super) async fn run(node: &Arc<Node>, id: u64) {
+    loop {
+        let catalog = node.catalog();
+        let Some((name, schedule)) = catalog.backup_schedules.iter().find(|(_, of)| of.id == id) else { return };
+        let (run, now_ms) = (ScheduledRun { node, catalog: &catalog, name, schedule }, node.time_ms());
+        let recorded = match schedule.status.transaction {
+            Some(transaction) if catalog.work.transactions.contains_key(&transaction) => run.watch(transaction).await,
+            Some(transaction) => run.finish(transaction).await,
+            None if schedule.next_run_ms(now_ms) <= now_ms => run.start(now_ms).await,
+            None => Ok(()),
+        };
+        if let Err(error) = recorded {
+            tracing::warn!(schedule = name.as_str(), %error, "the state of a backup schedule could not be recorded");
+        }
+        tokio::time::sleep(node.tick()).await;
+    }
+}
+
+/// One step of a schedule's run, by one catalog.
+struct ScheduledRun<'a> {
+    node: &'a Arc<Node>,
+    catalog: &'a Catalog,
+    name: &'a str,
+    schedule: &'a Schedule,
+}
+
+impl ScheduledRun<'_> {
+    async fn advance(&self, to: ScheduleStatus, backup: Option<Backup>) -> Result<()> {
+        let (id, from) = (self.schedule.id, self.schedule.status.clone());
+        self.node.record(RecoveryChange::Schedule(ScheduleChange::Advance { id, from, to, backup })).await.map(drop)
+    }
+
+    /// Fails if a database of the schedule was dropped or renamed.
+    fn check_databases(&self) -> Result<()> {
+        match self.schedule.databases.iter().find(|name| self.catalog.database(name).is_none()) {
+            Some(name) => Err(error!(InvalidCatalogName, "database \"{name}\" does not exist, and is not backed up")),
+            None => Ok(()),
+        }
+    }
+
+    /// Begins the backup of a run, or records why it cannot begin.
+    async fn start(&self, now_ms: i64) -> Result<()> {
+        let started = ScheduleStatus { started_ms: Some(now_ms), ..self.schedule.status.clone() };
+        let Err(error) = self.begin_backup(started.clone(), now_ms).await else { return Ok(()) };
+        self.advance(ScheduleStatus { failure: Some(error.to_string()), ..started }, None).await
+    }
+
+    async fn begin_backup(&self, started: ScheduleStatus, now_ms: i64) -> Result<()> {
+        let Schedule { databases, options, .. } = self.schedule;
+        let databases: Vec<_> = databases.iter().filter_map(|name| Some(self.catalog.database(name)?.id)).collect();
+        // An empty list would mean the whole cluster.
+        if databases.is_empty() {
+            self.check_databases()?;
+        }
+        let (archive, id) =
+            (self.node.writable_store(&options.url).await?, backup_id(now_ms, self.node.world.randomness.id()));
+        // A store that is away fails the run now, and not after five minutes of retries. The transaction announces itself again.
+        archive.begin(&id, now_ms).await?;
+        archive.abandon(&id).await;
+        self.advance(started, Some(Backup { id, databases, options: options.clone() })).await
+    }
+
+    /// Reports a backup that is being retried, without waiting until it is given up.
+    async fn watch(&self, transaction: u64) -> Result<()> {
+        let (status, failure) = (&self.schedule.status, self.node.current_failure(transaction));
+        if failure.is_none() || status.failure.is_some() {
+            return Ok(());
+        }
+        self.advance(ScheduleStatus { failure, ..status.clone() }, None).await
+    }
+
+    /// Ends a run whose backup has ended. Old backups are deleted only after a new one was made.
+    async fn finish(&self, transaction: u64) -> Result<()> {
+        let mut status = ScheduleStatus { transaction: None, ..self.schedule.status.clone() };
+        let mut outcome = self.node.outcome(transaction).await.map(drop);
+        if outcome.is_ok() {
+            status.succeeded_ms = status.started_ms;
+            if let Some(retention) = self.schedule.retention {
+                let failed = |error: Error| Error::new(error.state(), format!("old backups are not deleted: {error}"));
+                outcome = self.delete_old(retention).await.map_err(failed);
+            }
+        }
+        status.failure = outcome.and_then(|()| self.check_databases()).err().map(|error| error.to_string());
+        self.advance(status, None).await
+    }
+
+    /// Applies retention to this cluster's backups of the schedule's databases.
+    async fn delete_old(&self, Retention { backups, days }: Retention) -> Result<()> {
+        let (kept, begun) = (Kept { newest: backups as usize, days }, Instant::now());
+        let scope = Scope { cluster: self.catalog.cluster_id, databases: &self.schedule.databases };
+        let archive = self.node.archive(&self.schedule.options.url)?;
+        loop {
+            match archive.delete_within(kept, scope, self.node.time_ms()).await {
+                Ok((ids, bytes)) => {
+                    tracing::info!(schedule = self.name, backups = ids.len(), bytes, "deleted old backups");
+                    return Ok(());
+                }
+                Err(error) if error.state() == SqlState::ObjectInUse && begun.elapsed() < BUSY_MAX => {}
+                Err(error) => return Err(error),
+            }
+            tokio::time::sleep(self.node.tick()).await;
+        }
+    }
+}

@@ -1,0 +1,115 @@
+//! Chooses the backups that a RESTORE starts from, and tells of the others in the store that the user may have meant.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use archive::{Archive, Choice, Found, Manifest, Saved, choose, time};
+use model::backup::RestoreOrder;
+use model::ddl_log::quote_name;
+use model::{Result, error};
+
+use crate::catalog::recovery::is_untouched;
+use crate::node::Node;
+
+/// One database of one backup.
+pub(super) type Base<'a> = (&'a Manifest, &'a Saved);
+
+fn all_bases(found: &[Found]) -> impl Iterator<Item = Base<'_>> {
+    found.iter().filter_map(Found::complete).flat_map(|of| of.databases.iter().map(move |saved| (of, saved)))
+}
+
+/// Whether two bases are of the same database, whatever it was called.
+fn is_same(one: Base<'_>, other: Base<'_>) -> bool {
+    one.0.key_of(one.1) == other.0.key_of(other.1)
+}
+
+/// Returns the newest base of each database that is asked for, all of one cluster: the one that the order names, else this one if
+/// it has any, else the one that made the newest backup.
+pub(super) fn select<'a>(found: &'a [Found], order: &RestoreOrder, own_cluster: u64) -> Result<Vec<Base<'a>>> {
+    let (database, backup) = (order.database.as_ref().map(|(old, _)| old.as_str()), order.backup.as_deref());
+    let is_own_candidate = |(manifest, saved): Base<'_>| {
+        manifest.cluster == own_cluster
+            && backup.is_none_or(|id| manifest.id == id)
+            && order.time_ms.is_none_or(|time_ms| manifest.moment.ended_ms <= time_ms)
+            && database.map_or(!is_untouched(&saved.slice.database), |name| saved.name() == name)
+    };
+    let clusters: BTreeSet<u64> = all_bases(found).map(|(manifest, _)| manifest.cluster).collect();
+    if let Some(asked) = order.cluster.filter(|asked| !clusters.is_empty() && !clusters.contains(asked)) {
+        return Err(error!(UndefinedObject, "the store has no backup of cluster {asked:016x}")
+            .with_hint(format!("It has backups of cluster {}", list_clusters(&clusters))));
+    }
+    // A standby follows another cluster.
+    let own = (!order.follow && all_bases(found).any(is_own_candidate)).then_some(own_cluster);
+    choose(found, Choice { database, backup, cluster: order.cluster.or(own), time_ms: order.time_ms })
+}
+
+fn list_clusters(clusters: &BTreeSet<u64>) -> String {
+    clusters.iter().map(|cluster| format!("{cluster:016x}")).collect::<Vec<_>>().join(", ")
+}
+
+/// Warns of other clusters in a store that this one begins to archive to.
+pub(super) async fn warn_of_other_clusters(node: &Node, url: Option<&str>) -> Option<String> {
+    let archive = node.archive(url.filter(|url| !url.is_empty())?).ok()?;
+    let own_cluster = node.catalog().cluster_id;
+    // A store that cannot be listed fails the archive, which says so.
+    let found = archive.backups(Vec::new()).await.ok()?;
+    let others: BTreeSet<u64> = all_bases(&found).map(|(of, _)| of.cluster).filter(|of| *of != own_cluster).collect();
+    (!others.is_empty()).then(|| {
+        format!(
+            "{} also has backups of another cluster ({}). If that one still runs, give each its own prefix: a new cluster \
+             restores from the one with the newest backup, unless WITH (CLUSTER = '{own_cluster:016x}') chooses this one",
+            archive.url(),
+            list_clusters(&others)
+        )
+    })
+}
+
+/// Tells of the other databases of a chosen base's name: those of other clusters, and the one that had the name before.
+pub(super) async fn namesakes(archive: &Archive, found: &[Found], chosen: Base<'_>) -> Vec<String> {
+    let (name, cluster) = (chosen.1.name(), chosen.0.cluster);
+    let others = || all_bases(found).filter(|base| base.1.name() == name && !is_same(*base, chosen));
+    let clusters: BTreeSet<u64> = others().map(|(manifest, _)| manifest.cluster).filter(|of| *of != cluster).collect();
+    let describe = |other: &u64| {
+        format!(
+            "cluster {other:016x} has a database \"{name}\" there too: WITH (CLUSTER = '{other:016x}') restores that"
+        )
+    };
+    let mut notes: Vec<String> = clusters.iter().map(describe).collect();
+    let older = others().filter(|(of, _)| of.cluster == cluster && of.moment.ended_ms < chosen.0.moment.ended_ms);
+    let older: BTreeMap<_, Base<'_>> = older.map(|base| (base.0.key_of(base.1), base)).collect();
+    let (count, last) = (older.len(), older.into_values().max_by_key(|(manifest, _)| manifest.moment.ended_ms));
+    if let Some((manifest, saved)) = last {
+        let until = time(archive.restorable_until(manifest, saved).await.unwrap_or(manifest.moment.ended_ms));
+        let more = if count > 1 { format!(", and {} before it", count - 1) } else { String::new() };
+        notes.push(format!(
+            "the store also has an older database \"{name}\" that was dropped or renamed{more}: \
+             TO TIMESTAMP '{until}' WITH (BACKUP = '{}') restores it",
+            manifest.id
+        ));
+    }
+    let newest = all_bases(found).filter(|base| is_same(*base, chosen)).max_by_key(|(of, _)| of.moment.ended_ms);
+    if let Some((_, renamed)) = newest.filter(|(_, saved)| saved.name() != name) {
+        notes.push(format!("\"{name}\" was renamed, and its newer backups are of database \"{}\"", renamed.name()));
+    }
+    notes
+}
+
+/// Names the databases in the store that RESTORE CLUSTER does not bring, each with the statement that does.
+pub(super) fn left_out(found: &[Found], restored: &[Base<'_>], url: &str) -> Vec<String> {
+    let is_restored =
+        |base: &Base<'_>| restored.iter().any(|own| own.1.name() == base.1.name() || is_same(*own, *base));
+    let rest = all_bases(found).filter(|base| !is_restored(base) && !is_untouched(&base.1.slice.database));
+    let rest: BTreeSet<(&str, u64)> = rest.map(|(manifest, saved)| (saved.name(), manifest.cluster)).collect();
+    let describe = |(name, cluster): (&str, u64)| {
+        let why = match restored.iter().any(|(manifest, _)| manifest.cluster == cluster) {
+            true => "it was dropped, or has no backup of that time",
+            false => "it is of another cluster, or was dropped",
+        };
+        format!(
+            "database \"{name}\" is left out, since {why}: RESTORE DATABASE {} FROM '{}' WITH (CLUSTER = '{cluster:016x}') \
+             restores it",
+            quote_name(name),
+            url.replace('\'', "''")
+        )
+    };
+    rest.into_iter().map(describe).collect()
+}

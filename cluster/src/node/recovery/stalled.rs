@@ -1,0 +1,41 @@
+//! Restores that make no progress: they are reported, and given up if a dnode that they need stays away.
+
+use std::sync::Arc;
+
+use model::{Catalog, error};
+use tokio::time::Instant;
+
+use super::progress::PATIENCE;
+use crate::catalog::recovery::restores;
+use crate::node::Node;
+
+/// Describes each restore that waits for a dnode, or whose share on this dnode is being retried.
+pub(in crate::node) fn stalled_restores(node: &Node, catalog: &Catalog) -> Vec<String> {
+    let mut stalled = Vec::new();
+    for (transaction, restore) in restores(catalog) {
+        if let Some(why) = catalog.restore_obstacle(&restore.slice).or_else(|| node.current_failure(transaction)) {
+            stalled.push(format!("the restore of \"{}\" makes no progress: {why}", restore.slice.database.name));
+        }
+    }
+    stalled
+}
+
+/// Fails a restore that has waited too long for a dnode. Runs on the leader of the mnode group.
+pub(super) async fn enforce_deadline(node: &Arc<Node>, transaction: u64) {
+    let mut unblocked = Instant::now();
+    loop {
+        let catalog = node.catalog();
+        let Some((_, restore)) = restores(&catalog).find(|(id, _)| *id == transaction) else { return };
+        match catalog.restore_obstacle(&restore.slice) {
+            None => unblocked = Instant::now(),
+            Some(why) if unblocked.elapsed() > PATIENCE => {
+                let name = &restore.slice.database.name;
+                let error = error!(CannotConnectNow, "database \"{name}\" is not restored: {why}")
+                    .with_hint("Start the dnode, or ask for fewer replicas: WITH (REPLICA = 1)");
+                node.give_up(transaction, error).await;
+            }
+            Some(_) => {}
+        }
+        tokio::time::sleep(node.tick()).await;
+    }
+}

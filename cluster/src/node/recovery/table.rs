@@ -1,0 +1,385 @@
+//! RESTORE TABLE, on the dnode that was asked. Each vgroup that has rows of the table is rebuilt in a scratch folder, one at a time,
+//! and its rows are written to the new table like any others. So replicas, archives and pairs get them in the usual way.
+//!
+//! A restore that fails or is cancelled drops the table again. Start reading at [`restore_table`].
+
+use std::sync::Arc;
+
+use archive::{Archive, Route, time};
+use arrow::array::{ArrayRef, AsArray, RecordBatch};
+use arrow::datatypes::{DataType as Arrow, Int64Type};
+use futures::future::BoxFuture;
+use model::backup::{RestoreOptions, TableRestore};
+use model::catalog::{CatalogChange, Database, Defined, RelationChange, Vgroup};
+use model::options::CacheModel;
+use model::recovery::{Restore, Slice};
+use model::scan::{Order, Output, RowsRequest, ScanRequest, Series, TagsRequest};
+use model::schema::{Column, Relation, RelationKind};
+use model::write::{Change, Keys, NewTable, RowBatch, TableRef, WriteBatch, WriteColumn};
+use model::{ColumnId, DataPlane, DatabaseId, Error, Result, SqlState, TimeRange, VgroupId, error, fail};
+use storage::vnode::{Batches, SeriesInfo, Vnode};
+
+use super::on_disk;
+use super::rebuild::Builder;
+use crate::catalog::check_table_name;
+use crate::node::Node;
+
+/// Rows are gathered into writes of about this size.
+const WRITE_BYTES: usize = 4 << 20;
+
+/// The id of the vnodes in the scratch folder. No other vnode has it, so none shares their metrics.
+const SCRATCH: VgroupId = VgroupId::MNODE;
+
+/// Restores one table at the end of a route into the database `into`. Returns the notices.
+pub(super) async fn restore_table(
+    node: &Arc<Node>,
+    (archive, route): (Archive, Route),
+    options: &RestoreOptions,
+    (into, table): (&str, &TableRestore),
+) -> Result<Vec<String>> {
+    let (slice, reached_ms, plane) = (route.slice(), route.reached_ms(), node.plane());
+    let database = check_destination(&*plane, &slice.database, into, table).await?;
+    let suids = slice.database.relations.values().map(|relation| (relation.suid, relation.suid)).collect();
+    let (options, point) = (options.clone(), route.point());
+    let restore = Arc::new(Restore { options, point, slice, suids, follow: None, built: Default::default() });
+    let builder = Builder { node, restore: &restore, archive, route, tally: Arc::default() };
+    let mut copy =
+        TableCopy { node, plane, slice: &restore.slice, reached_ms, table, database, notes: Vec::new(), undo: None };
+    let copied = copy.run(&builder).await;
+    match (copied, copy.undo.take()) {
+        (Ok(()), _) => Ok(std::mem::take(&mut copy.notes)),
+        (Err(error), None) => Err(error),
+        (Err(error), Some(undo)) => Err(match undo.await {
+            Ok(()) => error,
+            Err(kept) => error.with_hint(format!("Drop the incomplete table, which could not be removed: {kept}")),
+        }),
+    }
+}
+
+/// Checks the new table's name and database before anything is downloaded. Returns its database.
+async fn check_destination(
+    plane: &dyn DataPlane,
+    source: &Database,
+    into: &str,
+    table: &TableRestore,
+) -> Result<Arc<Database>> {
+    let Some(database) = plane.refresh().await?.database(into).cloned() else {
+        return Err(error!(InvalidCatalogName, "database \"{into}\" does not exist")
+            .with_hint("Create it, or name another one: RESTORE TABLE … AS database.table"));
+    };
+    if source.views.contains_key(&table.name) {
+        return Err(error!(WrongObjectType, "\"{}\" is a view", table.name).with_hint("RESTORE DATABASE brings views"));
+    }
+    let (old, new) = (source.options.precision, database.options.precision);
+    if old != new {
+        return Err(error!(DatatypeMismatch, "database \"{into}\" has PRECISION '{}', unlike the backup", new.name())
+            .with_hint(format!("Restore the table into a database with PRECISION '{}'", old.name())));
+    }
+    let found = plane.lookup(database.id, std::slice::from_ref(&table.new_name)).await?;
+    if found.iter().any(Option::is_some) || database.views.contains_key(&table.new_name) {
+        return Err(error!(DuplicateTable, "relation \"{}\" already exists", table.new_name)
+            .with_hint("Drop it first, or restore beside it: RESTORE TABLE … AS another name"));
+    }
+    Ok(database)
+}
+
+async fn write(plane: &dyn DataPlane, database: DatabaseId, changes: Vec<Change>) -> Result<()> {
+    plane.write(WriteBatch { database, changes }).await?.total().map(drop)
+}
+
+/// Reads the next batch of a scan, which blocks.
+async fn next_batch(mut batches: Batches) -> Result<Option<(RecordBatch, Batches)>> {
+    on_disk(move || Ok(batches.next().transpose()?.map(|batch| (batch, batches)))).await
+}
+
+/// The relation in the store, the one that gets its rows, and how the two correspond.
+struct Mapping {
+    source: Arc<Relation>,
+    target: Arc<Relation>,
+    /// The tables of `source` that are restored.
+    series: Series,
+    /// The ids in `source` of the columns of `target`, without the key.
+    columns: Vec<(ColumnId, Column)>,
+    /// The same of tags.
+    tags: Vec<(ColumnId, Column)>,
+    /// Put in front of the names of child tables, when a whole super table is restored.
+    child_prefix: Option<String>,
+}
+
+/// One RESTORE TABLE under way.
+struct TableCopy<'a> {
+    node: &'a Arc<Node>,
+    plane: Arc<dyn DataPlane>,
+    slice: &'a Slice,
+    reached_ms: i64,
+    table: &'a TableRestore,
+    /// The database that gets the table.
+    database: Arc<Database>,
+    notes: Vec<String>,
+    /// Drops what has been created so far.
+    undo: Option<BoxFuture<'static, Result<()>>>,
+}
+
+impl Drop for TableCopy<'_> {
+    /// The statement was cancelled.
+    fn drop(&mut self) {
+        if let Some((undo, runtime)) = self.undo.take().zip(tokio::runtime::Handle::try_current().ok()) {
+            runtime.spawn(async move {
+                if let Err(error) = undo.await {
+                    tracing::warn!(%error, "the incomplete table of a cancelled RESTORE TABLE is still there");
+                }
+            });
+        }
+    }
+}
+
+impl TableCopy<'_> {
+    async fn run(&mut self, builder: &Builder<'_>) -> Result<()> {
+        let (slice, table) = (self.slice, self.table);
+        let is_super = slice.database.relations.get(&table.name).is_some_and(|of| of.kind == RelationKind::Super);
+        let hash = model::hash::table_hash(&table.name);
+        let (mut known, mut rows, mut expired) = (None, 0, 0);
+        for vgroup in &slice.vgroups {
+            if !is_super && !(vgroup.hash_begin..=vgroup.hash_end).contains(&hash) {
+                continue;
+            }
+            let _turn = builder.node.recovery.rebuilding.acquire().await;
+            let (draft, damaged) = builder.draft(&Vgroup { id: SCRATCH, ..vgroup.clone() }).await?;
+            self.notes.extend(damaged);
+            // Its memtable counts against the dnode's budget, which the writes below need.
+            let draft = on_disk(move || draft.vnode.flush().map(|_| draft)).await?;
+            let mapping = match known.take() {
+                Some(mapping) => mapping,
+                None => self.prepare(&draft.vnode).await?,
+            };
+            if mapping.source.kind == RelationKind::Super {
+                self.copy_children(&mapping, &draft.vnode).await?;
+            }
+            let copied = self.copy_rows(&mapping, &draft.vnode).await?;
+            (known, rows, expired) = (Some(mapping), rows + copied.0, expired + copied.1);
+        }
+        if let Some(Mapping { target, .. }) = known.filter(|_| is_super) {
+            let change = RelationChange::Rename(table.new_name.clone());
+            self.plane
+                .define(CatalogChange::AlterRelation { suid: target.suid, version: target.version, change })
+                .await?;
+        }
+        self.notes
+            .push(format!("table \"{}\" of database \"{}\" has got {rows} rows", table.new_name, self.database.name));
+        if expired > 0 {
+            self.notes.push(format!("{expired} of them are older than KEEP allows there, and expire at once"));
+        }
+        Ok(())
+    }
+
+    /// Finds the table in the store, and creates the relation that gets its rows unless that is an existing super table.
+    async fn prepare(&mut self, vnode: &Vnode) -> Result<Mapping> {
+        let TableRestore { name, new_name, child_prefix } = self.table;
+        let relations = &self.slice.database.relations;
+        let child = vnode.lookup(std::slice::from_ref(name)).pop().flatten();
+        let parent = || relations.values().find(|of| child.as_ref().is_some_and(|child| child.suid == of.suid));
+        let Some(source) = relations.get(name).or_else(parent).cloned() else {
+            let (database, then) = (&self.slice.database.name, time(self.reached_ms));
+            return Err(error!(UndefinedTable, "database \"{database}\" had no table \"{name}\" as of {then}")
+                .with_hint("SHOW ARCHIVED DDL tells the time before a DROP, for TO TIMESTAMP"));
+        };
+        let (is_child, mut prefix) = (source.name != *name, None);
+        if child_prefix.is_some() && (is_child || source.kind != RelationKind::Super) {
+            fail!(WrongObjectType, "CHILD_PREFIX is for super tables, and \"{name}\" is none");
+        }
+        let target = match self.database.relations.get(&source.name).cloned() {
+            Some(existing) if is_child && existing.kind == RelationKind::Super => existing,
+            _ if is_child => {
+                self.notes.push(format!("super table \"{}\" is created for it, without other children", source.name));
+                self.create_relation(&source, &source.name).await?
+            }
+            original if source.kind == RelationKind::Super => {
+                // The names of child tables are unique in a database, so those beside the original need others.
+                let default = || original.map(|_| format!("{new_name}_")).unwrap_or_default();
+                let chosen = prefix.insert(child_prefix.clone().unwrap_or_else(default));
+                if !chosen.is_empty() {
+                    self.notes.push(format!("the names of its child tables begin with \"{chosen}\""));
+                }
+                // It gets its name when it is whole.
+                let temporary = format!("restoring_{:016x}", self.node.world.randomness.id());
+                self.create_relation(&source, &temporary).await?
+            }
+            _ => self.create_relation(&source, new_name).await?,
+        };
+        let first = usize::from(source.is_time_series());
+        let columns = self.match_columns((&source, &source.columns[first..]), (&target, &target.columns[first..]))?;
+        let tags = self.match_columns((&source, &source.tags), (&target, &target.tags))?;
+        let series = if is_child { Series::Named([name.clone()].into()) } else { Series::All };
+        Ok(Mapping { source, target, series, columns, tags, child_prefix: prefix })
+    }
+
+    /// Creates a relation like `source`, whose SERIAL columns go on where those of `source` stood.
+    async fn create_relation(&mut self, source: &Relation, name: &str) -> Result<Arc<Relation>> {
+        let position = |id: &ColumnId| u16::try_from(source.columns.iter().position(|column| column.id == *id)?).ok();
+        let change = CatalogChange::CreateRelation {
+            database: self.database.id,
+            name: name.to_owned(),
+            kind: source.kind,
+            columns: source.columns.clone(),
+            tags: source.tags.clone(),
+            primary_key: source.primary_key.iter().filter_map(position).collect(),
+            comment: source.comment.clone(),
+            if_not_exists: false,
+        };
+        let Defined::Relation(suid) = self.plane.define(change).await? else {
+            return Err(Error::internal("CREATE TABLE made no relation"));
+        };
+        let plane = Arc::clone(&self.plane);
+        self.undo = Some(Box::pin(async move { plane.define(CatalogChange::DropRelation { suid }).await.map(drop) }));
+        let Some(target) = self.plane.catalog().relation(suid).map(|(_, relation)| Arc::clone(relation)) else {
+            fail!(UndefinedTable, "table \"{name}\" was dropped while it was restored");
+        };
+        for (of, id, next) in &self.slice.numbers.serials {
+            if let Some(at) = position(id).filter(|_| *of == source.suid) {
+                let column = target.columns[usize::from(at)].id;
+                self.plane.define(CatalogChange::TakeSerials { suid, column, floor: *next, count: 0 }).await?;
+            }
+        }
+        Ok(target)
+    }
+
+    /// Pairs columns or tags with those that take their values. A super table may have been altered since the backup.
+    fn match_columns(
+        &mut self,
+        (source, old): (&Relation, &[Column]),
+        (target, new): (&Relation, &[Column]),
+    ) -> Result<Vec<(ColumnId, Column)>> {
+        let (precision, mut matched) = (self.database.options.precision, Vec::new());
+        // Within the life of one relation, a column keeps its id when it is renamed.
+        let by_id = source.created_ms == target.created_ms;
+        for column in old {
+            let is_it = |now: &&Column| if by_id { now.id == column.id } else { now.name == column.name };
+            let Some(now) = new.iter().find(is_it) else {
+                self.notes.push(format!("\"{}\" is left out: \"{}\" does not have it now", column.name, target.name));
+                continue;
+            };
+            let (was, is) = (column.data_type, now.data_type);
+            if was.name() != is.name() || was.arrow(precision) != is.arrow(precision) || was.length() > is.length() {
+                return Err(error!(DatatypeMismatch, "\"{}\" of \"{}\" was {was}, and is {is}", now.name, target.name)
+                    .with_hint("Restore the table into another database: RESTORE TABLE … AS database.table"));
+            }
+            matched.push((column.id, now.clone()));
+        }
+        Ok(matched)
+    }
+
+    fn new_name(&self, mapping: &Mapping, old: &str) -> String {
+        mapping.child_prefix.as_ref().map_or_else(|| self.table.new_name.clone(), |prefix| format!("{prefix}{old}"))
+    }
+
+    /// Creates the child tables of a vnode with their tags, also those without rows.
+    async fn copy_children(&mut self, mapping: &Mapping, vnode: &Arc<Vnode>) -> Result<()> {
+        let (database, suid) = (self.database.id, mapping.target.suid);
+        let (relation, precision) = (Arc::clone(&mapping.source), self.database.options.precision);
+        let request =
+            TagsRequest { relation, precision, tags: Vec::new(), series: mapping.series.clone(), bare: false };
+        let scanned = Arc::clone(vnode);
+        let mut batches = on_disk(move || scanned.scan(ScanRequest::Tags(request))).await?;
+        while let Some((batch, rest)) = next_batch(batches).await? {
+            batches = rest;
+            let names: Vec<String> = batch.column(1).as_string::<i32>().iter().flatten().map(str::to_owned).collect();
+            let describe = |child: SeriesInfo| {
+                let value =
+                    |old: &ColumnId| child.tags.iter().find(|(id, _)| id == old).map(|(_, value)| value.clone());
+                let mut tags: Vec<_> =
+                    mapping.tags.iter().filter_map(|(old, new)| Some((new.id, value(old)?))).collect();
+                tags.sort_by_key(|(id, _)| *id);
+                NewTable { name: self.new_name(mapping, &child.name), tags }
+            };
+            let tables: Vec<NewTable> = vnode.lookup(&names).into_iter().flatten().map(describe).collect();
+            tables.iter().try_for_each(|table| check_table_name(&table.name))?;
+            let created =
+                write(&*self.plane, database, vec![Change::CreateTables { suid, tables, if_not_exists: false }]);
+            created.await.map_err(|error| match error.state() {
+                SqlState::DuplicateTable if mapping.child_prefix.is_some() => {
+                    error.with_hint("WITH (CHILD_PREFIX = '…') gives the child tables other names")
+                }
+                _ => error,
+            })?;
+        }
+        if self.undo.is_none() {
+            let (plane, names) = (Arc::clone(&self.plane), vec![self.table.new_name.clone()]);
+            let undo = async move { write(&*plane, database, vec![Change::DropTables { suid, names }]).await };
+            self.undo = Some(Box::pin(undo));
+        }
+        Ok(())
+    }
+
+    /// Writes the rows of a vnode. Returns their number, and the number of those that are older than KEEP allows now.
+    async fn copy_rows(&mut self, mapping: &Mapping, vnode: &Arc<Vnode>) -> Result<(usize, usize)> {
+        let (source, database) = (&mapping.source, self.database.id);
+        let columns = mapping.columns.iter().map(|(id, _)| Output::Column(*id));
+        // Rows that had expired by then may still be in the files.
+        let min = self.slice.database.options.keep_floor(self.reached_ms);
+        let request = RowsRequest {
+            relation: Arc::clone(source),
+            precision: self.database.options.precision,
+            output: [Output::TableName, Output::Column(ColumnId::KEY)].into_iter().chain(columns).collect(),
+            series: mapping.series.clone(),
+            range: if source.is_time_series() { TimeRange { min, ..TimeRange::ALL } } else { TimeRange::ALL },
+            filters: Vec::new(),
+            conditions: Vec::new(),
+            order: Order::SeriesTime,
+            limit: None,
+            overlay: Vec::new(),
+            cachemodel: CacheModel::None,
+        };
+        let floor = self.plane.catalog().keep_floor(&self.database, mapping.target.suid, self.node.time_ms());
+        let scanned = Arc::clone(vnode);
+        let mut batches = on_disk(move || scanned.scan(ScanRequest::Rows(request))).await?;
+        let (mut changes, mut bytes, mut count, mut expired) = (Vec::new(), 0, 0, 0);
+        while let Some((batch, rest)) = next_batch(batches).await? {
+            batches = rest;
+            if batch.num_rows() == 0 {
+                continue;
+            }
+            let rows = self.row_batch(mapping, &batch)?;
+            if let Keys::Given(ticks) = &rows.keys {
+                expired += ticks.iter().filter(|tick| **tick < floor).count();
+            }
+            (bytes, count) = (bytes + rows.bytes(), count + rows.rows());
+            changes.push(Change::Rows(rows));
+            if bytes >= WRITE_BYTES {
+                write(&*self.plane, database, std::mem::take(&mut changes)).await?;
+                bytes = 0;
+            }
+        }
+        if !changes.is_empty() {
+            write(&*self.plane, database, changes).await?;
+        }
+        Ok((count, expired))
+    }
+
+    /// Turns a scanned batch of table name, key and columns, ordered by table, into a write.
+    fn row_batch(&self, mapping: &Mapping, batch: &RecordBatch) -> Result<RowBatch> {
+        let (mut tables, mut ordinals, mut last) = (Vec::new(), Vec::with_capacity(batch.num_rows()), None);
+        for name in batch.column(0).as_string::<i32>().iter().flatten() {
+            if last.replace(name) != Some(name) {
+                tables.push(TableRef { name: self.new_name(mapping, name).into(), create: None });
+            }
+            ordinals.push(tables.len() as u32 - 1);
+        }
+        if tables.len() == 1 {
+            ordinals.clear();
+        }
+        let keys = if mapping.target.is_time_series() {
+            let ticks = arrow::compute::cast(batch.column(1), &Arrow::Int64).map_err(Error::internal)?;
+            Keys::Given(ticks.as_primitive::<Int64Type>().values().to_vec())
+        } else {
+            Keys::Assigned(batch.num_rows())
+        };
+        let column = |((_, column), values): (&(ColumnId, Column), &ArrayRef)| WriteColumn {
+            id: column.id,
+            data_type: column.data_type,
+            values: Arc::clone(values),
+            absent: None,
+        };
+        let columns = mapping.columns.iter().zip(&batch.columns()[2..]).map(column).collect();
+        Ok(RowBatch { suid: mapping.target.suid, version: mapping.target.version, tables, ordinals, keys, columns })
+    }
+}

@@ -1,0 +1,91 @@
+//! Statements that destroy data leave two traces: a line in the server's log, and a restore point in the log of archived DDL.
+
+use std::time::Duration;
+
+use model::catalog::{CatalogChange, RelationChange};
+use model::ddl_log::quote_name;
+use model::recovery::RecoveryChange;
+use model::write::{Change, Tables};
+use model::{Catalog, DatabaseId, TimeRange, level};
+
+use super::Plane;
+
+/// The most tables that are named in one statement.
+const NAMES_MAX: usize = 20;
+
+/// Restore points are whole milliseconds. This pause puts earlier writes and the statement into different ones.
+const PAUSE: Duration = Duration::from_millis(2);
+
+/// A statement that destroys data.
+pub(super) struct Destructive {
+    database: DatabaseId,
+    statement: String,
+    /// The catalog does not change, so the archive hears of it only as an erasure.
+    is_erasure: bool,
+}
+
+impl Destructive {
+    /// Recognizes a step of DDL that drops something, by the catalog before it.
+    pub(super) fn of_definition(catalog: &Catalog, change: &CatalogChange) -> Option<Self> {
+        let (database, statement) = match change {
+            CatalogChange::DropDatabase { database } => (*database, "DROP DATABASE".to_owned()),
+            CatalogChange::DropView { database, name } => (*database, format!("DROP VIEW {}", quote_name(name))),
+            CatalogChange::DropRelation { suid } => {
+                let (database, relation) = catalog.relation(*suid)?;
+                (database.id, format!("DROP {} {}", relation.keyword(), quote_name(&relation.name)))
+            }
+            CatalogChange::AlterRelation { suid, change, .. } => {
+                let (database, relation) = catalog.relation(*suid)?;
+                let (kind, id, columns) = match change {
+                    RelationChange::DropColumn(id) => ("COLUMN", id, &relation.columns),
+                    RelationChange::DropTag(id) => ("TAG", id, &relation.tags),
+                    _ => return None,
+                };
+                let (table, column) = (quote_name(&relation.name), &columns.iter().find(|of| of.id == *id)?.name);
+                (database.id, format!("ALTER {} {table} DROP {kind} {}", relation.keyword(), quote_name(column)))
+            }
+            _ => return None,
+        };
+        Some(Self { database, statement, is_erasure: false })
+    }
+
+    /// Recognizes a write that drops child tables, or deletes all rows of tables.
+    pub(super) fn of_write(catalog: &Catalog, database: DatabaseId, change: &Change) -> Option<Self> {
+        let (verb, names) = match change {
+            Change::DropTables { names, .. } => ("DROP TABLE", names.as_slice()),
+            Change::DeleteRange { range, .. } if *range != TimeRange::ALL => return None,
+            Change::DeleteRange { tables: Tables::Named(names), .. } => ("TRUNCATE", names.as_slice()),
+            Change::DeleteRange { suid, .. } => ("TRUNCATE", std::slice::from_ref(&catalog.relation(*suid)?.1.name)),
+            _ => return None,
+        };
+        let listed: Vec<String> = names.iter().take(NAMES_MAX).map(|name| quote_name(name)).collect();
+        let mut statement = format!("{verb} {}", listed.join(", "));
+        if names.len() > NAMES_MAX {
+            statement += &format!(" and {} more", names.len() - NAMES_MAX);
+        }
+        (!names.is_empty()).then_some(Self { database, statement, is_erasure: true })
+    }
+}
+
+impl Plane {
+    /// Leaves the traces of a statement that is about to run. Never fails: the statement does not depend on them.
+    pub(super) async fn announce(&self, catalog: &Catalog, destructive: Destructive) {
+        let Destructive { database, statement, is_erasure } = destructive;
+        let Some(name) = catalog.database_by_id(database).map(|of| of.name.as_str()) else { return };
+        let restore_to = archive::time(self.node.world.clock.now_ms());
+        tracing::warn!(database = name, statement, restore_to, "running a destructive statement");
+        if !catalog.recovery.archives.contains_key(&database) {
+            return;
+        }
+        if is_erasure && catalog.level >= level::RESTORES {
+            let recorded = match self.node.leaderless() {
+                Some(error) => Err(error),
+                None => self.define_one(RecoveryChange::Erasure(database, statement).into()).await,
+            };
+            if let Err(error) = recorded {
+                tracing::warn!(database = name, %error, "SHOW ARCHIVED DDL may not list this statement");
+            }
+        }
+        tokio::time::sleep(PAUSE).await;
+    }
+}

@@ -1,0 +1,45 @@
+//! `marigraph backup ddl`: the archived DDL of a store, without a server.
+
+use archive::time;
+use clap::Args;
+use cluster::world::{Clock, SystemClock};
+use model::ddl_log::DdlFilter;
+use model::{Precision, Result};
+use syntax::literal::{Reading, timestamp};
+use syntax::pgvalue::TimeZone;
+
+use super::Answer;
+use super::store::Store;
+
+#[derive(Debug, Args)]
+pub(crate) struct Ddl {
+    #[command(flatten)]
+    store: Store,
+    /// Only of this database.
+    #[arg(long, short)]
+    database: Option<String>,
+    /// Only from this time on, such as "2026-03-01 12:00:00+01"; UTC without an offset.
+    #[arg(long, value_name = "TIME")]
+    since: Option<String>,
+}
+
+impl Ddl {
+    pub(super) async fn list(self) -> Result<Answer> {
+        let reading =
+            Reading { timezone: TimeZone::UTC, now_nanos: SystemClock.now_ms() * 1_000_000, date_order: None };
+        let since_ms = self.since.map(|since| timestamp(&since, Precision::Milli, &reading)).transpose()?;
+        let (archive, found) = self.store.open().await?;
+        let rows = archive.ddl_log(&found, &DdlFilter { url: None, database: self.database, since_ms }).await?;
+        let width = rows.iter().map(|row| row.database.chars().count()).fold("database".len(), usize::max);
+        let line = |[time, restore_to, cluster, database, statement]: [String; 5]| {
+            format!("{time:<28}{restore_to:<28}{cluster:<18}{database:<width$}  {statement}")
+        };
+        let mut lines = vec![line(["time", "restore to", "cluster", "database", "statement"].map(str::to_owned))];
+        for row in rows {
+            let (restore_to, cluster) =
+                (row.restore_to_ms.map(time).unwrap_or_default(), format!("{:016x}", row.cluster));
+            lines.push(line([time(row.time_ms), restore_to, cluster, row.database, row.statement]));
+        }
+        Ok(Answer { lines, damaged: false })
+    }
+}

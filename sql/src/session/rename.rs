@@ -1,0 +1,51 @@
+//! ALTER DATABASE … RENAME TO, as far as sessions and views are concerned. Both know a database by its name.
+
+use std::collections::BTreeMap;
+
+use model::backup::{DatabaseRename, Order};
+use model::connection::State;
+use model::plane::{Command, Reply};
+use model::{Catalog, Result, error};
+
+use super::{Session, resolve};
+use syntax::parser::requalify;
+
+impl Session {
+    pub(super) async fn rename_database(&mut self, old: &str, new: String) -> Result<String> {
+        let catalog = self.plane().refresh().await?;
+        let database = resolve::database(self.plane(), old).await?;
+        self.refuse_open_transactions(old).await?;
+        let mut views = BTreeMap::new();
+        for view in database.views.values() {
+            views.insert(view.suid, requalify(&view.query, old, &new)?);
+        }
+        let rename = DatabaseRename { database: database.id, name: new.clone(), views };
+        let tag = self.order(Order::Rename(rename), "ALTER DATABASE").await?;
+        for view in foreign_views(&catalog, old, &new) {
+            self.notice("00000", format!("view {view} still reads the database that is called \"{old}\""));
+        }
+        for name in [&mut self.database, &mut self.home].into_iter().filter(|name| *name == old) {
+            name.clone_from(&new);
+        }
+        Ok(tag)
+    }
+
+    /// A transaction that went on would read one database and write to another, once the name is used again.
+    async fn refuse_open_transactions(&self, name: &str) -> Result<()> {
+        let Reply::Connections(all) = self.plane().admin(Command::Connections).await? else { return Ok(()) };
+        match all.iter().find(|other| other.database == name && other.state == State::InTransaction) {
+            None => Ok(()),
+            Some(other) => Err(error!(ObjectInUse, "database \"{name}\" is being accessed by other users")
+                .with_detail(format!("A session of user \"{}\" has a transaction open in it.", other.user))
+                .with_hint("Wait until it ends, or see SHOW CONNECTIONS and KILL CONNECTION")),
+        }
+    }
+}
+
+/// Names the views of other databases that read the database `old`.
+fn foreign_views(catalog: &Catalog, old: &str, new: &str) -> Vec<String> {
+    let others = catalog.databases.values().filter(|database| database.name != old);
+    let views = others.flat_map(|database| database.views.values().map(move |view| (&database.name, view)));
+    let reading = views.filter(|(_, view)| requalify(&view.query, old, new).is_ok_and(|query| query != view.query));
+    reading.map(|(database, view)| format!("\"{database}\".\"{}\"", view.name)).collect()
+}

@@ -1,0 +1,66 @@
+//! CREATE and DROP BACKUP SCHEDULE.
+
+use model::schedule::{Retention, Schedule, ScheduleChange};
+use model::{Result, error};
+use sqlparser::tokenizer::Token;
+
+use super::{backup, database};
+use crate::parser::cursor::Cursor;
+use crate::parser::markers::Duration;
+use crate::statement::{BackupSchedule, Statement};
+
+/// `BACKUP SCHEDULE [IF NOT EXISTS] name FOR { DATABASE d [, …] | CLUSTER } TO 'url' EVERY interval [AT 't'] [WITH (…)]`, behind
+/// CREATE.
+pub(super) fn create(cursor: &mut Cursor<'_>) -> Result<Statement> {
+    cursor.expect("BACKUP")?;
+    cursor.expect("SCHEDULE")?;
+    let if_not_exists = cursor.if_not_exists();
+    let name = cursor.identifier()?;
+    cursor.expect("FOR")?;
+    let (databases, mut options) = backup::subject_and_store(cursor)?;
+    cursor.expect("EVERY")?;
+    let every_s = seconds(cursor)?;
+    let at = backup::time_after(cursor, "AT")?;
+    let (mut backups, mut days) = (None, None);
+    backup::with(cursor, |cursor| {
+        match cursor.eat_any(&["KEEP_BACKUPS", "KEEP_DAYS"]) {
+            Some("KEEP_DAYS") => days = Some(positive(cursor, "KEEP_DAYS")?),
+            Some(option) => backups = Some(positive(cursor, option)?),
+            None => {
+                backup::backup_option(cursor, &mut options, "A schedule takes KEEP_BACKUPS, KEEP_DAYS, FULL and USERS")?
+            }
+        }
+        Ok(())
+    })?;
+    let retention = backups.or(days).map(|_| Retention { backups: backups.unwrap_or(1), days: days.unwrap_or(0) });
+    let schedule = Schedule { databases, options, every_s, retention, ..Schedule::default() };
+    let change = ScheduleChange::Create { name, schedule, if_not_exists };
+    Ok(Statement::BackupSchedule(Box::new(BackupSchedule { change, at })))
+}
+
+/// `BACKUP SCHEDULE [IF EXISTS] name`, behind DROP.
+pub(super) fn drop(cursor: &mut Cursor<'_>) -> Result<Statement> {
+    cursor.expect("BACKUP")?;
+    cursor.expect("SCHEDULE")?;
+    let if_exists = cursor.if_exists();
+    let change = ScheduleChange::Drop { name: cursor.identifier()?, if_exists };
+    Ok(Statement::BackupSchedule(Box::new(BackupSchedule { change, at: None })))
+}
+
+/// The interval of EVERY, such as `6h`.
+fn seconds(cursor: &mut Cursor<'_>) -> Result<u32> {
+    let (position, text) = (cursor.position(), database::duration_text(cursor)?);
+    let seconds = Duration::parse(&text).and_then(|of| of.count.checked_mul(of.unit.nanos()? / 1_000_000_000));
+    seconds.and_then(|seconds| u32::try_from(seconds).ok()).filter(|seconds| *seconds > 0).ok_or_else(|| {
+        error!(InvalidParameterValue, "invalid value for EVERY: \"{text}\"")
+            .with_hint("EVERY takes a positive number with the unit s, m, h, d or w, such as 6h")
+            .at(position)
+    })
+}
+
+fn positive(cursor: &mut Cursor<'_>, option: &str) -> Result<u32> {
+    cursor.eat_token(&Token::Eq);
+    let (position, number) = (cursor.position(), cursor.integer()?);
+    let number = u32::try_from(number).ok().filter(|number| *number > 0);
+    number.ok_or_else(|| error!(InvalidParameterValue, "{option} takes a number from 1 to {}", u32::MAX).at(position))
+}

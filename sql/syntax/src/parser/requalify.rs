@@ -1,0 +1,56 @@
+//! Rewrites the text of a view for a database that gets another name. Only the qualifiers change; the rest stays as it was written.
+
+use std::collections::BTreeSet;
+use std::ops::ControlFlow;
+
+use model::ddl_log::quote_name;
+use model::{Result, fail};
+use sqlparser::ast::ObjectNamePart;
+use sqlparser::keywords::ALL_KEYWORDS;
+use sqlparser::tokenizer::Token;
+
+use super::{cursor, lexer, stored};
+use crate::statement::{ParserOptions, Statement};
+use crate::visit::visit_relations;
+
+/// Returns a stored query with `new` wherever it names the database `old`.
+///
+/// # Errors
+///
+/// If the text is no query.
+pub fn requalify(query: &str, old: &str, new: &str) -> Result<String> {
+    let options = ParserOptions::default();
+    let Statement::Query(parsed) = super::statement(query, &options)? else {
+        fail!(InternalError, "the text of a view is not a query");
+    };
+    // `d.x` names a database only where a table stands. Elsewhere it is a column of the table or alias `d`.
+    let mut tables = BTreeSet::new();
+    let _ = visit_relations(&parsed, |name| {
+        tables.extend(name.0.first().and_then(ObjectNamePart::as_ident).map(|first| first.span.start.column));
+        ControlFlow::<()>::Continue(())
+    });
+    let tokens = lexer::lex(query, options)?;
+    let is_period = |at: usize| tokens.get(at).is_some_and(|token| token.token == Token::Period);
+    let mut edits = Vec::new();
+    for (at, token) in tokens.iter().enumerate() {
+        let Token::Word(word) = &token.token else { continue };
+        let name = if word.quote_style.is_some() { word.value.clone() } else { cursor::fold(&word.value) };
+        let before = tokens[..at].last().map(|before| &before.token);
+        if name != old || !is_period(at + 1) || before == Some(&Token::Period) {
+            continue;
+        }
+        let follows_table = matches!(before, Some(Token::Word(word)) if word.value.eq_ignore_ascii_case("table"));
+        // `public.t` is a table of the view's own database, whatever that is called.
+        let is_table = old != "public" && (follows_table || tables.contains(&token.span.start.column));
+        if is_table || is_period(at + 3) {
+            edits.push((token.span.start.column - 1, token.span.end.column - 1, spell(new)));
+        }
+    }
+    Ok(stored::splice(query, edits))
+}
+
+/// Writes a name so that it is an identifier everywhere; double quotes make a string inside VALUES.
+fn spell(name: &str) -> String {
+    let is_plain = quote_name(name) == name && !ALL_KEYWORDS.contains(&name.to_ascii_uppercase().as_str());
+    if is_plain { name.to_owned() } else { stored::quoted(name, "`") }
+}

@@ -1,0 +1,116 @@
+//! Backup schedules: the cluster makes backups at an interval, and deletes the old ones.
+
+use serde::{Deserialize, Serialize};
+
+use crate::backup::BackupOptions;
+use crate::recovery::Backup;
+
+/// The longest wait before a failed backup is retried.
+const RETRY_MS: i64 = 60_000;
+
+/// One CREATE BACKUP SCHEDULE.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Schedule {
+    /// Random. Tells the schedule from an earlier one of the same name.
+    pub id: u64,
+    /// The databases to back up, by name, so that one which replaces another is backed up too. Empty: the cluster.
+    pub databases: Vec<String>,
+    /// The store, and the options of each backup.
+    pub options: BackupOptions,
+    /// Seconds between two backups; at least 1.
+    pub every_s: u32,
+    /// Backups are due at this millisecond since the epoch, and at whole intervals before and after it.
+    pub at_ms: i64,
+    /// The backups that stay in the store. None: nothing is deleted.
+    pub retention: Option<Retention>,
+    /// The state of its last run.
+    pub status: ScheduleStatus,
+}
+
+/// The backups that a schedule keeps, of each database.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Retention {
+    /// The newest ones, at least one.
+    pub backups: u32,
+    /// And those needed to restore any time of this many days.
+    pub days: u32,
+}
+
+/// The state of a schedule's last run. Times are milliseconds since the epoch.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ScheduleStatus {
+    /// The start of the last run.
+    pub started_ms: Option<i64>,
+    /// The transaction of its backup, until the run has ended.
+    pub transaction: Option<u64>,
+    /// The start of the last run that made a backup.
+    pub succeeded_ms: Option<i64>,
+    /// The reason why the last run failed in whole or in part, or why this one makes no progress.
+    pub failure: Option<String>,
+}
+
+impl Schedule {
+    /// Returns the time of the next run: at once at first, soon after a failed backup, and otherwise at the next interval.
+    #[must_use]
+    pub fn next_run_ms(&self, now_ms: i64) -> i64 {
+        let every_ms = i64::from(self.every_s.max(1)) * 1_000;
+        let ScheduleStatus { started_ms, transaction, succeeded_ms, .. } = self.status;
+        // A start that lies far ahead was stamped by a wrong clock, and must not suspend the schedule.
+        let Some(started_ms) = started_ms.filter(|started_ms| *started_ms < now_ms + every_ms) else { return now_ms };
+        let regular_ms = started_ms + every_ms - (started_ms - self.at_ms).rem_euclid(every_ms);
+        let failed = transaction.is_none() && succeeded_ms != Some(started_ms);
+        if failed { regular_ms.min(started_ms + RETRY_MS) } else { regular_ms }
+    }
+}
+
+/// One change of the schedules in the catalog.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ScheduleChange {
+    /// CREATE BACKUP SCHEDULE.
+    Create {
+        /// Its name.
+        name: String,
+        /// Its definition.
+        schedule: Schedule,
+        /// Do nothing if it exists.
+        if_not_exists: bool,
+    },
+    /// DROP BACKUP SCHEDULE.
+    Drop {
+        /// Its name.
+        name: String,
+        /// Do nothing if it does not exist.
+        if_exists: bool,
+    },
+    /// Replaces the status of a schedule, unless another leader has changed it meanwhile.
+    Advance {
+        /// The id of the schedule.
+        id: u64,
+        /// The status that the leader saw.
+        from: ScheduleStatus,
+        /// The new one.
+        to: ScheduleStatus,
+        /// A backup that begins in the same step. Its transaction goes into the status.
+        backup: Option<Backup>,
+    },
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const HOUR_MS: i64 = 3_600_000;
+
+    #[test]
+    fn runs_keep_their_phase_and_failures_are_retried() {
+        let next = |started_ms, succeeded_ms, now_ms| {
+            let status = ScheduleStatus { started_ms, succeeded_ms, ..ScheduleStatus::default() };
+            Schedule { every_s: 86_400, at_ms: 242 * HOUR_MS, status, ..Schedule::default() }.next_run_ms(now_ms)
+        };
+        let (five, far) = (Some(5 * HOUR_MS), Some(9_000 * HOUR_MS));
+        assert_eq!(next(None, None, 7), 7, "the first run is due at once");
+        assert_eq!(next(five, five, 6 * HOUR_MS), 26 * HOUR_MS);
+        assert_eq!(next(five, None, 5 * HOUR_MS), 5 * HOUR_MS + RETRY_MS);
+        assert_eq!(next(far, far, 7), 7, "the clock was wrong");
+    }
+}

@@ -1,0 +1,291 @@
+//! A restore brings what the operator means: from the right cluster, onto dnodes that are alive, to the moment before a mistake, as
+//! a whole database or as one table. A checked copy takes the place of the original.
+
+use tests::{Options, Server, column, free_port, sqlstate, until};
+use tokio_postgres::Client;
+
+use crate::backup::{ALL, Site, command, filled, lines, now, shows, state};
+use crate::memory::metric;
+use crate::switchover::notices;
+
+const ROWS: &str = "CREATE TABLE d.t (ts TIMESTAMP, v INT);
+    INSERT INTO d.t SELECT now() - g * interval '1 second', g FROM generate_series(1, 100) g";
+
+/// Runs statements one by one. In one message, its writes would wait for its end.
+pub(crate) async fn run(client: &Client, statements: &str) {
+    for statement in statements.split(';') {
+        crate::backup::run(client, statement).await;
+    }
+}
+
+/// Starts three dnodes that share a store, and waits until all of them vote.
+pub(crate) async fn three_dnodes(site: &Site) -> Vec<Server> {
+    let (first, mut servers) = (free_port(), Vec::new());
+    for number in 1..=3 {
+        let options = Options::default().set(&format!("backup_dir={}", site.path("store").display()));
+        let options = if number == 1 { options.dnode(first, None) } else { options.dnode(free_port(), Some(first)) };
+        servers.push(Server::start(&site.path(&format!("dnode{number}")), &options).await);
+    }
+    let client = servers[0].connect("postgres").await;
+    until(&client, "SELECT count(*) FROM information_schema.ins_mnodes WHERE role IN ('leader', 'follower')", 3).await;
+    servers
+}
+
+async fn count(client: &Client, table: &str) -> String {
+    column(client, &format!("SELECT count(*) FROM {table}")).await.remove(0)
+}
+
+/// Returns `restore_to` of the archived statement with this text.
+async fn moment_before(client: &Client, statement: &str) -> String {
+    let rows = lines(client, "SHOW ARCHIVED DDL").await;
+    let found: Vec<&String> = rows.iter().filter(|row| row.contains(&format!("|{statement}|"))).collect();
+    assert_eq!(found.len(), 1, "{statement} in {rows:#?}");
+    found[0].split('|').nth(1).expect("it has columns").to_owned()
+}
+
+#[tokio::test]
+async fn a_restore_uses_the_dnodes_that_are_alive() {
+    let site = Site::new();
+    let mut servers = three_dnodes(&site).await;
+    let client = servers[0].connect("postgres").await;
+    run(&client, &format!("CREATE DATABASE d VGROUPS 3; {ROWS}; BACKUP DATABASE d TO ''")).await;
+    // The cluster notices the death only after the first restore has placed a vgroup there.
+    servers[2].kill();
+    run(&client, "SET statement_timeout = '60s'; RESTORE DATABASE d FROM '' AS meanwhile").await;
+    run(&client, "RESTORE DATABASE d FROM '' AS afterwards; CREATE DATABASE new VGROUPS 3").await;
+    run(&client, "RESTORE DATABASE d FROM '' AS replicated WITH (REPLICA = 3)").await;
+    for table in ["meanwhile.t", "afterwards.t", "replicated.t"] {
+        assert_eq!(count(&client, table).await, "100", "{table}");
+    }
+}
+
+#[tokio::test]
+async fn a_restore_that_waits_for_a_dnode_names_it() {
+    let (site, first) = (Site::new(), free_port());
+    let options = Options::default().set(&format!("backup_dir={}", site.path("store").display())).set("balance=0");
+    // The only dnode with room for the restore is the one that dies.
+    let small = Server::start(&site.path("small"), &options.clone().set("support_vnodes=2").dnode(first, None)).await;
+    let client = small.connect("postgres").await;
+    run(&client, &format!("CREATE DATABASE d VGROUPS 1; {ROWS}; BACKUP DATABASE d TO ''")).await;
+    let options = options.dnode(free_port(), Some(first));
+    let mut large = Server::start(&site.path("large"), &options).await;
+    large.kill();
+    let other = small.connect("postgres").await;
+    let restore = tokio::spawn(async move { run(&other, "RESTORE DATABASE d FROM '' AS e").await });
+    shows(&client, "SHOW TRANSACTIONS", "stalled: dnode 2 at").await;
+    shows(&client, "SHOW ALERTS", "the restore of \"e\" makes no progress: dnode 2 at").await;
+    assert_eq!(metric(&small, "marigraph_restores_stalled"), 1.0);
+    assert_eq!(sqlstate(&client, "RESTORE DATABASE d FROM '' AS f").await, "57P03");
+    let _large = Server::start(&site.path("large"), &options).await;
+    restore.await.expect("it goes on when the dnode is back");
+    assert_eq!((count(&client, "e.t").await, metric(&small, "marigraph_restores_stalled")), ("100".into(), 0.0));
+}
+
+#[tokio::test]
+async fn views_follow_their_database_to_another_name() {
+    let site = Site::new();
+    let server = site.start("one", &[]).await;
+    let client = server.connect("postgres").await;
+    let views = [
+        "SELECT count(*) FROM d.t",
+        "SELECT count(d.v) FROM \"d\".public.t d WHERE 'd.t' = 'd' || '.t'",
+        "WITH é AS (SELECT v FROM D . t) SELECT count(*) FROM é WHERE v IN (SELECT v FROM d.t)",
+        "SELECT * FROM d.v0",
+    ];
+    run(&client, &format!("CREATE DATABASE d; {ROWS}")).await;
+    for (number, view) in views.iter().enumerate() {
+        run(&client, &format!("CREATE VIEW d.v{number} AS {view}")).await;
+    }
+    run(&client, "BACKUP DATABASE d TO ''; DELETE FROM d.t WHERE v > 10; RESTORE DATABASE d FROM '' AS \"Odd One\"")
+        .await;
+    let counts = async |database: &str| {
+        let selects: Vec<_> = (0..views.len()).map(|number| format!("SELECT * FROM {database}.v{number}")).collect();
+        lines(&client, &selects.join(";")).await
+    };
+    assert_eq!(counts("\"Odd One\"").await, ["100"; 4]);
+    run(&client, "CREATE VIEW outside AS SELECT * FROM d.t").await;
+    assert!(notices(&server, "ALTER DATABASE d RENAME TO \"select\"").contains("\"outside\" still reads"));
+    assert_eq!(counts("\"select\"").await, ["10"; 4]);
+}
+
+#[tokio::test]
+async fn a_restore_names_the_other_databases_that_may_be_meant() {
+    let site = Site::new();
+    let (one, two) = (site.start("one", &[]).await, site.start("two", &[]).await);
+    let (client, other) = (one.connect("postgres").await, two.connect("postgres").await);
+    let name = "SELECT name FROM information_schema.ins_cluster";
+    let (own, stranger) = (column(&client, name).await.remove(0), column(&other, name).await.remove(0));
+    let create = format!("CREATE DATABASE d VGROUPS 1 WAL_ARCHIVE '{}'", site.url());
+    run(&client, &format!("{create}; {ROWS}; CREATE DATABASE only_here VGROUPS 1; BACKUP DATABASE only_here TO ''"))
+        .await;
+    assert!(notices(&two, &create).contains(&format!("another cluster ({own})")));
+    run(&other, "CREATE TABLE d.t (ts TIMESTAMP, v INT); BACKUP DATABASE d TO ''").await;
+    run(&client, "DROP DATABASE d; BACKUP CLUSTER TO ''").await;
+    run(&other, "BACKUP DATABASE d TO ''").await;
+
+    shows(&client, "SHOW BACKUPS", &format!("|{stranger}")).await;
+    let said = notices(&one, "RESTORE DATABASE d FROM '' AS e");
+    assert_eq!(count(&client, "e.t").await, "100", "{said}");
+    assert!(said.contains(&format!("of cluster {own}")) && said.contains(&format!("CLUSTER = '{stranger}'")), "{said}");
+    command(&one, &format!("backup restore -d d --as theirs --cluster {stranger}"), 0, &stranger);
+    assert_eq!(count(&client, "theirs.t").await, "0");
+    assert_eq!(sqlstate(&client, "RESTORE DATABASE d FROM '' AS f WITH (CLUSTER = 'abc')").await, "42704");
+    assert_eq!(sqlstate(&client, "RESTORE DATABASE d FROM '' AS f WITH (CLUSTER = 'one')").await, "22023");
+    let said = notices(&site.start("three", &[]).await, "RESTORE CLUSTER FROM ''");
+    assert!(said.contains("database \"only_here\" is left out"), "{said}");
+
+    run(&client, &create).await;
+    let said = notices(&one, "RESTORE DATABASE d FROM '' AS newer");
+    let advice = said.split_once("dropped or renamed: ").and_then(|(_, rest)| rest.split_once(" restores it"));
+    run(&client, &format!("RESTORE DATABASE d FROM '' AS older {}", advice.expect(&said).0)).await;
+    assert_eq!(count(&client, "older.t").await, "100");
+}
+
+#[tokio::test]
+async fn a_cluster_is_restored_to_a_time_though_a_database_has_only_backups() {
+    let site = Site::new();
+    let (one, two) = (site.start("one", &[]).await, site.start("two", &[]).await);
+    let client = one.connect("postgres").await;
+    run(&client, "CREATE DATABASE saved VGROUPS 1; BACKUP DATABASE saved TO ''").await;
+    run(&client, &format!("CREATE DATABASE d VGROUPS 1 WAL_ARCHIVE '{}'; {ROWS}", site.url())).await;
+    let then = now(&client).await;
+    run(&client, "DELETE FROM d.t WHERE v > 10; DROP DATABASE d").await;
+    let said = notices(&two, &format!("RESTORE CLUSTER FROM '' TO TIMESTAMP '{then}'"));
+    assert!(said.contains("\"saved\" is older than the time asked for"), "{said}");
+    assert_eq!(count(&two.connect("saved").await, "d.t").await, "100");
+}
+
+#[tokio::test]
+async fn archived_ddl_leads_to_the_moment_before_each_mistake() {
+    let site = Site::new();
+    let server = site.start("one", &[]).await;
+    let client = filled(&server).await;
+    run(&client, &format!("ALTER DATABASE d WAL_ARCHIVE '{}'", site.url())).await;
+    shows(&client, "SHOW WAL ARCHIVE", "|archiving|").await;
+    let mistakes = [
+        ("m1", "TRUNCATE m1"),
+        ("m2", "DROP TABLE m2"),
+        ("normal", "TRUNCATE normal"),
+        ("normal", "DROP TABLE normal"),
+        ("m4", "ALTER STABLE m DROP COLUMN late"),
+        ("m6", "DROP STABLE m"),
+    ];
+    for (table, statement) in mistakes {
+        run(&client, &format!("INSERT INTO {table} (ts) VALUES (now)")).await;
+        let before = count(&client, table).await.parse::<u32>().expect("a number");
+        // Nothing lies between the last write and the mistake.
+        run(&client, &format!("INSERT INTO {table} (ts) VALUES (now + 1h); {statement}")).await;
+        let then = moment_before(&client, statement).await;
+        run(&client, &format!("RESTORE TABLE {table} FROM '' AS postgres.{table} TO TIMESTAMP '{then}'")).await;
+        assert_eq!(count(&client, &format!("postgres.{table}")).await, (before + 1).to_string(), "{statement}");
+        run(&client, &format!("DROP TABLE postgres.{table}")).await;
+        assert!(server.log().contains(statement), "{statement} is not in the server's log");
+    }
+    let since = now(&client).await;
+    run(&client, "DROP TABLE plain; CREATE TABLE last (v INT); INSERT INTO last VALUES (1); DROP DATABASE d").await;
+    let client = server.connect("postgres").await;
+    let listed = lines(&client, &format!("SHOW ARCHIVED DDL FROM '' DATABASE d SINCE '{since}'")).await;
+    let statements: Vec<_> = listed.iter().filter_map(|row| row.split('|').nth(3)).collect();
+    assert_eq!(statements, ["DROP TABLE plain", "CREATE TABLE last", "DROP DATABASE"]);
+    let then = moment_before(&client, "DROP DATABASE").await;
+    run(&client, &format!("RESTORE DATABASE d FROM '' TO TIMESTAMP '{then}'; CREATE USER u")).await;
+    assert_eq!(count(&client, "d.last").await, "1");
+    command(&server, &format!("backup ddl {} -d d --since 2020-01-01", site.url()), 0, "  DROP TABLE m2\n");
+    assert_eq!(sqlstate(&server.connect("postgres user=u").await, "SHOW ARCHIVED DDL").await, "42501");
+}
+
+#[tokio::test]
+async fn each_kind_of_table_is_restored_by_itself() {
+    let site = Site::new();
+    let server = site.start("one", &[]).await;
+    let client = filled(&server).await;
+    let (before, rows) = (state(&client).await, count(&client, "m").await);
+    run(&client, "BACKUP DATABASE d TO ''; DROP STABLE m; DROP TABLE normal, plain").await;
+    run(&client, "RESTORE TABLE m FROM ''; RESTORE TABLE d.normal FROM ''; RESTORE TABLE public.plain FROM ''").await;
+    assert_eq!(state(&client).await, before);
+    run(&client, "DROP TABLE m1, empty; RESTORE TABLE m1 FROM ''; RESTORE TABLE empty FROM ''").await;
+    assert_eq!(state(&client).await, before);
+    // The rows above 900 were deleted before the backup, and their numbers are not used again.
+    run(&client, "INSERT INTO plain (name) VALUES ('next')").await;
+    assert_eq!(count(&client, "plain WHERE id > 1000").await, "1");
+    assert_eq!(sqlstate(&client, "INSERT INTO plain (id) VALUES (1)").await, "23505");
+
+    run(&client, "RESTORE TABLE m FROM '' AS copy; ALTER STABLE m DROP COLUMN f; RESTORE TABLE m1 FROM '' AS twin")
+        .await;
+    assert_eq!(count(&client, "copy").await, rows);
+    let cells =
+        async |table: &str| lines(&client, &format!("SELECT ts, i, t, late, site FROM {table} ORDER BY 1")).await;
+    assert_eq!((cells("copy_m1").await, cells("twin").await), (cells("m1").await, cells("m1").await));
+    command(&server, "backup restore -d d -t plain --into postgres --as p", 0, "has got 900 rows");
+
+    run(&client, "CREATE DATABASE fine VGROUPS 1 PRECISION 'us'").await;
+    let tables = lines(&client, ALL[4]).await;
+    for (sql, expected) in [
+        ("RESTORE TABLE m FROM ''", "42P07"),
+        ("RESTORE TABLE m FROM '' AS other WITH (CHILD_PREFIX = '')", "42P07"),
+        ("RESTORE TABLE m FROM '' AS other WITH (CHILD_PREFIX = 'a.')", "42602"),
+        ("RESTORE TABLE nosuch FROM ''", "42P01"),
+        ("RESTORE TABLE busy FROM '' AS other", "42809"),
+        ("RESTORE TABLE m FROM '' AS nosuch.m", "3D000"),
+        ("RESTORE TABLE m FROM '' AS fine.m", "42804"),
+        ("RESTORE TABLE m FROM '' AS other WITH (REPLICA = 1)", "42601"),
+    ] {
+        assert_eq!(sqlstate(&client, sql).await, expected, "{sql}");
+    }
+    assert_eq!(lines(&client, ALL[4]).await, tables);
+    assert_eq!(column(&client, "SHOW STABLES").await, ["copy", "m"]);
+}
+
+#[tokio::test]
+async fn a_checked_copy_takes_the_place_of_the_original() {
+    let site = Site::new();
+    let (mut server, standby) = (site.start("one", &[]).await, site.start("two", &[]).await);
+    let (client, reader) = (server.connect("postgres").await, standby.connect("postgres").await);
+    let archive = format!("WAL_ARCHIVE '{}' ARCHIVE_INTERVAL 1", site.url());
+    run(
+        &client,
+        &format!("CREATE DATABASE d VGROUPS 1 {archive}; {ROWS}; ALTER DATABASE d SET timezone = 'Asia/Tokyo'"),
+    )
+    .await;
+    let then = now(&client).await;
+    run(&client, &format!("DELETE FROM d.t WHERE v > 10; RESTORE DATABASE d FROM '' AS e TO TIMESTAMP '{then}'")).await;
+    run(&client, &format!("ALTER DATABASE e {archive}; CREATE USER u CREATEDB")).await;
+    run(&reader, "RESTORE CLUSTER FROM '' FOLLOW").await;
+
+    let application = server.connect("d").await;
+    let prepared = application.prepare("SELECT count(*) FROM t").await.expect("prepared");
+    let counted = async || application.query_one(&prepared, &[]).await.expect("it runs").get::<_, i64>(0);
+    run(&application, "BEGIN").await;
+    assert_eq!(counted().await, 10);
+    assert_eq!(sqlstate(&client, "ALTER DATABASE d RENAME TO broken").await, "55006");
+    run(&application, "COMMIT").await;
+    for (sql, expected) in [
+        ("ALTER DATABASE e RENAME TO d", "42P04"),
+        ("ALTER DATABASE e RENAME TO pg_catalog", "42P04"),
+        ("ALTER DATABASE postgres RENAME TO f", "55006"),
+        ("ALTER DATABASE nosuch RENAME TO f", "3D000"),
+    ] {
+        assert_eq!(sqlstate(&client, sql).await, expected, "{sql}");
+    }
+    assert_eq!(sqlstate(&reader, "ALTER DATABASE e RENAME TO f").await, "25006");
+    assert_eq!(sqlstate(&server.connect("d user=u").await, "ALTER DATABASE e RENAME TO f").await, "42501");
+
+    run(&client, "USE e; ALTER DATABASE d RENAME TO broken; ALTER DATABASE e RENAME TO d").await;
+    run(&client, "INSERT INTO t VALUES (now + 1h, 0)").await;
+    assert_eq!(counted().await, 101);
+    let names = "SELECT string_agg(name, ',' ORDER BY name) FROM information_schema.ins_databases WHERE name < 'f'";
+    until(&reader, names, "broken,d").await;
+    until(&reader, "SELECT count(*) FROM d.t", 101).await;
+
+    server.kill();
+    let server = site.start("one", &[]).await;
+    let client = server.connect("broken").await;
+    assert_eq!(column(&client, "SHOW timezone").await, ["Asia/Tokyo"]);
+    run(&client, &format!("RESTORE DATABASE d FROM '' AS earlier TO TIMESTAMP '{then}'")).await;
+    assert_eq!(count(&client, "earlier.t").await, "100");
+    let heir = site.start("three", &[]).await;
+    let client = heir.connect("postgres").await;
+    run(&client, "RESTORE CLUSTER FROM ''").await;
+    assert_eq!(column(&client, names).await, ["broken,d"]);
+    assert_eq!((count(&client, "d.t").await, count(&client, "broken.t").await), ("101".into(), "10".into()));
+}
