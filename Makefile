@@ -48,14 +48,16 @@ quick: setup          ## Checks formatting and structure, and runs the unit test
 	$(QUICK_TEST) --workspace --test tidy
 	@for crate in $$(scripts/changed-crates $(BASE)); do $(MAKE) --no-print-directory unit CRATE=$$crate || exit; done
 
+# cluster, pair or store; empty means all three.
+KIND    ?=
 SEEDS   ?= 0..2000
 MINUTES ?= 600
-SIMULATE = $(CARGO) test -q --workspace --features marigraph/failpoints --lib simulation::nothing -- --nocapture
+SIMULATE = $(CARGO) test -q --workspace --features marigraph/failpoints --lib simulation::nothing_is_lost_in_a_$(KIND) -- --nocapture
 
-simulate: setup       ## Simulates clusters in which everything fails, always the same ones (SEEDS=0..2000); begins none after MINUTES (600).
+simulate: setup       ## Simulates failures with fixed seeds (SEEDS=0..2000, or SEED=n) of one KIND (cluster, pair, store) or all, for up to MINUTES (600).
 	@SEEDS=$(SEEDS) MINUTES=$(MINUTES) $(SIMULATE)
 
-chaos: setup          ## The same with others each time, until MINUTES are over; SEED=n tells one again.
+chaos: setup          ## The same with others each time, until MINUTES are over; a failure prints the command that repeats it.
 	@from=$$(date +%s); SEEDS=$$from..$$((from + 1000000)) MINUTES=$(MINUTES) $(SIMULATE)
 
 faults:               ## Three dnodes die and hang while clients write through all of them: what was lost, and how long they waited.

@@ -11,6 +11,9 @@ pub(super) const LOSSES_MIN: u64 = 4;
 /// How many writes are acknowledged at least.
 pub(super) const WRITES_MIN: u64 = 500;
 
+/// How many are at least for each episode of a history with several sites.
+const EPISODE_WRITES_MIN: u64 = 4;
+
 /// What was done in a simulation, or in many.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Counts {
@@ -29,12 +32,17 @@ pub(super) struct Counts {
     /// States that were restored and compared, and gaps of archives.
     pub(super) restores: u64,
     pub(super) gaps: u64,
+    /// Episodes of histories with several sites, and what happened in them.
+    pub(super) episodes: u64,
+    pub(super) stops: u64,
+    pub(super) wrong_clocks: u64,
+    pub(super) older_copies: u64,
     pub(super) acknowledged: u64,
     pub(super) compared_rows: u64,
 }
 
 impl Counts {
-    fn all(&mut self) -> [(&'static str, &mut u64); 14] {
+    fn all(&mut self) -> [(&'static str, &mut u64); 18] {
         [
             ("histories", &mut self.histories),
             ("simulated_ms", &mut self.simulated_ms),
@@ -48,6 +56,10 @@ impl Counts {
             ("rotten", &mut self.rotten),
             ("restores", &mut self.restores),
             ("gaps", &mut self.gaps),
+            ("episodes", &mut self.episodes),
+            ("stops", &mut self.stops),
+            ("wrong_clocks", &mut self.wrong_clocks),
+            ("older_copies", &mut self.older_copies),
             ("acknowledged", &mut self.acknowledged),
             ("compared_rows", &mut self.compared_rows),
         ]
@@ -63,6 +75,9 @@ impl Counts {
 
     /// Whether so much has happened in one history that it proves something.
     pub(super) fn are_enough(&self) -> bool {
+        if self.episodes > 0 {
+            return self.acknowledged >= self.episodes * EPISODE_WRITES_MIN;
+        }
         self.simulated_ms >= SIMULATED_MS_MIN
             && self.power_losses >= LOSSES_MIN
             && self.moves > 0

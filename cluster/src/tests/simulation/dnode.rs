@@ -2,15 +2,15 @@
 //! survives that, its disk.
 
 use std::collections::BTreeMap;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::{fs, io};
 
 use model::VgroupId;
 use parking_lot::Mutex;
 use storage::Halt;
-use storage::files::{LogFile, LogFiles, SimulatedFiles};
+use storage::files::{LogFile, LogFiles, SimulatedFiles, read_small, write_durably};
 use storage::kv::{MemoryStores, Metas};
 use storage::vnode::StorageEnv;
 use storage::wal::{Recovery, Stepper, Wal, WalSettings};
@@ -23,7 +23,7 @@ use super::store::Store;
 use super::system;
 use crate::node::StartError;
 use crate::peers::Network;
-use crate::world::{Clock, Disk, Randomness, SystemRandomness};
+use crate::world::{Clock, Disk, Randomness, Sources, SystemRandomness};
 use crate::{Node, Settings, World};
 
 /// Bytes of a segment of the log: few, so that there are many.
@@ -151,6 +151,13 @@ impl Clock for Watch {
     }
 }
 
+/// A copy of the data directory of a dnode that was down.
+pub(super) struct DirectoryCopy {
+    disk: SimulatedDisk,
+    /// The directories of its vnodes, which exist in the real file system too.
+    vnodes: Vec<PathBuf>,
+}
+
 /// What became of a start.
 type Started = Result<Arc<Node>, StartError>;
 
@@ -162,6 +169,7 @@ pub(super) struct Dnode {
     watch: Arc<Watch>,
     network: Arc<dyn Network>,
     store: Arc<Store>,
+    sources: Option<Arc<dyn Sources>>,
     life: Option<Life>,
 }
 
@@ -180,8 +188,14 @@ impl Dnode {
             watch: Arc::default(),
             network,
             store,
+            sources: None,
             life: None,
         }
+    }
+
+    /// Gives the dnode a way to other clusters.
+    pub(super) fn with_sources(self, sources: Arc<dyn Sources>) -> Self {
+        Self { sources: Some(sources), ..self }
     }
 
     /// Begins to start the process.
@@ -199,7 +213,7 @@ impl Dnode {
                 clock,
                 randomness,
                 objects: Some(self.store.clone()),
-                sources: None,
+                sources: self.sources.clone(),
                 level: model::level::NEWEST,
             },
             self.settings.clone(),
@@ -225,6 +239,36 @@ impl Dnode {
     pub(super) fn forget(&self, vgroup: VgroupId) -> bool {
         let directory = self.settings.data_dir.join("vnode").join(vgroup.0.to_string());
         self.disk.stores.forget(&directory, &self.disk.past.lock())
+    }
+
+    /// Copies the data directory. The process must have ended.
+    pub(super) fn copy_directory(&self) -> DirectoryCopy {
+        let disk = SimulatedDisk::new();
+        disk.losses.store(self.disk.losses.load(Ordering::Relaxed), Ordering::Relaxed);
+        for (directory, files) in self.disk.directories.lock().iter() {
+            let copy = SimulatedFiles::new();
+            for name in files.list().expect("a directory in memory can be listed") {
+                let bytes = read_small(files, &name).ok().flatten().expect("a listed file can be read");
+                write_durably(&copy, &name, &bytes).expect("a file in memory can be written");
+            }
+            disk.directories.lock().insert(directory.clone(), copy);
+        }
+        let entries = fs::read_dir(self.settings.data_dir.join("vnode")).expect("a dnode that has run has vnodes");
+        let mut vnodes: Vec<PathBuf> = entries.map(|entry| entry.expect("its directory can be read").path()).collect();
+        vnodes.sort();
+        let transit = self.settings.data_dir.join("copy");
+        for vnode in &vnodes {
+            let copied = self.disk.stores.open(vnode).and_then(|store| store.checkpoint(&transit));
+            copied.and_then(|()| disk.stores.install(&transit, vnode)).expect("a store in memory can be copied");
+        }
+        DirectoryCopy { disk, vnodes }
+    }
+
+    /// Replaces the data directory with a copy. The process must have ended.
+    pub(super) fn put_back(&mut self, copy: DirectoryCopy) {
+        fs::remove_dir_all(&self.settings.data_dir).expect("the data directory can be removed");
+        copy.vnodes.iter().try_for_each(fs::create_dir_all).expect("directories can be created");
+        self.disk = Arc::new(copy.disk);
     }
 
     /// The clock is wrong by so much from now on.

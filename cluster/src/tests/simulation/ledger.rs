@@ -121,6 +121,11 @@ impl Ledger {
         book.under_way.is_empty()
     }
 
+    /// Lets new sessions write after [`Ledger::close`].
+    pub(super) fn open(&self) {
+        self.0.lock().closed = false;
+    }
+
     /// The session of this dnode is gone with it: nobody will know what became of its write.
     pub(super) fn abandoned(&self, through: usize) {
         self.0.lock().under_way.remove(&through);

@@ -15,6 +15,7 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::sync::oneshot;
 
+use super::dnode::Dnode;
 use super::ledger::Ledger;
 use super::rules::Rule;
 use super::system;
@@ -33,7 +34,7 @@ const LOSS_MS: u64 = 2_000;
 type Work = Box<dyn FnOnce(Arc<dyn Service>) -> BoxFuture<'static, ()> + Send>;
 
 /// What travels.
-pub(super) enum Parcel {
+enum Parcel {
     /// To be done by the dnode of this number.
     Request(usize, Work),
     /// Wakes whoever has asked.
@@ -116,8 +117,22 @@ impl Post {
         !(office.cut.is_empty() && office.slow.is_empty())
     }
 
+    /// Delivers all that has arrived by now. `dnodes` are in the order of their numbers.
+    pub(super) fn deliver(&self, dnodes: &[Dnode]) {
+        while let Some(parcel) = self.next() {
+            match parcel {
+                Parcel::Answer(wake) => wake(),
+                Parcel::Request(to, work) => {
+                    if let Some(service) = self.service(to) {
+                        dnodes[to - 1].spawn(work(service));
+                    }
+                }
+            }
+        }
+    }
+
     /// The next parcel that has arrived by now.
-    pub(super) fn next(&self) -> Option<Parcel> {
+    fn next(&self) -> Option<Parcel> {
         loop {
             let sent = {
                 let mut office = self.0.lock();
@@ -131,8 +146,36 @@ impl Post {
     }
 
     /// Who answers at a dnode, if it runs.
-    pub(super) fn service(&self, number: usize) -> Option<Arc<dyn Service>> {
+    fn service(&self, number: usize) -> Option<Arc<dyn Service>> {
         self.0.lock().services.get(&number)?.upgrade()
+    }
+
+    /// Has `work` done at `endpoint` and waits for what comes of it, with the bytes that it takes to say so.
+    pub(super) async fn ask<T: Send + 'static>(
+        &self,
+        from: usize,
+        endpoint: &str,
+        (lane, bytes): (Lane, usize),
+        work: impl FnOnce(Arc<dyn Service>) -> BoxFuture<'static, (T, usize)> + Send + 'static,
+    ) -> Result<T, Unreachable> {
+        let (answer, answered) = oneshot::channel();
+        let (post, to) = (self.clone(), number(endpoint));
+        let takes_long = post.0.lock().width.is_some();
+        let request = move |service| {
+            async move {
+                // Whoever gives up while a message leaves does not send the rest of it.
+                if takes_long && answer.is_closed() {
+                    return;
+                }
+                let (done, bytes) = work(service).await;
+                // Whoever asked may have gone.
+                post.send(to, from, (lane, bytes), Parcel::Answer(Box::new(move || drop(answer.send(done)))));
+            }
+            .boxed()
+        };
+        self.send(from, to, (lane, bytes), Parcel::Request(to, Box::new(request)));
+        let lost = |_| Unreachable { endpoint: endpoint.to_owned(), why: "no answer came".to_owned(), sent: true };
+        answered.await.map_err(lost)
     }
 
     fn send(&self, from: usize, to: usize, (lane, bytes): (Lane, usize), parcel: Parcel) {
@@ -157,7 +200,7 @@ pub(super) fn endpoint(number: usize) -> String {
     format!("d{number}:6030")
 }
 
-fn number(endpoint: &str) -> usize {
+pub(super) fn number(endpoint: &str) -> usize {
     let number = endpoint.strip_prefix('d').and_then(|rest| rest.strip_suffix(":6030"));
     number.and_then(|number| number.parse().ok()).expect("an endpoint of this simulation")
 }
@@ -172,35 +215,6 @@ struct View {
     ledger: Ledger,
 }
 
-impl View {
-    /// Has `work` done at `endpoint` and waits for what comes of it, with the bytes that it takes to say so.
-    async fn ask<T: Send + 'static>(
-        &self,
-        endpoint: &str,
-        (lane, bytes): (Lane, usize),
-        work: impl FnOnce(Arc<dyn Service>) -> BoxFuture<'static, (T, usize)> + Send + 'static,
-    ) -> Result<T, Unreachable> {
-        let (answer, answered) = oneshot::channel();
-        let (post, from, to) = (self.post.clone(), self.own, number(endpoint));
-        let takes_long = post.0.lock().width.is_some();
-        let request = move |service| {
-            async move {
-                // Whoever gives up while a message leaves does not send the rest of it.
-                if takes_long && answer.is_closed() {
-                    return;
-                }
-                let (done, bytes) = work(service).await;
-                // Whoever asked may have gone.
-                post.send(to, from, (lane, bytes), Parcel::Answer(Box::new(move || drop(answer.send(done)))));
-            }
-            .boxed()
-        };
-        self.post.send(from, to, (lane, bytes), Parcel::Request(to, Box::new(request)));
-        let lost = |_| Unreachable { endpoint: endpoint.to_owned(), why: "no answer came".to_owned(), sent: true };
-        answered.await.map_err(lost)
-    }
-}
-
 #[async_trait]
 impl Carrier for View {
     async fn carry(&self, endpoint: &str, lane: Lane, request: Request) -> Result<Response, Unreachable> {
@@ -213,7 +227,7 @@ impl Carrier for View {
         let caller = *self.caller.read();
         let request = encode(&request);
         self.trace.count(&request);
-        let answer = self.ask(endpoint, (lane, request.len()), move |service| {
+        let answer = self.post.ask(self.own, endpoint, (lane, request.len()), move |service| {
             async move {
                 let request = decode(&request).expect("what was encoded can be decoded");
                 let answer = encode(&service.answer(&caller, request).await);
@@ -243,7 +257,7 @@ impl Network for View {
     ) -> Result<model::Result<RowStream>, Unreachable> {
         let caller = *self.caller.read();
         // Nobody reads over narrow links.
-        let scanned = self.ask(endpoint, (Lane::Scans, 0), move |service| {
+        let scanned = self.post.ask(self.own, endpoint, (Lane::Scans, 0), move |service| {
             async move {
                 let rows =
                     async { service.scan(&caller, vgroup, reached, request).await?.try_collect::<Vec<_>>().await };

@@ -2,6 +2,8 @@
 
 use std::cell::Cell;
 
+use super::Kind;
+
 thread_local! {
     static BROKEN: Cell<Option<Rule>> = const { Cell::new(None) };
 }
@@ -37,30 +39,37 @@ pub(crate) enum Rule {
     RestoresEndInTime,
     /// A standby restores a database again whose vgroups have become others (`node/recovery/standby.rs`).
     StandbysOutliveSplits,
+    /// In `sync` mode a write is acknowledged only when the sink has it (`node/recovery/pair/source.rs`).
+    SyncWritesAwaitTheSink,
+    /// With a remote log a write is acknowledged only when the store has it (`node/recovery/remote/gate.rs`).
+    RemoteWritesAwaitTheStore,
 }
 
 impl Rule {
-    /// Every one.
-    pub(super) const ALL: [Self; 14] = [
-        Self::LeadersStartAsFollowers,
-        Self::SuspectsDoNotVote,
-        Self::WitnessesAreKeptBehind,
-        Self::NamesAreSynced,
-        Self::ClocksAreCompared,
-        Self::SlowIsNotLost,
-        Self::CallsTravelAlone,
-        Self::HandOversEnd,
-        Self::LostReplicasBeginAnew,
-        Self::LogIsKeptForReaders,
-        Self::TheFirstCutCounts,
-        Self::BackupsReachTheirMoment,
-        Self::RestoresEndInTime,
-        Self::StandbysOutliveSplits,
+    /// Every rule, with a history that notices when it is broken. A change of the product may change what a seed does; the test then
+    /// searches for another seed and prints it, to be recorded here.
+    pub(super) const ALL: [(Self, Kind, u64); 16] = [
+        (Self::LeadersStartAsFollowers, Kind::Cluster, 0),
+        (Self::SuspectsDoNotVote, Kind::Cluster, 0),
+        (Self::WitnessesAreKeptBehind, Kind::Cluster, 2),
+        (Self::NamesAreSynced, Kind::Cluster, 2),
+        (Self::ClocksAreCompared, Kind::Cluster, 6),
+        (Self::SlowIsNotLost, Kind::Cluster, 30),
+        (Self::CallsTravelAlone, Kind::Cluster, 0),
+        (Self::HandOversEnd, Kind::Cluster, 23),
+        (Self::LostReplicasBeginAnew, Kind::Cluster, 3),
+        (Self::LogIsKeptForReaders, Kind::Cluster, 1),
+        (Self::TheFirstCutCounts, Kind::Cluster, 16),
+        (Self::BackupsReachTheirMoment, Kind::Cluster, 1),
+        (Self::RestoresEndInTime, Kind::Cluster, 1),
+        (Self::StandbysOutliveSplits, Kind::Cluster, 10),
+        (Self::SyncWritesAwaitTheSink, Kind::Pair, 0),
+        (Self::RemoteWritesAwaitTheStore, Kind::Store, 0),
     ];
 
-    /// Whether only histories with a store can notice it: the rules from the first such one on.
-    pub(super) fn needs_store(self) -> bool {
-        self >= Self::LogIsKeptForReaders
+    /// Returns whether the history of a seed has what it takes to notice the broken rule.
+    pub(super) fn suits(self, kind: Kind, seed: u64) -> bool {
+        kind != Kind::Cluster || super::run::has_store(seed) == (self >= Self::LogIsKeptForReaders)
     }
 
     /// Whether the simulation of this thread breaks it.

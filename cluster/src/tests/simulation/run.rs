@@ -21,15 +21,17 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 
+use super::Outcome;
 use super::counts::Counts;
 use super::dnode::Dnode;
+use super::driver::{Checked, Driver, PATIENCE_MS, STEP_MS};
 use super::ledger::{DATABASE, Ledger, METERS};
-use super::network::{Parcel, Post, endpoint};
+use super::network::{Post, endpoint};
 use super::store::Store;
 use super::system;
 use super::trace::Trace;
+use crate::Settings;
 use crate::tests::dnode::create;
-use crate::{Node, Settings};
 
 /// Dnodes of the cluster: one more than a vgroup has votes, so that replicas can move.
 const DNODES: usize = 4;
@@ -41,24 +43,8 @@ const REPLICAS: [u8; 3] = [2, 3, 3];
 const VGROUPS: u32 = 2;
 const VGROUPS_MAX: usize = 5;
 
-/// Time goes on by so much at once. What is sent in one step arrives in a later one.
-const STEP_MS: u64 = 5;
-
 /// Rows are younger, whatever single clocks say.
 const KEEP_DAYS: u32 = 10;
-
-/// How long anything may take in peace.
-const PATIENCE_MS: u64 = 60_000;
-
-/// What became of a simulation.
-pub(super) struct Outcome {
-    pub(super) counts: Counts,
-    pub(super) trace: Trace,
-    /// What must never be, and was.
-    pub(super) violation: Option<String>,
-}
-
-type Checked<T = ()> = Result<T, String>;
 
 struct Simulation {
     chance: StdRng,
@@ -92,7 +78,7 @@ pub(super) fn has_store(seed: u64) -> bool {
     seed % 3 == 1
 }
 
-fn settings(directory: &Path, number: usize) -> Settings {
+pub(super) fn settings(directory: &Path, number: usize) -> Settings {
     Settings {
         data_dir: directory.join(number.to_string()),
         endpoint: endpoint(number),
@@ -102,6 +88,21 @@ fn settings(directory: &Path, number: usize) -> Settings {
         // A history has no hour to wait.
         clock_proven_s: 0,
         ..Settings::default()
+    }
+}
+
+impl Driver for Simulation {
+    fn step(&mut self) -> Checked {
+        system::advance(STEP_MS);
+        self.post.deliver(&self.dnodes);
+        self.dnodes.iter().chain(self.protection.as_ref().map(|of| &of.standby)).for_each(Dnode::turn);
+        self.start_again()?;
+        self.ledger.violation().or_else(super::panicked).map_or(Ok(()), Err)
+    }
+
+    /// Behind those of the cluster stands the standby.
+    fn dnode(&self, at: usize) -> &Dnode {
+        self.dnodes.get(at).or(self.protection.as_ref().map(|of| &of.standby)).expect("there is one")
     }
 }
 
@@ -186,27 +187,6 @@ impl Simulation {
         });
     }
 
-    /// Time goes on by one step.
-    fn step(&mut self) -> Checked {
-        system::advance(STEP_MS);
-        while let Some(parcel) = self.post.next() {
-            match parcel {
-                Parcel::Answer(wake) => wake(),
-                Parcel::Request(to, work) => {
-                    if let Some(service) = self.post.service(to) {
-                        self.dnodes[to - 1].spawn(work(service));
-                    }
-                }
-            }
-        }
-        self.dnodes.iter().chain(self.protection.as_ref().map(|of| &of.standby)).for_each(Dnode::turn);
-        self.start_again()?;
-        match self.ledger.violation().or_else(super::panicked) {
-            Some(violation) => Err(violation),
-            None => Ok(()),
-        }
-    }
-
     /// Starts what is due to be started, and gives those a session that have become ready.
     fn start_again(&mut self) -> Checked {
         let now = system::now_ms();
@@ -234,53 +214,6 @@ impl Simulation {
 
     fn note(&self, at: usize, what: impl Display) {
         self.trace.note(format!("d{}", at + 1), what);
-    }
-
-    fn go_on(&mut self, ms: u64) -> Checked {
-        let end = system::now_ms() + ms;
-        while system::now_ms() < end {
-            self.step()?;
-        }
-        Ok(())
-    }
-
-    /// Goes on until something has come about, which must be in good time.
-    fn until(&mut self, what: &str, has_come: impl Fn(&Self) -> bool) -> Checked {
-        let end = system::now_ms() + PATIENCE_MS;
-        while !has_come(self) {
-            self.step()?;
-            if system::now_ms() > end {
-                return Err(format!("{PATIENCE_MS} ms are not enough until {what}"));
-            }
-        }
-        Ok(())
-    }
-
-    /// Behind those of the cluster stands the standby.
-    fn dnode(&self, at: usize) -> &Dnode {
-        self.dnodes.get(at).or(self.protection.as_ref().map(|of| &of.standby)).expect("there is one")
-    }
-
-    /// Has something done by a dnode that is ready, and waits for it.
-    fn ask<T, F>(&mut self, at: usize, what: &str, work: impl FnOnce(Arc<Node>) -> F) -> Checked<T>
-    where
-        T: Send + 'static,
-        F: Future<Output = T> + Send + 'static,
-    {
-        let node = self.dnode(at).node().ok_or_else(|| format!("dnode {} is not there until {what}", at + 1))?;
-        let (done, mut waits) = tokio::sync::oneshot::channel();
-        let work = work(node);
-        self.dnode(at).spawn(async move { drop(done.send(work.await)) });
-        let end = system::now_ms() + PATIENCE_MS;
-        loop {
-            match waits.try_recv() {
-                Ok(value) => return Ok(value),
-                Err(_) if system::now_ms() > end => {
-                    return Err(format!("{PATIENCE_MS} ms are not enough until {what}"));
-                }
-                Err(_) => self.step()?,
-            }
-        }
     }
 
     /// Nothing goes wrong any more: everybody comes back, moves end, and sessions get on.

@@ -17,12 +17,18 @@ pub(super) struct Store {
     moody: AtomicBool,
     /// It says 503 until then.
     away_until_ms: AtomicU64,
+    latency_ms: AtomicU64,
 }
 
 impl Store {
     /// Whether single requests fail from now on.
     pub(super) fn set_moody(&self, moody: bool) {
         self.moody.store(moody, Ordering::Relaxed);
+    }
+
+    /// Makes each request and each answer take so many milliseconds.
+    pub(super) fn set_latency(&self, ms: u64) {
+        self.latency_ms.store(ms, Ordering::Relaxed);
     }
 
     /// All requests fail for so long.
@@ -36,6 +42,9 @@ impl Store {
 
     /// The way there, or back.
     async fn travel(&self) -> io::Result<()> {
+        if let latency_ms @ 1.. = self.latency_ms.load(Ordering::Relaxed) {
+            tokio::time::sleep(Duration::from_millis(latency_ms)).await;
+        }
         if self.once_in(4) {
             tokio::time::sleep(Duration::from_millis(if self.once_in(50) { 2_000 } else { 20 })).await;
         }

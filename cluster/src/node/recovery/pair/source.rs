@@ -186,6 +186,10 @@ impl Node {
 
     /// Holds back the outcome of a write that was cut by the catalog `before` until the sink has it, if the mode says so.
     pub(crate) async fn await_sink(self: &Arc<Self>, before: &Catalog, database: DatabaseId, outcome: &mut Outcome) {
+        #[cfg(test)]
+        if crate::tests::simulation::rules::Rule::SyncWritesAwaitTheSink.is_broken() {
+            return;
+        }
         let catalog = self.catalog();
         let outbound = catalog.outbound(database).filter(|_| !catalog.is_sync_suspended(database));
         let Some(outbound) = outbound.filter(|outbound| outbound.mode != Mode::Async) else { return };

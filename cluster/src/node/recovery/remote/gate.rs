@@ -90,6 +90,10 @@ impl Node {
 
     /// Waits until the store has all that was applied before the call. 40003 if it does not in time: it may still get it.
     pub(super) async fn stored(self: &Arc<Self>, database: DatabaseId) -> Result<()> {
+        #[cfg(test)]
+        if crate::tests::simulation::rules::Rule::RemoteWritesAwaitTheStore.is_broken() {
+            return Ok(());
+        }
         let deadline = self.deadline();
         while let Err(why) = self.ask_for_round(database, self.store_patience()).await {
             let is_final =

@@ -6,7 +6,7 @@ use model::{DnodeId, VgroupId};
 use rand::Rng;
 use rand::seq::IndexedRandom;
 
-use super::{Checked, DNODES, PATIENCE_MS, Simulation, VGROUPS_MAX};
+use super::{Checked, DNODES, Driver, PATIENCE_MS, Simulation, VGROUPS_MAX};
 use crate::Node;
 use crate::tests::simulation::counts::{LOSSES_MIN, WRITES_MIN};
 use crate::tests::simulation::dnode::Dnode;

@@ -9,7 +9,7 @@ use model::{DnodeId, VgroupId};
 use rand::Rng;
 use storage::wal::Position;
 
-use super::{Checked, PATIENCE_MS, Simulation};
+use super::{Checked, Driver, PATIENCE_MS, Simulation};
 use crate::tests::dnode::{create, rows, write};
 use crate::tests::simulation::ledger::DATABASE;
 use crate::tests::simulation::system;

@@ -12,7 +12,7 @@ use model::plane::Command;
 use rand::Rng;
 use rand::seq::IndexedRandom;
 
-use super::{Checked, DNODES, Simulation};
+use super::{Checked, DNODES, Driver, Simulation};
 use crate::Settings;
 use crate::peers::local::LocalNetwork;
 use crate::tests::dnode::read;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use model::VgroupId;
 use rand::Rng;
 
-use super::{Checked, PATIENCE_MS, Simulation};
+use super::{Checked, Driver, PATIENCE_MS, Simulation};
 use crate::tests::simulation::system;
 
 /// How late one of two replicas gets entries at most, and how long it may take to lead when it is alone.

@@ -1,0 +1,337 @@
+//! Histories of a database whose log is remote or archived, and which moves from one cluster to the next through its store.
+//! Start reading at [`history`].
+//!
+//! Invariants:
+//! - A takeover of a remote log recovers every acknowledged row, however the owner has ended, and also while it still runs.
+//! - A restore recovers every acknowledged row after an orderly stop and after DROP DATABASE.
+//! - Both also recover deletes, drops, tags and TTLs as they were.
+//! - The newest backup is the one made last, whatever clocks and data directories did: RESTORE takes it, and `delete` keeps it.
+//! - `delete` keeps a dropped database, also when its name is used again.
+
+use std::collections::BTreeSet;
+
+use archive::{Found, Kept, Manifest};
+use model::backup::{BackupOptions, Order, RestoreOptions, RestoreOrder};
+use model::catalog::CatalogChange;
+use model::options::DatabaseOptions;
+use model::plane::Command;
+use model::{DatabaseId, SqlState};
+use rand::Rng;
+
+use super::driver::{Checked, Driver};
+use super::editor::{CHILDREN, Contents, Edit};
+use super::ledger::DATABASE;
+use super::sites::{LEAP_DAYS, Site, Sites};
+use super::system;
+
+const URL: &str = "store";
+
+/// The name of a database that is restored only to be compared.
+const RESTORED: &str = "restored";
+
+/// The operator deletes backups so much later that those which a crash has cut off no longer count as under way.
+const DELETE_AFTER_MS: i64 = 3_600_000;
+
+/// Every history has each of these once, in an order of its own.
+const EPISODES: [Episode; 7] = [
+    Episode::Crash,
+    Episode::OrderlyStop,
+    Episode::DropDatabase,
+    Episode::NameUsedAgain,
+    Episode::WrongClock,
+    Episode::TtlEnds,
+    Episode::OlderDirectory,
+];
+
+#[derive(Clone, Copy, Debug)]
+enum Episode {
+    Crash,
+    OrderlyStop,
+    DropDatabase,
+    NameUsedAgain,
+    WrongClock,
+    TtlEnds,
+    OlderDirectory,
+}
+
+struct Archived<'a> {
+    sites: &'a mut Sites,
+    /// The cluster that has the database now.
+    owner: Site,
+    /// Whether the log is remote; otherwise it is archived.
+    remote: bool,
+}
+
+/// Protects a database by a store, and takes it through all episodes.
+pub(super) fn history(sites: &mut Sites) -> Checked {
+    let (size, remote) = (sites.random_size(), sites.chance.random_bool(0.5));
+    sites.store.set_latency(5);
+    let owner = sites.found(size, "")?;
+    let mut archived = Archived { sites, owner, remote };
+    archived.create_database()?;
+    for episode in archived.sites.shuffle(&EPISODES) {
+        archived.sites.trace.note("episode", format!("{episode:?} at {}", archived.owner));
+        let log = if remote { "a remote log" } else { "an archive" };
+        archived.play(episode).map_err(|violation| format!("{episode:?} with {log}: {violation}"))?;
+        archived.sites.counts.episodes += 1;
+    }
+    Ok(())
+}
+
+impl Archived<'_> {
+    fn play(&mut self, episode: Episode) -> Checked {
+        self.work()?;
+        match episode {
+            Episode::Crash => self.crash(),
+            Episode::OrderlyStop => self.orderly_stop(),
+            Episode::DropDatabase => self.drop_and_restore(),
+            Episode::NameUsedAgain => self.name_used_again(),
+            Episode::WrongClock => self.wrong_clock(),
+            Episode::TtlEnds => self.ttl_ends(),
+            Episode::OlderDirectory => self.older_directory(),
+        }?;
+        self.sites.stop_clients()
+    }
+
+    /// Lets clients work while single requests to the store fail. They are still connected when this returns.
+    fn work(&mut self) -> Checked {
+        self.sites.start_clients(self.owner);
+        self.sites.store.set_moody(true);
+        self.sites.work(1_500)?;
+        self.sites.store.set_moody(false);
+        self.sites.await_write()
+    }
+
+    /// Ends the edits, and returns their result. The writers go on, and a remote log has all edits when this returns.
+    fn finish_edits(&mut self) -> Checked<Contents> {
+        self.sites.stop_editors()?;
+        let contents = self.sites.contents(self.owner, DATABASE)?;
+        self.sites.await_write().map(|()| contents)
+    }
+
+    /// The owner crashes. An archive goes on after a restart. A remote log is taken over, at times from an owner that runs again.
+    fn crash(&mut self) -> Checked {
+        let (old, edited) = (self.owner, self.finish_edits()?);
+        self.sites.crash(old.dnodes());
+        if !self.remote || self.sites.chance.random_bool(0.5) {
+            self.sites.start(old.dnodes())?;
+            self.sites.start_writers(old);
+            self.sites.await_write()?;
+        }
+        if self.remote {
+            self.owner = self.sites.found(1, URL)?;
+            self.sites.work(600)?;
+            self.sites.crash(old.dnodes());
+            return self.compare("the takeover after a crash", DATABASE, &edited);
+        }
+        self.sites.stop_clients()?;
+        self.restore_and_compare("the restore after a crash", &edited)
+    }
+
+    /// The owner is stopped in order while clients write, and never started again.
+    fn orderly_stop(&mut self) -> Checked {
+        let edited = self.finish_edits()?;
+        self.sites.stop(self.owner)?;
+        self.move_to_new_cluster()?;
+        self.compare("the recovery after an orderly stop", DATABASE, &edited)
+    }
+
+    /// The database is dropped while clients write, and restored under its name.
+    fn drop_and_restore(&mut self) -> Checked {
+        let edited = self.finish_edits()?;
+        self.drop_database(DATABASE)?;
+        self.sites.stop_clients()?;
+        self.restore(DATABASE, None)?;
+        self.compare("the restore after DROP DATABASE", DATABASE, &edited)?;
+        self.protect()
+    }
+
+    /// The database is dropped, and another one of its name is created and backed up. The old one must stay in the store.
+    fn name_used_again(&mut self) -> Checked {
+        let edited = self.finish_edits()?;
+        self.sites.stop_clients()?;
+        self.back_up()?;
+        let old = (self.sites.catalog(self.owner).cluster_id, self.sites.database(self.owner, DATABASE)?);
+        self.drop_database(DATABASE)?;
+        self.sites.counts.acknowledged += self.sites.acknowledged();
+        let old_ledger = std::mem::take(&mut self.sites.ledger);
+        self.create_database()?;
+        self.work()?;
+        self.check_newest_backup()?;
+        let is_of_old =
+            |backup: &&Manifest| backup.databases.iter().any(|saved| (backup.cluster, saved.slice.database.id) == old);
+        let backups = self.backups()?;
+        let backup = backups.iter().find(is_of_old).ok_or("delete has removed all backups of a dropped database")?;
+        self.restore(RESTORED, Some(backup.id.clone()))?;
+        let ledger = std::mem::replace(&mut self.sites.ledger, old_ledger);
+        self.compare("the last backup of a dropped database", RESTORED, &edited)?;
+        self.sites.ledger = ledger;
+        self.drop_database(RESTORED)
+    }
+
+    /// A backup is made under a wrong clock, and the next one under the right one.
+    fn wrong_clock(&mut self) -> Checked {
+        let at = self.sites.upset_clock(self.owner)?;
+        self.sites.start_clients(self.owner);
+        self.sites.work(900)?;
+        self.back_up()?;
+        self.sites.set_clock(at, 0);
+        self.work()?;
+        self.check_newest_backup()
+    }
+
+    /// A table is dropped by its TTL, and must not come back from the store.
+    fn ttl_ends(&mut self) -> Checked {
+        let doomed = CHILDREN[0];
+        self.sites.stop_clients()?;
+        for edit in [Edit::Write { from: 0, count: 3 }, Edit::SetTtl(1)] {
+            self.sites.retry(self.owner, "a table gets a TTL", |node| edit.apply(node, doomed))?;
+        }
+        // An archived database keeps the lead of a wrong clock in its stamps, and a TTL counts from the stamp of the table's creation.
+        self.sites.skip_days(LEAP_DAYS + 1)?;
+        self.sites.command(self.owner, &Command::Trim(self.sites.database(self.owner, DATABASE)?))?;
+        self.sites.start_writers(self.owner);
+        let edited = self.finish_edits()?;
+        if edited.has_table(doomed) {
+            return Err(format!("{doomed} is not dropped, though its TTL has ended"));
+        }
+        self.sites.stop_clients()?;
+        self.restore_and_compare("the restore after a TTL has ended", &edited)
+    }
+
+    /// The owner returns to an older state than its store has, with more backups than it can know of.
+    fn older_directory(&mut self) -> Checked {
+        let copies = self.sites.copy_directories(self.owner)?;
+        let copied_ms = system::now_ms();
+        self.work()?;
+        (0..self.sites.chance.random_range(2..12_u32)).try_for_each(|_| self.back_up())?;
+        let edited = self.finish_edits()?;
+        self.sites.put_back(self.owner, copies)?;
+        self.sites.start_writers(self.owner);
+        self.sites.work(1_500)?;
+        if self.remote {
+            // The store has more than the old directory, which must not make the takeover lose any of it.
+            self.sites.crash(self.owner.dnodes());
+            self.move_to_new_cluster()?;
+            return self.compare("the takeover from an older data directory", DATABASE, &edited);
+        }
+        // With an archive the operator gives up what was written after the copy, and begins the archive again.
+        self.sites.stop_clients()?;
+        self.sites.ledger.forget(copied_ms);
+        let database = self.sites.database(self.owner, DATABASE)?;
+        self.order(Order::Archive { database, url: Some(String::new()), interval_s: None })?;
+        self.protect()?;
+        self.work()?;
+        self.check_newest_backup()
+    }
+}
+
+/// Statements of the operator, and comparisons.
+impl Archived<'_> {
+    fn order(&mut self, order: Order) -> Checked {
+        self.sites.command(self.owner, &Command::Recovery(order))
+    }
+
+    fn create_database(&mut self) -> Checked {
+        // A remote log survives a power loss whatever the WAL level.
+        let (wal_level, replica) = if self.remote { (1, 1) } else { (2, self.owner.size as u8) };
+        let vgroups = self.sites.chance.random_range(1..=2);
+        let options = DatabaseOptions { vgroups, replica, wal_level, wal_fsync_period_ms: 0, ..Default::default() };
+        self.sites.create_database(self.owner, options)?;
+        self.protect()
+    }
+
+    /// Sets WAL_REMOTE or WAL_ARCHIVE, and waits for the first base.
+    fn protect(&mut self) -> Checked {
+        let (owner, database) = (self.owner, self.sites.database(self.owner, DATABASE)?);
+        let (url, linger_ms) = (Some(URL.to_owned()), Some(self.sites.chance.random_range(0..150)));
+        self.order(match self.remote {
+            true => Order::Remote { database, url, linger_ms },
+            false => Order::Archive { database, url, interval_s: Some(2) },
+        })?;
+        self.sites.until("the archive has a base", |sites| has_base(sites, owner, database))
+    }
+
+    fn back_up(&mut self) -> Checked {
+        let databases = vec![self.sites.database(self.owner, DATABASE)?];
+        self.order(Order::BackUp { databases, options: BackupOptions { url: URL.to_owned(), ..Default::default() } })
+    }
+
+    fn drop_database(&mut self, name: &str) -> Checked {
+        let database = self.sites.database(self.owner, name)?;
+        self.sites.trace.note(self.owner, format!("drops database {name}"));
+        self.sites.retry(self.owner, "DROP DATABASE", |node| async move {
+            match node.plane().define(CatalogChange::DropDatabase { database }).await {
+                // The outcome of the try before was unknown.
+                Err(error) if error.state() == SqlState::InvalidCatalogName => Ok(()),
+                other => other.map(drop),
+            }
+        })
+    }
+
+    /// Restores the database under a name: from one backup, or else with all that the store has.
+    fn restore(&mut self, name: &str, backup: Option<String>) -> Checked {
+        let options = RestoreOptions { url: URL.to_owned(), replica: Some(1), ..RestoreOptions::default() };
+        let database = Some((DATABASE.to_owned(), name.to_owned()));
+        self.sites.counts.restores += 1;
+        self.order(Order::Restore(RestoreOrder { options, database, backup, ..RestoreOrder::default() }))
+    }
+
+    /// Founds the cluster that follows an owner which is down. It takes over a remote log, or restores from an archive.
+    fn move_to_new_cluster(&mut self) -> Checked {
+        self.owner = self.sites.found(1, if self.remote { URL } else { "" })?;
+        if self.remote {
+            return Ok(());
+        }
+        self.restore(DATABASE, None)?;
+        self.protect()
+    }
+
+    /// Returns the complete backups in the store.
+    fn backups(&mut self) -> Checked<Vec<Manifest>> {
+        let list = |node: std::sync::Arc<crate::Node>| async move { node.archive(URL)?.backups(Vec::new()).await };
+        Ok(self
+            .sites
+            .retry(self.owner, "backups are listed", list)?
+            .iter()
+            .filter_map(Found::complete)
+            .cloned()
+            .collect())
+    }
+
+    /// Makes a backup, and deletes all but the newest. It must stay, and a restore must have every acknowledged row.
+    fn check_newest_backup(&mut self) -> Checked {
+        let (owner, edited) = (self.owner, self.finish_edits()?);
+        self.sites.stop_clients()?;
+        self.sites.until("all backups have ended", |sites| sites.catalog(owner).work.transactions.is_empty())?;
+        let older: BTreeSet<String> = self.backups()?.into_iter().map(|backup| backup.id).collect();
+        self.back_up()?;
+        let later_ms = self.sites.time_ms() + DELETE_AFTER_MS;
+        self.sites.retry(owner, "old backups are deleted", |node| async move {
+            node.archive(URL)?.delete(Kept { newest: 1, days: 0 }, move || later_ms).await
+        })?;
+        if self.backups()?.iter().all(|backup| older.contains(&backup.id)) {
+            return Err("delete has removed the backup that was made last".to_owned());
+        }
+        self.restore_and_compare("the restore of the newest backup", &edited)
+    }
+
+    /// Restores all that the store has beside the database, and compares it.
+    fn restore_and_compare(&mut self, who: &str, edited: &Contents) -> Checked {
+        self.restore(RESTORED, None)?;
+        self.compare(who, RESTORED, edited)?;
+        self.drop_database(RESTORED)
+    }
+
+    /// Checks that a database of the owner has every acknowledged row, and the edited tables as they were.
+    fn compare(&mut self, who: &str, database: &'static str, edited: &Contents) -> Checked {
+        let rows = self.sites.rows(self.owner, database)?;
+        self.sites.ledger.compare(who, &rows)?;
+        let difference = edited.difference(&self.sites.contents(self.owner, database)?);
+        difference.map_or(Ok(()), |difference| Err(format!("the original and {who} differ: {difference}")))
+    }
+}
+
+fn has_base(sites: &Sites, owner: Site, database: DatabaseId) -> bool {
+    sites.catalog(owner).recovery.archives.get(&database).is_some_and(|archive| archive.bases_ms.is_some())
+}

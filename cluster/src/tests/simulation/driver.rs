@@ -1,0 +1,68 @@
+//! Advances simulated time: step by step, for a while, or until a condition holds. Every kind of history is driven in this way.
+
+use std::sync::Arc;
+
+use super::dnode::Dnode;
+use super::system;
+use crate::Node;
+
+/// Milliseconds of one step. A message that is sent in one step arrives in a later one.
+pub(super) const STEP_MS: u64 = 5;
+
+/// How long anything may take while nothing fails.
+pub(super) const PATIENCE_MS: u64 = 60_000;
+
+/// The error describes the invariant that was violated.
+pub(super) type Checked<T = ()> = Result<T, String>;
+
+/// The owner of some dnodes, which runs them.
+pub(super) trait Driver: Sized {
+    /// Advances the time by [`STEP_MS`], and runs all that is due.
+    fn step(&mut self) -> Checked;
+
+    /// Returns the dnode with this index, which is its number less one.
+    fn dnode(&self, at: usize) -> &Dnode;
+
+    /// Runs for so many milliseconds.
+    fn go_on(&mut self, ms: u64) -> Checked {
+        let end = system::now_ms() + ms;
+        while system::now_ms() < end {
+            self.step()?;
+        }
+        Ok(())
+    }
+
+    /// Runs until a condition holds, which must be within [`PATIENCE_MS`].
+    fn until(&mut self, what: &str, has_come: impl Fn(&Self) -> bool) -> Checked {
+        let end = system::now_ms() + PATIENCE_MS;
+        while !has_come(self) {
+            self.step()?;
+            if system::now_ms() > end {
+                return Err(format!("{PATIENCE_MS} ms are not enough until {what}"));
+            }
+        }
+        Ok(())
+    }
+
+    /// Runs `work` as a task of a dnode that is ready, and waits for its result.
+    fn ask<T, F>(&mut self, at: usize, what: &str, work: impl FnOnce(Arc<Node>) -> F) -> Checked<T>
+    where
+        T: Send + 'static,
+        F: Future<Output = T> + Send + 'static,
+    {
+        let node = self.dnode(at).node().ok_or_else(|| format!("dnode {} is not there until {what}", at + 1))?;
+        let (done, mut waits) = tokio::sync::oneshot::channel();
+        let work = work(node);
+        self.dnode(at).spawn(async move { drop(done.send(work.await)) });
+        let end = system::now_ms() + PATIENCE_MS;
+        loop {
+            match waits.try_recv() {
+                Ok(value) => return Ok(value),
+                Err(_) if system::now_ms() > end => {
+                    return Err(format!("{PATIENCE_MS} ms are not enough until {what}"));
+                }
+                Err(_) => self.step()?,
+            }
+        }
+    }
+}

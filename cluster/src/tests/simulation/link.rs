@@ -1,0 +1,74 @@
+//! The link between two simulated clusters. It replaces the PostgreSQL port: `SUBSCRIBE` travels over the simulated network.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+
+use async_trait::async_trait;
+use futures::FutureExt;
+use model::plane::{Command, Reply};
+use model::replication::Url;
+use model::{Error, Result, error};
+use parking_lot::Mutex;
+
+use super::network::{Post, number};
+use crate::Node;
+use crate::peers::lanes::Lane;
+use crate::world::{Source, Sources};
+
+/// The dnodes that accept clients, by their numbers. Clones share them.
+pub(super) type Listeners = Arc<Mutex<BTreeMap<usize, Weak<Node>>>>;
+
+/// Connects one dnode to other clusters. A URL is a list of endpoints with commas between them.
+#[derive(Clone)]
+pub(super) struct Dialer {
+    pub(super) own: usize,
+    pub(super) post: Post,
+    pub(super) listeners: Listeners,
+}
+
+/// A session with one process. It does not survive a restart of that process.
+struct Connection {
+    dialer: Dialer,
+    host: String,
+    node: Weak<Node>,
+}
+
+fn no_answer(host: &str) -> Error {
+    error!(CannotConnectNow, "{host} does not answer")
+}
+
+#[async_trait]
+impl Sources for Dialer {
+    fn hosts(&self, url: &Url) -> Result<String> {
+        Ok(url.0.clone())
+    }
+
+    async fn connect(&self, url: &Url) -> Result<Box<dyn Source>> {
+        for host in url.0.split(',') {
+            let listeners = self.listeners.clone();
+            let server = number(host);
+            let accept = move |_| async move { (listeners.lock().get(&server).cloned(), 0) }.boxed();
+            if let Ok(Some(node)) = self.post.ask(self.own, host, (Lane::Calls, 0), accept).await {
+                return Ok(Box::new(Connection { dialer: self.clone(), host: host.to_owned(), node }));
+            }
+        }
+        Err(no_answer(&url.0))
+    }
+}
+
+#[async_trait]
+impl Source for Connection {
+    async fn ask(&self, question: Vec<u8>) -> Result<Vec<u8>> {
+        let (node, host) = (self.node.clone(), self.host.clone());
+        let subscribe = async move {
+            let node = node.upgrade().ok_or_else(|| no_answer(&host))?;
+            match node.plane().admin(Command::Subscribe(question)).await? {
+                Reply::Subscribed(answer) => Ok(answer),
+                other => Err(Error::internal(format!("SUBSCRIBE gave {other:?}"))),
+            }
+        };
+        let work = move |_| subscribe.map(|answer| (answer, 0)).boxed();
+        let answer = self.dialer.post.ask(self.dialer.own, &self.host, (Lane::Calls, 0), work).await;
+        answer.map_err(|_| no_answer(&self.host))?
+    }
+}

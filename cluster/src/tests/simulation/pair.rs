@@ -1,0 +1,351 @@
+//! Histories of two paired clusters whose clients change the same tables. Start reading at [`history`].
+//!
+//! Invariants:
+//! - After the link heals, both sides become equal and both have every acknowledged row.
+//! - The link resumes by itself. Only after an older data directory was put back may it stay interrupted, and then it says why, and
+//!   the sides become equal when the database is added to a replica again.
+//! - In `sync` mode the other side has a row as soon as it is acknowledged.
+//! - A table whose TTL has ended is dropped on both sides.
+
+use model::SqlState;
+use model::options::DatabaseOptions;
+use model::plane::Command;
+use model::replication::{Action, Alteration, Mode, Order, Url};
+use rand::Rng;
+use rand::seq::IndexedRandom;
+
+use super::driver::{Checked, Driver};
+use super::editor::{CHILDREN, Edit, NORMAL};
+use super::ledger::DATABASE;
+use super::sites::{Site, Sites};
+use super::system;
+
+/// The name of the replica on both sides.
+const REPLICA: &str = "r";
+
+/// How long the sides may take to become equal, and the time between two comparisons.
+const CONVERGENCE_MS: u64 = 30_000;
+const COMPARE_MS: u64 = 500;
+
+/// How often clients work over a slow link in one episode.
+const BURSTS: usize = 3;
+
+/// Every history has each of these once, in an order of its own.
+const EPISODES: [Episode; 8] = [
+    Episode::SlowLink,
+    Episode::CutLink,
+    Episode::Crash,
+    Episode::OrderlyStop,
+    Episode::WrongClock,
+    Episode::TtlEnds,
+    Episode::AddedAgain,
+    Episode::OlderDirectory,
+];
+
+#[derive(Clone, Copy, Debug)]
+enum Episode {
+    SlowLink,
+    CutLink,
+    Crash,
+    OrderlyStop,
+    WrongClock,
+    TtlEnds,
+    AddedAgain,
+    OlderDirectory,
+}
+
+struct Pair<'a> {
+    sites: &'a mut Sites,
+    /// An episode happens to `victim`. The two change places at random between episodes.
+    victim: Site,
+    partner: Site,
+    mode: Mode,
+}
+
+/// Pairs two clusters, and takes them through all episodes.
+pub(super) fn history(sites: &mut Sites) -> Checked {
+    let mut pair = Pair::found(sites)?;
+    for episode in pair.sites.shuffle(&EPISODES) {
+        if pair.sites.chance.random_bool(0.5) {
+            std::mem::swap(&mut pair.victim, &mut pair.partner);
+        }
+        pair.sites.trace.note("episode", format!("{episode:?} at {}", pair.victim));
+        pair.play(episode).map_err(|violation| format!("{episode:?}: {violation}"))?;
+        pair.sites.counts.episodes += 1;
+    }
+    Ok(())
+}
+
+/// Returns ALTER REPLICA with ADD DATABASE or DROP DATABASE.
+fn alter_replica(action: fn(Vec<String>) -> Action) -> Command {
+    Command::Replication(Order::Change(Some(REPLICA.to_owned()), action(vec![DATABASE.to_owned()])))
+}
+
+impl<'a> Pair<'a> {
+    fn found(sites: &'a mut Sites) -> Checked<Self> {
+        let (size, mode) = (sites.random_size(), if sites.chance.random_bool(0.5) { Mode::Sync } else { Mode::Async });
+        let (victim, partner) = (sites.found(size, "")?, sites.found(1, "")?);
+        for site in [victim, partner] {
+            // In `sync` mode a row survives a power loss whatever the WAL level.
+            let wal_level = if mode == Mode::Sync && site.size == 1 { sites.chance.random_range(1..=2) } else { 2 };
+            let (vgroups, replica) = (sites.chance.random_range(1..=2), site.size as u8);
+            let options = DatabaseOptions { vgroups, replica, wal_level, wal_fsync_period_ms: 0, ..Default::default() };
+            sites.create_database(site, options)?;
+        }
+        for (sink, source) in [(partner, victim), (victim, partner)] {
+            let create = Order::Create {
+                name: Some(REPLICA.to_owned()),
+                url: Url(source.url()),
+                databases: vec![DATABASE.to_owned()],
+                options: vec![Alteration::Mode(mode)],
+            };
+            sites.command(sink, &Command::Replication(create))?;
+        }
+        Ok(Self { sites, victim, partner, mode })
+    }
+
+    fn play(&mut self, episode: Episode) -> Checked {
+        self.start_clients();
+        self.sites.work(900)?;
+        match episode {
+            Episode::SlowLink => self.slow_link(),
+            Episode::CutLink => self.cut_link(),
+            Episode::Crash => self.crash(),
+            Episode::OrderlyStop => self.orderly_stop(),
+            Episode::WrongClock => self.wrong_clock(),
+            Episode::TtlEnds => self.ttl_ends(),
+            Episode::AddedAgain => self.added_again(),
+            Episode::OlderDirectory => self.older_directory(),
+        }?;
+        self.converge()
+    }
+
+    fn start_clients(&mut self) {
+        self.sites.start_clients(self.victim);
+        self.sites.start_clients(self.partner);
+    }
+
+    /// Pages take long and cross, so each side changes tables that the other has dropped meanwhile. Later edits would hide a
+    /// difference, so the sides are compared after each of several short bursts.
+    fn slow_link(&mut self) -> Checked {
+        for _ in 0..BURSTS {
+            self.converge()?;
+            self.sites.slow(self.victim, self.partner);
+            self.start_clients();
+            self.sites.work(1_500)?;
+            self.sites.stop_clients()?;
+            self.sites.work(1_500)?;
+        }
+        Ok(())
+    }
+
+    /// Both sides go on while they cannot reach each other.
+    fn cut_link(&mut self) -> Checked {
+        self.sites.cut(self.victim, self.partner);
+        self.sites.work(3_000)?;
+        self.check_sync_writes(self.partner)
+    }
+
+    /// Crashes a whole site, or one of its dnodes.
+    fn crash(&mut self) -> Checked {
+        let one = self.sites.chance.random_range(self.victim.dnodes());
+        let dnodes = if self.sites.chance.random_bool(0.5) { one..one + 1 } else { self.victim.dnodes() };
+        self.sites.crash(dnodes.clone());
+        self.check_sync_writes(self.partner)?;
+        self.sites.work(1_500)?;
+        self.sites.start(dnodes)?;
+        self.start_clients();
+        self.sites.work(900)
+    }
+
+    fn orderly_stop(&mut self) -> Checked {
+        self.sites.stop(self.victim)?;
+        self.check_sync_writes(self.partner)?;
+        self.sites.work(1_500)?;
+        self.sites.start(self.victim.dnodes())?;
+        self.start_clients();
+        self.sites.work(900)
+    }
+
+    /// One clock is wrong for some seconds. In some histories only the partner has clients meanwhile.
+    fn wrong_clock(&mut self) -> Checked {
+        self.sites.stop_clients()?;
+        let at = self.sites.upset_clock(self.victim)?;
+        self.sites.start_clients(self.partner);
+        if self.sites.chance.random_bool(0.5) {
+            self.sites.start_clients(self.victim);
+        }
+        self.sites.work(2_500)?;
+        self.sites.trace.note(format!("d{}", at + 1), "has the right time");
+        self.sites.set_clock(at, 0);
+        self.start_clients();
+        self.sites.work(900)
+    }
+
+    /// Three tables get a TTL. While the link is cut, one side removes it from two of them, and the day ends on both.
+    fn ttl_ends(&mut self) -> Checked {
+        let [doomed, spared, _] = CHILDREN;
+        self.converge()?;
+        for table in [doomed, spared, NORMAL] {
+            self.edit(self.victim, table, Edit::Write { from: 0, count: 3 })?;
+            self.edit(self.victim, table, Edit::SetTtl(1))?;
+        }
+        self.converge()?;
+        self.sites.cut(self.victim, self.partner);
+        for table in [spared, NORMAL] {
+            let site = if self.sites.chance.random_bool(0.5) { self.victim } else { self.partner };
+            self.edit(site, table, Edit::SetTtl(0))?;
+        }
+        self.sites.skip_days(1)?;
+        self.trim()?;
+        self.sites.heal();
+        let end = system::now_ms() + CONVERGENCE_MS;
+        loop {
+            self.converge()?;
+            if !self.sites.contents(self.victim, DATABASE)?.has_table(doomed) {
+                return Ok(());
+            }
+            if system::now_ms() > end {
+                return Err(format!("{doomed} is not dropped, though its TTL has ended on both sides"));
+            }
+            self.trim()?;
+            self.sites.go_on(COMPARE_MS)?;
+        }
+    }
+
+    /// One side takes no changes for a while, since the database is not in its replica.
+    fn added_again(&mut self) -> Checked {
+        self.sites.stop_clients()?;
+        self.remove_database(self.victim)?;
+        self.start_clients();
+        self.sites.work(1_500)?;
+        self.add_database(self.victim)?;
+        self.sites.work(900)
+    }
+
+    /// One side returns to an older state. The other has all that was written since, so no row may be lost.
+    fn older_directory(&mut self) -> Checked {
+        let copies = self.sites.copy_directories(self.victim)?;
+        self.start_clients();
+        self.sites.work(1_500)?;
+        self.converge()?;
+        self.sites.put_back(self.victim, copies)?;
+        if self.sites.chance.random_bool(0.5) {
+            self.start_clients();
+        }
+        self.sites.go_on(3_000)?;
+        self.sites.stop_clients()?;
+        self.await_agreement(|difference, reason| difference.is_none() || reason.is_some())?;
+        if let Some(reason) = self.interruption() {
+            self.sites.trace.note("link", reason);
+            // The manual says that one side is enough.
+            let (victim, partner) = (self.victim, self.partner);
+            let choices = [vec![victim], vec![partner], vec![victim, partner]];
+            let sinks = choices.choose(&mut self.sites.chance).expect("there are some");
+            sinks.iter().try_for_each(|sink| self.remove_database(*sink))?;
+            sinks.iter().try_for_each(|sink| self.add_database(*sink))?;
+        }
+        Ok(())
+    }
+
+    fn remove_database(&mut self, sink: Site) -> Checked {
+        self.sites.command(sink, &alter_replica(Action::Remove))
+    }
+
+    /// Adds the database to a replica. That is refused if the source has dropped a table that came from the sink; the hint then
+    /// says to add the database again on the other side too.
+    fn add_database(&mut self, sink: Site) -> Checked {
+        self.sites.trace.note(sink, "adds the database to its replica");
+        let refusal = self.sites.retry(sink, "ADD DATABASE", |node| async move {
+            match node.plane().admin(alter_replica(Action::Add)).await {
+                Err(error) if error.state() == SqlState::ObjectNotInPrerequisiteState => Ok(Some(error)),
+                other => other.map(|_| None),
+            }
+        })?;
+        let Some(refusal) = refusal else { return Ok(()) };
+        self.sites.trace.note(sink, refusal);
+        let source = if sink == self.victim { self.partner } else { self.victim };
+        self.remove_database(source)?;
+        [sink, source].into_iter().try_for_each(|site| self.sites.command(site, &alter_replica(Action::Add)))
+    }
+
+    /// Makes one edit. In `sync` mode it is applied but not confirmed while the link is cut.
+    fn edit(&mut self, site: Site, table: &'static str, edit: Edit) -> Checked {
+        self.sites.trace.note(site, format!("{table} {edit:?}"));
+        self.sites.retry(site, "a table is edited", |node| async move {
+            match edit.apply(node, table).await {
+                Err(error) if error.state() == SqlState::StatementCompletionUnknown => Ok(()),
+                other => other,
+            }
+        })
+    }
+
+    /// Has both sides drop the tables whose TTL has ended.
+    fn trim(&mut self) -> Checked {
+        for site in [self.victim, self.partner] {
+            let database = self.sites.database(site, DATABASE)?;
+            self.sites.command(site, &Command::Trim(database))?;
+        }
+        Ok(())
+    }
+
+    /// In `sync` mode, checks that a site has every row that either side has acknowledged so far.
+    fn check_sync_writes(&mut self, site: Site) -> Checked {
+        if self.mode != Mode::Sync {
+            return Ok(());
+        }
+        let now_ms = system::now_ms();
+        let rows = self.sites.rows(site, DATABASE)?;
+        self.sites.ledger.compare_as_of(&format!("in sync mode {site}"), &rows, (now_ms, u64::MAX))
+    }
+
+    /// Stops the clients and heals the network. Both sides must become equal, with a link that runs and all acknowledged rows.
+    fn converge(&mut self) -> Checked {
+        self.sites.heal();
+        self.sites.stop_clients()?;
+        self.await_agreement(|difference, reason| difference.is_none() && reason.is_none())?;
+        let rows = self.sites.rows(self.victim, DATABASE)?;
+        self.sites.ledger.compare("the pair", &rows)
+    }
+
+    /// Waits until `is_settled` accepts how the sides differ and why the link is interrupted.
+    fn await_agreement(&mut self, is_settled: fn(Option<&str>, Option<&str>) -> bool) -> Checked {
+        let end = system::now_ms() + CONVERGENCE_MS;
+        loop {
+            self.sites.go_on(COMPARE_MS)?;
+            let (difference, reason) = (self.difference()?, self.interruption());
+            if is_settled(difference.as_deref(), reason.as_deref()) {
+                return Ok(());
+            }
+            if system::now_ms() > end {
+                return Err(match reason {
+                    Some(reason) => format!("the link does not resume: {reason}"),
+                    None => {
+                        format!("the sides differ, and the link gives no reason: {}", difference.unwrap_or_default())
+                    }
+                });
+            }
+        }
+    }
+
+    /// Describes how the victim differs from its partner, if it does.
+    fn difference(&mut self) -> Checked<Option<String>> {
+        let (first, second) =
+            (self.sites.contents(self.victim, DATABASE)?, self.sites.contents(self.partner, DATABASE)?);
+        if let Some(difference) = first.difference(&second) {
+            return Ok(Some(difference));
+        }
+        let (first, second) = (self.sites.rows(self.victim, DATABASE)?, self.sites.rows(self.partner, DATABASE)?);
+        Ok((first != second)
+            .then(|| format!("the first has {} rows of the writers, the second {}", first.len(), second.len())))
+    }
+
+    /// Returns the reason that SHOW REPLICAS gives on either side, if the link is interrupted.
+    fn interruption(&self) -> Option<String> {
+        [self.victim, self.partner].into_iter().find_map(|site| {
+            let catalog = self.sites.catalog(site);
+            let reason = catalog.inbound(catalog.database(DATABASE)?.id)?.notes.values().next()?;
+            Some(format!("{site}: {reason}"))
+        })
+    }
+}

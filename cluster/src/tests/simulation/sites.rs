@@ -1,0 +1,451 @@
+//! Several simulated clusters on one network, with one store, and all that an operator or an accident does to a whole cluster.
+//!
+//! The histories of `pair.rs` and `archived.rs` are sequences of episodes on these sites. Clients work while an episode disturbs the
+//! sites; then they pause, and the episode checks its invariants.
+
+use std::collections::BTreeMap;
+use std::fmt::{Debug, Display};
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use futures::FutureExt;
+use model::options::DatabaseOptions;
+use model::plane::Command;
+use model::schema::RelationKind;
+use model::{Catalog, DatabaseId};
+use rand::rngs::StdRng;
+use rand::seq::{IndexedRandom, SliceRandom};
+use rand::{Rng, SeedableRng};
+use tokio::task::JoinHandle;
+
+use super::Outcome;
+use super::counts::Counts;
+use super::dnode::{DirectoryCopy, Dnode};
+use super::driver::{Checked, Driver, PATIENCE_MS, STEP_MS};
+use super::editor::{Contents, keep_editing};
+use super::ledger::{DATABASE, Ledger, METERS, Row};
+use super::link::{Dialer, Listeners};
+use super::network::{Post, endpoint};
+use super::store::Store;
+use super::system;
+use super::trace::Trace;
+use crate::node::StartError;
+use crate::tests::dnode::{create, create_database, try_read};
+use crate::{Node, Settings};
+
+const DAY_MS: i64 = 86_400_000;
+
+/// The greatest error of a clock.
+pub(super) const LEAP_DAYS: i64 = 30;
+
+/// By how much a wrong clock is ahead.
+const CLOCK_ERRORS_MS: [i64; 4] = [LEAP_DAYS * DAY_MS, LEAP_DAYS * DAY_MS, -LEAP_DAYS * DAY_MS, 20_000];
+
+/// How long a clock must run evenly before a dnode believes it. No clock stays wrong for so long.
+const CLOCK_PROVEN_S: u64 = 8;
+
+/// How long an orderly stop may take, as in the server.
+const SHUTDOWN_MAX: Duration = Duration::from_secs(25);
+
+/// Most milliseconds that a message takes over a slow link.
+const SLOW_MS: u64 = 500;
+
+/// Milliseconds between two tries of something that has to succeed at last.
+const RETRY_MS: u64 = 250;
+
+/// One cluster, by the indexes of its dnodes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Site {
+    pub(super) first: usize,
+    pub(super) size: usize,
+}
+
+impl Site {
+    pub(super) fn dnodes(self) -> Range<usize> {
+        self.first..self.first + self.size
+    }
+
+    /// Returns the numbers of sender and receiver for each link between two sites, in both directions.
+    fn links(self, other: Self) -> impl Iterator<Item = (usize, usize)> {
+        self.dnodes().flat_map(move |one| other.dnodes().flat_map(move |two| [(one + 1, two + 1), (two + 1, one + 1)]))
+    }
+
+    /// Returns the URL under which other clusters reach it.
+    pub(super) fn url(self) -> String {
+        self.dnodes().map(|at| endpoint(at + 1)).collect::<Vec<_>>().join(",")
+    }
+}
+
+impl Display for Site {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "site {}", self.first + 1)
+    }
+}
+
+/// The two clients of one dnode.
+struct Clients {
+    writer: JoinHandle<()>,
+    editor: JoinHandle<()>,
+}
+
+/// All clusters of one history.
+pub(super) struct Sites {
+    pub(super) chance: StdRng,
+    pub(super) post: Post,
+    pub(super) store: Arc<Store>,
+    pub(super) trace: Trace,
+    pub(super) ledger: Ledger,
+    pub(super) counts: Counts,
+    directory: PathBuf,
+    dnodes: Vec<Dnode>,
+    listeners: Listeners,
+    clients: BTreeMap<usize, Clients>,
+    editing: Arc<AtomicBool>,
+    /// The time that [`Sites::skip_days`] has added to all clocks.
+    skipped_ms: i64,
+}
+
+impl Driver for Sites {
+    fn step(&mut self) -> Checked {
+        system::advance(STEP_MS);
+        self.post.deliver(&self.dnodes);
+        self.dnodes.iter().for_each(Dnode::turn);
+        self.ledger.violation().or_else(super::panicked).map_or(Ok(()), Err)
+    }
+
+    fn dnode(&self, at: usize) -> &Dnode {
+        &self.dnodes[at]
+    }
+}
+
+/// Runs the history of a seed. The process must have run nothing else, and this thread must be new.
+pub(super) fn run(seed: u64, directory: &Path, history: fn(&mut Sites) -> Checked) -> Outcome {
+    system::enter(seed);
+    let mut chance = StdRng::seed_from_u64(seed);
+    let mut sites = Sites {
+        post: Post::new(chance.random()),
+        chance,
+        store: Arc::default(),
+        trace: Trace::default(),
+        ledger: Ledger::default(),
+        counts: Counts { histories: 1, ..Counts::default() },
+        directory: directory.to_owned(),
+        dnodes: Vec::new(),
+        listeners: Listeners::default(),
+        clients: BTreeMap::new(),
+        editing: Arc::default(),
+        skipped_ms: 0,
+    };
+    let violation = history(&mut sites).err();
+    sites.counts.simulated_ms = system::now_ms();
+    sites.counts.acknowledged += sites.acknowledged();
+    Outcome { counts: sites.counts, trace: sites.trace.clone(), violation }
+}
+
+/// Processes, disks and clocks.
+impl Sites {
+    /// Returns the size of a new cluster: mostly one dnode, since three take much longer to simulate.
+    pub(super) fn random_size(&mut self) -> usize {
+        if self.chance.random_ratio(1, 5) { 3 } else { 1 }
+    }
+
+    /// Returns the episodes of a history in a random order, or only the one that `EPISODE=name` asks for.
+    pub(super) fn shuffle<E: Copy + Debug>(&mut self, episodes: &[E]) -> Vec<E> {
+        let asked = std::env::var("EPISODE").ok();
+        let is_asked = |episode: &E| asked.as_ref().is_none_or(|name| *name == format!("{episode:?}"));
+        let mut chosen: Vec<E> = episodes.iter().copied().filter(is_asked).collect();
+        assert!(!chosen.is_empty(), "EPISODE must be one of {episodes:?}");
+        chosen.shuffle(&mut self.chance);
+        chosen
+    }
+
+    /// Founds a cluster. Its first dnode takes over the remote logs in `recover_from`, unless that is empty.
+    pub(super) fn found(&mut self, size: usize, recover_from: &str) -> Checked<Site> {
+        let site = Site { first: self.dnodes.len(), size };
+        self.trace.note(site, format!("is founded with {size} dnodes"));
+        for at in site.dnodes() {
+            let number = at + 1;
+            let settings = Settings {
+                first_ep: endpoint(site.first + 1),
+                recover_from: if at == site.first { recover_from.to_owned() } else { String::new() },
+                clock_proven_s: CLOCK_PROVEN_S,
+                leader_wait_ms: 4_000,
+                ..super::run::settings(&self.directory, number)
+            };
+            // Clusters give the same ids to their log entries, so the ledger of the history must not compare them.
+            let network = self.post.at(number, &self.trace, &Ledger::default());
+            let dialer = Dialer { own: number, post: self.post.clone(), listeners: self.listeners.clone() };
+            self.dnodes.push(Dnode::new(number, settings, network, self.store.clone()).with_sources(Arc::new(dialer)));
+            self.set_clock(at, 0);
+            self.start(at..at + 1)?;
+        }
+        let has_voters = |own: &Self| own.dnodes[site.first].node().is_some_and(|of| of.mnode().voters().len() == size);
+        self.until("every dnode carries an mnode", has_voters).map(|()| site)
+    }
+
+    /// Starts dnodes that are down, and waits until they accept clients.
+    pub(super) fn start(&mut self, dnodes: Range<usize>) -> Checked {
+        let end = system::now_ms() + PATIENCE_MS;
+        while let Some(late) = dnodes.clone().find(|at| self.dnodes[*at].node().is_none()) {
+            for dnode in &mut self.dnodes[dnodes.clone()] {
+                match dnode.failure() {
+                    Some(StartError::NoLeader(_)) => dnode.crash(None),
+                    Some(failure) => return Err(format!("d{} does not start: {failure}", dnode.number)),
+                    None if !dnode.is_alive() => dnode.start(),
+                    None => {}
+                }
+            }
+            self.step()?;
+            if system::now_ms() > end {
+                return Err(format!("{PATIENCE_MS} ms are not enough until d{} is ready", late + 1));
+            }
+        }
+        for at in dnodes {
+            self.trace.note(format!("d{}", at + 1), "is ready");
+            self.listeners.lock().extend(self.dnodes[at].node().map(|node| (at + 1, Arc::downgrade(&node))));
+        }
+        Ok(())
+    }
+
+    /// Kills the processes of some dnodes, or cuts their power.
+    pub(super) fn crash(&mut self, dnodes: Range<usize>) {
+        let power = self.chance.random_bool(0.5);
+        for at in dnodes {
+            self.trace.note(format!("d{}", at + 1), if power { "loses its power" } else { "is killed" });
+            self.counts.power_losses += u64::from(power);
+            self.counts.kills += u64::from(!power);
+            self.disconnect(at);
+            self.dnodes[at].crash(power.then(|| self.chance.random()));
+        }
+    }
+
+    /// Stops all dnodes of a site as the server does on SIGTERM: each closes its connections, then shuts down.
+    pub(super) fn stop(&mut self, site: Site) -> Checked {
+        self.trace.note(site, "is stopped in order");
+        self.counts.stops += 1;
+        let mut stops = BTreeMap::new();
+        for at in site.dnodes() {
+            self.disconnect(at);
+            let Some(node) = self.dnodes[at].node() else { continue };
+            stops.extend(self.dnodes[at].spawn(async move { node.shutdown(SHUTDOWN_MAX).await }).map(|of| (at, of)));
+        }
+        while !stops.is_empty() {
+            self.until("a dnode has stopped", |_| stops.values().any(JoinHandle::is_finished))?;
+            let stopped: Vec<usize> = stops.iter().filter(|(_, stop)| stop.is_finished()).map(|(at, _)| *at).collect();
+            for at in stopped {
+                match stops.remove(&at).and_then(FutureExt::now_or_never) {
+                    Some(Ok(Ok(()))) => self.dnodes[at].crash(None),
+                    other => return Err(format!("d{} does not stop in order: {other:?}", at + 1)),
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Closes the port of a dnode. The outcome of a write that is under way stays unknown.
+    fn disconnect(&mut self, at: usize) {
+        self.listeners.lock().remove(&(at + 1));
+        if let Some(Clients { writer, editor }) = self.clients.remove(&at) {
+            writer.abort();
+            editor.abort();
+        }
+        self.ledger.abandoned(at + 1);
+    }
+
+    /// Stops a site, copies its data directories, and starts it again.
+    pub(super) fn copy_directories(&mut self, site: Site) -> Checked<Vec<DirectoryCopy>> {
+        self.stop(site)?;
+        self.trace.note(site, "has its data directories copied");
+        let copies = site.dnodes().map(|at| self.dnodes[at].copy_directory()).collect();
+        self.start(site.dnodes()).map(|()| copies)
+    }
+
+    /// Stops a site, and starts it on older copies of its data directories.
+    pub(super) fn put_back(&mut self, site: Site, copies: Vec<DirectoryCopy>) -> Checked {
+        self.stop(site)?;
+        self.trace.note(site, "gets its older data directories back");
+        self.counts.older_copies += 1;
+        site.dnodes().zip(copies).for_each(|(at, copy)| self.dnodes[at].put_back(copy));
+        self.start(site.dnodes())
+    }
+
+    /// Makes the clock of a dnode wrong by so many milliseconds; 0 sets it right.
+    pub(super) fn set_clock(&self, at: usize, ahead_ms: i64) {
+        self.dnodes[at].misjudge(self.skipped_ms + ahead_ms);
+    }
+
+    /// Makes the clock of one dnode of a site wrong, while it runs or between two starts. Returns which dnode.
+    pub(super) fn upset_clock(&mut self, site: Site) -> Checked<usize> {
+        let at = self.chance.random_range(site.dnodes());
+        let ahead_ms = *CLOCK_ERRORS_MS.choose(&mut self.chance).expect("there are some");
+        self.trace.note(format!("d{}", at + 1), format!("has a clock that is {ahead_ms} ms ahead"));
+        self.counts.wrong_clocks += 1;
+        self.set_clock(at, ahead_ms);
+        if self.chance.random_bool(0.5) {
+            self.crash(at..at + 1);
+            self.start(at..at + 1)?;
+        }
+        Ok(at)
+    }
+
+    /// Moves all clocks on by some days and an hour, and waits until the dnodes believe them.
+    pub(super) fn skip_days(&mut self, days: i64) -> Checked {
+        self.trace.note("clocks", format!("skip {days} days"));
+        self.skipped_ms += days * DAY_MS + DAY_MS / 24;
+        (0..self.dnodes.len()).for_each(|at| self.set_clock(at, 0));
+        self.go_on(CLOCK_PROVEN_S * 1000 + 3_000)
+    }
+
+    /// Returns the right time, in milliseconds since the epoch.
+    pub(super) fn time_ms(&self) -> i64 {
+        system::epoch_ms() + self.skipped_ms
+    }
+
+    /// Cuts the network between two sites.
+    pub(super) fn cut(&mut self, one: Site, other: Site) {
+        self.trace.note(one, format!("is cut off from {other}"));
+        self.counts.cuts += 1;
+        one.links(other).for_each(|(from, to)| self.post.cut(from, to));
+    }
+
+    /// Makes messages between two sites take up to [`SLOW_MS`].
+    pub(super) fn slow(&mut self, one: Site, other: Site) {
+        self.trace.note(one, format!("has a slow link to {other}"));
+        self.counts.slow_links += 1;
+        one.links(other).for_each(|(from, to)| self.post.slow(from, to, SLOW_MS));
+    }
+
+    pub(super) fn heal(&self) {
+        self.trace.note("network", "is healed");
+        self.post.heal();
+    }
+}
+
+/// Clients and statements.
+impl Sites {
+    /// Creates the database, with the super table that the ledger knows.
+    pub(super) fn create_database(&mut self, site: Site, options: DatabaseOptions) -> Checked {
+        self.trace.note(
+            site,
+            format!("creates a database with {} vgroups, WAL_LEVEL {}", options.vgroups, options.wal_level),
+        );
+        self.ask(site.first, "a database is created", |node| async move {
+            let database = create_database(&*node.plane(), DATABASE, options).await;
+            create(&*node.plane(), database, METERS, RelationKind::Super).await;
+        })
+    }
+
+    /// Connects a writer and an editor to each dnode of a site that has none.
+    pub(super) fn start_clients(&mut self, site: Site) {
+        self.editing.store(true, Ordering::Relaxed);
+        self.connect(site);
+    }
+
+    /// Connects only writers: the editors end at once.
+    pub(super) fn start_writers(&mut self, site: Site) {
+        self.editing.store(false, Ordering::Relaxed);
+        self.connect(site);
+    }
+
+    fn connect(&mut self, site: Site) {
+        self.ledger.open();
+        for at in site.dnodes() {
+            let dnode = &self.dnodes[at];
+            let Some(node) = dnode.node().filter(|_| !self.clients.contains_key(&at)) else { continue };
+            let writer = dnode.spawn(self.ledger.clone().keep_writing(at + 1, node.clone(), self.trace.clone()));
+            let editor =
+                dnode.spawn(keep_editing(node, format!("d{}", at + 1), self.editing.clone(), self.trace.clone()));
+            self.clients.extend(writer.zip(editor).map(|(writer, editor)| (at, Clients { writer, editor })));
+        }
+    }
+
+    /// Lets the clients work for a random time up to `most_ms`.
+    pub(super) fn work(&mut self, most_ms: u64) -> Checked {
+        let ms = self.chance.random_range(most_ms / 3..most_ms);
+        self.go_on(ms)
+    }
+
+    /// Waits until the editors have ended. The writers go on.
+    pub(super) fn stop_editors(&mut self) -> Checked {
+        self.editing.store(false, Ordering::Relaxed);
+        self.until("the editors have ended", |own| own.clients.values().all(|clients| clients.editor.is_finished()))
+    }
+
+    /// Waits until all clients have their last answer, and disconnects them.
+    pub(super) fn stop_clients(&mut self) -> Checked {
+        self.ledger.close();
+        self.stop_editors()?;
+        self.until("every write has ended", |own| own.ledger.close())?;
+        std::mem::take(&mut self.clients).into_values().for_each(|clients| clients.writer.abort());
+        Ok(())
+    }
+
+    /// Returns how many writes of the ledger were acknowledged.
+    pub(super) fn acknowledged(&self) -> u64 {
+        self.ledger.acknowledged().values().sum()
+    }
+
+    /// Waits until a write is acknowledged that has begun after the call.
+    pub(super) fn await_write(&mut self) -> Checked {
+        let enough = self.acknowledged() + self.clients.len() as u64 + 1;
+        self.until("writes are acknowledged", |own| own.acknowledged() >= enough)
+    }
+
+    /// Returns the newest catalog of a site.
+    pub(super) fn catalog(&self, site: Site) -> Arc<Catalog> {
+        let catalogs = site.dnodes().filter_map(|at| self.dnodes[at].node()).map(|node| node.catalog());
+        catalogs.max_by_key(|catalog| catalog.index).unwrap_or_default()
+    }
+
+    /// Returns the id of a database at a site.
+    pub(super) fn database(&self, site: Site, name: &str) -> Checked<DatabaseId> {
+        self.catalog(site).database(name).map(|own| own.id).ok_or_else(|| format!("{site} has no database {name}"))
+    }
+
+    /// Repeats a statement at a site until it succeeds, which must be within [`PATIENCE_MS`].
+    pub(super) fn retry<T, F>(&mut self, site: Site, what: &str, statement: impl Fn(Arc<Node>) -> F) -> Checked<T>
+    where
+        T: Send + 'static,
+        F: Future<Output = model::Result<T>> + Send + 'static,
+    {
+        let end = system::now_ms() + PATIENCE_MS;
+        loop {
+            match self.ask(site.first, what, &statement)? {
+                Ok(value) => return Ok(value),
+                Err(error) if system::now_ms() > end => return Err(format!("{site} keeps failing: {what}: {error:?}")),
+                Err(error) => self.trace.note(site, format!("{what}: {error}")),
+            }
+            self.go_on(RETRY_MS)?;
+        }
+    }
+
+    /// Repeats a command until it succeeds.
+    pub(super) fn command(&mut self, site: Site, command: &Command) -> Checked {
+        let what = format!("{command:?}");
+        self.trace.note(site, &what);
+        let admin = |node: Arc<Node>| {
+            let command = command.clone();
+            async move { node.plane().admin(command).await.map(drop) }
+        };
+        self.retry(site, &what, admin)
+    }
+
+    /// Reads the edited tables of a database.
+    pub(super) fn contents(&mut self, site: Site, database: &'static str) -> Checked<Contents> {
+        self.retry(site, "the edited tables are read", |node| Contents::read(node, database))
+    }
+
+    /// Reads the rows of a database that the ledger knows.
+    pub(super) fn rows(&mut self, site: Site, database: &'static str) -> Checked<Vec<Row>> {
+        let rows = self.retry(site, "all rows are read", |node| async move {
+            let catalog = node.plane().refresh().await?;
+            let meters = catalog.database(database).and_then(|database| database.relations.get(METERS));
+            try_read(&*node.plane(), meters.ok_or_else(|| model::error!(UndefinedTable, "{METERS} is missing"))?).await
+        })?;
+        self.counts.compared_rows += rows.len() as u64;
+        Ok(rows)
+    }
+}
