@@ -163,6 +163,33 @@ async fn rows_that_a_takeover_has_missed_stay_until_the_operator_gives_them_up()
 }
 
 #[tokio::test]
+async fn rows_that_a_takeover_has_missed_keep_sync_suspended_and_survive_a_repair() {
+    let two = Two::start(&Options::default()).await;
+    let both = two.active(&format!("{METERS}; {DEVICES}")).await;
+    two.says(0, "update b --mode sync");
+    two.both("stop");
+    run(&both[0], &insert("missed")).await;
+    run(&both[1], "TAKE OVER FORCE").await;
+    two.both("restart");
+    until_note(&both[1], "interrupted", "has rows at the source").await;
+    run(&both[1], "INSERT INTO c USING m TAGS (1) VALUES (1, 1)").await;
+    until(&both[0], "SELECT count(*) FROM m", 1).await;
+
+    for side in 0..2 {
+        let (code, said) = two.command(side, "verify --repair");
+        assert_eq!(column(&both[0], NAMES).await, ["one", "two", "missed"], "{said}");
+        assert!(code != 0 && said.contains("has rows that a takeover missed"), "{said}");
+    }
+    let suspended = "SELECT count(*) FROM information_schema.ins_replicas WHERE note LIKE 'taken over:%'";
+    assert_eq!(column(&both[1], suspended).await, ["1"]);
+    run(&both[1], &insert("at b")).await;
+
+    run(&both[0], "TRUNCATE devices").await;
+    until(&both[1], suspended, 0).await;
+    until_names(&both[0], "one two at b").await;
+}
+
+#[tokio::test]
 async fn one_command_at_the_primary_pairs_identical_deployments() {
     let two = Two::start(&Options::default()).await;
     let both = two.apart().await;

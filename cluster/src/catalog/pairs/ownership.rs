@@ -11,7 +11,7 @@
 use std::sync::Arc;
 
 use model::partner::{Ownership, Role, Transfer};
-use model::{Catalog, DatabaseId, Result, fail};
+use model::{Catalog, DatabaseId, Result, Suid, fail};
 
 use super::partners::partner_mut;
 
@@ -38,7 +38,12 @@ pub(super) fn apply(catalog: &mut Catalog, database: DatabaseId, transfers: &[Tr
 /// Returns this cluster's record of a table after it has seen the source's. `yields` decides between two originals of the same term.
 pub(super) fn reconcile(cluster: u64, own: Ownership, theirs: Ownership, yields: bool) -> Ownership {
     if own.writer == theirs.writer {
-        let dispute = Some(theirs.role).filter(|role| *role == Role::Diverged && own.role == Role::Original);
+        let dispute = match (own.role, theirs.role) {
+            (Role::Original, Role::Diverged) => Some(Role::Diverged),
+            // The source has not given the table up until it has compared its rows.
+            (Role::Original, Role::Unchecked) => Some(Role::Original),
+            _ => None,
+        };
         let inherited = if theirs.term > own.term { theirs.inherited } else { own.inherited };
         return Ownership { term: own.term.max(theirs.term), inherited, dispute, ..own };
     }
@@ -53,6 +58,13 @@ pub(super) fn reconcile(cluster: u64, own: Ownership, theirs: Ownership, yields:
         _ => Role::Stale(0),
     };
     Ownership { role, dispute: None, ..theirs }
+}
+
+/// Returns the plain tables that are written here, and whose changes the other cluster discards because it keeps its own rows.
+pub(crate) fn disputed(catalog: &Catalog, database: DatabaseId) -> impl Iterator<Item = Suid> + '_ {
+    // Only an inbound link keeps the records up to date.
+    let is_current = catalog.inbound(database).is_some();
+    catalog.ownerships(database).filter(move |(_, record)| is_current && record.dispute.is_some()).map(|(suid, _)| suid)
 }
 
 /// Returns the record of a table that this cluster takes without asking. `inherited` is the checksum of its rows.

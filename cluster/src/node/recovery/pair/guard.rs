@@ -4,10 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use model::partner::{Ownership, Role};
+use model::replication::Mode;
 use model::write::{Change, WriteBatch};
 use model::{Catalog, DatabaseId, Result, Suid, error};
 
 use super::takeover::PlainTables;
+use crate::catalog::pairs::ownership::disputed;
 use crate::node::Node;
 
 /// A write to a database that is or was paired.
@@ -49,6 +51,7 @@ impl WriteGuard {
     }
 
     /// Fails with 40003 if a table has gone to the other cluster during the write, and has the table replaced by that one's.
+    /// So it does in `sync` mode if the sink discards the changes of a table: the sink's position would pass over the write.
     pub(crate) async fn confirm(&self, node: &Arc<Node>) -> Result<()> {
         let (catalog, mut outcome) = (node.catalog(), Ok(()));
         for (suid, only_deletes) in &self.relations {
@@ -71,6 +74,15 @@ impl WriteGuard {
                 )
                 .with_hint("Read it there to see whether the write has arrived"));
             }
+        }
+        let is_sync = catalog.outbound(self.database).is_some_and(|outbound| outbound.mode == Mode::Sync)
+            && !catalog.is_sync_suspended(self.database);
+        if is_sync && disputed(&catalog, self.database).any(|suid| self.relations.contains_key(&suid)) {
+            return Err(error!(
+                StatementCompletionUnknown,
+                "the write is in this cluster, but the other one keeps its own rows of the plain table"
+            )
+            .with_hint("SHOW REPLICAS says what to do. TAKE OVER FORCE here ends the waiting for the other cluster"));
         }
         outcome
     }

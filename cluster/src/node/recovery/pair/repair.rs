@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use arrow::array::{BooleanArray, RecordBatch};
 use futures::TryStreamExt;
 use model::catalog::Database;
+use model::partner::Role;
 use model::presets::Ttl;
 use model::schema::{ChildTable, Column, Relation, Table};
 use model::write::{Change, Keys, RowBatch, TableRef, WriteBatch, WriteColumn};
@@ -50,6 +51,13 @@ impl Repair {
             Self::DeleteRows(rows) => {
                 if !relation.is_time_series() && contents.catalog.check_writable(database, suid).is_ok() {
                     fail!(ObjectNotInPrerequisiteState, "plain table \"{}\" is not a copy on either side", shape.name);
+                }
+                if matches!(contents.catalog.ownership(database, suid).role, Role::Unchecked | Role::Diverged) {
+                    fail!(
+                        ObjectNotInPrerequisiteState,
+                        "plain table \"{}\" has rows that a takeover missed, which a repair would erase; SHOW REPLICAS says how to save them",
+                        shape.name
+                    );
                 }
                 let (names, ordinals, keys) = index_tables(rows.iter().map(|(table, key)| (table.as_str(), *key)));
                 let changes = vec![Change::DeleteKeys { suid, ordinals, names, keys }];

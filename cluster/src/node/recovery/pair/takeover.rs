@@ -14,7 +14,7 @@ use super::inquiry::{POLL, Party};
 use super::partner::{PartnerQuestion, needs_upgrade};
 use super::talk::Talk;
 use crate::catalog::pairs::ended;
-use crate::catalog::pairs::ownership::claim;
+use crate::catalog::pairs::ownership::{claim, disputed};
 use crate::node::Node;
 use crate::peers::recovery::Task;
 
@@ -262,8 +262,13 @@ impl Node {
     }
 
     /// Has writers wait for a subscriber again that has come back after a forced takeover, once it has caught up.
+    /// It has not while it discards the changes of a plain table.
     pub(super) async fn resume_sync(self: &Arc<Self>, database: &Database) -> Result<()> {
-        if self.catalog().is_sync_suspended(database.id) && self.has_subscriber_caught_up(database).await {
+        let catalog = self.catalog();
+        if catalog.is_sync_suspended(database.id)
+            && disputed(&catalog, database.id).next().is_none()
+            && self.has_subscriber_caught_up(database).await
+        {
             self.plane().define(PartnerChange::SuspendSync(database.id, false).into()).await?;
         }
         Ok(())
