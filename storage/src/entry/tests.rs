@@ -259,5 +259,5 @@ fn a_newer_entry_is_refused_by_name() {
     let mut bytes = encode(&entry(Vec::new())).to_vec();
     bytes[0] = 7;
     let error = decode(Bytes::from(bytes)).unwrap_err();
-    assert_eq!(error.to_string(), "log entry has format 7, this server reads up to 5");
+    assert_eq!(error.to_string(), "log entry has format 7, this server reads up to 6");
 }
