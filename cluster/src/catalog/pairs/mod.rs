@@ -78,7 +78,7 @@ pub(super) fn apply(catalog: &mut Catalog, change: &ReplicationChange, stamp_ms:
     Ok(Defined::Done)
 }
 
-/// What follows from a change that has made `catalog` of `old`.
+/// Updates the state of pairs after `change` has turned `old` into `catalog`.
 pub(super) fn follow(old: &Catalog, catalog: &mut Catalog, change: &CatalogChange, stamp_ms: i64) {
     if catalog.level >= level::PARTNERS {
         partners::follow(catalog, change);

@@ -60,11 +60,10 @@ pub(super) fn reconcile(cluster: u64, own: Ownership, theirs: Ownership, yields:
     Ownership { role, dispute: None, ..theirs }
 }
 
-/// Returns the plain tables that are written here, and whose changes the other cluster discards because it keeps its own rows.
-pub(crate) fn disputed(catalog: &Catalog, database: DatabaseId) -> impl Iterator<Item = Suid> + '_ {
+/// Whether a plain table is written here, but the other cluster discards its changes because it keeps its own rows.
+pub(crate) fn is_disputed(catalog: &Catalog, database: DatabaseId, suid: Suid) -> bool {
     // Only an inbound link keeps the records up to date.
-    let is_current = catalog.inbound(database).is_some();
-    catalog.ownerships(database).filter(move |(_, record)| is_current && record.dispute.is_some()).map(|(suid, _)| suid)
+    catalog.inbound(database).is_some() && catalog.ownership(database, suid).dispute.is_some()
 }
 
 /// Returns the record of a table that this cluster takes without asking. `inherited` is the checksum of its rows.

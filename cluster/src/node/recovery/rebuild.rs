@@ -87,7 +87,7 @@ impl Builder<'_> {
     async fn build(&self, vgroup: &Vgroup) -> Result<Vec<String>> {
         let _turn = self.node.recovery.rebuilding.acquire().await;
         let (draft, damaged) = self.draft(vgroup).await?;
-        // It comes to its end, whoever waits for it.
+        // A task of its own, so that it finishes even if the caller is cancelled.
         let installed = tokio::spawn(install(Arc::clone(self.node), draft, Arc::clone(self.restore), vgroup.clone()));
         installed.await.map_err(Error::internal)??;
         Ok(damaged)

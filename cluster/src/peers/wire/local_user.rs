@@ -10,7 +10,7 @@ const TABLES: [&str; 2] = ["/proc/self/net/tcp", "/proc/self/net/tcp6"];
 /// A table can skip a row when other sockets close while it is read.
 const READS_MAX: usize = 3;
 
-/// The state of a socket that a process has open. A closed one is shown as root's, whoever owned it.
+/// The state of a socket that a process has open. A closed one is shown as root's, regardless of its owner.
 const ESTABLISHED: &str = "01";
 
 /// Returns the id of the user who owns the socket that connects `client` to `server`. Blocks while it reads.

@@ -60,7 +60,7 @@ const NOTICED_WITHIN: u64 = 200;
 /// A history that takes so long hangs.
 const HANGS: Duration = Duration::from_secs(600);
 
-/// What the process of one history is told: its kind, its seed, and which rule it breaks.
+/// The environment variables that give a history's process its kind, its seed, and the rule to break.
 const KIND: &str = "SIMULATE_KIND";
 const SIMULATE: &str = "SIMULATE";
 const BREAK: &str = "SIMULATE_BROKEN";

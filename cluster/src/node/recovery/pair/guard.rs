@@ -9,7 +9,7 @@ use model::write::{Change, WriteBatch};
 use model::{Catalog, DatabaseId, Result, Suid, error};
 
 use super::takeover::PlainTables;
-use crate::catalog::pairs::ownership::disputed;
+use crate::catalog::pairs::ownership::is_disputed;
 use crate::node::Node;
 
 /// A write to a database that is or was paired.
@@ -77,7 +77,7 @@ impl WriteGuard {
         }
         let is_sync = catalog.outbound(self.database).is_some_and(|outbound| outbound.mode == Mode::Sync)
             && !catalog.is_sync_suspended(self.database);
-        if is_sync && disputed(&catalog, self.database).any(|suid| self.relations.contains_key(&suid)) {
+        if is_sync && self.relations.keys().any(|suid| is_disputed(&catalog, self.database, *suid)) {
             return Err(error!(
                 StatementCompletionUnknown,
                 "the write is in this cluster, but the other one keeps its own rows of the plain table"

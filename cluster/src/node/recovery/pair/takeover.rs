@@ -14,7 +14,7 @@ use super::inquiry::{POLL, Party};
 use super::partner::{PartnerQuestion, needs_upgrade};
 use super::talk::Talk;
 use crate::catalog::pairs::ended;
-use crate::catalog::pairs::ownership::{claim, disputed};
+use crate::catalog::pairs::ownership::{claim, is_disputed};
 use crate::node::Node;
 use crate::peers::recovery::Task;
 
@@ -266,7 +266,7 @@ impl Node {
     pub(super) async fn resume_sync(self: &Arc<Self>, database: &Database) -> Result<()> {
         let catalog = self.catalog();
         if catalog.is_sync_suspended(database.id)
-            && disputed(&catalog, database.id).next().is_none()
+            && !catalog.ownerships(database.id).any(|(suid, _)| is_disputed(&catalog, database.id, suid))
             && self.has_subscriber_caught_up(database).await
         {
             self.plane().define(PartnerChange::SuspendSync(database.id, false).into()).await?;
