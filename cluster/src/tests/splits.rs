@@ -179,12 +179,13 @@ async fn a_split_that_cannot_be_done_keeps_no_writer_waiting_for_ever() {
     let copy = cluster.settings[other].data_dir.join("vnode").join(format!("{}.copy", part.0));
     std::fs::write(copy, b"in the way").expect("written");
     let epoch = || cluster.node(other).replica(whole[0]).expect("it has one").shard.vnode().expect("open").epoch();
-    let before = epoch();
+    // From the catalog: the replica may not have applied its first entry yet.
+    let before = cluster.node(0).catalog().vgroups[&whole[0]].epoch;
     cluster.define(0, CatalogChange::Split(whole[0])).await.expect("begun");
     until("the vgroup refuses writes", async || epoch() > before).await;
-    let begun = std::time::Instant::now();
     write(&*cluster.plane(1), database, rows(&meters, &["a", "b"], 50, 50)).await.expect("written in the end");
-    assert!(begun.elapsed() > std::time::Duration::from_secs(1), "it had to wait");
+    let catalog = cluster.plane(1).refresh().await.expect("a catalog");
+    assert!(catalog.split_of(whole[0]).is_none(), "it had to wait until the split was given up");
     assert_eq!(cluster.vgroups(1), whole);
     cluster.agrees(&meters, 200).await;
     cluster.end().await;
