@@ -145,3 +145,14 @@ async fn a_standby_serves_reads_and_takes_writes_once_the_operator_has_promoted_
     run(&proxy.connect("d").await, "INSERT INTO t VALUES (4)").await;
     assert_eq!(column(&standby, "SELECT v FROM d.t ORDER BY v").await, ["1", "3", "4"]);
 }
+
+#[tokio::test]
+async fn a_refusal_of_the_secondary_reaches_the_client_while_the_primary_is_down() {
+    let site = Site::new();
+    let (secondary, primary) = (site.start("two", &[]).await, format!("127.0.0.1:{}", tests::free_port()));
+    let secondary_host = host_list(std::slice::from_ref(&secondary));
+    let proxy =
+        Server::proxy(&["--primary", &primary, "--secondary", &secondary_host, "--reconnect-interval-ms", "50"]).await;
+    let error = proxy.try_connect("nosuch").await.expect_err("there is no such database");
+    assert_eq!(error.code().map(|code| code.code()), Some("3D000"), "{error:?}");
+}

@@ -90,7 +90,7 @@ impl Router {
     ///
     /// # Errors
     ///
-    /// 57P03 if no server is available, or the refusal of the current site, such as a wrong password.
+    /// 57P03 if no server is available, or the refusal of the site that is, such as a wrong password.
     pub(super) async fn connect(&self, login: &Login, state: &SessionState) -> Result<Server> {
         let (mut attempts, mut attempts_everywhere) = (0_u32, 0_u32);
         loop {
@@ -126,7 +126,10 @@ impl Router {
             None if !may_switch => return Err(unavailable(&reasons)),
             standby => standby,
         };
-        let other = self.try_site(current.other(), login, state, &mut reasons).await.ok().flatten();
+        let other = match self.try_site(current.other(), login, state, &mut reasons).await {
+            Err(refusal) if standby.is_none() => return Err(refusal),
+            other => other.ok().flatten(),
+        };
         match (standby, other) {
             (None, Some(server)) => {
                 self.switch_to(current.other(), "the previous site is unavailable");
