@@ -1,6 +1,7 @@
 //! Deletes old backups, and with them the pieces and the log that no other backup needs.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io::ErrorKind;
 
 use futures::future::try_join_all;
 use model::{Result, SqlState, error};
@@ -75,15 +76,15 @@ impl Kept {
 struct Plan {
     /// Backups that stay for some of their databases. The others lose their log, and so their links.
     unlinked: Vec<Manifest>,
-    /// The ids of the backups that go, the oldest first.
-    expired: Vec<String>,
+    /// The backups that go, the oldest first.
+    expired: Vec<Manifest>,
     /// The other objects that go, with their sizes.
     unneeded: Vec<(String, u64)>,
 }
 
 impl Plan {
     fn summary(self) -> (Vec<String>, u64) {
-        (self.expired, self.unneeded.iter().map(|(_, bytes)| bytes).sum())
+        (self.expired.into_iter().map(|backup| backup.id).collect(), self.unneeded.iter().map(|(_, bytes)| bytes).sum())
     }
 }
 
@@ -125,25 +126,47 @@ impl Archive {
         }
         let mut lease = Lease::start(self, DELETING, now_ms);
         let deletion = async {
-            let plan = self.plan(kept, scope, now_ms).await?;
+            let removed = self.lock(kept, scope, now_ms).await?;
+            let plan = self.plan(kept, scope, now_ms, removed).await?;
             self.carry_out(&plan).await.map(|()| plan.summary())
         };
-        let outcome = match self.write(DELETING, &now_ms).await {
-            Ok(()) => tokio::select! {
-                biased;
-                () = cancelled => Err(error!(QueryCanceled, "the delete was cancelled").with_hint("Run it again to finish it")),
-                error = lease.lost() => Err(error),
-                outcome = deletion => outcome,
-            },
-            Err(error) => Err(error),
+        let outcome = tokio::select! {
+            biased;
+            () = cancelled => Err(error!(QueryCanceled, "the delete was cancelled").with_hint("Run it again to finish it")),
+            error = lease.lost() => Err(error),
+            outcome = deletion => outcome,
         };
         lease.release().await;
         outcome
     }
 
+    /// Writes the lease of a delete. In a full store, where no backup can begin either, it first removes as much as that takes.
+    /// Returns the backups whose manifests were removed.
+    async fn lock(&self, kept: Kept, scope: Option<Scope<'_>>, now_ms: i64) -> Result<Vec<Manifest>> {
+        self.check_writable().await?;
+        let try_lock = async || match self.objects.put(DELETING, self.document(DELETING, &now_ms)).await {
+            Err(fault) if matches!(fault.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) => Ok(false),
+            written => written.map(|()| true).map_err(self.failed("write to")),
+        };
+        let mut removed = Vec::new();
+        if try_lock().await? {
+            return Ok(removed);
+        }
+        let plan = self.plan(kept, scope, now_ms, Vec::new()).await?;
+        let manifests = plan.expired.into_iter().map(|backup| (manifest(&backup.id), Some(backup)));
+        for (name, backup) in manifests.chain(plan.unneeded.into_iter().map(|(name, _)| (name, None))) {
+            if try_lock().await? {
+                return Ok(removed);
+            }
+            self.remove(&name).await?;
+            removed.extend(backup);
+        }
+        self.write(DELETING, &now_ms).await.map(|()| removed)
+    }
+
     /// Returns what [`Archive::delete`] would, and writes nothing.
     pub async fn preview_delete(&self, kept: Kept, now_ms: i64) -> Result<(Vec<String>, u64)> {
-        self.plan(kept, None, now_ms).await.map(Plan::summary)
+        self.plan(kept, None, now_ms, Vec::new()).await.map(Plan::summary)
     }
 
     async fn carry_out(&self, plan: &Plan) -> Result<()> {
@@ -151,8 +174,8 @@ impl Archive {
             let archive = if backup.encrypted { self.clone() } else { self.unencrypted() };
             archive.write(&manifest(&backup.id), backup).await?;
         }
-        for id in &plan.expired {
-            self.remove(&manifest(id)).await?;
+        for backup in &plan.expired {
+            self.remove(&manifest(&backup.id)).await?;
         }
         for batch in plan.unneeded.chunks(AT_ONCE) {
             try_join_all(batch.iter().map(|(name, _)| self.remove(name))).await?;
@@ -160,11 +183,14 @@ impl Archive {
         Ok(())
     }
 
-    async fn plan(&self, kept: Kept, scope: Option<Scope<'_>>, now_ms: i64) -> Result<Plan> {
+    /// Plans a delete that has already `removed` the manifests of some backups.
+    async fn plan(&self, kept: Kept, scope: Option<Scope<'_>>, now_ms: i64, removed: Vec<Manifest>) -> Result<Plan> {
         let (mut backups, leftovers) = self.complete_backups(now_ms).await?;
         let pieces = self.known().await?;
         self.check_all_read(&backups).await?;
         let (pinned, expired_pins) = self.pins(now_ms).await?;
+        let removed_ids: BTreeSet<String> = removed.iter().map(|backup| backup.id.clone()).collect();
+        backups.extend(removed);
         newest_first(&mut backups);
 
         // For each timeline, the first cut that a required backup needs, if any does.
@@ -189,7 +215,7 @@ impl Archive {
                 }
                 stays |= required;
             }
-            if stays { staying.push(backup) } else { plan.expired.push(backup.id) }
+            if stays && !removed_ids.contains(&backup.id) { staying.push(backup) } else { plan.expired.push(backup) }
         }
         plan.expired.reverse();
 

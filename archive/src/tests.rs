@@ -254,3 +254,50 @@ fn a_key_is_read_as_editors_save_it() {
     assert_eq!(read(format!("\u{feff}{digits} \r\n").as_bytes()), Ok(raw));
     assert_eq!([state(read(&digits.as_bytes()[1..])), state(read(b""))], ["F0000"; 2]);
 }
+
+/// Objects in memory, with room for a number of them.
+struct Limited(Arc<Memory>, usize);
+
+#[async_trait::async_trait]
+impl Objects for Limited {
+    async fn put(&self, name: &str, bytes: Bytes) -> std::io::Result<()> {
+        let mut count = 0;
+        for folder in ["backup", "piece", "log"] {
+            count += self.0.list(folder, "").await?.len();
+        }
+        if count >= self.1 { Err(ErrorKind::StorageFull.into()) } else { self.0.put(name, bytes).await }
+    }
+
+    async fn create(&self, name: &str, bytes: Bytes) -> std::io::Result<bool> {
+        self.0.create(name, bytes).await
+    }
+
+    async fn get(&self, name: &str) -> std::io::Result<Option<Bytes>> {
+        self.0.get(name).await
+    }
+
+    async fn list(&self, folder: &str, after: &str) -> std::io::Result<Vec<(String, u64)>> {
+        self.0.list(folder, after).await
+    }
+
+    async fn remove(&self, name: &str) -> std::io::Result<()> {
+        self.0.remove(name).await
+    }
+}
+
+#[tokio::test]
+async fn a_delete_makes_room_in_a_full_store() {
+    let objects = Arc::default();
+    let archive = in_memory(&objects, None);
+    let mut all = Vec::new();
+    for day in 1..=3 {
+        all.push(live_a_day(&archive, "d", day).await);
+    }
+    // Three manifests, four pieces, and three cuts with their entries.
+    let full = Archive::over(Arc::new(Limited(objects, 13)), "memory", None);
+    assert_eq!(state(full.delete(Kept { newest: 3, days: 0 }, || 4 * DAY).await), "58030", "nothing may go");
+    let (gone, _) = full.delete(Kept { newest: 1, days: 0 }, || 4 * DAY).await.expect("deleted");
+    assert_eq!(gone, [all[0].id.clone(), all[1].id.clone()]);
+    assert_eq!(archive.verify(&[&all[2]], true, |_, _| {}).await, Ok(Vec::new()));
+    assert_eq!(archive.list("piece", "").await.expect("listed").len(), 2);
+}
