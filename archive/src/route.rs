@@ -39,7 +39,12 @@ pub fn choose<'a>(all: &'a [Found], choice: Choice<'_>) -> Result<Vec<(&'a Manif
     // A database that was renamed counts once, under its newest name.
     let mut seen = BTreeSet::new();
     for manifest in usable {
-        for saved in manifest.databases.iter().filter(wanted) {
+        for saved in &manifest.databases {
+            if !wanted(&saved) {
+                // With a time, the name is that of the time: an older base of this database must not be chosen by a former name.
+                seen.extend(choice.time_ms.map(|_| manifest.key_of(saved)));
+                continue;
+            }
             if *cluster.get_or_insert(manifest.cluster) == manifest.cluster && seen.insert(manifest.key_of(saved)) {
                 chosen.entry(saved.name()).or_insert((manifest, saved));
             }
@@ -59,7 +64,12 @@ pub fn choose<'a>(all: &'a [Found], choice: Choice<'_>) -> Result<Vec<(&'a Manif
         let id = choice.backup.map(|id| format!(" {id}")).unwrap_or_default();
         let of = choice.database.map(|name| format!(" of database \"{name}\"")).unwrap_or_default();
         let before = choice.time_ms.map(|ms| format!(" from before {}", time(ms))).unwrap_or_default();
-        return Err(error!(UndefinedObject, "the store has no complete backup{id}{of}{before}")
+        let is_former_name = |manifest: &Manifest| {
+            manifest.databases.iter().any(|saved| wanted(&saved) && seen.contains(&manifest.key_of(saved)))
+        };
+        let was_renamed = named().filter_map(Found::complete).filter(early).any(is_former_name);
+        let why = if was_renamed { ": the database that once had this name was renamed by then" } else { "" };
+        return Err(error!(UndefinedObject, "the store has no complete backup{id}{of}{before}{why}")
             .with_hint("SHOW BACKUPS FROM 'url' lists what is there"));
     }
     Ok(chosen.into_values().collect())

@@ -131,8 +131,10 @@ async fn a_restore_names_the_other_databases_that_may_be_meant() {
     assert_eq!(count(&client, "theirs.t").await, "0");
     assert_eq!(sqlstate(&client, "RESTORE DATABASE d FROM '' AS f WITH (CLUSTER = 'abc')").await, "42704");
     assert_eq!(sqlstate(&client, "RESTORE DATABASE d FROM '' AS f WITH (CLUSTER = 'one')").await, "22023");
+    run(&client, "ALTER DATABASE only_here RENAME TO renamed; BACKUP DATABASE renamed TO ''").await;
+    run(&other, "BACKUP DATABASE d TO ''").await;
     let said = notices(&site.start("three", &[]).await, "RESTORE CLUSTER FROM ''");
-    assert!(said.contains("database \"only_here\" is left out"), "{said}");
+    assert!(said.contains("database \"renamed\" is left out") && !said.contains("only_here"), "{said}");
 
     run(&client, &create).await;
     let said = notices(&one, "RESTORE DATABASE d FROM '' AS newer");
@@ -234,6 +236,11 @@ async fn each_kind_of_table_is_restored_by_itself() {
     }
     assert_eq!(lines(&client, ALL[4]).await, tables);
     assert_eq!(column(&client, "SHOW STABLES").await, ["copy", "m"]);
+
+    // What a dnode leaves behind that dies during a restore.
+    run(&client, "ALTER STABLE copy RENAME TO restoring_1").await;
+    let error = client.batch_execute("RESTORE TABLE m FROM '' AS copy").await.expect_err("its children exist");
+    assert!(format!("{error:?}").contains("DROP STABLE restoring_1"), "{error:?}");
 }
 
 #[tokio::test]
@@ -283,6 +290,10 @@ async fn a_checked_copy_takes_the_place_of_the_original() {
     assert_eq!(column(&client, "SHOW timezone").await, ["Asia/Tokyo"]);
     run(&client, &format!("RESTORE DATABASE d FROM '' AS earlier TO TIMESTAMP '{then}'")).await;
     assert_eq!(count(&client, "earlier.t").await, "100");
+    run(&client, "USE postgres; ALTER DATABASE broken RENAME TO retired").await;
+    let by_former_name = format!("RESTORE DATABASE broken FROM '' AS x TO TIMESTAMP '{}'", now(&client).await);
+    run(&client, "ALTER DATABASE retired RENAME TO broken").await;
+    assert_eq!(sqlstate(&client, &by_former_name).await, "42704");
     let heir = site.start("three", &[]).await;
     let client = heir.connect("postgres").await;
     run(&client, "RESTORE CLUSTER FROM ''").await;

@@ -97,7 +97,11 @@ pub(super) async fn namesakes(archive: &Archive, found: &[Found], chosen: Base<'
 pub(super) fn left_out(found: &[Found], restored: &[Base<'_>], url: &str) -> Vec<String> {
     let is_restored =
         |base: &Base<'_>| restored.iter().any(|own| own.1.name() == base.1.name() || is_same(*own, *base));
-    let rest = all_bases(found).filter(|base| !is_restored(base) && !is_untouched(&base.1.slice.database));
+    // A database that was renamed counts once, under its newest name.
+    let mut bases: Vec<Base<'_>> = all_bases(found).collect();
+    bases.sort_by_key(|(manifest, _)| manifest.moment.ended_ms);
+    let newest: BTreeMap<_, Base<'_>> = bases.into_iter().map(|base| (base.0.key_of(base.1), base)).collect();
+    let rest = newest.into_values().filter(|base| !is_restored(base) && !is_untouched(&base.1.slice.database));
     let rest: BTreeSet<(&str, u64)> = rest.map(|(manifest, saved)| (saved.name(), manifest.cluster)).collect();
     let describe = |(name, cluster): (&str, u64)| {
         let why = match restored.iter().any(|(manifest, _)| manifest.cluster == cluster) {

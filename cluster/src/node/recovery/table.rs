@@ -24,6 +24,9 @@ use super::rebuild::Builder;
 use crate::catalog::check_table_name;
 use crate::node::Node;
 
+/// The beginning of the name of a super table until it is whole.
+const UNFINISHED: &str = "restoring_";
+
 /// Rows are gathered into writes of about this size.
 const WRITE_BYTES: usize = 4 << 20;
 
@@ -201,7 +204,7 @@ impl TableCopy<'_> {
                     self.notes.push(format!("the names of its child tables begin with \"{chosen}\""));
                 }
                 // It gets its name when it is whole.
-                let temporary = format!("restoring_{:016x}", self.node.world.randomness.id());
+                let temporary = format!("{UNFINISHED}{:016x}", self.node.world.randomness.id());
                 self.create_relation(&source, &temporary).await?
             }
             _ => self.create_relation(&source, new_name).await?,
@@ -297,7 +300,14 @@ impl TableCopy<'_> {
                 write(&*self.plane, database, vec![Change::CreateTables { suid, tables, if_not_exists: false }]);
             created.await.map_err(|error| match error.state() {
                 SqlState::DuplicateTable if mapping.child_prefix.is_some() => {
-                    error.with_hint("WITH (CHILD_PREFIX = '…') gives the child tables other names")
+                    let is_unfinished = |of: &&Arc<Relation>| of.name.starts_with(UNFINISHED) && of.suid != suid;
+                    error.with_hint(match self.database.relations.values().find(is_unfinished) {
+                        Some(other) => format!(
+                            "Another RESTORE TABLE has not ended. If it was cut off, DROP STABLE {} and try again",
+                            other.name
+                        ),
+                        None => "WITH (CHILD_PREFIX = '…') gives the child tables other names".to_owned(),
+                    })
                 }
                 _ => error,
             })?;
