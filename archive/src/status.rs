@@ -75,11 +75,12 @@ fn describe(backup: &Manifest, ends: &TimelineEnds, dropped: &BTreeSet<DatabaseK
     let name = |saved: &Saved| saved.name().to_owned();
     let until =
         |saved: &Saved| saved.link.map(|link| ends[&link.timeline].map_or(time_ms, |end| end.time_ms.max(time_ms)));
+    let needs_log = |saved: &&Saved| saved.link.is_some() || !saved.slice.database.relations.is_empty();
     BackupStatus {
         id: backup.id.clone(),
         databases: databases().map(name).collect(),
         time_ms: Some(time_ms),
-        until_ms: databases().map(until).min().flatten(),
+        until_ms: databases().filter(needs_log).map(until).min().flatten(),
         bytes: Some(bytes_of(backup.pieces())),
         new_bytes: Some(backup.new_bytes),
         state: "complete".to_owned(),

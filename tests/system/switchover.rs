@@ -174,3 +174,29 @@ async fn a_remote_log_that_fails_shows_in_a_metric() {
         .expect("moved");
     eventually("the metric tells", || failing() == Some(1.0)).await;
 }
+
+#[tokio::test]
+async fn a_standby_and_its_source_say_what_they_know_when_the_store_is_gone() {
+    let site = Site::new();
+    let (source, url) = (site.start("one", &[&site.key()]).await, site.url());
+    let writer = source.connect("postgres").await;
+    run(&writer, &format!("CREATE DATABASE d VGROUPS 1 WAL_ARCHIVE '{url}' ARCHIVE_INTERVAL 1; {TABLE}")).await;
+    shows(&writer, "SHOW WAL ARCHIVE", "|archiving|").await;
+    run(&writer, "BACKUP CLUSTER TO ''").await;
+    let newest = lines(&writer, "SHOW BACKUPS").await.pop().expect("there is a backup");
+    let [_, _, made, log_until, ..] = newest.split('|').collect::<Vec<_>>()[..] else { panic!("{newest}") };
+    assert!(log_until.starts_with("20"), "the empty database postgres needs no log: {newest}");
+    command(&source, &format!("backup delete {url} --keep 1 --key-file {}", site.path("key").display()), 0, "deleted");
+
+    let server = site.start("two", &[&site.key()]).await;
+    let client = server.connect("postgres").await;
+    run(&client, "RESTORE CLUSTER FROM '' FOLLOW").await;
+    shows(&client, "SHOW WAL ARCHIVE", "|following|").await;
+    assert!(!notices(&server, &format!("ALTER CLUSTER WAL_ARCHIVE '{url}'")).contains("its own prefix"));
+
+    std::fs::rename(site.path("store"), site.path("away")).expect("the store can be moved");
+    run(&writer, &format!("{ROW} (now, 1)")).await;
+    shows(&writer, "SHOW WAL ARCHIVE", &format!("|failing|{made}|")).await;
+    command(&server, "standby promote", 2, "is missing or empty");
+    assert!(notices(&server, "PROMOTE STANDBY FORCE").contains("no backup schedule"));
+}

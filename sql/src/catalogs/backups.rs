@@ -59,15 +59,16 @@ pub(crate) async fn archives(plane: &dyn DataPlane, now_ms: i64) -> Result<Recor
     let deadline = Instant::now() + STORE_PATIENCE;
     for (name, database) in &catalog.databases {
         let Some(own) = catalog.recovery.archives.get(&database.id) else { continue };
-        // Only the store knows which bases were deleted. If it cannot be asked, the rest is still of use.
+        // Only the store knows which bases were deleted. If it cannot be asked, only the newest is certain to be there.
         if !stores.contains_key(&own.url) && !matches!(own.health, Health::Failing(_)) {
             let listed = timeout_at(deadline, list(plane, &own.url)).await;
             stores.insert(&own.url, listed.ok().and_then(Result::ok));
         }
         let listed = stores.get(&own.url).and_then(Option::as_ref);
         let kept = || listed.into_iter().flatten().filter(|backup| backup.timelines.contains(&own.timeline));
-        let oldest =
-            |(first, _)| kept().filter_map(|backup| backup.time_ms).filter(|ms| *ms >= first).min().unwrap_or(first);
+        let oldest = |(first, newest)| {
+            kept().filter_map(|backup| backup.time_ms).filter(|ms| *ms >= first).min().unwrap_or(newest)
+        };
         all.extend(archived(name, own, own.bases_ms.map(oldest), now_ms));
         // The server notices this too, within a minute, and makes a new base.
         let has_lost_base = listed.is_some() && kept().next().is_none();

@@ -45,7 +45,10 @@ impl Node {
         let mut notes = self.change_archives(&in_cluster_archive(&before), url.as_deref(), change.into()).await?;
         let catalog = self.catalog();
         notes.extend(self.await_bases(&in_cluster_archive(&catalog)).await);
-        notes.extend(warn_of_other_clusters(self, url.as_deref()).await);
+        // A standby shares the store with its source on purpose.
+        if !catalog.is_standby() {
+            notes.extend(warn_of_other_clusters(self, url.as_deref()).await);
+        }
         let cluster_url = catalog.archival.cluster.as_ref().map(|setting| &setting.url);
         for (name, database) in &catalog.databases {
             let other = catalog.recovery.archives.get(&database.id).filter(|own| Some(&own.url) != cluster_url);

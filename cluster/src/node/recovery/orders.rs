@@ -87,6 +87,9 @@ impl Node {
         let mut notes: Vec<String> = notes.collect();
         notes.extend(trouble.iter().map(|why| format!("the standby may lack writes of its source: {why}")));
         notes.extend(self.protection_notes(&catalog.databases.values().map(|own| own.id).collect::<Vec<_>>()).await);
+        if catalog.backup_schedules.is_empty() {
+            notes.push("this cluster has no backup schedule: a standby does not take those of its source".to_owned());
+        }
         notes.push("see that the old cluster stays down".to_owned());
         Ok(notes)
     }

@@ -15,7 +15,7 @@ use model::archival::ArchivalChange;
 use model::catalog::{Database, User};
 use model::presets::SavedPresets;
 use model::recovery::{Followed, Link, RecoveryChange, Standby};
-use model::{Catalog, DatabaseId, Result, SqlState, error};
+use model::{Catalog, DatabaseId, Result, SqlState, error, fail};
 use tokio::time::{Instant, timeout};
 
 use super::restore::{is_worth, proposal};
@@ -132,6 +132,9 @@ impl Step<'_> {
     /// Returns whether every database has all that the source has stored. One that is stuck does not keep the others back.
     async fn run(&mut self, backups: &[Found]) -> Result<bool> {
         let standby = self.standby;
+        if backups.is_empty() {
+            fail!(IoError, "the store {} is missing or empty, though the standby has followed it", standby.options.url);
+        }
         let bases = choose(backups, Choice { cluster: Some(standby.cluster), ..Choice::default() })?;
         let mut outcomes = Vec::new();
         for (manifest, base) in &bases {
