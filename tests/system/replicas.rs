@@ -1,6 +1,8 @@
 //! Two clusters take each other's changes: rows, deletes, tags, schema and users; what they refuse, and what `sync` promises.
 
 mod partners;
+mod restarts;
+mod takeovers;
 
 use std::process::Command;
 

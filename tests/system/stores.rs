@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use tests::{Server, column, sqlstate, until};
+use tests::{Options, Server, column, free_port, sqlstate, until};
 use tokio_postgres::Client;
 
 use crate::backup::{Site, command, lines, now, run, shows};
@@ -244,4 +244,33 @@ async fn a_few_new_child_tables_upload_a_small_part_of_many() {
     assert!(sizes[1] < sizes[0] / 3, "{last}");
     run(&client, "RESTORE DATABASE d FROM '' AS e").await;
     assert_eq!(column(&client, "SELECT count(DISTINCT place) FROM e.m").await, ["10004"]);
+}
+
+#[tokio::test]
+async fn a_dnode_that_leads_nothing_says_that_it_lacks_the_key() {
+    let (site, first) = (Site::new(), free_port());
+    let options = Options::default().set(&format!("backup_dir={}", site.path("store").display()));
+    let one = Server::start(&site.path("one"), &options.clone().set(&site.key()).dnode(first, None)).await;
+    let client = one.connect("postgres").await;
+    run(&client, &format!("CREATE DATABASE d VGROUPS 1 WAL_ARCHIVE '{}'", site.url())).await;
+    let options = options.dnode(free_port(), Some(first));
+    let mut two = Server::start(&site.path("two"), &options).await;
+    shows(&client, "SHOW ALERTS", "dnode 2 cannot use a store").await;
+    two.stop().await;
+    let _two = Server::start(&site.path("two"), &options.set(&site.key())).await;
+    until(&client, "SELECT count(*) FROM information_schema.ins_alerts WHERE message LIKE '%cannot use a store%'", 0)
+        .await;
+}
+
+#[tokio::test]
+async fn the_reason_of_a_failing_archive_is_the_current_one() {
+    let site = Site::new();
+    let (_server, client) = start(&site, &[]).await;
+    run(&client, &format!("CREATE DATABASE d VGROUPS 1 WAL_ARCHIVE '{}' ARCHIVE_INTERVAL 1", site.url())).await;
+    shows(&client, "SHOW WAL ARCHIVE", "|archiving|").await;
+    std::fs::rename(site.path("store"), site.path("away")).expect("the store can be moved");
+    write(&client, 1, 1).await;
+    shows(&client, "SHOW WAL ARCHIVE", "is missing or was emptied").await;
+    std::fs::write(site.path("store"), "").expect("a file can take its place");
+    shows(&client, "SHOW WAL ARCHIVE", "Not a directory").await;
 }

@@ -22,6 +22,8 @@ pub(super) struct Destructive {
     statement: String,
     /// The catalog does not change, so the archive hears of it only as an erasure.
     is_erasure: bool,
+    /// Its time in the other cluster of a pair, if it comes from there.
+    origin_ms: Option<i64>,
 }
 
 impl Destructive {
@@ -46,7 +48,7 @@ impl Destructive {
             }
             _ => return None,
         };
-        Some(Self { database, statement, is_erasure: false })
+        Some(Self { database, statement, is_erasure: false, origin_ms: None })
     }
 
     /// Recognizes a write that drops child tables, or deletes all rows of tables.
@@ -63,16 +65,24 @@ impl Destructive {
         if names.len() > NAMES_MAX {
             statement += &format!(" and {} more", names.len() - NAMES_MAX);
         }
-        (!names.is_empty()).then_some(Self { database, statement, is_erasure: true })
+        (!names.is_empty()).then_some(Self { database, statement, is_erasure: true, origin_ms: None })
     }
 }
 
 impl Plane {
+    /// Leaves the traces of a change that the other cluster of a pair has made at `origin_ms`, if it destroys data.
+    pub(crate) async fn announce_arrival(&self, database: DatabaseId, change: &Change, origin_ms: i64) {
+        let catalog = self.node.catalog();
+        if let Some(destructive) = Destructive::of_write(&catalog, database, change) {
+            self.announce(&catalog, Destructive { origin_ms: Some(origin_ms), ..destructive }).await;
+        }
+    }
+
     /// Leaves the traces of a statement that is about to run. Never fails: the statement does not depend on them.
     pub(super) async fn announce(&self, catalog: &Catalog, destructive: Destructive) {
-        let Destructive { database, statement, is_erasure } = destructive;
+        let Destructive { database, statement, is_erasure, origin_ms } = destructive;
         let Some(name) = catalog.database_by_id(database).map(|of| of.name.as_str()) else { return };
-        let restore_to = archive::time(self.node.world.clock.now_ms());
+        let restore_to = archive::time(origin_ms.map_or_else(|| self.node.world.clock.now_ms(), |ms| ms - 1));
         tracing::warn!(database = name, statement, restore_to, "running a destructive statement");
         if !catalog.recovery.archives.contains_key(&database) {
             return;
@@ -80,7 +90,7 @@ impl Plane {
         if is_erasure && catalog.level >= level::RESTORES {
             let recorded = match self.node.leaderless() {
                 Some(error) => Err(error),
-                None => self.define_one(RecoveryChange::Erasure(database, statement).into()).await,
+                None => self.define_one(RecoveryChange::Erasure(database, statement, origin_ms).into()).await,
             };
             if let Err(error) = recorded {
                 tracing::warn!(database = name, %error, "SHOW ARCHIVED DDL may not list this statement");

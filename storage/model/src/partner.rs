@@ -45,6 +45,22 @@ pub struct Partner {
     pub seen: Option<CatalogPosition>,
     /// The plain tables that are or were written by the partner. All others are this cluster's.
     pub tables: BTreeMap<Suid, Ownership>,
+    /// Whether the partner has lost rows that it had sent here, although its catalog is whole.
+    pub has_lost_rows: bool,
+    /// The comparison that follows the restart of a link in one direction.
+    pub check: ContentCheck,
+}
+
+/// A first copy brings no deletes. So a sink whose own rows do not travel is compared with its source after the link has begun again.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ContentCheck {
+    /// None is needed, the two were equal, or an operator has accepted the differences.
+    #[default]
+    Done,
+    /// It has not ended, with the reason why the last attempt has failed.
+    Pending(Option<String>),
+    /// It has found differences, of which this is the first.
+    Different(String),
 }
 
 /// One start of a dnode.
@@ -72,7 +88,8 @@ pub struct Ownership {
     pub term: u64,
     /// The id of the cluster that writes it.
     pub writer: u64,
-    /// After a forced takeover: the checksum of the rows that the writer began with.
+    /// After a forced takeover: the checksum of the rows that the writer began with. A former original that has another one was changed
+    /// since, if only by a delete. It is cleared when an operator decides about those changes.
     pub inherited: Option<u64>,
     /// The state of the table in this cluster.
     pub role: Role,
@@ -91,7 +108,7 @@ pub enum Role {
     Offered,
     /// It was written here, and is to be compared with the partner's before it is replaced.
     Unchecked,
-    /// It has rows that the partner's lacks, and stays as it is until an operator decides.
+    /// It has changes that the partner's lacks, and stays as it is until an operator decides.
     Diverged,
     /// It is to be replaced by the partner's. The number tells one attempt from another.
     Stale(u64),
@@ -108,6 +125,23 @@ impl Ownership {
     #[must_use]
     pub const fn follows(&self) -> bool {
         matches!(self.role, Role::Copy | Role::Offered)
+    }
+
+    /// Describes what keeps the two tables different until somebody acts.
+    const fn problem(&self) -> Option<&'static str> {
+        Some(match (self.role, self.dispute) {
+            (Role::Diverged, _) => {
+                "has rows here that the source's original lacks, or deletes that never reached it. Save the table with \
+                 CREATE TABLE … AS and TRUNCATE it here, or say TAKE OVER FORCE here to keep this version"
+            }
+            (_, Some(Role::Original)) => {
+                "is written here, and the source has not given it up yet. It does so when it takes this cluster's changes"
+            }
+            (_, Some(_)) => {
+                "has rows at the source, or deletes, that the original here lacks. SHOW REPLICAS there says what to do"
+            }
+            (_, None) => return None,
+        })
     }
 }
 
@@ -163,6 +197,10 @@ pub enum PartnerChange {
     Users(Vec<UserRecord>, Site),
     /// Adds an entry to [`Partners::opposites`].
     Opposite(String, String),
+    /// Sets [`Partner::has_lost_rows`] for the source of this link.
+    LostRows(u64),
+    /// Records the outcome of a comparison over this link.
+    Checked(u64, ContentCheck),
 }
 
 impl From<PartnerChange> for CatalogChange {
@@ -188,6 +226,8 @@ pub struct Beginning {
     pub own_loss: bool,
     /// Whether the partner has lost changes that this cluster has seen.
     pub partner_loss: bool,
+    /// Whether this cluster may keep rows that the partner has deleted: see [`ContentCheck`].
+    pub needs_check: bool,
     /// The plain tables that this cluster gives up.
     pub transfers: Vec<Transfer>,
 }
@@ -265,23 +305,38 @@ impl Catalog {
     /// Returns the reason why the inbound link of a database does not make the two sides equal, if there is one.
     #[must_use]
     pub fn interruption(&self, database: DatabaseId) -> Option<String> {
-        let note = self.inbound(database)?.notes.values().next().cloned();
-        note.or_else(|| self.ownerships(database).find_map(|(suid, record)| self.describe_dispute(suid, record)))
+        let replica = &self.inbound(database)?.replica;
+        self.link_failure(database).or_else(|| match &self.partner(database)?.check {
+            ContentCheck::Done | ContentCheck::Pending(None) => None,
+            ContentCheck::Pending(Some(why)) => Some(format!("the two sides could not be compared yet: {why}")),
+            ContentCheck::Different(first) => Some(format!(
+                "changes arrive, but this cluster differs from the source since the link began again ({first}). \
+                 VERIFY REPLICA {replica} lists the differences, and with REPAIR deletes the rows that only this cluster has. \
+                 ALTER REPLICA {replica} ACCEPT DIFFERENCES keeps them"
+            )),
+        })
     }
 
-    fn describe_dispute(&self, suid: Suid, record: Ownership) -> Option<String> {
-        let problem = match (record.role, record.dispute) {
-            (Role::Diverged, _) => {
-                "has rows here that the source's original lacks. Save them with CREATE TABLE … AS and TRUNCATE the table \
-                 here, or say TAKE OVER FORCE here to keep this version"
+    /// Returns the reason why the inbound link of a database holds changes back, if it does.
+    #[must_use]
+    pub fn link_failure(&self, database: DatabaseId) -> Option<String> {
+        let note = self.inbound(database)?.notes.values().next().cloned();
+        note.or_else(|| self.describe_disputes(database))
+    }
+
+    /// Names all plain tables that the two clusters disagree about, grouped by the problem.
+    fn describe_disputes(&self, database: DatabaseId) -> Option<String> {
+        let mut problems: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+        for (suid, record) in self.ownerships(database) {
+            if let Some(problem) = record.problem() {
+                problems.entry(problem).or_default().push(format!("\"{}\"", self.relation_name(suid)));
             }
-            (_, Some(Role::Original)) => {
-                "is written here, and the source has not given it up yet. It does so when it takes this cluster's changes"
-            }
-            (_, Some(_)) => "has rows at the source that the original here lacks. SHOW REPLICAS there says what to do",
-            (_, None) => return None,
+        }
+        let describe = |(problem, names): (&str, Vec<String>)| match names.as_slice() {
+            [name] => format!("plain table {name} {problem}"),
+            _ => format!("each of the plain tables {} {problem}", names.join(", ")),
         };
-        Some(format!("plain table \"{}\" {problem}", self.relation_name(suid)))
+        (!problems.is_empty()).then(|| problems.into_iter().map(describe).collect::<Vec<_>>().join("; "))
     }
 
     /// Whether a forced takeover has ended the waiting of a database's writers for its subscriber.

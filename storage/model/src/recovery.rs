@@ -399,8 +399,11 @@ pub enum RecoveryChange {
     Rename(DatabaseRename, String),
     /// A change of the backup schedules.
     Schedule(ScheduleChange),
-    /// This statement is about to drop child tables or truncate tables of an archived database.
-    Erasure(DatabaseId, String),
+    /// This statement is about to drop child tables or truncate tables of an archived database. If it comes from the other cluster
+    /// of a pair, its entry is stamped with the time that it had there.
+    Erasure(DatabaseId, String, Option<i64>),
+    /// Why a dnode cannot use a store of the cluster, or that it can again.
+    StoreUnusable(DnodeId, Option<String>),
 }
 
 /// What an archiver says.

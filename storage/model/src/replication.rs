@@ -299,6 +299,8 @@ pub enum Action {
     },
     /// ACCEPT CLOCK LEAD.
     AcceptClockLead,
+    /// ACCEPT DIFFERENCES.
+    AcceptDifferences,
     /// SET.
     Set(Vec<Alteration>),
     /// DROP REPLICA.

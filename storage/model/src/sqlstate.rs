@@ -213,6 +213,8 @@ sql_states! {
     CannotConnectNow = "57P03", Later;
     /// Reading or writing a file failed.
     IoError = "58030", Later;
+    /// The source of a link has lost changes that its sink has.
+    SnapshotTooOld = "72000", Never;
     /// The configuration file has an error.
     ConfigFileError = "F0000", Never;
     /// A defect in this server.

@@ -1,9 +1,11 @@
 //! The backup stores that a cluster has written to. It remembers them so that a store which is missing, empty or lacks its key is
 //! a failure, and is not mistaken for a new one.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
+
+use crate::id::DnodeId;
 
 /// Identifies an encryption key without revealing it.
 pub type KeyId = [u8; 6];
@@ -15,6 +17,8 @@ pub struct Stores {
     pub marked: Vec<MarkedStore>,
     /// The URLs of stores whose archive the operator ended while it was failing. Setting an archive there starts over.
     pub abandoned: BTreeSet<String>,
+    /// The dnodes that cannot use one of them, each with the reason.
+    pub unusable: BTreeMap<DnodeId, String>,
 }
 
 impl Stores {

@@ -9,6 +9,7 @@ use model::{Name, Suid, TimeRange};
 use crate::vnode::aliases::Aliases;
 use crate::vnode::bookmarks::Bookmarks;
 use crate::vnode::pair::Pairing;
+use crate::vnode::pair::gaps::SkippedMarks;
 use crate::vnode::pair::histories::Histories;
 use crate::vnode::tombstones::Tombstones;
 use crate::vnode::write::names::Tables;
@@ -36,6 +37,7 @@ pub(crate) struct State {
     pub(crate) bookmarks: Bookmarks,
     pub(crate) pairing: Option<Pairing>,
     pub(crate) histories: Histories,
+    pub(crate) skipped_marks: SkippedMarks,
     /// Bucket and number of the runs that the last flush before the vnode was opened has written.
     pub(crate) flushed: Vec<(i32, u32)>,
     /// The sid of the next table.

@@ -10,32 +10,32 @@ use tokio_postgres::Client;
 use super::{STATUS, Two, agreed, in_turns, level, run, until_columns};
 use crate::backup::lines;
 
-const METERS: &str = "CREATE STABLE m (ts TIMESTAMP, v INT) TAGS (x INT)";
-const DEVICES: &str = "CREATE TABLE devices (id SERIAL PRIMARY KEY, name TEXT NOT NULL);
+pub(super) const METERS: &str = "CREATE STABLE m (ts TIMESTAMP, v INT) TAGS (x INT)";
+pub(super) const DEVICES: &str = "CREATE TABLE devices (id SERIAL PRIMARY KEY, name TEXT NOT NULL);
     INSERT INTO devices (name) VALUES ('one'), ('two')";
-const NAMES: &str = "SELECT name FROM devices ORDER BY id";
-const COUNTS: &str = "SELECT tbname, count(*) FROM m GROUP BY 1 ORDER BY 1";
+pub(super) const NAMES: &str = "SELECT name FROM devices ORDER BY id";
+pub(super) const COUNTS: &str = "SELECT tbname, count(*) FROM m GROUP BY 1 ORDER BY 1";
 
-fn insert(name: &str) -> String {
+pub(super) fn insert(name: &str) -> String {
     format!("INSERT INTO devices (name) VALUES ('{name}')")
 }
 
-async fn until_names(client: &Client, wanted: &str) {
+pub(super) async fn until_names(client: &Client, wanted: &str) {
     until(client, "SELECT string_agg(name, ' ' ORDER BY id) FROM devices", wanted).await;
 }
 
-async fn until_note(client: &Client, status: &str, words: &str) {
+pub(super) async fn until_note(client: &Client, status: &str, words: &str) {
     let condition = format!("db_name = 'd' AND status = '{status}' AND note LIKE '%{words}%'");
     until(client, &format!("SELECT count(*) FROM information_schema.ins_replicas WHERE {condition}"), 1).await;
 }
 
-fn copy(from: &Path, to: &Path) {
+pub(super) fn copy(from: &Path, to: &Path) {
     assert!(Command::new("cp").arg("-a").args([from, to]).status().expect("cp runs").success());
 }
 
 impl Two {
     /// Starts a server again, and tells the other one its new port.
-    async fn start_again(&mut self, at: usize, options: &Options) -> Client {
+    pub(super) async fn start_again(&mut self, at: usize, options: &Options) -> Client {
         self.servers[at] = Server::start(&self.servers[at].data, options).await;
         let other = self.servers[1 - at].connect("postgres").await;
         run(&other, &format!("ALTER REPLICA ALL SET (SOURCE = '{}')", self.host(at))).await;
@@ -43,7 +43,7 @@ impl Two {
     }
 
     /// Returns sessions in a new database `d` of each cluster.
-    async fn apart(&self) -> [Client; 2] {
+    pub(super) async fn apart(&self) -> [Client; 2] {
         for server in &self.servers {
             run(&server.connect("postgres").await, "CREATE DATABASE d VGROUPS 1 KEEP 36500").await;
         }

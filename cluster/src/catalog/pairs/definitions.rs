@@ -3,14 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use model::catalog::Database;
+use model::catalog::{CatalogChange, Database};
 use model::partner::{Ownership, RelationDates, Role, SchemaChanges, Transfer};
 use model::replication::{Joined, Other, Twin};
 use model::schema::Relation;
-use model::{Catalog, ColumnId, DatabaseId, Suid};
+use model::{Catalog, ColumnId, DatabaseId, Error, Suid};
 use serde::{Deserialize, Serialize};
 
-use super::join::Schema;
+use super::join::{Schema, conflict, differences};
 use super::lineage::Lineage;
 use super::ownership::reconcile;
 
@@ -37,6 +37,13 @@ pub(crate) struct SharedTable<'a> {
     pub(crate) record: Ownership,
 }
 
+/// What the source's schema asks of a sink.
+pub(crate) struct Differences {
+    pub(crate) drops: Vec<(String, CatalogChange)>,
+    pub(crate) joined: Vec<Joined>,
+    pub(crate) conflicts: Vec<Error>,
+}
+
 impl Definitions {
     /// Describes a database to the one that is, or is to be, its `sink`.
     pub(crate) fn of(catalog: &Catalog, database: &Arc<Database>, sink: Other) -> Self {
@@ -51,6 +58,26 @@ impl Definitions {
             owners: partner.map(|partner| partner.tables.clone()).unwrap_or_default(),
             serials: catalog.numbers(database).serials,
         }
+    }
+
+    /// Returns what is to be dropped and joined, as [`differences`] does, and the conflicts that keep drops back.
+    ///
+    /// The source may have dropped a plain table that was taken from it by force. That DROP must not take the rows written here since.
+    pub(crate) fn differences(&self, catalog: &Catalog, own: &Database, twins: &BTreeMap<Suid, Twin>) -> Differences {
+        let (drops, mut joined) = differences(own, twins, &self.schema);
+        let is_taken_over = |suid: Suid| catalog.ownership(own.id, suid).dispute.is_some();
+        let (kept, drops): (Vec<_>, Vec<_>) = drops
+            .into_iter()
+            .partition(|(_, drop)| matches!(drop, CatalogChange::DropRelation { suid } if is_taken_over(*suid)));
+        joined.retain(|joined| match joined {
+            Joined::Forget(suid) => !twins.get(suid).is_some_and(|twin| is_taken_over(twin.own)),
+            _ => true,
+        });
+        let describe = |(name, _): (String, _)| {
+            conflict(&name, "the source has dropped this plain table without the changes made here since the takeover")
+                .with_hint("Save it here with CREATE TABLE … AS if it is still needed, and drop it")
+        };
+        Differences { drops, joined, conflicts: kept.into_iter().map(describe).collect() }
     }
 
     /// Cuts differences into steps. All renames are in the first one, and relations without a twin come last.
@@ -122,9 +149,11 @@ impl Definitions {
             let to = reconcile(cluster, from, *record, is_younger || catalog.outbound(id).is_none());
             step.transfers.extend((to != from).then_some(Transfer { suid: own.suid, from, to }));
         }
-        // A table that the source no longer has is this cluster's alone.
+        let twins = &catalog.inbound(id)?.twins;
+        let paired: BTreeSet<Suid> = twins.values().map(|twin| twin.own).collect();
+        // A table that the source no longer has is this cluster's alone, unless its DROP is in dispute.
         let shared: BTreeSet<Suid> = shared.iter().map(|table| table.own.suid).collect();
-        for (suid, from) in catalog.ownerships(id).filter(|(suid, _)| !shared.contains(suid)) {
+        for (suid, from) in catalog.ownerships(id).filter(|(suid, _)| !paired.contains(suid)) {
             let term = from.term + u64::from(from.role != Role::Original);
             let to = Ownership { term, ..Ownership::new(cluster, Role::Original) };
             let is_gone = |(_, own): (_, &Arc<Relation>)| !self.schema.database.relations.contains_key(&own.name);
@@ -132,7 +161,6 @@ impl Definitions {
                 step.transfers.push(Transfer { suid, from, to });
             }
         }
-        let twins = &catalog.inbound(id)?.twins;
         let counters = self.serials.iter().filter_map(|(suid, column, next)| {
             let twin = twins.get(suid).filter(|twin| shared.contains(&twin.own))?;
             let key = (twin.own, *twin.columns.get(column)?);

@@ -2,6 +2,7 @@
 //!
 //! Such a cluster lacks changes that its partner has seen, and gives out their suids and row ids again. Each catalog therefore lists the
 //! starts of its dnodes, and a sink remembers the latest one that it has seen. After a rollback the list no longer has that start.
+//! A snapshot that lacks only rows is noticed by the source's vnodes (`gaps.rs` in `storage`).
 
 use std::collections::BTreeMap;
 
@@ -64,7 +65,8 @@ impl Lineage {
 
     /// Whether the source has lost changes that the sink has seen. `before` is the sink's catalog from before it asked.
     pub(crate) fn source_has_lost(&self, before: &Catalog, database: DatabaseId, source: Other) -> bool {
-        seen(before, database, source).is_some_and(|position| !contains(&self.starts, position))
+        before.partner(database).is_some_and(|partner| partner.other == source && partner.has_lost_rows)
+            || seen(before, database, source).is_some_and(|position| !contains(&self.starts, position))
     }
 
     /// Whether the sink has lost changes that the source has seen. `after` is the sink's catalog from after the answer.

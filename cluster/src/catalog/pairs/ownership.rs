@@ -3,7 +3,7 @@
 //! ```text
 //! Original --hands over--> Copy                  Copy --is handed--> Offered --has all rows--> Original
 //! Original --is overruled--> Unchecked --loses nothing--> Stale --is replaced--> Copy
-//!                            Unchecked --has own rows--> Diverged --is emptied--> Stale
+//!                            Unchecked --has own changes--> Diverged --is emptied--> Stale
 //! ```
 //!
 //! A forced takeover makes any table the original, in a new term. So does the first write after its replica was removed.
@@ -33,6 +33,18 @@ pub(super) fn apply(catalog: &mut Catalog, database: DatabaseId, transfers: &[Tr
         twin.copy = partner.tables.get(&twin.own).is_some_and(Ownership::follows);
     }
     Ok(())
+}
+
+/// Gives a term to the plain tables that this cluster has created, after a forced takeover. They then stay the originals if the lost
+/// cluster returns with tables of the same names.
+pub(super) fn outrank_namesakes(catalog: &mut Catalog, database: DatabaseId) {
+    let relations = catalog.database_by_id(database).into_iter().flat_map(|own| own.relations.values());
+    let plain: Vec<Suid> = relations.filter(|own| !own.is_time_series()).map(|own| own.suid).collect();
+    let first = Ownership { term: 1, ..Ownership::new(catalog.cluster_id, Role::Original) };
+    let Ok(partner) = partner_mut(catalog, database) else { return };
+    for suid in plain {
+        partner.tables.entry(suid).or_insert(first);
+    }
 }
 
 /// Returns this cluster's record of a table after it has seen the source's. `yields` decides between two originals of the same term.
@@ -66,8 +78,10 @@ pub(crate) fn is_disputed(catalog: &Catalog, database: DatabaseId, suid: Suid) -
     catalog.inbound(database).is_some() && catalog.ownership(database, suid).dispute.is_some()
 }
 
-/// Returns the record of a table that this cluster takes without asking. `inherited` is the checksum of its rows.
-pub(crate) const fn claim(cluster: u64, own: Ownership, inherited: Option<u64>) -> Ownership {
+/// Returns the record of a table that this cluster takes without asking. `checksum` is that of its rows.
+pub(crate) fn claim(cluster: u64, own: Ownership, checksum: u64) -> Ownership {
+    // An operator who keeps a diverged table has decided against the other cluster's deletes.
+    let inherited = (own.role != Role::Diverged).then_some(checksum);
     Ownership { term: own.term + 1, writer: cluster, inherited, role: Role::Original, dispute: Some(Role::Original) }
 }
 

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use model::catalog::CatalogChange;
-use model::partner::{Beginning, Ownership, Partner, PartnerChange, Role};
+use model::partner::{Beginning, ContentCheck, Ownership, Partner, PartnerChange, Role};
 use model::replication::{Inbound, Other, ReplicationChange};
 use model::{Catalog, DatabaseId, Result};
 
-use super::{ended, lineage, link_in, merge, ownership, pair, users};
+use super::{ended, lineage, link_in, linked, merge, ownership, pair, users};
 
 pub(super) fn apply(catalog: &mut Catalog, change: &PartnerChange, stamp_ms: i64) -> Result<()> {
     match change {
@@ -16,9 +16,16 @@ pub(super) fn apply(catalog: &mut Catalog, change: &PartnerChange, stamp_ms: i64
         PartnerChange::Join(link, changes) => drop(merge::apply(catalog, *link, changes, stamp_ms)?),
         PartnerChange::Seen(database, position) => lineage::see(partner_mut(catalog, *database)?, *position),
         PartnerChange::Transfer(database, transfers) => ownership::apply(catalog, *database, transfers)?,
-        PartnerChange::SuspendSync(database, suspended) => partner_mut(catalog, *database)?.sync_suspended = *suspended,
+        PartnerChange::SuspendSync(database, suspended) => {
+            partner_mut(catalog, *database)?.sync_suspended = *suspended;
+            if *suspended {
+                ownership::outrank_namesakes(catalog, *database);
+            }
+        }
         PartnerChange::Users(records, site) => records.iter().for_each(|one| users::take_record(catalog, one, *site)),
         PartnerChange::Opposite(own, theirs) => drop(catalog.partners.opposites.insert(own.clone(), theirs.clone())),
+        PartnerChange::LostRows(link) => linked_partner(catalog, *link)?.has_lost_rows = true,
+        PartnerChange::Checked(link, check) => linked_partner(catalog, *link)?.check = check.clone(),
     }
     Ok(())
 }
@@ -27,10 +34,14 @@ pub(super) fn partner_mut(catalog: &mut Catalog, database: DatabaseId) -> Result
     catalog.partners.databases.get_mut(&database).map(Arc::make_mut).ok_or_else(ended)
 }
 
+fn linked_partner(catalog: &mut Catalog, link: u64) -> Result<&mut Partner> {
+    partner_mut(catalog, linked(catalog, link).ok_or_else(ended)?)
+}
+
 /// Returns the record of a database's partner. It begins empty if the database had another partner, or none.
 fn remember(catalog: &mut Catalog, database: DatabaseId, other: Other) -> &mut Partner {
-    let (has_taken, has_given, sync_suspended, seen, tables) = Default::default();
-    let new = Arc::new(Partner { other, has_taken, has_given, sync_suspended, seen, tables });
+    let (has_taken, has_given, sync_suspended, seen, tables, has_lost_rows, check) = Default::default();
+    let new = Arc::new(Partner { other, has_taken, has_given, sync_suspended, seen, tables, has_lost_rows, check });
     let known = catalog.partners.databases.entry(database).or_insert_with(|| Arc::clone(&new));
     if known.other != other {
         *known = new;
@@ -56,11 +67,19 @@ fn begin(catalog: &mut Catalog, beginning: &Beginning) -> Result<()> {
         (None, _) => {}
     }
     let partner = remember(catalog, database, other);
-    partner.seen.take_if(|_| partner_loss);
+    if partner_loss {
+        (partner.seen, partner.has_lost_rows) = (None, false);
+    }
+    if new.is_some() {
+        partner.check = if beginning.needs_check { ContentCheck::Pending(None) } else { ContentCheck::Done };
+    } else if beginning.outbound.is_some() && partner.check != ContentCheck::Done {
+        // The rows that only this cluster has travel now.
+        partner.check = ContentCheck::Pending(None);
+    }
     for record in partner.tables.values_mut() {
         match record.role {
             // The copy may have rows that the original has lost.
-            Role::Copy | Role::Stale(_) if partner_loss => record.role = Role::Unchecked,
+            Role::Copy | Role::Stale(_) if partner_loss => (record.role, record.inherited) = (Role::Unchecked, None),
             // A first copy brings no deletes.
             Role::Copy if new.is_some() => record.role = Role::Stale(0),
             _ => {}
@@ -87,6 +106,11 @@ pub(super) fn follow(catalog: &mut Catalog, change: &CatalogChange) {
         for suid in copies {
             partner.tables.entry(suid).or_insert(Ownership::new(paired.other.cluster, Role::Copy));
         }
+    }
+    if let CatalogChange::CreateRelation { database, .. } = change
+        && catalog.is_sync_suspended(*database)
+    {
+        ownership::outrank_namesakes(catalog, *database);
     }
     let Catalog { partners, replication, databases, .. } = catalog;
     partners.opposites.retain(|replica, _| replication.replicas.contains_key(replica));

@@ -69,7 +69,13 @@ pub(super) fn apply(catalog: &mut Catalog, change: &RecoveryChange, stamp_ms: i6
         RecoveryChange::MarkStore(store) => stores::mark(catalog, store),
         RecoveryChange::Rename(wanted, base) => return rename::apply(catalog, wanted, base, stamp_ms),
         RecoveryChange::Schedule(change) => return schedule::apply(catalog, change, stamp_ms),
-        RecoveryChange::Erasure(database, statement) => erasures::record(catalog, *database, statement, stamp_ms),
+        RecoveryChange::StoreUnusable(dnode, why) => {
+            catalog.stores.unusable.remove(dnode);
+            catalog.stores.unusable.extend(why.clone().map(|why| (*dnode, why)));
+        }
+        RecoveryChange::Erasure(database, statement, time_ms) => {
+            erasures::record(catalog, *database, statement, time_ms.map_or(stamp_ms, |ms| stamp_ms.min(ms - 1)));
+        }
     }
     Ok(Defined::Done)
 }

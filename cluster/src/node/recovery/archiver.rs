@@ -16,6 +16,7 @@ use model::{Catalog, DatabaseId, Error, Result, SqlState, VgroupId};
 use tokio::time::{Instant, timeout};
 
 use super::moment::Glance;
+use super::stores::is_same_failure;
 use super::tasks::{is_away, unexpected};
 use crate::catalog::recovery::{BACKUPS_MAX, backups};
 use crate::catalog::split::gone;
@@ -247,9 +248,12 @@ impl Round<'_> {
         self.node.record(RecoveryChange::Archived(self.own.timeline, news)).await.map(drop)
     }
 
-    /// Tells the catalog of a change of health. Of failures it keeps the first.
+    /// Tells the catalog of a change of health. A failure that differs from the known one only in times and numbers is none.
     async fn report(&self, health: Health) -> Result<()> {
-        let known = std::mem::discriminant(&health) == std::mem::discriminant(&self.own.health);
+        let known = match (&health, &self.own.health) {
+            (Health::Failing(new), Health::Failing(old)) => is_same_failure(new, old),
+            (new, old) => std::mem::discriminant(new) == std::mem::discriminant(old),
+        };
         if known { Ok(()) } else { self.say(Archived::Health(health)).await }
     }
 

@@ -148,6 +148,7 @@ enum Job {
     Audit(DatabaseId),
     Unlock(DatabaseId),
     RegisterStopAuthor,
+    CheckStores,
     Rebuild(u64),
     RestoreDeadline(u64),
     Schedule(u64),
@@ -189,6 +190,9 @@ impl Node {
         let locked = catalog.archival.drop_locks.keys().copied();
         jobs.extend(locked.filter(|database| self.abandoned_lock(catalog, *database).is_some()).map(Job::Unlock));
         jobs.extend(self.must_register(catalog).then_some(Job::RegisterStopAuthor));
+        // A single dnode finds out by its own work.
+        let checks_stores = catalog.dnodes.len() > 1 && !stores::stores_in_use(catalog).is_empty();
+        jobs.extend((checks_stores || catalog.stores.unusable.contains_key(&self.dnode())).then_some(Job::CheckStores));
         if self.mnode.is_leader() {
             jobs.extend(backups(catalog).map(|(id, _)| Job::Backup(id)));
             jobs.extend(restores(catalog).map(|(id, _)| Job::RestoreDeadline(id)));
@@ -207,6 +211,7 @@ impl Node {
             Job::Audit(database) => audit::BaseAudit::new(&self, database).run().await,
             Job::Unlock(database) => self.release_abandoned_lock(database).await,
             Job::RegisterStopAuthor => self.register_stop_author().await,
+            Job::CheckStores => stores::keep_checking(&self).await,
             Job::Rebuild(transaction) => self.rebuild(transaction).await,
             Job::RestoreDeadline(transaction) => stalled::enforce_deadline(&self, transaction).await,
             Job::Schedule(id) => schedule::run(&self, id).await,

@@ -93,7 +93,10 @@ impl Node {
         let stuck = self.standby_trouble().into_iter().map(|why| format!("the standby is stuck: {why}"));
         let left_out =
             self.unarchived_databases().into_iter().map(|name| format!("database \"{name}\" is not archived"));
-        let all: [(_, Vec<String>); 4] = [
+        let unusable = catalog.stores.unusable.iter().filter(|(dnode, _)| catalog.dnodes.contains_key(dnode));
+        let unusable = unusable.map(|(dnode, why)| format!("dnode {} cannot use a store: {why}", dnode.0));
+        let all: [(_, Vec<String>); 5] = [
+            ("store", unusable.collect()),
             ("backup", old.collect()),
             ("archive", failing.collect()),
             ("standby", stuck.collect()),

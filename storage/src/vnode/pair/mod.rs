@@ -3,8 +3,9 @@
 //! Start reading at [`Pairing::horizon`]. Above it every version of a cell and every delete is kept by itself: the other cluster may
 //! bring one that lies in between, or may not have it yet. So `give.rs` finds what the sink lacks by comparing versions, however long it
 //! was away, and `take.rs` applies that in any order. `histories.rs` keeps the versions of tables and tags; `sift.rs` decides between
-//! rows that both had before.
+//! rows that both had before. `gaps.rs` notices that the source has lost what the sink has.
 
+pub(super) mod gaps;
 mod give;
 pub(super) mod histories;
 mod sift;
@@ -133,7 +134,7 @@ impl State {
     /// Notes a change of this vnode's own, which `deletes` rows or does not.
     pub(crate) fn note_change(&mut self, version: u64, deletes: bool) {
         let Some(pairing) = &mut self.pairing else { return };
-        pairing.latest = version;
+        self.skipped_marks.advance(std::mem::replace(&mut pairing.latest, version), version);
         if pairing.site.made(version) {
             pairing.written = version;
             pairing.deleted = if deletes { version } else { pairing.deleted };
@@ -155,6 +156,7 @@ impl State {
                 let Some(pairing) = &mut self.pairing else { return };
                 if let Some(flow) = pairing.outbound.as_mut().filter(|flow| flow.link == link) {
                     flow.advance(hashes, mark);
+                    self.skipped_marks.forget_before(flow.reached(own));
                     self.observe(above);
                 }
             }
@@ -190,7 +192,9 @@ impl State {
     /// The other cluster has come as far as this version.
     fn observe(&mut self, version: u64) {
         self.clock = self.clock.max(version | SITE_BITS);
-        self.pairing.iter_mut().for_each(|pairing| pairing.latest = pairing.latest.max(version));
+        if let Some(pairing) = self.pairing.as_mut().filter(|pairing| pairing.latest < version) {
+            self.skipped_marks.advance(std::mem::replace(&mut pairing.latest, version), version);
+        }
     }
 
     /// Moves the horizon as far as the links allow.
@@ -211,6 +215,14 @@ impl State {
 }
 
 impl Vnode {
+    /// Whether it is certain that this vnode, as it is now, has never given a mark to its sink.
+    #[must_use]
+    pub fn has_never_given(&self, mark: Mark) -> bool {
+        let state = &self.inner.read().state;
+        let is_ahead = |pairing: &Pairing| mark.version > pairing.latest | SITE_BITS;
+        state.pairing.as_ref().is_some_and(is_ahead) || state.skipped_marks.contains(mark.version)
+    }
+
     /// Whether more than `limit` deletes and drops are kept in memory only because the other cluster has not caught up.
     #[must_use]
     pub fn backlog_exceeds(&self, limit: usize) -> bool {

@@ -115,8 +115,10 @@ impl<'a> Contents<'a> {
         Ok(sum)
     }
 
-    /// Whether the table can be replaced by its namesake in the `source` database without a loss: it has the checksum that the
-    /// source `inherited`, or the source has each of its rows.
+    /// Whether the table can be replaced by its namesake in the `source` database without losing a change.
+    ///
+    /// If the source has `inherited` it by a takeover, it must be as it was then, or equal to the source's. Otherwise it is enough that
+    /// the source has each of its rows.
     pub(super) async fn is_replaceable(&self, talk: &Talk, source: DatabaseId, inherited: Option<u64>) -> Result<bool> {
         if inherited.is_some() && inherited == Some(self.checksum().await?) {
             return Ok(true);
@@ -124,13 +126,15 @@ impl<'a> Contents<'a> {
         let mut unmatched: HashMap<u64, u64> = HashMap::new();
         self.visit_hashes(|hash| *unmatched.entry(hash).or_default() += 1).await?;
         let mut next = Some(TimeRange::ALL.min);
-        while let Some(from) = next.filter(|_| !unmatched.is_empty()) {
+        while let Some(from) = next.filter(|_| inherited.is_some() || !unmatched.is_empty()) {
             let question = PartnerQuestion::RowHashes { database: source, table: self.relation.name.clone(), from };
             let theirs: RowHashes =
                 self.node.ask_partner(talk, question).await?.ok_or_else(|| needs_upgrade("compare plain tables"))?;
             for hash in theirs.hashes {
-                if let Some(count) = unmatched.remove(&hash).filter(|count| *count > 1) {
-                    unmatched.insert(hash, count - 1);
+                match unmatched.remove(&hash) {
+                    None if inherited.is_some() => return Ok(false),
+                    None | Some(1) => {}
+                    Some(count) => _ = unmatched.insert(hash, count - 1),
                 }
             }
             next = theirs.next;

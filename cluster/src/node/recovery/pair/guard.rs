@@ -62,6 +62,11 @@ impl WriteGuard {
                     tracing::warn!(%suid, %error, "a plain table was written during its handover, and may differ from the original");
                 }
             }
+            if from.role == Role::Diverged && from.inherited.is_some() && *only_deletes {
+                // The operator has seen the divergence. From now on only rows that the original lacks keep the table.
+                let to = Ownership { inherited: None, ..from };
+                outcome = outcome.and(Box::pin(PlainTables::new(node, self.database).transfer(*suid, from, to)).await);
+            }
             let is_kept = match from.role {
                 Role::Original => true,
                 Role::Copy | Role::Offered => false,

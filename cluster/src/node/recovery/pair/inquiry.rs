@@ -169,7 +169,7 @@ impl Node {
                     vgroups: vgroups.await?,
                     is_sink: inbound.is_some(),
                     stopped: inbound.is_some_and(|own| own.stopped),
-                    note: catalog.interruption(id),
+                    note: catalog.link_failure(id),
                 })
             }
             Inquiry::AcceptLead(version) => {

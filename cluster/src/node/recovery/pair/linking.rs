@@ -157,8 +157,12 @@ impl Node {
         if from.role != Role::Original || theirs.writer != source.cluster {
             return Ok(None);
         }
-        if !Contents::of(self, suid)?.is_replaceable(talk, source.database, theirs.inherited).await? {
-            return Err(conflict(name, "a plain table is written in one cluster only, and this one has rows that the source lacks").with_hint(
+        let contents = Contents::of(self, suid)?;
+        // An empty table is one that the operator has given up, as the refusal advises.
+        let is_empty = contents.checksum().await? == 0;
+        let theirs = Ownership { inherited: theirs.inherited.filter(|_| !is_empty), ..theirs };
+        if !contents.is_replaceable(talk, source.database, theirs.inherited).await? {
+            return Err(conflict(name, "a plain table is written in one cluster only, and this one has rows that the source lacks, or deletes").with_hint(
                 "To keep this cluster's table, start the opposite direction first. To take the source's, save the rows here with \
                  CREATE TABLE … AS and TRUNCATE the table",
             ));
@@ -198,7 +202,7 @@ impl Node {
         let fate = match outbound {
             Some(_) => "rows that only one side has deleted since then come back",
             None => {
-                "rows that only this cluster has, such as those that the source has deleted since then, stay here. VERIFY REPLICA finds them"
+                "rows that the source has deleted since then stay here. The two are compared after the copy, and SHOW REPLICAS says if they differ"
             }
         };
         let inbound = Some((link, name.to_owned()));
@@ -206,6 +210,7 @@ impl Node {
             database: own.id,
             other: source,
             inbound,
+            needs_check: restarts && outbound.is_none(),
             outbound,
             restarts: false,
             own_loss,
@@ -254,6 +259,7 @@ impl Node {
             restarts,
             own_loss: source_loss,
             partner_loss: sink_loss,
+            needs_check: false,
             transfers: Vec::new(),
         })
         .await?;

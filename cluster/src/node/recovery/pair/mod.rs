@@ -9,13 +9,15 @@
 //! | owners of plain tables | `takeover.rs`, `refill.rs`; `guard.rs` checks writes | `contents.rs`, on the dnode that is asked |
 //!
 //! `talk.rs` and `partner.rs` have what they say to each other, `watch.rs` what people are told. `backlog.rs` bounds what is kept for the other
-//! cluster, `lead.rs` guards against its clock, `lifetimes.rs` carries TTL and KEEP, and `verify.rs` compares the contents of both;
-//! these ask by `inquiry.rs`. Start reading at [`Node::pair_jobs`].
+//! cluster, `lead.rs` guards against its clock, `lifetimes.rs` carries TTL and KEEP, and `verify.rs` compares the contents of both,
+//! also for `check.rs`; these ask by `inquiry.rs`. Start reading at [`Node::pair_jobs`].
 
 mod backlog;
+mod check;
 mod checksum;
 mod compare;
 mod contents;
+mod erasures;
 mod findings;
 pub(crate) mod guard;
 mod inquiry;
@@ -103,6 +105,8 @@ pub(super) enum Job {
     LimitBacklog(VgroupId),
     /// Takes the schema of a database, over this link.
     Schema(DatabaseId, u64),
+    /// Compares a database with its source, over this link.
+    Check(DatabaseId, u64),
     /// Takes users and new databases of the cluster with this id.
     Replicas(u64),
 }
@@ -152,6 +156,8 @@ impl Node {
         if self.mnode.is_leader() {
             let replication = &catalog.replication;
             jobs.extend(replication.pairs.keys().filter_map(|id| Some(Job::Schema(*id, running(*id)?))));
+            let unchecked = replication.pairs.keys().filter(|id| check::is_check_pending(catalog, **id));
+            jobs.extend(unchecked.filter_map(|id| Some(Job::Check(*id, running(*id)?))));
             jobs.extend(replication.replicas.values().map(|replica| Job::Replicas(replica.cluster)));
         }
         jobs
@@ -171,6 +177,7 @@ impl Node {
             }
             Job::Take(vgroup, link) => self.keep_taking(vgroup, link).await,
             Job::Schema(database, link) => self.keep_joining(database, link).await,
+            Job::Check(database, _) => Box::pin(check::run(self, database)).await,
             Job::Replicas(cluster) => self.keep_looking(cluster).await,
         }
     }

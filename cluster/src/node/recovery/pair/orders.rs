@@ -306,6 +306,7 @@ impl Node {
                 Ok(notes)
             }
             Action::AcceptClockLead => self.accept_clock_lead(name).await,
+            Action::AcceptDifferences => super::check::accept_differences(self, name).await.map(|()| Vec::new()),
             Action::Drop { force } => self.drop_replica(name, replica, *force).await,
         }
     }

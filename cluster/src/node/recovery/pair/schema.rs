@@ -16,7 +16,7 @@ use super::partner::{Greeting, PartnerQuestion};
 use super::takeover::PlainTables;
 use super::talk::{Question, Talk};
 use super::{AGAIN, note_of};
-use crate::catalog::pairs::definitions::Definitions;
+use crate::catalog::pairs::definitions::{Definitions, Differences};
 use crate::catalog::pairs::join::{Schema, differences, in_order};
 use crate::catalog::pairs::lineage::Lineage;
 use crate::catalog::pairs::{ended, merge};
@@ -95,10 +95,10 @@ impl Node {
         let (plane, schema) = (self.plane(), &definitions.schema);
         definitions.lineage.check(before, &*plane.refresh().await?, id)?;
         let conflict = 'join: loop {
-            let (catalog, mut conflicts) = (self.catalog(), Vec::new());
+            let catalog = self.catalog();
             let (own, inbound) = catalog.database_by_id(id).zip(catalog.inbound(id)).ok_or_else(ended)?;
             in_order(schema.index, inbound)?;
-            let (drops, joined) = differences(own, &inbound.twins, schema);
+            let Differences { drops, joined, mut conflicts } = definitions.differences(&catalog, own, &inbound.twins);
             if !drops.is_empty() {
                 self.drop_twins(drops).await?;
                 plane.refresh().await?;

@@ -12,6 +12,7 @@ use std::time::Duration;
 use futures::future::try_join_all;
 use model::command::{Chunk, Operation, Target};
 use model::pair::{Direction, Hashes, Mark, Page, Pair};
+use model::partner::PartnerChange;
 use model::replication::Mode;
 use model::write::Keys;
 use model::{DatabaseId, Error, Name, Result, SqlState, Suid, VgroupId, level};
@@ -19,6 +20,7 @@ use parking_lot::Mutex;
 use storage::entry::{Item, Rows};
 use storage::vnode::{Cursor, Pairing, Vnode, Wish};
 
+use super::erasures::erasures;
 use super::inquiry::{Inquiry, LinkState};
 use super::pieces::cut_page;
 use super::refill::Refill;
@@ -31,6 +33,7 @@ use crate::node::Node;
 use crate::node::recovery::on_disk;
 use crate::node::recovery::tasks::not_leading;
 use crate::peers::recovery::{Pull, Pulled};
+use crate::plane::Plane;
 use crate::vgroup::{Replica, failed};
 
 /// Between two rounds that no writer waits for: each costs both clusters a sync of their logs.
@@ -59,6 +62,10 @@ impl Node {
         let taking = Taking { node: self, vgroup, database, link, rounds, doubtful, failing, dropped };
         loop {
             let Err(error) = taking.take_all().await;
+            if error.state() == SqlState::SnapshotTooOld {
+                // The source does not remember that for long. If this fails it is recorded after the next try.
+                let _ = self.plane().define(PartnerChange::LostRows(link).into()).await;
+            }
             // A change of leaders or a split fails one try, and is nobody's concern.
             if taking.failing.swap(true, Ordering::Relaxed) {
                 self.note(database, link, vgroup, Some(&error)).await;
@@ -177,6 +184,9 @@ impl Taking<'_> {
         };
         if !rows.is_empty() {
             node.has_space_for_vnodes(0)?;
+        }
+        for (change, origin_ms) in erasures(&vnode, &page, own) {
+            Box::pin(Plane { node: Arc::clone(node) }.announce_arrival(self.database, &change, origin_ms)).await;
         }
         let _room = node.room(bytes, node.deadline()).await?;
         // The source has all below the horizon, or will never get it.

@@ -173,6 +173,11 @@ impl Node {
             return Err(error!(ObjectNotInPrerequisiteState, "one of the clusters has lost what the other had of it")
                 .with_hint("Remove the database from the replica and add it again"));
         }
+        let vnode = replica.shard.vnode().map_err(failed)?;
+        if mark != flow.mark(hashes) && mark.is_some_and(|mark| vnode.has_never_given(mark)) {
+            return Err(error!(SnapshotTooOld, "the source has lost changes: an older copy of its data was put back")
+                .with_hint("Remove the database from the replica and add it again"));
+        }
         self.check_clock(above, &pairing, "sink")?;
         if mark != flow.mark(hashes) || above > pairing.latest | SITE_BITS {
             let confirm = Operation::Pair(Pair::Confirm { link, hashes, mark, above });
@@ -207,7 +212,11 @@ impl Node {
                 share.result = Err(unconfirmed(&outbound.sink, &error));
             }
         });
-        join_all(awaited).await;
+        tokio::select! {
+            biased;
+            _ = join_all(awaited) => {}
+            _ = self.catalog_when(|now| now.is_sync_suspended(database)) => {}
+        }
     }
 
     /// Returns when the sink has all that a vgroup which is led here has acknowledged.

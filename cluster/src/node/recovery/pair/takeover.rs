@@ -118,11 +118,11 @@ impl<'a> PlainTables<'a> {
     /// Makes a table the original as it is, and returns its name.
     pub(super) async fn claim(self, suid: Suid) -> Result<String> {
         let contents = Contents::of(self.node, suid)?;
-        let inherited = contents.checksum().await?;
+        let checksum = contents.checksum().await?;
         let catalog = self.node.plane().refresh().await?;
         let from = catalog.ownership(self.database, suid);
         if from.role != Role::Original {
-            let claimed = self.transfer(suid, from, claim(catalog.cluster_id, from, Some(inherited))).await;
+            let claimed = self.transfer(suid, from, claim(catalog.cluster_id, from, checksum)).await;
             // Another statement may have been quicker.
             if claimed.is_err()
                 && self.node.plane().refresh().await?.ownership(self.database, suid).role != Role::Original
@@ -182,7 +182,7 @@ impl<'a> PlainTables<'a> {
     async fn await_copies(self) -> Result<Vec<Suid>> {
         let database = self.database;
         let is_ready = |catalog: &Catalog| {
-            catalog.interruption(database).is_some()
+            catalog.link_failure(database).is_some()
                 || copies(catalog, database).iter().all(|(_, record)| record.follows())
         };
         let Ok(catalog) = timeout_at(self.node.deadline(), self.node.catalog_when(is_ready)).await else {
@@ -190,7 +190,7 @@ impl<'a> PlainTables<'a> {
                 .with_hint("Try again when `marigraph replica diff` shows 0"));
         };
         let copies = copies(&catalog, database);
-        match catalog.interruption(database).filter(|_| copies.iter().any(|(_, record)| !record.follows())) {
+        match catalog.link_failure(database).filter(|_| copies.iter().any(|(_, record)| !record.follows())) {
             Some(why) => Err(error!(ObjectNotInPrerequisiteState, "the replica is interrupted: {why}")
                 .with_hint("Resolve that first")),
             None => Ok(copies.into_iter().map(|(suid, _)| suid).collect()),

@@ -68,7 +68,9 @@ impl Node {
             if let Err(error) = verify.await {
                 findings.add(None, FindingStatus::Unknown, note_of(&error));
             }
-            result.extend(findings.finish());
+            let findings = findings.finish();
+            super::check::record(self, &catalog, database.id, &findings).await?;
+            result.extend(findings);
         }
         Ok(result)
     }

@@ -13,6 +13,7 @@ use model::replication::Progress;
 use model::{Catalog, DatabaseId, Result, VgroupId};
 use tokio::time::Instant;
 
+use super::check::is_check_pending;
 use super::talk::{Head, Question};
 use crate::node::Node;
 use crate::node::alerts::Wrong;
@@ -25,6 +26,11 @@ const SILENT_MAX: Duration = Duration::from_secs(60);
 
 /// How long a question for the progress waits for the source.
 const SOURCE_WAIT: Duration = Duration::from_secs(3);
+
+/// Whether this sink discards its source's changes of a plain table. Its marks then do not tell what it lacks.
+pub(super) fn holds_table_back(catalog: &Catalog, database: DatabaseId) -> bool {
+    catalog.ownerships(database).any(|(_, record)| record.role != Role::Original && !record.follows())
+}
 
 impl Node {
     /// One row for each vgroup here and vgroup of the source that have tables in common.
@@ -64,15 +70,17 @@ impl Node {
         let level = head.filter(|head| mark.is_some_and(|mark| mark.version >= head.written));
         // A vgroup that was split has begun its log anew.
         let reached = mark.map(|mark| if head.is_some_and(|head| head.index <= mark.index) { 0 } else { mark.index });
-        // A plain table that is to be replaced counts like a first copy.
-        let is_whole = self.catalog().ownerships(own.database).all(|(_, of)| of.role == Role::Original || of.follows());
+        // A plain table that is held back counts like a first copy, and so does the comparison that follows one.
+        let catalog = self.catalog();
+        let is_complete = !holds_table_back(&catalog, own.database);
+        let is_whole = is_complete && !is_check_pending(&catalog, own.database);
         Ok(Progress {
             database: own.database,
             vgroup: own.id,
             source_vgroup: head.map(|head| head.vgroup),
             current: level.map(|head| head.index).or(reached).filter(|_| is_whole),
             latest: head.map(|head| head.index),
-            lag_ms: level.map(|_| 0).or(lag_ms),
+            lag_ms: level.map(|_| 0).or(lag_ms).filter(|_| is_complete),
             rows,
         })
     }
@@ -109,7 +117,9 @@ impl Node {
     pub(in crate::node) fn replica_lags(&self) -> Vec<(String, i64)> {
         let (catalog, mut lags) = (self.catalog(), BTreeMap::new());
         for (name, vgroup, replica) in self.led_pairs(&catalog) {
-            if let Ok(Taken { lag_ms: Some(lag_ms), .. }) = self.taken_by(&replica, vgroup.hashes()) {
+            if let Ok(Taken { lag_ms: Some(lag_ms), .. }) = self.taken_by(&replica, vgroup.hashes())
+                && !holds_table_back(&catalog, vgroup.database)
+            {
                 lags.entry(name.to_owned()).and_modify(|most| *most = lag_ms.max(*most)).or_insert(lag_ms);
             }
         }

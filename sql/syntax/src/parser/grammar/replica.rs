@@ -30,6 +30,7 @@ pub(super) fn create(cursor: &mut Cursor<'_>) -> Result<Statement> {
 pub(super) fn alter(cursor: &mut Cursor<'_>) -> Result<Statement> {
     let name = which(cursor)?;
     let action = match cursor.eat_any(&["ADD", "DROP", "STOP", "RESTART", "SET", "ACCEPT"]) {
+        Some("ACCEPT") if cursor.eat("DIFFERENCES") => Action::AcceptDifferences,
         Some("ACCEPT") => {
             cursor.expect("CLOCK")?;
             cursor.expect("LEAD")?;
@@ -47,9 +48,7 @@ pub(super) fn alter(cursor: &mut Cursor<'_>) -> Result<Statement> {
             Action::Stop { stopped: word == "STOP", databases }
         }
         None => {
-            return Err(cursor
-                .unexpected()
-                .with_hint("ALTER REPLICA takes ADD, DROP, STOP, RESTART, SET and ACCEPT CLOCK LEAD"));
+            return Err(cursor.unexpected().with_hint("ALTER REPLICA takes ADD, DROP, STOP, RESTART, SET and ACCEPT"));
         }
     };
     Ok(Statement::Replica(Order::Change(name, action).into()))

@@ -1,0 +1,84 @@
+//! Compares a sink with its source after a link in one direction has begun again: see [`ContentCheck`].
+//!
+//! Nothing is repaired here. Rows that only the sink has may be its own clients', so an operator decides about them.
+
+use std::sync::Arc;
+
+use model::partner::{ContentCheck, PartnerChange};
+use model::verification::{Finding, FindingStatus, Verification};
+use model::{Catalog, DatabaseId, Result};
+use tokio::time::Instant;
+
+use super::AGAIN;
+use super::inquiry::Party;
+use crate::catalog::pairs::{ended, links};
+use crate::node::Node;
+
+/// A comparison that has failed is repeated after a pause that is this many times as long as it took.
+const RETRY_PAUSE: u32 = 10;
+
+pub(super) fn is_check_pending(catalog: &Catalog, database: DatabaseId) -> bool {
+    catalog.partner(database).is_some_and(|partner| matches!(partner.check, ContentCheck::Pending(_)))
+}
+
+/// Compares the two sides once the first copy is whole, and again until that has an outcome.
+pub(super) async fn run(node: &Arc<Node>, database: DatabaseId) {
+    while is_check_pending(&node.catalog(), database) {
+        let mut pause = AGAIN;
+        // The status of the link says why a copy fails.
+        if let Ok(Some(name)) = await_copy(node, database).await {
+            let (began, request) =
+                (Instant::now(), Verification { replica: None, databases: vec![name], repair: false });
+            if let Err(error) = Box::pin(node.verify_replica(request)).await {
+                tracing::warn!(%database, %error, "could not compare a database with its source");
+            }
+            pause += began.elapsed() * RETRY_PAUSE;
+        }
+        tokio::time::sleep(pause).await;
+    }
+}
+
+/// Waits for the first copy. Returns the name of the database, unless plain tables are still to be replaced.
+async fn await_copy(node: &Arc<Node>, database: DatabaseId) -> Result<Option<String>> {
+    let [own, source] = Party::both(node, database).await?;
+    Box::pin(own.catch_up(&source, true)).await?;
+    let catalog = node.catalog();
+    let name = catalog.database_by_id(database).ok_or_else(ended)?.name.clone();
+    Ok((!super::watch::holds_table_back(&catalog, database)).then_some(name))
+}
+
+/// Records the outcome of any VERIFY REPLICA of a database, if a check is open. `before` is the catalog from before the comparison.
+pub(super) async fn record(
+    node: &Arc<Node>,
+    before: &Catalog,
+    database: DatabaseId,
+    findings: &[Finding],
+) -> Result<()> {
+    let catalog = node.catalog();
+    let Some((partner, inbound)) = catalog.partner(database).zip(before.inbound(database)) else { return Ok(()) };
+    let first = |status| {
+        let Finding { table, detail, .. } = findings.iter().find(|finding| finding.status == status)?;
+        Some(table.as_ref().map_or_else(|| detail.clone(), |table| format!("\"{table}\": {detail}")))
+    };
+    let check = match (&partner.check, first(FindingStatus::Different), first(FindingStatus::Unknown)) {
+        (ContentCheck::Done, ..) | (ContentCheck::Different(_), None, Some(_)) => return Ok(()),
+        (_, Some(difference), _) => ContentCheck::Different(difference),
+        (_, None, Some(why)) => ContentCheck::Pending(Some(why)),
+        (_, None, None) => ContentCheck::Done,
+    };
+    if check != partner.check {
+        node.plane().define(PartnerChange::Checked(inbound.link, check).into()).await?;
+    }
+    Ok(())
+}
+
+/// Runs ALTER REPLICA … ACCEPT DIFFERENCES.
+pub(super) async fn accept_differences(node: &Arc<Node>, replica: &str) -> Result<()> {
+    let catalog = node.catalog();
+    for (database, inbound) in links(&catalog, replica) {
+        if catalog.partner(database).is_some_and(|partner| partner.check != ContentCheck::Done) {
+            node.plane().define(PartnerChange::Checked(inbound.link, ContentCheck::Done).into()).await?;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,45 @@
+//! Finds the other cluster's drops of children and truncations in a page, so that the log of archived DDL has them here too.
+
+use std::collections::BTreeMap;
+
+use model::command::COUNTER_BITS;
+use model::pair::Page;
+use model::write::{Change, Tables};
+use model::{Name, Suid, TimeRange};
+use storage::vnode::{Pairing, Vnode};
+
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Verb {
+    Drop,
+    Truncate,
+}
+
+/// Returns one write for each relation and verb, with the millisecond in which the source did the first part of it.
+pub(super) fn erasures(vnode: &Vnode, page: &Page, own: &Pairing) -> Vec<(Change, i64)> {
+    let mut groups: BTreeMap<(Suid, Verb), (Vec<String>, u64)> = BTreeMap::new();
+    let mut add = |key, name: Option<&String>, version: u64| {
+        let (names, first) = groups.entry(key).or_insert((Vec::new(), version));
+        names.extend(name.filter(|name| names.last() != Some(name)).cloned());
+        *first = version.min(*first);
+    };
+    let taken = page.after.map_or(0, |mark| mark.version);
+    for table in page.tables.iter().filter(|table| table.dropped > taken && !own.site.made(table.dropped)) {
+        if let Some(holder) = vnode.find(&[Name::from(table.name.as_str())])[0] {
+            add((holder.suid, Verb::Drop), Some(&table.name), table.dropped);
+        }
+    }
+    for delete in page.deletes.iter().filter(|delete| delete.range == TimeRange::ALL) {
+        add((delete.suid, Verb::Truncate), delete.table.as_ref(), delete.version);
+    }
+    let to_change = |((suid, verb), (names, version)): ((Suid, Verb), (Vec<String>, u64))| {
+        let change = match verb {
+            Verb::Drop => Change::DropTables { suid, names },
+            Verb::Truncate => {
+                let tables = if names.is_empty() { Tables::All } else { Tables::Named(names) };
+                Change::DeleteRange { suid, tables, range: TimeRange::ALL }
+            }
+        };
+        (change, (version >> COUNTER_BITS) as i64)
+    };
+    groups.into_iter().map(to_change).collect()
+}
