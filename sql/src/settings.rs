@@ -162,6 +162,12 @@ impl Settings {
         self.derived.tdengine_functions
     }
 
+    /// Whether a query that both languages have gives the rows that it does in TDengine.
+    #[must_use]
+    pub fn tdengine_results(&self) -> bool {
+        self.derived.tdengine_results
+    }
+
     /// Whether plans are used for more than one statement.
     #[must_use]
     pub fn keeps_plans(&self) -> bool {

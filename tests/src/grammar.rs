@@ -110,12 +110,14 @@ impl Grammar {
     /// A SELECT whose rows need no order to be compared.
     pub fn query(&mut self) -> String {
         self.named = 0;
-        match self.below(12) {
+        match self.below(14) {
             0 => self.grouped(&[]),
             1 => self.set_operation(),
             2 => self.windowed(),
             3 => self.first_rows(),
             4 => self.with(),
+            5 => self.paged(),
+            6 => self.repeated_keys(),
             _ => self.select(&[]),
         }
     }
@@ -249,6 +251,33 @@ impl Grammar {
             .collect::<Vec<_>>();
         let (limit, offset) = (1 + self.below(4), self.below(3));
         format!("SELECT {} FROM {from} ORDER BY {} LIMIT {limit} OFFSET {offset}", columns.join(", "), order.join(", "))
+    }
+
+    /// A page of a subquery, below a sort, a window or an ordered aggregate. Rows that tie are equal in all that is read.
+    fn paged(&mut self) -> String {
+        let (table, name) = self.table();
+        let (first, second) = (self.one(&ALL).column(&name), self.one(&ALL).column(&name));
+        let (limit, offset) = (self.one(&["LIMIT 1", "LIMIT 3", "LIMIT ALL"]), self.below(4));
+        let keys = format!("SELECT {first} AS a, {second} AS b, 1 AS c FROM {table}");
+        let page = format!("({keys} ORDER BY 1, 2 {limit} OFFSET {offset}) page");
+        let order = self.one(&["a, b", "a, b, c * 2", "a, b, a IS NULL", "b DESC, a"]);
+        match self.below(3) {
+            0 => format!("SELECT a, b FROM {page} ORDER BY {order} {}", self.one(&["", "LIMIT 2", "LIMIT 1 OFFSET 1"])),
+            1 => format!("SELECT a, b, count(*) OVER (ORDER BY {order}) FROM {page}"),
+            _ => format!("SELECT array_agg(a IS NULL ORDER BY {order}) FROM {page}"),
+        }
+    }
+
+    /// Groups whose keys may repeat, with or without an aggregate.
+    fn repeated_keys(&mut self) -> String {
+        let (table, name) = self.table();
+        let columns = [self.one(&ALL).column(&name), self.one(&ALL).column(&name)];
+        let keys = self.several(2, 3, |this| columns[this.below(2)].clone()).join(", ");
+        format!(
+            "SELECT {} {keys} {} FROM {table} GROUP BY {keys}",
+            self.one(&["", "DISTINCT"]),
+            self.one(&["", ", count(*)"])
+        )
     }
 
     fn with(&mut self) -> String {

@@ -6,6 +6,7 @@ pub(crate) mod bounded;
 pub(crate) mod chain;
 pub(crate) mod checked;
 pub(crate) mod concatenation;
+pub(crate) mod floats;
 pub mod grid;
 pub(crate) mod nearest;
 pub mod pg;

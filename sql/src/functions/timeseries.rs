@@ -7,7 +7,7 @@ use datafusion::arrow::array::{Array, ArrayRef, AsArray, Float64Array};
 use datafusion::arrow::compute::cast;
 use datafusion::arrow::compute::kernels::cmp::{gt_eq, lt};
 use datafusion::arrow::compute::kernels::zip::zip;
-use datafusion::arrow::datatypes::{DataType, Field, FieldRef, Float64Type, Int64Type};
+use datafusion::arrow::datatypes::{DataType, Field, FieldRef, Float64Type, Int64Type, UInt64Type};
 use datafusion::common::{Result, ScalarValue};
 use datafusion::logical_expr::function::{PartitionEvaluatorArgs, WindowUDFFieldArgs};
 use datafusion::logical_expr::{
@@ -92,7 +92,11 @@ impl ScalarUDFImpl for Span {
 /// `high - low` as doubles; whole numbers and times are subtracted before they lose digits.
 fn differences_of(low: &ArrayRef, high: &ArrayRef) -> Result<Float64Array> {
     let of = low.data_type();
-    if matches!(of, DataType::Timestamp(..)) || (of.is_integer() && *of != DataType::UInt64) {
+    if *of == DataType::UInt64 {
+        let pairs = low.as_primitive::<UInt64Type>().iter().zip(high.as_primitive::<UInt64Type>());
+        return Ok(pairs.map(|(low, high)| Some(high?.abs_diff(low?) as f64)).collect());
+    }
+    if matches!(of, DataType::Timestamp(..)) || of.is_integer() {
         let (low, high) = (cast(low, &DataType::Int64)?, cast(high, &DataType::Int64)?);
         let pairs = low.as_primitive::<Int64Type>().iter().zip(high.as_primitive::<Int64Type>());
         return Ok(pairs.map(|(low, high)| Some((i128::from(high?) - i128::from(low?)) as f64)).collect());

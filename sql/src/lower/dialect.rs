@@ -5,14 +5,14 @@ use std::ops::ControlFlow;
 
 use sqlparser::ast::{
     BinaryOperator, CastKind, DataType, Expr, Function, Ident, Query, Select, SelectItem, TimezoneInfo, TrimWhereField,
-    Value,
+    UnaryOperator, Value,
 };
 
 use super::calls::instant;
 use super::walk::{name_of, with_args};
 use syntax::build::{self, call, take};
 use syntax::functions;
-use syntax::visit::{VisitMut, VisitorMut, visit_expressions_mut};
+use syntax::visit::{VisitMut, VisitorMut};
 
 /// `last(a, b)` in a list is `last(a), last(b)`. Before outputs are named.
 pub(super) fn spread(query: &mut Query) {
@@ -37,12 +37,39 @@ fn each_column(item: &SelectItem) -> Option<Vec<SelectItem>> {
 }
 
 pub(super) fn rewrite(query: &mut Query) {
-    let _ = visit_expressions_mut(query, |expr| {
-        if let Some(new) = meant(expr) {
-            *expr = new;
+    struct Meanings;
+    impl VisitorMut for Meanings {
+        type Break = ();
+
+        fn post_visit_select(&mut self, select: &mut Select) -> ControlFlow<()> {
+            select.selection.iter_mut().chain(&mut select.having).for_each(as_condition);
+            ControlFlow::Continue(())
         }
-        ControlFlow::<()>::Continue(())
-    });
+
+        fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
+            if let Some(new) = meant(expr) {
+                *expr = new;
+            }
+            ControlFlow::Continue(())
+        }
+    }
+    let _ = query.visit(&mut Meanings);
+}
+
+/// Lets a number stand as a condition. DataFusion refuses one by itself, and an operand of AND is converted before it looks.
+fn as_condition(expr: &mut Expr) {
+    use BinaryOperator::{BitwiseAnd, BitwiseOr, Divide, Minus, Modulo, Multiply, Plus};
+    match expr {
+        Expr::Nested(inner) => as_condition(inner),
+        Expr::Identifier(_)
+        | Expr::CompoundIdentifier(_)
+        | Expr::Value(_)
+        | Expr::Function(_)
+        | Expr::BinaryOp { op: Plus | Minus | Multiply | Divide | Modulo | BitwiseAnd | BitwiseOr, .. } => {
+            *expr = Expr::Nested(Box::new(build::binary(take(expr), BinaryOperator::And, build::boolean(true))));
+        }
+        _ => {}
+    }
 }
 
 /// Changes an expression whose parts are rewritten already, or gives another one for it.
@@ -52,6 +79,7 @@ fn meant(expr: &mut Expr) -> Option<Expr> {
         Expr::BinaryOp { op: BinaryOperator::Divide | BinaryOperator::Modulo, right, .. } => {
             **right = divisor(take(right))
         }
+        Expr::UnaryOp { op: UnaryOperator::Not, expr } => as_condition(expr),
         // With a text it looks for a pattern, which TDengine's does not.
         Expr::Substring { expr, substring_from: Some(from), substring_for, .. } if build::literal(from).is_none() => {
             let count = substring_for.as_deref_mut().map(take);
@@ -85,6 +113,7 @@ fn of_call(function: &mut Function) -> Option<Expr> {
         "length" => "octet_length",
         "log" | "ln" => return Some(call("__log", args()?)),
         "sqrt" => return Some(call("__sqrt", args()?)),
+        "asin" | "acos" => return Some(call(&format!("__{}", known.name), args()?)),
         "mod" => {
             let [left, right] = args()?.try_into().ok()?;
             return Some(call("mod", vec![left, divisor(right)]));

@@ -183,7 +183,7 @@ impl Lowering<'_> {
         scope: &Scope,
     ) -> Result<()> {
         refuse_window_columns(list, scope)?;
-        let aggregates = list.iter().any(|listed| contains_aggregate(&listed.expr)) || parts.select.having.is_some();
+        let aggregates = has_aggregates(list, parts);
         let grouped = has_group_by(parts.select);
         if !aggregates && !grouped {
             return range_columns(list, parts, scope, &|key| key);
@@ -220,6 +220,9 @@ impl Lowering<'_> {
             aggregation.complete(having)?;
         }
         range_columns(list, parts, scope, &|key| build::call("min", vec![key]))?;
+        if self.context.tdengine_results && aggregation.groups.is_empty() {
+            require_rows(list, parts, scope);
+        }
         if known > keys.len() || aggregation.groups.len() > known {
             parts.select.group_by = GroupByExpr::Expressions(aggregation.groups.clone(), Vec::new());
         }
@@ -237,8 +240,7 @@ impl Lowering<'_> {
         if windowing.partition.is_empty() {
             return Ok(());
         }
-        let aggregates = list.iter().any(|listed| contains_aggregate(&listed.expr));
-        let time = if aggregates { None } else { scope.key() };
+        let time = if has_aggregates(list, parts) { None } else { scope.key() };
         let time = match (time, windowing.partition.first()) {
             (Some(time), _) => time,
             (None, Some(first)) => first.clone(),
@@ -249,6 +251,29 @@ impl Lowering<'_> {
         slice(parts, list, &windowing.partition, &Slices::of(windowing), times);
         Ok(())
     }
+}
+
+fn has_aggregates(list: &[Listed], parts: &mut Parts<'_>) -> bool {
+    list.iter().any(|listed| contains_aggregate(&listed.expr))
+        || parts.select.having.is_some()
+        || parts.order_exprs().into_iter().any(|expr| contains_aggregate(expr))
+}
+
+/// Has aggregates of no rows give no row, as in TDengine, unless one of them counts.
+fn require_rows(list: &[Listed], parts: &mut Parts<'_>, scope: &Scope) {
+    let calls = list.iter().flat_map(|listed| aggregates_in(&listed.expr));
+    let name = |call| if let Expr::Function(function) = call { name_of(&function) } else { None };
+    let names: Vec<String> = calls.filter_map(name).collect();
+    let Some(key) = scope.key().filter(|_| !names.iter().any(|name| name == "count" || name == "approx_distinct"))
+    else {
+        return;
+    };
+    // Last values are found without reading all rows, and so must this be.
+    let time = match names.iter().all(|name| name.contains("last")) {
+        true => build::call("last_row", vec![key.clone(), key]),
+        false => build::call("max", vec![key]),
+    };
+    build::restrict(&mut parts.select.having, build::not_null(time));
 }
 
 /// In `SELECT i a, i b … GROUP BY a, ROLLUP (b)` two columns are the same, and one of them has subtotals.

@@ -59,6 +59,7 @@ impl Lowering<'_> {
                 let name = |name: &String| ObjectName(vec![ObjectNamePart::Identifier(build::ident(name))]);
                 *constraint = match merge_all(&shared, scope, left, &kind)? {
                     Some(condition) => JoinConstraint::On(condition),
+                    None if shared.is_empty() => JoinConstraint::On(build::boolean(true)),
                     None => JoinConstraint::Using(shared.iter().map(name).collect()),
                 };
             }

@@ -67,7 +67,15 @@ impl Lowering<'_> {
             _ => {}
         }
         let SetExpr::Select(select) = body else { return None };
-        let same = |item: &SelectItem| matches!(item, SelectItem::ExprWithAlias { expr, .. } if expr == key);
+        // With DISTINCT the key is one of the outputs, also if only one of the two names the table.
+        let is_spelled_otherwise = |expr: &Expr| match (expr, key) {
+            (Expr::Identifier(bare), Expr::CompoundIdentifier(parts))
+            | (Expr::CompoundIdentifier(parts), Expr::Identifier(bare)) => {
+                select.distinct.is_some() && parts.last().map(folded) == Some(folded(bare))
+            }
+            _ => false,
+        };
+        let same = |item: &SelectItem| matches!(item, SelectItem::ExprWithAlias { expr, .. } if expr == key || is_spelled_otherwise(expr));
         if select.projection.len() != outs.len() {
             return None;
         }

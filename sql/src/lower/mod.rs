@@ -20,6 +20,7 @@ mod order;
 mod points;
 mod range;
 mod rows;
+mod sample;
 mod scope;
 mod select;
 pub(crate) mod sets;

@@ -80,6 +80,7 @@ impl Lowering<'_> {
             window,
             bounds,
             partition: partition.len(),
+            skips_first: self.context.tdengine_results,
             columns: RefCell::default(),
             failure: RefCell::default(),
         };
@@ -204,6 +205,8 @@ struct Rows<'a> {
     bounds: Vec<(BinaryOperator, Expr)>,
     /// How many expressions the partition has.
     partition: usize,
+    /// Whether DIFF has no row for the first value, as in TDengine.
+    skips_first: bool,
     /// What is read: `_c0 …`.
     columns: RefCell<Vec<Expr>>,
     failure: RefCell<Option<Error>>,
@@ -353,11 +356,22 @@ impl Rows<'_> {
             return self.chosen(call);
         }
         // A row goes only if every call in it is null and says that nulls go.
-        if !calls.iter().all(drops_nulls) {
-            return Ok(Vec::new());
+        let conditions = calls.iter().map(|call| self.has_row(call)).collect::<Result<Vec<_>>>()?;
+        Ok(Vec::from_iter(conditions.into_iter().collect::<Option<_>>().and_then(build::any_of)))
+    }
+
+    /// The condition on which a call has a row; None if it always has.
+    fn has_row(&self, call: &Expr) -> Result<Option<Expr>> {
+        if drops_nulls(call) {
+            return self.function(call).map(build::not_null).map(Some);
         }
-        let values = calls.iter().map(|call| self.function(call).map(build::not_null));
-        Ok(Vec::from_iter(build::any_of(values.collect::<Result<_>>()?)))
+        let Some((_, _, args)) = rows_call(call).filter(|(_, name, _)| self.skips_first && name == "diff") else {
+            return Ok(None);
+        };
+        let (value, by_time) = (self.over(args[0].clone())?, vec![build::ordered(build::column(TIME), true)]);
+        let seen = build::over("count", vec![value.clone()], self.together(), by_time);
+        let is_later = build::binary(seen, BinaryOperator::Gt, build::number(1));
+        Ok(build::any_of(vec![is_later, Expr::IsNull(Box::new(value))]))
     }
 
     /// The rows that a call chooses, the earlier one of equal ones.

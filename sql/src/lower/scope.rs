@@ -135,10 +135,18 @@ enum Meaning<'s> {
 }
 
 impl Scope {
-    /// The time of a row: the key of the first table that has one.
+    /// The time of a row: the key of the first table that no outer join leaves out. Without one it is the first key that the row has.
     pub(super) fn key(&self) -> Option<Expr> {
-        let item = self.items.iter().find(|item| item.key().is_some())?;
-        Some(self.reference(item, &item.key()?.name))
+        let key_of = |item: &Item| Some(self.reference(item, &item.key()?.name));
+        self.items.iter().filter(|item| !item.optional).find_map(key_of).or_else(|| {
+            let mut keys: Vec<Expr> = self.items.iter().filter_map(key_of).collect();
+            if keys.len() > 1 { Some(build::call("coalesce", keys)) } else { keys.pop() }
+        })
+    }
+
+    /// Whether the key of a table may stand for the time of the rows. It may not if an outer join keeps another time series.
+    pub(super) fn has_time_line(&self, item: &Item) -> bool {
+        !item.optional || self.items.iter().all(|other| other.optional || other.key().is_none())
     }
 
     /// What is NULL in every row that has none of the table: its key, or any of its columns.
@@ -381,6 +389,15 @@ impl Lowering<'_> {
 
     fn factor(&mut self, factor: &mut TableFactor, env: &Env, scope: &mut Scope) -> Result<()> {
         match factor {
+            TableFactor::Table { sample: Some(_), .. } | TableFactor::Derived { sample: Some(_), .. } => {
+                Err(super::sample::unsupported())
+            }
+            TableFactor::Table { alias: Some(alias), args: None, .. }
+            | TableFactor::Derived { alias: Some(alias), .. }
+                if alias.columns.iter().any(|column| column.data_type.is_some()) =>
+            {
+                fail!(SyntaxError, "the columns of alias {} cannot have types", alias.name)
+            }
             TableFactor::Table { name, alias, args: None, .. } => {
                 let (name, alias) = (name.clone(), alias.clone());
                 let (lowered, item) = self.table(&name, alias, env)?;

@@ -43,6 +43,8 @@ pub(super) struct Parts<'s> {
     pub(super) select: &'s mut Select,
     pub(super) order_by: &'s mut Option<OrderBy>,
     pub(super) limit: &'s mut Option<LimitClause>,
+    /// Whether LIMIT counts the rows of all partitions together.
+    pub(super) limits_whole: bool,
 }
 
 impl Parts<'_> {
@@ -67,6 +69,7 @@ impl Lowering<'_> {
         env: &Env,
     ) -> Result<Vec<Out>> {
         let mut windowing = Markers::take(select);
+        super::sample::lower(select)?;
         if let Some(windowing) = &mut windowing {
             groups_as_partitions(select, windowing);
             refuse(windowing, has_group_by(select))?;
@@ -76,7 +79,8 @@ impl Lowering<'_> {
         if list.len() > COLUMNS_MAX {
             fail!(TooManyColumns, "target lists can have at most {COLUMNS_MAX} entries");
         }
-        let mut parts = Parts { select, order_by, limit };
+        let limits_whole = self.context.tdengine_results && order_by.is_some();
+        let mut parts = Parts { select, order_by, limit, limits_whole };
         let mut windowing = windowing.unwrap_or_default();
         resolve_partition(&mut windowing, &list, &scope)?;
         for listed in &mut list {
@@ -181,7 +185,14 @@ impl Lowering<'_> {
     ) -> Result<()> {
         let asked = windowing.tags;
         let distinct = matches!(parts.select.distinct, Some(Distinct::Distinct));
-        if !asked && (!distinct || has_group_by(parts.select) || windowing.has_window()) {
+        let counts_rows = || {
+            let is_of_rows = |expr: &Expr| contains_aggregate(expr) || no_window(expr, "").is_err();
+            list.iter().any(|listed| is_of_rows(&listed.expr))
+                || parts.select.having.is_some()
+                || parts.select.qualify.is_some()
+                || (!windowing.partition.is_empty() && parts.limit.is_some())
+        };
+        if !asked && (!distinct || has_group_by(parts.select) || windowing.has_window() || counts_rows()) {
             return Ok(());
         }
         let mut exprs: Vec<&Expr> = list.iter().map(|listed| &listed.expr).collect();
@@ -368,7 +379,7 @@ fn listed(expr: Expr, alias: Option<String>, scope: &Scope) -> Listed {
     let name = alias.unwrap_or_else(|| name_of(&expr));
     let pseudo = |name: &str| matches!(name, "_wstart" | "_irowts" | "_c0" | "_rowts");
     let key = match scope.resolve(&expr) {
-        Some((_, column)) => column.class == Class::Key,
+        Some((item, column)) => column.class == Class::Key && scope.has_time_line(item),
         None => matches!(&expr, Expr::Identifier(ident) if pseudo(&folded(ident))),
     };
     let time = key || is_time(&expr, scope);

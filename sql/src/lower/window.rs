@@ -50,6 +50,10 @@ impl Lowering<'_> {
             }
         }
         let mut having = parts.select.having.take();
+        // HAVING sees the windows as FILL has made them.
+        let is_filled = windowing.fill.as_ref().is_some_and(|fill| fill.mode != FillMode::None);
+        let after_fill = having.take_if(|_| is_filled).map(|of| window.over_calls(of, &mut aggregation, &mut columns));
+        let after_fill = after_fill.transpose()?;
         if let Some(having) = &mut having {
             aggregation.complete(having)?;
         }
@@ -70,6 +74,7 @@ impl Lowering<'_> {
         let start = build::column(START);
         default_order(&mut parts, &partition, std::slice::from_ref(&start));
         parts.select.from = build::from(derived);
+        parts.select.selection = after_fill;
         slice(&mut parts, &list, &partition, &Slices::of(windowing), &[start]);
         Ok(finish(list, parts.select))
     }
@@ -222,12 +227,14 @@ impl Window {
             aggregation.complete(&mut expr)?;
             return Ok(columns.take(expr));
         }
-        let mut expr = expr;
-        if contains_aggregate(&expr) {
-            for call in aggregates_in(&expr) {
-                let column = columns.take(call.clone());
-                replace(&mut expr, &|candidate| (*candidate == call).then(|| column.clone()));
-            }
+        self.over_calls(expr, aggregation, columns)
+    }
+
+    /// An expression of the outer SELECT in which each aggregate is a column of the inner one.
+    fn over_calls(&self, mut expr: Expr, aggregation: &mut Aggregation<'_>, columns: &mut Columns) -> Result<Expr> {
+        for call in aggregates_in(&expr) {
+            let column = columns.take(call.clone());
+            replace(&mut expr, &|candidate| (*candidate == call).then(|| column.clone()));
         }
         self.pseudo_columns(&mut expr);
         aggregation.references(&mut expr, &mut |companion| columns.take(companion))?;
@@ -331,7 +338,9 @@ pub(super) fn slice(parts: &mut Parts<'_>, list: &[Listed], partition: &[Expr], 
         }
     };
     let ascending = |exprs: &[Expr]| exprs.iter().cloned().map(|expr| build::ordered(expr, true)).collect::<Vec<_>>();
-    if let Some((limit, offset)) = taken_limit(parts.limit) {
+    if !parts.limits_whole
+        && let Some((limit, offset)) = taken_limit(parts.limit)
+    {
         let mut order = match parts.order_by {
             Some(OrderBy { kind: OrderByKind::Expressions(exprs), .. }) => exprs.clone(),
             _ => Vec::new(),
@@ -347,7 +356,9 @@ pub(super) fn slice(parts: &mut Parts<'_>, list: &[Listed], partition: &[Expr], 
         between(rank, offset, limit.map(|limit| count(limit, i64::MAX / 2)), &mut conditions);
     }
     if slices.limit.is_some() || slices.offset > 0 {
-        let rank = build::over("dense_rank", Vec::new(), Vec::new(), ascending(partition));
+        // ORDER BY makes one slice of all partitions.
+        let order = if parts.limits_whole { Vec::new() } else { ascending(partition) };
+        let rank = build::over("dense_rank", Vec::new(), Vec::new(), order);
         let whole = |n: u64| build::number(i64::try_from(n).unwrap_or(i64::MAX / 2));
         between(rank, whole(slices.offset), slices.limit.map(whole), &mut conditions);
     }

@@ -17,12 +17,15 @@ mod explain;
 pub mod fill;
 mod filters;
 mod gather;
+mod having;
 mod lateral;
 mod lists;
 mod merges;
 mod nearest;
 mod nested;
+mod offsets;
 mod origin;
+mod outer_aggregates;
 mod output;
 mod parameters;
 mod places;
@@ -201,14 +204,22 @@ impl Planner {
             enable_options_value_normalization: false,
             collect_spans: false,
             map_string_types_to_utf8view: false,
-            default_null_ordering: NullOrdering::NullsMax,
+            default_null_ordering: if context.tdengine_results {
+                NullOrdering::NullsMin
+            } else {
+                NullOrdering::NullsMax
+            },
         };
         let planner = SqlToRel::new_with_options(&provider, options);
         let mut planning = PlannerContext::new().with_prepare_param_data_types(parameters);
         let statement = ast::Statement::Query(Box::new(lowered.query.clone()));
         let plan = planner.sql_statement_to_plan_with_context(statement, &mut planning);
         let place = |fault| places::placed_fault(fault, query);
-        let plan = lateral::flatten(plan.map_err(place)?).and_then(dependent::spell).map_err(place)?;
+        let plan = plan
+            .and_then(outer_aggregates::refuse)
+            .and_then(lateral::flatten)
+            .and_then(dependent::spell)
+            .map_err(place)?;
         let plan = coerce::coerce(plan, context).map_err(place)?;
         fill::insert(plan, &lowered.fills).map_err(from_datafusion)
     }

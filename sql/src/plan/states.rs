@@ -21,7 +21,7 @@ use datafusion::prelude::SessionConfig;
 use model::Result;
 
 use super::aside::Heeding;
-use super::{fill, filters, gather, lists, merges, nearest, pushdown, spills, walks};
+use super::{fill, filters, gather, having, lists, merges, nearest, offsets, pushdown, spills, walks};
 use crate::asynchronous::asynchronous;
 use crate::catalogs::CatalogContext;
 use crate::error::from_datafusion;
@@ -129,9 +129,9 @@ impl States {
             } else if let Some(second) = physical.iter().rposition(|rule| rule.name() == "ProjectionPushdown") {
                 physical.insert(second, Arc::new(filters::BareFilters));
             }
-            let logical = logical.into_iter().map(nearest::sparing).map(lists::apart);
+            let logical = logical.into_iter().map(nearest::sparing).map(lists::apart).map(having::keeping_volatile);
             let logical = logical.map(|rule| Arc::new(Heeding(rule)) as _).collect();
-            physical = physical.into_iter().map(|rule| Arc::new(Heeding(rule)) as _).collect();
+            physical = physical.into_iter().map(offsets::fenced).map(|rule| Arc::new(Heeding(rule)) as _).collect();
             physical.insert(0, Arc::new(pushdown::Pushdowns));
             physical.insert(1, Arc::new(crate::exec::grouped::GroupingSets));
             physical.push(Arc::new(merges::WholeMerges));

@@ -62,6 +62,9 @@ fn rounded(values: &ArrayRef, to: &Arrow) -> Result<ArrayRef> {
         // Halves away from zero, as numerics round.
         return datafusion::arrow::compute::cast(values, &Arrow::Decimal256(76, 0)).map_err(model::Error::internal);
     }
+    if values.data_type().is_decimal() && to.is_floating() {
+        return crate::functions::floats::nearest(values, to).map_err(model::Error::internal);
+    }
     if !values.data_type().is_floating() || !(to.is_integer() || to.is_decimal()) {
         return Ok(values.clone());
     }

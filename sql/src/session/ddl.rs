@@ -184,7 +184,7 @@ impl Session {
     /// A key on the second column is unique by itself in PostgreSQL, and together with the time in TDengine.
     fn refuse_composite_key(&self, create: &CreateTable) -> Result<()> {
         let composite = create.timed && create.primary_key == [1] && create.kind.is_none();
-        if composite && self.settings.now().get("dialect") == Some("tdengine") {
+        if composite && self.settings.now().get("dialect") != Some("postgresql") {
             return Err(error!(FeatureNotSupported, "a composite primary key of a time series is not supported")
                 .with_hint("Make the second key a tag: each of its values gets a child table")
                 .at(create.table.position));

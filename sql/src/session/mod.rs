@@ -432,6 +432,7 @@ impl Session {
         context.backend = self.login.backend;
         context.double_division = settings.double_division();
         context.tdengine_functions = settings.tdengine_functions();
+        context.tdengine_results = settings.tdengine_results();
         context.pushdown = settings.pushdown();
         context.deadline = settings.statement_timeout().map(|timeout| Instant::now() + timeout);
         context.text = self.text.clone();

@@ -3,13 +3,17 @@
 use std::collections::BTreeMap;
 
 /// The settings that it stands for, each with PostgreSQL's value and TDengine's.
-const PARTS: [(&str, &str, &str); 5] = [
+const PARTS: [(&str, &str, &str); 6] = [
     ("backslashes", "plain", "escape"),
     ("column_names", "postgresql", "written"),
     ("division", "integer", "double"),
     ("double_quotes", "identifier", "string"),
     ("functions", "postgresql", "tdengine"),
+    (RESULTS, "postgresql", "tdengine"),
 ];
+
+/// The part that only `tdengine3` changes: programs written for `tdengine` may rely on PostgreSQL's results.
+const RESULTS: &str = "results";
 
 /// What drivers know `backslashes` by. Those that quote values themselves go by it, so the two never disagree.
 pub(super) const CONFORMING: &str = "standard_conforming_strings";
@@ -18,7 +22,11 @@ pub(super) const CONFORMING: &str = "standard_conforming_strings";
 pub(super) fn said<'a>(layer: &'a BTreeMap<String, String>, key: &str) -> Option<&'a str> {
     layer.get(key).map(String::as_str).or_else(|| {
         let (_, postgresql, tdengine) = PARTS.iter().find(|(part, ..)| *part == key)?;
-        Some(if layer.get("dialect")? == "tdengine" { *tdengine } else { *postgresql })
+        Some(match layer.get("dialect")?.as_str() {
+            "tdengine3" => *tdengine,
+            "tdengine" if key != RESULTS => *tdengine,
+            _ => *postgresql,
+        })
     })
 }
 

@@ -52,7 +52,7 @@ settings! {
     "default_transaction_deferrable" = "off", Check::Bool, false, "Accepted, without effect.";
     "default_transaction_isolation" = "read committed", Check::OneOf(ISOLATION), false, "Isolation of new transactions; every statement reads what was committed before it.";
     "default_transaction_read_only" = "off", Check::Bool, true, "Whether new transactions refuse to write.";
-    "dialect" = "postgresql", Check::OneOf(&["postgresql", "tdengine"]), false, "postgresql or tdengine: sets `backslashes`, `column_names`, `division`, `double_quotes` and `functions` together.";
+    "dialect" = "postgresql", Check::OneOf(&["postgresql", "tdengine", "tdengine3"]), false, "postgresql or tdengine: sets `backslashes`, `column_names`, `division`, `double_quotes` and `functions` together. tdengine3 also sets `results`.";
     "distributed" = "on", Check::Bool, false, "Whether dnodes filter, order and reduce the rows of their vgroups; off, to compare: they send all of a time and of the tables asked for, or the first rows of a LIMIT without an order.";
     "division" = "integer", Check::OneOf(&["integer", "double"]), false, "Division of integers: 7/2 is 3, or TDengine's 3.5.";
     "double_quotes" = "identifier", Check::OneOf(&["identifier", "string"]), false, "What \"x\" means; TDengine applications want string.";
@@ -88,6 +88,7 @@ settings! {
     "push_aggregates" = "on", Check::Bool, false, "Whether vgroups reduce their rows before they send them; off to compare.";
     "push_conditions" = "on", Check::Bool, false, "Whether vgroups decide conditions on numbers by themselves; off to compare.";
     "push_joins" = "on", Check::Bool, false, "Whether vgroups leave out tables and times without a partner on the other side of a join; off to compare.";
+    "results" = "postgresql", Check::OneOf(&["postgresql", "tdengine"]), false, "Whose rows a query gives where the two differ: the order of NULL, LIMIT beside PARTITION BY, aggregates of no rows, DIFF's first row.";
     "role" = "none", Check::Role, false, "The user's own role is the only one.";
     "row_security" = "on", Check::Bool, false, "Accepted, without effect.";
     "search_path" = "\"$user\", public", Check::Names, false, "Schemas of unqualified names; every database has public.";
@@ -119,6 +120,39 @@ settings! {
     "direct_plans" = "on", Check::Bool, false, "Whether the commonest queries of one table are planned in a shorter way; off to compare.";
     "plan_cache" = "on", Check::Bool, false, "Whether plans are used for more than one statement; off to compare.";
     "plan_cache_mode" = "auto", Check::OneOf(&["auto", "force_generic_plan", "force_custom_plan"]), false, "Accepted, without effect.";
+    "enable_async_append" = "on", Check::Bool, false, "Accepted, without effect.";
+    "enable_bitmapscan" = "on", Check::Bool, false, "Accepted, without effect.";
+    "enable_gathermerge" = "on", Check::Bool, false, "Accepted, without effect.";
+    "enable_incremental_sort" = "on", Check::Bool, false, "Accepted, without effect.";
+    "enable_indexonlyscan" = "on", Check::Bool, false, "Accepted, without effect.";
+    "enable_material" = "on", Check::Bool, false, "Accepted, without effect.";
+    "enable_memoize" = "on", Check::Bool, false, "Accepted, without effect.";
+    "enable_parallel_append" = "on", Check::Bool, false, "Accepted, without effect.";
+    "enable_parallel_hash" = "on", Check::Bool, false, "Accepted, without effect.";
+    "enable_partition_pruning" = "on", Check::Bool, false, "Accepted, without effect.";
+    "enable_tidscan" = "on", Check::Bool, false, "Accepted, without effect.";
+    "enable_partitionwise_aggregate" = "off", Check::Bool, false, "Accepted, without effect.";
+    "enable_partitionwise_join" = "off", Check::Bool, false, "Accepted, without effect.";
+    "constraint_exclusion" = "partition", Check::Text, false, "Accepted, without effect.";
+    "cpu_index_tuple_cost" = "0.005", Check::Text, false, "Accepted, without effect.";
+    "cpu_operator_cost" = "0.0025", Check::Text, false, "Accepted, without effect.";
+    "cpu_tuple_cost" = "0.01", Check::Text, false, "Accepted, without effect.";
+    "cursor_tuple_fraction" = "0.1", Check::Text, false, "Accepted, without effect.";
+    "default_statistics_target" = "100", Check::Text, false, "Accepted, without effect.";
+    "effective_cache_size" = "4GB", Check::Text, false, "Accepted, without effect.";
+    "force_parallel_mode" = "off", Check::Text, false, "Accepted, without effect.";
+    "from_collapse_limit" = "8", Check::Text, false, "Accepted, without effect.";
+    "geqo_threshold" = "12", Check::Text, false, "Accepted, without effect.";
+    "hash_mem_multiplier" = "2", Check::Text, false, "Accepted, without effect.";
+    "jit_above_cost" = "100000", Check::Text, false, "Accepted, without effect.";
+    "join_collapse_limit" = "8", Check::Text, false, "Accepted, without effect.";
+    "max_parallel_workers_per_gather" = "2", Check::Text, false, "Accepted, without effect.";
+    "min_parallel_index_scan_size" = "512kB", Check::Text, false, "Accepted, without effect.";
+    "min_parallel_table_scan_size" = "8MB", Check::Text, false, "Accepted, without effect.";
+    "parallel_setup_cost" = "1000", Check::Text, false, "Accepted, without effect.";
+    "parallel_tuple_cost" = "0.1", Check::Text, false, "Accepted, without effect.";
+    "random_page_cost" = "4", Check::Text, false, "Accepted, without effect.";
+    "seq_page_cost" = "1", Check::Text, false, "Accepted, without effect.";
 }
 
 /// The setting of this name in any case. Every statement asks for several.

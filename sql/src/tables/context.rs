@@ -64,6 +64,8 @@ pub struct PlanContext {
     pub double_division: bool,
     /// `functions = 'tdengine'`: where one name means two things, TDengine's is meant.
     pub tdengine_functions: bool,
+    /// `results = 'tdengine'`: where the two languages give other rows for one query, TDengine's are given.
+    pub tdengine_results: bool,
     /// What of a query vgroups may do.
     pub pushdown: Pushdown,
     /// None: the leaders are read.
@@ -97,6 +99,7 @@ impl PlanContext {
             backend: 0,
             double_division: false,
             tdengine_functions: false,
+            tdengine_results: false,
             pushdown: Pushdown::default(),
             near: None,
             overlay: HashMap::new(),
@@ -176,6 +179,7 @@ impl PlanContext {
             backend: _,
             double_division,
             tdengine_functions,
+            tdengine_results,
             pushdown,
             near,
             overlay,
@@ -192,6 +196,7 @@ impl PlanContext {
             && *user == other.user
             && *double_division == other.double_division
             && *tdengine_functions == other.tdengine_functions
+            && *tdengine_results == other.tdengine_results
             && *pushdown == other.pushdown
             && *near == other.near
             && overlay.is_empty()

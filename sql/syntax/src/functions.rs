@@ -132,6 +132,8 @@ functions! {
         "log" ("x [, base]") "natural without a base; NULL where there is none"
         "ln" ("x") "NULL where there is none"
         "sqrt" ("x") "NULL below zero"
+        "asin" ("x") "NULL outside of -1 to 1"
+        "acos" ("x") "NULL outside of -1 to 1"
         "mod" ("x, y") "NULL for a `y` of zero, as are `x % y` and `x / y`"
         "length" ("text") "bytes, not characters"
         "concat" ("a [, …]") "NULL if one is NULL"

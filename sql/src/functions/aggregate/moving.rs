@@ -9,13 +9,14 @@ use std::fmt::Debug;
 use std::sync::Arc;
 
 use datafusion::arrow::array::{ArrayRef, AsArray, BooleanArray, Float64Array};
-use datafusion::arrow::compute::cast;
 use datafusion::arrow::datatypes::{DataType, FieldRef, Float64Type, UInt64Type};
 use datafusion::common::{Result, ScalarValue, internal_err};
 use datafusion::functions_aggregate::stddev::{stddev_pop_udaf, stddev_udaf};
 use datafusion::functions_aggregate::variance::{var_pop_udaf, var_samp_udaf};
 use datafusion::logical_expr::function::{AccumulatorArgs, StateFieldsArgs};
 use datafusion::logical_expr::{Accumulator, AggregateUDF, AggregateUDFImpl, EmitTo, GroupsAccumulator, Signature};
+
+use crate::functions::floats;
 
 /// DataFusion's deviations and variances, with frames of ours.
 pub(super) fn all() -> Vec<AggregateUDF> {
@@ -183,7 +184,7 @@ impl<P: Part> Debug for Moving<P> {
 
 /// Calls `each` with every value that is not NULL.
 fn doubles(values: &[ArrayRef], mut each: impl FnMut(f64)) -> Result<()> {
-    let values = cast(&values[0], &DataType::Float64)?;
+    let values = floats::nearest(&values[0], &DataType::Float64)?;
     values.as_primitive::<Float64Type>().iter().flatten().for_each(&mut each);
     Ok(())
 }

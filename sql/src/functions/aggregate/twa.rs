@@ -21,6 +21,7 @@ use model::error;
 
 use super::{Single, passes, taken};
 use crate::error::to_datafusion;
+use crate::functions::floats;
 
 /// Points that IRATE gathers before it lets the older ones go.
 const RECENT_MAX: usize = 32;
@@ -200,7 +201,7 @@ impl GroupsAccumulator for Points {
         total: usize,
     ) -> Result<()> {
         self.groups.resize(total, Vec::new());
-        let numbers = cast(&values[0], &DataType::Float64)?;
+        let numbers = floats::nearest(&values[0], &DataType::Float64)?;
         let numbers = numbers.as_primitive::<Float64Type>();
         let keys = cast(&values[1], &DataType::Int64)?;
         let keys = keys.as_primitive::<Int64Type>();

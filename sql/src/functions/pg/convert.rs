@@ -1,4 +1,4 @@
-//! Casts that Arrow does otherwise than PostgreSQL: to whole numbers by rounding, and from text that is no literal.
+//! Casts that Arrow does otherwise than PostgreSQL: to whole numbers by rounding, to the nearest float, and from text that is no literal.
 //!
 //! The planner puts these in place of its casts, so they have no name that SQL could call.
 
@@ -20,7 +20,7 @@ use super::numeric::unscaled;
 use super::scalar::{Call, session};
 use crate::catalogs::relations;
 use crate::error::to_datafusion;
-use crate::functions::on_arrays;
+use crate::functions::{floats, on_arrays};
 use syntax::pgtype::PgType;
 use syntax::pgvalue::numeric::{self, Shape};
 use syntax::pgvalue::{decode, full_name};
@@ -38,6 +38,11 @@ pub(crate) fn conversion(expr: Expr, to: PgType, arrow: DataType) -> Expr {
     let signature = Signature::any(1, Volatility::Stable);
     let function = ScalarUDF::from(Conversion { to, arrow, signature });
     Expr::ScalarFunction(ScalarFunction::new_udf(Arc::new(function), vec![expr]))
+}
+
+/// Whether a function is one of these casts.
+pub(crate) fn is_conversion(function: &ScalarUDF) -> bool {
+    (function.inner().as_ref() as &dyn std::any::Any).is::<Conversion>()
 }
 
 impl ScalarUDFImpl for Conversion {
@@ -77,6 +82,9 @@ impl Conversion {
         }
         if self.arrow.is_integer() && from.is_numeric() {
             return self.whole(array);
+        }
+        if self.arrow.is_floating() {
+            return floats::nearest(array, &self.arrow);
         }
         match (from, &self.arrow) {
             (DataType::Time32(_) | DataType::Time64(_), DataType::Interval(_)) => {

@@ -26,6 +26,8 @@ pub(super) fn functions() -> Vec<ScalarUDF> {
             }))
         }),
         Scalar::new("__sqrt", "f", PgType::FLOAT8, |_, args| Ok(finite(float(&args[0])?.sqrt()))),
+        Scalar::new("__asin", "f", PgType::FLOAT8, |_, args| Ok(finite(float(&args[0])?.asin()))),
+        Scalar::new("__acos", "f", PgType::FLOAT8, |_, args| Ok(finite(float(&args[0])?.acos()))),
         Scalar::new("__substr", "ti?i", PgType::TEXT, |_, args| {
             let count = args.get(2).map_or(Ok(i64::MAX), int)?;
             Ok(part(text(&args[0])?, int(&args[1])?, count).unwrap_or_default().into())
@@ -37,11 +39,7 @@ pub(super) fn functions() -> Vec<ScalarUDF> {
         }),
     ];
     let wholes = [
-        Whole::udf(
-            "__double",
-            |args| of_value(args, 1, DataType::Float64),
-            |_, args, _, _| Ok(Arc::new(doubles(&args[0])?)),
-        ),
+        as_double(),
         Whole::udf("__wrapped", |args| of_value(args, 3, DataType::Int64), |_, args, _, _| wrapped(args)),
         // A list, or NULL if a member of it is.
         Whole::udf("__complete", list_type, |_, args, _, _| {
@@ -50,6 +48,15 @@ pub(super) fn functions() -> Vec<ScalarUDF> {
         }),
     ];
     scalars.into_iter().map(Scalar::udf).chain(wholes).collect()
+}
+
+/// The cast to a double that never fails: of a text it reads the number at its beginning.
+pub(crate) fn as_double() -> ScalarUDF {
+    Whole::udf(
+        "__double",
+        |args| of_value(args, 1, DataType::Float64),
+        |_, args, _, _| Ok(Arc::new(doubles(&args[0])?)),
+    )
 }
 
 fn finite(value: f64) -> Cell {

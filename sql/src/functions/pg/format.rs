@@ -15,6 +15,7 @@ use super::time::{civil, is_infinite, moments, to_local, to_utc};
 use super::whole::Whole;
 use crate::catalogs::relations::field;
 use crate::error::to_datafusion;
+use crate::functions::floats;
 use syntax::pgtype::PgType;
 use syntax::pgvalue::TimeZone;
 
@@ -409,7 +410,7 @@ fn epoch() -> Printed {
 fn to_timestamp(call: &Call<'_>, args: &[ArrayRef], count: usize, of: &FieldRef) -> Result<ArrayRef> {
     let zone = call.zone()?;
     if args[0].data_type().is_numeric() {
-        let seconds = cast(&args[0], &DataType::Float64)?;
+        let seconds = floats::nearest(&args[0], &DataType::Float64)?;
         let micros = seconds.as_primitive::<arrow::datatypes::Float64Type>();
         if micros.iter().flatten().any(f64::is_nan) {
             return Err(to_datafusion(model::error!(DatetimeFieldOverflow, "timestamp cannot be NaN")));
@@ -588,7 +589,9 @@ fn read_key<'a>(key: &str, rest: &'a str, open: bool, fields: &mut Fields) -> Re
         "TZH" => fields.offset_s = Some(value * 3600),
         "TZM" => fields.offset_s = fields.offset_s.map(|of| of + of.signum() * value * 60),
         "J" => fields.julian = Some(value),
-        "Q" | "W" | "WW" | "D" | "CC" => {}
+        "WW" => fields.ordinal = Some(first_day_of_week(value)),
+        "W" => fields.day = Some(first_day_of_week(value)),
+        "Q" | "D" | "CC" => {}
         _ => {
             return Err(to_datafusion(model::error!(
                 FeatureNotSupported,
@@ -597,6 +600,11 @@ fn read_key<'a>(key: &str, rest: &'a str, open: bool, fields: &mut Fields) -> Re
         }
     }
     Ok(rest)
+}
+
+/// Day 0, which no month has, for a week that is none.
+fn first_day_of_week(week: i64) -> u32 {
+    u32::try_from(week.saturating_mul(7).saturating_sub(6)).unwrap_or(0)
 }
 
 /// `Z`, `+01`, `-05:30`, or the name of a zone whose offset never changes.
@@ -635,6 +643,9 @@ fn assemble(fields: &Fields, given: &str) -> Result<NaiveDateTime> {
             monday.and_then(|monday| monday.checked_add_days(chrono::Days::new(u64::from(day.unwrap_or(1).max(1) - 1))))
         }
         (_, _, Some(ordinal)) if fields.month.is_none() => NaiveDate::from_yo_opt(year, ordinal),
+        (_, _, Some(ordinal)) if fields.day.is_none() => {
+            NaiveDate::from_yo_opt(year, ordinal).and_then(|date| date.with_month(fields.month?))
+        }
         _ => NaiveDate::from_ymd_opt(year, fields.month.unwrap_or(1), fields.day.unwrap_or(1)),
     };
     let hour = match fields.half {

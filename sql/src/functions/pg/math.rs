@@ -19,6 +19,7 @@ use super::numeric::{scaled, unscaled};
 use super::scalar::{Call, Cell, Scalar, float};
 use super::whole::Whole;
 use crate::error::to_datafusion;
+use crate::functions::floats;
 use crate::functions::on_arrays;
 use syntax::pgtype::PgType;
 use syntax::pgvalue::numeric::{self, Shape};
@@ -77,7 +78,8 @@ pub(crate) fn one_zero() -> &'static Arc<ScalarUDF> {
 pub(crate) fn float_nullif() -> &'static Arc<ScalarUDF> {
     static FUNCTION: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
         Arc::new(Whole::udf("pg_nullif", nullif_type, |_, args, _, _| {
-            let compared = |arg: &ArrayRef| cast(arg, &DataType::Float64).map(|doubles| normalize_float_zero(&doubles));
+            let compared =
+                |arg: &ArrayRef| floats::nearest(arg, &DataType::Float64).map(|doubles| normalize_float_zero(&doubles));
             Ok(nullif(&args[0], &eq(&compared(&args[0])?, &compared(&args[1])?)?)?)
         }))
     });
@@ -406,7 +408,7 @@ impl ScalarUDFImpl for Math {
 fn divided(arrays: &[ArrayRef], to: &DataType, count: usize) -> Result<ArrayRef> {
     let by_zero = || to_datafusion(error!(DivisionByZero, "division by zero"));
     if *to == DataType::Float64 {
-        let [left, right] = [&arrays[0], &arrays[1]].map(|of| cast(of, &DataType::Float64));
+        let [left, right] = [&arrays[0], &arrays[1]].map(|of| floats::nearest(of, &DataType::Float64));
         let (left, right) = (left?, right?);
         let (left, right) = (left.as_primitive::<Float64Type>(), right.as_primitive::<Float64Type>());
         let one = |row: usize| match left.is_valid(row) && right.is_valid(row) {

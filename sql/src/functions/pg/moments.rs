@@ -24,6 +24,7 @@ use super::infinity;
 use super::scalar::zone;
 use super::time::{is_infinite, per_second, to_local, to_utc};
 use crate::error::to_datafusion;
+use crate::functions::floats;
 use crate::functions::on_arrays;
 use syntax::pgvalue::TimeZone;
 
@@ -309,7 +310,7 @@ fn sum(left: &IntervalMonthDayNanoArray, right: &IntervalMonthDayNanoArray, back
 }
 
 fn scale(lengths: &IntervalMonthDayNanoArray, factors: &ArrayRef, divide: bool) -> Result<ArrayRef> {
-    let factors = cast(factors, &DataType::Float64)?;
+    let factors = floats::nearest(factors, &DataType::Float64)?;
     let factors = factors.as_primitive::<Float64Type>();
     let one = |row: usize| {
         let factor = factors.value(row);

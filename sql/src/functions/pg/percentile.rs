@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, Float64Array, UInt32Array};
-use arrow::compute::{SortOptions, cast, sort_to_indices, take};
+use arrow::compute::{SortOptions, sort_to_indices, take};
 use arrow::datatypes::{DataType, FieldRef, Float64Type};
 use datafusion::common::{Result, plan_err};
 use datafusion::logical_expr::ScalarUDF;
@@ -13,6 +13,7 @@ use super::arrays::list;
 use super::whole::Whole;
 use crate::catalogs::relations::field;
 use crate::error::to_datafusion;
+use crate::functions::floats;
 use syntax::pgtype::PgType;
 
 /// Every function of this file: of the list, the fraction, and whether the greatest comes first.
@@ -49,7 +50,7 @@ fn item_type(fields: &[FieldRef]) -> Result<FieldRef> {
 }
 
 fn fraction(args: &[ArrayRef], row: usize) -> Result<Option<f64>> {
-    let fractions = cast(&args[1], &DataType::Float64)?;
+    let fractions = floats::nearest(&args[1], &DataType::Float64)?;
     if fractions.is_null(row) {
         return Ok(None);
     }
@@ -79,7 +80,7 @@ fn between(args: &[ArrayRef], count: usize) -> Result<ArrayRef> {
         let sorted = sorted(args, row)?;
         let Some((fraction, last)) = fraction(args, row)?.zip(sorted.len().checked_sub(1)) else { return Ok(None) };
         let Some(lists) = list(&args[0])? else { return Ok(None) };
-        let values = cast(&lists.value(row), &DataType::Float64)?;
+        let values = floats::nearest(&lists.value(row), &DataType::Float64)?;
         let values = values.as_primitive::<Float64Type>();
         let place = fraction * last as f64;
         let value = |at: f64| values.value(sorted.value(at as usize) as usize);

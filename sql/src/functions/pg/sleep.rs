@@ -53,6 +53,6 @@ impl AsyncScalarUDFImpl for Sleep {
                 tokio::time::sleep(Duration::from_secs_f64(seconds.value(row).min(SLEEP_MAX_S))).await;
             }
         }
-        Ok(ColumnarValue::Scalar(ScalarValue::Utf8(Some(String::new()))))
+        Ok(ColumnarValue::Array(ScalarValue::from("").to_array_of_size(args.number_rows)?))
     }
 }

@@ -106,13 +106,22 @@ fn units(first: &[ArrayRef]) -> Result<(i64, i64)> {
     Ok((tick, Some(constant(&first[2])?).filter(|unit| *unit > 0).unwrap_or(tick)))
 }
 
+/// Whole numbers are subtracted before they become doubles, which cannot tell the values of a large counter apart.
 fn derivatives(first: &[ArrayRef]) -> Result<Box<dyn Walk>> {
-    let ((tick, unit), falls, mut last) = (units(first)?, constant(&first[3])? == 0, None);
+    fn of<I: ArrowPrimitiveType>(ticks: f64, falls: bool, rise: fn(I::Native, I::Native) -> f64) -> Box<dyn Walk> {
+        let mut last = None;
+        each::<I, Float64Type>("derivative", move |time, now| {
+            let before = last.replace((time, now)).filter(|(_, before)| falls || now >= *before);
+            Ok(before.map(|(then, before)| rise(before, now) * ticks / time.abs_diff(then) as f64))
+        })
+    }
+    let ((tick, unit), falls) = (units(first)?, constant(&first[3])? == 0);
     let ticks = unit as f64 / tick as f64;
-    Ok(each::<Float64Type, Float64Type>("derivative", move |time, now| {
-        let before = last.replace((time, now)).filter(|(_, before)| falls || now >= *before);
-        Ok(before.map(|(then, before)| (now - before) * ticks / time.abs_diff(then) as f64))
-    }))
+    Ok(match first[1].data_type() {
+        DataType::UInt64 => of::<UInt64Type>(ticks, falls, |from, to| (i128::from(to) - i128::from(from)) as f64),
+        DataType::Int64 => of::<Int64Type>(ticks, falls, |from, to| (i128::from(to) - i128::from(from)) as f64),
+        _ => of::<Float64Type>(ticks, falls, |from, to| to - from),
+    })
 }
 
 fn sums<T: ArrowPrimitiveType>() -> Box<dyn Walk> {

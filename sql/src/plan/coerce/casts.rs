@@ -10,11 +10,13 @@ use model::error;
 
 use super::{Rewriter, cast_to};
 use crate::error::to_datafusion;
+use crate::functions::floats::rounds_twice;
 use crate::functions::pg::conversion;
 use crate::functions::pg::numeric::literal;
 use crate::plan::types::{Typed, castable, category};
 use syntax::pgtype::PgType;
 use syntax::pgvalue::decode;
+use syntax::pgvalue::numeric::Shape;
 
 impl Rewriter<'_> {
     /// A cast that was written.
@@ -54,10 +56,22 @@ impl Rewriter<'_> {
         let clock = |of: &DataType| matches!(of, DataType::Time32(_) | DataType::Time64(_));
         let odd = length(&from.arrow) && (clock(&to.arrow) || length(&to.arrow)) && from.arrow != to.arrow
             || clock(&from.arrow) && length(&to.arrow);
-        if (to.arrow.is_integer() && float_or_decimal) || narrower || text || odd {
+        if (to.arrow.is_integer() && float_or_decimal)
+            || narrower
+            || text
+            || odd
+            || rounds_twice(&from.arrow, &to.arrow)
+        {
             return Ok(conversion(*cast.expr, to.pg, to.arrow));
         }
         Ok(self.of_time(Cast { expr: cast.expr, field: cast.field }))
+    }
+
+    /// A cast of a computed text to numeric. `pg_numeric` would change its type when the optimiser makes a literal of the text.
+    pub(super) fn constant_numeric(&self, call: &ScalarFunction) -> Option<Expr> {
+        let ("pg_numeric", [text]) = (call.name(), call.args.as_slice()) else { return None };
+        let is_computed = text.as_literal().is_none() && !text.any_column_refs() && self.type_of(text)?.is_string();
+        is_computed.then(|| conversion(text.clone(), PgType::NUMERIC, Shape::FREE.arrow()))
     }
 
     /// That of the current database.
@@ -164,6 +178,9 @@ impl Rewriter<'_> {
         }
         if from.arrow.is_string() && to.arrow.is_string() {
             return Ok(expr);
+        }
+        if rounds_twice(&from.arrow, &to.arrow) {
+            return Ok(conversion(expr, to.pg, to.arrow.clone()));
         }
         let cast = Cast::new(Box::new(expr), to.arrow.clone());
         Ok(self.of_time(cast))

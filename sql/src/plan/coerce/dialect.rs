@@ -1,11 +1,14 @@
-//! Operands that TDengine takes and PostgreSQL refuses: a truth value beside a number, and a literal time before a duration.
+//! Operands that TDengine takes and PostgreSQL refuses: a truth value or a text beside a number, a literal beside a FLOAT, and a literal time before a duration.
 
 use datafusion::arrow::datatypes::DataType;
-use datafusion::common::Result;
+use datafusion::common::{Result, ScalarValue};
 use datafusion::logical_expr::{Expr, Operator, lit};
 
+use super::operators::is_comparison;
 use super::{Rewriter, cast_to, whole_number};
-use crate::plan::types::Typed;
+use crate::functions::floats;
+use crate::functions::pg::as_double;
+use crate::plan::types::{Typed, category};
 use syntax::pgtype::PgType;
 
 impl Rewriter<'_> {
@@ -20,9 +23,16 @@ impl Rewriter<'_> {
         }
         let counted = |expr, of: &Typed, beside: &Typed| match of.arrow {
             DataType::Boolean if beside.arrow.is_numeric() && !beside.is_unknown() => cast_to(expr, DataType::Int32),
+            _ if category(of.pg) == 'S' && !of.is_unknown() && beside.arrow.is_numeric() && is_of_numbers(op) => {
+                as_double().call(vec![expr])
+            }
             _ => expr,
         };
-        Ok((counted(left, &one, &other), counted(right, &other, &one)))
+        let (left, right) = (counted(left, &one, &other), counted(right, &other, &one));
+        Ok(match is_comparison(op) {
+            true => (as_written(left, &other), as_written(right, &one)),
+            false => (left, right),
+        })
     }
 
     /// What stands before `+ 5s`: ticks, and text that is no length itself, are a time.
@@ -33,4 +43,16 @@ impl Rewriter<'_> {
         }
         Ok(expr)
     }
+}
+
+/// A literal with a fraction that is compared with a FLOAT is rounded as it was when it was written to the column.
+fn as_written(expr: Expr, beside: &Typed) -> Expr {
+    let Expr::Literal(value, _) = &expr else { return expr };
+    let is_rounded = beside.arrow == DataType::Float32 && value.data_type().is_decimal();
+    let float = || ScalarValue::try_from_array(&floats::nearest(&value.to_array().ok()?, &beside.arrow).ok()?, 0).ok();
+    is_rounded.then(float).flatten().map_or(expr, lit)
+}
+
+fn is_of_numbers(op: Operator) -> bool {
+    is_comparison(op) || op.is_numerical_operators()
 }

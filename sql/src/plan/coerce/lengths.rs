@@ -7,6 +7,7 @@ use datafusion::arrow::datatypes::DataType;
 use datafusion::common::{Column, Result, ScalarValue};
 use datafusion::functions_aggregate::first_last::{first_value_udaf, last_value_udaf};
 use datafusion::logical_expr::expr::{AggregateFunction, ScalarFunction, Sort};
+use datafusion::logical_expr::utils::grouping_set_to_exprlist;
 use datafusion::logical_expr::{Aggregate, Case, Distinct, Expr, LogicalPlan, Operator, Projection};
 
 use super::Rewriter;
@@ -77,12 +78,13 @@ impl Rewriter<'_> {
 /// GROUP BY and DISTINCT of intervals: those that are as long are one group, which shows one of them.
 pub(super) fn grouped(node: LogicalPlan) -> Result<LogicalPlan> {
     let schema = Arc::clone(node.schema());
-    let (input, groups, aggregates) = match &node {
+    let (input, groups, aggregates): (_, Vec<Expr>, _) = match &node {
         LogicalPlan::Distinct(Distinct::All(input)) => {
             (input, input.schema().columns().into_iter().map(Expr::Column).collect(), Vec::new())
         }
         LogicalPlan::Aggregate(of) if !matches!(of.group_expr.as_slice(), [Expr::GroupingSet(_)]) => {
-            (&of.input, of.group_expr.clone(), of.aggr_expr.clone())
+            // The schema has a repeated key once.
+            (&of.input, grouping_set_to_exprlist(&of.group_expr)?.into_iter().cloned().collect(), of.aggr_expr.clone())
         }
         _ => return Ok(node),
     };

@@ -4,6 +4,7 @@
 //! - casts round, refuse and read text as PostgreSQL's do: [`casts`];
 //! - a quoted string beside a timestamp is a time in the session's zone; a number beside one is ticks of its precision;
 //! - a timestamp without zone beside one with a zone is a wall clock in the session's zone;
+//! - JSON stays JSON: [`json`]; sums and averages of integers divide and round as numerics: [`totals`];
 //! - 0 and -0 are equal: [`zeros`];
 //! - whole numbers that fit are `int4`, as in PostgreSQL, not `int8`;
 //! - `division = 'double'` makes `7 / 2` 3.5, and `functions = 'tdengine'` takes more operands: [`dialect`];
@@ -15,15 +16,19 @@
 mod casts;
 mod dialect;
 mod fields;
+mod json;
 mod lengths;
 mod lists;
 mod operators;
+mod origins;
 mod recursion;
 mod sets;
 mod times;
+mod totals;
 mod unify;
 mod zeros;
 
+use std::cell::Cell;
 use std::sync::Arc;
 
 use datafusion::arrow::datatypes::{DataType, Field, TimeUnit};
@@ -40,7 +45,7 @@ use sqlparser::ast::BinaryOperator;
 use super::aside::go_on;
 use super::types::Typed;
 use crate::functions::chain;
-use crate::functions::pg::{MAYBE, maybe, members};
+use crate::functions::pg::{MAYBE, is_conversion, maybe, members};
 use crate::tables::PlanContext;
 use syntax::pgtype::{PG_OID, PgType};
 use syntax::pgvalue::timestamp;
@@ -85,11 +90,17 @@ fn expressions(node: LogicalPlan, context: &PlanContext) -> Result<Transformed<L
     let rewriter = Rewriter { schema: &schema, context };
     let names = NamePreserver::new(&node);
     let sorted = matches!(node, LogicalPlan::Sort(_));
+    // A copy of this node alone: its inputs are shared.
+    let original = node.clone();
     let mut node = node.map_expressions(|expr| {
-        let name = names.save(&expr);
+        let (name, steps_left) = (names.save(&expr), Cell::new(origins::STEPS_MAX));
+        let place = origins::Place::new(&original, &steps_left);
         let expr = if limit { count_parameters(expr)? } else { Transformed::no(expr) };
         let expr = if numbers { expr.transform_data(narrow_integers)? } else { expr };
+        let expr = expr.transform_data(|expr| totals::rewrite(expr, place))?;
+        let expr = expr.transform_data(|expr| json::label_operands(expr, place))?;
         let expr = expr.transform_data(|expr| rewriter.rewrite(expr))?;
+        let expr = expr.transform_data(|expr| json::label_values(expr, place, numbers))?;
         let expr = match condition {
             Some("WHERE") => Transformed::new_transformed(rewriter.truth(expr.data, "WHERE")?, expr.transformed),
             _ => expr,
@@ -261,6 +272,9 @@ impl Rewriter<'_> {
     }
 
     fn call(&self, call: ScalarFunction) -> Result<Expr> {
+        if is_conversion(&call.func) {
+            return Ok(Expr::ScalarFunction(call));
+        }
         if matches!(call.name(), "now" | "current_timestamp") && call.args.is_empty() {
             let now = timestamp(TimeUnit::Microsecond, self.context.now(), Arc::from("UTC"));
             return Ok(Expr::Literal(now, None));
@@ -273,6 +287,9 @@ impl Rewriter<'_> {
             let metadata = FieldMetadata::new(metadata);
             let oid = if of.is_unknown() { PgType::UNKNOWN.oid } else { of.pg.oid };
             return Ok(Expr::Literal(ScalarValue::Int32(Some(oid.cast_signed())), Some(metadata)));
+        }
+        if let Some(read) = self.constant_numeric(&call) {
+            return Ok(read);
         }
         if call.name() == "pg_signed"
             && let [of] = call.args.as_slice()

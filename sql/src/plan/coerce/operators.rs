@@ -85,7 +85,7 @@ pub(super) fn no_operator(left: &Typed, op: &str, right: &Typed) -> DataFusionEr
     )
 }
 
-fn is_comparison(op: Operator) -> bool {
+pub(super) fn is_comparison(op: Operator) -> bool {
     use Operator::{Eq, Gt, GtEq, IsDistinctFrom, IsNotDistinctFrom, Lt, LtEq, NotEq};
     matches!(op, Eq | NotEq | Lt | LtEq | Gt | GtEq | IsDistinctFrom | IsNotDistinctFrom)
 }
@@ -533,6 +533,9 @@ impl Rewriter<'_> {
         if of.pg == PgType::BOOL {
             return Ok(expr);
         }
+        if self.context.tdengine_functions && of.arrow.is_numeric() {
+            return self.operate(expr, Operator::NotEq, datafusion::logical_expr::lit(0));
+        }
         let error = error!(DatatypeMismatch, "argument of {construct} must be type boolean, not type {}", of.name());
         Err(to_datafusion(error))
     }
@@ -546,7 +549,10 @@ impl Rewriter<'_> {
         if let Expr::Literal(value, None) = &expr
             && let Some(Some(text)) = value.try_as_str()
         {
-            return self.instant(text, unit, &zone);
+            // Digits that are no date are ticks, as in INSERT.
+            let ticks =
+                |error| Ok(Expr::Literal(timestamp(unit, text.parse().map_err(|_| error)?, Arc::clone(&zone)), None));
+            return self.instant(text, unit, &zone).or_else(ticks);
         }
         if let Expr::Placeholder(Placeholder { id, field: None }) = &expr {
             let field = Arc::new(Field::new(id, DataType::Timestamp(TimeUnit::Microsecond, Some(zone)), true));

@@ -148,6 +148,16 @@ impl Rewriter<'_> {
         Ok(args)
     }
 
+    /// A literal as the first argument is read as a bytea, and not as the bytes of its text.
+    fn with_bytes(&self, mut args: Vec<Expr>) -> Result<Vec<Expr>> {
+        if let Some(first @ Expr::Literal(..)) = args.first_mut()
+            && let Some(of) = self.typed(first).filter(Typed::is_unknown)
+        {
+            *first = self.converted(std::mem::take(first), &of, &Typed::of_arrow(PgType::BYTEA.arrow()))?;
+        }
+        Ok(args)
+    }
+
     /// Expressions as the type that they have in common, in the order that decides it.
     ///
     /// # Errors
@@ -225,6 +235,7 @@ impl Rewriter<'_> {
             "array_append" | "array_prepend" | "array_remove_all" | "array_replace_all" | "array_position"
             | "array_positions" => return rebuilt(args.into_iter().map(narrow).collect()),
             "nullif" => return self.nullif(&func, args),
+            "encode" => return rebuilt(self.with_bytes(args)?),
             "to_hex" => return rebuilt(args.into_iter().map(narrow).collect()),
             name => {
                 self.check_text(name, &args)?;

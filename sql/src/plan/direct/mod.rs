@@ -70,7 +70,7 @@ impl Planner {
     /// What vgroups say when they are asked for tables, and 57014. Nothing is wrong with the query by that.
     pub(crate) async fn direct(&self, query: &ast::Query, context: &PlanContext) -> Result<Option<Direct>> {
         // Rows that a transaction holds are read in another way, and while a vgroup is being split a query may begin anew.
-        let plain = context.overlay.is_empty() && context.catalog.parts().next().is_none();
+        let plain = !context.tdengine_results && context.overlay.is_empty() && context.catalog.parts().next().is_none();
         let Some(shape) = Shape::of(query).filter(|_| plain) else { return Ok(None) };
         let making = async {
             let found = names::table_of(self.plane.as_ref(), shape.table, context).await?;

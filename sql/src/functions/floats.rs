@@ -1,0 +1,50 @@
+//! Numbers as floats. Arrow casts a decimal by dividing two rounded doubles, which makes 6.300000000000001 of 63 / 10.0.
+
+use std::fmt::Write;
+use std::str::FromStr;
+use std::sync::Arc;
+
+use arrow::array::{ArrayRef, ArrowPrimitiveType, PrimitiveArray};
+use arrow::compute::cast;
+use arrow::datatypes::{DataType, Float32Type, Float64Type};
+use datafusion::common::Result;
+
+use super::pg::numeric::unscaled;
+
+/// Whether Arrow's cast between these types may miss the nearest float. It does not if both operands of its division are exact.
+pub(crate) fn rounds_twice(from: &DataType, to: &DataType) -> bool {
+    match (from, to) {
+        (DataType::Decimal128(..=15, 0..=22), DataType::Float64) => false,
+        _ => from.is_decimal() && matches!(to, DataType::Float32 | DataType::Float64),
+    }
+}
+
+/// Casts values to a type. Decimals become the nearest floats.
+pub(crate) fn nearest(values: &ArrayRef, to: &DataType) -> Result<ArrayRef> {
+    match (values.data_type(), to) {
+        (from, _) if !rounds_twice(from, to) => Ok(cast(values, to)?),
+        (DataType::Decimal128(_, scale) | DataType::Decimal256(_, scale), DataType::Float32) => {
+            parse::<Float32Type>(values, *scale)
+        }
+        (DataType::Decimal128(_, scale) | DataType::Decimal256(_, scale), _) => parse::<Float64Type>(values, *scale),
+        _ => Ok(cast(values, to)?),
+    }
+}
+
+/// Goes through the digits, since the standard library's parser rounds once.
+fn parse<T: ArrowPrimitiveType<Native: FromStr>>(decimals: &ArrayRef, scale: i8) -> Result<ArrayRef> {
+    let (mut text, exponent) = (String::new(), -i16::from(scale));
+    let floats: PrimitiveArray<T> = unscaled(decimals)?
+        .iter()
+        .map(|digits| {
+            let digits = digits?;
+            text.clear();
+            match digits.to_i128() {
+                Some(short) => write!(text, "{short}e{exponent}").ok()?,
+                None => write!(text, "{digits}e{exponent}").ok()?,
+            }
+            text.parse().ok()
+        })
+        .collect();
+    Ok(Arc::new(floats))
+}
