@@ -257,10 +257,10 @@ impl Grammar {
     fn paged(&mut self) -> String {
         let (table, name) = self.table();
         let (first, second) = (self.one(&ALL).column(&name), self.one(&ALL).column(&name));
-        let (limit, offset) = (self.one(&["LIMIT 1", "LIMIT 3", "LIMIT ALL"]), self.below(4));
-        let keys = format!("SELECT {first} AS a, {second} AS b, 1 AS c FROM {table}");
+        let (limit, offset) = (self.one(&["LIMIT 1", "LIMIT 2", "LIMIT 3", "LIMIT ALL"]), self.below(4));
+        let keys = format!("SELECT {first} AS a, {second} AS b FROM {table}");
         let page = format!("({keys} ORDER BY 1, 2 {limit} OFFSET {offset}) page");
-        let order = self.one(&["a, b", "a, b, c * 2", "a, b, a IS NULL", "b DESC, a"]);
+        let order = self.one(&["a, b", "a, b, b IS NULL", "a, b, a IS NULL", "b DESC, a"]);
         match self.below(3) {
             0 => format!("SELECT a, b FROM {page} ORDER BY {order} {}", self.one(&["", "LIMIT 2", "LIMIT 1 OFFSET 1"])),
             1 => format!("SELECT a, b, count(*) OVER (ORDER BY {order}) FROM {page}"),
