@@ -7,7 +7,7 @@ use std::sync::Arc;
 use arrow::array::{ArrayRef, ArrowPrimitiveType, PrimitiveArray};
 use arrow::compute::cast;
 use arrow::datatypes::{DataType, Float32Type, Float64Type};
-use datafusion::common::Result;
+use datafusion::common::{Result, ScalarValue};
 
 use super::pg::numeric::unscaled;
 
@@ -29,6 +29,14 @@ pub(crate) fn nearest(values: &ArrayRef, to: &DataType) -> Result<ArrayRef> {
         (DataType::Decimal128(_, scale) | DataType::Decimal256(_, scale), _) => parse::<Float64Type>(values, *scale),
         _ => Ok(cast(values, to)?),
     }
+}
+
+/// Returns the nearest float of a decimal literal; None for any other value.
+pub(crate) fn nearest_literal(value: &ScalarValue, to: &DataType) -> Option<ScalarValue> {
+    if value.is_null() || !value.data_type().is_decimal() {
+        return None;
+    }
+    ScalarValue::try_from_array(&nearest(&value.to_array().ok()?, to).ok()?, 0).ok()
 }
 
 /// Goes through the digits, since the standard library's parser rounds once.

@@ -10,7 +10,7 @@ use model::error;
 
 use super::{Rewriter, cast_to};
 use crate::error::to_datafusion;
-use crate::functions::floats::rounds_twice;
+use crate::functions::floats::{nearest_literal, rounds_twice};
 use crate::functions::pg::conversion;
 use crate::functions::pg::numeric::literal;
 use crate::plan::types::{Typed, castable, category};
@@ -167,10 +167,9 @@ impl Rewriter<'_> {
         }
         if let Expr::Literal(value, metadata) = &expr {
             if to.arrow == DataType::Float64
-                && value.data_type().is_decimal()
-                && let Some(double) = double(value)
+                && let Some(double) = nearest_literal(value, &to.arrow)
             {
-                return Ok(Expr::Literal(ScalarValue::Float64(Some(double)), metadata.clone()));
+                return Ok(Expr::Literal(double, metadata.clone()));
             }
             if to.arrow.is_numeric() && value.data_type().is_integer() {
                 return Ok(Expr::Literal(value.cast_to(&to.arrow)?, metadata.clone()));
@@ -250,10 +249,4 @@ fn time_as(expr: Expr, to: DataType) -> Expr {
 /// Types whose text is a name that is looked up.
 fn is_named(pg: PgType) -> bool {
     matches!(pg, PgType::REGCLASS | PgType::REGTYPE | PgType::REGPROC | PgType::REGNAMESPACE)
-}
-
-/// The double nearest to a decimal.
-fn double(value: &ScalarValue) -> Option<f64> {
-    let text = syntax::pgvalue::scalar_text(value, &Arc::default()).ok()??;
-    text.parse().ok()
 }

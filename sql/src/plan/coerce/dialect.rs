@@ -1,7 +1,7 @@
 //! Operands that TDengine takes and PostgreSQL refuses: a truth value or a text beside a number, a literal beside a FLOAT, and a literal time before a duration.
 
 use datafusion::arrow::datatypes::DataType;
-use datafusion::common::{Result, ScalarValue};
+use datafusion::common::Result;
 use datafusion::logical_expr::{Expr, Operator, lit};
 
 use super::operators::is_comparison;
@@ -47,10 +47,8 @@ impl Rewriter<'_> {
 
 /// A literal with a fraction that is compared with a FLOAT is rounded as it was when it was written to the column.
 fn as_written(expr: Expr, beside: &Typed) -> Expr {
-    let Expr::Literal(value, _) = &expr else { return expr };
-    let is_rounded = beside.arrow == DataType::Float32 && value.data_type().is_decimal();
-    let float = || ScalarValue::try_from_array(&floats::nearest(&value.to_array().ok()?, &beside.arrow).ok()?, 0).ok();
-    is_rounded.then(float).flatten().map_or(expr, lit)
+    let literal = expr.as_literal().filter(|_| beside.arrow == DataType::Float32);
+    literal.and_then(|value| floats::nearest_literal(value, &beside.arrow)).map_or(expr, lit)
 }
 
 fn is_of_numbers(op: Operator) -> bool {
