@@ -37,7 +37,7 @@ pub(crate) struct SharedTable<'a> {
     pub(crate) record: Ownership,
 }
 
-/// What the source's schema asks of a sink.
+/// The changes that bring a sink's schema up to date, and the conflicts that hold some back.
 pub(crate) struct Differences {
     pub(crate) drops: Vec<(String, CatalogChange)>,
     pub(crate) joined: Vec<Joined>,

@@ -11,7 +11,7 @@ pub(super) const LOSSES_MIN: u64 = 4;
 /// How many writes are acknowledged at least.
 pub(super) const WRITES_MIN: u64 = 500;
 
-/// How many are at least for each episode of a history with several sites.
+/// The minimum number of writes for each episode of a history with several sites.
 const EPISODE_WRITES_MIN: u64 = 4;
 
 /// What was done in a simulation, or in many.

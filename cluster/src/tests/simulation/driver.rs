@@ -9,7 +9,7 @@ use crate::Node;
 /// Milliseconds of one step. A message that is sent in one step arrives in a later one.
 pub(super) const STEP_MS: u64 = 5;
 
-/// How long anything may take while nothing fails.
+/// The timeout of any step while no fault is injected.
 pub(super) const PATIENCE_MS: u64 = 60_000;
 
 /// The error describes the invariant that was violated.

@@ -163,12 +163,12 @@ impl Post {
         let takes_long = post.0.lock().width.is_some();
         let request = move |service| {
             async move {
-                // Whoever gives up while a message leaves does not send the rest of it.
+                // A caller that cancels during the transfer does not send the rest of its message.
                 if takes_long && answer.is_closed() {
                     return;
                 }
                 let (done, bytes) = work(service).await;
-                // Whoever asked may have gone.
+                // The caller may have dropped its receiver.
                 post.send(to, from, (lane, bytes), Parcel::Answer(Box::new(move || drop(answer.send(done)))));
             }
             .boxed()

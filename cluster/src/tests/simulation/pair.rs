@@ -23,11 +23,11 @@ use super::system;
 /// The name of the replica on both sides.
 const REPLICA: &str = "r";
 
-/// How long the sides may take to become equal, and the time between two comparisons.
+/// The timeout for both sides to become equal, and the interval between comparisons.
 const CONVERGENCE_MS: u64 = 30_000;
 const COMPARE_MS: u64 = 500;
 
-/// How often clients work over a slow link in one episode.
+/// The number of bursts of client work in an episode with a slow link.
 const BURSTS: usize = 3;
 
 /// Every history has each of these once, in an order of its own.

@@ -44,7 +44,7 @@ pub(super) const LEAP_DAYS: i64 = 30;
 /// By how much a wrong clock is ahead.
 const CLOCK_ERRORS_MS: [i64; 4] = [LEAP_DAYS * DAY_MS, LEAP_DAYS * DAY_MS, -LEAP_DAYS * DAY_MS, 20_000];
 
-/// How long a clock must run evenly before a dnode believes it. No clock stays wrong for so long.
+/// The time for which a clock must run without a jump before a dnode trusts it. Injected clock faults are shorter.
 const CLOCK_PROVEN_S: u64 = 8;
 
 /// How long an orderly stop may take, as in the server.
