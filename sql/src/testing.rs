@@ -444,6 +444,7 @@ impl DataPlane for FakePlane {
                 let tags = parent.tags.iter().map(|tag| series.tags.get(&tag.id).cloned().unwrap_or(Value::Null));
                 Some(Table::Child(ChildTable {
                     ttl: None,
+                    comment: None,
                     parent: Arc::clone(parent),
                     name: name.clone(),
                     uid: series.sid.into(),

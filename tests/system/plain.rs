@@ -174,7 +174,7 @@ async fn a_table_that_rounds_times_says_so() {
     client.batch_execute("CREATE DATABASE fine PRECISION 'us'").await.expect("made");
     let told = |database: &str| {
         let answers = Raw::connect(server.port, database).query("CREATE TABLE t (id INT PRIMARY KEY, at TIMESTAMP)");
-        answers.into_iter().find(|answer| answer.starts_with("notice"))
+        answers.into_iter().find(|answer| answer.starts_with("warning"))
     };
     let notice = told("postgres").expect("it is told");
     assert!(notice.contains("\"at\" keeps milliseconds"), "{notice}");
@@ -203,4 +203,31 @@ async fn a_time_series_says_what_it_replaces() {
     assert!(told(&format!("INSERT INTO two {many}")).contains("100 rows"));
     assert_eq!(told(&format!("INSERT INTO all_of_them {many}")), "");
     assert!(told(&format!("CREATE TABLE three WITH (kind = 'series') AS {many}")).contains("100 rows"));
+}
+
+#[tokio::test]
+async fn copy_names_what_is_wrong_with_a_file() {
+    use tests::raw::{message, query};
+
+    let (_folder, server, client) = started().await;
+    let tables = "CREATE TABLE p (a INT, b TEXT); CREATE STABLE s (ts TIMESTAMP, v INT) TAGS (g INT)";
+    client.batch_execute(tables).await.expect("made");
+    for (table, data, expected) in [
+        ("s", "tbname,ts,v,g\nc,now,1,1\n\n", "of relation \"s\""),
+        ("p", "a,b\n1,x\n\n", "The line is empty"),
+        ("p", "a,b\n219.0,x\n", "no decimal point"),
+        ("p", "\"B\",a\nx,1\n", "COPY p (b, a) FROM"),
+    ] {
+        let sink = client.copy_in(&format!("COPY {table} FROM STDIN CSV HEADER")).await.expect("begun");
+        let mut sink = std::pin::pin!(sink);
+        futures::SinkExt::send(&mut sink, data.as_bytes()).await.expect("sent");
+        let error = sink.finish().await.expect_err("refused");
+        let said = error.as_db_error().expect("the server refuses it").to_string();
+        assert!(said.contains(expected), "{said}");
+    }
+    let mut raw = Raw::connect(server.port, "postgres");
+    raw.send(&[query("COPY p FROM STDIN CSV HEADER"), message(b'd', b"b,a\n1,2\n"), message(b'c', b"")].concat());
+    assert_eq!(raw.next_answer().as_deref(), Some("copy in"));
+    let answers = raw.until_ready();
+    assert!(answers[0].starts_with("warning 01000 values may be in the wrong columns"), "{answers:?}");
 }

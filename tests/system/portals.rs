@@ -1,7 +1,7 @@
 //! What drivers rely on beside rows: portals that SQL names, and the fields of errors. PostgreSQL 15 says the same.
 
 use tests::postgres::Postgres;
-use tests::raw::{Raw, bind, execute, parse, sync};
+use tests::raw::{Raw, bind, close, execute, parse, sync};
 use tests::{Options, Server};
 use tokio_postgres::Client;
 
@@ -22,13 +22,50 @@ fn moved(port: u16) -> Vec<String> {
     answers
 }
 
+/// Returns what the catalogs list while statements, cursors and portals come and go.
+fn list_session_objects(port: u16) -> Vec<String> {
+    let statements =
+        "SELECT name, statement, parameter_types, from_sql, generic_plans, custom_plans, prepare_time IS NULL
+        FROM pg_prepared_statements ORDER BY 1";
+    let cursors = "SELECT name, statement, is_holdable, is_binary, is_scrollable FROM pg_cursors ORDER BY 1";
+    let mut raw = Raw::connect(port, "postgres");
+    let mut answers = raw.query("BEGIN");
+    raw.ask(&[parse("s", "SELECT $1::int", &[]), bind("p", "s", &["1"]), bind("q", "s", &["2"]), sync()].concat());
+    raw.ask(&[parse("closed", "SELECT 1", &[]), close(b'S', "closed"), sync()].concat());
+    for step in [
+        "PREPARE a (bigint) AS SELECT $1, $2::text",
+        "PREPARE b AS SELECT 1",
+        "EXECUTE b",
+        "DECLARE held BINARY NO SCROLL CURSOR WITH HOLD FOR SELECT 1",
+        "DECLARE short NO SCROLL CURSOR FOR SELECT 2",
+        "FETCH 1 FROM p",
+        "CLOSE p",
+        "COMMIT",
+        "DEALLOCATE s",
+        "DISCARD ALL",
+    ] {
+        answers.extend([step, statements, cursors].into_iter().flat_map(|sql| raw.query(sql)));
+    }
+    answers.retain(|answer| !answer.starts_with("status"));
+    answers
+}
+
 #[tokio::test]
 async fn portals_are_cursors() {
+    compare_with_postgres(moved).await;
+}
+
+#[tokio::test]
+async fn catalogs_list_the_statements_and_cursors_of_the_session() {
+    compare_with_postgres(list_session_objects).await;
+}
+
+async fn compare_with_postgres(script: fn(u16) -> Vec<String>) {
     let folder = tempfile::tempdir().expect("a temporary folder can be made");
     let server = Server::start(folder.path(), &Options::default()).await;
     let postgres = Postgres::start().await;
     let (ours, theirs) = (server.port, postgres.port);
-    let answers = tokio::task::spawn_blocking(move || [moved(ours), moved(theirs)]);
+    let answers = tokio::task::spawn_blocking(move || [script(ours), script(theirs)]);
     let [ours, theirs] = answers.await.expect("both answer");
     assert_eq!(ours, theirs);
 }

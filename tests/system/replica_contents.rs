@@ -117,7 +117,7 @@ async fn verify_names_what_was_changed_at_a_sink_and_undoes_it() {
     let rows = "rows from 1970-01-01 00:00:00.002+00 to 1970-01-01 00:00:00.006+00";
     let expected = [
         "c0: different: it exists only at the source".to_owned(),
-        "c1: different: its tags or its TTL differ".to_owned(),
+        "c1: different: its comment, its tags or its TTL differ".to_owned(),
         format!("c2: different: {rows}: 1 only here, 1 only at the source, 1 with other values"),
         "extra: different: it exists only here".to_owned(),
         "n: different: it exists only at the source".to_owned(),
@@ -166,4 +166,18 @@ async fn verify_takes_neither_lag_nor_keep_for_a_difference() {
     let (ann, connection) = tokio_postgres::connect(&ann, tokio_postgres::NoTls).await.expect("she logs in");
     tokio::spawn(connection);
     assert_eq!(sqlstate(&ann, "VERIFY REPLICA ALL").await, "42501");
+}
+
+#[tokio::test]
+async fn comments_of_children_are_replicated_verified_and_repaired() {
+    let two = Two::start(&Options::default()).await;
+    let both = one_way(&two, &format!("{METERS}; CREATE TABLE c USING m TAGS (1) COMMENT 'first'")).await;
+    let comment = "SELECT coalesce(table_comment, 'none') FROM information_schema.ins_tables WHERE table_name = 'c'";
+    until(&both[1], comment, "first").await;
+    run(&both[0], "ALTER TABLE c COMMENT ''").await;
+    until(&both[1], comment, "none").await;
+    run(&both[1], "ALTER TABLE c COMMENT 'only here'").await;
+    assert_eq!(verify(&two, "").0, 1);
+    assert_eq!(verify(&two, "--repair").0, 0);
+    assert_eq!(column(&both[1], comment).await, ["none"]);
 }

@@ -300,3 +300,24 @@ async fn a_checked_copy_takes_the_place_of_the_original() {
     assert_eq!(column(&client, names).await, ["broken,d"]);
     assert_eq!((count(&client, "d.t").await, count(&client, "broken.t").await), ("101".into(), "10".into()));
 }
+
+#[tokio::test]
+async fn comments_of_children_survive_a_crash_a_split_and_restores() {
+    let site = Site::new();
+    let options = Options::default().set(&format!("backup_dir={}", site.path("store").display()));
+    let mut server = Server::start(&site.path("data"), &options).await;
+    let client = server.connect("postgres").await;
+    run(&client, "CREATE DATABASE d VGROUPS 1; USE d; CREATE STABLE m (ts TIMESTAMP, v INT) TAGS (x INT)").await;
+    run(&client, "CREATE TABLE a USING m TAGS (1) COMMENT 'flushed' b USING m TAGS (2); FLUSH DATABASE d").await;
+    run(&client, "ALTER TABLE b COMMENT 'logged'").await;
+    assert_eq!(sqlstate(&client, &format!("ALTER TABLE b COMMENT '{}'", "x".repeat(1025))).await, "22001");
+    server.kill();
+    let server = Server::start(&site.path("data"), &options).await;
+    let client = server.connect("d").await;
+    run(&client, &format!("SPLIT VGROUP {}", column(&client, "SHOW VGROUPS").await[0])).await;
+    until(&client, "SELECT count(*) FROM information_schema.ins_transactions", 0).await;
+    run(&client, "BACKUP DATABASE d TO ''; RESTORE DATABASE d FROM '' AS e; DROP TABLE a; RESTORE TABLE a FROM ''")
+        .await;
+    let comments = "SELECT db_name, table_name, table_comment FROM information_schema.ins_tables ORDER BY 1, 2";
+    assert_eq!(lines(&client, comments).await, ["d|a|flushed", "d|b|logged", "e|a|flushed", "e|b|logged"]);
+}

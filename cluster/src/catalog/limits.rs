@@ -26,8 +26,6 @@ const ROW_BYTES_MAX: u64 = 65_531;
 const VARCHAR_MAX: u32 = 65_517;
 /// Characters of one NCHAR.
 const NCHAR_MAX: u32 = 16_379;
-/// Bytes of a comment.
-const COMMENT_BYTES: usize = 1024;
 /// Vgroups of one database.
 pub(super) const VGROUPS_MAX: u32 = 1024;
 /// Replicas of the mnode group.
@@ -51,12 +49,7 @@ pub(super) fn name(what: &str, name: &str, bytes_max: usize) -> Result<()> {
 
 /// Whether a comment fits.
 pub(super) fn comment(comment: Option<&String>) -> Result<()> {
-    match comment {
-        Some(text) if text.len() > COMMENT_BYTES => {
-            fail!(StringDataRightTruncation, "a comment holds at most {COMMENT_BYTES} bytes, not {}", text.len())
-        }
-        _ => Ok(()),
-    }
+    comment.map_or(Ok(()), |text| model::schema::check_comment(text))
 }
 
 /// Whether a database can have these options at all. The parser refuses most of this with a position.

@@ -1,8 +1,10 @@
 //! What has had its time goes: rows by KEEP, tables by TTL. The time is that of [`super::clocks`].
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use model::catalog::{CatalogChange, Database};
+use model::command::Operation;
 use model::presets::Lifetime;
 use model::schema::Relation;
 use model::{Catalog, DatabaseId, Result, SqlState, Suid};
@@ -12,6 +14,7 @@ use super::Node;
 use crate::peers::{Maintenance, Request};
 use crate::raft::group::Lost;
 use crate::vgroup::Replica;
+use crate::vgroup::part::Part;
 
 /// A database in which things end by this cluster's time. A standby gets deletes and drops from its source.
 fn expiring(catalog: &Catalog, id: DatabaseId) -> Option<&Arc<Database>> {
@@ -28,6 +31,19 @@ pub(super) fn ended(catalog: &Catalog, id: DatabaseId, now_ms: i64) -> Vec<Suid>
 }
 
 impl Node {
+    /// Returns the oldest key that queries see of each time series from which `part` deletes a range.
+    pub(crate) fn keep_floors(&self, part: &Part) -> BTreeMap<Suid, i64> {
+        let floors = part.steps.iter().filter_map(|step| {
+            let Operation::DeleteRange { suid, .. } = step.operation else { return None };
+            let catalog = self.catalog();
+            let database = catalog.database_by_id(part.database)?;
+            let is_series =
+                database.relations.values().any(|relation| relation.suid == suid && relation.is_time_series());
+            is_series.then(|| (suid, catalog.keep_floor(database, suid, self.world.clock.now_ms() - self.ahead_ms())))
+        });
+        floors.collect()
+    }
+
     /// Deletes the rows that have ended at `now_ms`, if the replica leads its vgroup.
     pub(super) async fn expire(&self, replica: &Replica, now_ms: i64) -> Result<()> {
         let catalog = self.catalog();

@@ -101,7 +101,10 @@ async fn write(node: &Node, replica: &Replica, vgroup: &Vgroup, steps: Vec<Step>
     let (writer, seq) = node.next_seq();
     let stamp = Stamp { hlc: 0, origin: 0, writer, seq };
     let part = Part { stamp, database: vgroup.database, epoch: vgroup.epoch, steps };
-    let pending = replica.propose(&part).await.map_err(|error| io::Error::other(format!("{error:?}")))?;
+    let pending = replica
+        .propose(&part, node.keep_floors(&part))
+        .await
+        .map_err(|error| io::Error::other(format!("{error:?}")))?;
     let answer = replica.group.answer_to(pending, Instant::now()).await;
     answer.map(drop).map_err(|lost| io::Error::other(format!("{lost:?}")))
 }

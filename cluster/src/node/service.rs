@@ -226,7 +226,7 @@ impl Node {
             Ok(room) => room,
             Err(error) => return Response::Written(Written::Refused(error.into())),
         };
-        let proposed = match replica.propose(&part).await {
+        let proposed = match replica.propose(&part, self.keep_floors(&part)).await {
             Ok(proposed) => proposed,
             Err(NotWritten::Refused(error)) => return Response::Written(Written::Refused(error.into())),
             Err(NotWritten::Lost(Lost::Unknown(why))) => return Response::Written(Written::Unknown(why)),

@@ -201,6 +201,10 @@ fn table(parent: &Arc<Relation>, name: &str, vgroup: VgroupId, found: FoundTable
     Table::Child(ChildTable {
         tags: parent.tags.iter().map(value).collect(),
         ttl: model::presets::Ttl::among(&found.tags),
+        comment: found.tags.iter().find_map(|tag| match tag {
+            (ChildTable::COMMENT_TAG, Value::Text(text)) => Some(text.clone()),
+            _ => None,
+        }),
         parent: parent.clone(),
         name: name.to_owned(),
         uid: found.uid,

@@ -158,7 +158,7 @@ impl Plane {
         if !replica.group.is_leader() {
             return None;
         }
-        let proposed = replica.propose(part).await;
+        let proposed = replica.propose(part, self.node.keep_floors(part)).await;
         Some(proposed.map(|pending| (replica, pending)))
     }
 

@@ -270,7 +270,9 @@ impl Cluster {
             let write = async {
                 loop {
                     let leader = self.leader(without).await;
-                    let Ok(pending) = leader.replica.propose(&part(self.seq)).await else { continue };
+                    let Ok(pending) = leader.replica.propose(&part(self.seq), Default::default()).await else {
+                        continue;
+                    };
                     if let Ok((_, answer)) = pending.answer().await {
                         return replica::applied(answer).expect("of a vgroup");
                     }
@@ -387,7 +389,7 @@ async fn a_lost_leader_is_replaced_and_its_unanswered_write_is_unknown() {
     let old = cluster.leader(&[]).await;
     cluster.network.cut(&endpoint(old.number));
     // It does not know yet that nobody hears it.
-    let pending = old.replica.propose(&part(1_000_000)).await.expect("proposed");
+    let pending = old.replica.propose(&part(1_000_000), Default::default()).await.expect("proposed");
     let unanswered = tokio::spawn(pending.answer());
     cluster.write(5, &[old.number]).await;
     let lost = old.replica.group.barrier().await.expect_err("cut off, it must not read");
@@ -399,7 +401,7 @@ async fn a_lost_leader_is_replaced_and_its_unanswered_write_is_unknown() {
 
     // The same (writer, seq) is applied once, whoever leads.
     let leader = cluster.leader(&[]).await;
-    let again = leader.replica.propose(&part(cluster.seq)).await.expect("proposed");
+    let again = leader.replica.propose(&part(cluster.seq), Default::default()).await.expect("proposed");
     again.answer().await.expect("answered");
     drop(leader);
     cluster.all_equal().await;

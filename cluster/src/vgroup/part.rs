@@ -191,7 +191,7 @@ pub(crate) fn bytes_of(steps: &[Step]) -> u64 {
 
 /// Bytes of a step in an entry, roughly.
 fn step_bytes(step: &Step) -> usize {
-    let creation = |creation: &Creation| 32 + creation.name.len() + creation.tags.len() * 32;
+    let creation = |creation: &Creation| 32 + creation.name.len() + model::schema::estimate_tag_bytes(&creation.tags);
     match &step.operation {
         Operation::Write(chunk) => {
             let target = |target: &Target| match target {

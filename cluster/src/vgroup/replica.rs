@@ -1,6 +1,6 @@
 //! A vgroup's replica on this dnode: proposing writes and reading, both as its leader.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -329,13 +329,13 @@ impl Replica {
     }
 
     /// Turns names into sids, stamps and proposes. Parts that one caller proposes one after the other stand in the
-    /// log in that order.
-    pub(crate) async fn propose(&self, part: &Part) -> Result<Pending, NotWritten> {
+    /// log in that order. A range delete counts no row below the key that `keep_floors` has for its relation.
+    pub(crate) async fn propose(&self, part: &Part, keep_floors: BTreeMap<Suid, i64>) -> Result<Pending, NotWritten> {
         let term = self.ready().await.map_err(NotWritten::Lost)?;
         let vnode = self.shard.vnode().map_err(NotWritten::from)?;
         let (updates, deletes) = (resolve::updates_rows(&vnode, part), resolve::deletes_rows(part));
         let reader = updates.then(|| self.removals.reader(term, || self.shard.hlc()));
-        let mut resolved = self.resolve(&vnode, part, updates || deletes).await?;
+        let mut resolved = self.resolve(&vnode, part, updates || deletes, keep_floors).await?;
         let mut hlc = self.order.lock().await;
         let stamp = Stamp { hlc: hlc.next(self.clock.now_ms(), self.shard.hlc()), ..part.stamp };
         if let Some(reader) = &reader {
@@ -364,12 +364,18 @@ impl Replica {
     }
 
     /// `reads`: it blocks on the disk.
-    async fn resolve(&self, vnode: &Arc<Vnode>, part: &Part, reads: bool) -> Result<Vec<Resolved>, NotWritten> {
+    async fn resolve(
+        &self,
+        vnode: &Arc<Vnode>,
+        part: &Part,
+        reads: bool,
+        keep_floors: BTreeMap<Suid, i64>,
+    ) -> Result<Vec<Resolved>, NotWritten> {
         if !reads {
-            return resolve::resolve(vnode, part, &self.uids).map_err(NotWritten::Refused);
+            return resolve::resolve(vnode, part, &self.uids, &keep_floors).map_err(NotWritten::Refused);
         }
         let (vnode, part, uids) = (Arc::clone(vnode), part.clone(), self.uids.clone());
-        let resolved = blocking(move || resolve::resolve(&vnode, &part, &uids)).await;
+        let resolved = blocking(move || resolve::resolve(&vnode, &part, &uids, &keep_floors)).await;
         resolved.map_err(|error| NotWritten::Refused(model::Error::internal(error)))?.map_err(NotWritten::Refused)
     }
 

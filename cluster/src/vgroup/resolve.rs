@@ -3,9 +3,11 @@
 //! What is found here may be gone when the entry is applied; then the vnode rejects it as stale and the gateway asks
 //! again.
 
+use std::collections::BTreeMap;
+
 use model::command::{Chunk, Creation, Operation, Target};
 use model::write::{Keys, Tables};
-use model::{Name, Result, Suid, error, fail};
+use model::{Name, Result, Suid, TimeRange, error, fail};
 use storage::Halt;
 use storage::entry::{Item, Rows};
 use storage::vnode::{TableId, Vnode};
@@ -101,11 +103,16 @@ fn left(chunk: &Chunk, picked: Option<&[u32]>, gone: &[bool]) -> Resolved {
 /// # Errors
 ///
 /// 42P01 for a table that must be there and is not, 42P07 for a name that another relation has.
-pub(crate) fn resolve(vnode: &Vnode, part: &Part, uids: &Uids) -> Result<Vec<Resolved>> {
-    part.steps.iter().map(|step| one(vnode, step, uids)).collect()
+pub(crate) fn resolve(
+    vnode: &Vnode,
+    part: &Part,
+    uids: &Uids,
+    keep_floors: &BTreeMap<Suid, i64>,
+) -> Result<Vec<Resolved>> {
+    part.steps.iter().map(|step| one(vnode, step, uids, keep_floors)).collect()
 }
 
-fn one(vnode: &Vnode, step: &Step, uids: &Uids) -> Result<Resolved> {
+fn one(vnode: &Vnode, step: &Step, uids: &Uids, keep_floors: &BTreeMap<Suid, i64>) -> Result<Resolved> {
     Ok(Resolved::Whole(match &step.operation {
         Operation::Write(chunk) => return write(vnode, chunk, step, uids),
         Operation::CreateTables { suid, tables, if_not_exists } => {
@@ -119,7 +126,9 @@ fn one(vnode: &Vnode, step: &Step, uids: &Uids) -> Result<Resolved> {
             } else {
                 Tables::Named(step.names.iter().map(ToString::to_string).collect())
             };
-            let found = vnode.resolve_range(*suid, &tables, *range).map_err(failed)?;
+            // Rows that KEEP hides are not counted. They are deleted all the same, or a longer KEEP would bring them back.
+            let visible = TimeRange { min: keep_floors.get(suid).copied().unwrap_or(i64::MIN), max: i64::MAX };
+            let found = vnode.resolve_range(*suid, &tables, range.intersect(visible)).map_err(failed)?;
             Operation::DeleteRange { suid: *suid, sids: found.sids, range: *range, counted: found.counted }
         }
         Operation::DeleteKeys { suid, sids, keys, .. } => {

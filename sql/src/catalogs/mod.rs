@@ -6,6 +6,8 @@
 //! Start reading at [`table`]. [`relations`] has the columns, [`pg`] and its neighbours the rows, [`names`] the oids.
 
 pub(crate) mod backups;
+mod children;
+pub(crate) mod definitions;
 pub mod describe;
 pub mod information;
 pub mod names;
@@ -16,6 +18,7 @@ pub(crate) mod recovery;
 pub mod relations;
 mod replicas;
 pub mod rows;
+pub mod session_objects;
 pub mod show;
 #[cfg(test)]
 mod show_tests;
@@ -75,6 +78,8 @@ pub struct CatalogContext {
     pub variables: Option<Variables>,
     /// The columns of the current database's views, where the statement reads them.
     pub views: Arc<ViewColumns>,
+    /// The cursors and prepared statements of the session.
+    pub objects: Option<Arc<session_objects::SessionObjects>>,
 }
 
 /// What only the server knows: its sessions. Every answer may be empty.
@@ -110,6 +115,7 @@ impl CatalogContext {
             observer: None,
             variables: None,
             views: Arc::default(),
+            objects: None,
         }
     }
 

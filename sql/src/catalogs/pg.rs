@@ -32,6 +32,8 @@ pub(super) fn fill(context: &CatalogContext, rows: &mut Rows) {
         "pg_roles" | "pg_authid" => roles(context, rows),
         "pg_user" | "pg_shadow" => users(context, rows),
         "pg_db_role_setting" => super::presets::fill(context, rows),
+        "pg_cursors" => super::session_objects::list_cursors(context, rows),
+        "pg_prepared_statements" => super::session_objects::list_statements(context, rows),
         "pg_tables" => tables(context, rows),
         "pg_views" => views(context, rows),
         "pg_indexes" => index_list(context, rows),
@@ -521,8 +523,15 @@ fn tablespaces(rows: &mut Rows) {
 
 fn timezones(context: &CatalogContext, rows: &mut Rows) {
     let now_s = context.now_us.div_euclid(1_000_000);
+    let now = chrono::DateTime::from_timestamp(now_s, 0).unwrap_or_default();
     for tz in chrono_tz::TZ_VARIANTS {
         let zone = syntax::pgvalue::TimeZone::Named(tz);
-        rows.add([("name", tz.name().into()), ("abbrev", zone.abbreviation_at(now_s).into())]);
+        let saving = chrono_tz::OffsetComponents::dst_offset(now.with_timezone(&tz).offset());
+        rows.add([
+            ("name", tz.name().into()),
+            ("abbrev", zone.abbreviation_at(now_s).into()),
+            ("utc_offset", (i64::from(zone.offset_at(now_s)) * 1_000_000).into()),
+            ("is_dst", (!saving.is_zero()).into()),
+        ]);
     }
 }

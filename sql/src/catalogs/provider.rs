@@ -141,7 +141,7 @@ fn batches(
     wanted: Wanted,
 ) -> BoxStream<'static, model::Result<RecordBatch>> {
     match relation.name {
-        "ins_tables" | "ins_tags" => tdengine::children(relation, context, wanted),
+        "ins_tables" | "ins_tags" => super::children::list_children(relation, context, wanted),
         _ => futures::stream::once(async move {
             let mut rows = Rows::of(relation);
             if relation.schema == "pg_catalog" {

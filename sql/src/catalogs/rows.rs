@@ -4,9 +4,10 @@ use std::sync::Arc;
 
 use arrow::array::{
     ArrayBuilder, ArrayRef, BooleanBuilder, Date32Builder, Float32Builder, Float64Builder, Int16Builder, Int32Builder,
-    Int64Builder, ListBuilder, RecordBatch, StringBuilder, TimestampMicrosecondBuilder, new_null_array,
+    Int64Builder, IntervalMonthDayNanoBuilder, ListBuilder, RecordBatch, StringBuilder, TimestampMicrosecondBuilder,
+    new_null_array,
 };
-use arrow::datatypes::{DataType, FieldRef};
+use arrow::datatypes::{DataType, FieldRef, IntervalMonthDayNano, IntervalUnit};
 use model::{Error, Result};
 
 use super::relations::SystemRelation;
@@ -18,7 +19,7 @@ pub enum Cell {
     Null,
     /// bool.
     Bool(bool),
-    /// Any integer, oid or timestamp (microseconds since the epoch).
+    /// Any integer, oid, timestamp (microseconds since the epoch) or interval (microseconds).
     Int(i64),
     /// float4, float8.
     Float(f64),
@@ -188,6 +189,10 @@ pub(crate) fn array(field: &FieldRef, cells: &[Cell]) -> Result<ArrayRef> {
             Cell::Int(value) => *value
         ),
         DataType::Date32 => build!(Date32Builder::new(), Cell::Int(value) => narrow(field, *value)?),
+        DataType::Interval(IntervalUnit::MonthDayNano) => build!(
+            IntervalMonthDayNanoBuilder::new(),
+            Cell::Int(micros) => IntervalMonthDayNano::new(0, 0, micros.saturating_mul(1000))
+        ),
         DataType::List(item) => list(field, item, cells)?,
         other if cells.iter().all(|cell| *cell == Cell::Null) => new_null_array(other, cells.len()),
         _ => return Err(mismatch(field, &cells[0])),

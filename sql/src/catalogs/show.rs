@@ -8,18 +8,21 @@ use syntax::statement::{Show, TableName};
 
 /// The SELECT that a SHOW means.
 ///
-/// SHOW CREATE is not a SELECT: [`super::describe`] has it, and None is given.
+/// SHOW CREATE is not a SELECT: `definitions.rs` has it, and None is given.
 ///
 /// # Errors
 ///
 /// `InvalidCatalogName` without a current database, `FeatureNotSupported` for a thing that is not shown.
 pub fn show(show: &Show, context: &CatalogContext) -> Result<Option<String>> {
-    let database = |given: &Option<String>| match given {
-        Some(name) => known(context, name),
-        None => known(context, &context.database),
+    let database = |given: &Option<String>| match given.as_ref().unwrap_or(&context.database) {
+        name if super::is_system_schema(name) => Ok(name.clone()),
+        name => known(context, name),
     };
     Ok(Some(match show {
         Show::Databases => "SELECT name FROM information_schema.ins_databases ORDER BY create_time, name".into(),
+        Show::UserDatabases => "SELECT name FROM information_schema.ins_databases WHERE create_time IS NOT NULL \
+            ORDER BY create_time, name"
+            .into(),
         Show::Tables(kind, given, like) => {
             tables(context, kind, given.as_ref().unwrap_or(&context.database), like.as_deref())?
         }
@@ -56,8 +59,14 @@ pub fn show(show: &Show, context: &CatalogContext) -> Result<Option<String>> {
                  FROM information_schema.ins_vgroups WHERE db_name = {db}) AS v"
             )
         }
-        Show::Thing(thing) if thing == "views" => thing_of(&database(&None)?, thing),
-        Show::ThingOf(name, thing) => thing_of(&known(context, name)?, thing),
+        Show::Views(given, like) => {
+            let (db, like) = (quote_literal(&database(given)?), like_clause("view_name", like.as_deref()));
+            format!("SELECT view_name FROM information_schema.ins_views WHERE db_name = {db}{like} ORDER BY view_name")
+        }
+        Show::Streams(name) => {
+            let db = quote_literal(&known(context, name)?);
+            format!("SELECT * FROM information_schema.ins_streams WHERE source_db = {db}")
+        }
         Show::Indexes(_) => thing_query("indexes")?,
         Show::VnodesOn(id) => format!("{} ORDER BY vgroup_id", of_dnode(context, "ins_vnodes", *id)?),
         Show::Variables(dnode, like) => variables(context, *dnode, like.as_deref())?,
@@ -88,17 +97,6 @@ fn tables(context: &CatalogContext, kind: &str, database: &str, like: Option<&st
         "information_schema.ins_tables".to_owned()
     };
     Ok(format!("SELECT table_name FROM {source} WHERE db_name = {db}{kind}{like} ORDER BY table_name"))
-}
-
-/// The views or the streams of a database.
-fn thing_of(database: &str, thing: &str) -> String {
-    let db = quote_literal(database);
-    match thing {
-        "views" => {
-            format!("SELECT view_name FROM information_schema.ins_views WHERE db_name = {db} ORDER BY view_name")
-        }
-        _ => format!("SELECT * FROM information_schema.ins_streams WHERE source_db = {db}"),
-    }
 }
 
 fn of_dnode(context: &CatalogContext, table: &str, id: i64) -> Result<String> {

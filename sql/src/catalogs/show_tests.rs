@@ -5,7 +5,8 @@ use std::fmt::Write as _;
 use model::schema::{ChildTable, Table};
 use model::{Value, VgroupId};
 
-use super::describe::{describe, show_create_database, show_create_table, show_create_view};
+use super::definitions::DefinitionWriter;
+use super::describe::describe;
 use super::show::show;
 use super::tests::{context, print, run};
 use syntax::statement::{Show, TableName};
@@ -22,7 +23,6 @@ fn shows() -> Vec<Show> {
         "mnodes",
         "vnodes",
         "users",
-        "views",
         "functions",
         "queries",
         "connections",
@@ -32,6 +32,7 @@ fn shows() -> Vec<Show> {
         "nonsense",
     ];
     let mut shows = vec![
+        Show::Views(None, None),
         Show::Databases,
         Show::Tables(String::new(), None, None),
         Show::Tables("child".into(), Some("power".into()), Some("d%1".into())),
@@ -88,15 +89,17 @@ async fn script() -> String {
         out.push('\n');
     }
     let power = context.current().expect("the fixture has it");
+    let writer = DefinitionWriter::default();
     for name in ["meters", "t2", "log"] {
         let of = Table::Relation(power.relations[name].clone());
-        for (word, batch) in [("DESCRIBE", describe(&of)), ("SHOW CREATE TABLE", show_create_table(&of, None))] {
+        for (word, batch) in [("DESCRIBE", describe(&of)), ("SHOW CREATE TABLE", writer.show_table(&of, None))] {
             let rows = print(&[batch.expect("it is a relation")], &context, "UTC");
             let _ = writeln!(out, "> {word} {name}\n{rows}");
         }
     }
     let child = Table::Child(ChildTable {
         ttl: None,
+        comment: None,
         parent: power.relations["meters"].clone(),
         name: "d1001".into(),
         uid: 1,
@@ -105,9 +108,9 @@ async fn script() -> String {
         created_ms: 0,
     });
     for batch in [
-        show_create_table(&child, None),
-        show_create_database(power, &model::Catalog::default()),
-        show_create_view(&power.views["v1"]),
+        writer.show_table(&child, None),
+        writer.show_database(power, &model::Catalog::default()),
+        writer.show_view(&power.views["v1"]),
     ] {
         let rows = print(&[batch.expect("it is there")], &context, "UTC");
         let _ = writeln!(out, "> SHOW CREATE\n{rows}");

@@ -1,28 +1,16 @@
 //! Rows of TDengine's system tables: `information_schema.ins_*` and `performance_schema.perf_*`.
-//!
-//! `ins_tables` and `ins_tags` read the children from their vgroups, one vgroup after another, so that memory stays flat;
-//! conditions on `db_name`, `stable_name` and `table_name` keep the vgroups that cannot match from being asked.
 
 use std::sync::Arc;
 
-use arrow::array::{Array, AsArray, RecordBatch};
-use arrow::datatypes::{Int64Type, UInt64Type};
-use arrow::util::display::{ArrayFormatter, FormatOptions};
-use futures::StreamExt as _;
-use futures::stream::BoxStream;
 use model::catalog::{Database, Vgroup};
 use model::connection::{Connection, State};
 use model::plane::{Command, Reply, Status};
-use model::presets::{Lifetime, Ttl};
-use model::scan::{ScanRequest, Series, TagsRequest};
-use model::schema::{Column, Relation, RelationKind};
+use model::schema::{Relation, RelationKind};
 use model::{DataPlane, DataType, Error, Result, VgroupId};
 
-use super::provider::Wanted;
-use super::relations::SystemRelation;
+use super::relations::{self, SystemRelation};
 use super::rows::{Cell, Rows, moment};
 use super::{CatalogContext, pg};
-use crate::catalogs::newest;
 use syntax::kill;
 
 /// A cluster has no more mnodes.
@@ -71,17 +59,29 @@ pub(crate) async fn status(plane: &dyn DataPlane) -> Result<Status> {
     }
 }
 
-/// Minutes as TDengine prints a duration: `14400m`.
-fn minutes(n: u32) -> String {
-    format!("{n}m")
+/// Formats a duration in minutes, or in the largest unit that divides it, as TDengine 3.3 does.
+pub(super) fn format_minutes(minutes: u32, in_largest_unit: bool) -> String {
+    let larger =
+        [(1440, 'd'), (60, 'h')].into_iter().find(|(unit, _)| in_largest_unit && minutes.is_multiple_of(*unit));
+    let (unit, letter) = larger.unwrap_or((1, 'm'));
+    format!("{}{letter}", minutes / unit)
 }
 
-fn precision_keep(database: &Database) -> String {
-    database.options.keep_minutes.map(minutes).join(",")
+/// Returns the `ins_*` and `perf_*` tables.
+pub(super) fn system_tables() -> impl Iterator<Item = &'static SystemRelation> {
+    relations::all().iter().filter(|table| table.name.starts_with("ins_") || table.name.starts_with("perf_"))
 }
 
 async fn databases(context: &CatalogContext, rows: &mut Rows) -> Result<()> {
     let status = status(context.plane.as_ref()).await?;
+    let tdengine_results = context.settings.now().tdengine_results();
+    if tdengine_results {
+        for name in ["information_schema", "performance_schema"] {
+            let tables = system_tables().filter(|table| table.schema == name).count();
+            rows.add([("name", name.into()), ("ntables", count(tables as u64)), ("status", "ready".into())]);
+        }
+    }
+    let minutes = |minutes| format_minutes(minutes, tdengine_results);
     for database in context.catalog.databases.values() {
         let of = &database.options;
         let tables: u64 = database.vgroups.iter().map(|id| tables_in(&status, *id)).sum();
@@ -93,7 +93,7 @@ async fn databases(context: &CatalogContext, rows: &mut Rows) -> Result<()> {
             ("replica", of.replica.into()),
             ("strict", "on".into()),
             ("duration", minutes(of.duration_minutes).into()),
-            ("keep", precision_keep(database).into()),
+            ("keep", of.keep_minutes.map(minutes).join(",").into()),
             ("buffer", of.buffer_mb.into()),
             ("pagesize", of.pagesize_kb.into()),
             ("pages", of.pages.into()),
@@ -129,7 +129,7 @@ fn tables_in(status: &Status, vgroup: VgroupId) -> u64 {
     of.max_by_key(|of| (of.role == "leader", of.tables)).map_or(0, |of| of.tables)
 }
 
-fn every_relation(context: &CatalogContext) -> impl Iterator<Item = (&Arc<Database>, &Arc<Relation>)> {
+pub(super) fn every_relation(context: &CatalogContext) -> impl Iterator<Item = (&Arc<Database>, &Arc<Relation>)> {
     let databases = context.catalog.databases.values();
     databases.flat_map(|database| database.relations.values().map(move |relation| (database, relation)))
 }
@@ -473,153 +473,4 @@ async fn queries(context: &CatalogContext, rows: &mut Rows) -> Result<()> {
         ]);
     }
     Ok(())
-}
-
-/// `ins_tables` and `ins_tags`: relations of the catalog first, then each vgroup's children of each super table.
-pub(super) fn children(
-    relation: &'static SystemRelation,
-    context: Arc<CatalogContext>,
-    wanted: Wanted,
-) -> BoxStream<'static, Result<RecordBatch>> {
-    let tables = relation.name == "ins_tables";
-    let mut own = Rows::of(relation);
-    let mut asked = Vec::new();
-    for (database, of) in every_relation(&context) {
-        if !wanted.allows("db_name", &database.name) {
-            continue;
-        }
-        if of.kind == RelationKind::Super {
-            if wanted.allows("stable_name", &of.name) {
-                asked.extend(vgroups_asked(&context, database, &wanted).map(|id| (database.clone(), of.clone(), id)));
-            }
-        } else if tables && wanted.allows("table_name", &of.name) {
-            let vgroup = context.catalog.vgroup_of(database, &of.name).id;
-            let ttl = match context.catalog.presets.lifetime(database.id, of.suid) {
-                Some(Lifetime::Ttl(ttl)) => Some(ttl),
-                _ => None,
-            };
-            own.push(table_cells(database, of, None, i64::from(of.suid.0), of.created_ms, vgroup, ttl));
-        }
-    }
-    let named = wanted.value("table_name").map(str::to_owned);
-    let scans = futures::stream::iter(asked).then(move |(database, of, vgroup)| {
-        let (context, named) = (context.clone(), named.clone());
-        async move { children_of(relation, context, database, of, vgroup, named).await }
-    });
-    let scans = scans.flat_map(|result| match result {
-        Ok(stream) => stream,
-        Err(error) => futures::stream::once(async { Err(error) }).boxed(),
-    });
-    futures::stream::once(async { own.finish() }).chain(scans).boxed()
-}
-
-/// The vgroups that may hold children that are asked for: one if the name is given, otherwise all.
-fn vgroups_asked(context: &CatalogContext, database: &Arc<Database>, wanted: &Wanted) -> std::vec::IntoIter<VgroupId> {
-    let (catalog, database) = newest(context.plane.as_ref(), &context.catalog, database);
-    let vgroups = match wanted.value("table_name") {
-        Some(name) => vec![catalog.vgroup_of(&database, name).id],
-        None => database.vgroups.clone(),
-    };
-    vgroups.into_iter()
-}
-
-async fn children_of(
-    system: &'static SystemRelation,
-    context: Arc<CatalogContext>,
-    database: Arc<Database>,
-    relation: Arc<Relation>,
-    vgroup: VgroupId,
-    named: Option<String>,
-) -> Result<BoxStream<'static, Result<RecordBatch>>> {
-    let tags = system.name == "ins_tags";
-    // The hidden tag is read as that of a super table with no other.
-    let hidden =
-        || Relation { tags: vec![Column::new(Ttl::TAG, "ttl", DataType::UBigInt)], ..Relation::clone(&relation) };
-    let request = TagsRequest {
-        relation: if tags { relation.clone() } else { Arc::new(hidden()) },
-        precision: database.options.precision,
-        tags: if tags { relation.tags.iter().map(|tag| tag.id).collect() } else { vec![Ttl::TAG] },
-        series: named.map_or(Series::All, |name| Series::Named(Arc::from([name]))),
-        bare: false,
-    };
-    let stream = context.plane.scan(vgroup, ScanRequest::Tags(request)).await?;
-    Ok(stream
-        .map(move |batch| {
-            let batch = batch?;
-            let mut rows = Rows::of(system);
-            match tags {
-                true => tag_rows(&mut rows, &database, &relation, &batch)?,
-                false => table_rows(&mut rows, &database, &relation, vgroup, &batch),
-            }
-            rows.finish()
-        })
-        .boxed())
-}
-
-fn table_rows(rows: &mut Rows, database: &Database, relation: &Relation, vgroup: VgroupId, batch: &RecordBatch) {
-    let names = batch.column(1).as_string::<i32>();
-    let uids = batch.column(2).as_primitive::<Int64Type>();
-    let created = batch.column(3).as_primitive::<Int64Type>();
-    for (row, ttl) in batch.column(4).as_primitive::<UInt64Type>().iter().enumerate() {
-        let name = Some(names.value(row));
-        rows.push(table_cells(
-            database,
-            relation,
-            name,
-            uids.value(row),
-            created.value(row),
-            vgroup,
-            ttl.map(Ttl::from_bits),
-        ));
-    }
-}
-
-/// One row of `ins_tables`: the child of this name, or the relation itself.
-fn table_cells(
-    database: &Database,
-    relation: &Relation,
-    child: Option<&str>,
-    uid: i64,
-    created_ms: i64,
-    vgroup: VgroupId,
-    ttl: Option<Ttl>,
-) -> Vec<Cell> {
-    vec![
-        child.unwrap_or(&relation.name).into(),
-        (&database.name).into(),
-        moment(created_ms),
-        (relation.columns.len() as i64).into(),
-        child.map(|_| relation.name.clone()).into(),
-        uid.into(),
-        vgroup.0.into(),
-        ttl.map_or(0, |ttl| ttl.days).into(),
-        relation.comment.clone().filter(|_| child.is_none()).into(),
-        if child.is_some() { "CHILD_TABLE" } else { "NORMAL_TABLE" }.into(),
-    ]
-}
-
-fn tag_rows(rows: &mut Rows, database: &Database, relation: &Relation, batch: &RecordBatch) -> Result<()> {
-    let names = batch.column(1).as_string::<i32>();
-    let options = FormatOptions::new();
-    let formatters: std::result::Result<Vec<_>, _> =
-        batch.columns()[4..].iter().map(|tag| ArrayFormatter::try_new(tag.as_ref(), &options)).collect();
-    let formatters = formatters.map_err(Error::internal)?;
-    for row in 0..batch.num_rows() {
-        for ((tag, values), formatter) in relation.tags.iter().zip(&batch.columns()[4..]).zip(&formatters) {
-            let value = (!values.is_null(row)).then(|| formatter.value(row).to_string());
-            rows.push(tag_cells(database, relation, names.value(row), tag, value));
-        }
-    }
-    Ok(())
-}
-
-fn tag_cells(database: &Database, relation: &Relation, child: &str, tag: &Column, value: Option<String>) -> Vec<Cell> {
-    vec![
-        child.into(),
-        (&database.name).into(),
-        (&relation.name).into(),
-        (&tag.name).into(),
-        type_name(tag.data_type).into(),
-        value.into(),
-    ]
 }

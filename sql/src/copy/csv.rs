@@ -57,7 +57,7 @@ pub(super) fn consume(
         }
         at = next;
         if shape.header && !framing.started {
-            rows.checked(record)?;
+            rows.read_header(record)?;
             framing.started = true;
             continue;
         }

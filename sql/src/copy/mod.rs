@@ -2,12 +2,13 @@
 
 mod binary;
 mod csv;
+mod hints;
 #[cfg(test)]
 mod tests;
 mod text;
 
 use model::schema::{RelationKind, Table};
-use model::{Result, SqlState, error};
+use model::{Result, error};
 
 use crate::staging::{Staged, Whole};
 use syntax::insert::Resolved;
@@ -47,6 +48,8 @@ struct CopyRows {
     line: u64,
     /// What parts the values of a line.
     delimiter: u8,
+    /// The columns that the header line names, if it has them in other places than the statement.
+    reordered_header: Option<String>,
 }
 
 /// How far the form of the data was read.
@@ -105,7 +108,7 @@ impl CopyIn {
             CopyFormat::Text { delimiter, .. } | CopyFormat::Csv { delimiter, .. } => *delimiter,
             CopyFormat::Binary => 0,
         };
-        let rows = CopyRows { name: name.to_owned(), stage, target, line: 0, delimiter };
+        let rows = CopyRows { name: name.to_owned(), stage, target, line: 0, delimiter, reordered_header: None };
         Ok(Self { rows, staged, format, encoding: None, buffer: Vec::new(), framing: Framing::default() })
     }
 
@@ -131,6 +134,11 @@ impl CopyIn {
         let relation = self.rows.stage.relation(&self.rows.target);
         let lacks = |at: usize| !self.rows.target.slots.contains(&Slot::Column(at));
         relation.columns.iter().enumerate().any(|(at, column)| column.default.is_some() && lacks(at))
+    }
+
+    /// Returns a warning if the header line suggests that values have gone into the wrong columns.
+    pub(crate) fn header_warning(&self) -> Option<String> {
+        self.rows.advise_on_header().map(|advice| format!("values may be in the wrong columns. {advice}"))
     }
 
     /// Whether the data is binary.
@@ -305,9 +313,11 @@ impl CopyRows {
     /// As [`Self::field`], for a value that is text.
     fn text(&mut self, at: usize, value: Option<&str>, line: &[u8]) -> Result<()> {
         let Some(slot) = self.target.slots.get(at).copied() else {
-            return Err(self.in_line(error!(BadCopyFileFormat, "extra data after last expected column"), line));
+            let error = self.in_line(error!(BadCopyFileFormat, "extra data after last expected column"), line);
+            return Err(self.explain_line(error, line));
         };
         self.put(at, slot, value.map_or(Literal::Null, Literal::Text), value)
+            .map_err(|error| self.explain_line(self.explain_value(error, slot, value.unwrap_or_default()), line))
     }
 
     fn put(&mut self, at: usize, slot: Slot, literal: Literal<'_>, shown: Option<&str>) -> Result<()> {
@@ -316,10 +326,6 @@ impl CopyRows {
             let value = match shown {
                 Some(text) => format!("\"{}\"", syntax::parser::excerpt(text)),
                 None => "null input".to_owned(),
-            };
-            let error = match error.state() {
-                SqlState::NotNullViolation if at == 0 => error.with_hint("If the line is empty, leave it out."),
-                _ => error,
             };
             let error = error.with_context(format!("COPY {}, line {}, column {column}: {value}", self.name, self.line));
             self.about_delimiter(error, at, shown.unwrap_or_default())
@@ -331,23 +337,9 @@ impl CopyRows {
         if fields < self.target.slots.len() {
             let column = self.column_name(fields);
             let error = self.in_line(error!(BadCopyFileFormat, "missing data for column \"{column}\""), line);
-            return Err(self.about_delimiter(error, 0, &String::from_utf8_lossy(line)));
+            return Err(self.explain_line(self.about_delimiter(error, 0, &String::from_utf8_lossy(line)), line));
         }
         self.stage.end_row(&self.target).map_err(|error| self.in_line(error, line))
-    }
-
-    /// Says that the file may have another delimiter, if one stands in `text`, which is from the start of a line.
-    fn about_delimiter(&self, error: model::Error, at: usize, text: &str) -> model::Error {
-        let columns = self.target.slots.len();
-        let other = [(';', "';'"), ('\t', "E'\\t'"), (',', "','"), ('|', "'|'")]
-            .into_iter()
-            .find(|(other, _)| *other as u32 != u32::from(self.delimiter) && text.contains(*other));
-        match other {
-            Some((_, quoted)) if at == 0 && columns > 1 => error.with_hint(format!(
-                "The values seem to be parted by {quoted}: COPY … WITH (FORMAT csv, DELIMITER {quoted})."
-            )),
-            _ => error,
-        }
     }
 
     fn column_name(&self, at: usize) -> String {

@@ -168,7 +168,7 @@ fn a_bad_line_says_where() {
         (
             text(false),
             "\\N\t1\n",
-            "Error: 23502 null value in column \"ts\" of relation \"st\" violates not-null constraint\n  hint: If the line is empty, leave it out.\n  \
+            "Error: 23502 null value in column \"ts\" of relation \"st\" violates not-null constraint\n  \
              context: COPY d1, line 1, column ts: null input\n",
         ),
     ] {

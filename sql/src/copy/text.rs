@@ -39,7 +39,7 @@ pub(super) fn consume(
             return Err(rows.in_line(error.with_hint("Use \"\\n\" to represent newline."), line));
         }
         if shape.header && !framing.started {
-            rows.checked(line)?;
+            rows.read_header(line)?;
             framing.started = true;
             continue;
         }

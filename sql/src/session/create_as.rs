@@ -85,7 +85,7 @@ impl Session {
 }
 
 /// The type of a column that holds values of a query's column.
-fn column_of(pg_type: PgType, arrow: &Arrow) -> Result<DataType> {
+pub(super) fn column_of(pg_type: PgType, arrow: &Arrow) -> Result<DataType> {
     Ok(match pg_type {
         PgType::BOOL => DataType::Bool,
         PgType::INT2 => DataType::SmallInt,

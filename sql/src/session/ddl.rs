@@ -1,5 +1,7 @@
 //! DDL: databases, tables and views. Each takes effect at once, also inside a transaction block, with a NOTICE.
 
+mod views;
+
 use model::catalog::{CatalogChange, Database, Defined, RelationChange};
 use model::options::DatabaseOptions;
 use model::schema::{ChildTable, Column, Relation, RelationKind, Table};
@@ -8,7 +10,7 @@ use model::{DataType, Precision, Result, SqlState, error, fail, level};
 
 use super::resolve::{self, Object, Resolved};
 use super::{Notice, Session};
-use syntax::statement::{AlterTable, CreateChild, CreateTable, DatabaseOption, Expiry, TableName, Using};
+use syntax::statement::{AlterTable, CreateChild, CreateTable, DatabaseOption, TableName, Using};
 
 impl Session {
     pub(super) async fn create_database(
@@ -210,9 +212,10 @@ impl Session {
     fn advise(&mut self, kind: RelationKind, create: &CreateTable, precision: Precision) {
         let time = create.columns.iter().find(|column| column.data_type == DataType::Timestamp);
         if let (RelationKind::Plain, Precision::Milli, Some(column)) = (kind, precision, time) {
-            self.notice(
-                "00000",
-                format!(
+            // A dump hides notices, and would lose its microseconds unseen.
+            self.warn(
+                "01000",
+                &format!(
                     "column \"{}\" keeps milliseconds: microseconds are rounded, as everywhere in a database of PRECISION \
                      'ms'; CREATE DATABASE … PRECISION 'us' keeps them",
                     column.name
@@ -233,9 +236,6 @@ impl Session {
 
     pub(super) async fn create_children(&mut self, children: Vec<CreateChild>) -> Result<String> {
         let mut batches: Vec<WriteBatch> = Vec::new();
-        if children.iter().any(|child| child.commented) {
-            self.notice("00000", "COMMENT of a child table is accepted without effect".to_owned());
-        }
         for child in children {
             let database = resolve::database_of(self.plane(), &self.database, &child.table).await?;
             let stable = self.stable(&child.using.stable).await?;
@@ -249,9 +249,7 @@ impl Session {
                 );
             }
             let mut tags = self.tag_values(stable.relation()?, &child.using, database.options.precision).await?;
-            if child.ttl_days > 0 {
-                tags.extend(self.lifetime_tag(Expiry::TtlDays(child.ttl_days)));
-            }
+            tags.extend(self.hidden_tags(&child.using)?);
             let table = NewTable { name: child.table.name, tags };
             let suid = stable.relation()?.suid;
             let change = Change::CreateTables { suid, tables: vec![table], if_not_exists: child.if_not_exists };
@@ -363,6 +361,7 @@ impl Session {
                 self.given_tags(&child.parent, &using, database.options.precision).await?
             }
             AlterTable::Expiry(expiry) => self.lifetime_tag(expiry).into_iter().collect(),
+            AlterTable::Comment(text) => vec![super::tags::comment_tag(&text)?],
             AlterTable::Ignored(name) => {
                 self.notice("00000", format!("{name} is accepted without effect"));
                 return Ok(());
@@ -476,27 +475,6 @@ impl Session {
         Ok(tag.to_owned())
     }
 
-    pub(super) async fn create_view(&mut self, view: &TableName, query: String, or_replace: bool) -> Result<String> {
-        let database = resolve::database_of(self.plane(), &self.database, view).await?;
-        let change = CatalogChange::CreateView { database: database.id, name: view.name.clone(), query, or_replace };
-        self.engine.plane.define(change).await?;
-        Ok("CREATE VIEW".to_owned())
-    }
-
-    pub(super) async fn drop_view(&mut self, view: &TableName, if_exists: bool) -> Result<String> {
-        let database = resolve::database_of(self.plane(), &self.database, view).await?;
-        if if_exists && !database.views.contains_key(&view.name) {
-            self.nothing_to_do(view).await?;
-            self.notice("00000", format!("view \"{}\" does not exist, skipping", view.name));
-        } else {
-            self.engine
-                .plane
-                .define(CatalogChange::DropView { database: database.id, name: view.name.clone() })
-                .await?;
-        }
-        Ok("DROP VIEW".to_owned())
-    }
-
     pub(super) fn notice(&mut self, code: &'static str, message: String) {
         self.notices.push(Notice { severity: "NOTICE", code, message });
     }
@@ -525,7 +503,16 @@ fn set_tags_as_using(
 ) -> Using {
     let (tags, values) = values.into_iter().unzip();
     let stable = TableName { qualifier: Vec::new(), name: stable.name.clone(), position: table.position };
-    Using { stable, tags: Some(tags), values, positions: Vec::new(), opens: table.position }
+    Using {
+        stable,
+        tags: Some(tags),
+        values,
+        positions: Vec::new(),
+        opens: table.position,
+        ttl_days: 0,
+        comment: String::new(),
+        hidden_tags: Vec::new(),
+    }
 }
 
 fn undefined_column(relation: &Relation, what: &str, name: &str) -> model::Error {

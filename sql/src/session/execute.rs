@@ -1,5 +1,7 @@
 //! How a statement runs: [`Session::prepare`] says what it takes and gives, [`Session::execute`] does it.
 
+mod tick_parameters;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -196,7 +198,8 @@ impl Session {
         outcome.map_err(|error| shift(error, prepared.parsed.offset))
     }
 
-    async fn run(&mut self, prepared: &Prepared, parameters: Vec<Parameter>, described: bool) -> Result<Outcome> {
+    async fn run(&mut self, prepared: &Prepared, mut parameters: Vec<Parameter>, described: bool) -> Result<Outcome> {
+        self.convert_tick_parameters(prepared, &mut parameters)?;
         let bound = Bound { values: &parameters, types: &prepared.parameters };
         if let Some(template) = &prepared.insert
             && let Some(tag) = self.insert_template(template, &bound).await?
@@ -311,9 +314,8 @@ impl Session {
                 }
                 Ok("TRUNCATE TABLE".to_owned())
             }
-            Statement::CreateView { view, query, or_replace } => {
-                self.plan(&*super::queries::own_query(&query)?, &[]).await?;
-                self.create_view(&view, query, or_replace).await
+            Statement::CreateView { view, columns, query, or_replace } => {
+                self.create_view(&view, &columns, query, or_replace).await
             }
             Statement::CreateDnode { endpoint } => {
                 let support_vnodes = SUPPORT_VNODES;
@@ -413,7 +415,8 @@ impl Session {
         let super::resolve::Object::Table(what) = found.object else {
             return Err(error!(WrongObjectType, "cannot copy to view \"{}\"", table.name).at(table.position));
         };
-        let resolved = self.resolved(&found.database, what);
+        // The data of COPY are no literals of a dialect.
+        let resolved = syntax::insert::Resolved { rules: Default::default(), ..self.resolved(&found.database, what) };
         let staged = self.stage("COPY");
         let copy = CopyIn::new(&table.name, &resolved, columns.as_deref(), format, self.reading(), staged)?;
         let copy = copy.encoded(encoding);
@@ -427,7 +430,11 @@ impl Session {
     /// A bad last line, or what the write gives.
     pub async fn finish_copy(&mut self, copy: CopyIn) -> Result<String> {
         let lacks = copy.lacks_defaults();
+        let warning = copy.header_warning();
         let mut whole = copy.finish().await?;
+        if let Some(warning) = warning {
+            self.warn("01000", &warning);
+        }
         if lacks {
             whole = self.fill_whole(whole, "COPY").await?;
         }

@@ -17,7 +17,7 @@ use crate::compat;
 use crate::staging::Order;
 use syntax::insert::template::{self, Given, Open, Template};
 use syntax::insert::{self, Batch, Cell, Resolved, Resolver, Straight};
-use syntax::literal::Literal;
+use syntax::literal::{Literal, LiteralRules, radix_to_decimal};
 use syntax::pgtype::PgType;
 use syntax::pgvalue;
 use syntax::statement::{Insert, InsertSource, InsertTarget, Statement, TableName};
@@ -191,6 +191,9 @@ impl Session {
     pub(super) async fn insert(&mut self, mut insert: Insert, bound: &Bound<'_>) -> Result<String> {
         refuse_clauses(&insert)?;
         insert.targets.iter_mut().try_for_each(|target| self.as_select(target))?;
+        for using in insert.targets.iter_mut().filter_map(|target| target.using.as_mut()) {
+            using.hidden_tags = self.hidden_tags(using)?;
+        }
         let names: Vec<TableName> = names_of(&insert);
         let tables = self.insert_tables(&names).await?;
         self.number_serials(&mut insert, &tables).await?;
@@ -226,6 +229,13 @@ impl Session {
         let [row] = rows.as_mut_slice() else {
             fail!(FeatureNotSupported, "set-returning functions are not allowed in VALUES");
         };
+        for value in &mut row.values {
+            if let Expr::Value(ast::ValueWithSpan { value: ast::Value::Number(written, _), .. }) = value
+                && let Some(digits) = radix_to_decimal(written)
+            {
+                *written = digits;
+            }
+        }
         let mut select = self.internal_select("SELECT 1")?;
         select.projection = row.values.drain(..).map(ast::SelectItem::UnnamedExpr).collect();
         target.source = InsertSource::Query(Box::new(syntax::build::query(select)));
@@ -256,7 +266,13 @@ impl Session {
         };
         let floor = self.plane().catalog().keep_floor(database, suid, self.now_us() / 1000 - self.plane().ahead_ms());
         let keep = model::TimeRange { min: floor, max: options.precision.max_ticks() };
-        Resolved { database: database.id, precision: options.precision, keep, table }
+        Resolved { database: database.id, precision: options.precision, keep, rules: self.literal_rules(), table }
+    }
+
+    /// Returns how the session reads literals in VALUES and TAGS.
+    pub(super) fn literal_rules(&self) -> LiteralRules {
+        let settings = self.settings.now();
+        LiteralRules { is_lenient: settings.tdengine_functions(), tdengine_results: settings.tdengine_results() }
     }
 
     /// Writes the rows of one statement, or holds them, and gives the command tag.
@@ -445,7 +461,7 @@ fn is_literal(expr: &Expr) -> bool {
         Expr::Value(_) => true,
         Expr::UnaryOp { op: ast::UnaryOperator::Minus | ast::UnaryOperator::Plus, expr } => is_literal(expr),
         Expr::Identifier(name) => ["now", "today", "default"].contains(&name.value.to_ascii_lowercase().as_str()),
-        _ => false,
+        _ => insert::is_literal_with_durations(expr),
     }
 }
 

@@ -1,5 +1,7 @@
 //! SET, RESET, DISCARD, SHOW of settings, and SHOW and DESCRIBE of TDengine's things, which are queries on the catalogs.
 
+mod columns;
+
 use std::sync::Arc;
 
 use datafusion::arrow::array::RecordBatch;
@@ -12,7 +14,8 @@ use super::execute::{text_columns, text_rows};
 use super::resolve::{self, Object};
 use super::{Rows, Session};
 use crate::catalogs::backups;
-use crate::catalogs::{self, CatalogContext, describe, recovery};
+use crate::catalogs::definitions::DefinitionWriter;
+use crate::catalogs::{self, CatalogContext, recovery};
 use syntax::pgtype::OutputColumn;
 use syntax::statement::{Show, Statement};
 
@@ -111,15 +114,13 @@ impl Session {
 
     async fn shown(&self, statement: &Statement) -> Result<Shown> {
         let show = match statement {
-            Statement::Describe(name) => {
-                let found = resolve::table(self.plane(), &self.database, name).await?;
-                let Object::Table(table) = &found.object else {
-                    fail!(WrongObjectType, "\"{}\" is a view: \\d shows its columns", name.name);
-                };
-                return Ok(Shown::Rows(describe::describe(table)?));
-            }
+            Statement::Describe(name) => return self.describe_columns(name).await.map(Shown::Rows),
             Statement::Show(show) => show,
             other => fail!(InternalError, "{other:?} is no SHOW"),
+        };
+        let writer = DefinitionWriter {
+            reader: self.parser_options(),
+            tdengine_results: self.settings.now().tdengine_results(),
         };
         Ok(Shown::Rows(match show {
             Show::CreateTable(name) => {
@@ -128,9 +129,9 @@ impl Session {
                     Object::Table(table) => {
                         let lifetime =
                             self.plane().catalog().presets.lifetime(found.database.id, found.relation()?.suid);
-                        describe::show_create_table(table, lifetime)?
+                        writer.show_table(table, lifetime)?
                     }
-                    Object::View(view) => describe::show_create_view(view)?,
+                    Object::View(view) => writer.show_view(view)?,
                 }
             }
             Show::Backups(url) => {
@@ -150,16 +151,17 @@ impl Session {
                 self.check_privilege(statement)?;
                 recovery::schedules(&self.plane().catalog(), self.now_us() / 1000)?
             }
+            Show::CreateDatabase(name) if catalogs::is_system_schema(name) => writer.show_system_database(name)?,
             Show::CreateDatabase(name) => {
                 let database = resolve::database(self.plane(), name).await?;
-                describe::show_create_database(&database, &self.plane().catalog())?
+                writer.show_database(&database, &self.plane().catalog())?
             }
             Show::CreateView(name) => {
                 let found = resolve::table(self.plane(), &self.database, name).await?;
                 let Object::View(view) = &found.object else {
                     fail!(WrongObjectType, "\"{}\" is not a view", name.name);
                 };
-                describe::show_create_view(view)?
+                writer.show_view(view)?
             }
             other => return self.shown_by_query(other).await,
         }))
@@ -215,9 +217,11 @@ fn columns_of(batch: &RecordBatch) -> Arc<[OutputColumn]> {
 /// The database that a SHOW names.
 fn shown_database(show: &Show) -> Option<&str> {
     match show {
-        Show::Tables(_, database, _) | Show::Stables(database, _) | Show::Vgroups(database) | Show::Alive(database) => {
-            database.as_deref()
-        }
+        Show::Tables(_, database, _)
+        | Show::Stables(database, _)
+        | Show::Views(database, _)
+        | Show::Vgroups(database)
+        | Show::Alive(database) => database.as_deref(),
         _ => None,
     }
 }

@@ -1,13 +1,14 @@
 //! Values of TAGS and SET TAG in the types of the super table.
 
 use datafusion::common::ScalarValue;
-use model::schema::{Column, Relation};
+use model::schema::{ChildTable, Column, Relation, check_comment};
 use model::{ColumnId, Precision, Result, Value, error};
 use sqlparser::ast::{self, Expr};
 
 use super::Session;
-use syntax::literal;
-use syntax::statement::Using;
+use syntax::insert::ConstantReader;
+use syntax::literal::{Literal, radix_to_decimal};
+use syntax::statement::{Expiry, Using};
 
 impl Session {
     /// The tags of `USING … TAGS`: tag and value, those that are NULL left out.
@@ -24,6 +25,18 @@ impl Session {
         let mut given = self.given_tags(stable, using, precision).await?;
         given.retain(|(_, value)| *value != Value::Null);
         Ok(given)
+    }
+
+    /// Returns the hidden tags that hold the TTL and the COMMENT of a new child.
+    pub(super) fn hidden_tags(&mut self, using: &Using) -> Result<Vec<(ColumnId, Value)>> {
+        let mut tags = Vec::new();
+        if !using.comment.is_empty() {
+            tags.push(comment_tag(&using.comment)?);
+        }
+        if using.ttl_days > 0 {
+            tags.extend(self.lifetime_tag(Expiry::TtlDays(using.ttl_days)));
+        }
+        Ok(tags)
     }
 
     /// Every tag that is named, with its value.
@@ -58,6 +71,17 @@ impl Session {
     }
 
     async fn tag_value(&self, tag: &Column, expr: &Expr, precision: Precision) -> Result<Value> {
+        let rules = self.literal_rules();
+        let reader = ConstantReader { precision, reading: self.reading(), rules };
+        // Otherwise the tag is read from the text of the value: a number keeps its spelling, and a fraction is no integer.
+        let reads_like_insert = match tag.data_type {
+            model::DataType::Timestamp => true,
+            data_type if data_type.is_text() => rules.tdengine_results,
+            _ => rules.is_lenient,
+        };
+        if reads_like_insert && let Some(Ok(value)) = reader.read_expr(expr, tag.data_type) {
+            return Ok(value);
+        }
         let text = match literal_text(expr) {
             Some(text) => text,
             None => {
@@ -71,8 +95,14 @@ impl Session {
             }
         };
         let Some(text) = text else { return Ok(Value::Null) };
-        literal::value(literal::Literal::Text(&text), tag.data_type, precision, &self.reading())
+        reader.read_literal(Literal::Text(&text), tag.data_type)
     }
+}
+
+/// Returns the hidden tag that holds the comment of a child. An empty text removes the comment.
+pub(super) fn comment_tag(text: &str) -> Result<(ColumnId, Value)> {
+    check_comment(text)?;
+    Ok((ChildTable::COMMENT_TAG, if text.is_empty() { Value::Null } else { Value::Text(text.to_owned()) }))
 }
 
 fn named_tags<'a>(stable: &'a Relation, using: &Using) -> Result<Vec<&'a Column>> {
@@ -95,9 +125,8 @@ fn named_tags<'a>(stable: &'a Relation, using: &Using) -> Result<Vec<&'a Column>
 fn literal_text(expr: &Expr) -> Option<Option<String>> {
     match expr {
         Expr::Value(value) => match &value.value {
-            ast::Value::Number(text, _)
-            | ast::Value::SingleQuotedString(text)
-            | ast::Value::DoubleQuotedString(text) => Some(Some(text.clone())),
+            ast::Value::Number(written, _) => Some(radix_to_decimal(written).or_else(|| Some(written.clone()))),
+            ast::Value::SingleQuotedString(text) | ast::Value::DoubleQuotedString(text) => Some(Some(text.clone())),
             ast::Value::Boolean(yes) => Some(Some(yes.to_string())),
             ast::Value::Null => Some(None),
             _ => None,

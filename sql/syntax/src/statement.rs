@@ -3,6 +3,7 @@
 //! Values of TAGS, options and the like are kept as typed here; expressions stay sqlparser's AST.
 
 mod database;
+mod insert;
 mod options;
 mod recovery;
 
@@ -13,6 +14,7 @@ use sqlparser::ast;
 use crate::kill::Target;
 use crate::pgvalue::CopyFormat;
 pub use database::DatabaseOption;
+pub use insert::{Insert, InsertRow, InsertSource, InsertTarget, Using};
 pub use options::ParserOptions;
 pub use recovery::{BackupSchedule, ShowArchivedDdl};
 
@@ -152,6 +154,8 @@ pub enum Statement {
     CreateView {
         /// Its name.
         view: TableName,
+        /// The names of its first columns.
+        columns: Vec<ColumnName>,
         /// The SELECT as given.
         query: String,
         /// OR REPLACE.
@@ -432,30 +436,6 @@ pub struct TimeBound {
 /// Characteristics of a transaction, as settings: `transaction_read_only` and its kin with their values, in order.
 pub type TransactionModes = Vec<(&'static str, &'static str)>;
 
-/// INSERT as the general parser read it. A statement may name many tables, one after another.
-#[derive(Clone, Debug)]
-pub struct Insert {
-    /// At least one.
-    pub targets: Vec<InsertTarget>,
-    /// RETURNING was written (refused).
-    pub returning: bool,
-    /// ON CONFLICT was written: `DO NOTHING` is true.
-    pub on_conflict: Option<bool>,
-}
-
-/// One table of an INSERT.
-#[derive(Clone, Debug)]
-pub struct InsertTarget {
-    /// Into which table; a super table if `columns` has `tbname`.
-    pub table: TableName,
-    /// `USING st [(tags)] TAGS (values)`.
-    pub using: Option<Using>,
-    /// Column list, if given.
-    pub columns: Option<Vec<ColumnName>>,
-    /// What is inserted.
-    pub source: InsertSource,
-}
-
 /// A column's name and where it stands.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ColumnName {
@@ -465,45 +445,6 @@ pub struct ColumnName {
     pub position: u32,
 }
 
-/// What an INSERT inserts.
-#[derive(Clone, Debug)]
-pub enum InsertSource {
-    /// VALUES.
-    Values(Vec<InsertRow>),
-    /// SELECT.
-    Query(Box<ast::Query>),
-    /// FILE 'csv' on the server.
-    File(String),
-    /// DEFAULT VALUES.
-    Default,
-}
-
-/// One row of VALUES.
-#[derive(Clone, Debug)]
-pub struct InsertRow {
-    /// Where its opening parenthesis stands: characters of the statement, starting at 1.
-    pub position: u32,
-    /// Its values; `DEFAULT` is the unquoted identifier of that name.
-    pub values: Vec<ast::Expr>,
-    /// Where each value starts.
-    pub positions: Vec<u32>,
-}
-
-/// `USING st [(tags)] TAGS (values)`.
-#[derive(Clone, Debug)]
-pub struct Using {
-    /// The super table.
-    pub stable: TableName,
-    /// Names of the tags given, all in order if None.
-    pub tags: Option<Vec<ColumnName>>,
-    /// Their values: literals or parameters.
-    pub values: Vec<ast::Expr>,
-    /// Where each value starts: characters of the statement, starting at 1.
-    pub positions: Vec<u32>,
-    /// Where the opening parenthesis of the values stands.
-    pub opens: u32,
-}
-
 /// CREATE TABLE … USING … TAGS.
 #[derive(Clone, Debug)]
 pub struct CreateChild {
@@ -511,10 +452,6 @@ pub struct CreateChild {
     pub table: TableName,
     /// Its super table and tags.
     pub using: Using,
-    /// TTL; 0 is none.
-    pub ttl_days: u32,
-    /// COMMENT was written.
-    pub commented: bool,
     /// IF NOT EXISTS.
     pub if_not_exists: bool,
 }
@@ -661,9 +598,13 @@ pub enum Show {
     VnodesOn(i64),
     /// SHOW INDEXES FROM.
     Indexes(TableName),
-    /// SHOW db.VIEWS, SHOW db.STREAMS: the database, and the word in lower case.
-    ThingOf(String, String),
-    /// SHOW DNODES, MNODES, VNODES, USERS, CLUSTER, QUERIES, CONNECTIONS, VIEWS, TRANSACTIONS, COMPACTS, …: lower case.
+    /// SHOW VIEWS: the database, and the pattern of LIKE.
+    Views(Option<String>, Option<String>),
+    /// SHOW db.STREAMS.
+    Streams(String),
+    /// SHOW USER DATABASES.
+    UserDatabases,
+    /// SHOW DNODES, MNODES, VNODES, USERS, CLUSTER, QUERIES, CONNECTIONS, TRANSACTIONS, COMPACTS, …: lower case.
     Thing(String),
 }
 

@@ -7,8 +7,9 @@ use serde::{Deserialize, Serialize};
 use crate::error;
 use crate::error::Result;
 use crate::id::{ColumnId, Suid};
+use crate::presets::Ttl;
 use crate::text_types;
-use crate::types::DataType;
+use crate::types::{DataType, Value};
 
 /// The four kinds of table. Children are rows of a super table's vgroups, not relations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -201,9 +202,52 @@ pub struct ChildTable {
     /// Where it lives.
     pub vgroup: crate::id::VgroupId,
     /// One value per tag of the super table, in order.
-    pub tags: Vec<crate::types::Value>,
+    pub tags: Vec<Value>,
     /// When it is dropped.
-    pub ttl: Option<crate::presets::Ttl>,
+    pub ttl: Option<Ttl>,
+    /// Its COMMENT.
+    pub comment: Option<String>,
     /// Milliseconds since the epoch.
     pub created_ms: i64,
+}
+
+impl ChildTable {
+    /// The hidden tag that holds the comment. No declared tag has the id of the key column.
+    pub const COMMENT_TAG: ColumnId = ColumnId::KEY;
+
+    /// Returns the tags that every child has beside the declared ones: its TTL and its comment.
+    #[must_use]
+    pub fn hidden_tags() -> [Column; 2] {
+        [Column::new(Ttl::TAG, "_ttl", DataType::UBigInt), Column::new(Self::COMMENT_TAG, "_comment", DataType::Text)]
+    }
+
+    /// Returns whether `id` is one of [`Self::hidden_tags`].
+    #[must_use]
+    pub fn is_hidden_tag(id: ColumnId) -> bool {
+        id == Self::COMMENT_TAG || id == Ttl::TAG
+    }
+}
+
+/// Checks the length of the comment of a database, table or column.
+///
+/// # Errors
+///
+/// 22001 if it is too long.
+pub fn check_comment(text: &str) -> Result<()> {
+    const BYTES_MAX: usize = 1024;
+    if text.len() > BYTES_MAX {
+        crate::fail!(StringDataRightTruncation, "a comment holds at most {BYTES_MAX} bytes, not {}", text.len());
+    }
+    Ok(())
+}
+
+/// Estimates the bytes that the tags of one table take in a log entry.
+#[must_use]
+pub fn estimate_tag_bytes(tags: &[(ColumnId, Value)]) -> usize {
+    let lengths = tags.iter().map(|(_, value)| match value {
+        Value::Text(text) => text.len(),
+        Value::Bytes(bytes) => bytes.len(),
+        _ => 0,
+    });
+    32 * tags.len() + lengths.sum::<usize>()
 }

@@ -67,6 +67,8 @@ sql_states! {
     InvalidArgumentForLogarithm = "2201E", Never;
     /// A power that is no real number.
     InvalidArgumentForPower = "2201F", Never;
+    /// The bounds or the count of `width_bucket` make no buckets.
+    InvalidArgumentForWidthBucket = "2201G", Never;
     /// LIMIT is negative.
     InvalidRowCountInLimit = "2201W", Never;
     /// OFFSET is negative.

@@ -14,7 +14,7 @@ use model::catalog::{CatalogChange, Database, Defined, RelationChange, Vgroup};
 use model::options::CacheModel;
 use model::recovery::{Restore, Slice};
 use model::scan::{Order, Output, RowsRequest, ScanRequest, Series, TagsRequest};
-use model::schema::{Column, Relation, RelationKind};
+use model::schema::{ChildTable, Column, Relation, RelationKind};
 use model::write::{Change, Keys, NewTable, RowBatch, TableRef, WriteBatch, WriteColumn};
 use model::{ColumnId, DataPlane, DatabaseId, Error, Result, SqlState, TimeRange, VgroupId, error, fail};
 use storage::vnode::{Batches, SeriesInfo, Vnode};
@@ -275,7 +275,7 @@ impl TableCopy<'_> {
         mapping.child_prefix.as_ref().map_or_else(|| self.table.new_name.clone(), |prefix| format!("{prefix}{old}"))
     }
 
-    /// Creates the child tables of a vnode with their tags, also those without rows.
+    /// Creates the child tables of a vnode with their tags and comments, also those without rows.
     async fn copy_children(&mut self, mapping: &Mapping, vnode: &Arc<Vnode>) -> Result<()> {
         let (database, suid) = (self.database.id, mapping.target.suid);
         let (relation, precision) = (Arc::clone(&mapping.source), self.database.options.precision);
@@ -291,6 +291,7 @@ impl TableCopy<'_> {
                     |old: &ColumnId| child.tags.iter().find(|(id, _)| id == old).map(|(_, value)| value.clone());
                 let mut tags: Vec<_> =
                     mapping.tags.iter().filter_map(|(old, new)| Some((new.id, value(old)?))).collect();
+                tags.extend(child.tags.iter().find(|(id, _)| *id == ChildTable::COMMENT_TAG).cloned());
                 tags.sort_by_key(|(id, _)| *id);
                 NewTable { name: self.new_name(mapping, &child.name), tags }
             };

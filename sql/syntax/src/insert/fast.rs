@@ -13,7 +13,7 @@ use model::schema::Table;
 use model::{DataType, Error, Precision, Result, Value};
 
 use super::stage::{Slot, Stage, Target};
-use super::{Batch, Resolver, tags};
+use super::{Batch, Resolved, Resolver, tags};
 use crate::literal::{Literal, Reading, now, today};
 use crate::parser::markers::{Duration, Unit};
 use crate::parser::scan;
@@ -102,7 +102,7 @@ pub(super) fn read(text: &str, resolver: &dyn Resolver, reading: &Reading) -> Re
     }
 }
 
-/// `t [USING st [(tags)] TAGS (…)] [(columns)] VALUES`, read up to the first row.
+/// `t [USING st [(tags)] TAGS (…)] [(columns)] VALUES`, read up to the first row. The columns may also stand before USING.
 struct Head {
     table: TableName,
     using: Option<UsingText>,
@@ -327,7 +327,6 @@ impl<'a> Reader<'a> {
         if self.peek() == Some(b',') {
             self.at += 1;
             self.blank()?;
-            return Ok(true);
         }
         Ok(self.peek() == Some(b'('))
     }
@@ -346,6 +345,7 @@ impl<'a> Reader<'a> {
             return Err(Stop::NotRecognised);
         }
         let table = self.table()?;
+        let mut columns = if self.peek() == Some(b'(') { Some(self.names()?) } else { None };
         let mut using = None;
         if self.eat("USING") {
             self.blank()?;
@@ -357,7 +357,9 @@ impl<'a> Reader<'a> {
             self.blank()?;
             using = Some(UsingText { stable, tags, values });
         }
-        let columns = if self.peek() == Some(b'(') { Some(self.names()?) } else { None };
+        if columns.is_none() && self.peek() == Some(b'(') {
+            columns = Some(self.names()?);
+        }
         self.keyword("VALUES")?;
         if self.peek() == Some(b'(') { Ok(Head { table, using, columns }) } else { Err(Stop::NotRecognised) }
     }
@@ -396,7 +398,7 @@ impl<'a> Reader<'a> {
                 let Table::Relation(relation) = &stable.table else { return Err(Stop::NotRecognised) };
                 let tag_slots = tags::slots(relation, using.tags.as_deref()).map_err(Stop::Failed)?;
                 let back = std::mem::replace(&mut self.at, using.values);
-                let values = self.tag_values(relation, &tag_slots, stable.precision, &stage.reading)?;
+                let values = self.tag_values(relation, &tag_slots, stable, &stage.reading)?;
                 self.at = back;
                 stage.target(&head.table, stable, Some((&head.table.name, values)), columns)
             }
@@ -408,7 +410,7 @@ impl<'a> Reader<'a> {
         &mut self,
         relation: &model::schema::Relation,
         slots: &[usize],
-        precision: Precision,
+        stable: &Resolved,
         reading: &Reading,
     ) -> Step<Vec<(model::ColumnId, Value)>> {
         let opens = self.at;
@@ -421,8 +423,8 @@ impl<'a> Reader<'a> {
             let Some(tag) = slots.get(count).map(|slot| &relation.tags[*slot]) else {
                 return self.fail(tags::too_many(), at);
             };
-            let literal = self.value(&read, Some(tag.data_type), precision, reading)?;
-            match crate::literal::value(literal, tag.data_type, precision, reading) {
+            let literal = self.value(&read, Some(tag.data_type), stable.precision, reading)?;
+            match stable.rules.read_value(literal, tag.data_type, stable.precision, reading) {
                 Ok(Value::Null) => {}
                 Ok(value) => values.push((tag.id, value)),
                 Err(error) => return self.fail(error, at),
@@ -565,9 +567,6 @@ impl<'a> Reader<'a> {
             self.at += 1;
             self.blank()?;
             self.byte(b')')?;
-        } else if today {
-            // Without parentheses PostgreSQL's grammar has a column of that name.
-            return Err(Stop::NotRecognised);
         }
         let mut steps = Vec::new();
         loop {

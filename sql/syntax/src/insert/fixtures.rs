@@ -61,6 +61,7 @@ impl Tables {
         let child = |name: &str| {
             Table::Child(ChildTable {
                 ttl: None,
+                comment: None,
                 parent: st.clone(),
                 name: name.to_owned(),
                 uid: 1,
@@ -71,7 +72,10 @@ impl Tables {
         };
         let mut tables = HashMap::new();
         let mut put = |name: &str, table| {
-            tables.insert(name.to_owned(), Resolved { database: DatabaseId(1), precision, keep, table });
+            tables.insert(
+                name.to_owned(),
+                Resolved { database: DatabaseId(1), precision, keep, rules: Default::default(), table },
+            );
         };
         for name in ["d1", "d2"] {
             put(name, child(name));

@@ -3,14 +3,12 @@
 
 use arrow::array::ArrayRef;
 use model::schema::{Column, Table};
-use model::{ColumnId, DataType, Precision, Result, Value, error};
-use sqlparser::ast::{BinaryOperator, Expr, Function, FunctionArguments, UnaryOperator, Value as Sql, ValueWithSpan};
+use model::{ColumnId, Precision, Result, Value, error};
+use sqlparser::ast::Expr;
 
-use super::fast::shifted;
 use super::stage::{Slot, Stage, Target};
-use super::{Batch, Cell, Evaluate, Resolver, tags};
-use crate::literal::{ColumnBuilder, Literal, Reading, now, today};
-use crate::parser::markers::{Duration, duration_of};
+use super::{Batch, Cell, ConstantReader, Evaluate, Resolver, tags};
+use crate::literal::{ColumnBuilder, Literal, LiteralRules, Reading};
 use crate::statement::{Insert, InsertRow, InsertSource, InsertTarget, Using};
 
 /// See [`super::from_ast`].
@@ -50,7 +48,8 @@ fn target(
     let Table::Relation(relation) = &stable.table else {
         return Err(error!(WrongObjectType, "\"{}\" is not a super table", using.stable.name));
     };
-    let values = tag_values(using, &relation.tags, relation, stable.precision, &stage.reading, evaluate)?;
+    let reader = ConstantReader { precision: stable.precision, reading: stage.reading, rules: stable.rules };
+    let values = tag_values(using, &relation.tags, relation, &reader, evaluate)?;
     stage.target(&part.table, stable, Some((&part.table.name, values)), columns)
 }
 
@@ -58,22 +57,17 @@ fn tag_values(
     using: &Using,
     all: &[Column],
     relation: &model::schema::Relation,
-    precision: Precision,
-    reading: &Reading,
+    reader: &ConstantReader,
     evaluate: &mut Evaluate<'_>,
 ) -> Result<Vec<(ColumnId, Value)>> {
     let slots = tags::slots(relation, using.tags.as_deref())?;
-    let mut values = Vec::new();
+    let mut values = using.hidden_tags.clone();
     for (count, (expr, position)) in using.values.iter().zip(&using.positions).enumerate() {
         let Some(tag) = slots.get(count).map(|slot| &all[*slot]) else { return Err(tags::too_many().at(*position)) };
-        let read = |literal: Literal<'_>| {
-            crate::literal::value(literal, tag.data_type, precision, reading).map_err(|error| error.or_at(*position))
-        };
-        let mut scratch = String::new();
-        let value = match literal_of(expr, Some(tag.data_type), precision, reading, &mut scratch) {
-            Some(literal) => read(literal)?,
-            None => cell(&evaluate(expr, tag).map_err(|error| error.or_at(*position))?, read)?,
-        };
+        let value = reader
+            .read_expr(expr, tag.data_type)
+            .unwrap_or_else(|| cell(&evaluate(expr, tag)?, |literal| reader.read_literal(literal, tag.data_type)));
+        let value = value.map_err(|error| error.or_at(*position))?;
         if value != Value::Null {
             values.push((tag.id, value));
         }
@@ -95,7 +89,7 @@ impl Rows<'_, '_> {
     fn row(&mut self, row: &InsertRow) -> Result<()> {
         self.stage.begin_row(self.target);
         let precision = self.stage.precision(self.target);
-        let reading = self.stage.reading;
+        let reader = ConstantReader { precision, reading: self.stage.reading, rules: self.stage.rules(self.target) };
         for (count, (expr, position)) in row.values.iter().zip(&row.positions).enumerate() {
             let Some(slot) = self.target.slots.get(count).copied() else {
                 return Err(super::too_many_values().at(*position));
@@ -104,7 +98,7 @@ impl Rows<'_, '_> {
             let mut scratch = String::new();
             let put = if is_default(expr) {
                 self.stage.put(self.target, slot, Literal::Absent)
-            } else if let Some(literal) = literal_of(expr, data_type, precision, &reading, &mut scratch) {
+            } else if let Some(literal) = reader.find_literal(expr, data_type, &mut scratch) {
                 self.stage.put(self.target, slot, literal)
             } else {
                 self.evaluated(expr, slot)
@@ -147,7 +141,8 @@ pub(super) fn constant(
     reading: &Reading,
 ) -> Result<Option<ArrayRef>> {
     let mut scratch = String::new();
-    let Some(literal) = literal_of(expr, Some(column.data_type), precision, reading, &mut scratch) else {
+    let reader = ConstantReader { precision, reading: *reading, rules: LiteralRules::default() };
+    let Some(literal) = reader.find_literal(expr, Some(column.data_type), &mut scratch) else {
         return Ok(None);
     };
     let mut builder = ColumnBuilder::of(column, precision);
@@ -171,71 +166,4 @@ pub(super) fn cell<T>(cell: &Cell, take: impl FnOnce(Literal<'_>) -> Result<T>) 
 
 fn is_default(expr: &Expr) -> bool {
     matches!(expr, Expr::Identifier(name) if name.quote_style.is_none() && name.value.eq_ignore_ascii_case("default"))
-}
-
-/// The literal that an expression is; None if it has to be evaluated. `scratch` holds a number's sign.
-fn literal_of<'e>(
-    expr: &'e Expr,
-    data_type: Option<DataType>,
-    precision: Precision,
-    reading: &Reading,
-    scratch: &'e mut String,
-) -> Option<Literal<'e>> {
-    match expr {
-        Expr::Value(ValueWithSpan { value, .. }) => match value {
-            Sql::Null => Some(Literal::Null),
-            Sql::Boolean(value) => Some(Literal::Bool(*value)),
-            Sql::Number(digits, _) => Some(Literal::Number(digits)),
-            Sql::SingleQuotedString(text) | Sql::DoubleQuotedString(text) => Some(Literal::Text(text)),
-            _ => None,
-        },
-        Expr::UnaryOp { op: op @ (UnaryOperator::Minus | UnaryOperator::Plus), expr } => match &**expr {
-            Expr::Value(ValueWithSpan { value: Sql::Number(digits, _), .. }) => {
-                scratch.push(if *op == UnaryOperator::Minus { '-' } else { '+' });
-                scratch.push_str(digits);
-                Some(Literal::Number(scratch))
-            }
-            _ => None,
-        },
-        _ if data_type == Some(DataType::Timestamp) => time_of(expr, precision, reading).map(Literal::Ticks),
-        _ => None,
-    }
-}
-
-/// The time of `NOW`, `NOW()`, `TODAY()` and durations added to them.
-fn time_of(expr: &Expr, precision: Precision, reading: &Reading) -> Option<i64> {
-    let mut steps: Vec<Duration> = Vec::new();
-    let mut rest = expr;
-    while let Expr::BinaryOp { left, op, right } = rest {
-        let duration = duration_of(right)?;
-        let count = match op {
-            BinaryOperator::Plus => duration.count,
-            BinaryOperator::Minus => -duration.count,
-            _ => return None,
-        };
-        steps.insert(0, Duration { count, ..duration });
-        rest = left;
-    }
-    let start = match rest {
-        Expr::Identifier(name) if name.quote_style.is_none() && name.value.eq_ignore_ascii_case("now") => {
-            now(precision, reading)
-        }
-        Expr::Function(Function { name, args, .. }) if no_arguments(args) => {
-            match name.to_string().to_ascii_lowercase().as_str() {
-                "now" => now(precision, reading),
-                "today" => today(precision, reading),
-                _ => return None,
-            }
-        }
-        _ => return None,
-    };
-    shifted(start, &steps, precision)
-}
-
-fn no_arguments(args: &FunctionArguments) -> bool {
-    match args {
-        FunctionArguments::None => true,
-        FunctionArguments::List(list) => list.args.is_empty(),
-        FunctionArguments::Subquery(_) => false,
-    }
 }

@@ -5,6 +5,7 @@
 //! stage, so that they agree on rows, errors and positions. [`Straight`] is the fast way in one pass, for statements in
 //! which nothing is wrong.
 
+mod constants;
 mod fast;
 #[cfg(test)]
 mod fixtures;
@@ -22,8 +23,9 @@ use model::write::RowBatch;
 use model::{ColumnId, DataType, DatabaseId, Error, Precision, Result, TimeRange};
 use sqlparser::ast;
 
-use crate::literal::{ColumnBuilder, Reading};
+use crate::literal::{ColumnBuilder, LiteralRules, Reading};
 use crate::statement::{Insert, TableName};
+pub use constants::{ConstantReader, is_literal_with_durations};
 
 /// What a table's name stands for, and what its database asks of rows.
 #[derive(Clone, Debug)]
@@ -34,6 +36,8 @@ pub struct Resolved {
     pub precision: Precision,
     /// Keys that are kept: KEEP's floor to the precision's maximum.
     pub keep: TimeRange,
+    /// How literals are read for it.
+    pub rules: LiteralRules,
     /// The table.
     pub table: Table,
 }

@@ -14,7 +14,7 @@ use model::write::{Keys, RowBatch, TableRef, WriteColumn};
 use model::{ColumnId, DataType, DatabaseId, Precision, Result, TimeRange, Value, error};
 
 use super::{Batch, Resolved};
-use crate::literal::{ColumnBuilder, Literal, Reading};
+use crate::literal::{ColumnBuilder, Literal, LiteralRules, Reading};
 use crate::statement::{ColumnName, TableName};
 
 /// Most rows that there is room made for before they come.
@@ -64,6 +64,7 @@ struct Rows {
     relation: Arc<Relation>,
     precision: Precision,
     keep: TimeRange,
+    rules: LiteralRules,
     tables: Vec<TableRef>,
     by_name: Names,
     ordinals: Vec<u32>,
@@ -155,6 +156,7 @@ impl Rows {
             relation: relation.clone(),
             precision,
             keep: resolved.keep,
+            rules: resolved.rules,
             tables: Vec::new(),
             by_name: Names::default(),
             ordinals: Vec::new(),
@@ -265,7 +267,7 @@ impl Rows {
             _ => {}
         }
         self.key.clear();
-        self.key.append(literal, reading)?;
+        self.rules.append(&mut self.key, literal, reading)?;
         let tick = self.key.integer(0);
         if let (Literal::Text(text), Some(tick)) = (literal, tick) {
             text.clone_into(&mut self.last_time.0);
@@ -360,6 +362,11 @@ impl Stage {
     /// The tick length of a target.
     pub fn precision(&self, target: &Target) -> Precision {
         self.relations[target.relation].precision
+    }
+
+    /// Returns how literals are read for a target.
+    pub(super) fn rules(&self, target: &Target) -> LiteralRules {
+        self.relations[target.relation].rules
     }
 
     /// The column or tag of a slot; None for the table's name.
@@ -465,7 +472,7 @@ impl Stage {
     pub fn put(&mut self, target: &Target, slot: Slot, literal: Literal<'_>) -> Result<()> {
         let rows = &mut self.relations[target.relation];
         let null = matches!(literal, Literal::Null | Literal::Value(Value::Null));
-        let absent = matches!(literal, Literal::Absent);
+        let (absent, rules) = (matches!(literal, Literal::Absent), rows.rules);
         match slot {
             Slot::Key => {
                 if null || absent {
@@ -480,16 +487,17 @@ impl Stage {
             Slot::Column(index) => {
                 let column = &rows.relation.columns[index];
                 // What is absent gets its default later.
-                if (null || absent && column.default.is_none()) && !column.nullable {
+                let is_missing = null || absent && column.default.is_none();
+                if !column.nullable && (is_missing || rules.is_null_text(literal, column.data_type)) {
                     return Err(null_value(&column.name, &rows.relation.name));
                 }
-                rows.builder(index).append(literal, &self.reading)?;
+                rules.append(rows.builder(index), literal, &self.reading)?;
             }
             Slot::Tag(index) => {
                 rows.tagged = true;
-                rows.tags[index].append(literal, &self.reading)?;
+                rules.append(&mut rows.tags[index], literal, &self.reading)?;
             }
-            Slot::TableName => rows.put_name(table_name(literal)?),
+            Slot::TableName => rows.put_name(table_name(literal, &rows.relation.name)?),
         }
         Ok(())
     }
@@ -628,13 +636,13 @@ pub fn null_value(column: &str, relation: &str) -> model::Error {
     .about(Subject { table: Some(relation.to_owned()), column: Some(column.to_owned()), ..Subject::default() })
 }
 
-fn table_name(literal: Literal<'_>) -> Result<&str> {
+fn table_name<'a>(literal: Literal<'a>, relation: &str) -> Result<&'a str> {
     let name = match literal {
         Literal::Text(name) => name,
         Literal::Value(Value::Text(name)) => name,
         Literal::Binary(bytes) => std::str::from_utf8(bytes)
             .map_err(|_| error!(CharacterNotInRepertoire, "invalid byte sequence for encoding \"UTF8\""))?,
-        Literal::Null | Literal::Absent => return Err(null_value("tbname", "tbname")),
+        Literal::Null | Literal::Absent => return Err(null_value("tbname", relation)),
         _ => return Err(error!(DatatypeMismatch, "tbname takes a string")),
     };
     if !is_table_name(name) {

@@ -6,15 +6,18 @@
 mod binary;
 mod builder;
 mod number;
+mod rules;
 mod time;
 
-use model::{DataType, Precision, Result, Value};
+use model::{DataType, Value};
 
 use crate::pgvalue::{DateOrder, TimeZone};
 
 pub use binary::timestamp as binary_timestamp;
 pub use builder::ColumnBuilder;
 pub use number::{leading_integer, too_fine};
+pub(crate) use rules::is_string;
+pub use rules::{LiteralRules, radix_to_decimal};
 pub use time::{midnight, now, timestamp, today};
 
 /// What reading a value depends on besides its type.
@@ -47,17 +50,6 @@ pub enum Literal<'a> {
     Binary(&'a [u8]),
     /// A value of the column's type.
     Value(&'a Value),
-}
-
-/// Reads one value: a tag, a default, a bound.
-///
-/// # Errors
-///
-/// As [`ColumnBuilder::append`].
-pub fn value(literal: Literal<'_>, data_type: DataType, precision: Precision, reading: &Reading) -> Result<Value> {
-    let mut builder = ColumnBuilder::new(data_type, precision);
-    builder.append(literal, reading)?;
-    Ok(builder.value(0))
 }
 
 /// PostgreSQL's name of a type, for messages.

@@ -117,6 +117,25 @@ pub(crate) fn bare_users(tokens: &mut Vec<TokenWithSpan>) {
     }
 }
 
+/// Replaces `OPERATOR(pg_catalog.=)` by the bare operator before ANY, SOME and ALL, where the stock grammar takes no other.
+pub(crate) fn unwrap_quantified_operators(tokens: &mut Vec<TokenWithSpan>) {
+    let mut wrappers = Vec::new();
+    for at in (0..tokens.len()).filter(|at| is_word(&tokens[*at], "OPERATOR")) {
+        let is = |n: usize, token: Token| tokens.get(at + n).is_some_and(|found| found.token == token);
+        let operator = if is(3, Token::Period) && is_word(&tokens[at + 2], "pg_catalog") { 4 } else { 2 };
+        if is(1, Token::LParen)
+            && is(operator + 1, Token::RParen)
+            && is(operator + 3, Token::LParen)
+            && ["ANY", "SOME", "ALL"].iter().any(|word| is_word(&tokens[at + operator + 2], word))
+        {
+            wrappers.extend((0..operator).chain([operator + 1]).map(|n| tokens[at + n].span.start));
+        }
+    }
+    if !wrappers.is_empty() {
+        tokens.retain(|token| wrappers.binary_search(&token.span.start).is_err());
+    }
+}
+
 /// Past the rows `(…)(…),(…)` that start at `at`.
 fn rows_end(tokens: &[TokenWithSpan], mut at: usize) -> usize {
     let mut depth = 0_usize;

@@ -28,6 +28,8 @@ pub(crate) struct Cursor<'a> {
     labels: Labels,
     /// The positions of double quotes, where they make strings: such a string is still a name where nothing else may stand.
     double_quotes: Vec<u64>,
+    /// The position that [`Self::written`] has reached, and the text from there on.
+    unread: (u64, &'a str),
 }
 
 impl<'a> Cursor<'a> {
@@ -43,7 +45,7 @@ impl<'a> Cursor<'a> {
         let searched = if options.double_quotes_are_strings { text } else { "" };
         let double_quotes =
             (1..).zip(searched.chars()).filter_map(|(at, letter)| (letter == '"').then_some(at)).collect();
-        Self { parser, text, chains, options, labels, double_quotes }
+        Self { parser, text, chains, options, labels, double_quotes, unread: (1, text) }
     }
 
     // ---- Looking ----
@@ -280,6 +282,16 @@ impl<'a> Cursor<'a> {
     /// The text from the next token to the end of the statement.
     pub(crate) fn rest(&self) -> &'a str {
         &self.text[byte_of(self.text, u64::from(self.position()))..]
+    }
+
+    /// Returns the n-th token from here as it was written. Unlike [`Self::slice`], it does not count from the start each time.
+    pub(crate) fn written(&mut self, n: usize) -> &'a str {
+        let span = self.peek(n).span;
+        let (position, rest) = if self.unread.0 <= span.start.column { self.unread } else { (1, self.text) };
+        let length = |text: &str, letters: u64| text.chars().take(letters as usize).map(char::len_utf8).sum::<usize>();
+        let rest = &rest[length(rest, span.start.column - position)..];
+        self.unread = (span.start.column, rest);
+        &rest[..length(rest, span.end.column - span.start.column)]
     }
 
     /// The text between two positions.

@@ -9,6 +9,7 @@ use sqlparser::keywords::Keyword;
 use sqlparser::parser::{Parser, ParserError};
 use sqlparser::tokenizer::Token;
 
+use super::context::is_word;
 use super::markers::{Duration, Unit, duration_expr};
 
 /// Words that start one of TDengine's clauses: no table is called so without AS.
@@ -92,6 +93,9 @@ impl Dialect for Marigraph {
         if is_system_call_ahead(parser) {
             (0..2).for_each(|_| parser.advance_token());
             return Some(parser.parse_prefix());
+        }
+        if is_trim_with_keyword_ahead(parser) {
+            return Some(parse_trim(parser));
         }
         let duration = duration_ahead(parser)?;
         let span = parser.next_token().span.union(&parser.next_token().span);
@@ -265,6 +269,31 @@ fn is_system_call_ahead(parser: &Parser) -> bool {
         Keyword::SUBSTRING | Keyword::TRIM | Keyword::POSITION | Keyword::OVERLAY | Keyword::EXTRACT
     );
     special && schema.value == "pg_catalog" && dot.token == Token::Period && open.token == Token::LParen
+}
+
+/// Returns whether a call of TRIM stands at the parser's place whose arguments begin with a keyword.
+fn is_trim_with_keyword_ahead(parser: &Parser) -> bool {
+    is_word(parser.peek_token_ref(), "TRIM")
+        && parser.peek_nth_token_ref(1).token == Token::LParen
+        && ["BOTH", "LEADING", "TRAILING", "FROM"].iter().any(|word| is_word(parser.peek_nth_token_ref(2), word))
+}
+
+/// Reads `TRIM([side] [characters] FROM text)` and `TRIM([side] [FROM] text [, characters])`. The stock grammar needs characters
+/// before FROM, and forgets the side where a comma follows.
+fn parse_trim(parser: &mut Parser) -> Result<Expr, ParserError> {
+    (0..2).for_each(|_| parser.advance_token());
+    let trim_where = if is_word(parser.peek_token_ref(), "FROM") { None } else { Some(parser.parse_trim_where()?) };
+    let text_is_first = parser.parse_keyword(Keyword::FROM);
+    let first = Box::new(parser.parse_expr()?);
+    let (expr, trim_what) = if !text_is_first && parser.parse_keyword(Keyword::FROM) {
+        (Box::new(parser.parse_expr()?), Some(first))
+    } else if parser.consume_token(&Token::Comma) {
+        (first, Some(Box::new(parser.parse_expr()?)))
+    } else {
+        (first, None)
+    };
+    parser.expect_token(&Token::RParen)?;
+    Ok(Expr::Trim { expr, trim_where, trim_what, trim_characters: None })
 }
 
 /// Whether IS \[NOT\] DISTINCT FROM stands at the parser's place, and then whether with NOT. The stock grammar would take

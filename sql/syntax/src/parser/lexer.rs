@@ -181,10 +181,11 @@ impl Lexer<'_> {
     fn number(&mut self, at: usize) -> Result<()> {
         let mut end = number_end(self.bytes, at);
         let hex = &self.bytes[at..end] == b"0" && matches!(self.bytes.get(end), Some(b'x' | b'X'));
-        if hex {
-            let digits = self.bytes[end + 1..].iter().take_while(|byte| byte.is_ascii_hexdigit()).count();
-            let Ok(value) = u64::from_str_radix(&self.text[end + 1..end + 1 + digits], 16) else {
-                return self.junk("invalid hexadecimal integer", at, end + 1 + digits);
+        if let Some(radix) = scan::radix_prefix(&self.bytes[at..]).or(hex.then_some(16)) {
+            let digits = self.bytes[end + 1..].iter().take_while(|byte| char::from(**byte).is_digit(radix)).count();
+            let Ok(value) = u64::from_str_radix(&self.text[end + 1..end + 1 + digits], radix) else {
+                let what = if hex { "invalid hexadecimal integer" } else { "invalid binary integer" };
+                return self.junk(what, at, end + 1 + digits);
             };
             end += 1 + digits;
             if !self.bytes.get(end).is_some_and(|byte| scan::is_word_part(*byte)) {
@@ -195,7 +196,7 @@ impl Lexer<'_> {
         let tail = self.bytes[end..].iter().take_while(|byte| scan::is_word_part(**byte)).count();
         let unit = &self.text[end..end + tail];
         let whole = self.bytes[at..end].iter().all(u8::is_ascii_digit);
-        if tail > 0 && (hex || !whole || super::markers::Unit::of(unit).is_none()) {
+        if tail > 0 && (!whole || super::markers::Unit::of(unit).is_none()) {
             return self.junk("trailing junk after numeric literal", at, end + 1);
         }
         self.push(at, end, Token::Number(self.text[at..end].to_owned(), false));
@@ -339,7 +340,7 @@ fn operator(text: &str) -> Token {
         "*" => Token::Mul,
         "/" => Token::Div,
         "%" => Token::Mod,
-        "=" => Token::Eq,
+        "=" | "==" => Token::Eq,
         "<>" | "!=" => Token::Neq,
         "<" => Token::Lt,
         "<=" => Token::LtEq,

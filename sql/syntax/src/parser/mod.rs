@@ -32,6 +32,7 @@ use cursor::Cursor;
 use dialect::Marigraph;
 pub use lexer::excerpt;
 pub use requalify::requalify;
+pub use stored::{name_view_columns, quoted, spell_for_reader};
 
 /// A message without the semicolon at its end and white space around that.
 pub fn without_end(sql: &str) -> &str {
@@ -80,6 +81,7 @@ fn with_cursor<T>(text: &str, options: &ParserOptions, read: impl FnOnce(&mut Cu
     context::resolve_quotes(&mut tokens, options.double_quotes_are_strings)?;
     let labels = if options.written_names { labels::Labels::of(text, &tokens) } else { labels::Labels::default() };
     context::bare_users(&mut tokens);
+    context::unwrap_quantified_operators(&mut tokens);
     let tokens = tail::rewrite(text, lists::fold(tokens))?;
     let dialect = Marigraph::new(tokens.len());
     let read = || read(&mut Cursor::new(text, &dialect, tokens, rows_are_long, *options, labels));

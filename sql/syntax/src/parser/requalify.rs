@@ -50,7 +50,7 @@ pub fn requalify(query: &str, old: &str, new: &str) -> Result<String> {
 }
 
 /// Writes a name so that it is an identifier everywhere; double quotes make a string inside VALUES.
-fn spell(name: &str) -> String {
+pub(super) fn spell(name: &str) -> String {
     let is_plain = quote_name(name) == name && !ALL_KEYWORDS.contains(&name.to_ascii_uppercase().as_str());
     if is_plain { name.to_owned() } else { stored::quoted(name, "`") }
 }

@@ -102,3 +102,13 @@ pub fn blank(bytes: &[u8], mut at: usize) -> Option<usize> {
 pub fn characters(bytes: &[u8]) -> usize {
     bytes.iter().filter(|byte| (**byte & 0xc0) != 0x80).count()
 }
+
+/// Returns the radix of the integer at the start of `bytes` if it is hexadecimal or binary. `0b` alone is a duration.
+#[must_use]
+pub fn radix_prefix(bytes: &[u8]) -> Option<u32> {
+    match bytes {
+        [b'0', b'x' | b'X', digit, ..] if digit.is_ascii_hexdigit() => Some(16),
+        [b'0', b'b' | b'B', b'0' | b'1', ..] => Some(2),
+        _ => None,
+    }
+}

@@ -13,6 +13,43 @@ pub(super) fn respell(text: &str, options: ParserOptions, labels: &[Label], posi
     if options == ParserOptions::default() {
         return Ok(text.to_owned());
     }
+    let mut edits = neutral_quotes(text, options)?;
+    for label in labels {
+        let at = label.end - u64::from(position);
+        edits.push((at, at, format!(" AS {}", quoted(&label.text, "`"))));
+    }
+    Ok(splice(text, edits))
+}
+
+/// Returns a stored text as a session with these options has to write it to say the same.
+///
+/// # Errors
+///
+/// If the text is not one that the catalog keeps.
+pub fn spell_for_reader(stored: &str, reader: ParserOptions) -> Result<String> {
+    if !reader.backslash_escapes && !reader.double_quotes_are_strings {
+        return Ok(stored.to_owned());
+    }
+    let letters: Vec<char> = stored.chars().collect();
+    let mut edits = neutral_quotes(stored, ParserOptions::default())?;
+    for (start, _, new) in &mut edits {
+        if letters[..*start as usize].last().is_none_or(|before| " (".contains(*before)) {
+            *new = new.trim_start().to_owned();
+        }
+    }
+    Ok(splice(stored, edits))
+}
+
+/// Returns the stored query of a view whose columns have these names.
+#[must_use]
+pub fn name_view_columns(view: &str, query: &str, names: &[&str]) -> String {
+    let names: Vec<_> = names.iter().map(|name| super::requalify::spell(name)).collect();
+    let comment_end = if query.contains("--") { "\n" } else { "" };
+    format!("SELECT * FROM ({query}{comment_end}) AS {} ({})", super::requalify::spell(view), names.join(", "))
+}
+
+/// Returns the edits after which the strings and quoted names of `text` mean the same under all options.
+fn neutral_quotes(text: &str, options: ParserOptions) -> Result<Vec<(u64, u64, String)>> {
     let mut tokens = lexer::lex(text, options)?;
     context::resolve_quotes(&mut tokens, options.double_quotes_are_strings)?;
     let mut edits = Vec::new();
@@ -27,11 +64,7 @@ pub(super) fn respell(text: &str, options: ParserOptions, labels: &[Label], posi
         };
         edits.push((token.span.start.column - 1, token.span.end.column - 1, new));
     }
-    for label in labels {
-        let at = label.end - u64::from(position);
-        edits.push((at, at, format!(" AS {}", quoted(&label.text, "`"))));
-    }
-    Ok(splice(text, edits))
+    Ok(edits)
 }
 
 /// Replaces ranges of characters, which do not overlap.
@@ -48,6 +81,8 @@ pub(super) fn splice(text: &str, mut edits: Vec<(u64, u64, String)>) -> String {
     respelled
 }
 
-pub(super) fn quoted(text: &str, quote: &str) -> String {
+/// Puts `text` between two quotes, and doubles those inside it.
+#[must_use]
+pub fn quoted(text: &str, quote: &str) -> String {
     format!("{quote}{}{quote}", text.replace(quote, &quote.repeat(2)))
 }

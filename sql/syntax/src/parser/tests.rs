@@ -105,6 +105,7 @@ fn print(statement: &Statement) -> String {
             format!("declare {name} hold={hold} binary={binary} scroll={scroll} {query}")
         }
         Statement::Execute { name, arguments } => format!("execute {name} ({})", list(arguments)),
+        Statement::CreateView { .. } => format!("{statement:?}").replace(" columns: [],", ""),
         Statement::CreateTable(create) => print_table(create),
         Statement::AlterTable { table, changes, stable, if_exists } => {
             let mut out = format!("alter {table:?} stable={stable} if_exists={if_exists}");

@@ -11,7 +11,7 @@ use model::catalog::Database;
 use model::command::{Chunk, Creation, Target};
 use model::pair::{Delete, Hashes, Mark, Page, SITE_BITS, Site, TableState, VERSIONS};
 use model::write::{Keys, WriteColumn};
-use model::{DataType, Suid, TimeRange, Value};
+use model::{DataType, Suid, TimeRange};
 use serde::{Deserialize, Serialize};
 
 use super::histories::{Age, MARGIN};
@@ -203,12 +203,8 @@ impl Filling<'_> {
     }
 
     fn add_table(&mut self, table: TableState) {
-        let bytes = |(_, value): &(_, Value)| match value {
-            Value::Text(text) => 32 + text.len(),
-            Value::Bytes(bytes) => 32 + bytes.len(),
-            _ => 32,
-        };
-        self.bytes += 64 + table.name.len() + table.living.iter().flat_map(|of| &of.tags).map(bytes).sum::<usize>();
+        let tag_bytes = table.living.as_ref().map_or(0, |living| model::schema::estimate_tag_bytes(&living.tags));
+        self.bytes += 64 + table.name.len() + tag_bytes;
         self.given.page.tables.push(table);
     }
 

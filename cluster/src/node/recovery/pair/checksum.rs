@@ -11,10 +11,9 @@ use arrow::datatypes::DataType as Arrow;
 use futures::TryStreamExt;
 use model::catalog::Database;
 use model::pair::Hashes;
-use model::presets::Ttl;
 use model::scan::{Order, Output, RowsRequest, ScanRequest, Series, TagsRequest, cell_bytes};
-use model::schema::{Column, Relation};
-use model::{Catalog, ColumnId, DataPlane, DataType, DatabaseId, Result, TimeRange, VgroupId, error};
+use model::schema::{ChildTable, Column, Relation};
+use model::{Catalog, ColumnId, DataPlane, DatabaseId, Result, TimeRange, VgroupId, error};
 use serde::{Deserialize, Serialize};
 
 use crate::catalog::pairs::ended;
@@ -132,7 +131,7 @@ impl Contents {
 
     async fn scan_children(&self, relation: &Relation, hashes: Hashes) -> Result<Checksums> {
         let mut relation = relation.clone();
-        relation.tags.push(Column::new(Ttl::TAG, "_ttl", DataType::UBigInt));
+        relation.tags.extend(ChildTable::hidden_tags());
         let tags = relation.tags.iter().map(|tag| tag.id).collect();
         let (relation, precision) = (Arc::new(relation), self.database.options.precision);
         let request = TagsRequest { relation, precision, tags, series: Series::All, bare: false };

@@ -83,7 +83,7 @@ impl Findings {
                     format!("rows from {} to {}: {}", key_text(min, tick_ns), key_text(max, tick_ns), counts.join(", "))
                 }
                 (Subject::Definitions, 2) => "its definition differs".to_owned(),
-                (Subject::Children, 2) => "its tags or its TTL differ".to_owned(),
+                (Subject::Children, 2) => "its comment, its tags or its TTL differ".to_owned(),
                 (_, kind) => format!("it exists {}", ROW_KINDS[kind]),
             };
             self.add(Some(table), status, detail);

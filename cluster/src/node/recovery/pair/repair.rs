@@ -19,7 +19,7 @@ use super::checksum::{Contents, RelationShape, row_keys, value_columns};
 /// One write to a relation. Rows are given by table and key.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum Repair {
-    /// Sets all tags and the TTL of these children to the values that they have. Drops those that cannot be named any more.
+    /// Sets all tags, the TTL and the comment of these children to the values that they have. Drops those that cannot be named any more.
     RewriteChildren(Vec<String>),
     /// Writes these rows again, whole.
     RewriteRows(Vec<(String, i64)>),
@@ -73,7 +73,8 @@ async fn write(contents: &Contents, changes: Vec<Change>) -> Result<()> {
 
 fn set_all_tags(child: ChildTable) -> Change {
     let ttl = (Ttl::TAG, child.ttl.map_or(Value::Null, Ttl::value));
-    let values = child.parent.tags.iter().map(|tag| tag.id).zip(child.tags).chain([ttl]).collect();
+    let comment = (ChildTable::COMMENT_TAG, child.comment.map_or(Value::Null, Value::Text));
+    let values = child.parent.tags.iter().map(|tag| tag.id).zip(child.tags).chain([ttl, comment]).collect();
     Change::SetTags { suid: child.parent.suid, name: child.name, values }
 }
 

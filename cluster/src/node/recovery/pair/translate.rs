@@ -6,9 +6,8 @@ use std::sync::Arc;
 use model::catalog::Database;
 use model::command::{Chunk, Operation};
 use model::pair::{Delete, Living, Page, Pair, TableState, VERSIONS};
-use model::presets::Ttl;
 use model::replication::Twin;
-use model::schema::{Column, Relation, RelationKind};
+use model::schema::{ChildTable, Column, Relation, RelationKind};
 use model::write::WriteColumn;
 use model::{Catalog, ColumnId, DatabaseId, Result, Suid, error, fail};
 
@@ -52,7 +51,7 @@ impl<'a> Translation<'a> {
     pub(super) fn strangers(&self, page: &Page, rows: &[Chunk]) -> BTreeSet<Stranger> {
         let tables = page.tables.iter().flat_map(|table| &table.living).flat_map(|table| {
             let tags = table.tags.iter().map(|(id, _)| *id).chain(table.set.iter().map(|(id, _)| *id));
-            tags.filter(|id| *id != Ttl::TAG).map(Some).chain([None]).map(|id| (table.suid, id))
+            tags.filter(|id| !ChildTable::is_hidden_tag(*id)).map(Some).chain([None]).map(|id| (table.suid, id))
         });
         let columns = rows.iter().flat_map(|chunk| {
             chunk.columns.iter().map(|column| (chunk.suid, Some(column.id).filter(|id| *id != VERSIONS)))
@@ -112,7 +111,8 @@ impl<'a> Translation<'a> {
             )
             .with_hint("Drop or rename on one side what stands in the way"));
         }
-        let id = |id| if id == Ttl::TAG { Some(id) } else { own(twin, &relation.tags, id).map(|tag| tag.id) };
+        let id =
+            |id| if ChildTable::is_hidden_tag(id) { Some(id) } else { own(twin, &relation.tags, id).map(|tag| tag.id) };
         let tags = living.tags.into_iter().filter_map(|(tag, value)| Some((id(tag)?, value))).collect();
         let set = living.set.into_iter().filter_map(|(tag, version)| Some((id(tag)?, version))).collect();
         let living = Living { suid: relation.suid, uid: uids.next(), created: living.created, tags, set };

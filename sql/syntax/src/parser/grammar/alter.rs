@@ -169,7 +169,7 @@ fn set_tags(cursor: &mut Cursor<'_>) -> Result<Vec<(ColumnName, sqlparser::ast::
             let text = cursor.string()?;
             sqlparser::ast::Expr::Value(sqlparser::ast::Value::SingleQuotedString(text).into())
         } else {
-            cursor.expr()?
+            super::insert::expr_as_written(cursor)?
         };
         Ok((tag, value))
     })

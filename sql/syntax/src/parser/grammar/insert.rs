@@ -1,11 +1,12 @@
 //! INSERT as the general grammar reads it: expressions, parameters, SELECT. Plain literals take [`crate::insert`].
 
 use model::Result;
-use sqlparser::ast::{Expr, Ident};
+use sqlparser::ast::{Expr, Ident, Value};
 use sqlparser::tokenizer::Token;
 
 use super::query;
 use crate::parser::cursor::Cursor;
+use crate::parser::scan::radix_prefix;
 use crate::statement::{ColumnName, Insert, InsertRow, InsertSource, InsertTarget, Using};
 
 /// `INSERT INTO target … [target …] [ON CONFLICT …] [RETURNING …]`.
@@ -37,13 +38,9 @@ fn target(cursor: &mut Cursor<'_>) -> Result<InsertTarget> {
     if cursor.eat("AS") {
         cursor.identifier()?;
     }
+    let columns_before = columns(cursor)?;
     let using = if cursor.is(0, "USING") { Some(using(cursor)?) } else { None };
-    if using.is_some() && cursor.is_any(&["TTL", "COMMENT"]) {
-        return Err(cursor
-            .refuse("TTL or COMMENT in INSERT")
-            .with_hint("CREATE TABLE IF NOT EXISTS … USING … TAGS (…) TTL days makes the child beforehand"));
-    }
-    let columns = columns(cursor)?;
+    let columns = if columns_before.is_some() { columns_before } else { columns(cursor)? };
     if cursor.is(0, "OVERRIDING") {
         return Err(cursor.refuse("OVERRIDING"));
     }
@@ -68,22 +65,30 @@ fn columns(cursor: &mut Cursor<'_>) -> Result<Option<Vec<ColumnName>>> {
     Ok(Some(cursor.parenthesized(Cursor::column)?))
 }
 
-/// `USING st [(tags)] TAGS (values)`.
+/// `USING st [(tags)] TAGS (values) [TTL days] [COMMENT text]`.
 pub(super) fn using(cursor: &mut Cursor<'_>) -> Result<Using> {
     cursor.expect("USING")?;
     let stable = cursor.table()?;
     let tags = if cursor.is_token(&Token::LParen) { Some(cursor.parenthesized(Cursor::column)?) } else { None };
     cursor.expect("TAGS")?;
-    let row = row(cursor)?;
-    Ok(Using { stable, tags, values: row.values, positions: row.positions, opens: row.position })
+    let InsertRow { values, positions, position: opens } = row(cursor)?;
+    let (mut ttl_days, mut comment) = (0, String::new());
+    while let Some(word) = cursor.eat_any(&["TTL", "COMMENT"]) {
+        if word == "TTL" {
+            ttl_days = super::table::ttl(cursor)?;
+        } else {
+            comment = cursor.string()?;
+        }
+    }
+    Ok(Using { stable, tags, values, positions, opens, ttl_days, comment, hidden_tags: Vec::new() })
 }
 
-/// `(…)(…), (…)`: at least one.
+/// `(…)(…), (…)`: at least one. A comma may follow the last.
 fn rows(cursor: &mut Cursor<'_>) -> Result<Vec<InsertRow>> {
     let mut rows = vec![row(cursor)?];
     loop {
-        let comma = cursor.eat_token(&Token::Comma);
-        if !comma && !cursor.is_token(&Token::LParen) {
+        cursor.eat_token(&Token::Comma);
+        if !cursor.is_token(&Token::LParen) {
             return Ok(rows);
         }
         rows.push(row(cursor)?);
@@ -109,7 +114,21 @@ fn value(cursor: &mut Cursor<'_>) -> Result<Expr> {
         cursor.skip();
         return Ok(Expr::Identifier(Ident::new("DEFAULT")));
     }
-    cursor.expr()
+    expr_as_written(cursor)
+}
+
+/// Reads the value of a column or tag. A hexadecimal or binary number keeps its spelling, which a text column may store.
+pub(super) fn expr_as_written(cursor: &mut Cursor<'_>) -> Result<Expr> {
+    let at = usize::from(matches!(cursor.peek(0).token, Token::Plus | Token::Minus));
+    let is_number = matches!(cursor.peek(at).token, Token::Number(..))
+        && matches!(cursor.peek(at + 1).token, Token::Comma | Token::RParen | Token::EOF);
+    if !is_number || radix_prefix(cursor.written(at).as_bytes()).is_none() {
+        return cursor.expr();
+    }
+    let sign = if at > 0 { cursor.peek(0).token.to_string() } else { String::new() };
+    let written = sign + cursor.written(at);
+    (0..=at).for_each(|_| cursor.skip());
+    Ok(Expr::Value(Value::Number(written, false).into()))
 }
 
 /// `ON CONFLICT [target] DO NOTHING | DO UPDATE …`; true for nothing.

@@ -19,7 +19,6 @@ const THINGS: &[&str] = &[
     "CLUSTER",
     "QUERIES",
     "CONNECTIONS",
-    "VIEWS",
     "TRANSACTIONS",
     "ALERTS",
     "REPLICAS",
@@ -84,7 +83,10 @@ fn special(cursor: &mut Cursor<'_>) -> Result<Option<Show>> {
     if let Some(show) = super::backup::show(cursor)? {
         return Ok(Some(show));
     }
-    if cursor.eat("DATABASES") || cursor.eat_all(&["USER", "DATABASES"]) {
+    if cursor.eat_all(&["USER", "DATABASES"]) {
+        return Ok(Some(Show::UserDatabases));
+    }
+    if cursor.eat("DATABASES") {
         return Ok(Some(Show::Databases));
     }
     if cursor.is_any(&["NORMAL", "CHILD"]) {
@@ -168,7 +170,7 @@ fn of_database(cursor: &mut Cursor<'_>) -> Result<Option<Show>> {
     let known =
         ["TABLES", "STABLES", "VGROUPS", "ALIVE", "VIEWS", "STREAMS"].into_iter().find(|word| cursor.is(at, word));
     let Some(word) = known else { return Ok(None) };
-    if matches!(word, "VIEWS" | "STREAMS") && at == 0 {
+    if word == "STREAMS" && at == 0 {
         return Ok(None);
     }
     let database = prefix(cursor)?;
@@ -178,7 +180,8 @@ fn of_database(cursor: &mut Cursor<'_>) -> Result<Option<Show>> {
         "STABLES" => Show::Stables(or_from(cursor, database)?, like(cursor)?),
         "VGROUPS" => Show::Vgroups(or_from(cursor, database)?),
         "ALIVE" => Show::Alive(database),
-        _ => Show::ThingOf(database.unwrap_or_default(), word.to_lowercase()),
+        "VIEWS" => Show::Views(or_from(cursor, database)?, like(cursor)?),
+        _ => Show::Streams(database.unwrap_or_default()),
     }))
 }
 

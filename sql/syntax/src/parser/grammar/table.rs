@@ -215,7 +215,7 @@ pub(super) fn expiry(cursor: &mut Cursor<'_>) -> Result<Expiry> {
     }
 }
 
-fn ttl(cursor: &mut Cursor<'_>) -> Result<u32> {
+pub(super) fn ttl(cursor: &mut Cursor<'_>) -> Result<u32> {
     database::in_range(cursor, "TTL", &(0..=i64::from(i32::MAX))).map(|days| days as u32)
 }
 
@@ -253,16 +253,7 @@ fn children(cursor: &mut Cursor<'_>, table: TableName, if_not_exists: bool) -> R
     let (mut table, mut if_not_exists) = (table, if_not_exists);
     loop {
         let using = insert::using(cursor)?;
-        let (mut ttl_days, mut commented) = (0, false);
-        while let Some(word) = cursor.eat_any(&["TTL", "COMMENT"]) {
-            if word == "TTL" {
-                ttl_days = ttl(cursor)?;
-            } else {
-                cursor.string()?;
-                commented = true;
-            }
-        }
-        children.push(CreateChild { table, using, ttl_days, commented, if_not_exists });
+        children.push(CreateChild { table, using, if_not_exists });
         cursor.eat_token(&Token::Comma);
         if cursor.at_end() {
             return Ok(Statement::CreateChildren(children));
@@ -285,18 +276,16 @@ fn create_as(cursor: &mut Cursor<'_>, mut create: CreateTable, named: bool) -> R
     Ok(Statement::CreateTableAs(Box::new(CreateTableAs { create, names, query, empty })))
 }
 
-/// `VIEW v AS query`, from the word VIEW on.
+/// `VIEW v [(columns)] AS query`, from the word VIEW on.
 pub(super) fn create_view(cursor: &mut Cursor<'_>, or_replace: bool) -> Result<Statement> {
     cursor.expect("VIEW")?;
     if cursor.is(0, "IF") {
         return Err(cursor.refuse("CREATE VIEW IF NOT EXISTS"));
     }
     let view = cursor.table()?;
-    if cursor.is_token(&Token::LParen) {
-        return Err(cursor.refuse("a column list of a view"));
-    }
+    let columns = if cursor.is_token(&Token::LParen) { cursor.parenthesized(Cursor::column)? } else { Vec::new() };
     cursor.expect("AS")?;
     let start = cursor.position();
     query::select(cursor)?;
-    Ok(Statement::CreateView { view, query: cursor.stored(start)?, or_replace })
+    Ok(Statement::CreateView { view, columns, query: cursor.stored(start)?, or_replace })
 }

@@ -1,0 +1,106 @@
+//! `pg_cursors` and `pg_prepared_statements`: the cursors, portals and prepared statements of the session that asks.
+//!
+//! Each of these objects owns its description, and the lists here refer to it weakly. So a row goes when its object does.
+
+use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::{Arc, Weak};
+
+use parking_lot::Mutex;
+
+use super::CatalogContext;
+use super::rows::{Cell, Rows};
+
+/// Describes a cursor or a named portal.
+#[derive(Debug)]
+pub struct CursorInfo {
+    pub(crate) name: String,
+    pub(crate) statement: Arc<str>,
+    pub(crate) is_holdable: bool,
+    pub(crate) is_binary: bool,
+    pub(crate) created_us: i64,
+}
+
+/// Describes a prepared statement.
+#[derive(Debug, Default)]
+pub struct StatementInfo {
+    pub(crate) name: String,
+    pub(crate) statement: Arc<str>,
+    /// The oids of the parameters' types, stated or inferred.
+    pub(crate) parameter_types: Vec<i64>,
+    pub(crate) from_sql: bool,
+    pub(crate) created_us: i64,
+    pub(crate) executions: AtomicI64,
+}
+
+impl StatementInfo {
+    /// Counts one EXECUTE or Bind.
+    pub fn count_execution(&self) {
+        self.executions.fetch_add(1, Ordering::Relaxed);
+    }
+}
+
+/// The objects of one session.
+#[derive(Default)]
+pub struct SessionObjects {
+    /// Cursors and named portals.
+    pub cursors: WeakList<CursorInfo>,
+    /// Statements of PREPARE, and named ones of Parse.
+    pub statements: WeakList<StatementInfo>,
+}
+
+/// Lists values in the order of their creation, for as long as their owners hold them.
+pub struct WeakList<T>(Mutex<Vec<Weak<T>>>);
+
+impl<T> Default for WeakList<T> {
+    fn default() -> Self {
+        Self(Mutex::default())
+    }
+}
+
+impl<T> WeakList<T> {
+    /// Lists `value` until the returned pointer is dropped.
+    pub fn add(&self, value: T) -> Arc<T> {
+        let (value, mut list) = (Arc::new(value), self.0.lock());
+        if list.len() == list.capacity() {
+            list.retain(|entry| entry.strong_count() > 0);
+        }
+        list.push(Arc::downgrade(&value));
+        value
+    }
+
+    fn values(&self) -> Vec<Arc<T>> {
+        self.0.lock().iter().filter_map(Weak::upgrade).collect()
+    }
+}
+
+/// Adds the rows of `pg_cursors`.
+pub(super) fn list_cursors(context: &CatalogContext, rows: &mut Rows) {
+    for cursor in context.objects.iter().flat_map(|objects| objects.cursors.values()) {
+        rows.add([
+            ("name", (&cursor.name).into()),
+            ("statement", Cell::from(&*cursor.statement)),
+            ("is_holdable", cursor.is_holdable.into()),
+            ("is_binary", cursor.is_binary.into()),
+            ("is_scrollable", false.into()),
+            ("creation_time", cursor.created_us.into()),
+        ]);
+    }
+}
+
+/// Adds the rows of `pg_prepared_statements`. A plan is always completed with the values of its parameters, so it is generic
+/// only if there are none.
+pub(super) fn list_statements(context: &CatalogContext, rows: &mut Rows) {
+    for prepared in context.objects.iter().flat_map(|objects| objects.statements.values()) {
+        let executions = prepared.executions.load(Ordering::Relaxed);
+        let generic = if prepared.parameter_types.is_empty() { executions } else { 0 };
+        rows.add([
+            ("name", (&prepared.name).into()),
+            ("statement", Cell::from(&*prepared.statement)),
+            ("prepare_time", prepared.created_us.into()),
+            ("parameter_types", prepared.parameter_types.clone().into()),
+            ("from_sql", prepared.from_sql.into()),
+            ("generic_plans", generic.into()),
+            ("custom_plans", (executions - generic).into()),
+        ]);
+    }
+}

@@ -1,0 +1,75 @@
+//! Hints that name the likely cause when COPY refuses a line of text or CSV.
+
+use std::collections::HashMap;
+
+use model::{DataType, Error, Result, SqlState};
+
+use super::CopyRows;
+use crate::catalogs::names::quote_ident;
+use syntax::insert::stage::Slot;
+
+impl CopyRows {
+    /// Notes whether the header line has the table's columns in other places. As in PostgreSQL, it does not decide where values go.
+    pub(super) fn read_header(&mut self, line: &[u8]) -> Result<()> {
+        self.checked(line)?;
+        let relation = self.stage.relation(&self.target);
+        let known = relation.columns.iter().chain(&relation.tags).map(|column| column.name.as_str()).chain(["tbname"]);
+        let known: HashMap<String, &str> = known.map(|name| (name.to_lowercase(), name)).collect();
+        let line = String::from_utf8_lossy(line);
+        let fields = line.split(char::from(self.delimiter)).take(known.len());
+        let names: Vec<Option<&str>> = fields
+            .map(|field| known.get(&field.trim_matches(['\u{feff}', '"', ' ']).to_lowercase()).copied())
+            .collect();
+        let mut places = names.iter().take(self.target.slots.len()).enumerate();
+        if places.any(|(at, name)| name.is_some_and(|name| !name.eq_ignore_ascii_case(&self.column_name(at)))) {
+            let list: Vec<_> = names.iter().map(|name| name.map_or_else(|| "…".to_owned(), quote_ident)).collect();
+            self.reordered_header = Some(list.join(", "));
+        }
+        Ok(())
+    }
+
+    pub(super) fn advise_on_header(&self) -> Option<String> {
+        let (table, columns) = (quote_ident(&self.name), self.reordered_header.as_ref()?);
+        Some(format!(
+            "The header has the columns in another order, and HEADER only skips that line. List them: COPY {table} ({columns}) FROM …"
+        ))
+    }
+
+    /// Adds a hint if the line is empty, or if the header shows that it has another order.
+    pub(super) fn explain_line(&self, error: Error, line: &[u8]) -> Error {
+        if line.iter().all(|byte| *byte == self.delimiter || *byte == b' ') {
+            return error.with_hint("The line is empty: leave it out.");
+        }
+        match self.advise_on_header() {
+            Some(advice) => error.with_hint(advice),
+            None => error,
+        }
+    }
+
+    /// Adds a hint if an integer is written with a decimal point or an exponent, as spreadsheets do.
+    pub(super) fn explain_value(&self, error: Error, slot: Slot, value: &str) -> Error {
+        if error.state() == SqlState::InvalidTextRepresentation
+            && self.stage.data_type(&self.target, slot).is_some_and(DataType::is_whole)
+            && value.trim().parse::<f64>().is_ok_and(f64::is_finite)
+        {
+            return error.with_hint(
+                "COPY takes no decimal point or exponent in an integer column. Save the column as whole numbers, or make it a DOUBLE.",
+            );
+        }
+        error
+    }
+
+    /// Says that the file may have another delimiter, if one stands in `text`, which is from the start of a line.
+    pub(super) fn about_delimiter(&self, error: Error, at: usize, text: &str) -> Error {
+        let columns = self.target.slots.len();
+        let other = [(';', "';'"), ('\t', "E'\\t'"), (',', "','"), ('|', "'|'")]
+            .into_iter()
+            .find(|(other, _)| *other as u32 != u32::from(self.delimiter) && text.contains(*other));
+        match other {
+            Some((_, quoted)) if at == 0 && columns > 1 => error.with_hint(format!(
+                "The values seem to be parted by {quoted}: COPY … WITH (FORMAT csv, DELIMITER {quoted})."
+            )),
+            _ => error,
+        }
+    }
+}

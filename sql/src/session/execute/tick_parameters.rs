@@ -1,0 +1,86 @@
+//! Parameters that give a time as digits. They count ticks, as such a string does in INSERT and beside a timestamp.
+
+use std::collections::HashSet;
+use std::ops::ControlFlow;
+
+use chrono::{DateTime, SecondsFormat};
+use model::{Precision, Result, error};
+use sqlparser::ast::Query;
+
+use crate::session::queries::own_query;
+use crate::session::{Parameter, Prepared, Session};
+use syntax::pgtype::PgType;
+use syntax::statement::{InsertSource, Statement};
+
+impl Session {
+    /// Rewrites such parameters as dates with times. Digits that PostgreSQL reads as a date stay as they are.
+    pub(super) fn convert_tick_parameters(&self, prepared: &Prepared, parameters: &mut [Parameter]) -> Result<()> {
+        for (parameter, pg_type) in parameters.iter_mut().zip(&prepared.parameters) {
+            let (PgType::TIMESTAMPTZ, false, Some(text)) = (*pg_type, parameter.binary, &parameter.value) else {
+                continue;
+            };
+            if !text.strip_prefix(b"-").unwrap_or(text).iter().all(u8::is_ascii_digit) {
+                continue;
+            }
+            let precisions = self.precisions_read_by(&prepared.parsed.statement)?;
+            let Some(precision) = precisions.first().copied() else { continue };
+            let Err(no_date) = syntax::pgvalue::decode(*pg_type, false, text, &self.value_settings()) else { continue };
+            if precisions.iter().any(|other| *other != precision) {
+                return Err(error!(
+                    FeatureNotSupported,
+                    "ticks as a parameter are not supported across databases of different PRECISION"
+                )
+                .with_hint("Send the time as a date with a time of day."));
+            }
+            let ticks = syntax::literal::timestamp(&String::from_utf8_lossy(text), precision, &self.reading())?;
+            let per_second = precision.ticks_per_second();
+            let nanos = ticks.rem_euclid(per_second) * precision.nanos_per_tick();
+            let time = DateTime::from_timestamp(ticks.div_euclid(per_second), nanos as u32).ok_or(no_date)?;
+            let text = time.to_rfc3339_opts(SecondsFormat::AutoSi, true);
+            parameter.value = Some(text.trim_start_matches('+').to_owned().into());
+        }
+        Ok(())
+    }
+
+    /// Returns the precision of each table that a statement reads, also through views.
+    fn precisions_read_by(&self, statement: &Statement) -> Result<Vec<Precision>> {
+        let names = match statement {
+            Statement::Query(query) | Statement::Declare { query, .. } => table_names(query),
+            Statement::Explain { statement, .. } => return self.precisions_read_by(statement),
+            Statement::Delete { table, .. } | Statement::Update { table, .. } => {
+                vec![table.name.qualifier.iter().chain([&table.name.name]).cloned().collect()]
+            }
+            Statement::Insert(insert) => match &insert.targets[0].source {
+                InsertSource::Query(query) => table_names(query),
+                _ => Vec::new(),
+            },
+            _ => Vec::new(),
+        };
+        let catalog = self.plane().catalog();
+        let mut pending: Vec<_> = names.into_iter().map(|name| (self.database.as_str(), name)).collect();
+        let (mut precisions, mut seen) = (Vec::new(), HashSet::new());
+        while let Some((current, parts)) = pending.pop() {
+            let Some((name, qualifier)) = parts.split_last() else { continue };
+            let named = qualifier.first().and_then(|first| catalog.database(first));
+            let Some(database) = named.or_else(|| catalog.database(current)) else { continue };
+            match database.views.get(name) {
+                Some(view) if seen.insert(view.suid) => {
+                    let names = table_names(&*own_query(&view.query)?);
+                    pending.extend(names.into_iter().map(|name| (database.name.as_str(), name)));
+                }
+                Some(_) => {}
+                None => precisions.push(database.options.precision),
+            }
+        }
+        Ok(precisions)
+    }
+}
+
+fn table_names(query: &Query) -> Vec<Vec<String>> {
+    let mut names = Vec::new();
+    let _ = syntax::visit::visit_relations(query, |name| {
+        names.push(syntax::build::parts_of(name));
+        ControlFlow::<()>::Continue(())
+    });
+    names
+}

@@ -1,0 +1,61 @@
+//! DESCRIBE. The columns of a view or a system table are found by planning a query.
+
+use std::sync::Arc;
+
+use arrow::array::RecordBatch;
+use arrow::datatypes::DataType as Arrow;
+use model::catalog::Database;
+use model::{DataType, Result};
+
+use crate::catalogs::names::relation_oid;
+use crate::catalogs::{describe, relations};
+use crate::session::queries::own_query;
+use crate::session::resolve::{self, Object};
+use crate::session::{Session, create_as};
+use syntax::pgtype::{OutputColumn, PgType};
+use syntax::statement::TableName;
+
+impl Session {
+    pub(super) async fn describe_columns(&self, name: &TableName) -> Result<RecordBatch> {
+        if relations::find(name.qualifier.last().unwrap_or(&self.database), &name.name).is_some() {
+            return self.describe_query(&self.database, &format!("SELECT * FROM {}", self.quoted_name(name)), "").await;
+        }
+        let found = resolve::table(self.plane(), &self.database, name).await?;
+        match &found.object {
+            Object::Table(table) => describe::describe(table),
+            Object::View(view) => self.describe_query(&found.database.name, &view.query, "VIEW COL").await,
+        }
+    }
+
+    async fn describe_query(&self, database: &str, query: &str, note: &str) -> Result<RecordBatch> {
+        let mut context = self.stored_context();
+        database.clone_into(&mut context.database);
+        let catalog = Arc::clone(&context.catalog);
+        let planned = self.engine.planner.plan_query(&*own_query(query)?, Arc::new(context), &[]).await?;
+        let columns = planned.columns.iter().zip(planned.plan.schema().fields()).map(|(column, field)| {
+            let declared = catalog.databases.values().find_map(|database| declared_type(database, column));
+            (column, declared.or_else(|| computed_type(column, field.data_type())))
+        });
+        describe::describe_outputs(&columns.collect::<Vec<_>>(), note)
+    }
+}
+
+/// Returns the type of an output that is a column or tag of a table.
+fn declared_type(database: &Database, output: &OutputColumn) -> Option<DataType> {
+    let relation = database.relations.values().find(|relation| relation_oid(relation.suid) == output.table_oid)?;
+    let index = usize::try_from(output.attnum).ok()?.checked_sub(1)?;
+    relation.columns.iter().chain(&relation.tags).nth(index).map(|column| column.data_type)
+}
+
+/// Returns the type of any other output, or None if no column of a table can have it.
+fn computed_type(output: &OutputColumn, arrow: &Arrow) -> Option<DataType> {
+    // PostgreSQL's type modifier counts a header of four bytes.
+    match (arrow, u32::try_from(output.typmod - 4)) {
+        (_, Ok(length)) if output.pg_type == PgType::VARCHAR => Some(DataType::Varchar(length)),
+        (Arrow::Int8, _) => Some(DataType::TinyInt),
+        (Arrow::UInt8, _) => Some(DataType::UTinyInt),
+        (Arrow::UInt16, _) => Some(DataType::USmallInt),
+        (Arrow::UInt32, _) => Some(DataType::UInt),
+        _ => create_as::column_of(output.pg_type, arrow).ok(),
+    }
+}

@@ -1,0 +1,106 @@
+//! The spellings of values that TDengine takes in VALUES and TAGS, beyond those of PostgreSQL.
+
+use model::{DataType, Precision, Result, SqlState, Value};
+
+use super::{ColumnBuilder, Literal, Reading, number};
+
+/// Which of TDengine's rules for literals apply. By default none does.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct LiteralRules {
+    /// `functions = 'tdengine'`: a literal that PostgreSQL refuses is read as TDengine reads it.
+    pub is_lenient: bool,
+    /// `results = 'tdengine'`: a number keeps its spelling in a text column, and `'null'` for JSON is NULL.
+    pub tdengine_results: bool,
+}
+
+impl LiteralRules {
+    /// Reads one value.
+    ///
+    /// # Errors
+    ///
+    /// As [`ColumnBuilder::append`].
+    pub fn read_value(
+        self,
+        literal: Literal<'_>,
+        data_type: DataType,
+        precision: Precision,
+        reading: &Reading,
+    ) -> Result<Value> {
+        let mut builder = ColumnBuilder::new(data_type, precision);
+        self.append(&mut builder, literal, reading)?;
+        Ok(builder.value(0))
+    }
+
+    /// Returns whether `literal` is a string that means NULL in this type.
+    pub(crate) fn is_null_text(self, literal: Literal<'_>, data_type: DataType) -> bool {
+        let (true, Literal::Text(text)) = (self.is_lenient, literal) else { return false };
+        match (data_type, text.trim_ascii()) {
+            (DataType::Json, "") => true,
+            (DataType::Json, "null") => self.tdengine_results,
+            (DataType::Varbinary(_), _) => false,
+            (DataType::Geometry(_), _) if !self.tdengine_results => false,
+            (_, text) => !is_string(data_type) && text.eq_ignore_ascii_case("null"),
+        }
+    }
+
+    /// Appends one value to a column.
+    #[inline]
+    pub(crate) fn append(self, builder: &mut ColumnBuilder, literal: Literal<'_>, reading: &Reading) -> Result<()> {
+        let data_type = builder.data_type();
+        let appended = match literal {
+            Literal::Number(written) if self.tdengine_results && is_string(data_type) => {
+                builder.append(Literal::Text(written), reading)
+            }
+            Literal::Number(written) => {
+                builder.append(Literal::Number(radix_to_decimal(written).as_deref().unwrap_or(written)), reading)
+            }
+            _ if self.is_null_text(literal, data_type) => builder.append(Literal::Null, reading),
+            _ => builder.append(literal, reading),
+        };
+        match (appended, literal) {
+            (Err(error), Literal::Text(text) | Literal::Number(text)) if self.is_lenient => {
+                match append_leniently(builder, text, reading) {
+                    Some(Ok(())) => Ok(()),
+                    Some(Err(range)) if range.state() == SqlState::NumericValueOutOfRange => Err(range),
+                    _ => Err(error),
+                }
+            }
+            (appended, _) => appended,
+        }
+    }
+}
+
+/// Appends a number or a string that PostgreSQL's rules have refused. Returns None if TDengine has no other way to read it.
+#[cold]
+fn append_leniently(builder: &mut ColumnBuilder, text: &str, reading: &Reading) -> Option<Result<()>> {
+    let trimmed = text.trim_ascii();
+    let converted = radix_to_decimal(trimmed);
+    let digits = converted.as_deref().unwrap_or(trimmed);
+    let literal = match builder.data_type() {
+        data_type if is_string(data_type) => Literal::Text(text),
+        DataType::Bool => {
+            Literal::Bool(number::float(digits, "boolean").ok().filter(|value| value.is_finite())? != 0.0)
+        }
+        // Other digits in quotes were refused because they look like a date or like another unit.
+        DataType::Timestamp if converted.is_some() || digits.starts_with('+') => Literal::Number(digits),
+        DataType::Timestamp if trimmed.eq_ignore_ascii_case("now()") => Literal::Text("now"),
+        DataType::Timestamp if trimmed.eq_ignore_ascii_case("today()") => Literal::Text("today"),
+        DataType::Timestamp => return None,
+        _ => Literal::Number(digits),
+    };
+    Some(builder.append(literal, reading))
+}
+
+/// Returns whether a type takes any text.
+pub(crate) fn is_string(data_type: DataType) -> bool {
+    data_type.is_text() && !matches!(data_type, DataType::Json | DataType::Jsonb)
+}
+
+/// Converts a hexadecimal or binary integer, such as `-0x1f` or `0b101`, to decimal digits. Returns None for any other text.
+#[must_use]
+pub fn radix_to_decimal(text: &str) -> Option<String> {
+    let unsigned = text.strip_prefix(['+', '-']).unwrap_or(text);
+    let radix = crate::parser::scan::radix_prefix(unsigned.as_bytes())?;
+    let value = u128::from_str_radix(&unsigned[2..], radix).ok()?;
+    Some(format!("{}{value}", if text.starts_with('-') { "-" } else { "" }))
+}
