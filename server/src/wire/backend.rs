@@ -9,6 +9,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use model::catalog::User;
 use model::{Result, fail};
+use sql::catalogs::session_objects::CursorInfo;
 use sql::copy::CopyIn;
 use sql::session::{Kept, Login, Notice, Outcome, Parameter, Rows, TransactionStatus};
 use syntax::pgtype::{OutputColumn, PgType};
@@ -133,7 +134,7 @@ pub(crate) trait WireSession: Send {
     fn take_notices(&mut self) -> Vec<Notice>;
 
     /// Keeps a named statement, in one space of names with those of PREPARE; gives its number.
-    fn keep(&mut self, name: &str, text: &str, types: &[u32]) -> Result<u64>;
+    fn keep(&mut self, name: &str, text: &str, types: &[u32], parameters: &[PgType]) -> Result<u64>;
     /// A named statement, if DEALLOCATE or [`WireSession::forget`] did not take it away.
     fn kept(&self, name: &str) -> Option<&Kept>;
     /// Forgets a named statement.
@@ -150,5 +151,9 @@ pub(crate) trait WireSession: Send {
         None
     }
     /// Makes a cursor of this name of the rows of a portal.
-    fn open_cursor(&mut self, _name: &str, _rows: Rows) {}
+    fn open_cursor(&mut self, _name: &str, _rows: Rows, _info: Option<Arc<CursorInfo>>) {}
+    /// Lists a portal in `pg_cursors` until the result is dropped.
+    fn list_portal(&self, _name: &str, _statement: &str) -> Option<Arc<CursorInfo>> {
+        None
+    }
 }

@@ -6,9 +6,10 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use model::Result;
 use model::catalog::User;
+use sql::catalogs::session_objects::CursorInfo;
 use sql::copy::CopyIn;
 use sql::session::{Engine, Kept, Login, Notice, Outcome, Parameter, Prepared, Rows, Session, TransactionStatus};
-use syntax::pgtype::OutputColumn;
+use syntax::pgtype::{OutputColumn, PgType};
 use syntax::pgvalue::ValueSettings;
 use syntax::statement::{Parsed, Statement};
 
@@ -142,8 +143,8 @@ impl WireSession for Session {
         Self::take_notices(self)
     }
 
-    fn keep(&mut self, name: &str, text: &str, types: &[u32]) -> Result<u64> {
-        Self::keep(self, name, text, types)
+    fn keep(&mut self, name: &str, text: &str, types: &[u32], parameters: &[PgType]) -> Result<u64> {
+        Self::keep(self, name, text, types, parameters)
     }
 
     fn kept(&self, name: &str) -> Option<&Kept> {
@@ -174,7 +175,11 @@ impl WireSession for Session {
         }
     }
 
-    fn open_cursor(&mut self, name: &str, rows: Rows) {
-        Self::open_cursor(self, name, rows);
+    fn open_cursor(&mut self, name: &str, rows: Rows, info: Option<Arc<CursorInfo>>) {
+        Self::open_cursor(self, name, rows, info);
+    }
+
+    fn list_portal(&self, name: &str, statement: &str) -> Option<Arc<CursorInfo>> {
+        Some(self.list_cursor(name, Arc::from(statement), false, false))
     }
 }

@@ -13,6 +13,7 @@ use pgwire::messages::data::{NoData, ParameterDescription};
 use pgwire::messages::extendedquery::{
     Bind, BindComplete, Close, CloseComplete, Describe, Execute, Parse, ParseComplete, PortalSuspended,
 };
+use sql::catalogs::session_objects::CursorInfo;
 use sql::session::{Outcome, Parameter};
 use tokio::io::{AsyncRead, AsyncWrite};
 
@@ -42,6 +43,8 @@ pub(crate) struct Portal<S: WireSession> {
     /// Format codes as they came: none, one for all, or one per column.
     formats: Vec<i16>,
     state: State,
+    /// Keeps a named portal listed in `pg_cursors`, until a cursor takes its place.
+    info: Option<Arc<CursorInfo>>,
 }
 
 enum State {
@@ -113,7 +116,7 @@ where
         self.guard.deadline = self.session.statement_timeout().map(|timeout| tokio::time::Instant::now() + timeout);
         let mut statement = self.prepare(&parse.query, &parse.type_oids).await?;
         if !name.is_empty() {
-            statement.number = self.session.keep(&name, &parse.query, &parse.type_oids)?;
+            statement.number = self.session.keep(&name, &parse.query, &parse.type_oids, &statement.shape.parameters)?;
         }
         self.statements.insert(name, Arc::new(statement));
         self.output.put(&ParseComplete::new());
@@ -159,6 +162,9 @@ where
     async fn bind(&mut self, bind: Bind) -> Result<(), Stop> {
         let name = bind.statement_name.clone().unwrap_or_default();
         let statement = self.statement(&name).await?;
+        if let Some(kept) = self.session.kept(&name) {
+            kept.info.count_execution();
+        }
         Ok(self.bind_to(statement, &name, bind)?)
     }
 
@@ -192,12 +198,14 @@ where
             Ok(Parameter { value, binary })
         };
         let parameters = bind.parameters.into_iter().enumerate().map(value).collect::<Result<_>>()?;
-        let portal = Portal { statement, parameters, formats: bind.result_column_format_codes, state: State::Bound };
         let name = bind.portal_name.unwrap_or_default();
         if !name.is_empty() && (self.portals.contains_key(&name) || self.session.cursor(&name).is_some()) {
             fail!(DuplicateCursor, "cursor \"{name}\" already exists");
         }
         room_for_more(self.portals.len(), "portals")?;
+        let info = if name.is_empty() { None } else { self.session.list_portal(&name, &statement.text) };
+        let portal =
+            Portal { statement, parameters, formats: bind.result_column_format_codes, state: State::Bound, info };
         self.portals.insert(name, portal);
         self.output.put(&BindComplete::new());
         Ok(())
@@ -306,7 +314,7 @@ where
                 return Ok(());
             }
         };
-        self.session.open_cursor(&name, rows);
+        self.session.open_cursor(&name, rows, portal.info.take());
         Ok(())
     }
 

@@ -172,9 +172,12 @@ impl WireSession for Pretender {
         None
     }
 
-    fn keep(&mut self, name: &str, text: &str, types: &[u32]) -> Result<u64> {
+    fn keep(&mut self, name: &str, text: &str, types: &[u32], _: &[PgType]) -> Result<u64> {
         let number = self.kept.len() as u64 + 1;
-        self.kept.insert(name.to_owned(), Kept { text: text.to_owned(), types: types.to_vec(), number });
+        self.kept.insert(
+            name.to_owned(),
+            Kept { text: text.to_owned(), types: types.to_vec(), number, info: Arc::default() },
+        );
         Ok(number)
     }
 

@@ -16,8 +16,9 @@ use sqlparser::ast;
 
 use super::insert::Bound;
 use super::{Outcome, Rows, Session};
+use crate::catalogs::session_objects::{CursorInfo, StatementInfo};
 use crate::error::from_datafusion;
-use syntax::pgtype::OutputColumn;
+use syntax::pgtype::{OutputColumn, PgType};
 
 /// Most cursors, and most prepared statements by SQL, in one session.
 const NAMES_MAX: usize = 10_000;
@@ -36,6 +37,8 @@ pub(super) struct Cursor {
     binary: bool,
     /// In the order of their declaration.
     pub(super) number: u64,
+    /// Keeps it listed in `pg_cursors`.
+    _info: Option<Arc<CursorInfo>>,
 }
 
 /// DECLARE without its query.
@@ -55,6 +58,8 @@ pub struct Kept {
     pub types: Vec<u32>,
     /// No other statement of the session has it: a name may be given again.
     pub number: u64,
+    /// Its row of `pg_prepared_statements`.
+    pub info: Arc<StatementInfo>,
 }
 
 impl Cursor {
@@ -104,21 +109,31 @@ impl Session {
             fail!(ConfigurationLimitExceeded, "more than {NAMES_MAX} cursors are open");
         }
         let rows = self.read(query, self.parameter_values(bound)?, bound.types).await?;
-        self.open(name, Rows { binary, ..rows }, hold);
+        let info = self.list_cursor(&name, Arc::clone(&self.text), hold, binary);
+        self.open(name, Rows { binary, ..rows }, hold, Some(info));
         Ok("DECLARE CURSOR".to_owned())
     }
 
-    fn open(&mut self, name: String, rows: Rows, hold: bool) {
+    /// Lists a cursor or a portal in `pg_cursors` until the result is dropped.
+    #[must_use]
+    pub fn list_cursor(&self, name: &str, statement: Arc<str>, is_holdable: bool, is_binary: bool) -> Arc<CursorInfo> {
+        let (name, created_us) = (name.to_owned(), super::wall_us());
+        self.objects.cursors.add(CursorInfo { name, statement, is_holdable, is_binary, created_us })
+    }
+
+    fn open(&mut self, name: String, rows: Rows, hold: bool, info: Option<Arc<CursorInfo>>) {
         let number = self.cursors_declared;
         self.cursors_declared += 1;
         let Rows { columns, schema, stream, binary, .. } = rows;
-        self.cursors
-            .insert(name, Cursor { columns, schema, stream: Mutex::new(stream), rest: None, hold, binary, number });
+        self.cursors.insert(
+            name,
+            Cursor { columns, schema, stream: Mutex::new(stream), rest: None, hold, binary, number, _info: info },
+        );
     }
 
     /// Makes a cursor of the rows of a portal, which SQL names. It ends with its transaction.
-    pub fn open_cursor(&mut self, name: &str, rows: Rows) {
-        self.open(name.to_owned(), rows, false);
+    pub fn open_cursor(&mut self, name: &str, rows: Rows, info: Option<Arc<CursorInfo>>) {
+        self.open(name.to_owned(), rows, false, info);
     }
 
     pub(super) async fn fetch(&mut self, name: &str, count: Option<i64>, only_move: bool) -> Result<Outcome> {
@@ -201,12 +216,25 @@ impl Session {
         self.cursors.remove(name);
     }
 
-    /// Keeps a statement of the protocol's Parse by its name, and gives its number.
+    /// Keeps a statement of the protocol's Parse by its name, and gives its number. `types` are those that the client stated,
+    /// `parameters` all that the statement takes.
     ///
     /// # Errors
     ///
     /// `DuplicatePreparedStatement`, or `ConfigurationLimitExceeded` beyond [`NAMES_MAX`].
-    pub fn keep(&mut self, name: &str, text: &str, types: &[u32]) -> Result<u64> {
+    pub fn keep(&mut self, name: &str, text: &str, types: &[u32], parameters: &[PgType]) -> Result<u64> {
+        self.keep_statement(name, text, types, parameters, None)
+    }
+
+    /// `command` is the whole text of the PREPARE that made the statement, if one did.
+    fn keep_statement(
+        &mut self,
+        name: &str,
+        text: &str,
+        types: &[u32],
+        parameters: &[PgType],
+        command: Option<Arc<str>>,
+    ) -> Result<u64> {
         if self.prepared.contains_key(name) {
             fail!(DuplicatePreparedStatement, "prepared statement \"{name}\" already exists");
         }
@@ -216,7 +244,15 @@ impl Session {
         }
         self.statements_kept += 1;
         let number = self.statements_kept;
-        self.prepared.insert(name.to_owned(), Kept { text: text.to_owned(), types: types.to_vec(), number });
+        let info = self.objects.statements.add(StatementInfo {
+            name: name.to_owned(),
+            from_sql: command.is_some(),
+            statement: command.unwrap_or_else(|| Arc::from(text)),
+            parameter_types: parameters.iter().map(|pg_type| i64::from(pg_type.oid)).collect(),
+            created_us: super::wall_us(),
+            executions: 0.into(),
+        });
+        self.prepared.insert(name.to_owned(), Kept { text: text.to_owned(), types: types.to_vec(), number, info });
         Ok(number)
     }
 
@@ -231,9 +267,19 @@ impl Session {
         self.prepared.remove(name);
     }
 
-    pub(super) fn prepare_sql(&mut self, name: String, types: &[String], text: String) -> Result<String> {
+    pub(super) async fn prepare_sql(&mut self, name: String, types: &[String], text: String) -> Result<String> {
         let types: Vec<u32> = types.iter().map(|name| type_oid(name)).collect::<Result<_>>()?;
-        self.keep(&name, &text, &types)?;
+        let command = Arc::clone(&self.text);
+        let mut parameters: Vec<_> =
+            types.iter().map(|oid| PgType::from_oid(*oid).unwrap_or(PgType::UNKNOWN)).collect();
+        // EXECUTE reports what is wrong with the statement: its tables need not exist before then.
+        if text.contains('$')
+            && let Ok(parsed) = self.parse_one(&text)
+            && let Ok(prepared) = Box::pin(self.prepare(parsed, &types)).await
+        {
+            parameters = prepared.parameters;
+        }
+        self.keep_statement(&name, &text, &types, &parameters, Some(command))?;
         Ok("PREPARE".to_owned())
     }
 
@@ -262,7 +308,6 @@ pub(super) fn undefined_statement(name: &str) -> model::Error {
 
 /// The oid of a type by one of its usual names, 0 for `unknown`.
 fn type_oid(name: &str) -> Result<u32> {
-    use syntax::pgtype::PgType;
     match PgType::of_name(name) {
         Some(PgType::UNKNOWN) => Ok(0),
         Some(of) => Ok(of.oid),

@@ -272,7 +272,7 @@ impl Session {
             | Statement::Release(_)
             | Statement::RollbackTo(_) => self.transact(statement).await,
             Statement::Close(name) => self.close(name.as_deref()),
-            Statement::Prepare { name, types, text } => self.prepare_sql(name, &types, text),
+            Statement::Prepare { name, types, text } => self.prepare_sql(name, &types, text).await,
             Statement::Deallocate(name) => self.deallocate(name.as_deref()),
             Statement::Set { name, values, local } => self.set(&name, values.as_deref(), local),
             Statement::Reset(name) => self.reset(&name),
@@ -458,6 +458,7 @@ impl Session {
         }
         self.enter(&prepared.parsed.statement)?;
         let parameters = self.evaluate_arguments(arguments).await?;
+        kept.info.count_execution();
         Box::pin(self.run(&prepared, parameters, !known)).await
     }
 

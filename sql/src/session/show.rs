@@ -185,6 +185,7 @@ impl Session {
         let plane = self.engine.plane.clone();
         let mut context = CatalogContext::new(plane.catalog(), plane, &self.database, &self.login.user);
         context.settings = self.settings.clone();
+        context.objects = Some(Arc::clone(&self.objects));
         context.backend = self.login.backend;
         context.address.clone_from(&self.login.address);
         context.now_us = self.now_us();
