@@ -31,18 +31,29 @@ use futures::StreamExt;
 use model::scan::cell_bytes;
 use model::{TimeRange, error};
 
+use super::gapfill::{Buckets, GapFill};
 use crate::error::to_datafusion;
+use crate::functions::floats;
 use crate::functions::grid::{Windows, ticks_of};
 use syntax::parser::markers::FillMode;
 
 /// Windows that one partition may have with FILL, at most.
 pub const FILLED_ROWS_MAX: usize = 10_000_000;
 
+/// The times at which a filled result has rows.
+#[derive(Clone, Debug)]
+pub enum FillGrid {
+    /// The windows of INTERVAL, or the points of INTERP.
+    Windows(Windows),
+    /// The buckets of `time_bucket_gapfill`.
+    Buckets(Buckets),
+}
+
 /// How windows are filled.
 #[derive(Clone, Debug)]
 pub struct Filling {
     /// The grid.
-    pub windows: Windows,
+    pub grid: FillGrid,
     /// With what.
     pub mode: FillMode,
     /// One value per filled column, of its type: NULL without VALUE and SURROUND.
@@ -53,6 +64,8 @@ pub struct Filling {
     pub groups: usize,
     /// Ticks that PREV, NEXT and NEAR look at most.
     pub surround: Option<u64>,
+    /// Whether INTERP leaves out a point that has no sample at any distance, in spite of SURROUND.
+    pub needs_sample: bool,
     /// Whether the windows are the points of INTERP.
     pub points: bool,
 }
@@ -69,21 +82,21 @@ impl Filling {
         if self.range.is_empty() {
             return Ok(grid);
         }
-        let too_many = || {
-            let error = error!(ConfigurationLimitExceeded, "FILL would give more than {FILLED_ROWS_MAX} rows");
-            to_datafusion(error.with_hint("narrow the range of time or widen the INTERVAL"))
+        let windows = match &self.grid {
+            FillGrid::Windows(windows) => windows,
+            FillGrid::Buckets(buckets) => return buckets.list_starts(self.range),
         };
-        let mut start = self.windows.first(self.range.min).ok_or_else(outside)?;
+        let mut start = windows.first(self.range.min).ok_or_else(outside)?;
         let span = i128::from(self.range.max) - i128::from(start);
-        if self.windows.fixed_step().is_some_and(|step| span / i128::from(step) >= FILLED_ROWS_MAX as i128) {
-            return Err(too_many());
+        if windows.fixed_step().is_some_and(|step| span / i128::from(step) >= FILLED_ROWS_MAX as i128) {
+            return Err(too_many_rows());
         }
         while start <= self.range.max {
             if grid.len() == FILLED_ROWS_MAX {
-                return Err(too_many());
+                return Err(too_many_rows());
             }
             grid.push(start);
-            start = self.windows.next(start).ok_or_else(outside)?;
+            start = windows.next(start).ok_or_else(outside)?;
         }
         Ok(grid)
     }
@@ -97,6 +110,12 @@ impl Filling {
         if self.points {
             return super::interp::points(self, rows, grid, schema);
         }
+        if rows.column(0).null_count() > 0 {
+            return Err(to_datafusion(error!(
+                InvalidParameterValue,
+                "gaps cannot be filled between rows whose time is NULL"
+            )));
+        }
         let starts = cast(rows.column(0), &DataType::Int64)?;
         let starts = starts.as_primitive::<Int64Type>().values();
         let (ticks, source) = merge(grid, starts);
@@ -105,8 +124,11 @@ impl Filling {
         for at in 1..=self.groups {
             columns.push(take(rows.column(at), &first, None)?);
         }
-        for (column, value) in rows.columns()[1 + self.groups..].iter().zip(&self.values) {
-            columns.push(self.column(column, value, &source, &ticks)?);
+        for (at, column) in rows.columns()[1 + self.groups..].iter().enumerate() {
+            columns.push(match &self.grid {
+                FillGrid::Windows(_) => self.column(column, &self.values[at], &source, &ticks)?,
+                FillGrid::Buckets(buckets) => buckets.methods[at].apply(column, &source, &ticks)?,
+            });
         }
         Ok(RecordBatch::try_new(Arc::clone(schema), columns)?)
     }
@@ -136,6 +158,11 @@ impl Filling {
         }
         Ok(take(&concat(&[column, &value.to_array()?])?, &UInt64Array::from(rows), None)?)
     }
+}
+
+pub(super) fn too_many_rows() -> datafusion::error::DataFusionError {
+    let error = error!(ConfigurationLimitExceeded, "FILL would give more than {FILLED_ROWS_MAX} rows");
+    to_datafusion(error.with_hint("narrow the range of time or widen the INTERVAL"))
 }
 
 fn outside() -> datafusion::error::DataFusionError {
@@ -170,7 +197,7 @@ fn merge(grid: &[i64], starts: &[i64]) -> (Vec<i64>, Vec<Option<u64>>) {
 
 /// Straight lines between the nearest values that are not null; NULL where one side has none.
 fn linear(column: &ArrayRef, source: &[Option<u64>], ticks: &[i64]) -> Result<ArrayRef> {
-    let values = cast(column, &DataType::Float64)?;
+    let values = floats::nearest(column, &DataType::Float64)?;
     let values = values.as_primitive::<Float64Type>();
     let at = |row: Option<u64>| {
         let row = usize::try_from(row?).ok()?;
@@ -264,8 +291,9 @@ impl ExecutionPlan for FillExec {
         vec![Some(OrderingRequirements::from(self.order.clone()))]
     }
 
+    /// Otherwise a sort or a limit from above would be pushed below the filling.
     fn maintains_input_order(&self) -> Vec<bool> {
-        vec![true]
+        vec![false]
     }
 
     fn apply_expressions(
@@ -426,8 +454,8 @@ impl Work {
 pub struct FillSpec {
     /// How.
     pub mode: FillMode,
-    /// The values of FILL(VALUE, …), one per filled column of the SELECT list.
-    pub values: Vec<ScalarValue>,
+    /// How many constants follow the filled columns: the values of FILL, or the arguments of `time_bucket_gapfill`.
+    pub constants: usize,
     /// INTERVAL's width.
     pub width: String,
     /// INTERVAL's offset, empty for none.
@@ -438,8 +466,10 @@ pub struct FillSpec {
     pub zone: String,
     /// Columns of the partition.
     pub groups: usize,
-    /// Filled columns that the SELECT list has; more may follow for ORDER BY.
-    pub listed: usize,
+    /// See [`Filling::needs_sample`].
+    pub needs_sample: bool,
+    /// For `time_bucket_gapfill`, the method of each filled column.
+    pub gap_fills: Option<Vec<GapFill>>,
     /// Whether a window starts where the time of the query does.
     pub anchored: bool,
     /// SURROUND's length.
@@ -449,17 +479,19 @@ pub struct FillSpec {
 }
 
 impl FillSpec {
+    pub(crate) fn windows(&self, range: TimeRange, unit: TimeUnit) -> model::Result<Windows> {
+        let windows = Windows::parse(&self.width, &self.offset, &self.sliding, &self.zone, unit)?;
+        if self.anchored && !range.is_empty() { windows.anchored(range.min) } else { Ok(windows) }
+    }
+
     pub(crate) fn filling(
         &self,
+        grid: FillGrid,
+        given: &[ScalarValue],
         range: TimeRange,
         unit: TimeUnit,
         fields: &datafusion::arrow::datatypes::Fields,
     ) -> Result<Filling> {
-        let windows = Windows::parse(&self.width, &self.offset, &self.sliding, &self.zone, unit);
-        let mut windows = windows.map_err(to_datafusion)?;
-        if self.anchored && !range.is_empty() {
-            windows = windows.anchored(range.min).map_err(to_datafusion)?;
-        }
         let surround = self.surround.as_ref().map(|length| ticks_of(length, unit).map(i64::unsigned_abs));
         let surround = surround.transpose().map_err(to_datafusion)?;
         let points = self.calls > 0;
@@ -467,8 +499,8 @@ impl FillSpec {
         let mut values = Vec::new();
         for (at, field) in fields.iter().skip(self.groups + each).step_by(each).enumerate() {
             let null = || ScalarValue::try_from(field.data_type());
-            let value = match self.values.get(at) {
-                Some(value) if !value.is_null() => value.cast_to(field.data_type()).map_err(|_| {
+            let value = match given.get(at) {
+                Some(value) if !value.is_null() => convert_value(value, field.data_type()).map_err(|_| {
                     let of = syntax::pgtype::PgType::of(field).name;
                     to_datafusion(error!(InvalidTextRepresentation, "FILL's value {value} is no {of}"))
                 })?,
@@ -476,6 +508,21 @@ impl FillSpec {
             };
             values.push(value);
         }
-        Ok(Filling { windows, surround, points, mode: self.mode, values, range, groups: self.groups })
+        Ok(Filling {
+            grid,
+            needs_sample: self.needs_sample,
+            surround,
+            points,
+            mode: self.mode,
+            values,
+            range,
+            groups: self.groups,
+        })
     }
+}
+
+/// Casts a value of FILL to the type of its column. A fraction goes through a double, unless the column is exact.
+fn convert_value(value: &ScalarValue, to: &DataType) -> Result<ScalarValue> {
+    let double = floats::nearest_literal(value, &DataType::Float64).filter(|_| !to.is_decimal() && !to.is_integer());
+    double.as_ref().unwrap_or(value).cast_to(to)
 }

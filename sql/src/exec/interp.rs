@@ -55,7 +55,9 @@ pub(super) fn points(filling: &Filling, rows: &RecordBatch, grid: &[i64], schema
         kept.iter_mut().zip(&found).for_each(|(kept, found)| *kept |= !matches!(found, Found::Nothing));
         let times = found.iter().map(|found| if let Found::Sample(sample) = found { Some(sample.time) } else { None });
         columns.push(cast(&times.collect::<Int64Array>(), firsts[0].data_type())?);
-        columns.push(values(&found, grid, [&firsts[1], &lasts[1]], value, filling.mode)?);
+        // The first sample comes out of a CASE, which widens unsigned numbers.
+        let last = cast(&lasts[1], firsts[1].data_type())?;
+        columns.push(values(&found, grid, [&firsts[1], &last], value, filling.mode)?);
     }
     Ok(filter_record_batch(&RecordBatch::try_new(Arc::clone(schema), columns)?, &BooleanArray::from(kept))?)
 }
@@ -78,7 +80,7 @@ fn find(filling: &Filling, point: i64, before: Option<Sample>, next: Option<Samp
     };
     match sample.filter(|sample| filling.reaches(point, sample.time)) {
         Some(sample) => Found::Sample(sample),
-        None if filling.surround.is_some() => Found::Value,
+        None if filling.surround.is_some() && (sample.is_some() || !filling.needs_sample) => Found::Value,
         None => Found::Nothing,
     }
 }

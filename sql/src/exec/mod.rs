@@ -2,6 +2,7 @@
 
 pub mod aggregate;
 pub mod fill;
+pub mod gapfill;
 pub(crate) mod grouped;
 pub(crate) mod held;
 mod interp;

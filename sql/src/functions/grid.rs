@@ -9,7 +9,7 @@
 //! The unit of the width decides: `INTERVAL(1d) SLIDING(6h)` counts its hours on the wall clock, `INTERVAL(48h) SLIDING(1d)`
 //! takes days of 24 hours. Start reading at [`Windows::parse`].
 
-use chrono::{DateTime, Datelike, NaiveDate, NaiveDateTime, TimeDelta, TimeZone as _};
+use chrono::{DateTime, Datelike, Months, NaiveDate, NaiveDateTime, TimeDelta, TimeZone as _};
 use datafusion::arrow::datatypes::TimeUnit;
 use model::{Result, TimeRange, aggregate, error, fail};
 
@@ -36,6 +36,8 @@ enum Grid {
     Wall { width: i128, sliding: i128, offset: i128 },
     /// In months from 1900-01, and nanoseconds of the wall clock after the first of the month.
     Months { width: i64, sliding: i64, offset: i64, after: i128 },
+    /// Starts as for `Wall`, of windows that last a number of months.
+    SlidingMonths { months: u32, sliding: i128, offset: i128 },
 }
 
 /// INTERVAL(width, offset) SLIDING(sliding) in one zone and precision.
@@ -60,6 +62,7 @@ impl Windows {
         let sliding = if sliding.is_empty() { width } else { read(sliding)? };
         let offset = if offset.is_empty() { Duration { count: 0, unit: width.unit } } else { read(offset)? };
         let grid = match width.unit {
+            Unit::Month | Unit::Year if sliding.months().is_none() => sliding_months(width, offset, sliding, tick)?,
             Unit::Month | Unit::Year => months(width, offset, sliding, tick)?,
             Unit::Day | Unit::Week => {
                 let [width, offset, sliding] = [nanos(width, tick)?, nanos(offset, tick)?, nanos(sliding, tick)?];
@@ -86,6 +89,9 @@ impl Windows {
             Grid::Ticks { width, sliding, .. } => Grid::Ticks { width, sliding, offset: tick.rem_euclid(sliding) },
             Grid::Wall { width, sliding, .. } => {
                 Grid::Wall { width, sliding, offset: nanos_of(wall).rem_euclid(sliding) }
+            }
+            Grid::SlidingMonths { months, sliding, .. } => {
+                Grid::SlidingMonths { months, sliding, offset: nanos_of(wall).rem_euclid(sliding) }
             }
             Grid::Months { width, sliding, .. } => {
                 if wall.day() > 28 {
@@ -127,6 +133,10 @@ impl Windows {
                 let start = sliding.checked_mul(at.into())?.checked_add(offset)?;
                 self.tick_of(if end { start.checked_add(width)? } else { start })
             }
+            Grid::SlidingMonths { months, sliding, offset } => {
+                let start = naive(sliding.checked_mul(at.into())?.checked_add(offset)?)?;
+                self.tick_of(nanos_of(if end { start.checked_add_months(Months::new(months))? } else { start }))
+            }
             Grid::Months { width, sliding, offset, after } => {
                 let month = sliding.checked_mul(at)?.checked_add(offset)?;
                 let month = if end { month.checked_add(width)? } else { month };
@@ -141,7 +151,7 @@ impl Windows {
     fn index(&self, tick: i64) -> Option<i64> {
         let near = match self.grid {
             Grid::Ticks { sliding, offset, .. } => return Some(tick.checked_sub(offset)?.div_euclid(sliding)),
-            Grid::Wall { sliding, offset, .. } => {
+            Grid::Wall { sliding, offset, .. } | Grid::SlidingMonths { sliding, offset, .. } => {
                 i64::try_from((self.wall(tick)? - offset).div_euclid(sliding)).ok()?
             }
             Grid::Months { sliding, offset, after, .. } => {
@@ -207,6 +217,7 @@ impl Windows {
                 let ticks = |nanos: i128| i64::try_from(nanos / i128::from(self.tick)).ok();
                 return Some(fixed(ticks(sliding)?, ticks(offset)?));
             }
+            Grid::SlidingMonths { .. } => return None,
             Grid::Wall { width, sliding, .. } if width != sliding => return None,
             Grid::Months { width, sliding, .. } if width != sliding => return None,
             _ => {}
@@ -235,6 +246,10 @@ impl Windows {
             Grid::Ticks { width, sliding, .. } => {
                 let back = (width - (tick.checked_sub(self.point(own, false)?)?) - 1).div_euclid(sliding);
                 own.checked_sub(back)
+            }
+            Grid::SlidingMonths { months, sliding, .. } => {
+                let most = i64::try_from((i128::from(months) * 31 + 1) * DAY / sliding).ok()?;
+                (own.checked_sub(most)?..=own).find(|at| self.point(*at, true) > Some(tick))
             }
             Grid::Wall { width, sliding, .. } if width == sliding => Some(own),
             Grid::Months { width, sliding, .. } if width == sliding => Some(own),
@@ -268,13 +283,13 @@ impl Windows {
         let own = self.index(tick).ok_or_else(outside)?;
         let earliest = self.earliest(tick, own).ok_or_else(outside)?;
         if own - earliest >= WINDOWS_PER_ROW_MAX as i64 {
-            fail!(
-                ConfigurationLimitExceeded,
-                "SLIDING is so short that a row is in more than {WINDOWS_PER_ROW_MAX} windows"
-            );
+            return Err(too_many_windows());
         }
         let before = starts.len();
-        for at in earliest..=own {
+        // The ends of such windows do not ascend: those from January 29 to 31 all end on February 28.
+        let has_ended =
+            |at: &i64| matches!(self.grid, Grid::SlidingMonths { .. }) && self.point(*at, true) <= Some(tick);
+        for at in (earliest..=own).filter(|at| !has_ended(at)) {
             let start = self.point(at, false).ok_or_else(outside)?;
             if starts.len() == before || starts.last() != Some(&start) {
                 starts.push(start);
@@ -368,6 +383,20 @@ fn months(width: Duration, offset: Duration, sliding: Duration, tick: i64) -> Re
     // A month has 28 days at least: an offset longer than that could lie in the window before.
     check(i128::from(width) * 28 * DAY, after, 1)?;
     Ok(Grid::Months { width, sliding, offset, after })
+}
+
+fn sliding_months(width: Duration, offset: Duration, sliding: Duration, tick: i64) -> Result<Grid> {
+    let months = width.months().and_then(|months| u32::try_from(months).ok()).unwrap_or(0);
+    let (sliding, offset) = (nanos(sliding, tick)?, if offset.count == 0 { 0 } else { nanos(offset, tick)? });
+    check(i128::from(months) * 28 * DAY, offset, sliding)?;
+    if i128::from(months) * 31 * DAY / sliding > WINDOWS_PER_ROW_MAX as i128 {
+        return Err(too_many_windows());
+    }
+    Ok(Grid::SlidingMonths { months, sliding, offset })
+}
+
+fn too_many_windows() -> model::Error {
+    error!(ConfigurationLimitExceeded, "SLIDING is so short that a row is in more than {WINDOWS_PER_ROW_MAX} windows")
 }
 
 fn check(width: i128, offset: i128, sliding: i128) -> Result<()> {

@@ -3,6 +3,7 @@
 
 pub mod aggregate;
 pub(crate) mod bounded;
+pub(crate) mod cast_markers;
 pub(crate) mod chain;
 pub(crate) mod checked;
 pub(crate) mod concatenation;
@@ -18,7 +19,7 @@ pub mod window;
 use std::sync::Arc;
 
 use datafusion::arrow::array::{ArrayRef, AsArray, PrimitiveArray};
-use datafusion::arrow::compute::cast;
+
 use datafusion::arrow::datatypes::{ArrowPrimitiveType, DataType};
 use datafusion::common::{Result, ScalarValue};
 use datafusion::logical_expr::{ColumnarValue, ScalarFunctionArgs};
@@ -44,6 +45,6 @@ pub(crate) fn on_arrays(
 pub(crate) fn numbers<T: ArrowPrimitiveType>(cells: &ArrayRef) -> Result<PrimitiveArray<T>> {
     match cells.as_primitive_opt() {
         Some(same) => Ok(same.clone()),
-        None => Ok(cast(cells, &T::DATA_TYPE)?.as_primitive().clone()),
+        None => Ok(floats::nearest(cells, &T::DATA_TYPE)?.as_primitive().clone()),
     }
 }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use datafusion::arrow::array::{Array, ArrayRef, AsArray, Float64Array};
 use datafusion::arrow::compute::cast;
 use datafusion::arrow::compute::kernels::cmp::{gt_eq, lt};
+use datafusion::arrow::compute::kernels::numeric::sub;
 use datafusion::arrow::compute::kernels::zip::zip;
 use datafusion::arrow::datatypes::{DataType, Field, FieldRef, Float64Type, Int64Type, UInt64Type};
 use datafusion::common::{Result, ScalarValue};
@@ -17,6 +18,7 @@ use datafusion::logical_expr::{
 use model::error;
 
 use super::aggregate::twa::{averages, points_of};
+use super::numbers;
 use crate::error::to_datafusion;
 use syntax::pgvalue::unit_nanos;
 
@@ -101,9 +103,12 @@ fn differences_of(low: &ArrayRef, high: &ArrayRef) -> Result<Float64Array> {
         let pairs = low.as_primitive::<Int64Type>().iter().zip(high.as_primitive::<Int64Type>());
         return Ok(pairs.map(|(low, high)| Some((i128::from(high?) - i128::from(low?)) as f64)).collect());
     }
-    let (low, high) = (cast(low, &DataType::Float64)?, cast(high, &DataType::Float64)?);
-    let pairs = low.as_primitive::<Float64Type>().iter().zip(high.as_primitive::<Float64Type>());
-    Ok(pairs.map(|(low, high)| Some(high? - low?)).collect())
+    if of.is_decimal()
+        && let Ok(exact) = sub(high, low)
+    {
+        return numbers(&exact);
+    }
+    numbers(&sub(&numbers::<Float64Type>(high)?, &numbers::<Float64Type>(low)?)?)
 }
 
 /// `__twa(points, start, end)`: the time-weighted average of a window, see [`super::aggregate::twa`].

@@ -10,6 +10,7 @@
 //! | `__query_ticks(first, last)` | the ticks from the one to the other, both included |
 //! | `__window_point(ts, width, first, '', zone, last)` | INTERP's last point that is not after `ts`, or [`BEFORE`] |
 //! | `__shifted(ts, length)` | so much later |
+//! | `__from_ticks(time, ticks)`, `__to_ticks(time, other)` | the second argument converted, in the precision of the first |
 //!
 //! An offset that is a time is the start of a window.
 
@@ -45,6 +46,8 @@ enum Kind {
     QueryTicks,
     Point,
     Shifted,
+    FromTicks,
+    ToTicks,
 }
 
 #[derive(Debug, PartialEq, Eq, Hash)]
@@ -62,6 +65,22 @@ pub fn all() -> Vec<ScalarUDF> {
     kinds.map(|kind| ScalarUDF::from(udf(kind))).collect()
 }
 
+/// Returns a number as a time of the given type. A cast would read it in the precision of the current database.
+pub(crate) fn from_ticks(ticks: Expr, time: &DataType) -> Expr {
+    call_conversion(Kind::FromTicks, ticks, time)
+}
+
+/// Returns the ticks of a time in the given type. A cast would keep the column's PostgreSQL type in its metadata.
+pub(crate) fn to_ticks(value: Expr, time: &DataType) -> Expr {
+    call_conversion(Kind::ToTicks, value, time)
+}
+
+fn call_conversion(kind: Kind, value: Expr, time: &DataType) -> Expr {
+    let function = WindowFunction { kind, signature: Signature::any(2, Volatility::Immutable) };
+    ScalarUDF::from(function)
+        .call(vec![Expr::Literal(ScalarValue::try_from(time).unwrap_or(ScalarValue::Null), None), value])
+}
+
 impl ScalarUDFImpl for WindowFunction {
     fn name(&self) -> &'static str {
         match self.kind {
@@ -74,6 +93,8 @@ impl ScalarUDFImpl for WindowFunction {
             Kind::QueryTicks => "__query_ticks",
             Kind::Point => "__window_point",
             Kind::Shifted => "__shifted",
+            Kind::FromTicks => "__from_ticks",
+            Kind::ToTicks => "__to_ticks",
         }
     }
 
@@ -88,7 +109,7 @@ impl ScalarUDFImpl for WindowFunction {
         })?;
         Ok(match self.kind {
             Kind::Starts => DataType::List(Arc::new(Field::new("item", time, true))),
-            Kind::Ticks | Kind::QueryTicks => DataType::Int64,
+            Kind::Ticks | Kind::QueryTicks | Kind::ToTicks => DataType::Int64,
             _ => time,
         })
     }
@@ -115,6 +136,12 @@ impl ScalarUDFImpl for WindowFunction {
             let bound = query_bound(self.kind == Kind::QueryStart, &args.args[1..], unit)?;
             let ticks = Int64Array::from(vec![bound; first.len()]);
             return Ok(ColumnarValue::Array(cast(&ticks, first.data_type())?));
+        }
+        if self.kind == Kind::ToTicks {
+            return args.args[1].cast_to(first.data_type(), None)?.cast_to(&DataType::Int64, None);
+        }
+        if self.kind == Kind::FromTicks {
+            return args.args[1].cast_to(&DataType::Int64, None)?.cast_to(first.data_type(), None);
         }
         if self.kind == Kind::QueryTicks {
             let [first, last] = [first, args.args[1].to_array(args.number_rows)?].map(|of| cast(&of, &DataType::Int64));

@@ -12,6 +12,7 @@ use sqlparser::ast::{
 use super::group::{companion, contains_aggregate};
 use super::scope::Scope;
 use super::walk::{key, name_of, placed, plain_args, with_args};
+use super::window::columns_in;
 use syntax::build;
 use syntax::functions::{self, Kind};
 use syntax::parser::markers::Unit;
@@ -28,6 +29,7 @@ pub(super) fn lowered(function: &Function, name: &str, expr: &Expr, scope: &Scop
         ("mode", [], [by]) if by.options.asc != Some(false) => {
             return Ok(Some(with_args(function, name, vec![by.expr.clone()])));
         }
+        ("__length", &[text], _) => return Ok(Some(super::results::measure(text, scope))),
         // With the time that they go by.
         ("first" | "last" | "last_row" | "twa", [_, _], _) => return Ok(None),
         _ => {}
@@ -43,6 +45,13 @@ pub(super) fn lowered(function: &Function, name: &str, expr: &Expr, scope: &Scop
         // Before the argument is copied, level after level.
         Kind::Aggregate if name != "cols" && function.over.is_none() && contains_aggregate(&args[0]) => {
             error!(GroupingError, "aggregate function calls cannot be nested")
+        }
+        _ if name == "cols" && super::expand::is_expanded(expr) => {
+            error!(SyntaxError, "cols with several columns or an alias must be a whole item of the select list")
+                .with_hint("Write each alias behind its column: cols(max(v), ts AS peak_time, f).")
+        }
+        _ if name == "histogram" => {
+            error!(FeatureNotSupported, "histogram must be a whole item of the select list, and stand there once")
         }
         _ if name == "percentile" && args.len() > 11 => {
             error!(InvalidParameterValue, "percentile takes ten percentiles at most")
@@ -60,7 +69,15 @@ pub(super) fn lowered(function: &Function, name: &str, expr: &Expr, scope: &Scop
 fn aggregate(function: &Function, name: &str, args: &[Expr], expr: &Expr, scope: &Scope) -> Result<Option<Expr>> {
     let call = |name: &str, args| with_args(function, name, args);
     let of_value = |name| call(name, vec![args[0].clone()]);
-    let time = || super::nearest::searched_time(&args[0], scope).map_or_else(|| key(scope, expr), Ok);
+    let time = || {
+        let own = super::nearest::searched_time(&args[0], scope)
+            .or_else(|| scope.own_key(&args[..1], matches!(name, "first" | "last")));
+        match own.map_or_else(|| key(scope, expr), Ok) {
+            // Constants are in order without a time.
+            Err(_) if name == "leastsquares" && columns_in(&args[0]).is_empty() => Ok(instant(build::text("epoch"))),
+            time => time,
+        }
+    };
     let by_time = |name| time().map(|key| call(name, vec![args[0].clone(), key]));
     let value = |to| build::cast(args[0].clone(), to);
     Ok(Some(match name {
@@ -71,8 +88,11 @@ fn aggregate(function: &Function, name: &str, args: &[Expr], expr: &Expr, scope:
             build::call("__elapsed", vec![of_value("min"), of_value("max"), unit])
         }
         "std" => of_value("stddev_pop"),
-        // The time tells how long a tick is.
-        "irate" => build::call("__irate", vec![by_time("__irate_points")?, call("__at_last", vec![time()?; 3])]),
+        "irate" => {
+            let errors = call("__irate_points", vec![build::call("__rounding_error", args.to_vec()), time()?]);
+            // The time tells how long a tick is.
+            build::call("__irate", vec![by_time("__irate_points")?, errors, call("__at_last", vec![time()?; 3])])
+        }
         "leastsquares" => build::call("__leastsquares", [&[by_time("__leastsquares_points")?], &args[1..]].concat()),
         "hyperloglog" => build::cast(call("approx_distinct", vec![value(DataType::Text)]), DataType::BigInt(None)),
         "apercentile" => {
@@ -124,7 +144,7 @@ pub(super) fn instant(of: Expr) -> Expr {
     build::cast(of, DataType::Timestamp(None, TimezoneInfo::Tz))
 }
 
-fn literal<T: std::str::FromStr>(expr: &Expr) -> Option<T> {
+pub(super) fn literal<T: std::str::FromStr>(expr: &Expr) -> Option<T> {
     let Expr::Value(value) = expr else { return None };
     let Value::Number(digits, _) = &value.value else { return None };
     digits.parse().ok()

@@ -8,8 +8,9 @@ use sqlparser::ast::{
     UnaryOperator, Value,
 };
 
-use super::calls::instant;
+use super::calls::{instant, literal};
 use super::walk::{name_of, with_args};
+use crate::functions::cast_markers::AS_TIME;
 use syntax::build::{self, call, take};
 use syntax::functions;
 use syntax::visit::{VisitMut, VisitorMut};
@@ -65,6 +66,9 @@ fn as_condition(expr: &mut Expr) {
         | Expr::CompoundIdentifier(_)
         | Expr::Value(_)
         | Expr::Function(_)
+        | Expr::Case { .. }
+        | Expr::Cast { .. }
+        | Expr::UnaryOp { op: UnaryOperator::Minus | UnaryOperator::Plus, .. }
         | Expr::BinaryOp { op: Plus | Minus | Multiply | Divide | Modulo | BitwiseAnd | BitwiseOr, .. } => {
             *expr = Expr::Nested(Box::new(build::binary(take(expr), BinaryOperator::And, build::boolean(true))));
         }
@@ -79,20 +83,32 @@ fn meant(expr: &mut Expr) -> Option<Expr> {
         Expr::BinaryOp { op: BinaryOperator::Divide | BinaryOperator::Modulo, right, .. } => {
             **right = divisor(take(right))
         }
-        Expr::UnaryOp { op: UnaryOperator::Not, expr } => as_condition(expr),
-        // With a text it looks for a pattern, which TDengine's does not.
-        Expr::Substring { expr, substring_from: Some(from), substring_for, .. } if build::literal(from).is_none() => {
-            let count = substring_for.as_deref_mut().map(take);
-            return Some(call("__substr", [take(expr), take(from)].into_iter().chain(count).collect()));
+        // `30 * 86400 * 1000` would overflow an integer.
+        Expr::BinaryOp { .. } => {
+            return fold_integers(expr).filter(|value| i32::try_from(*value).is_err()).map(build::number);
         }
+        Expr::UnaryOp { op: UnaryOperator::Not, expr }
+        | Expr::IsTrue(expr)
+        | Expr::IsFalse(expr)
+        | Expr::IsNotTrue(expr)
+        | Expr::IsNotFalse(expr) => as_condition(expr),
+        Expr::Substring { .. } => return call_substring("__substr", expr),
         Expr::Trim { expr, trim_where, trim_what: Some(part), .. } => {
             let ends = [TrimWhereField::Trailing, TrimWhereField::Leading]
                 .map(|other| build::boolean(*trim_where != Some(other)));
             return Some(call("__trim", [[take(expr), take(part)], ends].concat()));
         }
         Expr::Cast {
-            kind: CastKind::Cast, data_type: DataType::Timestamp(None, zone @ TimezoneInfo::None), ..
-        } => *zone = TimezoneInfo::Tz,
+            kind: CastKind::Cast,
+            expr,
+            data_type: DataType::Timestamp(None, zone @ TimezoneInfo::None),
+            ..
+        } => {
+            *zone = TimezoneInfo::Tz;
+            if !build::is_placeholder(expr) && build::literal(expr).is_none() {
+                **expr = call(AS_TIME, vec![take(expr)]);
+            }
+        }
         Expr::Cast { kind: CastKind::Cast, expr, data_type, .. } if !build::is_placeholder(expr) => {
             **expr = fitted(take(expr), data_type)
         }
@@ -101,8 +117,51 @@ fn meant(expr: &mut Expr) -> Option<Expr> {
     None
 }
 
+/// Evaluates sums, differences and products of integer literals.
+fn fold_integers(expr: &Expr) -> Option<i64> {
+    match expr {
+        Expr::Nested(inner) => fold_integers(inner),
+        Expr::UnaryOp { op: UnaryOperator::Minus, expr } => fold_integers(expr)?.checked_neg(),
+        Expr::BinaryOp { left, op, right } => {
+            let operation = match op {
+                BinaryOperator::Plus => i64::checked_add,
+                BinaryOperator::Minus => i64::checked_sub,
+                BinaryOperator::Multiply => i64::checked_mul,
+                _ => return None,
+            };
+            let right = fold_integers(right)?;
+            operation(fold_integers(left)?, right)
+        }
+        _ => literal(expr),
+    }
+}
+
+/// Turns SUBSTRING into a call of `function`, unless it looks for a pattern.
+pub(super) fn call_substring(function: &str, substring: &mut Expr) -> Option<Expr> {
+    let Expr::Substring { expr, substring_from: Some(from), substring_for, .. } = substring else { return None };
+    build::literal(from).is_none().then(|| {
+        let numbers = std::iter::once(from).chain(substring_for).map(|number| truncate(take(number)));
+        call(function, std::iter::once(take(expr)).chain(numbers).collect())
+    })
+}
+
+/// Drops the fraction of a count or a position, which may be a quotient.
+fn truncate(number: Expr) -> Expr {
+    if build::is_placeholder(&number) || fold_integers(&number).is_some() {
+        number
+    } else {
+        fitted(number, &DataType::BigInt(None))
+    }
+}
+
 fn of_call(function: &mut Function) -> Option<Expr> {
-    let known = functions::Function::named(&name_of(function)?)?;
+    let name = name_of(function)?;
+    if matches!(name.as_str(), "repeat" | "substring_index") {
+        let mut args: Vec<Expr> = build::arguments(function)?.into_iter().cloned().collect();
+        let count = truncate(args.pop()?);
+        return Some(call(&name, [args, vec![count]].concat()));
+    }
+    let known = functions::Function::named(if name == "power" { "pow" } else { &name })?;
     let args = || {
         let args = build::arguments(function).filter(|args| known.takes(args.len()))?;
         Some(args.into_iter().cloned().collect::<Vec<_>>())
@@ -112,8 +171,7 @@ fn of_call(function: &mut Function) -> Option<Expr> {
         "variance" => "var_pop",
         "length" => "octet_length",
         "log" | "ln" => return Some(call("__log", args()?)),
-        "sqrt" => return Some(call("__sqrt", args()?)),
-        "asin" | "acos" => return Some(call(&format!("__{}", known.name), args()?)),
+        "sqrt" | "asin" | "acos" | "pow" | "exp" => return Some(call(&format!("__{}", known.name), args()?)),
         "mod" => {
             let [left, right] = args()?.try_into().ok()?;
             return Some(call("mod", vec![left, divisor(right)]));

@@ -10,13 +10,13 @@ use std::sync::OnceLock;
 
 use model::schema::RelationKind;
 use model::{Result, fail};
-use sqlparser::ast::{Expr, GroupByExpr, OrderBy, OrderByKind, Query};
+use sqlparser::ast::{BinaryOperator, Expr, GroupByExpr, OrderBy, OrderByKind, Query};
 
 use super::range::range_column;
 use super::scope::{Class, Column, Item, Scope};
 use super::select::{Listed, Parts, refuse_window_columns};
 use super::walk::{key, name_of, plain_args};
-use super::window::{Slices, columns_in, default_order, replace, slice};
+use super::window::{Slices, columns_in, default_order, is_output, replace, slice};
 use super::{Lowering, has_group_by, subtotals};
 use crate::functions::pg::MAYBE;
 use syntax::build;
@@ -183,6 +183,9 @@ impl Lowering<'_> {
         scope: &Scope,
     ) -> Result<()> {
         refuse_window_columns(list, scope)?;
+        if windowing.partition.is_empty() {
+            force_single_group(list, parts);
+        }
         let aggregates = has_aggregates(list, parts);
         let grouped = has_group_by(parts.select);
         if !aggregates && !grouped {
@@ -192,8 +195,7 @@ impl Lowering<'_> {
             GroupByExpr::Expressions(keys, modifiers) if modifiers.is_empty() => keys.clone(),
             _ => return Ok(()),
         };
-        let sets = |key: &Expr| matches!(key, Expr::Rollup(_) | Expr::Cube(_) | Expr::GroupingSets(_));
-        if keys.iter().any(sets) {
+        if keys.iter().any(is_grouping_set) {
             let keys = keys.iter().map(subtotals::written_out).collect();
             parts.select.group_by = GroupByExpr::Expressions(keys, Vec::new());
             tell_apart(list);
@@ -212,24 +214,30 @@ impl Lowering<'_> {
         let names: Vec<String> = list.iter().map(|listed| listed.name.clone()).collect();
         for expr in parts.order_exprs() {
             let named = matches!(&*expr, Expr::Identifier(ident) if names.contains(&folded(ident)));
+            let is_of_rows = |column: &Expr| scope.resolve(column).is_some() && !is_output(column, &names);
             if !named && contains_aggregate(expr) {
                 aggregation.complete(expr)?;
+            } else if self.context.tdengine_functions && aggregation.free_columns(expr).iter().any(is_of_rows) {
+                // A single row is in any order.
+                if known == 0 {
+                    *expr = build::number(1);
+                } else {
+                    aggregation.complete(expr)?;
+                }
             }
         }
         if let Some(having) = &mut parts.select.having {
             aggregation.complete(having)?;
         }
         range_columns(list, parts, scope, &|key| build::call("min", vec![key]))?;
-        if self.context.tdengine_results && aggregation.groups.is_empty() {
-            require_rows(list, parts, scope);
-        }
+
         if known > keys.len() || aggregation.groups.len() > known {
             parts.select.group_by = GroupByExpr::Expressions(aggregation.groups.clone(), Vec::new());
         }
         Ok(())
     }
 
-    /// A SELECT with PARTITION BY and without INTERVAL: LIMIT counts inside each partition, SLIMIT counts partitions.
+    /// Applies LIMIT inside each partition and SLIMIT to the partitions. With SLIMIT, or TDengine's results, groups count as partitions.
     pub(super) fn sliced(
         &mut self,
         list: &[Listed],
@@ -237,19 +245,41 @@ impl Lowering<'_> {
         windowing: &Windowing,
         scope: &Scope,
     ) -> Result<()> {
-        if windowing.partition.is_empty() {
-            return Ok(());
-        }
-        let time = if has_aggregates(list, parts) { None } else { scope.key() };
-        let time = match (time, windowing.partition.first()) {
-            (Some(time), _) => time,
-            (None, Some(first)) => first.clone(),
-            (None, None) => fail!(InternalError, "a partition without expressions"),
+        let has_slimit = windowing.slimit.or(windowing.soffset).is_some();
+        let limits_each_group = self.context.tdengine_results
+            && scope.key().is_some()
+            && parts.limit.is_some()
+            && !parts.limits_whole
+            && parts.select.distinct.is_none();
+        let partition = match &windowing.partition[..] {
+            [] if has_slimit || limits_each_group => parts.group_keys(list, scope),
+            written => written.to_vec(),
         };
-        let times = std::slice::from_ref(&time);
-        default_order(parts, &windowing.partition, times);
-        slice(parts, list, &windowing.partition, &Slices::of(windowing), times);
+        let Some(first) = partition.first() else {
+            if has_slimit {
+                fail!(FeatureNotSupported, "SLIMIT and SOFFSET are not supported with grouping sets");
+            }
+            return Ok(());
+        };
+        let is_grouped = has_group_by(parts.select) || has_aggregates(list, parts);
+        let times = [scope.key().filter(|_| !is_grouped).unwrap_or_else(|| first.clone())];
+        default_order(parts, &partition, &times);
+        slice(parts, list, &partition, &Slices::of(windowing), &times);
         Ok(())
+    }
+}
+
+/// `GROUP BY ()`, and HAVING without GROUP BY, make one group of all rows. DataFusion does that only for an aggregate.
+fn force_single_group(list: &[Listed], parts: &mut Parts<'_>) {
+    let GroupByExpr::Expressions(keys, _) = &mut parts.select.group_by else { return };
+    let is_grouped = !keys.is_empty() || parts.select.having.is_some();
+    keys.retain(|key| *key != Expr::Tuple(Vec::new()));
+    if is_grouped
+        && keys.is_empty()
+        && !list.iter().map(|listed| &listed.expr).chain(&parts.select.having).any(contains_aggregate)
+    {
+        let count = build::call("count", vec![build::number(1)]);
+        build::restrict(&mut parts.select.having, build::binary(count, BinaryOperator::GtEq, build::number(0)));
     }
 }
 
@@ -259,21 +289,8 @@ fn has_aggregates(list: &[Listed], parts: &mut Parts<'_>) -> bool {
         || parts.order_exprs().into_iter().any(|expr| contains_aggregate(expr))
 }
 
-/// Has aggregates of no rows give no row, as in TDengine, unless one of them counts.
-fn require_rows(list: &[Listed], parts: &mut Parts<'_>, scope: &Scope) {
-    let calls = list.iter().flat_map(|listed| aggregates_in(&listed.expr));
-    let name = |call| if let Expr::Function(function) = call { name_of(&function) } else { None };
-    let names: Vec<String> = calls.filter_map(name).collect();
-    let Some(key) = scope.key().filter(|_| !names.iter().any(|name| name == "count" || name == "approx_distinct"))
-    else {
-        return;
-    };
-    // Last values are found without reading all rows, and so must this be.
-    let time = match names.iter().all(|name| name.contains("last")) {
-        true => build::call("last_row", vec![key.clone(), key]),
-        false => build::call("max", vec![key]),
-    };
-    build::restrict(&mut parts.select.having, build::not_null(time));
+pub(super) fn is_grouping_set(key: &Expr) -> bool {
+    matches!(key, Expr::Rollup(_) | Expr::Cube(_) | Expr::GroupingSets(_))
 }
 
 /// In `SELECT i a, i b … GROUP BY a, ROLLUP (b)` two columns are the same, and one of them has subtotals.

@@ -33,6 +33,13 @@ pub(super) struct Sorted {
     pub(super) hidden: bool,
 }
 
+impl Sorted {
+    /// Returns whether the rows are sorted by this column first, in descending order.
+    pub(super) fn leads_descending(self) -> bool {
+        self.at == 0 && self.options.asc == Some(false)
+    }
+}
+
 /// The place of a column that was made for an order which cannot be told after all.
 const NOWHERE: usize = usize::MAX;
 
@@ -67,15 +74,7 @@ impl Lowering<'_> {
             _ => {}
         }
         let SetExpr::Select(select) = body else { return None };
-        // With DISTINCT the key is one of the outputs, also if only one of the two names the table.
-        let is_spelled_otherwise = |expr: &Expr| match (expr, key) {
-            (Expr::Identifier(bare), Expr::CompoundIdentifier(parts))
-            | (Expr::CompoundIdentifier(parts), Expr::Identifier(bare)) => {
-                select.distinct.is_some() && parts.last().map(folded) == Some(folded(bare))
-            }
-            _ => false,
-        };
-        let same = |item: &SelectItem| matches!(item, SelectItem::ExprWithAlias { expr, .. } if expr == key || is_spelled_otherwise(expr));
+        let same = |item: &SelectItem| matches!(item, SelectItem::ExprWithAlias { expr, .. } if expr == key );
         if select.projection.len() != outs.len() {
             return None;
         }
@@ -90,7 +89,7 @@ impl Lowering<'_> {
         let sorted = Some(Sorted { at: NOWHERE, options: OrderByOptions::default(), hidden: true });
         // Windows have a time even where the list does not show it.
         let time = !outs.iter().any(|out| out.time) && [START, FIRST].iter().any(|start| *key == build::column(start));
-        outs.push(Out { name, key: false, time, sorted });
+        outs.push(Out { name, key: false, time, nchar: false, sorted });
         Some(outs.len() - 1)
     }
 }

@@ -9,7 +9,12 @@
 mod calls;
 mod dialect;
 pub(crate) mod edges;
+mod empty_groups;
+mod expand;
+mod flatten;
+mod gapfill;
 mod group;
+mod histogram;
 mod join;
 mod json;
 mod kept;
@@ -19,12 +24,14 @@ mod numbered;
 mod order;
 mod points;
 mod range;
+mod results;
 mod rows;
 mod sample;
 mod scope;
 mod select;
 pub(crate) mod sets;
 mod subtotals;
+mod time_line;
 mod walk;
 mod window;
 
@@ -83,6 +90,8 @@ pub fn lower(query: &Query, names: &Names, context: &PlanContext, catalogs: &Arc
         fills: HashMap::new(),
         counter: 0,
         views: 0,
+        time_series: 0,
+        has_today_column: false,
     };
     let env = Env { database: context.database.clone(), ctes: Vec::new() };
     lowering.query(&mut query, &env)?;
@@ -99,6 +108,9 @@ fn prepare(query: &mut Query, context: &PlanContext) -> Result<()> {
         dialect::spread(query);
     }
     naming::name_all(query);
+    if context.tdengine_results {
+        results::rewrite(query);
+    }
     if context.tdengine_functions {
         dialect::rewrite(query);
     }
@@ -115,6 +127,8 @@ struct Out {
     key: bool,
     /// Whether it is a time at all: windows go by it if it is the only one.
     time: bool,
+    /// Whether it is an NCHAR.
+    nchar: bool,
     /// What it does for the order of the rows.
     sorted: Option<Sorted>,
 }
@@ -151,6 +165,10 @@ struct Lowering<'a> {
     counter: usize,
     /// Depth of views inside views.
     views: usize,
+    /// How many time series the query has named so far.
+    time_series: usize,
+    /// Whether a column named `today` was seen. If not, that name calls the function.
+    has_today_column: bool,
 }
 
 const VIEW_DEPTH_MAX: usize = 32;
@@ -209,7 +227,7 @@ impl Lowering<'_> {
                     }
                 }
                 Ok((1..=width)
-                    .map(|n| Out { name: format!("column{n}"), key: false, time: false, sorted: None })
+                    .map(|n| Out { name: format!("column{n}"), key: false, time: false, nchar: false, sorted: None })
                     .collect())
             }
             SetExpr::Table(table) => {
@@ -352,6 +370,7 @@ fn item_of(qualifier: String, outs: &[Out]) -> Item {
         name: out.name.clone(),
         class: if out.key { scope::Class::Key } else { scope::Class::Data },
         time: out.time,
+        nchar: out.nchar,
         starred: out.sorted.is_none_or(|sorted| !sorted.hidden),
         sorted: out.sorted,
     });

@@ -7,7 +7,7 @@ use sqlparser::ast::{
     Value,
 };
 
-use super::walk::is_star;
+use super::expand::is_expanded;
 use syntax::build::folded;
 use syntax::visit::{VisitMut, VisitorMut};
 
@@ -119,7 +119,7 @@ pub(super) fn name_all(query: &mut Query) {
             let mut unique = Unique::default();
             for item in &mut select.projection {
                 match item {
-                    SelectItem::UnnamedExpr(expr) if !is_several(expr) => {
+                    SelectItem::UnnamedExpr(expr) if !is_expanded(expr) => {
                         let alias = alias(&unique.take(&name_of(expr)));
                         *item = SelectItem::ExprWithAlias { expr: expr.clone(), alias };
                     }
@@ -131,12 +131,6 @@ pub(super) fn name_all(query: &mut Query) {
         }
     }
     let _ = query.visit(&mut Namer);
-}
-
-/// `first(*)` and the like are one column per column of the table.
-fn is_several(expr: &Expr) -> bool {
-    matches!(expr, Expr::Function(call)
-        if is_star(call) && matches!(last_of(&call.name).as_str(), "first" | "last" | "last_row"))
 }
 
 /// Keeps equal names apart: the first keeps its name, later ones get a mark and a number.

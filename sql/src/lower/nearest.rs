@@ -68,6 +68,8 @@ impl Lowering<'_> {
         let keys = conditions.iter().filter_map(|condition| compared(condition, &sides)).map(|(own, ..)| own);
         let matched = (join.spelling == Spelling::Bare && written.is_some() && op != BinaryOperator::Eq)
             .then(|| build::not_null(theirs.clone()));
+        let has_no_rows = self.context.tdengine_results && join.limit == Some(0);
+        let matched = if has_no_rows { Some(build::boolean(false)) } else { matched };
         scope.nearest.push(Joined { kept, window: window.then(|| keys.collect()), matched });
         let marker = marker(&join, (own, op, theirs)).map_err(|error| placed(error, at))?;
         Ok(conditions.into_iter().fold(marker, |all, one| build::binary(all, BinaryOperator::And, one)))

@@ -42,8 +42,7 @@ pub(super) fn number(
     key: &Expr,
 ) -> Result<Numbers> {
     let [item] = scope.items.as_slice() else {
-        return Err(error!(FeatureNotSupported, "this window is not supported over a join")
-            .with_hint("make a subquery of the join"));
+        fail!(FeatureNotSupported, "this window needs a FROM");
     };
     let name = format!("{MARK}window");
     let mut numbers = Numbers { number: build::column(&name), conditions: Vec::from_iter(true_for(windowing, key)) };

@@ -8,14 +8,15 @@ use sqlparser::ast::{Distinct, Expr, Ident, Query, SelectItem};
 
 use super::group::contains_aggregate;
 use super::scope::Scope;
-use super::select::Parts;
+use super::select::{Listed, Parts};
+use super::window::replace;
 use super::{Lowering, Out};
 use crate::error::shown;
 use syntax::build;
 use syntax::build::folded;
 use syntax::visit::{Visit, Visitor};
 
-fn has_subquery(expr: &Expr) -> bool {
+pub(super) fn has_subquery(expr: &Expr) -> bool {
     struct Subquery;
     impl Visitor for Subquery {
         type Break = ();
@@ -93,6 +94,27 @@ fn place(key: &mut Expr, outs: &[Out], items: &mut Vec<SelectItem>) {
         build::ident(&name)
     });
     *key = Expr::Identifier(alias);
+}
+
+/// Replaces each sort key of SELECT DISTINCT by the position of the output that it equals, whichever of the two names the table.
+pub(super) fn match_distinct_outputs(list: &[Listed], parts: &mut Parts<'_>, scope: &Scope) {
+    if !matches!(parts.select.distinct, Some(Distinct::Distinct)) {
+        return;
+    }
+    let qualify = |mut expr: Expr| {
+        replace(&mut expr, &|part| {
+            scope.resolve(part).map(|(item, column)| build::qualified(&item.qualifier, &column.name))
+        });
+        expr
+    };
+    let outputs: Vec<Expr> = list.iter().map(|listed| qualify(listed.expr.clone())).collect();
+    let names: Vec<String> = list.iter().map(|listed| listed.name.clone()).collect();
+    for key in parts.order_exprs().into_iter().filter(|key| !super::window::is_output(key, &names)) {
+        let qualified = qualify(key.clone());
+        if let Some(at) = outputs.iter().position(|output| *output == qualified) {
+            *key = build::number(at as i64 + 1);
+        }
+    }
 }
 
 impl Lowering<'_> {

@@ -13,7 +13,7 @@ use super::scope::Scope;
 use super::select::{Listed, Parts, finish};
 use super::walk::{key, name_of, placed, plain_args};
 use super::window::{
-    START, Slices, columns_in, default_order, grouped_select, is_output, partition_columns, replace, slice,
+    START, Slices, columns_in, default_order, fill_values, grouped_select, is_output, partition_columns, replace, slice,
 };
 use super::{Lowering, Out};
 use crate::exec::fill::FillSpec;
@@ -78,7 +78,7 @@ impl Lowering<'_> {
             samples(&calls, &key)?,
             None,
         );
-        parts.select.from = build::from(self.filled(windows, spec));
+        parts.select.from = build::from(self.filled(windows, spec, fill_values(windowing)));
         parts.select.selection = having;
         let (partition, order) = (partition_columns(groups), [build::column(START)]);
         default_order(&mut parts, &partition, &order);

@@ -22,7 +22,7 @@ pub(super) fn bounds(selection: Option<&Expr>, key: &Expr, scope: &Scope) -> Vec
 fn collect(expr: &Expr, key: &Expr, scope: &Scope, found: &mut Vec<(BinaryOperator, Expr)>) {
     let same = |candidate: &Expr| match (scope.resolve(candidate), scope.resolve(key)) {
         (Some((left, a)), Some((right, b))) => left.qualifier == right.qualifier && a.name == b.name,
-        _ => false,
+        _ => candidate == key,
     };
     let constant = |expr: &Expr| columns_in(expr).is_empty() && !matches!(expr, Expr::Subquery(_));
     match expr {

@@ -8,16 +8,17 @@
 use std::cell::RefCell;
 
 use model::{Error, Result, error};
-use sqlparser::ast::{BinaryOperator, Distinct, Expr, GroupByExpr};
+use sqlparser::ast::{BinaryOperator, Distinct, Expr, GroupByExpr, OrderBy, OrderByExpr, OrderByKind};
 
 use super::calls::whole;
 use super::group::{Aggregation, contains_aggregate, is_aggregate, spelled};
+use super::kept::Sorted;
 use super::numbered::{FIRST, LAST, states};
 use super::range::{bounds, pseudo_columns};
 use super::scope::{Class, Scope};
 use super::select::{Listed, Parts, finish, refuse_window_columns};
 use super::walk::{key, name_of, placed, plain_args};
-use super::window::{START, Slices, Window, default_order, is_output, partition_columns, replace, slice};
+use super::window::{START, Slices, Window, columns_in, default_order, is_output, partition_columns, replace, slice};
 use super::{Lowering, Out};
 use syntax::build;
 use syntax::functions::{Function, Kind};
@@ -50,6 +51,29 @@ fn calls_in(expr: &Expr) -> Vec<Expr> {
     found.into_inner()
 }
 
+/// Returns whether `expr` calls such a function.
+pub(super) fn gives_rows(expr: &Expr) -> bool {
+    !calls_in(expr).is_empty()
+}
+
+fn is_call_of(call: &Expr, names: &[&str]) -> bool {
+    rows_call(call).is_some_and(|(_, name, _)| names.contains(&name.as_str()))
+}
+
+/// Returns the time that orders the rows. Calls whose result does not depend on the order take rows without a time, too.
+fn choose_time(calls: &[Expr], first: &Expr, scope: &Scope) -> Result<Expr> {
+    let is_unordered = |call: &Expr| {
+        is_call_of(call, &["top", "bottom", "sample"])
+            || columns_in(call).is_empty() && !is_call_of(call, &["stateduration"])
+    };
+    match scope.own_key(calls, false).map_or_else(|| key(scope, first), Ok) {
+        Err(_) if !calls.is_empty() && calls.iter().all(is_unordered) => {
+            Ok(build::over("row_number", Vec::new(), Vec::new(), Vec::new()))
+        }
+        time => time,
+    }
+}
+
 impl Lowering<'_> {
     /// Lowers a SELECT that is of this kind; None for others.
     pub(super) fn rowwise(
@@ -72,7 +96,12 @@ impl Lowering<'_> {
             },
         };
         let partition = allowed(&first, &exprs, list, parts, windowing, scope)?;
-        let time = key(scope, &first)?;
+        let time = choose_time(&calls, &first, scope)?;
+        let sorted = scope.resolve(&time).and_then(|(_, column)| column.sorted);
+        let follows_input =
+            !calls.is_empty() && calls.iter().all(|call| is_call_of(call, &["diff", "csum", "mavg", "statecount"]));
+        let is_descending =
+            is_call_of(&first, &["tail"]) || follows_input && sorted.is_some_and(Sorted::leads_descending);
         let bounds = bounds(parts.select.selection.as_ref(), &time, scope);
         let window = windowing.has_window().then(|| self.window(windowing, parts, scope)).transpose()?;
         let rows = Rows {
@@ -81,12 +110,13 @@ impl Lowering<'_> {
             bounds,
             partition: partition.len(),
             skips_first: self.context.tdengine_results,
+            newest_first: self.context.tdengine_results && is_descending,
             columns: RefCell::default(),
             failure: RefCell::default(),
         };
         let (middle, hidden) = rows.middle(list, parts, &calls)?;
         let mut inner = rows.inner(parts, partition, time)?;
-        if rows_call(&first).is_some_and(|(_, name, _)| name == "sample") {
+        if is_call_of(&first, &["sample"]) {
             inner.projection.push(build::named(build::call("random", Vec::new()), LOT));
         }
         let mut middle = middle;
@@ -101,7 +131,11 @@ impl Lowering<'_> {
             }
         }
         let columns = rows.partition_columns();
-        default_order(parts, &columns, &rows.times());
+        let is_unordered = parts.order_by.is_none();
+        default_order(parts, &rows.together(), &[]);
+        if is_unordered && let Some(OrderBy { kind: OrderByKind::Expressions(keys), .. }) = parts.order_by {
+            keys.extend(rows.order());
+        }
         slice(parts, list, &columns, &Slices::of(windowing), &rows.times());
         Ok(Some(finish(std::mem::take(list), parts.select)))
     }
@@ -115,9 +149,7 @@ impl Parts<'_> {
             _ => Vec::new(),
         };
         let by = match self.order_by {
-            Some(sqlparser::ast::OrderBy { kind: sqlparser::ast::OrderByKind::Expressions(by), .. }) => {
-                by.iter_mut().map(|by| &mut by.expr).collect()
-            }
+            Some(OrderBy { kind: OrderByKind::Expressions(by), .. }) => by.iter_mut().map(|by| &mut by.expr).collect(),
             _ => Vec::new(),
         };
         on.into_iter().chain::<Vec<&mut Expr>>(by).collect()
@@ -207,6 +239,8 @@ struct Rows<'a> {
     partition: usize,
     /// Whether DIFF has no row for the first value, as in TDengine.
     skips_first: bool,
+    /// Whether the rows are read and returned from the newest to the oldest.
+    newest_first: bool,
     /// What is read: `_c0 …`.
     columns: RefCell<Vec<Expr>>,
     failure: RefCell<Option<Error>>,
@@ -221,6 +255,10 @@ impl Rows<'_> {
     fn times(&self) -> Vec<Expr> {
         let start = self.window.as_ref().map(|_| build::column(START));
         start.into_iter().chain([build::column(TIME)]).collect()
+    }
+
+    fn order(&self) -> Vec<OrderByExpr> {
+        vec![build::ordered(build::column(TIME), !self.newest_first)]
     }
 
     /// The rows that a function looks at together.
@@ -329,9 +367,7 @@ impl Rows<'_> {
             return Err(placed(error!(GroupingError, "{inner} inside {name} needs a subquery"), call));
         }
         let mut args = args.into_iter().map(|arg| self.over(arg.clone())).collect::<Result<Vec<_>>>()?;
-        let by_time = |name: &str, args| {
-            build::over(name, args, self.together(), vec![build::ordered(build::column(TIME), true)])
-        };
+        let by_time = |name: &str, args| build::over(name, args, self.together(), self.order());
         match kind {
             Kind::Point => Err(placed(
                 error!(SyntaxError, "interp needs RANGE").with_hint("add RANGE(from, to) EVERY(1s) FILL(LINEAR)"),
@@ -368,8 +404,8 @@ impl Rows<'_> {
         let Some((_, _, args)) = rows_call(call).filter(|(_, name, _)| self.skips_first && name == "diff") else {
             return Ok(None);
         };
-        let (value, by_time) = (self.over(args[0].clone())?, vec![build::ordered(build::column(TIME), true)]);
-        let seen = build::over("count", vec![value.clone()], self.together(), by_time);
+        let value = self.over(args[0].clone())?;
+        let seen = build::over("count", vec![value.clone()], self.together(), self.order());
         let is_later = build::binary(seen, BinaryOperator::Gt, build::number(1));
         Ok(build::any_of(vec![is_later, Expr::IsNull(Box::new(value))]))
     }

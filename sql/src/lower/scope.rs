@@ -43,6 +43,8 @@ pub(super) struct Column {
     pub(super) class: Class,
     /// A time, of the row or any other.
     pub(super) time: bool,
+    /// An NCHAR, which TDengine measures in four bytes a character.
+    pub(super) nchar: bool,
     /// Part of `*`.
     pub(super) starred: bool,
     /// What it does for the order of the table's rows, if that is a sorted query.
@@ -80,11 +82,7 @@ impl Item {
         self.columns.iter().find(|column| column.name == name)
     }
 
-    fn times(&self) -> impl Iterator<Item = &Column> {
-        self.columns.iter().filter(|column| column.time)
-    }
-
-    fn key(&self) -> Option<&Column> {
+    pub(super) fn key(&self) -> Option<&Column> {
         self.columns.iter().find(|column| column.class == Class::Key)
     }
 }
@@ -117,6 +115,8 @@ pub(super) struct Scope {
     pub(super) nearest: Vec<Joined>,
     /// Tables that a SEMI or ANTI join has searched. Their items have no columns any more.
     closed: Vec<String>,
+    /// Whether a time series is read, directly or through a subquery.
+    pub(super) reads_time_series: bool,
 }
 
 /// Where the left side of a join begins and ends.
@@ -135,18 +135,9 @@ enum Meaning<'s> {
 }
 
 impl Scope {
-    /// The time of a row: the key of the first table that no outer join leaves out. Without one it is the first key that the row has.
-    pub(super) fn key(&self) -> Option<Expr> {
-        let key_of = |item: &Item| Some(self.reference(item, &item.key()?.name));
-        self.items.iter().filter(|item| !item.optional).find_map(key_of).or_else(|| {
-            let mut keys: Vec<Expr> = self.items.iter().filter_map(key_of).collect();
-            if keys.len() > 1 { Some(build::call("coalesce", keys)) } else { keys.pop() }
-        })
-    }
-
-    /// Whether the key of a table may stand for the time of the rows. It may not if an outer join keeps another time series.
-    pub(super) fn has_time_line(&self, item: &Item) -> bool {
-        !item.optional || self.items.iter().all(|other| other.optional || other.key().is_none())
+    /// Returns the scope of a single table.
+    pub(super) fn of(item: Item) -> Self {
+        Self { order: vec![Place::Table(item.qualifier.clone())], items: vec![item], ..Self::default() }
     }
 
     /// What is NULL in every row that has none of the table: its key, or any of its columns.
@@ -164,19 +155,6 @@ impl Scope {
     /// What `count(t.*)` counts: every row, if each has one of the table.
     pub(super) fn counted(&self, table: &str) -> Option<Expr> {
         self.item(table).map(|item| if item.optional { self.mark(item) } else { build::number(1) })
-    }
-
-    /// The only time that there is, where no table says which is the time of its rows.
-    pub(super) fn time(&self) -> Option<Expr> {
-        let of = |item| -> Vec<_> { Item::times(item).map(|column| (item, column)).collect() };
-        let mut times: Vec<_> = self.items.iter().flat_map(of).collect();
-        if times.len() > 1 {
-            times.retain(|(_, column)| column.starred);
-        }
-        match times.as_slice() {
-            [(item, column)] => Some(self.reference(item, &column.name)),
-            _ => None,
-        }
     }
 
     /// A reference to a column of `item` that is not ambiguous.
@@ -332,7 +310,8 @@ impl Scope {
     /// The row of a table as one value.
     pub(super) fn record(&self, item: &Item) -> Expr {
         let columns = self.star_of(item, false).into_iter().flat_map(|(value, name)| [build::text(&name), value]);
-        build::call("named_struct", columns.collect())
+        let record = build::call("named_struct", columns.collect());
+        if item.optional { build::case(build::not_null(self.mark(item)), record, build::null()) } else { record }
     }
 
     /// The one time series that this FROM is, if it is that and nothing else.
@@ -369,10 +348,11 @@ impl Scope {
 impl Lowering<'_> {
     /// Lowers FROM in place.
     pub(super) fn from(&mut self, from: &mut [TableWithJoins], env: &Env) -> Result<Scope> {
-        let mut scope = Scope::default();
+        let (mut scope, before) = (Scope::default(), self.time_series);
         for table in from.iter_mut() {
             self.with_joins(table, env, &mut scope)?;
         }
+        scope.reads_time_series = self.time_series > before || scope.key().is_some();
         Ok(scope)
     }
 
@@ -388,6 +368,7 @@ impl Lowering<'_> {
     }
 
     fn factor(&mut self, factor: &mut TableFactor, env: &Env, scope: &mut Scope) -> Result<()> {
+        self.populate_record(factor, env)?;
         match factor {
             TableFactor::Table { sample: Some(_), .. } | TableFactor::Derived { sample: Some(_), .. } => {
                 Err(super::sample::unsupported())
@@ -413,8 +394,12 @@ impl Lowering<'_> {
                     let much = if alias.columns.len() < width { "many" } else { "few" };
                     fail!(SyntaxError, "subquery has too {much} columns");
                 }
+                let whole_row = outs.iter().position(|out| out.name == build::WHOLE_ROW);
                 let outs = renamed(outs, alias)?;
-                let item = item_of(folded(&alias.name), &outs);
+                let mut item = item_of(folded(&alias.name), &outs);
+                if let Some(at) = whole_row {
+                    item.columns[at].starred = false;
+                }
                 self.push(scope, item)
             }
             TableFactor::NestedJoin { table_with_joins, alias: None } => self.with_joins(table_with_joins, env, scope),
@@ -445,6 +430,7 @@ impl Lowering<'_> {
         if scope.item(&item.qualifier).is_some() {
             fail!(DuplicateAlias, "table name \"{}\" specified more than once", item.qualifier);
         }
+        self.has_today_column |= item.column("today").is_some();
         scope.order.push(Place::Table(item.qualifier.clone()));
         scope.items.push(item);
         Ok(())
@@ -496,6 +482,7 @@ impl Lowering<'_> {
                     name: field.name().clone(),
                     class: Class::Data,
                     time: false,
+                    nchar: false,
                     starred: true,
                     sorted: None,
                 });
@@ -533,10 +520,12 @@ impl Lowering<'_> {
         let unique = self.unique(child.unwrap_or(&relation.name));
         self.ours.insert(unique.clone(), provider);
         let time_series = relation.is_time_series();
+        self.time_series += usize::from(time_series);
         let column = |(at, of): (usize, &model::schema::Column)| Column {
             name: of.name.clone(),
             class: if at == 0 && time_series { Class::Key } else { Class::Data },
             time: of.data_type == model::DataType::Timestamp,
+            nchar: matches!(of.data_type, model::DataType::NChar(_)),
             starred: true,
             sorted: None,
         };
@@ -545,6 +534,7 @@ impl Lowering<'_> {
             name: tag.name.clone(),
             class: Class::Tag,
             time: false,
+            nchar: matches!(tag.data_type, model::DataType::NChar(_)),
             starred: child.is_none(),
             sorted: None,
         };
@@ -554,6 +544,7 @@ impl Lowering<'_> {
             name: hidden.to_owned(),
             class: Class::Hidden,
             time: false,
+            nchar: false,
             starred: false,
             sorted: None,
         });
@@ -584,7 +575,7 @@ fn of_cte(
     Ok((build::table(if hidden { called } else { name.clone() }, alias), item))
 }
 
-fn named_table(unique: &str, alias: TableAlias) -> TableFactor {
+pub(super) fn named_table(unique: &str, alias: TableAlias) -> TableFactor {
     build::table(ObjectName(vec![ObjectNamePart::Identifier(build::ident(unique))]), Some(alias))
 }
 
@@ -618,6 +609,7 @@ fn table_function(function: &str, alias: &mut Option<TableAlias>) -> Item {
         name: folded(&def.name),
         class: Class::Data,
         time,
+        nchar: false,
         starred: true,
         sorted: None,
     };

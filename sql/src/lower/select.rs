@@ -10,15 +10,14 @@ use sqlparser::ast::{
     OrderByKind, Query, Select, SelectItem, SelectItemQualifiedWildcardKind, WildcardAdditionalOptions,
 };
 
-use super::group::contains_aggregate;
+use super::group::{contains_aggregate, is_grouping_set, spelled};
 use super::naming::{self, Unique, name_of};
 use super::scope::{Class, Scope};
-use super::walk::{self, WINDOW_COLUMNS, is_star, placed, plain_args};
+use super::walk::{self, WINDOW_COLUMNS, placed, plain_args};
 use super::window::at_clause;
 use super::{Env, Lowering, Out, has_group_by};
 use crate::error::shown;
 use crate::tables::extent::CUBE_MAX;
-use syntax::build;
 use syntax::build::{folded, parts_of};
 use syntax::parser::markers::{FillMode, Markers, OtherWindow, Windowing};
 use syntax::visit::{Visit, Visitor};
@@ -36,6 +35,8 @@ pub(super) struct Listed {
     pub(super) key: bool,
     /// Whether it is a time.
     pub(super) time: bool,
+    /// Whether it is an NCHAR.
+    pub(super) nchar: bool,
 }
 
 /// What is rewritten besides the list.
@@ -57,6 +58,28 @@ impl Parts<'_> {
             _ => Vec::new(),
         }
     }
+
+    /// Returns the expressions outside the list that are computed after grouping.
+    pub(super) fn output_exprs(&mut self) -> Vec<&mut Expr> {
+        let mut exprs: Vec<&mut Expr> = self.select.having.iter_mut().chain(&mut self.select.qualify).collect();
+        if let Some(Distinct::On(keys)) = &mut self.select.distinct {
+            exprs.extend(keys);
+        }
+        if let Some(OrderBy { kind: OrderByKind::Expressions(keys), .. }) = self.order_by {
+            exprs.extend(keys.iter_mut().map(|key| &mut key.expr));
+        }
+        exprs
+    }
+
+    /// Returns the keys of GROUP BY, with positions and aliases replaced by what they name. Grouping sets have none.
+    pub(super) fn group_keys(&self, list: &[Listed], scope: &Scope) -> Vec<Expr> {
+        match &self.select.group_by {
+            GroupByExpr::Expressions(keys, _) if !keys.iter().any(is_grouping_set) => {
+                keys.iter().map(|key| spelled(key, list, scope)).collect()
+            }
+            _ => Vec::new(),
+        }
+    }
 }
 
 impl Lowering<'_> {
@@ -68,28 +91,40 @@ impl Lowering<'_> {
         limit: &mut Option<LimitClause>,
         env: &Env,
     ) -> Result<Vec<Out>> {
-        let mut windowing = Markers::take(select);
+        super::histogram::unnest_bins(select, order_by, limit.is_some())?;
+        let windowing = Markers::take(select);
         super::sample::lower(select)?;
-        if let Some(windowing) = &mut windowing {
-            groups_as_partitions(select, windowing);
+        if let Some(windowing) = &windowing {
             refuse(windowing, has_group_by(select))?;
         }
-        let scope = self.from(&mut select.from, env)?;
+        let mut scope = self.from(&mut select.from, env)?;
         let mut list = self.list(select, &scope)?;
         if list.len() > COLUMNS_MAX {
             fail!(TooManyColumns, "target lists can have at most {COLUMNS_MAX} entries");
         }
-        let limits_whole = self.context.tdengine_results && order_by.is_some();
-        let mut parts = Parts { select, order_by, limit, limits_whole };
+        self.has_today_column |= list.iter().any(|listed| listed.name == "today" && name_of(&listed.expr) != "today");
         let mut windowing = windowing.unwrap_or_default();
+        if self.context.tdengine_results && order_by.is_some() {
+            // ORDER BY merges the partitions, which leaves SLIMIT nothing to choose.
+            (windowing.slimit, windowing.soffset) = (None, None);
+        }
+        let limits_whole = self.context.tdengine_results && (order_by.is_some() || windowing.range.is_some());
+        let mut parts = Parts { select, order_by, limit, limits_whole };
         resolve_partition(&mut windowing, &list, &scope)?;
         for listed in &mut list {
             self.walk(&mut listed.expr, &scope, env)?;
         }
         check_clauses(&mut parts, list.len())?;
         self.walk_clauses(&list, &mut parts, &mut windowing, &scope, env)?;
+        super::order::match_distinct_outputs(&list, &mut parts, &scope);
         self.tags_only(&list, &mut parts, &mut windowing, &scope)?;
         super::nearest::complete(&list, &mut parts, &windowing, &scope)?;
+        if let Some(gapfill) = super::gapfill::find(&list, &parts, &scope)? {
+            return self.fill_gaps(&gapfill, list, parts, &windowing, &scope);
+        }
+        if windowing.other.is_some() && scope.items.len() > 1 {
+            scope = self.flatten_join(&mut list, &mut parts, &mut windowing, &scope);
+        }
         if let Some(range) = &windowing.range {
             return self.points(list, parts, &windowing, range, &scope).map_err(|error| at_clause(error, &windowing));
         }
@@ -105,6 +140,9 @@ impl Lowering<'_> {
         super::kept::keep(&mut list, &mut parts, &windowing, &scope);
         self.grouped(&mut list, &mut parts, &windowing, &scope)?;
         self.sliced(&list, &mut parts, &windowing, &scope)?;
+        if self.context.tdengine_results {
+            self.adjust_empty_groups(&mut list, &mut parts, &scope);
+        }
         let outs = finish(list, parts.select);
         self.sorted(&outs, &mut parts, &scope);
         Ok(outs)
@@ -115,7 +153,7 @@ impl Lowering<'_> {
         let mut list = Vec::new();
         for item in std::mem::take(&mut select.projection) {
             match item {
-                SelectItem::UnnamedExpr(expr) => match all_columns(&expr, scope) {
+                SelectItem::UnnamedExpr(expr) => match super::expand::expand_call(&expr, scope)? {
                     Some(columns) => list.extend(columns),
                     None => list.push(listed(expr, None, scope)),
                 },
@@ -185,24 +223,32 @@ impl Lowering<'_> {
     ) -> Result<()> {
         let asked = windowing.tags;
         let distinct = matches!(parts.select.distinct, Some(Distinct::Distinct));
+        // TDengine lists the tables for a GROUP BY without aggregates, too.
+        let keys = parts.group_keys(list, scope);
+        let lists_tables =
+            if has_group_by(parts.select) { self.context.tdengine_results && !keys.is_empty() } else { distinct };
+        let order: Vec<Expr> = parts.order_exprs().into_iter().map(|key| spelled(key, list, scope)).collect();
         let counts_rows = || {
-            let is_of_rows = |expr: &Expr| contains_aggregate(expr) || no_window(expr, "").is_err();
-            list.iter().any(|listed| is_of_rows(&listed.expr))
+            let is_of_rows =
+                |expr: &Expr| contains_aggregate(expr) || super::rows::gives_rows(expr) || no_window(expr, "").is_err();
+            list.iter().map(|listed| &listed.expr).chain(&order).any(is_of_rows)
                 || parts.select.having.is_some()
                 || parts.select.qualify.is_some()
                 || (!windowing.partition.is_empty() && parts.limit.is_some())
         };
-        if !asked && (!distinct || has_group_by(parts.select) || windowing.has_window() || counts_rows()) {
+        if !asked && (!lists_tables || windowing.has_window() || windowing.range.is_some() || counts_rows()) {
             return Ok(());
         }
         let mut exprs: Vec<&Expr> = list.iter().map(|listed| &listed.expr).collect();
-        exprs.extend(parts.select.selection.as_ref());
+        exprs.extend(parts.select.selection.iter().chain(&keys).chain(&windowing.partition));
         let names = exprs.iter().flat_map(|expr| super::window::columns_in(expr)).collect::<Vec<_>>();
         let plain = |expr: &Expr| {
             scope.resolve(expr).is_some_and(|(_, column)| matches!(column.class, Class::Tag | Class::Hidden))
         };
         let source = scope.single_source().filter(|(_, source)| source.kind == model::schema::RelationKind::Super);
-        let fits = source.is_some() && !names.is_empty() && names.iter().all(plain);
+        // A subquery may refer to a column of the rows.
+        let is_correlated = !asked && exprs.iter().any(|expr| super::empty_groups::reads_rows(expr, scope));
+        let fits = !is_correlated && source.is_some() && !names.is_empty() && names.iter().all(plain);
         match source {
             Some((_, source)) if fits => {
                 let table = source.table.clone();
@@ -303,23 +349,6 @@ fn names_output(expr: &Expr, list: &[Listed]) -> Result<bool> {
     Ok(true)
 }
 
-/// SLIMIT and SOFFSET count the groups of aggregates as they count partitions.
-fn groups_as_partitions(select: &mut Select, windowing: &mut Windowing) {
-    let sliced = windowing.slimit.or(windowing.soffset).is_some();
-    let aggregate = |item: &SelectItem| match item {
-        SelectItem::UnnamedExpr(expr) | SelectItem::ExprWithAlias { expr, .. } => contains_aggregate(expr),
-        _ => false,
-    };
-    if sliced
-        && windowing.partition.is_empty()
-        && !windowing.has_window()
-        && select.projection.iter().any(aggregate)
-        && let GroupByExpr::Expressions(keys, _) = &mut select.group_by
-    {
-        windowing.partition = std::mem::take(keys);
-    }
-}
-
 fn refuse(windowing: &Windowing, grouped: bool) -> Result<()> {
     let Windowing { partition, interval, fill, other, range, surround, .. } = windowing;
     if grouped && (windowing.has_window() || range.is_some() || !partition.is_empty()) {
@@ -332,7 +361,7 @@ fn refuse(windowing: &Windowing, grouped: bool) -> Result<()> {
         (windowing.windows > 1, "a SELECT has one kind of window, or RANGE"),
         (fill.is_some() && interval.is_none() && range.is_none(), "FILL needs an INTERVAL"),
         (
-            partition.is_empty() && windowing.slimit.or(windowing.soffset).is_some(),
+            !grouped && partition.is_empty() && windowing.slimit.or(windowing.soffset).is_some(),
             "SLIMIT and SOFFSET need PARTITION BY",
         ),
         (windowing.every.is_some() && range.is_none(), "EVERY needs RANGE"),
@@ -375,15 +404,14 @@ fn resolve_partition(windowing: &mut Windowing, list: &[Listed], scope: &Scope) 
     Ok(())
 }
 
-fn listed(expr: Expr, alias: Option<String>, scope: &Scope) -> Listed {
+pub(super) fn listed(expr: Expr, alias: Option<String>, scope: &Scope) -> Listed {
     let name = alias.unwrap_or_else(|| name_of(&expr));
     let pseudo = |name: &str| matches!(name, "_wstart" | "_irowts" | "_c0" | "_rowts");
-    let key = match scope.resolve(&expr) {
-        Some((item, column)) => column.class == Class::Key && scope.has_time_line(item),
-        None => matches!(&expr, Expr::Identifier(ident) if pseudo(&folded(ident))),
-    };
+    let is_pseudo =
+        matches!(&expr, Expr::Identifier(ident) if pseudo(&folded(ident))) && scope.resolve(&expr).is_none();
+    let key = is_pseudo || scope.is_key(&expr);
     let time = key || is_time(&expr, scope);
-    Listed { expr, name, key, time }
+    Listed { nchar: super::results::is_nchar(&expr, scope), expr, name, key, time }
 }
 
 /// Whether an expression is a time for certain: a column that is one, something near it, or cast to one.
@@ -402,7 +430,7 @@ fn is_time(expr: &Expr, scope: &Scope) -> bool {
             let at = match name.as_str() {
                 "min" | "max" | "first" | "last" | "last_row" | "timetruncate" | "coalesce" | "greatest" | "least"
                 | "unnest" => 0,
-                "date_trunc" | "date_bin" | "time_bucket" => 1,
+                "date_trunc" | "date_bin" | "time_bucket" | "time_bucket_gapfill" => 1,
                 "pg_timestamptz" | "pg_timestamp" => return true,
                 "pg_series" => return args.iter().any(|arg| is_time(arg, scope)),
                 _ => return false,
@@ -414,26 +442,6 @@ fn is_time(expr: &Expr, scope: &Scope) -> bool {
         }
         _ => scope.resolve(expr).is_some_and(|(_, column)| column.time || column.class == Class::Key),
     }
-}
-
-/// `first(*)`, `last(*)`, `last_row(*)`: one column each, under the columns' own names.
-fn all_columns(expr: &Expr, scope: &Scope) -> Option<Vec<Listed>> {
-    let Expr::Function(function) = expr else { return None };
-    let name = walk::name_of(function)?;
-    if !matches!(name.as_str(), "first" | "last" | "last_row") || !is_star(function) {
-        return None;
-    }
-    let of = |item: &super::scope::Item| {
-        let columns = item.columns.iter().filter(|column| matches!(column.class, Class::Key | Class::Data));
-        let one = |column: &super::scope::Column| Listed {
-            expr: build::call(&name, vec![scope.reference(item, &column.name)]),
-            name: column.name.clone(),
-            key: column.class == Class::Key,
-            time: column.time,
-        };
-        columns.map(one).collect::<Vec<_>>()
-    };
-    Some(scope.items.iter().flat_map(of).collect())
 }
 
 fn starred(columns: Vec<(Expr, String)>, options: &WildcardAdditionalOptions, scope: &Scope) -> Result<Vec<Listed>> {
@@ -458,10 +466,10 @@ fn starred(columns: Vec<(Expr, String)>, options: &WildcardAdditionalOptions, sc
 pub(super) fn finish(list: Vec<Listed>, select: &mut Select) -> Vec<Out> {
     let mut unique = Unique::default();
     let mut outs = Vec::new();
-    for Listed { expr, name, key, time } in list {
+    for Listed { expr, name, key, time, nchar } in list {
         let name = unique.take(&name);
         select.projection.push(SelectItem::ExprWithAlias { expr, alias: naming::alias(&name) });
-        outs.push(Out { name, key, time, sorted: None });
+        outs.push(Out { name, key, time, nchar, sorted: None });
     }
     outs
 }

@@ -60,6 +60,11 @@ impl VisitorMut for Walker<'_, '_> {
         if self.depth > 0 {
             return ControlFlow::Continue(());
         }
+        if matches!(expr, Expr::Identifier(name) if name.quote_style.is_none() && folded(name) == "today")
+            && !self.lowering.has_today_column
+        {
+            *expr = build::call("today", Vec::new());
+        }
         match replacement(expr, self.scope) {
             Ok(Some(new)) => *expr = new,
             Ok(None) => {}
@@ -84,7 +89,7 @@ fn replacement(expr: &Expr, scope: &Scope) -> Result<Option<Expr>> {
                 let mut known = scope.items.iter().filter_map(|item| system_column(item, name));
                 Ok(known.next().filter(|_| known.next().is_none()))
             }
-            _ => Ok(None),
+            name => Ok(find_selected(name, scope)),
         },
         Expr::CompoundIdentifier(parts) => {
             let names: Vec<String> = parts.iter().map(folded).collect();
@@ -115,6 +120,13 @@ fn replacement(expr: &Expr, scope: &Scope) -> Result<Option<Expr>> {
         Expr::Function(function) => call(function, expr, scope),
         _ => Ok(super::json::replacement(expr)),
     }
+}
+
+/// Finds the output `last_row(v)` of a subquery under the name `v`, as TDengine does.
+fn find_selected(name: &str, scope: &Scope) -> Option<Expr> {
+    let outputs = ["first", "last", "last_row"].map(|function| build::column(&format!("{function}({name})")));
+    let mut found = outputs.into_iter().filter(|output| scope.resolve(output).is_some());
+    found.next().filter(|_| found.next().is_none())
 }
 
 /// A column that every table has besides its own: `tableoid`, and `xmin` and `xmax` of system tables.
@@ -154,6 +166,11 @@ pub(super) fn name_of(function: &Function) -> Option<String> {
     Some(folded(ident))
 }
 
+/// Returns the name of the function that `expr` calls.
+pub(super) fn called_name(expr: &Expr) -> Option<String> {
+    if let Expr::Function(function) = expr { name_of(function) } else { None }
+}
+
 /// The arguments of a call that are plain expressions; None if there are others, or DISTINCT.
 pub(super) fn plain_args(function: &Function) -> Option<Vec<&Expr>> {
     let FunctionArguments::List(list) = &function.args else { return None };
@@ -165,12 +182,6 @@ pub(super) fn plain_args(function: &Function) -> Option<Vec<&Expr>> {
         _ => None,
     };
     list.args.iter().map(plain).collect()
-}
-
-/// Whether a call is `name(*)`.
-pub(super) fn is_star(function: &Function) -> bool {
-    let FunctionArguments::List(list) = &function.args else { return false };
-    matches!(list.args.as_slice(), [FunctionArg::Unnamed(FunctionArgExpr::Wildcard)])
 }
 
 /// The table of `name(t.*)` and `name(t)`.
@@ -199,6 +210,7 @@ pub(super) fn with_args(function: &Function, name: &str, args: Vec<Expr>) -> Exp
 fn with_records(function: &Function, scope: &Scope) -> Option<Expr> {
     let whole_row = |arg: &FunctionArg| match arg {
         FunctionArg::Unnamed(FunctionArgExpr::Expr(expr)) => scope.whole_row(expr),
+        FunctionArg::Unnamed(FunctionArgExpr::QualifiedWildcard(name)) => scope.item(&parts_of(name).pop()?),
         _ => None,
     };
     let FunctionArguments::List(list) = &function.args else { return None };

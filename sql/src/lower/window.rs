@@ -12,7 +12,7 @@ use sqlparser::ast::{
 };
 
 use super::edges::{needs_neighbours, with_neighbours};
-use super::group::{Aggregation, aggregates_in, contains_aggregate};
+use super::group::{Aggregation, aggregates_in, contains_aggregate, is_aggregate, spelled};
 use super::numbered::{FIRST, LAST, Numbers, number};
 use super::scope::Scope;
 use super::select::{Listed, Parts, finish};
@@ -37,10 +37,19 @@ impl Lowering<'_> {
         scope: &Scope,
     ) -> Result<Vec<Out>> {
         let window = self.window(windowing, &mut parts, scope)?;
+        if let Some(having) = &mut parts.select.having {
+            replace(having, &|name| matches!(name, Expr::Identifier(_)).then(|| spelled(name, &list, scope)));
+        }
         let mut aggregation = Aggregation::new(scope, windowing.partition.clone(), &list)?;
         let mut columns = Columns::default();
+        // An aggregate that is listed twice is filled twice, if FILL has a value for each.
+        let fills_each =
+            fill_values(windowing).count() >= list.iter().filter(|listed| contains_aggregate(&listed.expr)).count();
         for listed in &mut list {
-            listed.expr = window.outer(listed.expr.clone(), &mut aggregation, &mut columns)?;
+            listed.expr = match fills_each && columns.0.contains(&listed.expr) {
+                true => columns.add(listed.expr.clone()),
+                false => window.outer(listed.expr.clone(), &mut aggregation, &mut columns)?,
+            };
         }
         let listed = columns.0.len();
         let names: Vec<String> = list.iter().map(|listed| listed.name.clone()).collect();
@@ -68,7 +77,7 @@ impl Lowering<'_> {
         let groups = aggregation.groups.len();
         let derived = match self.fill(windowing, groups, listed)? {
             FillSpec { mode: FillMode::None, .. } => build::derived(inner, &self.unique("window")),
-            spec => self.filled(inner, spec),
+            spec => self.filled(inner, spec, fill_values(windowing)),
         };
         let partition = partition_columns(groups);
         let start = build::column(START);
@@ -81,7 +90,7 @@ impl Lowering<'_> {
 
     /// The windows of a SELECT that has some. Those that are numbered change its FROM.
     pub(super) fn window(&self, windowing: &Windowing, parts: &mut Parts<'_>, scope: &Scope) -> Result<Window> {
-        check(windowing)?;
+        check(windowing, self.context.tdengine_functions)?;
         let key = match (&windowing.other, windowing.partition.first()) {
             (Some(OtherWindow::Session(time, _)), _) if scope.resolve(time).is_some_and(|(_, column)| !column.time) => {
                 return Err(placed(error!(DatatypeMismatch, "SESSION takes a column of times"), time));
@@ -111,15 +120,43 @@ impl Lowering<'_> {
     pub(super) fn fill(&self, windowing: &Windowing, groups: usize, listed: usize) -> Result<FillSpec> {
         let Spec { width, offset, sliding, zone, anchored } = self.spec(windowing);
         let mode = windowing.fill.as_ref().map_or(FillMode::None, |fill| fill.mode);
-        let values = windowing.fill.iter().flat_map(|fill| &fill.values);
-        let values = values.chain(windowing.surround.iter().flat_map(|(_, values)| values));
-        let values = values.map(fill_value).collect::<Result<_>>()?;
+        let given = fill_values(windowing).count();
+        if let Some(value) = fill_values(windowing).find(|value| !is_constant(value)) {
+            return Err(error!(InvalidParameterValue, "FILL takes constants, not {value}"));
+        }
+        // TDengine ignores surplus values.
+        if given > 0 && (given < listed || given > listed && !self.context.tdengine_functions) {
+            let error = error!(InvalidParameterValue, "FILL(VALUE) has {given} values for {listed} columns");
+            return Err(error.with_hint("give one value per aggregated column of the SELECT list"));
+        }
         let surround = windowing.surround.as_ref().map(|(length, _)| length.to_string());
-        Ok(FillSpec { mode, values, width, offset, sliding, zone, groups, listed, anchored, surround, calls: 0 })
+        Ok(FillSpec {
+            mode,
+            constants: given.min(listed),
+            width,
+            offset,
+            sliding,
+            zone,
+            groups,
+            anchored,
+            surround,
+            needs_sample: self.context.tdengine_results,
+            calls: 0,
+            gap_fills: None,
+        })
     }
 
-    /// The inner SELECT as a table whose name says that it is to be filled.
-    pub(super) fn filled(&mut self, inner: Query, spec: FillSpec) -> sqlparser::ast::TableFactor {
+    /// The inner SELECT as a table whose name says that it is to be filled. The constants become its last columns, so that they are planned.
+    pub(super) fn filled<'e>(
+        &mut self,
+        mut inner: Query,
+        spec: FillSpec,
+        constants: impl Iterator<Item = &'e Expr>,
+    ) -> sqlparser::ast::TableFactor {
+        if let sqlparser::ast::SetExpr::Select(select) = inner.body.as_mut() {
+            let constants = constants.take(spec.constants).enumerate();
+            select.projection.extend(constants.map(|(n, constant)| build::named(constant.clone(), format!("_v{n}"))));
+        }
         let name = self.unique("fill");
         self.fills.insert(name.clone(), spec);
         build::derived(inner, &name)
@@ -179,12 +216,17 @@ impl Columns {
         self.0.into_iter().enumerate().map(|(n, column)| (column, format!("_e{n}")))
     }
 
+    fn find(&self, expr: &Expr) -> Option<Expr> {
+        self.0.iter().position(|known| known == expr).map(|at| build::column(&format!("_e{at}")))
+    }
+
+    pub(super) fn add(&mut self, expr: Expr) -> Expr {
+        self.0.push(expr);
+        build::column(&format!("_e{}", self.0.len() - 1))
+    }
+
     fn take(&mut self, expr: Expr) -> Expr {
-        let at = self.0.iter().position(|known| *known == expr).unwrap_or_else(|| {
-            self.0.push(expr);
-            self.0.len() - 1
-        });
-        build::column(&format!("_e{at}"))
+        self.find(&expr).unwrap_or_else(|| self.add(expr))
     }
 }
 
@@ -232,6 +274,9 @@ impl Window {
 
     /// An expression of the outer SELECT in which each aggregate is a column of the inner one.
     fn over_calls(&self, mut expr: Expr, aggregation: &mut Aggregation<'_>, columns: &mut Columns) -> Result<Expr> {
+        replace(&mut expr, &|candidate| {
+            columns.find(candidate).or_else(|| is_aggregate(candidate).then(|| candidate.clone()))
+        });
         for call in aggregates_in(&expr) {
             let column = columns.take(call.clone());
             replace(&mut expr, &|candidate| (*candidate == call).then(|| column.clone()));
@@ -356,9 +401,7 @@ pub(super) fn slice(parts: &mut Parts<'_>, list: &[Listed], partition: &[Expr], 
         between(rank, offset, limit.map(|limit| count(limit, i64::MAX / 2)), &mut conditions);
     }
     if slices.limit.is_some() || slices.offset > 0 {
-        // ORDER BY makes one slice of all partitions.
-        let order = if parts.limits_whole { Vec::new() } else { ascending(partition) };
-        let rank = build::over("dense_rank", Vec::new(), Vec::new(), order);
+        let rank = build::over("dense_rank", Vec::new(), Vec::new(), ascending(partition));
         let whole = |n: u64| build::number(i64::try_from(n).unwrap_or(i64::MAX / 2));
         between(rank, whole(slices.offset), slices.limit.map(whole), &mut conditions);
     }
@@ -399,7 +442,7 @@ fn taken_limit(limit: &mut Option<LimitClause>) -> Option<(Option<Expr>, Option<
 }
 
 /// What INTERVAL, its offset and SLIDING may be, as far as that does not depend on the precision.
-fn check(windowing: &Windowing) -> Result<()> {
+fn check(windowing: &Windowing, months_slide_by_days: bool) -> Result<()> {
     let at = |error| at_clause(error, windowing);
     let refuse = |message: String| Err(at(error!(InvalidParameterValue, "{message}")));
     let Some(width) = windowing.interval else { return Ok(()) };
@@ -407,7 +450,8 @@ fn check(windowing: &Windowing) -> Result<()> {
     if width.count <= 0 {
         return refuse(format!("INTERVAL({width}) is not longer than nothing"));
     }
-    let slides = |s: &Duration| s.count <= 0 || calendar(*s) != calendar(width) || longer(*s, width) == Some(true);
+    let is_mixed = |s: Duration| calendar(s) != calendar(width) && (calendar(s) || !months_slide_by_days);
+    let slides = |s: &Duration| s.count <= 0 || is_mixed(*s) || longer(*s, width) == Some(true);
     if let Some(sliding) = windowing.sliding.filter(slides) {
         return refuse(format!("SLIDING({sliding}) must be longer than nothing and no longer than INTERVAL({width})"));
     }
@@ -438,30 +482,15 @@ fn longer(a: Duration, b: Duration) -> Option<bool> {
     }
 }
 
-/// A value of FILL(VALUE, …): a literal.
-fn fill_value(expr: &Expr) -> Result<datafusion::common::ScalarValue> {
-    use datafusion::common::ScalarValue;
-    use sqlparser::ast::{UnaryOperator, Value};
-    let wrong = || error!(InvalidParameterValue, "FILL takes literals, not {expr}");
-    Ok(match expr {
-        Expr::Value(value) => match &value.value {
-            Value::Null => ScalarValue::Null,
-            Value::Boolean(yes) => ScalarValue::Boolean(Some(*yes)),
-            Value::SingleQuotedString(text) => ScalarValue::Utf8(Some(text.clone())),
-            Value::Number(digits, _) => match digits.parse::<i64>() {
-                Ok(n) => ScalarValue::Int64(Some(n)),
-                Err(_) => ScalarValue::Float64(Some(digits.parse().map_err(|_| wrong())?)),
-            },
-            _ => return Err(wrong()),
-        },
-        Expr::UnaryOp { op: UnaryOperator::Minus, expr } => match fill_value(expr)? {
-            ScalarValue::Int64(Some(n)) => ScalarValue::Int64(Some(-n)),
-            ScalarValue::Float64(Some(n)) => ScalarValue::Float64(Some(-n)),
-            _ => return Err(wrong()),
-        },
-        Expr::UnaryOp { op: UnaryOperator::Plus, expr } | Expr::Nested(expr) => fill_value(expr)?,
-        _ => return Err(wrong()),
-    })
+/// Returns the values of FILL and SURROUND.
+pub(super) fn fill_values(windowing: &Windowing) -> impl Iterator<Item = &Expr> {
+    let values = windowing.fill.iter().flat_map(|fill| &fill.values);
+    values.chain(windowing.surround.iter().flat_map(|(_, values)| values))
+}
+
+/// Returns whether `expr` can be evaluated without reading rows.
+pub(super) fn is_constant(expr: &Expr) -> bool {
+    columns_in(expr).is_empty() && !contains_aggregate(expr) && !super::order::has_subquery(expr)
 }
 
 /// Every column reference in `expr`, not those in subqueries.

@@ -3,30 +3,32 @@
 //! Lowering gives the derived table below FILL a name of its own and says what to do in a [`FillSpec`]; [`insert`] puts
 //! the node there once the plan is typed, with what WHERE says of the time.
 
+mod buckets;
+
 use std::cmp::Ordering;
 use std::collections::HashMap;
 use std::fmt;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
-use datafusion::arrow::array::RecordBatch;
+use datafusion::arrow::array::{RecordBatch, RecordBatchOptions};
 use datafusion::arrow::datatypes::{DataType, Field};
 use datafusion::catalog::Session;
 use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
-use datafusion::common::{DFSchema, DFSchemaRef, Result, ScalarValue};
+use datafusion::common::{DFSchema, DFSchemaRef, Result, ScalarValue, internal_err};
 
 use datafusion::logical_expr::physical_planning_context::PhysicalPlanningContext;
 use datafusion::logical_expr::{
-    Between, BinaryExpr, Expr, Extension, LogicalPlan, Operator, SubqueryAlias, UserDefinedLogicalNode,
+    Between, BinaryExpr, Expr, Extension, LogicalPlan, Operator, Projection, SubqueryAlias, UserDefinedLogicalNode,
     UserDefinedLogicalNodeCore,
 };
-use datafusion::physical_plan::{ColumnarValue, ExecutionPlan};
+use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_planner::{ExtensionPlanner, PhysicalPlanner};
 use model::{TimeRange, error};
 
 use crate::asynchronous::asynchronous;
 use crate::error::to_datafusion;
-use crate::exec::fill::{FillExec, FillSpec};
+use crate::exec::fill::{FillExec, FillGrid, FillSpec};
 use crate::tables::filter::range_of;
 
 use syntax::pgvalue::unit_nanos;
@@ -39,13 +41,15 @@ struct FillNode {
     schema: DFSchemaRef,
     /// What WHERE says of the time.
     bounds: Vec<(Operator, Expr)>,
+    /// See [`FillSpec::constants`].
+    constants: Vec<Expr>,
 }
 
 /// Puts FILL above the derived tables that `fills` names.
 ///
 /// # Errors
 ///
-/// 22023 if the time of the query has no bounds, or FILL has another number of values than there are columns.
+/// 22023 if the time of the query has no bounds.
 pub fn insert(plan: LogicalPlan, fills: &HashMap<String, FillSpec>) -> Result<LogicalPlan> {
     if fills.is_empty() {
         return Ok(plan);
@@ -66,21 +70,17 @@ pub fn insert(plan: LogicalPlan, fills: &HashMap<String, FillSpec>) -> Result<Lo
 
 impl FillNode {
     fn new(input: LogicalPlan, spec: FillSpec) -> Result<Self> {
-        let bounds = bounds(&input)?;
+        let (input, constants) = split_constants(input, spec.constants)?;
+        let bounds = bounds(&input, spec.gap_fills.is_some())?;
         let has = |ops: [Operator; 3]| bounds.iter().any(|(op, _)| ops.contains(op));
         let bounded =
             has([Operator::Eq, Operator::Gt, Operator::GtEq]) && has([Operator::Eq, Operator::Lt, Operator::LtEq]);
-        if !bounded {
+        if !bounded && spec.gap_fills.is_none() {
             let error = error!(InvalidParameterValue, "FILL needs a WHERE with a lower and an upper bound of the time");
             return Err(to_datafusion(error.with_hint("add ts >= '…' AND ts < '…' to the WHERE of the same SELECT")));
         }
         let filled = input.schema().fields().len() - 1 - spec.groups;
-        if !spec.values.is_empty() && spec.values.len() != spec.listed {
-            let (given, wanted) = (spec.values.len(), spec.listed);
-            let error = error!(InvalidParameterValue, "FILL(VALUE) has {given} values for {wanted} columns");
-            return Err(to_datafusion(error.with_hint("give one value per aggregated column of the SELECT list")));
-        }
-        debug_assert!(spec.listed <= filled);
+
         let first = 1 + spec.groups;
         let field = |(at, (qualifier, field)): (usize, (Option<&_>, &Arc<Field>))| {
             let nullable = at >= first || field.is_nullable();
@@ -89,16 +89,30 @@ impl FillNode {
         };
         let fields = input.schema().iter().take(first + filled - 2 * spec.calls).enumerate().map(field).collect();
         let schema = Arc::new(DFSchema::new_with_metadata(fields, input.schema().metadata().clone())?);
-        Ok(Self { input, spec, schema, bounds })
+        Ok(Self { input, spec, schema, bounds, constants })
     }
 }
 
+/// Removes the last `count` columns of a SELECT, and returns their expressions.
+fn split_constants(plan: LogicalPlan, count: usize) -> Result<(LogicalPlan, Vec<Expr>)> {
+    let LogicalPlan::Projection(mut select) = plan else { return internal_err!("FILL needs a projection below it") };
+    let constants = select.expr.split_off(select.expr.len() - count).into_iter().map(Expr::unalias).collect();
+    Ok((LogicalPlan::Projection(Projection::try_new(select.expr, select.input)?), constants))
+}
+
 /// The conjuncts of the WHERE below `plan` that compare the time of the windows with a constant; of INTERP, its RANGE.
-fn bounds(plan: &LogicalPlan) -> Result<Vec<(Operator, Expr)>> {
+fn bounds(plan: &LogicalPlan, of_buckets: bool) -> Result<Vec<(Operator, Expr)>> {
     let mut key = None;
     let mut node = plan;
     let mut found = Vec::new();
     loop {
+        if of_buckets
+            && key.is_none()
+            && let LogicalPlan::Aggregate(groups) = node
+            && let Some(Expr::ScalarFunction(bucket)) = groups.group_expr.first().cloned().map(Expr::unalias)
+        {
+            key = bucket.args.get(1).cloned();
+        }
         for expr in node.expressions() {
             expr.apply(|part| {
                 if let Expr::ScalarFunction(call) = part
@@ -157,7 +171,10 @@ fn conjuncts(expr: &Expr, key: &Expr, found: &mut Vec<(Operator, Expr)>) {
 
 impl PartialEq for FillNode {
     fn eq(&self, other: &Self) -> bool {
-        self.input == other.input && self.spec == other.spec && self.bounds == other.bounds
+        self.input == other.input
+            && self.spec == other.spec
+            && self.bounds == other.bounds
+            && self.constants == other.constants
     }
 }
 
@@ -168,6 +185,7 @@ impl Hash for FillNode {
         self.input.hash(state);
         self.spec.hash(state);
         self.bounds.hash(state);
+        self.constants.hash(state);
     }
 }
 
@@ -191,17 +209,18 @@ impl UserDefinedLogicalNodeCore for FillNode {
     }
 
     fn expressions(&self) -> Vec<Expr> {
-        self.bounds.iter().map(|(_, expr)| expr.clone()).collect()
+        self.bounds.iter().map(|(_, expr)| expr).chain(&self.constants).cloned().collect()
     }
 
     fn fmt_for_explain(&self, f: &mut fmt::Formatter) -> fmt::Result {
         write!(f, "Fill: {:?}, interval={}", self.spec.mode, self.spec.width)
     }
 
-    fn with_exprs_and_inputs(&self, exprs: Vec<Expr>, mut inputs: Vec<LogicalPlan>) -> Result<Self> {
+    fn with_exprs_and_inputs(&self, mut exprs: Vec<Expr>, mut inputs: Vec<LogicalPlan>) -> Result<Self> {
         let input = inputs.pop().ok_or_else(|| to_datafusion(model::Error::internal("FILL without an input")))?;
+        let constants = exprs.split_off(self.bounds.len());
         let bounds = self.bounds.iter().zip(exprs).map(|((op, _), expr)| (*op, expr)).collect();
-        Ok(Self { input, bounds, spec: self.spec.clone(), schema: Arc::clone(&self.schema) })
+        Ok(Self { input, bounds, constants, spec: self.spec.clone(), schema: Arc::clone(&self.schema) })
     }
 }
 
@@ -221,19 +240,22 @@ impl FillPlanner {
         let Some(fill) = node.as_any().downcast_ref::<FillNode>() else { return Ok(None) };
         let input = Arc::clone(&inputs[0]);
         let schema = input.schema();
-        let DataType::Timestamp(unit, _) = schema.field(0).data_type() else {
-            return Err(to_datafusion(model::Error::internal("windows start with a timestamp")));
+        let time = schema.field(0).data_type();
+        let DataType::Timestamp(unit, _) = time else {
+            return Err(to_datafusion(error!(FeatureNotSupported, "gaps can only be filled between timestamps")));
         };
         let empty = DFSchema::empty();
-        let mut range = TimeRange::ALL;
-        for (op, expr) in &fill.bounds {
+        let evaluate = |expr: &Expr| {
             let expr = planner.create_physical_expr(expr, &empty, session, context)?;
-            let value = match expr.evaluate(&RecordBatch::new_empty(Arc::new(empty.as_arrow().clone())))? {
-                ColumnarValue::Scalar(value) => value,
-                ColumnarValue::Array(array) => ScalarValue::try_from_array(&array, 0)?,
-            };
-            let value =
-                if value.data_type().is_integer() { value.cast_to(schema.field(0).data_type())? } else { value };
+            let one_row = RecordBatchOptions::new().with_row_count(Some(1));
+            let batch = RecordBatch::try_new_with_options(Arc::clone(empty.inner()), Vec::new(), &one_row)?;
+            ScalarValue::try_from_array(&expr.evaluate(&batch)?.into_array(1)?, 0)
+        };
+        let constants = fill.constants.iter().map(evaluate).collect::<Result<Vec<_>>>()?;
+        let mut range = TimeRange::ALL;
+        for (op, expr) in fill.bounds.iter().filter(|(op, _)| *op != Operator::NotEq) {
+            let value = evaluate(expr)?;
+            let value = if value.data_type().is_integer() { value.cast_to(time)? } else { value };
             let bound = match op {
                 // INTERP's first point is the tick that RANGE begins in.
                 Operator::GtEq if fill.spec.calls > 0 && !value.is_null() => {
@@ -246,7 +268,13 @@ impl FillPlanner {
                 to_datafusion(error!(DatatypeMismatch, "a bound of FILL's time is a {}, no time", value.data_type()))
             })?);
         }
-        let filling = fill.spec.filling(range, *unit, fill.schema.fields())?;
+        let (grid, values) = match &fill.spec.gap_fills {
+            Some(methods) => {
+                (FillGrid::Buckets(buckets::plan_buckets(&constants, methods, time, &mut range, session)?), &[][..])
+            }
+            None => (FillGrid::Windows(fill.spec.windows(range, *unit).map_err(to_datafusion)?), &constants[..]),
+        };
+        let filling = fill.spec.filling(grid, values, range, *unit, fill.schema.fields())?;
         let schema = Arc::new(fill.schema.as_arrow().clone());
         Ok(Some(Arc::new(FillExec::try_new(input, schema, filling)?)))
     }

@@ -288,6 +288,9 @@ pub fn arguments(function: &Function) -> Option<Vec<&Expr>> {
     Some(exprs.collect())
 }
 
+/// The output of a subquery in FROM that stands for its whole row, and so is no part of `*`.
+pub const WHOLE_ROW: &str = "#whole_row";
+
 /// The table that [`over_rows`] makes of a subquery: it must have as many columns as are named.
 pub const ROWS: &str = "\u{1}rows";
 

@@ -87,7 +87,8 @@ functions! {
         "mode" ("x") "the commonest value, the least of several"
         "std" ("x") "the deviation of the population"
         "group_concat" ("x, separator") "the texts in the order of time"
-        "cols" ("f, y") "`y` of the row that the call `f` chooses, such as `max(x)`"
+        "cols" ("f, y [, …]") "each `y [AS name]`, or `*`, of the row that the call `f` chooses, such as `max(x)`"
+        "histogram" ("x, kind, bins, normalized") "a row of JSON text for each bin, with its count; with 1, its share"
     }
     Choice {
         "top" ("x, k") "the k largest values, 100 at most"
@@ -134,6 +135,8 @@ functions! {
         "sqrt" ("x") "NULL below zero"
         "asin" ("x") "NULL outside of -1 to 1"
         "acos" ("x") "NULL outside of -1 to 1"
+        "pow" ("x, y") "also `power`: NULL where the result is no finite number"
+        "exp" ("x") "NULL where the result is too large"
         "mod" ("x, y") "NULL for a `y` of zero, as are `x % y` and `x / y`"
         "length" ("text") "bytes, not characters"
         "concat" ("a [, …]") "NULL if one is NULL"
@@ -145,7 +148,6 @@ functions! {
         "cast" ("x AS type") "fractions are cut, whole numbers wrap, text without a number is 0"
     }
     Refused {
-        "histogram" ("[…]") "Count each bin: `count(*) FILTER (WHERE x > 0 AND x <= 5)`."
         "forecast" ("[…]") "Read the rows into a program that has a model."
         "st_geomfromtext" ("[…]") "GEOMETRY keeps its bytes: convert them in the client."
         "st_astext" ("[…]") "GEOMETRY keeps its bytes: convert them in the client."

@@ -2,6 +2,7 @@
 
 mod average;
 mod distinct;
+pub(crate) mod histogram;
 mod mode;
 pub(crate) mod moving;
 pub mod pick;
@@ -19,7 +20,7 @@ pub fn all() -> Vec<AggregateUDF> {
     all.extend(sum::all());
     all.extend(twa::all());
     all.extend(moving::all());
-    all.push(mode::function());
+    all.extend([mode::function(), histogram::function()]);
     all
 }
 

@@ -107,7 +107,8 @@ fn sorted(function: &str, mut points: Vec<Point>) -> Result<Vec<Point>> {
         // The third tells whether the second has a twin.
         points.drain(..points.len().saturating_sub(3));
     }
-    if points.windows(2).any(|pair| pair[0].0 == pair[1].0) {
+    // LEASTSQUARES uses only the order of the values, which equal ones do not affect.
+    if points.windows(2).any(|pair| pair[0].0 == pair[1].0 && (function != "leastsquares" || pair[0].1 != pair[1].1)) {
         return Err(to_datafusion(twice(function)));
     }
     Ok(points)

@@ -10,6 +10,7 @@ use datafusion::logical_expr::ScalarUDF;
 
 use super::scalar::{Cell, Scalar, bool, float, int, text};
 use super::whole::Whole;
+use crate::functions::cast_markers::{AS_NCHAR, AS_TIME, AS_VARCHAR};
 use crate::functions::numbers;
 use syntax::pgtype::PgType;
 
@@ -28,9 +29,15 @@ pub(super) fn functions() -> Vec<ScalarUDF> {
         Scalar::new("__sqrt", "f", PgType::FLOAT8, |_, args| Ok(finite(float(&args[0])?.sqrt()))),
         Scalar::new("__asin", "f", PgType::FLOAT8, |_, args| Ok(finite(float(&args[0])?.asin()))),
         Scalar::new("__acos", "f", PgType::FLOAT8, |_, args| Ok(finite(float(&args[0])?.acos()))),
-        Scalar::new("__substr", "ti?i", PgType::TEXT, |_, args| {
-            let count = args.get(2).map_or(Ok(i64::MAX), int)?;
-            Ok(part(text(&args[0])?, int(&args[1])?, count).unwrap_or_default().into())
+        Scalar::new("__exp", "f", PgType::FLOAT8, |_, args| Ok(finite(float(&args[0])?.exp()))),
+        Scalar::new("__pow", "ff", PgType::FLOAT8, |_, args| Ok(finite(float(&args[0])?.powf(float(&args[1])?)))),
+        Scalar::new("__substr", "ti?i", PgType::TEXT, |_, args| take_substring(args, i64::MIN)),
+        Scalar::new("__substr_clamped", "ti?i", PgType::TEXT, |_, args| take_substring(args, 0)),
+        Scalar::new("__first_byte", "t", PgType::INT4, |_, args| {
+            Ok(Cell::Int(text(&args[0])?.bytes().next().map_or(0, i64::from)))
+        }),
+        Scalar::new("__nchar_bytes", "t", PgType::INT4, |_, args| {
+            Ok(Cell::Int(4 * text(&args[0])?.chars().count() as i64))
         }),
         Scalar::new("__trim", "ttbb", PgType::TEXT, |_, args| {
             let (rest, part) = (text(&args[0])?, text(&args[1])?);
@@ -47,7 +54,9 @@ pub(super) fn functions() -> Vec<ScalarUDF> {
             Ok(nullif(&args[0], &lacks.collect::<BooleanArray>())?)
         }),
     ];
-    scalars.into_iter().map(Scalar::udf).chain(wholes).collect()
+    let markers = [AS_VARCHAR, AS_NCHAR, AS_TIME]
+        .map(|name| Whole::udf(name, operand_type, |_, args, _, _| Ok(Arc::clone(&args[0]))));
+    scalars.into_iter().map(Scalar::udf).chain(wholes).chain(markers).collect()
 }
 
 /// The cast to a double that never fails: of a text it reads the number at its beginning.
@@ -63,9 +72,17 @@ fn finite(value: f64) -> Cell {
     if value.is_finite() { Cell::Float(value) } else { Cell::Null }
 }
 
-fn part(text: &str, from: i64, count: i64) -> Option<String> {
-    let before = if from < 0 { text.chars().count() as i64 + from } else { from - 1 };
-    Some(text.chars().skip(usize::try_from(before).ok()?).take(usize::try_from(count).ok()?).collect())
+/// `(text, from [, count])`. A position that counts from the end is raised to `earliest`; one before the text gives an empty result.
+fn take_substring(args: &[Cell], earliest: i64) -> Result<Cell> {
+    let (text, from, count) = (text(&args[0])?, int(&args[1])?, args.get(2).map_or(Ok(i64::MAX), int)?);
+    let before = if from < 0 { (text.chars().count() as i64 + from).max(earliest) } else { from - 1 };
+    let (before, count) = (usize::try_from(before).unwrap_or(usize::MAX), usize::try_from(count).unwrap_or(0));
+    Ok(text.chars().skip(before).take(count).collect::<String>().into())
+}
+
+fn operand_type(args: &[FieldRef]) -> Result<FieldRef> {
+    let [operand] = args else { return plan_err!("a cast takes one value") };
+    Ok(Arc::clone(operand))
 }
 
 fn of_value(args: &[FieldRef], count: usize, returns: DataType) -> Result<FieldRef> {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use arrow::array::{ArrayRef, AsArray, Float64Array, Int64Array, ListArray, StringArray};
 use arrow::buffer::OffsetBuffer;
-use arrow::datatypes::{DataType, Field, FieldRef, Float64Type, Int64Type};
+use arrow::datatypes::{DataType, Field, FieldRef, Float64Type, Int64Type, UInt64Type};
 use datafusion::common::{Result, plan_err};
 use datafusion::logical_expr::ScalarUDF;
 
@@ -26,10 +26,12 @@ pub(super) fn functions() -> Vec<ScalarUDF> {
         .udf(),
         Whole::udf(
             "__irate",
-            |args| of_points(args, 2, DataType::Float64),
+            |args| of_points(args, 3, DataType::Float64),
             |call, args, _, _| {
-                let per_second = moments(call, &args[1])?.per_second as f64;
-                Ok(Arc::new(groups(&args[0]).map(|points| rate(&points, per_second)).collect::<Float64Array>()))
+                let per_second = moments(call, &args[2])?.per_second as f64;
+                let rates =
+                    groups(&args[0]).zip(groups(&args[1])).map(|(points, errors)| rate(&points, &errors, per_second));
+                Ok(Arc::new(rates.collect::<Float64Array>()))
             },
         ),
         Whole::udf(
@@ -41,6 +43,7 @@ pub(super) fn functions() -> Vec<ScalarUDF> {
                 Ok(Arc::new(all.map(|((points, start), step)| line(&points, start?, step?)).collect::<StringArray>()))
             },
         ),
+        Whole::udf("__rounding_error", error_type, |_, args, _, _| Ok(Arc::new(find_rounding_errors(&args[0])?))),
         Whole::udf("__count_windows", windows_type, |_, args, _, _| windows(args)),
     ]
 }
@@ -60,10 +63,28 @@ fn groups(lists: &ArrayRef) -> impl Iterator<Item = Vec<(i64, f64)>> {
     lists.as_list::<i32>().iter().map(|list| list.as_ref().map(points_of).unwrap_or_default())
 }
 
-/// A counter that falls has begun anew.
-fn rate(points: &[(i64, f64)], per_second: f64) -> Option<f64> {
-    let [.., (then, before), (time, now)] = *points else { return points.first().map(|_| 0.0) };
-    Some(if now < before { now } else { now - before } * per_second / time.abs_diff(then) as f64)
+fn error_type(args: &[FieldRef]) -> Result<FieldRef> {
+    let [_] = args else { return plan_err!("the function takes one number") };
+    Ok(Arc::new(Field::new("error", DataType::Float64, true)))
+}
+
+/// Returns what each integer loses as a double. Without it, the values of a counter beyond 2^53 cannot be told apart.
+fn find_rounding_errors(values: &ArrayRef) -> Result<Float64Array> {
+    let error = |exact: i128| (exact - exact as f64 as i128) as f64;
+    Ok(match values.data_type() {
+        DataType::Int64 => values.as_primitive::<Int64Type>().unary(|value| error(value.into())),
+        DataType::UInt64 => values.as_primitive::<UInt64Type>().unary(|value| error(value.into())),
+        _ => numbers::<Float64Type>(values)?.unary(|_| 0.0),
+    })
+}
+
+/// Returns the rise per second between the last two points. A counter that falls has restarted at zero.
+fn rate(points: &[(i64, f64)], errors: &[(i64, f64)], per_second: f64) -> Option<f64> {
+    let (&[.., (then, before), (time, now)], &[.., (_, lost_before), (_, lost_now)]) = (points, errors) else {
+        return points.first().map(|_| 0.0);
+    };
+    let rise = (now - before) + (lost_now - lost_before);
+    Some(if rise < 0.0 { now } else { rise } * per_second / time.abs_diff(then) as f64)
 }
 
 /// None where no one line is the best. The spelling is TDengine's.

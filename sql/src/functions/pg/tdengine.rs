@@ -45,7 +45,9 @@ pub(super) fn functions() -> Vec<ScalarUDF> {
                 _ => Err(to_datafusion(model::error!(InvalidParameterValue, "the mode of week() is 0 to 7"))),
             }
         }),
-        Scalar::new("to_base64", "t", PgType::TEXT, |_, args| Ok(base64(text(&args[0])?.as_bytes()).into())),
+        Scalar::new("to_base64", "t", PgType::TEXT, |_, args| {
+            Ok(super::format::encode_base64(text(&args[0])?.as_bytes()).into())
+        }),
         Scalar::new("crc32", "a", PgType::INT8, |_, args| Ok(Cell::Int(crc32(text(&args[0])?.as_bytes()).into()))),
         Scalar::new("__char", "i*", PgType::TEXT, |_, args| characters(args)).lenient(),
         Scalar::new("__rand", "i?z", PgType::FLOAT8, |_, args| {
@@ -136,19 +138,6 @@ fn crc32(bytes: &[u8]) -> u32 {
     !bytes.iter().fold(!0, |sum, byte| (0..8).fold(sum ^ u32::from(*byte), bit))
 }
 
-fn base64(bytes: &[u8]) -> String {
-    const LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-    let mut out = String::new();
-    for chunk in bytes.chunks(3) {
-        let n = chunk.iter().fold(0u32, |n, byte| n << 8 | u32::from(*byte)) << (8 * (3 - chunk.len()));
-        for at in 0..4 {
-            let letter = LETTERS[(n >> (18 - 6 * at) & 63) as usize];
-            out.push(if at <= chunk.len() { char::from(letter) } else { '=' });
-        }
-    }
-    out
-}
-
 fn difference_type(fields: &[FieldRef]) -> Result<FieldRef> {
     match fields.len() {
         2 | 3 => Ok(Arc::new(field("timediff", PgType::INT8, true))),
@@ -227,8 +216,8 @@ fn timetruncate(call: &Call<'_>, args: &[ArrayRef], _: usize, of: &FieldRef) -> 
     let days = step / (86_400 * per);
     let ticks: Int64Array = match (zone, of.data_type()) {
         // A day of the wall clock has 23 or 25 hours when the clocks change.
-        (TimeZone::Named(zone), DataType::Timestamp(unit, Some(_))) if days > 0 => {
-            let windows = Windows::parse(&format!("{days}d"), "", "", zone.name(), *unit).map_err(to_datafusion)?;
+        (_, DataType::Timestamp(unit, Some(_))) if days > 0 && !matches!(zone, TimeZone::Fixed(_)) => {
+            let windows = Windows::parse(&format!("{days}d"), "", "", &zone.name(), *unit).map_err(to_datafusion)?;
             let outside = || to_datafusion(model::error!(DatetimeFieldOverflow, "timestamp out of range"));
             let cut = |ticks: Option<i64>| ticks.map(|ticks| windows.floor(ticks).ok_or_else(outside)).transpose();
             moments.ticks.iter().map(cut).collect::<Result<_>>()?

@@ -1,4 +1,9 @@
-//! Operands that TDengine takes and PostgreSQL refuses: a truth value or a text beside a number, a literal beside a FLOAT, and a literal time before a duration.
+//! Operands that TDengine mixes and PostgreSQL does not: numbers, text, truth values and times.
+//!
+//! Operands are converted here to types that PostgreSQL's rules accept, and those rules then apply. Start reading at
+//! [`Rewriter::convert_operands`]; [`branches`] does the same for CASE, GREATEST and IN.
+
+mod branches;
 
 use datafusion::arrow::datatypes::DataType;
 use datafusion::common::Result;
@@ -8,49 +13,154 @@ use super::operators::is_comparison;
 use super::{Rewriter, cast_to, whole_number};
 use crate::functions::floats;
 use crate::functions::pg::as_double;
+use crate::functions::window::{from_ticks, to_ticks};
 use crate::plan::types::{Typed, category};
 use syntax::pgtype::PgType;
 
+/// The kinds of value between which TDengine converts implicitly.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Family {
+    Boolean,
+    Number,
+    Time,
+    Text,
+    /// A quoted literal, whose type PostgreSQL takes from its neighbor.
+    Literal,
+    Other,
+}
+
 impl Rewriter<'_> {
-    /// Both sides of `op` with types that it has in PostgreSQL, where TDengine's meaning says which.
-    pub(super) fn loosened(&self, left: Expr, op: Operator, right: Expr) -> Result<(Expr, Expr)> {
-        if matches!(op, Operator::And | Operator::Or | Operator::StringConcat) {
-            return Ok((left, right));
+    fn family(&self, expr: &Expr) -> Family {
+        match self.typed(expr) {
+            Some(of) if of.is_unknown() && expr.as_literal().is_some_and(|value| !value.is_null()) => Family::Literal,
+            Some(of) if of.is_unknown() || super::operators::is_oid_name(&of) => Family::Other,
+            Some(of) if of.arrow == DataType::Boolean => Family::Boolean,
+            Some(of) if of.arrow.is_numeric() => Family::Number,
+            Some(of) if matches!(of.arrow, DataType::Timestamp(..)) => Family::Time,
+            Some(of) if category(of.pg) == 'S' => Family::Text,
+            _ => Family::Other,
         }
-        let (Some(one), Some(other)) = (self.typed(&left), self.typed(&right)) else { return Ok((left, right)) };
-        if matches!(op, Operator::Plus | Operator::Minus) && other.pg == PgType::INTERVAL {
-            return Ok((self.start(left, &one, &other)?, right));
-        }
-        let counted = |expr, of: &Typed, beside: &Typed| match of.arrow {
-            DataType::Boolean if beside.arrow.is_numeric() && !beside.is_unknown() => cast_to(expr, DataType::Int32),
-            _ if category(of.pg) == 'S' && !of.is_unknown() && beside.arrow.is_numeric() && is_of_numbers(op) => {
-                as_double().call(vec![expr])
+    }
+
+    /// Converts a truth value to 0 or 1, a time to its ticks, and text to the number at its start.
+    pub(super) fn to_number(&self, expr: Expr) -> Expr {
+        match self.family(&expr) {
+            Family::Boolean => cast_to(expr, DataType::Int32),
+            Family::Text | Family::Literal => as_double().call(vec![expr]),
+            Family::Time => {
+                let time = self.time_type(&expr);
+                to_ticks(expr, &time)
             }
-            _ => expr,
+            Family::Number | Family::Other => expr,
+        }
+    }
+
+    /// Returns the type whose ticks a time counts in. Only a column has a precision of its own.
+    fn time_type(&self, time: &Expr) -> DataType {
+        match self.type_of(time).unwrap_or(DataType::Null) {
+            DataType::Timestamp(_, zone) if !time.any_column_refs() => {
+                DataType::Timestamp(self.precision().unit(), zone)
+            }
+            own => own,
+        }
+    }
+
+    /// Adds a number of ticks to a time, or subtracts it. Returns None for other operations.
+    pub(super) fn shift_time(&self, left: &Expr, op: Operator, right: &Expr) -> Result<Option<Expr>> {
+        use Family::{Boolean, Number, Time};
+        let (time, ticks) = match (self.family(left), op, self.family(right)) {
+            // The general rules add a literal to a column in a form that scans understand.
+            _ if left.any_column_refs() && whole_number(right).is_some() => return Ok(None),
+            (Time, Operator::Plus | Operator::Minus, Number | Boolean) => (left, right),
+            (Number | Boolean, Operator::Plus, Time) => (right, left),
+            _ => return Ok(None),
         };
-        let (left, right) = (counted(left, &one, &other), counted(right, &other, &one));
-        Ok(match is_comparison(op) {
-            true => (as_written(left, &other), as_written(right, &one)),
-            false => (left, right),
+        let ticks = cast_to(self.to_number(ticks.clone()), DataType::Int64);
+        Ok(Some(from_ticks(self.operate(self.to_number(time.clone()), op, ticks)?, &self.time_type(time))))
+    }
+
+    /// Converts the operands of a comparison or of arithmetic as TDengine does.
+    pub(super) fn convert_operands(&self, left: Expr, op: Operator, right: Expr) -> Result<(Expr, Expr)> {
+        use Family::{Boolean, Literal, Number, Other, Text, Time};
+        let (Some(one), Some(other)) = (self.typed(&left), self.typed(&right)) else { return Ok((left, right)) };
+        let (compares, adds) = (is_comparison(op), matches!(op, Operator::Plus | Operator::Minus));
+        if adds && other.pg == PgType::INTERVAL {
+            return self.convert_before_duration((left, one), (right, other));
+        }
+        let is_unreadable = |literal: &Expr, to| self.converted(literal.clone(), &Typed::unknown(), to).is_err();
+        let needs_numbers = match (self.family(&left), self.family(&right)) {
+            _ if matches!(op, Operator::And | Operator::Or | Operator::StringConcat) => false,
+            (Boolean, Number) | (Number, Boolean) => true,
+            _ if !compares && !op.is_numerical_operators() => false,
+            (Other, _) | (_, Other) => false,
+            (Time, Number) | (Number, Time) if compares => !one.arrow.is_integer() && !other.arrow.is_integer(),
+            (Number, Time) => true,
+            (Time, _) | (_, Time) => !compares && !adds,
+            (Number, Literal) => is_unreadable(&right, &one),
+            (Literal, Number) => is_unreadable(&left, &other),
+            (Text, Number | Boolean) | (Number | Boolean, Text) => true,
+            _ => !compares,
+        };
+        let (left, right) = if needs_numbers { (self.to_number(left), self.to_number(right)) } else { (left, right) };
+        Ok(match op {
+            _ if compares => (self.round_to_float(left, &other), self.round_to_float(right, &one)),
+            Operator::Plus | Operator::Minus | Operator::Multiply => self.widen_integers(left, right),
+            _ => (left, right),
         })
     }
 
-    /// What stands before `+ 5s`: ticks, and text that is no length itself, are a time.
-    fn start(&self, expr: Expr, of: &Typed, length: &Typed) -> Result<Expr> {
-        let text = of.is_unknown() && expr.as_literal().is_some();
-        if whole_number(&expr).is_some() || text && self.converted(expr.clone(), of, length).is_err() {
-            return self.beside(&self.of_ticks(lit(0)), expr);
+    /// Before `+ 5s`, a literal number and text that is no duration are a time. Beside another integer the duration is its ticks.
+    fn convert_before_duration(
+        &self,
+        (left, of): (Expr, Typed),
+        (right, duration): (Expr, Typed),
+    ) -> Result<(Expr, Expr)> {
+        let is_text = of.is_unknown() && left.as_literal().is_some();
+        if whole_number(&left).is_some() || is_text && self.converted(left.clone(), &of, &duration).is_err() {
+            return Ok((self.beside(&self.of_ticks(lit(0)), left)?, right));
         }
-        Ok(expr)
+        Ok((left, self.length_in_ticks(&of, &right).unwrap_or(right)))
     }
-}
 
-/// A literal with a fraction that is compared with a FLOAT is rounded as it was when it was written to the column.
-fn as_written(expr: Expr, beside: &Typed) -> Expr {
-    let literal = expr.as_literal().filter(|_| beside.arrow == DataType::Float32);
-    literal.and_then(|value| floats::nearest_literal(value, &beside.arrow)).map_or(expr, lit)
-}
+    /// Rounds a literal or a parameter beside a FLOAT as it was rounded when it was written to the column.
+    fn round_to_float(&self, expr: Expr, beside: &Typed) -> Expr {
+        match &expr {
+            _ if beside.arrow != DataType::Float32 => expr,
+            Expr::Literal(value, _) => floats::nearest_literal(value, &beside.arrow).map_or(expr, lit),
+            Expr::Placeholder(_)
+                if self.type_of(&expr).is_some_and(|of| of == DataType::Float64 || of.is_decimal()) =>
+            {
+                cast_to(expr, DataType::Float32)
+            }
+            _ => expr,
+        }
+    }
 
-fn is_of_numbers(op: Operator) -> bool {
-    is_comparison(op) || op.is_numerical_operators()
+    /// TDengine's arithmetic does not overflow. A wider operand changes the result type, which programs rely on. So without TDengine's
+    /// results, it is widened only beside a literal that takes up half of the type's range.
+    fn widen_integers(&self, left: Expr, right: Expr) -> (Expr, Expr) {
+        let bytes = |expr| self.typed(expr).filter(|of| of.arrow.is_signed_integer())?.arrow.primitive_width();
+        let Some(bytes) = bytes(&left).zip(bytes(&right)).map(|(left, right)| left.max(right)) else {
+            return (left, right);
+        };
+        let is_large = |expr| whole_number(expr).is_some_and(|value| value.unsigned_abs() >= 1 << (8 * bytes - 2));
+        let has_large_literal = is_large(&left) || is_large(&right);
+        let wider = match bytes {
+            8 if has_large_literal && self.context.tdengine_results => DataType::Decimal128(19, 0),
+            ..8 if has_large_literal || self.context.tdengine_results => DataType::Int64,
+            _ => return (left, right),
+        };
+        (cast_to(left, wider), right)
+    }
+
+    /// Returns a value as a condition, which holds unless it is zero. None where PostgreSQL's rules apply.
+    pub(super) fn to_condition(&self, expr: &Expr) -> Option<Result<Expr>> {
+        let is_boolean =
+            || self.converted(expr.clone(), &Typed::unknown(), &Typed::of_arrow(DataType::Boolean)).is_ok();
+        match self.family(expr) {
+            Family::Boolean | Family::Other => None,
+            Family::Literal if is_boolean() => None,
+            _ => Some(self.operate(self.to_number(expr.clone()), Operator::NotEq, lit(0))),
+        }
+    }
 }

@@ -2,28 +2,28 @@
 //!
 //! Start reading at [`Rewriter::operate`].
 
+mod instants;
+
 use std::sync::Arc;
 
-use datafusion::arrow::datatypes::{DataType, Field, TimeUnit};
+use datafusion::arrow::datatypes::{DataType, TimeUnit};
 use datafusion::common::{Result, ScalarValue, plan_datafusion_err};
 use datafusion::error::DataFusionError;
-use datafusion::logical_expr::expr::{InSubquery, Placeholder, ScalarFunction};
+use datafusion::logical_expr::expr::{InSubquery, ScalarFunction};
 use datafusion::logical_expr::{Between, BinaryExpr, Expr, Like, Operator, ScalarUDF, Volatility};
 use model::error;
 
-use super::times::{INFINITY_NANOS, out_of_range};
-use super::{Rewriter, cast_to, narrow, parse_instant, times, whole_number};
+use super::{Rewriter, cast_to, narrow, times, whole_number};
 use crate::error::to_datafusion;
 use crate::functions::chain;
 use crate::functions::checked::{self, checked};
 use crate::functions::concatenation::TEXTCAT;
 use crate::functions::pg::{
-    difference, json_operators, jsonb_function, lengths, matching, moments, negated, numeric, text_function,
-    zone_function,
+    difference, json_operators, lengths, matching, moments, negated, numeric, ordering_key, text_function,
 };
 use crate::plan::types::{Typed, category, common};
 use syntax::pgtype::PgType;
-use syntax::pgvalue::{timestamp, unit_nanos};
+use syntax::pgvalue::unit_nanos;
 
 /// The operator that one of our functions stands in for.
 pub(super) fn operator_of(function: &ScalarUDF) -> Option<Operator> {
@@ -97,8 +97,13 @@ impl Rewriter<'_> {
             And, Divide, Minus, Modulo, Multiply, Or, Plus, RegexIMatch, RegexMatch, RegexNotIMatch, RegexNotMatch,
             StringConcat,
         };
+        if self.context.tdengine_functions
+            && let Some(time) = self.shift_time(&left, op, &right)?
+        {
+            return Ok(time);
+        }
         let (left, right) =
-            if self.context.tdengine_functions { self.loosened(left, op, right)? } else { (left, right) };
+            if self.context.tdengine_functions { self.convert_operands(left, op, right)? } else { (left, right) };
         let (Some(left_type), Some(right_type)) = (self.typed(&left), self.typed(&right)) else {
             return Ok(binary(left, op, right));
         };
@@ -133,6 +138,15 @@ impl Rewriter<'_> {
                 let matches = call(matching(), [left, right].into_iter().chain(flags).collect());
                 Ok(if matches!(op, RegexMatch | RegexIMatch) { matches } else { Expr::Not(Box::new(matches)) })
             }
+            Operator::BitwiseShiftLeft | Operator::BitwiseShiftRight
+                if left_type.arrow == DataType::Int16
+                    && matches!(right_type.arrow, DataType::Int16 | DataType::Int32) =>
+            {
+                // A smallint is shifted as an integer, of which the low 16 bits are kept.
+                let half = || Expr::Literal(16_i32.into(), None);
+                let shifted = binary(cast_to(left, DataType::Int32), op, narrow(right));
+                Ok(cast_to((shifted << half()) >> half(), DataType::Int16))
+            }
             _ => Ok(binary(left, op, right)),
         }
     }
@@ -148,7 +162,7 @@ impl Rewriter<'_> {
         let [concat, without, contains] = json_operators();
         Some(match op {
             _ if is_comparison(op) && both => {
-                binary(call(jsonb_function(), vec![one]), op, call(jsonb_function(), vec![other]))
+                binary(call(ordering_key(), vec![one]), op, call(ordering_key(), vec![other]))
             }
             Operator::StringConcat if both => call(concat, vec![one, other]),
             Operator::Minus if json(left.1) => call(without, vec![one, other]),
@@ -525,6 +539,11 @@ impl Rewriter<'_> {
 
     /// `expr` as a condition.
     pub(super) fn truth(&self, expr: Expr, construct: &str) -> Result<Expr> {
+        if self.context.tdengine_functions
+            && let Some(condition) = self.to_condition(&expr)
+        {
+            return condition;
+        }
         let Some(of) = self.typed(&expr) else { return Ok(expr) };
         let boolean = Typed::of_arrow(DataType::Boolean);
         if of.is_unknown() {
@@ -533,96 +552,9 @@ impl Rewriter<'_> {
         if of.pg == PgType::BOOL {
             return Ok(expr);
         }
-        if self.context.tdengine_functions && of.arrow.is_numeric() {
-            return self.operate(expr, Operator::NotEq, datafusion::logical_expr::lit(0));
-        }
+
         let error = error!(DatatypeMismatch, "argument of {construct} must be type boolean, not type {}", of.name());
         Err(to_datafusion(error))
-    }
-
-    /// `expr` as it is meant beside `anchor`: a string or a number beside a timestamp is a time.
-    pub(super) fn beside(&self, anchor: &Expr, expr: Expr) -> Result<Expr> {
-        let Some(DataType::Timestamp(unit, Some(zone))) = self.type_of(anchor) else { return Ok(expr) };
-        if let Some(n) = whole_number(&expr) {
-            return Ok(Expr::Literal(timestamp(unit, n, zone), None));
-        }
-        if let Expr::Literal(value, None) = &expr
-            && let Some(Some(text)) = value.try_as_str()
-        {
-            // Digits that are no date are ticks, as in INSERT.
-            let ticks =
-                |error| Ok(Expr::Literal(timestamp(unit, text.parse().map_err(|_| error)?, Arc::clone(&zone)), None));
-            return self.instant(text, unit, &zone).or_else(ticks);
-        }
-        if let Expr::Placeholder(Placeholder { id, field: None }) = &expr {
-            let field = Arc::new(Field::new(id, DataType::Timestamp(TimeUnit::Microsecond, Some(zone)), true));
-            return Ok(Expr::Placeholder(Placeholder { id: id.clone(), field: Some(field) }));
-        }
-        match self.typed(&expr) {
-            Some(of) if of.is_unknown() || of.arrow.is_integer() => Ok(expr),
-            Some(Typed { arrow: DataType::Timestamp(unit, None), .. }) => Ok(self.in_zone(expr, unit)),
-            Some(Typed { arrow: DataType::Timestamp(_, Some(_)), .. }) => Ok(expr),
-            Some(Typed { arrow: DataType::Date32, .. }) => {
-                Ok(self.in_zone(cast_to(expr, DataType::Timestamp(unit, None)), unit))
-            }
-            Some(other) => {
-                let anchor = Typed::of_arrow(DataType::Timestamp(unit, Some(zone)));
-                Err(no_operator(&anchor, "=", &other))
-            }
-            None => Ok(expr),
-        }
-    }
-
-    /// A comparison of times, one of which may be a literal in finer ticks than the other has.
-    pub(super) fn on_ticks(&self, left: Expr, op: Operator, right: Expr) -> Expr {
-        let unit = |expr: &Expr| match self.type_of(expr) {
-            Some(DataType::Timestamp(unit, _)) => Some(unit),
-            _ => None,
-        };
-        let compared = match (&left, &right) {
-            (expr, Expr::Literal(value, _)) => unit(expr).and_then(|unit| times::on_ticks(expr, op, value, unit)),
-            (Expr::Literal(value, _), expr) => {
-                unit(expr).zip(op.swap()).and_then(|(unit, op)| times::on_ticks(expr, op, value, unit))
-            }
-            _ => None,
-        };
-        compared.unwrap_or_else(|| binary(left, op, right))
-    }
-
-    /// A wall clock of the session's zone as an instant.
-    pub(super) fn in_zone(&self, expr: Expr, unit: TimeUnit) -> Expr {
-        if let Expr::Placeholder(_) = &expr {
-            // Casts hide no parameter from what finds its type.
-            let local = DataType::Timestamp(unit, Some(self.context.timezone.arrow_name().into()));
-            return cast_to(cast_to(expr, local), DataType::Timestamp(unit, Some("UTC".into())));
-        }
-        // Not by a cast: Arrow refuses hours that a zone leaves out or has twice.
-        let wall = cast_to(expr, DataType::Timestamp(unit, None));
-        self.through_zone(wall)
-    }
-
-    /// An instant as a wall clock of the session's zone, or the other way round.
-    pub(super) fn through_zone(&self, expr: Expr) -> Expr {
-        let zone = ScalarValue::from(self.context.timezone.name());
-        call(zone_function(), vec![Expr::Literal(zone, None), expr])
-    }
-
-    pub(super) fn instant(&self, text: &str, unit: TimeUnit, zone: &Arc<str>) -> Result<Expr> {
-        let nanos = parse_instant(text, self.context).map_err(to_datafusion)?;
-        // A time between two ticks is kept in nanoseconds where they can say it: bounds are rounded by the scan.
-        let tick = i128::from(unit_nanos(unit));
-        let value = if nanos % tick == 0 || i64::try_from(nanos).is_err() {
-            let ticks = match i64::try_from(nanos.div_euclid(tick)) {
-                Ok(ticks) => ticks,
-                Err(_) if nanos >= INFINITY_NANOS => i64::MAX,
-                Err(_) if nanos <= -INFINITY_NANOS => i64::MIN,
-                Err(_) => return Err(to_datafusion(out_of_range(text))),
-            };
-            timestamp(unit, ticks, Arc::clone(zone))
-        } else {
-            ScalarValue::TimestampNanosecond(i64::try_from(nanos).ok(), Some(Arc::clone(zone)))
-        };
-        Ok(Expr::Literal(value, None))
     }
 }
 

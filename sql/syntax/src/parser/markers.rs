@@ -47,6 +47,7 @@ pub(crate) mod name {
     pub(crate) const TRUE_FOR: &str = "__true_for";
     pub(crate) const SURROUND: &str = "__surround";
     pub(crate) const JOIN: &str = "__join";
+    pub(crate) const ALIAS: &str = "__alias";
 }
 
 /// A length of time as TDengine writes it: `10s`, `1n`, or bare ticks of the database's precision.
@@ -411,6 +412,8 @@ impl Windowing {
             Some(OtherWindow::Event(start, end)) => all.extend([start.as_mut(), end.as_mut()]),
             None => {}
         }
+        all.extend(self.fill.iter_mut().flat_map(|fill| &mut fill.values));
+        all.extend(self.surround.iter_mut().flat_map(|(_, values)| values));
         if let Some((from, to)) = &mut self.range {
             all.push(from);
             all.extend(to);
@@ -486,6 +489,14 @@ impl Windowing {
         }
         Some(())
     }
+}
+
+/// Splits an argument of `cols` that was written with an alias.
+#[must_use]
+pub fn split_alias(argument: &Expr) -> Option<(&Expr, &Ident)> {
+    let (name::ALIAS, arguments) = call_of(argument)? else { return None };
+    let [value, Expr::Identifier(alias)] = arguments[..] else { return None };
+    Some((value, alias))
 }
 
 /// The duration that an expression such as `1d` is, as the parser made it; None for any other expression, also for an

@@ -4,6 +4,7 @@
 //! after its FROM, up to the end of the level or the next set operation. `OVER (PARTITION BY …)` is a level without a
 //! SELECT and stays as it is. Start reading at [`rewrite`]; what is made is said in [`super::markers`].
 
+mod aliases;
 mod joins;
 mod options;
 
@@ -46,7 +47,7 @@ const WORDS: &[&str] = &[
 /// 42601 where a clause is malformed.
 pub(crate) fn rewrite(text: &str, mut tokens: Vec<TokenWithSpan>) -> Result<Vec<TokenWithSpan>> {
     functions_are_no_keywords(&mut tokens);
-    let mut tokens = spell_tables(tokens);
+    let mut tokens = aliases::rewrite(text, spell_tables(tokens))?;
     rows_without_columns(&mut tokens);
     let select = tokens.iter().any(|token| keyword(token) == Keyword::SELECT);
     if !select || !tokens.iter().any(|token| WORDS.iter().any(|word| is_word(token, word))) {

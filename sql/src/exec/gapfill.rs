@@ -1,0 +1,118 @@
+//! The parts of FILL that are particular to `time_bucket_gapfill`: its buckets, and the methods `locf` and `interpolate`.
+
+use std::sync::Arc;
+
+use arrow::array::{Array, ArrayRef, BooleanArray, Float64Array, Int64Array, RecordBatch, UInt64Array};
+use arrow::compute::kernels::zip::zip;
+use arrow::compute::{cast, take};
+use arrow::datatypes::{Float64Type, Int64Type, IntervalMonthDayNano, SchemaRef};
+use datafusion::common::Result;
+use datafusion::physical_expr::PhysicalExpr;
+use model::{TimeRange, error};
+
+use super::fill::{FILLED_ROWS_MAX, too_many_rows};
+use crate::error::to_datafusion;
+use crate::functions::numbers;
+use crate::memory::work::check_wanted;
+
+const MINUTE_NANOS: i128 = 60_000_000_000;
+const DAY_NANOS: i128 = 1440 * MINUTE_NANOS;
+const SAMPLES_PER_BATCH: usize = 8192;
+
+/// How one column is filled in a bucket without rows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum GapFill {
+    /// With NULL.
+    Null,
+    /// With the value of the previous bucket.
+    Previous {
+        /// Whether a bucket whose value is NULL counts as missing.
+        skips_nulls: bool,
+    },
+    /// With the straight line between the nearest buckets that have rows.
+    Linear,
+}
+
+impl GapFill {
+    /// Fills a column. `source` has the row of each bucket, and `starts` its time.
+    pub(super) fn apply(self, column: &ArrayRef, source: &[Option<u64>], starts: &[i64]) -> Result<ArrayRef> {
+        let mut rows = source.to_vec();
+        if let Self::Previous { skips_nulls } = self {
+            let mut previous = None;
+            for row in &mut rows {
+                previous = row.filter(|row| !skips_nulls || column.is_valid(*row as usize)).or(previous);
+                *row = previous;
+            }
+        }
+        let values = take(column, &UInt64Array::from(rows), None)?;
+        if self == Self::Linear { interpolate(&values, source, starts) } else { Ok(values) }
+    }
+}
+
+/// Unlike FILL(LINEAR), this rounds integers, and draws no line across a bucket whose value is NULL.
+fn interpolate(values: &ArrayRef, source: &[Option<u64>], starts: &[i64]) -> Result<ArrayRef> {
+    let data_type = values.data_type();
+    if !data_type.is_numeric() {
+        return Err(to_datafusion(error!(UndefinedFunction, "interpolate takes a number")));
+    }
+    let doubles = numbers::<Float64Type>(values)?;
+    let present: Vec<usize> = (0..source.len()).filter(|at| source[*at].is_some()).collect();
+    let mut lines = vec![None; source.len()];
+    for ends in present.windows(2).filter(|ends| ends.iter().all(|end| doubles.is_valid(*end))) {
+        let (from, to) = (ends[0], ends[1]);
+        let since = |at: usize| starts[at].abs_diff(starts[from]) as f64;
+        for (line, at) in lines[from..to].iter_mut().zip(from..) {
+            let value = doubles.value(from) + (doubles.value(to) - doubles.value(from)) * since(at) / since(to);
+            *line = Some(if data_type.is_integer() { value.round() } else { value });
+        }
+    }
+    let has_rows: BooleanArray = source.iter().map(|row| Some(row.is_some())).collect();
+    Ok(zip(&has_rows, values, &cast(&Float64Array::from(lines), data_type)?)?)
+}
+
+/// The buckets of a call of `time_bucket`. They are found by evaluating the call, so they always agree with the groups.
+#[derive(Clone, Debug)]
+pub struct Buckets {
+    /// The call, over the only column of `schema`.
+    pub(crate) call: Arc<dyn PhysicalExpr>,
+    pub(crate) schema: SchemaRef,
+    pub(crate) width: IntervalMonthDayNano,
+    pub(crate) has_zone: bool,
+    pub(crate) tick_nanos: i64,
+    /// The method of each filled column.
+    pub(crate) methods: Vec<GapFill>,
+}
+
+impl Buckets {
+    /// Returns the starts of the buckets that overlap a non-empty range, in ascending order.
+    pub(super) fn list_starts(&self, range: TimeRange) -> Result<Vec<i64>> {
+        let IntervalMonthDayNano { months, days, nanoseconds } = self.width;
+        let width = (i128::from(months) * 28 + i128::from(days)) * DAY_NANOS + i128::from(nanoseconds);
+        if width <= 0 {
+            return Err(to_datafusion(error!(
+                InvalidParameterValue,
+                "the width of time_bucket_gapfill must be positive"
+            )));
+        }
+        let ticks = |nanos: i128| usize::try_from(nanos / i128::from(self.tick_nanos)).unwrap_or(usize::MAX).max(1);
+        if range.max.abs_diff(range.min) as usize / ticks(width) >= FILLED_ROWS_MAX {
+            return Err(too_many_rows());
+        }
+        // A change of the clocks shortens a bucket by up to two hours.
+        let shortest =
+            if self.has_zone { (width - 120 * MINUTE_NANOS).max(width.min(15 * MINUTE_NANOS)) } else { width };
+        let mut samples = (range.min..range.max).step_by(ticks(shortest)).chain([range.max]).peekable();
+        let mut starts = Vec::new();
+        while samples.peek().is_some() {
+            check_wanted()?;
+            let times = Int64Array::from_iter_values(samples.by_ref().take(SAMPLES_PER_BATCH));
+            let batch =
+                RecordBatch::try_new(Arc::clone(&self.schema), vec![cast(&times, self.schema.field(0).data_type())?])?;
+            let buckets = numbers::<Int64Type>(&self.call.evaluate(&batch)?.into_array(times.len())?)?;
+            starts.extend(buckets.values().chunk_by(PartialEq::eq).map(|equal| equal[0]));
+        }
+        starts.sort_unstable();
+        starts.dedup();
+        Ok(starts)
+    }
+}

@@ -1,0 +1,126 @@
+//! Groups without rows under `results = 'tdengine'`. A query that counts has a row for each of them, and any other query has none.
+//!
+//! Start reading at [`Lowering::adjust_empty_groups`].
+
+use std::ops::ControlFlow;
+
+use model::schema::RelationKind;
+use sqlparser::ast::{BinaryOperator, Expr, GroupByExpr, Join, JoinConstraint, JoinOperator, TableFactor};
+
+use super::group::aggregates_in;
+use super::scope::{Class, Item, Scope, named_table};
+use super::select::{Listed, Parts};
+use super::walk::called_name;
+use super::window::{columns_in, replace};
+use super::{Lowering, has_group_by};
+use syntax::build::{self, ROWS};
+use syntax::visit::visit_expressions;
+
+impl Lowering<'_> {
+    /// Adds or removes the empty groups of a SELECT without windows.
+    pub(super) fn adjust_empty_groups(&mut self, list: &mut [Listed], parts: &mut Parts<'_>, scope: &Scope) {
+        // ARRAY(…) and ALL (…) are rewritten to aggregates that need their row.
+        if !scope.reads_time_series || scope.item(ROWS).is_some() {
+            return;
+        }
+        let mut calls = Vec::new();
+        for expr in list.iter_mut().map(|listed| &mut listed.expr).chain(parts.output_exprs()) {
+            for call in aggregates_in(expr) {
+                if !calls.contains(&call) {
+                    calls.push(call);
+                }
+            }
+        }
+        if calls.iter().any(is_count) {
+            self.join_all_tables(&calls, list, parts, scope);
+        } else if !calls.is_empty() && !has_group_by(parts.select) {
+            build::restrict(&mut parts.select.having, require_rows(&calls, scope));
+        }
+    }
+
+    /// Where tags alone define the groups, aggregates the rows in a subquery and joins it to the list of child tables.
+    fn join_all_tables(&mut self, calls: &[Expr], list: &mut [Listed], parts: &mut Parts<'_>, scope: &Scope) {
+        let mut keys = parts.group_keys(list, scope);
+        if keys.is_empty() || keys.iter().any(|key| reads_rows(key, scope)) {
+            return;
+        }
+        let Some(tables) = scope.single_source().and_then(|(item, _)| self.list_tables(item, parts)) else { return };
+        let name = self.unique("groups");
+        let mut groups = build::empty_select();
+        groups.from = std::mem::replace(&mut parts.select.from, build::from(tables));
+        groups.selection = parts.select.selection.take();
+        groups.group_by = GroupByExpr::Expressions(keys.clone(), Vec::new());
+        let conditions = groups.selection.iter().flat_map(build::conjuncts);
+        parts.select.selection =
+            build::all_of(conditions.filter(|condition| !reads_rows(condition, scope)).cloned().collect());
+
+        let mut select = |expr: &Expr| {
+            let column = format!("_e{}", groups.projection.len());
+            groups.projection.push(build::named(expr.clone(), &column));
+            build::qualified(&name, &column)
+        };
+        let same_keys = keys.iter().map(|key| Expr::IsNotDistinctFrom(Box::new(key.clone()), Box::new(select(key))));
+        let on = build::all_of(same_keys.collect()).map_or(JoinConstraint::None, JoinConstraint::On);
+        let results: Vec<Expr> = calls.iter().map(select).collect();
+        let relation = build::derived(build::query(groups), &name);
+        parts.select.from[0].joins.push(Join { relation, global: false, join_operator: JoinOperator::Left(on) });
+
+        for expr in list.iter_mut().map(|listed| &mut listed.expr).chain(parts.output_exprs()) {
+            replace(expr, &|candidate| {
+                let result = results[calls.iter().position(|call| call == candidate)?].clone();
+                Some(if is_count(candidate) { build::call("coalesce", vec![result, build::number(0)]) } else { result })
+            });
+        }
+        // The tables of one group have the same results.
+        keys.extend(results);
+        parts.select.group_by = GroupByExpr::Expressions(keys, Vec::new());
+    }
+
+    /// Returns a table with the name of `item` that has the tags of each of its children.
+    fn list_tables(&mut self, item: &Item, parts: &Parts<'_>) -> Option<TableFactor> {
+        let source = item.relation.as_ref().filter(|source| source.kind == RelationKind::Super)?;
+        let TableFactor::Table { alias: Some(alias), .. } = &parts.select.from.first()?.relation else { return None };
+        let (table, name) = (self.ours.get(&source.table)?.clone(), self.unique("tables"));
+        self.ours.insert(name.clone(), table.with_tags_only());
+        let tags = item.columns.iter().filter(|column| matches!(column.class, Class::Tag | Class::Hidden));
+        let mut select = build::empty_select();
+        select.projection = tags.map(|tag| build::named(build::column(&tag.name), &tag.name)).collect();
+        select.from = build::from(named_table(&name, alias.clone()));
+        Some(build::derived(build::query(select), &item.qualifier))
+    }
+}
+
+fn calls_any(call: &Expr, names: &[&str]) -> bool {
+    called_name(call).is_some_and(|name| names.contains(&name.as_str()))
+}
+
+fn is_count(call: &Expr) -> bool {
+    calls_any(call, &["count", "approx_distinct"])
+}
+
+/// Returns whether `expr` may differ between the rows of one table. In a subquery only qualified names are recognized.
+pub(super) fn reads_rows(expr: &Expr, scope: &Scope) -> bool {
+    let is_of_row =
+        |expr: &Expr| scope.resolve(expr).is_some_and(|(_, column)| matches!(column.class, Class::Key | Class::Data));
+    let elsewhere = visit_expressions(expr, |part| match part {
+        Expr::CompoundIdentifier(_) if is_of_row(part) => ControlFlow::Break(()),
+        _ if calls_any(part, &["random", "rand"]) => ControlFlow::Break(()),
+        _ => ControlFlow::Continue(()),
+    });
+    elsewhere.is_break() || columns_in(expr).iter().any(is_of_row)
+}
+
+/// Returns the condition on which aggregates that do not count have a row.
+fn require_rows(calls: &[Expr], scope: &Scope) -> Expr {
+    let are_all = |names: &[&str]| calls.iter().all(|call| calls_any(call, names));
+    let values = calls.iter().filter(|call| calls_any(call, &["first", "last"])).cloned();
+    match (build::any_of(values.map(build::not_null).collect()), scope.key()) {
+        // FIRST and LAST also have no row if all values are NULL.
+        (Some(has_value), _) if are_all(&["first", "last", "__at_first", "__at_last"]) => has_value,
+        // Last values are found without reading all rows, which a count would prevent.
+        (_, Some(key)) if are_all(&["last", "last_row", "__at_last", "__at_last_row"]) => {
+            build::not_null(build::call("last_row", vec![key.clone(), key]))
+        }
+        _ => build::binary(build::call("count", vec![build::number(1)]), BinaryOperator::Gt, build::number(0)),
+    }
+}

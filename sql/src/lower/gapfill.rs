@@ -1,0 +1,228 @@
+//! TimescaleDB's `time_bucket_gapfill`, `locf` and `interpolate`.
+//!
+//! As for INTERVAL, an inner SELECT groups the rows, FILL adds the missing buckets, and an outer SELECT computes the list. Each filled
+//! column has a method of its own. Start reading at [`Lowering::fill_gaps`].
+
+use std::cell::RefCell;
+
+use model::{Result, error, fail};
+use sqlparser::ast::{DataType, Expr, FunctionArg, FunctionArgExpr, FunctionArguments, GroupByExpr};
+
+use super::group::{Aggregation, is_aggregate};
+use super::range::as_time;
+use super::scope::Scope;
+use super::select::{Listed, Parts, finish};
+use super::walk::{called_name, placed};
+use super::window::{
+    Columns, START, default_order, grouped_select, is_constant, is_output, level, partition_columns, replace,
+};
+use super::{Lowering, Out};
+use crate::exec::fill::FillSpec;
+use crate::exec::gapfill::GapFill;
+use syntax::build::{self, folded};
+use syntax::parser::markers::{FillMode, Windowing};
+use syntax::visit::visit_expressions;
+
+const GAPFILL: &str = "time_bucket_gapfill";
+
+/// Returns the call of `time_bucket_gapfill` among the keys of GROUP BY.
+pub(super) fn find(list: &[Listed], parts: &Parts<'_>, scope: &Scope) -> Result<Option<Expr>> {
+    let mut calls =
+        parts.group_keys(list, scope).into_iter().filter(|key| called_name(key).as_deref() == Some(GAPFILL));
+    let Some(call) = calls.next() else {
+        return list.iter().try_for_each(|listed| refuse_calls(&listed.expr)).map(|()| None);
+    };
+    match calls.find(|other| *other != call) {
+        Some(other) => Err(placed(error!(FeatureNotSupported, "multiple {GAPFILL} calls are not allowed"), &other)),
+        None => Ok(Some(call)),
+    }
+}
+
+fn refuse_calls(expr: &Expr) -> Result<()> {
+    let found = visit_expressions(expr, |part| match called_name(part).as_deref() {
+        Some(name @ (GAPFILL | "locf" | "interpolate")) => {
+            let error = error!(FeatureNotSupported, "{name} is not allowed here");
+            let hint = format!(
+                "GROUP BY must have the call of {GAPFILL} as a key, and locf and interpolate cannot be nested."
+            );
+            std::ops::ControlFlow::Break(placed(error.with_hint(hint), part))
+        }
+        _ => std::ops::ControlFlow::Continue(()),
+    });
+    found.break_value().map_or(Ok(()), Err)
+}
+
+/// Returns the arguments of a call, each with its name if it has one.
+fn list_arguments(call: &Expr) -> Vec<(Option<String>, &FunctionArgExpr)> {
+    let Expr::Function(sqlparser::ast::Function { args: FunctionArguments::List(list), .. }) = call else {
+        return Vec::new();
+    };
+    let arguments = list.args.iter().map(|argument| match argument {
+        FunctionArg::Unnamed(arg) => (None, arg),
+        FunctionArg::Named { name, arg, .. } => (Some(folded(name)), arg),
+        FunctionArg::ExprNamed { name, arg, .. } => (Some(super::naming::name_of(name)), arg),
+    });
+    arguments.collect()
+}
+
+/// Puts the arguments of a call in the order of `parameters`. Those behind the `required` ones default to NULL.
+fn bind_arguments<const N: usize>(call: &Expr, parameters: [&str; N], required: usize) -> Result<[Expr; N]> {
+    let usage = || {
+        let name = called_name(call).unwrap_or_default();
+        placed(error!(UndefinedFunction, "the arguments of {name} are {}", parameters.join(", ")), call)
+    };
+    let mut bound = [const { None }; N];
+    for (at, (name, argument)) in list_arguments(call).into_iter().enumerate() {
+        let at = name.map_or(Some(at), |name| parameters.iter().position(|parameter| *parameter == name));
+        match (at.and_then(|at| bound.get_mut(at)), argument) {
+            (Some(slot @ None), FunctionArgExpr::Expr(value)) => *slot = Some(value.clone()),
+            _ => return Err(usage()),
+        }
+    }
+    if bound[..required].iter().any(Option::is_none) {
+        return Err(usage());
+    }
+    Ok(bound.map(|value| value.unwrap_or_else(build::null)))
+}
+
+/// Returns the call of `time_bucket`, and the constants of the fill: width, zone, start and finish.
+fn read_buckets(call: &Expr) -> Result<(Expr, [Expr; 4])> {
+    let arguments = list_arguments(call);
+    // The third argument is a zone, unless it is the first of two bounds or starts with a digit.
+    let is_bound = |third: &Expr| {
+        arguments.len() == 4 && arguments[3].0.is_none()
+            || build::literal(third).is_some_and(|text| text.starts_with(|first: char| first.is_ascii_digit()))
+    };
+    let [width, time, zone, start, finish] = match arguments.get(2) {
+        Some((None, FunctionArgExpr::Expr(third))) if is_bound(third) => {
+            let [width, time, start, finish] = bind_arguments(call, ["bucket_width", "ts", "start", "finish"], 2)?;
+            [width, time, build::null(), start, finish]
+        }
+        _ => bind_arguments(call, ["bucket_width", "ts", "timezone", "start", "finish"], 2)?,
+    };
+    let bound =
+        |bound: Expr| if build::is_placeholder(&bound) { super::calls::instant(bound) } else { as_time(&bound) };
+    let width = build::cast(width, DataType::Interval { fields: None, precision: None });
+    let zoned = (zone != build::null()).then(|| zone.clone());
+    let bucket = build::call("time_bucket", [width.clone(), time].into_iter().chain(zoned).collect());
+    let constants = [width, zone, bound(start), bound(finish)];
+    if !constants.iter().all(is_constant) {
+        return Err(placed(
+            error!(InvalidParameterValue, "the width, zone, start and finish of {GAPFILL} must be constants"),
+            call,
+        ));
+    }
+    Ok((bucket, constants))
+}
+
+/// The aggregated columns of the inner SELECT, with the method that fills each.
+#[derive(Default)]
+struct FilledColumns {
+    columns: Columns,
+    methods: Vec<GapFill>,
+}
+
+impl FilledColumns {
+    fn add(&mut self, value: Expr, method: GapFill) -> Result<Expr> {
+        refuse_calls(&value)?;
+        self.methods.push(method);
+        Ok(self.columns.add(value))
+    }
+
+    /// Returns the outer SELECT's expression for an aggregate, `locf` or `interpolate`.
+    fn take(&mut self, call: &Expr) -> Option<Result<Expr>> {
+        match called_name(call)?.as_str() {
+            "locf" => Some(self.carry_forward(call)),
+            "interpolate" => Some(self.interpolate(call)),
+            _ => is_aggregate(call).then(|| self.add(call.clone(), GapFill::Null)),
+        }
+    }
+
+    fn carry_forward(&mut self, call: &Expr) -> Result<Expr> {
+        let [value, earlier, flag] = bind_arguments(call, ["value", "prev", "treat_null_as_missing"], 1)?;
+        let skips_nulls = flag == build::boolean(true);
+        if !skips_nulls && flag != build::boolean(false) && flag != build::null() {
+            fail!(InvalidParameterValue, "treat_null_as_missing of locf must be the literal true or false");
+        }
+        let value = self.add(value, GapFill::Previous { skips_nulls })?;
+        if earlier == build::null() {
+            return Ok(value);
+        }
+        let has_begun = if skips_nulls {
+            value.clone()
+        } else {
+            self.add(build::call("count", vec![build::number(1)]), GapFill::Previous { skips_nulls })?
+        };
+        Ok(build::case(build::not_null(has_begun), value, earlier))
+    }
+
+    fn interpolate(&mut self, call: &Expr) -> Result<Expr> {
+        let [value, earlier, later] = bind_arguments(call, ["value", "prev", "next"], 1)?;
+        if earlier != build::null() || later != build::null() {
+            let error = error!(FeatureNotSupported, "prev and next of interpolate are not supported");
+            return Err(placed(error.with_hint("Fill a wider range in a subquery, and filter its buckets."), call));
+        }
+        self.add(value, GapFill::Linear)
+    }
+}
+
+impl Lowering<'_> {
+    /// Lowers a SELECT that groups by `call`: `parts` becomes the outer SELECT.
+    pub(super) fn fill_gaps(
+        &mut self,
+        call: &Expr,
+        mut list: Vec<Listed>,
+        mut parts: Parts<'_>,
+        windowing: &Windowing,
+        scope: &Scope,
+    ) -> Result<Vec<Out>> {
+        if windowing.slimit.or(windowing.soffset).is_some() {
+            fail!(FeatureNotSupported, "SLIMIT and SOFFSET are not supported with {GAPFILL}");
+        }
+        let (bucket, constants) = read_buckets(call)?;
+        let keys = parts.group_keys(&list, scope).into_iter().filter(|key| key != call).collect();
+        let mut aggregation = Aggregation::new(scope, keys, &[])?;
+        parts.select.group_by = GroupByExpr::Expressions(Vec::new(), Vec::new());
+        let mut having = parts.select.having.take();
+        if let Some(having) = &mut having {
+            replace(having, &|candidate| (candidate == call).then(|| bucket.clone()));
+            refuse_calls(having)?;
+        }
+
+        let (filled, failure) = (RefCell::new(FilledColumns::default()), RefCell::new(None));
+        let names: Vec<String> = list.iter().map(|listed| listed.name.clone()).collect();
+        let clauses = parts.output_exprs().into_iter().filter(|expr| !is_output(expr, &names));
+        for expr in list.iter_mut().map(|listed| &mut listed.expr).chain(clauses) {
+            replace(expr, &|candidate| match candidate == call {
+                true => Some(build::column(START)),
+                false => filled.borrow_mut().take(candidate)?.map_err(|error| failure.replace(Some(error))).ok(),
+            });
+            failure.take().map_or_else(|| refuse_calls(expr), Err)?;
+            aggregation.references(expr, &mut |column| column)?;
+        }
+
+        let (FilledColumns { columns, methods }, groups) = (filled.into_inner(), aggregation.groups);
+        let (columns, partition) = (Vec::from_iter(columns.named()), partition_columns(groups.len()));
+        let mut buckets = level(groups.len());
+        buckets.projection.extend(columns.iter().map(|(_, name)| build::named(build::column(name), name)));
+        // Subqueries such as the `prev` of locf refer to the keys by their original names.
+        let item = scope.items.first().ok_or_else(|| error!(FeatureNotSupported, "{GAPFILL} needs a FROM"))?;
+        for column in &item.columns {
+            let is_column = |key| scope.resolve(key).is_some_and(|(_, found)| std::ptr::eq(found, column));
+            buckets
+                .projection
+                .extend(groups.iter().position(is_column).map(|at| build::named(partition[at].clone(), &column.name)));
+        }
+        let spec = FillSpec {
+            mode: FillMode::NullForced,
+            constants: constants.len(),
+            gap_fills: Some(methods),
+            ..self.fill(windowing, groups.len(), 0)?
+        };
+        let inner = grouped_select(&mut parts, bucket, &groups, columns, having);
+        buckets.from = build::from(self.filled(inner, spec, constants.iter()));
+        parts.select.from = build::from(build::derived(build::query(buckets), &item.qualifier));
+        default_order(&mut parts, &partition, &[build::column(START)]);
+        Ok(finish(list, parts.select))
+    }
+}

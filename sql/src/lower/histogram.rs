@@ -1,0 +1,71 @@
+//! `histogram(x, kind, bins, normalized)`: an aggregate that gives one row for each bin.
+//!
+//! The aggregate itself gives a list. Three SELECTs around it number its rows, unnest the lists, and restore the order.
+
+use model::{Result, error, fail};
+use sqlparser::ast::{Expr, OrderBy, OrderByKind, Query, Select, SelectItem};
+
+use super::calls::whole;
+use super::walk::{called_name, placed, plain_args, with_args};
+use crate::functions::aggregate::histogram::{HISTOGRAM, parse_edges};
+use syntax::build;
+use syntax::parser::markers::Markers;
+
+const ROW: &str = "_row";
+const BIN: &str = "_bin";
+
+/// Rewrites a SELECT that has `histogram` in its list, before it is lowered.
+pub(super) fn unnest_bins(select: &mut Select, order_by: &mut Option<OrderBy>, has_limit: bool) -> Result<()> {
+    let found = select.projection.iter_mut().enumerate().find_map(|(at, item)| match item {
+        SelectItem::ExprWithAlias { expr, .. } if called_name(expr).as_deref() == Some("histogram") => Some((at, expr)),
+        _ => None,
+    });
+    let Some((at, call)) = found else { return Ok(()) };
+    let bins = lower_call(call).map_err(|error| placed(error, call))?;
+    let name = |item: &SelectItem| match item {
+        SelectItem::ExprWithAlias { expr, alias } if called_name(expr).as_deref() != Some("histogram") => {
+            Ok(alias.value.clone())
+        }
+        _ => Err(error!(FeatureNotSupported, "histogram is not supported beside {item}")),
+    };
+    let names = select.projection.iter().map(name).collect::<Result<Vec<_>>>()?;
+    if has_limit
+        && order_by.is_none()
+        && Markers::take(&mut select.clone()).is_some_and(|clauses| !clauses.partition.is_empty())
+    {
+        fail!(FeatureNotSupported, "LIMIT inside each partition is not supported beside histogram");
+    }
+    let read = |query: Query| {
+        let projection = names.iter().map(|name| build::named(build::column(name), name)).collect();
+        Select { projection, from: build::from(build::derived(query, "histogram")), ..build::empty_select() }
+    };
+    let mut numbered = read(Query { order_by: order_by.take(), ..build::query(select.clone()) });
+    numbered.projection.push(build::named(build::over("row_number", Vec::new(), Vec::new(), Vec::new()), ROW));
+
+    let unnest = |list| build::call("unnest", vec![list]);
+    let numbers = build::call("make_array", (0..).take(bins).map(build::number).collect());
+    let mut unnested = read(build::query(numbered));
+    unnested.projection[at] = build::named(unnest(build::column(&names[at])), &names[at]);
+    unnested.projection.extend([build::named(build::column(ROW), ROW), build::named(unnest(numbers), BIN)]);
+
+    *select = read(build::query(unnested));
+    let keys = [ROW, BIN].map(|key| build::ordered(build::column(key), true));
+    *order_by = Some(OrderBy { kind: OrderByKind::Expressions(keys.into()), interpolate: None });
+    Ok(())
+}
+
+/// Checks the arguments, replaces the call by the aggregate, and returns the number of bins.
+fn lower_call(call: &mut Expr) -> Result<usize> {
+    let usage = || {
+        error!(InvalidParameterValue, "histogram takes a number and three literals")
+            .with_hint("For example: histogram(v, 'user_input', '[0, 5, 15]', 0).")
+    };
+    let Expr::Function(function) = &*call else { return Err(usage()) };
+    let arguments = plain_args(function).unwrap_or_default();
+    let [_, kind, bins, normalized] = arguments[..] else { return Err(usage()) };
+    whole(normalized, 0..=1, "the fourth argument of histogram")?;
+    let (kind, bins) = build::literal(kind).zip(build::literal(bins)).ok_or_else(usage)?;
+    let count = parse_edges(kind, bins)?.len() - 1;
+    *call = with_args(function, HISTOGRAM, arguments.into_iter().cloned().collect());
+    Ok(count)
+}

@@ -1,0 +1,102 @@
+//! `results = 'tdengine'`: the scalar expressions that have another value in TDengine. `pg_catalog.name(…)` and `::` are not affected.
+
+use std::ops::ControlFlow;
+
+use sqlparser::ast::{BinaryOperator, CastKind, DataType, Expr, Query, Select, SelectItem};
+
+use super::calls::literal;
+use super::scope::Scope;
+use super::walk::{name_of, plain_args};
+use crate::functions::cast_markers::{AS_NCHAR, AS_VARCHAR};
+use syntax::build::{self, call, take};
+use syntax::parser::markers::duration_of;
+use syntax::visit::{VisitMut, VisitorMut};
+
+pub(super) fn rewrite(query: &mut Query) {
+    struct Rewriter;
+    impl VisitorMut for Rewriter {
+        type Break = ();
+
+        fn post_visit_select(&mut self, select: &mut Select) -> ControlFlow<()> {
+            for item in &mut select.projection {
+                if let SelectItem::ExprWithAlias { expr, .. } = item {
+                    add_as_number(expr);
+                }
+            }
+            ControlFlow::Continue(())
+        }
+
+        fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
+            if let Some(new) = rewrite_expr(expr) {
+                *expr = new;
+            }
+            ControlFlow::Continue(())
+        }
+    }
+    let _ = query.visit(&mut Rewriter);
+}
+
+/// Makes an output such as `1 + 1s` a number. A duration counts its ticks. Months and years count as written, unless the number is
+/// large enough to be a time: the values of INSERT are outputs too.
+fn add_as_number(expr: &mut Expr) {
+    let Expr::BinaryOp { left, op: BinaryOperator::Plus | BinaryOperator::Minus, right } = expr else { return };
+    match literal::<i64>(left).and(duration_of(right)) {
+        Some(duration) if duration.months().is_some() && literal::<i32>(left).is_some() => {
+            **right = build::number(duration.count)
+        }
+        Some(_) => *expr = build::cast(take(expr), DataType::BigInt(None)),
+        None => {}
+    }
+}
+
+/// Changes `expr` in place, or returns its replacement.
+fn rewrite_expr(expr: &mut Expr) -> Option<Expr> {
+    match expr {
+        Expr::InList { list, .. } if list.iter().any(|member| *member != build::null()) => {
+            list.retain(|member| *member != build::null());
+        }
+        Expr::Substring { .. } => return super::dialect::call_substring("__substr_clamped", expr),
+        Expr::Cast { kind: CastKind::Cast, expr, data_type, .. } if !build::is_placeholder(expr) => {
+            let marker = match data_type {
+                DataType::Varchar(_) | DataType::Binary(_) => AS_VARCHAR,
+                DataType::Custom(name, _) if build::parts_of(name) == ["nchar"] => AS_NCHAR,
+                _ => return None,
+            };
+            **expr = call(marker, vec![take(expr)]);
+        }
+        Expr::Function(function) if function.name.0.len() == 1 => {
+            let [argument] = plain_args(function)?[..] else { return None };
+            return match name_of(function)?.as_str() {
+                "length" => Some(call("__length", vec![argument.clone()])),
+                "ascii" => Some(call("__first_byte", vec![argument.clone()])),
+                "to_json" => build::literal(argument).map(|_| build::cast(argument.clone(), DataType::JSON)),
+                _ => None,
+            };
+        }
+        _ => {}
+    }
+    None
+}
+
+/// Returns the number of bytes in which TDengine stores `text`.
+pub(super) fn measure(text: &Expr, scope: &Scope) -> Expr {
+    call(if is_nchar(text, scope) { "__nchar_bytes" } else { "octet_length" }, vec![text.clone()])
+}
+
+/// Returns whether a text is an NCHAR. A function's result is one if any argument is.
+pub(super) fn is_nchar(text: &Expr, scope: &Scope) -> bool {
+    match text {
+        Expr::Nested(expr) | Expr::Trim { expr, .. } | Expr::Cast { expr, .. } => is_nchar(expr, scope),
+        Expr::Case { conditions, else_result, .. } => conditions
+            .iter()
+            .map(|when| &when.result)
+            .chain(else_result.as_deref())
+            .any(|result| is_nchar(result, scope)),
+        Expr::Function(function) => match name_of(function).unwrap_or_default().as_str() {
+            AS_NCHAR => true,
+            AS_VARCHAR | "md5" | "to_base64" | "to_char" | "char_length" | "__length" | "__nchar_bytes" => false,
+            _ => plain_args(function).unwrap_or_default().into_iter().any(|argument| is_nchar(argument, scope)),
+        },
+        _ => scope.resolve(text).is_some_and(|(_, column)| column.nchar),
+    }
+}

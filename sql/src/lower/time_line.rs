@@ -1,0 +1,56 @@
+//! Chooses the time by which windows and functions such as FIRST and DIFF order the rows of a FROM.
+
+use sqlparser::ast::Expr;
+
+use super::scope::{Class, Item, Scope};
+use super::window::columns_in;
+use syntax::build;
+
+impl Scope {
+    /// Returns the time of a row: the key of the first table that every row has, or else the first key that is not NULL.
+    pub(super) fn key(&self) -> Option<Expr> {
+        let kept = self.items.iter().filter(|item| !item.optional).find_map(|item| self.key_of(item));
+        // Nested like the column that FULL JOIN … USING merges, so that the two are equal.
+        let either = |left, right| build::call("coalesce", vec![left, right]);
+        kept.or_else(|| self.items.iter().filter_map(|item| self.key_of(item)).reduce(either))
+    }
+
+    fn key_of(&self, item: &Item) -> Option<Expr> {
+        Some(self.reference(item, &item.key()?.name))
+    }
+
+    /// Returns whether `expr` may serve as the time of the rows. The key of a side that an outer join may lack does not.
+    pub(super) fn is_key(&self, expr: &Expr) -> bool {
+        let merged = match expr {
+            Expr::Identifier(name) => self.merged_column(&build::folded(name), expr).ok().flatten(),
+            _ => None,
+        };
+        let expr = merged.as_ref().unwrap_or(expr);
+        let is_only_key = || self.items.iter().filter_map(Item::key).count() == 1;
+        match self.resolve(expr) {
+            Some((item, column)) => column.class == Class::Key && (!item.optional || is_only_key()),
+            None => self.key().as_ref() == Some(expr),
+        }
+    }
+
+    /// Returns the only timestamp column, for rows without a key.
+    pub(super) fn time(&self) -> Option<Expr> {
+        let columns = self.items.iter().flat_map(|item| item.columns.iter().map(move |column| (item, column)));
+        let mut times: Vec<_> = columns.filter(|(_, column)| column.time).collect();
+        if times.len() > 1 {
+            times.retain(|(_, column)| column.starred);
+        }
+        let [(item, column)] = times.as_slice() else { return None };
+        Some(self.reference(item, &column.name))
+    }
+
+    /// Returns the key of the table that all of `values` come from. A table that an outer join may lack counts only if the caller
+    /// `skips_nulls`, because its key is NULL in some rows.
+    pub(super) fn own_key(&self, values: &[Expr], skips_nulls: bool) -> Option<Expr> {
+        let columns: Vec<Expr> = values.iter().flat_map(columns_in).collect();
+        let mut items = columns.iter().filter_map(|column| Some(self.resolve(column)?.0));
+        let item = items.next().filter(|first| items.all(|other| other.qualifier == first.qualifier))?;
+        let is_null_with_key = skips_nulls && values.iter().all(|value| self.resolve(value).is_some());
+        self.key_of(item).filter(|_| !item.optional || is_null_with_key)
+    }
+}

@@ -1,0 +1,118 @@
+//! Converts what is compared with a timestamp: text, ticks, dates and wall clocks.
+
+use std::sync::Arc;
+
+use datafusion::arrow::datatypes::{DataType, Field, TimeUnit};
+use datafusion::common::{Result, ScalarValue};
+use datafusion::logical_expr::expr::Placeholder;
+use datafusion::logical_expr::{Expr, Operator};
+use model::Precision;
+
+use super::{binary, call, no_operator};
+use crate::error::to_datafusion;
+use crate::functions::pg::zone_function;
+use crate::functions::window::from_ticks;
+use crate::plan::coerce::times::{self, INFINITY_NANOS, out_of_range};
+use crate::plan::coerce::{Rewriter, cast_to, parse_instant, whole_number};
+use crate::plan::types::Typed;
+use syntax::literal::{self, Reading};
+use syntax::pgvalue::{TimeZone, timestamp, unit_nanos};
+
+impl Rewriter<'_> {
+    /// `expr` as it is meant beside `anchor`: a string or a number beside a timestamp is a time.
+    pub(in crate::plan::coerce) fn beside(&self, anchor: &Expr, expr: Expr) -> Result<Expr> {
+        let Some(DataType::Timestamp(unit, Some(zone))) = self.type_of(anchor) else { return Ok(expr) };
+        if let Some(n) = whole_number(&expr) {
+            return Ok(Expr::Literal(timestamp(unit, n, zone), None));
+        }
+        if let Expr::Literal(value, None) = &expr
+            && let Some(Some(text)) = value.try_as_str()
+        {
+            let ticks = || Some(Expr::Literal(timestamp(unit, self.read_ticks(text, unit)?, Arc::clone(&zone)), None));
+            return self.instant(text, unit, &zone).or_else(|error| ticks().ok_or(error));
+        }
+        if let Expr::Placeholder(Placeholder { id, field: None }) = &expr {
+            let field = Arc::new(Field::new(id, DataType::Timestamp(TimeUnit::Microsecond, Some(zone)), true));
+            return Ok(Expr::Placeholder(Placeholder { id: id.clone(), field: Some(field) }));
+        }
+        match self.typed(&expr) {
+            // A parameter is converted when it has become a literal.
+            Some(of) if of.is_unknown() || of.arrow.is_integer() && matches!(expr, Expr::Placeholder(_)) => Ok(expr),
+            Some(of) if of.arrow.is_integer() => Ok(from_ticks(expr, &DataType::Timestamp(unit, Some(zone)))),
+            Some(Typed { arrow: DataType::Timestamp(unit, None), .. }) => Ok(self.in_zone(expr, unit)),
+            Some(Typed { arrow: DataType::Timestamp(_, Some(_)), .. }) => Ok(expr),
+            Some(Typed { arrow: DataType::Date32, .. }) => {
+                Ok(self.in_zone(cast_to(expr, DataType::Timestamp(unit, None)), unit))
+            }
+            Some(other) => {
+                let anchor = Typed::of_arrow(DataType::Timestamp(unit, Some(zone)));
+                Err(no_operator(&anchor, "=", &other))
+            }
+            None => Ok(expr),
+        }
+    }
+
+    /// Reads digits as ticks, as INSERT does. It refuses short numbers, which are more likely seconds or a mistyped date.
+    fn read_ticks(&self, digits: &str, unit: TimeUnit) -> Option<i64> {
+        digits.parse::<i64>().ok()?;
+        let precision = [Precision::Milli, Precision::Micro, Precision::Nano]
+            .into_iter()
+            .find(|precision| precision.unit() == unit)?;
+        let reading = Reading { timezone: self.context.timezone, now_nanos: 0, date_order: None };
+        literal::timestamp(digits, precision, &reading).ok()
+    }
+
+    /// A comparison of times, one of which may be a literal in finer ticks than the other has.
+    pub(in crate::plan::coerce) fn on_ticks(&self, left: Expr, op: Operator, right: Expr) -> Expr {
+        let unit = |expr: &Expr| match self.type_of(expr) {
+            Some(DataType::Timestamp(unit, _)) => Some(unit),
+            _ => None,
+        };
+        let compared = match (&left, &right) {
+            (expr, Expr::Literal(value, _)) => unit(expr).and_then(|unit| times::on_ticks(expr, op, value, unit)),
+            (Expr::Literal(value, _), expr) => {
+                unit(expr).zip(op.swap()).and_then(|(unit, op)| times::on_ticks(expr, op, value, unit))
+            }
+            _ => None,
+        };
+        compared.unwrap_or_else(|| binary(left, op, right))
+    }
+
+    /// A wall clock of the session's zone as an instant.
+    pub(in crate::plan::coerce) fn in_zone(&self, expr: Expr, unit: TimeUnit) -> Expr {
+        if let Expr::Placeholder(_) = &expr
+            && matches!(self.context.timezone, TimeZone::Named(_) | TimeZone::Fixed(_))
+        {
+            // Casts hide no parameter from what finds its type.
+            let local = DataType::Timestamp(unit, Some(self.context.timezone.arrow_name().into()));
+            return cast_to(cast_to(expr, local), DataType::Timestamp(unit, Some("UTC".into())));
+        }
+        // Not by a cast: Arrow refuses hours that a zone leaves out or has twice.
+        let wall = cast_to(expr, DataType::Timestamp(unit, None));
+        self.through_zone(wall)
+    }
+
+    /// An instant as a wall clock of the session's zone, or the other way round.
+    pub(in crate::plan::coerce) fn through_zone(&self, expr: Expr) -> Expr {
+        let zone = ScalarValue::from(self.context.timezone.clock_name());
+        call(zone_function(), vec![Expr::Literal(zone, None), expr])
+    }
+
+    pub(in crate::plan::coerce) fn instant(&self, text: &str, unit: TimeUnit, zone: &Arc<str>) -> Result<Expr> {
+        let nanos = parse_instant(text, self.context).map_err(to_datafusion)?;
+        // A time between two ticks is kept in nanoseconds where they can say it: bounds are rounded by the scan.
+        let tick = i128::from(unit_nanos(unit));
+        let value = if nanos % tick == 0 || i64::try_from(nanos).is_err() {
+            let ticks = match i64::try_from(nanos.div_euclid(tick)) {
+                Ok(ticks) => ticks,
+                Err(_) if nanos >= INFINITY_NANOS => i64::MAX,
+                Err(_) if nanos <= -INFINITY_NANOS => i64::MIN,
+                Err(_) => return Err(to_datafusion(out_of_range(text))),
+            };
+            timestamp(unit, ticks, Arc::clone(zone))
+        } else {
+            ScalarValue::TimestampNanosecond(i64::try_from(nanos).ok(), Some(Arc::clone(zone)))
+        };
+        Ok(Expr::Literal(value, None))
+    }
+}

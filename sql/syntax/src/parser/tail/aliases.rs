@@ -1,0 +1,56 @@
+//! Aliases among the arguments of `cols`, which the stock grammar does not read: `ts AS peak` becomes `__alias(ts, "peak")`.
+
+use std::collections::{HashMap, HashSet};
+
+use model::Result;
+use sqlparser::tokenizer::{Token, TokenWithSpan};
+
+use super::{Pass, closes};
+use crate::parser::context::is_word;
+use crate::parser::markers::name;
+
+pub(super) fn rewrite(text: &str, tokens: Vec<TokenWithSpan>) -> Result<Vec<TokenWithSpan>> {
+    if !tokens.iter().any(|token| is_word(token, "COLS")) {
+        return Ok(tokens);
+    }
+    let pass = Pass { text, closes: closes(&tokens), tokens: &tokens };
+    let (mut starts, mut aliases) = (HashSet::new(), HashMap::new());
+    for at in (0..tokens.len()).filter(|at| pass.is_cols_call(*at)) {
+        for (from, to) in pass.split(at + 2, pass.closes[at + 1])?.into_iter().skip(1) {
+            if let Some(alias) = pass.read_alias(to - 1).filter(|_| to - from > 1) {
+                starts.insert(from);
+                aliases.insert(to - 1, alias);
+            }
+        }
+    }
+    let mut out = Vec::with_capacity(tokens.len());
+    for (at, written) in tokens.iter().enumerate() {
+        let here = |token| TokenWithSpan { token, span: written.span };
+        if starts.contains(&at) {
+            out.extend([Token::make_word(name::ALIAS, None), Token::LParen].map(here));
+        }
+        match aliases.get(&at) {
+            Some(alias) => out.extend([Token::Comma, Token::make_word(alias, Some('"')), Token::RParen].map(here)),
+            None if pass.word(at, "AS") && aliases.contains_key(&(at + 1)) => {}
+            None => out.push(written.clone()),
+        }
+    }
+    Ok(out)
+}
+
+impl Pass<'_> {
+    /// The first argument is a call, which tells the function from a table named `cols` with a column list.
+    fn is_cols_call(&self, at: usize) -> bool {
+        self.word(at, "COLS") && self.opens(at + 1) && self.opens(at + 3)
+    }
+
+    /// Returns the last token of an argument as a name, unless it belongs to the expression.
+    fn read_alias(&self, at: usize) -> Option<String> {
+        let (before, last) = (&self.tokens[at - 1], &self.tokens[at]);
+        let Token::Word(word) = &last.token else { return None };
+        let is_unit = matches!(before.token, Token::Number(..)) && before.span.end == last.span.start;
+        let is_keyword = ["END", "ISNULL", "NOTNULL", "PRECISION"].iter().any(|keyword| self.word(at, keyword));
+        let is_alias = self.word(at - 1, "AS") || self.operand_ended(at) && !is_unit && !is_keyword;
+        is_alias.then(|| if word.quote_style.is_some() { word.value.clone() } else { word.value.to_lowercase() })
+    }
+}
