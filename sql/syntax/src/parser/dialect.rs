@@ -97,6 +97,9 @@ impl Dialect for Marigraph {
         if is_trim_with_keyword_ahead(parser) {
             return Some(parse_trim(parser));
         }
+        if let Some(interval) = parse_interval_with_precision(parser) {
+            return Some(Ok(interval));
+        }
         let duration = duration_ahead(parser)?;
         let span = parser.next_token().span.union(&parser.next_token().span);
         Some(Ok(duration_expr(duration, span)))
@@ -269,6 +272,21 @@ fn is_system_call_ahead(parser: &Parser) -> bool {
         Keyword::SUBSTRING | Keyword::TRIM | Keyword::POSITION | Keyword::OVERLAY | Keyword::EXTRACT
     );
     special && schema.value == "pg_catalog" && dot.token == Token::Period && open.token == Token::LParen
+}
+
+/// Reads `INTERVAL(3) '…'`, whose precision the stock grammar drops.
+fn parse_interval_with_precision(parser: &mut Parser) -> Option<Expr> {
+    if !is_word(parser.peek_token_ref(), "INTERVAL") {
+        return None;
+    }
+    let tokens = parser.peek_tokens_ref::<5>().map(|token| &token.token);
+    let [_, Token::LParen, Token::Number(digits, _), Token::RParen, Token::SingleQuotedString(text)] = tokens else {
+        return None;
+    };
+    let data_type = sqlparser::ast::DataType::Interval { fields: None, precision: Some(digits.parse().ok()?) };
+    let interval = crate::build::cast(crate::build::text(text), data_type);
+    (0..5).for_each(|_| parser.advance_token());
+    Some(interval)
 }
 
 /// Returns whether a call of TRIM stands at the parser's place whose arguments begin with a keyword.
