@@ -6,7 +6,7 @@ ARGS  ?=
 # Its `c++` shortens the first build.
 export PATH := $(CURDIR)/scripts/path:$(PATH)
 
-.PHONY: package test-packages run cluster test slt system unit quick simulate chaos faults replicas drill verify fix bench bench-build bench-peers bench-set bench-long setup setup-test help
+.PHONY: package test-packages run cluster test slt system unit quick random simulate chaos faults replicas drill verify fix bench bench-build bench-peers bench-set bench-long setup setup-test help
 
 help:                 ## This list.
 	@grep -E '^[a-z-]+: .*##' $(MAKEFILE_LIST) | sed 's/:.*##/ —/' | sort
@@ -47,6 +47,9 @@ quick: setup          ## Checks formatting and structure, and runs the unit test
 	$(CARGO) fmt --all --check
 	$(QUICK_TEST) --workspace --test tidy
 	@for crate in $$(scripts/changed-crates $(BASE)); do $(MAKE) --no-print-directory unit CRATE=$$crate || exit; done
+
+random: setup-test    ## Checks STATEMENTS (100000) random queries from SEED (a new one) on; ORACLE=postgres or optimizer chooses one of the two.
+	SEED=$(or $(SEED),$$(date +%s)000000) STATEMENTS=$(or $(STATEMENTS),100000) $(QUICK_TEST) --workspace --test cli --test system -- random:: --nocapture
 
 # cluster, pair or store; empty means all three.
 KIND    ?=

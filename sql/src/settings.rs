@@ -177,7 +177,7 @@ impl Settings {
     /// Whether the commonest queries are planned without DataFusion's planner.
     #[must_use]
     pub fn plans_directly(&self) -> bool {
-        self.value("direct_plans") == "on"
+        self.derived.pushdown.optimizer && self.value("direct_plans") == "on"
     }
 
     /// What of a query vgroups may do.
@@ -543,6 +543,8 @@ pub struct Pushdown {
     pub joins: bool,
     /// `enable_hashjoin`: whether joins may hold one side in memory.
     pub hash_joins: bool,
+    /// `optimizer`: whether the planner applies the rules that a query can run without.
+    pub optimizer: bool,
 }
 
 impl Default for Pushdown {
@@ -555,6 +557,7 @@ impl Default for Pushdown {
             last_cache: true,
             joins: true,
             hash_joins: true,
+            optimizer: true,
         }
     }
 }

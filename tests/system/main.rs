@@ -1,7 +1,7 @@
 //! Whole-system proofs over real server processes.
 //!
 //! [`durability`] kills them, [`wire`] sends them what clients and enemies send, [`clients`] runs real drivers,
-//! [`postgres`], [`session`] and [`statements`] compare with PostgreSQL 15, [`process`] starts and stops them, [`pushdown`] asks in
+//! [`postgres`], [`session`] and [`random`] compare with PostgreSQL 15, [`process`] starts and stops them, [`pushdown`] asks in
 //! three ways, [`plans`] again and again, [`doors`] tries what is not for everybody,
 //! [`stopping`] ends what runs, [`bad_days`] takes the disk away, [`space`] asks for
 //! it back, [`prepared`] executes INSERTs many times, [`plain`] lets writers of one table meet, [`parameters`] converts what they are given,
@@ -45,6 +45,7 @@ mod process;
 mod proxy;
 mod proxy_sites;
 mod pushdown;
+mod random;
 mod regions;
 mod released;
 mod remote;
@@ -55,7 +56,6 @@ mod schedules;
 mod session;
 mod space;
 mod spilling;
-mod statements;
 mod stopping;
 mod stores;
 mod switchover;

@@ -1,11 +1,14 @@
-//! A logical rule of DataFusion that is applied by a function of ours, which prepares a node for it or keeps it away.
+//! A rule of DataFusion that is applied by a function of ours, which prepares a node for it or keeps it away.
 
 use std::sync::Arc;
 
 use datafusion::common::Result;
+use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::Transformed;
 use datafusion::logical_expr::LogicalPlan;
 use datafusion::optimizer::{ApplyOrder, OptimizerConfig, OptimizerRule};
+use datafusion::physical_optimizer::PhysicalOptimizerRule;
+use datafusion::physical_plan::ExecutionPlan;
 
 pub(super) type Rule = Arc<dyn OptimizerRule + Send + Sync>;
 
@@ -33,5 +36,34 @@ impl OptimizerRule for Around {
 
     fn rewrite(&self, plan: LogicalPlan, config: &dyn OptimizerConfig) -> Result<Transformed<LogicalPlan>> {
         (self.apply)(&self.rule, plan, config)
+    }
+}
+
+pub(super) type PhysicalRule = Arc<dyn PhysicalOptimizerRule + Send + Sync>;
+
+type ApplyPhysical = fn(&PhysicalRule, Arc<dyn ExecutionPlan>, &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>>;
+
+/// The same as [`around`] for a physical rule, which gets the whole plan.
+pub(super) fn around_physical(rule: PhysicalRule, name: &str, apply: ApplyPhysical) -> PhysicalRule {
+    if rule.name() == name { Arc::new(AroundPhysical { rule, apply }) } else { rule }
+}
+
+#[derive(Debug)]
+struct AroundPhysical {
+    rule: PhysicalRule,
+    apply: ApplyPhysical,
+}
+
+impl PhysicalOptimizerRule for AroundPhysical {
+    fn optimize(&self, plan: Arc<dyn ExecutionPlan>, config: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
+        (self.apply)(&self.rule, plan, config)
+    }
+
+    fn name(&self) -> &str {
+        self.rule.name()
+    }
+
+    fn schema_check(&self) -> bool {
+        self.rule.schema_check()
     }
 }

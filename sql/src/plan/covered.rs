@@ -21,7 +21,7 @@ impl Planner {
     /// The tables and the range of time of all rows that a query of one relation reads. None if these say less than its
     /// condition.
     pub(crate) async fn covered(&self, planned: &Planned) -> Result<Option<(Tables, TimeRange)>> {
-        let state = self.states.for_running(&planned.plan, &planned.context, &planned.catalogs);
+        let state = self.states.for_optimizing(&planned.plan, &planned.context, &planned.catalogs);
         let plan = state.optimize(&planned.plan).map_err(unplannable)?;
         let reads = |node: &LogicalPlan| {
             matches!(node, LogicalPlan::Projection(_) | LogicalPlan::SubqueryAlias(_) | LogicalPlan::TableScan(_))

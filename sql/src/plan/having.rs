@@ -1,25 +1,41 @@
-//! Keeps a HAVING with `random()` above the groups. DataFusion takes a condition without columns for one on the keys, and so decides
-//! it for each row.
+//! Keeps conditions from being pushed to where they would mean something else.
+//!
+//! DataFusion pushes a condition below groups, windows and joins whenever it has no column that prevents it. But `random()` must be drawn
+//! once for each row that the condition is about, and a total has a row even if a condition below it leaves none.
+
+use std::sync::Arc;
 
 use datafusion::common::tree_node::Transformed;
-use datafusion::logical_expr::LogicalPlan;
+use datafusion::logical_expr::utils::{conjunction, split_conjunction};
+use datafusion::logical_expr::{Expr, Filter, LogicalPlan};
 
 use super::around::{Rule, around};
 
-/// Returns the rule, which leaves such a condition alone if it is the one that pushes filters down.
-pub(super) fn keeping_volatile(rule: Rule) -> Rule {
-    around(rule, "push_down_filter", |rule, plan, config| match &plan {
-        LogicalPlan::Filter(filter) if is_grouped(&filter.input) && filter.predicate.is_volatile() => {
-            Ok(Transformed::no(plan))
+/// Returns the rule, which leaves such conditions in place if it is the one that pushes filters down.
+pub(super) fn pin_conditions(rule: Rule) -> Rule {
+    around(rule, "push_down_filter", |rule, plan, config| {
+        // The rule merges adjacent filters before it pushes them.
+        let (mut conditions, mut input) = (Vec::new(), &plan);
+        while let LogicalPlan::Filter(filter) = input {
+            conditions.splice(..0, split_conjunction(&filter.predicate));
+            input = &filter.input;
         }
-        _ => rule.rewrite(plan, config),
+        let (pinned, movable): (Vec<_>, Vec<_>) = conditions.into_iter().partition(|part| is_pinned(part, input));
+        let Some(pinned) = conjunction(pinned.into_iter().cloned()) else { return rule.rewrite(plan, config) };
+        let Some(movable) = conjunction(movable.into_iter().cloned()) else { return Ok(Transformed::no(plan)) };
+        // The optimizer visits the lower filter next.
+        let lower = LogicalPlan::Filter(Filter::try_new(movable, Arc::new(input.clone()))?);
+        Ok(Transformed::yes(LogicalPlan::Filter(Filter::try_new(pinned, Arc::new(lower))?)))
     })
 }
 
-/// The rule merges adjacent filters before it pushes them.
-fn is_grouped(plan: &LogicalPlan) -> bool {
-    match plan {
-        LogicalPlan::Filter(filter) => is_grouped(&filter.input),
-        other => matches!(other, LogicalPlan::Aggregate(_)),
+fn is_pinned(condition: &Expr, input: &LogicalPlan) -> bool {
+    match input {
+        LogicalPlan::TableScan(_) => false,
+        LogicalPlan::Aggregate(groups) => {
+            let is_fixed = |key: &Expr| !matches!(key, Expr::GroupingSet(_)) && !key.is_volatile();
+            condition.is_volatile() || groups.group_expr.is_empty() || !groups.group_expr.iter().all(is_fixed)
+        }
+        _ => condition.is_volatile(),
     }
 }

@@ -13,13 +13,16 @@ mod covered;
 pub(crate) mod dependent;
 mod depth;
 pub(crate) mod direct;
+mod duplicates;
 mod explain;
+mod fence;
 pub mod fill;
 mod filters;
 mod gather;
 mod having;
 mod lateral;
 mod lists;
+mod merge_joins;
 mod merges;
 mod nearest;
 mod nested;
@@ -32,6 +35,7 @@ mod places;
 mod planned;
 mod provider;
 pub mod pushdown;
+mod rules;
 mod running;
 mod spills;
 mod state;
@@ -196,7 +200,8 @@ impl Planner {
         parameters: Vec<Option<FieldRef>>,
         query: &ast::Query,
     ) -> Result<LogicalPlan> {
-        let provider = provider::Provider::new(state, &lowered.tables, context);
+        let mut provider = provider::Provider::new(state, &lowered.tables, context);
+        provider.expr_planners.insert(0, Arc::new(duplicates::DistinctNames::default()));
         let options = ParserOptions {
             parse_float_as_decimal: true,
             enable_ident_normalization: true,
@@ -211,16 +216,18 @@ impl Planner {
             },
         };
         let planner = SqlToRel::new_with_options(&provider, options);
-        let mut planning = PlannerContext::new().with_prepare_param_data_types(parameters);
-        let statement = ast::Statement::Query(Box::new(lowered.query.clone()));
-        let plan = planner.sql_statement_to_plan_with_context(statement, &mut planning);
+        let plan = duplicates::plan_with_distinct_keys(&lowered.query, |query| {
+            let mut planning = PlannerContext::new().with_prepare_param_data_types(parameters.clone());
+            planner.sql_statement_to_plan_with_context(ast::Statement::Query(Box::new(query)), &mut planning)
+        });
         let place = |fault| places::placed_fault(fault, query);
         let plan = plan
-            .and_then(outer_aggregates::refuse)
+            .and_then(outer_aggregates::lift)
+            .and_then(|plan| coerce::totals::convert_operands(plan, context))
             .and_then(lateral::flatten)
             .and_then(dependent::spell)
             .map_err(place)?;
-        let plan = coerce::coerce(plan, context).map_err(place)?;
+        let plan = coerce_with_references(plan, context).map_err(place)?;
         fill::insert(plan, &lowered.fills).map_err(from_datafusion)
     }
 
@@ -362,8 +369,21 @@ impl Planner {
         }
         let plan = planned.plan.clone().with_param_values(values).map_err(from_datafusion)?;
         // A parameter beside a timestamp is only now a literal.
-        coerce::coerce(plan, &planned.context).map_err(from_datafusion)
+        coerce_with_references(plan, &planned.context).map_err(from_datafusion)
     }
+}
+
+/// Coerces a plan until its outer references have the types of their columns. Each round settles one more level of subqueries.
+fn coerce_with_references(mut plan: LogicalPlan, context: &PlanContext) -> datafusion::common::Result<LogicalPlan> {
+    const ROUNDS_MAX: usize = 128;
+    for _ in 0..ROUNDS_MAX {
+        let retyped = dependent::retype_references(coerce::coerce(plan, context)?)?;
+        if !retyped.transformed {
+            return Ok(retyped.data);
+        }
+        plan = retyped.data;
+    }
+    Err(crate::error::to_datafusion(crate::error::unsupported_subquery()))
 }
 
 /// Names were found when the query was planned: if one is missing later, a subquery was not taken apart.

@@ -1,25 +1,197 @@
-//! Refuses an aggregate in a subquery that has columns of an outer query only. In SQL it belongs to that query, and groups its rows.
+//! Moves an aggregate out of a subquery if it has only columns of the query around it. In SQL it belongs to that query, and groups its
+//! rows: `SELECT (SELECT max(t.n)) FROM t` gives one row.
+//!
+//! This is done for subqueries directly in the select list or in HAVING. Elsewhere such an aggregate is refused.
 
-use datafusion::common::Result;
-use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
-use datafusion::logical_expr::{Expr, LogicalPlan};
+use std::sync::Arc;
+
+use datafusion::common::alias::AliasGenerator;
+use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode, TreeNodeRecursion};
+use datafusion::common::{Column, DFSchema, DataFusionError, Result};
+use datafusion::logical_expr::{Aggregate, Expr, LogicalPlan, Projection};
 use model::error;
 
+use super::dependent::{has_subqueries, outer_columns, query_of, reads_subqueries};
 use crate::error::to_datafusion;
 
-/// Returns the plan if it has no such aggregate.
-pub(super) fn refuse(plan: LogicalPlan) -> Result<LogicalPlan> {
+/// Returns the plan with each aggregate in the query that it belongs to.
+pub(super) fn lift(plan: LogicalPlan) -> Result<LogicalPlan> {
+    if !has_subqueries(&plan)? {
+        return Ok(plan);
+    }
+    let names = AliasGenerator::new();
+    let plan = plan.transform_up_with_subqueries(|node| match reads_subqueries(&node)? {
+        true => node.map_expressions(|expr| expr.transform_up(anchor_array)),
+        false => Ok(Transformed::no(node)),
+    })?;
+    let plan = plan.data.transform_up_with_subqueries(|node| lift_into(node, &names))?.data;
     plan.apply_with_subqueries(|node| match node {
-        LogicalPlan::Aggregate(of) if of.aggr_expr.iter().any(is_outer) => Err(to_datafusion(
-            error!(FeatureNotSupported, "an aggregate of an outer query's columns is not supported in a subquery")
-                .with_hint("Compute it in the outer query, or in a subquery of its FROM"),
-        )),
+        LogicalPlan::Aggregate(of) if of.aggr_expr.iter().any(|call| is_outer(call, of)) => Err(refusal()),
         _ => Ok(TreeNodeRecursion::Continue),
     })?;
     Ok(plan)
 }
 
-fn is_outer(call: &Expr) -> bool {
-    let has_subquery = || call.exists(|part| Ok(matches!(part, Expr::ScalarSubquery(_)))).unwrap_or(true);
-    call.contains_outer() && !call.any_column_refs() && !has_subquery()
+/// `ARRAY(SELECT …)` has become an `array_agg` that belongs to the subquery whatever it reads. Gives it a column of its own to read.
+fn anchor_array(mut expr: Expr) -> Result<Transformed<Expr>> {
+    if let Expr::ScalarFunction(array) = &mut expr
+        && array.name() == "pg_array"
+        && let [Expr::ScalarSubquery(query)] = array.args.as_mut_slice()
+        && let LogicalPlan::Projection(list) = Arc::make_mut(&mut query.subquery)
+        && let LogicalPlan::Aggregate(groups) = Arc::make_mut(&mut list.input)
+        && is_all_outer(groups)
+        && let [Expr::AggregateFunction(call)] = groups.aggr_expr.as_slice()
+    {
+        let (mut call, name) = (call.clone(), "__element");
+        let element = std::mem::replace(&mut call.params.args[0], Expr::Column(Column::new_unqualified(name)));
+        groups.input = Arc::new(LogicalPlan::Projection(Projection::try_new(
+            vec![element.alias(name)],
+            Arc::clone(&groups.input),
+        )?));
+        groups.aggr_expr = vec![Expr::AggregateFunction(call).alias(groups.schema.field(0).name())];
+        return Ok(Transformed::yes(expr));
+    }
+    Ok(Transformed::no(expr))
+}
+
+fn refusal() -> DataFusionError {
+    to_datafusion(
+        error!(FeatureNotSupported, "an aggregate of an outer query's columns is not supported in this subquery")
+            .with_hint("Compute it in the outer query, or in a subquery of its FROM"),
+    )
+}
+
+/// Returns the outer columns that an expression reads, also in its subqueries.
+fn outer_references(expr: &Expr) -> Result<Vec<Column>> {
+    let mut columns = Vec::new();
+    expr.apply(|part| {
+        if let Expr::OuterReferenceColumn(_, column) = part {
+            columns.push(column.clone());
+        } else if let Some(query) = query_of(part) {
+            columns.extend(outer_columns(&query.subquery)?);
+        }
+        Ok(TreeNodeRecursion::Continue)
+    })?;
+    Ok(columns)
+}
+
+/// Whether a call reads columns, but none of the query in which it is written.
+fn is_outer(call: &Expr, node: &Aggregate) -> bool {
+    let is_own = |column: &Column| node.input.schema().has_column(column);
+    !call.any_column_refs() && outer_references(call).is_ok_and(|read| !read.is_empty() && !read.iter().any(is_own))
+}
+
+fn is_all_outer(groups: &Aggregate) -> bool {
+    groups.group_expr.is_empty() && groups.aggr_expr.iter().all(|call| is_outer(call, groups))
+}
+
+/// Returns the groups that a node of a SELECT reads, through its window functions and HAVING.
+pub(super) fn find_groups(input: &LogicalPlan) -> Option<&Aggregate> {
+    match input {
+        LogicalPlan::Aggregate(groups) => Some(groups),
+        LogicalPlan::Filter(of) => find_groups(&of.input),
+        LogicalPlan::Window(of) => find_groups(&of.input),
+        _ => None,
+    }
+}
+
+/// Moves the outer aggregates of a node's subqueries into the groups below it.
+fn lift_into(node: LogicalPlan, names: &AliasGenerator) -> Result<Transformed<LogicalPlan>> {
+    let input = match &node {
+        _ if !reads_subqueries(&node)? => return Ok(Transformed::no(node)),
+        LogicalPlan::Projection(of) => Arc::clone(&of.input),
+        LogicalPlan::Filter(of) if find_groups(&of.input).is_some() => Arc::clone(&of.input),
+        _ => return Ok(Transformed::no(node)),
+    };
+    let rows = find_groups(&input).map_or(&input, |groups| &groups.input).schema();
+    let mut lifter = Lifter { rows, names, calls: Vec::new() };
+    let node = node.map_subqueries(|query| lifter.rewrite_subquery(query))?.data;
+    if lifter.calls.is_empty() {
+        return Ok(Transformed::no(node));
+    }
+    let grouped = add_calls(&input, &lifter.calls)?;
+    for expr in node.expressions() {
+        let mut read = expr.column_refs().into_iter().cloned().chain(outer_references(&expr)?);
+        if let Some(column) = read.find(|column| rows.has_column(column) && !grouped.schema().has_column(column)) {
+            return Err(to_datafusion(error!(
+                GroupingError,
+                "column \"{column}\" must appear in the GROUP BY clause or be used in an aggregate function"
+            )));
+        }
+    }
+    node.map_children(|_| Ok(Transformed::yes(grouped.clone())))
+}
+
+/// Adds aggregates to the groups of a SELECT, or makes one group of its rows.
+pub(super) fn add_calls(input: &LogicalPlan, calls: &[Expr]) -> Result<LogicalPlan> {
+    let groups = match input {
+        LogicalPlan::Aggregate(of) => {
+            Aggregate::try_new(Arc::clone(&of.input), of.group_expr.clone(), [of.aggr_expr.as_slice(), calls].concat())
+        }
+        _ if find_groups(input).is_some() => {
+            let node = input.clone().map_children(|below| add_calls(&below, calls).map(Transformed::yes))?;
+            return node.data.recompute_schema();
+        }
+        LogicalPlan::Window(_) | LogicalPlan::Unnest(_) => return Err(refusal()),
+        _ => Aggregate::try_new(Arc::new(input.clone()), Vec::new(), calls.to_vec()),
+    };
+    groups.map(LogicalPlan::Aggregate)
+}
+
+/// Collects the aggregates that belong to one SELECT.
+struct Lifter<'a> {
+    /// The columns of its FROM.
+    rows: &'a DFSchema,
+    names: &'a AliasGenerator,
+    calls: Vec<Expr>,
+}
+
+impl Lifter<'_> {
+    fn rewrite_subquery(&mut self, query: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
+        let rewritten = query.transform_down(|node| match &node {
+            // HAVING would have to make a group although no aggregate is left.
+            LogicalPlan::Filter(of) if find_groups(&of.input).is_some_and(is_all_outer) => Err(refusal()),
+            // A lateral subquery has other outer columns.
+            LogicalPlan::Join(_) => Ok(Transformed::new(node, false, TreeNodeRecursion::Jump)),
+            LogicalPlan::Aggregate(of) if of.aggr_expr.iter().any(|call| is_outer(call, of)) => {
+                self.take_calls(of).map(Transformed::yes)
+            }
+            _ => Ok(Transformed::no(node)),
+        })?;
+        let is_changed = rewritten.transformed;
+        Ok(rewritten.update_data(|mut plan| {
+            if is_changed && let LogicalPlan::Subquery(query) = &mut plan {
+                query.outer_ref_columns = query.subquery.all_out_ref_exprs();
+            }
+            plan
+        }))
+    }
+
+    /// Returns a plan with the columns of `groups`, which reads its outer aggregates from the outer query.
+    fn take_calls(&mut self, groups: &Aggregate) -> Result<LogicalPlan> {
+        let mut columns: Vec<_> = groups.schema.columns().into_iter().map(Expr::Column).collect();
+        let mut own = Vec::new();
+        for (at, call) in (columns.len() - groups.aggr_expr.len()..).zip(&groups.aggr_expr) {
+            if !is_outer(call, groups) {
+                own.push(call.clone());
+                continue;
+            }
+            if !outer_references(call)?.iter().all(|column| self.rows.has_column(column)) {
+                return Err(refusal());
+            }
+            let call = call.clone().unalias().transform_up(|part| match part {
+                Expr::OuterReferenceColumn(_, column) => Ok(Transformed::yes(Expr::Column(column))),
+                other => Ok(Transformed::no(other)),
+            });
+            let (name, field) = (self.names.next("__lifted"), groups.schema.field(at));
+            self.calls.push(call.data()?.alias(&name));
+            columns[at] =
+                Expr::OuterReferenceColumn(Arc::clone(field), Column::new_unqualified(name)).alias(field.name());
+        }
+        let mut input = Arc::clone(&groups.input);
+        if !own.is_empty() || !groups.group_expr.is_empty() {
+            input = Arc::new(LogicalPlan::Aggregate(Aggregate::try_new(input, groups.group_expr.clone(), own)?));
+        }
+        Projection::try_new(columns, input).map(LogicalPlan::Projection)
+    }
 }

@@ -29,6 +29,20 @@ type Arguments = (&'static [&'static str], &'static [(usize, PgType)]);
 const ARGUMENTS: &[Arguments] = &[
     (&["left", "right", "repeat", "lpad", "rpad", "round", "trunc"], &[(1, PgType::INT4)]),
     (&["substr", "substring"], &[(1, PgType::INT4), (2, PgType::INT4)]),
+    (&["make_time"], &[(0, PgType::INT4), (1, PgType::INT4), (2, PgType::FLOAT8)]),
+    (
+        &["make_interval"],
+        &[
+            (0, PgType::INT4),
+            (1, PgType::INT4),
+            (2, PgType::INT4),
+            (3, PgType::INT4),
+            (4, PgType::INT4),
+            (5, PgType::INT4),
+            (6, PgType::FLOAT8),
+        ],
+    ),
+    (&["width_bucket"], &[(0, PgType::FLOAT8), (1, PgType::FLOAT8), (2, PgType::FLOAT8), (3, PgType::INT4)]),
     (&["split_part", "overlay"], &[(2, PgType::INT4)]),
     (&["chr", "ntile", "pg_cancel_backend", "pg_terminate_backend"], &[(0, PgType::INT4)]),
     (&["lag", "lead", "nth_value"], &[(1, PgType::INT4)]),

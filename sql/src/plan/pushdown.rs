@@ -344,7 +344,7 @@ impl Pushing<'_> {
                 let points = window::windows_of(&constants, unit).ok()?.starts(window::points_of(&constants))?;
                 Some(Windows::Starts([window::BEFORE].into_iter().chain(points).collect()))
             }
-            "date_trunc" if of_key(args.get(1)?) => {
+            "date_trunc" if args.len() == 2 && of_key(args.get(1)?) => {
                 let width = match text(0)?.to_ascii_lowercase().as_str() {
                     "second" => "1s",
                     "minute" if self.utc => "1m",
@@ -381,10 +381,9 @@ impl Pushing<'_> {
         }
         // `sum` and `avg` widen what they add up.
         let widens = matches!(name, "sum" | "avg");
-        let inner = match first.downcast_ref::<CastExpr>() {
-            Some(cast) if widens => cast.expr(),
-            _ => first,
-        };
+        let cast = first.downcast_ref::<CastExpr>().filter(|_| widens);
+        let inner = cast.map_or(first, CastExpr::expr);
+        let is_numeric = cast.is_some_and(|cast| cast.cast_type().is_decimal());
         let Output::Column(id) = self.output(inner)? else { return None };
         let column = self.rows.relation.columns.iter().find(|column| column.id == id);
         let data_type = column.map_or(DataType::BigInt, |column| column.data_type);
@@ -394,6 +393,10 @@ impl Pushing<'_> {
             "count" if args.len() == 1 => vec![State::Same(self.ask(Function::Count, id), 0)],
             "min" if takes(Function::Min) => vec![State::Same(self.ask(Function::Min, id), 0)],
             "max" if takes(Function::Max) => vec![State::Same(self.ask(Function::Max, id), 0)],
+            "avg" if is_numeric && takes(Function::Sum) && !floats => {
+                [Function::Sum, Function::Count].map(|function| State::Same(self.ask(function, id), 0)).into()
+            }
+            "sum" if is_numeric && takes(Function::Sum) && !floats => vec![State::Same(self.ask(Function::Sum, id), 0)],
             "sum" if takes(Function::Sum) && !floats => vec![State::Checked(self.ask(Function::Sum, id))],
             "sum" | "avg" if takes(Function::Sum) => {
                 let (sum, count) = (self.ask(Function::Sum, id), self.ask(Function::Count, id));

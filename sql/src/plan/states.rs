@@ -13,15 +13,13 @@ use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
 use datafusion::execution::context::{QueryPlanner, SessionState};
 use datafusion::execution::session_state::SessionStateBuilder;
 use datafusion::logical_expr::{Expr, LogicalPlan};
-use datafusion::optimizer::Optimizer;
-use datafusion::physical_optimizer::optimizer::PhysicalOptimizer;
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_planner::{DefaultPhysicalPlanner, PhysicalPlanner};
 use datafusion::prelude::SessionConfig;
 use model::Result;
 
-use super::aside::Heeding;
-use super::{fill, filters, gather, having, lists, merges, nearest, offsets, pushdown, spills, walks};
+use super::rules::RuleSet;
+use super::{fill, nearest};
 use crate::asynchronous::asynchronous;
 use crate::catalogs::CatalogContext;
 use crate::error::from_datafusion;
@@ -30,37 +28,6 @@ use crate::memory::{Memory, PlannerSettings};
 use crate::plan::state::QueryState;
 use crate::tables::PlanContext;
 use crate::tables::table::RelationTable;
-
-/// Logical rules that change nothing in a query of one table without subqueries.
-const FOR_SEVERAL_TABLES: [&str; 13] = [
-    "rewrite_set_comparison",
-    "optimize_unions",
-    "unions_to_filter",
-    "eliminate_join",
-    "decorrelate_predicate_subquery",
-    "scalar_subquery_to_join",
-    "decorrelate_lateral_join",
-    "extract_equijoin_predicate",
-    "eliminate_cross_join",
-    "filter_null_join_keys",
-    "eliminate_outer_join",
-    "extract_leaf_expressions",
-    "push_down_leaf_projections",
-];
-
-/// The same of physical rules: joins, window functions, files, and checks of other rules.
-const PHYSICAL_FOR_SEVERAL_TABLES: [&str; 6] = [
-    "aggregate_statistics",
-    "join_selection",
-    "WindowTopN",
-    "LimitPushPastWindows",
-    "HashJoinBuffering",
-    "SanityCheckPlan",
-];
-
-/// It finds columns by their names, which the sides of a join may share: a condition on both is taken for one on one of them. The
-/// logical rules have taken conditions as far down as they go.
-const BY_NAME: &str = "FilterPushdown";
 
 /// DataFusion's planner with our nodes.
 #[derive(Debug)]
@@ -97,11 +64,13 @@ pub(super) struct States {
     full: Arc<SessionState>,
     /// For [`is_simple`] plans.
     simple: Arc<SessionState>,
+    /// For sessions with `optimizer = off`.
+    required: Arc<SessionState>,
 }
 
 impl States {
     pub(super) fn new(settings: &PlannerSettings, memory: &Memory) -> Result<Self> {
-        let make = |simple: bool| -> Result<Arc<SessionState>> {
+        let make = |rules: RuleSet| -> Result<Arc<SessionState>> {
             let mut config = SessionConfig::new()
                 .with_target_partitions(settings.target_partitions.max(1))
                 .with_batch_size(settings.batch_rows.max(1))
@@ -120,41 +89,19 @@ impl States {
             // for more of the first one while the batch that it was told of lies in the second, and all senders for it.
             let file = ConfigNonZeroUsize::try_new(1).map_err(from_datafusion)?;
             options.execution.max_spill_file_size_bytes = file;
-            let mut logical = Optimizer::new().rules;
-            let mut physical = PhysicalOptimizer::default().rules;
-            physical.retain(|rule| rule.name() != BY_NAME);
-            if simple {
-                logical.retain(|rule| !FOR_SEVERAL_TABLES.contains(&rule.name()));
-                physical.retain(|rule| !PHYSICAL_FOR_SEVERAL_TABLES.contains(&rule.name()));
-            } else if let Some(second) = physical.iter().rposition(|rule| rule.name() == "ProjectionPushdown") {
-                physical.insert(second, Arc::new(filters::BareFilters));
-            }
-            let logical = logical.into_iter().map(nearest::sparing).map(lists::apart).map(having::keeping_volatile);
-            let logical = logical.map(|rule| Arc::new(Heeding(rule)) as _).collect();
-            physical = physical.into_iter().map(offsets::fenced).map(|rule| Arc::new(Heeding(rule)) as _).collect();
-            physical.insert(0, Arc::new(pushdown::Pushdowns));
-            physical.insert(1, Arc::new(crate::exec::grouped::GroupingSets));
-            physical.push(Arc::new(merges::WholeMerges));
-            physical.push(Arc::new(spills::LargeLimits::new(settings.memory_bytes)));
-            if !simple {
-                physical.insert(2, Arc::new(walks::Walks));
-                physical.push(Arc::new(walks::Feeds));
-                physical.push(Arc::new(crate::exec::held::Holders));
-                physical.push(Arc::new(gather::CrossJoins));
-            }
             let mut state = SessionStateBuilder::new()
                 .with_config(config)
                 .with_runtime_env(Arc::clone(memory.runtime()))
                 .with_default_features()
-                .with_query_planner(Arc::new(Extended { joins: !simple }))
-                .with_optimizer_rules(logical)
-                .with_physical_optimizer_rules(physical)
+                .with_query_planner(Arc::new(Extended { joins: rules != RuleSet::OneTable }))
+                .with_optimizer_rules(rules.logical())
+                .with_physical_optimizer_rules(rules.physical(settings.memory_bytes))
                 .build();
             super::register(&mut state).map_err(from_datafusion)?;
             state.register_udtf(TIMES, Arc::new(SeriesOfTimes));
             Ok(Arc::new(state))
         };
-        Ok(Self { full: make(false)?, simple: make(true)? })
+        Ok(Self { full: make(RuleSet::All)?, simple: make(RuleSet::OneTable)?, required: make(RuleSet::Required)? })
     }
 
     /// For making a logical plan.
@@ -164,6 +111,21 @@ impl States {
 
     /// For optimising a plan and running it.
     pub(super) fn for_running(
+        &self,
+        plan: &LogicalPlan,
+        context: &PlanContext,
+        catalogs: &Arc<CatalogContext>,
+    ) -> QueryState {
+        if context.pushdown.optimizer {
+            return self.for_optimizing(plan, context, catalogs);
+        }
+        let mut state = QueryState::new(&self.required, context, catalogs, None);
+        state.one_partition();
+        state
+    }
+
+    /// The same with the optional rules, whatever the session has set.
+    pub(super) fn for_optimizing(
         &self,
         plan: &LogicalPlan,
         context: &PlanContext,
@@ -233,7 +195,7 @@ impl Shape {
     }
 }
 
-fn has_subquery(expr: &Expr) -> bool {
+pub(super) fn has_subquery(expr: &Expr) -> bool {
     let is = |expr: &Expr| {
         matches!(expr, Expr::ScalarSubquery(_) | Expr::InSubquery(_) | Expr::Exists(_) | Expr::SetComparison(_))
     };

@@ -49,7 +49,7 @@ use crate::tables::table::RelationTable;
 use syntax::pgtype::OutputColumn;
 
 /// Functions that are called stable because they go by the session's time zone, and depend on nothing else of it.
-const OF_THE_ZONE: [&str; 2] = ["date_trunc", "date_bin"];
+const OF_THE_ZONE: [&str; 3] = ["date_trunc", "date_bin", "timezone"];
 
 /// The plan of queries that differ in values only.
 pub struct Template {

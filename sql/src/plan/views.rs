@@ -23,8 +23,8 @@ pub(super) struct Views(Mutex<Option<Known>>);
 struct Known {
     catalog: Weak<Catalog>,
     database: String,
-    /// The settings that decide types: `division` and `functions`.
-    meaning: (bool, bool),
+    /// The settings that decide types: `division`, `functions` and `results`.
+    meaning: (bool, bool, bool),
     columns: Arc<ViewColumns>,
 }
 
@@ -34,7 +34,7 @@ impl Views {
         let known = known.as_ref().filter(|known| {
             std::ptr::eq(known.catalog.as_ptr(), Arc::as_ptr(catalog))
                 && known.database == context.database
-                && known.meaning == (context.double_division, context.tdengine_functions)
+                && known.meaning == (context.double_division, context.tdengine_functions, context.tdengine_results)
         })?;
         Some(Arc::clone(&known.columns))
     }
@@ -51,7 +51,8 @@ impl Planner {
         if let Some(known) = self.views.known(catalog, context) {
             return known;
         }
-        let (database, meaning) = (context.database.clone(), (context.double_division, context.tdengine_functions));
+        let (database, meaning) =
+            (context.database.clone(), (context.double_division, context.tdengine_functions, context.tdengine_results));
         let own = PlanContext { catalog: Arc::clone(catalog), text: Arc::from(""), ..context.as_ref().clone() };
         let own = Arc::new(own);
         let found = futures::future::join_all(views.values().map(|view| self.names_of(view, &own))).await;

@@ -201,6 +201,7 @@ impl Engine {
             open: None,
             cursors: HashMap::new(),
             prepared: HashMap::new(),
+            objects: Arc::default(),
             notices: notices.collect(),
             first_cursor: 0,
             cursors_declared: 0,
@@ -255,6 +256,8 @@ pub struct Session {
     open: Option<syntax::insert::template::Open>,
     cursors: HashMap<String, cursor::Cursor>,
     prepared: HashMap<String, Kept>,
+    /// What the catalogs list of both.
+    objects: Arc<crate::catalogs::session_objects::SessionObjects>,
     notices: Vec<Notice>,
     /// Cursors from this number on were declared by the transaction in progress.
     first_cursor: u64,
@@ -428,6 +431,7 @@ impl Session {
         let mut context = PlanContext::new(catalog, &self.database, self.now_us());
         context.timezone = settings.zone();
         context.date_order = settings.values().date_order;
+        context.interval_style = settings.values().interval_style;
         context.user = self.login.user.clone();
         context.backend = self.login.backend;
         context.double_division = settings.double_division();

@@ -5,6 +5,9 @@ use model::{Error, Result, error, fail};
 use super::known::{MESSAGES, Setting};
 use syntax::pgvalue::{DateOrder, DateStyle, TimeZone, encoding_named, parse_date_style};
 
+/// The largest value of a setting that is a whole number.
+pub(super) const INT_MAX: i64 = i32::MAX as i64;
+
 /// How a value is checked and brought into its usual form.
 #[derive(Clone, Copy)]
 pub(super) enum Check {
@@ -14,10 +17,16 @@ pub(super) enum Check {
     Bool,
     /// A whole number in this range.
     Int(i64, i64),
+    /// Any number in this range.
+    Real(f64, f64),
     /// A time with an optional unit, kept in milliseconds.
     Millis,
     /// A size with an optional unit, kept in kB, of at least so many.
     Kilobytes(i64),
+    /// The same, kept in pages of 8 kB.
+    Pages(i64),
+    /// Any spelling of on or off, or another of these words.
+    BoolOr(&'static [&'static str]),
     /// One of these words, in the order in which PostgreSQL lists them.
     OneOf(&'static [&'static str]),
     /// A severity of messages.
@@ -46,6 +55,7 @@ const TIMES: &[Unit] =
     &[("d", 86_400_000.0), ("h", 3_600_000.0), ("min", 60_000.0), ("s", 1000.0), ("ms", 1.0), ("us", 0.001)];
 const SIZES: &[Unit] =
     &[("TB", 1_073_741_824.0), ("GB", 1_048_576.0), ("MB", 1024.0), ("kB", 1.0), ("B", 1.0 / 1024.0)];
+const PAGES: &[Unit] = &[("TB", 134_217_728.0), ("GB", 131_072.0), ("MB", 128.0), ("kB", 0.125), ("B", 1.0 / 8192.0)];
 /// As HINTs list them.
 const TIMES_HINT: &str = "Valid units for this parameter are \"us\", \"ms\", \"s\", \"min\", \"h\", and \"d\".";
 const SIZES_HINT: &str = "Valid units for this parameter are \"B\", \"kB\", \"MB\", \"GB\", and \"TB\".";
@@ -74,8 +84,19 @@ pub(super) fn checked(setting: &Setting, value: &str, old: &str) -> Result<Strin
             }
         },
         Check::Int(min, max) => whole(setting.name, value, (min, max), &[], "")?,
-        Check::Millis => whole(setting.name, value, (0, i64::from(i32::MAX)), TIMES, TIMES_HINT)?,
-        Check::Kilobytes(min) => whole(setting.name, value, (min, i64::from(i32::MAX)), SIZES, SIZES_HINT)?,
+        Check::Millis => whole(setting.name, value, (0, INT_MAX), TIMES, TIMES_HINT)?,
+        Check::Kilobytes(min) => whole(setting.name, value, (min, INT_MAX), SIZES, SIZES_HINT)?,
+        Check::Pages(min) => whole(setting.name, value, (min, INT_MAX), PAGES, SIZES_HINT)?,
+        Check::Real(min, max) => match number(value.trim()) {
+            Some((number, "")) if (min..=max).contains(&number) => number.to_string(),
+            Some((_, "")) => fail!(
+                InvalidParameterValue,
+                "{value} is outside the valid range for parameter \"{}\" ({min:?} .. {max:?})",
+                setting.name
+            ),
+            _ => return Err(bad()),
+        },
+        Check::BoolOr(words) => one_of(setting.name, words, boolean(setting.name, value).unwrap_or(value))?,
         Check::OneOf(words) => one_of(setting.name, words, value)?,
         // Spellings that PostgreSQL takes and does not list.
         Check::Messages if value.eq_ignore_ascii_case("debug") => "debug2".to_owned(),
@@ -108,6 +129,7 @@ pub(super) fn shown(setting: &Setting, value: &str) -> String {
     let units = match setting.check {
         Check::Millis => TIMES,
         Check::Kilobytes(_) => SIZES,
+        Check::Pages(_) => PAGES,
         _ => return value.to_owned(),
     };
     let Ok(number) = value.parse::<f64>() else { return value.to_owned() };
@@ -218,7 +240,7 @@ fn number(value: &str) -> Option<(f64, &str)> {
 /// A zone's own name; what is written as POSIX writes it stays as it is.
 fn zone(value: &str) -> Result<String> {
     let zone = TimeZone::parse(value)?;
-    let as_posix = matches!(zone, TimeZone::Fixed(_)) && TimeZone::parse(&zone.name()) == Ok(zone);
+    let as_posix = !matches!(zone, TimeZone::Named(_)) && TimeZone::parse(&zone.name()) == Ok(zone);
     let number = value.trim().parse::<f64>().is_ok() || value.trim().to_ascii_lowercase().starts_with("interval");
     Ok(if as_posix && !number { value.trim().to_owned() } else { zone.name() })
 }

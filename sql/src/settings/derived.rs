@@ -26,7 +26,8 @@ impl Derived {
     pub(super) fn of(settings: &Settings) -> Self {
         let is = |name, value| settings.value(name) == value;
         let length = |name| settings.value(name).parse().ok().filter(|millis| *millis > 0).map(Duration::from_millis);
-        let distributed = is("distributed", "on");
+        let optimizer = is("optimizer", "on");
+        let distributed = optimizer && is("distributed", "on");
         Self {
             values: values(settings),
             parser_options: ParserOptions {
@@ -36,17 +37,18 @@ impl Derived {
             },
             pushdown: Pushdown {
                 aggregates: distributed && is("push_aggregates", "on"),
-                statistics: is("block_statistics", "on"),
+                statistics: optimizer && is("block_statistics", "on"),
                 conditions: distributed && is("push_conditions", "on"),
                 limits: distributed,
-                last_cache: is("last_cache", "on"),
+                last_cache: optimizer && is("last_cache", "on"),
                 joins: distributed && is("push_joins", "on"),
                 hash_joins: is("enable_hashjoin", "on"),
+                optimizer,
             },
             double_division: is("division", "double"),
             tdengine_functions: is("functions", "tdengine"),
             tdengine_results: is("results", "tdengine"),
-            keeps_plans: is("plan_cache", "on"),
+            keeps_plans: optimizer && is("plan_cache", "on"),
             statement_timeout: length("statement_timeout"),
             max_staleness: length("max_staleness"),
             idle_timeout: length("idle_session_timeout"),

@@ -5,7 +5,7 @@ use std::sync::LazyLock;
 
 use model::quick::QuickMap;
 
-use super::check::Check;
+use super::check::{Check, INT_MAX};
 
 /// One setting.
 pub struct Setting {
@@ -85,6 +85,7 @@ settings! {
     "max_identifier_length" = "63", Check::ReadOnly, false, "As PostgreSQL's.";
     "max_index_keys" = "32", Check::ReadOnly, false, "As PostgreSQL's.";
     "max_staleness" = "0", Check::Millis, false, "How old writes may be that a query lacks, so that a near replica can answer it; 0 reads the leaders.";
+    "optimizer" = "on", Check::Bool, false, "Whether queries are optimized; off, to compare: no optional rules, pushdowns, direct plans or cached plans. Queries then read whole tables.";
     "push_aggregates" = "on", Check::Bool, false, "Whether vgroups reduce their rows before they send them; off to compare.";
     "push_conditions" = "on", Check::Bool, false, "Whether vgroups decide conditions on numbers by themselves; off to compare.";
     "push_joins" = "on", Check::Bool, false, "Whether vgroups leave out tables and times without a partner on the other side of a join; off to compare.";
@@ -133,26 +134,42 @@ settings! {
     "enable_tidscan" = "on", Check::Bool, false, "Accepted, without effect.";
     "enable_partitionwise_aggregate" = "off", Check::Bool, false, "Accepted, without effect.";
     "enable_partitionwise_join" = "off", Check::Bool, false, "Accepted, without effect.";
-    "constraint_exclusion" = "partition", Check::Text, false, "Accepted, without effect.";
-    "cpu_index_tuple_cost" = "0.005", Check::Text, false, "Accepted, without effect.";
-    "cpu_operator_cost" = "0.0025", Check::Text, false, "Accepted, without effect.";
-    "cpu_tuple_cost" = "0.01", Check::Text, false, "Accepted, without effect.";
-    "cursor_tuple_fraction" = "0.1", Check::Text, false, "Accepted, without effect.";
-    "default_statistics_target" = "100", Check::Text, false, "Accepted, without effect.";
-    "effective_cache_size" = "4GB", Check::Text, false, "Accepted, without effect.";
-    "force_parallel_mode" = "off", Check::Text, false, "Accepted, without effect.";
-    "from_collapse_limit" = "8", Check::Text, false, "Accepted, without effect.";
-    "geqo_threshold" = "12", Check::Text, false, "Accepted, without effect.";
-    "hash_mem_multiplier" = "2", Check::Text, false, "Accepted, without effect.";
-    "jit_above_cost" = "100000", Check::Text, false, "Accepted, without effect.";
-    "join_collapse_limit" = "8", Check::Text, false, "Accepted, without effect.";
-    "max_parallel_workers_per_gather" = "2", Check::Text, false, "Accepted, without effect.";
-    "min_parallel_index_scan_size" = "512kB", Check::Text, false, "Accepted, without effect.";
-    "min_parallel_table_scan_size" = "8MB", Check::Text, false, "Accepted, without effect.";
-    "parallel_setup_cost" = "1000", Check::Text, false, "Accepted, without effect.";
-    "parallel_tuple_cost" = "0.1", Check::Text, false, "Accepted, without effect.";
-    "random_page_cost" = "4", Check::Text, false, "Accepted, without effect.";
-    "seq_page_cost" = "1", Check::Text, false, "Accepted, without effect.";
+    "constraint_exclusion" = "partition", Check::BoolOr(&["partition", "on", "off"]), false, "Accepted, without effect.";
+    "cpu_index_tuple_cost" = "0.005", Check::Real(0.0, f64::MAX), false, "Accepted, without effect.";
+    "cpu_operator_cost" = "0.0025", Check::Real(0.0, f64::MAX), false, "Accepted, without effect.";
+    "cpu_tuple_cost" = "0.01", Check::Real(0.0, f64::MAX), false, "Accepted, without effect.";
+    "cursor_tuple_fraction" = "0.1", Check::Real(0.0, 1.0), false, "Accepted, without effect.";
+    "default_statistics_target" = "100", Check::Int(1, 10_000), false, "Accepted, without effect.";
+    "effective_cache_size" = "524288", Check::Pages(1), false, "Accepted, without effect.";
+    "effective_io_concurrency" = "1", Check::Int(0, 1000), false, "Accepted, without effect.";
+    "force_parallel_mode" = "off", Check::BoolOr(&["off", "on", "regress"]), false, "Accepted, without effect.";
+    "from_collapse_limit" = "8", Check::Int(1, INT_MAX), false, "Accepted, without effect.";
+    "geqo_effort" = "5", Check::Int(1, 10), false, "Accepted, without effect.";
+    "geqo_generations" = "0", Check::Int(0, INT_MAX), false, "Accepted, without effect.";
+    "geqo_pool_size" = "0", Check::Int(0, INT_MAX), false, "Accepted, without effect.";
+    "geqo_seed" = "0", Check::Real(0.0, 1.0), false, "Accepted, without effect.";
+    "geqo_selection_bias" = "2", Check::Real(1.5, 2.0), false, "Accepted, without effect.";
+    "geqo_threshold" = "12", Check::Int(2, INT_MAX), false, "Accepted, without effect.";
+    "hash_mem_multiplier" = "2", Check::Real(1.0, 1000.0), false, "Accepted, without effect.";
+    "jit_above_cost" = "100000", Check::Real(-1.0, f64::MAX), false, "Accepted, without effect.";
+    "jit_expressions" = "on", Check::Bool, false, "Accepted, without effect.";
+    "jit_inline_above_cost" = "500000", Check::Real(-1.0, f64::MAX), false, "Accepted, without effect.";
+    "jit_optimize_above_cost" = "500000", Check::Real(-1.0, f64::MAX), false, "Accepted, without effect.";
+    "jit_tuple_deforming" = "on", Check::Bool, false, "Accepted, without effect.";
+    "join_collapse_limit" = "8", Check::Int(1, INT_MAX), false, "Accepted, without effect.";
+    "maintenance_work_mem" = "65536", Check::Kilobytes(1024), false, "Accepted, without effect.";
+    "max_parallel_maintenance_workers" = "2", Check::Int(0, 1024), false, "Accepted, without effect.";
+    "max_parallel_workers" = "8", Check::Int(0, 1024), false, "Accepted, without effect.";
+    "max_parallel_workers_per_gather" = "2", Check::Int(0, 1024), false, "Accepted, without effect.";
+    "min_parallel_index_scan_size" = "64", Check::Pages(0), false, "Accepted, without effect.";
+    "min_parallel_table_scan_size" = "1024", Check::Pages(0), false, "Accepted, without effect.";
+    "parallel_leader_participation" = "on", Check::Bool, false, "Accepted, without effect.";
+    "parallel_setup_cost" = "1000", Check::Real(0.0, f64::MAX), false, "Accepted, without effect.";
+    "parallel_tuple_cost" = "0.1", Check::Real(0.0, f64::MAX), false, "Accepted, without effect.";
+    "random_page_cost" = "4", Check::Real(0.0, f64::MAX), false, "Accepted, without effect.";
+    "recursive_worktable_factor" = "10", Check::Real(0.001, 1e6), false, "Accepted, without effect.";
+    "seq_page_cost" = "1", Check::Real(0.0, f64::MAX), false, "Accepted, without effect.";
+    "temp_buffers" = "1024", Check::Pages(100), false, "Accepted, without effect.";
 }
 
 /// The setting of this name in any case. Every statement asks for several.

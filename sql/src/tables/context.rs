@@ -15,7 +15,7 @@ use super::layout::Layouts;
 use super::table::{RelationTable, TableOrigin};
 use crate::catalogs::CatalogContext;
 use crate::settings::Pushdown;
-use syntax::pgvalue::{DateOrder, TimeZone, ValueSettings};
+use syntax::pgvalue::{DateOrder, IntervalStyle, TimeZone, ValueSettings};
 
 /// Where a query reads that may lack the newest writes.
 #[derive(Clone)]
@@ -51,6 +51,8 @@ pub struct PlanContext {
     pub timezone: TimeZone,
     /// The second word of `DateStyle`: dates like 05/06/2024.
     pub date_order: DateOrder,
+    /// `IntervalStyle`: whether a leading sign applies to all fields of an interval.
+    pub interval_style: IntervalStyle,
     /// Microseconds since the epoch: what `now()` is in this statement or transaction. What goes into the plan is taken
     /// from [`PlanContext::now`].
     pub now_us: i64,
@@ -93,6 +95,7 @@ impl PlanContext {
             search_path: vec!["public".into()],
             timezone: TimeZone::UTC,
             date_order: DateOrder::Mdy,
+            interval_style: IntervalStyle::Postgres,
             now_us,
             dated: Arc::default(),
             user: "root".into(),
@@ -154,7 +157,12 @@ impl PlanContext {
 
     /// How literals are read.
     pub(crate) fn reading(&self) -> ValueSettings {
-        ValueSettings { time_zone: self.timezone, date_order: self.date_order, ..ValueSettings::default() }
+        ValueSettings {
+            time_zone: self.timezone,
+            date_order: self.date_order,
+            interval_style: self.interval_style,
+            ..ValueSettings::default()
+        }
     }
 
     /// Whether a plan that was made in this context has its time in it.
@@ -173,6 +181,7 @@ impl PlanContext {
             search_path,
             timezone,
             date_order,
+            interval_style,
             now_us: _,
             dated: _,
             user,
@@ -193,6 +202,7 @@ impl PlanContext {
             && *search_path == other.search_path
             && *timezone == other.timezone
             && *date_order == other.date_order
+            && *interval_style == other.interval_style
             && *user == other.user
             && *double_division == other.double_division
             && *tdengine_functions == other.tdengine_functions

@@ -194,6 +194,9 @@ impl Visitor for Collected {
         if let TableFactor::Table { name, args: None, .. } = factor {
             self.table(parts_of(name));
         }
+        if let Some(name) = crate::compat::populated_table(factor) {
+            self.table(parts_of(name));
+        }
         ControlFlow::Continue(())
     }
 

@@ -37,6 +37,7 @@ pub(crate) struct Estimates;
 const NARROW_TABLES_MAX: usize = 16;
 
 /// One relation, or one child of it, in one statement.
+#[derive(Clone)]
 pub struct RelationTable {
     plane: Arc<dyn DataPlane>,
     relation: Arc<Relation>,

@@ -5,6 +5,7 @@
 //! for which of them it is, and a join brings it to the rows outside. [`values`] first spells out what IN, ANY, ALL and EXISTS
 //! mean where they are no plain condition; [`spread`] is what happens inside a subquery. Start reading at [`join`].
 
+mod retype;
 mod spread;
 mod values;
 
@@ -24,6 +25,7 @@ use datafusion::logical_expr::{
 
 use crate::error::{to_datafusion, unsupported_subquery};
 use crate::exec::once::shared;
+pub(crate) use retype::{is_lateral, retype_references};
 use spread::Outside;
 pub(crate) use values::spell;
 
@@ -48,12 +50,12 @@ pub(crate) fn join(plan: LogicalPlan, names: &AliasGenerator) -> Result<LogicalP
 }
 
 /// Whether a plan has any subqueries but those that are plain tables of FROM.
-fn has_subqueries(plan: &LogicalPlan) -> Result<bool> {
+pub(super) fn has_subqueries(plan: &LogicalPlan) -> Result<bool> {
     plan.exists(|node| Ok(matches!(node, LogicalPlan::Subquery(_)) || reads_subqueries(node)?))
 }
 
 /// Whether there is a subquery in the expressions of a node.
-fn reads_subqueries(node: &LogicalPlan) -> Result<bool> {
+pub(super) fn reads_subqueries(node: &LogicalPlan) -> Result<bool> {
     let mut some = false;
     node.apply_expressions(|expr| {
         some = some || expr.exists(|expr| Ok(query_of(expr).is_some()))?;
@@ -63,7 +65,7 @@ fn reads_subqueries(node: &LogicalPlan) -> Result<bool> {
 }
 
 /// The query in an expression that is a subquery.
-fn query_of(expr: &Expr) -> Option<&Subquery> {
+pub(super) fn query_of(expr: &Expr) -> Option<&Subquery> {
     match expr {
         Expr::ScalarSubquery(of) => Some(of),
         Expr::Exists(of) => Some(&of.subquery),
@@ -74,7 +76,7 @@ fn query_of(expr: &Expr) -> Option<&Subquery> {
 }
 
 /// The columns from outside that a plan reads.
-fn outer_columns(plan: &LogicalPlan) -> Result<Vec<Column>> {
+pub(super) fn outer_columns(plan: &LogicalPlan) -> Result<Vec<Column>> {
     let mut found: Vec<Column> = Vec::new();
     let mut add = |column: &Column| {
         if !found.contains(column) {
@@ -107,7 +109,10 @@ fn is_plain(plan: &LogicalPlan, aggregated: bool) -> bool {
     let outer = |expr: &Expr| outer(expr).unwrap_or(true);
     let equal = |expr: &Expr| match expr {
         Expr::BinaryExpr(BinaryExpr { left, op: Operator::Eq, right }) => {
-            let apart = |own: &Expr, other: &Expr| !outer(own) && outer(other) && other.column_refs().is_empty();
+            // DataFusion can group by a column only.
+            let is_key = |own: &Expr| !aggregated || matches!(own, Expr::Column(_));
+            let apart =
+                |own: &Expr, other: &Expr| is_key(own) && !outer(own) && outer(other) && other.column_refs().is_empty();
             let own = !left.column_refs().is_empty() || !right.column_refs().is_empty();
             own && (apart(left, right) || apart(right, left))
         }
@@ -320,6 +325,9 @@ fn same(
 ) -> Result<LogicalPlan> {
     let mut on = Vec::new();
     for (one, other) in pairs {
+        if one.get_type(left.schema())?.is_null() {
+            continue;
+        }
         if one.nullable(left.schema())? || other.nullable(right.schema())? {
             let any = Expr::Literal(ScalarValue::new_default(&one.get_type(left.schema())?)?, None);
             let known = |side: Expr| coalesce(vec![side, any.clone()]);

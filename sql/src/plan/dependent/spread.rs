@@ -10,10 +10,12 @@ use datafusion::arrow::datatypes::DataType;
 use datafusion::common::alias::AliasGenerator;
 use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
 use datafusion::common::{Column, Result, TableReference};
+use datafusion::functions::expr_fn::coalesce;
+use datafusion::functions_aggregate::expr_fn::{count, grouping};
 use datafusion::functions_window::row_number::row_number;
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::logical_plan::{Aggregate, DistinctOn, Projection, SubqueryAlias, Unnest, Window};
-use datafusion::logical_expr::utils::conjunction;
+use datafusion::logical_expr::utils::{conjunction, grouping_set_to_exprlist};
 use datafusion::logical_expr::{
     Distinct, Expr, ExprFunctionExt, Filter, Join, JoinType, Limit, LogicalPlan, LogicalPlanBuilder, Sort, SortExpr,
     Union, cast, lit,
@@ -188,17 +190,12 @@ impl<'a> Outside<'a> {
     }
 
     fn aggregate(&self, of: &Aggregate) -> Result<Spread> {
-        if of.group_expr.is_empty() {
+        if matches!(of.group_expr.as_slice(), [] | [Expr::GroupingSet(_)]) {
             return self.whole_aggregate(of);
         }
         let below = self.spread(&of.input)?;
         let mut groups = below.keys();
-        for group in &of.group_expr {
-            groups.push(match group {
-                Expr::GroupingSet(_) => self.here(group, &below.keys)?,
-                _ => self.named(group, &below.keys)?,
-            });
-        }
+        groups.extend(self.all_named(&of.group_expr, &below.keys)?);
         let aggregates = self.all_named(&of.aggr_expr, &below.keys)?;
         let plan = LogicalPlan::Aggregate(Aggregate::try_new(Arc::new(below.plan), groups, aggregates)?);
         Ok(Spread { plan, keys: below.keys })
@@ -241,9 +238,26 @@ impl<'a> Outside<'a> {
             })?;
             aggregates.push(name.restore(counted.data));
         }
-        let groups = keys.iter().cloned().map(Expr::Column).collect();
+        let mut groups: Vec<_> = keys.iter().cloned().map(Expr::Column).collect();
+        let Some(sets) = of.group_expr.first() else {
+            return Ok(Spread {
+                plan: LogicalPlan::Aggregate(Aggregate::try_new(Arc::new(rows), groups, aggregates)?),
+                keys,
+            });
+        };
+        // Of grouping sets, only the grand total may consist of the row that is not counted.
+        let sets = [sets.clone().map_children(|key| self.named(&key, &keys).map(Transformed::yes))?.data];
+        let mut is_positive = |call: Expr| {
+            let name = self.names.next("__total");
+            aggregates.push(call.alias(&name));
+            Expr::Column(Column::new_unqualified(name)).gt(lit(0))
+        };
+        let is_total =
+            conjunction(grouping_set_to_exprlist(&sets)?.into_iter().map(|key| is_positive(grouping(key.clone()))));
+        let is_kept = is_positive(count(present)).or(is_total.unwrap_or_else(|| lit(true)));
+        groups.extend(sets);
         let plan = LogicalPlan::Aggregate(Aggregate::try_new(Arc::new(rows), groups, aggregates)?);
-        Ok(Spread { plan, keys })
+        Ok(Spread { plan: LogicalPlan::Filter(Filter::try_new(is_kept, Arc::new(plan))?), keys })
     }
 
     fn window(&self, of: &Window) -> Result<Spread> {
@@ -284,18 +298,14 @@ impl<'a> Outside<'a> {
         let name = self.names.next("__row");
         let numbered = Window::try_new(vec![number.alias(&name)], Arc::new(below.plan))?;
         let number = || cast(Expr::Column(Column::new_unqualified(name.clone())), DataType::Int64);
-        let count = |expr: &Expr| {
-            Ok::<_, datafusion::error::DataFusionError>(cast(self.here(expr, &below.keys)?, DataType::Int64))
+        // NULL is the same as leaving the clause out.
+        let count = |expr: &Expr, absent: i64| {
+            self.here(expr, &below.keys).map(|rows| coalesce(vec![cast(rows, DataType::Int64), lit(absent)]))
         };
-        let skip = of.skip.as_deref().map(count).transpose()?;
-        let fetch = of.fetch.as_deref().map(count).transpose()?;
+        let skip = of.skip.as_deref().map(|rows| count(rows, 0)).transpose()?;
+        let fetch = of.fetch.as_deref().map(|rows| count(rows, i64::MAX)).transpose()?;
         let first = skip.clone().map(|skip| number().gt(skip));
-        let last = fetch.map(|fetch| {
-            number().lt_eq(match skip {
-                Some(skip) => fetch + skip,
-                None => fetch,
-            })
-        });
+        let last = fetch.map(|fetch| skip.map_or_else(number, |skip| number() - skip).lt_eq(fetch));
         let mut plan = LogicalPlan::Window(numbered);
         if let Some(condition) = conjunction(first.into_iter().chain(last)) {
             plan = LogicalPlan::Filter(Filter::try_new(condition, Arc::new(plan))?);
@@ -373,7 +383,7 @@ impl<'a> Outside<'a> {
         let names: Vec<String> = keys.iter().map(|_| self.names.next("__outer")).collect();
         let sides = first.keys.into_iter().zip(second.keys).zip(&names);
         let either = |((one, other), name): ((Column, Column), &String)| {
-            datafusion::functions::expr_fn::coalesce(vec![Expr::Column(one), Expr::Column(other)]).alias(name)
+            coalesce(vec![Expr::Column(one), Expr::Column(other)]).alias(name)
         };
         let columns = sides.map(either).chain(own.into_iter().map(Expr::Column)).collect();
         let plan = LogicalPlan::Projection(Projection::try_new(columns, Arc::new(plan))?);

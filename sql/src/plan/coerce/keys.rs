@@ -1,0 +1,167 @@
+//! Values that are equal though DataFusion tells them apart: 24 hours and a day, `1` and `1.0` in jsonb, a CHAR(n) with and without
+//! its padding. Whatever sorts, groups or chooses by such values does it by a key that equal ones have in common.
+
+use std::sync::Arc;
+
+use datafusion::arrow::datatypes::{DataType, Field};
+use datafusion::common::{Column, Result, ScalarValue};
+use datafusion::functions_aggregate::first_last::{first_value_udaf, last_value_udaf};
+use datafusion::logical_expr::expr::{AggregateFunction, ScalarFunction, Sort};
+use datafusion::logical_expr::utils::grouping_set_to_exprlist;
+use datafusion::logical_expr::{Aggregate, Case, Distinct, Expr, LogicalPlan, Operator, Projection};
+
+use super::Rewriter;
+use super::json::key_of;
+use super::operators::call;
+use super::padding::{is_padded, unpad};
+use crate::functions::pg::jsonb_extreme;
+use crate::functions::pg::labelled::Label;
+use crate::functions::pg::lengths::{extreme, length};
+use syntax::pgtype::PgType;
+
+fn is_interval(of: &DataType) -> bool {
+    matches!(of, DataType::Interval(_))
+}
+
+impl Rewriter<'_> {
+    fn gives_interval(&self, expr: &Expr) -> bool {
+        self.type_of(expr).as_ref().is_some_and(is_interval)
+    }
+
+    /// What to sort or group by in the place of an expression.
+    pub(super) fn sort_key(&self, expr: Expr) -> Expr {
+        match self.jsonb_label(&expr) {
+            Some(label) => key_of(expr.unalias(), &label),
+            None if self.gives_interval(&expr) => call(length(), vec![expr]),
+            None => self.without_padding(expr),
+        }
+    }
+
+    /// Replaces the keys of a sort, of DISTINCT ON or of a join.
+    pub(super) fn replace_keys(&self, node: &mut LogicalPlan) {
+        let keys: Vec<&mut Expr> = match node {
+            LogicalPlan::Sort(sort) => sort.expr.iter_mut().map(|key| &mut key.expr).collect(),
+            LogicalPlan::Distinct(Distinct::On(distinct)) => {
+                distinct.sort_expr.iter_mut().flatten().map(|key| &mut key.expr).chain(&mut distinct.on_expr).collect()
+            }
+            LogicalPlan::Join(join) => {
+                let pairs = join.on.iter_mut().filter(|(left, right)| self.typed(left) == self.typed(right));
+                pairs.flat_map(|(left, right)| [left, right]).collect()
+            }
+            _ => Vec::new(),
+        };
+        for key in keys {
+            *key = self.sort_key(std::mem::take(key));
+        }
+    }
+
+    /// The same of those that are sorted by.
+    pub(super) fn sort_keys(&self, order: Vec<Sort>) -> Vec<Sort> {
+        order.into_iter().map(|sort| Sort { expr: self.sort_key(sort.expr), ..sort }).collect()
+    }
+
+    /// `min`, `max` and `count(DISTINCT …)`, and the order within an aggregate.
+    pub(super) fn aggregated(&self, mut of: AggregateFunction) -> AggregateFunction {
+        let params = &mut of.params;
+        if !params.distinct {
+            params.order_by = self.sort_keys(std::mem::take(&mut params.order_by));
+        }
+        let [arg] = params.args.as_slice() else { return of };
+        match of.func.name() {
+            // Of those that are as long it is the last one.
+            "min" | "max" if self.gives_interval(arg) => {
+                let asc = of.func.name() == "max";
+                params.order_by = vec![Sort { expr: call(length(), vec![arg.clone()]), asc, nulls_first: true }];
+                params.distinct = false;
+                of.func = last_value_udaf();
+            }
+            "count" if params.distinct => params.args = vec![self.sort_key(arg.clone())],
+            _ => {}
+        }
+        of
+    }
+
+    /// `greatest`, `least` and `nullif` of intervals and jsonb; None for all other calls.
+    pub(super) fn chosen(&self, of: &ScalarFunction) -> Result<Option<Expr>> {
+        if !matches!(of.name(), "greatest" | "least" | "nullif") {
+            return Ok(None);
+        }
+        let is_jsonb = of.args.iter().any(|arg| self.typed(arg).is_some_and(|of| of.pg == PgType::JSONB));
+        if !is_jsonb && !of.args.iter().any(|arg| self.gives_interval(arg)) {
+            return Ok(None);
+        }
+        let args = self.as_common("", of.args.clone())?;
+        if of.name() != "nullif" {
+            let greatest = of.name() == "greatest";
+            return Ok(Some(if is_jsonb {
+                jsonb_extreme(greatest).call(args)
+            } else {
+                call(&extreme(greatest), args)
+            }));
+        }
+        let [one, other] = args.as_slice() else { return Ok(None) };
+        let same = self.operate(one.clone(), Operator::Eq, other.clone())?;
+        let null = Expr::Literal(ScalarValue::try_from(self.type_of(one).unwrap_or(DataType::Null))?, None);
+        let when = vec![(Box::new(same), Box::new(null))];
+        Ok(Some(Expr::Case(Case { expr: None, when_then_expr: when, else_expr: Some(Box::new(one.clone())) })))
+    }
+}
+
+/// Returns what to group by in the place of an expression with this field; None if it serves itself.
+fn group_key(group: &Expr, field: &Field) -> Option<Expr> {
+    let value = || group.clone().unalias();
+    match Label::of(field).filter(Label::contains_jsonb) {
+        Some(label) => Some(key_of(value(), &label)),
+        None if is_padded(field) => Some(unpad(value())),
+        None => is_interval(field.data_type()).then(|| call(length(), vec![value()])),
+    }
+}
+
+/// GROUP BY and DISTINCT: values with one key are one group, which shows one of them.
+pub(super) fn grouped(node: LogicalPlan) -> Result<LogicalPlan> {
+    let schema = Arc::clone(node.schema());
+    let (input, groups, aggregates): (_, Vec<Expr>, _) = match &node {
+        LogicalPlan::Distinct(Distinct::All(input)) => {
+            (input, input.schema().columns().into_iter().map(Expr::Column).collect(), Vec::new())
+        }
+        LogicalPlan::Aggregate(of) if !matches!(of.group_expr.as_slice(), [Expr::GroupingSet(_)]) => {
+            // The schema has a repeated key once.
+            (&of.input, grouping_set_to_exprlist(&of.group_expr)?.into_iter().cloned().collect(), of.aggr_expr.clone())
+        }
+        _ => return Ok(node),
+    };
+    let keys: Vec<_> = groups.iter().zip(schema.fields()).map(|(group, field)| group_key(group, field)).collect();
+    let keyed: Vec<usize> = (0..keys.len()).filter(|at| keys[*at].is_some()).collect();
+    if keyed.is_empty() {
+        return Ok(node);
+    }
+    let first = |at: &usize| {
+        let function = AggregateFunction::new_udf(
+            first_value_udaf(),
+            vec![groups[*at].clone().unalias()],
+            false,
+            None,
+            vec![],
+            None,
+        );
+        Expr::AggregateFunction(function).alias(format!("__shown_{at}"))
+    };
+    let shown = keyed.iter().map(first);
+    let aggregates: Vec<Expr> = aggregates.into_iter().chain(shown).collect();
+    let by = |(at, key): (usize, Option<Expr>)| {
+        key.map_or_else(|| groups[at].clone(), |key| key.alias(format!("__key_{at}")))
+    };
+    let keys = keys.into_iter().enumerate().map(by).collect();
+    let aggregate = Aggregate::try_new(Arc::clone(input), keys, aggregates)?;
+    let columns = schema.iter().enumerate().map(|(at, (qualifier, field))| {
+        let from = match keyed.iter().position(|place| *place == at) {
+            Some(nth) => schema.fields().len() + nth,
+            None => at,
+        };
+        let column = Expr::Column(Column::from(aggregate.schema.qualified_field(from)));
+        let label = Label::of(field).or_else(|| is_padded(field).then_some(Label::Scalar(PgType::BPCHAR)));
+        super::labels::with_label(column, label).alias_qualified(qualifier.cloned(), field.name())
+    });
+    let columns = columns.collect();
+    Ok(LogicalPlan::Projection(Projection::try_new(columns, Arc::new(LogicalPlan::Aggregate(aggregate)))?))
+}

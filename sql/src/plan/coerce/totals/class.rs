@@ -1,0 +1,212 @@
+//! Infers the class of an expression from those of its operands, and converts the operands that need it.
+
+use datafusion::arrow::datatypes::DataType;
+use datafusion::common::DFSchema;
+use datafusion::common::utils::base_type;
+use datafusion::logical_expr::expr::ScalarFunction;
+use datafusion::logical_expr::{Expr, Operator};
+
+use super::exact::make_exact;
+use crate::functions::chain;
+use crate::functions::pg::given;
+use crate::plan::coerce::operators::operator_of;
+use crate::plan::coerce::origins::aggregate;
+use crate::plan::coerce::{cast_to, fields, narrow};
+use crate::tables::PlanContext;
+
+/// The type of a number, or of an array's elements, in PostgreSQL and here. Two classes combine to the greater one.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Class {
+    /// An integer whose sum is an integer too, or a literal without a type.
+    Integer,
+    Bigint,
+    /// A numeric in PostgreSQL, a bigint here.
+    Sum,
+    Numeric,
+    /// A numeric in PostgreSQL, a double here.
+    Average,
+    /// The same of bigints, which may have more digits than a double.
+    BigAverage,
+    /// A float, or not a number.
+    Other,
+}
+
+impl Class {
+    pub(super) fn of(data_type: &DataType) -> Self {
+        match base_type(data_type) {
+            DataType::Int64 => Self::Bigint,
+            other if other.is_integer() || other.is_null() => Self::Integer,
+            other if other.is_decimal() => Self::Numeric,
+            _ => Self::Other,
+        }
+    }
+
+    pub(super) fn common<'a>(classes: impl IntoIterator<Item = &'a Self>) -> Self {
+        classes.into_iter().copied().max().unwrap_or(Self::Other)
+    }
+
+    fn is_average(self) -> bool {
+        matches!(self, Self::Average | Self::BigAverage)
+    }
+}
+
+/// Whether an aggregate of integers is a numeric in PostgreSQL and a double here.
+pub(super) fn is_statistic(name: &str) -> bool {
+    matches!(name, "avg" | "var" | "variance" | "var_samp" | "var_pop" | "stddev" | "stddev_samp" | "stddev_pop")
+}
+
+pub(super) fn is_rounding(call: &ScalarFunction) -> bool {
+    matches!(call.name(), "round" | "trunc" | "ceil" | "floor")
+}
+
+fn is_cast(call: &ScalarFunction) -> bool {
+    matches!(call.name(), "pg_numeric" | "pg_text" | "pg_varchar" | "to_char")
+}
+
+/// Returns the operators between the arguments of a call, if it stands for any.
+fn list_operators(call: &ScalarFunction) -> Option<Vec<Operator>> {
+    match chain::steps_of(call) {
+        Some(steps) => steps.iter().map(|step| operator_of(step)).collect(),
+        None => Some(vec![operator_of(&call.func)?]),
+    }
+}
+
+/// Whether an expression is a division, a rounding or a cast.
+pub(super) fn may_convert(expr: &Expr) -> bool {
+    match expr {
+        Expr::Cast(_) => true,
+        Expr::BinaryExpr(binary) => binary.op == Operator::Divide,
+        Expr::ScalarFunction(call) => {
+            is_rounding(call)
+                || is_cast(call)
+                || list_operators(call).is_some_and(|all| all.contains(&Operator::Divide))
+        }
+        _ => false,
+    }
+}
+
+pub(super) struct Classifier<'a> {
+    pub(super) schema: &'a DFSchema,
+    pub(super) context: &'a PlanContext,
+}
+
+impl Classifier<'_> {
+    /// Converts the operands of an expression, whose classes are given in the order of its children. Returns its class.
+    pub(super) fn convert(&self, expr: &mut Expr, classes: &[Class]) -> Class {
+        let first = classes.first().copied().unwrap_or(Class::Other);
+        let is_total = (first.is_average() || first == Class::Sum) && !self.context.tdengine_functions;
+        match expr {
+            Expr::BinaryExpr(of) => return self.operate(&[of.op], vec![&mut of.left, &mut of.right], classes),
+            Expr::Cast(cast) => {
+                // DataFusion casts the rows of VALUES, and coercion undoes that.
+                if matches!(cast.expr.as_ref(), Expr::ScalarFunction(call) if call.name() == given::NAME) {
+                    return first;
+                }
+                if is_total && first.is_average() && cast.field.data_type().is_integer() {
+                    make_exact(&mut cast.expr);
+                }
+                return Class::of(cast.field.data_type());
+            }
+            Expr::ScalarFunction(call) => {
+                if let Some(operators) = list_operators(call) {
+                    return self.operate(&operators, call.args.iter_mut().collect(), classes);
+                }
+                if is_total && is_rounding(call) && first.is_average() {
+                    make_exact(&mut call.args[0]);
+                    // The result keeps the type that programs know.
+                    *expr = cast_to(std::mem::take(expr), DataType::Float64);
+                    return first;
+                }
+                if is_total
+                    && is_cast(call)
+                    && !matches!(fields::type_of(&call.args[0], self.schema), Ok(DataType::List(_)))
+                {
+                    make_exact(&mut call.args[0]);
+                }
+            }
+            _ => {}
+        }
+        self.classify(expr, first, classes)
+    }
+
+    /// Applies operators from left to right. One numeric operand makes a division exact.
+    fn operate(&self, operators: &[Operator], mut operands: Vec<&mut Expr>, classes: &[Class]) -> Class {
+        let mut class = classes[0];
+        for (at, operator) in operators.iter().enumerate() {
+            class = match (operator, class.max(classes[at + 1])) {
+                (Operator::Divide, _) if self.context.double_division => Class::Other,
+                (Operator::Divide, Class::Sum) => {
+                    make_exact(operands[if at == 0 && class == Class::Sum { 0 } else { at + 1 }]);
+                    Class::Numeric
+                }
+                (_, common) if operator.is_numerical_operators() => common,
+                (Operator::BitwiseAnd | Operator::BitwiseOr | Operator::BitwiseXor, common) => common,
+                (Operator::BitwiseShiftLeft | Operator::BitwiseShiftRight, _) => class,
+                _ => Class::Other,
+            };
+        }
+        class
+    }
+
+    fn classify(&self, expr: &Expr, first: Class, classes: &[Class]) -> Class {
+        let declared = |expr: &Expr| fields::type_of(expr, self.schema).map_or(Class::Other, |of| Class::of(&of));
+        let name = match expr {
+            Expr::Alias(_) | Expr::Negative(_) => return first,
+            Expr::Literal(value, _) if value.is_null() || value.data_type().is_string() => return Class::Integer,
+            Expr::Literal(..) => return declared(&narrow(expr.clone())),
+            Expr::Case(case) => {
+                let results = classes.iter().skip(1 + usize::from(case.expr.is_some())).step_by(2);
+                return Class::common(results.chain(classes.last()));
+            }
+            Expr::ScalarFunction(call) if is_rounding(call) && first == Class::Sum => {
+                return declared(expr).clamp(Class::Sum, Class::Average);
+            }
+            Expr::ScalarFunction(call) if is_rounding(call) && first == Class::Numeric => return first,
+            Expr::ScalarFunction(call) => call.name(),
+            _ => aggregate(expr).map_or("", |(name, _)| name),
+        };
+        match (name, first) {
+            ("sum", Class::Integer) | ("row_number" | "rank" | "dense_rank", _) => Class::Bigint,
+            ("sum", Class::Bigint) => Class::Sum,
+            (_, Class::Integer) if is_statistic(name) => Class::Average,
+            (_, Class::Bigint | Class::Sum) if is_statistic(name) => Class::BigAverage,
+            (
+                "coalesce" | "nvl" | "nullif" | "greatest" | "least" | "mod" | "gcd" | "lcm" | "make_array"
+                | "pg_series",
+                _,
+            ) => Class::common(classes),
+            _ if KEEP_CLASS.contains(&name) => first,
+            // Whole literals are bigints until they are coerced, and so is what a function makes of them.
+            (_, Class::Integer) if matches!(expr, Expr::ScalarFunction(_)) && !classes.contains(&Class::Bigint) => {
+                Some(declared(expr)).filter(|class| *class != Class::Bigint).unwrap_or(first)
+            }
+            _ => declared(expr),
+        }
+    }
+}
+
+/// Functions whose result has the class of their first argument.
+const KEEP_CLASS: &[&str] = &[
+    "sum",
+    "avg",
+    "min",
+    "max",
+    "first",
+    "last",
+    "last_row",
+    "lag",
+    "lead",
+    "first_value",
+    "last_value",
+    "nth_value",
+    "abs",
+    "array_agg",
+    "array_element",
+    "pg_array",
+    "pg_subscript",
+    "pg_only",
+    "pg_flatten",
+    "pg_slice",
+    "pg_signed",
+    given::NAME,
+];

@@ -1,0 +1,145 @@
+//! `sum` of bigints and `avg` of integers are numerics in PostgreSQL, and a bigint and a double here. As operands of a division, a rounding
+//! or a cast they are converted to numerics, and so give PostgreSQL's value.
+//!
+//! Arrow's types do not tell such a total from other numbers, so one pass infers a [`Class`] for every column. It runs before coercion,
+//! while the plan has only the casts that were written. Start reading at [`convert_operands`].
+
+mod class;
+mod exact;
+mod wide;
+
+use std::sync::Arc;
+
+use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
+use datafusion::common::{Column, DFSchema, DFSchemaRef, Result};
+use datafusion::logical_expr::expr::{Exists, InSubquery, SetComparison};
+use datafusion::logical_expr::expr_rewriter::NamePreserver;
+use datafusion::logical_expr::utils::{grouping_set_to_exprlist, merge_schema};
+use datafusion::logical_expr::{Distinct, Expr, LogicalPlan};
+
+use super::origins::aggregate;
+use crate::plan::aside::go_on;
+use crate::plan::dependent::is_lateral;
+use crate::tables::PlanContext;
+use class::{Class, Classifier};
+
+/// Converts the totals that a plan divides, rounds or casts.
+pub(in crate::plan) fn convert_operands(plan: LogicalPlan, context: &PlanContext) -> Result<LogicalPlan> {
+    let is_total = |expr: &Expr| aggregate(expr).is_some_and(|(name, _)| name == "sum" || class::is_statistic(name));
+    if !has_expression(&plan, is_total)? || !has_expression(&plan, class::may_convert)? {
+        return Ok(plan);
+    }
+    Ok(Inference { context, scopes: Vec::new() }.rewrite_plan(plan)?.0)
+}
+
+fn has_expression(plan: &LogicalPlan, matches: fn(&Expr) -> bool) -> Result<bool> {
+    let visit = |part: &Expr| Ok(if matches(part) { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue });
+    Ok(plan.apply_with_subqueries(|node| node.apply_expressions(|expr| expr.apply(visit)))? == TreeNodeRecursion::Stop)
+}
+
+/// The columns of one input of a node, with their classes.
+type Scope = (DFSchemaRef, Vec<Class>);
+
+fn find_class(scopes: &[Scope], column: &Column) -> Class {
+    let find = |(schema, classes): &Scope| classes.get(schema.maybe_index_of_column(column)?).copied();
+    scopes.iter().rev().find_map(find).unwrap_or(Class::Other)
+}
+
+struct Inference<'a> {
+    context: &'a PlanContext,
+    /// The inputs of the current node, after those that an outer reference may mean.
+    scopes: Vec<Scope>,
+}
+
+impl Inference<'_> {
+    /// Returns the rewritten plan and the classes of its columns.
+    fn rewrite_plan(&mut self, plan: LogicalPlan) -> Result<(LogicalPlan, Vec<Class>)> {
+        go_on()?;
+        let first = self.scopes.len();
+        let (is_join, mut inputs) = (matches!(plan, LogicalPlan::Join(_)), Vec::new());
+        let rewrite_input = |input: LogicalPlan| {
+            if is_join && is_lateral(&input) {
+                self.scopes.append(&mut inputs);
+            }
+            let (input, classes) = self.rewrite_plan(input)?;
+            inputs.push((Arc::clone(input.schema()), classes));
+            Ok(Transformed::yes(input))
+        };
+        let mut plan = plan.map_children(rewrite_input)?.data;
+        self.scopes.append(&mut inputs);
+        let (schema, names, mut computed) = (merge_schema(&plan.inputs()), NamePreserver::new(&plan), Vec::new());
+        let is_values = matches!(plan, LogicalPlan::Values(_));
+        if !matches!(plan, LogicalPlan::Unnest(_)) {
+            let mut rewrite = |expr: Expr| {
+                let name = names.save(&expr);
+                let (expr, class) = self.rewrite_expr(expr, &schema, first)?;
+                computed.push(class);
+                Ok(Transformed::yes(if is_values { expr } else { name.restore(expr) }))
+            };
+            let each =
+                |expr| if let Expr::GroupingSet(_) = expr { expr.map_children(&mut rewrite) } else { rewrite(expr) };
+            plan = plan.map_expressions(each)?.data;
+        }
+        let classes = classify_columns(&plan, &self.scopes[first..], computed)?;
+        let plan = wide::widen_aggregates(plan, |column| find_class(&self.scopes[first..], column))?;
+        self.scopes.truncate(first);
+        Ok((plan, classes))
+    }
+
+    /// `first` is where the scopes of the expression's own node begin.
+    fn rewrite_expr(&mut self, expr: Expr, schema: &DFSchema, first: usize) -> Result<(Expr, Class)> {
+        let mut operands = Vec::new();
+        let rewrite_operand = |operand| {
+            let (operand, class) = self.rewrite_expr(operand, schema, first)?;
+            operands.push(class);
+            Ok(Transformed::yes(operand))
+        };
+        let mut expr = expr.map_children(rewrite_operand)?.data;
+        let is_scalar = matches!(expr, Expr::ScalarSubquery(_));
+        let class = match &mut expr {
+            Expr::Column(column) => find_class(&self.scopes[first..], column),
+            Expr::OuterReferenceColumn(_, column) => find_class(&self.scopes[..first], column),
+            Expr::ScalarSubquery(subquery)
+            | Expr::Exists(Exists { subquery, .. })
+            | Expr::InSubquery(InSubquery { subquery, .. })
+            | Expr::SetComparison(SetComparison { subquery, .. }) => {
+                let (plan, classes) = self.rewrite_plan(subquery.subquery.as_ref().clone())?;
+                subquery.subquery = Arc::new(plan);
+                classes.first().copied().filter(|_| is_scalar).unwrap_or(Class::Other)
+            }
+            other => Classifier { schema, context: self.context }.convert(other, &operands),
+        };
+        Ok((expr, class))
+    }
+}
+
+/// Returns the classes of a node's columns, given those of its expressions.
+fn classify_columns(plan: &LogicalPlan, inputs: &[Scope], computed: Vec<Class>) -> Result<Vec<Class>> {
+    let fields = plan.schema().fields();
+    let of_inputs = |at: usize| Class::common(inputs.iter().filter_map(|(_, classes)| classes.get(at)));
+    Ok(match plan {
+        LogicalPlan::Projection(_) => computed,
+        LogicalPlan::Distinct(Distinct::On(of)) => computed[of.on_expr.len()..][..fields.len()].to_vec(),
+        LogicalPlan::Window(_) => [inputs[0].1.as_slice(), &computed].concat(),
+        LogicalPlan::Aggregate(of) => {
+            let classify = |key: &Expr| match (of.group_expr.iter().position(|written| written == key), key) {
+                (Some(at), _) => computed[at],
+                (None, Expr::Column(column)) => find_class(inputs, column),
+                (None, _) => Class::Other,
+            };
+            let mut classes: Vec<_> = grouping_set_to_exprlist(&of.group_expr)?.into_iter().map(classify).collect();
+            classes.resize(fields.len() - of.aggr_expr.len(), Class::Other);
+            classes.extend(&computed[computed.len() - of.aggr_expr.len()..]);
+            classes
+        }
+        LogicalPlan::Values(_) => {
+            (0..fields.len()).map(|at| Class::common(computed.iter().skip(at).step_by(fields.len()))).collect()
+        }
+        LogicalPlan::Unnest(of) => of.dependency_indices.iter().copied().map(of_inputs).collect(),
+        LogicalPlan::Join(_) => plan.schema().columns().iter().map(|column| find_class(inputs, column)).collect(),
+        // The first term decides the types.
+        LogicalPlan::RecursiveQuery(_) => inputs[0].1.clone(),
+        _ if inputs.is_empty() => fields.iter().map(|field| Class::of(field.data_type())).collect(),
+        _ => (0..fields.len()).map(of_inputs).collect(),
+    })
+}

@@ -1,0 +1,113 @@
+//! Chooses the optimizer's rules: DataFusion's, our corrections of them, and our own.
+
+use std::sync::Arc;
+
+use datafusion::optimizer::Optimizer;
+use datafusion::physical_optimizer::optimizer::PhysicalOptimizer;
+
+use super::around::{PhysicalRule, Rule};
+use super::aside::Heeding;
+use super::{
+    duplicates, filters, gather, having, lists, merge_joins, merges, nearest, offsets, pushdown, spills, walks,
+};
+
+/// Logical rules that change nothing in a query of one table without subqueries.
+const FOR_SEVERAL_TABLES: [&str; 13] = [
+    "rewrite_set_comparison",
+    "optimize_unions",
+    "unions_to_filter",
+    "eliminate_join",
+    "decorrelate_predicate_subquery",
+    "scalar_subquery_to_join",
+    "decorrelate_lateral_join",
+    "extract_equijoin_predicate",
+    "eliminate_cross_join",
+    "filter_null_join_keys",
+    "eliminate_outer_join",
+    "extract_leaf_expressions",
+    "push_down_leaf_projections",
+];
+
+/// The same of physical rules: joins, window functions, files, and checks of other rules.
+const PHYSICAL_FOR_SEVERAL_TABLES: [&str; 6] = [
+    "aggregate_statistics",
+    "join_selection",
+    "WindowTopN",
+    "LimitPushPastWindows",
+    "HashJoinBuffering",
+    "SanityCheckPlan",
+];
+
+/// It finds columns by their names, which the sides of a join may share: a condition on both is taken for one on one of them. The
+/// logical rules have taken conditions as far down as they go.
+const BY_NAME: &str = "FilterPushdown";
+
+/// DataFusion's rules without which some plans cannot run. For example, `coalesce` exists only as a simplification, and a scan of tags
+/// cannot give other columns.
+const REQUIRED: [&str; 15] = [
+    "rewrite_set_comparison",
+    "simplify_expressions",
+    "replace_distinct_aggregate",
+    "decorrelate_predicate_subquery",
+    "scalar_subquery_to_join",
+    "decorrelate_lateral_join",
+    "extract_equijoin_predicate",
+    "eliminate_duplicated_expr",
+    "eliminate_limit",
+    "optimize_projections",
+    "OutputRequirements",
+    "join_selection",
+    "EnsureRequirements",
+    "EnsureCooperative",
+    "SanityCheckPlan",
+];
+
+/// The rules that a query is planned with.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum RuleSet {
+    All,
+    /// Those that matter to a query of one table without subqueries or window functions.
+    OneTable,
+    /// No optional ones.
+    Required,
+}
+
+impl RuleSet {
+    fn includes(self, name: &str) -> bool {
+        match self {
+            _ if name == BY_NAME => false,
+            Self::All => true,
+            Self::OneTable => !FOR_SEVERAL_TABLES.contains(&name) && !PHYSICAL_FOR_SEVERAL_TABLES.contains(&name),
+            Self::Required => REQUIRED.contains(&name),
+        }
+    }
+
+    pub(super) fn logical(self) -> Vec<Rule> {
+        let rules = Optimizer::new().rules.into_iter().filter(|rule| self.includes(rule.name()));
+        let rules = rules.map(nearest::sparing).map(lists::apart).map(having::pin_conditions);
+        rules.map(duplicates::remove_repeated_keys).map(|rule| Arc::new(Heeding(rule)) as _).collect()
+    }
+
+    pub(super) fn physical(self, memory_bytes: usize) -> Vec<PhysicalRule> {
+        let mut rules = PhysicalOptimizer::default().rules;
+        rules.retain(|rule| self.includes(rule.name()));
+        if self == Self::All
+            && let Some(second) = rules.iter().rposition(|rule| rule.name() == "ProjectionPushdown")
+        {
+            rules.insert(second, Arc::new(filters::BareFilters));
+        }
+        let corrected = rules.into_iter().map(offsets::fenced).map(merge_joins::keep_filters);
+        rules = corrected.map(|rule| Arc::new(Heeding(rule)) as _).collect();
+        rules.insert(0, Arc::new(pushdown::Pushdowns));
+        rules.insert(1, Arc::new(crate::exec::grouped::GroupingSets));
+        rules.push(Arc::new(merges::WholeMerges));
+        rules.push(Arc::new(spills::LargeLimits::new(memory_bytes)));
+        if self != Self::OneTable {
+            rules.insert(2, Arc::new(walks::Walks));
+            rules.push(Arc::new(walks::Feeds));
+            rules.push(Arc::new(crate::exec::held::Holders));
+            rules.push(Arc::new(gather::CrossJoins));
+        }
+        rules
+    }
+}

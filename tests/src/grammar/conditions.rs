@@ -1,0 +1,96 @@
+//! Conditions: comparisons of values and rows, three-valued logic, and subqueries.
+
+use super::types::{ALL, Type};
+use super::{Grammar, TABLES_MAX};
+
+impl Grammar {
+    /// A WHERE clause, or nothing.
+    pub(super) fn filter(&mut self, scope: &[String], depth: usize) -> String {
+        self.sometimes(2, |this| format!(" WHERE {}", this.condition(scope, depth)))
+    }
+
+    /// A condition, with its three answers.
+    pub(super) fn condition(&mut self, scope: &[String], depth: usize) -> String {
+        if depth == 0 {
+            return self.comparison(scope, 0);
+        }
+        let next = depth - 1;
+        match self.below(10) {
+            0 => format!("({} AND {})", self.condition(scope, next), self.condition(scope, next)),
+            1 => format!("({} OR {})", self.condition(scope, next), self.condition(scope, next)),
+            2 => format!("(NOT {})", self.condition(scope, next)),
+            3 => {
+                let test = self.one(&["IS NULL", "IS NOT NULL"]);
+                let of = self.one(&ALL);
+                format!("({} {test})", self.expression(of, scope, next))
+            }
+            4 => {
+                let test = self.one(&["IS TRUE", "IS NOT TRUE", "IS FALSE", "IS UNKNOWN"]);
+                format!("({} {test})", self.condition(scope, next))
+            }
+            5 => self.rows(scope),
+            6 | 7 if self.named < TABLES_MAX => self.membership(scope, next),
+            8 => format!(
+                "({} LIKE {})",
+                self.expression(Type::Text, scope, next),
+                self.one(&["'%b%'", "'_'", "'a%'", "NULL"])
+            ),
+            _ => self.comparison(scope, next),
+        }
+    }
+
+    fn comparison(&mut self, scope: &[String], depth: usize) -> String {
+        let of = self.one(&ALL);
+        let (a, b) = (self.expression(of, scope, depth), self.expression(of, scope, depth));
+        match self.below(9) {
+            0 => format!("({a} IS DISTINCT FROM {b})"),
+            1 => format!("({a} IS NOT DISTINCT FROM {b})"),
+            2 => format!("({a} BETWEEN {b} AND {})", self.expression(of, scope, depth)),
+            3 => format!("({a} IN ({b}, {}))", self.expression(of, scope, depth)),
+            4 => format!("({a} NOT IN ({b}, {}))", self.leaf(of, scope)),
+            _ => format!("({a} {} {b})", self.comparator()),
+        }
+    }
+
+    pub(super) fn comparator(&mut self) -> &'static str {
+        self.one(&["=", "<>", "<", "<=", ">", ">="])
+    }
+
+    /// Rows beside rows.
+    fn rows(&mut self, scope: &[String]) -> String {
+        let of = self.several(2, 3, |grammar| grammar.one(&ALL));
+        let mut row = || {
+            let cells = of.iter().map(|of| self.expression(*of, scope, 0)).collect::<Vec<_>>();
+            format!("({})", cells.join(", "))
+        };
+        let (a, b, c) = (row(), row(), row());
+        match self.below(4) {
+            0 => format!("({a} IN ({b}, {c}))"),
+            1 => format!("({a} IS DISTINCT FROM {b})"),
+            _ => format!("({a} {} {b})", self.comparator()),
+        }
+    }
+
+    /// Subqueries of many rows, or none.
+    fn membership(&mut self, scope: &[String], depth: usize) -> String {
+        let of = self.one(&ALL);
+        let value = self.expression(of, scope, depth);
+        let (table, name) = self.table();
+        let inner = std::slice::from_ref(&name);
+        let column = of.column(&name);
+        let mut condition = self.condition(inner, depth);
+        if let Some(outer) = scope.last().filter(|_| self.below(3) == 0).cloned() {
+            let key = self.one(&ALL);
+            condition = format!("{} = {} AND {condition}", key.column(&name), key.column(&outer));
+        }
+        let rows = format!("(SELECT {column} FROM {table} WHERE {condition})");
+        match self.below(6) {
+            0 => format!("({value} IN {rows})"),
+            1 => format!("({value} NOT IN {rows})"),
+            2 => format!("({value} {} ANY {rows})", self.comparator()),
+            3 => format!("({value} {} ALL {rows})", self.comparator()),
+            4 => format!("(NOT EXISTS {rows})"),
+            _ => format!("(EXISTS {rows})"),
+        }
+    }
+}

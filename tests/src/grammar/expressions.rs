@@ -1,0 +1,175 @@
+//! Scalar expressions of each type. `scope` lists the aliases of the tables whose columns they may use.
+
+use std::fmt::Write as _;
+
+use super::types::{ALL, Type};
+use super::{Grammar, TABLES_MAX};
+
+impl Grammar {
+    /// A column of any type.
+    pub(super) fn column(&mut self, scope: &[String]) -> String {
+        self.one(&ALL).column(&scope[self.below(scope.len())])
+    }
+
+    /// An expression of any type.
+    pub(super) fn value(&mut self, scope: &[String], depth: usize) -> String {
+        let of = self.one(&ALL);
+        self.expression(of, scope, depth)
+    }
+
+    pub(super) fn leaf(&mut self, of: Type, scope: &[String]) -> String {
+        match self.below(8) {
+            0 => format!("NULL::{}", of.name()),
+            1 | 2 => self.one(of.literals()).to_owned(),
+            _ if scope.is_empty() => self.one(of.literals()).to_owned(),
+            _ => of.column(&scope[self.below(scope.len())]),
+        }
+    }
+
+    /// An expression of this type, `depth` deep at most.
+    pub(super) fn expression(&mut self, of: Type, scope: &[String], depth: usize) -> String {
+        if depth == 0 || self.below(3) == 0 {
+            return self.leaf(of, scope);
+        }
+        let next = depth - 1;
+        match self.below(9) {
+            0 => format!("coalesce({}, {})", self.expression(of, scope, next), self.expression(of, scope, next)),
+            1 => format!("nullif({}, {})", self.expression(of, scope, next), self.leaf(of, scope)),
+            2 => {
+                let (when, then) = (self.condition(scope, next), self.expression(of, scope, next));
+                let otherwise = self.expression(of, scope, next);
+                format!("CASE WHEN {when} THEN {then} ELSE {otherwise} END")
+            }
+            3 if of != Type::Bool => {
+                let function = self.one(&["greatest", "least"]);
+                format!("{function}({}, {})", self.expression(of, scope, next), self.expression(of, scope, next))
+            }
+            4 if self.named < TABLES_MAX => self.scalar_subquery(of, scope),
+            _ => self.own(of, scope, next),
+        }
+    }
+
+    /// A subquery that gives one row or none: of a key, or an aggregate.
+    fn scalar_subquery(&mut self, of: Type, scope: &[String]) -> String {
+        let (table, name) = self.table();
+        let inner = [scope, std::slice::from_ref(&name)].concat();
+        if self.below(5) == 0 {
+            let (value, condition) = (of.column(&name), self.condition(&inner, 0));
+            let (order, offset) = (self.unique_order(&name), self.below(2));
+            return format!("(SELECT {value} FROM {table} WHERE {condition} ORDER BY {order} LIMIT 1 OFFSET {offset})");
+        }
+        if self.below(2) == 0 {
+            let key = self.below(9);
+            return format!("(SELECT {} FROM {table} WHERE {name}.k = {key})", self.expression(of, &inner, 1));
+        }
+        let function = if of == Type::Bool { "bool_or" } else { self.one(&["max", "min"]) };
+        let argument = of.column(&name);
+        let mut text = format!("(SELECT {function}({argument}) FROM {table}");
+        if let Some(outer) = scope.last().filter(|_| self.below(3) > 0).cloned() {
+            let key = self.one(&ALL);
+            let _ = write!(text, " WHERE {} = {}", key.column(&name), key.column(&outer));
+        }
+        text + ")"
+    }
+
+    /// What only this type has.
+    fn own(&mut self, of: Type, scope: &[String], depth: usize) -> String {
+        match of {
+            Type::Int => self.integer(scope, depth),
+            Type::Numeric => self.numeric(scope, depth),
+            Type::Double => self.double(scope, depth),
+            Type::Text => self.text(scope, depth),
+            Type::Bool => self.condition(scope, depth),
+            Type::Date | Type::Timestamp | Type::Timestamptz => self.moment(of, scope, depth),
+        }
+    }
+
+    fn integer(&mut self, scope: &[String], depth: usize) -> String {
+        let mut int = || self.expression(Type::Int, scope, depth);
+        let (a, b) = (int(), int());
+        match self.below(9) {
+            0 => format!("({a} + {b})"),
+            1 => format!("({a} - {b})"),
+            2 => format!("({a} * {b})"),
+            3 => format!("({a} / {})", self.one(&["2", "3", "-2"])),
+            4 => format!("({a} % {})", self.one(&["2", "3", "-2"])),
+            5 => format!("abs({a})"),
+            6 => format!("length({})", self.expression(Type::Text, scope, depth)),
+            7 => format!("extract({} FROM {})::integer", self.one(&["year", "month", "day", "dow", "hour"]), {
+                let of = self.one(&[Type::Timestamp, Type::Timestamptz]);
+                self.expression(of, scope, depth)
+            }),
+            _ => format!("{}::integer", self.expression(Type::Numeric, scope, depth)),
+        }
+    }
+
+    fn numeric(&mut self, scope: &[String], depth: usize) -> String {
+        let a = self.expression(Type::Numeric, scope, depth);
+        match self.below(7) {
+            0 => format!("({a} + {})", self.expression(Type::Numeric, scope, depth)),
+            1 => format!("({a} - {})", self.expression(Type::Int, scope, depth)),
+            2 => format!("({a} * {})", self.expression(Type::Numeric, scope, depth)),
+            3 => format!("({a} / {})", self.one(&["4", "0.5", "-8", "10.0"])),
+            4 => format!("round({a}, {})", self.below(3)),
+            5 => format!("{}::numeric", self.expression(Type::Int, scope, depth)),
+            _ => format!("(- {a})"),
+        }
+    }
+
+    fn double(&mut self, scope: &[String], depth: usize) -> String {
+        let a = self.expression(Type::Double, scope, depth);
+        match self.below(5) {
+            0 => format!("({a} + {})", self.expression(Type::Double, scope, depth)),
+            1 => format!("({a} * {})", self.expression(Type::Int, scope, depth)),
+            2 => format!("({a} / 4)"),
+            3 => format!("{}::double precision", self.expression(Type::Numeric, scope, depth)),
+            _ => format!("floor({a})"),
+        }
+    }
+
+    fn text(&mut self, scope: &[String], depth: usize) -> String {
+        let a = self.expression(Type::Text, scope, depth);
+        match self.below(8) {
+            0 => format!("({a} || {})", self.expression(Type::Text, scope, depth)),
+            1 => format!("upper({a})"),
+            2 => format!("substr({a}, {}, {})", self.below(3), self.below(3)),
+            3 => format!("replace({a}, 'b', 'xy')"),
+            4 => format!("left({a}, {})", self.one(&["1", "2", "-1"])),
+            5 => format!("{}::numeric(20, 2)::text", self.expression(Type::Numeric, scope, depth)),
+            _ => {
+                let of = self.one(&[Type::Int, Type::Bool, Type::Date, Type::Timestamp, Type::Timestamptz]);
+                format!("{}::text", self.expression(of, scope, depth))
+            }
+        }
+    }
+
+    fn moment(&mut self, of: Type, scope: &[String], depth: usize) -> String {
+        let other = self.one(match of {
+            Type::Date => &[Type::Timestamp, Type::Timestamptz],
+            Type::Timestamp => &[Type::Date, Type::Timestamptz],
+            _ => &[Type::Date, Type::Timestamp],
+        });
+        match (of, self.below(5)) {
+            (_, 0) => format!("{}::{}", self.expression(other, scope, depth), of.name()),
+            (Type::Date, _) => {
+                format!("({} + {})", self.expression(of, scope, depth), self.expression(Type::Int, scope, 0))
+            }
+            (Type::Timestamp, 1) => {
+                let zone = self.one(&["Asia/Kolkata", "America/New_York", "UTC"]);
+                format!("({} AT TIME ZONE '{zone}')", self.expression(Type::Timestamptz, scope, depth))
+            }
+            (Type::Timestamptz, 1) => {
+                let zone = self.one(&["Asia/Kolkata", "America/New_York", "UTC"]);
+                format!("({} AT TIME ZONE '{zone}')", self.expression(Type::Timestamp, scope, depth))
+            }
+            (_, 2) => {
+                let unit = self.one(&["month", "week", "day", "hour", "minute"]);
+                format!("date_trunc('{unit}', {})", self.expression(of, scope, depth))
+            }
+            _ => {
+                let step = self.one(&["1 day", "1 month", "36 hours", "-1 day 30 minutes", "0.5 seconds"]);
+                format!("({} + interval '{step}')", self.expression(of, scope, depth))
+            }
+        }
+    }
+}

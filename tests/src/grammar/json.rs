@@ -1,0 +1,43 @@
+//! Nested JSON, which must keep its type through every expression.
+
+use super::Grammar;
+use super::types::Type;
+
+impl Grammar {
+    pub(super) fn json_query(&mut self) -> String {
+        let (table, name) = self.table();
+        let kind = self.one(&["json", "jsonb"]);
+        let rows = format!("SELECT {name}.k, {} AS j FROM {table}", self.json(kind, std::slice::from_ref(&name), 3));
+        let value = match self.below(6) {
+            0 => format!("{kind}_agg(j ORDER BY k)"),
+            1 => "row_to_json(v)".to_owned(),
+            2 => format!("{kind}_build_array(lag(j) OVER (ORDER BY k))"),
+            3 => format!("{kind}_build_object('type', {kind}_typeof(j), 'value', j)"),
+            _ => "j".to_owned(),
+        };
+        // As jsonb, white space has one form.
+        format!("SELECT {value}::jsonb FROM ({rows}) v")
+    }
+
+    /// A value of type `kind`, which is json or jsonb.
+    fn json(&mut self, kind: &str, scope: &[String], depth: usize) -> String {
+        if depth == 0 || self.below(5) == 0 {
+            let column = self.one(&[Type::Int, Type::Text, Type::Bool, Type::Date, Type::Double]).column(&scope[0]);
+            return match self.below(3) {
+                0 => format!("{}::{kind}", self.one(&[r#"'{"a": [1, {"b": 2}]}'"#, "'[]'", r#"'"text"'"#, "NULL"])),
+                1 => format!("{kind}_build_array({column})"),
+                _ => format!("to_{kind}({column})"),
+            };
+        }
+        let (first, second) = (self.json(kind, scope, depth - 1), self.json(kind, scope, 0));
+        match self.below(8) {
+            0 => format!("{kind}_build_array({first}, {second})"),
+            1 => format!("coalesce({first}, {second})"),
+            2 => format!("CASE WHEN {} THEN {first} ELSE {second} END", self.condition(scope, 0)),
+            3 => format!("to_{kind}(ARRAY[{first}, {second}])"),
+            4 => format!("(SELECT {first})"),
+            5 => format!("({kind}_build_object('a', {kind}_build_array({first})) -> 'a')"),
+            _ => format!("{kind}_build_object('a', {first}, 'b', {second})"),
+        }
+    }
+}

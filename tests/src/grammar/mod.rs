@@ -1,0 +1,69 @@
+//! Generates random queries. A seed always gives the same query.
+//!
+//! Every query has exactly one right answer: LIMIT and window frames go by a unique order, quotients have few digits, and the documented
+//! differences from PostgreSQL are avoided. Start reading at [`generate`].
+
+mod aggregates;
+mod conditions;
+mod expressions;
+mod json;
+mod queries;
+pub mod schema;
+mod series;
+mod sources;
+mod types;
+
+/// A query with so many tables gets no more subqueries in expressions, since the time to plan them grows quickly.
+const TABLES_MAX: usize = 3;
+
+/// A generated query.
+pub struct Query {
+    /// Its text.
+    pub sql: String,
+    /// Whether its ORDER BY determines the order of all rows.
+    pub is_ordered: bool,
+    /// Whether it has TDengine's clauses or functions, which PostgreSQL cannot answer.
+    pub is_tdengine: bool,
+}
+
+/// Returns the query of a seed, over the tables of [`schema`].
+#[must_use]
+pub fn generate(seed: u64) -> Query {
+    let mut grammar = Grammar { state: seed, named: 0, is_ordered: false };
+    let is_tdengine = grammar.below(4) == 0;
+    let sql = if is_tdengine { grammar.series_query() } else { grammar.query() };
+    Query { sql, is_ordered: grammar.is_ordered, is_tdengine }
+}
+
+/// The state of the query that is being generated. Each production is a method, named after what it produces.
+struct Grammar {
+    state: u64,
+    /// How many aliases of tables the query has.
+    named: usize,
+    is_ordered: bool,
+}
+
+impl Grammar {
+    /// A number below `bound`, by splitmix64.
+    fn below(&mut self, bound: usize) -> usize {
+        self.state = self.state.wrapping_add(0x9E37_79B9_7F4A_7C15);
+        let mut mixed = self.state;
+        mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
+        mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
+        usize::try_from((mixed ^ (mixed >> 31)) % bound as u64).expect("below a usize")
+    }
+
+    fn one<T: Copy>(&mut self, of: &[T]) -> T {
+        of[self.below(of.len())]
+    }
+
+    fn several<T>(&mut self, least: usize, most: usize, mut make: impl FnMut(&mut Self) -> T) -> Vec<T> {
+        let count = least + self.below(most - least + 1);
+        (0..count).map(|_| make(self)).collect()
+    }
+
+    /// Returns what `make` produces once in `odds` times, and otherwise nothing.
+    fn sometimes(&mut self, odds: usize, make: impl FnOnce(&mut Self) -> String) -> String {
+        if self.below(odds) == 0 { make(self) } else { String::new() }
+    }
+}

@@ -1,0 +1,84 @@
+//! What stands in FROM: tables, subqueries with the columns of a table, and joins.
+
+use std::fmt::Write as _;
+
+use super::Grammar;
+use super::types::{ALL, Type};
+
+impl Grammar {
+    /// Returns a table with a new alias, and that alias.
+    pub(super) fn aliased(&mut self, table: &str) -> (String, String) {
+        self.named += 1;
+        let name = format!("q{}", self.named);
+        (format!("{table} {name}"), name)
+    }
+
+    /// A super table or a child, and its alias.
+    pub(super) fn series(&mut self) -> (String, String) {
+        let table = self.one(&["st", "st", "st", "c1", "c2"]);
+        self.aliased(table)
+    }
+
+    /// Any table or a subquery like it, and its alias.
+    pub(super) fn table(&mut self) -> (String, String) {
+        match self.below(10) {
+            0 | 1 if self.named < 3 => {
+                let query = self.derived_table();
+                self.aliased(&format!("({query})"))
+            }
+            0..=4 => self.series(),
+            5..=7 => self.aliased("x"),
+            _ => self.aliased("y"),
+        }
+    }
+
+    /// A query with all columns of a table, in which `k` is still unique.
+    fn derived_table(&mut self) -> String {
+        const OTHERS: &str = "n, f, s, b, d, z";
+        let (table, name) = self.table();
+        let scope = [name.clone()];
+        let (rows, order) = (format!("k, i, {OTHERS} FROM {table}"), self.unique_order(&name));
+        match self.below(9) {
+            0 => format!(
+                "SELECT {rows} UNION{} SELECT k + {}, i, {OTHERS} FROM y",
+                self.one(&["", " ALL"]),
+                self.named * 20
+            ),
+            1 => format!("SELECT k, (row_number() OVER (ORDER BY {order}))::integer AS i, {OTHERS} FROM {table}"),
+            2 => format!("SELECT k, {} AS i, {OTHERS} FROM {table}", self.expression(Type::Int, &scope, 1)),
+            3 => format!("SELECT DISTINCT ON ({0}) {rows} ORDER BY {0}, {order}", self.column(&scope)),
+            4 => format!(
+                "SELECT min(k) AS k, i, sum(n) AS n, max(f) AS f, min(s) AS s, b, max(d) AS d, min(z) AS z FROM {table} GROUP BY i, b"
+            ),
+            _ => format!("SELECT {rows}{} ORDER BY {order}{}", self.filter(&scope, 0), self.limit()),
+        }
+    }
+
+    pub(super) fn join_kind(&mut self) -> &'static str {
+        self.one(&["JOIN", "LEFT JOIN", "RIGHT JOIN", "FULL JOIN"])
+    }
+
+    /// One to three joined tables, and their aliases.
+    pub(super) fn from(&mut self) -> (String, Vec<String>) {
+        let (mut from, name) = self.table();
+        let mut names = vec![name];
+        while names.len() < 3 && self.below(3) == 0 {
+            let (table, name) = self.table();
+            let of = self.one(&ALL);
+            let equal = format!("{} = {}", of.column(&names[self.below(names.len())]), of.column(&name));
+            names.push(name.clone());
+            let _ = match self.below(10) {
+                0 => write!(from, " CROSS JOIN {table}"),
+                1 => write!(from, " JOIN {table} ON {equal} AND {}", self.condition(&names, 1)),
+                2 => write!(from, " {} {table} ON {equal} AND {}", self.join_kind(), self.condition(&names, 0)),
+                3 => write!(from, " {} JOIN {table} ON {}", self.one(&["LEFT", "RIGHT"]), self.condition(&names, 0)),
+                4 => {
+                    let page = format!("SELECT * FROM {table} WHERE {equal} ORDER BY k{}", self.limit());
+                    write!(from, " {}JOIN LATERAL ({page}) {name} ON true", self.one(&["", "LEFT "]))
+                }
+                _ => write!(from, " {} {table} ON {equal}", self.join_kind()),
+            };
+        }
+        (from, names)
+    }
+}

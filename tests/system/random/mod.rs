@@ -1,0 +1,151 @@
+//! Random queries must give the rows that PostgreSQL 15 gives, and the rows that they give with `optimizer = off`.
+//!
+//! CONTRIBUTING.md describes the variables `SEED`, `STATEMENTS`, `ORACLE` and `JOBS`.
+
+mod answer;
+mod report;
+
+use std::cell::RefCell;
+
+use tests::grammar::{self, Query, schema};
+use tests::postgres::Postgres;
+use tests::{Options, Server};
+use tokio_postgres::Client;
+
+use answer::{Verdict, ask, judge};
+use report::Report;
+
+const ZONES: [&str; 3] = ["UTC", "Asia/Kolkata", "America/New_York"];
+
+/// The name and the options of each database, and whether it is flushed after the first and after the second half of its rows.
+const DATABASES: [(&str, &str, [bool; 2]); 3] = [
+    ("in_memory", "VGROUPS 2", [false, false]),
+    ("on_disk", "VGROUPS 3", [false, true]),
+    ("mixed", "VGROUPS 1 CACHEMODEL 'both'", [true, false]),
+];
+
+/// So many consecutive seeds share their database and their settings.
+const SEEDS_PER_SETUP: u64 = 25;
+
+/// The sessions that check one query at a time.
+struct Checker {
+    optimized: Client,
+    unoptimized: Client,
+    postgres: Option<Client>,
+    /// Whether a query that PostgreSQL has checked goes to the other oracle too.
+    asks_both: bool,
+    /// The statements that gave our sessions their present database and settings.
+    setup: String,
+}
+
+impl Checker {
+    async fn configure(&mut self, seed: u64, query: &Query) {
+        let round = usize::try_from(seed / SEEDS_PER_SETUP % 90).expect("a small number");
+        let (database, zone) = (DATABASES[round % 3].0, format!("SET timezone = '{}'", ZONES[round / 3 % 3]));
+        let dialect = if query.is_tdengine && round % 2 == 1 { "tdengine3" } else { "postgresql" };
+        let setup = format!("USE {database}; {zone}; SET dialect = {dialect}; SET enable_hashjoin = {}", round % 5 < 4);
+        if setup == self.setup {
+            return;
+        }
+        for client in [&self.optimized, &self.unoptimized] {
+            client.batch_execute(&setup).await.expect("the settings are accepted");
+        }
+        if let Some(postgres) = &self.postgres {
+            postgres.batch_execute(&zone).await.expect("the zone is accepted");
+        }
+        self.setup = setup;
+    }
+
+    /// Returns the verdict of each oracle that applies to the query.
+    async fn check(&mut self, seed: u64, query: &Query) -> Vec<(&'static str, Verdict)> {
+        self.configure(seed, query).await;
+        let answer = ask(&self.optimized, query).await;
+        let mut verdicts = Vec::new();
+        if let Some(postgres) = self.postgres.as_ref().filter(|_| !query.is_tdengine) {
+            verdicts.push(("postgres", judge(&answer, &ask(postgres, query).await)));
+        }
+        if self.asks_both || verdicts.is_empty() {
+            verdicts.push(("optimizer", judge(&answer, &ask(&self.unoptimized, query).await)));
+        }
+        // Only plans of one table are cached, and they are used from the third time on.
+        if seed.is_multiple_of(8) && !query.sql.contains(" q2") {
+            for _ in 0..2 {
+                verdicts.push(("repetition", judge(&ask(&self.optimized, query).await, &answer)));
+            }
+        }
+        verdicts
+    }
+}
+
+async fn with_setup(client: Client, sql: &str) -> Client {
+    client.batch_execute(sql).await.unwrap_or_else(|error| panic!("{sql}: {error:?}"));
+    client
+}
+
+async fn load_databases(server: &Server) {
+    let mut client = server.connect("postgres").await;
+    for (name, options, flushes) in DATABASES {
+        let mut statements = vec![
+            format!("CREATE DATABASE {name} PRECISION 'us' KEEP 36500 {options}"),
+            format!("USE {name}"),
+            schema::marigraph_tables(),
+        ];
+        for (half, is_flushed) in flushes.into_iter().enumerate() {
+            statements.extend(schema::inserts().into_iter().skip(half).step_by(2));
+            statements.extend(is_flushed.then(|| format!("FLUSH DATABASE {name}")));
+        }
+        for sql in statements {
+            client = with_setup(client, &sql).await;
+        }
+    }
+}
+
+async fn start_postgres() -> Postgres {
+    let postgres = Postgres::start().await;
+    let sql = format!(
+        "{} {}; ANALYZE; ALTER USER root SET jit = off",
+        schema::postgres_tables(),
+        schema::inserts().join(";")
+    );
+    with_setup(postgres.connect().await, &sql).await;
+    postgres
+}
+
+fn read_number(name: &str, default: u64) -> u64 {
+    std::env::var(name).map_or(default, |value| value.parse().unwrap_or_else(|_| panic!("{name} must be a number")))
+}
+
+#[tokio::test]
+async fn queries_give_the_rows_of_both_oracles() {
+    let oracle = std::env::var("ORACLE").unwrap_or_default();
+    assert!(["", "postgres", "optimizer"].contains(&oracle.as_str()), "ORACLE must be postgres or optimizer");
+    let (first, count) = (read_number("SEED", 0), read_number("STATEMENTS", 1000));
+    println!("SEED={first} STATEMENTS={count}");
+    let folder = tempfile::tempdir().expect("a temporary folder can be made");
+    // Plans depend on the number of partitions, which must not vary with the machine.
+    let server = Server::start(folder.path(), &Options::default().set("query_partitions=2")).await;
+    load_databases(&server).await;
+    let postgres = if oracle == "optimizer" { None } else { Some(start_postgres().await) };
+    let (seeds, report) = (RefCell::new(first..first + count), RefCell::new(Report::default()));
+    let connect = async |optimizer: bool| {
+        let settings = format!("SET statement_timeout = '60s'; SET optimizer = {optimizer}");
+        with_setup(server.connect("postgres").await, &settings).await
+    };
+    let jobs = (0..read_number("JOBS", 2).max(1)).map(|_| async {
+        let mut checker = Checker {
+            optimized: connect(true).await,
+            unoptimized: connect(false).await,
+            asks_both: oracle.is_empty(),
+            postgres: futures::future::OptionFuture::from(postgres.as_ref().map(Postgres::connect)).await,
+            setup: String::new(),
+        };
+        for seed in std::iter::from_fn(|| seeds.borrow_mut().next()) {
+            let query = grammar::generate(seed);
+            let verdicts = checker.check(seed, &query).await;
+            report.borrow_mut().record(&format!("SEED={seed} {};\n{};", checker.setup, query.sql), verdicts);
+        }
+    });
+    futures::future::join_all(jobs).await;
+    report.borrow().conclude();
+    assert!(!server.log().contains("panicked"), "the server has panicked");
+}
