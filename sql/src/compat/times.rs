@@ -3,24 +3,41 @@
 //! What Arrow reads as PostgreSQL would is left alone. The session's time zone is not known here, so a literal that needs it
 //! becomes a call that is folded when the query is planned.
 
+mod arguments;
+
 use arrow::compute::kernels::cast_utils::string_to_datetime;
 use arrow::datatypes::IntervalMonthDayNano;
 use chrono::Utc;
-use datafusion::scalar::ScalarValue;
-use sqlparser::ast::{BinaryOperator, DataType, Expr, Interval, TimezoneInfo, TypedString, Value};
+use sqlparser::ast::{BinaryOperator, DataType, DateTimeField, Expr, Interval, TimezoneInfo, TypedString, Value};
 
-use syntax::build::{call, cast, literal, number, text};
-use syntax::pgtype::PgType;
-use syntax::pgvalue::{ValueSettings, decode};
+pub(super) use arguments::order_named_arguments;
+use syntax::build::{call, cast, literal, null, number, text};
+use syntax::pgvalue::{IntervalQualifier, IntervalStyle};
 
-/// `INTERVAL '1 day 02:03:04'`, with the text in units that DataFusion knows.
-pub(super) fn interval(of: &mut Interval) {
-    if of.leading_field.is_some() {
-        return;
+const INTERVAL_TYPE: DataType = DataType::Interval { fields: None, precision: None };
+
+/// Rewrites `INTERVAL '1 02:03' DAY TO MINUTE`. Forms that PostgreSQL lacks, such as `INTERVAL 2 WEEK`, are left to DataFusion.
+pub(super) fn rewrite_interval(of: &Interval) -> Option<Expr> {
+    literal(&of.value)?;
+    let (fields, digits) = match (&of.leading_field, &of.last_field) {
+        (None | Some(DateTimeField::Second), None) => (None, of.fractional_seconds_precision.or(of.leading_precision)),
+        (first, None) => (Some(first.as_ref()?.to_string()), None),
+        (first, Some(last)) => (Some(format!("{} TO {last}", first.as_ref()?)), of.fractional_seconds_precision),
+    };
+    cast_to_interval(&of.value, fields, digits)
+}
+
+/// Returns a literal that DataFusion reads if the value is known here, and a call otherwise.
+fn cast_to_interval(value: &Expr, fields: Option<String>, digits: Option<u64>) -> Option<Expr> {
+    let fields = fields.as_deref().unwrap_or("SECOND");
+    let qualifier = IntervalQualifier::new(fields, digits)?;
+    if let Some(length) = literal(value).and_then(|given| length_of(given, qualifier)) {
+        return Some(Expr::Interval(interval_literal(length)));
     }
-    if let Some(plain) = literal(&of.value).and_then(plain_interval) {
-        *of.value = text(&plain);
-    }
+    // Only a literal is read under the qualifier. Other values become intervals first.
+    let value = if literal(value).is_none() { cast(value.clone(), INTERVAL_TYPE) } else { value.clone() };
+    let digits = digits.map_or_else(null, |digits| number(digits.min(6).cast_signed()));
+    Some(call("pg_interval", vec![value, text(fields), digits]))
 }
 
 /// The interval that goes the other way; None if it is not a literal in one of PostgreSQL's forms.
@@ -28,52 +45,46 @@ pub(super) fn negated(of: &Interval) -> Option<Interval> {
     if of.leading_field.is_some() {
         return None;
     }
-    let length = length_of(literal(&of.value)?)?;
+    let length = length_of(literal(&of.value)?, IntervalQualifier::NONE)?;
     let (months, days) = (length.months.checked_neg()?, length.days.checked_neg()?);
     let turned = IntervalMonthDayNano::new(months, days, length.nanoseconds.checked_neg()?);
-    Some(Interval { value: Box::new(text(&words(turned))), ..of.clone() })
+    Some(interval_literal(turned))
 }
 
-fn length_of(given: &str) -> Option<IntervalMonthDayNano> {
-    match decode(PgType::INTERVAL, false, given.as_bytes(), &ValueSettings::default()).ok()? {
-        ScalarValue::IntervalMonthDayNano(value) => value,
-        _ => None,
+/// Returns None for a text that is invalid, or whose meaning depends on the session's IntervalStyle.
+fn length_of(given: &str, qualifier: IntervalQualifier) -> Option<IntervalMonthDayNano> {
+    let read = |style| qualifier.read(given, style).ok();
+    read(IntervalStyle::Postgres).filter(|length| read(IntervalStyle::SqlStandard) == Some(*length))
+}
+
+fn interval_literal(length: IntervalMonthDayNano) -> Interval {
+    // Without a leading minus, the text means the same in every IntervalStyle.
+    let words = format!("0 years {} months {} days {} nanoseconds", length.months, length.days, length.nanoseconds);
+    Interval {
+        value: Box::new(text(&words)),
+        leading_field: None,
+        leading_precision: None,
+        last_field: None,
+        fractional_seconds_precision: None,
     }
-}
-
-/// The same length in months, days and seconds.
-fn plain_interval(given: &str) -> Option<String> {
-    length_of(given).map(words)
-}
-
-fn words(of: IntervalMonthDayNano) -> String {
-    let sign = if of.nanoseconds < 0 { "-" } else { "" };
-    let (seconds, nanos) =
-        (of.nanoseconds.unsigned_abs() / 1_000_000_000, of.nanoseconds.unsigned_abs() % 1_000_000_000);
-    format!("{} months {} days {sign}{seconds}.{nanos:09} seconds", of.months, of.days)
 }
 
 /// `TIMESTAMP '2017-03-01 12:00'`.
 pub(super) fn typed(of: &TypedString) -> Option<Expr> {
     match &of.value.value {
-        Value::SingleQuotedString(given) => moment(given, &of.data_type),
+        Value::SingleQuotedString(given) => constant(&text(given), &of.data_type),
         _ => None,
     }
 }
 
-/// `'2017-03-01 12:00'::timestamp`, `'1 day 02:03:04'::interval`.
+/// `'2017-03-01 12:00'::timestamp`, `'1 day 02:03:04'::interval`, and any cast to an interval with a qualifier.
 pub(super) fn constant(inner: &Expr, data_type: &DataType) -> Option<Expr> {
-    let given = literal(inner)?;
-    if let DataType::Interval { .. } = data_type {
-        return Some(Expr::Interval(Interval {
-            value: Box::new(text(&plain_interval(given)?)),
-            leading_field: None,
-            leading_precision: None,
-            last_field: None,
-            fractional_seconds_precision: None,
-        }));
+    match data_type {
+        DataType::Interval { fields, precision } if literal(inner).is_some() || *data_type != INTERVAL_TYPE => {
+            cast_to_interval(inner, fields.map(|fields| fields.to_string()), *precision)
+        }
+        _ => moment(literal(inner)?, data_type),
     }
-    moment(given, data_type)
 }
 
 /// `'now'`, `'today'` and the like.
@@ -101,6 +112,8 @@ fn special(given: &str, data_type: &DataType) -> Option<Expr> {
 
 fn moment(given: &str, data_type: &DataType) -> Option<Expr> {
     let function = match data_type {
+        // The cast that rounds is made first.
+        DataType::Timestamp(Some(_), _) => return None,
         DataType::Timestamp(_, TimezoneInfo::WithTimeZone | TimezoneInfo::Tz) => "pg_timestamptz",
         DataType::Timestamp(..) => "pg_timestamp",
         DataType::Date => "to_date",

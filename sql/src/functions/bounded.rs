@@ -56,7 +56,7 @@ const FUNCTIONS: [(&str, Estimate); 21] = [
     ("format", formatted),
     ("quote_literal", escaped),
     ("quote_ident", escaped),
-    ("encode", escaped),
+    ("encode", encoded),
     ("to_base64", escaped),
     ("array_repeat", filled),
     ("array_resize", filled),
@@ -282,11 +282,42 @@ fn escaped(args: &[Argument<'_>], rows: usize) -> Result<Made> {
     Ok(Made { longest: longest.saturating_mul(2), all: all.saturating_mul(2) })
 }
 
-/// `format(pattern, …)`: each `%` may stand for any of the others, and be escaped.
+/// `encode(bytes, encoding)`: an octal escape has four characters, and the other encodings need at most two for a byte.
+fn encoded(args: &[Argument<'_>], rows: usize) -> Result<Made> {
+    let [bytes, encoding] = args else { return Ok(Made::default()) };
+    Ok(each(rows, |row| {
+        (bytes.bytes(row).len() + 1) * if encoding.text(row).eq_ignore_ascii_case("escape") { 4 } else { 2 }
+    }))
+}
+
+/// Returns the sum of the widths in a pattern of `format`.
+fn format_widths(pattern: &str, values: &[Argument<'_>], row: usize) -> usize {
+    let as_width = |value: &Argument<'_>| value.text(row).trim().parse().or_else(|_| i32::try_from(value.number(row)));
+    let specifiers = pattern.split("%%").flat_map(|part| part.split('%').skip(1));
+    // The position of the value that was used last, from 1.
+    let mut position = 0_usize;
+    let width = |specifier: &str| {
+        let options = specifier.split(['s', 'I', 'L']).next().unwrap_or_default();
+        let position_in = |text: &str| text.split_once('$').and_then(|(digits, _)| digits.parse().ok());
+        let width: Option<i32> = match options.split_once('*') {
+            Some((_, source)) => {
+                position = position_in(source).unwrap_or(position.saturating_add(1));
+                values.get(position.wrapping_sub(1)).and_then(|value| as_width(value).ok())
+            }
+            None => options.rsplit(['$', '-']).next().and_then(|digits| digits.parse().ok()),
+        };
+        position = position_in(options).unwrap_or(position.saturating_add(1));
+        width.unwrap_or(0).unsigned_abs() as usize
+    };
+    specifiers.map(width).fold(0, usize::saturating_add)
+}
+
+/// `format(pattern, …)`: each `%` may stand for any of the others, and be escaped and padded.
 fn formatted(args: &[Argument<'_>], rows: usize) -> Result<Made> {
     let [pattern, values @ ..] = args else { return Ok(Made::default()) };
     Ok(each(rows, |row| {
         let pattern = pattern.text(row);
+        let padding = format_widths(pattern, values, row);
         let lengths = values.iter().map(|value| value.bytes(row).len());
         let values = if pattern.contains('$') {
             pattern.matches('%').count().saturating_mul(lengths.max().unwrap_or(0))
@@ -294,7 +325,7 @@ fn formatted(args: &[Argument<'_>], rows: usize) -> Result<Made> {
             lengths.sum()
         };
         let escapes = usize::from(pattern.contains(['I', 'L'])) + 1;
-        pattern.len().saturating_add(values.saturating_mul(escapes))
+        pattern.len().saturating_add(values.saturating_mul(escapes)).saturating_add(padding)
     }))
 }
 

@@ -1,9 +1,12 @@
-//! Sums, averages and deviations of doubles over a frame that moves: PostgreSQL's, which reads each frame anew.
+//! Aggregates over a frame that moves: PostgreSQL's, which reads each frame anew.
 //!
 //! What has left a frame must leave no trace, and subtracting it would: of a large number the digits that it took from
 //! small ones, of infinity and NaN everything. So [`Queue`] never subtracts. The frame lies in two stacks, of which the
 //! front one holds, under each of its values, what those above and it come to together; a value is moved from the back
 //! to the front once, and each step costs the same whatever the frame's length. Start reading at [`Queue`].
+
+mod bits;
+mod regression;
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -18,17 +21,18 @@ use datafusion::logical_expr::{Accumulator, AggregateUDF, AggregateUDFImpl, Emit
 
 use crate::functions::floats;
 
-/// DataFusion's deviations and variances, with frames of ours.
+/// DataFusion's statistics and bitwise aggregates, with frames of ours.
 pub(super) fn all() -> Vec<AggregateUDF> {
     let of = |stock: Arc<AggregateUDF>, sample, root| {
         AggregateUDF::from(Deviation { stock, conclusion: Conclusion { sample, root } })
     };
-    vec![
+    let deviations = [
         of(stddev_udaf(), true, true),
         of(stddev_pop_udaf(), false, true),
         of(var_samp_udaf(), true, false),
         of(var_pop_udaf(), false, false),
-    ]
+    ];
+    deviations.into_iter().chain(regression::all()).chain(bits::all()).collect()
 }
 
 /// A sum of doubles, or with `average` their average, over a frame that moves.
@@ -38,12 +42,16 @@ pub(super) fn sum(average: bool) -> Box<dyn Accumulator> {
         let sum = if of.sum.is_finite() && of.lost != 0.0 { of.sum + of.lost } else { of.sum };
         (of.count > 0).then(|| if average { sum / of.count as f64 } else { sum })
     };
-    Box::new(Moving { queue: Queue::<Sum>::default(), result: Box::new(result) })
+    Moving::boxed(move |queue: &Queue<Sum>| Ok(result(queue.whole()).into()))
 }
 
 /// What some values come to.
 trait Part: Copy + Default + Debug + Send + Sync + 'static {
-    fn add(&mut self, value: f64);
+    type Value: Copy + Default + Debug + Send + Sync;
+
+    /// Calls `each` with the value of every row in which no argument is NULL.
+    fn read(args: &[ArrayRef], each: impl FnMut(Self::Value)) -> Result<()>;
+    fn add(&mut self, value: Self::Value);
     fn merge(&mut self, other: Self);
 }
 
@@ -67,6 +75,12 @@ impl Sum {
 }
 
 impl Part for Sum {
+    type Value = f64;
+
+    fn read(args: &[ArrayRef], each: impl FnMut(f64)) -> Result<()> {
+        doubles(args, each)
+    }
+
     fn add(&mut self, value: f64) {
         self.merge(Self { sum: value, lost: 0.0, count: 1 });
     }
@@ -92,6 +106,12 @@ struct Spread {
 }
 
 impl Part for Spread {
+    type Value = f64;
+
+    fn read(args: &[ArrayRef], each: impl FnMut(f64)) -> Result<()> {
+        doubles(args, each)
+    }
+
     fn add(&mut self, value: f64) {
         self.count += 1;
         let delta = value - self.mean;
@@ -115,15 +135,15 @@ impl Part for Spread {
 
 /// The values of a frame, and what they come to.
 #[derive(Debug, Default)]
-struct Queue<P> {
+struct Queue<P: Part> {
     /// The oldest value is the last one, which stands for all of these.
-    front: Vec<P>,
-    back: Vec<f64>,
+    front: Vec<(P::Value, P)>,
+    back: Vec<P::Value>,
     back_part: P,
 }
 
 impl<P: Part> Queue<P> {
-    fn push(&mut self, value: f64) {
+    fn push(&mut self, value: P::Value) {
         self.back.push(value);
         self.back_part.add(value);
     }
@@ -133,7 +153,7 @@ impl<P: Part> Queue<P> {
             let mut part = P::default();
             while let Some(value) = self.back.pop() {
                 part.add(value);
-                self.front.push(part);
+                self.front.push((value, part));
             }
             self.back_part = P::default();
         }
@@ -141,8 +161,19 @@ impl<P: Part> Queue<P> {
     }
 
     fn whole(&self) -> P {
-        let mut whole = self.front.last().copied().unwrap_or_default();
+        let mut whole = self.front.last().map(|(_, part)| *part).unwrap_or_default();
         whole.merge(self.back_part);
+        whole
+    }
+
+    /// Adds a short frame up from its first row, which rounds exactly as the same rows do in a group.
+    fn whole_in_order(&self) -> P {
+        const ROWS_MAX: usize = 64;
+        if self.front.len() + self.back.len() > ROWS_MAX {
+            return self.whole();
+        }
+        let mut whole = P::default();
+        self.front.iter().rev().map(|(value, _)| value).chain(&self.back).for_each(|value| whole.add(*value));
         whole
     }
 }
@@ -171,12 +202,18 @@ impl MovingAverage {
 }
 
 /// An accumulator of a frame that moves.
-struct Moving<P> {
+struct Moving<P: Part, F> {
     queue: Queue<P>,
-    result: Box<dyn Fn(P) -> Option<f64> + Send + Sync>,
+    result: F,
 }
 
-impl<P: Part> Debug for Moving<P> {
+impl<P: Part, F: Fn(&Queue<P>) -> Result<ScalarValue> + Send + Sync + 'static> Moving<P, F> {
+    fn boxed(result: F) -> Box<dyn Accumulator> {
+        Box::new(Self { queue: Queue::default(), result })
+    }
+}
+
+impl<P: Part, F> Debug for Moving<P, F> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         self.queue.fmt(f)
     }
@@ -189,14 +226,14 @@ fn doubles(values: &[ArrayRef], mut each: impl FnMut(f64)) -> Result<()> {
     Ok(())
 }
 
-impl<P: Part> Accumulator for Moving<P> {
+impl<P: Part, F: Fn(&Queue<P>) -> Result<ScalarValue> + Send + Sync + 'static> Accumulator for Moving<P, F> {
     fn update_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
-        doubles(values, |value| self.queue.push(value))
+        P::read(values, |value| self.queue.push(value))
     }
 
     fn retract_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
         // Those that leave are the oldest ones.
-        doubles(values, |_| self.queue.pop())
+        P::read(values, |_| self.queue.pop())
     }
 
     fn supports_retract_batch(&self) -> bool {
@@ -204,11 +241,13 @@ impl<P: Part> Accumulator for Moving<P> {
     }
 
     fn evaluate(&mut self) -> Result<ScalarValue> {
-        Ok(ScalarValue::Float64((self.result)(self.queue.whole())))
+        (self.result)(&self.queue)
     }
 
     fn size(&self) -> usize {
-        size_of_val(self) + self.queue.front.capacity() * size_of::<P>() + self.queue.back.capacity() * size_of::<f64>()
+        size_of_val(self)
+            + self.queue.front.capacity() * size_of::<(P::Value, P)>()
+            + self.queue.back.capacity() * size_of::<P::Value>()
     }
 
     fn state(&mut self) -> Result<Vec<ScalarValue>> {
@@ -259,7 +298,7 @@ impl AggregateUDFImpl for Deviation {
             return self.stock.inner().create_sliding_accumulator(args);
         }
         let conclusion = self.conclusion;
-        Ok(Box::new(Moving { queue: Queue::<Spread>::default(), result: Box::new(move |of| conclusion.of(of)) }))
+        Ok(Moving::boxed(move |queue: &Queue<Spread>| Ok(conclusion.of(queue.whole()).into())))
     }
 
     fn groups_accumulator_supported(&self, args: AccumulatorArgs) -> bool {

@@ -1,43 +1,238 @@
-//! `EXTRACT(unit FROM x)`: `date_part` as a numeric, with the digits that PostgreSQL shows of each unit.
+//! `EXTRACT(field FROM x)`, which gives an exact numeric, and `date_part`, which gives a double.
 
 use std::sync::Arc;
 
-use arrow::array::{AsArray, Decimal128Array};
-use arrow::datatypes::{DataType, Field, FieldRef, Float64Type};
+use arrow::array::{ArrayRef, Decimal128Array, Float64Array};
+use arrow::datatypes::{DataType, Field, FieldRef, IntervalMonthDayNano, TimeUnit, i256};
 use datafusion::common::{Result, plan_err};
 use datafusion::logical_expr::{
     ColumnarValue, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility,
 };
 use model::error;
 
+use super::moments::{DAY_NS, intervals, is_interval_or_time};
+use super::numeric::{quotient, scaled};
 use super::scalar::{Call, session};
-use super::time::date_part;
+use super::time::{Moments, SECOND_NS, is_infinite, moments, parse_unit, split_local};
+use super::whole::{Whole, map_parsed, result_field};
 use crate::error::to_datafusion;
 use crate::functions::on_arrays;
 use syntax::pgtype::PgType;
+use syntax::pgvalue::calendar::{Date, EPOCH_JULIAN_DAY, Unit, period_number};
+use syntax::pgvalue::numeric::{Shape, rescaled};
+use syntax::pgvalue::{TimeZone, full_name};
 
-/// `pg_extract(unit, x)`.
+/// Every function of this file.
+pub(super) fn functions() -> [ScalarUDF; 2] {
+    let date_part = Whole::udf(
+        "date_part",
+        |fields| result_field("date_part", fields, fields.len() == 2, PgType::FLOAT8),
+        |call, args, _, _| Ok(Arc::new(Float64Array::from(extract(call, args, |value| Ok(value.to_double()))?))),
+    );
+    [date_part, ScalarUDF::from(Extract { signature: Signature::any(2, Volatility::Stable) })]
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum TimeField {
+    Unit(Unit),
+    Epoch,
+    Julian,
+    Weekday,
+    IsoWeekday,
+    DayOfYear,
+    IsoYear,
+    Offset,
+    OffsetHour,
+    OffsetMinute,
+}
+
+#[derive(Clone, Copy)]
+enum FieldValue {
+    Integer(i64),
+    /// The seconds of a minute, to be shown in a unit of `unit_nanos`.
+    Seconds {
+        nanos: i64,
+        unit_nanos: i64,
+    },
+    Epoch {
+        nanos: i128,
+    },
+    Julian {
+        day: i64,
+        nanos: i64,
+    },
+    Infinite {
+        sign: i64,
+    },
+}
+
+impl TimeField {
+    fn parse(name: &str, source: PgType) -> model::Result<Self> {
+        let field = match name.trim_matches('\'').to_ascii_lowercase().as_str() {
+            "epoch" => Self::Epoch,
+            "julian" | "j" | "jd" => Self::Julian,
+            "dow" => Self::Weekday,
+            "isodow" => Self::IsoWeekday,
+            "doy" => Self::DayOfYear,
+            "isoyear" => Self::IsoYear,
+            "timezone" => Self::Offset,
+            "timezone_hour" | "timezone_h" => Self::OffsetHour,
+            "timezone_minute" | "timezone_m" => Self::OffsetMinute,
+            unit => Self::Unit(parse_unit(unit, source)?),
+        };
+        let supported = match source {
+            PgType::INTERVAL | PgType::TIME => field.of_interval(IntervalMonthDayNano::ZERO).is_some(),
+            PgType::DATE => {
+                !matches!(field, Self::Unit(Unit::Nanos(_)) | Self::Offset | Self::OffsetHour | Self::OffsetMinute)
+            }
+            _ => true,
+        };
+        let unsupported =
+            || error!(FeatureNotSupported, "unit \"{name}\" not supported for type {}", full_name(source));
+        supported.then_some(field).ok_or_else(unsupported)
+    }
+
+    /// Returns None for a field that intervals lack.
+    fn of_interval(self, interval: IntervalMonthDayNano) -> Option<FieldValue> {
+        let (months, days, nanos) = (i64::from(interval.months), i64::from(interval.days), interval.nanoseconds);
+        Some(FieldValue::Integer(match self {
+            Self::Epoch => {
+                // A year has 365.25 days, and a month 30.
+                let seconds = months / 12 * 31_557_600 + (months % 12 * 30 + days) * 86_400;
+                return Some(FieldValue::Epoch {
+                    nanos: i128::from(seconds) * i128::from(SECOND_NS) + i128::from(nanos),
+                });
+            }
+            Self::Unit(Unit::HOUR) => nanos / SECOND_NS / 3600,
+            Self::Unit(Unit::MINUTE) => nanos / SECOND_NS / 60 % 60,
+            Self::Unit(Unit::Nanos(unit_nanos)) => {
+                return Some(FieldValue::Seconds { nanos: nanos % (60 * SECOND_NS), unit_nanos });
+            }
+            Self::Unit(Unit::DAY) => days,
+            Self::Unit(Unit::MONTH) => months % 12,
+            Self::Unit(Unit::QUARTER) => months % 12 / 3 + 1,
+            Self::Unit(Unit::Months(length)) => months / length,
+            _ => return None,
+        }))
+    }
+
+    /// Of infinity, a field that grows for ever is infinite, and one that repeats is NULL.
+    fn of_timestamp(self, zone: TimeZone, ticks: i64, per_second: i64) -> Option<FieldValue> {
+        if is_infinite(ticks) {
+            let grows = matches!(self, Self::Epoch | Self::Julian | Self::IsoYear | Self::Unit(Unit::Months(12..)));
+            return grows.then_some(FieldValue::Infinite { sign: ticks.signum() });
+        }
+        let local = || split_local(zone, ticks, per_second);
+        let date = || Date::from_days(local().0);
+        let offset = || i64::from(zone.offset_at(ticks.div_euclid(per_second)));
+        Some(FieldValue::Integer(match self {
+            Self::Epoch => {
+                return Some(FieldValue::Epoch { nanos: i128::from(ticks) * i128::from(SECOND_NS / per_second) });
+            }
+            Self::Julian => return Some(FieldValue::Julian { day: local().0 + EPOCH_JULIAN_DAY, nanos: local().1 }),
+            Self::Unit(Unit::Nanos(_)) => return self.of_interval(IntervalMonthDayNano::new(0, 0, local().1)),
+            Self::Unit(Unit::WEEK) => date().iso_week().1,
+            Self::Unit(Unit::Days(_)) => date().day,
+            Self::Unit(Unit::MONTH) => date().month,
+            Self::Unit(Unit::QUARTER) => (date().month + 2) / 3,
+            Self::Unit(Unit::DECADE) => date().year.div_euclid(10),
+            Self::Unit(Unit::Months(length)) => period_number(date().year, length / 12),
+            Self::Weekday => date().iso_weekday() % 7,
+            Self::IsoWeekday => date().iso_weekday(),
+            Self::DayOfYear => date().day_of_year(),
+            Self::IsoYear => period_number(date().iso_week().0, 1),
+            Self::Offset => offset(),
+            Self::OffsetHour => offset() / 3600,
+            Self::OffsetMinute => offset() / 60 % 60,
+        }))
+    }
+
+    /// Returns the numeric type with the digits that PostgreSQL shows.
+    fn numeric_type(self, source: &DataType) -> DataType {
+        let scale = match self {
+            _ if *source == DataType::Date32 => 0,
+            Self::Julian => return julian_shape().arrow(),
+            Self::Unit(Unit::SECOND) if matches!(source, DataType::Timestamp(TimeUnit::Nanosecond, _)) => 9,
+            Self::Epoch | Self::Unit(Unit::SECOND) => 6,
+            Self::Unit(Unit::MILLISECOND) => 3,
+            _ => 0,
+        };
+        DataType::Decimal128(30, scale)
+    }
+}
+
+/// The fraction of a Julian day is a quotient with at least 20 digits.
+fn julian_shape() -> Shape {
+    Shape::fixed(0, 20).quotient(Shape::fixed(0, 0))
+}
+
+impl FieldValue {
+    fn to_double(self) -> f64 {
+        let in_unit = |nanos: i64, unit: i64| {
+            (nanos / SECOND_NS * (SECOND_NS / unit)) as f64 + (nanos % SECOND_NS) as f64 / unit as f64
+        };
+        match self {
+            Self::Integer(value) => value as f64,
+            Self::Seconds { nanos, unit_nanos } => in_unit(nanos, unit_nanos),
+            Self::Epoch { nanos } if nanos % 1_000_000 == 0 => (nanos / 1_000_000) as f64 / 1e3,
+            Self::Epoch { nanos } if nanos % 1000 == 0 => (nanos / 1000) as f64 / 1e6,
+            Self::Epoch { nanos } => nanos as f64 / 1e9,
+            Self::Julian { day, nanos } => day as f64 + in_unit(nanos, SECOND_NS) / 86_400.0,
+            Self::Infinite { sign } => sign as f64 * f64::INFINITY,
+        }
+    }
+
+    /// Returns the unscaled numeric. A Julian day has no fraction here.
+    fn to_decimal(self, scale: u32) -> Result<i128> {
+        let (dividend, divisor): (i128, i128) = match self {
+            Self::Integer(value) | Self::Julian { day: value, .. } => return Ok(value.into()),
+            Self::Seconds { nanos, unit_nanos } => (nanos.into(), unit_nanos.into()),
+            Self::Epoch { nanos } => (nanos, SECOND_NS.into()),
+            Self::Infinite { .. } => {
+                let error = error!(FeatureNotSupported, "EXTRACT gives a numeric, which cannot be infinite here");
+                return Err(to_datafusion(error.with_hint("date_part() gives the same as a double precision.")));
+            }
+        };
+        Ok((dividend * 10_i128.pow(scale) + divisor / 2 * dividend.signum()) / divisor)
+    }
+
+    /// Returns a Julian day with its fraction, unscaled for [`julian_shape`].
+    fn to_julian_decimal(self) -> Result<i256> {
+        let day = rescaled(i256::from_i128(self.to_decimal(0)?), 0, julian_shape().scale).unwrap_or_default();
+        let Self::Julian { nanos, .. } = self else { return Ok(day) };
+        let micros = |nanos: i64| (i256::from(nanos), Shape::fixed(11, 3));
+        Ok(day + quotient(micros(nanos), micros(DAY_NS), julian_shape())?)
+    }
+}
+
+/// Extracts the fields that `args[0]` names from `args[1]`.
+fn extract<T>(call: &Call<'_>, args: &[ArrayRef], convert: impl Fn(FieldValue) -> Result<T>) -> Result<Vec<Option<T>>> {
+    let source = args[1].data_type();
+    if is_interval_or_time(source) {
+        let parse = |name: &str| TimeField::parse(name, PgType::of_arrow(source));
+        return map_parsed(&args[0], parse, &intervals(&args[1])?, |field, interval| {
+            field.of_interval(interval).map(&convert).transpose()
+        });
+    }
+    let times = match source {
+        // A day is the same everywhere.
+        DataType::Date32 => Moments { ticks: super::infinity::midnights(&args[1], 1)?, per_second: 1, zoned: false },
+        _ => moments(call, &args[1])?,
+    };
+    let (zone, source) =
+        if times.zoned { (call.zone()?, PgType::TIMESTAMPTZ) } else { (TimeZone::UTC, PgType::TIMESTAMP) };
+    map_parsed(
+        &args[0],
+        |name| TimeField::parse(name, source),
+        &times.ticks,
+        |field, ticks| field.of_timestamp(zone, ticks, times.per_second).map(&convert).transpose(),
+    )
+}
+
+/// `pg_extract(field, x)`.
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct Extract {
     signature: Signature,
-}
-
-/// For the registry.
-pub(super) fn function() -> ScalarUDF {
-    ScalarUDF::from(Extract { signature: Signature::any(2, Volatility::Stable) })
-}
-
-/// Digits behind the point.
-fn scale(unit: &str, of: &DataType) -> i8 {
-    let nanos = matches!(of, DataType::Timestamp(arrow::datatypes::TimeUnit::Nanosecond, _));
-    match unit.trim_end_matches('s') {
-        "epoch" if *of == DataType::Date32 => 0,
-        "second" | "sec" if nanos => 9,
-        "epoch" | "second" | "sec" => 6,
-        "millisecond" | "msec" | "m" => 3,
-        "julian" if *of != DataType::Date32 => 16,
-        _ => 0,
-    }
 }
 
 impl ScalarUDFImpl for Extract {
@@ -64,31 +259,19 @@ impl ScalarUDFImpl for Extract {
             let error = error!(UndefinedFunction, "function pg_catalog.extract(unknown, {name}) does not exist");
             return Err(to_datafusion(error));
         }
-        let clock = matches!(unit.trim_end_matches('s'), "hour" | "minute" | "second" | "millisecond" | "microsecond");
-        if *given == DataType::Date32 && (clock || unit.starts_with("timezone")) {
-            return Err(to_datafusion(error!(FeatureNotSupported, "unit \"{unit}\" not supported for type date")));
-        }
-        Ok(Arc::new(Field::new("extract", DataType::Decimal128(30, scale(unit, given)), true)))
+        let field = TimeField::parse(unit, PgType::of_arrow(given)).map_err(to_datafusion)?;
+        Ok(Arc::new(Field::new("extract", field.numeric_type(given), true)))
     }
 
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
         let call =
             Call { session: session(&args.config_options), options: &args.config_options, fields: &args.arg_fields };
-        let DataType::Decimal128(_, scale) = args.return_type() else { return plan_err!("EXTRACT gives a numeric") };
-        let factor = 10_f64.powi((*scale).into());
-        let exact = |part: f64| (part * factor).round() as i128;
-        on_arrays(&args, |arrays, count| {
-            let parts = date_part(&call, arrays, count, &args.return_field)?;
-            let parts = parts.as_primitive::<Float64Type>();
-            if parts.iter().flatten().any(f64::is_infinite) {
-                return Err(to_datafusion(
-                    error!(FeatureNotSupported, "EXTRACT gives a numeric, which cannot be infinite here")
-                        .with_hint("date_part() gives the same as a double precision."),
-                ));
+        on_arrays(&args, |arrays, _| match args.return_type() {
+            result @ DataType::Decimal128(_, scale) => {
+                let values = extract(&call, arrays, |value| value.to_decimal(scale.unsigned_abs().into()))?;
+                Ok(Arc::new(Decimal128Array::from(values).with_data_type(result.clone())))
             }
-            let parts = parts.iter();
-            let values: Decimal128Array = parts.map(|part| part.map(exact)).collect();
-            Ok(Arc::new(values.with_data_type(args.return_type().clone())))
+            result => scaled(extract(&call, arrays, FieldValue::to_julian_decimal)?, result),
         })
     }
 }

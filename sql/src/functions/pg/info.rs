@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use datafusion::common::{Result, exec_err};
+use datafusion::common::Result;
 use datafusion::logical_expr::ScalarUDF;
 use model::connection::Stop;
 use model::schema::Relation;
@@ -362,7 +362,6 @@ fn quoting() -> Vec<Scalar> {
                 ))),
             }
         }),
-        Scalar::new("format", "t?a*", PgType::TEXT, format).lenient(),
         Scalar::new("concat", "a*", PgType::TEXT, |_, args| Ok(joined(args, "").into())).lenient(),
         Scalar::new("concat_ws", "ta*", PgType::TEXT, |_, args| match args {
             [Cell::Text(separator), rest @ ..] => Ok(joined(rest, separator).into()),
@@ -371,48 +370,6 @@ fn quoting() -> Vec<Scalar> {
         .lenient(),
         Scalar::new("pg_like_escape", "tt", PgType::TEXT, like_escape).named(&["like_escape"]),
     ]
-}
-
-/// `format`: `%s`, `%I`, `%L`, `%%`, with `%n$`; widths are not taken.
-fn format(_: &Call<'_>, args: &[Cell]) -> Result<Cell> {
-    if args[0] == Cell::Null {
-        return Ok(Cell::Null);
-    }
-    let mut out = String::new();
-    let mut chars = text(&args[0])?.chars().peekable();
-    let mut next = 1;
-    while let Some(c) = chars.next() {
-        if c != '%' {
-            out.push(c);
-            continue;
-        }
-        if chars.next_if_eq(&'%').is_some() {
-            out.push('%');
-            continue;
-        }
-        let mut digits = String::new();
-        while let Some(digit) = chars.next_if(char::is_ascii_digit) {
-            digits.push(digit);
-        }
-        if !digits.is_empty() {
-            if chars.next() != Some('$') {
-                return exec_err!("format(): a width is not supported");
-            }
-            next = digits.parse().unwrap_or(usize::MAX);
-        }
-        let Some(value) = args.get(next) else { return exec_err!("too few arguments for format()") };
-        next += 1;
-        match (chars.next(), value) {
-            (Some('s'), Cell::Null) => {}
-            (Some('s'), value) => out.push_str(text(value)?),
-            (Some('I'), Cell::Null) => return exec_err!("null values cannot be formatted as an SQL identifier"),
-            (Some('I'), value) => out.push_str(&names::quote_ident(text(value)?)),
-            (Some('L'), Cell::Null) => out.push_str("NULL"),
-            (Some('L'), value) => out.push_str(&quote_literal(text(value)?)),
-            _ => return exec_err!("unrecognized format() type specifier"),
-        }
-    }
-    Ok(out.into())
 }
 
 /// A LIKE pattern with another escape character, as one with backslashes.

@@ -1,6 +1,9 @@
 //! Mathematics where DataFusion rounds, types or fails otherwise than PostgreSQL: numerics stay numerics, doubles round
 //! half to even, whole numbers become doubles, and what has no result is an error.
 
+mod scale;
+mod width_bucket;
+
 use std::sync::{Arc, LazyLock};
 
 use arrow::array::{Array, ArrayRef, AsArray, Float64Array, Int64Array};
@@ -17,10 +20,11 @@ use model::error;
 
 use super::numeric::{scaled, unscaled};
 use super::scalar::{Call, Cell, Scalar, float};
-use super::whole::Whole;
+use super::whole::{Whole, undefined_function};
 use crate::error::to_datafusion;
 use crate::functions::floats;
 use crate::functions::on_arrays;
+pub(super) use scale::trim_scale;
 use syntax::pgtype::PgType;
 use syntax::pgvalue::numeric::{self, Shape};
 
@@ -58,6 +62,8 @@ pub(super) fn functions() -> Vec<ScalarUDF> {
         math(Kind::Div, "div", &[]),
     ];
     all.extend(doubles().into_iter().map(Scalar::udf));
+    all.extend(scale::functions());
+    all.push(width_bucket::function());
     all.push(one_zero().as_ref().clone());
     all.push(negated().as_ref().clone());
     all.push(Whole::udf("to_hex", hex_type, hex));
@@ -68,7 +74,7 @@ pub(super) fn functions() -> Vec<ScalarUDF> {
 /// The name of [`one_zero`].
 pub(crate) const ONE_ZERO: &str = "pg_one_zero";
 
-/// The function that makes 0 of -0, which equals it.
+/// The function that makes 0 of -0, which equals it, and one NaN of all.
 pub(crate) fn one_zero() -> &'static Arc<ScalarUDF> {
     static FUNCTION: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| Arc::new(Whole::udf(ONE_ZERO, same_type, positive)));
     &FUNCTION
@@ -89,7 +95,7 @@ pub(crate) fn float_nullif() -> &'static Arc<ScalarUDF> {
 fn nullif_type(fields: &[FieldRef]) -> Result<FieldRef> {
     match fields {
         [one, _] => Ok(Arc::new(Field::new("nullif", one.data_type().clone(), true))),
-        _ => Err(wrong("nullif", fields)),
+        _ => Err(undefined_function("nullif", fields)),
     }
 }
 
@@ -97,38 +103,35 @@ fn nullif_type(fields: &[FieldRef]) -> Result<FieldRef> {
 pub(crate) fn negated() -> &'static Arc<ScalarUDF> {
     static FUNCTION: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
         Arc::new(Whole::udf("pg_negated", same_type, |_, args, _, _| {
-            Ok(match args[0].data_type() {
-                DataType::Float64 => Arc::new(
-                    args[0]
-                        .as_primitive::<Float64Type>()
-                        .unary::<_, Float64Type>(|x| if x.is_nan() { f64::NAN } else { -x }),
-                ),
-                DataType::Float32 => Arc::new(
-                    args[0]
-                        .as_primitive::<Float32Type>()
-                        .unary::<_, Float32Type>(|x| if x.is_nan() { f32::NAN } else { -x }),
-                ),
-                _ => arrow::compute::kernels::numeric::neg(&args[0])?,
-            })
+            Ok(normalize_nan(arrow::compute::kernels::numeric::neg(&args[0])?))
         }))
     });
     &FUNCTION
 }
 
+/// Removes the sign of every NaN, by which Arrow would tell them apart.
+fn normalize_nan(array: ArrayRef) -> ArrayRef {
+    match (array.as_primitive_opt::<Float64Type>(), array.as_primitive_opt::<Float32Type>()) {
+        (Some(doubles), _) => Arc::new(doubles.unary::<_, Float64Type>(|x| if x.is_nan() { f64::NAN } else { x })),
+        (_, Some(reals)) => Arc::new(reals.unary::<_, Float32Type>(|x| if x.is_nan() { f32::NAN } else { x })),
+        _ => array,
+    }
+}
+
 fn same_type(fields: &[FieldRef]) -> Result<FieldRef> {
     match fields {
         [of] => Ok(Arc::clone(of)),
-        _ => Err(wrong(ONE_ZERO, fields)),
+        _ => Err(undefined_function(ONE_ZERO, fields)),
     }
 }
 
 fn positive(_: &Call<'_>, args: &[ArrayRef], _: usize, _: &FieldRef) -> Result<ArrayRef> {
-    Ok(normalize_float_zero(&args[0]))
+    Ok(normalize_nan(normalize_float_zero(&args[0])))
 }
 
 /// A number as PostgreSQL's type for it, which has a sign; the planner puts a cast in its place where one is needed.
 fn signed_type(fields: &[FieldRef]) -> Result<FieldRef> {
-    let [of] = fields else { return Err(wrong("pg_signed", fields)) };
+    let [of] = fields else { return Err(undefined_function("pg_signed", fields)) };
     let signed = match of.data_type() {
         DataType::UInt8 => DataType::Int16,
         DataType::UInt16 => DataType::Int32,
@@ -144,7 +147,7 @@ fn hex_type(fields: &[FieldRef]) -> Result<FieldRef> {
         [of] if of.data_type().is_integer() || of.data_type().is_null() => {
             Ok(Arc::new(Field::new("to_hex", DataType::Utf8, true)))
         }
-        _ => Err(wrong("to_hex", fields)),
+        _ => Err(undefined_function("to_hex", fields)),
     }
 }
 
@@ -238,16 +241,6 @@ fn power(base: f64, exponent: f64) -> Result<Cell> {
     finite(base.powf(exponent), &[base, exponent])
 }
 
-fn wrong(name: &str, fields: &[FieldRef]) -> DataFusionError {
-    let types: Vec<String> = fields.iter().map(|of| syntax::pgvalue::type_name(PgType::of(of))).collect();
-    let error = error!(UndefinedFunction, "function {name}({}) does not exist", types.join(", "));
-    to_datafusion(
-        error.with_hint(
-            "No function matches the given name and argument types. You might need to add explicit type casts.",
-        ),
-    )
-}
-
 impl Math {
     /// Digits behind the point that are kept, if the call says so.
     fn digits(args: &[Option<&ScalarValue>]) -> Option<i64> {
@@ -267,7 +260,7 @@ impl Math {
             of.is_numeric() || of.is_null() || of.is_string()
         };
         if fields.len() < least || fields.len() > most || !fields.iter().all(number) {
-            return Err(wrong(self.name, fields));
+            return Err(undefined_function(self.name, fields));
         }
         let given = fields[0].data_type();
         if self.kind == Kind::Div {
@@ -283,9 +276,10 @@ impl Math {
             (Kind::Sign, _) => DataType::Decimal128(1, 0),
             (_, false) => Shape::fixed(whole, 0).arrow(),
             (_, true) => match Self::digits(scalars) {
+                Some(digits @ ..76) => Shape::showing_all(whole, digits.max(0) as u8).arrow(),
                 Some(digits) => {
-                    let scale = u8::try_from(digits.clamp(0, 38)).unwrap_or(0);
-                    Shape::fixed(whole.min(76 - scale), scale).arrow()
+                    let error = error!(FeatureNotSupported, "{}() to {digits} digits is not supported", self.name);
+                    return Err(to_datafusion(error.with_hint("A numeric has at most 76 digits.")));
                 }
                 None => Shape::FREE.arrow(),
             },
@@ -300,7 +294,7 @@ impl Math {
             Kind::Trunc => value.trunc(),
             Kind::Ceil => value.ceil(),
             Kind::Floor => value.floor(),
-            _ if value == 0.0 || value.is_nan() => value,
+            _ if value == 0.0 || value.is_nan() => 0.0,
             _ => value.signum(),
         };
         let one = |row: usize| {
@@ -347,7 +341,13 @@ impl Math {
             numeric::rescaled(kept, from.scale, wanted.scale).map(Some).ok_or_else(too_long)
         };
         let values: Result<Vec<_>> = (0..unscaled.len()).map(one).collect();
-        scaled(values?, to)
+        let values = values?;
+        if wanted.scale > 0
+            && values.iter().flatten().any(|value| numeric::digits_of(*value) > wanted.whole + wanted.scale)
+        {
+            return Err(too_long());
+        }
+        scaled(values, to)
     }
 
     /// `value / power` as a whole number.

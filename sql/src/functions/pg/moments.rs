@@ -26,7 +26,7 @@ use super::time::{is_infinite, per_second, to_local, to_utc};
 use crate::error::to_datafusion;
 use crate::functions::floats;
 use crate::functions::on_arrays;
-use syntax::pgvalue::TimeZone;
+use syntax::pgvalue::{TimeZone, unit_nanos};
 
 pub(super) const DAY_NS: i64 = 86_400_000_000_000;
 pub(super) const INTERVAL: DataType = DataType::Interval(IntervalUnit::MonthDayNano);
@@ -168,12 +168,20 @@ impl ScalarUDFImpl for Moment {
     }
 }
 
-/// Intervals of any Arrow type. The difference of two moments counts days, as PostgreSQL's does.
+/// Whether [`intervals`] takes values of this type.
+pub(super) fn is_interval_or_time(of: &DataType) -> bool {
+    matches!(of, DataType::Interval(_) | DataType::Duration(_) | DataType::Time32(_) | DataType::Time64(_))
+}
+
+/// Intervals of any Arrow type, or times of day. The difference of two moments counts days, as PostgreSQL's does.
 pub(super) fn intervals(array: &ArrayRef) -> Result<IntervalMonthDayNanoArray> {
-    if let DataType::Duration(_) = array.data_type() {
-        let nanos = cast(&cast(array, &DataType::Duration(TimeUnit::Nanosecond))?, &DataType::Int64)?;
-        let days = |nanos: i64| IntervalMonthDayNano::new(0, (nanos / DAY_NS) as i32, nanos % DAY_NS);
-        return Ok(nanos.as_primitive::<Int64Type>().unary(days));
+    if let DataType::Time32(_) | DataType::Time64(_) = array.data_type() {
+        return clock_intervals(array);
+    }
+    if let DataType::Duration(unit) = array.data_type() {
+        let (tick_ns, per_day) = (unit_nanos(*unit), per_second(*unit) * 86_400);
+        let days = |ticks: i64| IntervalMonthDayNano::new(0, (ticks / per_day) as i32, ticks % per_day * tick_ns);
+        return Ok(cast(array, &DataType::Int64)?.as_primitive::<Int64Type>().unary(days));
     }
     let array = cast(array, &INTERVAL)?;
     Ok(array.as_primitive::<IntervalMonthDayNanoType>().clone())
@@ -185,7 +193,7 @@ fn clock_intervals(array: &ArrayRef) -> Result<IntervalMonthDayNanoArray> {
     Ok(nanos.as_primitive::<Int64Type>().unary(|nanos| IntervalMonthDayNano::new(0, 0, nanos)))
 }
 
-fn out_of_range(what: &str) -> DataFusionError {
+pub(super) fn out_of_range(what: &str) -> DataFusionError {
     to_datafusion(error!(DatetimeFieldOverflow, "{what} out of range"))
 }
 
@@ -222,7 +230,7 @@ fn shift(
 }
 
 /// A moment, in ticks, and an interval: the calendar's part in `zone`, the rest absolute.
-fn moved(ticks: i64, by: IntervalMonthDayNano, zone: TimeZone, per: i64) -> Result<i64> {
+pub(super) fn moved(ticks: i64, by: IntervalMonthDayNano, zone: TimeZone, per: i64) -> Result<i64> {
     let overflow = || out_of_range("timestamp");
     if is_infinite(ticks) {
         return Ok(ticks);
@@ -241,7 +249,7 @@ fn moved(ticks: i64, by: IntervalMonthDayNano, zone: TimeZone, per: i64) -> Resu
     let more = by.nanoseconds.div_euclid(tick_ns);
     // Half a tick rounds up.
     let more = more + i64::from(by.nanoseconds.rem_euclid(tick_ns) * 2 >= tick_ns && tick_ns > 1);
-    ticks.checked_add(more).ok_or_else(overflow)
+    ticks.checked_add(more).filter(|ticks| !is_infinite(*ticks)).ok_or_else(overflow)
 }
 
 /// The same day some months later, or the last of that month.
@@ -290,7 +298,7 @@ fn shift_clock(left: &ArrayRef, by: &IntervalMonthDayNanoArray, back: bool, to: 
     Ok(cast(&cast(&moved?, &DataType::Time64(TimeUnit::Nanosecond))?, to)?)
 }
 
-fn negated(of: IntervalMonthDayNano) -> Result<IntervalMonthDayNano> {
+pub(super) fn negated(of: IntervalMonthDayNano) -> Result<IntervalMonthDayNano> {
     let parts = (of.months.checked_neg(), of.days.checked_neg(), of.nanoseconds.checked_neg());
     let (Some(months), Some(days), Some(nanoseconds)) = parts else { return Err(out_of_range("interval")) };
     Ok(IntervalMonthDayNano::new(months, days, nanoseconds))

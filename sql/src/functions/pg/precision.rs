@@ -1,22 +1,61 @@
-//! Casts to `timestamp(n)` and `time(n)`: seconds rounded to n digits behind the point. [`crate::compat`] puts them in.
+//! Casts to `timestamp(n)`, `time(n)` and intervals with a qualifier, which round the seconds. [`crate::compat`] puts them in.
 
-use arrow::array::{Array, ArrayRef, AsArray};
+use std::sync::Arc;
+
+use arrow::array::{Array, ArrayRef, AsArray, IntervalMonthDayNanoArray};
 use arrow::compute::cast;
-use arrow::datatypes::{DataType, FieldRef, Int64Type};
+use arrow::datatypes::{DataType, FieldRef, Int64Type, IntervalMonthDayNanoType, UInt64Type};
 use datafusion::common::{Result, exec_err, plan_err};
 use datafusion::logical_expr::ScalarUDF;
-use model::error;
 
+use super::moments::{intervals, is_interval_or_time, out_of_range};
+use super::scalar::Call;
 use super::time::{is_infinite, per_second};
-use super::whole::Whole;
+use super::whole::{Whole, is_text, parse_texts, result_field};
 use crate::error::to_datafusion;
+use crate::functions::numbers;
+use syntax::pgtype::PgType;
+use syntax::pgvalue::IntervalQualifier;
 
 /// Seconds from the Unix epoch to 2000-01-01, from which PostgreSQL counts: halves are rounded away from it.
 const ORIGIN_S: i64 = 946_684_800;
 
 /// Every function of this file.
 pub(super) fn functions() -> Vec<ScalarUDF> {
-    vec![Whole::udf("pg_precision", same_type, |_, args, _, of| precision(args, of))]
+    vec![
+        Whole::udf("pg_precision", same_type, |_, args, _, of| precision(args, of)),
+        Whole::udf("pg_interval", interval_type, cast_to_interval),
+    ]
+}
+
+fn interval_type(fields: &[FieldRef]) -> Result<FieldRef> {
+    let accepted = matches!(fields, [value, _, _] if is_text(value) || is_interval_or_time(value.data_type()));
+    result_field("interval", &fields[..fields.len().min(1)], accepted, PgType::INTERVAL)
+}
+
+/// Takes texts or intervals, and the constant fields and digits of a qualifier.
+fn cast_to_interval(call: &Call<'_>, args: &[ArrayRef], _: usize, _: &FieldRef) -> Result<ArrayRef> {
+    let fields = cast(&args[1], &DataType::Utf8)?;
+    let fields = fields.as_string::<i32>().iter().flatten().next().unwrap_or("SECOND");
+    let digits = numbers::<UInt64Type>(&args[2])?.iter().next().flatten();
+    let Some(qualifier) = IntervalQualifier::new(fields, digits) else {
+        return exec_err!("an interval has no fields {fields}");
+    };
+    if args[0].data_type().is_string() {
+        let style = super::text::settings(call)?.interval_style;
+        return Ok(Arc::new(IntervalMonthDayNanoArray::from(parse_texts(&args[0], |text| {
+            qualifier.read(text, style)
+        })?)));
+    }
+    let qualified =
+        intervals(&args[0])?.try_unary::<_, IntervalMonthDayNanoType, _>(|interval| qualifier.apply(interval));
+    Ok(Arc::new(qualified.map_err(to_datafusion)?))
+}
+
+/// Rounds the seconds of a timestamp to `digits` digits after the point.
+pub(super) fn round_timestamp(ticks: i64, per_second: i64, digits: u32) -> Result<i64> {
+    round(ticks, ORIGIN_S * per_second, (per_second / 10_i64.pow(digits)).max(1))
+        .ok_or_else(|| out_of_range("timestamp"))
 }
 
 fn same_type(fields: &[FieldRef]) -> Result<FieldRef> {
@@ -39,10 +78,7 @@ fn precision(args: &[ArrayRef], of: &FieldRef) -> Result<ArrayRef> {
         return Ok(times.clone());
     }
     let origin = if matches!(of.data_type(), DataType::Timestamp(..)) { ORIGIN_S * per_second(*unit) } else { 0 };
-    let rounded = |ticks| {
-        let outside = || to_datafusion(error!(DatetimeFieldOverflow, "timestamp out of range"));
-        round(ticks, origin, step).ok_or_else(outside)
-    };
+    let rounded = |ticks| round(ticks, origin, step).ok_or_else(|| out_of_range("timestamp"));
     let ticks = cast(times, &DataType::Int64)?;
     let rounded = ticks.as_primitive::<Int64Type>().try_unary::<_, Int64Type, _>(rounded)?;
     Ok(cast(&rounded, of.data_type())?)

@@ -22,6 +22,7 @@ pub(crate) use crate::catalogs::rows::Cell;
 use crate::catalogs::rows::array;
 use crate::catalogs::{CatalogContext, SessionExtension, relations};
 use crate::error::to_datafusion;
+use crate::functions::floats;
 use crate::memory::work::check_wanted;
 use syntax::pgtype::PgType;
 use syntax::pgvalue::TimeZone;
@@ -183,8 +184,11 @@ impl ScalarUDFImpl for Scalar {
         let letters = self.letters(args.args.len()).unwrap_or_default();
         let scalar = args.args.iter().all(|arg| matches!(arg, ColumnarValue::Scalar(_)));
         let count = if scalar && self.signature.volatility != Volatility::Volatile { 1 } else { args.number_rows };
-        let arrays: Result<Vec<_>> = args.args.iter().map(|arg| arg.to_array(count)).collect();
-        let arrays = arrays?;
+        let to_array = |(arg, letter): (&ColumnarValue, &char)| match letter {
+            'f' => floats::nearest(&arg.to_array(count)?, &DataType::Float64),
+            _ => arg.to_array(count),
+        };
+        let arrays = args.args.iter().zip(&letters).map(to_array).collect::<Result<Vec<_>>>()?;
         let mut results = Vec::with_capacity(count);
         let mut cells = vec![Cell::Null; arrays.len()];
         for row in 0..count {
@@ -225,7 +229,8 @@ fn parameter_type(letter: char, given: &DataType) -> DataType {
     match letter {
         't' => DataType::Utf8,
         'i' => DataType::Int64,
-        'f' => DataType::Float64,
+        // A numeric is converted in the call, since Arrow's cast may miss the nearest double.
+        'f' if !given.is_decimal() => DataType::Float64,
         'b' => DataType::Boolean,
         'z' | 'k' => DataType::Timestamp(TimeUnit::Microsecond, Some(Arc::from("UTC"))),
         's' => DataType::Timestamp(TimeUnit::Microsecond, None),

@@ -2,14 +2,17 @@
 
 use std::sync::Arc;
 
-use arrow::array::{ArrayRef, AsArray};
+use arrow::array::{ArrayRef, AsArray, new_empty_array};
+use arrow::compute::cast_with_options;
 use arrow::datatypes::{DataType, Field};
-use datafusion::common::Result;
+use datafusion::common::format::DEFAULT_CAST_OPTIONS;
+use datafusion::common::{Result, ScalarValue};
 
 use super::scalar::Call;
+use super::whole::parse_texts;
 use crate::error::to_datafusion;
 use syntax::pgtype::PgType;
-use syntax::pgvalue::{OidNames, ValueSettings, text_of};
+use syntax::pgvalue::{OidNames, ValueSettings, decode, text_of};
 
 /// The text of one value, None for NULL.
 pub(super) fn show(call: &Call<'_>, array: &ArrayRef, field: &Field, row: usize) -> Result<Option<String>> {
@@ -27,4 +30,22 @@ pub(super) fn settings(call: &Call<'_>) -> Result<Arc<ValueSettings>> {
     let oid_names = call.session.map(|session| Arc::clone(session) as Arc<dyn OidNames>);
     let values = call.session.map_or_else(ValueSettings::default, |session| session.settings.now().values());
     Ok(Arc::new(ValueSettings { time_zone: call.zone()?, oid_names, ..values }))
+}
+
+/// Converts an argument to the type of its parameter. A text is read as a literal of that type.
+pub(super) fn convert(call: &Call<'_>, array: &ArrayRef, to: PgType) -> Result<ArrayRef> {
+    let arrow = to.arrow();
+    if array.is_empty() {
+        return Ok(new_empty_array(&arrow));
+    }
+    if array.data_type().is_decimal() && arrow.is_floating() {
+        return crate::functions::floats::nearest(array, &arrow);
+    }
+    if !array.data_type().is_string() {
+        return Ok(cast_with_options(array, &arrow, &DEFAULT_CAST_OPTIONS)?);
+    }
+    let settings = settings(call)?;
+    let values = parse_texts(array, |text| decode(to, false, text.as_bytes(), &settings))?;
+    let values = values.into_iter().map(|value| value.unwrap_or(ScalarValue::Null).cast_to(&arrow));
+    ScalarValue::iter_to_array(values.collect::<Result<Vec<_>>>()?)
 }

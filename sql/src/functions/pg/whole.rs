@@ -2,17 +2,24 @@
 
 use std::fmt;
 use std::hash::{Hash, Hasher};
+use std::sync::Arc;
 
-use arrow::array::ArrayRef;
-use arrow::datatypes::{DataType, FieldRef};
-use datafusion::common::Result;
+use arrow::array::{ArrayRef, AsArray};
+use arrow::compute::cast;
+use arrow::datatypes::{DataType, Field, FieldRef};
+use datafusion::common::{DataFusionError, Result};
 use datafusion::logical_expr::simplify::{ExprSimplifyResult, SimplifyContext};
 use datafusion::logical_expr::{
     ColumnarValue, Expr, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility,
 };
+use model::error;
 
 use super::scalar::{Call, session};
+use crate::catalogs::relations::field;
+use crate::error::to_datafusion;
 use crate::functions::on_arrays;
+use syntax::pgtype::PgType;
+use syntax::pgvalue::numeric::Shape;
 
 /// The field of the result, from the fields of the arguments.
 pub(super) type Returns = fn(&[FieldRef]) -> Result<FieldRef>;
@@ -94,4 +101,58 @@ impl ScalarUDFImpl for Whole {
             Call { session: session(&args.config_options), options: &args.config_options, fields: &args.arg_fields };
         on_arrays(&args, |arrays, count| (self.body)(&call, arrays, count, &args.return_field))
     }
+}
+
+/// Returns 42883 for a function that does not take these arguments.
+pub(super) fn undefined_function(name: &str, fields: &[FieldRef]) -> DataFusionError {
+    let types: Vec<String> = fields.iter().map(|of| syntax::pgvalue::type_name(PgType::of(of))).collect();
+    let error = error!(UndefinedFunction, "function {name}({}) does not exist", types.join(", "));
+    to_datafusion(
+        error.with_hint(
+            "No function matches the given name and argument types. You might need to add explicit type casts.",
+        ),
+    )
+}
+
+/// Returns the field of a function's result, or 42883 unless its arguments are `accepted`. A numeric has no fixed scale.
+pub(super) fn result_field(name: &str, args: &[FieldRef], accepted: bool, result: PgType) -> Result<FieldRef> {
+    match result {
+        _ if !accepted => Err(undefined_function(name, args)),
+        PgType::NUMERIC => Ok(Arc::new(Field::new(name, Shape::FREE.arrow(), true))),
+        _ => Ok(Arc::new(field(name, result, true))),
+    }
+}
+
+/// Whether an argument is a text, which a literal without a type is too, or NULL.
+pub(super) fn is_text(field: &FieldRef) -> bool {
+    field.data_type().is_string() || field.data_type().is_null()
+}
+
+/// Calls `apply` with the parsed text and the value of each row in which neither is NULL. A run of equal texts, such as a
+/// constant pattern or unit, is parsed once.
+pub(super) fn map_parsed<P, V, R>(
+    texts: &ArrayRef,
+    parse: impl Fn(&str) -> model::Result<P>,
+    values: impl IntoIterator<Item = Option<V>>,
+    apply: impl Fn(&P, V) -> Result<Option<R>>,
+) -> Result<Vec<Option<R>>> {
+    let texts = cast(texts, &DataType::Utf8)?;
+    let mut results = Vec::with_capacity(texts.len());
+    let mut last: Option<(&str, P)> = None;
+    for (text, value) in texts.as_string::<i32>().iter().zip(values) {
+        results.push(match (text.zip(value), &last) {
+            (None, _) => None,
+            (Some((text, value)), Some((known, parsed))) if *known == text => apply(parsed, value)?,
+            (Some((text, value)), _) => apply(&last.insert((text, parse(text).map_err(to_datafusion)?)).1, value)?,
+        });
+    }
+    Ok(results)
+}
+
+/// Parses each text that is not NULL. A run of equal texts is parsed once.
+pub(super) fn parse_texts<P: Clone>(
+    texts: &ArrayRef,
+    parse: impl Fn(&str) -> model::Result<P>,
+) -> Result<Vec<Option<P>>> {
+    map_parsed(texts, parse, std::iter::repeat(Some(())), |parsed, ()| Ok(Some(parsed.clone())))
 }

@@ -45,19 +45,23 @@ impl Rewriter<'_> {
         params.partition_by.iter_mut().chain(keys).for_each(|expr| self.one_zero(expr));
     }
 
-    /// A list that has no zero for certain stays as it is, for scans to look into.
+    /// A list that has no zero or NaN for certain stays as it is, for scans to look into.
     pub(super) fn zeros_of_list(&self, list: &mut InList) {
-        if self.is_float(&list.expr) && !list.list.iter().all(|item| is_zero(item) == Some(false)) {
+        if self.is_float(&list.expr) && !list.list.iter().all(|item| is_zero_or_nan(item) == Some(false)) {
             list.list.iter_mut().chain([list.expr.as_mut()]).for_each(|expr| self.one_zero(expr));
         }
     }
 }
 
 /// None of all but the literals of floats.
-fn is_zero(expr: &Expr) -> Option<bool> {
+fn is_zero_or_nan(expr: &Expr) -> Option<bool> {
     match expr {
-        Expr::Literal(ScalarValue::Float64(value), _) => Some(*value == Some(0.0)),
-        Expr::Literal(ScalarValue::Float32(value), _) => Some(*value == Some(0.0)),
+        Expr::Literal(ScalarValue::Float64(value), _) => {
+            Some(value.is_some_and(|value| value == 0.0 || value.is_nan()))
+        }
+        Expr::Literal(ScalarValue::Float32(value), _) => {
+            Some(value.is_some_and(|value| value == 0.0 || value.is_nan()))
+        }
         _ => None,
     }
 }

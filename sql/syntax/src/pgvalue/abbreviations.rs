@@ -1,57 +1,99 @@
 //! Abbreviations of time zones, as PostgreSQL knows them by default. Some are also names of the tz database, where `CET` has a
 //! summer time: beside a time they mean the same offset all year.
 
+use chrono_tz::Tz;
+
 use super::zone::TimeZone;
 
 /// Minutes east of Greenwich, and what is that.
-const MINUTES_EAST: [(i32, &str); 39] = [
-    (-660, "NUT"),
-    (-600, "CKT HST TAHT"),
+const MINUTES_EAST: &[(i32, &str)] = &[
+    (-600, "HST TAHT"),
     (-570, "MART"),
     (-540, "AKST GAMT"),
     (-480, "AKDT PST"),
     (-420, "MST PDT"),
     (-360, "CST GALT MDT"),
-    (-300, "ACT CDT COT EASST EAST EST PET"),
-    (-240, "AMT AST BOT EDT GYT VET"),
+    (-300, "ACT CDT COT EST PET"),
+    (-240, "AMT AST BOT EDT"),
     (-210, "NFT NST"),
-    (-180, "ADT ARST ART BRA BRT CLST CLT FKST FKT GFT PMST PYST PYT UYT WGT"),
+    (-180, "ADT BRA BRT CLST GFT PMST PYST UYT WGT"),
     (-150, "NDT"),
     (-120, "BRST FNT PMDT UYST WGST"),
     (-60, "AZOT EGT FNST"),
     (0, "AZOST EGST GMT UCT UT UTC WET Z ZULU"),
     (60, "BST CET MET MEZ WAT WETDST"),
     (120, "BDST CEST CETDST EET IST MEST MESZ METDST SAST"),
-    (180, "EAT EEST EETDST FET IDT MSK VOLT"),
+    (180, "EAT EEST EETDST FET IDT"),
     (210, "IRT"),
-    (240, "AMST AZST AZT GEST GET MSD MUT RET SCT"),
+    (240, "MSD MUT RET SCT"),
     (270, "AFT"),
-    (300, "MAWT MUST MVT PKT TFT TJT TMT UZT YEKT"),
-    (330, "LKT"),
+    (300, "MUST MVT PKT TFT TJT UZT"),
     (345, "NPT"),
-    (360, "ALMT BDT BTT IOT KGST KGT OMSST OMST PKST UZST XJT YEKST"),
+    (360, "ALMT BDT BTT KGST PKST UZST XJT YEKST"),
     (390, "MMT"),
-    (420, "ALMST CXT DAVT ICT KRAST KRAT NOVST NOVT WAST"),
-    (480, "AWST BNT BORT CCT HKT IRKST IRKT MYT PHT SGT ULAT WADT"),
+    (420, "ALMST CXT ICT WAST"),
+    (480, "AWST BNT BORT CCT HKT MYT PHT WADT"),
     (525, "ACWST"),
-    (540, "AWSST JAYT JST KST PWT ULAST WDT YAKST YAKT"),
+    (540, "AWSST JAYT JST KST PWT ULAST WDT"),
     (570, "ACST CAST"),
-    (600, "AEST CHUT DDUT KDT LIGT MPT PGT TRUT VLAST VLAT YAPT"),
+    (600, "AEST CHUT DDUT KDT LIGT MPT PGT TRUT YAPT"),
     (630, "ACDT ACSST CADT LHST SADT"),
-    (660, "AEDT AESST KOST LHDT MAGST MAGT PONT VUT"),
-    (720, "ANAST ANAT FJT GILT MHT NZST NZT PETST PETT TVT WAKT WFT"),
+    (660, "AEDT AESST PONT VUT"),
+    (720, "FJT GILT MHT NZST NZT TVT WAKT WFT"),
     (765, "CHAST"),
-    (780, "FJST NZDT TKT TOT"),
+    (780, "FJST NZDT TOT"),
     (825, "CHADT"),
-    (840, "LINT"),
+];
+
+/// Abbreviations whose offset has changed over the years. They follow the clock of a zone.
+const OF_ZONES: &[(Tz, &str)] = &[
+    (Tz::America__Argentina__Buenos_Aires, "ARST ART"),
+    (Tz::America__Asuncion, "PYT"),
+    (Tz::America__Caracas, "VET"),
+    (Tz::America__Guyana, "GYT"),
+    (Tz::America__Santiago, "CLT"),
+    (Tz::Antarctica__Davis, "DAVT"),
+    (Tz::Antarctica__Mawson, "MAWT"),
+    (Tz::Asia__Anadyr, "ANAST ANAT"),
+    (Tz::Asia__Ashgabat, "TMT"),
+    (Tz::Asia__Baku, "AZST AZT"),
+    (Tz::Asia__Bishkek, "KGT"),
+    (Tz::Asia__Colombo, "LKT"),
+    (Tz::Asia__Irkutsk, "IRKST IRKT"),
+    (Tz::Asia__Kamchatka, "PETST PETT"),
+    (Tz::Asia__Krasnoyarsk, "KRAST KRAT"),
+    (Tz::Asia__Magadan, "MAGST MAGT"),
+    (Tz::Asia__Novosibirsk, "NOVST NOVT"),
+    (Tz::Asia__Omsk, "OMSST OMST"),
+    (Tz::Asia__Singapore, "SGT"),
+    (Tz::Asia__Tbilisi, "GEST GET"),
+    (Tz::Asia__Ulaanbaatar, "ULAT"),
+    (Tz::Asia__Vladivostok, "VLAST VLAT"),
+    (Tz::Asia__Yakutsk, "YAKST YAKT"),
+    (Tz::Asia__Yekaterinburg, "YEKT"),
+    (Tz::Asia__Yerevan, "AMST"),
+    (Tz::Atlantic__Stanley, "FKST FKT"),
+    (Tz::Australia__Lord_Howe, "LHDT"),
+    (Tz::Europe__Volgograd, "VOLT"),
+    (Tz::Indian__Chagos, "IOT"),
+    (Tz::Pacific__Easter, "EASST EAST"),
+    (Tz::Pacific__Fakaofo, "TKT"),
+    (Tz::Pacific__Kiritimati, "LINT"),
+    (Tz::Pacific__Kosrae, "KOST"),
+    (Tz::Pacific__Niue, "NUT"),
+    (Tz::Pacific__Rarotonga, "CKT"),
 ];
 
 impl TimeZone {
-    /// The offset that an abbreviation stands for, in any case.
+    /// Returns the zone that an abbreviation stands for, in any case.
     #[must_use]
     pub fn abbreviated(name: &str) -> Option<Self> {
-        let (minutes, _) =
-            MINUTES_EAST.iter().find(|(_, names)| names.split(' ').any(|known| known.eq_ignore_ascii_case(name)))?;
-        Some(if *minutes == 0 { Self::UTC } else { Self::Fixed(minutes * 60) })
+        let is_among = |names: &str| names.split(' ').any(|known| known.eq_ignore_ascii_case(name));
+        match MINUTES_EAST.iter().find(|(_, names)| is_among(names)) {
+            Some((0, _)) => Some(Self::UTC),
+            Some((minutes, _)) => Some(Self::Fixed(minutes * 60)),
+            None if is_among("MSK") => Some(Self::MoscowStandard),
+            None => OF_ZONES.iter().find(|(_, names)| is_among(names)).map(|(tz, _)| Self::Named(*tz)),
+        }
     }
 }

@@ -10,6 +10,7 @@ use model::{Error, Result, error, fail};
 
 use super::decode_time as when;
 use super::encode::full_name;
+use super::interval::IntervalQualifier;
 use super::settings::ValueSettings;
 use super::time::{PG_EPOCH_DAYS, PG_EPOCH_US};
 use crate::pgtype::PgType;
@@ -87,9 +88,7 @@ fn from_text(pg_type: PgType, text: &str, settings: &ValueSettings) -> Result<Sc
         PgType::TIMESTAMP => when::timestamp(text, settings, false)?,
         PgType::TIMESTAMPTZ => when::timestamp(text, settings, true)?,
         PgType::INTERVAL => {
-            let value = when::interval(text)?;
-            let value = IntervalMonthDayNano::new(value.months, value.days, value.nanos);
-            ScalarValue::IntervalMonthDayNano(Some(value))
+            ScalarValue::IntervalMonthDayNano(Some(IntervalQualifier::NONE.read(text, settings.interval_style)?))
         }
         PgType::UUID => {
             uuid(word)?;
@@ -151,8 +150,9 @@ fn is_zero(word: &str) -> bool {
 }
 
 fn float<F: std::str::FromStr>(pg_type: PgType, text: &str) -> Result<F> {
-    // Rust reads what C reads, except hexadecimal floats.
-    text.trim().parse().map_err(|_| bad_text(pg_type, text))
+    // Rust reads what C reads, except hexadecimal floats. NaN has no sign, which Arrow would compare.
+    let word = if text.trim().eq_ignore_ascii_case("-nan") { "NaN" } else { text.trim() };
+    word.parse().map_err(|_| bad_text(pg_type, text))
 }
 
 fn numeric_fault(word: &str, text: &str) -> Error {
@@ -287,7 +287,12 @@ fn array_text(pg_type: PgType, text: &str, settings: &ValueSettings) -> Result<S
         |detail: &str| error!(InvalidTextRepresentation, "malformed array literal: \"{text}\"").with_detail(detail);
     let mut body = text.trim();
     if body.starts_with('[') {
-        body = body.split_once('=').ok_or_else(|| malformed("Missing \"=\" after array dimensions."))?.1.trim_start();
+        let (bounds, members) =
+            body.split_once('=').ok_or_else(|| malformed("Missing \"=\" after array dimensions."))?;
+        if bounds.split('[').filter_map(|bound| bound.split_once(':')).any(|(lower, _)| lower.trim().parse() != Ok(1)) {
+            fail!(FeatureNotSupported, "arrays with a lower bound other than 1 are not supported");
+        }
+        body = members.trim_start();
     }
     let element = PgType::from_oid(pg_type.element).unwrap_or(PgType::TEXT);
     let mut reader = ArrayReader { rest: body, element, settings, depth: 0 };

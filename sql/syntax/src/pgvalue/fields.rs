@@ -3,9 +3,10 @@
 
 use model::{Error, Result, error};
 
+use super::calendar;
 use super::encode::full_name;
 use super::settings::DateOrder;
-use super::time::{DAY_S, civil, days_of};
+use super::time::DAY_S;
 use super::zone::TimeZone;
 use crate::pgtype::PgType;
 
@@ -142,6 +143,15 @@ impl<'a> Cursor<'a> {
         letters
     }
 
+    /// Two digits mean 1970 to 2069, unless `BC` follows.
+    fn full_year(&self, year: i64, digits: usize) -> i64 {
+        let mut words = self.rest.split(|next: char| !next.is_ascii_alphabetic());
+        if digits > 2 || words.any(|word| word.eq_ignore_ascii_case("bc")) {
+            return year;
+        }
+        year + if year < 70 { 2000 } else { 1900 }
+    }
+
     /// The date at the front.
     fn date(&mut self, order: DateOrder) -> Result<Date> {
         let first = self.digits();
@@ -177,7 +187,7 @@ impl<'a> Cursor<'a> {
         } else {
             (last, last_digits.len(), head, middle)
         };
-        Ok((full_year(year, year_digits), month as u32, day as u32))
+        Ok((self.full_year(year, year_digits), month as u32, day as u32))
     }
 
     fn date_with_month_name(&mut self, first: &str, month: u32, separator: char) -> Result<Date> {
@@ -189,7 +199,7 @@ impl<'a> Cursor<'a> {
         if first.len() >= 3 {
             Ok((parse(first)?, month, parse(last)? as u32))
         } else {
-            Ok((full_year(parse(last)?, last.len()), month, parse(first)? as u32))
+            Ok((self.full_year(parse(last)?, last.len()), month, parse(first)? as u32))
         }
     }
 
@@ -226,7 +236,8 @@ impl<'a> Cursor<'a> {
             } else if digits <= 2 && day.is_none() {
                 day = Some(self.number()? as u32);
             } else if year.is_none() {
-                year = Some(full_year(self.number()?, digits));
+                let number = self.number()?;
+                year = Some(self.full_year(number, digits));
             } else {
                 return Err(self.malformed());
             }
@@ -283,7 +294,7 @@ impl<'a> Cursor<'a> {
             }
             let mut seconds = 0;
             for (part, unit) in parts.iter().zip([3600, 60, 1]) {
-                seconds += part.parse::<i32>().map_err(|_| self.malformed())? * unit;
+                seconds += i32::from(part.parse::<u8>().map_err(|_| self.malformed())?) * unit;
             }
             if seconds > 16 * 3600 {
                 return Err(error!(DatetimeFieldOverflow, "time zone displacement out of range: \"{}\"", self.text));
@@ -349,45 +360,16 @@ pub fn names_month(text: &str) -> bool {
     Cursor::new(text, PgType::TIMESTAMPTZ).has_words()
 }
 
-/// Two digits mean 1970 to 2069.
-fn full_year(year: i64, digits: usize) -> i64 {
-    match (digits, year) {
-        (1 | 2, 0..70) => year + 2000,
-        (1 | 2, _) => year + 1900,
-        _ => year,
-    }
-}
-
 /// None if there is no such day.
 fn checked_days(year: i64, month: u32, day: u32) -> Option<i64> {
-    if !(1..=12).contains(&month) || !(1..=31).contains(&day) {
-        return None;
-    }
-    let days = days_of(year, month, day);
-    (day <= 28 || civil(days) == (year, month, day)).then_some(days)
+    calendar::Date::new(year, month.into(), day.into()).map(|date| date.days)
 }
 
 /// The month of a name, whole or of three letters.
 fn month_of(name: &str) -> Option<u32> {
-    const NAMES: [&str; 12] = [
-        "january",
-        "february",
-        "march",
-        "april",
-        "may",
-        "june",
-        "july",
-        "august",
-        "september",
-        "october",
-        "november",
-        "december",
-    ];
-    let name = name.to_ascii_lowercase();
-    let is = |month: &&str| {
-        **month == name || (name.len() == 3 && month.starts_with(&name)) || (name == "sept" && *month == "september")
-    };
-    NAMES.iter().position(is).map(|at| at as u32 + 1)
+    let name = if name.eq_ignore_ascii_case("sept") { "sep" } else { name };
+    let is = |month: &&str| month.eq_ignore_ascii_case(name) || month[..3].eq_ignore_ascii_case(name);
+    calendar::MONTH_NAMES.iter().position(is).map(|at| at as u32 + 1)
 }
 
 fn is_weekday(name: &str) -> bool {
@@ -397,7 +379,7 @@ fn is_weekday(name: &str) -> bool {
 }
 
 /// Nanoseconds of the digits after a point, rounded.
-pub(super) fn nanos_of(digits: &[u8]) -> i64 {
+fn nanos_of(digits: &[u8]) -> i64 {
     let place = |nanos, at| nanos * 10 + digits.get(at).map_or(0, |digit| i64::from(digit - b'0'));
     (0..9).fold(0, place) + i64::from(digits.get(9).is_some_and(|next| *next >= b'5'))
 }

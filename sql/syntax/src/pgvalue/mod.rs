@@ -4,12 +4,14 @@
 //! Pure: no sockets, no catalogs, no clock. Start reading at [`RowEncoder`] for results and [`decode`] for parameters.
 
 mod abbreviations;
+pub mod calendar;
 mod copy_out;
 mod decode;
 mod decode_time;
 mod encode;
 mod fast;
 mod fields;
+mod interval;
 pub mod json;
 mod list;
 mod number;
@@ -22,6 +24,7 @@ mod tests;
 mod ticks;
 mod time;
 mod zone;
+mod zone_rule;
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -36,10 +39,12 @@ pub use decode::bytea;
 pub use decode::decode;
 pub use encode::{full_name, type_name};
 pub use fields::{Fields, names_month};
+pub use interval::{IntervalQualifier, IntervalSum, truncate_interval};
 pub use settings::encoding_named;
 pub use settings::{DateOrder, DateStyle, IntervalStyle, OidNames, ValueSettings, parse_date_style};
 pub use ticks::{instant_nanos, nanos_of, timestamp, unit_nanos};
 pub use zone::{TimeZone, ZoneOffset};
+pub use zone_rule::ZoneRule;
 
 use crate::pgtype::PgType;
 use encode::{ColumnEncoder, Target};

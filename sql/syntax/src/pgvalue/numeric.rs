@@ -54,6 +54,13 @@ impl Shape {
         Self { whole, scale, shown: Shown::All }
     }
 
+    /// As [`Shape::fixed`], with only as many digits before the point as an Arrow type can have that shows all of `scale`.
+    #[must_use]
+    pub fn showing_all(whole: u8, scale: u8) -> Self {
+        let precision = if matches!(scale, FREE_SCALE | QUOTIENT_SCALE) { WIDE - MIN_SHOWN_MAX - 1 } else { WIDE };
+        Self::fixed(whole.min(precision.saturating_sub(scale)), scale)
+    }
+
     /// The digits of an exact number type; None for other types.
     #[must_use]
     pub fn of(data_type: &DataType) -> Option<Self> {

@@ -1,26 +1,38 @@
-//! Time zones: those of the tz database and fixed offsets, as `SET TimeZone` takes them.
+//! Time zones: those of the tz database, fixed offsets and POSIX rules, as `SET TimeZone` takes them.
 
 use std::fmt;
+use std::ops::Range;
 use std::str::FromStr;
 
 use chrono::{DateTime, FixedOffset, MappedLocalTime, NaiveDate, NaiveDateTime, Offset, TimeZone as _};
-use chrono_tz::Tz;
-use datafusion_common::ScalarValue;
+use chrono_tz::{Tz, TzOffset};
 use model::{Error, Result, error};
 
-use super::ValueSettings;
+use super::calendar::Date;
+use super::fields::Cursor;
+use super::time::DAY_S;
+use super::zone_rule::{self, ZoneRule};
+use super::{IntervalQualifier, IntervalStyle};
 use crate::pgtype::PgType;
 
 /// Offsets are less than a day, as Arrow's and chrono's are.
-const OFFSET_SECONDS_MAX: i32 = 86_399;
+pub(super) const OFFSET_SECONDS_MAX: i32 = 86_399;
+/// 2100-01-01, where chrono-tz's tables of transitions end.
+const TABLES_END_S: i64 = 4_102_444_800;
+/// From 2011-03-27 to 2014-10-26, when Moscow's standard time was four hours east instead of three.
+const MOSCOW_PLUS_FOUR_S: Range<i64> = 1_301_180_400..1_414_274_400;
 
-/// A time zone of the tz database, or a fixed offset.
+/// A time zone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TimeZone {
     /// By name.
     Named(Tz),
     /// Seconds east of Greenwich, less than a day.
     Fixed(i32),
+    /// A POSIX rule with summer time.
+    Rule(ZoneRule),
+    /// `MSK`, the one abbreviation that is neither a fixed offset nor the clock of a zone. No session has it.
+    MoscowStandard,
 }
 
 impl TimeZone {
@@ -28,7 +40,7 @@ impl TimeZone {
     pub const UTC: Self = Self::Named(Tz::UTC);
 
     /// Reads a zone as `SET TimeZone` takes it: a name in any case, a number of hours east (`5.5`, `-3`), POSIX's
-    /// `UTC+3`, `<+03>-03` and `-05:30` (west, as POSIX counts), or `INTERVAL '05:30'` (east).
+    /// `UTC+3`, `EST5EDT,M3.2.0,M11.1.0` and `-05:30` (west, as POSIX counts), or `INTERVAL '05:30'` (east).
     ///
     /// # Errors
     ///
@@ -45,14 +57,13 @@ impl TimeZone {
             let within = seconds.abs() <= f64::from(OFFSET_SECONDS_MAX);
             return if within { Ok(Self::Fixed(seconds as i32)) } else { Err(far()) };
         }
-        Self::named(word).or_else(|| posix(word)).ok_or_else(|| {
+        Self::named(word).or_else(|| zone_rule::parse(word)).ok_or_else(|| {
             bad().with_hint("Use a name of the tz database such as Europe/Berlin, or a number of hours.")
         })
     }
 
     fn of_interval(text: &str, bad: impl Fn() -> Error) -> Result<Self> {
-        let value = super::decode(PgType::INTERVAL, false, text.as_bytes(), &ValueSettings::default());
-        let Ok(ScalarValue::IntervalMonthDayNano(Some(interval))) = value else { return Err(bad()) };
+        let interval = IntervalQualifier::NONE.read(text, IntervalStyle::Postgres).map_err(|_| bad())?;
         if interval.months != 0 {
             return Err(bad().with_detail("Cannot specify months in time zone interval."));
         }
@@ -69,16 +80,31 @@ impl TimeZone {
     #[must_use]
     pub fn beside(name: &str) -> Option<Self> {
         let is_word = name.starts_with(|first: char| first.is_ascii_alphabetic());
-        Self::abbreviated(name).or_else(|| Self::named(name)).or_else(|| posix(name).filter(|_| is_word))
+        Self::abbreviated(name).or_else(|| Self::named(name)).or_else(|| zone_rule::parse(name).filter(|_| is_word))
     }
 
-    /// The zone of `AT TIME ZONE`.
+    /// Reads a zone as it is written in a timestamp, where `+03` counts east.
+    ///
+    /// # Errors
+    ///
+    /// As [`TimeZone::parse`].
+    pub fn of_timestamp(text: &str) -> Result<Self> {
+        let mut cursor = Cursor::new(text, PgType::TIMESTAMPTZ);
+        cursor.zone().ok().filter(|_| cursor.rest.is_empty()).ok_or_else(|| unknown_zone(text))
+    }
+
+    /// The zone of `AT TIME ZONE`, where even a bare `+03` counts west. A name after a colon is never an abbreviation.
     ///
     /// # Errors
     ///
     /// As [`TimeZone::parse`].
     pub fn of_clock(text: &str) -> Result<Self> {
-        Self::abbreviated(text.trim()).map_or_else(|| Self::parse(text), Ok)
+        if let Some(name) = text.strip_prefix(':') {
+            return Self::parse(name);
+        }
+        let word = text.trim();
+        let zone = Self::abbreviated(word).or_else(|| Self::named(word)).or_else(|| zone_rule::parse(word));
+        zone.or_else(|| Self::parse(text).ok()).ok_or_else(|| unknown_zone(text))
     }
 
     /// A zone of the tz database by its name in any case.
@@ -93,25 +119,28 @@ impl TimeZone {
     pub fn name(self) -> String {
         match self {
             Self::Named(tz) => tz.name().to_owned(),
-            Self::Fixed(east) => {
-                let mut offset = String::new();
-                write_hm(&mut offset, east);
-                let mut west = String::new();
-                write_hm(&mut west, -east);
-                format!("<{offset}>{west}")
-            }
+            Self::Fixed(east) => format!("<{}>{}", offset_text(east), offset_text(-east)),
+            Self::Rule(rule) => rule.to_string(),
+            Self::MoscowStandard => "MSK".to_owned(),
         }
     }
 
-    /// As Arrow and DataFusion name it: `Europe/Berlin`, `+05:30`. They know no seconds of an offset.
+    /// Returns a name that [`TimeZone::of_clock`] reads back. The zone `CET` has a summer time, the abbreviation has none.
+    #[must_use]
+    pub fn clock_name(self) -> String {
+        let name = self.name();
+        if Self::abbreviated(&name).is_some_and(|other| other != self) { format!(":{name}") } else { name }
+    }
+
+    /// As Arrow and DataFusion name it: `Europe/Berlin`, `+05:30`. They know no seconds of an offset, and cannot read a rule.
     #[must_use]
     pub fn arrow_name(self) -> String {
         match self {
-            Self::Named(tz) => tz.name().to_owned(),
             Self::Fixed(east) => {
                 let (sign, minutes) = (if east < 0 { '-' } else { '+' }, east.abs() / 60);
                 format!("{sign}{:02}:{:02}", minutes / 60, minutes % 60)
             }
+            _ => self.name(),
         }
     }
 
@@ -135,10 +164,9 @@ impl TimeZone {
         match self {
             Self::Named(Tz::UTC) => 0,
             Self::Fixed(east) => east,
-            Self::Named(tz) => {
-                let at = DateTime::from_timestamp(clamp(epoch_s), 0).unwrap_or_default();
-                tz.offset_from_utc_datetime(&at.naive_utc()).fix().local_minus_utc()
-            }
+            Self::Named(tz) => look_up(tz, epoch_s).fix().local_minus_utc(),
+            Self::Rule(rule) => rule.season_at(epoch_s).east_s,
+            Self::MoscowStandard => 3600 * (3 + i32::from(MOSCOW_PLUS_FOUR_S.contains(&epoch_s))),
         }
     }
 
@@ -146,15 +174,10 @@ impl TimeZone {
     #[must_use]
     pub fn abbreviation_at(self, epoch_s: i64) -> String {
         match self {
-            Self::Fixed(east) => {
-                let mut text = String::new();
-                write_hm(&mut text, east);
-                text
-            }
-            Self::Named(tz) => {
-                let at = DateTime::from_timestamp(clamp(epoch_s), 0).unwrap_or_default();
-                tz.offset_from_utc_datetime(&at.naive_utc()).to_string()
-            }
+            Self::Fixed(east) => offset_text(east),
+            Self::Named(tz) => look_up(tz, epoch_s).to_string(),
+            Self::Rule(rule) => rule.season_at(epoch_s).abbreviation().to_owned(),
+            Self::MoscowStandard => self.name(),
         }
     }
 
@@ -162,16 +185,25 @@ impl TimeZone {
     /// standard terms as PostgreSQL takes it (the later instant); one that is skipped is read with the offset before the gap.
     #[must_use]
     pub fn epoch_of_local(self, local_s: i64) -> i64 {
+        let offset = self.offsets_of_local(local_s).latest();
+        local_s.saturating_sub(offset.unwrap_or_else(|| self.offset_at(local_s.saturating_sub(DAY_S))).into())
+    }
+
+    /// Returns the offsets under which the clock shows `local_s`: none in a gap, two in an hour that is repeated.
+    #[must_use]
+    pub fn offsets_of_local(self, local_s: i64) -> MappedLocalTime<i32> {
         // The offset a day before and a day after bound every transition between them.
-        let before = i64::from(self.offset_at(local_s.saturating_sub(86_400)));
-        let after = i64::from(self.offset_at(local_s.saturating_add(86_400)));
+        let (before, after) =
+            (self.offset_at(local_s.saturating_sub(DAY_S)), self.offset_at(local_s.saturating_add(DAY_S)));
         if before == after {
-            return local_s.saturating_sub(before);
+            return MappedLocalTime::Single(before);
         }
-        let fits = |offset: i64| i64::from(self.offset_at(local_s.saturating_sub(offset))) == offset;
+        let fits = |offset: i32| self.offset_at(local_s.saturating_sub(offset.into())) == offset;
         match (fits(before), fits(after)) {
-            (_, true) => local_s.saturating_sub(after),
-            _ => local_s.saturating_sub(before),
+            (true, true) => MappedLocalTime::Ambiguous(before, after),
+            (true, false) => MappedLocalTime::Single(before),
+            (false, true) => MappedLocalTime::Single(after),
+            (false, false) => MappedLocalTime::None,
         }
     }
 }
@@ -222,12 +254,7 @@ impl chrono::TimeZone for TimeZone {
     }
 
     fn offset_from_local_datetime(&self, local: &NaiveDateTime) -> MappedLocalTime<ZoneOffset> {
-        match self {
-            Self::Fixed(east) => MappedLocalTime::Single(self.offset(*east)),
-            Self::Named(tz) => {
-                tz.offset_from_local_datetime(local).map(|offset| self.offset(offset.fix().local_minus_utc()))
-            }
-        }
+        self.offsets_of_local(local.and_utc().timestamp()).map(|east| self.offset(east))
     }
 
     fn offset_from_utc_date(&self, utc: &NaiveDate) -> ZoneOffset {
@@ -235,29 +262,35 @@ impl chrono::TimeZone for TimeZone {
     }
 
     fn offset_from_utc_datetime(&self, utc: &NaiveDateTime) -> ZoneOffset {
-        match self {
-            Self::Fixed(east) => self.offset(*east),
-            Self::Named(tz) => self.offset(tz.offset_from_utc_datetime(utc).fix().local_minus_utc()),
-        }
+        self.offset(self.offset_at(utc.and_utc().timestamp()))
     }
 }
 
-/// chrono's range is narrower than ours; offsets beyond it are those of its last year.
-fn clamp(epoch_s: i64) -> i64 {
-    epoch_s.clamp(-8_000_000_000_000, 8_000_000_000_000)
+fn unknown_zone(name: &str) -> Error {
+    error!(InvalidParameterValue, "time zone \"{name}\" not recognized")
+}
+
+/// Looks an offset up in the tz database. Beyond its tables, the last rules stay in force.
+fn look_up(tz: Tz, mut epoch_s: i64) -> TzOffset {
+    if epoch_s >= TABLES_END_S {
+        // All lasting rules name days from March on, so any year whose March begins on the same weekday will do.
+        let march = |year| Date::first_of_month(year, 3).days;
+        let own_march = march(Date::from_days(epoch_s / DAY_S).year);
+        let days_back = (2088..2100).map(|year| own_march - march(year)).find(|days| days % 7 == 0);
+        epoch_s -= days_back.unwrap_or(0) * DAY_S;
+    }
+    // chrono's years begin later than ours.
+    let at = DateTime::from_timestamp(epoch_s.max(-8_000_000_000_000), 0).unwrap_or_default();
+    tz.offset_from_utc_datetime(&at.naive_utc())
 }
 
 /// `+03`, `-05:30`.
-fn write_hm(out: &mut String, seconds: i32) {
-    use std::fmt::Write as _;
+pub(super) fn offset_text(seconds: i32) -> String {
     let (sign, seconds) = if seconds < 0 { ('-', -seconds) } else { ('+', seconds) };
-    let (h, m, s) = (seconds / 3600, seconds / 60 % 60, seconds % 60);
-    let _ = write!(out, "{sign}{h:02}");
-    if m != 0 || s != 0 {
-        let _ = write!(out, ":{m:02}");
-    }
-    if s != 0 {
-        let _ = write!(out, ":{s:02}");
+    match (seconds / 3600, seconds / 60 % 60, seconds % 60) {
+        (h, 0, 0) => format!("{sign}{h:02}"),
+        (h, m, 0) => format!("{sign}{h:02}:{m:02}"),
+        (h, m, s) => format!("{sign}{h:02}:{m:02}:{s:02}"),
     }
 }
 
@@ -266,37 +299,6 @@ fn interval_of(text: &str) -> Option<&str> {
     let (word, rest) = text.split_at_checked(8)?;
     let rest = rest.trim();
     word.eq_ignore_ascii_case("interval").then(|| rest.strip_prefix('\'')?.strip_suffix('\'')).flatten()
-}
-
-/// `UTC+3`, `FOO3`, `<+03>-03`, `-05:30`: an abbreviation, which may be missing, and an offset west of Greenwich.
-fn posix(text: &str) -> Option<TimeZone> {
-    let rest = match text.strip_prefix('<') {
-        Some(inner) => inner.split_once('>')?.1,
-        None => {
-            let letters = text.bytes().take_while(u8::is_ascii_alphabetic).count();
-            if !matches!(letters, 0 | 3..) {
-                return None;
-            }
-            &text[letters..]
-        }
-    };
-    let (west, digits) = match rest.as_bytes().first()? {
-        b'+' => (1, &rest[1..]),
-        b'-' => (-1, &rest[1..]),
-        _ => (1, rest),
-    };
-    let mut parts = digits.split(':');
-    let mut seconds = 0;
-    for (unit, most) in [(3600, 23), (60, 59), (1, 59)] {
-        match parts.next() {
-            Some(part) if part.bytes().all(|byte| byte.is_ascii_digit()) => {
-                seconds += part.parse::<i32>().ok().filter(|part| *part <= most)? * unit;
-            }
-            Some(_) => return None,
-            None => break,
-        }
-    }
-    parts.next().is_none().then_some(TimeZone::Fixed(-west * seconds))
 }
 
 #[cfg(test)]
@@ -339,7 +341,9 @@ mod tests {
 
     #[test]
     fn names_are_read_back() {
-        for text in ["Europe/Berlin", "5.5", "-3", "0", "UTC"] {
+        for text in
+            ["Europe/Berlin", "5.5", "-3", "0", "UTC", "AAA3BBB1:30,J60/-1,300/26:30", "CET-1CEST,M3.5.0,M10.5.0/3"]
+        {
             let zone = TimeZone::parse(text).unwrap();
             assert_eq!(TimeZone::parse(&zone.name()), Ok(zone));
             assert_eq!(TimeZone::of_arrow_name(&zone.arrow_name()), Ok(zone));

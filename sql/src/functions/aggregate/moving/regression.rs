@@ -1,0 +1,210 @@
+//! Statistics of pairs `(y, x)`: `covar_pop`, `covar_samp`, `corr` and `regr_*`, for groups and for moving frames.
+//!
+//! They use the updating formulas of Youngs and Cramer, as PostgreSQL does, so that the last digits agree.
+
+use std::sync::Arc;
+
+use arrow::array::{ArrayRef, AsArray};
+use arrow::datatypes::{DataType, Field, FieldRef, Float64Type};
+use datafusion::common::{Result, ScalarValue};
+use datafusion::functions_aggregate::all_default_aggregate_functions;
+use datafusion::logical_expr::function::{AccumulatorArgs, StateFieldsArgs};
+use datafusion::logical_expr::{Accumulator, AggregateUDF, AggregateUDFImpl, Signature};
+use model::error;
+
+use super::{Moving, Part, Queue};
+use crate::error::to_datafusion;
+use crate::functions::numbers;
+
+/// Computes a statistic of at least one pair.
+type Formula = fn(PairSums) -> Option<f64>;
+
+const FORMULAS: [(&str, Formula); 11] = [
+    ("covar_pop", |s| Some(s.products / s.count)),
+    ("covar_samp", |s| (s.count > 1.0).then(|| s.products / (s.count - 1.0))),
+    ("corr", |s| {
+        let product = s.x.variation()? * s.y.variation()?;
+        Some(s.products / if product.is_normal() { product.sqrt() } else { s.x.squares.sqrt() * s.y.squares.sqrt() })
+    }),
+    ("regr_avgx", |s| Some(s.x.sum / s.count)),
+    ("regr_avgy", |s| Some(s.y.sum / s.count)),
+    ("regr_sxx", |s| Some(s.x.squares)),
+    ("regr_syy", |s| Some(s.y.squares)),
+    ("regr_sxy", |s| Some(s.products)),
+    ("regr_slope", |s| Some(s.products / s.x.variation()?)),
+    ("regr_intercept", |s| Some((s.y.sum - s.x.sum * s.products / s.x.variation()?) / s.count)),
+    ("regr_r2", |s| s.x.variation().map(|x| s.y.variation().map_or(1.0, |y| s.products * s.products / (x * y)))),
+];
+/// The number of doubles in [`PairSums`].
+const STATE_FIELDS: usize = 8;
+
+pub(super) fn all() -> impl Iterator<Item = AggregateUDF> {
+    all_default_aggregate_functions().into_iter().filter_map(|stock| {
+        let formula = FORMULAS.iter().position(|(name, _)| *name == stock.name())?;
+        Some(AggregateUDF::from(PairStatistic { stock, formula }))
+    })
+}
+
+/// The sums of one variable.
+#[derive(Clone, Copy, Debug, Default)]
+struct VariableSums {
+    sum: f64,
+    /// The sum of the squared distances from the mean.
+    squares: f64,
+    /// The value of all rows, or NaN if they differ. It keeps rounding errors from giving a constant a variance.
+    constant: f64,
+}
+
+impl VariableSums {
+    fn variation(self) -> Option<f64> {
+        (self.squares != 0.0).then_some(self.squares)
+    }
+
+    /// Adds `other`, whose mean is `distance` away. Returns the distance that counted.
+    fn merge(&mut self, other: Self, distance: f64, weight: f64) -> f64 {
+        let distance = if self.constant == other.constant { 0.0 } else { distance };
+        if self.constant != other.constant {
+            self.constant = f64::NAN;
+        }
+        self.sum += other.sum;
+        self.squares += other.squares + distance * distance * weight;
+        distance
+    }
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct PairSums {
+    count: f64,
+    x: VariableSums,
+    y: VariableSums,
+    /// The sum of the products of the distances from the means.
+    products: f64,
+}
+
+impl PairSums {
+    fn evaluate(self, formula: Formula) -> ScalarValue {
+        let value = formula(self).filter(|_| self.count > 0.0);
+        // Arrow would order a NaN by its sign.
+        value.map(|value| if value.is_nan() { f64::NAN } else { value }).into()
+    }
+}
+
+impl Part for PairSums {
+    type Value = (f64, f64);
+
+    fn read(args: &[ArrayRef], each: impl FnMut((f64, f64))) -> Result<()> {
+        let (ys, xs) = (numbers::<Float64Type>(&args[0])?, numbers::<Float64Type>(&args[1])?);
+        ys.iter().zip(&xs).filter_map(|(y, x)| y.zip(x)).for_each(each);
+        Ok(())
+    }
+
+    fn add(&mut self, (y, x): (f64, f64)) {
+        let [x, y] = [x, y].map(|value| VariableSums {
+            sum: value,
+            squares: if value.is_finite() { 0.0 } else { f64::NAN },
+            constant: value,
+        });
+        self.merge(Self { count: 1.0, x, y, products: x.squares + y.squares });
+    }
+
+    fn merge(&mut self, other: Self) {
+        if self.count == 0.0 {
+            *self = other;
+        } else if other.count > 0.0 {
+            let count = self.count + other.count;
+            let weight = other.count / (count * self.count);
+            // The distance between the two means, times the number of earlier rows.
+            let distance = |own: f64, added: f64| added / other.count * count - (own + added);
+            let x = self.x.merge(other.x, distance(self.x.sum, other.x.sum), weight);
+            let y = self.y.merge(other.y, distance(self.y.sum, other.y.sum), weight);
+            self.products += other.products + x * y * weight;
+            self.count = count;
+        }
+    }
+}
+
+#[derive(Debug)]
+struct PairAccumulator {
+    sums: PairSums,
+    formula: Formula,
+}
+
+impl Accumulator for PairAccumulator {
+    fn update_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
+        PairSums::read(values, |pair| self.sums.add(pair))
+    }
+
+    fn evaluate(&mut self) -> Result<ScalarValue> {
+        Ok(self.sums.evaluate(self.formula))
+    }
+
+    fn size(&self) -> usize {
+        size_of_val(self)
+    }
+
+    fn state(&mut self) -> Result<Vec<ScalarValue>> {
+        let PairSums { count, products, x, y } = self.sums;
+        let state: [f64; STATE_FIELDS] = [count, products, x.sum, x.squares, x.constant, y.sum, y.squares, y.constant];
+        Ok(state.map(ScalarValue::from).into())
+    }
+
+    fn merge_batch(&mut self, states: &[ArrayRef]) -> Result<()> {
+        for row in 0..states[0].len() {
+            let field = |at: usize| states[at].as_primitive::<Float64Type>().value(row);
+            let [x, y] =
+                [2, 5].map(|at| VariableSums { sum: field(at), squares: field(at + 1), constant: field(at + 2) });
+            self.sums.merge(PairSums { count: field(0), products: field(1), x, y });
+        }
+        Ok(())
+    }
+}
+
+#[derive(Debug, PartialEq, Eq, Hash)]
+struct PairStatistic {
+    /// DataFusion's function, for its names and its signature.
+    stock: Arc<AggregateUDF>,
+    /// An index into [`FORMULAS`].
+    formula: usize,
+}
+
+impl PairStatistic {
+    fn formula(&self, args: &AccumulatorArgs) -> Result<Formula> {
+        if args.is_distinct {
+            return Err(to_datafusion(error!(FeatureNotSupported, "DISTINCT is not supported in {}()", self.name())));
+        }
+        Ok(FORMULAS[self.formula].1)
+    }
+}
+
+impl AggregateUDFImpl for PairStatistic {
+    fn name(&self) -> &str {
+        self.stock.name()
+    }
+
+    fn aliases(&self) -> &[String] {
+        self.stock.aliases()
+    }
+
+    fn signature(&self) -> &Signature {
+        self.stock.signature()
+    }
+
+    fn return_type(&self, _: &[DataType]) -> Result<DataType> {
+        Ok(DataType::Float64)
+    }
+
+    fn state_fields(&self, args: StateFieldsArgs) -> Result<Vec<FieldRef>> {
+        Ok((0..STATE_FIELDS)
+            .map(|at| Arc::new(Field::new(format!("{}[{at}]", args.name), DataType::Float64, true)))
+            .collect())
+    }
+
+    fn accumulator(&self, args: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
+        Ok(Box::new(PairAccumulator { sums: PairSums::default(), formula: self.formula(&args)? }))
+    }
+
+    fn create_sliding_accumulator(&self, args: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
+        let formula = self.formula(&args)?;
+        Ok(Moving::boxed(move |queue: &Queue<PairSums>| Ok(queue.whole_in_order().evaluate(formula))))
+    }
+}

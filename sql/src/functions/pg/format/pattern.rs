@@ -1,0 +1,129 @@
+//! Parses date and time patterns such as `YYYY-MM-DD`, and has the parts that numeric patterns share with them.
+
+pub(super) const WEEKDAY_NAMES: [&str; 7] =
+    ["Monday", "Tuesday", "Wednesday", "Thursday", "Friday", "Saturday", "Sunday"];
+
+/// Longer keywords come before their prefixes.
+#[rustfmt::skip]
+const KEYWORDS: &[&str] = &[
+    "A.D.", "A.M.", "AD", "AM", "B.C.", "BC", "CC", "DAY", "DDD", "DD", "DY", "D", "FF1", "FF2", "FF3", "FF4", "FF5", "FF6", "FX",
+    "HH24", "HH12", "HH", "IDDD", "ID", "IW", "IYYY", "IYY", "IY", "I", "J", "MI", "MM", "MONTH", "MON", "MS", "NS", "OF", "P.M.",
+    "PM", "Q", "RM", "SSSSS", "SSSS", "SS", "TZH", "TZM", "TZ", "US", "WW", "W", "Y,YYY", "YYYY", "YYY", "YY", "Y",
+];
+
+pub(super) enum Element {
+    Keyword(Keyword),
+    /// A space or a punctuation mark outside quotes.
+    Separator(char),
+    Literal(char),
+}
+
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum LetterCase {
+    Upper,
+    Capitalized,
+    Lower,
+}
+
+pub(super) struct Keyword {
+    /// As in [`KEYWORDS`].
+    pub(super) name: &'static str,
+    pub(super) case: LetterCase,
+    /// Without padding: `FM`, or `TM` before a name.
+    pub(super) compact: bool,
+    /// `TH` or `th` after it.
+    pub(super) ordinal: Option<LetterCase>,
+}
+
+impl Keyword {
+    /// Returns the number of digits if this is a fraction of a second.
+    pub(super) fn fraction_digits(&self) -> Option<u32> {
+        match self.name.as_bytes() {
+            b"MS" => Some(3),
+            b"US" => Some(6),
+            b"NS" => Some(9),
+            [b'F', b'F', digit] => Some((digit - b'0').into()),
+            _ => None,
+        }
+    }
+}
+
+/// Parses a pattern. `NS` is a keyword only in TDengine's dialect.
+pub(super) fn parse(mut text: &str, tdengine: bool) -> Vec<Element> {
+    let mut elements = Vec::new();
+    while !text.is_empty() {
+        let prefix = ["FM", "TM"].into_iter().find(|prefix| take_keyword(&mut text, prefix).is_some());
+        let mut known = KEYWORDS.iter().filter(|name| tdengine || **name != "NS");
+        if let Some((name, case)) = known.find_map(|name| Some((*name, take_keyword(&mut text, name)?))) {
+            let ordinal = take_keyword(&mut text, "TH");
+            let compact = prefix == Some("FM") || prefix.is_some() && matches!(name, "MONTH" | "DAY");
+            text = text.strip_prefix("SP").filter(|_| ordinal.is_none()).unwrap_or(text);
+            elements.push(Element::Keyword(Keyword { name, case, compact, ordinal }));
+        } else {
+            let quoted = text.starts_with('"');
+            let element = |c| if !quoted && is_separator(c) { Element::Separator(c) } else { Element::Literal(c) };
+            elements.extend(take_literal(&mut text).chars().map(element));
+        }
+    }
+    elements
+}
+
+pub(super) fn is_separator(c: char) -> bool {
+    c.is_ascii_punctuation() || c.is_ascii_whitespace()
+}
+
+fn take_keyword(text: &mut &str, name: &str) -> Option<LetterCase> {
+    let (written, rest) =
+        text.split_at_checked(name.len()).filter(|(written, _)| written.eq_ignore_ascii_case(name))?;
+    let case = match written {
+        _ if written == name => LetterCase::Upper,
+        "Month" | "Mon" | "Day" | "Dy" => LetterCase::Capitalized,
+        _ if written.contains(char::is_uppercase) => return None,
+        _ => LetterCase::Lower,
+    };
+    *text = rest;
+    Some(case)
+}
+
+/// Takes one character or one quoted string off the front of a pattern, and returns what it stands for.
+pub(crate) fn take_literal(text: &mut &str) -> String {
+    let (mut literal, mut chars) = (String::new(), text.chars());
+    match chars.next() {
+        Some('"') => {
+            while let Some(c) = chars.next().filter(|c| *c != '"') {
+                literal.push(if c == '\\' { chars.next().unwrap_or(c) } else { c });
+            }
+        }
+        Some('\\') if chars.as_str().starts_with('"') => literal.extend(chars.next()),
+        other => literal.extend(other),
+    }
+    *text = chars.as_str();
+    literal
+}
+
+/// Returns the English ordinal suffix for a text that ends in a number, and nothing for other texts.
+pub(crate) fn ordinal_suffix(text: &[u8], upper: bool) -> &'static str {
+    let suffixes = match text {
+        [.., b'1', b'0'..=b'9'] | [.., b'0' | b'4'..=b'9'] => ["th", "TH"],
+        [.., b'1'] => ["st", "ST"],
+        [.., b'2'] => ["nd", "ND"],
+        [.., b'3'] => ["rd", "RD"],
+        _ => return "",
+    };
+    suffixes[usize::from(upper)]
+}
+
+/// Returns a number below 4000 in Roman numerals.
+pub(crate) fn roman_numeral(mut number: usize) -> String {
+    #[rustfmt::skip]
+    const LETTERS: [(usize, &str); 13] = [
+        (1000, "M"), (900, "CM"), (500, "D"), (400, "CD"), (100, "C"), (90, "XC"), (50, "L"), (40, "XL"), (10, "X"),
+        (9, "IX"), (5, "V"), (4, "IV"), (1, "I"),
+    ];
+    let mut out = String::new();
+    for (value, letters) in LETTERS {
+        out.push_str(&letters.repeat(number / value));
+        number %= value;
+    }
+    out
+}

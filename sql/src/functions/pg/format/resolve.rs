@@ -1,0 +1,186 @@
+//! Combines the fields that a pattern found into one date and time, by PostgreSQL's rules of precedence.
+
+use model::{Result, error, fail};
+
+use super::pattern::Keyword;
+use crate::functions::pg::time::SECOND_NS;
+use syntax::pgvalue::calendar::{Date, EPOCH_JULIAN_DAY};
+use syntax::pgvalue::{Fields, TimeZone};
+
+/// The number of `PM` and of `BC` among the words of their fields.
+const SECOND_WORD: i64 = 2;
+
+/// What a text says. As in PostgreSQL, a field that is 0 counts as missing.
+#[derive(Default)]
+pub(super) struct ParsedFields {
+    era: i64,
+    century: i64,
+    year: i64,
+    /// Whether the year has more than two digits in the pattern, so that the century does not count.
+    has_long_year: bool,
+    /// Whether the date is an ISO week date; None until a field decides it.
+    is_iso: Option<bool>,
+    month: i64,
+    week: i64,
+    week_of_month: i64,
+    day: i64,
+    day_of_year: i64,
+    /// From 1 for Monday.
+    weekday: i64,
+    julian_day: i64,
+    half_of_day: i64,
+    has_twelve_hours: bool,
+    hour: i64,
+    minute: i64,
+    second: i64,
+    second_of_day: i64,
+    /// The nanoseconds of `MS`, of `US` or `FFn`, and of `NS`, which add up.
+    fractions: [i64; 3],
+    /// Hours and minutes.
+    offset: Option<(i64, i64)>,
+    pub(super) west: bool,
+    pub(super) zone: Option<TimeZone>,
+    /// `FFn`: the digits that the seconds are rounded to.
+    pub(super) precision: Option<u32>,
+}
+
+impl ParsedFields {
+    /// Stores a field that was written with `length` characters. Fails with 22007 if it contradicts an earlier one.
+    pub(super) fn set(&mut self, keyword: &Keyword, mut value: i64, length: usize) -> Result<()> {
+        let name = keyword.name;
+        let is_iso = name.starts_with('I');
+        let is_gregorian =
+            name.starts_with(['Y', 'W']) || matches!(name, "MM" | "MON" | "MONTH" | "RM" | "D" | "DD" | "DDD");
+        if (is_iso || is_gregorian) && *self.is_iso.get_or_insert(is_iso) != is_iso {
+            let error = error!(InvalidDatetimeFormat, "invalid combination of date conventions");
+            return Err(error
+                .with_hint("A pattern has either ISO week fields (IYYY, IW, ID) or Gregorian ones (YYYY, MM, DD)."));
+        }
+        self.has_twelve_hours |= matches!(name, "HH" | "HH12");
+        let field = match name {
+            _ if let Some(digits) = keyword.fraction_digits() => {
+                let rounds = name.starts_with("FF");
+                self.precision = rounds.then_some(digits).or(self.precision);
+                value *= 10_i64.pow(9 - length.min(if rounds { 9 } else { digits as usize }) as u32);
+                &mut self.fractions[if rounds { 1 } else { digits as usize / 3 - 1 }]
+            }
+            "Y,YYY" | "YYYY" | "YYY" | "YY" | "Y" | "IYYY" | "IYY" | "IY" | "I" => {
+                self.has_long_year = name.len() > 2;
+                if name.len() < 4 && length < 4 {
+                    value = year_near_2020(value);
+                }
+                &mut self.year
+            }
+            "AD" | "BC" | "A.D." | "B.C." => &mut self.era,
+            "CC" => &mut self.century,
+            "MM" | "MON" | "MONTH" | "RM" => &mut self.month,
+            "WW" | "IW" => &mut self.week,
+            "W" => &mut self.week_of_month,
+            "DD" => &mut self.day,
+            "DDD" | "IDDD" => &mut self.day_of_year,
+            "ID" | "DAY" | "DY" => {
+                value = if value == 0 { 7 } else { value.min(7) };
+                &mut self.weekday
+            }
+            "J" => &mut self.julian_day,
+            "AM" | "PM" | "A.M." | "P.M." => &mut self.half_of_day,
+            "HH" | "HH12" | "HH24" => &mut self.hour,
+            "MI" => &mut self.minute,
+            "SS" => &mut self.second,
+            "SSSS" | "SSSSS" => &mut self.second_of_day,
+            "TZH" => &mut self.offset.get_or_insert_default().0,
+            "TZM" => &mut self.offset.get_or_insert_default().1,
+            // A quarter and a Gregorian weekday determine no date.
+            _ => return Ok(()),
+        };
+        if *field != 0 && *field != value {
+            fail!(InvalidDatetimeFormat, "conflicting values for \"{name}\" field in formatting string");
+        }
+        *field = value;
+        Ok(())
+    }
+
+    /// Returns the date, time and zone. Fails with 22008 if there is no such time; `text` is for the message.
+    pub(super) fn resolve(&self, text: &str) -> Result<Fields> {
+        let overflow = || error!(DatetimeFieldOverflow, "date/time field value out of range: \"{text}\"");
+        let hour = self.resolve_hour()?;
+        let minute = given_or(self.minute, self.second_of_day / 60 % 60);
+        let second = given_or(self.second, self.second_of_day % 60);
+        let nanos: i64 = self.fractions.iter().sum();
+        let (zone_hours, zone_minutes) = self.offset.unwrap_or_default();
+        let limits = [(hour, 25), (minute, 60), (second, 60), (nanos, SECOND_NS), (zone_hours, 16), (zone_minutes, 60)];
+        if limits.iter().any(|(value, end)| !(0..*end).contains(value)) {
+            return Err(overflow());
+        }
+        let counts_days = self.day_of_year != 0 || self.week != 0 && self.is_iso == Some(false);
+        if counts_days && (self.month <= 1 || self.day <= 1) && [self.year, self.century, self.julian_day] == [0; 3] {
+            fail!(InvalidDatetimeFormat, "cannot calculate day of year without year information");
+        }
+        let offset = (zone_hours * 3600 + zone_minutes * 60) as i32;
+        let zone = self.offset.map(|_| TimeZone::Fixed(if self.west { -offset } else { offset })).or(self.zone);
+        let days = self.resolve_date().ok_or_else(overflow)?.days;
+        Ok(Fields { days, seconds: hour * 3600 + minute * 60 + second, nanos, zone })
+    }
+
+    fn resolve_hour(&self) -> Result<i64> {
+        let hour = given_or(self.hour, self.second_of_day / 3600);
+        if self.half_of_day == 0 {
+            return Ok(if self.has_twelve_hours && hour == 12 { 0 } else { hour });
+        }
+        if !(1..=12).contains(&hour) {
+            let error = error!(InvalidDatetimeFormat, "hour \"{hour}\" is invalid for the 12-hour clock");
+            return Err(error.with_hint("Use the 24-hour clock, or give an hour between 1 and 12."));
+        }
+        Ok(hour % 12 + if self.half_of_day == SECOND_WORD { 12 } else { 0 })
+    }
+
+    /// Returns the astronomical year.
+    fn resolve_year(&self) -> i64 {
+        let sign = if self.era == SECOND_WORD { -1 } else { 1 };
+        let century = sign * self.century;
+        let in_century = |year: i64| century.signum() * ((century.abs() - 1) * 100 + year);
+        let year = match self.year {
+            // The earliest year of the century.
+            0 => in_century(if century > 0 { 1 } else { 100 }),
+            year if century != 0 && !self.has_long_year => in_century(given_or(year % 100, 100)),
+            year => sign * year,
+        };
+        year + i64::from(year < 0)
+    }
+
+    fn resolve_date(&self) -> Option<Date> {
+        let base = match self.julian_day {
+            0 => Date::new(self.resolve_year(), 1, 1)?,
+            day => Date::from_days(day - EPOCH_JULIAN_DAY),
+        };
+        let start_of = |week: i64, otherwise| if week == 0 { otherwise } else { week * 7 - 6 };
+        if self.is_iso == Some(true) {
+            let day = if self.week == 0 { self.day_of_year } else { self.week * 7 - 7 + given_or(self.weekday, 1) };
+            return Some(if day == 0 { base } else { Date::first_of_iso_year(base.year).add_days(day - 1) });
+        }
+        let (month, day) =
+            (given_or(self.month, base.month), start_of(self.week_of_month, given_or(self.day, base.day)));
+        match start_of(self.week, self.day_of_year) {
+            day_of_year if day_of_year != 0 && (month == 1 || day == 1) => {
+                let counted = Date::first_of_month(base.year, 1).add_days(day_of_year - 1);
+                let month = if month == 1 { counted.month } else { month };
+                Date::new(base.year, month, if day == 1 { counted.day } else { day })
+                    .filter(|_| counted.year == base.year)
+            }
+            _ => Date::new(base.year, month, day),
+        }
+    }
+}
+
+fn given_or(field: i64, default: i64) -> i64 {
+    if field == 0 { default } else { field }
+}
+
+/// Completes a year of fewer than four digits.
+fn year_near_2020(year: i64) -> i64 {
+    match year {
+        70..100 => year + 1900,
+        520.. => year + 1000,
+        _ => year + 2000,
+    }
+}

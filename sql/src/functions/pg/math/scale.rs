@@ -1,0 +1,67 @@
+//! `scale`, `min_scale` and `trim_scale`: the digits of a numeric after its point.
+
+use std::sync::Arc;
+
+use arrow::array::{ArrayRef, AsArray, Int32Array};
+use arrow::compute::cast;
+use arrow::datatypes::{DataType, FieldRef, i256};
+use datafusion::common::Result;
+use datafusion::logical_expr::ScalarUDF;
+use model::error;
+
+use crate::error::to_datafusion;
+use crate::functions::pg::numeric::{to_numeric, unscaled};
+use crate::functions::pg::whole::{Whole, is_text, result_field};
+use syntax::pgtype::PgType;
+use syntax::pgvalue::numeric::{self, Shape, Shown};
+
+pub(super) fn functions() -> [ScalarUDF; 3] {
+    fn returns(name: &str, fields: &[FieldRef], result: PgType) -> Result<FieldRef> {
+        let accepted = matches!(fields, [value] if is_text(value) || Shape::of(value.data_type()).is_some());
+        result_field(name, fields, accepted, result)
+    }
+    [
+        Whole::udf(
+            "scale",
+            |fields| returns("scale", fields, PgType::INT4),
+            |_, args, _, _| Ok(Arc::new(scales(&args[0], numeric::shown(args[0].data_type()))?)),
+        ),
+        Whole::udf(
+            "min_scale",
+            |fields| returns("min_scale", fields, PgType::INT4),
+            |_, args, _, _| Ok(Arc::new(scales(&args[0], Shown::Free(0))?)),
+        ),
+        Whole::udf(
+            "trim_scale",
+            |fields| returns("trim_scale", fields, PgType::NUMERIC),
+            |_, args, _, _| trim_scale(&args[0]),
+        ),
+    ]
+}
+
+/// Converts exact numbers, or their texts, to numerics that show no trailing zeros. Refuses to round.
+pub(crate) fn trim_scale(values: &ArrayRef) -> Result<ArrayRef> {
+    let max = i32::from(Shape::FREE.scale);
+    if scales(values, Shown::Free(0))?.iter().flatten().any(|scale| scale > max) {
+        return Err(to_datafusion(error!(
+            FeatureNotSupported,
+            "a numeric of varying scale can have at most {max} digits after the point"
+        )));
+    }
+    to_numeric(values, &Shape::FREE.arrow(), false)
+}
+
+fn scales(values: &ArrayRef, shown: Shown) -> Result<Int32Array> {
+    let scale_of = |(value, scale): (i256, u8)| {
+        numeric::shown_scale(shown, &value.wrapping_abs().to_string(), scale.into()) as i32
+    };
+    if let Some(shape) = Shape::of(values.data_type()) {
+        return Ok(unscaled(values)?.iter().map(|value| Some(scale_of((value?, shape.scale)))).collect());
+    }
+    let parse = |text: &str| {
+        let invalid =
+            || to_datafusion(error!(InvalidTextRepresentation, "invalid input syntax for type numeric: \"{text}\""));
+        numeric::parse(text).map(scale_of).ok_or_else(invalid)
+    };
+    cast(values, &DataType::Utf8)?.as_string::<i32>().iter().map(|text| text.map(parse).transpose()).collect()
+}
