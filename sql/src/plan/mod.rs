@@ -22,6 +22,7 @@ mod gather;
 mod having;
 mod lateral;
 mod lists;
+mod lost_orders;
 mod merge_joins;
 mod merges;
 mod nearest;

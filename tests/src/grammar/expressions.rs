@@ -14,7 +14,9 @@ impl Grammar {
     /// An expression of any type.
     pub(super) fn value(&mut self, scope: &[String], depth: usize) -> String {
         let of = self.one(&ALL);
-        self.expression(of, scope, depth)
+        let value = self.expression(of, scope, depth);
+        // Polymorphic functions take no literal without a type.
+        if value.starts_with('\'') { value + "::text" } else { value }
     }
 
     pub(super) fn leaf(&mut self, of: Type, scope: &[String]) -> String {

@@ -166,6 +166,13 @@ fn in_expressions(node: LogicalPlan, names: &AliasGenerator) -> Result<Transform
             Ok(if some { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
         })
     })?;
+    // DataFusion joins IN and EXISTS only where they stand in a filter.
+    if let LogicalPlan::Join(Join { join_type: JoinType::Inner, filter: Some(on), .. }) = &node
+        && !some
+    {
+        some = on.exists(|part| Ok(matches!(part, Expr::InSubquery(_) | Expr::Exists(_))))?
+            && !super::nearest::is_in(&node)?;
+    }
     if !some {
         return Ok(Transformed::no(node));
     }

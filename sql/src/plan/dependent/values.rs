@@ -12,7 +12,7 @@ use datafusion::logical_expr::expr::{
     AggregateFunction, Exists, InSubquery, ScalarFunction, SetComparison, SetQuantifier,
 };
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
-use datafusion::logical_expr::logical_plan::{Aggregate, Projection};
+use datafusion::logical_expr::logical_plan::{Aggregate, Projection, SubqueryAlias};
 use datafusion::logical_expr::utils::{conjunction, merge_schema};
 use datafusion::logical_expr::{BinaryExpr, Expr, Filter, LogicalPlan, Operator, Subquery, lit, when};
 
@@ -131,12 +131,21 @@ impl Speller {
     }
 
     /// `x IN (…)` as a condition.
-    fn among(&self, of: InSubquery, whole: bool) -> Result<Expr> {
+    fn among(&self, mut of: InSubquery, whole: bool) -> Result<Expr> {
         let alone = outer_columns(&of.subquery.subquery)?.is_empty();
         let joined = alone && (whole || !of.negated) || !of.negated && is_plain(&of.subquery.subquery, false);
         // A join takes a NULL that no row has given for something that is nowhere, and all but columns may turn out to be one.
         let joined = joined && (!of.negated || is_column(&of.expr));
         if joined && fields(&of.expr).is_none() {
+            // Below an OR, DataFusion would select an unqualified column of the subquery twice.
+            let output = of.subquery.subquery.head_output_expr()?;
+            if alone
+                && !whole
+                && output.is_some_and(|output| output.column_refs().iter().any(|column| column.relation.is_none()))
+            {
+                of.subquery =
+                    subquery(LogicalPlan::SubqueryAlias(SubqueryAlias::try_new(of.subquery.subquery, "__members")?));
+            }
             return Ok(Expr::InSubquery(InSubquery { expr: Box::new(self.value(*of.expr)?), ..of }));
         }
         if of.negated {
