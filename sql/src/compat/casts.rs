@@ -8,8 +8,8 @@ use syntax::build::{call, cast, is_placeholder, literal, take};
 
 /// Rewrites `expr::data_type`, of which `inner` is the expression; None leaves it as it is.
 pub(super) fn rewrite(inner: &mut Expr, data_type: &mut DataType) -> Option<Expr> {
-    if let DataType::Array(ArrayElemTypeDef::SquareBracket(element, size)) = data_type {
-        return array(inner, element, *size);
+    if let DataType::Array(ArrayElemTypeDef::SquareBracket(element, _)) = data_type {
+        return array(inner, element);
     }
     if let Some((precision, scale)) = numeric(data_type) {
         // A parameter gets its type by the cast.
@@ -42,11 +42,11 @@ pub(super) fn rewrite(inner: &mut Expr, data_type: &mut DataType) -> Option<Expr
         "int2vector" => "pg_int2vector",
         "oidvector" => "pg_oidvector",
         "oid" | "xid" | "cid" => return oid(inner, data_type),
-        "char" if !is_placeholder(inner) => return Some(call("pg_char", vec![take(inner), syntax::build::number(1)])),
+        "char" if !is_placeholder(inner) => return Some(call("pg_char", vec![take(inner)])),
         "text" | "varchar" | "name" | "char" | "bpchar" | "cstring" | "unknown" => return text(inner, data_type),
         _ => {
             *data_type = builtin(&name)?;
-            return None;
+            return rewrite(inner, data_type);
         }
     };
     Some(call(function, vec![take(inner)]))
@@ -117,7 +117,7 @@ fn text(inner: &mut Expr, data_type: &mut DataType) -> Option<Expr> {
 }
 
 /// The function that casts to a type that is text with a length or with a form of its own.
-fn text_like(data_type: &DataType) -> Option<(&'static str, Option<u64>)> {
+pub(super) fn text_like(data_type: &DataType) -> Option<(&'static str, Option<u64>)> {
     let length = |of: &Option<CharacterLength>| match of {
         Some(CharacterLength::IntegerLength { length, .. }) => Some(*length),
         _ => None,
@@ -139,12 +139,16 @@ fn text_like(data_type: &DataType) -> Option<(&'static str, Option<u64>)> {
     })
 }
 
-fn array(inner: &mut Expr, element: &mut Box<DataType>, _size: Option<u64>) -> Option<Expr> {
+fn array(inner: &mut Expr, element: &mut Box<DataType>) -> Option<Expr> {
+    if let Some((function @ ("pg_json" | "pg_jsonb"), _)) = text_like(element) {
+        return Some(call(&format!("{function}_array"), vec![take(inner)]));
+    }
     let name = type_name(element)?;
     match name.as_str() {
-        "regtype" | "regclass" | "regproc" => Some(call("pg_names", vec![take(inner), syntax::build::text(&name)])),
+        _ if is_object_name(element) => Some(call("pg_names", vec![take(inner), syntax::build::text(&name)])),
         // An array literal, or an array given as a parameter, is read where it is used: as text.
         _ if is_placeholder(inner) => Some(take(inner)),
+        "text" | "varchar" if literal(inner).is_none() => Some(call("pg_text_array", vec![take(inner)])),
         _ => {
             **element = match name.as_str() {
                 "text" | "varchar" | "name" | "char" | "bpchar" => DataType::Text,
@@ -156,10 +160,7 @@ fn array(inner: &mut Expr, element: &mut Box<DataType>, _size: Option<u64>) -> O
     }
 }
 
-/// The type of the members of an array literal, once its cast was rewritten.
-pub(super) fn element_type(data_type: &DataType) -> Option<&DataType> {
-    match data_type {
-        DataType::Array(ArrayElemTypeDef::SquareBracket(element, _)) => Some(element),
-        _ => None,
-    }
+/// Whether an array of this type shows the names of objects in place of their oids.
+pub(super) fn is_object_name(element: &DataType) -> bool {
+    matches!(type_name(element).as_deref(), Some("regtype" | "regclass" | "regproc"))
 }

@@ -1,17 +1,15 @@
-//! Expressions: operators with a schema, collations, ANY and ALL over arrays, LIKE with another escape, fields of
-//! composites, functions that return sets.
+//! Expressions: operators with a schema, collations, ANY and ALL over arrays, LIKE with another escape,
+//! functions that return sets.
 
 use std::collections::HashSet;
 
 use sqlparser::ast::{
-    AccessExpr, BinaryOperator, CastKind, DataType, DuplicateTreatment, Expr, Function, FunctionArg, FunctionArgExpr,
-    FunctionArgumentClause, FunctionArguments, Ident, ObjectName, OrderByExpr, OrderByOptions, SelectItem,
-    UnaryOperator, Value, ValueWithSpan, Values,
+    BinaryOperator, CastKind, DataType, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, Ident,
+    ObjectName, OrderByExpr, SelectItem, UnaryOperator, Value, ValueWithSpan, Values,
 };
 
-use super::tables::{is_list, list_of};
-use super::{casts, system_name, times};
-use crate::functions::pg::{given, parse_array};
+use super::{aggregates, casts, json, system_name, tables, times};
+use crate::functions::pg::{given, parse_number};
 use syntax::build::{arguments, call, cast, literal, number, take, text};
 use syntax::parser::chains::balanced;
 
@@ -43,7 +41,7 @@ pub(super) fn rewrite(expr: &mut Expr) {
         }
         Expr::Cast { expr: inner, data_type, kind: CastKind::Cast | CastKind::DoubleColon, .. } => {
             let cast = casts::rewrite(inner, data_type);
-            cast.or_else(|| array_literal(inner, data_type)).or_else(|| times::constant(inner, data_type))
+            cast.or_else(|| times::constant(inner, data_type))
         }
         Expr::AnyOp { left, compare_op: BinaryOperator::Eq, right, .. } => any(left, right, false),
         Expr::AllOp { left, compare_op: BinaryOperator::NotEq, right } => any(left, right, true),
@@ -54,7 +52,6 @@ pub(super) fn rewrite(expr: &mut Expr) {
             like_escape(pattern, escape_char);
             None
         }
-        Expr::CompoundFieldAccess { root, access_chain } => access(root, access_chain),
         Expr::Function(function) => self::function(function),
         Expr::Substring { expr: inner, substring_from: Some(from), substring_for: None, .. } if is_text(from) => {
             Some(call("pg_substring", vec![take(inner), take(from)]))
@@ -63,10 +60,7 @@ pub(super) fn rewrite(expr: &mut Expr) {
             Some(call("pg_extract", vec![text(&field.to_string().to_lowercase()), take(inner)]))
         }
         Expr::AtTimeZone { timestamp, time_zone } => Some(call("timezone", vec![take(time_zone), take(timestamp)])),
-        Expr::Interval(interval) => {
-            times::interval(interval);
-            None
-        }
+        Expr::Interval(interval) => times::rewrite_interval(interval),
         Expr::UnaryOp { op, expr: inner } => unary(*op, inner),
         Expr::TypedString(typed) => times::typed(typed).or_else(|| {
             // `uuid '…'` is a cast of a literal.
@@ -241,22 +235,6 @@ fn operator(op: &mut BinaryOperator) {
     *op = known;
 }
 
-/// Bytes of an array's text that is taken apart here. A longer one is read in one piece when the plan is made.
-const ARRAY_TEXT_MAX: usize = 1 << 10;
-
-/// `'{a,b}'::text[]` as the array that it means.
-fn array_literal(inner: &Expr, data_type: &DataType) -> Option<Expr> {
-    let element = casts::element_type(data_type)?.clone();
-    let written = literal(inner).filter(|written| written.len() <= ARRAY_TEXT_MAX)?;
-    let members = parse_array(written).ok()?;
-    if members.is_empty() {
-        return None;
-    }
-    let value = |of: Option<String>| of.map_or_else(syntax::build::null, |of| text(&of));
-    let member = |of| cast(value(of), element.clone());
-    Some(Expr::Array(sqlparser::ast::Array { elem: members.into_iter().map(member).collect(), named: true }))
-}
-
 /// `x = ANY(array)` and, negated, `x <> ALL(array)`. A subquery is left: DataFusion knows it.
 fn any(left: &mut Expr, right: &mut Expr, negated: bool) -> Option<Expr> {
     let expr = Box::new(take(left));
@@ -268,7 +246,7 @@ fn any(left: &mut Expr, right: &mut Expr, negated: bool) -> Option<Expr> {
         return Some(Expr::InSubquery { expr, subquery, negated });
     }
     let list = match &right {
-        Expr::Array(array) => Some(array.elem.clone()),
+        Expr::Array(array) => Some(elements(array)),
         _ => None,
     };
     if let Some(list) = list.filter(|list| !list.is_empty()) {
@@ -276,6 +254,15 @@ fn any(left: &mut Expr, right: &mut Expr, negated: bool) -> Option<Expr> {
     }
     let any = call("pg_any", vec![*expr, right]);
     Some(if negated { Expr::UnaryOp { op: UnaryOperator::Not, expr: Box::new(any) } } else { any })
+}
+
+/// Returns the elements of all dimensions.
+fn elements(array: &sqlparser::ast::Array) -> Vec<Expr> {
+    array
+        .elem
+        .iter()
+        .flat_map(|part| if let Expr::Array(inner) = part { elements(inner) } else { vec![part.clone()] })
+        .collect()
 }
 
 /// `x < ANY(ARRAY[a, b])`: a comparison with each member. Other arrays are left to DataFusion.
@@ -288,20 +275,10 @@ fn each(left: &Expr, op: &BinaryOperator, right: &Expr, joined: BinaryOperator) 
             right: Box::new(member.clone()),
         }))
     };
-    let all = array.elem.iter().map(compare);
+    let elements = elements(array);
+    let all = elements.iter().map(compare);
     let join = |left, right| Expr::BinaryOp { left: Box::new(left), op: joined.clone(), right: Box::new(right) };
     all.reduce(join).map(|of| Expr::Nested(Box::new(of)))
-}
-
-fn access(root: &mut Expr, chain: &mut [AccessExpr]) -> Option<Expr> {
-    // A column may be followed by subscripts, which DataFusion reads; `(composite).field` it does not.
-    let [AccessExpr::Dot(Expr::Identifier(field))] = chain else { return None };
-    let field = if field.quote_style.is_some() { field.value.clone() } else { field.value.to_lowercase() };
-    let root = match take(root) {
-        Expr::Nested(inner) => *inner,
-        other => other,
-    };
-    Some(call("get_field", vec![root, text(&field)]))
 }
 
 /// PostgreSQL's functions that DataFusion has under another name or as a list.
@@ -335,12 +312,6 @@ fn function(function: &mut Function) -> Option<Expr> {
             function.name = ObjectName::from(vec![Ident::new(other)]);
             None
         }
-        "json_agg" | "jsonb_agg" => {
-            let list = if name == "json_agg" { "pg_json_list" } else { "pg_jsonb_list" };
-            function.name = ObjectName::from(vec![Ident::new("array_agg")]);
-            sorted_distinct(function);
-            Some(call(list, vec![Expr::Function(function.clone())]))
-        }
         "current_timestamp" | "localtimestamp" | "localtime" => {
             let [digits] = <[Expr; 1]>::try_from(args()?).ok()?;
             Some(call("pg_precision", vec![call(&name, Vec::new()), digits]))
@@ -349,10 +320,9 @@ fn function(function: &mut Function) -> Option<Expr> {
         // DataFusion's take the first one only.
         "array_remove" => Some(call("pg_array_remove", args()?)),
         "array_replace" => Some(call("array_replace_all", args()?)),
-        "string_agg" | "array_agg" => {
-            sorted_distinct(function);
-            None
-        }
+        "string_agg" => aggregates::string_agg(function),
+        "array_agg" => Some(aggregates::collect_values(function)),
+        "to_number" => constant_number(&args()?),
         "mod" => {
             let [left, right] = args()?.try_into().ok()?;
             let [left, right] = [left, right].map(|side| Box::new(Expr::Nested(Box::new(side))));
@@ -367,10 +337,15 @@ fn function(function: &mut Function) -> Option<Expr> {
             rewrite(&mut cast);
             Some(cast)
         }
-        "unnest" => None,
-        _ if is_list(&name) => Some(call("unnest", vec![list_of(&name, args()?)?])),
-        _ => None,
+        _ => json::rewrite_call(&name, function).or_else(|| tables::select_rows(&name, &arguments(function)?)),
     }
+}
+
+/// `to_number` of two literals as a numeric constant, which keeps its trailing zeros.
+fn constant_number(args: &[Expr]) -> Option<Expr> {
+    let [given, pattern] = args else { return None };
+    let digits = parse_number(literal(given)?, literal(pattern)?).ok()??;
+    Some(call("pg_numeric", vec![text(&digits)]))
 }
 
 /// `percentile_cont(fraction) WITHIN GROUP (ORDER BY x)`: of the list of all x.
@@ -382,18 +357,6 @@ fn percentile(function: &mut Function, name: &str, fraction: Expr) -> Option<Exp
         list.args = vec![FunctionArg::Unnamed(FunctionArgExpr::Expr(order.expr))];
     }
     Some(call(&format!("pg_{name}"), vec![Expr::Function(function.clone()), fraction, descending]))
-}
-
-/// `array_agg(DISTINCT x)` comes sorted from PostgreSQL.
-fn sorted_distinct(function: &mut Function) {
-    let FunctionArguments::List(list) = &mut function.args else { return };
-    if list.duplicate_treatment != Some(DuplicateTreatment::Distinct) || !list.clauses.is_empty() {
-        return;
-    }
-    let Some(FunctionArg::Unnamed(FunctionArgExpr::Expr(first))) = list.args.first() else { return };
-    let options = OrderByOptions { asc: Some(true), nulls_first: None };
-    let by = OrderByExpr { expr: first.clone(), options, with_fill: None };
-    list.clauses.push(FunctionArgumentClause::OrderBy(vec![by]));
 }
 
 /// Words that are functions without parentheses.

@@ -3,11 +3,14 @@
 //! Clients' catalog queries use such SQL most, and users' own queries too. A rewrite never changes what a query means:
 //! where DataFusion has no word for it, a function of [`crate::functions::pg`] stands in (`pg_any`, `pg_only`, `pg_regclass`).
 //! Start reading at [`rewrite`]; [`exprs`] has the expressions, [`rows`] comparisons of rows, [`subqueries`] the subqueries, [`blank`] what has no rows, [`tables`] what stands in FROM, [`series`] `generate_series`,
-//! [`windows`] named windows.
+//! [`windows`] named windows, and [`arrays`], [`json`] and [`aggregates`] what their names say.
 
+mod aggregates;
+mod arrays;
 mod blank;
 mod casts;
 mod exprs;
+mod json;
 mod rows;
 mod series;
 mod subqueries;
@@ -20,34 +23,38 @@ mod windows;
 use std::ops::ControlFlow;
 
 pub(crate) use exprs::is_word;
+pub(crate) use json::populated_table;
 use sqlparser::ast::{self, Expr, Query, Select, TableFactor};
 
 use syntax::visit::{VisitMut as _, VisitorMut};
 pub(crate) use tables::gives_rows;
 
-/// Rewrites a query in place. One walk over the tree.
+/// Rewrites a query in place.
 ///
 /// # Errors
 ///
 /// 42601 for rows that are compared and have not as many fields. What is not understood is left for DataFusion to refuse.
 pub fn rewrite(query: &mut Query) -> model::Result<()> {
-    match query.visit(&mut Rewriter) {
-        ControlFlow::Continue(()) => Ok(()),
-        ControlFlow::Break(error) => Err(error),
+    let mut rewriter = Rewriter { has_arrays: false };
+    if let ControlFlow::Break(error) = query.visit(&mut rewriter) {
+        return Err(error);
     }
+    if rewriter.has_arrays {
+        arrays::call_constructors(query);
+    }
+    Ok(())
 }
 
-struct Rewriter;
+struct Rewriter {
+    has_arrays: bool,
+}
 
 impl VisitorMut for Rewriter {
     type Break = model::Error;
 
     fn pre_visit_query(&mut self, query: &mut Query) -> ControlFlow<model::Error> {
         blank::end_recursion(query);
-        match windows::spell_out(query) {
-            Ok(()) => ControlFlow::Continue(()),
-            Err(error) => ControlFlow::Break(error),
-        }
+        stop_on_error(windows::spell_out(query))
     }
 
     fn pre_visit_select(&mut self, select: &mut Select) -> ControlFlow<model::Error> {
@@ -57,6 +64,7 @@ impl VisitorMut for Rewriter {
     }
 
     fn post_visit_select(&mut self, select: &mut Select) -> ControlFlow<model::Error> {
+        tables::detach_outer_sides(select);
         exprs::tell_apart(&mut select.projection);
         ControlFlow::Continue(())
     }
@@ -69,17 +77,18 @@ impl VisitorMut for Rewriter {
     }
 
     fn pre_visit_table_factor(&mut self, table: &mut TableFactor) -> ControlFlow<model::Error> {
-        tables::rewrite(table);
-        ControlFlow::Continue(())
+        stop_on_error(tables::rewrite(table))
     }
 
     fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<model::Error> {
         subqueries::rewrite(expr);
-        ControlFlow::Continue(())
+        stop_on_error(json::check(expr).and_then(|()| arrays::rewrite(expr)))
     }
 
     fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<model::Error> {
-        match windows::check(expr).and_then(|()| rows::rewrite(expr)) {
+        self.has_arrays |= matches!(expr, Expr::Array(_));
+        match windows::check(expr).and_then(|()| times::order_named_arguments(expr)).and_then(|()| rows::rewrite(expr))
+        {
             Ok(Some(fields)) => *expr = fields,
             Ok(None) => {
                 exprs::rewrite(expr);
@@ -89,6 +98,10 @@ impl VisitorMut for Rewriter {
         }
         ControlFlow::Continue(())
     }
+}
+
+fn stop_on_error(result: model::Result<()>) -> ControlFlow<model::Error> {
+    result.map_or_else(ControlFlow::Break, ControlFlow::Continue)
 }
 
 /// The last part of a name, lower case, if the parts before it are one of PostgreSQL's own schemas or nothing.

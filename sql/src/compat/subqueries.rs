@@ -10,8 +10,8 @@ use sqlparser::ast::{
 use super::blank::{end_recursion, is_blank, null_of, typed};
 use super::system_name;
 use super::tables::gives_rows;
-use syntax::build::{call, call_with, nothing, take};
-use syntax::visit::{Visit, Visitor};
+use syntax::build::{call, call_with, folded, nothing, take};
+use syntax::visit::{Visit, Visitor, visit_expressions};
 
 pub(super) fn is_grouped(select: &Select) -> bool {
     let grouped = match &select.group_by {
@@ -26,8 +26,8 @@ pub(super) fn is_grouped(select: &Select) -> bool {
     !grouped && select.projection.iter().any(aggregate)
 }
 
-fn is_aggregate(expr: &Expr) -> bool {
-    const NAMES: [&str; 14] = [
+pub(super) fn is_aggregate(expr: &Expr) -> bool {
+    const NAMES: [&str; 16] = [
         "count",
         "sum",
         "min",
@@ -39,6 +39,8 @@ fn is_aggregate(expr: &Expr) -> bool {
         "bool_or",
         "every",
         "json_agg",
+        "jsonb_agg",
+        "jsonb_object_agg",
         "json_object_agg",
         "first",
         "last",
@@ -110,17 +112,26 @@ fn gather(query: &mut Query) -> Option<Expr> {
     select_of(query)?;
     let order = query.order_by.take();
     let select = select_of(query)?;
-    if select.distinct.is_some() || is_grouped(select) || select.having.is_some() {
+    let has_keys = select.group_by != GroupByExpr::Expressions(Vec::new(), Vec::new());
+    if select.distinct.is_some() || has_keys || is_grouped(select) || select.having.is_some() {
         query.order_by = order;
         return None;
     }
+    let alias = match select.projection.first() {
+        Some(SelectItem::ExprWithAlias { alias, .. }) => Some(folded(alias)),
+        _ => None,
+    };
     let [SelectItem::UnnamedExpr(item) | SelectItem::ExprWithAlias { expr: item, .. }] =
         select.projection.as_mut_slice()
     else {
         query.order_by = order;
         return None;
     };
-    if gives_rows(item) {
+    let window = visit_expressions(&*item, |part| match part {
+        Expr::Function(function) if function.over.is_some() => ControlFlow::Break(()),
+        _ => ControlFlow::Continue(()),
+    });
+    if gives_rows(item) || window.is_break() {
         query.order_by = order;
         return None;
     }
@@ -128,7 +139,8 @@ fn gather(query: &mut Query) -> Option<Expr> {
     let mut clauses = Vec::new();
     if let Some(OrderByKind::Expressions(mut exprs)) = order.map(|order| order.kind) {
         for by in &mut exprs {
-            if matches!(&by.expr, Expr::Value(of) if of.value == Value::Number("1".into(), false)) {
+            let is_alias = matches!(&by.expr, Expr::Identifier(name) if Some(folded(name)) == alias);
+            if is_alias || matches!(&by.expr, Expr::Value(of) if of.value == Value::Number("1".into(), false)) {
                 by.expr = value.clone();
             }
         }

@@ -2,13 +2,14 @@
 
 use std::ops::ControlFlow;
 
+use model::{Result, fail};
 use sqlparser::ast::{
-    Expr, FunctionArg, FunctionArgExpr, Ident, ObjectName, Parens, SetExpr, TableAlias, TableAliasColumnDef,
-    TableFactor, Values,
+    Expr, FunctionArg, FunctionArgExpr, Ident, JoinOperator, ObjectName, Select, TableAlias, TableAliasColumnDef,
+    TableFactor,
 };
 
-use super::system_name;
-use syntax::build::call;
+use super::{json, system_name};
+use syntax::build::{self, WHOLE_ROW, arguments, call, folded};
 use syntax::visit::visit_expressions;
 
 /// Functions that are read as tables: the function and the table of `pg_catalog` that has its rows.
@@ -22,92 +23,171 @@ const TABLES: [(&str, &str); 7] = [
     ("pg_stat_get_activity", "pg_stat_activity"),
 ];
 
+/// The columns of `aclexplode`, and the functions that give each as a list.
+const PRIVILEGE_COLUMNS: [(&str, &str); 4] = [
+    ("grantor", "pg_acl_grantor"),
+    ("grantee", "pg_acl_grantee"),
+    ("privilege_type", "pg_acl_privilege"),
+    ("is_grantable", "pg_acl_grantable"),
+];
+
 /// Rewrites one member of FROM.
-pub(super) fn rewrite(table: &mut TableFactor) {
-    match table {
+pub(super) fn rewrite(table: &mut TableFactor) -> Result<()> {
+    if json::populated_table(table).is_some() {
+        // Lowering comes back with the columns of that table.
+        return Ok(());
+    }
+    let (function, args, ordinality, alias) = match table {
         TableFactor::Table { name, args: Some(args), alias, with_ordinality, .. } => {
-            let Some(function) = system_name(name) else { return };
-            if let Some((_, rows)) = TABLES.iter().find(|(name, _)| *name == function) {
-                let schema = if rows.starts_with("perf_") { "performance_schema" } else { "pg_catalog" };
-                *name = ObjectName::from(vec![Ident::new(schema), Ident::new(*rows)]);
-                if let TableFactor::Table { args, .. } = table {
-                    *args = None;
-                }
-                return;
-            }
-            *name = ObjectName::from(vec![Ident::new(function.clone())]);
-            match function.as_str() {
-                "generate_series" => {
-                    let values: Option<Vec<Expr>> = args.args.iter().map(plain).collect();
-                    if let Some(values) = values {
-                        *table = super::series::table(values, *with_ordinality, alias.take());
-                    }
-                }
-                "string_to_array" | "current_schemas" | "current_database" | "current_user" | "version" | "now"
-                | "current_setting" | "parse_ident" | "pg_backend_pid" => {
-                    let values: Option<Vec<Expr>> = args.args.iter().map(plain).collect();
-                    let Some(values) = values else { return };
-                    let mut alias = alias.take();
-                    name_column(&mut alias, &function);
-                    *table = one_row(call(&function, values), alias);
-                }
-                "aclexplode" => {
-                    if let [FunctionArg::Unnamed(FunctionArgExpr::Expr(items))] = args.args.as_slice() {
-                        *table = rights(&items.clone(), alias.take());
-                    }
-                }
-                _ => {
-                    let values: Option<Vec<Expr>> = args.args.iter().map(plain).collect();
-                    let Some(list) = values.and_then(|values| list_of(&function, values)) else { return };
-                    let mut alias = alias.take();
-                    name_column(&mut alias, if function.contains("_array_elements") { "value" } else { &function });
-                    *table = unnest(list, alias);
-                }
-            }
+            (system_name(name), args.args.iter().map(plain).collect(), *with_ordinality, alias)
         }
         // LATERAL before a function only says what holds anyway.
         TableFactor::Function { lateral: true, name, args, with_ordinality, alias } => {
-            if system_name(name).as_deref() == Some("generate_series")
-                && let Some(values) = args.iter().map(plain).collect()
-            {
-                *table = super::series::table(values, *with_ordinality, alias.take());
-            }
+            (system_name(name), args.iter().map(plain).collect(), *with_ordinality, alias)
         }
-        TableFactor::UNNEST { alias, array_exprs, .. } if array_exprs.len() == 1 => name_column(alias, "unnest"),
-        TableFactor::UNNEST { alias, array_exprs, .. } => name_columns(alias, "unnest", array_exprs.len()),
-        _ => {}
+        TableFactor::UNNEST { alias, array_exprs, with_ordinality, with_offset: false, .. } => {
+            (Some("unnest".to_owned()), Some(array_exprs.clone()), *with_ordinality, alias)
+        }
+        TableFactor::NestedJoin { table_with_joins, alias: alias @ Some(_) } => {
+            let mut select = build::select_star(Vec::new());
+            select.from = vec![table_with_joins.as_ref().clone()];
+            let subquery = Box::new(build::query(select));
+            *table = TableFactor::Derived { lateral: false, subquery, alias: alias.take(), sample: None };
+            return Ok(());
+        }
+        _ => return Ok(()),
+    };
+    let (Some(function), Some(args)) = (function, args) else { return Ok(()) };
+    if let Some((_, rows)) = TABLES.iter().find(|(name, _)| *name == function) {
+        let schema = if rows.starts_with("perf_") { "performance_schema" } else { "pg_catalog" };
+        *table = build::table(ObjectName::from(vec![Ident::new(schema), Ident::new(*rows)]), alias.take());
+    } else if function == "generate_series" {
+        *table = super::series::table(args, ordinality, alias.take());
+    } else if function != "range" {
+        let alias = alias.take().unwrap_or_else(|| build::alias(&function));
+        *table = function_subquery(&function, args, ordinality, alias)?;
+    }
+    Ok(())
+}
+
+/// The right side of a RIGHT or FULL JOIN cannot look at the left one, and DataFusion refuses it if it is said to.
+pub(super) fn detach_outer_sides(select: &mut Select) {
+    for join in select.from.iter_mut().flat_map(|table| &mut table.joins) {
+        if let JoinOperator::Right(_) | JoinOperator::RightOuter(_) | JoinOperator::FullOuter(_) = join.join_operator
+            && let TableFactor::Derived { lateral, .. } = &mut join.relation
+        {
+            *lateral = false;
+        }
     }
 }
 
-/// The list whose members a function returns as rows; None for other functions.
-pub(super) fn list_of(function: &str, values: Vec<Expr>) -> Option<Expr> {
+/// Returns a function in FROM as a subquery that may look at the tables before it.
+fn function_subquery(function: &str, args: Vec<Expr>, ordinality: bool, mut alias: TableAlias) -> Result<TableFactor> {
+    let table_name = folded(&alias.name);
+    let (mut columns, lists): (Vec<(String, Expr)>, Vec<Expr>) = if json::returns_records(function) {
+        let objects = json::record_objects(function, &args)?;
+        let column = |of: &TableAliasColumnDef| Some((folded(&of.name), json::record_column(unnest(&objects), of)?));
+        match alias.columns.iter().map(column).collect::<Option<Vec<_>>>() {
+            Some(columns) if !columns.is_empty() => (columns, vec![objects]),
+            _ => fail!(SyntaxError, "a column definition list is required for functions returning \"record\""),
+        }
+    } else if alias.columns.iter().any(|column| column.data_type.is_some()) {
+        fail!(SyntaxError, "a column definition list is only allowed for functions returning \"record\"");
+    } else if let Some(lists) = column_lists(function, &args) {
+        let unnamed = if lists.len() == 1 { table_name.as_str() } else { function };
+        lists.into_iter().map(|(name, list)| ((name.unwrap_or(unnamed).to_owned(), unnest(&list)), list)).unzip()
+    } else {
+        let value = call(function, args);
+        if super::subqueries::is_aggregate(&value) {
+            fail!(GroupingError, "aggregate functions are not allowed in functions in FROM");
+        }
+        (vec![(table_name.clone(), value)], Vec::new())
+    };
+    let is_scalar = columns.len() == 1 && !ordinality && !json::returns_records(function);
+    if ordinality {
+        columns.push(("ordinality".to_owned(), unnest(&call("pg_ordinals", lists))));
+    }
+    let (has, given) = (columns.len(), alias.columns.len());
+    if given > has {
+        fail!(
+            InvalidColumnReference,
+            "table \"{table_name}\" has {has} columns available but {given} columns specified"
+        );
+    }
+    let mut names: Vec<String> = alias.columns.iter().map(|column| folded(&column.name)).collect();
+    for (at, (name, _)) in columns.iter().enumerate().skip(given) {
+        // Equal names are told apart behind the mark of `crate::error::shown`.
+        names.push(if names.contains(name) { format!("{name}\u{1}{at}") } else { name.clone() });
+    }
+    let mut select = build::empty_select();
+    select.projection =
+        columns.iter().enumerate().map(|(at, of)| build::named(of.1.clone(), format!("_f{at}"))).collect();
+    // The name of the table means its only column too.
+    if is_scalar && given == 0 && names[0] != table_name {
+        select.projection.push(build::named(columns.swap_remove(0).1, WHOLE_ROW));
+        names.push(table_name);
+    }
+    alias.columns =
+        names.iter().map(|name| TableAliasColumnDef { name: build::ident(name), data_type: None }).collect();
+    Ok(TableFactor::Derived {
+        lateral: true,
+        subquery: Box::new(build::query(select)),
+        alias: Some(alias),
+        sample: None,
+    })
+}
+
+/// Returns the columns of a function that returns rows, each as a list with its name if it has one; None for other functions.
+fn column_lists(function: &str, args: &[Expr]) -> Option<Vec<(Option<&'static str>, Expr)>> {
     let list = match function {
-        "unnest" => return values.into_iter().next(),
-        "generate_subscripts" => return Some(call("pg_subscripts", values.into_iter().take(1).collect())),
+        "unnest" if !args.is_empty() => return Some(args.iter().map(|array| (None, flatten(array))).collect()),
+        "aclexplode" => {
+            return Some(PRIVILEGE_COLUMNS.map(|(name, list)| (Some(name), call(list, args.to_vec()))).into());
+        }
+        "generate_subscripts" => "pg_subscripts",
         "string_to_table" => "string_to_array",
         "regexp_split_to_table" => "regexp_split_to_array",
         "regexp_matches" => "pg_regexp_matches",
-        "json_array_elements" => "pg_json_elements",
-        "jsonb_array_elements" => "pg_jsonb_elements",
-        "json_array_elements_text" => "pg_json_elements_text",
-        "jsonb_array_elements_text" => return Some(call("pg_json_elements_text", vec![call("pg_jsonb", values)])),
-        "json_object_keys" | "jsonb_object_keys" => "pg_json_keys",
-        _ => return None,
+        _ => return json::column_lists(function, args),
     };
-    Some(call(list, values))
+    Some(vec![(None, call(list, args.to_vec()))])
 }
 
-/// Whether a function returns the members of a list as rows.
-pub(super) fn is_list(function: &str) -> bool {
-    function == "unnest" || list_of(function, Vec::new()).is_some()
+/// Returns all elements of an array in one dimension. The lists that our own functions make stay as they are.
+fn flatten(array: &Expr) -> Expr {
+    let name = if let Expr::Function(function) = array { system_name(&function.name) } else { None };
+    match name.as_deref() {
+        Some("pg_flatten" | "pg_regexp_matches" | "pg_series") => array.clone(),
+        _ => call("pg_flatten", vec![array.clone()]),
+    }
+}
+
+/// Returns a function that returns rows as it stands in a select list; None for other functions.
+pub(super) fn select_rows(function: &str, args: &[&Expr]) -> Option<Expr> {
+    if !returns_rows(function, args.len()) {
+        return None;
+    }
+    match column_lists(function, &args.iter().copied().cloned().collect::<Vec<_>>())?.as_slice() {
+        [(_, list)] => Some(unnest(list)),
+        lists => {
+            let fields = lists.iter().map(|(name, list)| Some([build::text((*name)?), unnest(list)]));
+            Some(call("named_struct", fields.collect::<Option<Vec<_>>>()?.concat()))
+        }
+    }
+}
+
+fn returns_rows(function: &str, argument_count: usize) -> bool {
+    column_lists(function, &vec![build::null(); argument_count]).is_some()
 }
 
 /// Whether a function that gives many rows stands in an expression, outside of its subqueries.
 pub(crate) fn gives_rows(expr: &Expr) -> bool {
     let found = visit_expressions(expr, |inner| match inner {
         Expr::Subquery(_) | Expr::Exists { .. } | Expr::InSubquery { .. } => ControlFlow::Break(false),
-        Expr::Function(function) => match system_name(&function.name) {
-            Some(name) if name == "generate_series" || is_list(&name) => ControlFlow::Break(true),
+        Expr::Function(function) => match system_name(&function.name).zip(arguments(function)) {
+            Some((name, args)) if name == "generate_series" || returns_rows(&name, args.len()) => {
+                ControlFlow::Break(true)
+            }
             _ => ControlFlow::Continue(()),
         },
         _ => ControlFlow::Continue(()),
@@ -122,71 +202,6 @@ fn plain(arg: &FunctionArg) -> Option<Expr> {
     }
 }
 
-/// `(SELECT value) AS alias`: a function in FROM that gives one value.
-fn one_row(value: Expr, alias: Option<TableAlias>) -> TableFactor {
-    let body = SetExpr::Values(Values {
-        explicit_row: false,
-        value_keyword: false,
-        rows: vec![Parens::with_empty_span(vec![value])],
-    });
-    TableFactor::Derived { lateral: false, subquery: Box::new(syntax::build::query_of(body)), alias, sample: None }
-}
-
-fn unnest(list: Expr, alias: Option<TableAlias>) -> TableFactor {
-    TableFactor::UNNEST {
-        alias,
-        array_exprs: vec![list],
-        with_offset: false,
-        with_offset_alias: None,
-        with_ordinality: false,
-    }
-}
-
-/// `aclexplode(items)`: a list for each of its columns.
-fn rights(items: &Expr, alias: Option<TableAlias>) -> TableFactor {
-    const COLUMNS: [(&str, &str); 4] = [
-        ("grantor", "pg_acl_grantor"),
-        ("grantee", "pg_acl_grantee"),
-        ("privilege_type", "pg_acl_privilege"),
-        ("is_grantable", "pg_acl_grantable"),
-    ];
-    let mut alias = alias.unwrap_or_else(|| syntax::build::alias("aclexplode"));
-    for (name, _) in &COLUMNS[alias.columns.len().min(COLUMNS.len())..] {
-        alias.columns.push(TableAliasColumnDef { name: Ident::new(*name), data_type: None });
-    }
-    TableFactor::UNNEST {
-        alias: Some(alias),
-        array_exprs: COLUMNS.iter().map(|(_, part)| call(part, vec![items.clone()])).collect(),
-        with_offset: false,
-        with_offset_alias: None,
-        with_ordinality: false,
-    }
-}
-
-/// Several columns of a function are all called as the function. Behind the mark of `crate::error::shown` they
-/// are told apart.
-fn name_columns(alias: &mut Option<TableAlias>, function: &str, count: usize) {
-    let alias = alias.get_or_insert_with(|| TableAlias {
-        explicit: true,
-        name: Ident::new(function),
-        columns: Vec::new(),
-        at: None,
-    });
-    for at in alias.columns.len()..count {
-        let name = if at == 0 { function.to_owned() } else { format!("{function}\u{1}{at}") };
-        alias.columns.push(TableAliasColumnDef { name: Ident::with_quote('"', name), data_type: None });
-    }
-}
-
-/// The one column of a function in FROM is called as the table's alias, or as the function.
-fn name_column(alias: &mut Option<TableAlias>, function: &str) {
-    let alias = alias.get_or_insert_with(|| TableAlias {
-        explicit: true,
-        name: Ident::new(function),
-        columns: Vec::new(),
-        at: None,
-    });
-    if alias.columns.is_empty() {
-        alias.columns.push(TableAliasColumnDef { name: alias.name.clone(), data_type: None });
-    }
+fn unnest(list: &Expr) -> Expr {
+    call("unnest", vec![list.clone()])
 }

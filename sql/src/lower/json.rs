@@ -1,7 +1,10 @@
 //! Fields of JSON tags and columns: `j->'key'`, `j->>'key'`, `j CONTAINS 'key'`.
 //!
 //! TDengine compares a field by what stands beside it: with a string if it is one, with a number if it is one. So the
-//! comparison says which of [`crate::functions::pg`]'s functions takes the field out.
+//! comparison says which of [`crate::functions::pg`]'s functions takes the field out. Where both sides turn out to be jsonb,
+//! the planner compares them as PostgreSQL does.
+
+mod records;
 
 use sqlparser::ast::{BinaryOperator, Expr, UnaryOperator, Value};
 
@@ -56,9 +59,9 @@ fn function(other: &Expr) -> &'static str {
             Value::Number(..) => "__json_number",
             Value::Boolean(_) => "__json_bool",
             Value::SingleQuotedString(_) => "__json_string",
-            _ => "__json_text",
+            _ => "__json_operand",
         },
-        _ => "__json_text",
+        _ => "__json_operand",
     }
 }
 
@@ -89,11 +92,6 @@ fn with_operand(expr: &Expr, operand: Expr) -> Option<Expr> {
 fn plain(expr: &Expr) -> Expr {
     match expr {
         Expr::Nested(inner) => plain(inner),
-        // `->` takes the number of an item too.
-        Expr::Value(value) => match &value.value {
-            Value::Number(digits, _) => build::text(digits),
-            _ => expr.clone(),
-        },
         _ => expr.clone(),
     }
 }

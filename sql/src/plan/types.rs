@@ -5,8 +5,11 @@
 use std::sync::Arc;
 
 use datafusion::arrow::datatypes::{DataType, Field, TimeUnit};
+use datafusion::common::utils::{base_type, list_ndims};
 use model::{Error, Result, error};
 
+use crate::functions::pg::labelled::Label;
+use crate::functions::pg::with_element_type;
 use syntax::pgtype::PgType;
 use syntax::pgvalue::numeric::Shape;
 use syntax::pgvalue::type_name;
@@ -33,7 +36,10 @@ impl Typed {
         let declared = PgType::of(field);
         let arrow = field.data_type().clone();
         // Metadata of an operand outlives a cast of it.
-        let fits = PgType::of_arrow(&arrow) == declared || declared.arrow() == arrow || is_text(&arrow);
+        let fits = PgType::of_arrow(&arrow) == declared
+            || declared.arrow() == arrow
+            || is_text(&arrow)
+            || Label::of(field).is_some();
         Self { pg: if fits { declared } else { PgType::of_arrow(&arrow) }, arrow }
     }
 
@@ -102,6 +108,9 @@ pub fn implicit(from: PgType, to: PgType) -> bool {
     }
     if let (Some(from), Some(to)) = (rank(from), rank(to)) {
         return from < to;
+    }
+    if let (Some(from), Some(to)) = (PgType::from_oid(from.element), PgType::from_oid(to.element)) {
+        return implicit(from, to);
     }
     let oids = |of| matches!(of, PgType::REGCLASS | PgType::REGTYPE | PgType::REGPROC | PgType::REGNAMESPACE);
     let int = |of| matches!(of, PgType::INT2 | PgType::INT4 | PgType::INT8);
@@ -195,7 +204,12 @@ fn arrow(pg: PgType, all: &[Typed]) -> DataType {
             DataType::Timestamp(unit, (pg == PgType::TIMESTAMPTZ).then(|| Arc::from("UTC")))
         }
         PgType::TIME => DataType::Time64(TimeUnit::Nanosecond),
-        of if of.element != 0 => first,
+        of if of.element == PgType::RECORD.oid => first,
+        of if let Some(element) = PgType::from_oid(of.element) => {
+            let elements: Vec<Typed> = known().map(|of| Typed::of_arrow(base_type(&of.arrow))).collect();
+            let deepest = known().map(|of| &of.arrow).max_by_key(|of| list_ndims(of)).unwrap_or(&first);
+            with_element_type(deepest, &arrow(element, &elements))
+        }
         _ => pg.arrow(),
     }
 }

@@ -1,14 +1,20 @@
 //! Arrays as PostgreSQL has them, and the functions that [`crate::compat`] puts in the place of its constructs.
 
+mod literal;
+mod mixed;
+mod subscripts;
+
+use std::ops::Range;
 use std::sync::{Arc, LazyLock};
 
 use arrow::array::{
-    Array, ArrayRef, AsArray, Int32Array, Int32Builder, ListArray, StringBuilder, StructArray, UInt32Builder,
-    make_comparator, new_empty_array,
+    Array, ArrayRef, AsArray, Int32Array, ListArray, StringBuilder, StructArray, UInt32Builder, make_comparator,
+    new_empty_array,
 };
 use arrow::buffer::OffsetBuffer;
 use arrow::compute::{SortOptions, cast, take};
-use arrow::datatypes::{DataType, Field, FieldRef, Fields};
+use arrow::datatypes::{DataType, Field, FieldRef, Fields, Int32Type, Int64Type};
+use datafusion::common::utils::base_type;
 use datafusion::common::{Result, exec_err, plan_err};
 use datafusion::logical_expr::ScalarUDF;
 
@@ -16,6 +22,8 @@ use super::scalar::Call;
 use super::whole::Whole;
 use crate::catalogs::relations::field;
 use crate::error::to_datafusion;
+pub(crate) use literal::{ArrayLiteral, parse_array};
+pub(super) use mixed::{OF_ELEMENTS, accept_mixed_numbers};
 use syntax::pgtype::PgType;
 use syntax::pgvalue::OidNames as _;
 
@@ -69,7 +77,14 @@ fn given_type(fields: &[FieldRef]) -> Result<FieldRef> {
 
 /// Every function of this file.
 pub(super) fn functions() -> Vec<ScalarUDF> {
+    let [subscript, slice] = subscripts::functions();
     vec![
+        subscript,
+        slice,
+        flatten_function(),
+        Whole::udf("array_dims", |of| same_type(of).and(text_type(of)), dimensions),
+        Whole::udf("pg_ordinals", |_| Ok(list_field(DataType::Int64)), ordinals),
+        Whole::udf("pg_join_pairs", text_type, join_pairs),
         Whole::udf("array_length", int4, |_, args, count, _| lengths(args, count, |n| (n > 0).then_some(n))),
         Whole::udf("array_upper", int4, |call, args, count, _| match first_subscript(call) {
             0 => lengths(args, count, |n| (n > 0).then_some(n - 1)),
@@ -128,6 +143,17 @@ fn length_of(lists: &ListArray, row: usize, dimension: i64) -> Option<i32> {
     (lists.value_length(row) > 0).then(|| length_of(inner, lists.value_offsets()[row] as usize, dimension - 1))?
 }
 
+/// The bounds of all dimensions, such as `[1:2][1:3]`.
+fn dimensions(call: &Call<'_>, args: &[ArrayRef], count: usize, _: &FieldRef) -> Result<ArrayRef> {
+    let (lists, first) = (list(&args[0])?, first_subscript(call));
+    let bounds = |row: usize| {
+        let lists = lists.as_ref().filter(|lists| !element_range(lists, row).is_empty())?;
+        let lengths = (1..).map_while(|dimension| length_of(lists, row, dimension));
+        Some(lengths.map(|length| format!("[{first}:{}]", first + length - 1)).collect::<Vec<_>>().concat())
+    };
+    Ok(Arc::new((0..count).map(bounds).collect::<arrow::array::StringArray>()))
+}
+
 /// Members of all dimensions.
 fn cardinality(_: &Call<'_>, args: &[ArrayRef], count: usize, _: &FieldRef) -> Result<ArrayRef> {
     let Some(lists) = list(&args[0])? else { return Ok(Arc::new(Int32Array::new_null(count))) };
@@ -163,7 +189,7 @@ fn lengths(args: &[ArrayRef], count: usize, of: fn(i32) -> Option<i32>) -> Resul
     };
     let wanted = |row: usize| {
         let Some(dimension) = &dimension else { return Some(1) };
-        dimension.is_valid(row).then(|| dimension.as_primitive::<arrow::datatypes::Int64Type>().value(row))
+        dimension.is_valid(row).then(|| dimension.as_primitive::<Int64Type>().value(row))
     };
     let value = |row: usize| {
         let dimension = wanted(row).filter(|_| lists.is_valid(row))?;
@@ -176,19 +202,18 @@ fn subscripts_type(_: &[FieldRef]) -> Result<FieldRef> {
     Ok(Arc::new(field("subscripts", PgType::from_oid(PgType::INT4.array).unwrap_or(PgType::TEXT), true)))
 }
 
-/// `generate_subscripts(array, 1)` as a list: 1 to the length. Vectors count from 0, as PostgreSQL's.
-fn subscripts(call: &Call<'_>, args: &[ArrayRef], count: usize, of: &FieldRef) -> Result<ArrayRef> {
-    let lists = list(&args[0])?;
-    let base = first_subscript(call);
-    let mut offsets = vec![0];
-    let mut values = Int32Builder::new();
-    for row in 0..count {
-        let length = lists.as_ref().filter(|lists| lists.is_valid(row)).map_or(0, |lists| lists.value_length(row));
-        (0..length).for_each(|at| values.append_value(at + base));
-        offsets.push(offsets[row] + length);
+/// `generate_subscripts(array, dimension, reverse)` as a list. Vectors count from 0, as PostgreSQL's.
+fn subscripts(call: &Call<'_>, args: &[ArrayRef], count: usize, _: &FieldRef) -> Result<ArrayRef> {
+    if args.is_empty() {
+        return exec_err!("generate_subscripts takes an array");
     }
-    let DataType::List(item) = of.data_type() else { return exec_err!("subscripts are a list") };
-    Ok(Arc::new(ListArray::new(item.clone(), OffsetBuffer::new(offsets.into()), Arc::new(values.finish()), None)))
+    let (first, lengths) = (first_subscript(call), lengths(args, count, Some)?);
+    let reverse = args.get(2).and_then(|flags| flags.as_boolean_opt());
+    let rows = lengths.as_primitive::<Int32Type>().iter().enumerate().map(|(row, length)| {
+        let (length, reverse) = (length.unwrap_or(0), reverse.is_some_and(|flags| flags.value(row)));
+        Some((0..length).map(move |at| Some(first + if reverse { length - 1 - at } else { at })))
+    });
+    Ok(Arc::new(ListArray::from_iter_primitive::<Int32Type, _, _>(rows)))
 }
 
 /// The subscript of the first member of the first argument: 0 in an `int2vector` or `oidvector`.
@@ -201,49 +226,76 @@ fn members_type(fields: &[FieldRef]) -> Result<FieldRef> {
     Ok(Arc::new(Field::new("members", of.data_type().clone(), true)))
 }
 
-/// The members of a one-dimensional array literal such as `{a,"b c",NULL}`.
-pub(crate) fn parse_array(text: &str) -> Result<Vec<Option<String>>> {
-    let bad = || to_datafusion(model::error!(InvalidTextRepresentation, "malformed array literal: \"{text}\""));
-    let inner = text.trim().strip_prefix('{').and_then(|rest| rest.strip_suffix('}')).ok_or_else(bad)?;
-    let mut members = Vec::new();
-    let mut chars = inner.chars().peekable();
-    if inner.trim().is_empty() {
-        return Ok(members);
+/// Returns the places of one list's elements among those of all. NULL has none.
+pub(super) fn element_range(lists: &ListArray, row: usize) -> Range<usize> {
+    let offsets = lists.value_offsets();
+    if lists.is_valid(row) { offsets[row] as usize..offsets[row + 1] as usize } else { 0..0 }
+}
+
+/// Returns the type with as many dimensions as `array` has, perhaps none, and these elements.
+pub(crate) fn with_element_type(array: &DataType, element: &DataType) -> DataType {
+    match array {
+        DataType::List(item) => DataType::new_list(with_element_type(item.data_type(), element), true),
+        _ => element.clone(),
     }
-    loop {
-        while chars.next_if(|c| c.is_whitespace()).is_some() {}
-        let mut member = String::new();
-        let quoted = chars.next_if_eq(&'"').is_some();
-        loop {
-            match chars.peek() {
-                Some('"') if quoted => break,
-                Some(',') | None if !quoted => break,
-                Some('{' | '}' | '"') if !quoted => return Err(bad()),
-                None => return Err(bad()),
-                Some('\\') => {
-                    chars.next();
-                    member.push(chars.next().ok_or_else(bad)?);
-                }
-                Some(&c) => {
-                    member.push(c);
-                    chars.next();
-                }
-            }
-        }
-        if quoted {
-            chars.next();
-            while chars.next_if(|c| c.is_whitespace()).is_some() {}
-            members.push(Some(member));
-        } else {
-            let member = member.trim_end();
-            members.push((!member.eq_ignore_ascii_case("null")).then(|| member.to_owned()));
-        }
-        match chars.next() {
-            Some(',') => {}
-            None => return Ok(members),
-            Some(_) => return Err(bad()),
-        }
+}
+
+fn list_field(element: DataType) -> FieldRef {
+    Arc::new(Field::new("list", DataType::new_list(element, true), true))
+}
+
+/// The function that gives the elements of all dimensions of an array in one.
+pub(crate) fn flatten_function() -> ScalarUDF {
+    Whole::udf("pg_flatten", flat_type, flatten)
+}
+
+fn flat_type(fields: &[FieldRef]) -> Result<FieldRef> {
+    match fields.first().map(|field| field.data_type()) {
+        Some(array @ DataType::List(_)) => Ok(list_field(base_type(array))),
+        _ => same_type(fields),
     }
+}
+
+fn flatten(_: &Call<'_>, args: &[ArrayRef], _: usize, of: &FieldRef) -> Result<ArrayRef> {
+    let (Some(lists), DataType::List(item)) = (args[0].as_list_opt::<i32>(), of.data_type()) else {
+        return Ok(Arc::clone(&args[0]));
+    };
+    let (mut offsets, mut values) = (lists.offsets().clone(), lists.values());
+    while let Some(inner) = values.as_list_opt::<i32>() {
+        offsets = OffsetBuffer::new(offsets.iter().map(|at| inner.value_offsets()[*at as usize]).collect());
+        values = inner.values();
+    }
+    Ok(Arc::new(ListArray::try_new(Arc::clone(item), offsets, Arc::clone(values), lists.nulls().cloned())?))
+}
+
+/// The numbers of WITH ORDINALITY: from 1 to the length of the longest list. Without lists there is one row.
+fn ordinals(_: &Call<'_>, args: &[ArrayRef], count: usize, _: &FieldRef) -> Result<ArrayRef> {
+    let length = |row| args.iter().filter_map(|lists| Some(element_range(lists.as_list_opt()?, row).len())).max();
+    let rows = (0..count).map(|row| Some((1..=length(row).unwrap_or(1) as i64).map(Some)));
+    Ok(Arc::new(ListArray::from_iter_primitive::<Int64Type, _, _>(rows)))
+}
+
+/// Finishes `string_agg`, given the list of its values with their separators. Each but the first follows its own.
+fn join_pairs(_: &Call<'_>, args: &[ArrayRef], count: usize, _: &FieldRef) -> Result<ArrayRef> {
+    let lists = args.first().and_then(|lists| lists.as_list_opt::<i32>());
+    let columns = lists.and_then(|lists| Some(lists.values().as_struct_opt()?.columns()));
+    let (Some(lists), Some([values, separators])) = (lists, columns) else {
+        return exec_err!("expected a list of pairs");
+    };
+    if [values, separators].iter().any(|of| !of.data_type().is_string() && !of.data_type().is_null()) {
+        let error = model::error!(FeatureNotSupported, "string_agg with a separator from a column supports text only");
+        return Err(to_datafusion(error));
+    }
+    let (values, separators) = (cast(values, &DataType::Utf8)?, cast(separators, &DataType::Utf8)?);
+    let (values, separators) = (values.as_string::<i32>(), separators.as_string::<i32>());
+    let mut out = StringBuilder::new();
+    for row in 0..count {
+        let mut places = element_range(lists, row).filter(|at| values.is_valid(*at));
+        let first = places.next().map(|at| values.value(at).to_owned());
+        let separator = |at| if separators.is_valid(at) { separators.value(at) } else { "" };
+        out.append_option(first.map(|first| places.fold(first, |all, at| all + separator(at) + values.value(at))));
+    }
+    Ok(Arc::new(out.finish()))
 }
 
 fn only_type(fields: &[FieldRef]) -> Result<FieldRef> {
@@ -273,7 +325,7 @@ fn only(_: &Call<'_>, args: &[ArrayRef], count: usize, of: &FieldRef) -> Result<
     Ok(take(lists.values(), &indices.finish(), None)?)
 }
 
-fn same_type(fields: &[FieldRef]) -> Result<FieldRef> {
+pub(super) fn same_type(fields: &[FieldRef]) -> Result<FieldRef> {
     match fields.first() {
         Some(field) => Ok(Arc::new(field.as_ref().clone().with_nullable(true))),
         None => plan_err!("pg_array takes an array"),
@@ -365,7 +417,7 @@ fn type_of(call: &Call<'_>, _: &[ArrayRef], count: usize, _: &FieldRef) -> Resul
 }
 
 /// `CAST(x AS text)`, as PostgreSQL prints x.
-fn to_text(call: &Call<'_>, args: &[ArrayRef], count: usize, _: &FieldRef) -> Result<ArrayRef> {
+pub(super) fn to_text(call: &Call<'_>, args: &[ArrayRef], count: usize, _: &FieldRef) -> Result<ArrayRef> {
     let array = &args[0];
     match array.data_type() {
         DataType::Utf8 if PgType::of(&call.fields[0]) == PgType::BPCHAR => {

@@ -4,9 +4,10 @@
 
 use std::sync::Arc;
 
-use arrow::array::{Array, ArrayRef, AsArray, Int64Array};
+use arrow::array::{Array, ArrayRef, AsArray, Int64Array, ListArray};
 use arrow::compute::{CastOptions, cast, cast_with_options};
 use arrow::datatypes::{DataType, Field, FieldRef, Float64Type, Int64Type, TimeUnit, i256};
+use datafusion::common::utils::list_ndims;
 use datafusion::common::{Result, ScalarValue, internal_err};
 use datafusion::error::DataFusionError;
 use datafusion::logical_expr::expr::ScalarFunction;
@@ -27,7 +28,7 @@ use syntax::pgvalue::{decode, full_name};
 
 /// A cast to one type.
 #[derive(Debug, PartialEq, Eq, Hash)]
-struct Conversion {
+pub(super) struct Conversion {
     to: PgType,
     arrow: DataType,
     signature: Signature,
@@ -35,8 +36,7 @@ struct Conversion {
 
 /// `expr` as `to`, whose values have the type `arrow`.
 pub(crate) fn conversion(expr: Expr, to: PgType, arrow: DataType) -> Expr {
-    let signature = Signature::any(1, Volatility::Stable);
-    let function = ScalarUDF::from(Conversion { to, arrow, signature });
+    let function = ScalarUDF::from(Conversion::new(to, arrow));
     Expr::ScalarFunction(ScalarFunction::new_udf(Arc::new(function), vec![expr]))
 }
 
@@ -72,10 +72,25 @@ impl ScalarUDFImpl for Conversion {
 }
 
 impl Conversion {
-    fn convert(&self, call: &Call<'_>, array: &ArrayRef) -> Result<ArrayRef> {
+    pub(super) fn new(to: PgType, arrow: DataType) -> Self {
+        Self { to, arrow, signature: Signature::any(1, Volatility::Stable) }
+    }
+
+    pub(super) fn convert(&self, call: &Call<'_>, array: &ArrayRef) -> Result<ArrayRef> {
         let from = array.data_type();
-        if *from == self.arrow {
-            return Ok(Arc::clone(array));
+        if let (Some(lists), DataType::List(item)) = (array.as_list_opt::<i32>(), &self.arrow) {
+            let element = Self::new(PgType::from_oid(self.to.element).unwrap_or(self.to), item.data_type().clone());
+            let (offsets, values) = (lists.offsets().clone(), element.convert(call, lists.values())?);
+            return Ok(Arc::new(ListArray::try_new(Arc::clone(item), offsets, values, lists.nulls().cloned())?));
+        }
+        if from.is_null() || *from == self.arrow && !matches!(self.to, PgType::JSON | PgType::JSONB) {
+            return Ok(cast(array, &self.arrow)?);
+        }
+        if self.arrow.is_string() && !from.is_string() {
+            let fields = [Arc::new(Field::new("element", from.clone(), true))];
+            let call = Call { fields: &fields, ..*call };
+            return self
+                .convert(&call, &super::arrays::to_text(&call, std::slice::from_ref(array), array.len(), &fields[0])?);
         }
         if from.is_string() {
             return self.read_text(call, array);
@@ -110,7 +125,13 @@ impl Conversion {
         let one = |text: Option<&str>| match text {
             None => Ok(none.clone()),
             Some(text) => {
-                decode(self.to, false, text.as_bytes(), &settings).map_err(to_datafusion)?.cast_to(&self.arrow)
+                let value = decode(self.to, false, text.as_bytes(), &settings).map_err(to_datafusion)?;
+                if list_ndims(&value.data_type()) > list_ndims(&self.arrow) {
+                    let error =
+                        error!(FeatureNotSupported, "a multidimensional array from a computed text is not supported");
+                    return Err(to_datafusion(error));
+                }
+                value.cast_to(&self.arrow)
             }
         };
         let values = texts.as_string::<i32>().iter().map(one).collect::<Result<Vec<_>>>()?;

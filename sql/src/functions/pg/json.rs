@@ -3,56 +3,50 @@
 //! | function | gives |
 //! |---|---|
 //! | `__json_get(json, key)` | the value as JSON; NULL if there is none or it is null |
-//! | `__json_text(json, key)` | the same as text, a string without its quotes |
+//! | `__json_field(json, key)` | the same, but null stays JSON |
+//! | `__json_text(json, key)`, `__json_operand` | the same as text, a string without its quotes |
 //! | `__json_string`, `__json_number`, `__json_bool` | the value if it is of that kind, NULL otherwise |
-//! | `__json_has(json, key)` | whether there is one, also null |
 //! | `pg_json_path(json, path)`, `pg_json_path_text` | what `#>` and `#>>` give |
 //!
 //! JSON that comes out is cut out of the text as it was written.
 
-use std::sync::Arc;
+mod layout;
+mod ordering;
+mod rows;
+
+use std::sync::{Arc, LazyLock};
 
 use arrow::array::{Array, ArrayRef, AsArray, StringBuilder};
 use arrow::compute::cast;
 use arrow::datatypes::{DataType, FieldRef};
-use datafusion::common::{Result, plan_err};
+use datafusion::common::{DataFusionError, Result, plan_err};
 use datafusion::logical_expr::ScalarUDF;
 use model::error;
-use serde_json::Value;
 
 use super::arrays::parse_array;
-use super::scalar::{Cell, Scalar, text};
+use super::scalar::{Call, Cell, Scalar, text};
 use super::whole::Whole;
 use crate::catalogs::relations::field;
 use crate::error::to_datafusion;
+pub(crate) use ordering::{jsonb_extreme, ordering_key};
 use syntax::pgtype::PgType;
 
 /// Every function of this file.
 pub(super) fn functions() -> Vec<ScalarUDF> {
     let scalars = vec![
-        Scalar::new("__json_get", "tt", PgType::JSON, |_, args| {
-            let found = step(text(&args[0])?, text(&args[1])?).map(str::trim);
-            Ok(found.filter(|found| *found != "null").map_or(Cell::Null, Cell::from))
+        Scalar::new("__json_get", "ta", PgType::JSON, |call, args| {
+            extract(call, args, |value| (value != "null").then(|| value.into()))
         }),
-        Scalar::new("__json_text", "tt", PgType::TEXT, |_, args| {
-            let found = step(text(&args[0])?, text(&args[1])?);
-            Ok(found.and_then(|found| shown(found, true)).map_or(Cell::Null, Cell::Text))
+        Scalar::new("__json_text", "ta", PgType::TEXT, extract_text),
+        Scalar::new("__json_operand", "ta", PgType::TEXT, extract_text),
+        Scalar::new("__json_string", "ta", PgType::TEXT, |call, args| {
+            extract(call, args, |value| serde_json::from_str(value).ok().map(Cell::Text))
         }),
-        Scalar::new("__json_string", "tt", PgType::TEXT, |_, args| {
-            with(args, |value| if let Value::String(text) = value { Some(text.into()) } else { None })
+        Scalar::new("__json_number", "ta", PgType::FLOAT8, |call, args| {
+            extract(call, args, |value| value.parse().ok().map(Cell::Float))
         }),
-        Scalar::new("__json_number", "tt", PgType::FLOAT8, |_, args| {
-            with(args, |value| value.as_f64().map(Cell::Float))
-        }),
-        Scalar::new("__json_bool", "tt", PgType::BOOL, |_, args| with(args, |value| value.as_bool().map(Cell::Bool))),
-        Scalar::new("__json_has", "tt", PgType::BOOL, |_, args| {
-            let has = match (read(&args[0])?, text(&args[1])?) {
-                (Value::Object(fields), key) => fields.contains_key(key),
-                (Value::Array(items), key) => items.iter().any(|item| item.as_str() == Some(key)),
-                (Value::String(own), key) => own == key,
-                _ => false,
-            };
-            Ok(Cell::Bool(has))
+        Scalar::new("__json_bool", "ta", PgType::BOOL, |call, args| {
+            extract(call, args, |value| value.parse().ok().map(Cell::Bool))
         }),
     ];
     let paths = vec![
@@ -63,7 +57,18 @@ pub(super) fn functions() -> Vec<ScalarUDF> {
             |_, args, count, _| followed(args, count, true),
         ),
     ];
-    scalars.into_iter().map(Scalar::udf).chain(paths).collect()
+    let others = rows::functions().into_iter().chain(layout::functions()).chain([ordering::distinct_elements()]);
+    scalars.into_iter().map(Scalar::udf).chain(paths).chain(others).collect()
+}
+
+/// `__json_field`, which the planner puts in.
+pub(crate) fn json_field() -> &'static Arc<ScalarUDF> {
+    static FIELD: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
+        let field =
+            Scalar::new("__json_field", "ta", PgType::JSONB, |call, args| extract(call, args, |of| Some(of.into())));
+        Arc::new(field.udf())
+    });
+    &FIELD
 }
 
 fn returned(fields: &[FieldRef], operator: &str, returns: Option<PgType>) -> Result<FieldRef> {
@@ -73,29 +78,31 @@ fn returned(fields: &[FieldRef], operator: &str, returns: Option<PgType>) -> Res
 }
 
 /// The field of an object, or the item of an array whose number the key is.
-fn step<'a>(json: &'a str, key: &str) -> Option<&'a str> {
+pub(super) fn step<'a>(json: &'a str, key: &str) -> Option<&'a str> {
     let json = json.trim_start();
     if json.starts_with('[') { member(json, key.trim().parse().ok()?) } else { value_of(json, key) }
 }
 
-fn read(json: &Cell) -> Result<Value> {
-    serde_json::from_str(text(json)?)
-        .map_err(|_| to_datafusion(error!(InvalidTextRepresentation, "invalid input syntax for type json")))
+/// Converts the element of an array that a number names, or the field of an object that a text names.
+fn extract(call: &Call<'_>, args: &[Cell], convert: impl Fn(&str) -> Option<Cell>) -> Result<Cell> {
+    let (json, key) = (text(&args[0])?, text(&args[1])?);
+    let is_index = call.fields[1].data_type().is_numeric();
+    let found = if is_index { key.parse().ok().and_then(|index| member(json, index)) } else { value_of(json, key) };
+    Ok(found.and_then(convert).unwrap_or(Cell::Null))
 }
 
-/// What `of` makes of the field, or of the item of an array whose number the key is; counted from the end below zero.
-fn with(args: &[Cell], of: impl Fn(Value) -> Option<Cell>) -> Result<Cell> {
-    let key = text(&args[1])?;
-    let found = match read(&args[0])? {
-        Value::Object(mut fields) => fields.remove(key),
-        Value::Array(mut items) => {
-            let at = key.parse::<i64>().ok().map(|at| if at < 0 { at + items.len() as i64 } else { at });
-            let at = at.and_then(|at| usize::try_from(at).ok()).filter(|at| *at < items.len());
-            at.map(|at| items.swap_remove(at))
-        }
-        _ => None,
+fn extract_text(call: &Call<'_>, args: &[Cell]) -> Result<Cell> {
+    extract(call, args, |value| shown(value, true).map(Cell::Text))
+}
+
+/// 22023 for a value of the wrong kind.
+fn refuse(action: &str, json: &str) -> DataFusionError {
+    let kind = match json.trim_start().bytes().next() {
+        Some(b'{') => "an object",
+        Some(b'[') => "an array",
+        _ => "a scalar",
     };
-    Ok(found.filter(|value| !value.is_null()).and_then(of).unwrap_or(Cell::Null))
+    to_datafusion(error!(InvalidParameterValue, "cannot {action} {kind}"))
 }
 
 fn followed(args: &[ArrayRef], count: usize, as_text: bool) -> Result<ArrayRef> {
@@ -126,7 +133,7 @@ fn path(array: &ArrayRef, row: usize) -> Result<Vec<Option<String>>> {
 }
 
 /// A value as it stands, or as text: a string without quotes, nothing for null.
-pub(super) fn shown(json: &str, as_text: bool) -> Option<String> {
+fn shown(json: &str, as_text: bool) -> Option<String> {
     let json = json.trim();
     match json.as_bytes().first() {
         Some(b'"') if as_text => serde_json::from_str(json).ok(),
@@ -179,33 +186,24 @@ fn space(text: &[u8], mut at: usize) -> usize {
 
 /// The value of a key of an object; of equal keys the last, as in PostgreSQL.
 fn value_of<'a>(json: &'a str, key: &str) -> Option<&'a str> {
-    let text = json.as_bytes();
-    let mut at = space(text, 0);
-    if text.get(at) != Some(&b'{') {
-        return None;
-    }
-    let mut found = None;
-    at += 1;
-    loop {
-        at = space(text, at);
-        if text.get(at) != Some(&b'"') {
-            return found;
-        }
-        let end = string_end(text, at);
-        let name: String = serde_json::from_str(json.get(at..end)?).ok()?;
-        at = space(text, end);
-        if text.get(at) != Some(&b':') {
-            return found;
-        }
-        let value = at + 1;
-        at = skip(text, value);
-        if name == key {
-            found = json.get(value..at);
-        }
-        if text.get(at) == Some(&b',') {
-            at += 1;
-        }
-    }
+    let is_key = |quoted: &str| match quoted.contains('\\') {
+        true => shown(quoted, true).as_deref() == Some(key),
+        false => quoted.get(1..quoted.len() - 1) == Some(key),
+    };
+    fields(json)?.filter(|(name, _)| is_key(name)).last().map(|(_, value)| value)
+}
+
+/// The quoted keys and the values of an object as they were written; None for anything else.
+fn fields(json: &str) -> Option<impl Iterator<Item = (&str, &str)>> {
+    let mut rest = json.trim_start().strip_prefix('{')?;
+    Some(std::iter::from_fn(move || {
+        rest = Some(rest.trim_start()).filter(|rest| rest.starts_with('"'))?;
+        let (key, after) = rest.split_at_checked(string_end(rest.as_bytes(), 0))?;
+        let after = after.trim_start().strip_prefix(':')?;
+        let (value, after) = after.split_at_checked(skip(after.as_bytes(), 0))?;
+        rest = after.strip_prefix(',').unwrap_or(after);
+        Some((key, value.trim()))
+    }))
 }
 
 /// A member of an array: from 0, or from its end for a negative number.
@@ -217,7 +215,7 @@ fn member(json: &str, index: i64) -> Option<&str> {
 }
 
 /// The members of an array as they were written; None for anything else.
-pub(super) fn members(json: &str) -> Option<Vec<&str>> {
+fn members(json: &str) -> Option<Vec<&str>> {
     let text = json.as_bytes();
     let mut at = space(text, 0);
     if text.get(at) != Some(&b'[') {
@@ -230,7 +228,7 @@ pub(super) fn members(json: &str) -> Option<Vec<&str>> {
     }
     while at < text.len() {
         let end = skip(text, at);
-        members.push(json.get(at..end)?);
+        members.push(json.get(at..end)?.trim());
         if text.get(end) != Some(&b',') {
             break;
         }

@@ -1,20 +1,14 @@
-//! Operators and functions that take JSON apart and put it together: `||`, `-`, `@>`, `jsonb_set`, `jsonb_array_elements`.
+//! Operators and functions that search and change jsonb: `||`, `-`, `@>`, `?`, `jsonb_set`, `jsonb_insert`.
 
 use std::sync::{Arc, LazyLock};
 
-use arrow::array::{Array, ArrayRef, AsArray, ListArray, StringBuilder};
-use arrow::buffer::OffsetBuffer;
-use arrow::compute::cast;
-use arrow::datatypes::{DataType, Field, FieldRef};
-use datafusion::common::{Result, plan_err};
+use arrow::datatypes::DataType;
+use datafusion::common::Result;
 use datafusion::logical_expr::ScalarUDF;
-use model::error;
+use model::{error, fail};
 
 use super::arrays::parse_array;
-use super::json::{members, shown};
 use super::scalar::{Cell, Scalar, bool, text};
-use super::whole::Whole;
-use crate::catalogs::relations::field;
 use crate::error::to_datafusion;
 use syntax::pgtype::PgType;
 use syntax::pgvalue::json::Json;
@@ -25,7 +19,8 @@ pub(crate) fn operators() -> &'static [Arc<ScalarUDF>; 3] {
         let all = [
             Scalar::new("pg_jsonb_concat", "tt", PgType::JSONB, |_, args| {
                 Ok(joined(read(&args[0])?, read(&args[1])?).to_string().into())
-            }),
+            })
+            .named(&["jsonb_concat"]),
             Scalar::new("pg_jsonb_without", "ta", PgType::JSONB, |call, args| {
                 let given = text(&args[1])?;
                 let keys = match call.fields.get(1).map(|of| of.data_type()) {
@@ -38,14 +33,32 @@ pub(crate) fn operators() -> &'static [Arc<ScalarUDF>; 3] {
                     json = without(json, &key, numbered)?;
                 }
                 Ok(json.to_string().into())
-            }),
+            })
+            .named(&["jsonb_delete"]),
             Scalar::new("pg_jsonb_contains", "tt", PgType::BOOL, |_, args| {
                 Ok(contains(&read(&args[0])?, &read(&args[1])?, true).into())
-            }),
+            })
+            .named(&["jsonb_contains"]),
         ];
         all.map(|function| Arc::new(function.udf()))
     });
     &OPERATORS
+}
+
+/// `pg_jsonb_scalar(value, kind, type)`: the text of a value of that kind, for a cast to that type.
+pub(crate) fn jsonb_scalar() -> &'static Arc<ScalarUDF> {
+    static SCALAR: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
+        let function = Scalar::new("pg_jsonb_scalar", "ttt", PgType::TEXT, |_, args| {
+            let (json, to) = (read(&args[0])?, text(&args[2])?);
+            let kind = if let Json::Number(_) = json { "numeric" } else { json.kind() };
+            if kind != text(&args[1])? {
+                return Err(to_datafusion(error!(InvalidParameterValue, "cannot cast jsonb {kind} to type {to}")));
+            }
+            Ok(json.to_string().into())
+        });
+        Arc::new(function.udf())
+    });
+    &SCALAR
 }
 
 /// Every function of this file.
@@ -54,19 +67,24 @@ pub(super) fn functions() -> Vec<ScalarUDF> {
         Scalar::new("pg_json_has_any", "ta", PgType::BOOL, |_, args| {
             let (json, keys) = (read(&args[0])?, parse_array(text(&args[1])?)?);
             Ok(keys.iter().flatten().any(|key| has(&json, key)).into())
-        }),
+        })
+        .named(&["jsonb_exists_any"]),
         Scalar::new("pg_json_has_all", "ta", PgType::BOOL, |_, args| {
             let (json, keys) = (read(&args[0])?, parse_array(text(&args[1])?)?);
             Ok(keys.iter().flatten().all(|key| has(&json, key)).into())
+        })
+        .named(&["jsonb_exists_all"]),
+        Scalar::new("__json_has", "tt", PgType::BOOL, |_, args| Ok(has(&read(&args[0])?, text(&args[1])?).into()))
+            .named(&["jsonb_exists"]),
+        Scalar::new("jsonb_contained", "tt", PgType::BOOL, |_, args| {
+            Ok(contains(&read(&args[1])?, &read(&args[0])?, true).into())
         }),
-        Scalar::new("pg_jsonb_without_path", "ta", PgType::JSONB, |_, args| {
-            let path = parse_array(text(&args[1])?)?;
-            Ok(changed(read(&args[0])?, &path, None, false)?.to_string().into())
-        }),
-        Scalar::new("jsonb_set", "tat?b", PgType::JSONB, |_, args| {
-            let path = parse_array(text(&args[1])?)?;
-            let new = read(&args[2])?;
-            Ok(changed(read(&args[0])?, &path, Some(&new), args.get(3).is_none_or(bool))?.to_string().into())
+        Scalar::new("pg_jsonb_without_path", "ta", PgType::JSONB, |_, args| edit_document(args, Edit::Delete))
+            .named(&["jsonb_delete_path"]),
+        Scalar::new("jsonb_set", "tat?b", PgType::JSONB, |_, args| set(args, read(&args[2])?)),
+        Scalar::new("jsonb_set_lax", "tat?bt", PgType::JSONB, |_, args| set_lax(args)).lenient(),
+        Scalar::new("jsonb_insert", "tat?b", PgType::JSONB, |_, args| {
+            edit_document(args, Edit::Insert { value: read(&args[2])?, after: args.get(3).is_some_and(bool) })
         }),
         Scalar::new("jsonb_typeof", "t", PgType::TEXT, |_, args| Ok(read(&args[0])?.kind().into()))
             .named(&["json_typeof"]),
@@ -79,39 +97,9 @@ pub(super) fn functions() -> Vec<ScalarUDF> {
             ))),
         })
         .named(&["json_array_length"]),
-        Scalar::new("jsonb_strip_nulls", "t", PgType::JSONB, |_, args| {
-            Ok(stripped(read(&args[0])?).to_string().into())
-        }),
-    ];
-    let lists = vec![
-        Whole::udf(
-            "pg_json_elements",
-            |of| lists_of(of, PgType::JSON),
-            |_, args, count, of| elements(args, count, of, false),
-        ),
-        Whole::udf(
-            "pg_jsonb_elements",
-            |of| lists_of(of, PgType::JSONB),
-            |_, args, count, of| elements(args, count, of, false),
-        ),
-        Whole::udf(
-            "pg_json_elements_text",
-            |of| lists_of(of, PgType::TEXT),
-            |_, args, count, of| elements(args, count, of, true),
-        ),
-        Whole::udf(
-            "pg_json_keys",
-            |of| lists_of(of, PgType::TEXT),
-            |_, args, count, of| {
-                all(args, count, of, |text| match Json::read(text).map_err(to_datafusion)? {
-                    Json::Object(fields) => Ok(fields.into_iter().map(|(name, _)| Some(name)).collect()),
-                    other => refuse("call json_object_keys on", &other),
-                })
-            },
-        ),
     ];
     let operators = operators().iter().map(|of| of.as_ref().clone());
-    scalars.into_iter().map(Scalar::udf).chain(lists).chain(operators).collect()
+    scalars.into_iter().map(Scalar::udf).chain(operators).collect()
 }
 
 fn read(cell: &Cell) -> Result<Json> {
@@ -167,7 +155,9 @@ fn contains(whole: &Json, part: &Json, top: bool) -> bool {
         (Json::List(whole), Json::List(part)) => {
             part.iter().all(|value| whole.iter().any(|own| contains(own, value, false)))
         }
-        (Json::List(whole), value) if top && !matches!(value, Json::Object(_)) => whole.contains(value),
+        (Json::List(whole), value) if top && !matches!(value, Json::Object(_)) => {
+            whole.iter().any(|own| contains(own, value, false))
+        }
         (Json::Number(whole), Json::Number(part)) => bare(whole) == bare(part),
         (whole, part) => whole == part,
     }
@@ -187,90 +177,77 @@ fn has(json: &Json, key: &str) -> bool {
     }
 }
 
-/// `json` with what is at a path replaced, or taken out without `new`; `create` where nothing is yet.
-fn changed(json: Json, path: &[Option<String>], new: Option<&Json>, create: bool) -> Result<Json> {
-    let [key, rest @ ..] = path else { return Ok(json) };
-    let Some(key) = key else { return Err(to_datafusion(error!(NullValueNotAllowed, "path element is null"))) };
-    let last = rest.is_empty();
+/// What happens at the end of a path.
+enum Edit {
+    Delete,
+    Set { value: Json, create: bool },
+    Insert { value: Json, after: bool },
+}
+
+fn set(args: &[Cell], value: Json) -> Result<Cell> {
+    edit_document(args, Edit::Set { value, create: args.get(3).is_none_or(bool) })
+}
+
+/// `jsonb_set`, with a fifth argument that says what a new value of NULL means.
+fn set_lax(args: &[Cell]) -> Result<Cell> {
+    if [0, 1, 3].into_iter().any(|at| args.get(at) == Some(&Cell::Null)) {
+        return Ok(Cell::Null);
+    }
+    match args.get(4).map_or(Some("use_json_null"), |treatment| text(treatment).ok()) {
+        Some(_) if args[2] != Cell::Null => set(args, read(&args[2])?),
+        Some("use_json_null") => set(args, Json::Null),
+        Some("delete_key") => edit_document(args, Edit::Delete),
+        Some("return_target") => Ok(read(&args[0])?.to_string().into()),
+        Some("raise_exception") => Err(to_datafusion(error!(NullValueNotAllowed, "JSON value must not be null"))),
+        _ => Err(to_datafusion(error!(
+            InvalidParameterValue,
+            "null_value_treatment must be delete_key, return_target, use_json_null or raise_exception"
+        ))),
+    }
+}
+
+/// Edits the first argument at the path that is the second.
+fn edit_document(args: &[Cell], edit: Edit) -> Result<Cell> {
+    let mut json = read(&args[0])?;
+    if !matches!(json, Json::List(_) | Json::Object(_)) {
+        return refuse("change a path in", &json);
+    }
+    edit_path(&mut json, &parse_array(text(&args[1])?)?, edit).map_err(to_datafusion)?;
+    Ok(json.to_string().into())
+}
+
+/// A path that leads nowhere changes nothing.
+fn edit_path(json: &mut Json, path: &[Option<String>], edit: Edit) -> model::Result<()> {
+    let [key, rest @ ..] = path else { return Ok(()) };
+    let Some(key) = key else { fail!(NullValueNotAllowed, "path element is null") };
     match json {
-        Json::Object(mut fields) => {
-            let Some(at) = fields.iter().position(|(name, _)| name == key) else {
-                fields.extend(new.filter(|_| last && create).map(|new| (key.clone(), new.clone())));
-                return Ok(Json::object(fields));
-            };
-            match new {
-                None if last => drop(fields.remove(at)),
-                Some(new) if last => fields[at].1 = new.clone(),
-                _ => fields[at].1 = changed(std::mem::replace(&mut fields[at].1, Json::Null), rest, new, create)?,
+        Json::Object(fields) => match (fields.iter().position(|(name, _)| name == key), edit) {
+            (Some(at), edit) if !rest.is_empty() => edit_path(&mut fields[at].1, rest, edit)?,
+            (Some(at), Edit::Delete) => drop(fields.remove(at)),
+            (Some(at), Edit::Set { value, .. }) => fields[at].1 = value,
+            (Some(_), Edit::Insert { .. }) => fail!(InvalidParameterValue, "cannot replace existing key \"{key}\""),
+            (None, Edit::Set { value, create: true } | Edit::Insert { value, .. }) if rest.is_empty() => {
+                fields.push((key.clone(), value));
+                *json = Json::object(std::mem::take(fields));
             }
-            Ok(Json::Object(fields))
-        }
-        Json::List(mut items) => {
-            let Ok(number) = key.parse::<i64>() else {
-                return Err(to_datafusion(error!(
-                    InvalidTextRepresentation,
-                    "path element is not an integer: \"{key}\""
-                )));
+            (None, _) => {}
+        },
+        Json::List(items) => {
+            let Ok(index) = key.parse::<i32>() else {
+                fail!(InvalidTextRepresentation, "path element is not an integer: \"{key}\"")
             };
-            match (place(number, items.len()), new) {
-                (Some(at), None) if last => drop(items.remove(at)),
-                (Some(at), Some(new)) if last => items[at] = new.clone(),
-                (Some(at), _) => items[at] = changed(std::mem::replace(&mut items[at], Json::Null), rest, new, create)?,
-                (None, Some(new)) if last && create => {
-                    items.insert(if number < 0 { 0 } else { items.len() }, new.clone())
+            match (place(index.into(), items.len()), edit) {
+                (Some(at), edit) if !rest.is_empty() => edit_path(&mut items[at], rest, edit)?,
+                (Some(at), Edit::Delete) => drop(items.remove(at)),
+                (Some(at), Edit::Set { value, .. }) => items[at] = value,
+                (Some(at), Edit::Insert { value, after }) => items.insert(at + usize::from(after), value),
+                (None, Edit::Set { value, create: true } | Edit::Insert { value, .. }) if rest.is_empty() => {
+                    items.insert(if index < 0 { 0 } else { items.len() }, value);
                 }
-                _ => {}
+                (None, _) => {}
             }
-            Ok(Json::List(items))
         }
-        other if new.is_none() || !last => Ok(other),
-        _ => Err(to_datafusion(error!(InvalidParameterValue, "cannot set path in scalar"))),
+        _ => {}
     }
-}
-
-fn stripped(json: Json) -> Json {
-    match json {
-        Json::Object(fields) => {
-            let kept = fields.into_iter().filter(|(_, value)| *value != Json::Null);
-            Json::Object(kept.map(|(name, value)| (name, stripped(value))).collect())
-        }
-        Json::List(items) => Json::List(items.into_iter().map(stripped).collect()),
-        other => other,
-    }
-}
-
-fn lists_of(fields: &[FieldRef], pg: PgType) -> Result<FieldRef> {
-    let [_] = fields else { return plan_err!("a json value is taken apart by itself") };
-    let item = Arc::new(field("item", pg, true));
-    Ok(Arc::new(Field::new("items", DataType::List(item), true)))
-}
-
-/// The members of arrays as they were written; those of jsonb are in its form.
-fn elements(args: &[ArrayRef], count: usize, of: &FieldRef, as_text: bool) -> Result<ArrayRef> {
-    let jsonb = matches!(of.data_type(), DataType::List(item) if PgType::of(item) == PgType::JSONB);
-    all(args, count, of, |text| match (Json::read(text).map_err(to_datafusion)?, members(text)) {
-        (Json::List(items), _) if jsonb => Ok(items.iter().map(|item| Some(item.to_string())).collect()),
-        (_, Some(items)) => Ok(items.into_iter().map(|item| shown(item, as_text)).collect()),
-        (other, None) => refuse("extract elements from", &other),
-    })
-}
-
-/// Lists of what each value is taken apart into; empty ones for NULL, which gives no rows.
-fn all(
-    args: &[ArrayRef],
-    count: usize,
-    of: &FieldRef,
-    one: impl Fn(&str) -> Result<Vec<Option<String>>>,
-) -> Result<ArrayRef> {
-    let DataType::List(item) = of.data_type() else { return plan_err!("a json value is taken apart into a list") };
-    let texts = cast(&args[0], &DataType::Utf8)?;
-    let texts = texts.as_string::<i32>();
-    let (mut parts, mut lengths) = (StringBuilder::new(), Vec::with_capacity(count));
-    for row in 0..count {
-        let own = if texts.is_valid(row) { one(texts.value(row))? } else { Vec::new() };
-        lengths.push(own.len());
-        own.into_iter().for_each(|part| parts.append_option(part));
-    }
-    let offsets = OffsetBuffer::from_lengths(lengths);
-    Ok(Arc::new(ListArray::try_new(Arc::clone(item), offsets, Arc::new(parts.finish()), None)?))
+    Ok(())
 }

@@ -1,66 +1,134 @@
-//! Gives values the field that says their PostgreSQL type, where DataFusion has dropped it. The planner puts this in, so it has no name
-//! that SQL could call.
+//! Labels say which texts are JSON. They are metadata of a value's own field and never part of its Arrow type, which DataFusion's
+//! functions of arrays and rows would not preserve. The planner puts [`labelled`] in, so it has no name that SQL could call.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 
-use arrow::array::{Array, ArrayRef, AsArray, ListArray, StructArray};
-use arrow::compute::cast;
-use arrow::datatypes::{DataType, FieldRef};
+use arrow::datatypes::{DataType, Field, FieldRef};
 use datafusion::common::Result;
+use datafusion::common::utils::base_type;
 use datafusion::logical_expr::{
     ColumnarValue, Expr, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility,
 };
+use serde_json::{Value, json};
 
-pub(crate) const NAME: &str = "pg_labelled";
+use syntax::pgtype::{PG_OID, PgType};
+
+/// Metadata key of a row: the labels of its fields.
+const PG_FIELDS: &str = "pg.fields";
+
+/// What Arrow's type does not say of a value. An array has the label of its elements.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(crate) enum Label {
+    /// A value that is kept as text.
+    Scalar(PgType),
+    /// A row. The fields of an anonymous one are called f1, f2, … in PostgreSQL.
+    Row { fields: Vec<Option<Label>>, is_anonymous: bool },
+}
+
+impl Label {
+    pub(crate) const JSON: Self = Self::Scalar(PgType::JSON);
+    pub(crate) const JSONB: Self = Self::Scalar(PgType::JSONB);
+    pub(crate) const TEXT: Self = Self::Scalar(PgType::TEXT);
+
+    /// Returns the label of a field that is a row or holds JSON.
+    pub(crate) fn of(field: &Field) -> Option<Self> {
+        if let Some(fields) = field.metadata().get(PG_FIELDS) {
+            return Self::decode(&serde_json::from_str(fields).ok()?);
+        }
+        let pg = PgType::of(field);
+        let json = [PgType::JSON, PgType::JSONB].into_iter().find(|json| [pg.oid, pg.element].contains(&json.oid))?;
+        base_type(field.data_type()).is_string().then_some(Self::Scalar(json))
+    }
+
+    /// Returns the label that a call of [`labelled`] gives.
+    pub(crate) fn given_by(expr: &Expr) -> Option<&Self> {
+        let Expr::ScalarFunction(call) = expr else { return None };
+        (call.func.inner().as_ref() as &dyn std::any::Any).downcast_ref::<Labelled>().map(|of| &of.label)
+    }
+
+    pub(crate) fn is_json(&self) -> bool {
+        *self == Self::JSON || *self == Self::JSONB
+    }
+
+    pub(crate) fn contains_jsonb(&self) -> bool {
+        match self {
+            Self::Scalar(pg) => *pg == PgType::JSONB,
+            Self::Row { fields, .. } => fields.iter().flatten().any(Self::contains_jsonb),
+        }
+    }
+
+    /// Returns the label of one field of a row.
+    pub(crate) fn field(&self, at: usize) -> Option<&Self> {
+        match self {
+            Self::Scalar(_) => None,
+            Self::Row { fields, .. } => fields.get(at)?.as_ref(),
+        }
+    }
+
+    fn encode(&self) -> Value {
+        match self {
+            Self::Scalar(pg) => pg.oid.into(),
+            Self::Row { fields, is_anonymous } => {
+                let fields: Vec<_> = fields.iter().map(|field| field.as_ref().map(Self::encode)).collect();
+                json!([fields, is_anonymous])
+            }
+        }
+    }
+
+    fn decode(value: &Value) -> Option<Self> {
+        if let Some(oid) = value.as_u64() {
+            return PgType::from_oid(oid.try_into().ok()?).map(Self::Scalar);
+        }
+        let fields = value.get(0)?.as_array()?.iter().map(Self::decode).collect();
+        Some(Self::Row { fields, is_anonymous: value.get(1)?.as_bool()? })
+    }
+}
 
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct Labelled {
-    field: FieldRef,
+    label: Label,
     signature: Signature,
 }
 
-/// Returns `expr` with this field, whose type differs from its own in metadata only.
-pub(crate) fn labelled(expr: Expr, field: FieldRef) -> Expr {
-    // A constant would lose the labels of its members.
-    let volatility = if field.data_type().is_nested() { Volatility::Volatile } else { Volatility::Immutable };
-    ScalarUDF::from(Labelled { field, signature: Signature::any(1, volatility) }).call(vec![expr])
+/// Returns `expr` with this label in place of the one that it has.
+pub(crate) fn labelled(expr: Expr, label: Label) -> Expr {
+    let is_labelled = Label::given_by(&expr).is_some();
+    let args = match expr {
+        Expr::ScalarFunction(call) if is_labelled => call.args,
+        other => vec![other],
+    };
+    ScalarUDF::from(Labelled { label, signature: Signature::any(1, Volatility::Immutable) }).call(args)
 }
 
 impl ScalarUDFImpl for Labelled {
     fn name(&self) -> &str {
-        NAME
+        match &self.label {
+            Label::Scalar(pg) => pg.name,
+            Label::Row { .. } => PgType::RECORD.name,
+        }
     }
 
     fn signature(&self) -> &Signature {
         &self.signature
     }
 
-    fn return_type(&self, _: &[DataType]) -> Result<DataType> {
-        Ok(self.field.data_type().clone())
+    fn return_type(&self, given: &[DataType]) -> Result<DataType> {
+        Ok(given[0].clone())
     }
 
-    fn return_field_from_args(&self, _: ReturnFieldArgs<'_>) -> Result<FieldRef> {
-        Ok(Arc::clone(&self.field))
+    fn return_field_from_args(&self, args: ReturnFieldArgs<'_>) -> Result<FieldRef> {
+        let data_type = args.arg_fields[0].data_type();
+        let (key, value) = match (&self.label, data_type) {
+            (Label::Scalar(pg), DataType::List(_)) => (PG_OID, pg.array.to_string()),
+            (Label::Scalar(pg), _) => (PG_OID, pg.oid.to_string()),
+            (row, _) => (PG_FIELDS, row.encode().to_string()),
+        };
+        let metadata = HashMap::from([(key.to_owned(), value)]);
+        Ok(Arc::new(Field::new(self.name(), data_type.clone(), true).with_metadata(metadata)))
     }
 
-    fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
-        relabel(&args.args[0].to_array(args.number_rows)?, self.field.data_type()).map(ColumnarValue::Array)
+    fn invoke_with_args(&self, mut args: ScalarFunctionArgs) -> Result<ColumnarValue> {
+        Ok(args.args.swap_remove(0))
     }
-}
-
-fn relabel(values: &ArrayRef, to: &DataType) -> Result<ArrayRef> {
-    let nulls = values.nulls().cloned();
-    Ok(match (values.data_type(), to) {
-        (DataType::List(_), DataType::List(item)) => {
-            let lists = values.as_list::<i32>();
-            let members = relabel(lists.values(), item.data_type())?;
-            Arc::new(ListArray::try_new(Arc::clone(item), lists.offsets().clone(), members, nulls)?)
-        }
-        (DataType::Struct(_), DataType::Struct(fields)) => {
-            let parts = values.as_struct().columns().iter().zip(fields);
-            let parts = parts.map(|(part, field)| relabel(part, field.data_type())).collect::<Result<_>>()?;
-            Arc::new(StructArray::try_new(fields.clone(), parts, nulls)?)
-        }
-        _ => cast(values, to)?,
-    })
 }

@@ -29,6 +29,7 @@ mod precision;
 mod regexp;
 pub mod scalar;
 pub(crate) mod series;
+mod series_shift;
 mod similar;
 mod sleep;
 mod summaries;
@@ -43,19 +44,25 @@ mod whole;
 
 use std::sync::Arc;
 
-pub(crate) use arrays::{MAYBE, given, maybe, members, only_one, parse_array, text_function};
+pub(crate) use arrays::{
+    ArrayLiteral, MAYBE, flatten_function, given, maybe, members, only_one, parse_array, text_function,
+    with_element_type,
+};
 pub(crate) use convert::{conversion, is_conversion};
 use datafusion::common::Result;
 use datafusion::execution::FunctionRegistry;
 use datafusion::logical_expr::ScalarUDF;
 pub(crate) use dialect::as_double;
 pub(crate) use endless::{SeriesOfTimes, TIMES};
+pub(crate) use format::to_nanosecond_timestamp;
 pub(crate) use infinity::difference;
-pub(crate) use jsonb::operators as json_operators;
+pub(crate) use json::{json_field, jsonb_extreme, ordering_key};
+pub(crate) use jsonb::{jsonb_scalar, operators as json_operators};
 pub(crate) use math::{ONE_ZERO, float_nullif, negated, one_zero};
+pub(crate) use number::parse_number;
 pub(crate) use patterns::compiled;
 pub(crate) use regexp::matching;
-pub(crate) use texts::jsonb_function;
+pub(crate) use series_shift::varying_shift;
 pub(crate) use time::zone_function;
 
 /// Registers every function. Names that DataFusion has too are replaced.
@@ -66,6 +73,9 @@ pub(crate) use time::zone_function;
 pub fn register(registry: &mut dyn FunctionRegistry) -> Result<()> {
     for function in all() {
         registry.register_udf(Arc::new(function))?;
+    }
+    for name in arrays::OF_ELEMENTS {
+        registry.register_udf(Arc::new(arrays::accept_mixed_numbers(registry.udf(name)?)))?;
     }
     Ok(())
 }

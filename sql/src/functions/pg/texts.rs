@@ -1,6 +1,7 @@
-//! Casts to the types that are text here: `varchar(n)`, `char(n)`, `json`, `uuid`. [`crate::compat`] puts them in.
+//! Casts to the types that are text here: `varchar(n)`, `char(n)`, `"char"`, `json`, `uuid`, and arrays of some.
+//! [`crate::compat`] puts them in.
 
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 
 use arrow::array::{ArrayRef, AsArray, StringBuilder};
 use arrow::compute::cast;
@@ -9,6 +10,7 @@ use datafusion::common::{Result, plan_err};
 use datafusion::logical_expr::ScalarUDF;
 use model::error;
 
+use super::arrays::with_element_type;
 use super::scalar::Call;
 use super::text::show;
 use super::whole::Whole;
@@ -22,13 +24,25 @@ pub(super) fn functions() -> Vec<ScalarUDF> {
     vec![
         Whole::udf("pg_varchar", |_| typed(PgType::VARCHAR), |call, args, count, _| limited(call, args, count, false)),
         Whole::udf("pg_bpchar", |_| typed(PgType::BPCHAR), |call, args, count, _| limited(call, args, count, true)),
-        Whole::udf("pg_char", |_| typed(PgType::CHAR), |call, args, count, _| limited(call, args, count, false)),
+        Whole::udf("pg_char", |_| typed(PgType::CHAR), single_bytes),
+        Whole::udf(
+            "pg_name",
+            |of| checked_type(of, PgType::NAME),
+            |call, args, count, _| limited(call, args, count, false),
+        ),
+        Whole::udf("pg_text_array", |of| array_type(of, PgType::TEXT), cast_array),
+        Whole::udf("pg_json_array", |of| array_type(of, PgType::JSON), cast_array),
+        Whole::udf("pg_jsonb_array", |of| array_type(of, PgType::JSONB), cast_array),
         Whole::udf(
             "pg_json",
             |of| checked_type(of, PgType::JSON),
             |call, args, count, _| read(call, args, count, PgType::JSON),
         ),
-        jsonb_function().as_ref().clone(),
+        Whole::udf(
+            "pg_jsonb",
+            |of| checked_type(of, PgType::JSONB),
+            |call, args, count, _| read(call, args, count, PgType::JSONB),
+        ),
         Whole::udf(
             "pg_uuid",
             |of| checked_type(of, PgType::UUID),
@@ -37,16 +51,47 @@ pub(super) fn functions() -> Vec<ScalarUDF> {
     ]
 }
 
-/// `CAST(x AS jsonb)`: what is equal is the same text then.
-pub(crate) fn jsonb_function() -> &'static Arc<ScalarUDF> {
-    static JSONB: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
-        Arc::new(Whole::udf(
-            "pg_jsonb",
-            |of| checked_type(of, PgType::JSONB),
-            |call, args, count, _| read(call, args, count, PgType::JSONB),
-        ))
-    });
-    &JSONB
+/// The result of a cast to an array, which keeps the dimensions of its argument.
+fn array_type(fields: &[FieldRef], element: PgType) -> Result<FieldRef> {
+    let array = element.array_of().unwrap_or(element);
+    match fields.first().map(|field| field.data_type()) {
+        Some(given @ DataType::List(_)) => {
+            Ok(Arc::new(field(array.name, array, true).with_data_type(with_element_type(given, &DataType::Utf8))))
+        }
+        _ => checked_type(fields, array),
+    }
+}
+
+fn cast_array(call: &Call<'_>, args: &[ArrayRef], _: usize, of: &FieldRef) -> Result<ArrayRef> {
+    super::convert::Conversion::new(PgType::of(of), of.data_type().clone()).convert(call, &args[0])
+}
+
+/// Casts to `"char"`: a number is the byte, and so is `\ooo` in octal. Of other texts the first byte counts.
+fn single_bytes(_: &Call<'_>, args: &[ArrayRef], _: usize, _: &FieldRef) -> Result<ArrayRef> {
+    let [values] = args else { return plan_err!("a cast has a value") };
+    let byte = |text: &str| match *text.as_bytes() {
+        _ if values.data_type().is_integer() => {
+            text.parse().map(i8::cast_unsigned).map_err(|_| error!(NumericValueOutOfRange, "\"char\" out of range"))
+        }
+        [b'\\', high @ b'0'..=b'7', middle @ b'0'..=b'7', low @ b'0'..=b'7'] => {
+            Ok(((high & 3) << 6) | ((middle & 7) << 3) | (low & 7))
+        }
+        _ => Ok(text.bytes().next().unwrap_or(0)),
+    };
+    let mut out = StringBuilder::new();
+    for text in cast(values, &DataType::Utf8)?.as_string::<i32>() {
+        out.append_option(text.map(byte).transpose().map_err(to_datafusion)?.map(show_byte));
+    }
+    Ok(Arc::new(out.finish()))
+}
+
+/// Returns the text of a `"char"`.
+pub(super) fn show_byte(byte: u8) -> String {
+    match byte {
+        0 => String::new(),
+        1..=127 => char::from(byte).to_string(),
+        _ => format!("\\{byte:o}"),
+    }
 }
 
 fn typed(pg: PgType) -> Result<FieldRef> {

@@ -1,5 +1,6 @@
 //! JSON out of values of any type: `to_json`, `json_build_object` and their kin.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use arrow::array::{Array, ArrayRef, AsArray, StringBuilder};
@@ -9,41 +10,36 @@ use datafusion::logical_expr::ScalarUDF;
 use model::error;
 use serde_json::Value;
 
-use super::arrays::list;
-use super::scalar::Call;
-use super::text::show;
+use super::arrays::{ArrayLiteral, element_range};
+use super::labelled::Label;
+use super::scalar::{Call, Cell, Scalar, text};
 use super::whole::Whole;
 use crate::catalogs::relations::field;
-use crate::error::to_datafusion;
+use crate::error::{shown, to_datafusion};
 use syntax::pgtype::PgType;
 use syntax::pgvalue::json::normal;
 use syntax::pgvalue::{ValueSettings, text_of};
 
-type Settings = Arc<ValueSettings>;
-
 /// Every function of this file.
 pub(super) fn functions() -> Vec<ScalarUDF> {
-    let (json, jsonb): (super::whole::Returns, super::whole::Returns) =
-        (|_| typed(PgType::JSON), |_| typed(PgType::JSONB));
     vec![
-        Whole::udf("json_build_object", json, |call, args, count, of| {
-            rows(count, of, |row, out| object(call, args, row, out))
-        }),
-        Whole::udf("jsonb_build_object", jsonb, |call, args, count, of| {
-            rows(count, of, |row, out| object(call, args, row, out))
-        }),
-        Whole::udf("json_build_array", json, |call, args, count, of| {
-            rows(count, of, |row, out| items(call, args, row, out))
-        }),
-        Whole::udf("jsonb_build_array", jsonb, |call, args, count, of| {
-            rows(count, of, |row, out| items(call, args, row, out))
-        }),
-        Whole::udf("to_json", one_json, converted),
-        Whole::udf("row_to_json", one_json, converted),
-        Whole::udf("array_to_json", one_json, converted),
-        Whole::udf("to_jsonb", |of| one_json(of).and(typed(PgType::JSONB)), converted),
-        Whole::udf("pg_json_list", one_json, gathered),
-        Whole::udf("pg_jsonb_list", |of| one_json(of).and(typed(PgType::JSONB)), gathered),
+        Whole::udf("json_build_object", |_| typed(PgType::JSON), build_object),
+        Whole::udf("jsonb_build_object", |_| typed(PgType::JSONB), build_object),
+        Whole::udf("json_build_array", |_| typed(PgType::JSON), build_array),
+        Whole::udf("jsonb_build_array", |_| typed(PgType::JSONB), build_array),
+        Whole::udf("to_json", |of| of_one(of, PgType::JSON), convert),
+        Whole::udf("to_jsonb", |of| of_one(of, PgType::JSONB), convert),
+        Whole::udf("row_to_json", of_container, convert),
+        Whole::udf("array_to_json", of_container, convert),
+        Whole::udf("pg_json_list", |of| of_one(of, PgType::JSON), aggregate_values),
+        Whole::udf("pg_jsonb_list", |of| of_one(of, PgType::JSONB), aggregate_values),
+        Whole::udf("pg_json_pairs", |of| of_one(of, PgType::JSON), aggregate_pairs),
+        Whole::udf("pg_jsonb_pairs", |of| of_one(of, PgType::JSONB), aggregate_pairs),
+        Scalar::new("json_object", "a?a", PgType::JSON, |_, args| Ok(object_of_texts(args)?.into())).udf(),
+        Scalar::new("jsonb_object", "a?a", PgType::JSONB, |_, args| {
+            Ok(normal(&object_of_texts(args)?).map_err(to_datafusion)?.into())
+        })
+        .udf(),
     ]
 }
 
@@ -51,21 +47,36 @@ fn typed(pg: PgType) -> Result<FieldRef> {
     Ok(Arc::new(field(pg.name, pg, true)))
 }
 
-fn one_json(fields: &[FieldRef]) -> Result<FieldRef> {
+fn of_one(fields: &[FieldRef], pg: PgType) -> Result<FieldRef> {
+    if fields.len() == 1 { typed(pg) } else { plan_err!("a conversion to json takes one value") }
+}
+
+/// A second argument asks for line breaks.
+fn of_container(fields: &[FieldRef]) -> Result<FieldRef> {
     match fields {
-        [_] => typed(PgType::JSON),
-        _ => plan_err!("a conversion to json takes one value"),
+        [_, pretty] if *pretty.data_type() == DataType::Boolean => typed(PgType::JSON),
+        _ => of_one(fields, PgType::JSON),
     }
 }
 
-/// What `one` writes for each row, as json or jsonb. Without arguments there is one row.
-fn rows(count: usize, of: &FieldRef, mut one: impl FnMut(usize, &mut String) -> Result<()>) -> Result<ArrayRef> {
+fn invalid<T>(message: &str) -> Result<T> {
+    Err(to_datafusion(error!(InvalidParameterValue, "{message}")))
+}
+
+fn null_key<T>() -> Result<T> {
+    Err(to_datafusion(error!(NullValueNotAllowed, "null value not allowed for object key")))
+}
+
+/// Returns what `write` writes for each row, as json or jsonb. Where it writes nothing the result is NULL.
+fn write_rows(count: usize, of: &FieldRef, write: impl Fn(usize, &mut String) -> Result<()>) -> Result<ArrayRef> {
     let mut out = StringBuilder::with_capacity(count, count * 32);
-    let mut text = String::new();
+    let (mut text, is_jsonb) = (String::new(), PgType::of(of) == PgType::JSONB);
     for row in 0..count {
         text.clear();
-        one(row, &mut text)?;
-        if PgType::of(of) == PgType::JSONB {
+        write(row, &mut text)?;
+        if text.is_empty() {
+            out.append_null();
+        } else if is_jsonb {
             out.append_value(normal(&text).map_err(to_datafusion)?);
         } else {
             out.append_value(&text);
@@ -74,125 +85,191 @@ fn rows(count: usize, of: &FieldRef, mut one: impl FnMut(usize, &mut String) -> 
     Ok(Arc::new(out.finish()))
 }
 
-/// Times are written in ISO 8601 whatever the session says.
-fn settings(call: &Call<'_>) -> Result<Settings> {
-    Ok(Arc::new(ValueSettings { time_zone: call.zone()?, ..ValueSettings::default() }))
+/// Writes items between an opening and a closing text, with a separator.
+fn write_all<T>(
+    out: &mut String,
+    [open, separator, close]: [&str; 3],
+    items: impl IntoIterator<Item = T>,
+    write: impl Fn(T, &mut String) -> Result<()>,
+) -> Result<()> {
+    out.push_str(open);
+    for (at, item) in items.into_iter().enumerate() {
+        out.push_str(if at > 0 { separator } else { "" });
+        write(item, out)?;
+    }
+    out.push_str(close);
+    Ok(())
 }
 
-fn object(call: &Call<'_>, args: &[ArrayRef], row: usize, out: &mut String) -> Result<()> {
-    let wrong = |why: &str| Err(to_datafusion(error!(InvalidParameterValue, "{why}")));
+fn build_object(call: &Call<'_>, args: &[ArrayRef], count: usize, of: &FieldRef) -> Result<ArrayRef> {
     if !args.len().is_multiple_of(2) {
-        return wrong("argument list must have even number of elements");
+        return invalid("argument list must have even number of elements");
     }
-    let settings = settings(call)?;
-    out.push('{');
-    for at in (0..args.len()).step_by(2) {
-        let Some(key) = show(call, &args[at], &call.fields[at], row)? else {
-            return wrong(&format!("argument {}: key must not be null", at + 1));
-        };
-        out.push_str(if at > 0 { ", " } else { "" });
-        out.push_str(&Value::from(key).to_string());
-        out.push_str(" : ");
-        write(&args[at + 1], row, &call.fields[at + 1], &settings, out)?;
-    }
-    out.push('}');
-    Ok(())
+    let args = Encoder::of_arguments(call, args)?;
+    write_rows(count, of, |row, out| {
+        write_all(out, ["{", ", ", "}"], args.chunks(2), |pair, out| write_pair(pair, row, out))
+    })
 }
 
-fn items(call: &Call<'_>, args: &[ArrayRef], row: usize, out: &mut String) -> Result<()> {
-    let settings = settings(call)?;
-    out.push('[');
-    for (at, (array, field)) in args.iter().zip(call.fields).enumerate() {
-        out.push_str(if at > 0 { ", " } else { "" });
-        write(array, row, field, &settings, out)?;
-    }
-    out.push(']');
-    Ok(())
+fn build_array(call: &Call<'_>, args: &[ArrayRef], count: usize, of: &FieldRef) -> Result<ArrayRef> {
+    let args = Encoder::of_arguments(call, args)?;
+    write_rows(count, of, |row, out| write_all(out, ["[", ", ", "]"], &args, |arg, out| arg.write(row, ",", out)))
 }
 
-fn converted(call: &Call<'_>, args: &[ArrayRef], count: usize, of: &FieldRef) -> Result<ArrayRef> {
-    let settings = settings(call)?;
-    let json = rows(count, of, |row, out| write(&args[0], row, &call.fields[0], &settings, out))?;
-    null_as(&json, &args[0])
-}
-
-/// What `json_agg` gives of the list of its values.
-fn gathered(call: &Call<'_>, args: &[ArrayRef], count: usize, of: &FieldRef) -> Result<ArrayRef> {
-    let Some(lists) = list(&args[0])? else { return Ok(arrow::array::new_null_array(of.data_type(), count)) };
-    let DataType::List(item) = lists.data_type() else { return plan_err!("json_agg gathers a list") };
-    let settings = settings(call)?;
-    let json = rows(count, of, |row, out| {
-        out.push('[');
-        let start = lists.value_offsets()[row] as usize;
-        for at in 0..lists.value_length(row) as usize {
-            out.push_str(match item.data_type() {
-                _ if at == 0 => "",
-                DataType::Struct(_) => ", \n ",
-                _ => ", ",
-            });
-            write(lists.values(), start + at, item, &settings, out)?;
+fn convert(call: &Call<'_>, args: &[ArrayRef], count: usize, of: &FieldRef) -> Result<ArrayRef> {
+    let encoders = Encoder::of_arguments(call, args)?;
+    write_rows(count, of, |row, out| {
+        if encoders.iter().any(|arg| arg.is_null(row)) {
+            return Ok(());
         }
-        out.push(']');
+        let is_pretty = args.get(1).is_some_and(|pretty| pretty.as_boolean().value(row));
+        encoders[0].write(row, if is_pretty { ",\n " } else { "," }, out)
+    })
+}
+
+/// Finishes `json_agg`, given the list of its values.
+fn aggregate_values(call: &Call<'_>, args: &[ArrayRef], count: usize, of: &FieldRef) -> Result<ArrayRef> {
+    aggregate(call, args, count, of, |values, places, out| {
+        let first = places.start;
+        write_all(out, ["[", ", ", "]"], places, |at, out| {
+            out.push_str(if at > first && !values.parts.is_empty() && !values.is_null(at) { "\n " } else { "" });
+            values.write(at, ",", out)
+        })
+    })
+}
+
+/// Finishes `json_object_agg`, given the list of its keys with their values.
+fn aggregate_pairs(call: &Call<'_>, args: &[ArrayRef], count: usize, of: &FieldRef) -> Result<ArrayRef> {
+    aggregate(call, args, count, of, |pairs, places, out| {
+        write_all(out, ["{ ", ", ", " }"], places, |at, out| write_pair(&pairs.parts, at, out))
+    })
+}
+
+/// Calls `write` with the elements of all lists and the places of each one that is not empty.
+fn aggregate(
+    call: &Call<'_>,
+    args: &[ArrayRef],
+    count: usize,
+    of: &FieldRef,
+    write: impl Fn(&Encoder, Range<usize>, &mut String) -> Result<()>,
+) -> Result<ArrayRef> {
+    let encoders = Encoder::of_arguments(call, args)?;
+    write_rows(count, of, |row, out| match args[0].as_list_opt().map(|lists| element_range(lists, row)) {
+        Some(places) if !places.is_empty() => write(&encoders[0].parts[0], places, out),
+        _ => Ok(()),
+    })
+}
+
+fn write_pair(pair: &[Encoder], row: usize, out: &mut String) -> Result<()> {
+    let [key, value] = pair else { return plan_err!("a field of an object has a key and a value") };
+    if key.is_null(row) {
+        return invalid("the key of an object must not be null");
+    }
+    if !key.parts.is_empty() || key.is_json {
+        return invalid("key value must be scalar, not array, composite, or json");
+    }
+    let key = key.scalar(row)?;
+    let quote = if key.starts_with('"') { "" } else { "\"" };
+    out.extend([quote, &key, quote, " : "]);
+    value.write(row, ",", out)
+}
+
+/// `json_object` of keys and values in one array or in two.
+fn object_of_texts(args: &[Cell]) -> Result<String> {
+    let parse = |arg| ArrayLiteral::parse(text(arg)?).map_err(to_datafusion);
+    let arrays = args.iter().map(parse).collect::<Result<Vec<_>>>()?;
+    let pairs: Vec<_> = match arrays.as_slice() {
+        [both] if matches!(both.dimensions[..], [_] | [_, 2]) && both.elements.len().is_multiple_of(2) => {
+            both.elements.chunks(2).map(|pair| (&pair[0], &pair[1])).collect()
+        }
+        [keys, values] if keys.dimensions.len() == 1 && keys.dimensions == values.dimensions => {
+            keys.elements.iter().zip(&values.elements).collect()
+        }
+        _ => return invalid("json_object needs one value for each key"),
+    };
+    let mut object = String::new();
+    write_all(&mut object, ["{", ", ", "}"], pairs, |(key, value), out| {
+        let Some(key) = key else { return null_key() };
+        out.push_str(&format!("{} : {}", Value::from(key.as_str()), Value::from(value.as_deref())));
         Ok(())
     })?;
-    null_as(&json, &args[0])
+    Ok(object)
 }
 
-/// `json`, NULL where `of` is.
-fn null_as(json: &ArrayRef, of: &ArrayRef) -> Result<ArrayRef> {
-    Ok(arrow::compute::nullif(json, &arrow::compute::is_null(of)?)?)
+/// Writes the values of one column as JSON.
+struct Encoder {
+    values: ArrayRef,
+    pg: PgType,
+    is_json: bool,
+    /// As a field of a row: its quoted name.
+    name: String,
+    /// The elements of an array, or the fields of a row.
+    parts: Vec<Encoder>,
+    settings: Arc<ValueSettings>,
 }
 
-/// One value, `null` for NULL.
-fn write(array: &ArrayRef, row: usize, field: &Field, settings: &Settings, out: &mut String) -> Result<()> {
-    if array.data_type().is_null() || array.is_null(row) {
-        out.push_str("null");
-        return Ok(());
+impl Encoder {
+    fn of_arguments(call: &Call<'_>, args: &[ArrayRef]) -> Result<Vec<Self>> {
+        // Times are written in ISO 8601 whatever the session says.
+        let settings = Arc::new(ValueSettings { time_zone: call.zone()?, ..ValueSettings::default() });
+        let encoder = |(values, field): (_, &FieldRef)| Self::new(values, field, Label::of(field).as_ref(), &settings);
+        Ok(args.iter().zip(call.fields).map(encoder).collect())
     }
-    match array.data_type() {
-        DataType::List(item) => {
-            out.push('[');
-            let lists = array.as_list::<i32>();
-            let start = lists.value_offsets()[row] as usize;
-            for at in 0..lists.value_length(row) as usize {
-                out.push_str(if at > 0 { "," } else { "" });
-                write(lists.values(), start + at, item, settings, out)?;
+
+    fn new(values: &ArrayRef, field: &Field, label: Option<&Label>, settings: &Arc<ValueSettings>) -> Self {
+        let part = |(at, field): (usize, &FieldRef)| {
+            let name = match label {
+                Some(Label::Row { is_anonymous: true, .. }) => format!("\"f{}\"", at + 1),
+                _ => Value::from(shown(field.name())).to_string(),
+            };
+            Self {
+                name,
+                ..Self::new(values.as_struct().column(at), field, label.and_then(|of| of.field(at)), settings)
             }
-            out.push(']');
-            return Ok(());
-        }
-        DataType::Struct(fields) => {
-            let parts = array.as_struct();
-            out.push('{');
-            for (at, (part, field)) in parts.columns().iter().zip(fields).enumerate() {
-                // ROW(…) names its fields c0, c1, … here.
-                let name = match field.name().strip_prefix('c').and_then(|n| n.parse::<usize>().ok()) {
-                    Some(n) if n == at => format!("f{}", at + 1),
-                    _ => field.name().clone(),
-                };
-                out.push_str(if at > 0 { "," } else { "" });
-                out.push_str(&Value::from(name).to_string());
-                out.push(':');
-                write(part, row, field, settings, out)?;
+        };
+        let parts = match values.data_type() {
+            DataType::List(item) => vec![Self::new(values.as_list::<i32>().values(), item, label, settings)],
+            DataType::Struct(fields) => fields.iter().enumerate().map(part).collect(),
+            _ => Vec::new(),
+        };
+        let (pg, is_json) = (PgType::of(field), label.is_some_and(Label::is_json));
+        Self { values: Arc::clone(values), pg, is_json, name: String::new(), parts, settings: Arc::clone(settings) }
+    }
+
+    fn is_null(&self, row: usize) -> bool {
+        self.values.data_type().is_null() || self.values.is_null(row)
+    }
+
+    /// Writes one value. `separator` stands between the parts of its outermost level.
+    fn write(&self, row: usize, separator: &str, out: &mut String) -> Result<()> {
+        match self.values.data_type() {
+            _ if self.is_null(row) => out.push_str("null"),
+            DataType::List(_) => {
+                let places = element_range(self.values.as_list(), row);
+                write_all(out, ["[", separator, "]"], places, |at, out| self.parts[0].write(at, ",", out))?;
             }
-            out.push('}');
-            return Ok(());
+            DataType::Struct(_) => write_all(out, ["{", separator, "}"], &self.parts, |part, out| {
+                out.extend([&part.name, ":"]);
+                part.write(row, ",", out)
+            })?,
+            _ => out.push_str(&self.scalar(row)?),
         }
-        _ => {}
+        Ok(())
     }
-    let pg = PgType::of(field);
-    let text = text_of(array, row, pg, settings).map_err(to_datafusion)?.unwrap_or_default();
-    match array.data_type() {
-        _ if matches!(pg, PgType::JSON | PgType::JSONB) => out.push_str(&text),
-        DataType::Boolean => out.push_str(if text == "t" { "true" } else { "false" }),
-        // NaN and infinity are no numbers of JSON.
-        of if of.is_numeric() && text.ends_with(|last: char| last.is_ascii_digit()) => out.push_str(&text),
-        DataType::Timestamp(..) => {
-            let hours_only = text.len().checked_sub(3).is_some_and(|at| matches!(text.as_bytes()[at], b'+' | b'-'));
-            let minutes = if pg == PgType::TIMESTAMPTZ && hours_only { ":00" } else { "" };
-            out.push_str(&Value::from(text.replacen(' ', "T", 1) + minutes).to_string());
-        }
-        _ => out.push_str(&Value::from(text).to_string()),
+
+    fn scalar(&self, row: usize) -> Result<String> {
+        let text = text_of(&self.values, row, self.pg, &self.settings).map_err(to_datafusion)?.unwrap_or_default();
+        Ok(match self.values.data_type() {
+            _ if self.is_json => text,
+            DataType::Boolean => (text == "t").to_string(),
+            // NaN and infinity are no numbers of JSON.
+            of if of.is_numeric() && text.ends_with(|last: char| last.is_ascii_digit()) => text,
+            DataType::Timestamp(..) => {
+                let (time, era) = text.strip_suffix(" BC").map_or((text.as_str(), ""), |time| (time, " BC"));
+                let hours_only = matches!(time.as_bytes(), [.., b'+' | b'-', _, _]);
+                format!("\"{}{}{era}\"", time.replacen(' ', "T", 1), if hours_only { ":00" } else { "" })
+            }
+            _ => Value::from(text).to_string(),
+        })
     }
-    Ok(())
 }

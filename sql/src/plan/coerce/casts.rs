@@ -3,16 +3,19 @@
 use std::sync::Arc;
 
 use datafusion::arrow::datatypes::{DataType, Field, TimeUnit};
+use datafusion::common::utils::{base_type, list_ndims};
 use datafusion::common::{Result, ScalarValue};
 use datafusion::logical_expr::expr::{Placeholder, ScalarFunction};
 use datafusion::logical_expr::{Cast, Expr};
 use model::error;
 
 use super::{Rewriter, cast_to};
+use crate::catalogs::relations;
 use crate::error::to_datafusion;
 use crate::functions::floats::{nearest_literal, rounds_twice};
-use crate::functions::pg::conversion;
+use crate::functions::pg::labelled::{Label, labelled};
 use crate::functions::pg::numeric::literal;
+use crate::functions::pg::{conversion, to_nanosecond_timestamp, with_element_type};
 use crate::plan::types::{Typed, castable, category};
 use syntax::pgtype::PgType;
 use syntax::pgvalue::decode;
@@ -29,10 +32,18 @@ impl Rewriter<'_> {
                 let _ = value;
                 return Ok(Expr::Cast(cast));
             }
-            return self.converted(*cast.expr, &from, &to);
+            let value = self.converted(*cast.expr, &from, &to)?;
+            // An array of numerics is read with the scales that it was written with.
+            return Ok(match self.typed(&value).filter(|_| to.pg.element == PgType::NUMERIC.oid) {
+                Some(read) => cast_array(Cast { expr: Box::new(value), field: cast.field }, &read, &to),
+                None => value,
+            });
         }
         if from.is_unknown() {
             return Ok(Expr::Cast(cast));
+        }
+        if from.pg == PgType::JSONB && (to.arrow.is_numeric() || to.pg == PgType::BOOL) {
+            return Ok(super::json::cast_jsonb(*cast.expr, &to));
         }
         if !castable(from.pg, to.pg) {
             let error = error!(CannotCoerce, "cannot cast type {} to {}", from.name(), to.name());
@@ -47,7 +58,13 @@ impl Rewriter<'_> {
             return Ok(*cast.expr);
         }
         if from.pg.of_vector().is_some() && to.pg.of_vector().is_none() && matches!(to.arrow, DataType::List(_)) {
-            return Ok(Expr::Cast(Cast { expr: Box::new(super::as_array(*cast.expr)), field: cast.field }));
+            return Ok(Expr::Cast(Cast {
+                expr: Box::new(super::arrays::vector_as_array(*cast.expr)),
+                field: cast.field,
+            }));
+        }
+        if let (DataType::List(_), DataType::List(_)) = (&from.arrow, &to.arrow) {
+            return Ok(cast_array(cast, &from, &to));
         }
         let float_or_decimal = from.arrow.is_floating() || from.arrow.is_decimal();
         let text = from.arrow.is_string() && !to.arrow.is_string() && !is_named(to.pg);
@@ -96,6 +113,13 @@ impl Rewriter<'_> {
 
     /// TDengine's functions of times take ticks too, and its casts give them.
     pub(super) fn ticks_as_times(&self, mut call: ScalarFunction) -> ScalarFunction {
+        if call.name() == "to_timestamp"
+            && call.args.len() == 2
+            && self.context.tdengine_functions
+            && self.precision() == model::Precision::Nano
+        {
+            call.func = Arc::new(to_nanosecond_timestamp());
+        }
         // Only a column has a precision of its own.
         if matches!(call.name(), "__wrapped" | "__double")
             && let Some(time) = call.args.first_mut().filter(|time| !matches!(time, Expr::Column(_)))
@@ -136,15 +160,11 @@ impl Rewriter<'_> {
             }
         }
         let local = matches!(to, DataType::Timestamp(_, None) | DataType::Date32 | DataType::Time64(_));
-        if local && let Some(DataType::Timestamp(unit, Some(zone))) = &from {
+        if local && let Some(DataType::Timestamp(_, Some(zone))) = &from {
             let own = self.context.timezone.arrow_name();
-            if matches!(to, DataType::Timestamp(..)) || may_be_infinite(&cast.expr) {
+            if matches!(to, DataType::Timestamp(..)) || may_be_infinite(&cast.expr) || zone.as_ref() != own {
                 // A cast would only take the zone away, and leave the wall clock of UTC.
                 return time_as(self.through_zone(*cast.expr), to);
-            }
-            if zone.as_ref() != own {
-                let wall = cast_to(*cast.expr, DataType::Timestamp(*unit, Some(own.into())));
-                return Expr::Cast(Cast { expr: Box::new(wall), field: cast.field });
             }
         }
         let of_time = |of: &DataType| matches!(of, DataType::Timestamp(..) | DataType::Date32);
@@ -160,7 +180,18 @@ impl Rewriter<'_> {
             return self.converted(*alias.expr, from, to);
         }
         if from.is_unknown() {
-            return self.read(expr, to);
+            let (value, label) = (self.read(expr, to)?, Label::Scalar(to.pg));
+            return Ok(if label.is_json() { labelled(value, label) } else { value });
+        }
+        if (from.pg, to.pg) == (PgType::JSON, PgType::JSONB) {
+            return Ok(conversion(expr, to.pg, DataType::Utf8));
+        }
+        if list_ndims(&from.arrow) > 0 && list_ndims(&from.arrow) < list_ndims(&to.arrow) && !is_empty_array(&expr) {
+            let error = error!(
+                FeatureNotSupported,
+                "arrays with different numbers of dimensions in one column are not supported"
+            );
+            return Err(to_datafusion(error));
         }
         if from.arrow == to.arrow && self.type_of(&expr).as_ref() == Some(&to.arrow) {
             return Ok(expr);
@@ -178,7 +209,7 @@ impl Rewriter<'_> {
         if from.arrow.is_string() && to.arrow.is_string() {
             return Ok(expr);
         }
-        if rounds_twice(&from.arrow, &to.arrow) {
+        if rounds_twice(&base_type(&from.arrow), &base_type(&to.arrow)) {
             return Ok(conversion(expr, to.pg, to.arrow.clone()));
         }
         let cast = Cast::new(Box::new(expr), to.arrow.clone());
@@ -191,7 +222,9 @@ impl Rewriter<'_> {
             Expr::Placeholder(Placeholder { id, field: None }) => {
                 let arrow = if to.arrow.is_null() { DataType::Utf8 } else { to.arrow.clone() };
                 let arrow = if to.pg == PgType::NUMERIC { PgType::NUMERIC.arrow() } else { arrow };
-                let field = Arc::new(Field::new(&id, arrow, true));
+                let is_json = Label::Scalar(to.pg).is_json();
+                let field =
+                    Arc::new(if is_json { relations::field(&id, to.pg, true) } else { Field::new(&id, arrow, true) });
                 Ok(Expr::Placeholder(Placeholder { id, field: Some(field) }))
             }
             Expr::Literal(value, metadata) if value.is_null() => {
@@ -212,9 +245,20 @@ impl Rewriter<'_> {
                     // It keeps the scale that it was written with; whoever needs one type converts it once more.
                     return Ok(Expr::Literal(number, metadata));
                 }
+                if to.pg.element == PgType::NUMERIC.oid
+                    && let Some(array) = super::arrays::read_numerics(text)
+                {
+                    return Ok(Expr::Literal(array, metadata));
+                }
                 let read = decode(to.pg, false, text.as_bytes(), &self.context.reading()).map_err(to_datafusion)?;
                 // Clients see a wider type than UNSIGNED and TINYINT columns have: a number between the two is one.
-                match read.cast_to(&to.arrow) {
+                let is_deeper = list_ndims(&read.data_type()) > list_ndims(&to.arrow);
+                let arrow = if is_deeper {
+                    with_element_type(&read.data_type(), &base_type(&to.arrow))
+                } else {
+                    to.arrow.clone()
+                };
+                match read.cast_to(&arrow) {
                     Err(_) if to.arrow.is_integer() && read.data_type().is_numeric() => {
                         Ok(Expr::Literal(read, metadata))
                     }
@@ -223,6 +267,39 @@ impl Rewriter<'_> {
             }
             other => Ok(other),
         }
+    }
+}
+
+/// Casts the elements of an array, which keeps its dimensions.
+fn cast_array(cast: Cast, from: &Typed, to: &Typed) -> Expr {
+    let (given, wanted) = (base_type(&from.arrow), base_type(&to.arrow));
+    if list_ndims(&from.arrow) < list_ndims(&to.arrow) || from.arrow == to.arrow {
+        return Expr::Cast(cast);
+    }
+    let arrow = with_element_type(&from.arrow, &wanted);
+    let is_rounded =
+        wanted.is_integer() && (given.is_floating() || given.is_decimal()) || rounds_twice(&given, &wanted);
+    if wanted == PgType::NUMERIC.arrow() && given.is_decimal() {
+        *cast.expr
+    } else if wanted == PgType::NUMERIC.arrow() && !given.is_null() {
+        let texts = conversion(*cast.expr, PgType::TEXT, with_element_type(&from.arrow, &DataType::Utf8));
+        conversion(texts, to.pg, with_element_type(&from.arrow, &Shape::FREE.arrow()))
+    } else if is_rounded || given.is_string() != wanted.is_string() {
+        conversion(*cast.expr, to.pg, arrow)
+    } else {
+        cast_to(*cast.expr, arrow)
+    }
+}
+
+/// Whether an array is NULL or empty for certain. It then fits any number of dimensions.
+fn is_empty_array(array: &Expr) -> bool {
+    match array {
+        Expr::Literal(ScalarValue::List(list), _) => list.values().is_empty(),
+        Expr::Literal(value, _) => value.is_null(),
+        Expr::Cast(cast) => is_empty_array(&cast.expr),
+        Expr::ScalarFunction(call) if call.name() == "make_array" => call.args.is_empty(),
+        Expr::ScalarFunction(call) => matches!(call.args.as_slice(), [inner] if is_empty_array(inner)),
+        _ => false,
     }
 }
 

@@ -1,173 +1,145 @@
-//! Keeps json and jsonb from becoming text. Only the metadata of a field tells them apart, and DataFusion drops that in CASE, rows,
-//! arrays, aggregates and subqueries. So the arguments of JSON functions and the columns of each SELECT get it back.
+//! Operators and casts of JSON, once [`super::labels`] has said which values are JSON.
 
 use std::sync::Arc;
 
-use datafusion::arrow::datatypes::{DataType, Field, FieldRef};
-use datafusion::common::Result;
-use datafusion::common::tree_node::{Transformed, TreeNode};
-use datafusion::logical_expr::Expr;
+use datafusion::arrow::datatypes::DataType;
+use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode, TreeNodeRecursion};
+use datafusion::common::{Result, ScalarValue};
 use datafusion::logical_expr::expr::ScalarFunction;
+use datafusion::logical_expr::{Expr, LogicalPlan, Operator, Projection, lit};
+use model::error;
 
-use super::operators::operator_of;
-use super::origins::{Place, aggregate};
-use crate::catalogs::relations;
-use crate::functions::pg::MAYBE;
-use crate::functions::pg::labelled::{self, labelled};
+use super::Rewriter;
+use super::fields::field_of;
+use super::operators::{call, is_comparison};
+use crate::error::to_datafusion;
+use crate::functions::pg::labelled::{Label, labelled};
+use crate::functions::pg::{conversion, json_field, json_operators, jsonb_scalar, ordering_key};
+use crate::plan::types::Typed;
 use syntax::pgtype::PgType;
+use syntax::pgvalue::json::Json;
+use syntax::pgvalue::numeric::Shape;
 
-/// Where a value has JSON.
-#[derive(Clone, PartialEq)]
-enum Shape {
-    Value(PgType),
-    List(Box<Shape>),
-    Row(Vec<Option<Shape>>),
+/// Returns what compares as a value with this label should.
+pub(super) fn key_of(value: Expr, label: &Label) -> Expr {
+    call(ordering_key(), vec![labelled(value, label.clone())])
 }
 
-impl Shape {
-    fn of(field: &Field) -> Option<Self> {
-        match field.data_type() {
-            DataType::List(item) => Self::list(Self::of(item)),
-            DataType::Struct(fields) => Self::row(fields.iter().map(|field| Self::of(field))),
-            DataType::Utf8 => {
-                Some(PgType::of(field)).filter(|of| [PgType::JSON, PgType::JSONB].contains(of)).map(Self::Value)
-            }
-            _ => None,
-        }
-    }
-
-    fn list(item: Option<Self>) -> Option<Self> {
-        item.map(|item| Self::List(Box::new(item)))
-    }
-
-    fn row(parts: impl Iterator<Item = Option<Self>>) -> Option<Self> {
-        Some(parts.collect::<Vec<_>>()).filter(|parts| parts.iter().any(Option::is_some)).map(Self::Row)
-    }
-
-    /// Returns a field that says so.
-    fn label(&self, field: &Field) -> FieldRef {
-        let data_type = match (self, field.data_type()) {
-            (Self::Value(pg), of) if of.is_string() => return Arc::new(relations::field(field.name(), *pg, true)),
-            (Self::List(shape), DataType::List(item)) => DataType::List(shape.label(item)),
-            // The column was unnested.
-            (Self::List(shape), _) => return shape.label(field),
-            (Self::Row(shapes), DataType::Struct(fields)) if shapes.len() == fields.len() => {
-                let label = |(shape, field): (&Option<Self>, &FieldRef)| {
-                    shape.as_ref().map_or_else(|| Arc::clone(field), |shape| shape.label(field))
-                };
-                DataType::Struct(shapes.iter().zip(fields).map(label).collect())
-            }
-            (_, other) => other.clone(),
+impl Rewriter<'_> {
+    /// Returns the label of a value that is jsonb or has some inside.
+    pub(super) fn jsonb_label(&self, expr: &Expr) -> Option<Label> {
+        let label = match expr {
+            Expr::Alias(alias) => return self.jsonb_label(&alias.expr),
+            Expr::Column(_) => Label::of(field_of(expr, self.schema).ok()?.as_ref()),
+            _ => Label::given_by(expr).cloned(),
         };
-        Arc::new(Field::new(field.name(), data_type, true))
+        label.filter(Label::contains_jsonb)
     }
-}
 
-/// Labels the operands of operators in an expression, before their types decide which operator is meant.
-pub(super) fn label_operands(expr: Expr, place: Place<'_>) -> Result<Transformed<Expr>> {
-    let is_operator = |expr: &Expr| match expr {
-        Expr::ScalarFunction(call) => call.name() == "pg_typeof" || operator_of(&call.func).is_some(),
-        Expr::BinaryExpr(binary) => !binary.op.is_logic_operator(),
-        _ => false,
-    };
-    let label = |operand: Expr| match operand {
-        Expr::Case(_) | Expr::ScalarFunction(_) => Ok(restore(operand, place, false)),
-        _ => Ok(Transformed::no(operand)),
-    };
-    expr.transform_up(|expr| if is_operator(&expr) { expr.map_children(label) } else { Ok(Transformed::no(expr)) })
-}
-
-/// Labels the arguments of JSON functions in an expression, and the whole of it if it `is_output`.
-pub(super) fn label_values(expr: Expr, place: Place<'_>, is_output: bool) -> Result<Transformed<Expr>> {
-    let expr = expr.transform_up(|expr| match &expr {
-        Expr::ScalarFunction(call) if call.name().contains("json") => {
-            expr.map_children(|of| Ok(restore(of, place, true)))
+    /// Makes a comparison of jsonb one of ordering keys. Other expressions stay as they are.
+    pub(super) fn compare_jsonb(&self, mut expr: Expr) -> Result<Expr> {
+        match &mut expr {
+            Expr::BinaryExpr(binary) if is_comparison(binary.op) => return self.compare_operands(expr),
+            Expr::ScalarFunction(of)
+                if matches!(
+                    of.name(),
+                    "pg_any" | "array_position" | "array_positions" | "array_has_all" | "array_has_any"
+                ) =>
+            {
+                return self.compare_operands(expr);
+            }
+            Expr::Between(_) | Expr::InList(_) => return self.compare_operands(expr),
+            Expr::Case(case) => {
+                if let Some(label) = case.expr.as_ref().and_then(|operand| self.jsonb_label(operand)) {
+                    for operand in case.expr.iter_mut().chain(case.when_then_expr.iter_mut().map(|(when, _)| when)) {
+                        **operand = key_of(std::mem::take(operand), &label);
+                    }
+                }
+            }
+            Expr::InSubquery(test) => {
+                let rows = Arc::clone(&test.subquery.subquery);
+                let label = rows.schema().fields().first().and_then(|field| Label::of(field));
+                if let Some(label) = label.filter(Label::contains_jsonb) {
+                    let keys = rows.schema().columns().into_iter().map(|of| key_of(Expr::Column(of), &label)).collect();
+                    test.subquery.subquery = Arc::new(LogicalPlan::Projection(Projection::try_new(keys, rows)?));
+                    *test.expr = key_of(std::mem::take(&mut test.expr), &label);
+                }
+            }
+            _ => {}
         }
-        _ => Ok(Transformed::no(expr)),
-    })?;
-    expr.transform_data(|expr| match expr {
-        _ if !is_output => Ok(Transformed::no(expr)),
-        Expr::Alias(_) => expr.map_children(|of| Ok(restore(of, place, false))),
-        _ => Ok(restore(expr, place, false)),
-    })
-}
-
-/// Rows and arrays are labelled only as an argument: other operators would drop the label from their type, and then fail.
-fn restore(expr: Expr, place: Place<'_>, is_argument: bool) -> Transformed<Expr> {
-    // The physical plan gives these other metadata than the logical one.
-    let is_unreliable = match &expr {
-        Expr::ScalarFunction(call) => matches!(call.name(), MAYBE | "pg_text"),
-        other => matches!(other, Expr::ScalarSubquery(_) | Expr::Cast(_)),
-    };
-    let relabelled = shape_of(&expr, place).and_then(|shape| {
-        let field = place.field(&expr).filter(|field| is_argument || !field.data_type().is_nested())?;
-        Some(shape.label(&field)).filter(|label| is_unreliable || Shape::of(label) != Shape::of(&field))
-    });
-    match relabelled {
-        Some(field) => Transformed::yes(labelled(expr, field)),
-        None => Transformed::no(expr),
+        Ok(expr)
     }
-}
 
-fn shape_of(expr: &Expr, place: Place<'_>) -> Option<Shape> {
-    let of = |expr: &Expr| shape_of(expr, place);
-    match (expr, aggregate(expr)) {
-        (_, Some(("array_agg", [value]))) => Shape::list(of(value)),
-        (_, Some(("first_value" | "last_value" | "nth_value" | "lag" | "lead", [value, ..]))) => of(value),
-        (_, Some(("first" | "last" | "last_row", [value, ..]))) => of(value),
-        (Expr::Alias(alias), _) => of(&alias.expr),
-        (Expr::Case(case), _) => {
-            case.when_then_expr.iter().map(|(_, then)| then).chain(&case.else_expr).find_map(|result| of(result))
+    /// Beside what PostgreSQL would not take for jsonb, `j->'key'` keeps the meaning that [`crate::lower`] has given it.
+    fn compare_operands(&self, comparison: Expr) -> Result<Expr> {
+        let mut operands = Vec::new();
+        comparison.apply_children(|operand| {
+            operands.push(operand);
+            Ok(TreeNodeRecursion::Continue)
+        })?;
+        let label_of = |operand: &Expr| self.jsonb_label(compared_field(operand).map_or(operand, |args| &args[0]));
+        let Some(label) = operands.iter().find_map(|operand| label_of(operand)) else { return Ok(comparison) };
+        let takes_array = matches!(comparison, Expr::ScalarFunction(_));
+        let is_json_literal = |value: &ScalarValue| {
+            let is_json = |text: &str| !takes_array && Json::read(text).is_ok();
+            value.is_null() || value.try_as_str().flatten().is_some_and(is_json)
+        };
+        let is_nested = |operand: &&Expr| self.type_of(operand).is_some_and(|of| of.is_nested());
+        let has_literals = operands.iter().any(|operand| operand.as_literal().is_some());
+        let fits = |operand: &&Expr| label_of(operand).is_some() || operand.as_literal().is_some_and(is_json_literal);
+        if !operands.iter().all(fits) || has_literals && operands.iter().any(is_nested) {
+            return Ok(comparison);
         }
-        (Expr::ScalarSubquery(query), _) => {
-            Shape::of(query.subquery.schema().fields().first()?).or_else(|| defined(place.output(&query.subquery, 0)?))
-        }
-        (Expr::Column(column), _) => {
-            let field =
-                place.field(expr).filter(|field| field.data_type().is_string() || field.data_type().is_nested())?;
-            Shape::of(&field).or_else(|| defined(place.origin(column)?))
-        }
-        (Expr::Cast(cast), _) if cast.field.data_type().is_string() => {
-            Shape::of(&cast.field).or_else(|| as_text(&cast.expr, place))
-        }
-        (Expr::ScalarFunction(call), _) => shape_of_call(expr, call, place),
-        (Expr::Literal(..) | Expr::Placeholder(_) | Expr::OuterReferenceColumn(..), _) => {
-            Shape::of(&*place.field(expr)?)
-        }
-        _ => None,
+        let key = |operand: Expr| {
+            let field = compared_field(&operand).map(|args| call(json_field(), args.to_vec()));
+            Ok(Transformed::yes(key_of(field.unwrap_or(operand), &label)))
+        };
+        comparison.map_children(key).data()
     }
-}
 
-/// Single values among the columns of a SELECT are labelled already.
-fn defined((expr, place): (&Expr, Place<'_>)) -> Option<Shape> {
-    match expr {
-        Expr::Alias(alias) => defined((&alias.expr, place)),
-        _ if aggregate(expr).is_some() || place.field(expr)?.data_type().is_nested() => shape_of(expr, place),
-        _ => None,
+    /// Returns `left - right` as jsonb's operator if `left` is a text, which may yet turn out to be jsonb.
+    pub(super) fn defer_subtraction(&self, left: &Expr, right: &Expr) -> Option<Expr> {
+        let is_text = self.typed(left)?.arrow.is_string();
+        // TDengine reads a text beside a number as a number.
+        let is_key = |key: &str| key.starts_with(char::is_alphabetic);
+        let is_number = || {
+            self.context.tdengine_functions && !right.as_literal().and_then(|of| of.try_as_str()?).is_some_and(is_key)
+        };
+        let [_, without, _] = json_operators();
+        (is_text && !is_number()).then(|| call(without, vec![left.clone(), right.clone()]))
     }
-}
 
-/// The shape of JSON that is cast to text.
-fn as_text(value: &Expr, place: Place<'_>) -> Option<Shape> {
-    matches!(shape_of(value, place)?, Shape::Value(_)).then_some(Shape::Value(PgType::TEXT))
-}
-
-fn shape_of_call(expr: &Expr, call: &ScalarFunction, place: Place<'_>) -> Option<Shape> {
-    let mut args = call.args.iter().map(|arg| shape_of(arg, place));
-    match call.name() {
-        "coalesce" => args.flatten().next(),
-        "nullif" | "pg_array" | "pg_only" | MAYBE => args.next()?,
-        "pg_text" => as_text(call.args.first()?, place),
-        "make_array" => Shape::list(args.flatten().next()),
-        "struct" => Shape::row(args),
-        "named_struct" => Shape::row(args.skip(1).step_by(2)),
-        "array_element" => match args.next()?? {
-            Shape::List(item) => Some(*item),
+    /// Resolves the calls whose meaning depends on whether their first argument is JSON.
+    pub(super) fn json_call(&self, of: &ScalarFunction) -> Result<Option<Expr>> {
+        Ok(match (of.name(), of.args.as_slice()) {
+            ("pg_jsonb_without", [left, right]) if left.as_literal().is_none() => {
+                Some(self.operate(left.clone(), Operator::Minus, right.clone())?)
+            }
+            ("pg_distinct_elements", [array, ..]) if self.jsonb_label(array).is_none() => Some(array.clone()),
+            ("pg_percentile_disc", [values, ..]) if self.jsonb_label(values).is_some() => {
+                return Err(to_datafusion(error!(FeatureNotSupported, "percentile_disc of jsonb is not supported")));
+            }
+            ("pg_numeric", [value, modifiers @ ..]) if self.jsonb_label(value).is_some() => {
+                let number = cast_jsonb(value.clone(), &Typed { pg: PgType::NUMERIC, arrow: Shape::FREE.arrow() });
+                Some(if modifiers.is_empty() { number } else { call(&of.func, [&[number], modifiers].concat()) })
+            }
             _ => None,
-        },
-        "pg_json_elements" => Shape::list(Some(Shape::Value(PgType::JSON))),
-        "pg_jsonb_elements" => Shape::list(Some(Shape::Value(PgType::JSONB))),
-        name if name.contains("json") || name == labelled::NAME => Shape::of(&*place.field(expr)?),
+        })
+    }
+}
+
+/// Returns the arguments of a `j->'key'` that stands in a comparison.
+fn compared_field(operand: &Expr) -> Option<&[Expr]> {
+    match operand {
+        Expr::ScalarFunction(of) if matches!(of.name(), "__json_string" | "__json_operand") => Some(&of.args),
         _ => None,
     }
+}
+
+/// Casts jsonb to a number or a boolean. It must be one of that kind.
+pub(super) fn cast_jsonb(value: Expr, to: &Typed) -> Expr {
+    let kind = if to.arrow == DataType::Boolean { "boolean" } else { "numeric" };
+    let text = call(jsonb_scalar(), vec![value, lit(kind), lit(to.name())]);
+    let value = if to.arrow.is_integer() { conversion(text, PgType::NUMERIC, Shape::FREE.arrow()) } else { text };
+    conversion(value, to.pg, to.arrow.clone())
 }

@@ -9,6 +9,7 @@ use datafusion::arrow::array::{Array, ArrayRef, Int64Array, StringArray, new_emp
 use datafusion::arrow::compute::concat;
 use datafusion::arrow::datatypes::DataType;
 use datafusion::common::tree_node::TreeNode;
+use datafusion::common::utils::list_ndims;
 use datafusion::common::{Result, ScalarValue};
 use datafusion::logical_expr::expr::{InList, ScalarFunction};
 use datafusion::logical_expr::{Expr, Operator};
@@ -16,8 +17,9 @@ use datafusion::logical_expr::{Expr, Operator};
 use super::operators::{binary, call, is_oid_name, no_operator};
 use super::{Rewriter, times};
 use crate::functions::pg::any::listed;
-use crate::functions::pg::{maybe, parse_array};
+use crate::functions::pg::{flatten_function, maybe, parse_array};
 use crate::plan::types::{Typed, category, common};
+use syntax::pgtype::PgType;
 
 /// Values that are an expression each.
 const FEW: usize = 32;
@@ -42,6 +44,9 @@ impl Rewriter<'_> {
     /// `x = ANY(array)`, as `x IN (…)` if the array is known and PostgreSQL has such an operator.
     pub(super) fn any(&self, call: ScalarFunction) -> Result<Expr> {
         let [expr, array] = call.args.as_slice() else { return self.unified(call) };
+        if self.type_of(array).is_some_and(|of| list_ndims(&of) > 1) {
+            return Ok(call.func.call(vec![expr.clone(), flatten_function().call(vec![array.clone()])]));
+        }
         let (Some(array), Some(of)) = (known(array), self.typed(expr)) else { return self.unified(call) };
         let (values, item): (ArrayRef, _) = match &array {
             _ if array.is_null() => return Ok(Expr::Literal(ScalarValue::Boolean(None), None)),
@@ -60,8 +65,11 @@ impl Rewriter<'_> {
         if values.is_empty() {
             return Ok(Expr::Literal(ScalarValue::from(false), None));
         }
-        if values.len() <= FEW {
-            return self.in_list(InList::new(Box::new(expr.clone()), literals(&values)?, false));
+        if values.len() <= FEW || matches!(of.pg, PgType::JSONB | PgType::BPCHAR) {
+            return match self.ignore_padding(self.compare_jsonb(expr.clone().in_list(literals(&values)?, false))?)? {
+                Expr::InList(list) => self.in_list(list),
+                other => Ok(other),
+            };
         }
         let own = self.type_of(expr).unwrap_or(DataType::Null);
         match listed(expr, &own, &values)? {
@@ -156,9 +164,14 @@ impl Rewriter<'_> {
 
 /// Whether a member of a list is NULL, or differs from row to row.
 fn is_no_value(item: &Expr) -> bool {
-    let varies =
+    known(item).is_some_and(|value| value.is_null()) || varies(item)
+}
+
+/// Whether an expression reads a column or a subquery.
+pub(super) fn varies(expr: &Expr) -> bool {
+    let is_read =
         |part: &Expr| Ok(matches!(part, Expr::Column(_) | Expr::OuterReferenceColumn(..) | Expr::ScalarSubquery(_)));
-    known(item).is_some_and(|value| value.is_null()) || item.exists(varies).unwrap_or(true)
+    expr.exists(is_read).unwrap_or(true)
 }
 
 /// The list in a form that the optimiser merges with no other. It would take members that are written differently for different

@@ -4,8 +4,9 @@
 //! - casts round, refuse and read text as PostgreSQL's do: [`casts`];
 //! - a quoted string beside a timestamp is a time in the session's zone; a number beside one is ticks of its precision;
 //! - a timestamp without zone beside one with a zone is a wall clock in the session's zone;
-//! - JSON stays JSON: [`json`]; sums and averages of integers divide and round as numerics: [`totals`];
-//! - 0 and -0 are equal: [`zeros`];
+//! - JSON stays JSON: [`labels`], [`json`]; jsonb and intervals compare by value: [`keys`];
+//! - sums and averages of integers divide and round as numerics: [`totals`];
+//! - 0 and -0 are equal: [`zeros`]; so are a CHAR(n) with and without its [`padding`];
 //! - whole numbers that fit are `int4`, as in PostgreSQL, not `int8`;
 //! - `division = 'double'` makes `7 / 2` 3.5, and `functions = 'tdengine'` takes more operands: [`dialect`];
 //! - `now()` is the time that the statement or transaction began.
@@ -13,22 +14,24 @@
 //! Types come from below: every node is rewritten after its inputs, so that an expression sees the types that they have
 //! by then. Rewriting twice changes nothing more. Start reading at [`coerce`].
 
+mod arrays;
 mod casts;
 mod dialect;
 mod fields;
 mod json;
-mod lengths;
+mod keys;
+mod labels;
 mod lists;
 mod operators;
 mod origins;
+mod padding;
 mod recursion;
 mod sets;
 mod times;
-mod totals;
+pub(super) mod totals;
 mod unify;
 mod zeros;
 
-use std::cell::Cell;
 use std::sync::Arc;
 
 use datafusion::arrow::datatypes::{DataType, Field, TimeUnit};
@@ -45,7 +48,7 @@ use sqlparser::ast::BinaryOperator;
 use super::aside::go_on;
 use super::types::Typed;
 use crate::functions::chain;
-use crate::functions::pg::{MAYBE, is_conversion, maybe, members};
+use crate::functions::pg::{MAYBE, is_conversion, maybe};
 use crate::tables::PlanContext;
 use syntax::pgtype::{PG_OID, PgType};
 use syntax::pgvalue::timestamp;
@@ -58,7 +61,7 @@ pub use times::parse_instant;
 /// 22P02 and the like for a literal that is no value of its type, 42804 and 42883 for types that do not fit together.
 pub fn coerce(plan: LogicalPlan, context: &PlanContext) -> Result<LogicalPlan> {
     // What a recursion gives is decided by its first term, before the second is looked at.
-    let plan = plan.transform_down_with_subqueries(|node| match node {
+    let plan = labels::infer(plan)?.transform_down_with_subqueries(|node| match node {
         LogicalPlan::RecursiveQuery(query) => {
             Ok(Transformed::new(recursion::coerced(query, context)?, true, TreeNodeRecursion::Jump))
         }
@@ -89,29 +92,24 @@ fn expressions(node: LogicalPlan, context: &PlanContext) -> Result<Transformed<L
     };
     let rewriter = Rewriter { schema: &schema, context };
     let names = NamePreserver::new(&node);
-    let sorted = matches!(node, LogicalPlan::Sort(_));
-    // A copy of this node alone: its inputs are shared.
-    let original = node.clone();
     let mut node = node.map_expressions(|expr| {
-        let (name, steps_left) = (names.save(&expr), Cell::new(origins::STEPS_MAX));
-        let place = origins::Place::new(&original, &steps_left);
+        let name = names.save(&expr);
         let expr = if limit { count_parameters(expr)? } else { Transformed::no(expr) };
         let expr = if numbers { expr.transform_data(narrow_integers)? } else { expr };
-        let expr = expr.transform_data(|expr| totals::rewrite(expr, place))?;
-        let expr = expr.transform_data(|expr| json::label_operands(expr, place))?;
         let expr = expr.transform_data(|expr| rewriter.rewrite(expr))?;
-        let expr = expr.transform_data(|expr| json::label_values(expr, place, numbers))?;
         let expr = match condition {
             Some("WHERE") => Transformed::new_transformed(rewriter.truth(expr.data, "WHERE")?, expr.transformed),
             _ => expr,
         };
-        let expr = if sorted { expr.update_data(|expr| rewriter.sort_key(expr)) } else { expr };
         Ok(expr.update_data(|expr| name.restore(expr)))
     })?;
-    if let LogicalPlan::Sort(sort) = &mut node.data {
-        rewriter.zeros_of_order(&mut sort.expr);
+    rewriter.replace_keys(&mut node.data);
+    match &mut node.data {
+        LogicalPlan::Sort(sort) => rewriter.zeros_of_order(&mut sort.expr),
+        LogicalPlan::Join(join) => rewriter.unify_join_keys(&mut join.on)?,
+        _ => {}
     }
-    node.map_data(LogicalPlan::recompute_schema)?.map_data(lengths::grouped)
+    node.map_data(LogicalPlan::recompute_schema)?.map_data(keys::grouped)
 }
 
 /// Says in time what DataFusion's planner would refuse before [`coerce`] sees it: operators of types that it does not mix.
@@ -147,7 +145,16 @@ impl ExprPlanner for EarlyCoercion {
             if null(&raw.left) || null(&raw.right) {
                 return Ok(PlannerResult::Planned(if null(&raw.left) { raw.right } else { raw.left }));
             }
-            return Ok(PlannerResult::Original(raw));
+            let left = rewriter.read_array_literal(raw.left, &raw.right)?;
+            let right = rewriter.read_array_literal(raw.right, &left)?;
+            let left = rewriter.number_as_array(left, &right);
+            let right = rewriter.number_as_array(right, &left);
+            return Ok(PlannerResult::Original(RawBinaryExpr { op: raw.op, left, right }));
+        }
+        if op == Operator::Minus
+            && let Some(deferred) = rewriter.defer_subtraction(&raw.left, &raw.right)
+        {
+            return Ok(PlannerResult::Planned(deferred));
         }
         // The numbers of a CASE or of a UNION have no common type yet. What [`coerce`] does later it does by the right
         // one; a cast done here would stay.
@@ -204,7 +211,7 @@ struct Rewriter<'a> {
 impl Rewriter<'_> {
     fn rewrite(&self, expr: Expr) -> Result<Transformed<Expr>> {
         expr.transform_up(|expr| {
-            Ok(match expr {
+            Ok(match self.apply_dialect(self.ignore_padding(self.compare_jsonb(expr)?)?)? {
                 Expr::BinaryExpr(binary) => {
                     let operated = self.operate(*binary.left, binary.op, *binary.right)?;
                     Transformed::yes(operators::column_first(operated))
@@ -231,12 +238,12 @@ impl Rewriter<'_> {
                     Transformed::yes(Expr::AggregateFunction(self.aggregated(call)))
                 }
                 Expr::WindowFunction(mut call) => {
-                    if let ("lag" | "lead", [value, _, default]) = (call.fun.name(), call.params.args.as_mut_slice()) {
-                        // The default and the values have one type.
-                        let both = self.as_common("", vec![value.clone(), default.clone()])?;
-                        for (place, arg) in [value, default].into_iter().zip(both) {
-                            *place = arg;
-                        }
+                    if matches!(call.fun.name(), "lag" | "lead") {
+                        self.unify_shift(&mut call)?;
+                    }
+                    if ["stddev", "var", "covar_", "regr_", "corr"].iter().any(|kind| call.fun.name().starts_with(kind))
+                    {
+                        call.params.args = self.as_doubles(call.fun.name(), std::mem::take(&mut call.params.args));
                     }
                     let params = &mut call.params;
                     self.zeros_of_window(params);
@@ -288,7 +295,7 @@ impl Rewriter<'_> {
             let oid = if of.is_unknown() { PgType::UNKNOWN.oid } else { of.pg.oid };
             return Ok(Expr::Literal(ScalarValue::Int32(Some(oid.cast_signed())), Some(metadata)));
         }
-        if let Some(read) = self.constant_numeric(&call) {
+        if let Some(read) = self.json_call(&call)?.or_else(|| self.constant_numeric(&call)) {
             return Ok(read);
         }
         if call.name() == "pg_signed"
@@ -310,14 +317,8 @@ impl Rewriter<'_> {
         {
             return Ok(Expr::ScalarFunction(inner.clone()));
         }
-        if call.name() == "array_element"
-            && let [array, index] = call.args.as_slice()
-            && self.typed(array).is_some_and(|of| of.pg.of_vector().is_some())
-        {
-            let index =
-                self.operate(index.clone(), Operator::Plus, Expr::Literal(ScalarValue::Int64(Some(1)), None))?;
-            let args = vec![as_array(array.clone()), index];
-            return Ok(Expr::ScalarFunction(ScalarFunction { func: call.func, args }));
+        if matches!(call.name(), "pg_subscript" | "pg_slice" | "array_element") {
+            return self.subscript(call);
         }
         if matches!(call.name(), "__query_start" | "__query_end") {
             return self.bounds_beside(call);
@@ -361,11 +362,6 @@ fn gives_computed(plan: &LogicalPlan) -> bool {
         LogicalPlan::Sort(of) => gives_computed(&of.input),
         _ => false,
     }
-}
-
-/// An `int2vector` or `oidvector` as an array like others.
-fn as_array(vector: Expr) -> Expr {
-    Expr::ScalarFunction(ScalarFunction::new_udf(Arc::clone(members()), vec![vector]))
 }
 
 fn is_text(value: &ScalarValue) -> bool {

@@ -12,6 +12,7 @@ use datafusion::logical_expr::{Expr, ExprSchemable, LogicalPlan, Values};
 use super::{Rewriter, narrow};
 use crate::error::{moved, spotted};
 use crate::functions::pg::given;
+use crate::functions::pg::labelled::{Label, labelled};
 use crate::lower::sets::SIDES;
 use crate::plan::types::{Typed, common};
 use crate::tables::PlanContext;
@@ -141,7 +142,12 @@ fn is_unknown(expr: Option<&Expr>) -> bool {
 /// `plan` with columns of these types.
 pub(super) fn projected(plan: LogicalPlan, to: &[Typed], context: &PlanContext) -> Result<LogicalPlan> {
     let from = types(&plan);
-    let same = |(from, to): (&Typed, &Typed)| !from.is_unknown() && from.arrow == to.arrow;
+    let same = |(from, to): (&Typed, &Typed)| {
+        !from.is_unknown()
+            && from.arrow == to.arrow
+            && (from.pg == to.pg
+                || ![from.pg, to.pg].iter().any(|pg| [PgType::JSON, PgType::JSONB, PgType::BPCHAR].contains(pg)))
+    };
     if from.iter().zip(to).all(same) {
         return Ok(plan);
     }
@@ -177,6 +183,11 @@ fn converted(rewriter: &Rewriter<'_>, expr: Expr, to: &Typed) -> Result<Expr> {
     let expr = narrow(expr.unalias());
     let Some(from) = rewriter.typed(&expr) else { return Ok(expr) };
     let expr = rewriter.converted(expr, &from, to)?;
+    let expr = match (from.pg == PgType::BPCHAR, to.pg == PgType::BPCHAR) {
+        (true, false) => labelled(super::padding::unpad(expr), Label::Scalar(to.pg)),
+        (false, true) => labelled(expr, Label::Scalar(to.pg)),
+        _ => expr,
+    };
     match rewriter.type_of(&expr) {
         // A column of NULL alone, as DISTINCT makes one.
         Some(arrow) if arrow.is_null() => Ok(super::cast_to(expr, to.arrow.clone())),

@@ -7,20 +7,20 @@ use std::sync::{Arc, OnceLock};
 use datafusion::arrow::datatypes::DataType;
 use datafusion::common::Result;
 use datafusion::error::DataFusionError;
-use datafusion::logical_expr::expr::ScalarFunction;
+use datafusion::logical_expr::expr::{NullTreatment, ScalarFunction, WindowFunction};
 use datafusion::logical_expr::{Case, Expr, Operator, ScalarUDF};
 use model::{Error, error};
 
 use super::operators::{call, no_operator};
 use super::{Rewriter, cast_to, narrow};
 use crate::error::{spotted, to_datafusion};
-use crate::functions::pg::float_nullif;
+use crate::functions::pg::{float_nullif, varying_shift};
 use crate::plan::types::{Typed, category, common};
 use syntax::pgtype::PgType;
 use syntax::pgvalue::numeric::{Shape, Shown};
 
 /// Functions of DataFusion's and ours that take numerics as they are; all others get doubles.
-const EXACT: [&str; 34] = [
+const EXACT: &[&str] = &[
     "sum",
     "avg",
     "min",
@@ -51,15 +51,25 @@ const EXACT: [&str; 34] = [
     "pg_varchar",
     "pg_numeric",
     "pg_typeof",
-    "numeric_scale",
+    "scale",
+    "min_scale",
+    "trim_scale",
+    "width_bucket",
+    "format",
+    "concat",
+    "concat_ws",
+    "quote_literal",
+    "quote_nullable",
+    "grouping",
     "pg_any",
     "make_array",
     "named_struct",
+    "struct",
 ];
 
 fn is_exact(name: &str) -> bool {
     static NAMES: OnceLock<HashSet<&str>> = OnceLock::new();
-    NAMES.get_or_init(|| EXACT.into_iter().collect()).contains(name)
+    NAMES.get_or_init(|| EXACT.iter().copied().collect()).contains(name)
         || name.starts_with("__")
         || name.starts_with("pg_")
         || name.starts_with("json")
@@ -171,7 +181,7 @@ impl Rewriter<'_> {
         let fault = |(error, at): (Error, usize)| spotted(error, construct, at, 0);
         let mut to = common(construct, &types).map_err(fault)?;
         let mut exprs = exprs;
-        if to.pg == PgType::NUMERIC && types.iter().any(Typed::is_unknown) {
+        if [to.pg.oid, to.pg.element].contains(&PgType::NUMERIC.oid) && types.iter().any(Typed::is_unknown) {
             // Literals have scales of their own, which the common type must hold.
             for (expr, of) in exprs.iter_mut().zip(&mut types).filter(|(_, of)| of.is_unknown()) {
                 *expr = self.converted(std::mem::take(expr), of, &to)?;
@@ -183,6 +193,44 @@ impl Rewriter<'_> {
             to.arrow = arrow;
         }
         exprs.into_iter().zip(&types).map(|(expr, of)| self.converted(expr, of, &to)).collect()
+    }
+
+    /// Converts the keys of USING and NATURAL as `=` would, where one of a pair is a numeric.
+    pub(super) fn unify_join_keys(&self, keys: &mut [(Expr, Expr)]) -> Result<()> {
+        for (left, right) in keys {
+            if [&*left, &*right].iter().any(|key| self.type_of(key).is_some_and(|of| of.is_decimal()))
+                && let Expr::BinaryExpr(equal) = self.operate(left.clone(), Operator::Eq, right.clone())?
+            {
+                (*left, *right) = (*equal.left, *equal.right);
+            }
+        }
+        Ok(())
+    }
+
+    /// Gives the values and the default of `lag` or `lead` one type, and chooses the function that takes its arguments.
+    pub(super) fn unify_shift(&self, shift: &mut WindowFunction) -> Result<()> {
+        if let [value, _, default] = shift.params.args.as_mut_slice() {
+            let both = self.as_common("", vec![value.clone(), default.clone()])?;
+            for (place, arg) in [value, default].into_iter().zip(both) {
+                *place = arg;
+            }
+        }
+        let [_, offset, ..] = shift.params.args.as_slice() else { return Ok(()) };
+        let is_null = offset.as_literal().is_some_and(|offset| offset.is_null());
+        if !is_null && !shift.params.args[1..].iter().any(|arg| super::lists::varies(arg) || arg.is_volatile()) {
+            return Ok(());
+        }
+        let name = shift.fun.name();
+        if let Some(offset) = self.typed(offset).filter(|of| !of.is_unknown() && !of.arrow.is_integer()) {
+            return Err(to_datafusion(error!(UndefinedFunction, "{name} takes no offset of type {}", offset.name())));
+        }
+        if shift.params.null_treatment == Some(NullTreatment::IgnoreNulls) {
+            let error =
+                error!(FeatureNotSupported, "{name} with IGNORE NULLS supports only a constant offset and default");
+            return Err(to_datafusion(error));
+        }
+        shift.fun = varying_shift(name == "lag").into();
+        Ok(())
     }
 
     pub(super) fn case(&self, case: Case) -> Result<Expr> {
@@ -232,8 +280,15 @@ impl Rewriter<'_> {
             "greatest" => "GREATEST",
             "least" => "LEAST",
             "make_array" => "ARRAY",
-            "array_append" | "array_prepend" | "array_remove_all" | "array_replace_all" | "array_position"
-            | "array_positions" => return rebuilt(args.into_iter().map(narrow).collect()),
+            "array_position" | "array_positions" | "pg_array_remove" if args.len() == 2 => {
+                return rebuilt(self.unify_elements(args)?);
+            }
+            "array_append" | "array_prepend" | "array_concat" | "array_replace_all" => {
+                return rebuilt(self.unify_elements(args)?);
+            }
+            "array_remove_all" | "array_position" => {
+                return rebuilt(args.into_iter().map(narrow).collect());
+            }
             "nullif" => return self.nullif(&func, args),
             "encode" => return rebuilt(self.with_bytes(args)?),
             "to_hex" => return rebuilt(args.into_iter().map(narrow).collect()),

@@ -419,6 +419,11 @@ fn texts<A: Send + Sync + 'static>(array: A, target: &Target, value: fn(&A, usiz
             (false, _) | (true, 1) => out.put_slice(text),
             (true, 0) if binary => out.put_u8(0),
             (true, 0) => {}
+            // A byte above 127 is kept as `\ooo`.
+            (true, 4) if text[0] == b'\\' => match binary {
+                true => out.put_u8(text[1..].iter().fold(0, |byte, digit| (byte << 3) | (digit & 7))),
+                false => out.put_slice(text),
+            },
             (true, _) => out.put_u8(text[0]),
         }
         Ok(())

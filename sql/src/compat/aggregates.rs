@@ -1,0 +1,70 @@
+//! Aggregates that collect their input with `array_agg`, for a function that then makes one value of the array.
+
+use std::ops::ControlFlow;
+
+use sqlparser::ast::{
+    DuplicateTreatment, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArgumentClause, FunctionArguments, Ident,
+    ObjectName, OrderByExpr,
+};
+
+use syntax::build::{boolean, call, ordered, text};
+use syntax::visit::visit_expressions;
+
+/// Returns the call as `array_agg` of its argument.
+pub(super) fn collect_values(function: &mut Function) -> Expr {
+    function.name = ObjectName::from(vec![Ident::new("array_agg")]);
+    let order = distinct_order(function).map(|order| order.options);
+    let array = Expr::Function(function.clone());
+    let Some(order) = order else { return array };
+    let descending = order.asc == Some(false);
+    call("pg_distinct_elements", vec![array, boolean(descending), boolean(order.nulls_first.unwrap_or(descending))])
+}
+
+/// Returns the call as `array_agg` of rows of its two arguments.
+pub(super) fn collect_pairs(function: &mut Function) -> Option<Expr> {
+    let [first, second] = two_arguments(function)?.map(Expr::clone);
+    let pair = call("named_struct", vec![text("first"), first.clone(), text("second"), second]);
+    if let Some(order) = distinct_order(function).filter(|order| order.expr == first) {
+        order.expr = pair.clone();
+    }
+    if let FunctionArguments::List(list) = &mut function.args {
+        list.args = vec![FunctionArg::Unnamed(FunctionArgExpr::Expr(pair))];
+    }
+    Some(collect_values(function))
+}
+
+/// Rewrites `string_agg` unless its separator is a constant, which is all that DataFusion's takes.
+pub(super) fn string_agg(function: &mut Function) -> Option<Expr> {
+    distinct_order(function);
+    let [_, separator] = two_arguments(function)?;
+    let varies = visit_expressions(separator, |part| match part {
+        Expr::Identifier(_) | Expr::CompoundIdentifier(_) | Expr::Subquery(_) => ControlFlow::Break(()),
+        _ => ControlFlow::Continue(()),
+    });
+    varies.break_value()?;
+    Some(call("pg_join_pairs", vec![collect_pairs(function)?]))
+}
+
+fn two_arguments(function: &Function) -> Option<[&Expr; 2]> {
+    let FunctionArguments::List(list) = &function.args else { return None };
+    match list.args.as_slice() {
+        [FunctionArg::Unnamed(FunctionArgExpr::Expr(first)), FunctionArg::Unnamed(FunctionArgExpr::Expr(second))] => {
+            Some([first, second])
+        }
+        _ => None,
+    }
+}
+
+/// Returns the first sort key of a call with DISTINCT. It adds one if there is none, since PostgreSQL sorts such values.
+fn distinct_order(function: &mut Function) -> Option<&mut OrderByExpr> {
+    let FunctionArguments::List(list) = &mut function.args else { return None };
+    let FunctionArg::Unnamed(FunctionArgExpr::Expr(first)) = list.args.first()? else { return None };
+    if list.duplicate_treatment != Some(DuplicateTreatment::Distinct) {
+        return None;
+    }
+    if list.clauses.is_empty() {
+        list.clauses.push(FunctionArgumentClause::OrderBy(vec![ordered(first.clone(), true)]));
+    }
+    let FunctionArgumentClause::OrderBy(order) = list.clauses.first_mut()? else { return None };
+    order.first_mut()
+}

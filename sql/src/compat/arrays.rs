@@ -1,0 +1,152 @@
+//! Array literals under a cast, subscripts, slices, and fields of rows.
+
+use std::ops::ControlFlow;
+
+use model::Result;
+use sqlparser::ast::{AccessExpr, Array, ArrayElemTypeDef, DataType, Expr, Function, Query, Subscript};
+
+use super::system_name;
+use crate::functions::pg::ArrayLiteral;
+use syntax::build::{call, cast, folded, literal, null, number, take, text};
+use syntax::visit::visit_expressions_mut;
+
+/// Bytes of an array's text that is taken apart here. A longer one is read in one piece when the plan is made.
+const ARRAY_TEXT_MAX: usize = 1 << 10;
+/// The upper bound of a slice that has none. It is beyond every array, and leaves room to add to it.
+const NO_BOUND: i64 = 1 << 40;
+
+/// Rewrites an expression before its parts.
+pub(super) fn rewrite(expr: &mut Expr) -> Result<()> {
+    match expr {
+        Expr::Cast { expr: inner, data_type, .. } => {
+            let Some(element) = element_type(data_type).cloned() else { return Ok(()) };
+            if let Some(written) = literal(inner).filter(|written| written.len() <= ARRAY_TEXT_MAX) {
+                **inner = constructor(ArrayLiteral::parse(written)?).unwrap_or_else(|| text("{}"));
+            }
+            // Without the cast of the whole, small bigint constants would become integers.
+            let needs_cast =
+                matches!(element, DataType::BigInt(_) | DataType::Int8(_)) || super::casts::is_object_name(&element);
+            if cast_elements(inner, &element) && !needs_cast {
+                *expr = take(inner);
+            } else {
+                // The number of dimensions is no part of a type.
+                *data_type = DataType::Array(ArrayElemTypeDef::SquareBracket(Box::new(element), None));
+            }
+        }
+        Expr::CompoundFieldAccess { root, access_chain } => {
+            if let Some(call) = access(root, access_chain) {
+                *expr = call;
+            }
+        }
+        _ => {}
+    }
+    Ok(())
+}
+
+/// Makes a call of each `ARRAY[…]`: DataFusion plans its elements without outer columns, CTEs and the types of parameters.
+pub(super) fn call_constructors(query: &mut Query) {
+    let _ = visit_expressions_mut(query, |expr| {
+        if let Expr::Array(array) = expr {
+            *expr = call("make_array", std::mem::take(&mut array.elem));
+        }
+        ControlFlow::<()>::Continue(())
+    });
+}
+
+/// Returns the type of the elements of an array type.
+pub(super) fn element_type(data_type: &DataType) -> Option<&DataType> {
+    let DataType::Array(ArrayElemTypeDef::SquareBracket(element, _)) = data_type else { return None };
+    Some(element_type(element).unwrap_or(element))
+}
+
+/// Returns a literal as `ARRAY[…]`; None if it is empty.
+fn constructor(literal: ArrayLiteral) -> Option<Expr> {
+    let mut parts: Vec<Expr> = literal.elements.iter().map(|of| of.as_deref().map_or_else(null, text)).collect();
+    for length in literal.dimensions.into_iter().rev() {
+        parts =
+            parts.chunks(length.max(1)).map(|elem| Expr::Array(Array { elem: elem.to_vec(), named: true })).collect();
+    }
+    parts.pop()
+}
+
+/// Casts each element of an `ARRAY[…]` of constants, and says whether it is one. Other expressions may be arrays themselves.
+fn cast_elements(array: &mut Expr, element: &DataType) -> bool {
+    if !matches!(array, Expr::Array(_)) || !is_constant(array) {
+        return false;
+    }
+    if let Expr::Array(array) = array {
+        for part in &mut array.elem {
+            if !cast_elements(part, element) {
+                *part = cast(take(part), element.clone());
+            }
+        }
+    }
+    true
+}
+
+fn is_constant(expr: &Expr) -> bool {
+    match expr {
+        Expr::Array(array) => !array.elem.is_empty() && array.elem.iter().all(is_constant),
+        Expr::UnaryOp { expr, .. } => is_constant(expr),
+        other => matches!(other, Expr::Value(_)),
+    }
+}
+
+/// Returns `t.column[i][j]` or `(row).field` as calls; None leaves it to DataFusion.
+fn access(root: &Expr, chain: &[AccessExpr]) -> Option<Expr> {
+    let is_subscript = |step: &AccessExpr| matches!(step, AccessExpr::Subscript(_));
+    let mut value = root.clone();
+    for steps in chain.chunk_by(|one, next| is_subscript(one) && is_subscript(next)) {
+        value = match (value, steps) {
+            (Expr::Identifier(table), [AccessExpr::Dot(Expr::Identifier(name))]) => {
+                Expr::CompoundIdentifier(vec![table, name.clone()])
+            }
+            (Expr::CompoundIdentifier(parts), [AccessExpr::Dot(Expr::Identifier(name))]) => {
+                Expr::CompoundIdentifier(parts.into_iter().chain([name.clone()]).collect())
+            }
+            (row, [AccessExpr::Dot(Expr::Identifier(name))]) => {
+                call("get_field", vec![unwrap(row), text(&folded(name))])
+            }
+            (container, _) => subscript(unwrap(container), steps)?,
+        };
+    }
+    Some(value)
+}
+
+fn unwrap(expr: Expr) -> Expr {
+    if let Expr::Nested(inner) = expr { unwrap(*inner) } else { expr }
+}
+
+fn subscript(container: Expr, steps: &[AccessExpr]) -> Option<Expr> {
+    let container = match &container {
+        // Elsewhere a cast to name gives text.
+        Expr::Cast { data_type: DataType::Custom(name, _), .. } if system_name(name).as_deref() == Some("name") => {
+            call("pg_name", vec![container])
+        }
+        // DataFusion finds the first value without collecting the others.
+        Expr::Function(function) if takes_first_value(function, steps) => return None,
+        _ => container,
+    };
+    let is_slice = steps.iter().any(|step| matches!(step, AccessExpr::Subscript(Subscript::Slice { .. })));
+    let mut args = vec![container];
+    for step in steps {
+        match step.clone() {
+            AccessExpr::Subscript(Subscript::Index { index }) if is_slice => args.extend([number(1), index]),
+            AccessExpr::Subscript(Subscript::Index { index }) => args.push(index),
+            AccessExpr::Subscript(Subscript::Slice { lower_bound, upper_bound, stride: None }) => {
+                args.extend([
+                    lower_bound.unwrap_or_else(|| number(0)),
+                    upper_bound.unwrap_or_else(|| number(NO_BOUND)),
+                ]);
+            }
+            _ => return None,
+        }
+    }
+    Some(call(if is_slice { "pg_slice" } else { "pg_subscript" }, args))
+}
+
+/// Whether it is `(array_agg(…))[1]`.
+fn takes_first_value(function: &Function, steps: &[AccessExpr]) -> bool {
+    system_name(&function.name).as_deref() == Some("array_agg")
+        && steps == [AccessExpr::Subscript(Subscript::Index { index: number(1) })]
+}

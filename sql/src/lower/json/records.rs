@@ -1,0 +1,46 @@
+//! `json_populate_record(NULL::table, …)` in FROM, which has the columns of that table.
+
+use model::schema::Column;
+use model::{Result, fail};
+use sqlparser::ast::{Expr, SetExpr, TableAliasColumnDef, TableFactor};
+
+use crate::catalogs::names::{column_type, format_type};
+use crate::compat;
+use crate::lower::{Env, Lowering};
+use crate::tables::names::Resolved;
+use syntax::build::{self, parts_of};
+
+impl Lowering<'_> {
+    /// Gives such a call its column definition list, and has it rewritten. Other members of FROM stay as they are.
+    pub(in crate::lower) fn populate_record(&self, factor: &mut TableFactor, env: &Env) -> Result<()> {
+        let Some(table) = compat::populated_table(factor).map(parts_of) else { return Ok(()) };
+        let columns: Vec<&Column> = match self.names.get(&env.database, &table) {
+            Some(Resolved::Relation(_, relation)) => relation.columns.iter().chain(&relation.tags).collect(),
+            Some(Resolved::Child(_, child)) => child.parent.columns.iter().collect(),
+            Some(_) => fail!(FeatureNotSupported, "the row type of a view or a system table is not supported"),
+            None => fail!(UndefinedObject, "type \"{}\" does not exist", table.join(".")),
+        };
+        if let TableFactor::Table { name, alias, .. } | TableFactor::Function { name, alias, .. } = factor {
+            let alias = alias.get_or_insert_with(|| build::alias(&parts_of(name).pop().unwrap_or_default()));
+            if !alias.columns.is_empty() {
+                fail!(FeatureNotSupported, "column aliases for {name} are not supported");
+            }
+            alias.columns = columns.into_iter().map(define_column).collect::<Result<_>>()?;
+        }
+        let mut select = build::empty_select();
+        select.from = build::from(factor.clone());
+        let mut query = build::query(select);
+        compat::rewrite(&mut query)?;
+        if let SetExpr::Select(select) = query.body.as_mut() {
+            *factor = select.from.swap_remove(0).relation;
+        }
+        Ok(())
+    }
+}
+
+fn define_column(column: &Column) -> Result<TableAliasColumnDef> {
+    let (pg, typmod) = column_type(column.data_type);
+    let cast = syntax::parser::expression(&format!("NULL::{}", format_type(pg.oid, Some(typmod))))?;
+    let Expr::Cast { data_type, .. } = cast else { fail!(InternalError, "{cast} is not a cast") };
+    Ok(TableAliasColumnDef { name: build::ident(&column.name), data_type: Some(data_type) })
+}

@@ -1,0 +1,110 @@
+//! Arrays: their subscripts, their casts, and the type that the elements of several have in common.
+
+use datafusion::arrow::datatypes::DataType;
+use datafusion::common::utils::{base_type, list_ndims};
+use datafusion::common::{Result, ScalarValue};
+use datafusion::functions_nested::expr_fn::make_array;
+use datafusion::logical_expr::expr::ScalarFunction;
+use datafusion::logical_expr::{Expr, Operator, lit};
+use model::error;
+
+use super::operators::call;
+use super::{Rewriter, narrow};
+use crate::error::to_datafusion;
+use crate::functions::pg::labelled::{Label, labelled};
+use crate::functions::pg::{ArrayLiteral, conversion, members, numeric, with_element_type};
+use crate::plan::types::{Typed, common};
+use syntax::pgtype::PgType;
+use syntax::pgvalue::numeric::Shape;
+
+impl Rewriter<'_> {
+    /// Checks `value[i]` or `value[i:j]`, and makes the subscripts of an array integers that count from 1.
+    pub(super) fn subscript(&self, mut of: ScalarFunction) -> Result<Expr> {
+        let Some(container) = of.args.first().and_then(|value| self.typed(value)) else {
+            return Ok(Expr::ScalarFunction(of));
+        };
+        let is_text = matches!(container.pg, PgType::JSONB | PgType::NAME) && of.name() == "pg_subscript";
+        if !is_text && list_ndims(&container.arrow) == 0 && !container.is_unknown() {
+            let (name, what) = (container.name(), if of.name() == "pg_slice" { "slices" } else { "subscripting" });
+            let error = error!(DatatypeMismatch, "cannot subscript type {name} because it does not support {what}");
+            return Err(to_datafusion(error));
+        }
+        let is_vector = container.pg.of_vector().is_some();
+        for index in &mut of.args[1..] {
+            let Some(given) = self.typed(index) else { continue };
+            let is_untyped = given.is_unknown() || given.arrow.is_string();
+            if container.pg == PgType::JSONB && (is_untyped || given.arrow.is_integer()) {
+                continue;
+            }
+            if container.pg == PgType::JSONB || !is_untyped && !given.arrow.is_numeric() {
+                return Err(to_datafusion(error!(
+                    DatatypeMismatch,
+                    "subscript type {} is not supported",
+                    given.name()
+                )));
+            }
+            if given.is_unknown() {
+                *index = self.converted(std::mem::take(index), &given, &Typed::of_arrow(DataType::Int32))?;
+            } else if !given.arrow.is_integer() {
+                *index = conversion(std::mem::take(index), PgType::INT4, DataType::Int32);
+            }
+            if is_vector {
+                *index = self.operate(std::mem::take(index), Operator::Plus, lit(1_i64))?;
+            }
+        }
+        if is_vector {
+            of.args[0] = vector_as_array(std::mem::take(&mut of.args[0]));
+        } else if is_text {
+            of.args[0] = labelled(std::mem::take(&mut of.args[0]), Label::Scalar(container.pg));
+        }
+        Ok(Expr::ScalarFunction(of))
+    }
+
+    /// Gives numbers and arrays of numbers one element type. DataFusion's choice would add zeros to numerics.
+    pub(super) fn unify_elements(&self, args: Vec<Expr>) -> Result<Vec<Expr>> {
+        let args: Vec<Expr> = args.into_iter().map(narrow).collect();
+        let Some(types) = args.iter().map(|arg| self.typed(arg)).collect::<Option<Vec<_>>>() else { return Ok(args) };
+        let elements: Vec<Typed> = types.iter().map(|of| Typed::of_arrow(base_type(&of.arrow))).collect();
+        let Some(element) = common("", &elements).ok().filter(|of| of.arrow.is_numeric()) else { return Ok(args) };
+        let convert = |(arg, from): (Expr, Typed)| match from.is_unknown() {
+            true => Ok(arg),
+            false => self.converted(arg, &from, &Typed::of_arrow(with_element_type(&from.arrow, &element.arrow))),
+        };
+        args.into_iter().zip(types).map(convert).collect()
+    }
+
+    /// Makes an array of a number that `||` joins to one, if either has numerics: DataFusion mixes those in two arrays only.
+    pub(super) fn number_as_array(&self, operand: Expr, array: &Expr) -> Expr {
+        let types = self.type_of(&operand).filter(DataType::is_numeric).zip(self.type_of(array));
+        let has_numerics = types.is_some_and(|(number, array)| number.is_decimal() || base_type(&array).is_decimal());
+        if has_numerics { make_array(vec![operand]) } else { operand }
+    }
+
+    /// Reads a literal in braces as an array of the type that stands beside it.
+    pub(super) fn read_array_literal(&self, operand: Expr, beside: &Expr) -> Result<Expr> {
+        let has_braces = operand.as_literal().and_then(|of| of.try_as_str()?).is_some_and(|of| of.starts_with('{'));
+        match self.typed(beside) {
+            Some(array) if has_braces => self.converted(operand, &Typed::unknown(), &array),
+            _ => Ok(operand),
+        }
+    }
+}
+
+/// Returns an `int2vector` or `oidvector` as an array like others.
+pub(super) fn vector_as_array(vector: Expr) -> Expr {
+    call(members(), vec![vector])
+}
+
+/// Reads an array of numerics as a type that holds all of their digits; None if the text is no such array, or has no number.
+pub(super) fn read_numerics(text: &str) -> Option<ScalarValue> {
+    let ArrayLiteral { dimensions, elements } = ArrayLiteral::parse(text).ok()?;
+    let numbers = elements.iter().map(|element| element.as_deref().map_or(Some(ScalarValue::Null), numeric::literal));
+    let numbers: Vec<ScalarValue> = numbers.collect::<Option<_>>()?;
+    let element = numbers.iter().filter_map(|number| Shape::of(&number.data_type())).reduce(Shape::union)?.arrow();
+    let mut parts: Vec<_> = numbers.iter().map(|number| number.cast_to(&element).ok()).collect::<Option<_>>()?;
+    for length in dimensions.into_iter().rev() {
+        let list = |row: &[ScalarValue]| ScalarValue::List(ScalarValue::new_list_nullable(row, &row[0].data_type()));
+        parts = parts.chunks(length).map(list).collect();
+    }
+    parts.pop()
+}

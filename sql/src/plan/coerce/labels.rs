@@ -1,0 +1,275 @@
+//! Keeps json and jsonb from becoming text.
+//!
+//! Only a [`Label`] tells them apart, and DataFusion drops that in CASE, rows, arrays, aggregates, unnest and more. So before the
+//! plan is coerced, one pass infers the labels from the tables upwards and states them on every expression that has one.
+//! Start reading at [`infer`].
+
+use std::sync::Arc;
+
+use datafusion::arrow::datatypes::DataType;
+use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode, TreeNodeRecursion};
+use datafusion::common::utils::base_type;
+use datafusion::common::{Column, DFSchema, DFSchemaRef, Result};
+use datafusion::logical_expr::expr::{Exists, InSubquery, ScalarFunction, SetComparison};
+use datafusion::logical_expr::expr_rewriter::NamePreserver;
+use datafusion::logical_expr::utils::{grouping_set_to_exprlist, merge_schema};
+use datafusion::logical_expr::{Distinct, Expr, LogicalPlan, Operator};
+
+use super::fields::{field_of, type_of};
+use super::origins::aggregate;
+use crate::functions::concatenation::TEXTCAT;
+use crate::functions::pg::labelled::{Label, labelled};
+use crate::functions::pg::{MAYBE, given};
+use crate::plan::aside::go_on;
+use crate::plan::dependent::is_lateral;
+use syntax::pgtype::PgType;
+
+/// One for each column.
+type Labels = Vec<Option<Label>>;
+
+/// States the labels in a plan. One without JSON stays as it is.
+pub(super) fn infer(plan: LogicalPlan) -> Result<LogicalPlan> {
+    if !has_json(&plan)? {
+        return Ok(plan);
+    }
+    Ok(Inference::default().label_plan(plan)?.0)
+}
+
+fn has_json(plan: &LogicalPlan) -> Result<bool> {
+    let stop_if = |found| if found { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue };
+    let is_json = |expr: &Expr| match expr {
+        Expr::ScalarFunction(call) => is_json_function(call),
+        Expr::Placeholder(parameter) => parameter.field.as_deref().and_then(Label::of).is_some(),
+        _ => false,
+    };
+    let search = plan.apply_with_subqueries(|node| match node {
+        LogicalPlan::TableScan(_) => Ok(stop_if(node.schema().fields().iter().any(|of| Label::of(of).is_some()))),
+        _ => node.apply_expressions(|expr| expr.apply(|part| Ok(stop_if(is_json(part))))),
+    })?;
+    Ok(search == TreeNodeRecursion::Stop)
+}
+
+fn is_json_function(call: &ScalarFunction) -> bool {
+    call.name().contains("json")
+}
+
+/// The columns of one input of a node.
+struct Input {
+    schema: DFSchemaRef,
+    labels: Labels,
+}
+
+#[derive(Default)]
+struct Inference {
+    /// The inputs of the current node come last. Before them are those that an outer reference may mean.
+    inputs: Vec<Input>,
+    /// The recursive queries around the current node, with the labels of their first terms.
+    recursions: Vec<(String, Labels)>,
+}
+
+/// The node in which an expression stands.
+struct Site {
+    schema: DFSchema,
+    /// Where its own inputs begin.
+    first_input: usize,
+    /// Whether it reads tables of FROM only. Their columns need no label, and must stay bare to serve as keys.
+    reads_tables: bool,
+}
+
+impl Inference {
+    fn label_plan(&mut self, plan: LogicalPlan) -> Result<(LogicalPlan, Labels)> {
+        go_on()?;
+        let (first_input, recursions) = (self.inputs.len(), self.recursions.len());
+        let mut recursion =
+            if let LogicalPlan::RecursiveQuery(query) = &plan { Some(query.name.clone()) } else { None };
+        let mut inputs = Vec::new();
+        let is_join = matches!(plan, LogicalPlan::Join(_));
+        let label_input = |input: LogicalPlan| {
+            if is_join && is_lateral(&input) {
+                self.inputs.append(&mut inputs);
+            }
+            let (input, labels) = self.label_plan(input)?;
+            self.recursions.extend(recursion.take().map(|name| (name, labels.clone())));
+            inputs.push(Input { schema: Arc::clone(input.schema()), labels });
+            Ok(Transformed::yes(input))
+        };
+        let mut plan = plan.map_children(label_input)?.data;
+        self.inputs.append(&mut inputs);
+        let reads_tables = is_join || matches!(plan, LogicalPlan::Aggregate(_));
+        let site = Site { schema: merge_schema(&plan.inputs()), first_input, reads_tables };
+        if !matches!(plan, LogicalPlan::Unnest(_)) {
+            let (names, is_values) = (NamePreserver::new(&plan), matches!(plan, LogicalPlan::Values(_)));
+            let mut label = |expr: Expr| {
+                let name = names.save(&expr);
+                let expr = expr.transform_up(|part| self.label_expr(part, &site).map(Transformed::yes))?;
+                Ok(expr.update_data(|expr| if is_values { expr } else { name.restore(expr) }))
+            };
+            let each = |expr| if let Expr::GroupingSet(_) = expr { expr.map_children(&mut label) } else { label(expr) };
+            plan = plan.map_expressions(each)?.data;
+        }
+        let labels = self.output_labels(&plan, &site)?;
+        self.inputs.truncate(first_input);
+        self.recursions.truncate(recursions);
+        Ok((plan, labels))
+    }
+
+    fn output_labels(&self, plan: &LogicalPlan, site: &Site) -> Result<Labels> {
+        let (inputs, fields) = (&self.inputs[site.first_input..], plan.schema().fields());
+        let of = |expr: &Expr| self.stated(expr, site);
+        let of_inputs = |at: usize| inputs.iter().find_map(|input| input.labels.get(at)?.clone());
+        Ok(match plan {
+            LogicalPlan::Projection(node) => node.expr.iter().map(of).collect(),
+            LogicalPlan::Distinct(Distinct::On(node)) => node.select_expr.iter().map(of).collect(),
+            LogicalPlan::Aggregate(node) => {
+                let mut labels: Labels = grouping_set_to_exprlist(&node.group_expr)?.into_iter().map(of).collect();
+                labels.resize(fields.len() - node.aggr_expr.len(), None);
+                labels.into_iter().chain(node.aggr_expr.iter().map(of)).collect()
+            }
+            LogicalPlan::Window(node) => {
+                inputs[0].labels.iter().cloned().chain(node.window_expr.iter().map(of)).collect()
+            }
+            LogicalPlan::Unnest(node) => node.dependency_indices.iter().copied().map(of_inputs).collect(),
+            LogicalPlan::Values(node) => {
+                (0..fields.len()).map(|at| node.values.iter().find_map(|row| of(row.get(at)?))).collect()
+            }
+            LogicalPlan::TableScan(scan) => match self.recursions.iter().rfind(|of| of.0 == scan.table_name.table()) {
+                Some((_, labels)) => labels.clone(),
+                None => fields.iter().map(|field| Label::of(field)).collect(),
+            },
+            LogicalPlan::Join(_) | LogicalPlan::Extension(_) => {
+                plan.schema().columns().iter().map(|column| find_label(inputs, column)).collect()
+            }
+            _ => (0..fields.len()).map(of_inputs).collect(),
+        })
+    }
+
+    /// Labels an expression whose parts are labelled.
+    fn label_expr(&mut self, mut expr: Expr, site: &Site) -> Result<Expr> {
+        if let Some(label) = Label::given_by(&expr).cloned()
+            && let Expr::ScalarFunction(call) = &mut expr
+        {
+            return Ok(labelled(call.args.swap_remove(0), label));
+        }
+        let is_scalar_subquery = matches!(expr, Expr::ScalarSubquery(_));
+        let label = match &mut expr {
+            Expr::ScalarSubquery(subquery)
+            | Expr::Exists(Exists { subquery, .. })
+            | Expr::InSubquery(InSubquery { subquery, .. })
+            | Expr::SetComparison(SetComparison { subquery, .. }) => {
+                let (plan, labels) = self.label_plan(subquery.subquery.as_ref().clone())?;
+                subquery.subquery = Arc::new(plan);
+                labels.into_iter().next().flatten().filter(|_| is_scalar_subquery)
+            }
+            other => self.derive_label(other, site),
+        };
+        // These read the labels when they run, and by then the optimiser may have taken that of a column away.
+        if matches!(&expr, Expr::ScalarFunction(call) if is_json_function(call) && !call.name().starts_with("__")) {
+            let restate = |arg: Expr| {
+                let label = self.stated(&arg, site);
+                Ok(Transformed::yes(with_label(arg, label)))
+            };
+            expr = expr.map_children(restate).data()?;
+        }
+        Ok(with_label(expr, label))
+    }
+
+    /// Returns the label of an expression that has been visited.
+    fn stated(&self, expr: &Expr, site: &Site) -> Option<Label> {
+        let can_hold_json = || type_of(expr, &site.schema).is_ok_and(|of| can_hold_json(&of));
+        match expr {
+            Expr::Column(column) => find_label(&self.inputs[site.first_input..], column),
+            Expr::Alias(alias) => self.stated(&alias.expr, site),
+            // Casts to text that were written are functions by now.
+            Expr::Cast(cast) => self.stated(&cast.expr, site).filter(|_| can_hold_json()),
+            Expr::ScalarFunction(call) if call.name() == given::NAME => self.stated(call.args.first()?, site),
+            _ => match aggregate(expr) {
+                Some(("string_agg", _)) => None,
+                Some((_, args)) => self.stated(args.first()?, site).filter(|_| can_hold_json()),
+                None => Label::given_by(expr).filter(|label| **label != Label::TEXT).cloned(),
+            },
+        }
+    }
+
+    /// Returns the label that is to be stated on an expression.
+    fn derive_label(&self, expr: &Expr, site: &Site) -> Option<Label> {
+        let declared = || Label::of(field_of(expr, &site.schema).ok()?.as_ref());
+        match expr {
+            Expr::Column(_) if site.reads_tables => None,
+            Expr::Column(_) => self.stated(expr, site).filter(|label| declared().as_ref() != Some(label)),
+            Expr::OuterReferenceColumn(_, column) => find_label(&self.inputs[..site.first_input], column),
+            Expr::Literal(_, Some(_)) | Expr::Placeholder(_) => declared(),
+            Expr::Case(case) => {
+                let mut results = case.when_then_expr.iter().map(|(_, then)| then).chain(&case.else_expr);
+                results.find_map(|result| self.stated(result, site))
+            }
+            Expr::BinaryExpr(binary) if binary.op == Operator::StringConcat => {
+                self.concatenation_label([&*binary.left, &*binary.right].into_iter(), site)
+            }
+            Expr::ScalarFunction(call) => {
+                self.call_label(call, site).or_else(|| is_json_function(call).then(declared)?)
+            }
+            _ => None,
+        }
+    }
+
+    /// Returns the label that a call takes from its arguments.
+    fn call_label(&self, call: &ScalarFunction, site: &Site) -> Option<Label> {
+        let mut args = call.args.iter().map(|arg| self.stated(arg, site));
+        match call.name() {
+            "coalesce" | "nvl" | "nullif" | "greatest" | "least" | "make_array" | "array_append" | "array_prepend"
+            | "array_concat" => args.flatten().next(),
+            "__json_get"
+            | "pg_json_path"
+            | "pg_array"
+            | "pg_only"
+            | "pg_subscript"
+            | "pg_slice"
+            | "pg_flatten"
+            | "pg_distinct_elements"
+            | "pg_array_remove"
+            | "array_replace_all"
+            | "array_element"
+            | MAYBE => args.next()?,
+            // The optimiser removes these where the argument is kept as text.
+            "pg_text" => args.next()?.map(|_| Label::TEXT),
+            "pg_varchar" => args.next()?.map(|_| Label::Scalar(PgType::VARCHAR)),
+            "struct" => Some(Label::Row { fields: args.collect(), is_anonymous: true }),
+            "named_struct" => Some(Label::Row { fields: args.skip(1).step_by(2).collect(), is_anonymous: false }),
+            "get_field" => {
+                let (label, [row, name]) = (args.next()??, call.args.as_slice()) else { return None };
+                let DataType::Struct(fields) = type_of(row, &site.schema).ok()? else { return None };
+                label.field(fields.find(name.as_literal()?.try_as_str()??)?.0).cloned()
+            }
+            name if name.starts_with(TEXTCAT.name()) => self.concatenation_label(call.args.iter(), site),
+            _ => None,
+        }
+    }
+
+    /// `||` gives jsonb if it has nothing but JSON and literals.
+    fn concatenation_label<'a>(&self, operands: impl Iterator<Item = &'a Expr>, site: &Site) -> Option<Label> {
+        let is_untyped = |operand: &Expr| match operand {
+            // A parameter is a literal by the time the query runs.
+            Expr::Placeholder(parameter) => parameter.field.as_ref().is_none_or(|of| of.data_type().is_string()),
+            other => other.as_literal().is_some_and(|value| value.is_null() || value.data_type().is_string()),
+        };
+        let mut typed = operands.filter(|operand| !is_untyped(operand)).peekable();
+        typed.peek()?;
+        typed.all(|operand| self.stated(operand, site).is_some_and(|label| label.is_json())).then_some(Label::JSONB)
+    }
+}
+
+pub(super) fn with_label(expr: Expr, label: Option<Label>) -> Expr {
+    match label {
+        Some(label) => labelled(expr, label),
+        None => expr,
+    }
+}
+
+fn find_label(inputs: &[Input], column: &Column) -> Option<Label> {
+    inputs.iter().rev().find_map(|input| input.labels.get(input.schema.maybe_index_of_column(column)?))?.clone()
+}
+
+fn can_hold_json(data_type: &DataType) -> bool {
+    let element = base_type(data_type);
+    element.is_string() || matches!(element, DataType::Null | DataType::Struct(_))
+}

@@ -1,0 +1,70 @@
+//! The blanks that pad a CHAR(n) do not count. Columns of tables have none, but casts add them, and so a union may have both.
+
+use std::sync::Arc;
+
+use datafusion::arrow::datatypes::{Field, FieldRef};
+use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode, TreeNodeRecursion};
+use datafusion::common::{Result, ScalarValue};
+use datafusion::functions::string::expr_fn::rtrim;
+use datafusion::logical_expr::{Expr, LogicalPlan, Projection, lit};
+
+use super::Rewriter;
+use super::fields::field_of;
+use super::operators::is_comparison;
+use crate::functions::pg::labelled::{Label, labelled};
+use crate::tables::layout::ATTNUM;
+use syntax::pgtype::PgType;
+
+/// Whether a field is a CHAR(n) that may have padding.
+pub(super) fn is_padded(field: &Field) -> bool {
+    field.data_type().is_string() && PgType::of(field) == PgType::BPCHAR && !field.metadata().contains_key(ATTNUM)
+}
+
+/// Returns a CHAR(n) as text.
+pub(super) fn unpad(value: Expr) -> Expr {
+    labelled(rtrim(vec![value]), Label::TEXT)
+}
+
+impl Rewriter<'_> {
+    fn char_field(&self, expr: &Expr) -> Option<FieldRef> {
+        let may_be_char = match expr {
+            Expr::ScalarFunction(call) => call.name() == "pg_bpchar",
+            other => matches!(other, Expr::Column(_) | Expr::OuterReferenceColumn(..)),
+        };
+        let field = may_be_char.then(|| field_of(expr, self.schema))?.ok()?;
+        (field.data_type().is_string() && PgType::of(&field) == PgType::BPCHAR).then_some(field)
+    }
+
+    /// Returns a value without its padding, if it may have some.
+    pub(super) fn without_padding(&self, value: Expr) -> Expr {
+        if self.char_field(&value).is_some_and(|field| is_padded(&field)) { unpad(value) } else { value }
+    }
+
+    /// Takes the padding off the operands of a comparison, a length or a cast to text.
+    pub(super) fn ignore_padding(&self, mut expr: Expr) -> Result<Expr> {
+        match &mut expr {
+            Expr::BinaryExpr(binary) if is_comparison(binary.op) => {}
+            Expr::ScalarFunction(call) if matches!(call.name(), "pg_text" | "length" | "character_length") => {}
+            Expr::Between(_) | Expr::InList(_) => {}
+            Expr::InSubquery(test) => {
+                let rows = Arc::clone(&test.subquery.subquery);
+                if matches!(&rows.schema().fields()[..], [field] if is_padded(field)) {
+                    let texts = rows.schema().columns().into_iter().map(Expr::Column).map(unpad).collect();
+                    test.subquery.subquery = Arc::new(LogicalPlan::Projection(Projection::try_new(texts, rows)?));
+                }
+            }
+            _ => return Ok(expr),
+        }
+        let stop_at_char = |operand: &Expr| {
+            Ok(self.char_field(operand).map_or(TreeNodeRecursion::Continue, |_| TreeNodeRecursion::Stop))
+        };
+        if expr.apply_children(stop_at_char)? != TreeNodeRecursion::Stop {
+            return Ok(expr);
+        }
+        let trim = |operand| match operand {
+            Expr::Literal(ScalarValue::Utf8(Some(text)), None) => lit(text.trim_end_matches(' ')),
+            other => self.without_padding(other),
+        };
+        expr.map_children(|operand| Ok(Transformed::yes(trim(operand)))).data()
+    }
+}
