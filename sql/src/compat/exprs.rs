@@ -424,11 +424,10 @@ pub(super) fn mark_values(values: &mut Values) {
     }
 }
 
-/// The type of window functions that count, which are unsigned in DataFusion.
+/// The type of functions that count, which are unsigned in DataFusion.
 fn ranking(function: &Function) -> Option<DataType> {
-    function.over.as_ref()?;
     match system_name(&function.name)?.as_str() {
-        "row_number" | "rank" | "dense_rank" => Some(DataType::BigInt(None)),
+        "row_number" | "rank" | "dense_rank" | "regr_count" => Some(DataType::BigInt(None)),
         "ntile" => Some(DataType::Int(None)),
         _ => None,
     }

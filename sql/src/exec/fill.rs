@@ -319,6 +319,7 @@ impl ExecutionPlan for FillExec {
             filling: self.filling.clone(),
             grid: None,
             held: Vec::new(),
+            pending: Vec::new(),
             ready: Vec::new(),
             schema: Arc::clone(&schema),
             any: false,
@@ -349,6 +350,8 @@ struct Work {
     input: SendableRecordBatchStream,
     filling: Filling,
     grid: Option<Vec<i64>>,
+    /// The rest of the last input batch, split by partition, the last one first.
+    pending: Vec<RecordBatch>,
     /// Rows of the partition that may go on.
     held: Vec<RecordBatch>,
     /// Filled batches that wait to be taken, the last one first.
@@ -366,6 +369,10 @@ impl Work {
             if let Some(batch) = self.ready.pop() {
                 return Ok(Some(batch));
             }
+            if let Some(rows) = self.pending.pop() {
+                self.hold(rows)?;
+                continue;
+            }
             if self.done {
                 return Ok(None);
             }
@@ -382,26 +389,27 @@ impl Work {
         }
     }
 
-    /// Takes sorted rows in; every partition that ends in them is filled.
+    /// Splits sorted rows by partition. Each is filled only when the one before has been taken.
     fn take(&mut self, batch: &RecordBatch) -> Result<()> {
         if batch.num_rows() == 0 {
             return Ok(());
         }
         self.any = true;
         if self.filling.groups == 0 {
-            self.reserved.try_grow(cell_bytes(batch))?;
-            self.held.push(batch.clone());
-            return Ok(());
+            return self.hold(batch.clone());
         }
-        let keys = batch.columns()[1..=self.filling.groups].to_vec();
-        for (nth, range) in partition(&keys)?.ranges().into_iter().enumerate() {
-            let rows = batch.slice(range.start, range.len());
-            if nth > 0 || !self.goes_on(&rows)? {
-                self.flush()?;
-            }
-            self.reserved.try_grow(cell_bytes(&rows))?;
-            self.held.push(rows);
+        let ranges = partition(&batch.columns()[1..=self.filling.groups])?.ranges();
+        self.pending = ranges.into_iter().rev().map(|range| batch.slice(range.start, range.len())).collect();
+        Ok(())
+    }
+
+    /// Adds rows of one partition, after filling the previous partition if they begin a new one.
+    fn hold(&mut self, rows: RecordBatch) -> Result<()> {
+        if !self.goes_on(&rows)? {
+            self.flush()?;
         }
+        self.reserved.try_grow(cell_bytes(&rows))?;
+        self.held.push(rows);
         Ok(())
     }
 
@@ -430,21 +438,10 @@ impl Work {
         let held: usize = held.iter().map(cell_bytes).sum();
         self.reserved.try_grow(held + (grid.len() + rows.num_rows()) * width)?;
         let filled = self.filling.fill(&rows, grid, &self.schema)?;
-        // What waits to be taken stays; it is nearly always empty by now.
-        let waits: usize = self.ready.iter().map(cell_bytes).sum();
-        self.reserved.resize(size_of_val(grid) + waits + cell_bytes(&filled));
-        self.give(&filled);
+        self.reserved.resize(size_of_val(grid) + cell_bytes(&filled));
+        let starts = (0..filled.num_rows()).step_by(self.rows.max(1)).rev();
+        self.ready = starts.map(|at| filled.slice(at, self.rows.min(filled.num_rows() - at))).collect();
         Ok(())
-    }
-
-    fn give(&mut self, batch: &RecordBatch) {
-        let starts: Vec<usize> = (0..batch.num_rows()).step_by(self.rows.max(1)).collect();
-        let pieces = starts.into_iter().map(|at| batch.slice(at, self.rows.min(batch.num_rows() - at)));
-        let mut pieces: Vec<RecordBatch> = pieces.collect();
-        pieces.reverse();
-        // What was ready before comes first.
-        pieces.append(&mut self.ready);
-        self.ready = pieces;
     }
 }
 

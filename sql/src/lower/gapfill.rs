@@ -19,6 +19,7 @@ use super::window::{
 use super::{Lowering, Out};
 use crate::exec::fill::FillSpec;
 use crate::exec::gapfill::GapFill;
+use crate::functions::cast_markers::AS_INEXACT;
 use syntax::build::{self, folded};
 use syntax::parser::markers::{FillMode, Windowing};
 use syntax::visit::visit_expressions;
@@ -162,7 +163,7 @@ impl FilledColumns {
             let error = error!(FeatureNotSupported, "prev and next of interpolate are not supported");
             return Err(placed(error.with_hint("Fill a wider range in a subquery, and filter its buckets."), call));
         }
-        self.add(value, GapFill::Linear)
+        self.add(build::call(AS_INEXACT, vec![value]), GapFill::Linear)
     }
 }
 

@@ -52,9 +52,6 @@ fn add_as_number(expr: &mut Expr) {
 /// Changes `expr` in place, or returns its replacement.
 fn rewrite_expr(expr: &mut Expr) -> Option<Expr> {
     match expr {
-        Expr::InList { list, .. } if list.iter().any(|member| *member != build::null()) => {
-            list.retain(|member| *member != build::null());
-        }
         Expr::Substring { .. } => return super::dialect::call_substring("__substr_clamped", expr),
         Expr::Cast { kind: CastKind::Cast, expr, data_type, .. } if !build::is_placeholder(expr) => {
             let marker = match data_type {

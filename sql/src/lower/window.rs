@@ -52,15 +52,18 @@ impl Lowering<'_> {
             };
         }
         let listed = columns.0.len();
+        let is_filled = windowing.fill.as_ref().is_some_and(|fill| fill.mode != FillMode::None);
         let names: Vec<String> = list.iter().map(|listed| listed.name.clone()).collect();
         for expr in parts.order_exprs() {
             if !is_output(expr, &names) {
-                *expr = window.outer(expr.clone(), &mut aggregation, &mut columns)?;
+                // Like HAVING, it is computed from the filled columns.
+                let convert = if is_filled { Window::over_calls } else { Window::outer };
+                *expr = convert(&window, expr.clone(), &mut aggregation, &mut columns)?;
             }
         }
         let mut having = parts.select.having.take();
         // HAVING sees the windows as FILL has made them.
-        let is_filled = windowing.fill.as_ref().is_some_and(|fill| fill.mode != FillMode::None);
+
         let after_fill = having.take_if(|_| is_filled).map(|of| window.over_calls(of, &mut aggregation, &mut columns));
         let after_fill = after_fill.transpose()?;
         if let Some(having) = &mut having {

@@ -175,6 +175,7 @@ impl Planner {
         context: Arc<PlanContext>,
         parameter_types: &[Option<PgType>],
     ) -> Result<Planned> {
+        let context = context.with_precision(names.common_precision());
         let mut catalogs = system::context(&self.plane, &names.catalog, &context);
         if !names.views.is_empty() {
             Arc::make_mut(&mut catalogs).views = Arc::clone(&names.views);

@@ -19,7 +19,7 @@ pub(super) fn columns(fields: &Fields) -> Arc<[OutputColumn]> {
 }
 
 fn column(field: &Field) -> OutputColumn {
-    let declared = PgType::of(field);
+    let declared = PgType::declared_by(field).unwrap_or_else(|| PgType::of(field));
     if !fits(declared, field.data_type()) {
         // A cast keeps what was said of its operand.
         let pg_type = PgType::of_arrow(field.data_type());

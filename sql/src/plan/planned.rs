@@ -50,6 +50,7 @@ impl Planned {
         if !self.context.is_like(&context) || !self.is_lasting() || !self.still_means(plane.as_ref()).await? {
             return Ok(None);
         }
+        let context = context.with_precision(self.context.table_precision);
         let catalogs = system::context(plane, &context.catalog, &context);
         Ok(Some(Self { context, catalogs, ..self.clone() }))
     }

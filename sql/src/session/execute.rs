@@ -372,18 +372,7 @@ impl Session {
     }
 
     pub(super) async fn run_query(&self, query: &ast::Query, values: Vec<ScalarValue>) -> Result<Rows> {
-        self.run_query_as(query, values, &[]).await
-    }
-
-    /// Runs a query whose parameters have these types.
-    pub(super) async fn run_query_as(
-        &self,
-        query: &ast::Query,
-        values: Vec<ScalarValue>,
-        types: &[PgType],
-    ) -> Result<Rows> {
-        let types: Vec<Option<PgType>> = types.iter().copied().map(Some).collect();
-        let planned = self.plan(query, &types).await?;
+        let planned = self.plan(query, &[]).await?;
         let (schema, stream) = self.engine.planner.execute(&planned, values).await?;
         Ok(Rows { columns: planned.columns, schema, stream, tag: "SELECT", binary: false })
     }

@@ -29,18 +29,7 @@ impl Session {
         tables: &Tables,
         batches: Vec<RecordBatch>,
     ) -> Result<Vec<Batch>> {
-        let Some(resolved) = tables.resolve(&target.table) else {
-            return Err(super::resolve::undefined(&target.table));
-        };
-        if target.using.is_some() {
-            return Err(error!(FeatureNotSupported, "INSERT … USING … SELECT is not supported")
-                .with_hint("Name the super table and its tbname and tags as columns.")
-                .at(target.table.position));
-        }
-        let relation = match &resolved.table {
-            Table::Relation(relation) => relation,
-            Table::Child(child) => &child.parent,
-        };
+        let (resolved, relation) = resolve_target(target, tables)?;
         let places = places(target, resolved, relation)?;
         let mut all = Vec::new();
         for batch in batches.into_iter().filter(|batch| batch.num_rows() > 0) {
@@ -93,6 +82,34 @@ impl Session {
         };
         Ok(RowBatch { suid: relation.suid, version: relation.version, tables, ordinals, keys, columns })
     }
+}
+
+fn resolve_target<'t>(target: &InsertTarget, tables: &'t Tables) -> Result<(&'t Resolved, &'t Relation)> {
+    let Some(resolved) = tables.resolve(&target.table) else {
+        return Err(super::resolve::undefined(&target.table));
+    };
+    if target.using.is_some() {
+        return Err(error!(FeatureNotSupported, "INSERT … USING … SELECT is not supported")
+            .with_hint("Name the super table and its tbname and tags as columns.")
+            .at(target.table.position));
+    }
+    let relation = match &resolved.table {
+        Table::Relation(relation) => relation,
+        Table::Child(child) => &child.parent,
+    };
+    Ok((resolved, relation))
+}
+
+/// Checks the target, and returns the column or tag of each output of the query; None for `tbname`.
+pub(super) fn list_target_columns<'t>(
+    target: &InsertTarget,
+    tables: &'t Tables,
+) -> Result<impl Iterator<Item = Option<&'t Column>>> {
+    let (resolved, relation) = resolve_target(target, tables)?;
+    Ok(places(target, resolved, relation)?.into_iter().map(|place| match place {
+        Place::Column(column) | Place::Tag(column) => Some(column),
+        Place::TableName => None,
+    }))
 }
 
 fn places<'a>(target: &InsertTarget, resolved: &Resolved, relation: &'a Relation) -> Result<Vec<Place<'a>>> {

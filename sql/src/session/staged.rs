@@ -31,9 +31,10 @@ impl Session {
         values: Vec<ScalarValue>,
         types: &[PgType],
     ) -> Result<Whole> {
-        // What is wrong with the target shows without a row.
-        self.rows_of_query(target, tables, Vec::new())?;
-        let mut stream = self.run_query_as(query, values, types).await?.stream;
+        let context = self.plan_context().storing_in(super::query_rows::list_target_columns(target, tables)?);
+        let types: Vec<Option<PgType>> = types.iter().copied().map(Some).collect();
+        let planned = self.engine.planner.plan_query(query, context, &types).await?;
+        let (_, mut stream) = self.engine.planner.execute(&planned, values).await?;
         let mut staged = self.stage("INSERT … SELECT");
         while let Some(batch) = stream.try_next().await? {
             for rows in self.rows_of_query(target, tables, vec![batch])? {

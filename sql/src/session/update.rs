@@ -79,7 +79,9 @@ impl Session {
         let (database, precision, relation) = (found.database.id, found.database.options.precision, found.relation()?);
         let mut staged = self.stage("UPDATE");
         let mut rows = Vec::new();
-        let mut found = self.stream_internal(select, Vec::new()).await?;
+        let keys = std::iter::repeat_n(None, select.projection.len() - columns.len());
+        let context = self.plan_context().storing_in(keys.chain(columns.iter().copied().map(Some)));
+        let mut found = self.stream_within(select, Vec::new(), context).await?;
         while let Some(batch) = found.try_next().await? {
             if batch.num_rows() > 0 {
                 reserved.try_grow(batch.num_rows() * size_of::<i64>()).map_err(from_datafusion)?;

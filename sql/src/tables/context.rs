@@ -6,9 +6,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use model::catalog::Database;
-use model::schema::Relation;
+use model::schema::{Column, Relation};
 use model::write::Overlay;
-use model::{Catalog, DataPlane, Suid};
+use model::{Catalog, DataPlane, Precision, Suid};
 use tokio::time::Instant;
 
 use super::layout::Layouts;
@@ -45,6 +45,10 @@ pub struct PlanContext {
     pub catalog: Arc<Catalog>,
     /// The current database.
     pub database: String,
+    /// The precision of the tables that the statement reads, if they share one that is not the current database's.
+    pub(crate) table_precision: Option<Precision>,
+    /// The outputs that a write stores in integer columns, which casts them.
+    pub(crate) integer_outputs: Vec<usize>,
     /// `search_path`: `public` and `pg_catalog` are meant anyway.
     pub search_path: Vec<String>,
     /// `TimeZone`: calendar windows, times without a zone.
@@ -92,6 +96,8 @@ impl PlanContext {
         Self {
             catalog,
             database: database.into(),
+            table_precision: None,
+            integer_outputs: Vec::new(),
             search_path: vec!["public".into()],
             timezone: TimeZone::UTC,
             date_order: DateOrder::Mdy,
@@ -155,6 +161,29 @@ impl PlanContext {
         self.now_us
     }
 
+    /// Returns the precision in which a number counts ticks, where no column decides it.
+    pub(crate) fn precision(&self) -> Precision {
+        self.table_precision
+            .or_else(|| Some(self.catalog.database(&self.database)?.options.precision))
+            .unwrap_or_default()
+    }
+
+    /// Returns the context of a statement whose tables have this precision.
+    pub(crate) fn with_precision(mut self: Arc<Self>, precision: Option<Precision>) -> Arc<Self> {
+        if precision.is_some_and(|precision| precision != self.precision()) {
+            Arc::make_mut(&mut self).table_precision = precision;
+        }
+        self
+    }
+
+    /// Returns the context of a query whose outputs are stored in these columns.
+    pub(crate) fn storing_in<'c>(mut self: Arc<Self>, columns: impl Iterator<Item = Option<&'c Column>>) -> Arc<Self> {
+        let is_integer = |column: &Column| column.data_type.arrow(Precision::default()).is_integer();
+        let places = columns.enumerate().filter(|(_, column)| column.is_some_and(is_integer));
+        Arc::make_mut(&mut self).integer_outputs = places.map(|(at, _)| at).collect();
+        self
+    }
+
     /// How literals are read.
     pub(crate) fn reading(&self) -> ValueSettings {
         ValueSettings {
@@ -183,6 +212,8 @@ impl PlanContext {
             date_order,
             interval_style,
             now_us: _,
+            table_precision: _,
+            integer_outputs,
             dated: _,
             user,
             backend: _,
@@ -199,6 +230,7 @@ impl PlanContext {
         } = self;
         Arc::ptr_eq(catalog, &other.catalog)
             && *database == other.database
+            && *integer_outputs == other.integer_outputs
             && *search_path == other.search_path
             && *timezone == other.timezone
             && *date_order == other.date_order

@@ -75,6 +75,15 @@ impl Lookup {
 }
 
 impl Names {
+    /// Returns the precision of the tables, if they all have the same one.
+    pub(crate) fn common_precision(&self) -> Option<model::Precision> {
+        let mut precisions = self.found.values().filter_map(|found| match found {
+            Resolved::Relation(database, _) | Resolved::Child(database, _) => Some(database.options.precision),
+            Resolved::View(..) | Resolved::System(..) => None,
+        });
+        precisions.next().filter(|first| precisions.all(|other| other == *first))
+    }
+
     /// What `parts` means where `database` is the current one.
     #[must_use]
     pub fn get(&self, database: &str, parts: &[String]) -> Option<&Resolved> {

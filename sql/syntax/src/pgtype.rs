@@ -149,12 +149,20 @@ impl PgType {
     /// The type of an Arrow field.
     #[must_use]
     pub fn of(field: &Field) -> Self {
-        // A cast keeps what was said of the type before it.
-        if field.data_type().is_temporal() {
-            return Self::of_arrow(field.data_type());
-        }
-        let named = field.metadata().get(PG_OID).and_then(|oid| oid.parse().ok()).and_then(Self::from_oid);
-        named.unwrap_or_else(|| Self::of_arrow(field.data_type()))
+        let (values, plain) = (field.data_type(), Self::of_arrow(field.data_type()));
+        // A cast keeps the metadata of its operand, which then names the wrong type.
+        let is_current = |declared: &Self| match values {
+            DataType::Boolean | DataType::Binary => false,
+            _ if values.is_integer() => declared.arrow().is_integer(),
+            _ => !values.is_primitive(),
+        };
+        Self::declared_by(field).filter(is_current).unwrap_or(plain)
+    }
+
+    /// Returns the type that the metadata of a field names.
+    #[must_use]
+    pub fn declared_by(field: &Field) -> Option<Self> {
+        Self::from_oid(field.metadata().get(PG_OID)?.parse().ok()?)
     }
 
     /// The type of an Arrow type without metadata.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use arrow::array::{ArrayRef, AsArray, BooleanArray, Float64Array, Int64Array};
+use arrow::array::{ArrayRef, AsArray, BooleanArray, Decimal128Array, Float64Array, Int64Array};
 use arrow::compute::{cast, nullif};
 use arrow::datatypes::{DataType, Field, FieldRef, Float64Type, Int64Type, UInt64Type};
 use datafusion::common::{Result, plan_err};
@@ -10,7 +10,7 @@ use datafusion::logical_expr::ScalarUDF;
 
 use super::scalar::{Cell, Scalar, bool, float, int, text};
 use super::whole::Whole;
-use crate::functions::cast_markers::{AS_NCHAR, AS_TIME, AS_VARCHAR};
+use crate::functions::cast_markers;
 use crate::functions::numbers;
 use syntax::pgtype::PgType;
 
@@ -54,8 +54,8 @@ pub(super) fn functions() -> Vec<ScalarUDF> {
             Ok(nullif(&args[0], &lacks.collect::<BooleanArray>())?)
         }),
     ];
-    let markers = [AS_VARCHAR, AS_NCHAR, AS_TIME]
-        .map(|name| Whole::udf(name, operand_type, |_, args, _, _| Ok(Arc::clone(&args[0]))));
+    let markers =
+        cast_markers::ALL.map(|name| Whole::udf(name, operand_type, |_, args, _, _| Ok(Arc::clone(&args[0]))));
     scalars.into_iter().map(Scalar::udf).chain(wholes).chain(markers).collect()
 }
 
@@ -65,6 +65,29 @@ pub(crate) fn as_double() -> ScalarUDF {
         "__double",
         |args| of_value(args, 1, DataType::Float64),
         |_, args, _, _| Ok(Arc::new(doubles(&args[0])?)),
+    )
+}
+
+/// The same as a decimal, which tells all 64-bit integers apart.
+pub(crate) fn as_decimal() -> ScalarUDF {
+    const TYPE: DataType = DataType::Decimal128(38, 17);
+    const ONE: i128 = 10_i128.pow(17);
+    Whole::udf(
+        "__decimal",
+        |args| of_value(args, 1, TYPE),
+        |_, args, _, _| {
+            let integers: Vec<Option<i128>> = leading(&args[0])?;
+            let scale = |(integer, double): (Option<i128>, Option<f64>)| {
+                let (integer, double) = (integer?, double?.clamp(-1e20, 1e20));
+                Some(if integer as f64 == double {
+                    integer * ONE
+                } else {
+                    double as i128 * ONE + (double.fract() * ONE as f64) as i128
+                })
+            };
+            let decimals: Decimal128Array = integers.into_iter().zip(&doubles(&args[0])?).map(scale).collect();
+            Ok(Arc::new(decimals.with_data_type(TYPE)))
+        },
     )
 }
 

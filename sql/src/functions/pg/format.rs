@@ -28,6 +28,7 @@ use super::whole::{Whole, is_text, map_parsed, parse_texts, result_field};
 use crate::error::to_datafusion;
 use crate::functions::floats;
 pub(super) use bytes::encode_base64;
+pub(crate) use bytes::octet_length;
 pub(super) use pattern::{ordinal_suffix, roman_numeral, take_literal};
 use print::TimeFields;
 use syntax::pgtype::PgType;

@@ -91,21 +91,15 @@ impl Rewriter<'_> {
         is_computed.then(|| conversion(text.clone(), PgType::NUMERIC, Shape::FREE.arrow()))
     }
 
-    /// That of the current database.
-    pub(super) fn precision(&self) -> model::Precision {
-        let database = self.context.catalog.database(&self.context.database);
-        database.map_or_else(Default::default, |database| database.options.precision)
-    }
-
     pub(super) fn of_ticks(&self, ticks: Expr) -> Expr {
-        cast_to(cast_to(ticks, DataType::Int64), model::DataType::Timestamp.arrow(self.precision()))
+        cast_to(cast_to(ticks, DataType::Int64), model::DataType::Timestamp.arrow(self.context.precision()))
     }
 
     /// In TDengine a length of time is a number of ticks, so `now - ts > 1h` compares numbers.
     pub(super) fn length_in_ticks(&self, beside: &Typed, length: &Expr) -> Option<Expr> {
         let ScalarValue::IntervalMonthDayNano(Some(length)) = length.as_literal()? else { return None };
         let nanos = i64::from(length.days).checked_mul(86_400_000_000_000)?.checked_add(length.nanoseconds)?;
-        let tick = self.precision().nanos_per_tick();
+        let tick = self.context.precision().nanos_per_tick();
         let fits =
             self.context.tdengine_functions && beside.arrow.is_integer() && length.months == 0 && nanos % tick == 0;
         fits.then(|| Expr::Literal((nanos / tick).into(), None))
@@ -116,7 +110,7 @@ impl Rewriter<'_> {
         if call.name() == "to_timestamp"
             && call.args.len() == 2
             && self.context.tdengine_functions
-            && self.precision() == model::Precision::Nano
+            && self.context.precision() == model::Precision::Nano
         {
             call.func = Arc::new(to_nanosecond_timestamp());
         }
@@ -124,9 +118,9 @@ impl Rewriter<'_> {
         if matches!(call.name(), "__wrapped" | "__double")
             && let Some(time) = call.args.first_mut().filter(|time| !matches!(time, Expr::Column(_)))
             && let Some(DataType::Timestamp(TimeUnit::Microsecond, zone)) = self.type_of(time)
-            && self.precision().unit() != TimeUnit::Microsecond
+            && self.context.precision().unit() != TimeUnit::Microsecond
         {
-            *time = cast_to(std::mem::take(time), DataType::Timestamp(self.precision().unit(), zone));
+            *time = cast_to(std::mem::take(time), DataType::Timestamp(self.context.precision().unit(), zone));
         }
         let times = match call.name() {
             "timediff" => 2,

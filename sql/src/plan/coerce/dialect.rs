@@ -12,7 +12,7 @@ use datafusion::logical_expr::{Expr, Operator, lit};
 use super::operators::is_comparison;
 use super::{Rewriter, cast_to, whole_number};
 use crate::functions::floats;
-use crate::functions::pg::as_double;
+use crate::functions::pg::{as_decimal, as_double};
 use crate::functions::window::{from_ticks, to_ticks};
 use crate::plan::types::{Typed, category};
 use syntax::pgtype::PgType;
@@ -55,11 +55,20 @@ impl Rewriter<'_> {
         }
     }
 
+    /// The same for a comparison: text is read with the digits of the other side.
+    fn to_comparable(&self, expr: Expr, other: &DataType) -> Expr {
+        match (self.family(&expr), other) {
+            (Family::Text | Family::Literal, DataType::Int64 | DataType::UInt64) => as_decimal().call(vec![expr]),
+            (Family::Text | Family::Literal, DataType::Float32) => cast_to(self.to_number(expr), DataType::Float32),
+            _ => self.to_number(expr),
+        }
+    }
+
     /// Returns the type whose ticks a time counts in. Only a column has a precision of its own.
     fn time_type(&self, time: &Expr) -> DataType {
         match self.type_of(time).unwrap_or(DataType::Null) {
             DataType::Timestamp(_, zone) if !time.any_column_refs() => {
-                DataType::Timestamp(self.precision().unit(), zone)
+                DataType::Timestamp(self.context.precision().unit(), zone)
             }
             own => own,
         }
@@ -101,7 +110,11 @@ impl Rewriter<'_> {
             (Text, Number | Boolean) | (Number | Boolean, Text) => true,
             _ => !compares,
         };
-        let (left, right) = if needs_numbers { (self.to_number(left), self.to_number(right)) } else { (left, right) };
+        let (left, right) = match needs_numbers {
+            true if compares => (self.to_comparable(left, &other.arrow), self.to_comparable(right, &one.arrow)),
+            true => (self.to_number(left), self.to_number(right)),
+            false => (left, right),
+        };
         Ok(match op {
             _ if compares => (self.round_to_float(left, &other), self.round_to_float(right, &one)),
             Operator::Plus | Operator::Minus | Operator::Multiply => self.widen_integers(left, right),

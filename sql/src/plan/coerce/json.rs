@@ -6,7 +6,7 @@ use datafusion::arrow::datatypes::DataType;
 use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode, TreeNodeRecursion};
 use datafusion::common::{Result, ScalarValue};
 use datafusion::logical_expr::expr::ScalarFunction;
-use datafusion::logical_expr::{Expr, LogicalPlan, Operator, Projection, lit};
+use datafusion::logical_expr::{Expr, LogicalPlan, Operator, Projection, lit, when};
 use model::error;
 
 use super::Rewriter;
@@ -14,7 +14,7 @@ use super::fields::field_of;
 use super::operators::{call, is_comparison};
 use crate::error::to_datafusion;
 use crate::functions::pg::labelled::{Label, labelled};
-use crate::functions::pg::{conversion, json_field, json_operators, jsonb_scalar, ordering_key};
+use crate::functions::pg::{conversion, json_field, json_operators, jsonb_scalar, maybe, ordering_key};
 use crate::plan::types::Typed;
 use syntax::pgtype::PgType;
 use syntax::pgvalue::json::Json;
@@ -90,11 +90,26 @@ impl Rewriter<'_> {
         if !operands.iter().all(fits) || has_literals && operands.iter().any(is_nested) {
             return Ok(comparison);
         }
+        // A field that is a string equals a literal with its text, even if that text is JSON too, such as '10'.
+        let is_quoted = |operand: &&Expr| {
+            operand.as_literal().and_then(|of| of.try_as_str()?).is_some_and(|text| text.trim_start().starts_with('"'))
+        };
+        let is_string_field =
+            |operand: &&Expr| matches!(operand, Expr::ScalarFunction(of) if of.name() == "__json_string");
+        let as_strings = operands.iter().any(is_string_field) && !operands.iter().any(is_quoted);
         let key = |operand: Expr| {
             let field = compared_field(&operand).map(|args| call(json_field(), args.to_vec()));
             Ok(Transformed::yes(key_of(field.unwrap_or(operand), &label)))
         };
-        comparison.map_children(key).data()
+        if !as_strings {
+            return comparison.map_children(key).data();
+        }
+        // The wrapper keeps a second pass from rewriting this comparison again.
+        let wrap = |operand: Expr| {
+            Ok(Transformed::yes(if is_string_field(&&operand) { call(maybe(), vec![operand]) } else { operand }))
+        };
+        let of_strings = comparison.clone().map_children(wrap).data()?;
+        when(of_strings.clone().is_not_null(), of_strings).otherwise(comparison.map_children(key).data()?)
     }
 
     /// Returns `left - right` as jsonb's operator if `left` is a text, which may yet turn out to be jsonb.

@@ -15,8 +15,8 @@ use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::utils::{grouping_set_to_exprlist, merge_schema};
 use datafusion::logical_expr::{Distinct, Expr, LogicalPlan, Operator};
 
+use super::aggregate;
 use super::fields::{field_of, type_of};
-use super::origins::aggregate;
 use crate::functions::concatenation::TEXTCAT;
 use crate::functions::pg::labelled::{Label, labelled};
 use crate::functions::pg::{MAYBE, given};

@@ -23,7 +23,7 @@ mod keys;
 mod labels;
 mod lists;
 mod operators;
-mod origins;
+
 mod padding;
 mod recursion;
 mod sets;
@@ -398,6 +398,15 @@ fn whole_number(expr: &Expr) -> Option<i64> {
         Expr::Literal(ScalarValue::Int32(Some(n)), _) => Some((*n).into()),
         Expr::Literal(ScalarValue::Int64(Some(n)), _) => Some(*n),
         Expr::Negative(inner) => whole_number(inner).map(i64::wrapping_neg),
+        _ => None,
+    }
+}
+
+/// Returns the name and the arguments of an aggregate, also over a window.
+fn aggregate(expr: &Expr) -> Option<(&str, &[Expr])> {
+    match expr {
+        Expr::AggregateFunction(call) => Some((call.func.name(), &call.params.args)),
+        Expr::WindowFunction(call) => Some((call.fun.name(), &call.params.args)),
         _ => None,
     }
 }

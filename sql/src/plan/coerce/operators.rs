@@ -358,7 +358,8 @@ impl Rewriter<'_> {
             {
                 // Literals have no precision of their own.
                 let same = left_arrow == right_arrow && left.any_column_refs() && right.any_column_refs();
-                let time = if same { left_arrow } else { DataType::Timestamp(self.precision().unit(), zone.clone()) };
+                let time =
+                    if same { left_arrow } else { DataType::Timestamp(self.context.precision().unit(), zone.clone()) };
                 let ticks = |expr| cast_to(cast_to(expr, time.clone()), DataType::Int64);
                 return Ok(binary(ticks(left), op, ticks(right)));
             }

@@ -7,6 +7,7 @@ use std::sync::{Arc, OnceLock};
 use datafusion::arrow::datatypes::DataType;
 use datafusion::common::Result;
 use datafusion::error::DataFusionError;
+use datafusion::functions_nested::expr_fn::array_compact;
 use datafusion::logical_expr::expr::{NullTreatment, ScalarFunction, WindowFunction};
 use datafusion::logical_expr::{Case, Expr, Operator, ScalarUDF};
 use model::{Error, error};
@@ -14,7 +15,7 @@ use model::{Error, error};
 use super::operators::{call, no_operator};
 use super::{Rewriter, cast_to, narrow};
 use crate::error::{spotted, to_datafusion};
-use crate::functions::pg::{float_nullif, varying_shift};
+use crate::functions::pg::{float_nullif, octet_length, varying_shift};
 use crate::plan::types::{Typed, category, common};
 use syntax::pgtype::PgType;
 use syntax::pgvalue::numeric::{Shape, Shown};
@@ -288,6 +289,15 @@ impl Rewriter<'_> {
             }
             "array_remove_all" | "array_position" => {
                 return rebuilt(args.into_iter().map(narrow).collect());
+            }
+            // A NULL element matches nothing.
+            "array_has_any" | "array_has_all"
+                if args.len() == 2 && matches!(self.type_of(&args[0]), Some(DataType::List(_))) =>
+            {
+                return rebuilt(vec![array_compact(args[0].clone()), args[1].clone()]);
+            }
+            "length" | "character_length" if args.len() == 1 && self.type_of(&args[0]) == Some(DataType::Binary) => {
+                return Ok(octet_length().call(args));
             }
             "nullif" => return self.nullif(&func, args),
             "encode" => return rebuilt(self.with_bytes(args)?),

@@ -165,6 +165,10 @@ impl Dialect for Marigraph {
         false
     }
 
+    fn supports_named_fn_args_with_assignment_operator(&self) -> bool {
+        true
+    }
+
     fn supports_filter_during_aggregation(&self) -> bool {
         POSTGRES.supports_filter_during_aggregation()
     }

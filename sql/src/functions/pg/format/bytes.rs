@@ -1,9 +1,10 @@
-//! `encode` and `decode`: bytes as hex, base64 or escaped text.
+//! `encode` and `decode`: bytes as hex, base64 or escaped text. And `octet_length`, which counts them.
 
 use std::sync::Arc;
 
 use arrow::array::{ArrayRef, AsArray, BinaryArray, StringArray};
 use arrow::compute::cast;
+use arrow::compute::kernels::length::length;
 use arrow::datatypes::{DataType, FieldRef};
 use datafusion::common::Result;
 use datafusion::logical_expr::ScalarUDF;
@@ -18,11 +19,12 @@ const BASE64_DIGITS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrs
 /// The bytes in a line of 76 characters.
 const BASE64_LINE_BYTES: usize = 57;
 
-pub(super) fn functions() -> [ScalarUDF; 2] {
+pub(super) fn functions() -> [ScalarUDF; 3] {
     fn accepts(fields: &[FieldRef]) -> bool {
         matches!(fields, [data, name] if is_text(name) && (is_text(data) || PgType::of(data) == PgType::BYTEA))
     }
     [
+        octet_length(),
         Whole::udf(
             "encode",
             |fields| result_field("encode", fields, accepts(fields), PgType::TEXT),
@@ -39,6 +41,18 @@ pub(super) fn functions() -> [ScalarUDF; 2] {
             },
         ),
     ]
+}
+
+/// Returns the function that counts the bytes of a text or a bytea.
+pub(crate) fn octet_length() -> ScalarUDF {
+    Whole::udf(
+        "octet_length",
+        |fields| {
+            let accepted = matches!(fields, [data] if is_text(data) || PgType::of(data) == PgType::BYTEA);
+            result_field("octet_length", fields, accepted, PgType::INT4)
+        },
+        |_, args, _, _| Ok(length(&cast(&args[0], &DataType::Binary)?)?),
+    )
 }
 
 fn convert<T>(args: &[ArrayRef], apply: fn(Encoding, &[u8]) -> model::Result<T>) -> Result<Vec<Option<T>>> {

@@ -1,26 +1,33 @@
 //! TDengine's conversions outside of operators: the branches of CASE, GREATEST, IN lists, and the operands of casts.
 
 use datafusion::arrow::datatypes::DataType;
-use datafusion::common::Result;
-use datafusion::logical_expr::{Expr, Operator};
+use datafusion::common::{Result, ScalarValue};
+use datafusion::logical_expr::expr::InList;
+use datafusion::logical_expr::{Expr, Operator, lit, when};
 
 use super::{Family, Rewriter, from_ticks};
-use crate::functions::cast_markers::{AS_NCHAR, AS_TIME, AS_VARCHAR};
+use crate::functions::cast_markers::{self, AS_INEXACT, AS_NCHAR, AS_TIME, AS_VARCHAR};
 use crate::functions::pg::text_function;
 
 impl Rewriter<'_> {
     /// Converts the operands of one expression, if the session's dialect asks for it.
     pub(in crate::plan::coerce) fn apply_dialect(&self, mut expr: Expr) -> Result<Expr> {
+        let is_value = |member: &Expr| !member.as_literal().is_some_and(ScalarValue::is_null);
+        if self.context.tdengine_results
+            && let Expr::InList(list) = &mut expr
+            && list.list.iter().any(is_value)
+        {
+            list.list.retain(is_value);
+        }
         match &mut expr {
-            Expr::ScalarFunction(call)
-                if [AS_VARCHAR, AS_NCHAR, AS_TIME].contains(&call.name()) && call.args.len() == 1 =>
-            {
+            Expr::ScalarFunction(call) if cast_markers::ALL.contains(&call.name()) && call.args.len() == 1 => {
                 let operand = call.args.remove(0);
-                return match (call.name() == AS_TIME, self.family(&operand)) {
-                    (true, Family::Number | Family::Boolean) => {
-                        Ok(from_ticks(operand, &model::DataType::Timestamp.arrow(self.precision())))
+                return match (call.name(), self.family(&operand)) {
+                    (AS_TIME, Family::Number | Family::Boolean) => {
+                        Ok(from_ticks(operand, &model::DataType::Timestamp.arrow(self.context.precision())))
                     }
-                    (false, Family::Time) => Ok(self.to_number(operand)),
+                    (AS_INEXACT, _) => Ok(self.as_doubles("", vec![operand]).remove(0)),
+                    (AS_VARCHAR | AS_NCHAR, Family::Time) => Ok(self.to_number(operand)),
                     _ => Ok(operand),
                 };
             }
@@ -29,17 +36,20 @@ impl Rewriter<'_> {
             Expr::ScalarFunction(call) if matches!(call.name(), "greatest" | "least" | "coalesce") => {
                 self.unify_results(call.args.iter_mut().collect())?;
             }
+            // The result is the first argument as it was, not the number that it is compared as.
+            Expr::ScalarFunction(call)
+                if call.name() == "nullif"
+                    && call.args.len() == 2
+                    && self.family(&call.args[0]) == Family::Text
+                    && self.family(&call.args[1]) == Family::Number =>
+            {
+                let is_equal = self.operate(call.args[0].clone(), Operator::Eq, call.args[1].clone())?;
+                return when(is_equal, lit(ScalarValue::Null)).otherwise(call.args.remove(0));
+            }
             Expr::InList(list) if self.family(&list.expr) != Family::Time => {
                 let members: Vec<&mut Expr> = std::iter::once(list.expr.as_mut()).chain(&mut list.list).collect();
                 if self.is_mixed(&members) {
-                    // Beside text, the other members of a list are text: `name IN ('a', 1)` must not match 'b'.
-                    let has_words = self.family(members[0]) == Family::Text
-                        && members[1..].iter().any(|member| self.family(member) == Family::Literal);
-                    if has_words {
-                        self.unify_results(members)?;
-                    } else {
-                        members.into_iter().for_each(|member| *member = self.to_number(std::mem::take(member)));
-                    }
+                    return self.split_list(list.clone());
                 }
             }
             Expr::Case(case) => {
@@ -63,6 +73,27 @@ impl Rewriter<'_> {
         Ok(expr)
     }
 
+    /// Compares each member of a mixed list as `=` would: text with text, and all else as numbers.
+    fn split_list(&self, InList { expr, list, negated }: InList) -> Result<Expr> {
+        let is_text = |expr: &Expr| matches!(self.family(expr), Family::Text | Family::Literal);
+        let (texts, others): (Vec<_>, Vec<_>) = list.into_iter().partition(|member| is_text(&expr) && is_text(member));
+        let own = self.type_of(&expr).unwrap_or(DataType::Null);
+        let are_integers =
+            others.iter().all(|member| self.type_of(member).is_some_and(|of| of.is_integer() || of.is_null()));
+        let number =
+            self.to_comparable(*expr.clone(), if are_integers { &DataType::Int64 } else { &DataType::Float64 });
+        let of_numbers = InList::new(
+            Box::new(number),
+            others.into_iter().map(|member| self.to_comparable(member, &own)).collect(),
+            negated,
+        );
+        if texts.is_empty() {
+            return Ok(Expr::InList(of_numbers));
+        }
+        let (of_texts, of_numbers) = (self.in_list(InList::new(expr, texts, negated))?, self.in_list(of_numbers)?);
+        Ok(if negated { of_texts.and(of_numbers) } else { of_texts.or(of_numbers) })
+    }
+
     /// Returns whether the values are of several families, and have no common type in PostgreSQL.
     fn is_mixed(&self, values: &[&mut Expr]) -> bool {
         let mut families = values.iter().map(|value| self.family(value)).filter(|family| *family != Family::Other);
@@ -70,22 +101,31 @@ impl Rewriter<'_> {
         differ && self.as_common("", values.iter().map(|value| (**value).clone()).collect()).is_err()
     }
 
-    /// Makes mixed values text if one is text, else times if one is a time, and else numbers.
+    /// Makes mixed values text if one is text, else times if one is a time, and else numbers. A number in quotes is no text.
     fn unify_results(&self, values: Vec<&mut Expr>) -> Result<()> {
         if !self.is_mixed(&values) {
             return Ok(());
         }
-        let has_text = values.iter().any(|value| matches!(self.family(value), Family::Text | Family::Literal));
+        let is_number = |value: &Expr| {
+            value
+                .as_literal()
+                .and_then(|of| of.try_as_str()?)
+                .is_some_and(|text| text.parse().is_ok_and(f64::is_finite))
+        };
+        let has_text = values
+            .iter()
+            .any(|value| matches!(self.family(value), Family::Text | Family::Literal) && !is_number(value));
         let time: Option<DataType> =
             values.iter().find(|value| self.family(value) == Family::Time).map(|time| self.time_type(time));
         for value in values {
             let (family, own) = (self.family(value), std::mem::take(value));
             *value = match (family, &time) {
-                (Family::Text | Family::Literal | Family::Other, _) => own,
+                (Family::Other, _) => own,
+                (Family::Text | Family::Literal, _) if has_text => own,
                 (Family::Boolean, _) if has_text => text_function().call(vec![own]),
                 _ if has_text => text_function().call(vec![self.to_number(own)]),
                 (Family::Time, _) => own,
-                (_, Some(time)) => from_ticks(own, time),
+                (_, Some(time)) => from_ticks(self.to_number(own), time),
                 (_, None) => self.to_number(own),
             };
         }

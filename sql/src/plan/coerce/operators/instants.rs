@@ -25,7 +25,7 @@ impl Rewriter<'_> {
         if let Some(n) = whole_number(&expr) {
             return Ok(Expr::Literal(timestamp(unit, n, zone), None));
         }
-        if let Expr::Literal(value, None) = &expr
+        if let Expr::Literal(value, _) = &expr
             && let Some(Some(text)) = value.try_as_str()
         {
             let ticks = || Some(Expr::Literal(timestamp(unit, self.read_ticks(text, unit)?, Arc::clone(&zone)), None));
@@ -37,7 +37,12 @@ impl Rewriter<'_> {
         }
         match self.typed(&expr) {
             // A parameter is converted when it has become a literal.
-            Some(of) if of.is_unknown() || of.arrow.is_integer() && matches!(expr, Expr::Placeholder(_)) => Ok(expr),
+            Some(of)
+                if of.is_unknown()
+                    || (of.arrow.is_integer() || of.arrow.is_string()) && matches!(expr, Expr::Placeholder(_)) =>
+            {
+                Ok(expr)
+            }
             Some(of) if of.arrow.is_integer() => Ok(from_ticks(expr, &DataType::Timestamp(unit, Some(zone)))),
             Some(Typed { arrow: DataType::Timestamp(unit, None), .. }) => Ok(self.in_zone(expr, unit)),
             Some(Typed { arrow: DataType::Timestamp(_, Some(_)), .. }) => Ok(expr),

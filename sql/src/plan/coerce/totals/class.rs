@@ -9,8 +9,8 @@ use datafusion::logical_expr::{Expr, Operator};
 use super::exact::make_exact;
 use crate::functions::chain;
 use crate::functions::pg::given;
+use crate::plan::coerce::aggregate;
 use crate::plan::coerce::operators::operator_of;
-use crate::plan::coerce::origins::aggregate;
 use crate::plan::coerce::{cast_to, fields, narrow};
 use crate::tables::PlanContext;
 
@@ -45,7 +45,7 @@ impl Class {
         classes.into_iter().copied().max().unwrap_or(Self::Other)
     }
 
-    fn is_average(self) -> bool {
+    pub(super) fn is_average(self) -> bool {
         matches!(self, Self::Average | Self::BigAverage)
     }
 }

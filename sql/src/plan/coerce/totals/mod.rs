@@ -15,21 +15,31 @@ use datafusion::common::{Column, DFSchema, DFSchemaRef, Result};
 use datafusion::logical_expr::expr::{Exists, InSubquery, SetComparison};
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::utils::{grouping_set_to_exprlist, merge_schema};
-use datafusion::logical_expr::{Distinct, Expr, LogicalPlan};
+use datafusion::logical_expr::{Distinct, Expr, LogicalPlan, Projection};
 
-use super::origins::aggregate;
+use super::aggregate;
 use crate::plan::aside::go_on;
 use crate::plan::dependent::is_lateral;
 use crate::tables::PlanContext;
 use class::{Class, Classifier};
 
-/// Converts the totals that a plan divides, rounds or casts.
+/// Converts the totals that a plan divides, rounds or casts, or that are stored as integers.
 pub(in crate::plan) fn convert_operands(plan: LogicalPlan, context: &PlanContext) -> Result<LogicalPlan> {
     let is_total = |expr: &Expr| aggregate(expr).is_some_and(|(name, _)| name == "sum" || class::is_statistic(name));
-    if !has_expression(&plan, is_total)? || !has_expression(&plan, class::may_convert)? {
+    if !has_expression(&plan, is_total)?
+        || context.integer_outputs.is_empty() && !has_expression(&plan, class::may_convert)?
+    {
         return Ok(plan);
     }
-    Ok(Inference { context, scopes: Vec::new() }.rewrite_plan(plan)?.0)
+    let (plan, classes) = Inference { context, scopes: Vec::new() }.rewrite_plan(plan)?;
+    let is_cast =
+        |at: usize| classes[at].is_average() && context.integer_outputs.contains(&at) && !context.tdengine_functions;
+    if !(0..classes.len()).any(is_cast) {
+        return Ok(plan);
+    }
+    let mut outputs: Vec<Expr> = plan.schema().columns().into_iter().map(Expr::Column).collect();
+    outputs.iter_mut().enumerate().filter(|(at, _)| is_cast(*at)).for_each(|(_, output)| exact::make_exact(output));
+    Projection::try_new(outputs, Arc::new(plan)).map(LogicalPlan::Projection)
 }
 
 fn has_expression(plan: &LogicalPlan, matches: fn(&Expr) -> bool) -> Result<bool> {
