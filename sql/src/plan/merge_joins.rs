@@ -1,15 +1,25 @@
-//! Keeps the filter of a sort-merge join on the right columns.
+//! Corrects the filters of sort-merge joins.
 //!
-//! DataFusion pushes a projection below such a join without adjusting its filter.
+//! DataFusion pushes a projection below such a join without adjusting its filter. It also ignores a filter that has no columns, and
+//! evaluates a filter on the NULLs of an outer join even if its columns are declared NOT NULL.
 
+use std::sync::Arc;
+
+use datafusion::arrow::datatypes::{Field, Schema};
 use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::{JoinSide, Result};
+use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::joins::SortMergeJoinExec;
+use datafusion::physical_plan::joins::utils::{ColumnIndex, JoinFilter};
 
 use super::around::{PhysicalRule, around_physical};
 use super::fence::{FenceExec, remove_fences};
 
-/// Returns the rule, with fences above such joins if it is the one that pushes projections.
+/// Returns the rule, with these corrections if it is the one that selects joins or pushes projections.
 pub(super) fn keep_filters(rule: PhysicalRule) -> PhysicalRule {
+    let rule = around_physical(rule, "join_selection", |rule, plan, config| {
+        Ok(rule.optimize(plan, config)?.transform_up(complete_filter)?.data)
+    });
     around_physical(rule, "ProjectionPushdown", |rule, plan, config| {
         if config.optimizer.prefer_hash_join {
             return rule.optimize(plan, config);
@@ -20,4 +30,19 @@ pub(super) fn keep_filters(rule: PhysicalRule) -> PhysicalRule {
         })?;
         remove_fences(rule.optimize(fenced.data, config)?)
     })
+}
+
+/// Gives a filter at least one column, and makes all of them nullable.
+fn complete_filter(node: Arc<dyn ExecutionPlan>) -> Result<Transformed<Arc<dyn ExecutionPlan>>> {
+    let Some(join @ SortMergeJoinExec { filter: Some(filter), .. }) = node.downcast_ref::<SortMergeJoinExec>() else {
+        return Ok(Transformed::no(node));
+    };
+    let (columns, fields) = match filter.column_indices() {
+        [] => (vec![ColumnIndex { index: 0, side: JoinSide::Left }], join.left.schema().project(&[0])?.fields),
+        columns => (columns.to_vec(), filter.schema().fields.clone()),
+    };
+    let fields: Vec<Field> = fields.iter().map(|field| field.as_ref().clone().with_nullable(true)).collect();
+    let mut join = join.clone();
+    join.filter = Some(JoinFilter::new(Arc::clone(filter.expression()), columns, Arc::new(Schema::new(fields))));
+    Ok(Transformed::yes(Arc::new(join)))
 }

@@ -44,6 +44,7 @@ mod states;
 pub mod template;
 #[cfg(test)]
 mod tests;
+mod top_rows;
 pub mod types;
 mod views;
 mod walks;

@@ -9,7 +9,7 @@ use super::around::{PhysicalRule, Rule};
 use super::aside::Heeding;
 use super::{
     duplicates, filters, gather, having, lists, lost_orders, merge_joins, merges, nearest, offsets, pushdown, spills,
-    walks,
+    top_rows, walks,
 };
 
 /// Logical rules that change nothing in a query of one table without subqueries.
@@ -102,6 +102,7 @@ impl RuleSet {
         rules = corrected.map(|rule| Arc::new(Heeding(rule)) as _).collect();
         rules.insert(0, Arc::new(pushdown::Pushdowns));
         rules.insert(1, Arc::new(crate::exec::grouped::GroupingSets));
+        rules.push(Arc::new(top_rows::SeparateTopRows));
         rules.push(Arc::new(merges::WholeMerges));
         rules.push(Arc::new(spills::LargeLimits::new(memory_bytes)));
         if self != Self::OneTable {

@@ -61,7 +61,8 @@ impl Checker {
         self.configure(seed, query).await;
         let answer = ask(&self.optimized, query).await;
         let mut verdicts = Vec::new();
-        if let Some(postgres) = self.postgres.as_ref().filter(|_| !query.is_tdengine) {
+        if let Some(postgres) = self.postgres.as_ref().filter(|_| !query.is_tdengine && !misleads_postgres(&query.sql))
+        {
             verdicts.push(("postgres", judge(&answer, &ask(postgres, query).await)));
         }
         if self.asks_both || verdicts.is_empty() {
@@ -75,6 +76,14 @@ impl Checker {
         }
         verdicts
     }
+}
+
+/// PostgreSQL 15 takes a column that WHERE equates with a constant for constant, even above grouping sets that make it NULL. DISTINCT
+/// then merges different rows.
+fn misleads_postgres(sql: &str) -> bool {
+    sql.contains("SELECT DISTINCT")
+        && sql.contains(" = ")
+        && ["GROUPING SETS", "ROLLUP", "CUBE"].iter().any(|sets| sql.contains(sets))
 }
 
 async fn with_setup(client: Client, sql: &str) -> Client {

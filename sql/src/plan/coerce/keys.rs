@@ -57,7 +57,22 @@ impl Rewriter<'_> {
 
     /// The same of those that are sorted by.
     pub(super) fn sort_keys(&self, order: Vec<Sort>) -> Vec<Sort> {
-        order.into_iter().map(|sort| Sort { expr: self.sort_key(sort.expr), ..sort }).collect()
+        self.separate_null_order(
+            order.into_iter().map(|sort| Sort { expr: self.sort_key(sort.expr), ..sort }).collect(),
+        )
+    }
+
+    /// NULLS FIRST and NULLS LAST place a NULL array or row. A NULL inside one is always the largest value, but Arrow would move it too.
+    pub(super) fn separate_null_order(&self, order: Vec<Sort>) -> Vec<Sort> {
+        let mut keys = Vec::with_capacity(order.len());
+        for mut key in order {
+            if key.nulls_first == key.asc && self.type_of(&key.expr).is_some_and(|of| of.is_nested()) {
+                keys.push(key.expr.clone().unalias().is_null().sort(!key.nulls_first, false));
+                key.nulls_first = !key.asc;
+            }
+            keys.push(key);
+        }
+        keys
     }
 
     /// `min`, `max` and `count(DISTINCT …)`, and the order within an aggregate.

@@ -105,7 +105,10 @@ fn expressions(node: LogicalPlan, context: &PlanContext) -> Result<Transformed<L
     })?;
     rewriter.replace_keys(&mut node.data);
     match &mut node.data {
-        LogicalPlan::Sort(sort) => rewriter.zeros_of_order(&mut sort.expr),
+        LogicalPlan::Sort(sort) => {
+            rewriter.zeros_of_order(&mut sort.expr);
+            sort.expr = rewriter.separate_null_order(std::mem::take(&mut sort.expr));
+        }
         LogicalPlan::Join(join) => rewriter.unify_join_keys(&mut join.on)?,
         _ => {}
     }
@@ -347,20 +350,25 @@ impl Rewriter<'_> {
 /// Whether DataFusion may take for certain that a subquery on its own is no NULL.
 fn never_null(query: &Subquery) -> bool {
     let first = query.subquery.schema().fields().first();
-    let certain = first.is_some_and(|column| !column.is_nullable()) || gives_computed(&query.subquery);
+    let certain = first.is_some_and(|column| !column.is_nullable()) || is_computed(&query.subquery, 0);
     query.outer_ref_columns.is_empty() && certain
 }
 
-/// Whether the first column of a query is computed: once it is simplified, it may be known to be no NULL.
-fn gives_computed(plan: &LogicalPlan) -> bool {
+/// Whether a column of a query may be computed: once it is simplified, it may be known to be no NULL.
+fn is_computed(plan: &LogicalPlan, at: usize) -> bool {
     match plan {
-        LogicalPlan::Projection(of) => {
-            of.expr.first().is_some_and(|expr| !matches!(expr.clone().unalias_nested().data, Expr::Column(_)))
+        LogicalPlan::Projection(of) => match of.expr.get(at).map(|expr| expr.clone().unalias_nested().data) {
+            Some(Expr::Column(column)) => {
+                of.input.schema().maybe_index_of_column(&column).is_none_or(|at| is_computed(&of.input, at))
+            }
+            _ => true,
+        },
+        LogicalPlan::SubqueryAlias(_) | LogicalPlan::Limit(_) | LogicalPlan::Sort(_) | LogicalPlan::Filter(_) => {
+            is_computed(plan.inputs()[0], at)
         }
-        LogicalPlan::SubqueryAlias(of) => gives_computed(&of.input),
-        LogicalPlan::Limit(of) => gives_computed(&of.input),
-        LogicalPlan::Sort(of) => gives_computed(&of.input),
-        _ => false,
+        LogicalPlan::Aggregate(of) => !of.group_expr.is_empty(),
+        LogicalPlan::TableScan(_) => false,
+        _ => true,
     }
 }
 
