@@ -61,8 +61,7 @@ impl Checker {
         self.configure(seed, query).await;
         let answer = ask(&self.optimized, query).await;
         let mut verdicts = Vec::new();
-        if let Some(postgres) = self.postgres.as_ref().filter(|_| !query.is_tdengine && !misleads_postgres(&query.sql))
-        {
+        if let Some(postgres) = self.postgres.as_ref().filter(|_| !query.is_tdengine && !misleads_postgres(query)) {
             verdicts.push(("postgres", judge(&answer, &ask(postgres, query).await)));
         }
         if self.asks_both || verdicts.is_empty() {
@@ -79,11 +78,12 @@ impl Checker {
 }
 
 /// PostgreSQL 15 takes a column that WHERE equates with a constant for constant, even above grouping sets that make it NULL. DISTINCT
-/// then merges different rows.
-fn misleads_postgres(sql: &str) -> bool {
-    sql.contains("SELECT DISTINCT")
-        && sql.contains(" = ")
-        && ["GROUPING SETS", "ROLLUP", "CUBE"].iter().any(|sets| sql.contains(sets))
+/// then merges different rows, and ORDER BY skips the column.
+fn misleads_postgres(query: &Query) -> bool {
+    let has_any = |words: &[&str]| words.iter().any(|word| query.sql.contains(word));
+    has_any(&["GROUPING SETS", "ROLLUP", "CUBE"])
+        && has_any(&[" = ", " <> ", " IN "])
+        && (query.is_ordered || has_any(&["SELECT DISTINCT"]))
 }
 
 async fn with_setup(client: Client, sql: &str) -> Client {
