@@ -58,9 +58,10 @@ pub(super) fn rewrite(query: &mut Query) {
 }
 
 /// Lets a number stand as a condition. DataFusion refuses one by itself, and an operand of AND is converted before it looks.
-fn as_condition(expr: &mut Expr) {
+pub(super) fn as_condition(expr: &mut Expr) {
     use BinaryOperator::{BitwiseAnd, BitwiseOr, Divide, Minus, Modulo, Multiply, Plus};
     match expr {
+        _ if *expr == build::boolean(true) => {}
         Expr::Nested(inner) => as_condition(inner),
         Expr::Identifier(_)
         | Expr::CompoundIdentifier(_)
@@ -171,6 +172,7 @@ fn of_call(function: &mut Function) -> Option<Expr> {
         "variance" => "var_pop",
         "length" => "octet_length",
         "log" | "ln" => return Some(call("__log", args()?)),
+        "char" => return Some(call("char", args()?.into_iter().map(truncate).collect())),
         "sqrt" | "asin" | "acos" | "pow" | "exp" => return Some(call(&format!("__{}", known.name), args()?)),
         "mod" => {
             let [left, right] = args()?.try_into().ok()?;

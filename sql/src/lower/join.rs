@@ -42,7 +42,12 @@ impl Lowering<'_> {
         match constraint {
             JoinConstraint::On(condition) => match Nearest::of(condition) {
                 Some(join) => *condition = self.nearest(join, condition, &kind, scope, left, env)?,
-                None => self.walk(condition, scope, env)?,
+                None => {
+                    if self.context.tdengine_functions {
+                        super::dialect::as_condition(condition);
+                    }
+                    self.walk(condition, scope, env)?;
+                }
             },
             JoinConstraint::Using(columns) => {
                 let names: Vec<String> = columns.iter().filter_map(|name| parts_of(name).pop()).collect();

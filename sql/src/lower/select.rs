@@ -187,6 +187,12 @@ impl Lowering<'_> {
         scope: &Scope,
         env: &Env,
     ) -> Result<()> {
+        if self.context.tdengine_functions
+            && let Some(OtherWindow::Event(start, end)) = &mut windowing.other
+        {
+            super::dialect::as_condition(start);
+            super::dialect::as_condition(end);
+        }
         for expr in windowing.expressions() {
             self.walk(expr, scope, env)?;
         }

@@ -215,6 +215,9 @@ pub(super) fn check_limit(clause: &mut Option<LimitClause>) -> Result<(), Error>
             let error = error!(InvalidColumnReference, "argument of {name} must not contain variables");
             return Err(placed(error, column));
         }
+        if super::order::has_subquery(expr) {
+            return Err(placed(error!(FeatureNotSupported, "a subquery in {name} is not supported"), expr));
+        }
         let odd = match &*expr {
             Expr::Value(value) => match &value.value {
                 Value::Number(digits, _) => !digits.bytes().all(|digit| digit.is_ascii_digit()),
