@@ -1,6 +1,6 @@
 //! Statements and sessions that are ended from outside, by an idle timeout or by another session. Other sessions go on.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tests::postgres::Postgres;
 use tests::raw::Raw;
@@ -10,6 +10,15 @@ use tests::{Options, Server};
 #[expect(clippy::disallowed_methods, reason = "the raw clients run on threads that may block")]
 fn pause(length: Duration) {
     std::thread::sleep(length);
+}
+
+/// Repeats a query until its answer contains `wanted`.
+fn wait_for_answer(client: &mut Raw, sql: &str, wanted: &str) {
+    let deadline = Instant::now() + Duration::from_secs(30);
+    while !client.query(sql).iter().any(|answer| answer == wanted) {
+        assert!(Instant::now() < deadline, "{sql} never gave {wanted}");
+        pause(Duration::from_millis(10));
+    }
 }
 
 #[tokio::test]
@@ -56,9 +65,8 @@ async fn a_session_cancels_and_ends_another() {
             other.query(&format!("SELECT application_name, state, datname FROM pg_stat_activity WHERE pid = {pid}"));
         assert!(seen.contains(&"row victim|idle|postgres".to_owned()), "{seen:?}");
         one.send(&tests::raw::query("SELECT pg_sleep(60)"));
-        pause(Duration::from_millis(300));
-        let seen = other.query(&format!("SELECT state, query FROM pg_stat_activity WHERE pid = {pid}"));
-        assert!(seen.contains(&"row active|SELECT pg_sleep(60)".to_owned()), "{seen:?}");
+        let activity = format!("SELECT state, query FROM pg_stat_activity WHERE pid = {pid}");
+        wait_for_answer(&mut other, &activity, "row active|SELECT pg_sleep(60)");
         assert!(other.query(&format!("SELECT pg_cancel_backend({pid})")).contains(&"row t".to_owned()));
         let heard = one.until_ready();
         assert!(heard.contains(&"error 57014 canceling statement due to user request".to_owned()), "{heard:?}");
@@ -69,7 +77,8 @@ async fn a_session_cancels_and_ends_another() {
         assert!(other.query(&format!("SELECT pg_terminate_backend({pid})")).contains(&"row t".to_owned()));
         let heard = one.until_ready();
         assert_eq!(heard, ["fatal 57P01 terminating connection due to administrator command", "end"]);
-        assert!(other.query(&format!("SELECT pg_terminate_backend({pid})")).contains(&"row f".to_owned()));
+        // The session is unregistered just after its socket closes.
+        wait_for_answer(&mut other, &format!("SELECT pg_terminate_backend({pid})"), "row f");
         // Users may do so to their own sessions only.
         other.query("CREATE USER guest");
         let own = other.query("SELECT pg_backend_pid()");
