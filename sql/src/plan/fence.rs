@@ -1,4 +1,4 @@
-//! An operator that shields a part of a plan from one of DataFusion's rules, and is removed after that rule.
+//! An operator that shields a part of a plan from DataFusion's rules.
 
 use std::fmt;
 use std::sync::Arc;
@@ -6,35 +6,70 @@ use std::sync::Arc;
 use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode, TreeNodeRecursion};
 use datafusion::common::{Result, internal_err};
 use datafusion::execution::TaskContext;
-use datafusion::physical_expr::{EquivalenceProperties, PhysicalExpr};
+use datafusion::physical_expr::{EquivalenceProperties, LexOrdering, PhysicalExpr};
 use datafusion::physical_plan::{
     DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties, SendableRecordBatchStream,
 };
 
+/// Removes the temporary fences.
 pub(super) fn remove_fences(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
     let remove = |node: Arc<dyn ExecutionPlan>| match node.downcast_ref::<FenceExec>() {
-        Some(fence) => Ok(Transformed::yes(Arc::clone(&fence.input))),
-        None => Ok(Transformed::no(node)),
+        Some(fence) if !fence.is_permanent => Ok(Transformed::yes(Arc::clone(&fence.input))),
+        _ => Ok(Transformed::no(node)),
     };
     plan.transform_up(remove).data()
 }
 
-/// Nothing can be pushed below it. It is never run.
+/// The sort orders of a fenced operator that the operators above the fence can see.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum VisibleOrder {
+    All,
+    /// The orders of its first child, whose columns must come first in its output.
+    FirstChild,
+    None,
+}
+
+/// Passes its input through. Nothing can be pushed below it.
 #[derive(Debug)]
 pub(super) struct FenceExec {
-    shows_order: bool,
+    order: VisibleOrder,
+    is_permanent: bool,
     input: Arc<dyn ExecutionPlan>,
     properties: Arc<PlanProperties>,
 }
 
 impl FenceExec {
-    /// Without `shows_order`, the operators above it do not know how its input is sorted.
-    pub(super) fn over(input: Arc<dyn ExecutionPlan>, shows_order: bool) -> Arc<dyn ExecutionPlan> {
-        let mut properties = PlanProperties::clone(input.properties());
-        if !shows_order {
-            properties = properties.with_eq_properties(EquivalenceProperties::new(input.schema()));
+    /// Returns a fence that lasts until [`remove_fences`].
+    pub(super) fn temporary(input: Arc<dyn ExecutionPlan>, order: VisibleOrder) -> Arc<dyn ExecutionPlan> {
+        Arc::new(Self::new(input, order, false))
+    }
+
+    pub(super) fn permanent(input: Arc<dyn ExecutionPlan>, order: VisibleOrder) -> Arc<dyn ExecutionPlan> {
+        Arc::new(Self::new(input, order, true))
+    }
+
+    fn new(input: Arc<dyn ExecutionPlan>, order: VisibleOrder, is_permanent: bool) -> Self {
+        let mut visible = input.properties().equivalence_properties().clone();
+        match order {
+            VisibleOrder::All => {}
+            VisibleOrder::FirstChild => {
+                visible.clear_orderings();
+                visible.add_orderings(first_child_orders(&input));
+            }
+            VisibleOrder::None => visible = EquivalenceProperties::new(input.schema()),
         }
-        Arc::new(Self { shows_order, input, properties: Arc::new(properties) })
+        let properties = Arc::new(PlanProperties::clone(input.properties()).with_eq_properties(visible));
+        Self { order, is_permanent, input, properties }
+    }
+}
+
+/// Looks through operators that later rules put between a fence and the fenced operator.
+fn first_child_orders(node: &Arc<dyn ExecutionPlan>) -> Vec<LexOrdering> {
+    match node.children().as_slice() {
+        _ if node.maintains_input_order().first() != Some(&true) => Vec::new(),
+        [child] if child.schema() == node.schema() => first_child_orders(child),
+        [child, ..] => child.properties().equivalence_properties().oeq_class().to_vec(),
+        [] => Vec::new(),
     }
 }
 
@@ -69,12 +104,13 @@ impl ExecutionPlan for FenceExec {
     }
 
     fn with_new_children(self: Arc<Self>, mut children: Vec<Arc<dyn ExecutionPlan>>) -> Result<Arc<dyn ExecutionPlan>> {
-        children
-            .pop()
-            .map_or_else(|| internal_err!("a fence without an input"), |input| Ok(Self::over(input, self.shows_order)))
+        children.pop().map_or_else(
+            || internal_err!("a fence without an input"),
+            |input| Ok(Arc::new(Self::new(input, self.order, self.is_permanent)) as _),
+        )
     }
 
-    fn execute(&self, _: usize, _: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
-        internal_err!("a fence was left in the plan")
+    fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
+        self.input.execute(partition, context)
     }
 }

@@ -13,7 +13,7 @@ use datafusion::physical_plan::joins::SortMergeJoinExec;
 use datafusion::physical_plan::joins::utils::{ColumnIndex, JoinFilter};
 
 use super::around::{PhysicalRule, around_physical};
-use super::fence::{FenceExec, remove_fences};
+use super::fence::{FenceExec, VisibleOrder, remove_fences};
 
 /// Returns the rule, with these corrections if it is the one that selects joins or pushes projections.
 pub(super) fn keep_filters(rule: PhysicalRule) -> PhysicalRule {
@@ -26,7 +26,11 @@ pub(super) fn keep_filters(rule: PhysicalRule) -> PhysicalRule {
         }
         let fenced = plan.transform_up(|node| {
             let has_filter = node.downcast_ref::<SortMergeJoinExec>().is_some_and(|join| join.filter().is_some());
-            Ok(if has_filter { Transformed::yes(FenceExec::over(node, true)) } else { Transformed::no(node) })
+            Ok(if has_filter {
+                Transformed::yes(FenceExec::temporary(node, VisibleOrder::All))
+            } else {
+                Transformed::no(node)
+            })
         })?;
         remove_fences(rule.optimize(fenced.data, config)?)
     })

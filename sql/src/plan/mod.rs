@@ -15,6 +15,7 @@ mod depth;
 pub(crate) mod direct;
 mod duplicates;
 mod explain;
+mod false_orders;
 mod fence;
 pub mod fill;
 mod filters;

@@ -15,7 +15,7 @@ use datafusion::physical_plan::projection::ProjectionExec;
 use datafusion::physical_plan::sorts::sort::SortExec;
 
 use super::around::{PhysicalRule, around_physical};
-use super::fence::{FenceExec, remove_fences};
+use super::fence::{FenceExec, VisibleOrder, remove_fences};
 
 /// Returns the rule, with fences around it if it is the one that places sorts.
 pub(super) fn fenced(rule: PhysicalRule) -> PhysicalRule {
@@ -52,5 +52,5 @@ fn add_fences(node: Arc<dyn ExecutionPlan>, is_sorted_above: bool) -> Result<Arc
     let children = node.children().into_iter().map(|child| add_fences(Arc::clone(child), is_sorted_above || sorts));
     let children = children.collect::<Result<_>>()?;
     let node = replace_children_if_necessary(node, children)?;
-    Ok(if is_sorted_above && skips_rows(&node) { FenceExec::over(node, false) } else { node })
+    Ok(if is_sorted_above && skips_rows(&node) { FenceExec::temporary(node, VisibleOrder::None) } else { node })
 }

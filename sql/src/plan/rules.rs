@@ -8,8 +8,8 @@ use datafusion::physical_optimizer::optimizer::PhysicalOptimizer;
 use super::around::{PhysicalRule, Rule};
 use super::aside::Heeding;
 use super::{
-    duplicates, filters, gather, having, lists, lost_orders, merge_joins, merges, nearest, offsets, pushdown, spills,
-    top_rows, walks,
+    duplicates, false_orders, filters, gather, having, lists, lost_orders, merge_joins, merges, nearest, offsets,
+    pushdown, spills, top_rows, walks,
 };
 
 /// Logical rules that change nothing in a query of one table without subqueries.
@@ -97,8 +97,12 @@ impl RuleSet {
         {
             rules.insert(second, Arc::new(filters::BareFilters));
         }
-        let corrected =
-            rules.into_iter().map(offsets::fenced).map(merge_joins::keep_filters).map(lost_orders::restore_orders);
+        let corrected = rules
+            .into_iter()
+            .map(offsets::fenced)
+            .map(false_orders::hide_false_orders)
+            .map(merge_joins::keep_filters)
+            .map(lost_orders::restore_orders);
         rules = corrected.map(|rule| Arc::new(Heeding(rule)) as _).collect();
         rules.insert(0, Arc::new(pushdown::Pushdowns));
         rules.insert(1, Arc::new(crate::exec::grouped::GroupingSets));
