@@ -19,7 +19,7 @@ use syntax::statement::ParserOptions;
 /// Writes definitions for one session.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct DefinitionWriter {
-    /// How the session reads quotes and backslashes.
+    /// The session's rules for quotes and backslashes.
     pub(crate) reader: ParserOptions,
     /// Whether names, tags and durations are spelled as TDengine prints them.
     pub(crate) tdengine_results: bool,

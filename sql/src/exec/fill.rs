@@ -451,7 +451,7 @@ impl Work {
 pub struct FillSpec {
     /// How.
     pub mode: FillMode,
-    /// How many constants follow the filled columns: the values of FILL, or the arguments of `time_bucket_gapfill`.
+    /// The number of constants that follow the filled columns: the values of FILL, or the arguments of `time_bucket_gapfill`.
     pub constants: usize,
     /// INTERVAL's width.
     pub width: String,

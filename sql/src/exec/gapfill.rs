@@ -19,7 +19,7 @@ const MINUTE_NANOS: i128 = 60_000_000_000;
 const DAY_NANOS: i128 = 1440 * MINUTE_NANOS;
 const SAMPLES_PER_BATCH: usize = 8192;
 
-/// How one column is filled in a bucket without rows.
+/// The method that fills one column in a bucket without rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum GapFill {
     /// With NULL.

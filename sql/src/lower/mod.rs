@@ -165,7 +165,7 @@ struct Lowering<'a> {
     counter: usize,
     /// Depth of views inside views.
     views: usize,
-    /// How many time series the query has named so far.
+    /// The number of time series that the query has named so far.
     time_series: usize,
     /// Whether a column named `today` was seen. If not, that name calls the function.
     has_today_column: bool,

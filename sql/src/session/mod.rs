@@ -256,7 +256,7 @@ pub struct Session {
     open: Option<syntax::insert::template::Open>,
     cursors: HashMap<String, cursor::Cursor>,
     prepared: HashMap<String, Kept>,
-    /// What the catalogs list of both.
+    /// The rows of `pg_cursors` and `pg_prepared_statements`.
     objects: Arc<crate::catalogs::session_objects::SessionObjects>,
     notices: Vec<Notice>,
     /// Cursors from this number on were declared by the transaction in progress.

@@ -74,7 +74,7 @@ impl Grammar {
         text + ")"
     }
 
-    /// What only this type has.
+    /// Generates an expression that is specific to this type.
     fn own(&mut self, of: Type, scope: &[String], depth: usize) -> String {
         match of {
             Type::Int => self.integer(scope, depth),

@@ -38,7 +38,7 @@ pub fn generate(seed: u64) -> Query {
 /// The state of the query that is being generated. Each production is a method, named after what it produces.
 struct Grammar {
     state: u64,
-    /// How many aliases of tables the query has.
+    /// The number of table aliases in the query.
     named: usize,
     is_ordered: bool,
 }

@@ -1,4 +1,4 @@
-//! What stands in FROM: tables, subqueries with the columns of a table, and joins.
+//! Generates FROM clauses: tables, subqueries with the columns of a table, and joins.
 
 use std::fmt::Write as _;
 

@@ -1,6 +1,6 @@
 //! The types of expressions, each with its column and its literals.
 
-/// What an expression gives.
+/// The result type of an expression.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Type {
     Int,

@@ -17,7 +17,7 @@ pub(super) struct Report {
     skipped: usize,
     /// The number of equal answers, by oracle.
     equal: BTreeMap<&'static str, usize>,
-    /// How often each kind of error came, and its shortest case.
+    /// The count and the shortest case of each kind of error.
     errors: BTreeMap<String, (usize, String)>,
 }
 

@@ -1,4 +1,4 @@
-//! Aggregates over a frame that moves: PostgreSQL's, which reads each frame anew.
+//! Aggregates over sliding window frames. Each frame is recomputed from its rows, as in PostgreSQL.
 //!
 //! What has left a frame must leave no trace, and subtracting it would: of a large number the digits that it took from
 //! small ones, of infinity and NaN everything. So [`Queue`] never subtracts. The frame lies in two stacks, of which the

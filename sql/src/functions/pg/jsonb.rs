@@ -177,7 +177,7 @@ fn has(json: &Json, key: &str) -> bool {
     }
 }
 
-/// What happens at the end of a path.
+/// The change to make at the end of a path.
 enum Edit {
     Delete,
     Set { value: Json, create: bool },

@@ -17,7 +17,7 @@ use syntax::pgtype::{PG_OID, PgType};
 /// Metadata key of a row: the labels of its fields.
 const PG_FIELDS: &str = "pg.fields";
 
-/// What Arrow's type does not say of a value. An array has the label of its elements.
+/// A PostgreSQL type that the value's Arrow type cannot express. An array has the label of its elements.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Label {
     /// A value that is kept as text.

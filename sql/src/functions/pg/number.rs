@@ -39,7 +39,7 @@ enum Element {
     Literal(char),
 }
 
-/// How the sign next to the digits is shown.
+/// The style of the sign next to the digits.
 #[derive(Clone, Copy, Default, PartialEq)]
 enum SignStyle {
     /// A minus or a space before them.

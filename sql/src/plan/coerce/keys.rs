@@ -28,7 +28,7 @@ impl Rewriter<'_> {
         self.type_of(expr).as_ref().is_some_and(is_interval)
     }
 
-    /// What to sort or group by in the place of an expression.
+    /// Returns the sort or grouping key that replaces an expression.
     pub(super) fn sort_key(&self, expr: Expr) -> Expr {
         match self.jsonb_label(&expr) {
             Some(label) => key_of(expr.unalias(), &label),

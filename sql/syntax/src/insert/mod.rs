@@ -36,7 +36,7 @@ pub struct Resolved {
     pub precision: Precision,
     /// Keys that are kept: KEEP's floor to the precision's maximum.
     pub keep: TimeRange,
-    /// How literals are read for it.
+    /// The rules for reading its literals.
     pub rules: LiteralRules,
     /// The table.
     pub table: Table,

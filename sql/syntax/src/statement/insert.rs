@@ -25,11 +25,11 @@ pub struct InsertTarget {
     pub using: Option<Using>,
     /// Column list, if given.
     pub columns: Option<Vec<ColumnName>>,
-    /// What is inserted.
+    /// The rows to insert.
     pub source: InsertSource,
 }
 
-/// What an INSERT inserts.
+/// The source of an INSERT's rows.
 #[derive(Clone, Debug)]
 pub enum InsertSource {
     /// VALUES.

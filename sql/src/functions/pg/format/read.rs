@@ -46,7 +46,7 @@ struct FieldReader<'a> {
     rest: &'a str,
     /// `FX`: each separator of the pattern takes exactly one character.
     exact: bool,
-    /// How many more characters were skipped since the last field than the pattern has there.
+    /// The number of characters skipped since the last field, minus the number in the pattern.
     surplus: isize,
     fields: ParsedFields,
 }

@@ -10,7 +10,7 @@ use syntax::pgvalue::{Fields, TimeZone};
 /// The number of `PM` and of `BC` among the words of their fields.
 const SECOND_WORD: i64 = 2;
 
-/// What a text says. As in PostgreSQL, a field that is 0 counts as missing.
+/// The date and time fields parsed from a text. As in PostgreSQL, a field that is 0 counts as missing.
 #[derive(Default)]
 pub(super) struct ParsedFields {
     era: i64,

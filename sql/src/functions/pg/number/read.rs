@@ -46,7 +46,7 @@ struct NumberReader<'a> {
     input: Peekable<Chars<'a>>,
     sign: Option<char>,
     digits: String,
-    /// How many of the digits follow the point, once that was read.
+    /// The number of digits after the decimal point, or `None` before the point is read.
     scale: Option<usize>,
 }
 
