@@ -33,6 +33,7 @@ mod origin;
 mod outer_aggregates;
 mod output;
 mod parameters;
+mod per_row;
 mod places;
 mod planned;
 mod provider;

@@ -9,7 +9,7 @@ use super::around::{PhysicalRule, Rule};
 use super::aside::Heeding;
 use super::{
     duplicates, false_orders, filters, gather, having, lists, lost_orders, merge_joins, merges, nearest, offsets,
-    pushdown, spills, top_rows, walks,
+    per_row, pushdown, spills, top_rows, walks,
 };
 
 /// Logical rules that change nothing in a query of one table without subqueries.
@@ -86,7 +86,8 @@ impl RuleSet {
     pub(super) fn logical(self) -> Vec<Rule> {
         let rules = Optimizer::new().rules.into_iter().filter(|rule| self.includes(rule.name()));
         let rules = rules.map(nearest::sparing).map(lists::apart).map(having::pin_conditions);
-        rules.map(duplicates::remove_repeated_keys).map(|rule| Arc::new(Heeding(rule)) as _).collect()
+        let rules = rules.map(duplicates::remove_repeated_keys).chain([Arc::new(per_row::ComputedListMembers) as Rule]);
+        rules.map(|rule| Arc::new(Heeding(rule)) as _).collect()
     }
 
     pub(super) fn physical(self, memory_bytes: usize) -> Vec<PhysicalRule> {

@@ -1,0 +1,88 @@
+//! Makes an IN list with computed members evaluate them for each row.
+//!
+//! DataFusion evaluates the members on an empty batch, and treats the list as constant if all of them return a scalar. A CASE does
+//! that even if it reads columns.
+
+use datafusion::arrow::datatypes::{DataType, FieldRef};
+use datafusion::common::Result;
+use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::logical_expr::expr_rewriter::NamePreserver;
+use datafusion::logical_expr::{
+    ColumnarValue, Expr, LogicalPlan, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature,
+    Volatility,
+};
+use datafusion::optimizer::{ApplyOrder, OptimizerConfig, OptimizerRule};
+
+const NAME: &str = "pg_per_row";
+
+/// It comes last, because other rules create lists and replace their columns with expressions.
+#[derive(Debug)]
+pub(super) struct ComputedListMembers;
+
+impl OptimizerRule for ComputedListMembers {
+    fn name(&self) -> &str {
+        "computed_list_members"
+    }
+
+    fn apply_order(&self) -> Option<ApplyOrder> {
+        Some(ApplyOrder::BottomUp)
+    }
+
+    fn rewrite(&self, plan: LogicalPlan, _: &dyn OptimizerConfig) -> Result<Transformed<LogicalPlan>> {
+        let names = NamePreserver::new(&plan);
+        let rewrite = |expr: Expr| {
+            if !expr.exists(|part| Ok(matches!(part, Expr::InList(list) if list.list.iter().any(is_computed))))? {
+                return Ok(Transformed::no(expr));
+            }
+            let name = names.save(&expr);
+            Ok(expr.transform_up(|part| Ok(wrap_members(part)))?.update_data(|expr| name.restore(expr)))
+        };
+        plan.map_expressions(|expr| match expr {
+            Expr::GroupingSet(_) => expr.map_children(rewrite),
+            _ => rewrite(expr),
+        })
+    }
+}
+
+fn is_computed(member: &Expr) -> bool {
+    match member {
+        Expr::Column(_) | Expr::Literal(..) => false,
+        Expr::ScalarFunction(call) if call.name() == NAME => false,
+        _ => member.any_column_refs() || member.is_volatile(),
+    }
+}
+
+fn wrap_members(mut expr: Expr) -> Transformed<Expr> {
+    let Expr::InList(list) = &mut expr else { return Transformed::no(expr) };
+    let per_row = ScalarUDF::from(PerRow(Signature::any(1, Volatility::Immutable)));
+    for member in list.list.iter_mut().filter(|member| is_computed(member)) {
+        *member = per_row.call(vec![std::mem::take(member)]);
+    }
+    Transformed::yes(expr)
+}
+
+/// Returns its argument as an array, never as a scalar.
+#[derive(Debug, PartialEq, Eq, Hash)]
+struct PerRow(Signature);
+
+impl ScalarUDFImpl for PerRow {
+    fn name(&self) -> &str {
+        NAME
+    }
+
+    fn signature(&self) -> &Signature {
+        &self.0
+    }
+
+    fn return_type(&self, types: &[DataType]) -> Result<DataType> {
+        Ok(types[0].clone())
+    }
+
+    fn return_field_from_args(&self, args: ReturnFieldArgs<'_>) -> Result<FieldRef> {
+        Ok(FieldRef::clone(&args.arg_fields[0]))
+    }
+
+    fn invoke_with_args(&self, call: ScalarFunctionArgs) -> Result<ColumnarValue> {
+        call.args[0].to_array(call.number_rows).map(ColumnarValue::Array)
+    }
+}
