@@ -73,7 +73,7 @@ impl FakePlane {
                 name: name.to_owned(),
                 options,
                 created_ms: 0,
-                relations: BTreeMap::new(),
+                relations: Default::default(),
                 views: BTreeMap::new(),
                 vgroups,
             };

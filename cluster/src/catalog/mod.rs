@@ -186,7 +186,7 @@ fn create_database(
         name: name.to_owned(),
         options: options.clone(),
         created_ms: stamp_ms,
-        relations: std::collections::BTreeMap::new(),
+        relations: Default::default(),
         views: std::collections::BTreeMap::new(),
         vgroups,
     };

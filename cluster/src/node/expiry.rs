@@ -37,8 +37,7 @@ impl Node {
             let Operation::DeleteRange { suid, .. } = step.operation else { return None };
             let catalog = self.catalog();
             let database = catalog.database_by_id(part.database)?;
-            let is_series =
-                database.relations.values().any(|relation| relation.suid == suid && relation.is_time_series());
+            let is_series = database.relations.get_by_suid(suid).is_some_and(|relation| relation.is_time_series());
             is_series.then(|| (suid, catalog.keep_floor(database, suid, self.world.clock.now_ms() - self.ahead_ms())))
         });
         floors.collect()

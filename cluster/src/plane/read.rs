@@ -186,7 +186,7 @@ impl Plane {
 
 fn relation(catalog: &Catalog, database: DatabaseId, suid: Suid) -> Option<&Arc<Relation>> {
     let database: &Arc<Database> = catalog.database_by_id(database)?;
-    database.relations.values().find(|relation| relation.suid == suid)
+    database.relations.get_by_suid(suid)
 }
 
 /// A table that a vgroup knows: a child, or the one series of a relation, which then has been renamed meanwhile.

@@ -160,7 +160,7 @@ impl Shares<'_> {
 
     /// Whether the relation keeps all its rows in one series, which comes and goes with it.
     fn single(&self, suid: Suid) -> bool {
-        let relation = self.database.relations.values().find(|relation| relation.suid == suid);
+        let relation = self.database.relations.get_by_suid(suid);
         relation.is_some_and(|relation| relation.kind != RelationKind::Super)
     }
 
@@ -317,7 +317,7 @@ mod tests {
             name: "d".to_owned(),
             options: model::options::DatabaseOptions::default(),
             created_ms: 0,
-            relations: BTreeMap::new(),
+            relations: Default::default(),
             views: BTreeMap::new(),
             vgroups: Vec::new(),
         };

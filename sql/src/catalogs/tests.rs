@@ -119,7 +119,7 @@ pub(crate) fn catalog() -> Catalog {
     let postgres = Database {
         id: DatabaseId(1),
         name: "postgres".into(),
-        relations: BTreeMap::new(),
+        relations: Default::default(),
         views: BTreeMap::new(),
         vgroups: Vec::new(),
         ..power.clone()

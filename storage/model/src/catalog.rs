@@ -15,6 +15,7 @@ use crate::moves::Work;
 use crate::options::DatabaseOptions;
 use crate::presets::{PresetChange, Presets};
 use crate::recovery::{Recovery, RecoveryChange};
+use crate::relations::Relations;
 use crate::replication::{Replication, ReplicationChange};
 use crate::schedule::Schedule;
 use crate::schema::{Column, Relation, RelationKind};
@@ -109,7 +110,7 @@ pub struct Database {
     /// Milliseconds since the epoch.
     pub created_ms: i64,
     /// Super, normal and plain tables by name.
-    pub relations: BTreeMap<String, Arc<Relation>>,
+    pub relations: Relations,
     /// Views by name.
     pub views: BTreeMap<String, Arc<View>>,
     /// Its shards in the order of their hash ranges.
@@ -291,7 +292,7 @@ impl Catalog {
     #[must_use]
     pub fn relation(&self, suid: Suid) -> Option<(&Arc<Database>, &Arc<Relation>)> {
         self.databases.values().find_map(|database| {
-            let relation = database.relations.values().find(|relation| relation.suid == suid)?;
+            let relation = database.relations.get_by_suid(suid)?;
             Some((database, relation))
         })
     }

@@ -23,6 +23,7 @@ pub mod presets;
 pub mod quick;
 pub mod recovery;
 pub mod refusal;
+pub mod relations;
 pub mod replication;
 pub mod scan;
 pub mod schedule;

@@ -328,7 +328,7 @@ impl Two {
 }
 
 fn database() -> Database {
-    let relations = BTreeMap::from([("st".to_owned(), relation(SUID, RelationKind::Super))]);
+    let relations = model::relations::Relations::from_iter([("st".to_owned(), relation(SUID, RelationKind::Super))]);
     let (name, options, views, vgroups) = Default::default();
     Database { id: DatabaseId(1), name, options, created_ms: 0, relations, views, vgroups }
 }

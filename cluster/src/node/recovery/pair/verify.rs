@@ -95,7 +95,7 @@ impl Verifier<'_> {
         let [here, source] = self.comparison.read(&Probe::Definitions).await?;
         let catalog = self.node.catalog();
         let database = catalog.database_by_id(self.database.id).ok_or_else(ended)?;
-        for (name, relation) in &database.relations {
+        for (name, relation) in database.relations.iter() {
             let bucket = (name.clone(), 0);
             match here.get(&bucket).filter(|own| source.get(&bucket) == Some(*own)) {
                 Some(definition) => {
