@@ -133,6 +133,11 @@ impl Header {
     ///
     /// If the bytes are not a header of a known format.
     pub fn decode(bytes: &[u8]) -> Result<Self, Corrupt> {
+        Self::decode_columns(bytes, None)
+    }
+
+    /// Reads a header with only the `wanted` columns, which must ascend, or with all of them for `None`.
+    pub(crate) fn decode_columns(bytes: &[u8], wanted: Option<&[ColumnId]>) -> Result<Self, Corrupt> {
         let mut reader = Reader::new(bytes, PLACE);
         let format = reader.u8()?;
         if format != FORMAT {
@@ -157,15 +162,7 @@ impl Header {
         let chunks = reader.varint_up_to(usize::from(u16::MAX))? as u16;
         let keys = take_place(&mut reader, chunks)?;
         let versions = if version_min < version_max { Some(take_place(&mut reader, chunks)?) } else { None };
-        let mut columns = Vec::new();
-        for _ in 0..reader.varint_up_to(usize::from(u16::MAX))? {
-            let id = ColumnId(reader.varint_up_to(usize::from(u16::MAX))? as u16);
-            let data_type = take_type(&mut reader)?;
-            let place = take_place(&mut reader, chunks)?;
-            let statistics = take_statistics(&mut reader)?;
-            columns.push(ColumnMeta { id, data_type, statistics, place });
-        }
-        reader.end()?;
+        let columns = take_columns(&mut reader, chunks, wanted)?;
         Ok(Self {
             suid,
             precision,
@@ -349,6 +346,26 @@ impl Header {
     ) -> Result<(ArrayRef, Option<BooleanBuffer>), Corrupt> {
         codec::decode_column(column.place.of(chunk)?, column.data_type, self.precision, self.rows, rows)
     }
+}
+
+fn take_columns(reader: &mut Reader<'_>, chunks: u16, wanted: Option<&[ColumnId]>) -> Result<Vec<ColumnMeta>, Corrupt> {
+    let stored = reader.varint_up_to(usize::from(u16::MAX).min(reader.rest().len()))?;
+    let needed = wanted.map_or(stored, <[ColumnId]>::len);
+    let mut columns = Vec::with_capacity(needed);
+    for _ in 0..stored {
+        if columns.len() == needed {
+            return Ok(columns);
+        }
+        let id = ColumnId(reader.varint_up_to(usize::from(u16::MAX))? as u16);
+        let data_type = take_type(reader)?;
+        let place = take_place(reader, chunks)?;
+        let statistics = take_statistics(reader)?;
+        if wanted.is_none_or(|wanted| wanted.binary_search(&id).is_ok()) {
+            columns.push(ColumnMeta { id, data_type, statistics, place });
+        }
+    }
+    reader.end()?;
+    Ok(columns)
 }
 
 fn put_directory(out: &mut Vec<u8>, directory: &[SidRun]) {

@@ -14,6 +14,7 @@ use rocksdb::{
     BlockBasedOptions, Cache, ColumnFamilyDescriptor, DB, DBCompressionType, DBRecoveryMode, Env, FlushOptions,
     IngestExternalFileOptions, Options, ReadOptions, SstFileWriter, WriteBatch, WriteBufferManager, WriteOptions,
 };
+use rustix::process::{Resource, getrlimit};
 
 use crate::halt::Halt;
 use crate::kv::{BlockStore, End, FileWriter, Finished, Linked, MetaBatch, Stored, Visit, records};
@@ -28,8 +29,10 @@ const META_BUFFER_BYTES_MIN: usize = 1 << 20;
 /// What a store takes of the disk ahead of writing its own log and its list of files, which have some KB: by default 13 MB for each
 /// vnode, which a start on a full disk does not find.
 const AHEAD_BYTES: usize = 1 << 20;
-/// Files that one vnode keeps open.
-const OPEN_FILES_MAX: i32 = 256;
+/// The number of files that one vnode may keep open, whatever the limit of the process.
+const OPEN_FILES_MIN: u64 = 256;
+/// With a high limit, a vnode may keep this fraction of it open, so that reads of old buckets need not reopen their files.
+const OPEN_FILES_DIVISOR: u64 = 256;
 
 /// How long an open waits until a store that was dropped just now is really closed.
 const CLOSING_WAIT: Duration = Duration::from_secs(10);
@@ -122,7 +125,10 @@ impl RocksShared {
         options.set_write_buffer_size(self.write_buffer);
         options.set_manifest_preallocation_size(AHEAD_BYTES);
         options.set_max_total_wal_size(AHEAD_BYTES as u64);
-        options.set_max_open_files(OPEN_FILES_MAX);
+        let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+        options.set_max_open_files((limit / OPEN_FILES_DIVISOR).clamp(OPEN_FILES_MIN, 1 << 16) as i32);
+        // Each shard has its own part of that limit. The default of 64 shards closes files long before the limit is reached.
+        options.set_table_cache_num_shard_bits(1);
         options.set_keep_log_file_num(2);
         options.set_stats_dump_period_sec(0);
         options.set_paranoid_checks(true);

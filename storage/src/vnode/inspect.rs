@@ -12,7 +12,7 @@ use crate::halt::Halt;
 use crate::kv::{BlockStore, RocksShared, RocksStore};
 use crate::vnode::keys::{self, PLAIN_BUCKET};
 use crate::vnode::meta::{self, Identity};
-use crate::vnode::options::HeaderBudget;
+use crate::vnode::runs::header_cache::HeaderCache;
 use crate::vnode::runs::run::Run;
 use crate::vnode::state::State;
 
@@ -78,7 +78,7 @@ pub(crate) fn inspect_store(store: &Arc<dyn BlockStore>, out: &mut dyn Write) ->
 }
 
 fn runs(store: &Arc<dyn BlockStore>) -> Result<Vec<Arc<Run>>, Halt> {
-    Run::find_all(store, &Arc::new(HeaderBudget::new(CACHE_BYTES)), (0, &Default::default()), "the vnode")
+    Run::find_all(store, &Arc::new(HeaderCache::new(CACHE_BYTES)), (0, &Default::default()), "the vnode")
 }
 
 fn print_state(identity: Option<&Identity>, state: &State, out: &mut dyn Write) -> io::Result<()> {

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! data = bucket i32 | run u32 | kind u8 | suid u32 | sid u32 | last key i64 | chunk u16
-//!   kind 0 chunk, 1 block header, 2 run header (without the rest)
+//!   kind 0 chunk, 1 block header, 2 run header, 3 series of the run (the last two without the rest)
 //! meta = letter | rest
 //!   F format   A counters   S series (sid)   D dropped relation (suid)   P row ids of a plain table (suid)
 //!   G relation with dropped tables (suid)   K inherited runs   L bookmarks   N aliases
@@ -21,6 +21,7 @@ pub(crate) const PLAIN_BUCKET: i32 = i32::MIN;
 pub(crate) const KIND_CHUNK: u8 = 0;
 pub(crate) const KIND_HEADER: u8 = 1;
 pub(crate) const KIND_RUN: u8 = 2;
+pub(crate) const KIND_SERIES: u8 = 3;
 
 /// Bytes of bucket, run and kind.
 const PREFIX: usize = 9;
@@ -31,6 +32,27 @@ pub(crate) struct BlockId {
     pub(crate) suid: Suid,
     pub(crate) sid: u32,
     pub(crate) key: i64,
+}
+
+impl BlockId {
+    pub(crate) const MIN: Self = Self::first_of(Suid(0));
+    pub(crate) const MAX: Self = Self::last_of(Suid(u32::MAX));
+
+    pub(crate) const fn first_of(suid: Suid) -> Self {
+        Self { suid, sid: 0, key: i64::MIN }
+    }
+
+    pub(crate) const fn last_of(suid: Suid) -> Self {
+        Self { suid, sid: u32::MAX, key: i64::MAX }
+    }
+
+    /// Returns the next possible id of the same relation.
+    pub(crate) fn successor(self) -> Option<Self> {
+        match self.key.checked_add(1) {
+            Some(key) => Some(Self { key, ..self }),
+            None => Some(Self { sid: self.sid.checked_add(1)?, key: i64::MIN, ..self }),
+        }
+    }
 }
 
 /// The bucket of a time.

@@ -26,7 +26,7 @@ mod write;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, Weak};
@@ -46,6 +46,7 @@ use crate::vnode::read::layers::Gaps;
 pub use crate::vnode::read::resolve::{ResolvedKeys, ResolvedRange};
 pub use crate::vnode::runs::compaction::{Compaction, Progress};
 use crate::vnode::runs::flush::Frozen;
+use crate::vnode::runs::index::RunIndex;
 use crate::vnode::runs::report::Report;
 pub use crate::vnode::runs::report::Written;
 use crate::vnode::runs::run::Run;
@@ -138,6 +139,8 @@ struct Inner {
     frozen_gone: BTreeMap<u32, Suid>,
     /// By bucket, from oldest to newest.
     runs: BTreeMap<i32, Vec<Arc<Run>>>,
+    /// The runs of each relation that was read since `runs` changed.
+    run_indexes: Mutex<HashMap<Suid, Arc<RunIndex>>>,
     /// Replaced runs that a scan may still read.
     retired: Vec<Arc<Run>>,
     next_run: u32,
@@ -558,6 +561,7 @@ impl Inner {
             frozen: None,
             frozen_gone: BTreeMap::new(),
             runs: BTreeMap::new(),
+            run_indexes: Mutex::default(),
             retired: Vec::new(),
             next_run,
             merging: None,
@@ -570,6 +574,12 @@ impl Inner {
         let runs = self.runs.entry(run.bucket).or_default();
         let at = runs.partition_point(|other| other.header.version_max <= run.header.version_max);
         runs.insert(at, run);
+        self.run_indexes.get_mut().clear();
+    }
+
+    fn run_index(&self, suid: Suid) -> Arc<RunIndex> {
+        let build = || Arc::new(RunIndex::new(suid, self.runs.values().flatten()));
+        Arc::clone(self.run_indexes.lock().entry(suid).or_insert_with(build))
     }
 
     /// Rows and bytes that are not on disk.

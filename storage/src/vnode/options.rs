@@ -6,11 +6,12 @@ use std::sync::{Arc, OnceLock};
 
 use model::schema::Compression;
 use model::{ColumnId, DatabaseId, Precision, Suid, VgroupId};
-use parking_lot::{Mutex, RwLock};
+use parking_lot::RwLock;
 
 use crate::files::Space;
 use crate::halt::Halt;
 use crate::kv::{BlockStore, End, MemoryStores, RocksShared, RocksStore};
+use crate::vnode::runs::header_cache::HeaderCache;
 use crate::vnode::runs::pace::Pace;
 use crate::vnode::runs::scheduler::Scheduler;
 use crate::vnode::write::budget::MemtableBudget;
@@ -135,7 +136,7 @@ pub struct StorageEnv {
     stores: Stores,
     scheduler: Scheduler,
     pace: Pace,
-    headers: Arc<HeaderBudget>,
+    headers: Arc<HeaderCache>,
     memtables: Arc<MemtableBudget>,
     /// The disk; none: it always has room.
     space: OnceLock<Arc<Space>>,
@@ -196,7 +197,7 @@ impl StorageEnv {
             stores: Stores::Rocks(RocksShared::new(options.block_cache_bytes)?),
             scheduler: Scheduler::start(options.workers, options.merge_workers),
             pace: Pace::new(if options.workers == 0 { 0 } else { options.merge_bytes_per_second }),
-            headers: Arc::new(HeaderBudget::new(options.header_bytes_max)),
+            headers: Arc::new(HeaderCache::new(options.header_bytes_max)),
             memtables: MemtableBudget::new(options.memtable_bytes_max),
             space: OnceLock::new(),
         }))
@@ -216,7 +217,7 @@ impl StorageEnv {
             stores: Stores::Memory(stores),
             scheduler: Scheduler::start(0, 0),
             pace: Pace::new(0),
-            headers: Arc::new(HeaderBudget::new(64 << 20)),
+            headers: Arc::new(HeaderCache::new(64 << 20)),
             memtables: MemtableBudget::new(1 << 30),
             space: OnceLock::new(),
         })
@@ -284,7 +285,7 @@ impl StorageEnv {
         &self.pace
     }
 
-    pub(crate) fn headers(&self) -> &Arc<HeaderBudget> {
+    pub(crate) fn headers(&self) -> &Arc<HeaderCache> {
         &self.headers
     }
 
@@ -306,88 +307,7 @@ impl StorageEnv {
     /// Bytes of block headers in memory.
     #[must_use]
     pub fn header_bytes(&self) -> u64 {
-        self.headers.bytes()
-    }
-}
-
-/// Bounds the bytes of block headers in memory: whoever loads headers registers a way to forget them. Newest values that
-/// are kept ([`Aside`]) have up to half of it.
-pub(crate) struct HeaderBudget {
-    bytes_max: usize,
-    loaded: Mutex<Loaded>,
-}
-
-#[derive(Default)]
-struct Loaded {
-    bytes: usize,
-    /// Bytes that are set aside for others than headers.
-    aside: usize,
-    /// Oldest first.
-    entries: std::collections::VecDeque<(usize, Box<dyn Fn() + Send>)>,
-}
-
-impl HeaderBudget {
-    pub(crate) fn new(bytes_max: usize) -> Self {
-        Self { bytes_max, loaded: Mutex::default() }
-    }
-
-    fn bytes(&self) -> u64 {
-        let loaded = self.loaded.lock();
-        (loaded.bytes + loaded.aside) as u64
-    }
-
-    /// Bytes that the headers of one run may take. Those of a larger one would drive out all others, again and again.
-    pub(crate) fn most_of_one(&self) -> usize {
-        self.bytes_max / 2
-    }
-
-    /// Notes that headers of `bytes` are in memory now; `forget` frees them. The oldest ones go when the budget is
-    /// exceeded; a scan that uses them keeps its own reference.
-    pub(crate) fn loaded(&self, bytes: usize, forget: Box<dyn Fn() + Send>) {
-        let mut victims = Vec::new();
-        {
-            let mut loaded = self.loaded.lock();
-            loaded.bytes += bytes;
-            loaded.entries.push_back((bytes, forget));
-            while loaded.bytes + loaded.aside > self.bytes_max && loaded.entries.len() > 1 {
-                let Some((bytes, victim)) = loaded.entries.pop_front() else { break };
-                loaded.bytes -= bytes;
-                victims.push(victim);
-            }
-        }
-        for victim in victims {
-            victim();
-        }
-    }
-}
-
-/// Bytes set aside in the budget of headers until this is dropped.
-pub(crate) struct Aside {
-    budget: Arc<HeaderBudget>,
-    bytes: usize,
-}
-
-impl Aside {
-    /// None yet.
-    pub(crate) fn new(budget: &Arc<HeaderBudget>) -> Self {
-        Self { budget: Arc::clone(budget), bytes: 0 }
-    }
-
-    /// Sets so many bytes aside instead. False, and nothing is changed, if that would be more than half of the budget.
-    pub(crate) fn resize(&mut self, bytes: usize) -> bool {
-        let mut loaded = self.budget.loaded.lock();
-        let aside = loaded.aside - self.bytes + bytes;
-        let fits = aside <= self.budget.bytes_max / 2;
-        if fits {
-            (loaded.aside, self.bytes) = (aside, bytes);
-        }
-        fits
-    }
-}
-
-impl Drop for Aside {
-    fn drop(&mut self) {
-        self.budget.loaded.lock().aside -= self.bytes;
+        self.headers.bytes() as u64
     }
 }
 

@@ -17,9 +17,12 @@ use serde::{Deserialize, Serialize};
 use super::histories::{Age, MARGIN};
 use crate::halt::Halt;
 use crate::vnode::read::layers::Gaps;
-use crate::vnode::read::merge::{BATCH_BYTES, Picks, SeriesMerge};
+use crate::vnode::read::merge::{BATCH_BYTES, Picks, SeriesMerge, Source};
 use crate::vnode::read::segment::{SeriesFilter, Wanted, WantedColumn};
 use crate::vnode::read::view::View;
+use crate::vnode::runs::flush::chunk_sources;
+use crate::vnode::runs::headers::BlockStream;
+use crate::vnode::runs::run::{Block, Run};
 use crate::vnode::state::State;
 use crate::vnode::write::memtable::some_set;
 use crate::vnode::write::registry::Series;
@@ -285,28 +288,40 @@ impl Filling<'_> {
     /// The rows of a relation that may pass, from about a place on, with each version above the mark by itself; and their columns.
     fn merge(&self, mut view: View, done: Option<(u32, i64)>) -> Result<(SeriesMerge, Vec<WantedColumn>), Halt> {
         let sieve = self.sieve;
-        view.runs.retain(|run| sieve.may_pass(run.header.version_max));
+        let mut runs: Vec<_> = view.runs.iter().filter(|run| sieve.may_pass(run.header.version_max)).collect();
+        runs.sort_by_key(|run| run.header.version_max);
         view.chunks.retain(|chunk| {
             sieve.first || (chunk.version_max > sieve.after && chunk.versions.iter().any(|of| sieve.passes(*of)))
         });
-        let series = done.map_or(SeriesFilter::All, |(sid, _)| {
-            SeriesFilter::Set(view.list.sids().into_iter().filter(|other| *other >= sid).collect())
-        });
-        let mut wanted =
-            Wanted { columns: Vec::new(), series, range: TimeRange::ALL, tombstones: view.tombstones.clone() };
-        let mut blocks = view.blocks(&wanted, &[], &[])?;
-        for (_, blocks) in &mut blocks {
-            blocks.retain(|block| sieve.may_pass(block.header.version_max) && Some(block.last()) > done);
-        }
         let relation = self.database.relations.values().filter(|relation| sieve.first && relation.suid == view.suid);
         let defined = relation.flat_map(|relation| &relation.columns).map(|of| (of.id, of.data_type));
-        let stored = blocks.iter().flat_map(|(_, blocks)| blocks).flat_map(|block| &block.header.columns);
+        let stored = runs.iter().map(|run| run.columns(view.suid)).collect::<Result<Vec<_>, _>>()?;
         let held = view.chunks.iter().flat_map(|chunk| &chunk.columns).map(|of| (of.id, of.data_type));
-        let all = stored.map(|of| (of.id, of.data_type)).chain(held).chain(defined).filter(|(id, _)| *id != VERSIONS);
-        wanted.columns = WantedColumn::all(all, self.vnode.options.precision);
-        let wanted = Arc::new(wanted);
-        let merge = SeriesMerge::new(view.sources_of(blocks, &wanted, &[]));
-        Ok((merge.in_layers(Gaps::above(sieve.after)), wanted.columns.clone()))
+        let all = stored.into_iter().flatten().chain(held).chain(defined).filter(|(id, _)| *id != VERSIONS);
+        let columns = WantedColumn::all(all, self.vnode.options.precision);
+        let [from_cursor, after_cursor] = [0, 1].map(|skip| {
+            let series = done.map_or(SeriesFilter::All, |(sid, _)| {
+                SeriesFilter::Set(view.list.sids().into_iter().filter(|other| *other >= sid + skip).collect())
+            });
+            Arc::new(Wanted {
+                columns: columns.clone(),
+                series,
+                range: TimeRange::ALL,
+                tombstones: view.tombstones.clone(),
+            })
+        });
+        // Streams are opened when the merge reaches them, so a page reads only the runs that its rows come from.
+        let stream = |run: &Arc<Run>| -> Box<dyn Source> {
+            let (wanted, key) = match done {
+                Some((_, key)) if run.header.key_range.max <= key => (&after_cursor, i64::MIN),
+                Some((sid, key)) if from_cursor.series.contains(sid) => (&from_cursor, key + 1),
+                _ => (&from_cursor, i64::MIN),
+            };
+            let may_pass = move |_: &Run, block: &Block| Ok(sieve.may_pass(block.header.version_max));
+            Box::new(BlockStream::new(run, view.suid, wanted, key, Box::new(may_pass)))
+        };
+        let sources = runs.into_iter().map(stream).chain(chunk_sources(&view.chunks, &from_cursor)).collect();
+        Ok((SeriesMerge::new(sources).in_layers(Gaps::above(sieve.after)), columns))
     }
 
     fn add_rows(&mut self, suid: Suid, mut picks: Picks, columns: &[WantedColumn], done: Option<(u32, i64)>) {

@@ -38,11 +38,12 @@ impl Vnode {
         }
         let mut sids: Vec<u32> = tables.iter().flatten().map(|series| series.sid).collect();
         sids.sort_unstable();
+        sids.dedup();
         let (series, range) = (SeriesFilter::Set(sids.into()), TimeRange::of(keys.iter().copied()));
         let wanted = Arc::new(Wanted { columns: Vec::new(), series, range, tombstones: view.tombstones.clone() });
-        view.runs.retain(|run| run.header.version_min <= floor);
+        view.retain_runs(|run| run.header.version_min <= floor);
         view.chunks.retain(|chunk| chunk.versions.iter().any(|version| *version <= floor));
-        for mut source in view.sources(&wanted, &[], &[])? {
+        for mut source in view.sources(&wanted)? {
             note_versions(&mut *source, floor, &mut own)?;
         }
         // Of equal versions that say whose they are, the source has all that is here, and perhaps older cells of its own.

@@ -29,7 +29,7 @@ impl Vnode {
         rows.filters.clear();
         rows.conditions.clear();
         let prepared = self.prepare(&rows);
-        if prepared.count() <= FEW_SERIES {
+        if prepared.count_series(&prepared.series) <= FEW_SERIES {
             let mut sids = prepared.sids().into_iter();
             let mut prepared = prepared;
             return Ok(Box::new(std::iter::from_fn(move || {
@@ -47,7 +47,7 @@ impl Vnode {
         let split = self.newest_bucket(&prepared, rows.range);
         let newest = RowsRequest { range: TimeRange { min: split, ..rows.range }, ..rows.clone() };
         let whole = split == rows.range.min;
-        let scan = RowsScan::start(&prepared, newest)?;
+        let scan = RowsScan::new(prepared.clone(), newest);
         let first = Forwards { scan, carry: None, per_column, settled_only: !whole, found: Vec::new(), done: false };
         let rest = (!whole).then_some((prepared, rows, split));
         Ok(Box::new(Many { pass: first, rest, failed: false }))
@@ -85,7 +85,7 @@ impl Many {
             rows.range.max = split.saturating_sub(1);
         }
         let per_column = self.pass.per_column;
-        let scan = RowsScan::start(&prepared, rows)?;
+        let scan = RowsScan::new(prepared, rows);
         self.pass = Forwards { scan, carry: None, per_column, settled_only: false, found: Vec::new(), done: false };
         self.pass.step()
     }
@@ -113,7 +113,8 @@ fn backwards(
 ) -> Result<Option<RecordBatch>, Halt> {
     prepared.series = SeriesFilter::Set(Arc::from([sid]));
     let series = Series::Sids(Arc::from([Sid(sid)]));
-    let mut scan = RowsScan::start(prepared, RowsRequest { order: Order::TimeDescending, series, ..request.clone() })?;
+    let mut scan =
+        RowsScan::new(prepared.clone(), RowsRequest { order: Order::TimeDescending, series, ..request.clone() });
     scan.step_max = if per_column { FIRST_STEP } else { 1 };
     let Some(first) = scan.next().transpose()? else { return Ok(None) };
     let newest = first.batch.slice(0, 1);

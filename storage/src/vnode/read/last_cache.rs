@@ -20,12 +20,12 @@ use parking_lot::Mutex;
 
 use crate::halt::Halt;
 use crate::vnode::Vnode;
-use crate::vnode::options::Aside;
 use crate::vnode::read::aggregate::Aggregation;
 use crate::vnode::read::overlay::Overlaid;
 use crate::vnode::read::scan::{Prepared, batch};
 use crate::vnode::read::segment::SeriesFilter;
 use crate::vnode::read::view::View;
+use crate::vnode::runs::header_cache::Reservation;
 use crate::vnode::write::memtable::as_type;
 
 /// Whether a table has rows in a range, and where its newest one is.
@@ -67,7 +67,7 @@ struct Kept {
     deletes: u64,
     /// The first is [`NEWEST`].
     columns: Vec<Column>,
-    memory: Aside,
+    memory: Reservation,
 }
 
 /// One aggregate by sid.
@@ -204,7 +204,7 @@ impl Vnode {
             outdated => {
                 let live = self.inner.read().state.relations();
                 self.last_cache.retain(|suid| suid == view.suid || live.contains(&suid));
-                Kept::build(view, request, outdated, Aside::new(self.env.headers()))?
+                Kept::build(view, request, outdated, Reservation::new(self.env.headers()))?
             }
         };
         let answer = kept.answer(prepared, request);
@@ -222,7 +222,12 @@ impl Kept {
     }
 
     /// Reads everything: what is asked for, and what was kept so far.
-    fn build(view: &View, request: &AggregateRequest, outdated: Option<Self>, memory: Aside) -> Result<Self, Halt> {
+    fn build(
+        view: &View,
+        request: &AggregateRequest,
+        outdated: Option<Self>,
+        memory: Reservation,
+    ) -> Result<Self, Halt> {
         let before = outdated.into_iter().flat_map(|kept| kept.columns);
         let before = before.filter(|column| column.is_current(&request.rows)).map(|column| column.of);
         let mut columns = vec![Column::new(NEWEST)];
@@ -271,13 +276,16 @@ impl Kept {
             }
         }
         for run in view.runs.iter().filter(|run| run.header.version_max > self.horizon) {
-            for block in run.blocks(view.suid)?.iter().filter(|block| block.header.version_max > self.horizon) {
+            run.visit_blocks(view.suid, Some(&[]), |block| {
                 let header = &block.header;
+                if header.version_max <= self.horizon {
+                    return;
+                }
                 let first = if header.is_single_series() { header.key_min } else { i64::MIN };
                 for series in &header.directory {
                     changed.note(series.sid.0, self.columns[0].key(series.sid.0), first);
                 }
-            }
+            })?;
         }
         let (mut whole, mut behind, mut from) = (Vec::new(), Vec::new(), i64::MAX);
         for (sid, append) in changed.tables {

@@ -15,5 +15,6 @@ pub(crate) mod picked;
 pub(crate) mod resolve;
 pub(crate) mod scan;
 pub(crate) mod segment;
+pub(crate) mod steps;
 pub(crate) mod time_merge;
 pub(crate) mod view;

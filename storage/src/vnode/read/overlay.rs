@@ -13,7 +13,7 @@ use crate::vnode::write::memtable::MemChunk;
 use crate::vnode::write::registry::Series;
 
 /// An overlay as a view's next writes.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(crate) struct Overlaid {
     /// Oldest first.
     pub(crate) chunks: Vec<Arc<MemChunk>>,

@@ -4,13 +4,17 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 
+use model::scan::Order;
 use model::schema::Relation;
 use model::write::Tables;
 use model::{Name, Sid, Suid, TimeRange};
 
 use crate::halt::Halt;
 use crate::vnode::read::merge::{Picks, SeriesMerge};
+use crate::vnode::read::overlay::Overlaid;
+use crate::vnode::read::scan::Prepared;
 use crate::vnode::read::segment::{SeriesFilter, Wanted, WantedColumn};
+use crate::vnode::read::steps::ScanSteps;
 use crate::vnode::read::view::View;
 use crate::vnode::{BATCH_ROWS_MAX, Vnode};
 
@@ -154,18 +158,16 @@ impl View {
         range: TimeRange,
         mut see: impl FnMut(&Picks, &[WantedColumn]),
     ) -> Result<(), Halt> {
-        if range.is_empty() {
-            return Ok(());
-        }
-        let wanted = Arc::new(Wanted { columns, series, range, tombstones: self.tombstones.clone() });
-        let mut merge = SeriesMerge::new(self.sources(&wanted, &[], &[])?);
-        loop {
-            let picks = merge.next(BATCH_ROWS_MAX)?;
-            if picks.rows == 0 {
-                return Ok(());
+        let prepared = Prepared { view: self.clone(), overlaid: Overlaid::default(), series: series.clone() };
+        let mut steps = ScanSteps::new(series.clone(), range, Order::Any);
+        let wanted = Wanted { columns, series, range, tombstones: self.tombstones.clone() };
+        while let Some(step) = steps.next(&prepared, &wanted)? {
+            let mut merge = SeriesMerge::new(self.sources(&step)?);
+            while let picks @ Picks { rows: 1.., .. } = merge.next(BATCH_ROWS_MAX)? {
+                see(&picks, &wanted.columns);
             }
-            see(&picks, &wanted.columns);
         }
+        Ok(())
     }
 
     /// Which of some rows exist. `places` are ascending, each once. A block without any of them is not read.
@@ -189,8 +191,8 @@ impl View {
                 found[at] = found[at] || chunk.rows_at(places[at]).any(lives);
             }
         }
-        for run in self.runs.iter().filter(|run| run.header.key_range.overlaps(range)) {
-            for block in run.wanted_blocks(self.suid, &wanted)? {
+        for (run, blocks) in self.blocks(&wanted)? {
+            for block in blocks {
                 let inside = among(places, block.first(), block.last());
                 if found[inside.clone()].iter().all(|found| *found) {
                     continue;
@@ -221,13 +223,13 @@ impl View {
                 lacking.push(chunk.key_range);
             }
         }
-        for run in &self.runs {
-            for block in run.blocks(self.suid)? {
+        for run in self.runs.iter() {
+            run.visit_blocks(self.suid, Some(&[id]), |block| {
                 let values = block.header.column(id).map_or(0, |column| column.statistics.count as usize);
                 if values < block.header.rows {
                     lacking.push(block.keys());
                 }
-            }
+            })?;
         }
         Ok(lacking.into_iter().reduce(TimeRange::hull))
     }

@@ -5,10 +5,11 @@ use std::sync::Arc;
 use arrow::array::{ArrayRef, Int64Array, PrimitiveArray, RecordBatch, RecordBatchOptions, StringArray, UInt32Array};
 use arrow::datatypes::{Int64Type, SchemaRef};
 use model::scan::{
-    Order, Output, RowsRequest, ScanRequest, Series, StatisticsRequest, TagsRequest, column_bytes, statistics_schema,
+    ColumnFilter, Order, Output, RowsRequest, ScanRequest, Series, StatisticsRequest, TagsRequest, column_bytes,
+    statistics_schema,
 };
 use model::schema::Relation;
-use model::{ColumnId, Precision, TimeRange};
+use model::{ColumnId, Precision};
 
 use crate::halt::Halt;
 use crate::vnode::read::assemble::per_series;
@@ -16,6 +17,7 @@ use crate::vnode::read::decide::Conditions;
 use crate::vnode::read::merge::{BATCH_BYTES, Picks, SeriesMerge};
 use crate::vnode::read::overlay::{self, Overlaid};
 use crate::vnode::read::segment::{SeriesFilter, Wanted, WantedColumn};
+use crate::vnode::read::steps::ScanSteps;
 use crate::vnode::read::time_merge::TimeMerge;
 use crate::vnode::read::view::View;
 use crate::vnode::tombstones::Tombstones;
@@ -35,19 +37,15 @@ const FIRST_BATCH_ROWS: usize = 1024;
 impl Vnode {
     pub(crate) fn scan_now(&self, request: ScanRequest) -> Result<Batches, Halt> {
         let batches: Batches = match request {
-            ScanRequest::Rows(request) => Box::new(self.rows(request)?.map(|rows| Ok(rows?.batch))),
+            ScanRequest::Rows(request) => {
+                Box::new(RowsScan::new(self.prepare(&request), request).map(|rows| Ok(rows?.batch)))
+            }
             ScanRequest::Tags(request) => Box::new(self.tags(request)),
             ScanRequest::LastValues(request) => self.last_values(request)?,
             ScanRequest::Statistics(request) => Box::new(std::iter::once(Ok(self.statistics(&request)))),
             ScanRequest::Aggregate(request) => self.aggregate(request)?,
         };
         Ok(Box::new(Held { batches, _vnode: self.me.upgrade() }))
-    }
-
-    /// Starts a scan of rows.
-    pub(crate) fn rows(&self, request: RowsRequest) -> Result<RowsScan, Halt> {
-        let prepared = self.prepare(&request);
-        RowsScan::start(&prepared, request)
     }
 
     /// Takes a view for a request, with its overlay and the series that it asks for.
@@ -123,24 +121,11 @@ impl Vnode {
     /// Counts what is stored.
     fn statistics(&self, request: &StatisticsRequest) -> RecordBatch {
         let view = self.view(request.relation.suid);
-        let (mut rows, mut bytes) = (0, 0);
-        for run in &view.runs {
-            for (_, of_run, bytes_of_run) in run.header.relations.iter().filter(|(suid, ..)| *suid == view.suid) {
-                rows += (*of_run as f64 * share(run.header.key_range, request.range)) as u64;
-                bytes += bytes_of_run;
-            }
-        }
-        let rows = rows + view.chunks.iter().map(|chunk| chunk.rows() as u64).sum::<u64>();
+        let rows =
+            view.estimate_stored_rows(request.range) + view.chunks.iter().map(|chunk| chunk.rows() as u64).sum::<u64>();
         let one = |number: u64| Arc::new(Int64Array::from(vec![number as i64])) as ArrayRef;
-        batch(&statistics_schema(), vec![one(view.list.len() as u64), one(rows), one(bytes)], 1)
+        batch(&statistics_schema(), vec![one(view.list.len() as u64), one(rows), one(view.runs.bytes)], 1)
     }
-}
-
-/// The part of `whole` that lies in `range`, from 0 to 1.
-fn share(whole: TimeRange, range: TimeRange) -> f64 {
-    let length = |range: TimeRange| range.max as f64 - range.min as f64 + 1.0;
-    let common = whole.intersect(range);
-    if common.is_empty() { 0.0 } else { length(common) / length(whole) }
 }
 
 /// A scan keeps its vnode, so that whoever waits for the last reference to it waits for the scan too.
@@ -159,6 +144,7 @@ impl Iterator for Held {
 }
 
 /// A request with its view.
+#[derive(Clone)]
 pub(crate) struct Prepared {
     pub(crate) view: View,
     pub(crate) overlaid: Overlaid,
@@ -166,9 +152,8 @@ pub(crate) struct Prepared {
 }
 
 impl Prepared {
-    /// How many series are asked for.
-    pub(crate) fn count(&self) -> usize {
-        match &self.series {
+    pub(crate) fn count_series(&self, series: &SeriesFilter) -> usize {
+        match series {
             SeriesFilter::All => self.view.list.len() + self.overlaid.tables.len(),
             SeriesFilter::Set(sids) => sids.len(),
         }
@@ -190,7 +175,12 @@ impl Prepared {
 
     /// The series that are asked for, ascending.
     pub(crate) fn sids(&self) -> Vec<u32> {
-        match &self.series {
+        self.list_series(&self.series)
+    }
+
+    /// Returns the sids that a filter selects, ascending.
+    pub(crate) fn list_series(&self, series: &SeriesFilter) -> Vec<u32> {
+        match series {
             SeriesFilter::All => {
                 let mut sids = self.view.list.sids();
                 sids.extend(self.overlaid.tables.iter().map(|series| series.sid));
@@ -203,7 +193,12 @@ impl Prepared {
 
 /// A scan of rows under way.
 pub(crate) struct RowsScan {
-    merge: Merge,
+    prepared: Prepared,
+    steps: ScanSteps,
+    order: Order,
+    filters: Vec<ColumnFilter>,
+    /// Merges the rows of the current step.
+    merge: Option<Merge>,
     output: Vec<Output>,
     wanted: Arc<Wanted>,
     conditions: Arc<Conditions>,
@@ -261,7 +256,7 @@ impl Tables {
 }
 
 impl RowsScan {
-    pub(crate) fn start(prepared: &Prepared, request: RowsRequest) -> Result<Self, Halt> {
+    pub(crate) fn new(prepared: Prepared, request: RowsRequest) -> Self {
         let mut columns: Vec<WantedColumn> = Vec::new();
         for output in &request.output {
             if let Output::Column(id) = output
@@ -276,10 +271,12 @@ impl RowsScan {
         let (series, tombstones) = (prepared.series.clone(), prepared.tombstones());
         let wanted = Arc::new(Wanted { columns, series, range: request.range, tombstones });
         // A limit counts rows before filters, so blocks may not be left out by them.
-        let filters = if request.limit.is_some() { &[][..] } else { &request.filters[..] };
-        let merge = start_merge(prepared, &wanted, filters, &conditions, request.order)?;
-        Ok(Self {
-            merge,
+        let filters = if request.limit.is_some() { Vec::new() } else { request.filters.clone() };
+        Self {
+            steps: ScanSteps::new(prepared.series.clone(), request.range, request.order),
+            order: request.order,
+            filters,
+            merge: None,
             schema: request.schema(),
             output: request.output,
             wanted,
@@ -291,7 +288,8 @@ impl RowsScan {
             step: FIRST_BATCH_ROWS,
             step_max: BATCH_ROWS_MAX,
             failed: false,
-        })
+            prepared,
+        }
     }
 
     fn next_rows(&mut self) -> Result<Option<Rows>, Halt> {
@@ -302,11 +300,16 @@ impl RowsScan {
         let mut looked = 0;
         let picks = loop {
             let mut picks = match &mut self.merge {
-                Merge::Series(merge) => merge.next(most)?,
-                Merge::Time(merge) => merge.next(most)?,
+                Some(Merge::Series(merge)) => merge.next(most)?,
+                Some(Merge::Time(merge)) => merge.next(most)?,
+                None => Picks::default(),
             };
             if picks.rows == 0 && !picks.paused {
-                return Ok(None);
+                let is_first = self.merge.take().is_none();
+                let Some(wanted) = self.steps.next(&self.prepared, &self.wanted)? else { return Ok(None) };
+                self.merge = Some(start_merge(&self.prepared, &wanted, &self.filters, &self.conditions, self.order)?);
+                // Conditions can exclude step after step, and the scan must stay cancellable.
+                picks.paused = !is_first && !self.conditions.is_empty();
             }
             looked += picks.rows;
             self.decide(&mut picks);
@@ -369,16 +372,11 @@ impl Iterator for RowsScan {
 fn start_merge(
     prepared: &Prepared,
     wanted: &Arc<Wanted>,
-    filters: &[model::scan::ColumnFilter],
+    filters: &[ColumnFilter],
     conditions: &Arc<Conditions>,
     order: Order,
 ) -> Result<Merge, Halt> {
     let more = &prepared.overlaid.chunks;
-    let empty =
-        TimeRange::is_empty(wanted.range) || matches!(&wanted.series, SeriesFilter::Set(sids) if sids.is_empty());
-    if empty {
-        return Ok(Merge::Series(SeriesMerge::new(Vec::new())));
-    }
     let by_series = match order {
         Order::Any | Order::SeriesTime => true,
         // Of one series both orders are the same.

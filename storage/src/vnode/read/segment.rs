@@ -58,22 +58,29 @@ impl WantedColumn {
 #[derive(Clone, Debug)]
 pub(crate) enum SeriesFilter {
     All,
-    /// Ascending.
+    /// Ascending, each once.
     Set(Arc<[u32]>),
 }
 
 impl SeriesFilter {
     pub(crate) fn contains(&self, sid: u32) -> bool {
+        self.overlaps(sid, sid)
+    }
+
+    /// Returns a range that contains all its sids.
+    pub(crate) fn bounds(&self) -> (u32, u32) {
         match self {
-            Self::All => true,
-            Self::Set(sids) => sids.binary_search(&sid).is_ok(),
+            Self::All => (0, u32::MAX),
+            Self::Set(sids) => sids.first().copied().zip(sids.last().copied()).unwrap_or((u32::MAX, u32::MAX)),
         }
     }
 
     /// Whether some sid in `first..=last` is inside.
     pub(crate) fn overlaps(&self, first: u32, last: u32) -> bool {
+        let (least, greatest) = self.bounds();
         match self {
             Self::All => true,
+            Self::Set(sids) if (greatest - least) as usize + 1 == sids.len() => least <= last && first <= greatest,
             Self::Set(sids) => sids.get(sids.partition_point(|sid| *sid < first)).is_some_and(|sid| *sid <= last),
         }
     }
@@ -169,6 +176,9 @@ impl Segment {
             return None;
         }
         let rows = chunk_rows(chunk, wanted);
+        if rows.is_empty() {
+            return None;
+        }
         let order = chunk.order();
         // Where few rows are wanted no more of a column is copied than these.
         let few = rows.len() * FEW_ROWS_PART < chunk.rows();
@@ -321,10 +331,10 @@ fn chunk_rows(chunk: &MemChunk, wanted: &Wanted) -> Vec<u32> {
         let at = *row as usize;
         !touched || !wanted.hides(chunk.sids[at], chunk.keys[at], chunk.versions.get(at))
     };
+    let find = |wanted: (u32, i64), after: bool| {
+        partition(chunk.rows(), |at| if after { place(at) <= wanted } else { place(at) < wanted })
+    };
     if let Some(sids) = wanted.series.few() {
-        let find = |wanted: (u32, i64), after: bool| {
-            partition(chunk.rows(), |at| if after { place(at) <= wanted } else { place(at) < wanted })
-        };
         let ranges = sids.iter().map(|sid| find((*sid, wanted.range.min), false)..find((*sid, wanted.range.max), true));
         return ranges.flatten().map(row_at).filter(alive).collect();
     }
@@ -332,7 +342,12 @@ fn chunk_rows(chunk: &MemChunk, wanted: &Wanted) -> Vec<u32> {
         let at = *row as usize;
         wanted.range.contains(chunk.keys[at]) && wanted.series.contains(chunk.sids[at])
     };
-    (0..chunk.rows()).map(row_at).filter(|row| inside(row) && alive(row)).collect()
+    let is_wanted = |row: &u32| inside(row) && alive(row);
+    if let Some(ranks) = chunk.ranks_in_narrow_range(wanted.range) {
+        return ranks.into_iter().map(|rank| row_at(rank as usize)).filter(is_wanted).collect();
+    }
+    let (first, last) = wanted.series.bounds();
+    (find((first, i64::MIN), false)..find((last, i64::MAX), true)).map(row_at).filter(is_wanted).collect()
 }
 
 /// The first of `0..len` for which `before` does not hold.

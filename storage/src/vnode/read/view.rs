@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use model::scan::ColumnFilter;
 use model::types::Value;
-use model::{Suid, TimeRange};
+use model::{ColumnId, Suid, TimeRange};
 
 use crate::halt::Halt;
 use crate::vnode::Vnode;
@@ -13,6 +13,8 @@ use crate::vnode::read::merge::Source;
 use crate::vnode::read::segment::{Segment, SeriesFilter, Wanted};
 use crate::vnode::read::time_merge::Piece;
 use crate::vnode::runs::flush::chunk_sources;
+use crate::vnode::runs::headers::HeaderReader;
+use crate::vnode::runs::index::{RunIndex, TimeSlice};
 use crate::vnode::runs::run::{Block, Run, RunSource};
 use crate::vnode::tombstones::Tombstones;
 use crate::vnode::write::memtable::MemChunk;
@@ -26,8 +28,8 @@ pub(crate) struct View {
     pub(crate) tombstones: Vec<Arc<Tombstones>>,
     /// Oldest first.
     pub(crate) chunks: Vec<Arc<MemChunk>>,
-    /// Oldest first.
-    pub(crate) runs: Vec<Arc<Run>>,
+    pub(crate) runs: Arc<RunIndex>,
+    headers: Arc<HeaderReader>,
     /// Sids from here on belong to no table yet.
     pub(crate) next_sid: u32,
     /// Version of the last entry that was applied.
@@ -51,15 +53,14 @@ impl Vnode {
         let inner = self.inner.read();
         let frozen = inner.frozen.iter().flat_map(|frozen| frozen.chunks(suid));
         let chunks = frozen.chain(inner.active.chunks(suid)).cloned().collect();
-        let mut runs: Vec<Arc<Run>> =
-            inner.runs.values().flatten().filter(|run| run.has(suid)).map(Arc::clone).collect();
-        runs.sort_by_key(|run| run.header.version_max);
+
         let view = View {
             suid,
             list: inner.state.relation(suid),
             tombstones: inner.state.tombstones(suid).into_iter().collect(),
             chunks,
-            runs,
+            runs: inner.run_index(suid),
+            headers: Arc::default(),
             next_sid: inner.state.next_sid,
             clock: inner.state.clock,
             horizon: inner.state.horizon(),
@@ -83,17 +84,35 @@ impl View {
         if self.gaps { SeriesFilter::Set(self.list.sids().into()) } else { SeriesFilter::All }
     }
 
-    /// What the view gives by (sid, key), oldest first, and then some more chunks.
-    pub(crate) fn sources(
-        &self,
-        wanted: &Arc<Wanted>,
-        filters: &[ColumnFilter],
-        more: &[Arc<MemChunk>],
-    ) -> Result<Vec<Box<dyn Source>>, Halt> {
-        Ok(self.sources_of(self.blocks(wanted, filters, more)?, wanted, more))
+    pub(crate) fn estimate_stored_rows(&self, range: TimeRange) -> u64 {
+        self.runs.slices(range).iter().map(|slice| slice.estimate_rows(range)).sum()
     }
 
-    /// The same of some blocks.
+    pub(crate) fn retain_runs(&mut self, keep: impl Fn(&Run) -> bool) {
+        self.runs = Arc::new(RunIndex::new(self.suid, self.runs.iter().filter(|run| keep(run))));
+    }
+
+    /// Removes the runs whose rows are all in the wanted range, visible, and stored nowhere else. Returns the number of those rows.
+    pub(crate) fn remove_whole_runs(&mut self, wanted: &Wanted, more: &[Arc<MemChunk>]) -> u64 {
+        let is_whole = |slice: &&TimeSlice| {
+            let [run] = self.runs.runs_of(slice) else { return false };
+            !run.header.layered
+                && slice.keys.intersect(wanted.range) == slice.keys
+                && !wanted.touched((0, u32::MAX), slice.keys, run.header.version_min)
+                && !self.chunks.iter().chain(more).any(|chunk| chunk.key_range.overlaps(slice.keys))
+        };
+        let (whole, rest): (Vec<_>, Vec<_>) = self.runs.slices(wanted.range).iter().partition(is_whole);
+        let rows = whole.iter().map(|slice| slice.rows).sum();
+        self.runs = Arc::new(RunIndex::new(self.suid, rest.into_iter().flat_map(|slice| self.runs.runs_of(slice))));
+        rows
+    }
+
+    /// Returns the sources of the wanted rows, each sorted by (sid, key). Of two that overlap, the older comes first.
+    pub(crate) fn sources(&self, wanted: &Arc<Wanted>) -> Result<Vec<Box<dyn Source>>, Halt> {
+        Ok(self.sources_of(self.blocks(wanted)?, wanted, &[]))
+    }
+
+    /// Returns the sources for some blocks, the memtable and some more chunks.
     pub(crate) fn sources_of(
         &self,
         blocks: Vec<RunBlocks>,
@@ -136,18 +155,19 @@ impl View {
         conditions: &Conditions,
         more: &[Arc<MemChunk>],
     ) -> Result<Vec<MarkedBlocks>, Halt> {
-        let all = self.blocks(wanted, filters, more)?;
-        let mut neighbours = Neighbours::new(&all, self.chunks.iter().chain(more));
-        let mark = |(at, (run, blocks)): (usize, &RunBlocks)| {
-            let mark = |block: &Arc<Block>| {
-                let decided = !conditions.is_empty()
-                    && !wanted.touched(block.sids(), block.keys(), block.header.version_min)
-                    && neighbours.is_alone(at, block);
-                (!decided || !conditions.exclude(&block.header)).then(|| (Arc::clone(block), decided))
-            };
-            (Arc::clone(run), blocks.iter().filter_map(mark).collect())
+        if filters.is_empty() && conditions.is_empty() {
+            let unmarked = |(run, blocks): RunBlocks| (run, blocks.into_iter().map(|block| (block, false)).collect());
+            return Ok(self.blocks(wanted)?.into_iter().map(unmarked).collect());
+        }
+        let mut all = self.marked_blocks(wanted, filters, more)?;
+        let is_excluded = |block: &Block| {
+            conditions.exclude(&block.header) || filters.iter().any(|filter| fails(block, wanted, filter))
         };
-        Ok(all.iter().enumerate().map(mark).collect())
+        for (_, blocks) in &mut all {
+            blocks.retain(|(block, is_alone)| !(*is_alone && is_excluded(block)));
+            blocks.iter_mut().for_each(|(_, is_decided)| *is_decided &= !conditions.is_empty());
+        }
+        Ok(all)
     }
 
     /// What the view gives by key, and some more chunks; conditions are decided where that needs no merge.
@@ -185,28 +205,59 @@ impl View {
     }
 
     /// The blocks that can hold wanted rows.
-    pub(crate) fn blocks(
+    pub(crate) fn blocks(&self, wanted: &Wanted) -> Result<Vec<RunBlocks>, Halt> {
+        let mut all = Vec::new();
+        for slice in self.runs.slices(wanted.range) {
+            all.extend(self.slice_blocks(slice, wanted, &[])?);
+        }
+        Ok(all)
+    }
+
+    /// Returns the blocks that can hold wanted rows, and whether each is alone and untouched by deletes.
+    pub(crate) fn marked_blocks(
         &self,
         wanted: &Wanted,
         filters: &[ColumnFilter],
         more: &[Arc<MemChunk>],
-    ) -> Result<Vec<RunBlocks>, Halt> {
-        let mut all: Vec<RunBlocks> = Vec::new();
-        for run in self.runs.iter().filter(|run| run.header.key_range.overlaps(wanted.range)) {
-            let blocks = run.wanted_blocks(self.suid, wanted)?;
-            if !blocks.is_empty() {
-                all.push((Arc::clone(run), blocks));
+    ) -> Result<Vec<MarkedBlocks>, Halt> {
+        let mut marked = Vec::new();
+        for slice in self.runs.slices(wanted.range) {
+            let all = self.slice_blocks(slice, wanted, filters)?;
+            if all.is_empty() {
+                continue;
+            }
+            let chunks = self.chunks.iter().chain(more).filter(|chunk| chunk.key_range.overlaps(slice.keys));
+            let mut neighbours = Neighbours::new(&all, chunks);
+            for (at, (run, blocks)) in all.iter().enumerate() {
+                let mark = |block: &Arc<Block>| {
+                    let is_touched = wanted.touched(block.sids(), block.keys(), block.header.version_min);
+                    (Arc::clone(block), !is_touched && neighbours.is_alone(at, block))
+                };
+                marked.push((Arc::clone(run), blocks.iter().map(mark).collect()));
             }
         }
-        if !filters.is_empty() {
-            let mut neighbours = Neighbours::new(&all, self.chunks.iter().chain(more));
-            let fails = |block: &Block| filters.iter().any(|filter| fails(block, wanted, filter));
-            let mut excluded = |at: usize, block: &Block| fails(block) && neighbours.is_alone(at, block);
-            let excluded: Vec<Vec<bool>> =
-                (0..all.len()).map(|at| all[at].1.iter().map(|block| excluded(at, block)).collect()).collect();
-            for ((_, blocks), excluded) in all.iter_mut().zip(excluded) {
-                let mut excluded = excluded.into_iter();
-                blocks.retain(|_| !excluded.next().unwrap_or(false));
+        Ok(marked)
+    }
+
+    /// The headers describe at least the wanted columns and those of `filters`.
+    fn slice_blocks(
+        &self,
+        slice: &TimeSlice,
+        wanted: &Wanted,
+        filters: &[ColumnFilter],
+    ) -> Result<Vec<RunBlocks>, Halt> {
+        let mut all = Vec::new();
+        if !self.runs.may_have_series(slice, &wanted.series)? {
+            return Ok(all);
+        }
+        let filtered = filters.iter().map(|filter| filter.column);
+        let mut columns: Vec<ColumnId> = wanted.columns.iter().map(|column| column.id).chain(filtered).collect();
+        columns.sort_unstable();
+        columns.dedup();
+        for run in self.runs.runs_of(slice).iter().filter(|run| run.header.key_range.overlaps(wanted.range)) {
+            let blocks = self.headers.find_blocks(run, self.suid, wanted, &columns)?;
+            if !blocks.is_empty() {
+                all.push((Arc::clone(run), blocks));
             }
         }
         Ok(all)
@@ -215,7 +266,7 @@ impl View {
 
 /// Tells blocks that are *alone*: no other source has rows among theirs, and none of their own is in layers. Only then statistics speak for their rows, and
 /// nothing needs to be merged with them. The blocks of a run are asked about in their order.
-pub(crate) struct Neighbours<'a> {
+struct Neighbours<'a> {
     all: &'a [RunBlocks],
     chunks: Vec<&'a Arc<MemChunk>>,
     /// The run of the last question.
@@ -225,12 +276,12 @@ pub(crate) struct Neighbours<'a> {
 }
 
 impl<'a> Neighbours<'a> {
-    pub(crate) fn new(all: &'a [RunBlocks], chunks: impl Iterator<Item = &'a Arc<MemChunk>>) -> Self {
+    fn new(all: &'a [RunBlocks], chunks: impl Iterator<Item = &'a Arc<MemChunk>>) -> Self {
         Self { all, chunks: chunks.collect(), run: 0, next: vec![0; all.len()] }
     }
 
     /// Whether a block of run `at` is alone.
-    pub(crate) fn is_alone(&mut self, at: usize, block: &Block) -> bool {
+    fn is_alone(&mut self, at: usize, block: &Block) -> bool {
         let run = &self.all[at].0.header;
         if run.layered && block.header.version_min < block.header.version_max {
             return false;

@@ -15,8 +15,9 @@ use crate::halt::Halt;
 use crate::vnode::keys::{PLAIN_BUCKET, bucket_range};
 use crate::vnode::read::layers::Gaps;
 use crate::vnode::read::merge::{SeriesMerge, Source};
-use crate::vnode::read::segment::{Segment, SeriesFilter, Wanted, WantedColumn};
+use crate::vnode::read::segment::{SeriesFilter, Wanted, WantedColumn};
 use crate::vnode::runs::compaction::Compaction;
+use crate::vnode::runs::headers::BlockStream;
 use crate::vnode::runs::pace::Load;
 use crate::vnode::runs::policy::{self, RunSize};
 use crate::vnode::runs::run::{Block, Run, RunHeader};
@@ -107,30 +108,6 @@ impl Throttle {
             }
             std::thread::park_timeout(left.min(PAUSE));
         }
-    }
-}
-
-/// The blocks of one run on their way into another.
-struct MergeSource {
-    run: Arc<Run>,
-    blocks: std::vec::IntoIter<Arc<Block>>,
-    wanted: Arc<Wanted>,
-    throttle: Arc<Throttle>,
-}
-
-impl Source for MergeSource {
-    fn bound(&self) -> Option<(u32, i64)> {
-        self.blocks.as_slice().first().map(|block| block.first())
-    }
-
-    fn next(&mut self) -> Result<Option<Arc<Segment>>, Halt> {
-        for block in self.blocks.by_ref() {
-            self.throttle.pay(self.run.bytes_of(&block))?;
-            if let Some(segment) = self.run.read(&block, &self.wanted)? {
-                return Ok(Some(segment));
-            }
-        }
-        Ok(None)
     }
 }
 
@@ -325,11 +302,9 @@ impl Vnode {
             });
             let mut sources: Vec<Box<dyn Source>> = Vec::new();
             for run in &job.runs {
-                let mut blocks = run.wanted_blocks(*suid, &wanted)?;
-                // Whole blocks of deleted rows are not even read.
-                blocks.retain(|block| !wanted.erases(block.sids(), block.keys(), block.header.version_max));
-                let (run, wanted, throttle) = (Arc::clone(run), Arc::clone(&wanted), Arc::clone(throttle));
-                sources.push(Box::new(MergeSource { run, blocks: blocks.into_iter(), wanted, throttle }));
+                let throttle = Arc::clone(throttle);
+                let pay = move |run: &Run, block: &Block| throttle.pay(run.bytes_of(block)).map(|()| true);
+                sources.push(Box::new(BlockStream::new(run, *suid, &wanted, i64::MIN, Box::new(pay))));
             }
             writer.relation(*suid, &wanted.columns, SeriesMerge::new(sources))?;
         }
@@ -357,6 +332,7 @@ impl Vnode {
                 inner.runs.remove(&job.bucket);
             }
         }
+        inner.run_indexes.get_mut().clear();
         inner.retired.extend(job.runs.iter().cloned());
         if let Some(run) = run {
             inner.add_run(run);
@@ -369,9 +345,7 @@ impl Vnode {
     fn columns_of(&self, runs: &[Arc<Run>], suid: Suid) -> Result<Vec<WantedColumn>, Halt> {
         let mut columns: BTreeMap<ColumnId, DataType> = BTreeMap::new();
         for run in runs {
-            for block in run.blocks(suid)? {
-                columns.extend(block.header.columns.iter().map(|column| (column.id, column.data_type)));
-            }
+            columns.extend(run.columns(suid)?);
         }
         Ok(WantedColumn::all(columns, self.options.precision))
     }
@@ -401,8 +375,11 @@ impl Vnode {
         let mut last: BTreeMap<Suid, i64> = BTreeMap::new();
         for (bucket, runs) in inner.runs.iter().filter(|(bucket, _)| **bucket != PLAIN_BUCKET) {
             let end = bucket_range(*bucket, duration).max;
+            if end >= floor {
+                break;
+            }
             let suids = runs.iter().flat_map(|run| run.header.relations.iter().map(move |(suid, ..)| (run, *suid)));
-            let kept = suids.filter(|(run, suid)| end < floor && !inner.is_erased(run, *suid, u64::MAX));
+            let kept = suids.filter(|(run, suid)| !inner.is_erased(run, *suid, u64::MAX));
             last.extend(kept.map(|(_, suid)| (suid, end)));
         }
         last.retain(|suid, _| !inner.state.dropped.contains(suid));
@@ -512,7 +489,8 @@ impl Inner {
 
     /// A bucket that got no rows for long, if a last merge makes it smaller.
     fn cold(&self, options: &VnodeOptions) -> Option<Choice> {
-        let bucket = self.runs.iter().find_map(|(bucket, runs)| {
+        let mut unmerged = self.runs.iter().filter(|(_, runs)| runs.iter().any(|run| !run.header.last));
+        let bucket = unmerged.find_map(|(bucket, runs)| {
             let quiet = self.rounds.saturating_sub(self.touched.get(bucket).copied().unwrap_or(0));
             let due = quiet >= options.cold_rounds && policy::last_is_due(&Self::sizes(runs), options.recodes());
             due.then_some(*bucket)

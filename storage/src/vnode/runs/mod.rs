@@ -3,9 +3,13 @@
 pub(crate) mod compact;
 pub(crate) mod compaction;
 pub(crate) mod flush;
+pub(crate) mod header_cache;
+pub(crate) mod headers;
+pub(crate) mod index;
 pub(crate) mod pace;
 pub(crate) mod policy;
 pub(crate) mod report;
 pub(crate) mod run;
 pub(crate) mod run_writer;
 pub(crate) mod scheduler;
+pub(crate) mod series_set;

@@ -1,9 +1,10 @@
 //! A run: the immutable rows of one bucket that one flush or merge wrote.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::ops::RangeInclusive;
+use std::sync::{Arc, OnceLock};
 
-use model::{Suid, TimeRange};
+use model::{ColumnId, DataType, Suid, TimeRange};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
@@ -12,8 +13,9 @@ use crate::halt::Halt;
 use crate::kv::{BlockStore, Stored};
 use crate::vnode::aliases::{self, Aliases};
 use crate::vnode::keys::{self, BlockId};
-use crate::vnode::options::HeaderBudget;
-use crate::vnode::read::segment::{Segment, Wanted};
+use crate::vnode::read::segment::{Segment, SeriesFilter, Wanted};
+use crate::vnode::runs::header_cache::{CacheId, HeaderCache, Reservation};
+use crate::vnode::runs::series_set::SeriesSet;
 use crate::wal::Position;
 
 /// What a run header says.
@@ -73,9 +75,6 @@ impl RunHeader {
     }
 }
 
-/// The place before every row.
-const FIRST: (u32, i64) = (0, i64::MIN);
-
 /// A block of a run.
 #[derive(Debug)]
 pub(crate) struct Block {
@@ -90,6 +89,11 @@ impl Block {
 
     pub(crate) fn keys(&self) -> TimeRange {
         TimeRange { min: self.header.key_min, max: self.header.key_max }
+    }
+
+    /// Returns whether it can hold a wanted row that is not deleted.
+    pub(crate) fn may_have(&self, wanted: &Wanted) -> bool {
+        wanted.overlaps(self.sids(), self.keys()) && !wanted.erases(self.sids(), self.keys(), self.header.version_max)
     }
 
     /// A bound of the place of the first row.
@@ -112,21 +116,19 @@ pub(crate) struct Run {
     /// What its blocks call relations, if it was restored. The header has the suids of today.
     stored: Option<aliases::Stored>,
     store: Arc<dyn BlockStore>,
-    budget: Arc<HeaderBudget>,
+    pub(super) cache: Arc<HeaderCache>,
+    pub(super) cache_id: CacheId,
     place: String,
-    headers: Mutex<Headers>,
+    /// Loaded at first use. `None` if the cache has no room for it.
+    series: OnceLock<Option<(SeriesSet, Reservation)>>,
+    /// The last result of [`Run::columns`]. Replication asks again for each page.
+    columns: Mutex<Option<(Suid, BTreeMap<ColumnId, DataType>)>>,
 }
 
-/// What is in memory of the headers of a run's blocks.
-#[derive(Default)]
-enum Headers {
-    /// They are read at the first use.
-    #[default]
-    Unread,
-    /// All, ascending.
-    Kept(Arc<Vec<Arc<Block>>>),
-    /// They are too many to be kept: whoever needs some reads them.
-    TooMany,
+impl Drop for Run {
+    fn drop(&mut self) {
+        self.cache.remove_run(self.cache_id);
+    }
 }
 
 impl Run {
@@ -134,19 +136,20 @@ impl Run {
         (bucket, number): (i32, u32),
         header: RunHeader,
         store: &Arc<dyn BlockStore>,
-        budget: &Arc<HeaderBudget>,
+        cache: &Arc<HeaderCache>,
         place: &str,
     ) -> Arc<Self> {
         let place = format!("{place}: run {number} of bucket {bucket}");
-        let (store, budget) = (Arc::clone(store), Arc::clone(budget));
-        Arc::new(Self { bucket, number, header, stored: None, store, budget, place, headers: Mutex::default() })
+        let (store, cache_id, cache) = (Arc::clone(store), cache.register_run(), Arc::clone(cache));
+        let (series, columns) = (OnceLock::new(), Mutex::default());
+        Arc::new(Self { bucket, number, header, stored: None, store, cache, cache_id, place, series, columns })
     }
 
     /// Finds all runs of a store, without their blocks. Those below the number `inherited` are of another vnode's log: no
     /// position of this one is theirs.
     pub(crate) fn find_all(
         store: &Arc<dyn BlockStore>,
-        budget: &Arc<HeaderBudget>,
+        cache: &Arc<HeaderCache>,
         (inherited, aliases): (u32, &Aliases),
         place: &str,
     ) -> Result<Vec<Arc<Self>>, Halt> {
@@ -166,7 +169,7 @@ impl Run {
                 // Rows of tables that are elsewhere now go with one more last merge.
                 (header.position, header.last) = (None, false);
             }
-            let mut run = Self::new((bucket, number), header, store, budget, place);
+            let mut run = Self::new((bucket, number), header, store, cache, place);
             if let Some(stored) = aliases.of(number) {
                 Arc::get_mut(&mut run).expect("it is new").rename(stored);
             }
@@ -207,111 +210,98 @@ impl Run {
 
     /// Whether the run has rows of a relation.
     pub(crate) fn has(&self, suid: Suid) -> bool {
-        self.header.relations.binary_search_by_key(&suid, |(suid, ..)| *suid).is_ok()
+        self.relation_size(suid).is_some()
     }
 
-    /// Its blocks of one relation, ascending.
-    pub(crate) fn blocks(self: &Arc<Self>, suid: Suid) -> Result<Vec<Arc<Block>>, Halt> {
-        let mut blocks = Vec::new();
-        self.visit_from(suid, FIRST, |block| {
-            blocks.push(Arc::clone(block));
+    /// Returns the rows and bytes of a relation, if it has any.
+    pub(crate) fn relation_size(&self, suid: Suid) -> Option<(u64, u64)> {
+        let relations = &self.header.relations;
+        let (_, rows, bytes) = relations[relations.binary_search_by_key(&suid, |(suid, ..)| *suid).ok()?];
+        Some((rows, bytes))
+    }
+
+    /// Returns the id under which its blocks store a relation. A restore gives relations new ids.
+    pub(super) fn stored_suid(&self, suid: Suid) -> Option<Suid> {
+        self.stored.as_ref().map_or(Some(suid), |stored| stored.get(&suid).copied()).filter(|_| self.has(suid))
+    }
+
+    /// Returns false only if it has no row of these series.
+    pub(crate) fn may_have_series(&self, series: &SeriesFilter) -> Result<bool, Halt> {
+        let SeriesFilter::Set(sids) = series else { return Ok(true) };
+        let stored = match self.series.get() {
+            Some(stored) => stored,
+            None => {
+                let (stored, mut memory) = (self.read_series()?, Reservation::new(&self.cache));
+                self.series.get_or_init(|| memory.resize(stored.bytes()).then_some((stored, memory)))
+            }
+        };
+        Ok(stored.as_ref().is_none_or(|(stored, _)| stored.contains_any(sids)))
+    }
+
+    fn read_series(&self) -> Result<SeriesSet, Halt> {
+        if let Some(bytes) = self.store.get(&keys::kind_prefix(self.bucket, self.number, keys::KIND_SERIES))? {
+            return SeriesSet::decode(&bytes)
+                .ok_or_else(|| Halt::corrupt(format!("{}: its list of series", self.place)));
+        }
+        // Versions up to 0.2.0 did not store the list.
+        let mut sids = Vec::new();
+        self.read_headers(BlockId::MIN..=BlockId::MAX, Some(&[]), &mut |block, _| {
+            sids.extend(block.header.directory.iter().map(|rows| rows.sid.0));
             true
         })?;
+        Ok(SeriesSet::new(sids))
+    }
+
+    /// Returns the columns that it stores of a relation.
+    pub(crate) fn columns(&self, suid: Suid) -> Result<BTreeMap<ColumnId, DataType>, Halt> {
+        let mut last = self.columns.lock();
+        if let Some((_, columns)) = last.as_ref().filter(|(of, _)| *of == suid) {
+            return Ok(columns.clone());
+        }
+        let mut columns = BTreeMap::new();
+        self.visit_blocks(suid, None, |block| {
+            columns.extend(block.header.columns.iter().map(|of| (of.id, of.data_type)))
+        })?;
+        *last = Some((suid, columns.clone()));
+        Ok(columns)
+    }
+
+    /// Visits the blocks of a relation, ascending, without the cache. `columns` is as for [`Header::decode_columns`].
+    pub(crate) fn visit_blocks(
+        &self,
+        suid: Suid,
+        columns: Option<&[ColumnId]>,
+        mut visit: impl FnMut(Block),
+    ) -> Result<(), Halt> {
+        let Some(suid) = self.stored_suid(suid) else { return Ok(()) };
+        self.read_headers(BlockId::first_of(suid)..=BlockId::last_of(suid), columns, &mut |block, _| {
+            visit(block);
+            true
+        })
+    }
+
+    #[cfg(test)]
+    pub(crate) fn blocks(&self, suid: Suid) -> Result<Vec<Block>, Halt> {
+        let mut blocks = Vec::new();
+        self.visit_blocks(suid, None, |block| blocks.push(block))?;
         Ok(blocks)
     }
 
-    /// Its blocks of one relation that can hold wanted rows, ascending.
-    pub(crate) fn wanted_blocks(self: &Arc<Self>, suid: Suid, wanted: &Wanted) -> Result<Vec<Arc<Block>>, Halt> {
-        let mut found: Vec<Arc<Block>> = Vec::new();
-        let mut take = |block: &Arc<Block>| {
-            // Neighbouring series may share a block.
-            let is_new = found.last().is_none_or(|found| found.id < block.id);
-            if is_new && wanted.overlaps(block.sids(), block.keys()) {
-                found.push(Arc::clone(block));
-            }
-        };
-        let Some(sids) = wanted.series.few() else {
-            self.visit_from(suid, FIRST, |block| {
-                take(block);
-                true
-            })?;
-            return Ok(found);
-        };
-        for sid in sids {
-            self.visit_from(suid, (*sid, wanted.range.min), |block| {
-                let inside = block.first() <= (*sid, wanted.range.max);
-                if inside {
-                    take(block);
-                }
-                inside
-            })?;
-        }
-        Ok(found)
-    }
-
-    /// Shows `see` its blocks of a relation that end at a place or behind it, ascending, until it has seen enough.
-    fn visit_from(
-        self: &Arc<Self>,
-        suid: Suid,
-        (sid, key): (u32, i64),
-        mut see: impl FnMut(&Arc<Block>) -> bool,
+    /// Visits blocks, each with the bytes that it takes in memory, until `visit` returns false.
+    pub(super) fn read_headers(
+        &self,
+        ids: RangeInclusive<BlockId>,
+        columns: Option<&[ColumnId]>,
+        visit: &mut dyn FnMut(Block, usize) -> bool,
     ) -> Result<(), Halt> {
-        let Some(&suid) = self.stored.as_ref().map_or(Some(&suid), |stored| stored.get(&suid)) else { return Ok(()) };
-        let from = BlockId { suid, sid, key };
-        let mut see = |block: &Arc<Block>| block.id.suid == suid && see(block);
-        let Some(all) = self.kept()? else {
-            let from = keys::header_key(self.bucket, self.number, from);
-            return self.read_headers(&from, &mut |block, _| see(&Arc::new(block)));
-        };
-        for block in &all[all.partition_point(|block| block.id < from)..] {
-            if !see(block) {
-                break;
-            }
-        }
-        Ok(())
-    }
-
-    /// All its blocks, ascending; None if they are too many to be kept.
-    fn kept(self: &Arc<Self>) -> Result<Option<Arc<Vec<Arc<Block>>>>, Halt> {
-        let mut slot = self.headers.lock();
-        match &*slot {
-            Headers::Unread => {}
-            Headers::Kept(blocks) => return Ok(Some(Arc::clone(blocks))),
-            Headers::TooMany => return Ok(None),
-        }
-        let (mut blocks, mut bytes) = (Vec::new(), 0);
-        let most = self.budget.most_of_one();
-        self.read_headers(&keys::kind_prefix(self.bucket, self.number, keys::KIND_HEADER), &mut |block, of_block| {
-            bytes += of_block;
-            blocks.push(Arc::new(block));
-            bytes <= most
-        })?;
-        if bytes > most {
-            *slot = Headers::TooMany;
-            return Ok(None);
-        }
-        let blocks = Arc::new(blocks);
-        *slot = Headers::Kept(Arc::clone(&blocks));
-        drop(slot);
-        let this = Arc::downgrade(self);
-        let forget = move || {
-            if let Some(run) = this.upgrade() {
-                *run.headers.lock() = Headers::Unread;
-            }
-        };
-        self.budget.loaded(bytes, Box::new(forget));
-        Ok(Some(blocks))
-    }
-
-    /// Reads blocks from a key on, with the bytes that each takes in memory, until `see` has seen enough.
-    fn read_headers(&self, from: &[u8], see: &mut dyn FnMut(Block, usize) -> bool) -> Result<(), Halt> {
-        let to = keys::kind_prefix(self.bucket, self.number, keys::KIND_RUN);
-        self.store.visit(from, &to, &mut |key, value| {
+        let [from, mut to] = [ids.start(), ids.end()].map(|id| keys::header_key(self.bucket, self.number, *id));
+        to.push(0);
+        self.store.visit(&from, &to, &mut |key, value| {
             let id = keys::parse_block(key).ok_or_else(|| Halt::corrupt(format!("{}: a block's key", self.place)))?;
-            let header = Header::decode(value).map_err(|corrupt| self.corrupt(id, &corrupt))?;
+            let header = Header::decode_columns(value, columns).map_err(|corrupt| self.corrupt(id, &corrupt))?;
             // Texts of its statistics take as much in memory as they do here, at most.
             let bytes = header.memory() + value.len();
-            Ok(see(Block { id, header }, bytes))
+            Ok(visit(Block { id, header }, bytes))
         })
     }
 

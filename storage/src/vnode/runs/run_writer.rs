@@ -19,6 +19,7 @@ use crate::vnode::read::merge::SeriesMerge;
 use crate::vnode::read::segment::{Cells, WantedColumn};
 use crate::vnode::runs::policy;
 use crate::vnode::runs::run::RunHeader;
+use crate::vnode::runs::series_set::SeriesSet;
 use crate::vnode::write::budget::MemtableBudget;
 use crate::vnode::write::memtable::some_set;
 
@@ -43,6 +44,8 @@ pub(crate) struct RunWriter<'a> {
     maxrows: usize,
     /// They come behind all chunks, so they wait here.
     headers: Vec<(BlockId, Vec<u8>)>,
+    /// The series of each block.
+    sids: Vec<u32>,
     header: RunHeader,
     /// Where versions of the bucket may be that it is not given.
     gaps: Gaps,
@@ -77,7 +80,20 @@ impl<'a> RunWriter<'a> {
         let maxrows = options.maxrows.clamp(OWN_BLOCK_ROWS_MIN, block::ROWS_MAX);
         let wishes = options.columns.now();
         let (file, headers, step_bytes) = (None, Vec::new(), STEP_BYTES_MAX);
-        Self { store, file, bucket, number, options, wishes, maxrows, headers, header, gaps, step_bytes }
+        Self {
+            store,
+            file,
+            bucket,
+            number,
+            options,
+            wishes,
+            maxrows,
+            headers,
+            sids: Vec::new(),
+            header,
+            gaps,
+            step_bytes,
+        }
     }
 
     /// Takes smaller steps under a small budget: a sixteenth of what all memtables may hold.
@@ -181,6 +197,7 @@ impl<'a> RunWriter<'a> {
             self.put(&key, value)?;
         }
         self.headers.push((id, encoded.header));
+        self.sids.extend(input.sids.chunk_by(|a, b| a == b).map(|rows| rows[0]));
         self.count(suid, &input, bytes as u64);
         Ok(())
     }
@@ -236,6 +253,8 @@ impl<'a> RunWriter<'a> {
         }
         let bytes = self.header.encode();
         self.put(&keys::run_key(self.bucket, self.number), &bytes)?;
+        let series = SeriesSet::new(std::mem::take(&mut self.sids));
+        self.put(&keys::kind_prefix(self.bucket, self.number, keys::KIND_SERIES), &series.encode())?;
         match self.file.take() {
             Some(file) => Ok(Some((file.finish()?, self.header))),
             None => Ok(None),

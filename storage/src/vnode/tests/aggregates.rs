@@ -81,6 +81,13 @@ pub(super) const NEWEST: [Aggregate; 5] = [
     of(Function::LastRow, ColumnId::KEY),
 ];
 
+/// These are searched for from both ends of the time range.
+pub(super) const BOTH_ENDS: [Aggregate; 4] =
+    [of(Function::Min, ColumnId::KEY), of(Function::First, C), of(Function::Max, ColumnId::KEY), of(Function::Last, A)];
+
+/// Run headers can answer this.
+pub(super) const COUNT: [Aggregate; 1] = [of(Function::Rows, ColumnId::KEY)];
+
 /// What the rows of a group (name, key, a, b, c, tag) come to. Of several tables the oldest row may be of any of them:
 /// of rows with one key the set of candidates is told.
 pub(super) fn expected(aggregates: &[Aggregate], lines: &[&Vec<String>]) -> Vec<String> {

@@ -6,6 +6,7 @@ mod budget;
 mod busy;
 #[cfg(feature = "failpoints")]
 mod crash;
+mod history;
 mod merging;
 mod pairs;
 mod random;

@@ -289,14 +289,18 @@ pub(super) fn check_scans(bench: &Bench, all: &[Vec<String>], probe: (TimeRange,
     let mut filtered = request(&relation, Order::Any);
     filtered.filters = vec![ColumnFilter { column: ColumnId(1), min: Some(Value::Int(50)), max: None }];
     let satisfies = |line: &&Vec<String>| line[2].parse::<i32>().is_ok_and(|a| a >= 50);
-    let found = rows(filtered);
-    let found: Vec<_> = found.iter().filter(satisfies).collect();
-    assert_eq!(found, all.iter().filter(satisfies).collect::<Vec<_>>(), "with a filter");
+    let [mut found, mut expected] =
+        [&rows(filtered)[..], all].map(|lines| lines.iter().filter(satisfies).cloned().collect::<Vec<_>>());
+    found.sort();
+    expected.sort();
+    assert_eq!(found, expected, "with a filter");
 
     check_conditions(bench, all, &relation, range, limit);
     check_last(bench, all, &relation);
     check_groups(bench, all, &relation, range, &aggregates::ALL);
     check_groups(bench, all, &relation, range, &aggregates::NEWEST);
+    check_groups(bench, all, &relation, range, &aggregates::BOTH_ENDS);
+    check_groups(bench, all, &relation, range, &aggregates::COUNT);
 }
 
 /// Rows that satisfy conditions, and no others: in every order, with and without a limit, of columns that are shown or not.

@@ -20,6 +20,9 @@ const CHUNK_ROWS_MAX: usize = 16_384;
 /// And chunks of at least this many bytes: what is put together is there twice for a moment.
 const CHUNK_BYTES_MAX: usize = 512 << 10;
 
+/// A range is narrow if the keys of a chunk span at least this many times its length.
+const NARROW_RANGE_RATIO: u64 = if cfg!(test) { 2 } else { 16 };
+
 /// Rows of one relation in the order of their arrival.
 #[derive(Debug)]
 pub(crate) struct MemChunk {
@@ -40,6 +43,8 @@ pub(crate) struct MemChunk {
     bytes: usize,
     level: u8,
     order: OnceLock<Option<Vec<u32>>>,
+    /// Positions in `order`, sorted by key.
+    ranks_by_key: OnceLock<Vec<u32>>,
 }
 
 /// Versions of rows.
@@ -85,7 +90,19 @@ impl MemChunk {
         let cells: usize = columns.iter().map(|column| column_bytes(&column.values)).sum();
         let bytes = cells + keys.len() * 20 + 256;
         let version_max = versions.iter().copied().max().unwrap_or(0);
-        Self { sids, keys, versions, version_max, columns, sid_range, key_range, bytes, level, order: OnceLock::new() }
+        Self {
+            sids,
+            keys,
+            versions,
+            version_max,
+            columns,
+            sid_range,
+            key_range,
+            bytes,
+            level,
+            order: OnceLock::new(),
+            ranks_by_key: OnceLock::new(),
+        }
     }
 
     pub(crate) fn rows(&self) -> usize {
@@ -112,6 +129,27 @@ impl MemChunk {
             Some(sorted_rows(&self.sids, &self.keys, self.sid_range))
         });
         sorted.as_deref()
+    }
+
+    /// Returns the positions in [`MemChunk::order`] of the rows in a range, ascending, or `None` if the range is not narrow.
+    ///
+    /// A chunk of backfilled rows can span hundreds of buckets. Without this index, a flush or scan would read all of it for each bucket.
+    pub(crate) fn ranks_in_narrow_range(&self, range: TimeRange) -> Option<Vec<u32>> {
+        let length = |range: TimeRange| range.max.abs_diff(range.min);
+        if length(range) >= length(self.key_range) / NARROW_RANGE_RATIO {
+            return None;
+        }
+        let order = self.order();
+        let key = |rank: &u32| self.keys[order.map_or(*rank, |order| order[*rank as usize]) as usize];
+        let by_key = self.ranks_by_key.get_or_init(|| {
+            let mut ranks: Vec<u32> = (0..self.rows() as u32).collect();
+            ranks.sort_by_key(key);
+            ranks
+        });
+        let from = &by_key[by_key.partition_point(|rank| key(rank) < range.min)..];
+        let mut ranks = from[..from.partition_point(|rank| key(rank) <= range.max)].to_vec();
+        ranks.sort_unstable();
+        Some(ranks)
     }
 
     /// Whether some row lies in `first..=last`.

@@ -1,9 +1,10 @@
 //! Answers aggregate requests: rows are reduced here, and most are never looked at.
 //!
-//! Start reading at [`Aggregation::step`]. Blocks come first that are *alone*: no other run, memtable row or delete touches
+//! Start reading at [`Aggregation::step`]. In each of the [`ScanSteps`], blocks come first that are *alone*: no other run, memtable row or delete touches
 //! theirs. Of these a header answers if all rows are in one group, it decides the conditions and its statistics know
 //! enough; otherwise the block is decoded, and only the columns that are asked for. What is left goes through the merge that every scan uses.
 
+mod ends;
 mod groups;
 mod kept;
 mod states;
@@ -16,20 +17,21 @@ use std::sync::Arc;
 use arrow::array::{ArrayRef, Int64Array};
 use arrow::compute::cast;
 use model::aggregate::{Aggregate, AggregateRequest, Function, SeriesKey, Windows};
-use model::scan::ColumnFilter;
+use model::scan::{ColumnFilter, Order};
 use model::{ColumnId, DataType, TimeRange, Value};
 
 use crate::block::Keys;
 use crate::halt::Halt;
+use crate::vnode::read::aggregate::ends::EndSearch;
 use crate::vnode::read::aggregate::groups::{Groups, Stretch};
-use crate::vnode::read::aggregate::states::{Rows, States, Summary};
+use crate::vnode::read::aggregate::states::{End, Rows, States, Summary};
 use crate::vnode::read::ahead::Ahead;
 use crate::vnode::read::cells::{Cells, Column, wide};
 use crate::vnode::read::filter::{self, Verdict};
 use crate::vnode::read::merge::{Picks, SeriesMerge};
 use crate::vnode::read::scan::{Prepared, Tables, batch};
 use crate::vnode::read::segment::{ChunkCache, SeriesFilter, Wanted, WantedColumn, wanted_series};
-use crate::vnode::read::view::Neighbours;
+use crate::vnode::read::steps::{ScanSteps, split_range};
 use crate::vnode::runs::run::{Block, Run};
 use crate::vnode::{BATCH_ROWS_MAX, Batches, Vnode};
 
@@ -37,6 +39,8 @@ use crate::vnode::{BATCH_ROWS_MAX, Batches, Vnode};
 const GROUPS_MAX: usize = if cfg!(test) { 7 } else { 65_536 };
 /// Rows that are looked at in one step: between steps a scan can be stopped.
 const STEP_ROWS: usize = 1 << 20;
+/// The work of reading a block header, counted in rows.
+const HEADER_COST: usize = 16;
 /// How much further back is looked when too few of the newest windows have rows.
 const WIDEN: i64 = 8;
 
@@ -55,6 +59,10 @@ pub(super) struct Aggregation {
     request: AggregateRequest,
     prepared: Prepared,
     tables: Tables,
+    steps: ScanSteps,
+    /// The searches that supply the steps if only first and last values are needed. The current one is last.
+    searches: Vec<EndSearch>,
+    /// The rows of the current step.
     wanted: Arc<Wanted>,
     groups: Groups,
     states: Vec<States>,
@@ -85,6 +93,8 @@ struct Newest {
     wanted: usize,
     /// Where the next pass, further back, may begin.
     oldest: i64,
+    /// The first key of the pass.
+    start: i64,
     /// How many windows the pass covers.
     windows: i64,
 }
@@ -122,16 +132,18 @@ impl Aggregation {
         let range = request.rows.range;
         let wanted = Wanted { columns, series: prepared.series.clone(), range, tombstones };
         let states: Vec<States> =
-            request.aggregates.iter().map(|one| States::new(one.function, request.data_type(*one))).collect();
+            request.aggregates.iter().map(|one| States::new(*one, request.data_type(*one))).collect();
         let looks_at_keys = states.iter().any(States::needs_keys)
             || request.aggregates.iter().any(|one| one.column == ColumnId::KEY && one.function != Function::Rows);
         let mut aggregation = Self {
             groups: Groups::new(!request.series.is_empty(), request.windows.clone()),
             tables: prepared.tables(),
+            steps: ScanSteps::new(prepared.series.clone(), range, Order::Any),
+            searches: Vec::new(),
             cells: wanted.columns.iter().map(|_| Cells::default()).collect(),
             wanted: Arc::new(wanted),
             looks_at_keys,
-            newest_only: request.windows.is_none() && states.iter().all(States::wants_newest),
+            newest_only: request.windows.is_none() && states.iter().all(|states| states.end() == Some(End::Newest)),
             stretches: Vec::new(),
             states,
             columns: places,
@@ -156,11 +168,56 @@ impl Aggregation {
             self.done = true;
             return Ok(());
         }
-        let windows = self.request.windows.clone();
-        if let (Some(wanted), Some(Windows::Fixed { step, .. })) = (self.request.newest, &windows) {
-            self.newest = self.look_back(wanted, *step)?;
+        match (&self.request.windows, self.request.newest) {
+            (Some(Windows::Fixed { step, .. }), Some(wanted)) => self.newest = self.look_back(wanted, *step)?,
+            (Some(_), _) => {}
+            (None, _) => {
+                self.count_whole_runs();
+                let by_series = !self.request.series.is_empty();
+                self.searches = EndSearch::plan(&self.states, &self.wanted.series, self.wanted.range, by_series);
+                self.start_round()?;
+            }
         }
-        self.open()
+        Ok(())
+    }
+
+    /// Answers a plain `count(*)` from the headers of the runs that nothing else touches, and removes those from the view.
+    fn count_whole_runs(&mut self) {
+        let (request, wanted) = (&self.request, &self.wanted);
+        let counts_all = request.aggregates.iter().all(|one| one.function == Function::Rows)
+            && request.series.is_empty()
+            && self.filters.is_empty()
+            && matches!(wanted.series, SeriesFilter::All);
+        if !request.statistics || !counts_all {
+            return;
+        }
+        let rows = self.prepared.view.remove_whole_runs(wanted, &self.prepared.overlaid.chunks) as usize;
+        if rows > 0
+            && let Some(group) = self.groups.of_range(0, wanted.range.min, wanted.range.max)
+        {
+            for states in &mut self.states {
+                states.resize(self.groups.len());
+                states.summarize(group, &Summary { rows, ends: None, statistics: None });
+            }
+        }
+    }
+
+    /// Continues the search for first and last values. Returns false if there is nothing left to search.
+    fn start_round(&mut self) -> Result<bool, Halt> {
+        while let Some(search) = self.searches.last_mut() {
+            search.record_complete(&self.groups.sids, &self.states);
+            if let Some(steps) = search.start_round(&self.prepared)? {
+                self.steps = steps;
+                return Ok(true);
+            }
+            self.searches.pop();
+        }
+        Ok(false)
+    }
+
+    fn restart_from(&mut self, min: i64) {
+        self.steps =
+            ScanSteps::new(self.prepared.series.clone(), TimeRange { min, ..self.request.rows.range }, Order::Any);
     }
 
     /// The pass over the newest windows, if there are more.
@@ -173,14 +230,10 @@ impl Aggregation {
                 stored = Some(stored.map_or(range, |known| known.hull(range)));
             }
         };
-        match &self.wanted.series {
-            // Where it is too late the pass finds too little, and the next one begins earlier.
-            SeriesFilter::All => view.runs.iter().for_each(|run| note(run.header.key_range)),
-            SeriesFilter::Set(_) => {
-                for (_, blocks) in view.blocks(&self.wanted, &[], &self.prepared.overlaid.chunks)? {
-                    blocks.iter().for_each(|block| note(block.keys()));
-                }
-            }
+        // If the wanted rows end earlier than their newest slice, the pass finds too little and the next one begins earlier.
+        let (newest, _) = split_range(&self.prepared, &self.wanted.series, self.wanted.range, 1, true)?;
+        for range in [self.wanted.range, newest] {
+            view.runs.slices(range).iter().take(1).for_each(|slice| note(slice.keys));
         }
         let chunks = view.chunks.iter().chain(&self.prepared.overlaid.chunks);
         chunks.filter(|chunk| self.wanted.overlaps(chunk.sid_range, chunk.key_range)).for_each(|c| note(c.key_range));
@@ -190,9 +243,8 @@ impl Aggregation {
         if start <= stored.min {
             return Ok(None);
         }
-        let wanted_now = Wanted { range: TimeRange { min: start, ..self.wanted.range }, ..(*self.wanted).clone() };
-        self.wanted = Arc::new(wanted_now);
-        Ok(Some(Newest { wanted, oldest: stored.min, windows: count }))
+        self.restart_from(start);
+        Ok(Some(Newest { wanted, oldest: stored.min, start, windows: count }))
     }
 
     /// Looks further back if the pass that has ended found too little. Whether it does.
@@ -203,38 +255,35 @@ impl Aggregation {
             return Ok(false);
         }
         let windows = newest.windows.saturating_mul(WIDEN);
-        let start = self.wanted.range.min.saturating_sub(step.saturating_mul(windows - newest.windows));
+        let start = newest.start.saturating_sub(step.saturating_mul(windows - newest.windows));
         let all = start <= newest.oldest;
         let min = if all { self.request.rows.range.min } else { start };
-        self.wanted = Arc::new(Wanted { range: TimeRange { min, ..self.wanted.range }, ..(*self.wanted).clone() });
-        self.newest = (!all).then_some(Newest { windows, ..newest });
+        self.restart_from(min);
+        self.newest = (!all).then_some(Newest { start, windows, ..newest });
         self.groups.clear();
         for state in &mut self.states {
             state.emit(self.request.rows.precision);
         }
-        self.open()?;
         Ok(true)
     }
 
+    /// Finds the blocks of the current step.
     fn open(&mut self) -> Result<(), Halt> {
         let more = &self.prepared.overlaid.chunks;
         let view = &self.prepared.view;
-        let all = view.blocks(&self.wanted, &[], more)?;
-        let mut neighbours = Neighbours::new(&all, view.chunks.iter().chain(more));
         let mut alone = Vec::new();
         let mut together = Vec::new();
-        for (at, (run, blocks)) in all.iter().enumerate() {
+        for (run, blocks) in view.marked_blocks(&self.wanted, &[], more)? {
             let mut rest = Vec::new();
-            for block in blocks {
-                let touched = self.wanted.touched(block.sids(), block.keys(), block.header.version_min);
-                if !touched && neighbours.is_alone(at, block) {
-                    alone.push((Arc::clone(run), Arc::clone(block)));
+            for (block, is_alone) in blocks {
+                if is_alone {
+                    alone.push((Arc::clone(&run), block));
                 } else {
-                    rest.push(Arc::clone(block));
+                    rest.push(block);
                 }
             }
             if !rest.is_empty() {
-                together.push((Arc::clone(run), rest));
+                together.push((run, rest));
             }
         }
         let by_series = !self.request.series.is_empty();
@@ -294,7 +343,11 @@ impl Aggregation {
             if picks.rows > 0 {
                 rows += picks.rows;
                 self.take_picks(&picks);
-            } else if !self.widen()? {
+            } else if let Some(wanted) = self.steps.next(&self.prepared, &self.wanted)? {
+                self.wanted = wanted;
+                self.open()?;
+                rows += self.alone.len() * HEADER_COST;
+            } else if !self.start_round()? && !self.widen()? {
                 self.done = true;
                 return Ok(Advance::Groups);
             }
@@ -371,7 +424,7 @@ impl Aggregation {
     fn is_outdated(&self, block: &Block) -> bool {
         let Some(group) = self.groups.last_of(block.header.sid_min().0) else { return false };
         let of_one = self.request.series.is_empty() || block.header.is_single_series();
-        of_one && self.states.iter().all(|states| states.is_after(group, block.keys().max))
+        of_one && self.states.iter().all(|states| states.chosen_key(group) > Some(block.keys().max))
     }
 
     /// What a header says of a condition on the wanted column `at`.
@@ -497,6 +550,9 @@ impl Aggregation {
 
 impl Aggregation {
     fn emit_states(&mut self) -> Vec<ArrayRef> {
+        if let Some(search) = self.searches.last_mut() {
+            search.record_complete(&self.groups.sids, &self.states);
+        }
         let (rows, precision) = (self.groups.len(), self.request.rows.precision);
         let mut columns = Vec::new();
         for states in &mut self.states {

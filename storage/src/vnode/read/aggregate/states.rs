@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use arrow::array::{ArrayRef, Decimal128Array, Float64Array, Int64Array};
 use arrow::buffer::BooleanBuffer;
-use model::aggregate::{Function, SUM_DIGITS};
-use model::{DataType, Precision, Value};
+use model::aggregate::{Aggregate, Function, SUM_DIGITS};
+use model::{ColumnId, DataType, Precision, Value};
 
 use crate::block::{CompensatedSum, Statistics, Sum};
 use crate::codec::natives;
@@ -18,9 +18,17 @@ use crate::vnode::read::cells::Column;
 /// Sums that run side by side: an addition need not wait for the one before.
 const LANES: usize = 8;
 
+/// An end of a time range.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum End {
+    Oldest,
+    Newest,
+}
+
 /// One aggregate of all groups.
 pub(super) struct States {
     function: Function,
+    column: ColumnId,
     data_type: DataType,
     state: State,
 }
@@ -74,7 +82,7 @@ pub(super) struct Summary<'a> {
 }
 
 impl States {
-    pub(super) fn new(function: Function, data_type: DataType) -> Self {
+    pub(super) fn new(Aggregate { function, column }: Aggregate, data_type: DataType) -> Self {
         let state = match function {
             Function::Rows | Function::Count => State::Count(Vec::new()),
             Function::Sum if data_type.is_float() => State::Float(Vec::new()),
@@ -84,7 +92,7 @@ impl States {
                 State::Pick(Picks { keys: Vec::new(), cells: Kept::new(data_type) })
             }
         };
-        Self { function, data_type, state }
+        Self { function, column, data_type, state }
     }
 
     /// Whether it must be known which row is the oldest or newest.
@@ -92,14 +100,22 @@ impl States {
         matches!(self.state, State::Pick(_))
     }
 
-    /// Whether only the newest row of a group counts, or the newest one that has a value.
-    pub(super) fn wants_newest(&self) -> bool {
-        matches!(self.function, Function::Last | Function::LastRow)
+    /// Returns the end of the time range that the result comes from, or `None` if every row counts.
+    pub(super) fn end(&self) -> Option<End> {
+        match (self.function, self.column) {
+            (Function::First, _) | (Function::Min, ColumnId::KEY) => Some(End::Oldest),
+            (Function::Last | Function::LastRow, _) | (Function::Max, ColumnId::KEY) => Some(End::Newest),
+            _ => None,
+        }
     }
 
-    /// Whether the chosen row of a group is newer than `key`.
-    pub(super) fn is_after(&self, group: usize, key: i64) -> bool {
-        matches!(&self.state, State::Pick(picks) if picks.keys.get(group).is_some_and(|known| *known > Some(key)))
+    /// Returns the key of the row that a group's result is from so far.
+    pub(super) fn chosen_key(&self, group: usize) -> Option<i64> {
+        match &self.state {
+            State::Pick(picks) => *picks.keys.get(group)?,
+            State::Best(Kept::Longs(keys)) if self.column == ColumnId::KEY => *keys.get(group)?,
+            _ => None,
+        }
     }
 
     pub(super) fn resize(&mut self, groups: usize) {

@@ -1,0 +1,159 @@
+//! The dnode's cache of decoded block headers, in pages of neighbouring blocks.
+//!
+//! A page is a range of block ids and all blocks in that range. Pages have no fixed boundaries, so a look-up of one device loads only
+//! that device's headers. Eviction uses the clock algorithm.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use parking_lot::Mutex;
+
+use crate::vnode::keys::BlockId;
+use crate::vnode::runs::run::Block;
+
+/// Bytes of a page without its blocks, including its entry in the map.
+const PAGE_OVERHEAD: usize = 192;
+
+/// All blocks of a run whose ids are in `first..=last`, ascending.
+pub(crate) struct HeaderPage {
+    pub(crate) first: BlockId,
+    pub(crate) last: BlockId,
+    pub(crate) blocks: Vec<Arc<Block>>,
+    /// The memory of the blocks.
+    pub(crate) bytes: usize,
+}
+
+/// Identifies an open run among those of all vnodes.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct CacheId(u64);
+
+/// A run and the end of one of its pages.
+type PageKey = (CacheId, BlockId);
+
+/// Holds pages within a budget. [`Reservation`]s may take up to half of the budget.
+pub(crate) struct HeaderCache {
+    capacity: usize,
+    next_id: AtomicU64,
+    contents: Mutex<Contents>,
+}
+
+#[derive(Default)]
+struct Contents {
+    pages: BTreeMap<PageKey, CachedPage>,
+    page_bytes: usize,
+    reserved_bytes: usize,
+    /// The page that was evicted last.
+    hand: Option<PageKey>,
+}
+
+struct CachedPage {
+    page: Arc<HeaderPage>,
+    is_recent: bool,
+}
+
+impl HeaderCache {
+    pub(crate) fn new(capacity: usize) -> Self {
+        Self { capacity, next_id: AtomicU64::new(0), contents: Mutex::default() }
+    }
+
+    pub(crate) const fn capacity(&self) -> usize {
+        self.capacity
+    }
+
+    pub(crate) fn bytes(&self) -> usize {
+        self.contents.lock().bytes()
+    }
+
+    pub(crate) fn register_run(&self) -> CacheId {
+        CacheId(self.next_id.fetch_add(1, Ordering::Relaxed))
+    }
+
+    pub(crate) fn remove_run(&self, run: CacheId) {
+        self.contents.lock().remove_within(run, BlockId::MIN, BlockId::MAX);
+    }
+
+    /// Returns a page whose range contains `id`.
+    pub(crate) fn find(&self, run: CacheId, id: BlockId) -> Option<Arc<HeaderPage>> {
+        let mut contents = self.contents.lock();
+        let (_, cached) = contents
+            .pages
+            .range_mut((run, id)..)
+            .next()
+            .filter(|(key, cached)| key.0 == run && cached.page.first <= id)?;
+        cached.is_recent = true;
+        Some(Arc::clone(&cached.page))
+    }
+
+    /// Adds a page in place of those that it contains. Returns the bytes that were evicted for it.
+    pub(crate) fn insert(&self, run: CacheId, page: Arc<HeaderPage>) -> usize {
+        let mut contents = self.contents.lock();
+        contents.remove_within(run, page.first, page.last);
+        contents.remove((run, page.last));
+        contents.page_bytes += page.bytes + PAGE_OVERHEAD;
+        contents.pages.insert((run, page.last), CachedPage { page, is_recent: true });
+        contents.evict(self.capacity)
+    }
+}
+
+impl Contents {
+    const fn bytes(&self) -> usize {
+        self.page_bytes + self.reserved_bytes
+    }
+
+    fn remove(&mut self, key: PageKey) {
+        if let Some(cached) = self.pages.remove(&key) {
+            self.page_bytes -= cached.page.bytes + PAGE_OVERHEAD;
+        }
+    }
+
+    fn remove_within(&mut self, run: CacheId, first: BlockId, last: BlockId) {
+        let within = self.pages.range((run, first)..=(run, last)).filter(|(_, cached)| cached.page.first >= first);
+        for key in within.map(|(key, _)| *key).collect::<Vec<_>>() {
+            self.remove(key);
+        }
+    }
+
+    /// Returns the bytes that were freed.
+    fn evict(&mut self, capacity: usize) -> usize {
+        let before = self.page_bytes;
+        while self.bytes() > capacity && !self.pages.is_empty() {
+            let mut ahead = self.pages.range_mut(self.hand.unwrap_or((CacheId(0), BlockId::MIN))..);
+            self.hand = ahead.find_map(|(key, cached)| (!std::mem::take(&mut cached.is_recent)).then_some(*key));
+            if let Some(key) = self.hand {
+                self.remove(key);
+            }
+        }
+        before - self.page_bytes
+    }
+}
+
+/// A part of the cache's budget that is used for something else until this is dropped.
+pub(crate) struct Reservation {
+    cache: Arc<HeaderCache>,
+    bytes: usize,
+}
+
+impl Reservation {
+    pub(crate) fn new(cache: &Arc<HeaderCache>) -> Self {
+        Self { cache: Arc::clone(cache), bytes: 0 }
+    }
+
+    /// Returns false, and changes nothing, if all reservations would exceed half of the budget.
+    pub(crate) fn resize(&mut self, bytes: usize) -> bool {
+        let mut contents = self.cache.contents.lock();
+        let reserved = contents.reserved_bytes - self.bytes + bytes;
+        let fits = reserved <= self.cache.capacity / 2;
+        if fits {
+            (contents.reserved_bytes, self.bytes) = (reserved, bytes);
+            contents.evict(self.cache.capacity);
+        }
+        fits
+    }
+}
+
+impl Drop for Reservation {
+    fn drop(&mut self) {
+        self.cache.contents.lock().reserved_bytes -= self.bytes;
+    }
+}

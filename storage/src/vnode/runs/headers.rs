@@ -1,0 +1,178 @@
+//! Finds the blocks of a run: for queries through the header cache, and for merges and replication as a stream.
+
+use std::collections::VecDeque;
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use model::{ColumnId, Suid};
+
+use crate::halt::Halt;
+use crate::vnode::keys::BlockId;
+use crate::vnode::read::merge::Source;
+use crate::vnode::read::segment::{Segment, SeriesFilter, Wanted};
+use crate::vnode::runs::header_cache::HeaderPage;
+use crate::vnode::runs::run::{Block, Run};
+
+/// The most blocks in a page of headers.
+const PAGE_BLOCKS: usize = if cfg!(test) { 3 } else { 64 };
+/// One query may evict the cache's capacity divided by this.
+const EVICTION_DIVISOR: usize = 16;
+/// Series are looked up one by one if their sids are this far apart on average.
+const SPARSE_SID_DISTANCE: usize = 16;
+
+/// Reads block headers for one query.
+///
+/// A query that has evicted its share of the cache stops adding to it, so a scan of a year does not displace the headers that dashboards
+/// use. From then on it decodes only the columns that it needs.
+#[derive(Default)]
+pub(crate) struct HeaderReader {
+    evicted_bytes: AtomicUsize,
+}
+
+impl HeaderReader {
+    /// Returns the blocks of a relation that can hold wanted rows, ascending. Their headers may lack all but `columns`.
+    pub(crate) fn find_blocks(
+        &self,
+        run: &Run,
+        suid: Suid,
+        wanted: &Wanted,
+        columns: &[ColumnId],
+    ) -> Result<Vec<Arc<Block>>, Halt> {
+        let mut found: Vec<Arc<Block>> = Vec::new();
+        let Some(suid) = run.stored_suid(suid) else { return Ok(found) };
+        // Neighbouring series may share a block, so each range continues where the one before it ended.
+        let mut next = Some(BlockId::first_of(suid));
+        for (first, last) in sid_ranges(run, &wanted.series)? {
+            let start = BlockId { suid, sid: first, key: wanted.range.min };
+            let end = BlockId { suid, sid: last, key: wanted.range.max };
+            while let Some(from) = next.map(|next| next.max(start)).filter(|from| *from <= end) {
+                let page = self.load_page(run, from..=end, columns)?;
+                next = page.last.successor();
+                for block in &page.blocks[page.blocks.partition_point(|block| block.id < from)..] {
+                    if block.may_have(wanted) {
+                        found.push(Arc::clone(block));
+                    }
+                    if block.id >= end {
+                        next = block.id.successor();
+                        break;
+                    }
+                }
+            }
+        }
+        Ok(found)
+    }
+
+    /// Returns a page that contains the start of `ids`.
+    fn load_page(
+        &self,
+        run: &Run,
+        ids: RangeInclusive<BlockId>,
+        columns: &[ColumnId],
+    ) -> Result<Arc<HeaderPage>, Halt> {
+        if let Some(page) = run.cache.find(run.cache_id, *ids.start()) {
+            return Ok(page);
+        }
+        if self.evicted_bytes.load(Ordering::Relaxed) > run.cache.capacity() / EVICTION_DIVISOR {
+            return read_page(run, ids, 16 * PAGE_BLOCKS, Some(columns)).map(Arc::new);
+        }
+        let page = Arc::new(read_page(run, ids, PAGE_BLOCKS, None)?);
+        self.evicted_bytes.fetch_add(run.cache.insert(run.cache_id, Arc::clone(&page)), Ordering::Relaxed);
+        Ok(page)
+    }
+}
+
+/// Returns ascending ranges that cover the wanted series of a run.
+fn sid_ranges(run: &Run, series: &SeriesFilter) -> Result<Vec<(u32, u32)>, Halt> {
+    let (first, last) = series.bounds();
+    match series {
+        _ if !run.may_have_series(series)? => Ok(Vec::new()),
+        SeriesFilter::Set(sids)
+            if series.few().is_some() || sids.len() * SPARSE_SID_DISTANCE < (last - first) as usize =>
+        {
+            Ok(sids.iter().map(|sid| (*sid, *sid)).collect())
+        }
+        _ => Ok(vec![(first, last)]),
+    }
+}
+
+/// Reads at most `limit` headers, from the start of `ids` to the first block that reaches their end.
+fn read_page(
+    run: &Run,
+    ids: RangeInclusive<BlockId>,
+    limit: usize,
+    columns: Option<&[ColumnId]>,
+) -> Result<HeaderPage, Halt> {
+    let (first, end) = ids.into_inner();
+    let mut page = HeaderPage { first, last: BlockId::last_of(first.suid), blocks: Vec::new(), bytes: 0 };
+    run.read_headers(first..=page.last, columns, &mut |block, bytes| {
+        let is_last = block.id >= end || page.blocks.len() + 1 == limit;
+        if is_last {
+            page.last = block.id;
+        }
+        page.bytes += bytes;
+        page.blocks.push(Arc::new(block));
+        !is_last
+    })?;
+    // No other block ends among the rows of the first one, so the page also serves look-ups of its earlier rows.
+    if let Some(block) = page.blocks.first() {
+        let (sid, key) = if block.header.is_single_series() { block.first() } else { (block.sids().0 + 1, i64::MIN) };
+        page.first = first.min(BlockId { sid, key, ..first });
+    }
+    Ok(page)
+}
+
+/// Decides whether a [`BlockStream`] reads a block.
+pub(crate) type BlockFilter = Box<dyn Fn(&Run, &Block) -> Result<bool, Halt> + Send>;
+
+/// The rows of one relation in one run. It holds one page of headers at a time and bypasses the cache.
+pub(crate) struct BlockStream {
+    run: Arc<Run>,
+    wanted: Arc<Wanted>,
+    filter: BlockFilter,
+    blocks: VecDeque<Arc<Block>>,
+    /// The start of the next page, or `None` at the end.
+    next: Option<BlockId>,
+    /// The size of the next page. It starts small, because a reader may need only one block of each run.
+    page_blocks: usize,
+}
+
+impl BlockStream {
+    /// Skips the blocks that end before `key` of the first wanted series.
+    pub(crate) fn new(run: &Arc<Run>, suid: Suid, wanted: &Arc<Wanted>, key: i64, filter: BlockFilter) -> Self {
+        let next = run.stored_suid(suid).map(|suid| BlockId { suid, sid: wanted.series.bounds().0, key });
+        Self { run: Arc::clone(run), wanted: Arc::clone(wanted), filter, blocks: VecDeque::new(), next, page_blocks: 2 }
+    }
+
+    fn refill(&mut self) -> Result<(), Halt> {
+        if let Some(next) = self.next.filter(|_| self.blocks.is_empty()) {
+            let page = read_page(&self.run, next..=BlockId::last_of(next.suid), self.page_blocks, None)?;
+            self.page_blocks = PAGE_BLOCKS.min(self.page_blocks * 2);
+            self.next = page.last.successor();
+            self.blocks = page.blocks.into();
+        }
+        Ok(())
+    }
+}
+
+impl Source for BlockStream {
+    fn bound(&self) -> Option<(u32, i64)> {
+        let (sid, key) =
+            self.blocks.front().map(|block| block.first()).or(self.next.map(|next| (next.sid, i64::MIN)))?;
+        Some((sid, key.max(self.run.header.key_range.min)))
+    }
+
+    fn next(&mut self) -> Result<Option<Arc<Segment>>, Halt> {
+        self.refill()?;
+        while let Some(block) = self.blocks.pop_front() {
+            self.refill()?;
+            if block.may_have(&self.wanted)
+                && (self.filter)(&self.run, &block)?
+                && let Some(segment) = self.run.read(&block, &self.wanted)?
+            {
+                return Ok(Some(segment));
+            }
+        }
+        Ok(None)
+    }
+}

@@ -1,0 +1,85 @@
+//! The runs of one relation, ordered by time, so that a query finds those of its range by binary search.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use model::{Suid, TimeRange};
+
+use crate::halt::Halt;
+use crate::vnode::read::segment::SeriesFilter;
+use crate::vnode::runs::run::Run;
+
+/// Runs whose keys overlap each other's and no other run's: a bucket, or a part of one. It holds all stored versions of its rows.
+pub(crate) struct TimeSlice {
+    pub(crate) keys: TimeRange,
+    /// The rows of the relation, including overwritten and deleted ones.
+    pub(crate) rows: u64,
+    runs: Range<usize>,
+}
+
+impl TimeSlice {
+    /// Assumes that the rows are spread evenly over the keys.
+    pub(crate) fn estimate_rows(&self, range: TimeRange) -> u64 {
+        let length = |range: TimeRange| range.max as f64 - range.min as f64 + 1.0;
+        let common = self.keys.intersect(range);
+        if common.is_empty() { 0 } else { (self.rows as f64 * (length(common) / length(self.keys))) as u64 }
+    }
+}
+
+/// An immutable list of runs in time slices. Views share it until a flush or merge changes the runs.
+pub(crate) struct RunIndex {
+    runs: Vec<Arc<Run>>,
+    slices: Vec<TimeSlice>,
+    /// The bytes of the relation on disk.
+    pub(crate) bytes: u64,
+}
+
+impl RunIndex {
+    /// Of overlapping runs with the same newest version, the later one is the newer.
+    pub(crate) fn new<'a>(suid: Suid, runs: impl Iterator<Item = &'a Arc<Run>>) -> Self {
+        let mut runs: Vec<(usize, &Arc<Run>)> = runs.filter(|run| run.has(suid)).enumerate().collect();
+        runs.sort_by_key(|(_, run)| run.header.key_range.min);
+        let (mut slices, mut bytes) = (Vec::<TimeSlice>::new(), 0);
+        for (at, (_, run)) in runs.iter().enumerate() {
+            let (keys, (rows, run_bytes)) = (run.header.key_range, run.relation_size(suid).unwrap_or_default());
+            bytes += run_bytes;
+            match slices.last_mut().filter(|slice| slice.keys.overlaps(keys)) {
+                Some(slice) => {
+                    slice.keys = slice.keys.hull(keys);
+                    slice.rows += rows;
+                    slice.runs.end += 1;
+                }
+                None => slices.push(TimeSlice { keys, rows, runs: at..at + 1 }),
+            }
+        }
+        for slice in &slices {
+            runs[slice.runs.clone()].sort_by_key(|(age, run)| (run.header.version_max, *age));
+        }
+        Self { runs: runs.into_iter().map(|(_, run)| Arc::clone(run)).collect(), slices, bytes }
+    }
+
+    /// Returns all runs, slice by slice.
+    pub(crate) fn iter(&self) -> std::slice::Iter<'_, Arc<Run>> {
+        self.runs.iter()
+    }
+
+    /// Returns the slices that overlap a range, ascending.
+    pub(crate) fn slices(&self, range: TimeRange) -> &[TimeSlice] {
+        let slices = &self.slices[self.slices.partition_point(|slice| slice.keys.max < range.min)..];
+        &slices[..slices.partition_point(|slice| slice.keys.overlaps(range))]
+    }
+
+    /// Returns the runs of a slice, oldest version first.
+    pub(crate) fn runs_of(&self, slice: &TimeSlice) -> &[Arc<Run>] {
+        &self.runs[slice.runs.clone()]
+    }
+
+    pub(crate) fn may_have_series(&self, slice: &TimeSlice, series: &SeriesFilter) -> Result<bool, Halt> {
+        for run in self.runs_of(slice) {
+            if run.may_have_series(series)? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+}

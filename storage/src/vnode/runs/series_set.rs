@@ -1,0 +1,42 @@
+//! The series that have rows in a run. A query for other series skips the run without reading a block header.
+
+use serde::{Deserialize, Serialize};
+
+/// Sids as ascending, disjoint ranges with both ends included.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct SeriesSet {
+    ranges: Vec<(u32, u32)>,
+}
+
+impl SeriesSet {
+    /// The sids may repeat and come in any order.
+    pub(crate) fn new(mut sids: Vec<u32>) -> Self {
+        sids.sort_unstable();
+        let ranges = sids.chunk_by(|a, b| b - a <= 1).map(|range| (range[0], range[range.len() - 1]));
+        Self { ranges: ranges.collect() }
+    }
+
+    /// `sids` must ascend.
+    pub(crate) fn contains_any(&self, mut sids: &[u32]) -> bool {
+        while let Some(sid) = sids.first() {
+            match self.ranges.get(self.ranges.partition_point(|(_, last)| last < sid)) {
+                Some((first, _)) if first <= sid => return true,
+                Some((first, _)) => sids = &sids[sids.partition_point(|sid| sid < first)..],
+                None => break,
+            }
+        }
+        false
+    }
+
+    pub(crate) fn bytes(&self) -> usize {
+        self.ranges.capacity() * size_of::<(u32, u32)>()
+    }
+
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        postcard::to_stdvec(self).expect("plain data can always be encoded")
+    }
+
+    pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
+        postcard::from_bytes(bytes).ok()
+    }
+}

@@ -1,0 +1,86 @@
+//! The work of a query must not grow with history that it does not need. It is measured by the block headers that the query loads.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use model::ColumnId;
+use model::aggregate::{Aggregate, AggregateRequest, Function, SeriesKey};
+use model::command::Target;
+use model::scan::{Order, RowsRequest, ScanRequest, Series};
+use model::schema::RelationKind;
+
+use crate::vnode::tests::{Bench, Cell, chunk, creation, relation, request};
+use crate::vnode::{EnvOptions, StorageEnv};
+
+const SUID: u32 = 7;
+
+/// Stores a row in each bucket for the tables `a` and `z`, and one in the first bucket for `silent`. Each value equals its key.
+fn store_history(env: Arc<StorageEnv>, dir: &Path, buckets: i64) -> Bench {
+    let mut bench = Bench::new(env, dir);
+    for (name, buckets) in [("a", buckets), ("silent", 1), ("z", buckets)] {
+        let keys: Vec<i64> = (0..buckets).map(|bucket| bucket * 100).collect();
+        let rows: Vec<_> = keys.iter().map(|key| [Cell::Int(*key as i32), Cell::Null, Cell::Null]).collect();
+        bench.apply(vec![chunk(SUID, vec![Target::Create(creation(name, 0).into())], Vec::new(), keys, &rows)]);
+    }
+    bench.vnode().flush().expect("flush");
+    bench
+}
+
+fn select_rows(table: Option<&str>, order: Order) -> RowsRequest {
+    let series = table.map_or(Series::All, |name| Series::Named([name.to_owned()].into()));
+    RowsRequest { series, ..request(&relation(SUID, RelationKind::Super), order) }
+}
+
+fn aggregate(table: Option<&str>, functions: &[Function], series: Vec<SeriesKey>) -> ScanRequest {
+    let aggregates = functions.iter().map(|function| Aggregate { function: *function, column: ColumnId(1) }).collect();
+    let rows = select_rows(table, Order::Any);
+    ScanRequest::Aggregate(AggregateRequest {
+        rows,
+        series,
+        windows: None,
+        aggregates,
+        newest: None,
+        statistics: true,
+        last_cache: false,
+    })
+}
+
+#[test]
+fn queries_at_the_ends_of_history_load_few_headers() {
+    let run = |request| {
+        let bench = store_history(StorageEnv::in_memory(), Path::new("/memory/vnode"), 200);
+        let mut rows: Vec<String> = bench.scan(request).iter().map(|row| row.join(" ")).collect();
+        rows.sort();
+        (rows.join(", "), bench.env.header_bytes())
+    };
+    let one_row = |table, order| ScanRequest::Rows(RowsRequest { limit: Some(1), ..select_rows(table, order) });
+    let (_, all_headers) = run(ScanRequest::Rows(select_rows(None, Order::Any)));
+    for (request, expected) in [
+        (aggregate(Some("a"), &[Function::LastRow], Vec::new()), "19900 19900"),
+        (aggregate(Some("silent"), &[Function::Last], Vec::new()), "0 0"),
+        (aggregate(None, &[Function::First, Function::Last], Vec::new()), "0 0 19900 19900"),
+        (aggregate(None, &[Function::Last], vec![SeriesKey::TableName]), "a 19900 19900, silent 0 0, z 19900 19900"),
+        (aggregate(None, &[Function::Rows], Vec::new()), "401"),
+        (one_row(None, Order::TimeDescending), "a 19900 19900 - - 0"),
+        (one_row(Some("silent"), Order::TimeDescending), "silent 0 0 - - 0"),
+        (one_row(Some("z"), Order::SeriesTime), "z 0 0 - - 0"),
+    ] {
+        let (found, headers) = run(request);
+        assert_eq!(found, expected);
+        assert!(headers * 10 < all_headers, "{expected}: loaded {headers} of {all_headers} bytes");
+    }
+}
+
+#[test]
+fn scans_larger_than_the_header_cache_stay_within_it() {
+    let root = tempfile::tempdir().expect("a temporary directory");
+    let options = EnvOptions { header_bytes_max: 8000, workers: 0, ..EnvOptions::default() };
+    let mut bench = store_history(StorageEnv::new(&options).expect("environment"), root.path(), 40);
+    for order in [Order::Any, Order::SeriesTime, Order::TimeDescending] {
+        assert_eq!(bench.scan(ScanRequest::Rows(select_rows(None, order))).len(), 81);
+        assert_eq!(bench.scan(aggregate(None, &[Function::Count, Function::Max], Vec::new())), [["81", "3900"]]);
+        assert!((1..=8000).contains(&bench.env.header_bytes()));
+    }
+    bench.vnode = None;
+    assert_eq!(bench.env.header_bytes(), 0, "the headers of a closed vnode are freed");
+}
