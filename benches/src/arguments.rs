@@ -14,6 +14,7 @@ pub(crate) enum Mode {
     Cardinality,
     Recovery,
     Flat,
+    History,
     Size,
     Answers,
     Scan,
@@ -26,13 +27,14 @@ pub(crate) enum Mode {
     Walks,
 }
 
-const MODES: [(&str, Mode); 16] = [
+const MODES: [(&str, Mode); 17] = [
     ("suite", Mode::Suite),
     ("ingest", Mode::Ingest),
     ("disorder", Mode::Disorder),
     ("cardinality", Mode::Cardinality),
     ("recovery", Mode::Recovery),
     ("flat", Mode::Flat),
+    ("history", Mode::History),
     ("size", Mode::Size),
     ("answers", Mode::Answers),
     ("scan", Mode::Scan),
@@ -55,6 +57,7 @@ bench [MODE] [OPTIONS]
   cardinality   the same number of rows over 1,000, 100,000 and 1,000,000 series, in turns
   recovery      kill -9 after a load without a flush: time until ready, log replayed per second
   flat          the same one-hour queries while 1 h, 12 h and 168 h of data are there
+  history       last values, short ranges and whole scans while more and more days are stored
   size          bytes per row after a flush, after compaction, next to PostgreSQL
   answers       shuffled load with updates and deletes; answers value by value, in every state and with every setting
   scan          rows per second that one core aggregates, and the time of one series-hour, next to the peers
@@ -78,7 +81,7 @@ bench [MODE] [OPTIONS]
   --series N,…     cardinality: how many series (1000,100000,1000000)
   --rows N         cardinality, plain: rows of each (4000000)
   --late N,…       disorder: per cent of the rows (0,5,30)
-  --steps N,…      flat: hours of data at which is asked (1,12,168)
+  --steps N,…      flat: hours of data; history: days (1,12,168)
   --instances N    instances of each query, with hosts and times of their own (10)
   --seconds N      scan and points: how long each query is asked (2)
   --against FILE   suite and points: next to this other build of the server instead of PostgreSQL

@@ -73,6 +73,7 @@ const fn title(arguments: &Arguments) -> &'static str {
         Mode::Cardinality => "Many series",
         Mode::Recovery => "Recovery",
         Mode::Flat => "Flat cost",
+        Mode::History => "Growing history",
         Mode::Size => "Size",
         Mode::Answers => "Answers after updates and deletes",
         Mode::Scan => "Scans of one core",
@@ -90,6 +91,7 @@ async fn measure(arguments: &Arguments, report: &mut Report) -> bool {
     match arguments.mode {
         Mode::Suite => return modes::suite::run(arguments, report).await,
         Mode::Flat => return modes::flat::run(arguments, report).await,
+        Mode::History => return modes::history::run(arguments, report).await,
         Mode::Answers => return modes::answers::run(arguments, report).await,
         Mode::Dnodes => return modes::dnodes::run(arguments, report).await,
         Mode::Scan => return modes::scan::run(arguments, report).await,

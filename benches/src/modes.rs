@@ -6,6 +6,7 @@ pub(crate) mod cardinality;
 pub(crate) mod disorder;
 pub(crate) mod dnodes;
 pub(crate) mod flat;
+pub(crate) mod history;
 pub(crate) mod ingest;
 pub(crate) mod latency;
 pub(crate) mod memory;
