@@ -195,6 +195,7 @@ impl Arguments {
             "--series" => self.series = list(&value()?, number)?,
             "--rows" => self.rows = number(&value()?)?,
             "--late" => self.late = list(&value()?, percent)?,
+            "--steps" if self.mode == Mode::History => self.steps = list(&value()?, |days| Ok(number(days)? as i64))?,
             "--steps" => self.steps = list(&value()?, hours)?,
             "--instances" => self.instances = number(&value()?)?,
             "--seconds" => self.seconds = number(&value()?)?,

@@ -65,7 +65,7 @@ fn modes_that_load_run_to_their_end() {
         ("cardinality --series 4,40 --rows 400 --form csv", "tables made/s"),
         ("recovery --hosts 4 --form binary", "s per GiB"),
         ("flat --hosts 50 --steps 1,2 --instances 1 --form binary", "growth"),
-        ("history --hosts 3 --steps 1,20 --instances 1", "silent device"),
+        ("history --hosts 3 --steps 1,40 --instances 1", "silent device"),
         ("size --hosts 4 --shape devops --no-peer --form csv", "Before compaction"),
         ("size --hosts 4 --shape meters --no-peer --form insert", "after COMPACT"),
     ]);

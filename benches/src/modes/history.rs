@@ -55,11 +55,11 @@ async fn load_history(subject: &Subject, devices: usize, days: i64) {
     subject.run(&format!("CREATE STABLE readings (ts TIMESTAMP, {columns}) TAGS (device INT)")).await;
     let (names, values) = (each_column(|n| format!("v{n}")), each_column(|n| format!("(n * 7 + d + {n}) % 100")));
     for day in 0..days {
-        let (start, first_device) = (time_text(START_MS + day * 24 * HOUR_MS), day.min(1));
+        let (start, first_device) = (time_text(START_MS), day.min(1));
         let insert = format!(
             "INSERT INTO readings (tbname, device, ts, {names}) SELECT name, d, ts, {values} \
              FROM (SELECT d, 'd' || d AS name FROM generate_series({first_device}, {devices}) a(d)) devices, \
-             (SELECT n, timestamptz '{start}' + n * interval '10 minutes' AS ts \
+             (SELECT n, timestamptz '{start}' + (n + {day} * {ROWS_PER_DAY}) * interval '10 minutes' AS ts \
              FROM generate_series(0, {}) b(n)) times",
             ROWS_PER_DAY - 1
         );
