@@ -293,8 +293,8 @@ impl Filling<'_> {
         view.chunks.retain(|chunk| {
             sieve.first || (chunk.version_max > sieve.after && chunk.versions.iter().any(|of| sieve.passes(*of)))
         });
-        let relation = self.database.relations.values().filter(|relation| sieve.first && relation.suid == view.suid);
-        let defined = relation.flat_map(|relation| &relation.columns).map(|of| (of.id, of.data_type));
+        let relation = self.database.relations.get_by_suid(view.suid).filter(|_| sieve.first);
+        let defined = relation.into_iter().flat_map(|relation| &relation.columns).map(|of| (of.id, of.data_type));
         let stored = runs.iter().map(|run| run.columns(view.suid)).collect::<Result<Vec<_>, _>>()?;
         let held = view.chunks.iter().flat_map(|chunk| &chunk.columns).map(|of| (of.id, of.data_type));
         let all = stored.into_iter().flatten().chain(held).chain(defined).filter(|(id, _)| *id != VERSIONS);

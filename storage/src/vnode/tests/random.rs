@@ -289,6 +289,9 @@ pub(super) fn check_scans(bench: &Bench, all: &[Vec<String>], probe: (TimeRange,
     let mut filtered = request(&relation, Order::Any);
     filtered.filters = vec![ColumnFilter { column: ColumnId(1), min: Some(Value::Int(50)), max: None }];
     let satisfies = |line: &&Vec<String>| line[2].parse::<i32>().is_ok_and(|a| a >= 50);
+    let ordered = rows(model::scan::RowsRequest { order: Order::SeriesTime, ..filtered.clone() });
+    let ordered: Vec<_> = ordered.iter().filter(satisfies).collect();
+    assert_eq!(ordered, all.iter().filter(satisfies).collect::<Vec<_>>(), "in series order with a filter");
     let [mut found, mut expected] =
         [&rows(filtered)[..], all].map(|lines| lines.iter().filter(satisfies).cloned().collect::<Vec<_>>());
     found.sort();
