@@ -6,7 +6,7 @@
 //! agree, `contact.rs` knows whether the metadata have a leader, `roster.rs` what the others run, `clocks.rs` what time it is, `compact.rs` is COMPACT DATABASE,
 //! `arbitrator.rs` gets one into the cluster, `recovery/` is backups, archives of the log and the standby,
 //! `admission.rs` holds writers back, `service.rs` answers other dnodes, `near.rs` those that read replicas which need not lead,
-//! `witnesses.rs` keeps replicas that only vote; `status.rs`, `gauges.rs`, `alerts.rs` and
+//! `witnesses.rs` keeps replicas that only vote, `quiet.rs` sends the heartbeats of idle vgroups; `status.rs`, `gauges.rs`, `alerts.rs` and
 //! `connections.rs` say what goes on.
 
 mod admission;
@@ -30,6 +30,7 @@ mod near;
 mod occupants;
 mod original;
 mod place;
+mod quiet;
 mod recovery;
 mod renewal;
 mod restore;

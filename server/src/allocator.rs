@@ -19,6 +19,10 @@ const CALM: u64 = 60;
 /// Between two looks at the process, calm and not.
 const LOOK_CALM: Duration = Duration::from_millis(50);
 const LOOK: Duration = Duration::from_millis(10);
+/// The longest pause, for a process that is far below [`CALM`].
+const LOOK_SMALL: Duration = Duration::from_millis(500);
+/// The fastest growth that such a pause allows for.
+const GROWTH_BYTES_PER_MS: u64 = 4 << 20;
 /// Between two returns of freed memory, unless the process grew by [`GROWTH`] hundredths of the budget meanwhile: what is
 /// returned and wanted again has to be cleared by the kernel.
 const RETURN: Duration = Duration::from_millis(200);
@@ -68,11 +72,18 @@ impl Reclaimer {
         let mut reclaimer = Self { budget, returned: None };
         let work = move || {
             loop {
-                let calm = reclaimer.look(anonymous(), Instant::now(), jemalloc::purge);
-                std::thread::park_timeout(if calm { LOOK_CALM } else { LOOK });
+                let held = anonymous();
+                let calm = reclaimer.look(held, Instant::now(), jemalloc::purge);
+                std::thread::park_timeout(if calm { reclaimer.calm_pause(held) } else { LOOK });
             }
         };
         std::thread::Builder::new().name("memory".to_owned()).spawn(work).map(drop)
+    }
+
+    /// Returns the time in which the process could grow to [`CALM`]. Frequent checks would be much of an idle server's CPU time.
+    fn calm_pause(&self, held: u64) -> Duration {
+        let headroom = share(self.budget, CALM).saturating_sub(held);
+        Duration::from_millis(headroom / GROWTH_BYTES_PER_MS).clamp(LOOK_CALM, LOOK_SMALL)
     }
 
     /// Has memory returned by `purge` if it is time to; whether the process is small.
@@ -93,6 +104,13 @@ impl Reclaimer {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn checks_become_more_frequent_as_the_process_grows() {
+        let reclaimer = Reclaimer { budget: 10_000 << 20, returned: None };
+        let pauses = [100, 5_200, 5_990].map(|mib: u64| reclaimer.calm_pause(mib << 20).as_millis());
+        assert_eq!(pauses, [500, 200, 50]);
+    }
 
     #[test]
     fn memory_is_returned_while_the_process_is_large() {

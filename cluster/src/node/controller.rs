@@ -47,6 +47,7 @@ impl Node {
         tasks.push(tokio::spawn(super::contact::run(self.clone())));
         tasks.push(tokio::spawn(super::members::run(self.clone())));
         tasks.push(tokio::spawn(super::mover::run(self.clone())));
+        tasks.push(tokio::spawn(super::quiet::run(self.clone())));
         tasks.push(tokio::spawn(super::recovery::run(self.clone())));
         tasks.push(tokio::spawn(super::renewal::run(self.clone())));
         tasks.push(tokio::spawn(super::roster::run(self.clone())));

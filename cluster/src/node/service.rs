@@ -38,6 +38,7 @@ impl Service for Node {
             Request::Heartbeats(all) => {
                 Response::Heartbeats(join_all(all.into_iter().map(|one| self.heartbeat(one))).await)
             }
+            Request::QuietHeartbeats(all) => super::quiet::answer_heartbeats(self, &all),
             Request::Define(change) => match self.define(change).await {
                 Ok((defined, index)) => Response::Defined(defined.map(|defined| (defined, index)).map_err(Into::into)),
                 Err(lost) => self.lost(lost),

@@ -112,6 +112,11 @@ fn requests() -> Vec<Request> {
         Request::Invite { first_ep: "h:1".to_owned() },
         Request::Heartbeats(vec![Heartbeat { group: vgroup, replica: 9, append: bytes() }]),
         Request::Hello,
+        Request::QuietHeartbeats(vec![super::QuietHeartbeat {
+            group: vgroup,
+            replica: 9,
+            last: storage::wal::Position { term: 2, node: 8, index: 300 },
+        }]),
         Request::Recovery(super::recovery::Task::Progress),
         Request::Mark(vgroup),
         Request::LookupNear {
@@ -168,6 +173,7 @@ fn responses() -> Vec<Response> {
         Response::Moving(Vec::new()),
         Response::Connections(vec![connection]),
         Response::Stopped(true),
+        Response::QuietHeartbeats(vec![true, false]),
         Response::Heartbeats(vec![Response::Raft(vec![1])]),
         Response::Recovery(super::recovery::Report::Progress(vec![Default::default()])),
         Response::Hello(Hello { version: "1.2.3".to_owned(), level: 300, now_ms: 1_700_000_000_000 }),

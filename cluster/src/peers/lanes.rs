@@ -76,6 +76,7 @@ fn way(request: &Request) -> (Lane, Option<Duration>) {
         Request::Raft { call: RaftCall::SnapshotInstall { .. }, .. } => 600,
         Request::Raft { .. }
         | Request::Heartbeats(_)
+        | Request::QuietHeartbeats(_)
         | Request::Barrier(_)
         | Request::Mark(_)
         | Request::Status

@@ -20,6 +20,7 @@ use model::plane::{CompactStatus, MoveStatus, Status, VnodeStatus};
 use model::scan::{RowStream, ScanRequest};
 use model::{DnodeId, Result, TimeRange, Value, VgroupId};
 use serde::{Deserialize, Serialize};
+use storage::wal::Position;
 
 use crate::identity::Identity;
 pub use model::refusal::Refusal;
@@ -125,6 +126,19 @@ pub enum Request {
         /// Which names.
         names: Vec<String>,
     },
+    /// The heartbeats of all quiet vgroups that the caller leads and that have a replica on that dnode.
+    QuietHeartbeats(Vec<QuietHeartbeat>),
+}
+
+/// Tells a follower that the leader of its idle vgroup is alive and has nothing new.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct QuietHeartbeat {
+    /// The vgroup.
+    pub group: VgroupId,
+    /// The follower.
+    pub replica: u64,
+    /// The last entry of the log. The leader wrote it in its current term, so it also identifies the leader.
+    pub last: Position,
 }
 
 /// Where a vgroup stands, by the word of its leader.
@@ -256,6 +270,8 @@ pub enum Response {
     Recovery(recovery::Report),
     /// To [`Request::Mark`].
     Mark(Mark),
+    /// To [`Request::QuietHeartbeats`]: whether each was accepted, in their order.
+    QuietHeartbeats(Vec<bool>),
 }
 
 /// What a dnode says of its version and its clock.

@@ -27,6 +27,7 @@ use openraft::{RaftMetrics, ServerState};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use super::quiet::Quiescence;
 use super::types::Types;
 
 /// Between two looks whether a witness may be told something.
@@ -54,17 +55,14 @@ pub(super) struct View {
 
 impl View {
     /// None if the replica does not lead.
-    pub(super) fn of(metrics: &RaftMetrics<Types>) -> Option<Self> {
-        let heard = metrics.heartbeat.iter().flatten();
+    pub(super) fn of(metrics: &RaftMetrics<Types>, quiescence: &Quiescence) -> Option<Self> {
         let matched = metrics.replication.iter().flatten();
         (metrics.state == ServerState::Leader).then(|| Self {
             term: metrics.current_term,
             last: metrics.last_log_index.unwrap_or(0),
             configs: metrics.membership_config.membership().get_joint_config().clone(),
             matched: matched.filter_map(|(replica, id)| Some((*replica, id.as_ref()?.index))).collect(),
-            heard: heard
-                .filter_map(|(replica, at)| Some((*replica, openraft::Instant::elapsed(&**at.as_ref()?))))
-                .collect(),
+            heard: quiescence.contact_ages(metrics),
         })
     }
 }

@@ -22,6 +22,7 @@ use super::gate::{Gate, Patience, View};
 use super::log_store::LogStore;
 use super::machine::{Described, Machine, StateMachine};
 use super::network::{Links, Received, Snapshot, Transfers};
+use super::quiet::Quiescence;
 use super::types::{Answer, Command, LogId, Member, SnapshotMeta, Types, Vote, decode, encode};
 use crate::Settings;
 use crate::peers::{Network, RaftCall};
@@ -60,6 +61,7 @@ pub(crate) struct Group {
     pub(crate) store: LogStore,
     pub(super) raft: Raft<Types, Machine>,
     pub(super) lease: Duration,
+    pub(crate) quiescence: Arc<Quiescence>,
     /// No vote is granted before this in a group larger than one: an old leader may still use its lease.
     votes_from: Instant,
     pub(super) suspicion: Arc<Suspicion>,
@@ -165,18 +167,21 @@ impl Group {
                 standstill: Duration::from_millis(settings.leader_wait_ms / 2),
             },
         ));
-        let log = store.log().clone();
-        let links = Links { group: id, network, transfers: transfers.clone(), gate: gate.clone(), log };
+        let (log, waking) = (store.log().clone(), Arc::new(AtomicBool::new(false)));
+        let links =
+            Links { group: id, network, transfers: transfers.clone(), gate: gate.clone(), log, waking: waking.clone() };
         let raft =
             Raft::new(replica, config, links, store.clone(), Machine(machine)).await.map_err(io::Error::other)?;
-        let metrics = raft.metrics();
-        gate.watch_by(Box::new(move || View::of(&metrics.borrow_watched())));
+        let quiescence = Arc::new(Quiescence::new(raft.clone(), settings, lease, waking));
+        let (metrics, weak) = (raft.metrics(), Arc::downgrade(&quiescence));
+        gate.watch_by(Box::new(move || weak.upgrade().and_then(|quiet| View::of(&metrics.borrow_watched(), &quiet))));
         let group = Arc::new(Self {
             id,
             replica,
             store,
             raft,
             lease,
+            quiescence,
             votes_from: Instant::now() + Duration::from_millis(lease_ms),
             suspicion,
             votes_for: Mutex::new(None),
@@ -284,9 +289,19 @@ impl Group {
         self.raft.voter_ids().eq([self.replica])
     }
 
+    /// Wakes a quiet leader and waits for its lease, without which openraft refuses new entries.
+    async fn wake_for_write(&self) -> Result<(), Lost> {
+        self.quiescence.wake_leader();
+        if self.quiescence.awaits_lease() {
+            Box::pin(self.barrier()).await?;
+        }
+        Ok(())
+    }
+
     /// Puts an entry at the end of the log. Proposals of one caller keep their order. `Err` means that nothing was
     /// proposed.
     pub(crate) async fn propose(&self, command: Bytes) -> Result<Pending, Lost> {
+        self.wake_for_write().await?;
         let (responder, answer) = ProgressResponder::complete_only();
         match self.raft.client_write_ff(Command(command), Some(responder)).await {
             Ok(()) => Ok(Pending(answer)),
@@ -321,6 +336,7 @@ impl Group {
 
     /// Returns when everything that was committed before the call is applied here. Only a leader can know.
     pub(crate) async fn barrier(&self) -> Result<u64, Lost> {
+        self.quiescence.wake_leader();
         let option = LinearizerOption::new(Some(self.lease), true).with_wait_timeout(self.lease);
         match self.raft.ensure_linearizable(option).await {
             Ok(read) => Ok(read.index()),
@@ -422,6 +438,7 @@ impl Group {
             Change::Forget(gone) => (ChangeMembers::RemoveNodes(gone), false),
             Change::Finish => (ChangeMembers::AddVoterIds(BTreeSet::new()), false),
         };
+        self.wake_for_write().await.map_err(|lost| io::Error::other(format!("{lost:?}")))?;
         let still = openraft::Precondition::LastMembershipLogId { last_membership_log_id: seen.at };
         self.raft.change_membership_if(change, retain, [still]).await.map(drop).map_err(io::Error::other)
     }
@@ -477,10 +494,7 @@ impl Group {
 
     /// How long ago each other replica was heard, to the knowledge of this one, which leads.
     pub(crate) fn heard(&self) -> BTreeMap<u64, Duration> {
-        let metrics = self.raft.metrics();
-        let metrics = metrics.borrow_watched();
-        let heard = metrics.heartbeat.iter().flatten();
-        heard.filter_map(|(replica, at)| Some((*replica, openraft::Instant::elapsed(&**at.as_ref()?)))).collect()
+        self.quiescence.contact_ages(&self.raft.metrics().borrow_watched())
     }
 
     /// The replicas that answer and have at most `entries` entries less than this one, which leads. A witness has what it is to
@@ -492,10 +506,8 @@ impl Group {
         let reached = |(replica, matched): &(&u64, &Option<LogId>)| {
             is_witness(**replica) || matched.as_ref().is_some_and(|matched| matched.index + entries >= last)
         };
-        let answers = |replica: &u64| {
-            let heard = metrics.heartbeat.as_ref().and_then(|heard| heard.get(replica)).and_then(Option::as_ref);
-            heard.is_some_and(|heard| openraft::Instant::elapsed(&**heard) < self.lease * 2)
-        };
+        let ages = self.quiescence.contact_ages(&metrics);
+        let answers = |replica: &u64| ages.get(replica).is_some_and(|age| *age < self.lease * 2);
         let near = metrics.replication.iter().flatten().filter(reached).map(|(replica, _)| *replica);
         near.filter(answers).collect()
     }
@@ -563,7 +575,8 @@ impl Group {
     /// has lost (see `parley.rs`); alone it is never asked.
     async fn vote(&self, request: VoteRequest<Types>, before: bool) -> io::Result<VoteResponse<Types>> {
         let lacks = || self.votes_for.lock().is_none_or(|end| request.last_log_id < end);
-        if (self.suspicion.is_suspect() && lacks()) || Instant::now() < self.votes_from {
+        let is_led = !request.leadership_transfer && self.quiescence.has_live_leader();
+        if is_led || (self.suspicion.is_suspect() && lacks()) || Instant::now() < self.votes_from {
             let vote = self.raft.metrics().borrow_watched().vote;
             return Ok(VoteResponse::new(vote, None, false));
         }

@@ -34,6 +34,7 @@ impl Group {
 
     /// Asks another replica to lead. From then on this one refuses everything.
     pub(crate) async fn transfer(&self, to: u64) -> io::Result<()> {
+        self.quiescence.wake_leader();
         self.raft.trigger().transfer_leader(to).await.map_err(io::Error::other)
     }
 

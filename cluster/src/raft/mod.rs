@@ -10,6 +10,7 @@ pub(crate) mod log_store;
 pub(crate) mod machine;
 pub(crate) mod network;
 pub(crate) mod parley;
+pub(crate) mod quiet;
 pub(crate) mod types;
 
 pub(crate) use parley::end_of;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::future::Future;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -80,6 +80,8 @@ pub(crate) struct Links {
     pub(crate) transfers: Arc<Transfers>,
     pub(super) gate: Arc<Gate>,
     pub(super) log: GroupLog,
+    /// Set while a request waits for the heartbeats of a leader that was quiet.
+    pub(super) waking: Arc<AtomicBool>,
 }
 
 /// The snapshots of one group that are being sent, and how fast that may be.
@@ -152,15 +154,29 @@ pub(crate) struct Link {
     log: GroupLog,
     /// Whether it is for heartbeats alone.
     beats: bool,
+    /// See [`Links::waking`].
+    waking: Arc<AtomicBool>,
 }
 
 impl RaftNetworkFactory<Types> for Links {
     type Network = Link;
 
     async fn new_client(&mut self, target: u64, node: &Member) -> Link {
-        let Self { group, network, transfers, gate, log } = self.clone();
+        let Self { group, network, transfers, gate, log, waking } = self.clone();
         let (endpoint, pieces) = (node.endpoint.clone(), AtomicU64::new(0));
-        Link { group, replica: target, endpoint, network, transfers, pieces, gate, told: None, log, beats: false }
+        Link {
+            group,
+            replica: target,
+            endpoint,
+            network,
+            transfers,
+            pieces,
+            gate,
+            told: None,
+            log,
+            beats: false,
+            waking,
+        }
     }
 
     async fn new_heartbeat_client(&mut self, target: u64, node: &Member) -> Link {
@@ -335,7 +351,7 @@ impl RaftNetworkV2<Types> for Link {
             return Err(NetworkError::from_string("the entries that come next are in a snapshot only").into());
         }
         let append = bytes_of(&rpc);
-        if !self.beats || option.hard_ttl() < GATHER_TTL_MIN {
+        if !self.beats || option.hard_ttl() < GATHER_TTL_MIN || self.waking.load(Ordering::Acquire) {
             return Ok(self.call(RaftCall::Append(append)).await?);
         }
         let heartbeat = Heartbeat { group: self.group, replica: self.replica, append };

@@ -75,7 +75,8 @@ async fn a_stream_whose_next_entries_are_purged_ends_and_heartbeats_go_on() {
     log.purge(at(10)).expect("purged");
     let patience = Patience { first: Duration::ZERO, silence: Duration::ZERO, standstill: Duration::ZERO };
     let (gate, transfers) = (Arc::new(Gate::new(1, patience)), Arc::new(Transfers::new(0)));
-    let mut links = Links { group: VgroupId(2), network: LocalNetwork::new().at("here"), transfers, gate, log };
+    let waking = Arc::default();
+    let mut links = Links { group: VgroupId(2), network: LocalNetwork::new().at("here"), transfers, gate, log, waking };
     let nobody = Member::default();
     let mut results = Vec::new();
     for previous in [9, 10] {

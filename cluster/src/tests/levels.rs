@@ -9,6 +9,7 @@ use model::options::DatabaseOptions;
 use model::{SqlState, level};
 
 use super::dnode::{create_database, settings, stop, until};
+use super::quiet::{create_vgroup, is_quiet};
 use crate::mnode::CatalogFile;
 use crate::node::StartError;
 use crate::peers::local::LocalNetwork;
@@ -165,4 +166,19 @@ async fn dnodes_that_know_no_near_reads_are_read_as_leaders() {
     for node in nodes {
         stop(node).await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn replicated_vgroups_become_quiet_only_when_the_last_dnode_is_new() {
+    let versions = Versions::new();
+    let old = versions.start(1, level::QUIET_GROUPS - 1).await.expect("founds");
+    let two = versions.start(2, level::NEWEST).await.expect("joins");
+    let three = versions.start(3, level::NEWEST).await.expect("joins");
+    let vgroup = create_vgroup(&old, 3).await;
+    tokio::time::sleep(Duration::from_millis(5 * old.settings.election_max_ms)).await;
+    assert!(![&old, &two, &three].iter().any(|node| is_quiet(node, vgroup)));
+
+    stop(old).await;
+    let one = versions.start(1, level::NEWEST).await.expect("starts again");
+    until("the vgroup is quiet", async || [&one, &two, &three].iter().all(|node| is_quiet(node, vgroup))).await;
 }

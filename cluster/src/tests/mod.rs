@@ -13,6 +13,7 @@ mod losses;
 mod mishaps;
 mod moves;
 mod pair_clocks;
+mod quiet;
 mod regions;
 mod remote;
 mod rot;

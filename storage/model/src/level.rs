@@ -51,6 +51,8 @@ levels! {
     PARTNERS "0.3.0",
     /// New vgroups avoid dnodes that do not answer; RENAME of databases, backup schedules, and erasures in the log of DDL.
     RESTORES "0.3.0",
+    /// Idle vgroups stop their heartbeats, and one request for each pair of dnodes stands in for them.
+    QUIET_GROUPS "0.3.0",
 }
 
 /// The newest level that this version knows.

@@ -87,11 +87,10 @@ impl Definitions {
         twins: &BTreeMap<Suid, Twin>,
         mut joined: Vec<Joined>,
     ) -> Vec<SchemaChanges> {
-        let names: BTreeMap<Suid, &String> = own.relations.values().map(|own| (own.suid, &own.name)).collect();
         let turn = |joined: &Joined| match joined {
             Joined::Forget(_) => 0,
             Joined::Relation(theirs, taken) => match twins.get(&theirs.suid).or(taken.as_ref()) {
-                Some(twin) => u8::from(names.get(&twin.own).is_none_or(|name| **name == theirs.name)),
+                Some(twin) => u8::from(own.relations.get_by_suid(twin.own).is_none_or(|own| own.name == theirs.name)),
                 None => 2,
             },
             Joined::View(..) => 3,

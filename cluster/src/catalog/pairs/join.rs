@@ -164,7 +164,7 @@ fn join_relation(
 ) -> Result<Twin> {
     let owner = Arc::clone(database(catalog, id)?);
     let own = match &twin {
-        Some(twin) => match owner.relations.values().find(|relation| relation.suid == twin.own) {
+        Some(twin) => match owner.relations.get_by_suid(twin.own) {
             None => return Ok(twin.clone()),
             found => found,
         },

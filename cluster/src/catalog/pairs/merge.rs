@@ -65,7 +65,6 @@ impl<'a> Merger<'a> {
     /// Merges the relations that have twins, and returns the others.
     fn merge_twins(&mut self) -> Result<Vec<&'a Relation>> {
         let (own, changes) = (Arc::clone(database(self.catalog, self.database)?), self.changes);
-        let by_suid: BTreeMap<Suid, &Relation> = own.relations.values().map(|own| (own.suid, &**own)).collect();
         let (mut merged, mut newcomers) = (Vec::new(), Vec::new());
         for joined in &changes.joined {
             let (theirs, taken) = match joined {
@@ -81,7 +80,7 @@ impl<'a> Merger<'a> {
                 continue;
             };
             // One that was dropped here stays so. One in conflict keeps its old version, and so is tried again.
-            let own = by_suid.get(&twin.own);
+            let own = own.relations.get_by_suid(twin.own);
             let version = if own.is_some() { twin.version } else { theirs.version };
             self.twins.insert(theirs.suid, Twin { version, ..twin.clone() });
             match own.map(|own| self.merge(own, theirs, twin)).transpose() {

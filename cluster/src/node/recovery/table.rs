@@ -180,7 +180,7 @@ impl TableCopy<'_> {
         let TableRestore { name, new_name, child_prefix } = self.table;
         let relations = &self.slice.database.relations;
         let child = vnode.lookup(std::slice::from_ref(name)).pop().flatten();
-        let parent = || relations.values().find(|of| child.as_ref().is_some_and(|child| child.suid == of.suid));
+        let parent = || relations.get_by_suid(child.as_ref()?.suid);
         let Some(source) = relations.get(name).or_else(parent).cloned() else {
             let (database, then) = (&self.slice.database.name, time(self.reached_ms));
             return Err(error!(UndefinedTable, "database \"{database}\" had no table \"{name}\" as of {then}")

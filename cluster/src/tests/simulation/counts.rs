@@ -27,6 +27,8 @@ pub(super) struct Counts {
     pub(super) slow_links: u64,
     pub(super) moves: u64,
     pub(super) splits: u64,
+    /// Faults that were injected while a vgroup was quiet.
+    pub(super) quiet_faults: u64,
     /// Disks that lost something of a vnode which they had synced.
     pub(super) rotten: u64,
     /// States that were restored and compared, and gaps of archives.
@@ -42,7 +44,7 @@ pub(super) struct Counts {
 }
 
 impl Counts {
-    fn all(&mut self) -> [(&'static str, &mut u64); 18] {
+    fn all(&mut self) -> [(&'static str, &mut u64); 19] {
         [
             ("histories", &mut self.histories),
             ("simulated_ms", &mut self.simulated_ms),
@@ -53,6 +55,7 @@ impl Counts {
             ("slow_links", &mut self.slow_links),
             ("moves", &mut self.moves),
             ("splits", &mut self.splits),
+            ("quiet_faults", &mut self.quiet_faults),
             ("rotten", &mut self.rotten),
             ("restores", &mut self.restores),
             ("gaps", &mut self.gaps),
@@ -81,6 +84,7 @@ impl Counts {
         self.simulated_ms >= SIMULATED_MS_MIN
             && self.power_losses >= LOSSES_MIN
             && self.moves > 0
+            && self.quiet_faults > 0
             && self.acknowledged >= WRITES_MIN
     }
 

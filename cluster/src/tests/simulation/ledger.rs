@@ -81,6 +81,7 @@ struct Book {
     /// By dnode: the rows of the write that its session waits for.
     under_way: BTreeMap<usize, Vec<(String, i64)>>,
     closed: bool,
+    paused: bool,
     /// Checksums of all entries that were sent from replica to replica.
     entries: BTreeMap<(VgroupId, Position), u32>,
     /// Moves that were begun.
@@ -121,6 +122,11 @@ impl Ledger {
         book.under_way.is_empty()
     }
 
+    /// Pauses or resumes all sessions.
+    pub(super) fn set_paused(&self, paused: bool) {
+        self.0.lock().paused = paused;
+    }
+
     /// Lets new sessions write after [`Ledger::close`].
     pub(super) fn open(&self) {
         self.0.lock().closed = false;
@@ -144,6 +150,9 @@ impl Ledger {
         let plane = node.plane();
         loop {
             tokio::time::sleep(Duration::from_millis(rand::random_range(10..PAUSE_MS))).await;
+            if self.0.lock().paused {
+                continue;
+            }
             let catalog = plane.catalog();
             let Some(database) = catalog.database(DATABASE) else { continue };
             let Some(relation) = database.relations.get(METERS) else { continue };

@@ -12,6 +12,7 @@
 //!   `network.rs`: what is under way between them. `store.rs`: where backups go. `driver.rs`: how time passes.
 //! - `run.rs`: a history from its beginning to its end. `run/tempt.rs`, `run/narrow.rs`: the mishap that it begins with. `run/disturb.rs`: those that
 //!   follow by chance. `run/judge.rs`: what must hold then.
+//!   `run/idle.rs`: faults of quiet vgroups.
 //!   `run/recover.rs`: backups, an archive and a standby beside all that. `counts.rs`: whether enough has happened.
 //! - `sites.rs`: several clusters, for `pair.rs` (two active ones, over `link.rs`) and `archived.rs` (a remote log or an archive).
 //!   `editor.rs`: their client that deletes, drops and sets TTLs.

@@ -29,6 +29,8 @@ pub(crate) enum Rule {
     HandOversEnd,
     /// A replica whose disk has lost something begins anew (`node/renewal.rs`).
     LostReplicasBeginAnew,
+    /// A follower that accepts quiet heartbeats is not taken for dead when its leader wakes (`raft/quiet.rs`).
+    QuietFollowersCountAsHeard,
     /// What an archive has not got is not purged (`raft/log_store.rs`).
     LogIsKeptForReaders,
     /// Who finds the number of a cut taken goes on from the cut that has it (`node/recovery/archiver.rs`).
@@ -48,7 +50,7 @@ pub(crate) enum Rule {
 impl Rule {
     /// Every rule, with a history that notices when it is broken. A change of the product may change what a seed does; the test then
     /// searches for another seed and prints it, to be recorded here.
-    pub(super) const ALL: [(Self, Kind, u64); 16] = [
+    pub(super) const ALL: [(Self, Kind, u64); 17] = [
         (Self::LeadersStartAsFollowers, Kind::Cluster, 0),
         (Self::SuspectsDoNotVote, Kind::Cluster, 0),
         (Self::WitnessesAreKeptBehind, Kind::Cluster, 2),
@@ -58,6 +60,7 @@ impl Rule {
         (Self::CallsTravelAlone, Kind::Cluster, 0),
         (Self::HandOversEnd, Kind::Cluster, 23),
         (Self::LostReplicasBeginAnew, Kind::Cluster, 3),
+        (Self::QuietFollowersCountAsHeard, Kind::Cluster, 5),
         (Self::LogIsKeptForReaders, Kind::Cluster, 1),
         (Self::TheFirstCutCounts, Kind::Cluster, 16),
         (Self::BackupsReachTheirMoment, Kind::Cluster, 1),

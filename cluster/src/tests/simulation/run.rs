@@ -3,6 +3,7 @@
 
 mod clocks;
 mod disturb;
+mod idle;
 mod judge;
 mod narrow;
 mod recover;
@@ -136,8 +137,10 @@ impl Simulation {
 
     fn live(&mut self) -> Checked {
         self.found()?;
+        self.test_quiet_vgroup()?;
         self.protect()?;
         self.disturb()?;
+        self.disturb_while_idle()?;
         self.settle()?;
         self.judge()?;
         self.recover()

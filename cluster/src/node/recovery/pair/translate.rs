@@ -1,7 +1,6 @@
 //! A page of the source with the ids that its relations, columns and tags have here. What has no twin here was dropped, and is left out.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use model::catalog::Database;
 use model::command::{Chunk, Operation};
@@ -32,19 +31,17 @@ pub(super) fn unpacked(entry: Vec<u8>) -> Result<(Page, Vec<Chunk>)> {
 pub(super) struct Translation<'a> {
     database: &'a Database,
     twins: &'a BTreeMap<Suid, Twin>,
-    relations: BTreeMap<Suid, &'a Arc<Relation>>,
 }
 
 impl<'a> Translation<'a> {
     pub(super) fn new(catalog: &'a Catalog, id: DatabaseId) -> Result<Self> {
         let (database, inbound) = catalog.database_by_id(id).zip(catalog.inbound(id)).ok_or_else(ended)?;
-        let relations = database.relations.values().map(|relation| (relation.suid, relation)).collect();
-        Ok(Self { database, twins: &inbound.twins, relations })
+        Ok(Self { database, twins: &inbound.twins })
     }
 
     /// Whether a relation of this cluster is a normal or a plain table.
     pub(super) fn is_standalone(&self, suid: Suid) -> bool {
-        self.relations.get(&suid).is_some_and(|relation| relation.kind != RelationKind::Super)
+        self.database.relations.get_by_suid(suid).is_some_and(|relation| relation.kind != RelationKind::Super)
     }
 
     /// What a page names that has no twin.
@@ -65,7 +62,8 @@ impl<'a> Translation<'a> {
     /// The relation here that takes the changes of one of the source. A plain table takes none of its own copy.
     fn relation(&self, suid: Suid) -> Option<(&'a Twin, &'a Relation)> {
         let twin = self.twins.get(&suid)?;
-        self.relations.get(&twin.own).filter(|own| twin.copy || own.is_time_series()).map(|own| (twin, &***own))
+        let own = self.database.relations.get_by_suid(twin.own)?;
+        (twin.copy || own.is_time_series()).then_some((twin, &**own))
     }
 
     pub(super) fn rows(&self, chunk: Chunk) -> Result<Option<Chunk>> {
@@ -95,7 +93,9 @@ impl<'a> Translation<'a> {
         let tables = page.tables.into_iter().map(|table| self.table(table, uids)).collect::<Result<_>>()?;
         let delete = |delete: Delete| Some(Delete { suid: self.relation(delete.suid)?.1.suid, ..delete });
         let deletes = page.deletes.into_iter().filter_map(delete).collect();
-        let plain = rows.iter().map(|chunk| chunk.suid).filter(|suid| !self.relations[suid].is_time_series()).collect();
+        let is_plain =
+            |suid: &Suid| self.database.relations.get_by_suid(*suid).is_some_and(|own| !own.is_time_series());
+        let plain = rows.iter().map(|chunk| chunk.suid).filter(is_plain).collect();
         Ok(Page { tables, deletes, plain, ..page })
     }
 

@@ -49,7 +49,7 @@ impl Simulation {
         Ok(())
     }
 
-    fn disturb_once(&mut self) {
+    pub(super) fn disturb_once(&mut self) {
         let at = self.chance.random_range(0..DNODES);
         let other = (at + self.chance.random_range(1..DNODES)) % DNODES;
         match self.chance.random_range(0..100) {
@@ -99,7 +99,7 @@ impl Simulation {
         }
     }
 
-    fn cut(&mut self, at: usize, other: usize) {
+    pub(super) fn cut(&mut self, at: usize, other: usize) {
         self.note(at, format!("cannot reach d{}", other + 1));
         self.counts.cuts += 1;
         self.post.cut(at + 1, other + 1);

@@ -1,0 +1,90 @@
+//! Exchanges the heartbeats of quiet vgroups (`raft/quiet.rs`): one request to each other dnode in each heartbeat interval.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use model::{VgroupId, level};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, MissedTickBehavior};
+
+use super::Node;
+use crate::peers::{Network, QuietHeartbeat, Request, Response};
+use crate::raft::group::Group;
+use crate::raft::quiet::Quiescence;
+
+/// The quiet heartbeats for one dnode.
+#[derive(Default)]
+struct HeartbeatBatch {
+    heartbeats: Vec<QuietHeartbeat>,
+    /// The sender of each heartbeat.
+    leaders: Vec<Arc<Quiescence>>,
+}
+
+impl HeartbeatBatch {
+    /// Sends the batch and passes the answers on. Without an answer the leaders notice the silence when they are polled.
+    async fn send(self, network: Arc<dyn Network>, endpoint: String) {
+        let (sent, request) = (Instant::now(), Request::QuietHeartbeats(self.heartbeats.clone()));
+        let Ok(Response::QuietHeartbeats(answers)) = network.call(&endpoint, request).await else { return };
+        for ((leader, heartbeat), accepted) in self.leaders.iter().zip(self.heartbeats).zip(answers) {
+            if accepted {
+                leader.record_acceptance(heartbeat.replica, sent);
+            } else {
+                leader.wake_leader();
+            }
+        }
+    }
+}
+
+/// Runs until the shutdown.
+pub(super) async fn run(node: Arc<Node>) {
+    let mut stop = node.stop.subscribe();
+    let mut round = tokio::time::interval(Duration::from_millis(node.settings.heartbeat_ms.max(1)));
+    round.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut requests = JoinSet::new();
+    loop {
+        tokio::select! {
+            biased;
+            _ = stop.wait_for(|stop| *stop) => break,
+            _ = round.tick() => {}
+        }
+        while requests.try_join_next().is_some() {}
+        for (endpoint, batch) in poll_groups(&node) {
+            requests.spawn(batch.send(node.world.network.clone(), endpoint));
+        }
+    }
+    requests.shutdown().await;
+}
+
+/// Polls every replica of this dnode. Returns the heartbeats of its quiet leaders by endpoint.
+fn poll_groups(node: &Node) -> BTreeMap<String, HeartbeatBatch> {
+    let (now, supported) = (Instant::now(), node.catalog().level >= level::QUIET_GROUPS);
+    let mut batches: BTreeMap<String, HeartbeatBatch> = BTreeMap::new();
+    let mut poll = |group: &Group| {
+        // The heartbeats of the mnode group tell which dnodes are online.
+        let allowed = supported && group.id != VgroupId::MNODE;
+        group.quiescence.poll(now, allowed, |replica, member, last| {
+            let batch = batches.entry(member.endpoint.clone()).or_default();
+            batch.heartbeats.push(QuietHeartbeat { group: group.id, replica, last });
+            batch.leaders.push(Arc::clone(&group.quiescence));
+        });
+    };
+    poll(&node.mnode);
+    node.replicas.read().values().for_each(|replica| poll(&replica.group));
+    node.witnesses.read().values().for_each(|witness| poll(&witness.group));
+    batches
+}
+
+/// Answers the quiet heartbeats of another dnode.
+pub(super) fn answer_heartbeats(node: &Node, heartbeats: &[QuietHeartbeat]) -> Response {
+    let answer = |heartbeat: &QuietHeartbeat| {
+        let accepts = |group: &Group| {
+            group.replica == heartbeat.replica
+                && !group.is_suspect()
+                && group.quiescence.accept_heartbeat(heartbeat.last)
+        };
+        node.replica(heartbeat.group).is_some_and(|replica| accepts(&replica.group))
+            || node.witness(heartbeat.group).is_some_and(|witness| accepts(&witness.group))
+    };
+    Response::QuietHeartbeats(heartbeats.iter().map(answer).collect())
+}

@@ -1,0 +1,67 @@
+//! Idle vgroups stop their timers and still serve every kind of request. Faults are tested in `simulation/run/idle.rs`.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use model::VgroupId;
+use model::catalog::CatalogChange;
+use model::options::DatabaseOptions;
+use model::schema::RelationKind;
+
+use super::cluster::Cluster;
+use super::dnode::{create, create_database, read, rows, until, write};
+use crate::Node;
+use crate::peers::local::LocalNetwork;
+
+/// Creates the database `d` with one vgroup.
+pub(super) async fn create_vgroup(node: &Arc<Node>, replica: u8) -> VgroupId {
+    create_database(&*node.plane(), "d", DatabaseOptions { replica, vgroups: 1, ..DatabaseOptions::default() }).await;
+    node.catalog().database("d").expect("created").vgroups[0]
+}
+
+pub(super) fn is_quiet(node: &Node, vgroup: VgroupId) -> bool {
+    node.replica(vgroup).is_some_and(|replica| replica.group.quiescence.is_quiet())
+}
+
+/// Waits until three replicas are quiet and the lease has run out. Returns the index of the leader's dnode.
+async fn await_quiet(cluster: &Cluster, vgroup: VgroupId) -> usize {
+    until("the vgroup is quiet", async || (0..3).all(|at| is_quiet(cluster.node(at), vgroup))).await;
+    tokio::time::sleep(Duration::from_millis(2 * cluster.settings[0].election_max_ms)).await;
+    let leads = |at: &usize| cluster.node(*at).replica(vgroup).is_some_and(|replica| replica.group.is_leader());
+    (0..3).find(leads).expect("a quiet vgroup has a leader")
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_quiet_leader_accepts_the_first_proposal_and_transfers_leadership() {
+    let cluster = Cluster::start_with(None, |_| {}).await;
+    let vgroup = create_vgroup(cluster.node(0), 3).await;
+
+    let node = cluster.node(await_quiet(&cluster, vgroup).await);
+    let (leader, catalog) = (node.replica(vgroup).expect("open"), node.catalog());
+    let described = &catalog.vgroups[&vgroup];
+    leader.begin_epoch(described, described.epoch, node.deadline()).await.expect("it needs no retry");
+    assert!(!is_quiet(node, vgroup));
+
+    let leader = await_quiet(&cluster, vgroup).await;
+    let heir = (leader + 1) % 3;
+    let replica = cluster.node(heir).replica(vgroup).expect("open").group.replica;
+    cluster.node(leader).hand_over(vgroup, replica).await.expect("a quiet follower counts as caught up");
+    assert_eq!(await_quiet(&cluster, vgroup).await, heir);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_sole_replica_works_without_timers_and_can_be_moved() {
+    let cluster = Cluster::start_with(Some(LocalNetwork::new()), |settings| settings.balance = false).await;
+    let (plane, vgroup) = (cluster.plane(0), create_vgroup(cluster.node(0), 1).await);
+    let database = plane.catalog().vgroups[&vgroup].database;
+    let relation = create(&*plane, database, "s", RelationKind::Super).await;
+    let from = cluster.leader(vgroup).await;
+    until("the timers stop", async || is_quiet(cluster.node(from), vgroup)).await;
+    write(&*plane, database, rows(&relation, &["t"], 0, 5)).await.expect("written");
+    assert!(is_quiet(cluster.node(from), vgroup));
+
+    let to = cluster.node((from + 1) % 3);
+    plane.define(CatalogChange::Redistribute { vgroup, dnodes: vec![to.dnode()] }).await.expect("the move begins");
+    until("it has moved", async || cluster.node(from).replica(vgroup).is_none() && is_quiet(to, vgroup)).await;
+    assert_eq!(read(&*plane, &relation).await.len(), 5);
+}
