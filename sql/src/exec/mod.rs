@@ -1,6 +1,7 @@
 //! The operators that DataFusion lacks. Start reading at [`scan`], the leaf of every plan over our tables.
 
 pub mod aggregate;
+pub(crate) mod end_rows;
 pub mod fill;
 pub mod gapfill;
 pub(crate) mod grouped;
@@ -11,6 +12,7 @@ pub(crate) mod once;
 pub(crate) mod partners;
 pub(crate) mod pieces;
 pub(crate) mod pipe;
+pub(crate) mod rank;
 pub(crate) mod reading;
 mod runs;
 pub mod scan;

@@ -23,6 +23,7 @@ use datafusion::physical_plan::{
     DisplayAs, DisplayFormatType, ExecutionPlan, Partitioning, PlanProperties, SendableRecordBatchStream,
     execute_stream,
 };
+use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
 use model::scan::cell_bytes;
 use tokio::sync::OnceCell;
@@ -76,7 +77,7 @@ fn marked(node: &LogicalPlan) -> Option<&SubqueryAlias> {
 }
 
 /// The rows, and the memory that is theirs.
-type Made = Arc<OnceCell<(Vec<RecordBatch>, MemoryReservation)>>;
+pub(super) type Made = Arc<OnceCell<(Vec<RecordBatch>, MemoryReservation)>>;
 
 #[derive(Debug)]
 struct Rows {
@@ -176,7 +177,14 @@ async fn run(
     context: Arc<TaskContext>,
 ) -> Result<(Vec<RecordBatch>, MemoryReservation)> {
     let reserved = MemoryConsumer::new("a WITH query").register(context.memory_pool());
-    let mut rows = execute_stream(input, context)?;
+    collect_reserved(execute_stream(input, context)?.boxed(), reserved).await
+}
+
+/// Collects batches, and reserves memory for them.
+pub(super) async fn collect_reserved(
+    mut rows: BoxStream<'static, Result<RecordBatch>>,
+    reserved: MemoryReservation,
+) -> Result<(Vec<RecordBatch>, MemoryReservation)> {
     let mut batches = Vec::new();
     while let Some(batch) = rows.next().await {
         let batch = batch?;

@@ -23,9 +23,11 @@ use datafusion::physical_plan::{
     StatisticsArgs, apply_expression_roots,
 };
 use futures::StreamExt;
-use model::scan::{ColumnFilter, Order, Output, RowsRequest, ScanRequest, Series, cell_bytes};
+use model::aggregate::AggregateRequest;
+use model::scan::{ColumnFilter, Order, Output, RowsRequest, ScanRequest, Series, TagsRequest, cell_bytes};
 use model::{ColumnId, DataPlane, TimeRange, VgroupId};
 
+use super::end_rows::{End, EndRows};
 use super::{partners, pieces, reading};
 use crate::memory::work;
 
@@ -40,6 +42,10 @@ pub struct VgroupScanExec {
     awaited: Vec<Arc<dyn PhysicalExpr>>,
     /// How many rows there may be, where it matters.
     estimate: Option<usize>,
+    /// The number of the logical scan that it was made from.
+    number: usize,
+    /// Set if it reads one row of each table. Its requests are then for aggregates.
+    end_rows: Option<EndRows>,
     properties: Arc<PlanProperties>,
     metrics: ExecutionPlanMetricsSet,
 }
@@ -65,13 +71,36 @@ impl VgroupScanExec {
             Boundedness::Bounded,
         );
         let (properties, metrics) = (Arc::new(properties), ExecutionPlanMetricsSet::new());
-        Self { plane, table, requests, keep, awaited: Vec::new(), estimate: None, properties, metrics }
+        Self {
+            plane,
+            table,
+            requests,
+            keep,
+            awaited: Vec::new(),
+            estimate: None,
+            number: 0,
+            end_rows: None,
+            properties,
+            metrics,
+        }
     }
 
     /// The same scan with a guess at how many rows it gives: joins hold the smaller side in memory.
     #[must_use]
     pub fn with_estimate(self, rows: Option<usize>) -> Self {
         Self { estimate: rows, ..self }
+    }
+
+    pub(crate) fn with_number(self, number: usize) -> Self {
+        Self { number, ..self }
+    }
+
+    pub(crate) fn with_end_rows(self, end_rows: Option<EndRows>) -> Self {
+        Self { end_rows, ..self }
+    }
+
+    pub(crate) fn number(&self) -> usize {
+        self.number
     }
 
     /// The same scan, whose rows satisfy these conditions too once they are known.
@@ -88,6 +117,8 @@ impl VgroupScanExec {
             keep: self.keep.clone(),
             awaited: self.awaited.clone(),
             estimate: self.estimate,
+            number: self.number,
+            end_rows: self.end_rows.clone(),
             properties: Arc::clone(&self.properties),
             metrics: ExecutionPlanMetricsSet::new(),
         }
@@ -103,6 +134,16 @@ impl VgroupScanExec {
                 ScanRequest::Rows(rows) if !awaited.is_empty() => {
                     let rows = partners::narrowed(plane.as_ref(), vgroup, rows, &awaited, &outputs).await?;
                     Ok(rows.map(ScanRequest::Rows))
+                }
+                // Only tables are left out: in another range of time, another row would be at the end.
+                ScanRequest::Aggregate(mut request) if !awaited.is_empty() => {
+                    let rows = &request.rows;
+                    let narrowed =
+                        partners::narrowed(plane.as_ref(), vgroup, rows.clone(), &awaited, &rows.output).await?;
+                    Ok(narrowed.map(|rows| {
+                        request.rows.series = rows.series;
+                        ScanRequest::Aggregate(request)
+                    }))
                 }
                 request => Ok(Some(request)),
             }
@@ -154,7 +195,10 @@ impl VgroupScanExec {
             _ => None,
         };
         let requests = self.requests.iter().map(of).collect::<Option<Vec<_>>>()?;
-        Some(Self::new(Arc::clone(&self.plane), self.table.clone(), requests, self.keep.clone(), self.schema()))
+        Some(
+            Self::new(Arc::clone(&self.plane), self.table.clone(), requests, self.keep.clone(), self.schema())
+                .with_number(self.number),
+        )
     }
 
     /// The same scan with each request changed. None if it does not read rows, or has a limit.
@@ -166,19 +210,29 @@ impl VgroupScanExec {
                 _ => return None,
             }
         }
-        Some(Self::new(Arc::clone(&self.plane), self.table.clone(), requests, self.keep.clone(), self.schema()))
+        Some(
+            Self::new(Arc::clone(&self.plane), self.table.clone(), requests, self.keep.clone(), self.schema())
+                .with_number(self.number),
+        )
     }
 
     /// The same scan in other places. None if its partitions, or their order, would be others.
     pub(crate) fn moved(&self, places: &Places) -> Option<Self> {
         let of = |((_, request), (vgroup, series)): (&(VgroupId, ScanRequest), &(VgroupId, Series))| match request {
             ScanRequest::Rows(rows) => Some((*vgroup, ScanRequest::Rows(moved(rows, series, places)?))),
+            ScanRequest::Aggregate(request) => {
+                let rows = moved(&request.rows, series, places)?;
+                Some((*vgroup, ScanRequest::Aggregate(AggregateRequest { rows, ..request.clone() })))
+            }
+            ScanRequest::Tags(tags) => {
+                Some((*vgroup, ScanRequest::Tags(TagsRequest { series: series.clone(), ..tags.clone() })))
+            }
             _ => None,
         };
         let pairs = self.requests.iter().zip(&places.targets);
         let requests =
             (self.requests.len() == places.targets.len()).then(|| pairs.map(of).collect::<Option<Vec<_>>>())??;
-        Some(self.same(requests))
+        Some(Self { awaited: Vec::new(), ..self.same(requests) })
     }
 
     /// What an output column is.
@@ -234,11 +288,11 @@ impl DisplayAs for VgroupScanExec {
         let vgroups = self.requests.iter().map(|(vgroup, _)| vgroup.to_string()).collect::<Vec<_>>().join(", ");
         write!(f, "VgroupScanExec: {}, vgroups=[{vgroups}]", self.table)?;
         match self.requests.first() {
-            Some((_, ScanRequest::Rows(rows))) => {
+            Some((_, ScanRequest::Rows(rows) | ScanRequest::Aggregate(AggregateRequest { rows, .. }))) => {
                 let names: Vec<_> = self.schema().fields().iter().map(|field| field.name().clone()).collect();
                 write!(f, ", columns=[{}]", names.join(", "))?;
                 let requests = self.requests.iter().filter_map(|(_, request)| match request {
-                    ScanRequest::Rows(rows) => Some(rows),
+                    ScanRequest::Rows(rows) | ScanRequest::Aggregate(AggregateRequest { rows, .. }) => Some(rows),
                     _ => None,
                 });
                 describe(f, requests)?;
@@ -257,6 +311,10 @@ impl DisplayAs for VgroupScanExec {
                 }
                 if let Some(limit) = rows.limit {
                     write!(f, ", limit={limit}")?;
+                }
+                if let Some(EndRows { end, shared_as }) = &self.end_rows {
+                    write!(f, ", {} row of each table", if *end == End::Newest { "newest" } else { "oldest" })?;
+                    shared_as.iter().try_for_each(|name| write!(f, ", shared as {name}"))?;
                 }
                 if !self.awaited.is_empty() {
                     write!(f, ", with partners only")?;
@@ -346,7 +404,10 @@ impl ExecutionPlan for VgroupScanExec {
         let baseline = BaselineMetrics::new(&self.metrics, partition);
         let (schema, keep) = (self.schema(), self.keep.clone());
         let (vgroup, request) = (self.requests[partition].0, self.request(partition));
-        let rows = reading::read_once(Arc::clone(&self.plane), vgroup, request, &self.metrics, partition);
+        let mut rows = reading::read_once(Arc::clone(&self.plane), vgroup, request, &self.metrics, partition).boxed();
+        if let (Some(end_rows), ScanRequest::Aggregate(request)) = (&self.end_rows, &self.requests[partition].1) {
+            rows = end_rows.read_rows(rows, vgroup, request, &context);
+        }
         let output = Arc::clone(&schema);
         let most = context.session_config().batch_size();
         let any_width = schema.fields().iter().any(|field| field.data_type().primitive_width().is_none());
@@ -390,8 +451,12 @@ impl ExecutionPlan for VgroupScanExec {
         let awaited: Vec<_> = result.parent_filters.iter().filter_map(|of| partners::awaited(&of.filter)).collect();
         let unlimited =
             |(_, request): &(VgroupId, ScanRequest)| matches!(request, ScanRequest::Rows(rows) if rows.limit.is_none());
+        let can_narrow = match &self.end_rows {
+            Some(end_rows) => end_rows.shared_as.is_none(),
+            None => self.requests.iter().all(unlimited),
+        };
         let propagation = FilterPushdownPropagation::all_unsupported(result);
-        if phase != FilterPushdownPhase::Post || awaited.is_empty() || !self.requests.iter().all(unlimited) {
+        if phase != FilterPushdownPhase::Post || awaited.is_empty() || !can_narrow {
             return Ok(propagation);
         }
         Ok(propagation.with_updated_node(Arc::new(self.awaiting(awaited))))

@@ -23,15 +23,25 @@ pub(super) fn apart(rule: Rule) -> Rule {
 }
 
 fn prepared(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
-    let names = NamePreserver::new(&plan);
     let filters = matches!(plan, LogicalPlan::Filter(_) | LogicalPlan::TableScan(_));
+    rewrite_expressions(plan, is_connective, |expr| {
+        expr.rewrite(&mut Hider { path: vec![Step { filters, children: Vec::new() }] })
+    })
+}
+
+/// Rewrites those expressions of a node that have a matching part, and keeps their names.
+pub(super) fn rewrite_expressions(
+    plan: LogicalPlan,
+    matches: fn(&Expr) -> bool,
+    rewrite: impl Fn(Expr) -> Result<Transformed<Expr>>,
+) -> Result<Transformed<LogicalPlan>> {
+    let names = NamePreserver::new(&plan);
     let checked = |expr: Expr| {
-        if !expr.exists(|part| Ok(is_connective(part)))? {
+        if !expr.exists(|part| Ok(matches(part)))? {
             return Ok(Transformed::no(expr));
         }
         let name = names.save(&expr);
-        let mut hider = Hider { path: vec![Step { filters, children: Vec::new() }] };
-        Ok(expr.rewrite(&mut hider)?.update_data(|expr| name.restore(expr)))
+        Ok(rewrite(expr)?.update_data(|expr| name.restore(expr)))
     };
     plan.map_expressions(|expr| match expr {
         Expr::GroupingSet(_) => expr.map_children(checked),

@@ -6,12 +6,13 @@
 use datafusion::arrow::datatypes::{DataType, FieldRef};
 use datafusion::common::Result;
 use datafusion::common::tree_node::{Transformed, TreeNode};
-use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::{
     ColumnarValue, Expr, LogicalPlan, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature,
     Volatility,
 };
 use datafusion::optimizer::{ApplyOrder, OptimizerConfig, OptimizerRule};
+
+use super::lists::rewrite_expressions;
 
 const NAME: &str = "pg_per_row";
 
@@ -29,18 +30,8 @@ impl OptimizerRule for ComputedListMembers {
     }
 
     fn rewrite(&self, plan: LogicalPlan, _: &dyn OptimizerConfig) -> Result<Transformed<LogicalPlan>> {
-        let names = NamePreserver::new(&plan);
-        let rewrite = |expr: Expr| {
-            if !expr.exists(|part| Ok(matches!(part, Expr::InList(list) if list.list.iter().any(is_computed))))? {
-                return Ok(Transformed::no(expr));
-            }
-            let name = names.save(&expr);
-            Ok(expr.transform_up(|part| Ok(wrap_members(part)))?.update_data(|expr| name.restore(expr)))
-        };
-        plan.map_expressions(|expr| match expr {
-            Expr::GroupingSet(_) => expr.map_children(rewrite),
-            _ => rewrite(expr),
-        })
+        let has_computed = |part: &Expr| matches!(part, Expr::InList(list) if list.list.iter().any(is_computed));
+        rewrite_expressions(plan, has_computed, |expr| expr.transform_up(|part| Ok(wrap_members(part))))
     }
 }
 

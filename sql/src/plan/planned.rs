@@ -2,14 +2,12 @@
 
 use std::sync::Arc;
 
-use datafusion::catalog::default_table_source::source_as_provider;
-use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::logical_expr::LogicalPlan;
 use model::{DataPlane, Result};
 
+use super::scans::list_scans;
 use crate::catalogs::CatalogContext;
 use crate::tables::names::Lookup;
-use crate::tables::table::RelationTable;
 use crate::tables::{PlanContext, system};
 use syntax::pgtype::{OutputColumn, PgType};
 
@@ -38,7 +36,7 @@ impl Planned {
     #[must_use]
     pub fn is_lasting(&self) -> bool {
         let known = Arc::ptr_eq(&self.catalogs.catalog, &self.context.catalog);
-        known && !self.context.is_dated() && self.context.overlay.is_empty() && reads_relations(&self.plan)
+        known && !self.context.is_dated() && self.context.overlay.is_empty() && list_scans(&self.plan).is_some()
     }
 
     /// The same plan for another statement; None if that would be planned otherwise.
@@ -64,17 +62,4 @@ impl Planned {
         }
         Ok(true)
     }
-}
-
-/// Whether all that a plan reads are tables of ours.
-fn reads_relations(plan: &LogicalPlan) -> bool {
-    let mut only = true;
-    let visited = plan.apply_with_subqueries(|node| {
-        if let LogicalPlan::TableScan(scan) = node {
-            let provider = source_as_provider(&scan.source).ok();
-            only &= provider.is_some_and(|provider| provider.is::<RelationTable>());
-        }
-        Ok(if only { TreeNodeRecursion::Continue } else { TreeNodeRecursion::Stop })
-    });
-    visited.is_ok() && only
 }

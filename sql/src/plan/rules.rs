@@ -116,6 +116,9 @@ impl RuleSet {
             rules.push(Arc::new(crate::exec::held::Holders));
             rules.push(Arc::new(gather::CrossJoins));
         }
+        if self == Self::All {
+            rules.push(Arc::new(crate::exec::rank::SortedRanks));
+        }
         rules
     }
 }

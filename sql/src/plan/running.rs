@@ -19,6 +19,7 @@ use model::Result;
 use model::scan::RowStream;
 
 use crate::error::from_datafusion;
+use crate::exec::end_rows::SharedReads;
 use crate::exec::pieces::in_pieces;
 use crate::memory::admission::{QueryPool, Slot};
 use crate::memory::work::Scoped;
@@ -46,6 +47,7 @@ impl Running {
         let pool = Arc::new(QueryPool::new(memory.admission(), &slot));
         let runtime = RuntimeEnv { memory_pool: Arc::clone(&pool) as _, ..memory.runtime().as_ref().clone() };
         let (session, mut config) = (tasks.session_id(), tasks.session_config().clone());
+        config.set_extension(Arc::new(SharedReads::default()));
         let plan = match slot.batch_rows() {
             Some(rows) => {
                 config = config.with_batch_size(rows);

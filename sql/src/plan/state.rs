@@ -32,6 +32,7 @@ use datafusion::prelude::SessionConfig;
 
 use crate::asynchronous::asynchronous;
 use crate::catalogs::CatalogContext;
+use crate::settings::Pushdown;
 use crate::tables::PlanContext;
 use crate::tables::table::Estimates;
 
@@ -143,7 +144,11 @@ impl Session for QueryState {
         let plan = crate::plan::dependent::join(plan.clone(), &self.props.alias_generator)?;
         let plan = crate::plan::nested::cut(plan, &self.props.alias_generator)?;
         let analyzed = self.shared.analyzer().execute_and_check(plan, self.config.options(), |_, _| {})?;
-        self.shared.optimizer().optimize(analyzed, self, |_, _| {})
+        let plan = self.shared.optimizer().optimize(analyzed, self, |_, _| {})?;
+        if self.config.options().extensions.get::<Pushdown>().is_some_and(|pushdown| pushdown.aggregates) {
+            return crate::plan::latest::narrow_scans(plan, &self.props.alias_generator);
+        }
+        Ok(plan)
     }
 
     fn physical_optimizers(&self) -> &[Arc<dyn PhysicalOptimizerRule + Send + Sync>] {

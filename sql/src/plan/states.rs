@@ -7,7 +7,6 @@
 use std::sync::Arc;
 
 use datafusion::catalog::Session;
-use datafusion::catalog::default_table_source::source_as_provider;
 use datafusion::common::config::ConfigNonZeroUsize;
 use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
 use datafusion::execution::context::{QueryPlanner, SessionState};
@@ -27,7 +26,6 @@ use crate::functions::pg::{SeriesOfTimes, TIMES};
 use crate::memory::{Memory, PlannerSettings};
 use crate::plan::state::QueryState;
 use crate::tables::PlanContext;
-use crate::tables::table::RelationTable;
 
 /// DataFusion's planner with our nodes.
 #[derive(Debug)]
@@ -140,11 +138,14 @@ impl States {
 }
 
 /// Fits a state to a plan as it is after the logical rules. One that reads a few tables of one relation gets one partition:
-/// handing rows from thread to thread would take longer than reading them. One that joins gets estimates.
+/// handing rows from thread to thread would take longer than reading them. So does one that reads one row of each table.
+/// One that joins gets estimates.
 pub(super) fn fit(state: &mut QueryState, plan: &LogicalPlan) {
-    if is_narrow(plan) {
+    let is_narrow = is_narrow(plan);
+    if is_narrow || super::latest::reads_no_history(plan) {
         state.one_partition();
-    } else if plan.exists(|node| Ok(matches!(node, LogicalPlan::Join(_)))).unwrap_or(true) {
+    }
+    if !is_narrow && plan.exists(|node| Ok(matches!(node, LogicalPlan::Join(_)))).unwrap_or(true) {
         state.estimate_rows();
     }
 }
@@ -155,9 +156,7 @@ pub(super) fn is_narrow(plan: &LogicalPlan) -> bool {
     let visited = plan.apply(|node| {
         if let LogicalPlan::TableScan(scan) = node {
             scans += 1;
-            let provider = source_as_provider(&scan.source).ok();
-            let table = provider.as_ref().and_then(|provider| provider.downcast_ref::<RelationTable>());
-            wide |= !table.is_some_and(|table| table.is_narrow(&scan.filters));
+            wide |= !super::scans::table_of(scan).is_some_and(|table| table.is_narrow(&scan.filters));
         }
         Ok(if wide { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
     });

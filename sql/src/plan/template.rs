@@ -1,4 +1,4 @@
-//! Plans that serve many statements: queries of one table that differ in values only.
+//! Plans that serve many statements: queries that differ in values only, and read one table or the latest row of each device.
 //!
 //! A [`Template`] is an optimised plan whose values are parameters in conditions and in LIMIT. Once it has run, what is
 //! left to do is even less: where all parameters of conditions are in such that the scan itself decides, the physical plan
@@ -21,27 +21,38 @@ use datafusion::execution::TaskContext;
 use datafusion::logical_expr::{Expr, LogicalPlan, Volatility};
 use datafusion::optimizer::Optimizer;
 use datafusion::optimizer::push_down_limit::PushDownLimit;
+use datafusion::physical_optimizer::PhysicalOptimizerRule;
+use datafusion::physical_optimizer::filter_pushdown::FilterPushdown;
 use datafusion::physical_plan::aggregates::AggregateExec;
 use datafusion::physical_plan::coalesce_partitions::CoalescePartitionsExec;
 use datafusion::physical_plan::coop::CooperativeExec;
+use datafusion::physical_plan::empty::EmptyExec;
 use datafusion::physical_plan::filter::FilterExec;
+use datafusion::physical_plan::joins::HashJoinExec;
 use datafusion::physical_plan::limit::{GlobalLimitExec, LocalLimitExec};
 use datafusion::physical_plan::projection::ProjectionExec;
 use datafusion::physical_plan::repartition::RepartitionExec;
 use datafusion::physical_plan::sorts::sort::SortExec;
 use datafusion::physical_plan::sorts::sort_preserving_merge::SortPreservingMergeExec;
+use datafusion::physical_plan::union::UnionExec;
 use datafusion::physical_plan::{ExecutionPlan, replace_children_if_necessary};
-use model::Result;
+use futures::StreamExt;
 use model::scan::RowStream;
+use model::{Result, SqlState};
 use parking_lot::Mutex;
 use sqlparser::ast;
 
-use super::states::{Shape, is_narrow};
+use super::latest::has_narrowed_scan;
+use super::scans::{list_scans, number_scans};
+use super::spills::has_hash_join;
+use super::states::{Shape, fit, is_narrow};
 use super::{Planned, Planner, in_time, unplannable};
 use crate::exec::aggregate::VgroupAggregateExec;
+use crate::exec::rank::RankExec;
 use crate::exec::scan::{Places, VgroupScanExec};
 use crate::exec::short::ShortExec;
 use crate::exec::whole::WholeGroupsExec;
+use crate::functions::pg::is_conversion;
 use crate::plan::state::QueryState;
 use crate::tables::PlanContext;
 use crate::tables::filter::{Pushed, has_parameter};
@@ -56,14 +67,39 @@ pub struct Template {
     planned: Planned,
     /// Optimised; parameters stand in conditions and in LIMIT only.
     plan: LogicalPlan,
-    /// Its only table.
-    table: Arc<dyn TableProvider>,
-    /// The conditions of its scan, and what each is to the table.
-    filters: Vec<(Expr, Discriminant<Pushed>)>,
+    /// Its scans, by their numbers.
+    scans: Vec<TemplateScan>,
+    /// Whether it has a simple [`Shape`].
+    is_simple: bool,
     /// Which parameters are those of LIMIT and OFFSET.
     counts: Vec<usize>,
     /// The same as physical plans, once it has run.
     frames: Mutex<Frames>,
+}
+
+struct TemplateScan {
+    table: RelationTable,
+    /// The conditions, and what each is to the table.
+    filters: Vec<(Expr, Discriminant<Pushed>)>,
+}
+
+impl TemplateScan {
+    fn new((table, filters): (RelationTable, Vec<Expr>)) -> Self {
+        let filters = filters.iter().map(|filter| (filter.clone(), table.kind(filter))).collect();
+        Self { table, filters }
+    }
+
+    fn bind_filters(&self, values: &[ScalarValue]) -> Option<Vec<Expr>> {
+        let bind = |(filter, kind): &(Expr, Discriminant<Pushed>)| {
+            let bound = with_values(filter.clone(), values).ok()?;
+            (!bound.transformed || self.table.kind(&bound.data) == *kind).then_some(bound.data)
+        };
+        self.filters.iter().map(bind).collect()
+    }
+
+    fn decides_parameters(&self) -> bool {
+        self.filters.iter().all(|(filter, _)| !has_parameter(filter) || self.table.is_decided(filter))
+    }
 }
 
 /// Frames of one template at most: one for each LIMIT, for each number of vgroups that have what is asked for, and the like.
@@ -81,6 +117,8 @@ struct Frame {
     root: Arc<dyn ExecutionPlan>,
     /// Made for few tables.
     narrow: bool,
+    /// For each scan, whether it had nothing to read. Such a scan has no leaf that could read anything.
+    empty_scans: Vec<bool>,
     /// The parameters of LIMIT and OFFSET with their values, which are all over the plan.
     counts: Vec<(usize, ScalarValue)>,
     state: QueryState,
@@ -100,26 +138,26 @@ impl Template {
         Arc::clone(&self.planned.columns)
     }
 
+    /// Whether it reads one table, without subqueries or window functions.
+    pub(crate) fn is_simple(&self) -> bool {
+        self.is_simple
+    }
+
     /// Whether it was made of the metadata that are in force in this context.
     #[must_use]
     pub fn is_of(&self, context: &PlanContext) -> bool {
         Arc::ptr_eq(&self.planned.context.catalog, &context.catalog)
     }
 
-    /// The conditions of the scan with these values. None if the plan is not right with them: the scan was taken to decide
+    /// The conditions of each scan with these values. None if the plan is not right with them: the scan was taken to decide
     /// conditions that it decides with most.
-    fn filters(&self, values: &[ScalarValue]) -> Option<Vec<Expr>> {
-        let table = self.table.downcast_ref::<RelationTable>()?;
+    fn filters(&self, values: &[ScalarValue]) -> Option<Vec<Vec<Expr>>> {
         // LIMIT 0 is a plan of no rows.
         let nothing = self.counts.iter().any(|at| values.get(*at) == Some(&ScalarValue::Int64(Some(0))));
         if nothing || values.iter().any(ScalarValue::is_null) {
             return None;
         }
-        let bound = |(filter, kind): &(Expr, Discriminant<Pushed>)| {
-            let bound = with_values(filter.clone(), values).ok()?;
-            (!bound.transformed || table.kind(&bound.data) == *kind).then_some(bound.data)
-        };
-        self.filters.iter().map(bound).collect()
+        self.scans.iter().map(|scan| scan.bind_filters(values)).collect()
     }
 
     /// The plan of the first frame that reads what these values say. None if it would be a plan of none of them.
@@ -127,14 +165,26 @@ impl Template {
         &self,
         frames: &[Arc<Frame>],
         values: &[ScalarValue],
-        filters: &[Expr],
+        filters: &[Vec<Expr>],
         now_us: i64,
     ) -> DataFusionResult<Option<(Arc<dyn ExecutionPlan>, Arc<TaskContext>)>> {
         let Some(first) = frames.first() else { return Ok(None) };
-        let Some(table) = self.table.downcast_ref::<RelationTable>() else { return Ok(None) };
-        let Some((places, narrow)) = table.places(&first.state, filters, now_us).await? else { return Ok(None) };
-        for frame in frames.iter().filter(|frame| frame.narrow == narrow && frame.is_for(values)) {
-            if let Some(plan) = rebuilt(&frame.root, &places)? {
+        let (mut places, mut narrow) = (Vec::new(), self.scans.len() == 1);
+        for (scan, filters) in self.scans.iter().zip(filters) {
+            let found = scan.table.places(&first.state, filters, now_us).await?;
+            narrow &= found.as_ref().is_some_and(|(_, narrow)| *narrow);
+            places.push(found.map(|(places, _)| places));
+        }
+        let empty_scans: Vec<bool> = places.iter().map(Option::is_none).collect();
+        for frame in frames
+            .iter()
+            .filter(|frame| frame.narrow == narrow && frame.empty_scans == empty_scans && frame.is_for(values))
+        {
+            if let Some(mut plan) = rebuilt(&frame.root, &places)? {
+                if has_hash_join(&plan) {
+                    // Lets the new joins tell the new scans which tables have partners.
+                    plan = FilterPushdown::new_post_optimization().optimize(plan, frame.state.config().options())?;
+                }
                 return Ok(Some((plan, Arc::clone(&frame.tasks))));
             }
         }
@@ -179,9 +229,10 @@ impl Planner {
         values: &[ScalarValue],
         original: &LogicalPlan,
     ) -> Option<Template> {
+        let is_simple = Shape::of(&planned.plan).simple;
         let lasting = !planned.large
             && planned.is_lasting()
-            && Shape::of(&planned.plan).simple
+            && (is_simple || planned.context.pushdown.hash_joins)
             && has_lasting_functions(&planned.plan);
         if !lasting || values.iter().any(ScalarValue::is_null) {
             return None;
@@ -189,19 +240,19 @@ impl Planner {
         let context = Arc::new(planned.context.detached());
         let catalogs = crate::tables::system::context(&self.plane, &context.catalog, &context);
         let state = self.states.for_running(&planned.plan, &context, &catalogs);
-        let plan = Session::optimize(&state, &planned.plan).ok()?;
-        let (table, filters) = only_scan(&plan)?;
-        let relation = table.downcast_ref::<RelationTable>()?;
-        if !relation.is_of_rows() || !has_parameters_in_place(&plan) {
+        let plan = Session::optimize(&state, &planned.plan).and_then(number_scans).ok()?;
+        let scans: Vec<_> = list_scans(&plan)?.into_iter().map(TemplateScan::new).collect();
+        let is_supported = if is_simple { scans.first()?.table.is_of_rows() } else { has_narrowed_scan(&plan) };
+        if !is_supported || !has_parameters_in_place(&plan) {
             return None;
         }
-        let kinds = filters.iter().map(|filter| relation.kind(filter)).collect::<Vec<_>>();
-        let filters = filters.into_iter().zip(kinds).collect();
         let bound = bound(&plan, values, &state).ok()?;
+        // A new state generates the same names again.
+        let state = self.states.for_running(&planned.plan, &context, &catalogs);
         let wanted = Session::optimize(&state, original).ok()?;
         let planned = Planned { context, catalogs, ..planned.clone() };
         let counts = counts(&plan);
-        is_same(&bound, &wanted).then(|| Template { planned, plan, table, filters, counts, frames: Mutex::default() })
+        is_same(&bound, &wanted).then(|| Template { planned, plan, scans, is_simple, counts, frames: Mutex::default() })
     }
 
     /// Runs a template with these values, none of them NULL. None if the statement must be planned by itself.
@@ -229,7 +280,18 @@ impl Planner {
         };
         let Some((plan, tasks)) = in_time(context.deadline, making).await? else { return Ok(None) };
         let schema = plan.schema();
-        Ok(Some((schema, self.run(plan, tasks, context.deadline)?)))
+        let joins = has_hash_join(&plan);
+        let mut stream = self.run(plan, tasks, context.deadline)?;
+        if joins {
+            stream = match stream.next().await {
+                // Planned by itself, it can join by sorting.
+                Some(Err(error)) if matches!(error.state(), SqlState::OutOfMemory | SqlState::SerializationFailure) => {
+                    return Ok(None);
+                }
+                first => futures::stream::iter(first).chain(stream).boxed(),
+            };
+        }
+        Ok(Some((schema, stream)))
     }
 
     /// The physical plan of a template with these values, and so these conditions of its scan.
@@ -237,7 +299,7 @@ impl Planner {
         &self,
         template: &Template,
         values: &[ScalarValue],
-        filters: &[Expr],
+        filters: &[Vec<Expr>],
         now_us: i64,
     ) -> DataFusionResult<(Arc<dyn ExecutionPlan>, Arc<TaskContext>)> {
         let frames = template.frames.lock().clone();
@@ -248,13 +310,12 @@ impl Planner {
         let mut state = self.states.for_running(&template.plan, &context, &template.planned.catalogs);
         let plan = bound(&template.plan, values, &state)?;
         let narrow = is_narrow(&plan);
-        if narrow {
-            state.one_partition();
-        }
+        fit(&mut state, &plan);
         let root = state.query_planner().create_physical_plan(&plan, &state).await?;
         let tasks = state.task_ctx();
         // A scan of nothing says nothing about others.
-        let nothing = leaf(&root).is_some_and(|leaf| leaf.name() == "EmptyExec");
+        let nothing = root.exists(|node| Ok(node.is::<EmptyExec>()))?
+            && !find_empty_scans(&root, template.scans.len()).contains(&false);
         if frames.never || frames.made.len() >= FRAMES_MAX || nothing {
             return Ok((root, tasks));
         }
@@ -280,17 +341,16 @@ impl Frame {
         narrow: bool,
         state: QueryState,
     ) -> Option<Self> {
-        let relation = template.table.downcast_ref::<RelationTable>()?;
-        let mut filters = template.filters.iter().map(|(filter, _)| filter).filter(|filter| has_parameter(filter));
-        let decided = filters.all(|filter| relation.is_decided(filter));
+        let decided = template.scans.iter().all(TemplateScan::decides_parameters);
         if !decided || !decided_below(&template.plan) || !is_reusable(&root) {
             return None;
         }
         let counts = template.counts.iter().map(|at| Some((*at, values.get(*at)?.clone()))).collect::<Option<_>>()?;
         let tasks = state.task_ctx();
-        let short = if narrow { ShortExec::instead_of(&root) } else { None };
+        let empty_scans = find_empty_scans(&root, template.scans.len());
+        let short = if narrow && template.is_simple { ShortExec::instead_of(&root) } else { None };
         let root = short.map_or(root, |short| Arc::new(short));
-        Some(Self { root, narrow, counts, state, tasks })
+        Some(Self { root, narrow, empty_scans, counts, state, tasks })
     }
 
     /// Whether it gives as many rows as these values say.
@@ -299,26 +359,34 @@ impl Frame {
     }
 }
 
-/// The plan with another leaf, and nothing left of an earlier run.
-fn rebuilt(plan: &Arc<dyn ExecutionPlan>, places: &Places) -> DataFusionResult<Option<Arc<dyn ExecutionPlan>>> {
+/// The plan with other leaves, and nothing left of an earlier run. `places` has an entry for each scan.
+fn rebuilt(
+    plan: &Arc<dyn ExecutionPlan>,
+    places: &[Option<Places>],
+) -> DataFusionResult<Option<Arc<dyn ExecutionPlan>>> {
     if let Some(leaf) = plan.downcast_ref::<VgroupAggregateExec>() {
+        let [Some(places)] = places else { return Ok(None) };
         return Ok(leaf.moved(places).map(|leaf| Arc::new(leaf) as _));
     }
     if let Some(leaf) = plan.downcast_ref::<VgroupScanExec>() {
+        let Some(Some(places)) = places.get(leaf.number()) else { return Ok(None) };
         return Ok(leaf.moved(places).map(|leaf| Arc::new(leaf) as _));
     }
-    let children = plan.children();
-    let [child] = children.as_slice() else { return Ok(None) };
-    let Some(child) = rebuilt(child, places)? else { return Ok(None) };
-    let plan = replace_children_if_necessary(Arc::clone(plan), vec![child])?;
-    // The greatest rows so far are kept beside the plan.
-    let plan = if plan.is::<SortExec>() { plan.reset_state()? } else { plan };
+    // A new leaf makes all operators above it new.
+    if let Some(leaf) = plan.downcast_ref::<EmptyExec>() {
+        return Ok(Some(Arc::new(leaf.clone())));
+    }
+    let children = plan.children().into_iter().map(|child| rebuilt(child, places));
+    let Some(children) = children.collect::<DataFusionResult<Option<Vec<_>>>>()? else { return Ok(None) };
+    let plan = replace_children_if_necessary(Arc::clone(plan), children)?;
+    // The greatest rows so far, and the hash table, are kept beside the plan.
+    let plan = if plan.is::<SortExec>() || plan.is::<HashJoinExec>() { plan.reset_state()? } else { plan };
     Ok(Some(plan))
 }
 
-/// Whether it is one row of operators that keep nothing of a run, or nothing that [`rebuilt`] does not take away.
+/// Whether it has only operators that keep nothing of a run, or nothing that [`rebuilt`] does not take away.
 fn is_reusable(plan: &Arc<dyn ExecutionPlan>) -> bool {
-    if plan.is::<VgroupAggregateExec>() || plan.is::<VgroupScanExec>() {
+    if plan.is::<VgroupAggregateExec>() || plan.is::<VgroupScanExec>() || plan.is::<EmptyExec>() {
         return true;
     }
     let known = plan.is::<ProjectionExec>()
@@ -331,18 +399,20 @@ fn is_reusable(plan: &Arc<dyn ExecutionPlan>) -> bool {
         || plan.is::<GlobalLimitExec>()
         || plan.is::<LocalLimitExec>()
         || plan.is::<WholeGroupsExec>()
+        || plan.is::<RankExec>()
+        || plan.is::<HashJoinExec>()
+        || plan.is::<UnionExec>()
         || (plan.is::<AggregateExec>() && plan.dynamic_expressions_produced().is_empty());
-    let children = plan.children();
-    known && matches!(children.as_slice(), [child] if is_reusable(child))
+    known && plan.children().into_iter().all(is_reusable)
 }
 
-/// The only leaf of a plan.
-fn leaf(plan: &Arc<dyn ExecutionPlan>) -> Option<&Arc<dyn ExecutionPlan>> {
-    match plan.children().as_slice() {
-        [] => Some(plan),
-        [child] => leaf(child),
-        _ => None,
-    }
+/// Returns for each scan of a template whether the physical plan has no leaf for it.
+fn find_empty_scans(plan: &Arc<dyn ExecutionPlan>, scans: usize) -> Vec<bool> {
+    let reads = |node: &Arc<dyn ExecutionPlan>, number| {
+        node.is::<VgroupAggregateExec>()
+            || node.downcast_ref::<VgroupScanExec>().is_some_and(|scan| scan.number() == number)
+    };
+    (0..scans).map(|number| !plan.exists(|node| Ok(reads(node, number))).unwrap_or(true)).collect()
 }
 
 /// The only table of a plan with the conditions of its scan.
@@ -379,7 +449,7 @@ fn decided_below(plan: &LogicalPlan) -> bool {
 /// Which parameters are those of LIMIT and OFFSET.
 fn counts(plan: &LogicalPlan) -> Vec<usize> {
     let mut places = Vec::new();
-    let _ = plan.apply(|node| {
+    let _ = plan.apply_with_subqueries(|node| {
         if let LogicalPlan::Limit(_) = node {
             node.apply_expressions(|expr| {
                 expr.apply(|expr| {
@@ -403,7 +473,9 @@ fn has_lasting_functions(plan: &LogicalPlan) -> bool {
     let lasting = |expr: &Expr| match expr {
         Expr::ScalarFunction(call) => match call.func.signature().volatility {
             Volatility::Immutable => true,
-            Volatility::Stable => OF_THE_ZONE.contains(&call.name()),
+            Volatility::Stable => {
+                OF_THE_ZONE.contains(&call.name()) || is_conversion(&call.func) && call.name() == "int8"
+            }
             Volatility::Volatile => false,
         },
         Expr::HigherOrderFunction(_) | Expr::ScalarVariable(..) => false,
@@ -414,7 +486,9 @@ fn has_lasting_functions(plan: &LogicalPlan) -> bool {
 }
 
 pub(super) fn all_nodes(plan: &LogicalPlan, holds: impl Fn(&LogicalPlan) -> bool) -> bool {
-    !plan.exists(|node| Ok(!holds(node))).unwrap_or(true)
+    let visit =
+        |node: &LogicalPlan| Ok(if holds(node) { TreeNodeRecursion::Continue } else { TreeNodeRecursion::Stop });
+    plan.apply_with_subqueries(visit).is_ok_and(|end| end != TreeNodeRecursion::Stop)
 }
 
 /// The plan with values in the place of its parameters. What a LIMIT says goes down only now that it is a number.
@@ -423,7 +497,7 @@ fn bound(plan: &LogicalPlan, values: &[ScalarValue], state: &QueryState) -> Data
         return Ok(plan.clone());
     }
     let mut limited = false;
-    let plan = plan.clone().transform_up(|node| match node {
+    let plan = plan.clone().transform_up_with_subqueries(|node| match node {
         LogicalPlan::TableScan(_) | LogicalPlan::Filter(_) | LogicalPlan::Limit(_) => {
             limited |= matches!(node, LogicalPlan::Limit(_));
             node.map_expressions(|expr| with_values(expr, values))
@@ -447,10 +521,12 @@ fn with_values(expr: Expr, values: &[ScalarValue]) -> DataFusionResult<Transform
 
 /// Whether two optimised plans are the same, as far as scans are concerned in what they read.
 fn is_same(one: &LogicalPlan, other: &LogicalPlan) -> bool {
-    let (Some((table, filters)), Some((_, others))) = (only_scan(one), only_scan(other)) else { return false };
-    let alike = table.downcast_ref::<RelationTable>().is_some_and(|table| table.reads_alike(&filters, &others));
+    let (Some(scans), Some(others)) = (list_scans(one), list_scans(other)) else { return false };
+    let alike = scans.iter().zip(&others).all(|((table, filters), (other, others))| {
+        table.reads_end_rows() == other.reads_end_rows() && table.reads_alike(filters, others)
+    });
     let outline = |plan: &LogicalPlan| {
-        let bare = plan.clone().transform_up(|node| match node {
+        let bare = plan.clone().transform_up_with_subqueries(|node| match node {
             LogicalPlan::TableScan(mut scan) => {
                 scan.filters.clear();
                 Ok(Transformed::yes(LogicalPlan::TableScan(scan)))

@@ -411,16 +411,7 @@ impl Session {
 
     fn plan_context(&self) -> Arc<PlanContext> {
         let mut context = self.stored_context();
-        if self.transaction.is_dirty() {
-            let catalog = Arc::clone(&context.catalog);
-            let relations = catalog.databases.values().flat_map(|database| database.relations.values());
-            for relation in relations {
-                let overlay = self.transaction.overlay(relation.suid);
-                if !overlay.is_empty() {
-                    context.overlay.insert(relation.suid, overlay);
-                }
-            }
-        }
+        context.overlay = self.transaction.overlays();
         Arc::new(context)
     }
 

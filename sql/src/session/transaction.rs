@@ -5,7 +5,7 @@
 //!
 //! [`Outcome::total`]: model::write::Outcome::total
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use datafusion::execution::memory_pool::MemoryReservation;
@@ -155,14 +155,18 @@ impl Transaction {
         Ok(())
     }
 
-    /// What this transaction's reads of `suid` must see beside what is stored.
-    pub(crate) fn overlay(&self, suid: Suid) -> Overlay {
-        let of = |held: &&Held| match held.change.as_ref() {
-            Change::Rows(rows) => rows.suid == suid,
-            Change::DeleteRange { suid: of, .. } | Change::DeleteKeys { suid: of, .. } => *of == suid,
-            _ => false,
-        };
-        self.held.iter().filter(of).map(|held| held.change.clone()).collect()
+    /// Returns the changes that this transaction's reads of each relation must see in addition to the stored rows.
+    pub(crate) fn overlays(&self) -> HashMap<Suid, Overlay> {
+        let mut overlays = HashMap::<Suid, Overlay>::new();
+        for held in &self.held {
+            let suid = match held.change.as_ref() {
+                Change::Rows(rows) => rows.suid,
+                Change::DeleteRange { suid, .. } | Change::DeleteKeys { suid, .. } => *suid,
+                _ => continue,
+            };
+            overlays.entry(suid).or_default().push(Arc::clone(&held.change));
+        }
+        overlays
     }
 
     /// What is held, from the change of this number on.

@@ -272,13 +272,16 @@ fn text_of(value: &ScalarValue) -> Option<String> {
     value.try_as_str().flatten().map(str::to_owned)
 }
 
-/// A comparison with a number or a time, or BETWEEN two, as the values that satisfy it and no others.
+/// A comparison with a number or a time, BETWEEN two, or IS NOT NULL, as the values that satisfy it and no others.
 fn condition(filter: &Expr, relation: &Relation, precision: Precision) -> Option<ColumnFilter> {
     let exact = |name: &str| {
         let column = relation.column(name)?;
         let counts = is_exact(column.data_type) || column.data_type == DataType::Timestamp;
         (counts && column.id != ColumnId::KEY).then_some(column)
     };
+    if let Expr::IsNotNull(operand) = filter {
+        return Some(ColumnFilter { column: exact(column_under_cast(operand, None)?)?.id, min: None, max: None });
+    }
     if let Expr::Between(Between { expr, negated: false, low, high }) = filter {
         let column = exact(column_under_cast(expr, None)?)?;
         let (Expr::Literal(low, _), Expr::Literal(high, _)) = (low.as_ref(), high.as_ref()) else { return None };

@@ -27,8 +27,10 @@ use super::filter::{Pushed, classify};
 use super::layout::{Layout, Layouts};
 use crate::asynchronous::asynchronous;
 use crate::catalogs::newest;
+use crate::exec::end_rows::EndRows;
 use crate::exec::partners;
 use crate::exec::scan::{Places, VgroupScanExec};
+use crate::settings::Pushdown;
 
 /// In the configuration of a query: scans say how many rows there may be, which decides what side a join holds in memory.
 pub(crate) struct Estimates;
@@ -46,6 +48,10 @@ pub struct RelationTable {
     only: Option<String>,
     /// One row per table, from tags alone.
     tags_only: bool,
+    /// One row per table, its newest or oldest.
+    end_rows: Option<EndRows>,
+    /// Distinguishes the scans of one plan.
+    scan_number: usize,
     /// The vgroups that have tables of it, with a function from a name to one of them.
     catalog: Arc<Catalog>,
     database: Arc<Database>,
@@ -92,6 +98,8 @@ impl RelationTable {
             precision,
             only: origin.child.or(single).map(str::to_owned),
             tags_only: false,
+            end_rows: None,
+            scan_number: 0,
             catalog: Arc::clone(origin.catalog),
             database: Arc::clone(origin.database),
             now_us: origin.now_us,
@@ -106,6 +114,37 @@ impl RelationTable {
     pub fn with_tags_only(mut self) -> Self {
         self.tags_only = true;
         self
+    }
+
+    /// Returns the same table with only one stored row of each child. Vgroups must decide all conditions of its scan.
+    pub(crate) fn with_end_rows(&self, end_rows: EndRows) -> Self {
+        Self { end_rows: Some(end_rows), ..self.clone() }
+    }
+
+    pub(crate) fn reads_end_rows(&self) -> bool {
+        self.end_rows.is_some()
+    }
+
+    /// Whether it is a time series with all its rows.
+    pub(crate) fn reads_history(&self) -> bool {
+        self.relation.is_time_series() && !self.tags_only && self.end_rows.is_none()
+    }
+
+    pub(crate) fn with_scan_number(&self, scan_number: usize) -> Self {
+        Self { scan_number, ..self.clone() }
+    }
+
+    pub(crate) fn scan_number(&self) -> usize {
+        self.scan_number
+    }
+
+    pub(crate) fn is_same_table(&self, other: &Self) -> bool {
+        self.database.id == other.database.id && Arc::ptr_eq(&self.relation, &other.relation) && self.only == other.only
+    }
+
+    /// Returns what a vgroup is asked for to get each column.
+    pub(crate) fn outputs(&self) -> &[Output] {
+        &self.layout.outputs
     }
 
     /// The place of the time of its rows, if they have one.
@@ -243,7 +282,7 @@ impl RelationTable {
                 let count = |at: usize| counts.column(at).as_primitive::<Int64Type>().value(0) as usize;
                 let (tables, rows) = (count(0), count(1));
                 Some(match some {
-                    _ if self.tags_only => some.unwrap_or(tables),
+                    _ if self.tags_only || self.reads_end_rows() => some.unwrap_or(tables),
                     Some(some) => rows / tables.max(1) * some,
                     None => rows,
                 })
@@ -337,13 +376,18 @@ impl RelationTable {
                 let (request, columns) = self.tags(&wanted, series);
                 keep = columns;
                 requests.push((vgroup, ScanRequest::Tags(request)));
+            } else if let Some(end_rows) = &self.end_rows {
+                let pushdown = state.config().options().extensions.get::<Pushdown>().copied().unwrap_or_default();
+                let (request, columns) = end_rows.build_request(self.rows(&wanted, &chosen, None, series), pushdown);
+                keep = columns[..wanted.len()].to_vec();
+                requests.push((vgroup, ScanRequest::Aggregate(request)));
             } else {
                 requests.push((vgroup, ScanRequest::Rows(self.rows(&wanted, &chosen, limit, series))));
             }
         }
         let name = self.only.clone().unwrap_or_else(|| self.relation.name.clone());
         let scan = VgroupScanExec::new(Arc::clone(&self.plane), name, requests, keep, schema);
-        Ok(Arc::new(scan.with_estimate(estimate)))
+        Ok(Arc::new(scan.with_estimate(estimate).with_number(self.scan_number).with_end_rows(self.end_rows.clone())))
     }
 }
 

@@ -3,6 +3,7 @@
 //! CONTRIBUTING.md describes the variables `SEED`, `STATEMENTS`, `ORACLE` and `JOBS`.
 
 mod answer;
+mod latest;
 mod report;
 
 use std::cell::RefCell;
@@ -67,7 +68,7 @@ impl Checker {
         if self.asks_both || verdicts.is_empty() {
             verdicts.push(("optimizer", judge(&answer, &ask(&self.unoptimized, query).await)));
         }
-        // Only plans of one table are cached, and they are used from the third time on.
+        // Plans of one table are cached, and used from the third time on.
         if seed.is_multiple_of(8) && !query.sql.contains(" q2") {
             for _ in 0..2 {
                 verdicts.push(("repetition", judge(&ask(&self.optimized, query).await, &answer)));

@@ -122,6 +122,14 @@ fn is_plain(plan: &LogicalPlan, aggregated: bool) -> bool {
     loop {
         node = match node {
             LogicalPlan::Projection(of) if !filtered && !of.expr.iter().any(outer) => &of.input,
+            // A view or a WITH query.
+            LogicalPlan::Projection(of)
+                if aggregates
+                    && outer_columns(node).is_ok_and(|columns| columns.is_empty())
+                    && !of.expr.iter().any(outer) =>
+            {
+                &of.input
+            }
             LogicalPlan::Aggregate(of) if !filtered && !aggregates && of.group_expr.is_empty() => {
                 if of.aggr_expr.iter().any(outer) {
                     return false;

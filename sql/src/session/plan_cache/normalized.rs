@@ -45,13 +45,9 @@ impl NormalizedText {
     /// The normalized form of a text that is one SELECT and is written plainly: without comments, parameters and literals of any
     /// special kind. None for any other.
     pub(in crate::session) fn of(text: &str, options: ParserOptions) -> Option<Self> {
-        let start = text.trim_start();
-        let select = start.get(..6)?.eq_ignore_ascii_case("select");
-        if text.len() > TEXT_MAX
-            || !select
-            || !start[6..].starts_with(char::is_whitespace)
-            || options.finds_escapes(text)
-        {
+        let (word, _) =
+            Some(text).filter(|text| text.len() <= TEXT_MAX)?.trim_start().split_once(char::is_whitespace)?;
+        if !word.eq_ignore_ascii_case("select") && !word.eq_ignore_ascii_case("with") || options.finds_escapes(text) {
             return None;
         }
         let mut normalized = Self { key: String::with_capacity(text.len()), literals: Vec::new(), places: Vec::new() };
@@ -236,8 +232,11 @@ impl Session {
         let planner = &self.engine.planner;
         let mut before = None;
         for most in [Replaceable::Counts, Replaceable::Numbers, Replaceable::Texts] {
-            let Parameterized { query, slots, fields, values } =
-                parameterize(query, *offset, planned, normalized, most)?;
+            let Some(Parameterized { query, slots, fields, values }) =
+                parameterize(query, *offset, planned, normalized, most)
+            else {
+                break;
+            };
             if before.as_ref() == Some(&slots) {
                 continue;
             }
@@ -250,7 +249,11 @@ impl Session {
             }
             before = Some(slots);
         }
-        None
+        // The plan may still serve the same text with the same literals.
+        let template = planner
+            .template(planned, &[], &planned.plan)
+            .filter(|template| !template.is_simple() && query.locks.is_empty())?;
+        Some(Known { template, slots: normalized.literals.iter().cloned().map(Slot::Fixed).collect() })
     }
 }
 

@@ -8,10 +8,10 @@ use std::hash::BuildHasher;
 use std::sync::Arc;
 
 use model::error::Subject;
-use model::quick::QuickState;
+use model::quick::{QuickMap, QuickState};
 use model::schema::{Column, Relation, RelationKind, Table};
 use model::write::{Keys, RowBatch, TableRef, WriteColumn};
-use model::{ColumnId, DataType, DatabaseId, Precision, Result, TimeRange, Value, error};
+use model::{ColumnId, DataType, DatabaseId, Precision, Result, Suid, TimeRange, Value, error};
 
 use super::{Batch, Resolved};
 use crate::literal::{ColumnBuilder, Literal, LiteralRules, Reading};
@@ -54,6 +54,8 @@ pub struct Target {
 /// All rows of one statement.
 pub struct Stage {
     relations: Vec<Rows>,
+    /// The position of each relation in `relations`.
+    positions: QuickMap<Suid, usize>,
     /// How literals are read.
     pub reading: Reading,
 }
@@ -306,7 +308,7 @@ impl Stage {
     /// An empty one.
     #[must_use]
     pub fn new(reading: Reading) -> Self {
-        Self { relations: Vec::new(), reading }
+        Self { relations: Vec::new(), positions: QuickMap::default(), reading }
     }
 
     /// Rows of `resolved` itself, or of the child `create` names in the super table `resolved`.
@@ -328,7 +330,7 @@ impl Stage {
             (Table::Child(child), _) => (&child.parent, Some(child.name.clone())),
         };
         let slots = slots(relation, columns, name.is_none(), table)?;
-        let at = self.relations.iter().position(|rows| rows.relation.suid == relation.suid).unwrap_or_else(|| {
+        let at = *self.positions.entry(relation.suid).or_insert_with(|| {
             self.relations.push(Rows::new(resolved, relation));
             self.relations.len() - 1
         });

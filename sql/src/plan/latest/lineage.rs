@@ -1,0 +1,120 @@
+//! Traces a column down to the operator that produced it, through operators that handle each row by itself.
+
+use datafusion::logical_expr::expr::AggregateFunctionParams;
+use datafusion::logical_expr::{Expr, Join, JoinType, LogicalPlan, TableScan};
+use model::scan::Output;
+
+use crate::functions::pg::is_conversion;
+use crate::plan::scans::table_of;
+
+/// An output column of an operator.
+#[derive(Clone)]
+pub(super) struct Origin<'p> {
+    pub(super) node: &'p LogicalPlan,
+    pub(super) column: usize,
+    /// The input that was taken at each step down to the operator. It distinguishes two uses of one subplan.
+    pub(super) path: Vec<usize>,
+    /// Whether an outer join on the way may add rows in which the column is NULL.
+    pub(super) is_optional: bool,
+}
+
+impl<'p> Origin<'p> {
+    /// Traces an expression of the operator at `path`.
+    pub(super) fn of_expr(node: &'p LogicalPlan, expr: &'p Expr, path: &[usize]) -> Option<Self> {
+        let mut sides =
+            node.inputs().into_iter().enumerate().filter(|(_, input)| match expr.column_refs().iter().next() {
+                Some(column) => input.schema().maybe_index_of_column(column).is_some(),
+                None => true,
+            });
+        let (side, input) = sides.next()?;
+        sides.next().is_none().then(|| Self::of_input(input, expr, &[path, &[side]].concat()))?
+    }
+
+    /// Traces an expression over the output of the operator at `path`.
+    pub(super) fn of_input(input: &'p LogicalPlan, expr: &'p Expr, path: &[usize]) -> Option<Self> {
+        let operand = match expr {
+            Expr::Column(column) => {
+                return Some(Self::of_column(input, input.schema().maybe_index_of_column(column)?, path));
+            }
+            Expr::Alias(alias) => return Self::of_input(input, &alias.expr, path),
+            Expr::ScalarSubquery(query) if query.outer_ref_columns.is_empty() => {
+                let step = std::sync::Arc::as_ptr(&query.subquery).addr();
+                return Some(Self::of_column(&query.subquery, 0, &[path, &[step]].concat()));
+            }
+            Expr::Cast(cast) if cast.field.data_type().is_integer() => &cast.expr,
+            Expr::ScalarFunction(call) if is_conversion(&call.func) && call.name() == "int8" => call.args.first()?,
+            _ => return None,
+        };
+        // A cast between integers keeps the value or fails.
+        Self::of_input(input, operand, path)
+            .filter(|origin| origin.node.schema().field(origin.column).data_type().is_integer())
+    }
+
+    fn of_column(node: &'p LogicalPlan, column: usize, path: &[usize]) -> Self {
+        let descend = |side: usize, column| Self::of_column(node.inputs()[side], column, &[path, &[side]].concat());
+        let below = match node {
+            LogicalPlan::Projection(projection) => Self::of_expr(node, &projection.expr[column], path),
+            LogicalPlan::SubqueryAlias(_) | LogicalPlan::Filter(_) => Some(descend(0, column)),
+            LogicalPlan::Join(join) => locate_column(join, column).map(|(side, column)| {
+                let mut origin = descend(side, column);
+                origin.is_optional |=
+                    matches!((join.join_type, side), (JoinType::Full, _) | (JoinType::Left, 1) | (JoinType::Right, 0));
+                origin
+            }),
+            _ => None,
+        };
+        below.unwrap_or_else(|| Self { node, column, path: path.to_vec(), is_optional: false })
+    }
+
+    /// Returns the scan that reads the column, and what the column is to it.
+    pub(super) fn as_scanned(&self) -> Option<(&'p TableScan, Output)> {
+        let LogicalPlan::TableScan(scan) = self.node else { return None };
+        Some((scan, *list_outputs(scan)?.get(self.column)?))
+    }
+}
+
+impl PartialEq for Origin<'_> {
+    fn eq(&self, other: &Self) -> bool {
+        self.column == other.column && self.path == other.path
+    }
+}
+
+/// Returns the side of a join that an output column is from, and its position there.
+pub(super) fn locate_column(join: &Join, column: usize) -> Option<(usize, usize)> {
+    match join.join_type {
+        JoinType::LeftMark | JoinType::RightMark => None,
+        JoinType::RightSemi | JoinType::RightAnti => Some((1, column)),
+        _ => Some(column.checked_sub(join.left.schema().fields().len()).map_or((0, column), |column| (1, column))),
+    }
+}
+
+/// Returns the positions of a scan's output columns in its table.
+pub(super) fn list_positions(scan: &TableScan) -> Vec<usize> {
+    scan.projection.clone().unwrap_or_else(|| (0..scan.projected_schema.fields().len()).collect())
+}
+
+/// Returns what each output column of a scan is, if the scan reads rows of a time series without a limit.
+pub(super) fn list_outputs(scan: &TableScan) -> Option<Vec<Output>> {
+    let table = table_of(scan).filter(|table| table.reads_history() && scan.fetch.is_none())?;
+    Some(list_positions(scan).into_iter().map(|at| table.outputs()[at]).collect())
+}
+
+/// Whether the vgroups decide all conditions of the scan, so that they can find the newest row that satisfies them.
+pub(super) fn decides_filters(scan: &TableScan) -> bool {
+    table_of(scan).is_some_and(|table| scan.filters.iter().all(|filter| table.is_decided(filter)))
+}
+
+pub(super) fn strip_aliases(expr: &Expr) -> &Expr {
+    match expr {
+        Expr::Alias(alias) => strip_aliases(&alias.expr),
+        _ => expr,
+    }
+}
+
+/// Returns the name and the parameters of an aggregate call without IGNORE NULLS.
+pub(super) fn as_aggregate(expr: &Expr) -> Option<(&str, &AggregateFunctionParams)> {
+    match strip_aliases(expr) {
+        Expr::AggregateFunction(call) if call.params.null_treatment.is_none() => Some((call.func.name(), &call.params)),
+        _ => None,
+    }
+}

@@ -1,0 +1,118 @@
+//! Narrows a scan to the newest or the oldest row of each table, where no other row can affect the result.
+//!
+//! This follows the logical rules, which reduce the many spellings of "the latest row of each device" to a few forms: [`ranking`]
+//! recognizes those that order rows by time, and [`self_join`] those that compare a table with itself. The operators above the scan
+//! still choose among the rows that are left, so ties, NULL tags and tables with equal tags need no special treatment.
+//!
+//! Start reading at [`narrow_scans`].
+
+mod lineage;
+mod ranking;
+mod self_join;
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use datafusion::common::Result;
+use datafusion::common::alias::AliasGenerator;
+use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNodeRecursion};
+use datafusion::functions_window::row_number::row_number;
+use datafusion::logical_expr::{Aggregate, Expr, ExprFunctionExt, Filter, LogicalPlan, Projection, Window, ident, lit};
+
+use super::scans::{list_scans, number_scans, table_of, with_table};
+use super::states::has_subquery;
+use crate::exec::end_rows::EndRows;
+
+/// Larger plans are left alone, because the analysis takes more than linear time.
+const NODES_MAX: usize = 400;
+
+/// The plans that replace scans, by the numbers of the scans.
+type Replacements = HashMap<usize, LogicalPlan>;
+
+/// Narrows the scans of an optimized plan.
+pub(super) fn narrow_scans(plan: LogicalPlan, names: &AliasGenerator) -> Result<LogicalPlan> {
+    if !is_candidate(&plan)? {
+        return Ok(plan);
+    }
+    let plan = number_scans(plan)?;
+    let mut replacements = Replacements::new();
+    plan.apply_with_subqueries(|node| {
+        for pair in self_join::find_pairs(node) {
+            pair.replace_scans(names, &mut replacements)?;
+        }
+        for (scan, end) in ranking::find_scans(node) {
+            let Some(table) = table_of(scan) else { continue };
+            let narrowed = with_table(scan, table.with_end_rows(EndRows { end, shared_as: None }));
+            replacements.entry(table.scan_number()).or_insert(LogicalPlan::TableScan(narrowed));
+        }
+        Ok(TreeNodeRecursion::Continue)
+    })?;
+    if replacements.is_empty() {
+        return Ok(plan);
+    }
+    plan.transform_up_with_subqueries(|node| {
+        let replacement = match &node {
+            LogicalPlan::TableScan(scan) => table_of(scan).and_then(|table| replacements.remove(&table.scan_number())),
+            LogicalPlan::Aggregate(aggregate) if reads_no_history(&node) => select_first_rows(aggregate, names)?,
+            _ => None,
+        };
+        Ok(replacement.map_or(Transformed::no(node), Transformed::yes))
+    })
+    .data()
+}
+
+/// Whether [`narrow_scans`] has changed the plan.
+pub(super) fn has_narrowed_scan(plan: &LogicalPlan) -> bool {
+    list_scans(plan).is_some_and(|scans| scans.iter().any(|(table, _)| table.reads_end_rows()))
+}
+
+/// Whether [`narrow_scans`] has narrowed every scan of a time series in the plan, and there is one.
+pub(super) fn reads_no_history(plan: &LogicalPlan) -> bool {
+    has_narrowed_scan(plan)
+        && list_scans(plan).is_some_and(|scans| !scans.iter().any(|(table, _)| table.reads_history()))
+}
+
+fn is_candidate(plan: &LogicalPlan) -> Result<bool> {
+    let (mut nodes, mut chooses_rows) = (0, false);
+    plan.apply_with_subqueries(|node| {
+        nodes += 1;
+        chooses_rows |= match node {
+            LogicalPlan::Window(_) | LogicalPlan::Join(_) => true,
+            LogicalPlan::Aggregate(aggregate) => ranking::has_first_value(aggregate),
+            LogicalPlan::Filter(filter) => has_subquery(&filter.predicate),
+            _ => false,
+        };
+        Ok(TreeNodeRecursion::Continue)
+    })?;
+    // A join by time looks like an ordinary one here, but chooses among the matching rows.
+    Ok(chooses_rows && nodes <= NODES_MAX && !super::nearest::is_in(plan)?)
+}
+
+/// Replaces the aggregation that DISTINCT ON has become with `row_number() = 1`. The aggregation keeps the sort keys once for each
+/// group and column, which is slower than one sort when groups have few rows.
+fn select_first_rows(aggregate: &Aggregate, names: &AliasGenerator) -> Result<Option<LogicalPlan>> {
+    let keys: Vec<Expr> = aggregate.group_expr.iter().cloned().map(Expr::unalias).collect();
+    if keys.is_empty() || keys.iter().any(|key| matches!(key, Expr::GroupingSet(_)) || key.is_volatile()) {
+        return Ok(None);
+    }
+    let (mut outputs, mut order) = (keys.clone(), None);
+    for expr in &aggregate.aggr_expr {
+        let Some(("first_value", call)) = lineage::as_aggregate(expr) else { return Ok(None) };
+        if call.filter.is_some() || *order.get_or_insert(&call.order_by) != &call.order_by {
+            return Ok(None);
+        }
+        outputs.extend(call.args.first().cloned());
+    }
+    let order: Vec<_> = order.into_iter().flatten().filter(|sort| !keys.contains(&sort.expr)).cloned().collect();
+    if order.is_empty() {
+        return Ok(None);
+    }
+    let name = names.next("__row");
+    let number = row_number().partition_by(keys).order_by(order).build()?.alias(&name);
+    let numbered = LogicalPlan::Window(Window::try_new(vec![number], Arc::clone(&aggregate.input))?);
+    let first = LogicalPlan::Filter(Filter::try_new(ident(name).eq(lit(1_u64)), Arc::new(numbered))?);
+    let outputs = outputs.into_iter().zip(aggregate.schema.columns());
+    let outputs = outputs.map(|(expr, column)| expr.unalias().alias_qualified(column.relation, column.name)).collect();
+    let projection = Projection::try_new_with_schema(outputs, Arc::new(first), Arc::clone(&aggregate.schema))?;
+    Ok(Some(LogicalPlan::Projection(projection)))
+}

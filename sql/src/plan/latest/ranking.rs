@@ -1,0 +1,182 @@
+//! Finds scans below an operator that keeps only the first rows by time of each group: DISTINCT ON, `row_number() = 1`, LATERAL
+//! with `LIMIT 1`.
+//!
+//! If the conditions, the joins and the grouping in between treat all rows of a table alike, every group with an older row of the
+//! table also has its newest row. The older row is then never first.
+
+use datafusion::common::{Column, ScalarValue};
+use datafusion::logical_expr::utils::split_conjunction;
+use datafusion::logical_expr::{Aggregate, Expr, Join, LogicalPlan, Operator, SortExpr, TableScan};
+use model::ColumnId;
+use model::scan::Output;
+
+use super::lineage::{Origin, as_aggregate, decides_filters, list_outputs, locate_column, strip_aliases};
+use crate::exec::end_rows::End;
+
+/// How a value differs between rows that come from one table and have the same partners in all joins.
+#[derive(Clone, Copy, PartialEq)]
+enum Variation {
+    Constant,
+    /// It is the time of the row.
+    Time,
+    Arbitrary,
+}
+
+/// The output of an operator, which treats all rows of each table of a scan alike.
+struct TracedScan<'p> {
+    scan: &'p TableScan,
+    node: &'p LogicalPlan,
+    columns: Vec<Variation>,
+    is_joined: bool,
+}
+
+/// Returns the scans of which this operator needs only one end.
+pub(super) fn find_scans(node: &LogicalPlan) -> Vec<(&TableScan, End)> {
+    match node {
+        LogicalPlan::Filter(filter) => {
+            let conditions = split_conjunction(&filter.predicate).into_iter();
+            conditions.filter_map(|condition| find_below_window(node, condition)).flatten().collect()
+        }
+        LogicalPlan::Aggregate(aggregate) => {
+            // Without a join, the vgroups compute the other aggregates themselves.
+            let scans = trace_scans(&aggregate.input)
+                .into_iter()
+                .filter(|traced| traced.is_joined || has_first_value(aggregate));
+            scans.filter_map(|traced| Some((traced.scan, traced.end_of_aggregation(aggregate)?))).collect()
+        }
+        _ => Vec::new(),
+    }
+}
+
+pub(super) fn has_first_value(aggregate: &Aggregate) -> bool {
+    aggregate.aggr_expr.iter().any(|expr| matches!(as_aggregate(expr), Some(("first_value", _))))
+}
+
+/// Recognizes `rank() OVER (…) <= 1` and `max(ts) OVER (…) = ts`.
+fn find_below_window<'p>(filter: &'p LogicalPlan, condition: &'p Expr) -> Option<Vec<(&'p TableScan, End)>> {
+    let Expr::BinaryExpr(binary) = strip_aliases(condition) else { return None };
+    let sides = [(&binary.left, binary.op, &binary.right), (&binary.right, binary.op.swap()?, &binary.left)];
+    sides.into_iter().find_map(|(result, op, other)| {
+        let origin = Origin::of_expr(filter, result, &[])?;
+        let LogicalPlan::Window(window) = origin.node else { return None };
+        // A second window function would see the missing rows.
+        let [function] = window.window_expr.as_slice() else { return None };
+        let Expr::WindowFunction(function) = strip_aliases(function) else { return None };
+        let call = &function.params;
+        if origin.column != window.input.schema().fields().len() || call.filter.is_some() {
+            return None;
+        }
+        let find_end = |traced: &TracedScan<'_>| match function.fun.name() {
+            "row_number" | "rank" | "dense_rank" => {
+                traced.end_of_order(&call.order_by).filter(|_| keeps_only_first(op, other))
+            }
+            name => {
+                let time = Origin::of_expr(filter, other, &[]).filter(|time| time.path == origin.path)?;
+                let is_whole =
+                    call.window_frame.start_bound.is_unbounded() && call.window_frame.end_bound.is_unbounded();
+                let compares_times = traced.columns.get(time.column) == Some(&Variation::Time)
+                    && traced.classify(call.args.first()?) == Variation::Time;
+                End::of_function(name).filter(|_| op == Operator::Eq && is_whole && compares_times)
+            }
+        };
+        let scans = trace_scans(&window.input).into_iter().filter(|traced| traced.are_constant(&call.partition_by));
+        Some(scans.filter_map(|traced| Some((traced.scan, find_end(&traced)?))).collect())
+    })
+}
+
+fn keeps_only_first(op: Operator, bound: &Expr) -> bool {
+    let bound = match bound {
+        Expr::Literal(ScalarValue::Int64(Some(bound)), _) => i128::from(*bound),
+        Expr::Literal(ScalarValue::UInt64(Some(bound)), _) => i128::from(*bound),
+        _ => return false,
+    };
+    matches!((op, bound), (Operator::Eq | Operator::LtEq, 1) | (Operator::Lt, 2))
+}
+
+fn trace_scans(node: &LogicalPlan) -> Vec<TracedScan<'_>> {
+    let mut scans = match node {
+        LogicalPlan::TableScan(scan) => {
+            let Some(outputs) = list_outputs(scan).filter(|_| decides_filters(scan)) else { return Vec::new() };
+            let classify = |output| match output {
+                Output::Column(ColumnId::KEY) => Variation::Time,
+                Output::Column(_) => Variation::Arbitrary,
+                _ => Variation::Constant,
+            };
+            vec![TracedScan { scan, node, columns: outputs.into_iter().map(classify).collect(), is_joined: false }]
+        }
+        LogicalPlan::SubqueryAlias(alias) => trace_scans(&alias.input),
+        LogicalPlan::Sort(sort) if sort.fetch.is_none() => trace_scans(&sort.input),
+        LogicalPlan::Filter(filter) => {
+            trace_scans(&filter.input).into_iter().filter(|traced| traced.are_constant([&filter.predicate])).collect()
+        }
+        LogicalPlan::Projection(projection) => {
+            let mut scans = trace_scans(&projection.input);
+            for traced in &mut scans {
+                traced.columns = projection.expr.iter().map(|expr| traced.classify(expr)).collect();
+            }
+            scans
+        }
+        LogicalPlan::Join(join) => {
+            let sides = [&join.left, &join.right].into_iter().enumerate();
+            sides
+                .flat_map(|(side, input)| {
+                    trace_scans(input).into_iter().filter_map(move |traced| traced.pass_join(join, side))
+                })
+                .collect()
+        }
+        _ => Vec::new(),
+    };
+    scans.iter_mut().for_each(|traced| traced.node = node);
+    scans
+}
+
+impl TracedScan<'_> {
+    fn classify(&self, expr: &Expr) -> Variation {
+        // A column that is not found is from the other side of a join.
+        let of_column = |column: &Column| {
+            self.node.schema().maybe_index_of_column(column).map_or(Variation::Constant, |at| self.columns[at])
+        };
+        match strip_aliases(expr) {
+            Expr::Column(column) => of_column(column),
+            _ if expr.is_volatile()
+                || expr.column_refs().into_iter().any(|column| of_column(column) != Variation::Constant) =>
+            {
+                Variation::Arbitrary
+            }
+            _ => Variation::Constant,
+        }
+    }
+
+    fn are_constant<'e>(&self, exprs: impl IntoIterator<Item = &'e Expr>) -> bool {
+        exprs.into_iter().all(|expr| self.classify(expr) == Variation::Constant)
+    }
+
+    fn pass_join(self, join: &Join, side: usize) -> Option<Self> {
+        let keys = join.on.iter().map(|(left, right)| if side == 0 { left } else { right });
+        let classify = |column| {
+            locate_column(join, column)
+                .map(|(from, at)| if from == side { self.columns[at] } else { Variation::Constant })
+        };
+        let columns = (0..join.schema.fields().len()).map(classify).collect::<Option<_>>()?;
+        self.are_constant(keys.chain(&join.filter)).then_some(Self { columns, is_joined: true, ..self })
+    }
+
+    fn end_of_order(&self, order: &[SortExpr]) -> Option<End> {
+        let first = order.iter().find(|sort| !self.are_constant([&sort.expr]))?;
+        (self.classify(&first.expr) == Variation::Time).then_some(if first.asc { End::Oldest } else { End::Newest })
+    }
+
+    fn end_of_aggregation(&self, aggregate: &Aggregate) -> Option<End> {
+        let mut ends = aggregate.aggr_expr.iter().map(|expr| {
+            let (name, call) = as_aggregate(expr).filter(|(_, call)| self.are_constant(call.filter.as_deref()))?;
+            match (name, self.classify(call.args.last()?)) {
+                ("first_value", _) => self.end_of_order(&call.order_by),
+                ("last_row", Variation::Time) => Some(End::Newest),
+                (_, Variation::Time) => End::of_function(name),
+                _ => None,
+            }
+        });
+        let end = ends.next()?;
+        end.filter(|_| ends.all(|other| other == end) && self.are_constant(&aggregate.group_expr))
+    }
+}

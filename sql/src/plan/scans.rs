@@ -1,0 +1,48 @@
+//! Lists and numbers the scans of a logical plan, including those of its subqueries.
+
+use std::sync::Arc;
+
+use datafusion::catalog::default_table_source::{DefaultTableSource, provider_as_source};
+use datafusion::common::Result;
+use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNodeRecursion};
+use datafusion::logical_expr::{Expr, LogicalPlan, TableScan};
+
+use crate::tables::table::RelationTable;
+
+/// Returns the table of a scan, if it is a stored one.
+pub(super) fn table_of(scan: &TableScan) -> Option<&RelationTable> {
+    scan.source.downcast_ref::<DefaultTableSource>()?.table_provider.downcast_ref()
+}
+
+/// Returns the same scan of another table with the same columns.
+pub(super) fn with_table(scan: &TableScan, table: RelationTable) -> TableScan {
+    TableScan { source: provider_as_source(Arc::new(table)), ..scan.clone() }
+}
+
+/// Returns the table and the conditions of each scan, or `None` if the plan reads anything but stored tables.
+pub(super) fn list_scans(plan: &LogicalPlan) -> Option<Vec<(RelationTable, Vec<Expr>)>> {
+    let mut scans = Vec::new();
+    plan.apply_with_subqueries(|node| {
+        if let LogicalPlan::TableScan(scan) = node {
+            scans.push(table_of(scan).map(|table| (table.clone(), scan.filters.clone())));
+        }
+        Ok(TreeNodeRecursion::Continue)
+    })
+    .ok()?;
+    scans.into_iter().collect()
+}
+
+/// Numbers the scans of stored tables in the order of [`list_scans`].
+pub(super) fn number_scans(plan: LogicalPlan) -> Result<LogicalPlan> {
+    let mut count = 0;
+    plan.transform_down_with_subqueries(|node| {
+        if let LogicalPlan::TableScan(scan) = &node
+            && let Some(table) = table_of(scan)
+        {
+            count += 1;
+            return Ok(Transformed::yes(LogicalPlan::TableScan(with_table(scan, table.with_scan_number(count - 1)))));
+        }
+        Ok(Transformed::no(node))
+    })
+    .data()
+}
