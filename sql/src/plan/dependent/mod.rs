@@ -119,22 +119,25 @@ fn is_plain(plan: &LogicalPlan, aggregated: bool) -> bool {
         _ => false,
     };
     let (mut node, mut aggregates, mut filtered) = (plan, false, false);
+    let mut finds_extremes = false;
     loop {
         node = match node {
             LogicalPlan::Projection(of) if !filtered && !of.expr.iter().any(outer) => &of.input,
-            // A view or a WITH query.
-            LogicalPlan::Projection(of)
-                if aggregates
-                    && outer_columns(node).is_ok_and(|columns| columns.is_empty())
-                    && !of.expr.iter().any(outer) =>
+            // The greatest time in a view or a WITH query. Without an alias, DataFusion could confuse inner and outer columns.
+            LogicalPlan::SubqueryAlias(of)
+                if filtered
+                    && finds_extremes
+                    && outer_columns(&of.input).is_ok_and(|columns| columns.is_empty())
+                    && is_selection(&of.input) =>
             {
-                &of.input
+                return aggregated;
             }
             LogicalPlan::Aggregate(of) if !filtered && !aggregates && of.group_expr.is_empty() => {
                 if of.aggr_expr.iter().any(outer) {
                     return false;
                 }
                 aggregates = true;
+                finds_extremes = of.aggr_expr.iter().all(|expr| matches!(expr.clone().unalias(), Expr::AggregateFunction(call) if matches!(call.func.name(), "min" | "max")));
                 &of.input
             }
             LogicalPlan::Filter(of)
@@ -148,6 +151,15 @@ fn is_plain(plan: &LogicalPlan, aggregated: bool) -> bool {
             _ => return false,
         }
     }
+}
+
+/// Whether a plan only selects rows and columns of one table, without subqueries.
+fn is_selection(plan: &LogicalPlan) -> bool {
+    use LogicalPlan::{Filter, Projection, SubqueryAlias, TableScan};
+    let does_more = |node: &LogicalPlan| {
+        Ok(!matches!(node, Projection(_) | Filter(_) | SubqueryAlias(_) | TableScan(_)) || reads_subqueries(node)?)
+    };
+    !plan.exists(does_more).unwrap_or(true)
 }
 
 /// Whether a subquery in an expression of `node` is to be joined here.
