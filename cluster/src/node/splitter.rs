@@ -85,9 +85,9 @@ impl Node {
 
     /// Begins the epoch in which the vgroup takes no rows, if this dnode leads it and no other replica has to be waited for long.
     async fn refuse_writes(self: &Arc<Self>, replica: &Replica, (catalog, own): (&Catalog, &Vgroup)) -> io::Result<()> {
-        let vnode = replica.shard.vnode()?;
         // What is on disk by then need not be written while writers wait.
-        if vnode.memtable_rows() > ROWS_LEFT_MAX {
+        if replica.shard.vnode()?.memtable_rows() > ROWS_LEFT_MAX {
+            let vnode = replica.shard.vnode()?;
             blocking(move || vnode.flush()).await.map_err(io::Error::other)??;
         }
         let mut near = replica.group.caught_up(LAG_ENTRIES_MAX);

@@ -441,7 +441,7 @@ async fn a_flush_waits_for_a_vnode_that_is_being_replaced() {
     let (old, snapshot) = (shard.vnode().expect("open"), directory.path().join("snapshot"));
     old.checkpoint(&snapshot).expect("made");
     let replaced = Arc::clone(&shard);
-    let installed = tokio::task::spawn_blocking(move || replaced.install(&snapshot));
+    let installed = tokio::spawn(replaced.install(snapshot));
     while shard.vnode().is_ok() {
         tokio::task::yield_now().await;
     }

@@ -79,8 +79,6 @@ impl StateMachine for Machine {
             return Err(io::Error::other("a vnode is replaced by files only"));
         };
         let directory = received.directory().await?;
-        let shard = self.shard.clone();
-        let installed = blocking(move || shard.install(&directory)).await;
-        Ok(installed.map_err(io::Error::other)??)
+        Arc::clone(&self.shard).install(directory).await
     }
 }

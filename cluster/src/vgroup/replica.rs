@@ -360,6 +360,8 @@ impl Replica {
         for delete in resolved.iter().filter_map(|one| one.delete(&vnode)) {
             self.removals.add(term, stamp.hlc, delete, self.shard.hlc());
         }
+        // A quiet leader waits for its lease, and a snapshot must not have to wait for that.
+        drop(vnode);
         self.group.propose(bytes).await.map_err(NotWritten::Lost)
     }
 

@@ -4,14 +4,16 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use parking_lot::RwLock;
 use storage::Halt;
 use storage::vnode::{ColumnOptions, StorageEnv, Vnode, VnodeOptions};
+use tokio::time::Instant;
 
 use crate::raft::network::Checkpoint;
 use crate::raft::types::{Membership, SnapshotMeta, StoredMembership, decode, log_id};
+use crate::world::blocking;
 
 /// How long a snapshot waits for scans of the state that it replaces.
 const SCANS_WAIT: Duration = Duration::from_secs(60);
@@ -86,22 +88,27 @@ impl Shard {
         Ok(SnapshotMeta { last_log_id, last_membership: stored(snapshot.membership)? })
     }
 
-    /// Puts the snapshot in `from` in place of the vnode, which is closed meanwhile: readers are told so. Blocks.
-    pub(crate) fn install(&self, from: &Path) -> Result<(), Halt> {
+    /// Puts the snapshot in `from` in place of the vnode, which is closed meanwhile: readers are told so.
+    pub(crate) async fn install(self: Arc<Self>, from: PathBuf) -> io::Result<()> {
         let old = self.vnode.write().take();
         if let Some(vnode) = old {
             let closed = Arc::downgrade(&vnode);
-            drop(vnode);
+            blocking(move || drop(vnode)).await.map_err(io::Error::other)?;
             let deadline = Instant::now() + SCANS_WAIT;
             while closed.strong_count() > 0 {
                 if Instant::now() > deadline {
                     *self.vnode.write() = closed.upgrade();
                     let busy = io::Error::new(io::ErrorKind::TimedOut, "scans of the old state do not end");
-                    return Err(Halt::disk(format!("replace {}", self.directory.display()), busy));
+                    return Err(Halt::disk(format!("replace {}", self.directory.display()), busy).into());
                 }
-                std::thread::park_timeout(Duration::from_millis(5));
+                tokio::time::sleep(Duration::from_millis(5)).await;
             }
         }
+        Ok(blocking(move || self.replace_files(&from)).await.map_err(io::Error::other)??)
+    }
+
+    /// Replaces the files of the closed vnode with those in `from`, and opens it again. Blocks.
+    fn replace_files(&self, from: &Path) -> Result<(), Halt> {
         let installed = Vnode::install(from, &self.directory, &self.env);
         // The log as it was at the start says nothing of what comes from a peer.
         let options = VnodeOptions { log: None, ..self.options.clone() };
