@@ -9,7 +9,7 @@ use arrow::datatypes::DataType as Arrow;
 
 use crate::vnode::read::merge::{Item, Picks};
 use crate::vnode::read::segment::{Cells, Segment, WantedColumn};
-use crate::vnode::write::memtable::some_set;
+use crate::vnode::write::memtable::{as_type, some_set};
 
 /// Shorter spans than this, on average, are copied row by row.
 const SPAN_ROWS_MIN: usize = 8;
@@ -58,7 +58,7 @@ impl Picks {
                 None => return all_absent(wanted, len),
                 Some(cells) if segment.is_direct() => {
                     let absent = cells.absent.as_ref().and_then(|absent| some_set(absent.slice(start, len)));
-                    return Cells { values: cells.values.slice(start, len), absent };
+                    return Cells { values: as_type(&cells.values.slice(start, len), &wanted.arrow), absent };
                 }
                 Some(_) => {}
             }
@@ -67,23 +67,29 @@ impl Picks {
         if self.rows == 0 || columns.iter().all(Option::is_none) {
             return all_absent(wanted, self.rows);
         }
-        if let Some(parts) = self.parts(at) {
+        if let Some(parts) = self.parts(at, wanted) {
             let parts: Vec<&dyn Array> = parts.iter().map(|part| &**part).collect();
             let values = arrow::compute::concat(&parts).expect("all segments have the wanted type");
             return Cells { values, absent: None };
         }
-        let nowhere = new_null_array(&wanted.arrow, 1);
+        if self.segments.iter().all(|segment| segment.complete) {
+            let arrays: Vec<&dyn Array> = columns.iter().flatten().map(|cells| &*cells.values).collect();
+            let indices = self.complete_cells.get_or_init(|| self.cells(&columns));
+            return Cells { values: interleave_as(&arrays, indices, &wanted.arrow), absent: None };
+        }
+        let stored_type = columns.iter().flatten().next().map_or(&wanted.arrow, |cells| cells.values.data_type());
+        let nowhere = new_null_array(stored_type, 1);
         let mut arrays: Vec<&dyn Array> =
             columns.iter().map(|cells| cells.map_or(&*nowhere, |cells| &*cells.values)).collect();
         arrays.push(&*nowhere);
         let indices = self.cells(&columns);
-        let values = arrow::compute::interleave(&arrays, &indices).expect("all segments have the wanted type");
+        let values = interleave_as(&arrays, &indices, &wanted.arrow);
         let absent: BooleanBuffer = indices.iter().map(|(array, _)| *array == self.segments.len()).collect();
         Cells { values, absent: some_set(absent) }
     }
 
     /// The cells of a column as slices of segments, if they are few and none of them is absent.
-    fn parts(&self, at: usize) -> Option<Vec<ArrayRef>> {
+    fn parts(&self, at: usize, wanted: &WantedColumn) -> Option<Vec<ArrayRef>> {
         if self.items.len() * SPAN_ROWS_MIN > self.rows {
             return None;
         }
@@ -91,7 +97,7 @@ impl Picks {
             let Item::Span { segment, start, len } = *item else { return None };
             let segment = &self.segments[segment as usize];
             let cells = segment.columns[at].as_ref().filter(|cells| cells.absent.is_none() && segment.is_direct())?;
-            Some(cells.values.slice(start as usize, len as usize))
+            Some(as_type(&cells.values.slice(start as usize, len as usize), &wanted.arrow))
         };
         self.items.iter().map(part).collect()
     }
@@ -121,6 +127,30 @@ impl Picks {
         }
         indices
     }
+}
+
+/// Copies the cells at (array, position) and converts them to `wanted`. The arrays may be integers of different widths.
+fn interleave_as(arrays: &[&dyn Array], indices: &[(usize, usize)], wanted: &Arrow) -> ArrayRef {
+    let is_like_first = |array: &&dyn Array| array.data_type() == arrays[0].data_type();
+    if arrays.iter().all(is_like_first) {
+        return as_type(&arrow::compute::interleave(arrays, indices).expect("the arrays have one type"), wanted);
+    }
+    // The cells of the first type and those of the other types are gathered separately, and then put back in order.
+    let (mut sources, mut cells) = ([Vec::new(), Vec::new()], [Vec::new(), Vec::new()]);
+    let mut places = Vec::with_capacity(arrays.len());
+    for array in arrays {
+        let part = usize::from(is_like_first(array));
+        places.push((part, sources[part].len()));
+        sources[part].push(*array);
+    }
+    let mut order = Vec::with_capacity(indices.len());
+    for (array, cell) in indices {
+        let (part, source) = places[*array];
+        order.push((part, cells[part].len()));
+        cells[part].push((source, *cell));
+    }
+    let parts = [0, 1].map(|part| interleave_as(&sources[part], &cells[part], wanted));
+    interleave_as(&[&*parts[0], &*parts[1]], &order, wanted)
 }
 
 fn all_absent(wanted: &WantedColumn, rows: usize) -> Cells {
@@ -174,6 +204,16 @@ fn repeat(texts: &StringArray, counts: impl Iterator<Item = usize> + Clone, rows
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn integers_of_different_widths_are_interleaved() {
+        use arrow::array::{Int8Array, Int16Array, Int64Array};
+        let (tiny, small) = (Int8Array::from(vec![Some(-1), None]), Int16Array::from(vec![300, 301]));
+        let arrays: [&dyn Array; 4] = [&tiny, &Int64Array::from(vec![1 << 40]), &small, &Int8Array::from(vec![7])];
+        let found = interleave_as(&arrays, &[(2, 1), (3, 0), (1, 0), (0, 1), (0, 0)], &Arrow::Int64);
+        assert_eq!(found.as_primitive(), &Int64Array::from(vec![Some(301), Some(7), Some(1 << 40), None, Some(-1)]));
+        assert_eq!(interleave_as(&arrays, &[(2, 0)], &Arrow::Int64).as_primitive(), &Int64Array::from(vec![300]));
+    }
 
     #[test]
     fn texts_are_repeated() {

@@ -269,7 +269,7 @@ impl Kept {
     /// Takes in what was written between the view that was known and this one. Nothing was deleted in between.
     fn catch_up(&mut self, view: &View, request: &AggregateRequest) -> Result<(), Halt> {
         let mut changed = Changed::default();
-        for chunk in &view.chunks {
+        for chunk in view.chunks.iter().filter(|chunk| chunk.version_max > self.horizon) {
             for row in (0..chunk.rows()).filter(|row| chunk.versions.get(*row) > self.horizon) {
                 let sid = chunk.sids[row];
                 changed.note(sid, self.columns[0].key(sid), chunk.keys[row]);

@@ -3,6 +3,7 @@
 //! A [`Source`] gives [`Segment`]s that ascend by (sid, key). [`SeriesMerge`] keeps that order; `time_merge.rs` orders
 //! by key over all series. Both give [`Picks`]: which rows of which segments, not yet copied.
 
+use std::cell::OnceCell;
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 use std::sync::Arc;
@@ -56,6 +57,8 @@ pub(crate) struct Picks {
     pub(crate) paused: bool,
     /// For each cursor the address and number of the segment that it gave last.
     slots: Vec<(usize, u32)>,
+    /// The segment and the cell of each row. All columns share it if no cell is absent.
+    pub(super) complete_cells: OnceCell<Vec<(usize, usize)>>,
 }
 
 /// One or more rows.
@@ -138,6 +141,7 @@ impl Picks {
             }
         }
         self.items = items;
+        self.complete_cells.take();
         self.rows = mask.count_set_bits();
     }
 

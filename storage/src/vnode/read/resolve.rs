@@ -158,14 +158,25 @@ impl View {
         range: TimeRange,
         mut see: impl FnMut(&Picks, &[WantedColumn]),
     ) -> Result<(), Halt> {
-        let prepared = Prepared { view: self.clone(), overlaid: Overlaid::default(), series: series.clone() };
-        let mut steps = ScanSteps::new(series.clone(), range, Order::Any);
         let wanted = Wanted { columns, series, range, tombstones: self.tombstones.clone() };
-        while let Some(step) = steps.next(&prepared, &wanted)? {
-            let mut merge = SeriesMerge::new(self.sources(&step)?);
+        self.visit_steps(&wanted, |step| {
+            let mut merge = SeriesMerge::new(self.sources(step)?);
             while let picks @ Picks { rows: 1.., .. } = merge.next(BATCH_ROWS_MAX)? {
                 see(&picks, &wanted.columns);
             }
+            Ok(())
+        })
+    }
+
+    fn visit_steps(
+        &self,
+        wanted: &Wanted,
+        mut visit: impl FnMut(&Arc<Wanted>) -> Result<(), Halt>,
+    ) -> Result<(), Halt> {
+        let prepared = Prepared { view: self.clone(), overlaid: Overlaid::default(), series: wanted.series.clone() };
+        let mut steps = ScanSteps::new(wanted.series.clone(), wanted.range, Order::Any);
+        while let Some(step) = steps.next(&prepared, wanted)? {
+            visit(&step)?;
         }
         Ok(())
     }
@@ -191,7 +202,13 @@ impl View {
                 found[at] = found[at] || chunk.rows_at(places[at]).any(lives);
             }
         }
-        for (run, blocks) in self.blocks(&wanted)? {
+        self.visit_steps(&wanted, |step| self.find_in_runs(places, step, &mut found))?;
+        Ok(found)
+    }
+
+    /// Sets `found` for the places at which a run has a wanted row.
+    fn find_in_runs(&self, places: &[Place], wanted: &Wanted, found: &mut [bool]) -> Result<(), Halt> {
+        for (run, blocks) in self.blocks(wanted)? {
             for block in blocks {
                 let inside = among(places, block.first(), block.last());
                 if found[inside.clone()].iter().all(|found| *found) {
@@ -211,7 +228,7 @@ impl View {
                 }
             }
         }
-        Ok(found)
+        Ok(())
     }
 
     /// Between which keys some source lacks a value of a column; None if none does.

@@ -211,6 +211,8 @@ pub(crate) struct RowsScan {
     step: usize,
     /// Most rows of a batch, if they are narrow.
     pub(crate) step_max: usize,
+    /// The number of batches so far.
+    batches: usize,
     failed: bool,
 }
 
@@ -287,6 +289,7 @@ impl RowsScan {
             left: request.limit.unwrap_or(usize::MAX),
             step: FIRST_BATCH_ROWS,
             step_max: BATCH_ROWS_MAX,
+            batches: 0,
             failed: false,
             prepared,
         }
@@ -318,6 +321,11 @@ impl RowsScan {
             }
         };
         self.left -= picks.rows;
+        self.batches += 1;
+        // A cursor may now stay open for hours. Releasing takes time for each run that is kept, so it is done ever less often.
+        if self.left > 0 && self.batches.is_power_of_two() {
+            self.prepared.view.restrict_to(self.steps.pending_range());
+        }
         let rows = self.assemble(&picks);
         let bytes: usize = rows.batch.columns().iter().map(column_bytes).sum();
         if let Some(width) = bytes.checked_div(picks.rows) {

@@ -139,7 +139,8 @@ pub(crate) struct Segment {
     pub(crate) versions: Versions,
     /// For each row its cells' place in `columns`; None: the same.
     index: Option<Vec<u32>>,
-    /// In the order of [`Wanted::columns`]; None where absent in every row.
+    /// In the order of [`Wanted::columns`]; None where absent in every row. Integers of a memtable keep their narrow type: to widen
+    /// all chunks at once would take up to eight times the memory of the memtable.
     pub(crate) columns: Vec<Option<Cells>>,
     /// Rows that have the same place as the row behind them.
     pub(crate) repeats: Vec<u32>,
@@ -186,7 +187,9 @@ impl Segment {
         let cells = |column: &WriteColumn, want: &WantedColumn| {
             let (values, absent) = (&column.values, &column.absent);
             if !few {
-                return Cells { values: as_type(values, &want.arrow), absent: absent.clone() };
+                let values =
+                    if values.data_type().is_integer() { Arc::clone(values) } else { as_type(values, &want.arrow) };
+                return Cells { values, absent: absent.clone() };
             }
             let picked = arrow::compute::take(values, &UInt32Array::from(rows.clone()), None);
             let picked = picked.expect("rows are inside the chunk");
@@ -205,7 +208,11 @@ impl Segment {
             Versions::One(version) => Versions::One(*version),
             Versions::Each(each) => Versions::Each(rows.iter().map(|row| each[*row as usize]).collect()),
         };
-        Self::of(sids, keys, versions, (!direct).then_some(rows), columns)
+        let width_of = |(cells, want): (&Option<Cells>, &WantedColumn)| {
+            cells.as_ref().map_or(0, |cells| want.arrow.primitive_width().unwrap_or_else(|| width(&cells.values)))
+        };
+        let width = columns.iter().zip(&wanted.columns).map(width_of).sum();
+        Some(Self { width, ..Self::of(sids, keys, versions, (!direct).then_some(rows), columns)? })
     }
 
     /// Rows in their order; None if there are none.

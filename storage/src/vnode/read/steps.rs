@@ -48,6 +48,11 @@ impl ScanSteps {
         Ok(Some(Arc::new(Wanted { columns, series, range, tombstones })))
     }
 
+    /// Returns a range that covers the steps that are left.
+    pub(crate) fn pending_range(&self) -> TimeRange {
+        self.pending.iter().map(|(_, range)| *range).reduce(TimeRange::hull).unwrap_or(TimeRange::NONE)
+    }
+
     /// Returns as many series as fill a step, and leaves the others for the following steps.
     fn split_series(&mut self, prepared: &Prepared, series: SeriesFilter, range: TimeRange) -> SeriesFilter {
         let count = prepared.count_series(&series);

@@ -92,6 +92,14 @@ impl View {
         self.runs = Arc::new(RunIndex::new(self.suid, self.runs.iter().filter(|run| keep(run))));
     }
 
+    /// Releases the runs and memtable chunks outside a range, so that flushes and merges can free them.
+    pub(crate) fn restrict_to(&mut self, range: TimeRange) {
+        self.chunks.retain(|chunk| chunk.key_range.overlaps(range));
+        if let Some(runs) = self.runs.restrict_to(self.suid, range) {
+            self.runs = Arc::new(runs);
+        }
+    }
+
     /// Removes the runs whose rows are all in the wanted range, visible, and stored nowhere else. Returns the number of those rows.
     pub(crate) fn remove_whole_runs(&mut self, wanted: &Wanted, more: &[Arc<MemChunk>]) -> u64 {
         let is_whole = |slice: &&TimeSlice| {

@@ -17,7 +17,7 @@ use crate::vnode::read::layers::Gaps;
 use crate::vnode::read::merge::{SeriesMerge, Source};
 use crate::vnode::read::segment::{SeriesFilter, Wanted, WantedColumn};
 use crate::vnode::runs::compaction::Compaction;
-use crate::vnode::runs::headers::BlockStream;
+use crate::vnode::runs::headers::{BlockStream, preload_headers};
 use crate::vnode::runs::pace::Load;
 use crate::vnode::runs::policy::{self, RunSize};
 use crate::vnode::runs::run::{Block, Run, RunHeader};
@@ -318,6 +318,7 @@ impl Vnode {
             None => None,
         };
         fail::fail_point!("merge.ingested", |_| std::process::abort());
+        self.or_halt(run.iter().try_for_each(|run| preload_headers(run)))?;
         self.replace(job, run);
         Ok(made)
     }

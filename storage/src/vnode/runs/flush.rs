@@ -16,6 +16,7 @@ use crate::kv::Finished;
 use crate::vnode::keys::{PLAIN_BUCKET, bucket_of, bucket_range};
 use crate::vnode::read::merge::{Once, SeriesMerge, Source};
 use crate::vnode::read::segment::{Segment, SeriesFilter, Wanted, WantedColumn};
+use crate::vnode::runs::headers::preload_headers;
 use crate::vnode::runs::run::{Run, RunHeader};
 use crate::vnode::runs::run_writer::RunWriter;
 use crate::vnode::tombstones::Tombstones;
@@ -84,6 +85,7 @@ impl Vnode {
         // From here on what fails leaves the store in doubt, whatever the reason.
         self.or_halt(self.store.ingest(&files))?;
         fail::fail_point!("flush.ingested", |_| std::process::abort());
+        self.or_halt(runs.iter().try_for_each(|run| preload_headers(run)))?;
         let written: Vec<(i32, u32)> = runs.iter().map(|run| (run.bucket, run.number)).collect();
         self.or_halt(self.store.write_meta(frozen.changes.encode(&self.options, &written)))?;
         fail::fail_point!("flush.meta_written", |_| std::process::abort());

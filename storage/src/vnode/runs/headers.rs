@@ -82,6 +82,19 @@ impl HeaderReader {
     }
 }
 
+/// Caches the headers of a new run while the cache is less than half full, so that the first query of each device need not load them.
+pub(crate) fn preload_headers(run: &Run) -> Result<(), Halt> {
+    for (suid, ..) in &run.header.relations {
+        let mut next = Some(BlockId::first_of(*suid));
+        while let Some(from) = next.filter(|next| next.suid == *suid && run.cache.bytes() < run.cache.capacity() / 2) {
+            let page = read_page(run, from..=BlockId::last_of(*suid), PAGE_BLOCKS, None)?;
+            next = page.last.successor();
+            run.cache.insert(run.cache_id, Arc::new(page));
+        }
+    }
+    Ok(())
+}
+
 /// Returns ascending ranges that cover the wanted series of a run.
 fn sid_ranges(run: &Run, series: &SeriesFilter) -> Result<Vec<(u32, u32)>, Halt> {
     let (first, last) = series.bounds();

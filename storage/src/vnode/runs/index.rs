@@ -63,6 +63,12 @@ impl RunIndex {
         self.runs.iter()
     }
 
+    /// Returns the part that overlaps a range, unless that is all of it.
+    pub(crate) fn restrict_to(&self, suid: Suid, range: TimeRange) -> Option<Self> {
+        let slices = self.slices(range);
+        (slices.len() < self.slices.len()).then(|| Self::new(suid, slices.iter().flat_map(|slice| self.runs_of(slice))))
+    }
+
     /// Returns the slices that overlap a range, ascending.
     pub(crate) fn slices(&self, range: TimeRange) -> &[TimeSlice] {
         let slices = &self.slices[self.slices.partition_point(|slice| slice.keys.max < range.min)..];

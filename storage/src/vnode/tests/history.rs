@@ -3,11 +3,11 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use model::ColumnId;
 use model::aggregate::{Aggregate, AggregateRequest, Function, SeriesKey};
 use model::command::Target;
 use model::scan::{Order, RowsRequest, ScanRequest, Series};
 use model::schema::RelationKind;
+use model::{ColumnId, Suid, TimeRange};
 
 use crate::vnode::tests::{Bench, Cell, chunk, creation, relation, request};
 use crate::vnode::{EnvOptions, StorageEnv};
@@ -48,7 +48,8 @@ fn aggregate(table: Option<&str>, functions: &[Function], series: Vec<SeriesKey>
 #[test]
 fn queries_at_the_ends_of_history_load_few_headers() {
     let run = |request| {
-        let bench = store_history(StorageEnv::in_memory(), Path::new("/memory/vnode"), 200);
+        let mut bench = store_history(StorageEnv::in_memory(), Path::new("/memory/vnode"), 200);
+        bench.reopen();
         let mut rows: Vec<String> = bench.scan(request).iter().map(|row| row.join(" ")).collect();
         rows.sort();
         (rows.join(", "), bench.env.header_bytes())
@@ -83,4 +84,28 @@ fn scans_larger_than_the_header_cache_stay_within_it() {
     }
     bench.vnode = None;
     assert_eq!(bench.env.header_bytes(), 0, "the headers of a closed vnode are freed");
+}
+
+#[test]
+fn headers_of_new_runs_are_cached_before_the_first_query() {
+    let bench = store_history(StorageEnv::in_memory(), Path::new("/memory/vnode"), 20);
+    let cached = bench.env.header_bytes();
+    assert_eq!(bench.scan(ScanRequest::Rows(select_rows(None, Order::Any))).len(), 41);
+    assert_eq!(bench.env.header_bytes(), cached);
+}
+
+#[test]
+fn an_unfinished_scan_holds_no_run_outside_its_range() {
+    let mut bench = store_history(StorageEnv::in_memory(), Path::new("/memory/vnode"), 20);
+    let newest = bench.vnode().view(Suid(SUID)).runs.iter().next_back().map(Arc::downgrade).expect("a run");
+    let request = RowsRequest { range: TimeRange { min: 0, max: 999 }, ..select_rows(Some("a"), Order::SeriesTime) };
+    let mut scan =
+        bench.vnode().scan(ScanRequest::Rows(request)).expect("scan").map(|batch| batch.expect("rows").num_rows());
+    let first = scan.next().expect("a batch");
+    let row = [[Cell::Int(1), Cell::Null, Cell::Null]];
+    bench.apply(vec![chunk(SUID, vec![Target::Create(creation("a", 0).into())], Vec::new(), vec![1901], &row)]);
+    bench.vnode().flush().expect("flush");
+    bench.vnode().merge_now(true).expect("merge");
+    assert_eq!(newest.strong_count(), 0, "the merged run is freed");
+    assert_eq!(first + scan.sum::<usize>(), 10);
 }
