@@ -2,7 +2,8 @@
 
 usage: peers.py DuckDB|ClickHouse DATA QUERIES.tsv FOLDER
 
-DATA is rows of cpu (`.csv`), or statements to run first, one a line (`.sql`). Lines on stdout: `load, seconds, CPU
+DATA is rows of cpu (`.csv`), or statements to run first, one a line (`.sql`; `.load` to time the queries).
+Lines on stdout: `load, seconds, CPU
 seconds, bytes on disk`, then `query, times in ms, rows, sum of all numbers`; the first instance of each query only warms
 up. Counting rows and adding numbers up is not timed. The answer of the first instance, after statements of all of them,
 is written to FOLDER/ENGINE.QUERY.INSTANCE, values with tabs between them.
@@ -96,7 +97,7 @@ def main():
     engine = {"DuckDB": DuckDB, "ClickHouse": ClickHouse}[name]()
     every = data.endswith(".sql")
     start, cpu = time.perf_counter(), time.process_time()
-    if every:
+    if not data.endswith(".csv"):
         for sql in open(data):
             engine.statement(sql)
     else:

@@ -15,6 +15,7 @@ pub(crate) enum Mode {
     Recovery,
     Flat,
     History,
+    Year,
     Size,
     Answers,
     Scan,
@@ -27,7 +28,7 @@ pub(crate) enum Mode {
     Walks,
 }
 
-const MODES: [(&str, Mode); 17] = [
+const MODES: [(&str, Mode); 18] = [
     ("suite", Mode::Suite),
     ("ingest", Mode::Ingest),
     ("disorder", Mode::Disorder),
@@ -35,6 +36,7 @@ const MODES: [(&str, Mode); 17] = [
     ("recovery", Mode::Recovery),
     ("flat", Mode::Flat),
     ("history", Mode::History),
+    ("year", Mode::Year),
     ("size", Mode::Size),
     ("answers", Mode::Answers),
     ("scan", Mode::Scan),
@@ -58,6 +60,7 @@ bench [MODE] [OPTIONS]
   recovery      kill -9 after a load without a flush: time until ready, log replayed per second
   flat          the same one-hour queries while 1 h, 12 h and 168 h of data are there
   history       last values, short ranges and whole scans while more and more days are stored
+  year          a billion rows with 2 GiB: load, restart after kill -9, queries next to DuckDB, backup and restore
   size          bytes per row after a flush, after compaction, next to PostgreSQL
   answers       shuffled load with updates and deletes; answers value by value, in every state and with every setting
   scan          rows per second that one core aggregates, and the time of one series-hour, next to the peers
@@ -71,8 +74,9 @@ bench [MODE] [OPTIONS]
   --shape S        cpu, devops, iot or meters (cpu)
   --hosts N        hosts, trucks or meters that report (4000; flat and answers 100)
   --hours N        hours of data, a row of each every ten seconds (1; scan 3, latency 2, memory and walks 12)
-  --clients N,…    connections that load or ask at once (1; ingest 1,4,50; points 1,8; latency 4)
-  --batch N        rows of an INSERT, of a COPY, or between two Syncs (INSERT and prepared 1000, COPY 10000)
+  --days N         year: days of data, a row of each host every two minutes (365)
+  --clients N,…    connections that load or ask at once (1; ingest 1,4,50; points 1,8; latency 4; year 2)
+  --batch N        rows of an INSERT, of a COPY, or between two Syncs (INSERT and prepared 1000, COPY 10000; year 40000)
   --form F,…       insert, prepared, csv, binary: only these; queries of the suite need binary (all; latency insert,binary)
   --vgroups N      vgroups of the database (2)
   --wal OPTIONS    WAL options of the database where one policy is measured (WAL_LEVEL 1)
@@ -86,7 +90,7 @@ bench [MODE] [OPTIONS]
   --seconds N      scan and points: how long each query is asked (2)
   --against FILE   suite and points: next to this other build of the server instead of PostgreSQL
   --no-peer        without PostgreSQL
-  --embedded       suite, scan, walks and answers on DuckDB, suite and scan on ClickHouse (chdb) too, where Python has them
+  --embedded       suite, scan, walks, year and answers on DuckDB, suite and scan on ClickHouse (chdb) too, where Python has them
   --debian         suite on VictoriaMetrics and InfluxDB too, as scripts/bench-peers fetches them
   --report FILE    appends what is said to this file
   --wait           suite: leave the server running at the end, to look at it";
@@ -98,6 +102,7 @@ pub(crate) struct Arguments {
     pub(crate) shape: Shape,
     pub(crate) hosts: usize,
     pub(crate) hours: i64,
+    pub(crate) days: usize,
     pub(crate) clients: Vec<usize>,
     pub(crate) batch: Option<usize>,
     pub(crate) forms: Vec<Form>,
@@ -131,10 +136,12 @@ impl Arguments {
                 Mode::Memory | Mode::Walks => 12,
                 _ => 1,
             },
+            days: 365,
             clients: match mode {
                 Mode::Ingest => vec![1, 4, 50],
                 Mode::Points => vec![1, 8],
                 Mode::Latency => vec![4],
+                Mode::Year => vec![2],
                 _ => vec![1],
             },
             // As many that the slowest hundredth is some.
@@ -185,6 +192,7 @@ impl Arguments {
             "--shape" => self.shape = one_of(&Shape::ALL, &value()?)?,
             "--hosts" => self.hosts = number(&value()?)?,
             "--hours" => self.hours = hours(&value()?)?,
+            "--days" => self.days = number(&value()?)?,
             "--clients" => self.clients = list(&value()?, number)?,
             "--batch" => self.batch = Some(number(&value()?)?),
             "--form" => self.forms = list(&value()?, |word| one_of(&FORMS, word))?,
@@ -257,7 +265,7 @@ fn percent(word: &str) -> Result<usize, String> {
     }
 }
 
-/// All data lies in one January.
+/// Longer periods are measured by the modes `history` and `year`.
 fn hours(word: &str) -> Result<i64, String> {
     match word.parse() {
         Ok(hours) if (1..=24 * 28).contains(&hours) => Ok(hours),

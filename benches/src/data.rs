@@ -8,7 +8,7 @@ mod encode;
 use rand::Rng;
 use rand::rngs::StdRng;
 
-pub(crate) use encode::{Batch, Form, line_protocol, time_text, write_csv};
+pub(crate) use encode::{Batch, Form, csv, line_protocol, time_text, write_csv};
 
 /// 2016-01-01 in milliseconds since the Unix epoch.
 pub(crate) const START_MS: i64 = 1_451_606_400_000;

@@ -86,6 +86,20 @@ pub(crate) async fn duckdb_answers<'a>(
     Some(answers)
 }
 
+/// Times queries on DuckDB after `statements` have loaded `rows` rows. Returns `None` if DuckDB is not installed.
+pub(crate) async fn time_duckdb<'a>(
+    statements: &[String],
+    rows: usize,
+    texts: impl Iterator<Item = (&'a str, Vec<String>)>,
+    report: &mut Report,
+) -> Option<HashMap<String, Run>> {
+    let folder = tempfile::tempdir().expect("a temporary folder can be made");
+    let (script, list) = (folder.path().join("rows.load"), folder.path().join("queries.tsv"));
+    std::fs::write(&script, statements.join("\n")).expect("statements can be written");
+    write_queries(&list, texts).expect("queries can be written");
+    engine("DuckDB", &[&script, &list, folder.path()], rows, report).await
+}
+
 fn export(data: &Path, arguments: &Arguments) -> std::io::Result<usize> {
     let mut out = BufWriter::new(std::fs::File::create(data)?);
     let mut source = arguments.shape.source(arguments.hosts);
@@ -166,7 +180,7 @@ async fn engine(name: &str, given: &[&Path], rows: usize, report: &mut Report) -
         let number = |text: &str| text.parse::<f64>().unwrap_or(f64::NAN);
         if let ["load", seconds, cpu, bytes] = fields[..] {
             report.line(&format!(
-                "{name} loaded csv with {} rows/s, {} rows/CPU s, {:.1} bytes/row.\n",
+                "{name} loaded {} rows/s, {} rows/CPU s, {:.1} bytes/row.\n",
                 count(rows as f64 / number(seconds)),
                 count(rows as f64 / number(cpu)),
                 number(bytes) / rows as f64

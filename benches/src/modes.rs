@@ -17,6 +17,7 @@ pub(crate) mod scan;
 pub(crate) mod size;
 pub(crate) mod suite;
 pub(crate) mod walks;
+pub(crate) mod year;
 
 use crate::load::Load;
 use crate::report::count;

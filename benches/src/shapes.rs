@@ -7,11 +7,13 @@ mod devops;
 mod disorder;
 mod iot;
 mod meters;
+mod year;
 
 pub(crate) use devops::{GAUGES, Hosts};
 pub(crate) use disorder::Disorder;
 pub(crate) use iot::{FLEETS, Trucks};
 pub(crate) use meters::Meters;
+pub(crate) use year::{RotatingDay, TICKS_PER_DAY};
 
 use crate::data::Source;
 

@@ -66,6 +66,7 @@ fn modes_that_load_run_to_their_end() {
         ("recovery --hosts 4 --form binary", "s per GiB"),
         ("flat --hosts 50 --steps 1,2 --instances 1 --form binary", "growth"),
         ("history --hosts 3 --steps 1,40 --instances 1", "silent device"),
+        ("year --hosts 9 --days 12 --instances 1", "No row was lost"),
         ("size --hosts 4 --shape devops --no-peer --form csv", "Before compaction"),
         ("size --hosts 4 --shape meters --no-peer --form insert", "after COMPACT"),
     ]);

@@ -3,9 +3,9 @@
 use std::fmt::Write;
 
 use ::tests::raw;
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{BufMut, Bytes};
 
-use super::{Cell, Dialect, Kind, Rows, START_MS, Table};
+use super::{Cell, Dialect, Kind, Rows, Table};
 
 /// Microseconds from the Unix epoch to PostgreSQL's, 2000-01-01.
 const POSTGRES_EPOCH_US: i64 = 946_684_800_000_000;
@@ -74,7 +74,7 @@ impl Table {
             let some =
                 range.clone().map(|at| rows.row(at)).map(|(series, ms, cells)| (names[series].as_str(), ms, cells));
             let pieces = match form {
-                Form::CopyBinary => cut(&self.binary(some)),
+                Form::CopyBinary => self.binary(some),
                 Form::CopyCsv => cut(&csv(some)),
                 Form::Insert => vec![Bytes::from(self.insert(some, dialect))],
                 Form::Prepared => vec![prepared(some)],
@@ -84,8 +84,11 @@ impl Table {
         firsts.map(of).collect()
     }
 
-    fn binary<'a>(&self, rows: impl Iterator<Item = (&'a str, i64, &'a [Cell])>) -> Bytes {
-        let mut out = BytesMut::with_capacity(1 << 20);
+    /// Returns the messages of a binary COPY of (series name, time, values).
+    pub(crate) fn binary<'a>(&self, rows: impl Iterator<Item = (&'a str, i64, &'a [Cell])>) -> Vec<Bytes> {
+        // A message ends with the row that fills it.
+        let start_piece = || Vec::with_capacity(PIECE_BYTES + PIECE_BYTES / 16);
+        let (mut pieces, mut out) = (Vec::new(), start_piece());
         out.put_slice(b"PGCOPY\n\xff\r\n\0");
         out.put_i32(0);
         out.put_i32(0);
@@ -98,9 +101,13 @@ impl Table {
             for (cell, (_, kind)) in cells.iter().zip(&self.columns) {
                 put_binary(&mut out, *cell, *kind);
             }
+            if out.len() >= PIECE_BYTES {
+                pieces.push(std::mem::replace(&mut out, start_piece()).into());
+            }
         }
         out.put_i16(-1);
-        out.freeze()
+        pieces.push(out.into());
+        pieces
     }
 
     /// One INSERT of some rows.
@@ -126,7 +133,7 @@ impl Table {
     }
 }
 
-fn put_binary(out: &mut BytesMut, cell: Cell, kind: Kind) {
+fn put_binary(out: &mut Vec<u8>, cell: Cell, kind: Kind) {
     let (integer, number) = match cell {
         Cell::Null => {
             out.put_i32(-1);
@@ -145,7 +152,7 @@ fn put_binary(out: &mut BytesMut, cell: Cell, kind: Kind) {
 }
 
 /// `name,ts,values…` as COPY and other engines read it.
-fn csv<'a>(rows: impl Iterator<Item = (&'a str, i64, &'a [Cell])>) -> Bytes {
+pub(crate) fn csv<'a>(rows: impl Iterator<Item = (&'a str, i64, &'a [Cell])>) -> Bytes {
     let mut out = String::with_capacity(1 << 20);
     for (name, ms, cells) in rows {
         let _ = write!(out, "{name},{}", time_text(ms));
@@ -234,12 +241,10 @@ fn cut(data: &Bytes) -> Vec<Bytes> {
     (0..data.len()).step_by(PIECE_BYTES).map(|at| data.slice(at..data.len().min(at + PIECE_BYTES))).collect()
 }
 
-/// `2016-01-01 00:00:00+00`, with milliseconds where there are some; all rows lie in January.
+/// `2016-01-01 00:00:00+00`, with milliseconds where there are some.
 pub(crate) fn time_text(ms: i64) -> String {
-    let (seconds, fraction) = ((ms - START_MS).div_euclid(1_000), (ms - START_MS).rem_euclid(1_000));
-    let (day, hour, minute, second) = (seconds / 86_400 + 1, seconds / 3_600 % 24, seconds / 60 % 60, seconds % 60);
-    let fraction = if fraction == 0 { String::new() } else { format!(".{fraction:03}") };
-    format!("2016-01-{day:02} {hour:02}:{minute:02}:{second:02}{fraction}+00")
+    let time = chrono::DateTime::from_timestamp_millis(ms).expect("the time is in range");
+    format!("{}+00", time.naive_utc())
 }
 
 /// Rows as csv with the peers' names of the series, appended to a file.
@@ -250,7 +255,7 @@ pub(crate) fn write_csv(table: &Table, rows: &Rows, out: &mut impl std::io::Writ
 
 #[cfg(test)]
 mod tests {
-    use super::super::Source;
+    use super::super::{START_MS, Source};
     use super::*;
     use crate::shapes::{Meters, Trucks};
 
@@ -258,6 +263,7 @@ mod tests {
     fn times_are_text_as_postgresql_reads_it() {
         assert_eq!(time_text(START_MS), "2016-01-01 00:00:00+00");
         assert_eq!(time_text(START_MS + 86_400_000 + 3_661_005), "2016-01-02 01:01:01.005+00");
+        assert_eq!(time_text(START_MS + 365 * 86_400_000), "2016-12-31 00:00:00+00");
     }
 
     #[test]
