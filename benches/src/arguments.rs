@@ -15,6 +15,7 @@ pub(crate) enum Mode {
     Recovery,
     Flat,
     History,
+    Latest,
     Year,
     Size,
     Answers,
@@ -22,13 +23,14 @@ pub(crate) enum Mode {
     Points,
     Latency,
     Dnodes,
+    Idle,
     Memory,
     Plain,
     Archive,
     Walks,
 }
 
-const MODES: [(&str, Mode); 18] = [
+const MODES: [(&str, Mode); 20] = [
     ("suite", Mode::Suite),
     ("ingest", Mode::Ingest),
     ("disorder", Mode::Disorder),
@@ -36,6 +38,7 @@ const MODES: [(&str, Mode); 18] = [
     ("recovery", Mode::Recovery),
     ("flat", Mode::Flat),
     ("history", Mode::History),
+    ("latest", Mode::Latest),
     ("year", Mode::Year),
     ("size", Mode::Size),
     ("answers", Mode::Answers),
@@ -43,6 +46,7 @@ const MODES: [(&str, Mode); 18] = [
     ("points", Mode::Points),
     ("latency", Mode::Latency),
     ("dnodes", Mode::Dnodes),
+    ("idle", Mode::Idle),
     ("memory", Mode::Memory),
     ("plain", Mode::Plain),
     ("archive", Mode::Archive),
@@ -60,12 +64,14 @@ bench [MODE] [OPTIONS]
   recovery      kill -9 after a load without a flush: time until ready, log replayed per second
   flat          the same one-hour queries while 1 h, 12 h and 168 h of data are there
   history       last values, short ranges and whole scans while more and more days are stored
+  latest        each spelling of the latest row of each device, next to last_row
   year          a billion rows with 2 GiB: load, restart after kill -9, queries next to DuckDB, backup and restore
   size          bytes per row after a flush, after compaction, next to PostgreSQL
   answers       shuffled load with updates and deletes; answers value by value, in every state and with every setting
   scan          rows per second that one core aggregates, and the time of one series-hour, next to the peers
   points        queries of one host per second and per second of CPU, by each protocol, and the time of their planning
   latency       times of a batch of 1000 rows while merges run, without and with COMPACT DATABASE, and what is written per byte
+  idle          CPU of --vgroups idle vgroups with one and three replicas; a write and a failover after a pause of --seconds
   dnodes        queries over three dnodes with a part of the data each, next to one with all: answers, and bytes between them
   memory        what the process holds beside queries over many times its memory, with 256 and 512 MiB
   plain         ranges of time of a plain table that was filled in order of time, next to a series with the same rows
@@ -85,7 +91,7 @@ bench [MODE] [OPTIONS]
   --series N,…     cardinality: how many series (1000,100000,1000000)
   --rows N         cardinality, plain: rows of each (4000000)
   --late N,…       disorder: per cent of the rows (0,5,30)
-  --steps N,…      flat: hours of data; history: days (1,12,168)
+  --steps N,…      flat: hours of data; history and latest: days (1,12,168)
   --instances N    instances of each query, with hosts and times of their own (10)
   --seconds N      scan and points: how long each query is asked (2)
   --against FILE   suite and points: next to this other build of the server instead of PostgreSQL
@@ -203,7 +209,9 @@ impl Arguments {
             "--series" => self.series = list(&value()?, number)?,
             "--rows" => self.rows = number(&value()?)?,
             "--late" => self.late = list(&value()?, percent)?,
-            "--steps" if self.mode == Mode::History => self.steps = list(&value()?, |days| Ok(number(days)? as i64))?,
+            "--steps" if matches!(self.mode, Mode::History | Mode::Latest) => {
+                self.steps = list(&value()?, |days| Ok(number(days)? as i64))?
+            }
             "--steps" => self.steps = list(&value()?, hours)?,
             "--instances" => self.instances = number(&value()?)?,
             "--seconds" => self.seconds = number(&value()?)?,

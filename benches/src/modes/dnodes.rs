@@ -18,43 +18,49 @@ const DNODES: usize = 3;
 /// What a line of EXPLAIN ANALYZE says of all bytes that came from other dnodes.
 const RECEIVED: &str = "Received From Other Dnodes: ";
 
-struct Cluster {
-    servers: Vec<Server>,
+/// Several dnodes on this machine.
+pub(super) struct Cluster {
+    pub(super) servers: Vec<Server>,
     _folder: TempDir,
 }
 
 impl Cluster {
-    async fn start(arguments: &Arguments) -> Self {
+    pub(super) async fn start(arguments: &Arguments, dnodes: usize, options: impl Fn() -> Options) -> Self {
         let folder = tempfile::tempdir().expect("a temporary folder can be made");
-        let ports: Vec<u16> = (0..DNODES).map(|_| free_port()).collect();
+        let ports: Vec<u16> = (0..dnodes).map(|_| free_port()).collect();
         let mut servers = Vec::new();
         for (at, port) in ports.iter().enumerate() {
-            let options = Options::default().dnode(*port, (at > 0).then_some(ports[0]));
+            let options = options().dnode(*port, (at > 0).then_some(ports[0]));
             let options = arguments.settings.iter().fold(options, |options, setting| options.set(setting));
             servers.push(Server::start(&folder.path().join(at.to_string()), &options).await);
         }
         let admin = servers[0].connect("postgres").await;
         let ready = "SELECT count(*) FROM information_schema.ins_dnodes WHERE status = 'ready'";
-        while column(&admin, ready).await != [DNODES.to_string()] {
+        while column(&admin, ready).await != [dnodes.to_string()] {
             tokio::time::sleep(std::time::Duration::from_millis(50)).await;
         }
-        let (vgroups, options) = (arguments.vgroups.next_multiple_of(DNODES), arguments.database());
-        let create = format!("CREATE DATABASE {DATABASE} KEEP 36500 REPLICA 1 VGROUPS {vgroups} {options}");
-        admin.batch_execute(&create).await.unwrap_or_else(|error| panic!("{create}: {error:?}"));
         Self { servers, _folder: folder }
     }
 
-    async fn subject(&self) -> Subject {
+    pub(super) async fn create_database(&self, arguments: &Arguments, replicas: usize, vgroups: usize) {
+        let (admin, options) = (self.servers[0].connect("postgres").await, arguments.database());
+        let create = format!("CREATE DATABASE {DATABASE} KEEP 36500 REPLICA {replicas} VGROUPS {vgroups} {options}");
+        admin.batch_execute(&create).await.unwrap_or_else(|error| panic!("{create}: {error:?}"));
+    }
+
+    pub(super) async fn subject(&self) -> Subject {
         let first = &self.servers[0];
         let connections = vec![first.connect(DATABASE).await];
-        let (name, dialect) = (format!("{DNODES} dnodes"), Dialect::Ours);
+        let (name, dialect) = (format!("{} dnodes", self.servers.len()), Dialect::Ours);
         Subject { name, dialect, connections, port: first.port, pid: first.pid() }
     }
 }
 
 /// False if the dnodes answered differently together.
 pub(crate) async fn run(arguments: &Arguments, report: &mut Report) -> bool {
-    let (alone, cluster) = (Ours::start(arguments, &arguments.database()).await, Cluster::start(arguments).await);
+    let alone = Ours::start(arguments, &arguments.database()).await;
+    let cluster = Cluster::start(arguments, DNODES, Options::default).await;
+    cluster.create_database(arguments, 1, arguments.vgroups.next_multiple_of(DNODES)).await;
     let (one, several) = (alone.subject("one dnode", 1).await, cluster.subject().await);
     for subject in [&one, &several] {
         load(arguments, subject, Form::CopyBinary).await;

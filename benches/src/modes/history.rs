@@ -49,7 +49,7 @@ pub(crate) async fn run(arguments: &Arguments, report: &mut Report) -> bool {
 }
 
 /// Loads the devices `d1` to `dN` day by day. The device `d0` reports only on the first day.
-async fn load_history(subject: &Subject, devices: usize, days: i64) {
+pub(super) async fn load_history(subject: &Subject, devices: usize, days: i64) {
     let each_column = |text: fn(usize) -> String| (0..10).map(text).collect::<Vec<_>>().join(", ");
     let columns = each_column(|n| format!("v{n} INT"));
     subject.run(&format!("CREATE STABLE readings (ts TIMESTAMP, {columns}) TAGS (device INT)")).await;
