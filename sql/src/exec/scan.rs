@@ -188,17 +188,14 @@ impl VgroupScanExec {
     /// The same rows by time, the first `limit` of each vgroup. None if it does not read rows, or has a limit already.
     pub(crate) fn by_time(&self, descending: bool, limit: Option<usize>) -> Option<Self> {
         let order = if descending { Order::TimeDescending } else { Order::TimeAscending };
-        let of = |(vgroup, request): &(VgroupId, ScanRequest)| match request {
-            ScanRequest::Rows(rows) if rows.limit.is_none() && rows.filters.is_empty() => {
-                Some((*vgroup, ScanRequest::Rows(RowsRequest { order, limit, ..rows.clone() })))
-            }
-            _ => None,
-        };
-        let requests = self.requests.iter().map(of).collect::<Option<Vec<_>>>()?;
-        Some(
-            Self::new(Arc::clone(&self.plane), self.table.clone(), requests, self.keep.clone(), self.schema())
-                .with_number(self.number),
-        )
+        if self
+            .requests
+            .iter()
+            .any(|(_, request)| matches!(request, ScanRequest::Rows(rows) if !rows.filters.is_empty()))
+        {
+            return None;
+        }
+        self.changed(|rows| (rows.order, rows.limit) = (order, limit))
     }
 
     /// The same scan with each request changed. None if it does not read rows, or has a limit.

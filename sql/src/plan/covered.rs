@@ -11,7 +11,8 @@ use futures::TryStreamExt;
 use model::write::Tables;
 use model::{Result, TimeRange};
 
-use super::template::{all_nodes, only_scan};
+use super::scans::all_nodes;
+use super::template::only_scan;
 use super::{Planned, Planner, unplannable};
 use crate::error::from_datafusion;
 use crate::tables::filter::Pushed;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use datafusion::logical_expr::LogicalPlan;
 use model::{DataPlane, Result};
 
-use super::scans::list_scans;
+use super::scans::all_tables;
 use crate::catalogs::CatalogContext;
 use crate::tables::names::Lookup;
 use crate::tables::{PlanContext, system};
@@ -36,7 +36,7 @@ impl Planned {
     #[must_use]
     pub fn is_lasting(&self) -> bool {
         let known = Arc::ptr_eq(&self.catalogs.catalog, &self.context.catalog);
-        known && !self.context.is_dated() && self.context.overlay.is_empty() && list_scans(&self.plan).is_some()
+        known && !self.context.is_dated() && self.context.overlay.is_empty() && all_tables(&self.plan, |_| true)
     }
 
     /// The same plan for another statement; None if that would be planned otherwise.

@@ -19,6 +19,21 @@ pub(super) fn with_table(scan: &TableScan, table: RelationTable) -> TableScan {
     TableScan { source: provider_as_source(Arc::new(table)), ..scan.clone() }
 }
 
+/// Returns whether a condition holds for every operator.
+pub(super) fn all_nodes(plan: &LogicalPlan, holds: impl Fn(&LogicalPlan) -> bool) -> bool {
+    let visit =
+        |node: &LogicalPlan| Ok(if holds(node) { TreeNodeRecursion::Continue } else { TreeNodeRecursion::Stop });
+    plan.apply_with_subqueries(visit).is_ok_and(|end| end != TreeNodeRecursion::Stop)
+}
+
+/// Returns whether every scan reads a stored table for which a condition holds.
+pub(super) fn all_tables(plan: &LogicalPlan, holds: impl Fn(&RelationTable) -> bool) -> bool {
+    all_nodes(plan, |node| match node {
+        LogicalPlan::TableScan(scan) => table_of(scan).is_some_and(&holds),
+        _ => true,
+    })
+}
+
 /// Returns the table and the conditions of each scan, or `None` if the plan reads anything but stored tables.
 pub(super) fn list_scans(plan: &LogicalPlan) -> Option<Vec<(RelationTable, Vec<Expr>)>> {
     let mut scans = Vec::new();

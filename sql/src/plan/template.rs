@@ -43,7 +43,7 @@ use parking_lot::Mutex;
 use sqlparser::ast;
 
 use super::latest::has_narrowed_scan;
-use super::scans::{list_scans, number_scans};
+use super::scans::{all_nodes, list_scans, number_scans};
 use super::spills::has_hash_join;
 use super::states::{Shape, fit, is_narrow};
 use super::{Planned, Planner, in_time, unplannable};
@@ -483,12 +483,6 @@ fn has_lasting_functions(plan: &LogicalPlan) -> bool {
     };
     let only = |expr: &Expr| !expr.exists(|expr| Ok(!lasting(expr))).unwrap_or(true);
     all_nodes(plan, |node| node.expressions().iter().all(only))
-}
-
-pub(super) fn all_nodes(plan: &LogicalPlan, holds: impl Fn(&LogicalPlan) -> bool) -> bool {
-    let visit =
-        |node: &LogicalPlan| Ok(if holds(node) { TreeNodeRecursion::Continue } else { TreeNodeRecursion::Stop });
-    plan.apply_with_subqueries(visit).is_ok_and(|end| end != TreeNodeRecursion::Stop)
 }
 
 /// The plan with values in the place of its parameters. What a LIMIT says goes down only now that it is a number.

@@ -24,6 +24,7 @@ use datafusion::logical_expr::{
 };
 
 use crate::error::{to_datafusion, unsupported_subquery};
+use crate::exec::end_rows::End;
 use crate::exec::once::shared;
 pub(crate) use retype::{is_lateral, retype_references};
 use spread::Outside;
@@ -137,7 +138,7 @@ fn is_plain(plan: &LogicalPlan, aggregated: bool) -> bool {
                     return false;
                 }
                 aggregates = true;
-                finds_extremes = of.aggr_expr.iter().all(|expr| matches!(expr.clone().unalias(), Expr::AggregateFunction(call) if matches!(call.func.name(), "min" | "max")));
+                finds_extremes = of.aggr_expr.iter().all(is_min_or_max);
                 &of.input
             }
             LogicalPlan::Filter(of)
@@ -151,6 +152,10 @@ fn is_plain(plan: &LogicalPlan, aggregated: bool) -> bool {
             _ => return false,
         }
     }
+}
+
+fn is_min_or_max(expr: &Expr) -> bool {
+    matches!(expr.clone().unalias(), Expr::AggregateFunction(call) if End::of_function(call.func.name()).is_some())
 }
 
 /// Whether a plan only selects rows and columns of one table, without subqueries.

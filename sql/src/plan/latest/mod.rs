@@ -19,7 +19,7 @@ use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNodeRecu
 use datafusion::functions_window::row_number::row_number;
 use datafusion::logical_expr::{Aggregate, Expr, ExprFunctionExt, Filter, LogicalPlan, Projection, Window, ident, lit};
 
-use super::scans::{list_scans, number_scans, table_of, with_table};
+use super::scans::{all_tables, list_scans, number_scans, table_of, with_table};
 use super::states::has_subquery;
 use crate::exec::end_rows::EndRows;
 
@@ -68,8 +68,7 @@ pub(super) fn has_narrowed_scan(plan: &LogicalPlan) -> bool {
 
 /// Whether [`narrow_scans`] has narrowed every scan of a time series in the plan, and there is one.
 pub(super) fn reads_no_history(plan: &LogicalPlan) -> bool {
-    has_narrowed_scan(plan)
-        && list_scans(plan).is_some_and(|scans| !scans.iter().any(|(table, _)| table.reads_history()))
+    all_tables(plan, |table| !table.reads_history()) && has_narrowed_scan(plan)
 }
 
 fn is_candidate(plan: &LogicalPlan) -> Result<bool> {

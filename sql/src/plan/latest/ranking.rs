@@ -13,7 +13,7 @@ use model::scan::Output;
 use super::lineage::{Origin, as_aggregate, decides_filters, list_outputs, locate_column, strip_aliases};
 use crate::exec::end_rows::End;
 
-/// How a value differs between rows that come from one table and have the same partners in all joins.
+/// Classifies an expression by how it varies over one child table's rows, with the other side of each join held fixed.
 #[derive(Clone, Copy, PartialEq)]
 enum Variation {
     Constant,
