@@ -378,21 +378,13 @@ fn put_directory(out: &mut Vec<u8>, directory: &[SidRun]) {
 
 fn take_directory(reader: &mut Reader<'_>, rows: usize) -> Result<Vec<SidRun>, Corrupt> {
     let series = reader.varint_up_to(rows)?;
-    // Most blocks have one series, which needs no allocation.
-    let (mut of_one, mut of_many) = ([0; 2], Vec::new());
-    let numbers = if series == 1 {
-        &mut of_one[..]
-    } else {
-        of_many.resize(2 * series, 0);
-        &mut of_many[..]
-    };
-    let (sids, lengths) = numbers.split_at_mut(series);
+    let (mut sids, mut lengths) = (vec![0; series], vec![0; series]);
     for part in sids.chunks_mut(VECTOR_ROWS).chain(lengths.chunks_mut(VECTOR_ROWS)) {
         int::decode(reader, part)?;
     }
     let mut directory: Vec<SidRun> = Vec::with_capacity(series);
     let mut start = 0;
-    for (sid, length) in sids.iter().copied().zip(lengths.iter().copied()) {
+    for (sid, length) in sids.into_iter().zip(lengths) {
         let (Ok(sid), Ok(length)) = (u32::try_from(sid), u32::try_from(length)) else {
             return Err(reader.damaged("a sid or its rows are out of range"));
         };

@@ -86,7 +86,7 @@ impl HeaderReader {
 pub(crate) fn preload_headers(run: &Run) -> Result<(), Halt> {
     for (suid, ..) in &run.header.relations {
         let mut next = Some(BlockId::first_of(*suid));
-        while let Some(from) = next.filter(|next| next.suid == *suid && run.cache.bytes() < run.cache.capacity() / 2) {
+        while let Some(from) = next.filter(|_| run.cache.bytes() < run.cache.capacity() / 2) {
             let page = read_page(run, from..=BlockId::last_of(*suid), PAGE_BLOCKS, None)?;
             next = page.last.successor();
             run.cache.insert(run.cache_id, Arc::new(page));
