@@ -65,3 +65,18 @@ async fn a_sole_replica_works_without_timers_and_can_be_moved() {
     until("it has moved", async || cluster.node(from).replica(vgroup).is_none() && is_quiet(to, vgroup)).await;
     assert_eq!(read(&*plane, &relation).await.len(), 5);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_follower_read_of_a_quiet_vgroup_has_all_older_writes() {
+    let cluster = Cluster::start_with(Some(LocalNetwork::new()), |_| {}).await;
+    let (plane, vgroup) = (cluster.plane(0), create_vgroup(cluster.node(0), 3).await);
+    let database = plane.catalog().vgroups[&vgroup].database;
+    let relation = create(&*plane, database, "s", RelationKind::Super).await;
+    for (table, total) in [("a", 5), ("b", 10)] {
+        write(&*plane, database, rows(&relation, &[table], 0, 5)).await.expect("written");
+        let follower = (await_quiet(&cluster, vgroup).await + 1) % 3;
+        let staleness = Duration::from_millis(cluster.settings[0].election_max_ms);
+        let near = cluster.plane(follower).near(staleness).expect("a cluster has replicas");
+        assert_eq!(read(&*near, &relation).await.len(), total);
+    }
+}
