@@ -10,8 +10,8 @@ use model::plane::{Command, Reply};
 use model::presets::{Lifetime, PresetChange, Ttl};
 use model::replication::{Action, Order, Url};
 use model::schema::{Relation, RelationKind};
-use model::write::Change;
-use model::{DatabaseId, Result, Value, error};
+use model::write::{Change, Tables};
+use model::{DatabaseId, Result, TimeRange, Value, error};
 use parking_lot::Mutex;
 
 use super::dnode::{create, create_database, read, rows, settings, stop, until, write};
@@ -238,5 +238,29 @@ async fn a_ttl_ends_on_both_sides_or_on_neither() {
     pair.trim(1).await;
     assert_eq!(pair.ttls(1).await, [0; 0]);
     until("the drops have travelled", async || pair.ttls(0).await.is_empty()).await;
+    pair.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn deletes_between_the_starts_of_the_two_sides_leave_them_equal() {
+    let pair = Pair::new(0).await;
+    let alter = |action: fn(Vec<String>) -> Action| Order::Change(None, action(vec!["d".to_owned()]));
+    pair.write(0, "second").await;
+    pair.until_rows(2).await;
+    pair.order(1, alter(Action::Remove)).await;
+    // The second cluster starts an hour later by its own clock, and the links wait for that hour.
+    pair.set_clock(1, HOUR_MS).await;
+    pair.write(1, "ahead").await;
+    pair.order(1, alter(Action::Add)).await;
+    let suid = pair.relation(0, "s").suid;
+    let changes = [
+        Change::DeleteRange { suid, tables: Tables::All, range: TimeRange::ALL },
+        Change::DropTables { suid, names: vec!["second".to_owned()] },
+    ];
+    for change in changes {
+        write(&*pair.nodes[0].plane(), pair.database(0), change).await.expect("deleted");
+    }
+    pair.set_clock(0, HOUR_MS).await;
+    pair.until_rows(3).await;
     pair.stop().await;
 }

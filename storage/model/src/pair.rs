@@ -123,7 +123,7 @@ pub enum Pair {
         /// The normal and plain tables that the page concerns, ascending. The DROP of a child of the same name leaves them alone.
         standalone: Vec<Suid>,
     },
-    /// Raises the floor of a new inbound link to that of its source, so that all rows of the first copy are marked as copied.
+    /// Raises the floor of a new inbound link to the version at which the last vgroup of either cluster was paired.
     RaiseFloor {
         /// Which link.
         link: u64,

@@ -266,7 +266,9 @@ impl<'a> Pair<'a> {
         self.sites.trace.note(sink, refusal);
         let source = if sink == self.victim { self.partner } else { self.victim };
         self.remove_database(source)?;
-        [sink, source].into_iter().try_for_each(|site| self.sites.command(site, &alter_replica(Action::Add)))
+        self.sites.command(sink, &alter_replica(Action::Add))?;
+        // Clients go on dropping tables, so this can be refused in turn.
+        self.add_database(source)
     }
 
     /// Makes one edit. In `sync` mode it is applied but not confirmed while the link is cut.

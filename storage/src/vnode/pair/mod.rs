@@ -26,7 +26,7 @@ pub struct Pairing {
     /// Which of the two this cluster is.
     pub site: Site,
     /// Versions above this one say whose they are.
-    born: u64,
+    pub born: u64,
     /// Up to this version nothing can arrive any more, and the other cluster has everything. It never goes back.
     pub horizon: u64,
     /// The greatest version that either cluster is known to have given to a change.
@@ -91,13 +91,12 @@ impl Pairing {
         }
     }
 
-    /// Whether the floor of the inbound link may still be raised: the pairing is as old as the link, nothing has arrived, and no change
-    /// of this cluster is on its way that would fall below the new floor.
+    /// Whether the floor of the inbound link may still be raised: the pairing is as old as the link, and nothing has arrived.
     #[must_use]
     pub fn may_raise_floor(&self) -> bool {
         let is_new =
             |flow: &Flow| flow.floor == self.born && flow.rows == 0 && flow.marks.values().all(Option::is_none);
-        self.inbound.as_ref().is_some_and(is_new) && (self.outbound.is_none() || self.written == 0)
+        self.inbound.as_ref().is_some_and(is_new)
     }
 
     /// Whether every row here came from the other cluster: the vnode was new when it was paired, and no client has written to it.

@@ -71,6 +71,14 @@ impl VgroupState {
 }
 
 impl LinkState {
+    /// Returns the version at which the last vgroup was paired. Fails if one has not begun the link yet.
+    pub(super) fn latest_start(&self, direction: Direction, link: u64) -> Result<u64> {
+        self.vgroups.iter().try_fold(0, |latest, vgroup| match (&vgroup.pairing, vgroup.flow(direction)) {
+            (Some(pairing), Some(flow)) if flow.link == link => Ok(pairing.born.max(latest)),
+            _ => Err(error!(ObjectNotInPrerequisiteState, "not all vgroups have begun the replication link yet")),
+        })
+    }
+
     /// Whether this sink has all that the clients of its source had written in that state.
     fn has_all_of(&self, source: &Self) -> bool {
         let has_all = |own: &VgroupState, theirs: &VgroupState| {
@@ -101,11 +109,16 @@ pub(super) struct Party<'a> {
 }
 
 impl<'a> Party<'a> {
+    /// Returns this cluster.
+    pub(super) const fn local(node: &'a Arc<Node>, database: DatabaseId) -> Self {
+        Self { node, database, source: None }
+    }
+
     /// Returns this cluster and, connected, the source of the database.
     pub(super) async fn both(node: &'a Arc<Node>, database: DatabaseId) -> Result<[Self; 2]> {
         let link = node.catalog().inbound(database).ok_or_else(ended)?.link;
         let source = Some((node.talk_about(database).await?, link));
-        Ok([Self { node, database, source: None }, Self { node, database, source }])
+        Ok([Self::local(node, database), Self { node, database, source }])
     }
 
     pub(super) async fn ask<T: DeserializeOwned>(&self, inquiry: Inquiry) -> Result<T> {

@@ -21,7 +21,7 @@ use storage::entry::{Item, Rows};
 use storage::vnode::{Cursor, Pairing, Vnode, Wish};
 
 use super::erasures::erasures;
-use super::inquiry::{Inquiry, LinkState};
+use super::inquiry::{Inquiry, LinkState, Party};
 use super::pieces::cut_page;
 use super::refill::Refill;
 use super::talk::{Head, Question, Talk};
@@ -82,7 +82,7 @@ impl Taking<'_> {
         let own = self.node.catalog().vgroups.get(&self.vgroup).ok_or_else(|| gone(self.vgroup))?.hashes();
         let talk = self.node.checked_talk(self.database, self.link).await?;
         let heads: Vec<Head> = talk.ask(Question::Heads(self.link)).await?;
-        self.raise_floor(&replica, talk, own).await?;
+        self.raise_floor(&replica, talk).await?;
         let parts: Vec<Hashes> = heads.iter().filter_map(|head| head.hashes.intersect(own)).collect();
         self.node.recovery.pairs.taken_ms.lock().retain(|(of, part), _| *of != self.vgroup || parts.contains(part));
         *self.doubtful.lock() = parts.iter().copied().collect();
@@ -90,20 +90,23 @@ impl Taking<'_> {
         Err(Error::internal("the source has no vgroup for these tables"))
     }
 
-    /// Raises the floor of a new link to the source's. All rows of the first copy then get the version that marks them as copied,
-    /// and a link in the other direction does not send them back.
-    async fn raise_floor(&self, replica: &Replica, talk: Talk, own: Hashes) -> Result<()> {
+    /// Raises the floor of a new link to the version at which the last vgroup of either cluster was paired.
+    ///
+    /// All vgroups must agree on where the link begins. A delete above one side's floor and below the other's would not be sent, and yet
+    /// it would hide the other side's copy of the row. A common floor also marks all rows of the first copy as copied, so they are not sent back.
+    async fn raise_floor(&self, replica: &Replica, talk: Talk) -> Result<()> {
         let (pairing, flow) = pairing(replica, Direction::In, self.link)?;
         if self.node.catalog().level < level::PAIR_CHECKS || !pairing.may_raise_floor() {
             return Ok(());
         }
         let Some(source) = talk.try_inquire::<LinkState>(self.link, Inquiry::Links).await? else { return Ok(()) };
-        let sources = source.vgroups.iter().filter(|vgroup| vgroup.hashes.intersect(own).is_some());
-        let floor = sources.filter_map(|vgroup| Some(vgroup.flow(Direction::Out)?.floor)).max().unwrap_or(0);
+        let sink: LinkState = Party::local(self.node, self.database).ask(Inquiry::Links).await?;
+        let source_start = source.latest_start(Direction::Out, self.link)?;
+        let floor = source_start.max(sink.latest_start(Direction::In, self.link)?);
         if floor <= flow.floor {
             return Ok(());
         }
-        self.node.check_clock(floor, &pairing, "source")?;
+        self.node.check_clock(floor, &pairing, if floor == source_start { "source" } else { "sink" })?;
         let raise = Operation::Pair(Pair::RaiseFloor { link: self.link, floor });
         self.node.write_pair(replica, &[Item::Other(&raise)], floor).await
     }
@@ -189,8 +192,8 @@ impl Taking<'_> {
             Box::pin(Plane { node: Arc::clone(node) }.announce_arrival(self.database, &change, origin_ms)).await;
         }
         let _room = node.room(bytes, node.deadline()).await?;
-        // The source has all below the horizon, or will never get it.
-        page.seen = page.seen.max(own.horizon);
+        // The source has all below the horizon and the floor, or will never get it.
+        page.seen = page.seen.max(own.horizon).max(pull.wish.floor);
         for (page, rows) in cut_page(page, rows) {
             let (take, vnode) = (Operation::Pair(self.take_operation(&vnode, page, &rows)?), Arc::clone(&vnode));
             let sifted =
