@@ -14,6 +14,8 @@ pub(crate) type Load = Box<dyn FnOnce() -> Result<Option<Arc<Segment>>, Halt> + 
 pub(crate) struct Piece {
     /// A bound of its keys: none is before it in the order of the merge.
     pub(crate) due: i64,
+    /// Its least sid. Devices often report at the same times, and a LIMIT must not load a block of each of them.
+    pub(crate) first_sid: u32,
     /// Among equal versions the later source is newer.
     pub(crate) source: usize,
     pub(crate) load: Load,
@@ -59,7 +61,7 @@ fn rank(key: i64, descending: bool) -> i64 {
 
 impl TimeMerge {
     pub(crate) fn new(mut pieces: Vec<Piece>, descending: bool) -> Self {
-        pieces.sort_by_key(|piece| rank(piece.due, descending));
+        pieces.sort_by_key(|piece| (rank(piece.due, descending), !piece.first_sid));
         let (cursors, free, heads) = (Vec::new(), Vec::new(), BinaryHeap::new());
         Self { pieces, cursors, free, heads, descending, idle_max: 0, idle: 0 }
     }
@@ -97,7 +99,7 @@ impl TimeMerge {
     fn load_due(&mut self) -> Result<bool, Halt> {
         while let Some(piece) = self.pieces.last() {
             let due = rank(piece.due, self.descending);
-            if self.heads.peek().is_some_and(|(head, ..)| *head > due) {
+            if self.heads.peek().is_some_and(|(key, sid, _)| (*key, *sid) > (due, !piece.first_sid)) {
                 return Ok(true);
             }
             let Some(piece) = self.pieces.pop() else { return Ok(true) };
@@ -152,5 +154,35 @@ impl TimeMerge {
             cursor.at += 1;
         }
         self.push(at);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use model::TimeRange;
+
+    use super::*;
+    use crate::vnode::read::segment::{SeriesFilter, Wanted};
+    use crate::vnode::write::memtable::MemChunk;
+
+    #[test]
+    fn series_with_equal_times_are_loaded_as_they_are_needed() {
+        for (descending, due) in [(false, 10), (true, 20)] {
+            let piece = |sid| {
+                let chunk = Arc::new(MemChunk::of_versions(vec![sid; 2], vec![10, 20], vec![1; 2], Vec::new()));
+                let wanted = Wanted {
+                    columns: Vec::new(),
+                    series: SeriesFilter::All,
+                    range: TimeRange::ALL,
+                    tombstones: Vec::new(),
+                };
+                let load = Box::new(move || Ok(Segment::of_chunk(&chunk, &wanted).map(Arc::new)));
+                Piece { due, first_sid: sid, source: 0, load }
+            };
+            let mut merge = TimeMerge::new((1..=100).map(piece).collect(), descending);
+            assert_eq!(merge.next(3).expect("rows").sids(), [1, 2, 3]);
+            assert_eq!(merge.pieces.len(), 97);
+            assert_eq!(merge.next(1000).expect("rows").sids(), (4..=100).chain(1..=100).collect::<Vec<_>>());
+        }
     }
 }

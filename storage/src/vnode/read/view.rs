@@ -197,17 +197,17 @@ impl View {
             source += 1;
             for (block, alone) in blocks {
                 let (run, wanted, conditions) = (Arc::clone(&run), Arc::clone(wanted), Arc::clone(conditions));
-                let due = due(block.keys());
+                let (due, first_sid) = (due(block.keys()), block.sids().0);
                 let load = Box::new(move || decide::read(&run, &block, alone, &wanted, &conditions));
-                pieces.push(Piece { due, source, load });
+                pieces.push(Piece { due, first_sid, source, load });
             }
         }
         for chunk in self.chunks.iter().chain(more).filter(|chunk| wanted.overlaps(chunk.sid_range, chunk.key_range)) {
             source += 1;
             let (chunk, wanted) = (Arc::clone(chunk), Arc::clone(wanted));
-            let due = due(chunk.key_range);
+            let (due, first_sid) = (due(chunk.key_range), chunk.sid_range.0);
             let load = Box::new(move || Ok(Segment::of_chunk(&chunk, &wanted).map(Arc::new)));
-            pieces.push(Piece { due, source, load });
+            pieces.push(Piece { due, first_sid, source, load });
         }
         Ok(pieces)
     }
