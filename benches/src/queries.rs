@@ -93,6 +93,23 @@ pub(crate) async fn one_after(subject: &Subject, first_of_all: &str, texts: &[St
     asked.end()
 }
 
+/// Has the servers take turns with one query, so that a change in the machine's speed affects all of them. Returns the median turn of each.
+pub(crate) async fn run_in_turns(subjects: &[Subject], sql: &str, instances: usize, turns: usize) -> Vec<Run> {
+    let texts = vec![sql.to_owned(); instances + 1];
+    let mut all: Vec<Vec<Run>> = subjects.iter().map(|_| Vec::new()).collect();
+    for _ in 0..turns {
+        for (subject, runs) in subjects.iter().zip(&mut all) {
+            runs.push(one(subject, &texts).await);
+        }
+    }
+    let summarize = |mut runs: Vec<Run>| {
+        let medians = runs.iter().map(|run| run.median).collect();
+        let first = runs.swap_remove(0);
+        Run::new(medians, first.rows, first.sum, first.first)
+    };
+    all.into_iter().map(summarize).collect()
+}
+
 /// The instances of one query that a server has answered so far.
 struct Asked {
     wire: Wire,

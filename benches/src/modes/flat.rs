@@ -2,9 +2,9 @@
 //! of servers that have more and more data behind it.
 
 use crate::arguments::Arguments;
-use crate::data::{Dialect, HOUR_MS, START_MS, time_text};
+use crate::data::{HOUR_MS, START_MS, time_text};
 use crate::load::Lane;
-use crate::queries::{Run, one};
+use crate::queries::{Run, run_in_turns};
 use crate::report::{Report, count};
 use crate::servers::{Ours, Subject};
 
@@ -75,18 +75,8 @@ pub(crate) async fn run(arguments: &Arguments, report: &mut Report) -> bool {
 async fn ask(subjects: &[Subject], instances: usize) -> Vec<Vec<Run>> {
     let mut columns: Vec<Vec<Run>> = subjects.iter().map(|_| Vec::new()).collect();
     for (_, sql) in questions(START_MS) {
-        let texts = vec![sql; instances + 1];
-        let mut turns: Vec<Vec<Run>> = subjects.iter().map(|_| Vec::new()).collect();
-        for _ in 0..TURNS {
-            for (subject, turns) in subjects.iter().zip(&mut turns) {
-                assert_eq!(subject.dialect, Dialect::Ours, "the questions are in our SQL");
-                turns.push(one(subject, &texts).await);
-            }
-        }
-        for (column, mut turns) in columns.iter_mut().zip(turns) {
-            let medians = turns.iter().map(|run| run.median).collect();
-            let first = turns.swap_remove(0);
-            column.push(Run::new(medians, first.rows, first.sum, first.first));
+        for (column, run) in columns.iter_mut().zip(run_in_turns(subjects, &sql, instances, TURNS).await) {
+            column.push(run);
         }
     }
     columns

@@ -1,46 +1,53 @@
-//! Measures how query time grows with the days of history that are stored.
+//! Measures how the time of queries and of maintenance grows with the days of history that are stored.
+
+use std::ops::Range;
+use std::time::Instant;
+
+use tests::Watch;
 
 use crate::arguments::Arguments;
 use crate::data::{HOUR_MS, START_MS, time_text};
-use crate::queries::one;
+use crate::queries::run_in_turns;
 use crate::report::Report;
 use crate::servers::{Ours, Subject};
 
 /// A device reports every ten minutes.
 const ROWS_PER_DAY: i64 = 144;
-/// The servers take this many turns with each query, so that a change in the machine's speed affects all of them.
+/// The servers take this many turns with each query.
 const TURNS: usize = 5;
 
 /// Returns false if a server does not count the rows that it was sent.
 pub(crate) async fn run(arguments: &Arguments, report: &mut Report) -> bool {
     let options = format!("DURATION 1d {}", arguments.database());
-    let (mut servers, mut is_complete) = (Vec::new(), true);
+    let (mut stores, mut servers, mut subjects, mut watches) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
     for days in &arguments.steps {
-        let server = Ours::start_with(arguments, &options, &["memory=512MiB".to_owned()]).await;
+        let store = tempfile::tempdir().expect("a temporary folder can be made");
+        let settings = ["memory=512MiB".to_owned(), format!("backup_dir={}", store.path().display())];
+        let server = Ours::start_with(arguments, &options, &settings).await;
         let subject = server.subject(&format!("{days} days"), 1).await;
+        watches.push(Watch::start(subject.pid));
         load_history(&subject, arguments.hosts, *days).await;
-        let sent = (arguments.hosts as i64 * days + 1) * ROWS_PER_DAY;
-        is_complete &= subject.number("SELECT count(*) FROM readings").await == sent as f64;
-        servers.push((server, subject));
+        stores.push(store);
+        servers.push(server);
+        subjects.push(subject);
     }
     let mut rows = Vec::new();
     for (name, sql) in list_queries() {
-        let texts = vec![sql; arguments.instances + 1];
-        let mut turns = vec![Vec::new(); servers.len()];
-        for _ in 0..TURNS {
-            for ((_, subject), times) in servers.iter().zip(&mut turns) {
-                times.push(one(subject, &texts).await.median);
-            }
-        }
-        let medians: Vec<f64> =
-            turns.iter_mut().map(|times| *times.select_nth_unstable_by(TURNS / 2, f64::total_cmp).1).collect();
-        let mut row = vec![name.to_owned()];
-        row.extend(medians.iter().map(|median| format!("{median:.2}")));
-        row.push(format!("{:.1}", medians[medians.len() - 1] / medians[0]));
-        rows.push(row);
+        let runs = run_in_turns(&subjects, &sql, arguments.instances, TURNS).await;
+        rows.push(format_row(name, runs.iter().map(|run| run.median)));
     }
-    let mut head = vec!["query, median ms"];
-    head.extend(servers.iter().map(|(_, subject)| subject.name.as_str()).chain(["last / first"]));
+    rows.push(format_row("peak memory so far, MiB", watches.into_iter().map(|watch| (watch.peak() >> 20) as f64)));
+    let (mut operations, mut is_complete) = (Vec::new(), true);
+    for (server, days) in servers.iter_mut().zip(&arguments.steps) {
+        operations.push(time_operations(server, arguments.hosts, *days).await);
+        let sent = (arguments.hosts as i64 * (days + 1) + 1) * ROWS_PER_DAY;
+        is_complete &= server.subject("ours", 1).await.number("SELECT count(*) FROM readings").await == sent as f64;
+    }
+    for (at, (name, _)) in operations[0].iter().enumerate() {
+        rows.push(format_row(name, operations.iter().map(|times| times[at].1)));
+    }
+    let mut head = vec!["ms"];
+    head.extend(subjects.iter().map(|subject| subject.name.as_str()).chain(["last / first"]));
     report.table(&head, &rows);
     if !is_complete {
         report.line("- count(*) differs from the number of rows that were sent");
@@ -48,13 +55,60 @@ pub(crate) async fn run(arguments: &Arguments, report: &mut Report) -> bool {
     is_complete
 }
 
-/// Loads the devices `d1` to `dN` day by day. The device `d0` reports only on the first day.
+fn format_row(name: &str, values: impl Iterator<Item = f64>) -> Vec<String> {
+    let values: Vec<f64> = values.collect();
+    let mut row = vec![name.to_owned()];
+    row.extend(values.iter().map(|value| format!("{value:.2}")));
+    row.push(format!("{:.1}", values[values.len() - 1] / values[0]));
+    row
+}
+
+/// Runs each of an operator's routine steps once. Returns their names and milliseconds.
+async fn time_operations(server: &mut Ours, devices: usize, days: i64) -> Vec<(&'static str, f64)> {
+    let subject = server.subject("ours", 1).await;
+    let (mut times, mut start) = (Vec::new(), Instant::now());
+    let mut record = |name| {
+        times.push((name, start.elapsed().as_secs_f64() * 1e3));
+        start = Instant::now();
+    };
+    subject.run("COMPACT DATABASE bench").await;
+    record("compaction of all days");
+    subject.run("BACKUP DATABASE bench TO ''").await;
+    record("backup of all days");
+    load_days(&subject, devices, days..days + 1).await;
+    record("load and flush of another day");
+    subject.run("COMPACT DATABASE bench").await;
+    record("compaction of that day");
+    subject.run("BACKUP DATABASE bench TO ''").await;
+    record("backup of that day");
+    server.server.kill();
+    server.restart().await;
+    let subject = server.subject("ours", 1).await;
+    subject.number("SELECT last(v0) FROM d1").await;
+    record("restart after kill -9");
+    let vgroups = "FROM information_schema.ins_vgroups WHERE db_name = 'bench'";
+    let vgroup = subject.number(&format!("SELECT min(vgroup_id) {vgroups}")).await;
+    subject.run(&format!("SPLIT VGROUP {vgroup}")).await;
+    tests::until(subject.client(), &format!("SELECT count(*) {vgroups} AND vgroup_id = {vgroup}"), 0).await;
+    record("split of a vgroup");
+    times
+}
+
+fn list_columns(text: fn(usize) -> String) -> String {
+    (0..10).map(text).collect::<Vec<_>>().join(", ")
+}
+
+/// Creates the super table `readings` and loads its first days.
 pub(super) async fn load_history(subject: &Subject, devices: usize, days: i64) {
-    let each_column = |text: fn(usize) -> String| (0..10).map(text).collect::<Vec<_>>().join(", ");
-    let columns = each_column(|n| format!("v{n} INT"));
+    let columns = list_columns(|n| format!("v{n} INT"));
     subject.run(&format!("CREATE STABLE readings (ts TIMESTAMP, {columns}) TAGS (device INT)")).await;
-    let (names, values) = (each_column(|n| format!("v{n}")), each_column(|n| format!("(n * 7 + d + {n}) % 100")));
-    for day in 0..days {
+    load_days(subject, devices, 0..days).await;
+}
+
+/// Loads the devices `d1` to `dN` day by day. The device `d0` reports only on the first day.
+async fn load_days(subject: &Subject, devices: usize, days: Range<i64>) {
+    let (names, values) = (list_columns(|n| format!("v{n}")), list_columns(|n| format!("(n * 7 + d + {n}) % 100")));
+    for day in days {
         let (start, first_device) = (time_text(START_MS), day.min(1));
         let insert = format!(
             "INSERT INTO readings (tbname, device, ts, {names}) SELECT name, d, ts, {values} \
