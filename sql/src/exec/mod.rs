@@ -17,5 +17,6 @@ pub(crate) mod reading;
 mod runs;
 pub mod scan;
 pub(crate) mod short;
+pub(crate) mod time_bounds;
 pub(crate) mod walk;
 pub(crate) mod whole;

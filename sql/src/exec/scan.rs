@@ -28,6 +28,7 @@ use model::scan::{ColumnFilter, Order, Output, RowsRequest, ScanRequest, Series,
 use model::{ColumnId, DataPlane, TimeRange, VgroupId};
 
 use super::end_rows::{End, EndRows};
+use super::time_bounds::SubqueryBound;
 use super::{partners, pieces, reading};
 use crate::memory::work;
 
@@ -40,6 +41,8 @@ pub struct VgroupScanExec {
     keep: Vec<usize>,
     /// Conditions on the output that are known when a join above has read its other side.
     awaited: Vec<Arc<dyn PhysicalExpr>>,
+    /// Bounds of the time that are known when the scalar subqueries of the plan have run.
+    bounds: Vec<SubqueryBound>,
     /// How many rows there may be, where it matters.
     estimate: Option<usize>,
     /// The number of the logical scan that it was made from.
@@ -77,6 +80,7 @@ impl VgroupScanExec {
             requests,
             keep,
             awaited: Vec::new(),
+            bounds: Vec::new(),
             estimate: None,
             number: 0,
             end_rows: None,
@@ -103,6 +107,14 @@ impl VgroupScanExec {
         self.number
     }
 
+    /// Returns the scan with the bounds that subqueries in the filter above it set for the time, if there are any.
+    pub(crate) fn with_subquery_bounds(&self, predicate: &Arc<dyn PhysicalExpr>) -> Option<Self> {
+        let ScanRequest::Rows(rows @ RowsRequest { limit: None, .. }) = &self.requests.first()?.1 else { return None };
+        let key = (0..self.keep.len()).find(|at| self.output(*at) == Some(Output::Column(ColumnId::KEY)))?;
+        let bounds = SubqueryBound::find_all(predicate, key, rows.precision);
+        (!bounds.is_empty()).then(|| Self { bounds, ..self.same(self.requests.clone()) })
+    }
+
     /// The same scan, whose rows satisfy these conditions too once they are known.
     fn awaiting(&self, awaited: Vec<Arc<dyn PhysicalExpr>>) -> Self {
         Self { awaited, ..self.same(self.requests.clone()) }
@@ -116,6 +128,7 @@ impl VgroupScanExec {
             requests,
             keep: self.keep.clone(),
             awaited: self.awaited.clone(),
+            bounds: self.bounds.clone(),
             estimate: self.estimate,
             number: self.number,
             end_rows: self.end_rows.clone(),
@@ -126,8 +139,16 @@ impl VgroupScanExec {
 
     /// What one partition asks of its vgroup, when all is known that was waited for; None if nothing.
     fn request(&self, partition: usize) -> impl Future<Output = Result<Option<ScanRequest>>> + Send + 'static {
-        let (vgroup, request) = self.requests[partition].clone();
+        let (vgroup, mut request) = self.requests[partition].clone();
+        if let ScanRequest::Rows(rows) = &mut request {
+            rows.range = self
+                .bounds
+                .iter()
+                .filter_map(|bound| bound.evaluate(rows.precision))
+                .fold(rows.range, TimeRange::intersect);
+        }
         let (plane, awaited) = (Arc::clone(&self.plane), self.awaited.clone());
+
         let outputs: Vec<Output> = (0..self.keep.len()).map_while(|column| self.output(column)).collect();
         async move {
             match request {
@@ -229,7 +250,7 @@ impl VgroupScanExec {
         let pairs = self.requests.iter().zip(&places.targets);
         let requests =
             (self.requests.len() == places.targets.len()).then(|| pairs.map(of).collect::<Option<Vec<_>>>())??;
-        Some(Self { awaited: Vec::new(), ..self.same(requests) })
+        Some(Self { awaited: Vec::new(), bounds: Vec::new(), ..self.same(requests) })
     }
 
     /// What an output column is.
@@ -312,6 +333,9 @@ impl DisplayAs for VgroupScanExec {
                 if let Some(EndRows { end, shared_as }) = &self.end_rows {
                     write!(f, ", {} row of each table", if *end == End::Newest { "newest" } else { "oldest" })?;
                     shared_as.iter().try_for_each(|name| write!(f, ", shared as {name}"))?;
+                }
+                if !self.bounds.is_empty() {
+                    write!(f, ", range from a subquery")?;
                 }
                 if !self.awaited.is_empty() {
                     write!(f, ", with partners only")?;

@@ -29,7 +29,7 @@ use model::{TimeRange, error};
 use crate::asynchronous::asynchronous;
 use crate::error::to_datafusion;
 use crate::exec::fill::{FillExec, FillGrid, FillSpec};
-use crate::tables::filter::range_of;
+use crate::exec::time_bounds::range_of;
 
 use syntax::pgvalue::unit_nanos;
 

@@ -102,6 +102,11 @@ fn push(plan: Arc<dyn ExecutionPlan>, greatest: Option<Greatest>, session: Sessi
         {
             return replace_children_if_necessary(plan, vec![Arc::new(leaf)]);
         }
+    } else if let Some(filter) = plan.downcast_ref::<FilterExec>() {
+        let scan = filter.input().downcast_ref::<VgroupScanExec>().filter(|_| session.pushdown.limits);
+        if let Some(leaf) = scan.and_then(|scan| scan.with_subquery_bounds(filter.predicate())) {
+            return replace_children_if_necessary(plan, vec![Arc::new(leaf)]);
+        }
     } else if let Some(projection) = plan.downcast_ref::<ProjectionExec>() {
         below = greatest.and_then(|greatest| {
             let column = projection.expr().get(greatest.column)?.expr.downcast_ref::<Column>()?;

@@ -17,8 +17,9 @@ use model::scan::ColumnFilter;
 use model::schema::{Column, Relation, RelationKind};
 use model::{ColumnId, DataType, Precision, TimeRange, Value};
 
+use crate::exec::time_bounds::{NOTHING, range_of};
 use crate::functions::pg::any::{ends_of, list_of};
-use syntax::pgvalue::{nanos_of, unit_nanos};
+use syntax::pgvalue::unit_nanos;
 
 /// What one conjunct is to a scan.
 #[derive(Debug, Clone, PartialEq)]
@@ -61,7 +62,8 @@ pub fn classify(filter: &Expr, relation: &Relation, precision: Precision) -> Pus
         if let Some(names) = names(filter) {
             return Pushed::Names(names);
         }
-        if let Some(range) = listed_range(filter, &relation.columns[0].name, precision) {
+        let key = &relation.columns[0].name;
+        if let Some(range) = listed_range(filter, key, precision).or_else(|| date_range(filter, key, precision)) {
             return Pushed::Within(range);
         }
     }
@@ -173,8 +175,6 @@ pub fn key_range(filter: &Expr, key: &str, precision: Precision) -> Option<TimeR
     (name == key).then(|| range_of(op, value, precision.nanos_per_tick())).flatten()
 }
 
-const NOTHING: TimeRange = TimeRange { min: 1, max: 0 };
-
 /// The keys from the least to the greatest of `key IN (…)`.
 fn listed_range(filter: &Expr, key: &str, precision: Precision) -> Option<TimeRange> {
     let (expr, least, greatest) = ends(filter)?;
@@ -182,6 +182,40 @@ fn listed_range(filter: &Expr, key: &str, precision: Precision) -> Option<TimeRa
     let of_key = column_under_cast(expr, Some(tick)) == Some(key);
     let low = of_key.then(|| range_of(Operator::GtEq, least, tick)).flatten()?;
     Some(low.intersect(range_of(Operator::LtEq, greatest, tick)?))
+}
+
+/// Returns the keys that can satisfy a comparison of `key::date` with a date. The range has a day to spare at each end, for any time zone.
+fn date_range(filter: &Expr, key: &str, precision: Precision) -> Option<TimeRange> {
+    const DAY_NANOS: i64 = 86_400_000_000_000;
+    let Expr::BinaryExpr(BinaryExpr { left, op, right }) = filter else { return None };
+    let (date, op, day) = match (left.as_ref(), right.as_ref()) {
+        (date, Expr::Literal(ScalarValue::Date32(Some(day)), _)) => (date, *op, *day),
+        (Expr::Literal(ScalarValue::Date32(Some(day)), _), date) => (date, op.swap()?, *day),
+        _ => return None,
+    };
+    let tick = precision.nanos_per_tick();
+    if column_under_cast(time_under_date(date)?, Some(tick)) != Some(key) {
+        return None;
+    }
+    let [min, max] = [-1, 2].map(|days| (i64::from(day) + days).saturating_mul(DAY_NANOS / tick));
+    match op {
+        Operator::Eq => Some(TimeRange { min, max }),
+        Operator::Gt | Operator::GtEq => Some(TimeRange { min, ..TimeRange::ALL }),
+        Operator::Lt | Operator::LtEq => Some(TimeRange { max, ..TimeRange::ALL }),
+        _ => None,
+    }
+}
+
+/// Returns the operand of a conversion to a date in UTC or a named time zone. A zone with digits may be several days away from UTC.
+fn time_under_date(expr: &Expr) -> Option<&Expr> {
+    let time = match expr {
+        Expr::Cast(cast) if *cast.field.data_type() == Arrow::Date32 => &cast.expr,
+        Expr::ScalarFunction(call) if call.name() == "date" => call.args.first()?,
+        _ => return None,
+    };
+    let Expr::ScalarFunction(call) = time else { return Some(time) };
+    let ("timezone", [Expr::Literal(zone, _), time]) = (call.name(), call.args.as_slice()) else { return None };
+    (!text_of(zone)?.contains(char::is_numeric)).then_some(time)
 }
 
 /// The expression of `x IN (…)`, and the least and the greatest literal of the list.
@@ -208,31 +242,6 @@ fn ends(filter: &Expr) -> Option<(&Expr, &ScalarValue, &ScalarValue)> {
         }
         _ => None,
     }
-}
-
-/// The ticks `t` for which `t op value`.
-///
-/// `tick` is in nanoseconds. None if the value is no timestamp with a zone or the operator no comparison.
-#[must_use]
-pub fn range_of(op: Operator, value: &ScalarValue, tick: i64) -> Option<TimeRange> {
-    if value.is_null() {
-        return matches!(value, ScalarValue::Null).then_some(NOTHING).or_else(|| nanos_of(value).map(|_| NOTHING));
-    }
-    let nanos = nanos_of(value)??;
-    let tick = i128::from(tick);
-    let (floor, whole) = (nanos.div_euclid(tick), nanos.rem_euclid(tick) == 0);
-    let ceil = if whole { floor } else { floor + 1 };
-    let (min, max) = match op {
-        Operator::Eq if whole => (floor, floor),
-        Operator::Eq => (1, 0),
-        Operator::Gt => (floor + 1, i128::from(i64::MAX)),
-        Operator::GtEq => (ceil, i128::from(i64::MAX)),
-        Operator::Lt => (i128::from(i64::MIN), ceil - 1),
-        Operator::LtEq => (i128::from(i64::MIN), floor),
-        _ => return None,
-    };
-    let clamp = |n: i128| n.clamp(i128::from(i64::MIN), i128::from(i64::MAX)) as i64;
-    Some(if min > max { NOTHING } else { TimeRange { min: clamp(min), max: clamp(max) } })
 }
 
 /// The table names in `tbname = 'x'`, `tbname IN ('x', 'y')` and ORs of them.

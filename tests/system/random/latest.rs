@@ -169,3 +169,45 @@ async fn a_device_that_reports_during_a_self_join_is_not_lost() {
     };
     tokio::join!(write, read);
 }
+
+#[tokio::test]
+async fn conditions_on_the_time_keep_scans_from_reading_the_history() {
+    let folder = tempfile::tempdir().expect("a temporary folder can be made");
+    let server = Server::start(folder.path(), &Options::default()).await;
+    let client = create_database(&server, "d", "VGROUPS 2").await;
+    let plain = with_setup(server.connect("d").await, "SET optimizer = off").await;
+    let conditions = [
+        ("ts::date = '2026-01-20'", true),
+        ("ts::date BETWEEN '2026-01-20' AND '2026-01-21'", true),
+        ("'2026-01-03' >= ts::date", true),
+        ("ts > (SELECT max(ts) FROM t2) - interval '1 day'", true),
+        ("(SELECT min(ts) + interval '1 day' FROM t2) >= ts AND v > 0", true),
+        ("ts > (SELECT max(ts) FROM t2) AND ts < '2026-01-04'", true),
+        ("ts IN (SELECT max(ts) FROM r WHERE dev = a.dev)", true),
+        ("ts = (SELECT last(ts) FROM r WHERE dev = a.dev)", true),
+        ("ts = (SELECT first(ts) FROM r WHERE dev = a.dev)", true),
+        ("ts::date <> '2026-01-20'", false),
+        ("ts > (SELECT max(ts) FROM t2) OR v = 1", false),
+        ("ts IS DISTINCT FROM (SELECT max(ts) FROM t2 WHERE v = 99)", false),
+    ];
+    let mut failures = Vec::new();
+    for (round, zone) in ["UTC", "Pacific/Kiritimati", "Pacific/Pago_Pago"].into_iter().enumerate() {
+        execute_on(&[&client], &insert_rows(2, &format!("{0}, {0} + 99", round * 100))).await;
+        execute_on(&[&client, &plain], &format!("SET timezone = '{zone}'")).await;
+        for (condition, reads_few) in conditions {
+            let sql = format!("SELECT tbname, ts, v FROM r a WHERE {condition}");
+            let expected = fetch_rows(&plain, &sql).await.expect("the query runs");
+            assert_eq!(fetch_rows(&client, &sql).await, Ok(expected), "{zone}: {sql}");
+            let plan = fetch_rows(&client, &format!("EXPLAIN ANALYZE {sql}")).await.expect("the query runs");
+            let count_rows = |line: &String| {
+                let (_, rest) = line.split_once("rows=").expect("a scan counts its rows");
+                rest.split([',', ' ', ']', ')']).next().and_then(|rows| rows.parse::<usize>().ok()).expect("a number")
+            };
+            let rows = plan.iter().filter(|line| line.contains("VgroupScanExec: r,")).map(count_rows).max();
+            if rows.is_none_or(|rows| (rows < 50) != reads_few) {
+                failures.push(format!("{zone}: {sql}: {plan:#?}"));
+            }
+        }
+    }
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+}

@@ -16,7 +16,7 @@ use datafusion::logical_expr::logical_plan::{Aggregate, Projection, SubqueryAlia
 use datafusion::logical_expr::utils::{conjunction, merge_schema};
 use datafusion::logical_expr::{BinaryExpr, Expr, Filter, LogicalPlan, Operator, Subquery, lit, when};
 
-use super::{has_subqueries, is_plain, outer_columns, reads_subqueries};
+use super::{has_subqueries, is_min_or_max, is_plain, outer_columns, reads_subqueries};
 use crate::functions::pg::only_one;
 
 /// Spells out the subqueries of `plan`, inside subqueries too.
@@ -86,6 +86,13 @@ fn fields(expr: &Expr) -> Option<&[Expr]> {
     }
 }
 
+/// Whether the plan is `SELECT max(…)` or `SELECT min(…)` without groups or HAVING.
+fn is_one_extreme(plan: &LogicalPlan) -> bool {
+    let LogicalPlan::Projection(projection) = plan else { return false };
+    let LogicalPlan::Aggregate(aggregate) = &*projection.input else { return false };
+    projection.expr.len() == 1 && aggregate.group_expr.is_empty() && aggregate.aggr_expr.iter().all(is_min_or_max)
+}
+
 fn is_column(expr: &Expr) -> bool {
     match expr {
         Expr::Column(_) => true,
@@ -133,6 +140,10 @@ impl Speller {
     /// `x IN (…)` as a condition.
     fn among(&self, mut of: InSubquery, whole: bool) -> Result<Expr> {
         let alone = outer_columns(&of.subquery.subquery)?.is_empty();
+        // Such a subquery has exactly one row.
+        if !alone && !of.negated && fields(&of.expr).is_none() && is_one_extreme(&of.subquery.subquery) {
+            return self.value(binary(*of.expr, Operator::Eq, Expr::ScalarSubquery(of.subquery)));
+        }
         let joined = alone && (whole || !of.negated) || !of.negated && is_plain(&of.subquery.subquery, false);
         // A join takes a NULL that no row has given for something that is nowhere, and all but columns may turn out to be one.
         let joined = joined && (!of.negated || is_column(&of.expr));

@@ -10,7 +10,7 @@ use model::{TimeRange, error};
 
 use crate::error::to_datafusion;
 use crate::exec::gapfill::{Buckets, GapFill};
-use crate::tables::filter::range_of;
+use crate::exec::time_bounds::range_of;
 use syntax::pgvalue::unit_nanos;
 
 /// Returns the buckets. A start or a finish among the arguments replaces that end of `range`, which comes from WHERE.

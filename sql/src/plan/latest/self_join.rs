@@ -56,8 +56,15 @@ fn match_extreme<'p>(node: &'p LogicalPlan, times: &Equality<'p>) -> Option<Scan
     let LogicalPlan::Aggregate(aggregate) = extreme.node else { return None };
     let [call] = aggregate.aggr_expr.as_slice() else { return None };
     let (name, call) = as_aggregate(call).filter(|(_, call)| call.filter.is_none())?;
-    let end = End::of_function(name)?;
-    let (inner, TIME) = Origin::of_expr(extreme.node, call.args.first()?, &[])?.as_scanned()? else { return None };
+    // The last of the times is the greatest one.
+    let end = match name {
+        "last" | "last_row" => End::Newest,
+        "first" => End::Oldest,
+        _ => End::of_function(name)?,
+    };
+    let scan_of_time =
+        |arg| Origin::of_expr(extreme.node, arg, &[])?.as_scanned().filter(|(_, output)| *output == TIME);
+    let (inner, _) = call.args.iter().map(scan_of_time).reduce(Option::and)??;
     if extreme.column != aggregate.group_expr.len() || !time.path.starts_with(scope) || !is_bare_scan(&aggregate.input)
     {
         return None;

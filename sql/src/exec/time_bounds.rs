@@ -1,0 +1,89 @@
+//! Converts comparisons of the time with a value into the range of keys that a scan must read.
+
+use std::sync::Arc;
+
+use datafusion::arrow::array::{RecordBatch, RecordBatchOptions};
+use datafusion::arrow::datatypes::{DataType, Schema};
+use datafusion::common::ScalarValue;
+use datafusion::common::tree_node::TreeNode;
+use datafusion::logical_expr::Operator;
+use datafusion::physical_expr::expressions::{BinaryExpr, CastExpr, Column};
+use datafusion::physical_expr::scalar_subquery::ScalarSubqueryExpr;
+use datafusion::physical_expr::{PhysicalExpr, split_conjunction};
+use model::{Precision, TimeRange};
+use syntax::pgvalue::{nanos_of, unit_nanos};
+
+pub(crate) const NOTHING: TimeRange = TimeRange { min: 1, max: 0 };
+
+/// The ticks `t` for which `t op value`.
+///
+/// `tick` is in nanoseconds. None if the value is no timestamp with a zone or the operator no comparison.
+#[must_use]
+pub(crate) fn range_of(op: Operator, value: &ScalarValue, tick: i64) -> Option<TimeRange> {
+    if value.is_null() {
+        return matches!(value, ScalarValue::Null).then_some(NOTHING).or_else(|| nanos_of(value).map(|_| NOTHING));
+    }
+    let nanos = nanos_of(value)??;
+    let tick = i128::from(tick);
+    let (floor, whole) = (nanos.div_euclid(tick), nanos.rem_euclid(tick) == 0);
+    let ceil = if whole { floor } else { floor + 1 };
+    let (min, max) = match op {
+        Operator::Eq if whole => (floor, floor),
+        Operator::Eq => (1, 0),
+        Operator::Gt => (floor + 1, i128::from(i64::MAX)),
+        Operator::GtEq => (ceil, i128::from(i64::MAX)),
+        Operator::Lt => (i128::from(i64::MIN), ceil - 1),
+        Operator::LtEq => (i128::from(i64::MIN), floor),
+        _ => return None,
+    };
+    let clamp = |n: i128| n.clamp(i128::from(i64::MIN), i128::from(i64::MAX)) as i64;
+    Some(if min > max { NOTHING } else { TimeRange { min: clamp(min), max: clamp(max) } })
+}
+
+/// A condition such as `ts > (SELECT max(ts) FROM t) - interval '1 hour'`, whose value is known only at run time.
+///
+/// Scalar subqueries run before the rest of their plan. The filter above the scan still checks every row.
+#[derive(Clone)]
+pub(super) struct SubqueryBound {
+    op: Operator,
+    value: Arc<dyn PhysicalExpr>,
+}
+
+impl SubqueryBound {
+    /// Returns the bounds that a predicate sets for the column at position `key`.
+    pub(super) fn find_all(predicate: &Arc<dyn PhysicalExpr>, key: usize, precision: Precision) -> Vec<Self> {
+        let find = |part: &Arc<dyn PhysicalExpr>| {
+            let binary = part.downcast_ref::<BinaryExpr>()?;
+            let (op, value) = match [binary.left(), binary.right()].map(|side| is_key(side, key, precision)) {
+                [true, _] => (*binary.op(), binary.right()),
+                [_, true] => (binary.op().swap()?, binary.left()),
+                _ => return None,
+            };
+            let has_subquery = value.exists(|node| Ok(node.is::<ScalarSubqueryExpr>())).ok()?;
+            let varies = value.exists(|node| Ok(node.is::<Column>() || node.is_volatile_node())).ok()?;
+            (has_subquery && !varies).then(|| Self { op, value: Arc::clone(value) })
+        };
+        split_conjunction(predicate).into_iter().filter_map(find).collect()
+    }
+
+    /// Returns the keys that can satisfy the condition. If the value cannot be computed, the filter reports the error.
+    pub(super) fn evaluate(&self, precision: Precision) -> Option<TimeRange> {
+        let options = RecordBatchOptions::new().with_row_count(Some(1));
+        let row = RecordBatch::try_new_with_options(Arc::new(Schema::empty()), Vec::new(), &options).ok()?;
+        let values = self.value.evaluate(&row).ok()?.into_array(1).ok()?;
+        // NULL is no bound: IS DISTINCT FROM NULL holds for every key.
+        let value = ScalarValue::try_from_array(&values, 0).ok().filter(|value| !value.is_null())?;
+        range_of(self.op, &value, precision.nanos_per_tick())
+    }
+}
+
+/// Whether the expression is the key, or a cast of it that keeps its value.
+fn is_key(expr: &Arc<dyn PhysicalExpr>, key: usize, precision: Precision) -> bool {
+    match expr.downcast_ref::<CastExpr>() {
+        Some(cast) => {
+            matches!(cast.cast_type(), DataType::Timestamp(unit, Some(_)) if unit_nanos(*unit) <= precision.nanos_per_tick())
+                && is_key(cast.expr(), key, precision)
+        }
+        None => expr.downcast_ref::<Column>().is_some_and(|column| column.index() == key),
+    }
+}
