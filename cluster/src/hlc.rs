@@ -1,15 +1,17 @@
-//! Numbers that the leader of a vgroup gives out: stamps and table uids.
+//! Generators for the values that a vgroup leader assigns: entry timestamps and table uids.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use model::command::COUNTER_BITS;
 
-/// A hybrid logical clock: milliseconds since the epoch << [`COUNTER_BITS`] | counter. Never gives the same twice, never goes back.
+/// A hybrid logical clock (HLC). A timestamp is the milliseconds since the epoch, shifted left by [`COUNTER_BITS`],
+/// plus a counter. Timestamps strictly increase.
 #[derive(Debug, Default)]
 pub(crate) struct Hlc(u64);
 
 impl Hlc {
-    /// The next stamp, at `now_ms` by the machine's clock; greater than `seen`, the greatest of earlier leaders.
+    /// Returns the next timestamp, given the system time `now_ms`. The result is greater than `seen`, the highest
+    /// timestamp that earlier leaders assigned.
     pub(crate) fn next(&mut self, now_ms: i64, seen: u64) -> u64 {
         let now = u64::try_from(now_ms).unwrap_or(0) << COUNTER_BITS;
         self.0 = now.max(self.0 + 1).max(seen + 1);
@@ -17,14 +19,15 @@ impl Hlc {
     }
 }
 
-/// Table uids that are unique in the cluster: the incarnation of this process, which the mnode gave out, and a count.
+/// Generates table uids that are unique in the cluster. A uid combines the incarnation number of this process, which
+/// the mnode group assigns, with a counter.
 #[derive(Debug)]
 pub(crate) struct Uids {
     incarnation: u64,
     count: AtomicU64,
 }
 
-/// Bits of a uid that count.
+/// The number of low bits of a uid that hold the counter.
 const COUNT_BITS: u32 = 36;
 
 impl Uids {
@@ -32,14 +35,14 @@ impl Uids {
         Self { incarnation, count: AtomicU64::new(0) }
     }
 
-    /// One that nobody has.
+    /// Returns a uid that has never been used.
     ///
     /// # Panics
     ///
-    /// After 2^36 uids of one process.
+    /// If this process has already generated 2^36 uids.
     pub(crate) fn next(&self) -> u64 {
         let count = self.count.fetch_add(1, Ordering::Relaxed);
-        assert!(count < 1 << COUNT_BITS, "a process gives out at most 2^36 table uids");
+        assert!(count < 1 << COUNT_BITS, "a process can generate at most 2^36 table uids");
         self.incarnation << COUNT_BITS | count
     }
 }

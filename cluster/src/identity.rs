@@ -1,7 +1,9 @@
-//! Who a data directory is: written once, when its dnode founds a cluster or joins one, and said to every peer.
+//! The identity of a data directory. It is written once, when the dnode creates or joins a cluster, and is sent with
+//! every request to a peer.
 //!
-//! A dnode that comes back must be the one that left: its votes and its log are promises to the others. So the number
-//! that [`Identity::uuid`] is lies in the data directory and in the catalog, and peers refuse whoever says another one.
+//! A dnode must restart with the same data directory, because the other dnodes rely on its votes and its log. Therefore
+//! [`Identity::uuid`] is stored both in the data directory and in the catalog, and peers reject a dnode that presents a
+//! different uuid.
 
 use std::io;
 use std::sync::Arc;
@@ -11,32 +13,33 @@ use serde::{Deserialize, Serialize};
 use storage::Halt;
 use storage::files::{LogFiles, read_small, read_twice, summed, unsummed, write_durably, write_twice};
 
-/// The dnode that founds a cluster.
+/// The id of the dnode that creates a cluster.
 pub(crate) const FOUNDER: DnodeId = DnodeId(1);
 
-/// In the catalog, the number of a dnode that was given up with the metadata that it had: no data directory has it.
+/// The uuid that the catalog records for a dnode that was abandoned during a forced metadata recovery. No data
+/// directory has this uuid.
 pub(crate) const GIVEN_UP: u128 = u128::MAX;
 
-/// The file of a dnode that belongs to a cluster.
+/// The name of the identity file of a dnode that belongs to a cluster.
 const NAME: &str = "identity";
-/// The file of one that has asked to join, so that it asks again as the same.
+/// The name of the identity file of a dnode that is still joining. The file lets it retry with the same uuid.
 const JOINING: &str = "joining";
-/// The first line of both files.
+/// The first line of both identity files.
 const TITLE: &str = "marigraph identity 1";
 
-/// Who a dnode is. All zero: nobody yet.
+/// Identifies a dnode and its data directory. All fields are zero until the dnode belongs to a cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Identity {
-    /// Of the cluster that it belongs to.
+    /// The id of the cluster that the dnode belongs to.
     pub cluster_id: u64,
-    /// Which dnode of it.
+    /// The id of the dnode within the cluster.
     pub dnode: DnodeId,
-    /// Random, given to the data directory.
+    /// A random number that identifies the data directory.
     pub uuid: u128,
 }
 
 impl Identity {
-    /// What was written here, if a cluster was founded or joined.
+    /// Reads the stored identity. Returns `None` if the dnode has not created or joined a cluster yet.
     pub(crate) fn load(files: &Arc<dyn LogFiles>) -> io::Result<Option<Self>> {
         let Some((known, summed)) = read_twice(files.as_ref(), NAME, |bytes| read(NAME, bytes))? else {
             return Ok(None);
@@ -47,7 +50,7 @@ impl Identity {
         Ok(Some(known))
     }
 
-    /// Writes it for good.
+    /// Stores the identity durably and removes the file of a pending join.
     pub(crate) fn store(&self, files: &Arc<dyn LogFiles>) -> io::Result<()> {
         write_twice(files.as_ref(), NAME, self.text().as_bytes())?;
         match files.remove(JOINING) {
@@ -56,7 +59,7 @@ impl Identity {
         }
     }
 
-    /// The number to ask with for joining: the same until it is answered.
+    /// Returns the uuid to send in a join request. The first call stores `random`, so that retries use the same uuid.
     pub(crate) fn candidate(files: &Arc<dyn LogFiles>, random: u128) -> io::Result<u128> {
         if let Some(bytes) = read_small(files.as_ref(), JOINING)? {
             return Ok(read(JOINING, &bytes)?.0.uuid);
@@ -76,7 +79,7 @@ fn read(name: &str, bytes: &[u8]) -> Result<(Identity, bool), Halt> {
     parse(bytes).ok_or_else(|| Halt::corrupt(format!("the file {name:?}")))
 }
 
-/// Who it is, and whether the file has a checksum.
+/// Parses an identity file. Also returns whether the file has a checksum.
 fn parse(bytes: &[u8]) -> Option<(Identity, bool)> {
     let (text, summed) = unsummed(bytes)?;
     let mut lines = text.lines();

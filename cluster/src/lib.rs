@@ -1,7 +1,9 @@
-//! The agreement: Raft groups for metadata and shards, and the [`model::DataPlane`] that sessions work on.
+//! The distributed layer: Raft groups for the metadata and for the data shards, and the [`model::DataPlane`] that SQL
+//! sessions use.
 //!
-//! Start reading at [`Node`]: one process of a cluster. It owns the shared log, the mnode group ([`catalog`] is what
-//! that group agrees on) and one Raft group per vnode; [`Node::plane`] is how everything above reaches them.
+//! Start reading at [`Node`], which is one process of a cluster. A node owns the shared write-ahead log, a replica of
+//! the mnode group (which replicates the [`catalog`]) and one Raft replica per vnode. Higher layers reach all of these
+//! through [`Node::plane`].
 
 pub mod catalog;
 mod hlc;

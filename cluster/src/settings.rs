@@ -1,4 +1,4 @@
-//! What an operator may choose about a dnode. Plain data: where the values come from is the server's business.
+//! The settings of a dnode. They are plain data: the `server` crate decides where the values come from.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -9,81 +9,88 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Settings {
-    /// Where everything is kept. One process at a time.
+    /// The data directory. Only one process may use it at a time.
     pub data_dir: PathBuf,
-    /// `host:port` under which other dnodes reach this one; it becomes part of the catalog when the cluster is founded.
+    /// The `host:port` at which other dnodes reach this one. It is recorded in the catalog when the cluster is created.
     pub endpoint: String,
-    /// `host:port` of a dnode of the cluster to join; empty, or this dnode's own: found one. Looked at once, with an empty
-    /// data directory.
+    /// The `host:port` of a dnode of the cluster to join. If it is empty or this dnode's own endpoint, a new cluster is
+    /// created. Only used when the data directory is empty.
     pub first_ep: String,
-    /// `host:port` of an arbitrator that is to belong to the cluster; empty: none.
+    /// The `host:port` of an arbitrator to add to the cluster. Empty means none.
     pub arbitrator: String,
-    /// The zone that this dnode is in: what may fail together. Replicas of a vgroup are kept in different zones where there are
-    /// enough. Empty: none.
+    /// The zone (failure domain) of this dnode. Replicas of a vgroup are placed in different zones if there are enough
+    /// zones. Empty means none.
     pub zone: String,
-    /// What a dnode must say to join, and what this one says. Empty: nothing.
+    /// The token that a dnode must present to join, and that this dnode presents when it joins. Empty means no token.
     pub join_token: String,
-    /// Whether dnodes may join that no CREATE DNODE has authorised.
+    /// Whether a dnode may join without a prior CREATE DNODE.
     pub self_join: bool,
-    /// Replicas of the mnode group that the cluster grows to as dnodes join: 1 or 3; 2 is 3.
+    /// The number of mnodes that the cluster grows to as dnodes join: 1 or 3. A value of 2 is treated as 3.
     pub num_of_mnodes: u32,
-    /// Most vnodes that this dnode may carry. 0: it is an arbitrator, which founds no cluster and waits for one to invite it if
-    /// `first_ep` is empty.
+    /// The maximum number of vnodes on this dnode. With 0 the dnode is an arbitrator: it never creates a cluster, and
+    /// if `first_ep` is empty it waits for a cluster to invite it.
     pub support_vnodes: u32,
     /// Milliseconds between two heartbeats of a leader.
     pub heartbeat_ms: u64,
-    /// Least milliseconds that a replica waits before it stands for election, once the lease of a silent leader has run out.
+    /// The minimum time that a replica waits before it starts an election, in milliseconds. The wait begins when the
+    /// lease of an unreachable leader expires.
     pub election_min_ms: u64,
-    /// Most milliseconds of that wait; the lease is as long.
+    /// The maximum time that a replica waits before it starts an election, in milliseconds. This is also the length of
+    /// the leader's lease.
     pub election_max_ms: u64,
-    /// Rows in a vnode's memtable that make it flush.
+    /// The number of rows in a vnode's memtable that triggers a flush.
     pub flush_rows: u64,
-    /// Milliseconds after which a memtable that holds rows is flushed, so that the log can be reused.
+    /// Milliseconds after which a non-empty memtable is flushed, so that log space can be reused.
     pub flush_interval_ms: u64,
-    /// Bytes that all memtables of this dnode may hold; beyond it the largest is flushed, and writers wait.
+    /// The size limit for all memtables of this dnode, in bytes. Above it, the largest memtable is flushed and writers
+    /// wait.
     pub memtable_bytes: u64,
-    /// Bytes of the block cache that all vnodes share.
+    /// The size of the block cache that all vnodes share, in bytes.
     pub cache_bytes: u64,
-    /// Bytes of block headers, of all vnodes, that stay in memory.
+    /// The size of the block header cache that all vnodes share, in bytes.
     pub header_bytes: u64,
-    /// Bytes of log entries in memory, of all groups: half for those that wait to be written, half for the newest.
+    /// Memory for the log entries of all groups, in bytes. Half is for entries that wait to be written, and half caches
+    /// the newest entries.
     pub log_bytes: u64,
-    /// Threads that flush memtables.
+    /// The number of threads that flush memtables.
     pub worker_threads: usize,
-    /// Threads that merge runs, with low priority; the most merges at a time, COMPACT DATABASE included.
+    /// The number of low-priority compaction threads. This also limits concurrent compactions, including those of
+    /// COMPACT DATABASE.
     pub merge_threads: usize,
-    /// Bytes that all merges together read in a second while rows are ingested: a quarter of it during a flush, four
-    /// times as much while nothing is ingested or runs pile up. 0 is no limit.
+    /// The read rate limit for all compactions together while rows are being ingested, in bytes per second. The limit
+    /// is a quarter of this during a flush, and four times this while nothing is ingested or runs accumulate. 0 means
+    /// no limit.
     pub merge_bytes_per_second: u64,
-    /// Bytes of one snapshot that travel to another dnode in a second; 0 is no limit.
+    /// The rate limit for sending one snapshot to another dnode, in bytes per second. 0 means no limit.
     pub move_bytes_per_second: u64,
-    /// The folder that backups go to, which every dnode sees. Empty: there is none.
+    /// The directory for backups, which every dnode must be able to access. Empty means none.
     pub backup_dir: PathBuf,
-    /// Bytes that this dnode reads for backups in a second; 0 is no limit.
+    /// The rate limit for this dnode's backup reads, in bytes per second. 0 means no limit.
     pub backup_bytes_per_second: u64,
-    /// The file with the key that backups and archived logs are encrypted with. Empty: they are not.
+    /// The file with the encryption key for backups and WAL archives. Empty disables encryption.
     pub backup_key_file: PathBuf,
-    /// Seconds after which a database without a newer backup is an alert; 0: never.
+    /// An alert is raised if the newest backup of a database is older than this many seconds. 0 disables the alert.
     pub backup_age_max_s: u64,
-    /// Bytes of log that are kept for archives which lag.
+    /// The maximum amount of log that is retained for lagging WAL archives, in bytes.
     pub archive_log_bytes: u64,
-    /// Deletes and drops that one vgroup keeps in memory for a link to another cluster that makes no progress.
+    /// The maximum number of deletes and drops that one vgroup keeps in memory for a stalled replication link.
     pub replica_deletes_max: u64,
-    /// Seconds of writes to a remote log after which it gets a new base.
+    /// Seconds of writes to a remote WAL after which a new base backup is taken.
     pub remote_base_s: u64,
-    /// The store whose remote logs a new data directory takes over. Empty: none.
+    /// The object store whose remote WALs a new data directory recovers from and takes over. Empty means none.
     pub recover_from: String,
-    /// Whether vgroups move by themselves when a dnode joins, and missing replicas are made.
+    /// Whether vgroups are rebalanced automatically when a dnode joins, and missing replicas are created.
     pub balance: bool,
-    /// Bytes by which the vnodes of two dnodes may differ before one of them moves by itself, if `balance` is set.
+    /// If `balance` is set, a vnode is moved automatically when the data sizes of two dnodes differ by more than this
+    /// many bytes.
     pub balance_bytes: u64,
-    /// Seconds of silence after which a dnode is dropped, if the others have all that it has.
+    /// Seconds after which an unreachable dnode is dropped, provided that the other dnodes have all of its data.
     pub offline_threshold_s: u64,
-    /// Seconds that this machine's clock must have gone evenly before anything expires by it.
+    /// Seconds for which this machine's clock must have run without jumps before it is used for retention.
     pub clock_proven_s: u64,
-    /// Milliseconds that a write, a read or a definition waits for a leader before it fails with 57P03.
+    /// Milliseconds that a write, read or DDL statement waits for a leader before it fails with 57P03.
     pub leader_wait_ms: u64,
-    /// Milliseconds between two rounds of background work: merges, and buckets that KEEP has left behind.
+    /// Milliseconds between two rounds of background work: compaction, and deleting buckets that are older than KEEP.
     pub background_ms: u64,
 }
 
@@ -131,6 +138,7 @@ impl Default for Settings {
 }
 
 impl Settings {
+    /// Returns `clock_proven_s` as a duration.
     pub(crate) fn clock_proven(&self) -> Duration {
         Duration::from_secs(self.clock_proven_s)
     }

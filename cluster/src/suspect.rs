@@ -1,9 +1,10 @@
-//! The suspect rule: a replica that may have lost acknowledged entries decides no election until it has them again.
+//! Keeps a replica that may have lost unsynced log entries out of elections until it has recovered them.
 //!
-//! At WAL_LEVEL 1, or 2 with a period, a power loss may take the end of the log. Such a replica, asked for its vote,
-//! would help a candidate that lacks what this one once acknowledged. So after a start that is neither clean nor in the
-//! same boot of the machine it is marked, durably: it takes entries, but grants no vote and does not campaign until
-//! its synced log reaches what the leader had when it was asked. A group of one has nobody to deceive.
+//! With WAL_LEVEL 1, or WAL_LEVEL 2 with a sync period, a power loss can remove the end of the log. If such a replica
+//! voted, it could elect a candidate that lacks entries which the replica had acknowledged. So a durable *unsynced
+//! marker* is set when a dnode starts after a machine reboot without a clean shutdown. A marked replica accepts
+//! entries, but does not vote or campaign until its synced log reaches the position that the leader reported. A group
+//! with a single replica needs no marker.
 
 use std::io;
 use std::sync::Arc;
@@ -11,7 +12,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use storage::files::{LogFiles, write_durably};
 
-/// Whether one replica is suspect. The mark is a file, so that a second crash does not forget it.
+/// Records that a replica may have lost unsynced log entries. The marker is a file, so that it survives a second crash.
 pub(crate) struct Suspicion {
     files: Arc<dyn LogFiles>,
     name: String,
@@ -19,7 +20,7 @@ pub(crate) struct Suspicion {
 }
 
 impl Suspicion {
-    /// The mark of replica `replica` as it was left, or set if `doubtful`.
+    /// Loads the marker of `replica`. If `doubtful` is true, sets the marker first.
     pub(crate) fn load(files: Arc<dyn LogFiles>, replica: u64, doubtful: bool) -> io::Result<Arc<Self>> {
         let name = format!("suspect-{replica}");
         let marked = files.list()?.contains(&name);
@@ -29,12 +30,12 @@ impl Suspicion {
         Ok(Arc::new(Self { files, name, suspect: AtomicBool::new(marked || doubtful) }))
     }
 
-    /// Whether it grants no votes.
+    /// Returns whether the marker is set, in which case the replica must not vote.
     pub(crate) fn is_suspect(&self) -> bool {
         self.suspect.load(Ordering::Acquire)
     }
 
-    /// Forgets the mark, durably.
+    /// Removes the marker durably.
     pub(crate) fn clear(&self) -> io::Result<()> {
         match self.files.remove(&self.name) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),

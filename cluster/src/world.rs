@@ -1,4 +1,4 @@
-//! All that a dnode knows of the outside: disk, network, clock and randomness. Tests give it another world.
+//! The environment of a dnode: disk, network, clock and randomness. Tests replace these with simulated versions.
 
 use std::io;
 use std::path::Path;
@@ -17,9 +17,10 @@ use tokio::task::JoinHandle;
 use crate::Settings;
 use crate::peers::Network;
 
-/// What time it is.
+/// A source of wall-clock time.
 pub trait Clock: Send + Sync {
-    /// Milliseconds since the epoch. May jump back; whoever needs more keeps its own maximum.
+    /// Returns the milliseconds since the epoch. The value may jump backward, so a caller that needs monotonic time
+    /// must track the maximum itself.
     fn now_ms(&self) -> i64;
 }
 
@@ -34,13 +35,13 @@ impl Clock for SystemClock {
     }
 }
 
-/// Where random numbers come from.
+/// A source of random numbers.
 pub trait Randomness: Send + Sync {
-    /// Any number but zero.
+    /// Returns a random non-zero number.
     fn id(&self) -> u64;
 }
 
-/// The operating system's randomness.
+/// The operating system's random number generator.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SystemRandomness;
 
@@ -50,52 +51,53 @@ impl Randomness for SystemRandomness {
     }
 }
 
-/// Where a dnode keeps its data.
+/// The storage on which a dnode keeps its data.
 pub trait Disk: Send + Sync {
-    /// The flat files of a directory, which is made if it is not there.
+    /// Opens a flat directory of files, and creates the directory if it does not exist.
     ///
     /// # Errors
     ///
-    /// If the directory cannot be made.
+    /// If the directory cannot be created.
     fn files(&self, directory: &Path) -> io::Result<Arc<dyn LogFiles>>;
 
-    /// Reads the log that lies in `files`, and begins to write to it. Blocks.
+    /// Recovers the write-ahead log in `files` and opens it for writing. Blocks.
     ///
     /// # Errors
     ///
-    /// As [`Wal::open`].
+    /// See [`Wal::open`].
     fn log(&self, files: Arc<dyn LogFiles>, settings: WalSettings) -> Result<(Wal, Recovery), Halt> {
         Wal::open(files, settings)
     }
 
-    /// The room on the disk of a data directory, which is there.
+    /// Returns the tracker of disk space for a data directory, which must exist.
     fn space(&self, _directory: &Path) -> Arc<Space> {
         Arc::default()
     }
 
-    /// What the vnodes of a dnode share.
+    /// Creates the storage environment that all vnodes of a dnode share.
     ///
     /// # Errors
     ///
     /// If the block store cannot start.
     fn vnodes(&self, settings: &Settings) -> Result<Arc<StorageEnv>, Halt>;
 
-    /// The system's name for the time since the machine was last started: another one after a power loss.
+    /// Returns the operating system's boot id, which changes whenever the machine restarts, for example after a power
+    /// loss.
     ///
     /// # Errors
     ///
-    /// If the system does not tell.
+    /// If the operating system does not report it.
     fn boot_id(&self) -> Result<String, Halt>;
 
-    /// Bytes that can still be written below `directory`.
+    /// Returns the free space under `directory`, in bytes.
     ///
     /// # Errors
     ///
-    /// If the system does not tell.
+    /// If the operating system does not report it.
     fn free_bytes(&self, directory: &Path) -> io::Result<u64>;
 }
 
-/// The file system.
+/// The real file system.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RealDisk;
 
@@ -130,56 +132,57 @@ impl Disk for RealDisk {
     }
 }
 
-/// The way to other clusters, whose changes this one takes.
+/// Connects to the source clusters of replication links.
 #[async_trait]
 pub trait Sources: Send + Sync {
-    /// Where a URL leads, for people: without a password.
+    /// Returns the hosts of a URL for display, without the password.
     ///
     /// # Errors
     ///
-    /// 22023 if it is none.
+    /// 22023 if the URL is invalid.
     fn hosts(&self, url: &Url) -> model::Result<String>;
 
-    /// Logs in there.
+    /// Connects and logs in to the cluster at `url`.
     ///
     /// # Errors
     ///
-    /// 57P03 if nobody answers; what the server refuses.
+    /// 57P03 if no host responds, or the error with which the server rejects the login.
     async fn connect(&self, url: &Url) -> model::Result<Box<dyn Source>>;
 }
 
-/// One session in another cluster.
+/// A session on the source cluster of a replication link.
 #[async_trait]
 pub trait Source: Send + Sync {
-    /// `SUBSCRIBE`.
+    /// Sends an encoded request with `SUBSCRIBE` and returns the encoded response.
     ///
     /// # Errors
     ///
-    /// As [`Sources::connect`].
+    /// See [`Sources::connect`].
     async fn ask(&self, question: Vec<u8>) -> model::Result<Vec<u8>>;
 }
 
-/// The outside of one dnode.
+/// The external dependencies of a dnode, which tests can replace.
 #[derive(Clone)]
 pub struct World {
-    /// Where it keeps its data.
+    /// The storage for the dnode's data.
     pub disk: Arc<dyn Disk>,
-    /// How it reaches other dnodes.
+    /// The network to the other dnodes.
     pub network: Arc<dyn Network>,
-    /// What time it is.
+    /// The wall clock.
     pub clock: Arc<dyn Clock>,
-    /// Where ids that nobody gives out come from.
+    /// The source of random ids.
     pub randomness: Arc<dyn Randomness>,
-    /// The store that every URL of a backup means, if not the one that it names.
+    /// If set, every backup URL resolves to this object store instead of the one that the URL refers to.
     pub objects: Option<Arc<dyn archive::Objects>>,
-    /// How it reaches other clusters, if it does.
+    /// The connector to the source clusters of replication links, if there is one.
     pub sources: Option<Arc<dyn Sources>>,
-    /// The newest level that this version knows ([`model::level`]): a test may make a dnode older.
+    /// The newest feature level that this version supports ([`model::level`]). Tests lower it to simulate an older
+    /// dnode.
     pub level: u32,
 }
 
 impl World {
-    /// The machine itself, and this way to other dnodes.
+    /// Returns the environment of the real machine, with the given network to other dnodes.
     #[must_use]
     pub fn real(network: Arc<dyn Network>) -> Self {
         Self {
@@ -194,8 +197,10 @@ impl World {
     }
 }
 
-/// Runs `work`, which may block, where it holds nothing up. On a runtime of one thread, which only the simulation has, it
-/// is a task like any other: with a second thread the order of what happens would be chance.
+/// Runs blocking `work` on the blocking thread pool.
+///
+/// On a single-threaded runtime, which only the simulation uses, `work` runs as an ordinary task instead. A second
+/// thread would make the order of events nondeterministic.
 pub(crate) fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
     match Handle::current().runtime_flavor() {
         RuntimeFlavor::CurrentThread => tokio::spawn(async move { work() }),

@@ -1,5 +1,5 @@
-//! Dnodes and mnodes come and go: CREATE DNODE, joining, DROP DNODE, CREATE and DROP MNODE, who is silent, and what all of
-//! them understand.
+//! Catalog changes for cluster membership: creating, joining and dropping dnodes, creating and dropping mnodes, zones,
+//! reachability and the feature level.
 
 use std::collections::BTreeSet;
 
@@ -11,22 +11,24 @@ use super::outlive::named;
 use super::{limits, mnode_replica, moves, placement};
 use crate::identity::FOUNDER;
 
-/// Whether a dnode is one of the cluster: the founder, or one that has joined. One that was only authorised is not.
+/// Returns whether a dnode is a member of the cluster, because it created or joined it. A dnode that CREATE DNODE has
+/// only authorized is not a member yet.
 pub(crate) fn has_joined(catalog: &Catalog, dnode: DnodeId) -> bool {
     dnode == FOUNDER || catalog.joined.contains_key(&dnode)
 }
 
-/// 42704: there is no such dnode.
+/// Returns error 42704 for a dnode that does not exist.
 pub(super) fn no_dnode(dnode: DnodeId) -> Error {
     error!(UndefinedObject, "dnode {} does not exist", dnode.0)
 }
 
-/// 55000: it was authorised, and has never been there.
+/// Returns error 55000 for a dnode that is authorized but has never joined.
 pub(super) fn not_joined(dnode: DnodeId) -> Error {
     error!(ObjectNotInPrerequisiteState, "dnode {} has not joined yet", dnode.0)
-        .with_hint("Start it with --first-ep first")
+        .with_hint("Start the dnode with --first-ep so that it joins the cluster")
 }
 
+/// Applies CREATE DNODE: authorizes a dnode at `endpoint` to join.
 pub(super) fn create(catalog: &mut Catalog, endpoint: &str, support_vnodes: u32, stamp_ms: i64) -> Result<Defined> {
     if catalog.dnodes.values().any(|dnode| dnode.endpoint == endpoint) {
         fail!(DuplicateObject, "dnode \"{endpoint}\" already exists");
@@ -38,6 +40,8 @@ pub(super) fn create(catalog: &mut Catalog, endpoint: &str, support_vnodes: u32,
     Ok(Defined::Done)
 }
 
+/// Records that the dnode at `endpoint` has joined, and returns its id. Rejects a dnode that was dropped, or that
+/// joined earlier with a different `uuid`.
 pub(super) fn join(
     catalog: &mut Catalog,
     endpoint: &str,
@@ -51,7 +55,7 @@ pub(super) fn join(
         (Some(id), _) => id,
         (None, Some((id, _))) => {
             return Err(error!(InsufficientPrivilege, "dnode {} at \"{endpoint}\" was dropped", id.0)
-                .with_hint(format!("CREATE DNODE '{endpoint}' takes a new one from there")));
+                .with_hint(format!("Run CREATE DNODE '{endpoint}' to let a new dnode join from this endpoint")));
         }
         (None, None) => {
             let id = catalog.next.dnode;
@@ -61,16 +65,17 @@ pub(super) fn join(
     };
     match catalog.joined.get(&id) {
         None if id == FOUNDER => {
-            fail!(DuplicateObject, "\"{endpoint}\" is the endpoint of the dnode that founded the cluster")
+            fail!(DuplicateObject, "\"{endpoint}\" is the endpoint of the dnode that created the cluster")
         }
         Some(other) if *other != uuid => {
             return Err(error!(
                 DuplicateObject,
-                "dnode {} has joined from \"{endpoint}\" before, with other data", id.0
+                "dnode {} at \"{endpoint}\" has already joined with a different data directory", id.0
             )
-            .with_detail("A dnode that has lost its data has forgotten what it voted for and acknowledged")
+            .with_detail("A dnode that has lost its data cannot rejoin, because it has lost its votes and acknowledged writes")
             .with_hint(format!(
-                "Start it with its old data directory. If that is lost: DROP DNODE {} FORCE, CREATE DNODE '{endpoint}', and start it again",
+                "Start the dnode with its old data directory. If that is lost, run DROP DNODE {} FORCE and \
+                     CREATE DNODE '{endpoint}', then start the dnode again",
                 id.0
             )));
         }
@@ -85,7 +90,7 @@ pub(super) fn join(
     Ok(Defined::Dnode(id))
 }
 
-/// LEADER_ZONE of a database.
+/// Sets the LEADER_ZONE of a database. An empty `zone` removes it.
 pub(super) fn lead_from(catalog: &mut Catalog, id: DatabaseId, zone: &str) -> Result<Defined> {
     super::database(catalog, id)?;
     catalog.check_zone(zone)?;
@@ -97,7 +102,8 @@ pub(super) fn lead_from(catalog: &mut Catalog, id: DatabaseId, zone: &str) -> Re
     Ok(Defined::Done)
 }
 
-/// A dnode that has moved to another zone is looked at like a new one: what it carries may belong elsewhere.
+/// Sets the zone of a dnode. A dnode whose zone changes is rebalanced like a new one, because its replicas may now
+/// belong elsewhere.
 pub(super) fn set_zone(catalog: &mut Catalog, id: DnodeId, zone: &str) -> Result<Defined> {
     if !catalog.dnodes.contains_key(&id) {
         return Err(no_dnode(id));
@@ -116,6 +122,7 @@ pub(super) fn set_zone(catalog: &mut Catalog, id: DnodeId, zone: &str) -> Result
     Ok(Defined::Done)
 }
 
+/// Applies CREATE MNODE: makes a dnode a voter of the mnode group.
 pub(super) fn create_mnode(catalog: &mut Catalog, dnode: DnodeId, stamp_ms: i64) -> Result<Defined> {
     if !catalog.dnodes.contains_key(&dnode) {
         return Err(no_dnode(dnode));
@@ -127,16 +134,17 @@ pub(super) fn create_mnode(catalog: &mut Catalog, dnode: DnodeId, stamp_ms: i64)
         fail!(ObjectNotInPrerequisiteState, "dnode {} is being dropped", dnode.0);
     }
     if catalog.mnodes.contains_key(&dnode) {
-        fail!(DuplicateObject, "dnode {} has an mnode already", dnode.0);
+        fail!(DuplicateObject, "dnode {} already has an mnode", dnode.0);
     }
     if catalog.mnodes.len() >= limits::MNODES_MAX {
-        fail!(ConfigurationLimitExceeded, "a cluster has at most {} mnodes", limits::MNODES_MAX);
+        fail!(ConfigurationLimitExceeded, "a cluster can have at most {} mnodes", limits::MNODES_MAX);
     }
     catalog.mnodes.insert(dnode, Mnode { replica: mnode_replica(dnode), created_ms: stamp_ms });
     catalog.work.without_mnode.remove(&dnode);
     Ok(Defined::Done)
 }
 
+/// Applies DROP MNODE. The dnode is then not given an mnode automatically again.
 pub(super) fn drop_mnode(catalog: &mut Catalog, dnode: DnodeId) -> Result<Defined> {
     if !catalog.dnodes.contains_key(&dnode) {
         return Err(no_dnode(dnode));
@@ -145,8 +153,8 @@ pub(super) fn drop_mnode(catalog: &mut Catalog, dnode: DnodeId) -> Result<Define
         fail!(UndefinedObject, "dnode {} has no mnode", dnode.0);
     }
     if catalog.mnodes.len() == 1 {
-        return Err(error!(ObjectNotInPrerequisiteState, "dnode {} has the only mnode", dnode.0)
-            .with_hint("CREATE MNODE ON DNODE n makes another one first"));
+        return Err(error!(ObjectNotInPrerequisiteState, "cannot drop the mnode on dnode {}: it is the only mnode", dnode.0)
+            .with_hint("Create another mnode first with CREATE MNODE ON DNODE n"));
     }
     catalog.mnodes.remove(&dnode);
     if catalog.work.draining(dnode).is_none() {
@@ -155,7 +163,7 @@ pub(super) fn drop_mnode(catalog: &mut Catalog, dnode: DnodeId) -> Result<Define
     Ok(Defined::Done)
 }
 
-/// DROP DNODE: begins to move off what is there. It ends with [`gone`].
+/// Applies DROP DNODE: starts moving all replicas off the dnode. [`gone`] completes the drop.
 pub(super) fn drop(catalog: &mut Catalog, id: DnodeId, force: bool, automatic: bool, stamp_ms: i64) -> Result<Defined> {
     let Some(dnode) = catalog.dnodes.get(&id) else { return Err(no_dnode(id)) };
     if !has_joined(catalog, id) {
@@ -163,23 +171,23 @@ pub(super) fn drop(catalog: &mut Catalog, id: DnodeId, force: bool, automatic: b
         return Ok(Defined::Done);
     }
     if let Some(transaction) = catalog.work.draining(id) {
-        return Err(error!(ObjectInUse, "dnode {} is being dropped already", id.0)
-            .with_detail(format!("That is transaction {transaction}"))
-            .with_hint("SHOW TRANSACTIONS tells how far it is"));
+        return Err(error!(ObjectInUse, "dnode {} is already being dropped", id.0)
+            .with_detail(format!("Transaction {transaction} is dropping it"))
+            .with_hint("Use SHOW TRANSACTIONS to see the progress"));
     }
     let endpoint = dnode.endpoint.clone();
     let joined = catalog.dnodes.keys().filter(|other| has_joined(catalog, **other)).count();
     if joined == 1 {
-        fail!(ObjectNotInPrerequisiteState, "dnode {} is the only one of the cluster", id.0);
+        fail!(ObjectNotInPrerequisiteState, "cannot drop dnode {}: it is the only dnode of the cluster", id.0);
     }
     let silent = catalog.work.silent.contains_key(&id);
     if silent && !force {
-        return Err(error!(ObjectNotInPrerequisiteState, "dnode {} does not answer", id.0)
-            .with_detail("Its vnodes cannot be asked to move off")
-            .with_hint(format!("DROP DNODE {} FORCE drops it if the others have all that it has", id.0)));
+        return Err(error!(ObjectNotInPrerequisiteState, "cannot drop dnode {}: it is unreachable", id.0)
+            .with_detail("Its vnodes cannot be moved to other dnodes while it is unreachable")
+            .with_hint(format!("Use DROP DNODE {} FORCE to drop it if the other dnodes have all of its data", id.0)));
     }
     if automatic && catalog.work.silent.len() * 3 > joined {
-        fail!(ObjectNotInPrerequisiteState, "more than a third of the dnodes do not answer");
+        fail!(ObjectNotInPrerequisiteState, "cannot drop a dnode automatically while more than a third of the dnodes are unreachable");
     }
     let transaction = moves::begin(catalog, Purpose::DropDnode { dnode: id, force, automatic }, stamp_ms);
     let concerned: Vec<Vgroup> =
@@ -189,11 +197,11 @@ pub(super) fn drop(catalog: &mut Catalog, id: DnodeId, force: bool, automatic: b
     }
     for vgroup in concerned {
         if !catalog.target(&vgroup).iter().any(|replica| replica.dnode == id) {
-            // It is moving off already.
+            // The vgroup is already moving off this dnode.
             continue;
         }
         let dnodes = elsewhere(catalog, &vgroup, id, force && !automatic)?;
-        // What was under way for this vgroup goes on as a part of this.
+        // A move of this vgroup that is in progress becomes part of this transaction.
         let before = catalog.work.moves.get(&vgroup.id).map(|own| own.transaction);
         moves::aim(catalog, transaction, vgroup.id, &dnodes);
         if let Some(before) = before {
@@ -202,13 +210,14 @@ pub(super) fn drop(catalog: &mut Catalog, id: DnodeId, force: bool, automatic: b
     }
     catalog.work.newcomers.remove(&id);
     if automatic {
-        let message = format!("dnode {} at {endpoint} was silent for too long and is dropped", id.0);
+        let message = format!("dnode {} at {endpoint} was unreachable for too long and is being dropped", id.0);
         moves::alert(catalog, id, "dropped", message, stamp_ms);
     }
     Ok(Defined::Done)
 }
 
-/// The dnodes that are to carry the rows of a vgroup, and not `id`, which is being dropped; `fewer` replicas may have to do.
+/// Chooses the dnodes that will hold a vgroup's data once dnode `id` is dropped. With `fewer`, the vgroup may end up
+/// with fewer replicas if there is no replacement.
 fn elsewhere(catalog: &Catalog, vgroup: &Vgroup, id: DnodeId, fewer: bool) -> Result<Vec<DnodeId>> {
     let rows = catalog.target(vgroup).iter().filter(|replica| !replica.is_witness());
     let mut dnodes: Vec<DnodeId> = rows.map(|replica| replica.dnode).collect();
@@ -218,14 +227,14 @@ fn elsewhere(catalog: &Catalog, vgroup: &Vgroup, id: DnodeId, fewer: bool) -> Re
         let (vgroup, id) = (vgroup.id.0, id.0);
         error!(
             ConfigurationLimitExceeded,
-            "vgroup {vgroup} has a {what} on dnode {id} and no other dnode has room for it, more dnodes are needed"
+            "vgroup {vgroup} has a {what} on dnode {id} and no other dnode can host it, more dnodes are needed"
         )
-        .with_hint("Start another dnode with --first-ep, or ALTER DATABASE … REPLICA to fewer")
+        .with_hint("Start another dnode with --first-ep, or reduce the number of replicas with ALTER DATABASE … REPLICA")
     };
     if let Some(at) = rows_here {
         match placement::substitute(catalog, vgroup, &dnodes) {
             Some(other) => dnodes[at] = other,
-            // Nobody who can be asked is there to say that fewer replicas will do.
+            // No reachable dnode can take the replica, so the vgroup continues with one replica fewer.
             None if fewer && dnodes.len() > 1 => {
                 dnodes.remove(at);
             }
@@ -238,7 +247,7 @@ fn elsewhere(catalog: &Catalog, vgroup: &Vgroup, id: DnodeId, fewer: bool) -> Re
     Ok(dnodes)
 }
 
-/// Refuses to drop a dnode if in one of these vgroups those that answer are no majority without it.
+/// Rejects dropping dnode `without` if the remaining reachable replicas of any of `vgroups` would not form a quorum.
 fn keep_quorum(catalog: &Catalog, vgroups: &[Vgroup], without: DnodeId) -> Result<()> {
     let lost = |vgroup: &&Vgroup| {
         let votes = vgroup.replicas.iter().filter(|replica| replica.dnode != without);
@@ -253,24 +262,25 @@ fn keep_quorum(catalog: &Catalog, vgroups: &[Vgroup], without: DnodeId) -> Resul
     let (lost, dnode) = (lost.join(", "), named(catalog, without));
     let hint = if catalog.work.silent.contains_key(&without) {
         format!(
-            "Start it again, or another one that carries them. If they never come back: RESTORE VGROUP {lost} ACCEPT DATA LOSS \
-             goes on with what is left, and then the dnode can be dropped"
+            "Restart this dnode or another one that hosts these vgroups. If they are permanently lost, run \
+                 RESTORE VGROUP {lost} ACCEPT DATA LOSS to continue with the remaining replicas, then drop the \
+                 dnode"
         )
     } else {
-        "It answers: drop it without FORCE".to_owned()
+        "The dnode is reachable, so drop it without FORCE".to_owned()
     };
     Err(error!(
         ObjectNotInPrerequisiteState,
-        "{dnode} cannot be dropped: without it vgroup {lost} would lose the majority of the replicas, and with it rows"
+        "{dnode} cannot be dropped: vgroup {lost} would lose its quorum and could lose rows"
     )
     .with_hint(hint))
 }
 
-/// Nothing is left on a dnode that is being dropped: from now on it is refused.
+/// Completes DROP DNODE once the dnode hosts no replicas. From then on, the other dnodes reject its requests.
 pub(super) fn gone(catalog: &mut Catalog, id: DnodeId, stamp_ms: i64) -> Result<Defined> {
     let Some(transaction) = catalog.work.draining(id) else { return Ok(Defined::Existed) };
     if !moves::is_empty(catalog, id) || catalog.mnodes.contains_key(&id) {
-        fail!(ObjectNotInPrerequisiteState, "dnode {} still carries something", id.0);
+        fail!(ObjectNotInPrerequisiteState, "dnode {} still hosts a replica or an mnode", id.0);
     }
     let Some(dnode) = catalog.dnodes.remove(&id) else { return Ok(Defined::Existed) };
     let uuid = catalog.joined.remove(&id).unwrap_or(0);
@@ -284,9 +294,10 @@ pub(super) fn gone(catalog: &mut Catalog, id: DnodeId, stamp_ms: i64) -> Result<
     Ok(Defined::Done)
 }
 
+/// Marks a dnode as unreachable and raises an alert.
 pub(super) fn silent(catalog: &mut Catalog, id: DnodeId, stamp_ms: i64) -> Defined {
     let Some(dnode) = catalog.dnodes.get(&id) else { return Defined::Existed };
-    let message = format!("dnode {} at {} does not answer", id.0, dnode.endpoint);
+    let message = format!("dnode {} at {} is unreachable", id.0, dnode.endpoint);
     if catalog.work.silent.contains_key(&id) {
         return Defined::Existed;
     }
@@ -295,22 +306,24 @@ pub(super) fn silent(catalog: &mut Catalog, id: DnodeId, stamp_ms: i64) -> Defin
     Defined::Done
 }
 
+/// Marks a dnode as reachable again and records that in an alert.
 pub(super) fn heard(catalog: &mut Catalog, id: DnodeId, stamp_ms: i64) -> Defined {
     if catalog.work.silent.remove(&id).is_none() {
         return Defined::Existed;
     }
-    moves::alert(catalog, id, "online", format!("dnode {} answers again", id.0), stamp_ms);
+    moves::alert(catalog, id, "online", format!("dnode {} is reachable again", id.0), stamp_ms);
     Defined::Done
 }
 
-/// All dnodes understand more than before. One that has joined since they were asked is asked first.
+/// Raises the cluster's feature level. Fails if any member is missing from `known_by`, the dnodes that confirmed
+/// support for the level; this happens if a dnode joined after they were polled.
 pub(super) fn raise(catalog: &mut Catalog, level: u32, known_by: &BTreeSet<DnodeId>) -> Result<Defined> {
     if level <= catalog.level {
         return Ok(Defined::Existed);
     }
     let mut joined = catalog.dnodes.keys().filter(|dnode| has_joined(catalog, **dnode));
     if let Some(other) = joined.find(|dnode| !known_by.contains(dnode)) {
-        fail!(ObjectNotInPrerequisiteState, "dnode {} has not said that it knows level {level}", other.0);
+        fail!(ObjectNotInPrerequisiteState, "dnode {} has not confirmed that it supports feature level {level}", other.0);
     }
     catalog.level = level;
     Ok(Defined::Done)

@@ -1,71 +1,72 @@
-//! Limits of names, tables and options. The numbers are TDengine's.
+//! Limits on names, tables and database options. The values match TDengine's.
 
 use model::options::DatabaseOptions;
 use model::schema::{Column, RelationKind};
 use model::{DataType, Result, fail};
 
-/// Bytes of a database name.
+/// The maximum length of a database name, in bytes.
 pub(super) const DATABASE_NAME_BYTES: usize = 64;
-/// Bytes of the name of a table, super table or view.
+/// The maximum length of a table, super table or view name, in bytes.
 pub(super) const TABLE_NAME_BYTES: usize = 192;
-/// Bytes of the name of a column or tag.
+/// The maximum length of a column or tag name, in bytes.
 pub(super) const COLUMN_NAME_BYTES: usize = 64;
-/// Bytes of the name of a zone.
+/// The maximum length of a zone name, in bytes.
 pub(super) const ZONE_NAME_BYTES: usize = 64;
-/// Bytes of a user name.
+/// The maximum length of a user name, in bytes.
 pub(super) const USER_NAME_BYTES: usize = 23;
-/// Columns and tags of one relation together.
+/// The maximum number of columns plus tags in a relation.
 const COLUMNS_MAX: usize = 4096;
-/// Tags of one super table.
+/// The maximum number of tags in a super table.
 const TAGS_MAX: usize = 128;
-/// Bytes of all tags of one table together.
+/// The maximum total size of a table's tags, in bytes.
 const TAG_BYTES_MAX: u64 = 16 * 1024;
-/// Bytes of one row.
+/// The maximum size of a row, in bytes.
 const ROW_BYTES_MAX: u64 = 65_531;
-/// Bytes of one VARCHAR, VARBINARY or GEOMETRY.
+/// The maximum length of a VARCHAR, VARBINARY or GEOMETRY, in bytes.
 const VARCHAR_MAX: u32 = 65_517;
-/// Characters of one NCHAR.
+/// The maximum length of an NCHAR, in characters.
 const NCHAR_MAX: u32 = 16_379;
-/// Vgroups of one database.
+/// The maximum number of vgroups in a database.
 pub(super) const VGROUPS_MAX: u32 = 1024;
-/// Replicas of the mnode group.
+/// The maximum number of mnodes in a cluster.
 pub(super) const MNODES_MAX: usize = 3;
-/// Replicas of one vgroup.
+/// The maximum number of replicas of a vgroup.
 const REPLICA_MAX: u8 = 5;
 
-/// Whether `name` can name a `what`.
+/// Checks that `name` is valid for an object of the kind `what`, such as "table" or "column".
 pub(super) fn name(what: &str, name: &str, bytes_max: usize) -> Result<()> {
     if name.is_empty() {
         fail!(InvalidName, "the name of a {what} must not be empty");
     }
     if name.len() > bytes_max {
-        fail!(InvalidName, "name of {what} \"{name}\" is too long: {} bytes, at most {bytes_max}", name.len());
+        fail!(InvalidName, "name of {what} \"{name}\" is too long: {} bytes, the maximum is {bytes_max}", name.len());
     }
     if name.contains('\0') || (what != "column" && what != "tag" && name.contains('.')) {
-        fail!(InvalidName, "name of {what} \"{name}\" holds a character that names cannot have");
+        fail!(InvalidName, "name of {what} \"{name}\" contains an invalid character");
     }
     Ok(())
 }
 
-/// Whether a comment fits.
+/// Checks that a comment is not too long.
 pub(super) fn comment(comment: Option<&String>) -> Result<()> {
     comment.map_or(Ok(()), |text| model::schema::check_comment(text))
 }
 
-/// Whether a database can have these options at all. The parser refuses most of this with a position.
+/// Checks that database options are valid. The parser already rejects most invalid values, and can report their
+/// position.
 pub(super) fn options(options: &DatabaseOptions) -> Result<()> {
     if !(1..=VGROUPS_MAX).contains(&options.vgroups) {
-        fail!(InvalidParameterValue, "VGROUPS must be 1 to {VGROUPS_MAX}, not {}", options.vgroups);
+        fail!(InvalidParameterValue, "VGROUPS must be between 1 and {VGROUPS_MAX}, not {}", options.vgroups);
     }
     if !(1..=REPLICA_MAX).contains(&options.replica) {
-        fail!(InvalidParameterValue, "REPLICA must be 1 to {REPLICA_MAX}, not {}", options.replica);
+        fail!(InvalidParameterValue, "REPLICA must be between 1 and {REPLICA_MAX}, not {}", options.replica);
     }
     if options.duration_minutes == 0 {
         fail!(InvalidParameterValue, "DURATION must not be zero");
     }
     let [first, second, third] = options.keep_minutes;
     if first > second || second > third {
-        fail!(InvalidParameterValue, "the three times of KEEP must not get shorter: {first}m,{second}m,{third}m");
+        fail!(InvalidParameterValue, "the three KEEP values must not decrease: {first}m,{second}m,{third}m");
     }
     if third < options.duration_minutes {
         let duration = options.duration_minutes;
@@ -74,7 +75,7 @@ pub(super) fn options(options: &DatabaseOptions) -> Result<()> {
     comment(options.comment.as_ref())
 }
 
-/// Whether ALTER DATABASE may turn `old` into `new`.
+/// Checks that ALTER DATABASE may change the options from `old` to `new`.
 pub(super) fn alterable(old: &DatabaseOptions, new: &DatabaseOptions) -> Result<()> {
     let fixed = [
         ("PRECISION", old.precision != new.precision),
@@ -88,13 +89,13 @@ pub(super) fn alterable(old: &DatabaseOptions, new: &DatabaseOptions) -> Result<
     match fixed.iter().find(|(_, changed)| *changed) {
         Some((option, _)) => {
             Err(model::error!(FeatureNotSupported, "{option} of an existing database cannot be changed")
-                .with_hint("Create another database with it and copy the tables"))
+                .with_hint("Create a new database with this option and copy the tables into it"))
         }
         None => Ok(()),
     }
 }
 
-/// Whether a column or tag can have this type.
+/// Checks the name, comment and type parameters of a column or tag.
 pub(super) fn column(what: &str, column: &Column) -> Result<()> {
     name(what, &column.name, COLUMN_NAME_BYTES)?;
     comment(column.comment.as_ref())?;
@@ -104,7 +105,7 @@ pub(super) fn column(what: &str, column: &Column) -> Result<()> {
         DataType::Decimal(precision, scale) => {
             let scale_fits = u8::try_from(scale).is_ok_and(|scale| scale <= precision);
             if !(1..=38).contains(&precision) || !scale_fits {
-                fail!(InvalidTableDefinition, "{what} \"{}\" cannot be {}", column.name, column.data_type);
+                fail!(InvalidTableDefinition, "{what} \"{}\" has an invalid precision or scale: {}", column.name, column.data_type);
             }
             return Ok(());
         }
@@ -112,12 +113,12 @@ pub(super) fn column(what: &str, column: &Column) -> Result<()> {
     };
     if length == 0 || length > most {
         let name = column.data_type.name();
-        fail!(InvalidTableDefinition, "{what} \"{}\": the length of {name} is 1 to {most}, not {length}", column.name);
+        fail!(InvalidTableDefinition, "{what} \"{}\": the length of {name} must be between 1 and {most}, not {length}", column.name);
     }
     Ok(())
 }
 
-/// Bytes that a value of this type takes at most in a row, by TDengine's counting.
+/// Returns the maximum size of a column's value in a row, in bytes, as TDengine counts it.
 fn bytes(column: &Column) -> u64 {
     match column.data_type {
         DataType::NChar(n) => u64::from(n) * 4 + 2,
@@ -126,18 +127,19 @@ fn bytes(column: &Column) -> u64 {
     }
 }
 
-/// Whether these columns and tags together make a possible relation. TDengine's bound on a row holds for time series.
+/// Checks the number, total size and name uniqueness of a relation's columns and tags. TDengine's row size limit
+/// applies only to time-series tables.
 pub(super) fn shape(kind: RelationKind, columns: &[Column], tags: &[Column]) -> Result<()> {
     if columns.len() + tags.len() > COLUMNS_MAX {
         let count = columns.len() + tags.len();
-        fail!(TooManyColumns, "a table has at most {COLUMNS_MAX} columns and tags, not {count}");
+        fail!(TooManyColumns, "a table can have at most {COLUMNS_MAX} columns and tags, not {count}");
     }
     if tags.len() > TAGS_MAX {
-        fail!(TooManyColumns, "a super table has at most {TAGS_MAX} tags, not {}", tags.len());
+        fail!(TooManyColumns, "a super table can have at most {TAGS_MAX} tags, not {}", tags.len());
     }
     let row: u64 = columns.iter().map(bytes).sum();
     if kind != RelationKind::Plain && row > ROW_BYTES_MAX {
-        fail!(TooManyColumns, "a row has at most {ROW_BYTES_MAX} bytes, these columns make {row}");
+        fail!(TooManyColumns, "row is too large: the columns total {row} bytes, the maximum is {ROW_BYTES_MAX}");
     }
     let json = tags.iter().any(|tag| tag.data_type == DataType::Json);
     if json && tags.len() > 1 {
@@ -145,7 +147,7 @@ pub(super) fn shape(kind: RelationKind, columns: &[Column], tags: &[Column]) -> 
     }
     let tag_bytes: u64 = tags.iter().map(bytes).sum();
     if tag_bytes > TAG_BYTES_MAX {
-        fail!(TooManyColumns, "all tags together have at most {TAG_BYTES_MAX} bytes, these make {tag_bytes}");
+        fail!(TooManyColumns, "tags are too large: they total {tag_bytes} bytes, the maximum is {TAG_BYTES_MAX}");
     }
     let mut seen = std::collections::BTreeSet::new();
     match columns.iter().chain(tags).find(|column| !seen.insert(column.name.as_str())) {

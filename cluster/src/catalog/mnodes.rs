@@ -1,4 +1,5 @@
-//! Mnodes in different zones: whoever joins first gets one, so they move when there are better places.
+//! Spreads mnodes over zones. The first dnodes to join become mnodes, so an mnode moves when a dnode in a better zone
+//! appears.
 
 use model::catalog::Defined;
 use model::{Catalog, DnodeId, Result};
@@ -6,8 +7,11 @@ use model::{Catalog, DnodeId, Result};
 use super::dnodes;
 use super::placement::in_zone_of;
 
-/// An mnode that shares its zone, and a dnode where it would share it with fewer. `able` says who could vote now: all mnodes
-/// must, since a move needs a majority of the old and the new. Of equals the one of `leader` stays.
+/// Finds an mnode that shares its zone with other mnodes, and a dnode where it would share a zone with fewer. Returns
+/// both as `(from, to)`.
+///
+/// `able` reports whether a dnode can vote now. All mnodes must be able to, because a move needs a quorum of both the
+/// old and the new members. In a tie, the mnode on `leader` stays.
 pub(crate) fn better_place(
     catalog: &Catalog,
     leader: DnodeId,
@@ -20,14 +24,15 @@ pub(crate) fn better_place(
     }
     let from = *all.iter().max_by_key(|dnode| (in_zone_of(catalog, **dnode, &all), **dnode != leader))?;
     let others: Vec<DnodeId> = all.iter().copied().filter(|dnode| *dnode != from).collect();
-    // A dnode without a zone may be about to say it. An arbitrator stands apart by its purpose.
+    // Skip dnodes without a zone, which may be about to report one. An arbitrator is assumed to be in a separate zone.
     let places = catalog.dnodes.values().filter(|to| work.zones.contains_key(&to.id) || to.is_arbitrator());
     let free = places.filter(|to| stays(to.id) && !all.contains(&to.id) && !work.without_mnode.contains(&to.id));
     let (company, _, to) = free.map(|to| (in_zone_of(catalog, to.id, &others), to.is_arbitrator(), to.id)).min()?;
     (company < in_zone_of(catalog, from, &others)).then_some((from, to))
 }
 
-/// In one step, so that there are never fewer, and without exempting `from`.
+/// Moves an mnode in one step, so that the number of mnodes never drops. Unlike DROP MNODE, this does not exclude
+/// `from` from getting an mnode again.
 pub(super) fn relocate(catalog: &mut Catalog, from: DnodeId, to: DnodeId, stamp_ms: i64) -> Result<Defined> {
     if catalog.mnodes.remove(&from).is_none() {
         return Ok(Defined::Existed);

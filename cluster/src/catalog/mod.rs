@@ -1,7 +1,8 @@
-//! What the mnode group agrees on: [`apply`] makes the next [`Catalog`] from a [`CatalogChange`].
+//! The state transitions of the catalog, which the mnode group replicates. [`apply`] computes the next [`Catalog`] from
+//! a [`CatalogChange`].
 //!
-//! Pure: the same catalog, change and stamp give the same answer on every replica. All refusals of DDL that need
-//! nothing but metadata are here, so that a race between two sessions is decided by the log and by nothing else.
+//! The code is deterministic: the same catalog, change and timestamp give the same result on every replica. All DDL
+//! checks that need only metadata are made here, so that the log order alone decides a race between two sessions.
 
 mod dnodes;
 mod limits;
@@ -28,21 +29,21 @@ use crate::identity::FOUNDER;
 pub(crate) use dnodes::has_joined;
 use dnodes::{no_dnode, not_joined};
 
-/// Databases that are made of system tables.
+/// The names of the databases that consist of system tables.
 pub const SYSTEM_DATABASES: [&str; 3] = ["information_schema", "performance_schema", "pg_catalog"];
 
-/// A database that is there from the start, because every client of PostgreSQL expects it.
+/// The database that every new cluster has, because PostgreSQL clients expect it.
 pub(crate) const FIRST_DATABASE: &str = "postgres";
 
-/// The user that founds a cluster.
+/// The name of the superuser that every new cluster has.
 pub const ROOT: &str = "root";
 
-/// The catalog after `change`, and what the change gave. `stamp_ms` is the leader's time. The index of the result is
-/// the one of `catalog`: whoever knows the log position sets it.
+/// Applies `change` and returns the new catalog and the result of the change. `stamp_ms` is the leader's time. The new
+/// catalog keeps the index of `catalog`; the caller, which knows the log position, must update it.
 ///
 /// # Errors
 ///
-/// The refusal as the client is to see it; the catalog stays as it is.
+/// The error to report to the client if the change is rejected. The catalog is then unchanged.
 pub fn apply(catalog: &Catalog, change: &CatalogChange, stamp_ms: i64) -> Result<(Catalog, Defined)> {
     recovery::standby::admit(catalog, change)?;
     recovery::archival::admit(catalog, change)?;
@@ -122,7 +123,7 @@ fn found(
     stamp_ms: i64,
 ) -> Result<Defined> {
     if catalog.cluster_id != 0 {
-        fail!(DuplicateObject, "the cluster was founded before");
+        fail!(DuplicateObject, "the cluster is already initialized");
     }
     let dnode = catalog.next.dnode;
     let replica = catalog.next.replica;
@@ -152,9 +153,11 @@ const fn take_writer(catalog: &mut Catalog) -> Defined {
     Defined::Writer(catalog.next.writer - 1)
 }
 
-/// The replica of the mnode group that a dnode carries: every dnode follows that group, and an mnode also votes in it.
-/// Dnode ids are never reused, so these are not either; they lie beyond all replicas that the catalog gives out. The
-/// founder's came from there.
+/// Returns the id of a dnode's replica of the mnode group. Every dnode replicates that group, but only mnodes vote in
+/// it.
+///
+/// Dnode ids are never reused, so these ids are not either. They are above all replica ids that the catalog allocates.
+/// The exception is the first dnode, whose replica id the catalog did allocate.
 pub(crate) fn mnode_replica(dnode: DnodeId) -> u64 {
     if dnode == FOUNDER { 1 } else { 1 << 32 | u64::from(dnode.0) }
 }
@@ -194,23 +197,24 @@ fn create_database(
     Ok(Defined::Done)
 }
 
-/// Refuses the name of a new database that is none, or another one's which it may not `replace`.
+/// Checks that `name` is valid for a new database and not in use. With `replace`, an existing database may have the
+/// name.
 fn free_name(catalog: &Catalog, name: &str, replace: bool) -> Result<()> {
     limits::name("database", name, limits::DATABASE_NAME_BYTES)?;
     if SYSTEM_DATABASES.contains(&name) {
-        fail!(DuplicateDatabase, "database \"{name}\" is made of system tables and cannot be created");
+        fail!(DuplicateDatabase, "database name \"{name}\" is reserved for system tables");
     }
     if catalog.databases.contains_key(name) && !replace {
         fail!(DuplicateDatabase, "database \"{name}\" already exists");
     }
     match recovery::restores(catalog).find(|(_, restore)| restore.slice.database.name == name) {
         Some((id, _)) => Err(error!(DuplicateDatabase, "database \"{name}\" is being restored")
-            .with_hint(format!("SHOW TRANSACTIONS tells how far it is; KILL TRANSACTION {id} ends it"))),
+            .with_hint(format!("Use SHOW TRANSACTIONS to see the progress of the restore, or KILL TRANSACTION {id} to cancel it"))),
         None => Ok(()),
     }
 }
 
-/// Refuses a name that no table can have.
+/// Checks that `name` is a valid table name.
 pub(crate) fn check_table_name(name: &str) -> Result<()> {
     limits::name("table", name, limits::TABLE_NAME_BYTES)
 }
@@ -263,12 +267,12 @@ fn drop_view(catalog: &mut Catalog, id: DatabaseId, name: &str) -> Result<Define
     }
 }
 
-/// The database of this id, or 3D000.
+/// Returns the database with this id, or error 3D000.
 fn database(catalog: &Catalog, id: DatabaseId) -> Result<&Arc<Database>> {
     catalog.database_by_id(id).ok_or_else(|| gone(id))
 }
 
-/// The same to be changed; shared parts are copied first.
+/// Returns the database with this id for modification, and copies it first if it is shared.
 fn database_mut(catalog: &mut Catalog, id: DatabaseId) -> Result<&mut Database> {
     let found = catalog.databases.values_mut().find(|database| database.id == id);
     found.map(Arc::make_mut).ok_or_else(|| gone(id))
@@ -276,13 +280,13 @@ fn database_mut(catalog: &mut Catalog, id: DatabaseId) -> Result<&mut Database> 
 
 fn gone(id: DatabaseId) -> model::Error {
     error!(InvalidCatalogName, "database {id} does not exist")
-        .with_detail("It was dropped while the statement was on its way")
+        .with_detail("It was dropped while the statement was running")
 }
 
-/// The vgroup of this id, or 42704.
+/// Returns the vgroup with this id, or error 42704.
 fn vgroup(catalog: &Catalog, id: VgroupId) -> Result<&Vgroup> {
     catalog.vgroups.get(&id).ok_or_else(|| {
-        error!(UndefinedObject, "vgroup {} does not exist", id.0).with_hint("SHOW VGROUPS lists those of a database")
+        error!(UndefinedObject, "vgroup {} does not exist", id.0).with_hint("Use SHOW VGROUPS to list the vgroups of a database")
     })
 }
 

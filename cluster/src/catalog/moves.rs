@@ -1,7 +1,8 @@
-//! Who is to carry a vgroup, and what changes that: REDISTRIBUTE, BALANCE, ALTER DATABASE … REPLICA, KILL TRANSACTION.
+//! Catalog changes that move the replicas of vgroups: REDISTRIBUTE, BALANCE, ALTER DATABASE … REPLICA and KILL
+//! TRANSACTION.
 //!
-//! A move in the catalog is only an aim. The leader of the vgroup makes it true (`node/mover.rs`) and says
-//! [`done`]; until then every replica that was ever part of the move stays where it is.
+//! The catalog only records the target replicas of a move. The vgroup's leader carries the move out (`node/mover.rs`)
+//! and then reports [`done`]. Until then, every replica that was ever part of the move is kept.
 
 use model::catalog::{Defined, Replica};
 use model::moves::{ALERTS_MAX, Alert, Move, Purpose, Transaction};
@@ -9,15 +10,15 @@ use model::{Catalog, DatabaseId, DnodeId, Error, Result, VgroupId, error, fail};
 
 use super::{placement, vgroup};
 
-/// Moves that are under way at once in a cluster; the others wait for their turn.
+/// The maximum number of concurrent moves in a cluster. Further moves wait.
 const MOVES_MAX: usize = 4;
 
-/// The moves whose turn it is. One whose new dnode is silent lets others go first.
+/// Returns the vgroups whose moves may run now. A move to an unreachable dnode is queued after the others.
 pub(crate) fn under_way(catalog: &Catalog) -> Vec<VgroupId> {
     let work = &catalog.work;
     let waits =
         |own: &Move| own.target.iter().any(|new| work.silent.contains_key(&new.dnode) && own.made.contains(new));
-    // Writers wait for splits.
+    // Splits go first, because they block writers.
     let rank =
         |(vgroup, own): (&VgroupId, &Move)| (catalog.split_of(*vgroup).is_none(), waits(own), own.transaction, *vgroup);
     let mut all: Vec<(bool, bool, u64, VgroupId)> = work.moves.iter().map(rank).collect();
@@ -25,7 +26,7 @@ pub(crate) fn under_way(catalog: &Catalog) -> Vec<VgroupId> {
     all.into_iter().take(MOVES_MAX).map(|(.., vgroup)| vgroup).collect()
 }
 
-/// 55006: one move per vgroup at a time.
+/// Returns error 55006 if the vgroup is being moved. A vgroup can have only one move at a time.
 pub(super) fn at_rest(catalog: &Catalog, id: VgroupId) -> Result<()> {
     match catalog.work.moves.get(&id) {
         Some(under_way) => Err(busy(id, under_way.transaction)),
@@ -34,12 +35,12 @@ pub(super) fn at_rest(catalog: &Catalog, id: VgroupId) -> Result<()> {
 }
 
 fn busy(id: VgroupId, transaction: u64) -> Error {
-    error!(ObjectInUse, "the replicas of vgroup {} are being changed already", id.0)
-        .with_detail(format!("That is transaction {transaction}"))
-        .with_hint(format!("SHOW TRANSACTIONS tells how far it is; KILL TRANSACTION {transaction} undoes it"))
+    error!(ObjectInUse, "the replicas of vgroup {} are already being changed", id.0)
+        .with_detail(format!("Transaction {transaction} is changing them"))
+        .with_hint(format!("Use SHOW TRANSACTIONS to see the progress, or KILL TRANSACTION {transaction} to roll it back"))
 }
 
-/// Gives a number to what begins now.
+/// Registers a new cluster transaction and returns its id.
 pub(super) fn begin(catalog: &mut Catalog, purpose: Purpose, stamp_ms: i64) -> u64 {
     let work = &mut catalog.work;
     work.last_transaction += 1;
@@ -48,8 +49,8 @@ pub(super) fn begin(catalog: &mut Catalog, purpose: Purpose, stamp_ms: i64) -> u
     work.last_transaction
 }
 
-/// Has `dnodes` carry the rows of a vgroup in the end, with a witness if they are an even number and there is a place for
-/// one. Those that carry it keep their replica; the others get one of their own.
+/// Sets the target replicas of a vgroup to `dnodes`, plus a witness if their number is even and a dnode can host one. A
+/// dnode that already has a replica keeps it; the others get new replicas.
 pub(super) fn aim(catalog: &mut Catalog, transaction: u64, id: VgroupId, dnodes: &[DnodeId]) {
     super::split::give_up(catalog, id);
     let Some(vgroup) = catalog.vgroups.get(&id) else { return };
@@ -74,7 +75,8 @@ pub(super) fn aim(catalog: &mut Catalog, transaction: u64, id: VgroupId, dnodes:
     catalog.work.moves.insert(id, Move { transaction, target, made });
 }
 
-/// Forgets a transaction that has nothing left to do. One that drops a dnode ends with the dnode; backups and restores have no moves.
+/// Removes a transaction that has no moves left. DROP DNODE, backup and restore transactions are kept unless they were
+/// killed, because they end by other means.
 pub(super) fn settle(catalog: &mut Catalog, transaction: u64) {
     let work = &mut catalog.work;
     let open = work.moves.values().any(|own| own.transaction == transaction);
@@ -86,7 +88,7 @@ pub(super) fn settle(catalog: &mut Catalog, transaction: u64) {
     }
 }
 
-/// After vgroups are gone.
+/// Removes the moves and other records of vgroups and databases that no longer exist.
 pub(super) fn forget_dropped(catalog: &mut Catalog) {
     let Catalog { work, vgroups, databases, .. } = catalog;
     work.leader_zones.retain(|id, _| databases.values().any(|database| database.id == *id));
@@ -98,6 +100,7 @@ pub(super) fn forget_dropped(catalog: &mut Catalog) {
     }
 }
 
+/// Applies REDISTRIBUTE VGROUP: starts moving the vgroup's replicas to `dnodes`.
 pub(super) fn redistribute(catalog: &mut Catalog, id: VgroupId, dnodes: &[DnodeId], stamp_ms: i64) -> Result<Defined> {
     let own = vgroup(catalog, id)?;
     at_rest(catalog, id)?;
@@ -105,16 +108,16 @@ pub(super) fn redistribute(catalog: &mut Catalog, id: VgroupId, dnodes: &[DnodeI
     if dnodes.len() != have {
         return Err(error!(
             InvalidParameterValue,
-            "vgroup {} has {have} replicas and {} dnodes were given",
+            "vgroup {} has {have} replicas, but {} dnodes were specified",
             id.0,
             dnodes.len()
         )
-        .with_hint("ALTER DATABASE … REPLICA changes how many there are"));
+        .with_hint("Use ALTER DATABASE … REPLICA to change the number of replicas"));
     }
     let mut seen = std::collections::BTreeSet::new();
     for dnode in dnodes {
         if !seen.insert(*dnode) {
-            fail!(InvalidParameterValue, "dnode {} was given twice", dnode.0);
+            fail!(InvalidParameterValue, "dnode {} specified more than once", dnode.0);
         }
         if own.vnodes().all(|replica| replica.dnode != *dnode) {
             placement::may_carry(catalog, *dnode)?;
@@ -128,7 +131,7 @@ pub(super) fn redistribute(catalog: &mut Catalog, id: VgroupId, dnodes: &[DnodeI
     Ok(Defined::Done)
 }
 
-/// ALTER DATABASE … REPLICA: `before` replicas become `replica`, in every vgroup.
+/// Applies ALTER DATABASE … REPLICA: changes every vgroup of the database from `before` to `replica` replicas.
 pub(super) fn replica(catalog: &mut Catalog, id: DatabaseId, before: u8, replica: u8, stamp_ms: i64) -> Result<()> {
     placement::enough(catalog, replica)?;
     let vgroups = super::database(catalog, id)?.vgroups.clone();
@@ -142,7 +145,8 @@ pub(super) fn replica(catalog: &mut Catalog, id: DatabaseId, before: u8, replica
     Ok(())
 }
 
-/// Replicas that are missing are made where there is room, witnesses go to an arbitrator, and all are spread evenly.
+/// Applies BALANCE VGROUP: creates missing replicas where there is capacity, moves witnesses to an arbitrator, and
+/// spreads replicas evenly.
 pub(super) fn balance(catalog: &mut Catalog, stamp_ms: i64) -> Defined {
     let transaction = begin(catalog, Purpose::Balance, stamp_ms);
     catalog.work.newcomers.clear();
@@ -175,7 +179,7 @@ pub(super) fn balance(catalog: &mut Catalog, stamp_ms: i64) -> Defined {
     Defined::Done
 }
 
-/// The vgroup's group has the members that its move wants.
+/// Completes a move after the vgroup's Raft membership has reached the target replicas.
 pub(super) fn done(catalog: &mut Catalog, id: VgroupId, transaction: u64) -> Defined {
     if catalog.work.moves.get(&id).is_none_or(|own| own.transaction != transaction) {
         return Defined::Existed;
@@ -191,11 +195,12 @@ pub(super) fn done(catalog: &mut Catalog, id: VgroupId, transaction: u64) -> Def
     Defined::Done
 }
 
-/// Turns round what a transaction has begun. What it has done already is undone too where that is part of one aim.
+/// Applies KILL TRANSACTION: reverses the moves in progress. For ALTER DATABASE … REPLICA, completed moves are reversed
+/// too. A backup, restore or split is canceled.
 pub(super) fn kill(catalog: &mut Catalog, id: u64) -> Result<Defined> {
     let Some(own) = catalog.work.transactions.get_mut(&id) else {
         return Err(error!(UndefinedObject, "transaction {id} does not exist")
-            .with_hint("SHOW TRANSACTIONS lists those that are under way"));
+            .with_hint("Use SHOW TRANSACTIONS to list the transactions in progress"));
     };
     if matches!(own.purpose, Purpose::Backup(_) | Purpose::Restore(_)) {
         return Ok(super::recovery::end(catalog, id, Err(error!(QueryCanceled, "transaction {id} was killed"))));
@@ -231,28 +236,29 @@ pub(super) fn kill(catalog: &mut Catalog, id: u64) -> Result<Defined> {
     Ok(Defined::Done)
 }
 
-/// RESTORE VGROUP … ACCEPT DATA LOSS.
+/// Applies RESTORE VGROUP … ACCEPT DATA LOSS to a vgroup that still has a quorum, so that it stops waiting for its
+/// unreachable replicas.
 pub(super) fn accept_loss(catalog: &mut Catalog, id: VgroupId, stamp_ms: i64) -> Result<Defined> {
     let own = vgroup(catalog, id)?;
     let silent = |replica: &&Replica| catalog.work.silent.contains_key(&replica.dnode);
     let Some(missing) = own.replicas.iter().find(silent).map(|replica| replica.dnode) else {
-        return Err(error!(ObjectNotInPrerequisiteState, "all replicas of vgroup {} answer", id.0)
-            .with_hint("A dnode counts as silent after five seconds; see SHOW ALERTS and SHOW VNODES"));
+        return Err(error!(ObjectNotInPrerequisiteState, "cannot restore vgroup {}: all of its replicas are reachable", id.0)
+            .with_hint("A dnode is considered unreachable after five seconds; see SHOW ALERTS and SHOW VNODES"));
     };
     let votes = own.replicas.iter().filter(|replica| !silent(replica)).count();
     if votes <= own.replicas.len() / 2 {
-        return Err(error!(ObjectNotInPrerequisiteState, "no majority of the replicas of vgroup {} answers", id.0)
-            .with_hint("Start more of their dnodes: SHOW VGROUPS lists them"));
+        return Err(error!(ObjectNotInPrerequisiteState, "cannot restore vgroup {}: no quorum of its replicas is reachable", id.0)
+            .with_hint("Start more of the dnodes that host it; SHOW VGROUPS lists them"));
     }
-    // What the parts of a split have may be lost for the rest.
+    // Abort any split: its new vgroups may hold rows that the remaining replicas lack.
     super::split::give_up(catalog, id);
     catalog.work.accepted_losses.insert(id, catalog.index);
-    let message = format!("vgroup {} goes on without replicas that do not answer: the loss of rows was accepted", id.0);
+    let message = format!("vgroup {} continues without its unreachable replicas: data loss was accepted", id.0);
     alert(catalog, missing, "restored", message, stamp_ms);
     Ok(Defined::Done)
 }
 
-/// Tells operators something.
+/// Records an alert for operators in the catalog, and discards the oldest ones above the limit.
 pub(crate) fn alert(catalog: &mut Catalog, dnode: DnodeId, name: &str, message: String, stamp_ms: i64) {
     let alerts = &mut catalog.work.alerts;
     alerts.push(Alert { time_ms: stamp_ms, dnode, name: name.to_owned(), message });
@@ -260,7 +266,7 @@ pub(crate) fn alert(catalog: &mut Catalog, dnode: DnodeId, name: &str, message: 
     alerts.drain(..over);
 }
 
-/// Whether nothing of a dnode is left in any vgroup, nor will be.
+/// Returns whether a dnode has no replica in any vgroup, either now or as the target of a move.
 pub(crate) fn is_empty(catalog: &Catalog, dnode: DnodeId) -> bool {
     catalog.vgroups.values().all(|vgroup| catalog.kept_at(vgroup, dnode).next().is_none())
 }

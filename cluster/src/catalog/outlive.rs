@@ -1,8 +1,8 @@
-//! RESTORE VGROUP … ACCEPT DATA LOSS of a vgroup that has lost the majority of its replicas for good: one of those that are left
-//! goes on alone, and the others are made anew.
+//! Forced quorum recovery: RESTORE VGROUP … ACCEPT DATA LOSS for a vgroup that has permanently lost its quorum. One
+//! surviving replica becomes the only voter, and the other replicas are rebuilt from it.
 //!
-//! It does so in another life, with another id ([`Replica::LIFE`]). So nobody of the old group is heard any more, whatever
-//! became of it: a dnode that comes back finds that the catalog wants nothing of what it has.
+//! The survivor gets a new replica id (see [`Replica::LIFE`]), so messages from members of the old group are ignored.
+//! If one of their dnodes returns, it finds that its replica is no longer in the catalog.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +12,7 @@ use model::{Catalog, DnodeId, Result, VgroupId, error};
 
 use super::{moves, placement, split};
 
-/// A dnode as messages name it: `dnode 3 (db3:6030)`.
+/// Formats a dnode for messages, as in `dnode 3 (db3:6030)`.
 pub(crate) fn named(catalog: &Catalog, id: DnodeId) -> String {
     match catalog.dnodes.get(&id) {
         Some(dnode) => format!("dnode {} ({})", id.0, dnode.endpoint),
@@ -20,19 +20,21 @@ pub(crate) fn named(catalog: &Catalog, id: DnodeId) -> String {
     }
 }
 
-/// The same of several.
+/// Formats several dnodes for messages, separated by commas.
 pub(crate) fn all_named(catalog: &Catalog, ids: impl IntoIterator<Item = DnodeId>) -> String {
     ids.into_iter().map(|id| named(catalog, id)).collect::<Vec<_>>().join(", ")
 }
 
-/// All replicas that may have votes or rows of a vgroup: those of a move that is under way too.
+/// Returns all replicas that may hold votes or rows of a vgroup, including those created by a move in progress.
 pub(crate) fn all(catalog: &Catalog, own: &Vgroup) -> Vec<Replica> {
     let made = catalog.work.moves.get(&own.id).map_or(&[][..], |under_way| &under_way.made);
     own.replicas.iter().chain(made).copied().collect()
 }
 
-/// The dnodes of a vgroup that are `gone`, if it may have lost what the others lack: half of its votes, or of its copies. A witness
-/// votes for no copy that lacks something.
+/// Returns the vgroup's dnodes for which `gone` is true, if they may hold writes that the other replicas lack. That is
+/// the case if they have at least half of the votes or half of the data replicas. Otherwise returns `None`.
+///
+/// Data replicas are counted separately because a witness does not vote for a replica that lacks entries.
 pub(crate) fn missing(catalog: &Catalog, own: &Vgroup, gone: impl Fn(DnodeId) -> bool) -> Option<BTreeSet<DnodeId>> {
     let half = |replicas: &[&Replica]| {
         let missing = replicas.iter().filter(|replica| gone(replica.dnode)).count();
@@ -46,25 +48,27 @@ pub(crate) fn missing(catalog: &Catalog, own: &Vgroup, gone: impl Fn(DnodeId) ->
     (lost(&own.replicas) || lost(catalog.target(own))).then(|| missing.collect())
 }
 
+/// Makes `replica` the only replica of a vgroup that has lost its quorum, and starts rebuilding the others.
 pub(super) fn begin(catalog: &mut Catalog, id: VgroupId, replica: u64, stamp_ms: i64) -> Result<Defined> {
     let own = super::vgroup(catalog, id)?.clone();
     let changed = |why: &str| {
-        error!(ObjectNotInPrerequisiteState, "vgroup {} is not restored: {why}", id.0)
-            .with_hint("SHOW VNODES tells who answers; run the statement again if the vgroup stays without a leader")
+        error!(ObjectNotInPrerequisiteState, "cannot restore vgroup {}: {why}", id.0)
+            .with_hint("Use SHOW VNODES to see which replicas are reachable, and run the statement again if the vgroup \
+                 still has no leader")
     };
     let gone = missing(catalog, &own, |dnode| catalog.work.silent.contains_key(&dnode));
-    let Some(missing) = gone else { return Err(changed("a majority of its replicas answers")) };
+    let Some(missing) = gone else { return Err(changed("a quorum of its replicas is reachable")) };
     let heir = all(catalog, &own).into_iter().find(|place| place.id == replica && !missing.contains(&place.dnode));
-    let Some(heir) = heir else { return Err(changed("the replica that was to go on does not answer")) };
+    let Some(heir) = heir else { return Err(changed("the replica chosen to survive is unreachable")) };
     split::give_up(catalog, id);
     let before = catalog.work.moves.remove(&id).map(|under_way| under_way.transaction);
     if let Some(vgroup) = catalog.vgroups.get_mut(&id) {
         vgroup.replicas = vec![Replica { id: heir.id + Replica::LIFE, ..heir }];
-        // What was meant for the old group is refused, and nobody founds it again.
+        // A new epoch rejects requests meant for the old group, and prevents the group from being initialized again.
         vgroup.epoch += split::EPOCHS;
     }
     let message = format!(
-        "vgroup {} goes on with what {} has; rows that {} had acknowledged without it are lost",
+        "vgroup {} continues with the data of {}; rows that were acknowledged only by {} are lost",
         id.0,
         named(catalog, heir.dnode),
         all_named(catalog, missing.iter().copied())
@@ -77,7 +81,7 @@ pub(super) fn begin(catalog: &mut Catalog, id: VgroupId, replica: u64, stamp_ms:
     Ok(Defined::Done)
 }
 
-/// Has as many other dnodes that answer carry the vgroup too as its database wants.
+/// Starts a move that adds replicas on reachable dnodes, up to the database's REPLICA option.
 fn copy_again(catalog: &mut Catalog, id: VgroupId, stamp_ms: i64) {
     let Some(own) = catalog.vgroups.get(&id).cloned() else { return };
     let wanted = catalog.database_by_id(own.database).map_or(1, |of| usize::from(of.options.replica));
@@ -92,7 +96,7 @@ fn copy_again(catalog: &mut Catalog, id: VgroupId, stamp_ms: i64) {
     }
     let transaction = moves::begin(catalog, Purpose::Balance, stamp_ms);
     moves::aim(catalog, transaction, id, &dnodes);
-    // A witness that does not answer would have the copies wait for it.
+    // Leave out an unreachable witness, because the move would wait for it.
     let answers = |replica: &Replica| !catalog.work.silent.contains_key(&replica.dnode);
     let Some(under_way) = catalog.work.moves.get(&id) else { return };
     let mut under_way = under_way.clone();

@@ -1,8 +1,10 @@
-//! Which dnodes carry the replicas of a vgroup: of a new one, of one that changes, and all of them evenly. And which one
-//! the witness of an even number: never one that carries rows of that vgroup, in the zone with the fewest of them, an arbitrator if
-//! there is one.
+//! Replica placement: chooses the dnodes that host a new or changing vgroup, and balances replicas across dnodes.
 //!
-//! Replicas are on different dnodes always, in different zones and on different hosts where that can be ([`company`]).
+//! The replicas of a vgroup are always on different dnodes, and in different zones and on different hosts where
+//! possible (see [`company`]).
+//!
+//! A vgroup with an even number of replicas also has a witness. The witness is never on a dnode that holds the vgroup's
+//! data. It goes to the zone with the fewest of its replicas, and preferably to an arbitrator.
 
 use std::collections::BTreeMap;
 
@@ -11,18 +13,19 @@ use model::{Catalog, DnodeId, Error, Result, VgroupId, error, fail, level};
 
 use super::has_joined;
 
-/// The dnodes that may carry vnodes: one that was only authorised has never been there, and one that is dropped goes.
+/// Returns the dnodes that are available for placement: those that have joined and are not being dropped.
 fn present(catalog: &Catalog) -> impl Iterator<Item = &Dnode> {
     let stays = |dnode: &&Dnode| has_joined(catalog, dnode.id) && catalog.work.draining(dnode.id).is_none();
     catalog.dnodes.values().filter(stays)
 }
 
-/// Those of them that are no arbitrators, and so may hold rows.
+/// Returns the available dnodes that can hold data, which excludes arbitrators.
 pub(crate) fn carriers(catalog: &Catalog) -> impl Iterator<Item = &Dnode> {
     present(catalog).filter(|dnode| !dnode.is_arbitrator())
 }
 
-/// Whether the cluster has a dnode for each of `replica` replicas, and for the witness of an even number.
+/// Checks that the cluster has a dnode for each of `replica` replicas, and one more for the witness if the number is
+/// even.
 pub(super) fn enough(catalog: &Catalog, replica: u8) -> Result<()> {
     let (dnodes, wanted) = (present(catalog).count(), usize::from(replica));
     let carriers = carriers(catalog).count();
@@ -38,15 +41,17 @@ pub(super) fn enough(catalog: &Catalog, replica: u8) -> Result<()> {
     );
     Err(if witness && carriers >= wanted {
         error.with_hint(
-            "Start one more with --first-ep, or `marigraph arbitrator -p PORT` and name it in the setting arbitrator",
+            "Start one more dnode with --first-ep, or run `marigraph arbitrator -p PORT` and put its \
+                 endpoint in the setting arbitrator",
         )
     } else {
-        error.with_hint("Start more dnodes with --first-ep, or ask for fewer replicas")
+        error.with_hint("Start more dnodes with --first-ep, or request fewer replicas")
     })
 }
 
-/// Where the witness of a vgroup is to be whose rows are on `dnodes`: where it is, unless it has to leave, or could be in a zone
-/// with fewer of them or on an arbitrator. None: an odd number needs no witness, or there is no place.
+/// Chooses the dnode for the witness of a vgroup whose data is on `dnodes`. The witness stays where it is, unless it
+/// must leave, or a zone with fewer of the replicas or an arbitrator is available. Returns `None` if the number of
+/// replicas is odd or no dnode is available.
 pub(super) fn witness(catalog: &Catalog, id: VgroupId, dnodes: &[DnodeId]) -> Option<DnodeId> {
     if !dnodes.len().is_multiple_of(2) {
         return None;
@@ -68,11 +73,11 @@ pub(super) fn witness(catalog: &Catalog, id: VgroupId, dnodes: &[DnodeId]) -> Op
 }
 
 fn exhausted() -> Error {
-    error!(ConfigurationLimitExceeded, "Vnodes exhausted: no dnode may carry another vnode, more dnodes are needed")
+    error!(ConfigurationLimitExceeded, "Vnodes exhausted: no dnode can host another vnode, more dnodes are needed")
 }
 
-/// How many of the `others`, which carry a vgroup too, would be lost together with `dnode`: those in its zone, and those on its
-/// host.
+/// Counts the dnodes in `others` that could fail together with `dnode`. Returns the number in its zone and the number
+/// on its host.
 fn company(catalog: &Catalog, dnode: DnodeId, others: &[DnodeId]) -> (usize, usize) {
     let host = |dnode: DnodeId| {
         let endpoint = &catalog.dnodes.get(&dnode)?.endpoint;
@@ -82,15 +87,16 @@ fn company(catalog: &Catalog, dnode: DnodeId, others: &[DnodeId]) -> (usize, usi
     (in_zone_of(catalog, dnode, others), on_its_host.count())
 }
 
-/// How many of the `others` are in the zone of `dnode`; none if it has no zone.
+/// Counts the dnodes in `others` that are in the zone of `dnode`. Returns 0 if `dnode` has no zone.
 pub(crate) fn in_zone_of(catalog: &Catalog, dnode: DnodeId, others: &[DnodeId]) -> usize {
     let zones = &catalog.work.zones;
     zones.get(&dnode).map_or(0, |zone| others.iter().filter(|other| zones.get(other) == Some(zone)).count())
 }
 
-/// Replicas of one vgroup on distinct dnodes: those that carry the fewest vnodes, the oldest first among equals; and its
-/// witness. A dnode that does not answer comes last, unless it is in a better place and the others are still a majority. Gives out
-/// replica ids.
+/// Places the replicas and the witness of a new vgroup on distinct dnodes, and allocates their replica ids.
+///
+/// Dnodes with the fewest vnodes are preferred, and the oldest wins a tie. An unreachable dnode is chosen last, unless
+/// it improves the spread over zones or hosts and the other replicas still form a quorum.
 pub(super) fn place(catalog: &mut Catalog, replica: u8) -> Result<Vec<Replica>> {
     enough(catalog, replica)?;
     let mut left = free(catalog);
@@ -105,7 +111,8 @@ pub(super) fn place(catalog: &mut Catalog, replica: u8) -> Result<Vec<Replica>> 
         let best = (0..left.len()).min_by_key(rank).ok_or_else(exhausted)?;
         chosen.push(left.swap_remove(best).1);
     }
-    // The last one leads first (see `Node::open`), so those that lead least come last in turn.
+    // The last replica becomes the first leader (see `Node::open`), so put the dnode that leads the fewest vgroups
+    // last.
     if let Some(last) = (0..chosen.len()).min_by_key(|at| (last_of(catalog, chosen[*at]), *at)) {
         chosen[last..].rotate_left(1);
     }
@@ -115,21 +122,21 @@ pub(super) fn place(catalog: &mut Catalog, replica: u8) -> Result<Vec<Replica>> 
     Ok(replicas)
 }
 
-/// One that was never there before.
+/// Allocates a replica on `dnode` with an id that has never been used.
 pub(super) fn new_replica(catalog: &mut Catalog, dnode: DnodeId, witness: bool) -> Replica {
     let id = catalog.next.replica | if witness { Replica::WITNESS } else { 0 };
     catalog.next.replica += 1;
     Replica { id, dnode }
 }
 
-/// Dnodes with room for another vnode, with how many they carry.
+/// Returns the dnodes that can host another vnode, each with its current number of vnodes.
 fn free(catalog: &Catalog) -> Vec<(usize, DnodeId)> {
     let loads = present(catalog).map(|dnode| (carried(catalog, dnode.id), dnode));
     let room = loads.filter(|(vnodes, dnode)| *vnodes < dnode.support_vnodes as usize);
     room.map(|(vnodes, dnode)| (vnodes, dnode.id)).collect()
 }
 
-/// Whether a dnode may be given another vnode.
+/// Checks that a dnode can host another vnode.
 pub(super) fn may_carry(catalog: &Catalog, id: DnodeId) -> Result<()> {
     let Some(dnode) = catalog.dnodes.get(&id) else {
         return Err(super::no_dnode(id));
@@ -141,12 +148,13 @@ pub(super) fn may_carry(catalog: &Catalog, id: DnodeId) -> Result<()> {
         fail!(ObjectNotInPrerequisiteState, "dnode {} is being dropped", id.0);
     }
     if carried(catalog, id) >= dnode.support_vnodes as usize {
-        fail!(ConfigurationLimitExceeded, "dnode {} carries as many vnodes as it may: {}", id.0, dnode.support_vnodes);
+        fail!(ConfigurationLimitExceeded, "dnode {} already hosts its maximum of {} vnodes (support_vnodes)", id.0, dnode.support_vnodes);
     }
     Ok(())
 }
 
-/// A dnode for another replica of a vgroup: the one that carries least of those that answer and have no part in it.
+/// Chooses a dnode for an additional replica of a vgroup, among the reachable dnodes that have none and are not in
+/// `besides`. Prefers a separate zone and host, then the fewest vnodes.
 pub(super) fn substitute(catalog: &Catalog, vgroup: &Vgroup, besides: &[DnodeId]) -> Option<DnodeId> {
     let has_part = |dnode: DnodeId| besides.contains(&dnode) || catalog.replica_at(vgroup, dnode).is_some();
     let answers = |dnode: &DnodeId| !catalog.work.silent.contains_key(dnode);
@@ -155,8 +163,8 @@ pub(super) fn substitute(catalog: &Catalog, vgroup: &Vgroup, besides: &[DnodeId]
     others.min_by_key(|other| (company(catalog, other.1, &stay), *other)).map(|(_, dnode)| dnode)
 }
 
-/// The dnodes of a vgroup with one of them replaced that is in the zone or on the host of another one, if a dnode elsewhere has
-/// room.
+/// Looks for a replica that shares a zone or host with another replica of the vgroup and can move to a better dnode.
+/// Returns the vgroup's dnodes after that move.
 pub(super) fn spread(catalog: &Catalog, id: VgroupId) -> Option<Vec<DnodeId>> {
     let vgroup = catalog.vgroups.get(&id)?;
     let rows = catalog.target(vgroup).iter().filter(|replica| !replica.is_witness());
@@ -170,8 +178,8 @@ pub(super) fn spread(catalog: &Catalog, id: VgroupId) -> Option<Vec<DnodeId>> {
     })
 }
 
-/// The dnodes that are to carry the rows of a vgroup with `replica` replicas: those that do, some more, or not those that
-/// carry most.
+/// Returns the dnodes that should hold a vgroup's data when it has `replica` replicas. Adds dnodes to the current ones,
+/// or removes the worst placed and most loaded.
 pub(super) fn resized(catalog: &Catalog, id: VgroupId, replica: usize) -> Result<Vec<DnodeId>> {
     let vgroup = super::vgroup(catalog, id)?;
     let mut dnodes: Vec<DnodeId> = vgroup.vnodes().map(|replica| replica.dnode).collect();
@@ -190,7 +198,8 @@ pub(super) fn resized(catalog: &Catalog, id: VgroupId, replica: usize) -> Result
     Ok(dnodes)
 }
 
-/// A vgroup that a crowded dnode should give to one that carries at least two vnodes less, and its dnodes then.
+/// Finds a vgroup to move from a heavily loaded dnode to one with at least two vnodes fewer. Returns the vgroup and its
+/// dnodes after the move.
 pub(super) fn relief(catalog: &Catalog) -> Option<(VgroupId, Vec<DnodeId>)> {
     let answers = |dnode: &&Dnode| !catalog.work.silent.contains_key(&dnode.id);
     let mut loads: Vec<(usize, DnodeId)> =
@@ -208,7 +217,7 @@ pub(super) fn relief(catalog: &Catalog) -> Option<(VgroupId, Vec<DnodeId>)> {
     None
 }
 
-/// Whether a dnode may give its replica of a vgroup to another one, which is no worse a place.
+/// Returns whether a vgroup's replica can move from `from` to `to` without worsening its spread over zones and hosts.
 fn may_go(catalog: &Catalog, vgroup: &Vgroup, from: DnodeId, to: DnodeId) -> bool {
     let carriers: Vec<DnodeId> = vgroup.vnodes().map(|replica| replica.dnode).collect();
     let others: Vec<DnodeId> = carriers.iter().filter(|dnode| **dnode != from).copied().collect();
@@ -218,13 +227,16 @@ fn may_go(catalog: &Catalog, vgroup: &Vgroup, from: DnodeId, to: DnodeId) -> boo
         && company(catalog, to, &others) <= company(catalog, from, &others)
 }
 
-/// The dnodes of a vgroup with one of them in the place of another.
+/// Returns the dnodes of a vgroup, with `from` replaced by `to`.
 fn gone(vgroup: &Vgroup, from: DnodeId, to: DnodeId) -> Vec<DnodeId> {
     vgroup.vnodes().map(|replica| if replica.dnode == from { to } else { replica.dnode }).collect()
 }
 
-/// Of the vgroups with these `sizes` in bytes one that should leave the dnode that holds most, and its dnodes then: for one that
-/// holds less by more than `apart` bytes, and a quarter. It is the one that brings both closest, if that is worth its way.
+/// Finds a vgroup to move off the dnode with the most data, given the vgroups' `sizes` in bytes. Returns the vgroup and
+/// its dnodes after the move.
+///
+/// The destination must hold less data by more than `apart` bytes and by more than a quarter. The chosen vgroup is the
+/// one that best evens out the two dnodes, provided that it reduces their difference by at least a quarter.
 pub(crate) fn lighten(
     catalog: &Catalog,
     sizes: &BTreeMap<VgroupId, u64>,
@@ -247,18 +259,18 @@ pub(crate) fn lighten(
     })
 }
 
-/// Vgroups that name a dnode last.
+/// Counts the vgroups whose last replica, and so whose first leader, is on `dnode`.
 fn last_of(catalog: &Catalog, dnode: DnodeId) -> usize {
     let last = |vgroup: &&Vgroup| vgroup.vnodes().last().is_some_and(|replica| replica.dnode == dnode);
     catalog.vgroups.values().filter(last).count()
 }
 
-/// Vnodes that a dnode carries, or is to carry, or still has.
+/// Counts the vnodes on a dnode, including those that are moving to or from it.
 pub(super) fn carried(catalog: &Catalog, dnode: DnodeId) -> usize {
     catalog.vgroups.values().filter(|vgroup| catalog.replica_at(vgroup, dnode).is_some()).count()
 }
 
-/// Vnodes that a dnode carries when all that is under way is done.
+/// Counts the vnodes that a dnode will host once all moves are complete.
 fn load(catalog: &Catalog, dnode: DnodeId) -> usize {
     let carries = |vgroup: &&Vgroup| catalog.target(vgroup).iter().any(|of| !of.is_witness() && of.dnode == dnode);
     catalog.vgroups.values().filter(carries).count()

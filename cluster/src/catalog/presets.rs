@@ -1,4 +1,5 @@
-//! Settings of users and databases, and lifetimes of relations: they are changed, and go with whom they are of.
+//! Applies changes to presets, which are the stored settings of users and databases and the TTL and KEEP of relations.
+//! A preset is removed together with its owner.
 
 use std::collections::BTreeSet;
 
@@ -9,11 +10,12 @@ use model::{Catalog, Result, error, fail, level};
 
 use super::recovery::{restores, standby};
 
-/// Users may set their own, and every dnode holds them: so many, each with so many bytes of name and value.
+/// Limits on the number of settings per owner, and on the bytes of each name and value. They are needed because users
+/// can store their own settings, and every dnode holds them all.
 const SETTINGS_MAX: usize = 128;
 const SETTING_BYTES_MAX: usize = 1024;
 
-/// Refuses a change of presets that some dnode could not read, before anybody is sent it.
+/// Rejects a preset change that some dnode could not decode. Called before the change is proposed.
 pub(crate) fn check_level(catalog: &Catalog, change: &CatalogChange) -> Result<()> {
     use RecoveryChange::{DatabasePresets, RestoreWithPresets, UserPresets};
     let new = match change {
@@ -23,11 +25,12 @@ pub(crate) fn check_level(catalog: &Catalog, change: &CatalogChange) -> Result<(
         other => matches!(other, CatalogChange::Preset(_)),
     };
     if new && catalog.level < level::PRESETS {
-        return Err(level::too_low("keeps no settings"));
+        return Err(level::too_low("does not support stored settings"));
     }
     Ok(())
 }
 
+/// Sets or resets a setting of a user or database, or the TTL or KEEP of a relation.
 pub(super) fn apply(catalog: &mut Catalog, change: &PresetChange) -> Result<Defined> {
     match change {
         PresetChange::Set(owner, name, value) => {
@@ -36,9 +39,10 @@ pub(super) fn apply(catalog: &mut Catalog, change: &PresetChange) -> Result<Defi
             if values.len() > SETTINGS_MAX || name.len() + value.len() > SETTING_BYTES_MAX {
                 return Err(error!(
                     ProgramLimitExceeded,
-                    "at most {SETTINGS_MAX} settings of {SETTING_BYTES_MAX} bytes are kept"
+                    "a user or database can store at most {SETTINGS_MAX} settings of at most \
+                         {SETTING_BYTES_MAX} bytes each"
                 )
-                .with_hint("SET the others in the session"));
+                .with_hint("Use SET in the session for the other settings"));
             }
         }
         PresetChange::Reset(owner, Some(name)) => drop(values(catalog, owner)?.remove(name)),
@@ -71,7 +75,8 @@ fn of_database<'a>(catalog: &'a mut Catalog, name: &str) -> Result<&'a mut Datab
     Ok(catalog.presets.databases.entry(id).or_default())
 }
 
-/// What follows from any change that has made `catalog` of `old`.
+/// Updates the presets after a change has turned `old` into `catalog`: removes those whose owner no longer exists, and
+/// records when databases were restored.
 pub(super) fn follow(old: &Catalog, catalog: &mut Catalog, stamp_ms: i64) {
     if catalog.level < level::PRESETS {
         return;

@@ -1,4 +1,4 @@
-//! CREATE, ALTER and DROP of super, normal and plain tables.
+//! Applies CREATE, ALTER and DROP of super tables, normal tables and plain tables.
 
 use std::sync::Arc;
 
@@ -8,12 +8,12 @@ use model::{Catalog, ColumnId, DataType, Result, Suid, error, fail};
 
 use super::{database_mut, limits};
 
-/// CREATE STABLE and CREATE TABLE of a normal or plain table.
+/// Applies CREATE STABLE, or CREATE TABLE of a normal or plain table.
 pub(super) fn create(catalog: &mut Catalog, change: &CatalogChange, stamp_ms: i64) -> Result<Defined> {
     let CatalogChange::CreateRelation { database, name, kind, columns, tags, primary_key, comment, if_not_exists } =
         change
     else {
-        return Err(model::Error::internal("not the creation of a relation"));
+        return Err(model::Error::internal("expected a CreateRelation change"));
     };
     let suid = catalog.next.suid;
     let owner = database_mut(catalog, *database)?;
@@ -26,7 +26,7 @@ pub(super) fn create(catalog: &mut Catalog, change: &CatalogChange, stamp_ms: i6
     check(*kind, columns, tags)?;
     let supers = || owner.relations.values().any(|relation| relation.kind == RelationKind::Super);
     if *kind == RelationKind::Super && owner.options.single_stable && supers() {
-        fail!(InvalidTableDefinition, "database \"{}\" was created with SINGLE_STABLE 1 and has one", owner.name);
+        fail!(InvalidTableDefinition, "database \"{}\" already has a super table (SINGLE_STABLE 1)", owner.name);
     }
     let first = if *kind == RelationKind::Plain { ColumnId::KEY.next() } else { ColumnId::KEY };
     let (columns, next) = number(columns, first);
@@ -50,7 +50,7 @@ pub(super) fn create(catalog: &mut Catalog, change: &CatalogChange, stamp_ms: i6
     Ok(Defined::Relation(suid))
 }
 
-/// Whether no relation or view of the database has this name.
+/// Checks that no relation or view of the database has this name.
 pub(super) fn free(database: &Database, name: &str) -> Result<()> {
     if database.relations.contains_key(name) || database.views.contains_key(name) {
         fail!(DuplicateTable, "relation \"{name}\" already exists");
@@ -58,7 +58,7 @@ pub(super) fn free(database: &Database, name: &str) -> Result<()> {
     Ok(())
 }
 
-/// Whether a relation of this kind can have these columns and tags.
+/// Checks that these columns and tags are valid for a relation of this kind.
 pub(super) fn check(kind: RelationKind, columns: &[Column], tags: &[Column]) -> Result<()> {
     limits::shape(kind, columns, tags)?;
     columns.iter().try_for_each(|column| typed(kind, "column", column))?;
@@ -69,35 +69,35 @@ pub(super) fn check(kind: RelationKind, columns: &[Column], tags: &[Column]) -> 
         }
     } else {
         if columns.first().map(|column| column.data_type) != Some(DataType::Timestamp) {
-            fail!(InvalidTableDefinition, "the first column of a time series must be a TIMESTAMP");
+            fail!(InvalidTableDefinition, "the first column of a time-series table must be a TIMESTAMP");
         }
         if columns.len() < 2 {
-            fail!(InvalidTableDefinition, "a time series needs at least one column besides its key");
+            fail!(InvalidTableDefinition, "a time-series table needs at least one column besides its timestamp");
         }
     }
     match kind {
         RelationKind::Super if tags.is_empty() => fail!(InvalidTableDefinition, "a super table needs at least one tag"),
         RelationKind::Normal | RelationKind::Plain if !tags.is_empty() => {
-            fail!(InvalidTableDefinition, "only a super table has tags")
+            fail!(InvalidTableDefinition, "only a super table can have tags")
         }
         _ => Ok(()),
     }
 }
 
-/// Whether a column or tag of a relation of this kind can have its type.
+/// Checks that a column or tag is valid, and that a relation of this kind supports its type.
 fn typed(kind: RelationKind, what: &str, column: &Column) -> Result<()> {
     limits::column(what, column)?;
     if kind != RelationKind::Plain && what == "column" && column.data_type == DataType::Json {
-        return Err(error!(InvalidTableDefinition, "column \"{}\" of a time series cannot be JSON", column.name)
+        return Err(error!(InvalidTableDefinition, "column \"{}\" of a time-series table cannot have type JSON", column.name)
             .with_hint("JSON can be the only tag of a super table, or a column of a plain table"));
     }
     if kind != RelationKind::Plain && column.data_type != column.data_type.as_before() {
-        fail!(InvalidTableDefinition, "{what} \"{}\" of a time series cannot be {}", column.name, column.data_type);
+        fail!(InvalidTableDefinition, "{what} \"{}\" of a time-series table cannot have type {}", column.name, column.data_type);
     }
     Ok(())
 }
 
-/// Gives out column ids from `first`; the id that comes next is the second answer.
+/// Assigns consecutive column ids, starting at `first`. Returns the columns and the next unused id.
 fn number(columns: &[Column], first: ColumnId) -> (Vec<Column>, ColumnId) {
     let mut next = first;
     let mut numbered = Vec::with_capacity(columns.len());
@@ -109,23 +109,23 @@ fn number(columns: &[Column], first: ColumnId) -> (Vec<Column>, ColumnId) {
     (numbered, next)
 }
 
-/// The primary key by column id.
+/// Converts the primary key from column positions to column ids. The result is empty for a time-series table.
 fn key(kind: RelationKind, columns: &[Column], positions: &[u16]) -> Result<Vec<ColumnId>> {
     if kind != RelationKind::Plain {
         if positions.iter().any(|position| *position != 0) {
-            return Err(error!(FeatureNotSupported, "a composite primary key of a time series is not supported")
-                .with_hint("Make the second key a tag: each of its values gets a child table"));
+            return Err(error!(FeatureNotSupported, "a time-series table cannot have a composite primary key")
+                .with_hint("Make the second key column a tag, with one child table for each of its values"));
         }
         return Ok(Vec::new());
     }
     let column = |position: &u16| {
         let found = columns.get(usize::from(*position)).map(|column| column.id);
-        found.ok_or_else(|| error!(UndefinedColumn, "the primary key names a column that is not there"))
+        found.ok_or_else(|| error!(UndefinedColumn, "a column of the primary key does not exist"))
     };
     positions.iter().map(column).collect()
 }
 
-/// DROP STABLE and DROP TABLE.
+/// Applies DROP STABLE or DROP TABLE.
 pub(super) fn drop(catalog: &mut Catalog, suid: Suid) -> Result<Defined> {
     let (database, relation) = catalog.relation(suid).ok_or_else(|| gone(suid))?;
     let (id, name) = (database.id, relation.name.clone());
@@ -133,12 +133,13 @@ pub(super) fn drop(catalog: &mut Catalog, suid: Suid) -> Result<Defined> {
     Ok(Defined::Done)
 }
 
+/// Returns the error for a table that was dropped while a statement was running.
 pub(super) fn gone(suid: Suid) -> model::Error {
     error!(UndefinedTable, "table {suid} does not exist")
-        .with_detail("It was dropped while the statement was on its way")
+        .with_detail("It was dropped while the statement was running")
 }
 
-/// ALTER STABLE and ALTER TABLE.
+/// Applies ALTER STABLE or ALTER TABLE. Fails with 40001 if the relation is no longer at `version`.
 pub(super) fn alter(
     catalog: &mut Catalog,
     suid: Suid,
@@ -158,7 +159,8 @@ pub(super) fn alter(
         if next.kind != RelationKind::Super {
             fail!(
                 FeatureNotSupported,
-                "only a super table can be renamed: the name of \"{old_name}\" says where it is"
+                "cannot rename table \"{old_name}\": only super tables can be renamed, because a table's \
+                     name determines its vgroup"
             );
         }
         next.name.clone_from(name);
@@ -167,7 +169,7 @@ pub(super) fn alter(
         check(next.kind, &next.columns, &next.tags)?;
     }
     next.version += 1;
-    // The other cluster's clock may be ahead, and what is altered last is to win there too.
+    // The partner cluster's clock may be ahead, and the latest ALTER must win there too.
     next.altered_ms = if catalog.site(id).is_some() { stamp_ms.max(next.altered_ms + 1) } else { stamp_ms };
     let owner = database_mut(catalog, id)?;
     owner.relations.remove(&old_name);
@@ -175,7 +177,7 @@ pub(super) fn alter(
     Ok(Defined::Done)
 }
 
-/// Everything but RENAME TO.
+/// Applies any change to a relation except RENAME TO.
 fn change_shape(relation: &mut Relation, change: &RelationChange) -> Result<()> {
     match change {
         RelationChange::AddColumn(column) => {
@@ -220,12 +222,12 @@ fn change_shape(relation: &mut Relation, change: &RelationChange) -> Result<()> 
             limits::comment(comment.as_ref())?;
             relation.comment.clone_from(comment);
         }
-        RelationChange::Rename(_) => return Err(model::Error::internal("RENAME TO is not a change of shape")),
+        RelationChange::Rename(_) => return Err(model::Error::internal("RENAME TO must be handled before column changes")),
     }
     Ok(())
 }
 
-/// Columns and tags share one space of names.
+/// Checks that no column or tag has this name. Columns and tags share one namespace.
 fn unused(relation: &Relation, name: &str) -> Result<()> {
     if relation.column(name).is_some() || relation.tag(name).is_some() {
         fail!(DuplicateColumn, "column \"{name}\" of relation \"{}\" already exists", relation.name);
@@ -233,20 +235,21 @@ fn unused(relation: &Relation, name: &str) -> Result<()> {
     Ok(())
 }
 
-/// Rows that exist have no value for a new column, so it must be able to be NULL.
+/// Checks that a new column is nullable and has no default, because existing rows have no value for it.
 fn addable(column: &Column) -> Result<()> {
     if !column.nullable || column.default.is_some() {
         return Err(error!(FeatureNotSupported, "column \"{}\" cannot be added with NOT NULL or DEFAULT", column.name)
-            .with_hint("Add it without; rows that exist read as NULL there"));
+            .with_hint("Add the column without these constraints; it is NULL in existing rows"));
     }
     Ok(())
 }
 
-/// The `next` id of a column or tag of a table.
+/// Allocates the `next` column or tag id of a table. Fails if the ids are exhausted.
 pub(super) fn take_id(table: &str, next: &mut ColumnId) -> Result<ColumnId> {
     let id = *next;
     if id.0 == u16::MAX {
-        return Err(error!(TooManyColumns, "table \"{table}\" has had 65534 columns and tags")
+        return Err(error!(TooManyColumns, "table \"{table}\" has run out of column ids: 65534 columns and tags have been added, including \
+             dropped ones")
             .with_hint("Copy its rows into a new table"));
     }
     *next = id.next();
@@ -269,17 +272,17 @@ fn drop_column(relation: &mut Relation, id: ColumnId) -> Result<()> {
     let at = position("column", &relation.columns, id)?;
     let name = &relation.columns[at].name;
     if id == ColumnId::KEY || relation.primary_key.contains(&id) {
-        fail!(InvalidTableDefinition, "column \"{name}\" is the key of \"{}\" and cannot be dropped", relation.name);
+        fail!(InvalidTableDefinition, "column \"{name}\" is part of the primary key of \"{}\" and cannot be dropped", relation.name);
     }
     let least = if relation.is_time_series() { 2 } else { 1 };
     if relation.columns.len() <= least {
-        fail!(InvalidTableDefinition, "column \"{name}\" is the last one of \"{}\"", relation.name);
+        fail!(InvalidTableDefinition, "cannot drop column \"{name}\": it is the last data column of \"{}\"", relation.name);
     }
     relation.columns.remove(at);
     Ok(())
 }
 
-/// The lengths of two types that differ in nothing else.
+/// Returns the lengths of two string or binary types, if the types are otherwise the same.
 const fn lengths(one: DataType, other: DataType) -> Option<(u32, u32)> {
     match (one, other) {
         (DataType::Varchar(one), DataType::Varchar(other))
@@ -291,12 +294,13 @@ const fn lengths(one: DataType, other: DataType) -> Option<(u32, u32)> {
     }
 }
 
-/// Whether a type is a longer string or binary than another.
+/// Returns whether `one` is the same string or binary type as `other`, but longer.
 pub(super) fn is_wider(one: DataType, other: DataType) -> bool {
     lengths(one, other).is_some_and(|(one, other)| one > other)
 }
 
-/// A longer string, or another compression; nothing else, because blocks keep the old type.
+/// Lengthens a string or binary column, or changes a column's compression. Other changes are rejected, because stored
+/// blocks keep the old type.
 fn modify(what: &str, columns: &mut [Column], new: &Column) -> Result<()> {
     let at = position(what, columns, new.id)?;
     let old = &mut columns[at];
@@ -307,9 +311,9 @@ fn modify(what: &str, columns: &mut [Column], new: &Column) -> Result<()> {
     if !wider {
         return Err(error!(
             InvalidTableDefinition,
-            "{what} \"{}\" is {} and cannot become {}", old.name, old.data_type, new.data_type
+            "cannot change {what} \"{}\" from type {} to {}", old.name, old.data_type, new.data_type
         )
-        .with_hint("Strings and binaries can be made longer, nothing else can be modified"));
+        .with_hint("The only supported type change is to increase the length of a string or binary type"));
     }
     old.data_type = new.data_type;
     old.compression = new.compression.clone();

@@ -1,16 +1,18 @@
-//! The numbers of SERIAL columns: given out by the mnode group, so that no two dnodes give out the same.
+//! Allocates the values of SERIAL columns. The mnode group allocates them, so that two dnodes never use the same value.
 
 use model::catalog::{CatalogChange, Defined};
 use model::{Catalog, ColumnId, Result, Suid, error};
 
-/// Takes `count` numbers, none below `floor`. A gateway takes more than it needs now and gives them out by itself; what
-/// it has not used when it stops is left out.
+/// Allocates `count` consecutive values, none below `floor`, and returns the first.
+///
+/// A dnode requests more values than it needs and assigns them locally. Values that it has not used when it stops are
+/// skipped.
 pub(super) fn take(catalog: &mut Catalog, suid: Suid, column: ColumnId, floor: i64, count: u32) -> Result<Defined> {
     let relation = catalog.relation(suid).map(|(_, relation)| relation);
     let name = relation.and_then(|relation| relation.columns.iter().find(|known| known.id == column));
     let Some(name) = name.map(|column| column.name.clone()) else {
-        return Err(error!(UndefinedColumn, "a SERIAL column does not exist any more")
-            .with_detail("It was dropped while the statement was on its way"));
+        return Err(error!(UndefinedColumn, "a SERIAL column of the table no longer exists")
+            .with_detail("It was dropped while the statement was running"));
     };
     let first = catalog.serials.get(&(suid, column)).map_or(floor, |next| floor.max(*next));
     let after = first.checked_add(i64::from(count)).ok_or_else(|| {
@@ -20,7 +22,7 @@ pub(super) fn take(catalog: &mut Catalog, suid: Suid, column: ColumnId, floor: i
     Ok(Defined::Serial(first))
 }
 
-/// Forgets the numbers of columns that `change` has dropped.
+/// Removes the counters of the columns that `change` has dropped.
 pub(super) fn forget(catalog: &mut Catalog, change: &CatalogChange) {
     let drops = matches!(
         change,

@@ -1,7 +1,7 @@
-//! SPLIT VGROUP: two vgroups take the place of one, each with half of its hash range, on the same dnodes.
+//! SPLIT VGROUP: replaces a vgroup with two new ones on the same dnodes, each with half of its hash range.
 //!
-//! While a vgroup is split its own log tells how far that is, by the epoch of its hash range (`node/splitter.rs`). So every way
-//! out of a split leaves the vgroup with an epoch that the log knows of, or without a place in the catalog.
+//! During a split, the epoch in the vgroup's own log records the progress (`node/splitter.rs`). So however a split
+//! ends, the vgroup must either get an epoch that is consistent with its log, or be removed from the catalog.
 
 use std::collections::BTreeSet;
 
@@ -11,21 +11,23 @@ use model::{Catalog, Result, VgroupId, error, fail};
 
 use super::{limits, moves, placement};
 
-/// Epochs that a split takes: the first refuses writes, the second reads too.
+/// The number of epochs that a split uses. In the first, the vgroup rejects writes; in the second, it rejects reads
+/// too.
 pub(crate) const EPOCHS: u64 = 2;
 
+/// Starts splitting a vgroup: allocates the two new vgroups and begins the transaction.
 pub(super) fn begin(catalog: &mut Catalog, id: VgroupId, stamp_ms: i64) -> Result<Defined> {
     let own = super::vgroup(catalog, id)?.clone();
     moves::at_rest(catalog, id)?;
     let database = super::database(catalog, own.database)?;
     if database.vgroups.len() >= limits::VGROUPS_MAX as usize || own.hash_begin == own.hash_end {
-        fail!(ConfigurationLimitExceeded, "database \"{}\" has as many vgroups as it may have", database.name);
+        fail!(ConfigurationLimitExceeded, "cannot split the vgroup: database \"{}\" has reached its maximum number of vgroups", database.name);
     }
     for replica in own.vnodes() {
         if catalog.work.silent.contains_key(&replica.dnode) {
             return Err(error!(
                 ObjectNotInPrerequisiteState,
-                "vgroup {} has a replica on dnode {}, which does not answer", id.0, replica.dnode.0
+                "cannot split vgroup {}: its replica on dnode {} is unreachable", id.0, replica.dnode.0
             )
             .with_hint("Start that dnode first, or drop it"));
         }
@@ -35,7 +37,7 @@ pub(super) fn begin(catalog: &mut Catalog, id: VgroupId, stamp_ms: i64) -> Resul
     let mut parts = Vec::new();
     for (hash_begin, hash_end) in [(own.hash_begin, middle), (middle + 1, own.hash_end)] {
         let mut dnodes: Vec<_> = own.replicas.iter().map(|replica| (replica.dnode, replica.is_witness())).collect();
-        // The last one leads first: not the same in both.
+        // The last replica becomes the first leader. Rotate, so that the two new vgroups have different leaders.
         let rows = own.vnodes().count();
         dnodes[..rows].rotate_left(parts.len() % rows.max(1));
         let replicas =
@@ -54,6 +56,7 @@ pub(super) fn begin(catalog: &mut Catalog, id: VgroupId, stamp_ms: i64) -> Resul
     Ok(Defined::Done)
 }
 
+/// Records that `replica` has built its replicas of the two new vgroups.
 pub(super) fn ready(catalog: &mut Catalog, id: VgroupId, transaction: u64, replica: u64) -> Defined {
     if catalog.split_of(id).is_none_or(|(own, _)| own != transaction) {
         return Defined::Existed;
@@ -64,23 +67,26 @@ pub(super) fn ready(catalog: &mut Catalog, id: VgroupId, transaction: u64, repli
     Defined::Done
 }
 
-/// Whether the parts can do without the whole: more than half of its replicas have made theirs.
+/// Returns whether more than half of the vgroup's replicas have built the new vgroups, so that the old one is no longer
+/// needed.
 fn are_enough(own: &Vgroup, ready: &BTreeSet<u64>) -> bool {
     let made = own.vnodes().filter(|replica| ready.contains(&replica.id)).count();
     made > own.vnodes().count() / 2
 }
 
-/// The same, and nobody is waited for: of the others no dnode answers. What is theirs comes from the rest then.
+/// Returns whether a split can finish: more than half of the replicas are `ready`, and all others are unreachable.
+/// Those are rebuilt from the ready replicas later.
 pub(crate) fn are_ready(catalog: &Catalog, id: VgroupId, ready: &BTreeSet<u64>) -> bool {
     let Some(own) = catalog.vgroups.get(&id) else { return false };
     let silent = |replica: &Replica| catalog.work.silent.contains_key(&replica.dnode);
     are_enough(own, ready) && own.vnodes().all(|replica| ready.contains(&replica.id) || silent(replica))
 }
 
-/// The whole answers nobody any more: its parts take its place.
+/// Replaces the old vgroup, which no longer serves requests, with the two new ones.
 pub(super) fn done(catalog: &mut Catalog, id: VgroupId, transaction: u64) -> Defined {
     let Some((_, split)) = catalog.split_of(id) else { return Defined::Existed };
-    // Somebody may have come back since the leader asked: nobody may read from the whole any more, so it must not stay.
+    // Do not wait for a dnode that has returned since the leader's check: the old vgroup already rejects reads, so it
+    // must be replaced.
     if !catalog.vgroups.get(&id).is_some_and(|own| are_enough(own, &split.ready)) {
         return Defined::Existed;
     }
@@ -93,11 +99,12 @@ pub(super) fn done(catalog: &mut Catalog, id: VgroupId, transaction: u64) -> Def
     }
     catalog.vgroups.extend(parts.into_iter().map(|part| (part.id, part)));
     moves::forget_dropped(catalog);
-    debug_assert!(!catalog.work.transactions.contains_key(&transaction), "nothing is left to do");
+    debug_assert!(!catalog.work.transactions.contains_key(&transaction), "the split transaction must have ended");
     Defined::Done
 }
 
-/// The vgroup stays whole, if it was being split. What its log says of an epoch up to now is past.
+/// Aborts the split of a vgroup, if there is one. Advances the epoch past those that the split may have written to the
+/// log.
 pub(super) fn give_up(catalog: &mut Catalog, id: VgroupId) {
     let Some((transaction, _)) = catalog.split_of(id) else { return };
     catalog.work.transactions.remove(&transaction);
@@ -107,9 +114,9 @@ pub(super) fn give_up(catalog: &mut Catalog, id: VgroupId) {
     }
 }
 
-/// 40001: a statement was meant for a vgroup that is no longer there.
+/// Returns error 40001 for a statement whose vgroup no longer exists.
 pub(crate) fn gone(id: VgroupId) -> model::Error {
-    error!(SerializationFailure, "vgroup {} is gone", id.0)
+    error!(SerializationFailure, "vgroup {} no longer exists", id.0)
         .with_detail("It was split while the statement ran, or its database was dropped")
         .with_hint("Run the statement again")
 }

@@ -1,4 +1,4 @@
-//! Every change and refusal, as goldenscripts in `testscripts/catalog`.
+//! Tests every catalog change and its errors, with the golden scripts in `testscripts/catalog`.
 
 use std::error::Error;
 use std::fmt::Write as _;
@@ -10,7 +10,7 @@ use model::options::DatabaseOptions;
 use model::schema::{Column, Relation, RelationKind};
 use model::{Catalog, ColumnId, DataType, DatabaseId, DnodeId, Precision, Suid, VgroupId};
 
-/// Runs a script against one catalog; the stamp is the number of changes before.
+/// Runs a script against one catalog. The timestamp of each change is the number of earlier changes.
 #[derive(Default)]
 struct Script {
     catalog: Catalog,
@@ -35,7 +35,7 @@ fn data_type(text: &str) -> Result<DataType, String> {
     })
 }
 
-/// `name type, name type not_null, n*int` (the last makes n columns).
+/// Parses a column list such as `name type; name type not_null; n*int`. The last form creates n columns.
 fn columns(text: &str) -> Result<Vec<Column>, String> {
     let mut columns = Vec::new();
     for part in text.split(';').map(str::trim).filter(|part| !part.is_empty()) {
@@ -187,7 +187,7 @@ impl Script {
         })
     }
 
-    /// What is under way.
+    /// Formats the transactions, moves, dnodes and alerts of the catalog.
     fn work(&self) -> String {
         let (work, mut text) = (&self.catalog.work, String::new());
         for (id, own) in &work.transactions {
@@ -207,7 +207,7 @@ impl Script {
         text
     }
 
-    /// `lighten 2=100 3=50 apart=10`: what moves if the vgroups have these sizes.
+    /// Runs `lighten 2=100 3=50 apart=10`, which shows the vgroup that would move given these sizes.
     fn lighten(&self, command: &Command) -> Result<String, Box<dyn Error>> {
         let mut args = command.consume_args();
         let apart = args.take_key("apart").unwrap_or("0").parse()?;
@@ -248,14 +248,14 @@ impl Script {
     }
 }
 
-/// `r5@d1`, a witness as `w6@d3`, one that goes on alone as `r5'@d1`.
+/// Formats a replica as `r5@d1`, a witness as `w6@d3`, and the survivor of a forced quorum recovery as `r5'@d1`.
 fn place(replica: &Replica) -> String {
     let kind = if replica.is_witness() { "w" } else { "r" };
     let lives = "'".repeat((replica.id / Replica::LIFE) as usize);
     format!("{kind}{}{lives}@{}", (replica.id % Replica::LIFE) & !Replica::WITNESS, replica.dnode)
 }
 
-/// Changes of who is where.
+/// Parses the commands that change membership or placement.
 fn moves(command: &str, name: &str, args: &mut ArgumentConsumer<'_>) -> Result<Option<CatalogChange>, Box<dyn Error>> {
     Ok(Some(match command {
         "drop-mnode" => CatalogChange::DropMnode(DnodeId(name.parse()?)),

@@ -6,6 +6,7 @@ use model::{Result, error, fail};
 
 use super::{ROOT, limits};
 
+/// Creates a user if `create` is set, and otherwise replaces an existing one. `root` must remain an enabled superuser.
 pub(super) fn put(catalog: &mut Catalog, user: &User, create: bool, stamp_ms: i64) -> Result<Defined> {
     limits::name("user", &user.name, limits::USER_NAME_BYTES)?;
     let old = catalog.users.get(&user.name);
@@ -22,6 +23,7 @@ pub(super) fn put(catalog: &mut Catalog, user: &User, create: bool, stamp_ms: i6
     Ok(Defined::Done)
 }
 
+/// Applies ALTER USER. `created_ms` distinguishes the user from a newer one with the same name.
 pub(super) fn alter(catalog: &mut Catalog, name: &str, created_ms: i64, fields: &UserFields) -> Result<Defined> {
     let Some(user) = catalog.users.get(name).filter(|user| user.created_ms == created_ms) else {
         fail!(UndefinedObject, "role \"{name}\" does not exist");
@@ -30,6 +32,7 @@ pub(super) fn alter(catalog: &mut Catalog, name: &str, created_ms: i64, fields: 
     put(catalog, &user, false, created_ms)
 }
 
+/// Applies DROP USER. `root` cannot be dropped.
 pub(super) fn drop(catalog: &mut Catalog, name: &str) -> Result<Defined> {
     if name == ROOT {
         fail!(InsufficientPrivilege, "user \"{ROOT}\" cannot be dropped");

@@ -1,4 +1,4 @@
-//! The catalog as a file, and as the snapshot of the mnode group: the same bytes.
+//! The encoding of the catalog, used both for its file and for snapshots of the mnode group.
 //!
 //! `MGCAT\0` | format u16 | CRC-32C of the rest u32 | postcard of [`CatalogFile`], little endian.
 
@@ -13,16 +13,17 @@ use storage::wal::Position;
 use crate::raft::types::{decode, encode};
 
 const MAGIC: &[u8; 6] = b"MGCAT\0";
-/// The format of a cluster of level 0. Each level makes it one more, so that a dnode that does not know the level refuses the
-/// file by name; below, each format added something at the end of the catalog.
+/// The file format version at feature level 0. Each level adds one, so that a dnode that does not support the level
+/// rejects the file with a clear error. Each lower version added fields at the end of the catalog.
 const FORMAT: u16 = 5;
 const HEADER: usize = 12;
 
-/// What is read behind a file: new fields of the catalog stand at its end, and are all zeros while they are empty. So a file of an
-/// older version is whole with these, and an older one reads a newer file of a level that it knows.
+/// Zero padding that is appended to a file before decoding. New catalog fields go at the end and encode as zeros while
+/// they are empty, so the padding completes a file from an older version. An older version can also read a newer file,
+/// if it supports the feature level.
 const ADDED: [u8; 64] = [0; 64];
 
-/// The format of a cluster's file.
+/// Returns the file format version for a feature level.
 fn format(level: u32) -> u16 {
     u16::try_from(level).map_or(u16::MAX, |level| FORMAT.saturating_add(level))
 }
@@ -30,11 +31,11 @@ fn format(level: u32) -> u16 {
 /// The catalog at one position of the mnode group's log.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct CatalogFile {
-    /// The last entry in it.
+    /// The last log entry that the catalog includes.
     pub(crate) applied: Option<Position>,
-    /// The membership applied last, encoded, and where.
+    /// The log position and encoding of the last applied membership.
     pub(crate) membership: Option<(Position, Vec<u8>)>,
-    /// The catalog.
+    /// The contents of the catalog at that position.
     pub(crate) catalog: Catalog,
 }
 
@@ -42,6 +43,7 @@ impl CatalogFile {
     /// The name of the file in the mnode's directory.
     pub(crate) const NAME: &'static str = "catalog";
 
+    /// Encodes the catalog with its header and checksum.
     pub(crate) fn encode(&self) -> Bytes {
         let body = encode(self);
         let mut bytes = Vec::with_capacity(HEADER + body.len());
@@ -52,6 +54,7 @@ impl CatalogFile {
         Bytes::from(bytes)
     }
 
+    /// Verifies and decodes a catalog file. `place` identifies the file in errors.
     pub(crate) fn decode(place: &str, bytes: &[u8]) -> Result<Self, Halt> {
         let damaged = || Halt::corrupt(place);
         let (header, body) = bytes.split_at_checked(HEADER).ok_or_else(damaged)?;
@@ -91,7 +94,8 @@ mod tests {
             damaged[at] ^= 1;
             assert!(CatalogFile::decode("x", &damaged).is_err(), "byte {at}");
         }
-        // What each version has added is empty here: a file of an older one ends somewhere in these zeros.
+        // The fields that later versions added are empty here, so a file from an older version ends somewhere in these
+        // zeros.
         let zeros = bytes.iter().rev().take_while(|byte| **byte == 0).count();
         for added in 0..=zeros {
             let body = &bytes[HEADER..bytes.len() - added];

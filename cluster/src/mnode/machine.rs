@@ -1,5 +1,5 @@
-//! The state machine of the metadata group, the catalog: applied in memory, written to a file as a whole for each snapshot, and
-//! brought up to date from the log after a start.
+//! The state machine of the mnode group. Changes are applied to the catalog in memory, and each snapshot writes the
+//! whole catalog to a file. After a restart, the log is replayed on top of that file.
 
 use std::io;
 use std::sync::Arc;
@@ -26,34 +26,37 @@ use crate::world::blocking;
 /// One entry of the mnode group's log.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Proposal {
-    /// What to change.
+    /// The change to apply.
     pub(crate) change: CatalogChange,
     /// The leader's time, in milliseconds since the epoch.
     pub(crate) stamp_ms: i64,
 }
 
-/// The catalog of one replica. Clones are the same.
+/// The Raft state machine that holds one replica's catalog. Clones share the same state.
 #[derive(Clone)]
 pub(crate) struct Machine(Arc<Shared>);
 
+/// The state that all clones of a [`Machine`] share.
 struct Shared {
     files: Arc<dyn LogFiles>,
-    /// Held while the file is written, so that no older state is written over a newer one.
+    /// Held while the file is written, so that an older state cannot overwrite a newer one.
     writing: Mutex<()>,
-    /// Held also while a catalog is made and published: what is applied and the catalog are always of one entry.
+    /// Also held while a new catalog is computed and published, so that the catalog always matches the applied log id.
     state: Mutex<State>,
     catalog: watch::Sender<Arc<Catalog>>,
 }
 
+/// The Raft state that accompanies the catalog.
 struct State {
     applied: Option<LogId>,
     membership: StoredMembership,
-    /// What the file holds.
+    /// The metadata and contents of the catalog file.
     stored: Option<(SnapshotMeta, Bytes)>,
 }
 
 impl Machine {
-    /// Reads the file in `files`, if there is one. Fails if it lacks entries that the `log`, where it is known, has no more.
+    /// Opens the state machine from the catalog file in `files`, if there is one. If `log` is given, fails when there
+    /// is a gap between the file and the log.
     pub(crate) fn open(files: Arc<dyn LogFiles>, log: Option<&GroupState>) -> Result<Self, Halt> {
         let found = read_twice(files.as_ref(), CatalogFile::NAME, |bytes| opened(Bytes::copy_from_slice(bytes)))?;
         let (state, catalog) = found.unwrap_or_else(|| {
@@ -67,17 +70,18 @@ impl Machine {
         Ok(Self(Arc::new(Shared { files, writing: Mutex::new(()), state: Mutex::new(state), catalog })))
     }
 
-    /// The catalog as it is applied, and each next one.
+    /// Returns a receiver for the current catalog and all later versions.
     pub(crate) fn watch(&self) -> watch::Receiver<Arc<Catalog>> {
         self.0.catalog.subscribe()
     }
 
-    /// The catalog as it is applied.
+    /// Returns the current catalog.
     pub(crate) fn catalog(&self) -> Arc<Catalog> {
         self.0.catalog.borrow().clone()
     }
 
-    /// Whoever waits for an index must see it pass, also where the entry was refused.
+    /// Publishes `catalog` as of log `index`. Also called for a rejected entry, because tasks that wait for an index
+    /// must see it advance.
     fn publish(&self, mut catalog: Catalog, index: u64) {
         catalog.index = index;
         self.0.catalog.send_replace(Arc::new(catalog));
@@ -104,8 +108,8 @@ impl Machine {
         Ok(Described { meta, snapshot: Snapshot::Catalog(bytes) })
     }
 
-    /// Puts a state behind all that is applied: the catalog as `change` leaves it, in a group of these members. It is in the file when
-    /// this returns. Blocks.
+    /// Replaces the state without a log entry: edits the catalog with `change`, and sets the membership to `members` as
+    /// of `at`, which is after all applied entries. Blocks until the file is written.
     pub(crate) fn put_behind(
         &self,
         at: LogId,
@@ -123,7 +127,8 @@ impl Machine {
         self.store().map(drop)
     }
 
-    /// Takes the leader's catalog in place of this one. One that is not ahead of it changes nothing.
+    /// Replaces the catalog with a snapshot from the leader. Ignores a snapshot that is not newer than the current
+    /// state.
     fn replace(&self, bytes: Bytes) -> io::Result<()> {
         let _writing = self.0.writing.lock();
         let (state, mut catalog) = opened(bytes.clone())?;
@@ -206,7 +211,7 @@ impl StateMachine for Machine {
                 std::fs::remove_dir_all(directory)?;
                 Bytes::from(bytes)
             }
-            Snapshot::Vnode(_) | Snapshot::Ids => return Err(io::Error::other("a vnode is no catalog")),
+            Snapshot::Vnode(_) | Snapshot::Ids => return Err(io::Error::other("the mnode group received a vnode snapshot instead of a catalog")),
         };
         let machine = self.clone();
         blocking(move || machine.replace(bytes)).await.map_err(io::Error::other)?
@@ -240,7 +245,7 @@ mod tests {
         CatalogFile::decode("catalog", &bytes).expect("whole")
     }
 
-    /// By an empty catalog a dnode would remove all its vnodes.
+    /// With an empty catalog, a dnode would remove all of its vnodes.
     #[test]
     fn a_catalog_that_lacks_what_the_log_has_no_more_is_refused() {
         let files = SimulatedFiles::new();
@@ -257,7 +262,7 @@ mod tests {
         }
     }
 
-    /// Else an entry would be applied twice after a start, and one number be given to two writers.
+    /// Otherwise an entry would be applied twice after a restart, and two writers would get the same id.
     #[test]
     fn a_file_that_is_written_beside_apply_holds_what_it_says() {
         let files = SimulatedFiles::new();
@@ -304,7 +309,7 @@ mod tests {
                 assert!(after >= before, "{after} was written over {before}");
             }
         });
-        // A late one neither.
+        // A snapshot that arrives late does not overwrite a newer one either.
         machine.replace(snapshots[0].clone()).expect("passed over");
         assert_eq!(machine.catalog().index, 499);
         assert_eq!(file(&files).applied.expect("not empty").index, 499);

@@ -1,6 +1,7 @@
-//! What dnodes of an older version say must be understood, and they must understand what is said here: a rolling upgrade
-//! mixes both. `testdata/protocol-1` holds the bytes of one message of each kind. No line of it may change; what is new
-//! stands behind what was there, and `BLESS=1` adds its line. The changes of the catalog are stored in logs in this form too.
+//! Checks that the peer protocol stays compatible in both directions, because a rolling upgrade mixes versions.
+//!
+//! `testdata/protocol-1` holds the bytes of one message of each kind, and no existing line may change. New variants go
+//! after the existing ones, and `BLESS=1` adds their lines. Catalog changes are also stored in logs in this encoding.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -24,14 +25,14 @@ use crate::raft::types::{decode, encode};
 
 const GOLDEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src/peers/testdata/protocol-1");
 
-/// Bytes of a message, and how they are read and written again.
+/// The bytes of a message, and a function that decodes and re-encodes them.
 type Sample = (Vec<u8>, fn(&[u8]) -> std::io::Result<Vec<u8>>);
 
 fn again<T: Serialize + for<'de> Deserialize<'de>>(bytes: &[u8]) -> std::io::Result<Vec<u8>> {
     Ok(encode(&decode::<T>(bytes)?).to_vec())
 }
 
-/// The name of a message is its variant's, as Debug prints it.
+/// Returns the name of a message: `kind` and its variant name, as `Debug` prints it.
 fn name(kind: &str, message: &impl std::fmt::Debug) -> String {
     let text = format!("{message:?}");
     let end = text.find([' ', '(', '{']).unwrap_or(text.len());

@@ -1,9 +1,9 @@
-//! Which way a request goes to another dnode, and how long its answer is waited for. It is the same over a wire and in a
-//! simulation; both only carry ([`Carrier`]). Start reading at [`Lanes::ask`].
+//! Chooses the lane and the timeout for each request to another dnode. The real network and the simulation share this
+//! logic, and only supply the transport ([`Carrier`]). Start reading at [`Lanes::ask`].
 //!
-//! What is short has a lane of its own, so that a full link causes no elections: heartbeats, votes, questions. An answer to
-//! these that takes long counts as lost. What may be long (log entries, snapshots, rows) takes as long as the link takes,
-//! and is given up only when the dnode does not answer what is short either.
+//! Short requests, such as heartbeats, votes and status queries, have their own lane, so that a saturated link does not
+//! cause elections. They have fixed timeouts. Large transfers (log entries, snapshots and rows) have no timeout. They
+//! fail only when the dnode also stops responding to liveness probes.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -17,51 +17,54 @@ use tokio::time::{sleep, timeout};
 use super::recovery::Task;
 use super::{RaftCall, Request, Response, Unreachable};
 
-/// Bytes of log entries, and of snapshots, that are under way to one dnode, of all groups. More would not arrive sooner, and
-/// each would arrive later.
+/// The maximum bytes in flight to one dnode across all groups, for log entries and for snapshots. A larger window would
+/// add latency without adding throughput.
 const WINDOW_BYTES: usize = 8 << 20;
 
-/// Messages up to this size do not wait for that: a row need not stand behind a vgroup that catches up.
+/// Messages up to this size bypass the window, so that a small write does not queue behind a vgroup that is catching
+/// up.
 const SMALL_BYTES: usize = 64 << 10;
 
-/// How long a message counts as under way at most. Its group may be stuck, which must not stop the others.
+/// The longest time for which a message occupies the window. Its group may be stuck, and must not block the other
+/// groups.
 const UNDER_WAY_MAX: Duration = Duration::from_secs(10);
 
-/// An append of so many bytes brings no entries, or next to nothing.
+/// An append of at most this size has few or no entries, and is treated as a heartbeat.
 const HEARTBEAT_BYTES_MAX: usize = 96;
 
-/// How long a dnode may take for a long answer before it is asked whether it is there, how long it may take to say so, and
-/// how often it may be silent.
+/// The parameters of the liveness probes during a long request: the interval between probes, the timeout of each, and
+/// the number of consecutive failures after which the request fails.
 const ASK_AFTER: Duration = Duration::from_secs(1);
 const ANSWER_MAX: Duration = Duration::from_secs(2);
 const SILENT_MAX: u32 = 2;
 
-/// A way to another dnode. What is under way on one of them does not hold up the others.
+/// A channel to another dnode. Traffic on one lane does not delay the other lanes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Lane {
-    /// For what is short.
+    /// Short requests.
     Calls,
-    /// For log entries.
+    /// Log entries.
     Log,
-    /// For snapshots, and rows to be written.
+    /// Snapshots, and rows to be written.
     Bulk,
-    /// For rows that are read, and that their reader may let wait.
+    /// Scan results, which a slow reader may stall.
     Scans,
 }
 
-/// Takes requests to other dnodes and answers back, and knows nothing of time.
+/// Delivers requests to other dnodes and returns their responses. A transport applies no timeouts.
 #[async_trait]
 pub(crate) trait Carrier: Send + Sync {
-    /// Asks the dnode at `endpoint`.
+    /// Sends a request on `lane` to the dnode at `endpoint` and waits for the response.
     async fn carry(&self, endpoint: &str, lane: Lane, request: Request) -> Result<Response, Unreachable>;
 
-    /// The dnode at `endpoint` has fallen silent: a connection that it had is not waited for when it is back.
+    /// Discards the connections to an unresponsive dnode, so that requests do not wait on them when it returns.
     fn give_up(&self, _endpoint: &str) {
-        // Only a wire has connections.
+        // Only the real network has connections.
     }
 }
 
-/// Which way a request goes, and how long its answer may take; none: as long as the dnode answers others.
+/// Returns the lane and the timeout for a request. `None` means to wait as long as the dnode responds to liveness
+/// probes.
 fn way(request: &Request) -> (Lane, Option<Duration>) {
     let seconds = match request {
         Request::Raft { call: RaftCall::Append(append), .. } if append.len() > HEARTBEAT_BYTES_MAX => {
@@ -96,14 +99,14 @@ fn way(request: &Request) -> (Lane, Option<Duration>) {
     (Lane::Calls, Some(Duration::from_secs(seconds)))
 }
 
-/// What is under way from one dnode to the others.
+/// Sends requests to other dnodes, and limits the bytes in flight to each.
 #[derive(Default)]
 pub(crate) struct Lanes {
     windows: Mutex<HashMap<(String, Lane), Arc<Semaphore>>>,
 }
 
 impl Lanes {
-    /// Asks the dnode at `endpoint`, and waits as long as is right for such a request.
+    /// Sends a request to the dnode at `endpoint`, on the lane and with the timeout that suit the request.
     pub(crate) async fn ask(
         &self,
         carrier: &dyn Carrier,
@@ -113,7 +116,7 @@ impl Lanes {
         let (lane, patience) = way(&request);
         if let Some(limit) = patience {
             let answer = timeout(limit, carrier.carry(endpoint, lane, request)).await;
-            return answer.unwrap_or_else(|_| Err(silent(endpoint, format!("no answer for {} s", limit.as_secs()))));
+            return answer.unwrap_or_else(|_| Err(silent(endpoint, format!("no response within {} s", limit.as_secs()))));
         }
         let passage = self.passage(endpoint, lane, &request).await;
         let asked = async {
@@ -128,18 +131,18 @@ impl Lanes {
         #[cfg(test)]
         if crate::tests::simulation::rules::Rule::SlowIsNotLost.is_broken() {
             let answer = timeout(Duration::from_secs(2), answer).await;
-            return answer.unwrap_or_else(|_| Err(silent(endpoint, "it is slow".to_owned())));
+            return answer.unwrap_or_else(|_| Err(silent(endpoint, "the response is too slow".to_owned())));
         }
         answer.await
     }
 
-    /// Waits until a message may be sent beside the others that are under way. First come, first served; a group has one of
-    /// them at a time, so all get on alike.
+    /// Waits until the message fits into the in-flight window. Waiters are served in arrival order, and each group has
+    /// one message in flight at a time, so all groups progress equally.
     async fn passage(&self, endpoint: &str, lane: Lane, request: &Request) -> Option<OwnedSemaphorePermit> {
         let bytes = match request {
             Request::Raft { call: RaftCall::Append(append), .. } => append.len(),
             Request::Raft { call: RaftCall::SnapshotPart(part), .. } => part.bytes.len(),
-            // Their senders bound them together (`Admission::pass`).
+            // Other requests are limited by their senders (`Admission::pass`).
             _ => return None,
         };
         if bytes <= SMALL_BYTES {
@@ -150,12 +153,12 @@ impl Lanes {
             let window = windows.entry((endpoint.to_owned(), lane));
             Arc::clone(window.or_insert_with(|| Arc::new(Semaphore::new(WINDOW_BYTES))))
         };
-        // It is never closed.
+        // The semaphore is never closed.
         window.acquire_many_owned(bytes.min(WINDOW_BYTES) as u32).await.ok()
     }
 }
 
-/// Waits for `asked` as long as the dnode at `endpoint` answers what is short.
+/// Awaits `asked` while the dnode at `endpoint` still responds to liveness probes.
 pub(crate) async fn while_it_answers<T>(
     carrier: &dyn Carrier,
     endpoint: &str,
@@ -165,7 +168,7 @@ pub(crate) async fn while_it_answers<T>(
         let mut missed = 0;
         loop {
             sleep(ASK_AFTER).await;
-            // No heartbeats at all: every dnode answers that, and it costs nothing.
+            // The probe is an empty batch of heartbeats, which is cheap and which every dnode answers.
             let question = Request::Heartbeats(Vec::new());
             match timeout(ANSWER_MAX, carrier.carry(endpoint, Lane::Calls, question)).await {
                 Ok(Ok(_)) => missed = 0,
@@ -179,7 +182,7 @@ pub(crate) async fn while_it_answers<T>(
     tokio::select! {
         biased;
         answer = asked => answer,
-        () = gone => Err(silent(endpoint, "it answers nothing any more".to_owned())),
+        () = gone => Err(silent(endpoint, "it stopped responding to liveness probes".to_owned())),
     }
 }
 

@@ -1,4 +1,4 @@
-//! Dnodes of one process: what tests run on, with links that can be cut.
+//! An in-process network for tests, which can simulate network partitions.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
@@ -13,46 +13,47 @@ use crate::raft::network::brings_entries;
 use crate::raft::types::{decode, encode};
 use crate::{Settings, World};
 
-/// Connects the dnodes of one process. Clones are the same network.
+/// A network that connects dnodes within one process. Clones share the same network.
 #[derive(Clone, Default)]
 pub struct LocalNetwork(Arc<RwLock<Links>>);
 
+/// The dnodes of a [`LocalNetwork`] and the faults that are injected into it.
 #[derive(Default)]
 struct Links {
     services: BTreeMap<String, Weak<dyn Service>>,
-    /// Endpoints that nobody reaches and that reach nobody.
+    /// Endpoints that are partitioned from all others.
     cut: BTreeSet<String>,
-    /// Those of them whose callers are not told so.
+    /// Partitioned endpoints whose callers hang instead of receiving an error.
     hanging: BTreeSet<String>,
-    /// Endpoints whose vnodes get heartbeats and no log entries.
+    /// Endpoints whose vnodes receive heartbeats but no log entries.
     starved: BTreeSet<String>,
 }
 
 impl LocalNetwork {
-    /// A network without dnodes.
+    /// Creates a network without dnodes.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// The network as the dnode at `endpoint` sees it.
+    /// Returns the network interface for the dnode at `endpoint`.
     #[must_use]
     pub fn at(&self, endpoint: &str) -> Arc<dyn Network> {
         Arc::new(View { network: self.clone(), own: endpoint.to_owned(), caller: RwLock::default() })
     }
 
-    /// The machine's disk, clock and randomness, with this network.
+    /// Returns a [`World`] with the real disk, clock and randomness, and this network.
     #[must_use]
     pub fn world(&self, settings: &Settings) -> World {
         World::real(self.at(&settings.endpoint))
     }
 
-    /// Cuts a dnode off from all others.
+    /// Partitions a dnode from all others.
     pub fn cut(&self, endpoint: &str) {
         self.0.write().cut.insert(endpoint.to_owned());
     }
 
-    /// The same, but who calls it waits until that is undone.
+    /// Partitions a dnode, and makes calls to it hang until the partition is healed.
     pub fn hang(&self, endpoint: &str) {
         self.0.write().hanging.insert(endpoint.to_owned());
         self.cut(endpoint);
@@ -65,7 +66,7 @@ impl LocalNetwork {
         links.hanging.remove(endpoint);
     }
 
-    /// From now on the vnodes of a dnode get no log entries, though it answers. Undone with `false`.
+    /// Drops the log entries sent to a dnode's vnodes, while the dnode still responds. Pass `false` to undo this.
     pub fn starve(&self, endpoint: &str, starved: bool) {
         let mut links = self.0.write();
         if starved {
@@ -76,13 +77,13 @@ impl LocalNetwork {
     }
 }
 
-/// Whether log entries of a vgroup travel with a request.
+/// Returns whether a request contains log entries of a vgroup.
 fn holds_entries(request: &Request) -> bool {
     let Request::Raft { group, call: RaftCall::Append(append), .. } = request else { return false };
     *group != VgroupId::MNODE && brings_entries(append)
 }
 
-/// The network from one dnode.
+/// One dnode's interface to a [`LocalNetwork`].
 struct View {
     network: LocalNetwork,
     own: String,
@@ -100,7 +101,7 @@ impl View {
         let unreachable = |why: &str| Unreachable { endpoint: endpoint.to_owned(), why: why.to_owned(), sent: false };
         let links = self.network.0.read();
         if endpoint != self.own && (links.cut.contains(endpoint) || links.cut.contains(&self.own)) {
-            return Err(unreachable("the link is cut"));
+            return Err(unreachable("the network is partitioned"));
         }
         let service = links.services.get(endpoint).ok_or_else(|| unreachable("no such dnode"))?;
         service.upgrade().ok_or_else(|| unreachable("the dnode is down"))
@@ -120,7 +121,7 @@ impl Network for View {
         let request: Request = decode(&encode(&request)).map_err(failed)?;
         let caller = *self.caller.read();
         let response = service.answer(&caller, request).await;
-        // The link may have been cut while the other side was at work.
+        // A partition may have started while the peer was handling the request.
         self.reach(endpoint).map_err(|lost| Unreachable { sent: true, ..lost })?;
         decode(&encode(&response)).map_err(failed)
     }

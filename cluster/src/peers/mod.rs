@@ -1,7 +1,8 @@
-//! The seam to other dnodes: what they are asked ([`Request`]), who asks ([`Network`]) and who answers ([`Service`]).
+//! The interface between dnodes: the messages ([`Request`], [`Response`]), the client side ([`Network`]) and the server
+//! side ([`Service`]).
 //!
-//! Everything in a [`Request`] and a [`Response`] can be serialised; [`local::LocalNetwork`] serialises it too, so
-//! that tests run over the same bytes as a wire would.
+//! All messages are serializable. [`local::LocalNetwork`] serializes them too, so that tests exercise the same bytes as
+//! a real network.
 
 #[cfg(test)]
 mod compatibility;
@@ -25,112 +26,113 @@ use storage::wal::Position;
 use crate::identity::Identity;
 pub use model::refusal::Refusal;
 
-/// What one dnode asks of another.
+/// A request from one dnode to another.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Request {
-    /// A message of the Raft group `group` to its replica `replica`; another replica there refuses it.
+    /// A Raft message for replica `replica` of `group`. The dnode rejects it if it hosts a different replica of that
+    /// group.
     Raft {
-        /// Which group.
+        /// The Raft group.
         group: VgroupId,
-        /// Which replica.
+        /// The id of the receiving replica.
         replica: u64,
-        /// What.
+        /// The Raft message.
         call: RaftCall,
     },
-    /// To the leader of the mnode group: one step of DDL.
+    /// Asks the leader of the mnode group to apply one catalog change.
     Define(CatalogChange),
-    /// To the leader of a group: which index must be applied before a read that starts now.
+    /// Asks the leader of a group for the log index that must be applied before a read that starts now.
     Barrier(VgroupId),
-    /// To the leader of a vgroup: what it knows of these names.
+    /// Asks the leader of a vgroup to look up tables by name.
     Lookup {
-        /// Which vgroup.
+        /// The vgroup that owns the names.
         vgroup: VgroupId,
-        /// Which names.
+        /// The table names.
         names: Vec<String>,
     },
-    /// To the leader of a vgroup: one share of a write, as `plane::share` encodes it.
+    /// Asks the leader of a vgroup to write one shard batch, encoded by `plane::share`.
     Write {
-        /// Which vgroup.
+        /// The vgroup to write to.
         vgroup: VgroupId,
-        /// The share.
+        /// The encoded shard batch.
         share: Vec<u8>,
     },
-    /// FLUSH or TRIM of one vnode of that dnode.
+    /// Runs FLUSH or TRIM on one vnode of the receiving dnode.
     Maintain {
-        /// Which vgroup.
+        /// The vgroup of the vnode.
         vgroup: VgroupId,
-        /// What.
+        /// The operation to run.
         work: Maintenance,
     },
-    /// COMPACT of one vnode of that dnode.
+    /// Runs COMPACT on one vnode of the receiving dnode.
     Compact {
-        /// The number of the COMPACT.
+        /// The id of the COMPACT job.
         id: u64,
-        /// Which vgroup.
+        /// The vgroup of the vnode.
         vgroup: VgroupId,
-        /// Which times.
+        /// The time range to compact.
         range: TimeRange,
     },
-    /// KILL COMPACT: that dnode ends its part of it.
+    /// Cancels the receiving dnode's part of a COMPACT job (KILL COMPACT).
     KillCompact(u64),
-    /// The state of that dnode.
+    /// Requests the status of the receiving dnode.
     Status,
-    /// To any dnode: a new one asks to belong to the cluster.
+    /// Asks any member to add the calling dnode to the cluster.
     Join {
-        /// `host:port` under which it answers.
+        /// The `host:port` of the joining dnode.
         endpoint: String,
-        /// Most vnodes that it may carry.
+        /// The maximum number of vnodes on the joining dnode.
         support_vnodes: u32,
-        /// See [`Identity::uuid`].
+        /// The random id of the joining dnode's data directory; see [`Identity::uuid`].
         uuid: u128,
-        /// What the operator gave both of them.
+        /// The join token, which the operator has configured on both dnodes.
         token: String,
     },
-    /// How far the vgroups are that are being moved and that dnode leads.
+    /// Requests the progress of the moving vgroups that the receiving dnode leads.
     Moving,
-    /// To the leader of a vgroup: have this replica of it lead.
+    /// Asks the leader of a vgroup to transfer leadership to another replica.
     HandOver {
-        /// Which vgroup.
+        /// The vgroup.
         vgroup: VgroupId,
-        /// Which replica.
+        /// The replica that should become the leader.
         replica: u64,
     },
-    /// Who is connected to that dnode.
+    /// Requests the client connections of the receiving dnode.
     Connections,
-    /// End what a session of that dnode does, or the session.
+    /// Cancels a statement or terminates a session on the receiving dnode.
     Stop {
-        /// Its process id there.
+        /// The backend process id of the session.
         backend: i32,
-        /// What of it.
+        /// Selects whether a statement or the whole session is stopped.
         what: Stop,
     },
-    /// To an arbitrator, which may belong to nobody yet: it is to join a cluster.
+    /// Invites an arbitrator, which may not belong to any cluster yet, to join this one.
     Invite {
-        /// `host:port` of the dnode that it is to join by.
+        /// The `host:port` of the dnode through which the arbitrator should join.
         first_ep: String,
     },
-    /// Heartbeats of several groups, each answered as a [`Request::Raft`].
+    /// A batch of heartbeats from several groups. Each is handled like a [`Request::Raft`].
     Heartbeats(Vec<Heartbeat>),
-    /// Which version that dnode runs, and what time it has. The first release does not know the question.
+    /// Requests the version and the clock of the receiving dnode. The first release does not support this request.
     Hello,
-    /// A part of a backup, an archive of the log or a standby.
+    /// A task for a backup, a WAL archive or a standby.
     Recovery(recovery::Task),
-    /// To the leader of a vgroup: its [`Mark`].
+    /// Asks the leader of a vgroup for its read index, a [`Mark`].
     Mark(VgroupId),
-    /// As [`Request::Lookup`], to a replica that need not lead.
+    /// Looks up tables like [`Request::Lookup`], but on a replica that need not be the leader.
     LookupNear {
-        /// Which vgroup.
+        /// The vgroup that owns the names.
         vgroup: VgroupId,
-        /// Which replica, and what it must have.
+        /// The replica to read from, and the log index that it must have applied.
         reached: Reached,
-        /// Which names.
+        /// The table names.
         names: Vec<String>,
     },
-    /// The heartbeats of all quiet vgroups that the caller leads and that have a replica on that dnode.
+    /// The heartbeats of all quiescent vgroups that the caller leads and that have a replica on the receiving dnode.
     QuietHeartbeats(Vec<QuietHeartbeat>),
 }
 
-/// Tells a follower that the leader of its idle vgroup is alive and has nothing new.
+/// Informs a follower that the leader of its quiescent vgroup is alive and has no new entries.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct QuietHeartbeat {
     /// The vgroup.
@@ -141,32 +143,32 @@ pub struct QuietHeartbeat {
     pub last: Position,
 }
 
-/// Where a vgroup stands, by the word of its leader.
+/// The read index of a vgroup, as reported by its leader for follower reads.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Mark {
-    /// Nothing that was acknowledged before the question is beyond it.
+    /// A log index that covers every write acknowledged before the request.
     pub index: u64,
-    /// The replicas that have rows and a vote, and keep up.
+    /// The voting data replicas that are caught up.
     pub replicas: Vec<u64>,
 }
 
-/// What a read asks of a replica that need not lead.
+/// The replica that a follower read is addressed to, and the log index that it must have applied.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct Reached {
-    /// Which replica; another one there refuses.
+    /// The id of the replica. The dnode rejects the read if it hosts a different replica.
     pub replica: u64,
-    /// What it must have applied.
+    /// The log index that the replica must have applied.
     pub index: u64,
 }
 
-/// What the leader of a group tells a replica while there is nothing to tell.
+/// A message that a leader sends to a replica when it has no entries to replicate.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Heartbeat {
-    /// Which group.
+    /// The Raft group.
     pub group: VgroupId,
-    /// Which replica.
+    /// The id of the receiving replica.
     pub replica: u64,
-    /// See [`RaftCall::Append`].
+    /// The encoded empty append request; see [`RaftCall::Append`].
     pub append: Vec<u8>,
 }
 
@@ -176,166 +178,167 @@ impl From<Heartbeat> for Request {
     }
 }
 
-/// A message between two replicas of a group, encoded as `raft::types` does.
+/// A message between two replicas of a group. The payloads are encoded by `raft::types`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum RaftCall {
     /// Append entries, or a heartbeat.
     Append(Vec<u8>),
-    /// A vote is asked for.
+    /// Requests a vote.
     Vote(Vec<u8>),
-    /// Whether a vote would be granted.
+    /// Asks whether a vote would be granted.
     PreVote(Vec<u8>),
-    /// The leader hands over.
+    /// Transfers leadership.
     Transfer(Vec<u8>),
-    /// A piece of a file of a snapshot.
+    /// One part of a snapshot file.
     SnapshotPart(SnapshotPart),
-    /// All pieces were sent: install them.
+    /// Installs a snapshot after all of its parts were sent.
     SnapshotInstall {
-        /// Which transfer.
+        /// The id of the snapshot transfer.
         transfer: u64,
         /// The leader's vote.
         vote: Vec<u8>,
-        /// What the snapshot contains.
+        /// The encoded snapshot metadata.
         meta: Vec<u8>,
-        /// How many pieces there were. Behind the rest: who does not know of it still reads that.
+        /// The number of parts that were sent. This field is last, so that older versions can ignore it.
         parts: u64,
     },
-    /// The last log id of the leader, for a replica that does not know what it has lost.
+    /// Requests the leader's last log id, for a replica that may have lost unsynced entries.
     LastLogId,
-    /// Whether the replica leads, and where its log ends.
+    /// Asks whether the replica is the leader and where its log ends.
     Standing,
 }
 
-/// A piece of a file of a snapshot.
+/// One part of a snapshot file, sent to another dnode.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct SnapshotPart {
-    /// Given out by the sender; parts of another transfer are forgotten.
+    /// The id of the transfer, chosen by the sender. A new id discards the parts of an earlier transfer.
     pub transfer: u64,
-    /// Path inside the snapshot; no part of it is `..`.
+    /// The file's path within the snapshot. It must not contain a `..` component.
     pub file: String,
-    /// Where in the file.
+    /// The byte offset of this part in the file.
     pub offset: u64,
-    /// What is there.
+    /// The contents of this part.
     pub bytes: Vec<u8>,
     /// CRC-32C of `bytes`.
     pub checksum: u32,
-    /// How many pieces of the transfer came before. Behind the rest: who does not know of it still reads that.
+    /// The number of parts sent before this one in the transfer. This field is last, so that older versions can ignore
+    /// it.
     pub number: u64,
 }
 
-/// Work on one vnode.
+/// A maintenance operation on one vnode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Maintenance {
-    /// Its memtable to disk.
+    /// Flushes the memtable to disk.
     Flush,
-    /// Drop what is older than KEEP.
+    /// Deletes data that is older than KEEP.
     Trim,
 }
 
-/// The answer to a [`Request`].
+/// The response to a [`Request`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Response {
-    /// To [`Request::Raft`]: the encoded answer.
+    /// The encoded response to a [`Request::Raft`].
     Raft(Vec<u8>),
-    /// To [`Request::Define`]: what it gave, and the index of the log that it stands at.
+    /// The response to [`Request::Define`]: the result of the change and its log index.
     Defined(std::result::Result<(Defined, u64), Refusal>),
-    /// To [`Request::Barrier`].
+    /// The response to [`Request::Barrier`].
     Index(u64),
-    /// To [`Request::Lookup`]: one per name.
+    /// The response to [`Request::Lookup`], with one element per name.
     Found(Vec<Option<FoundTable>>),
-    /// To [`Request::Write`].
+    /// The response to [`Request::Write`].
     Written(Written),
-    /// To [`Request::Maintain`], [`Request::Compact`], [`Request::KillCompact`], [`Request::HandOver`] and
+    /// The response to [`Request::Maintain`], [`Request::Compact`], [`Request::KillCompact`], [`Request::HandOver`] and
     /// [`Request::Invite`].
     Maintained,
-    /// To [`Request::Status`].
+    /// The response to [`Request::Status`].
     Status(PeerStatus),
-    /// To [`Request::Join`]: who the new dnode is.
+    /// The response to [`Request::Join`]: the identity assigned to the new dnode.
     Joined(Identity),
-    /// This dnode does not lead that group; here is who does, if it knows.
+    /// The dnode does not lead the group. Contains the leader's endpoint, if it is known.
     NotLeader(Option<String>),
     /// The request could not be served.
     Failed(Refusal),
-    /// To [`Request::Moving`].
+    /// The response to [`Request::Moving`].
     Moving(Vec<MoveStatus>),
-    /// To [`Request::Connections`].
+    /// The response to [`Request::Connections`].
     Connections(Vec<Connection>),
-    /// To [`Request::Stop`]: whether there was anything of the kind.
+    /// The response to [`Request::Stop`]: whether the session or statement existed.
     Stopped(bool),
-    /// To [`Request::Heartbeats`]: one for each, in their order.
+    /// The responses to [`Request::Heartbeats`], in the order of the heartbeats.
     Heartbeats(Vec<Response>),
-    /// To [`Request::Hello`].
+    /// The response to [`Request::Hello`].
     Hello(Hello),
-    /// To [`Request::Recovery`].
+    /// The response to [`Request::Recovery`].
     Recovery(recovery::Report),
-    /// To [`Request::Mark`].
+    /// The response to [`Request::Mark`].
     Mark(Mark),
-    /// To [`Request::QuietHeartbeats`]: whether each was accepted, in their order.
+    /// The response to [`Request::QuietHeartbeats`]: whether each heartbeat was accepted, in order.
     QuietHeartbeats(Vec<bool>),
 }
 
-/// What a dnode says of its version and its clock.
+/// The version and the clock reading that a dnode reports to its peers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hello {
-    /// Its version.
+    /// The dnode's software version.
     pub version: String,
-    /// The newest level that it knows, see [`model::level`].
+    /// The newest feature level that the dnode supports; see [`model::level`].
     pub level: u32,
-    /// Milliseconds since the epoch.
+    /// The dnode's time, in milliseconds since the epoch.
     pub now_ms: i64,
 }
 
-/// Who asks.
+/// Identifies the dnode that sends a request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Caller {
-    /// Which dnode.
+    /// The identity of the calling dnode.
     pub identity: Identity,
-    /// The newest level that its version knows, see [`model::level`].
+    /// The newest feature level that the caller supports; see [`model::level`].
     pub knows: u32,
-    /// The level of its cluster, to its knowledge: what it says may need that.
+    /// The cluster's feature level according to the caller. Its requests may need this level.
     pub speaks: u32,
 }
 
-/// What became of a share of a write.
+/// The outcome of writing a shard batch.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Written {
-    /// It stands in the log, and this is what applying it gave.
+    /// The batch was committed. Contains the result of applying it.
     Applied(Applied),
-    /// It was not proposed.
+    /// The batch was rejected before it was proposed.
     Refused(Refusal),
-    /// It was proposed, and nobody there knows what became of it.
+    /// The batch was proposed, but the dnode does not know whether it was committed.
     Unknown(String),
 }
 
-/// A table as its vgroup knows it.
+/// A table that a lookup found in its vgroup.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct FoundTable {
-    /// Its relation.
+    /// The id of the table's relation.
     pub suid: model::Suid,
-    /// Unique in the cluster.
+    /// The table's id, which is unique in the cluster.
     pub uid: u64,
-    /// Tags that are not NULL.
+    /// The values of the tags that are not NULL.
     pub tags: Vec<(model::ColumnId, Value)>,
-    /// Milliseconds since the epoch.
+    /// The creation time, in milliseconds since the epoch.
     pub created_ms: i64,
 }
 
-/// What a dnode says of itself.
+/// The status that a dnode reports about itself.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct PeerStatus {
-    /// Its vnodes.
+    /// The status of each vnode on the dnode.
     pub vnodes: Vec<PeerVnode>,
-    /// The role of its mnode replica and since when, if it has one.
+    /// The role and status of the dnode's mnode, if it has one, and the time at which it took that role.
     pub mnode: Option<(String, String, i64)>,
-    /// When it was started.
+    /// The start time of the dnode, in milliseconds since the epoch.
     pub reboot_ms: i64,
-    /// What it compacts.
+    /// The COMPACT jobs that are running on the dnode.
     pub compacts: Vec<CompactStatus>,
 }
 
-/// What a dnode says of one vnode: the fields of [`model::plane::VnodeStatus`].
+/// The status that a dnode reports about one vnode. The fields are those of [`model::plane::VnodeStatus`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
-#[expect(missing_docs, reason = "said at VnodeStatus")]
+#[expect(missing_docs, reason = "the fields are documented at VnodeStatus")]
 pub struct PeerVnode {
     pub vgroup: VgroupId,
     pub role: String,
@@ -348,30 +351,32 @@ pub struct PeerVnode {
     pub applied: u64,
 }
 
-/// A dnode that cannot be reached, or went away before it answered.
+/// The error for a dnode that cannot be reached, or that disconnected before it responded.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("{endpoint} cannot be reached: {why}")]
 pub struct Unreachable {
-    /// Who.
+    /// The endpoint of the dnode.
     pub endpoint: String,
-    /// Why, for the log.
+    /// The cause, for the log.
     pub why: String,
-    /// The request may have reached it, so that nobody knows whether it had an effect.
+    /// Whether the request may have been delivered. If so, it is unknown whether it took effect.
     pub sent: bool,
 }
 
-/// The way to other dnodes.
+/// Sends requests to other dnodes.
 #[async_trait]
 pub trait Network: Send + Sync {
-    /// Asks the dnode at `endpoint`.
+    /// Sends a request to the dnode at `endpoint` and waits for the response.
     async fn call(&self, endpoint: &str, request: Request) -> std::result::Result<Response, Unreachable>;
 
-    /// Asks as [`Network::call`] does, and may wait a few milliseconds for other heartbeats that go the same way.
+    /// Sends a heartbeat like [`Network::call`], but may delay it a few milliseconds to batch it with others for the
+    /// same dnode.
     async fn beat(&self, endpoint: &str, heartbeat: Heartbeat) -> std::result::Result<Response, Unreachable> {
         self.call(endpoint, heartbeat.into()).await
     }
 
-    /// Scans a vgroup on the dnode at `endpoint`, which leads it or has `reached` an index. Dropping the stream stops the work there.
+    /// Scans a vgroup on the dnode at `endpoint`. The dnode must be the leader, unless `reached` requests a follower
+    /// read. Dropping the stream cancels the remote scan.
     async fn scan(
         &self,
         endpoint: &str,
@@ -380,20 +385,20 @@ pub trait Network: Send + Sync {
         request: ScanRequest,
     ) -> std::result::Result<Result<RowStream>, Unreachable>;
 
-    /// From now on requests to `endpoint` go to `service`, until it is gone.
+    /// Routes incoming requests for `endpoint` to `service`, until the service is dropped.
     fn serve(&self, endpoint: &str, service: Weak<dyn Service>);
 
-    /// From now on every request says that `caller` asks.
+    /// Sets the caller identity that is sent with all later requests.
     fn introduce(&self, caller: Caller);
 }
 
-/// Who answers other dnodes.
+/// Handles requests from other dnodes.
 #[async_trait]
 pub trait Service: Send + Sync {
-    /// Answers a request of `caller`, or refuses a caller who does not belong here.
+    /// Handles a request from `caller`. Rejects a caller that does not belong to this cluster.
     async fn answer(&self, caller: &Caller, request: Request) -> Response;
 
-    /// Scans a vgroup that this dnode leads, or whose replica here has `reached` an index, for `caller`.
+    /// Scans a vgroup for `caller`. This dnode must be the leader, unless `reached` requests a follower read.
     async fn scan(
         &self,
         caller: &Caller,
@@ -403,7 +408,7 @@ pub trait Service: Send + Sync {
     ) -> Result<RowStream>;
 }
 
-/// Pieces of a file that travel in one message.
+/// The maximum size of one snapshot part, in bytes.
 pub(crate) const PART_BYTES: usize = 1 << 20;
 
 impl From<VnodeStatus> for PeerVnode {
@@ -423,7 +428,7 @@ impl From<VnodeStatus> for PeerVnode {
 }
 
 impl From<PeerVnode> for VnodeStatus {
-    /// Of an unknown dnode: whoever asked knows which.
+    /// Leaves `dnode` at its default. The caller knows which dnode it asked, and must set it.
     fn from(vnode: PeerVnode) -> Self {
         Self {
             dnode: DnodeId::default(),

@@ -1,4 +1,5 @@
-//! What dnodes ask of each other for backups, archives of the log, a standby and paired databases. Every task may be repeated.
+//! The messages that dnodes exchange for backups, WAL archives, standbys and replication between clusters. Every task
+//! is safe to retry.
 
 use archive::{Part, Piece, Run};
 use model::backup::Progress;
@@ -8,162 +9,163 @@ use model::{DatabaseId, VgroupId};
 use serde::{Deserialize, Serialize};
 use storage::vnode::{Cursor, Pairing, Wish};
 
-/// What is asked.
+/// A backup, archive, standby or replication task that one dnode asks another to run.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Task {
-    /// To the leader of a vgroup: how far its log is, and what it has behind this entry.
+    /// Asks the leader of a vgroup for its log position, and whether anything was written after the given entry.
     Look(VgroupId, Option<Position>),
-    /// To the leader of a vgroup: put this into the log.
+    /// Asks the leader of a vgroup to record a log reader's progress in the log.
     Hear(VgroupId, Heard),
-    /// To any replica: store entries for a cut. 40001 if it lacks them.
+    /// Asks any replica to upload log entries for an archive segment. Fails with 40001 if the replica lacks them.
     Ship {
-        /// The store.
+        /// The URL of the object store.
         url: String,
-        /// The timeline there.
+        /// The timeline in the object store.
         timeline: u64,
-        /// The cut.
+        /// The number of the archive segment.
         cut: u64,
-        /// The last entry that the store has.
+        /// The last entry that is already archived.
         after: Position,
-        /// Up to where.
+        /// The point in the log at which the segment ends.
         reach: Reach,
     },
-    /// Set the files of these vnodes aside for a backup, and keep their logs.
+    /// Pins the files of these vnodes for a backup, and retains their logs.
     Export(Attempt, Vec<VgroupId>),
-    /// Store them, each with its log up to here. The runs are what the backups before have of them.
+    /// Uploads the pinned vnodes, each with its log up to the given bound. The listed runs are already stored by
+    /// earlier backups.
     Upload(Attempt, Vec<Reach>, Vec<Run>),
-    /// To the leader of a standby's vgroup: put these entries of its source into the log.
+    /// Asks the leader of a standby's vgroup to append archived entries of the source to its log.
     Replay {
-        /// Which.
+        /// The standby's vgroup.
         vgroup: VgroupId,
-        /// Whose they were.
+        /// The source vgroup that wrote the entries.
         source: VgroupId,
-        /// Where they are.
+        /// The blobs that contain the entries.
         log: Vec<Piece>,
     },
-    /// To the leader of the mnode group: make a cut now.
+    /// Asks the leader of the mnode group to write an archive segment now.
     Cut(DatabaseId),
-    /// To the leader of a standby's mnode group: take what the store has.
+    /// Asks the leader of a standby's mnode group to replay what the object store has.
     CatchUp,
-    /// How far backups and restores are on that dnode.
+    /// Requests the progress of the backups and restores on the receiving dnode.
     Progress,
-    /// To the leader of a source's vgroup: the next page for its sink.
+    /// Asks the leader of a source vgroup for the next page of changes for its sink.
     Give(VgroupId, Box<Pull>),
-    /// To the same: answer when the sink has all that was written so far.
+    /// Asks the leader of a source vgroup to respond once the sink has all writes made so far.
     Await(VgroupId),
-    /// To the same: how far it is itself.
+    /// Asks the leader of a source vgroup for its latest log index and version.
     Head(VgroupId),
-    /// To the leader of a sink's vgroup: how far it has these tables.
+    /// Asks the leader of a sink vgroup for the replication progress of the tables in this hash range.
     Taken(VgroupId, Hashes),
-    /// To the leader of the mnode group: answer when the remote log has all that was applied by now.
+    /// Asks the leader of the mnode group to respond once the remote WAL has all entries applied so far.
     Store(DatabaseId),
-    /// Answer with a catalog that is up to date.
+    /// Asks a dnode to bring its catalog up to date before it responds.
     Refresh,
-    /// To the leader of a vgroup: the same.
+    /// Asks the leader of a vgroup to bring its catalog up to date before it responds.
     RefreshLeader(VgroupId),
-    /// To the leader of a vgroup: report its links to another cluster.
+    /// Asks the leader of a vgroup to report its replication links.
     Pairing(VgroupId),
-    /// To the leader of a vgroup: move its clock to this version.
+    /// Asks the leader of a vgroup to advance its clock to this version.
     AcceptLead(VgroupId, u64),
 }
 
-/// A sink's question for a page.
+/// A sink's request for the next page of changes from a source vgroup.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Pull {
-    /// Which.
+    /// Selects the changes that the sink needs.
     pub wish: Wish,
-    /// The greatest version that it knows.
+    /// The highest version that the sink knows.
     pub above: u64,
 }
 
-/// The answer to a [`Pull`].
+/// The response to a [`Pull`]: one page of changes.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Pulled {
-    /// The page, as an entry of a log; empty if nothing is new.
+    /// The page, encoded as a log entry. Empty if there are no new changes.
     pub entry: Vec<u8>,
-    /// Where the round goes on, unless this is its last page.
+    /// The position of the next page, or `None` if this page is the last of the round.
     pub cursor: Option<Cursor>,
-    /// No version in the page is greater.
+    /// An upper bound on the versions in the page.
     pub latest: u64,
 }
 
-/// How far a sink's vgroup has some tables.
+/// The replication progress of a sink vgroup for a range of tables.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub struct Taken {
-    /// None until it has a first copy.
+    /// The replication position, or `None` until the initial copy is complete.
     pub mark: Option<Mark>,
-    /// It has all that was acknowledged longer ago than this.
+    /// The replication lag in milliseconds: the sink has all writes that were acknowledged longer ago than this.
     pub lag_ms: Option<i64>,
-    /// Rows that it has taken, of all its tables.
+    /// The number of rows that the vgroup has received, for all of its tables.
     pub rows: u64,
 }
 
-/// One try at a backup.
+/// Identifies one attempt to run a backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Attempt {
-    /// Its transaction.
+    /// The transaction of the backup.
     pub transaction: u64,
-    /// Random.
+    /// A random number that distinguishes attempts.
     pub number: u64,
 }
 
-/// Where a moment lies in the log of a vgroup.
+/// Locates a consistent point in the log of a vgroup, by two bounds and a time.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct Reach {
-    /// Which.
+    /// The vgroup.
     pub vgroup: VgroupId,
-    /// Not before this entry.
+    /// The lower bound: the point is not before the entry with this index.
     pub least: u64,
-    /// Not behind this one.
+    /// The upper bound: the point is not after this entry.
     pub most: Position,
-    /// In between: in front of the first that was stamped after this millisecond.
+    /// Within the bounds, the point is just before the first entry with a timestamp after this millisecond.
     pub time_ms: i64,
 }
 
-/// What is answered.
+/// The response to a [`Task`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Report {
-    /// To a task that gives nothing.
+    /// The response to a task that has no result.
     Done,
-    /// To [`Task::Look`].
+    /// The response to [`Task::Look`].
     Seen(Seen),
-    /// To [`Task::Ship`]: the entries, and the last of them.
+    /// The response to [`Task::Ship`]: the uploaded blobs and the position of their last entry.
     Shipped(Vec<Piece>, Position),
-    /// To [`Task::Upload`], with the bytes that were new.
+    /// The response to [`Task::Upload`], with the number of newly uploaded bytes.
     Uploaded(Vec<Part>, u64),
-    /// To [`Task::CatchUp`]: more is to come.
+    /// The response to [`Task::CatchUp`] when there is more to replay.
     Behind,
-    /// To [`Task::Progress`].
+    /// The response to [`Task::Progress`].
     Progress(Vec<Progress>),
-    /// To [`Task::Give`].
+    /// The response to [`Task::Give`].
     Given(Pulled),
-    /// To [`Task::Head`].
+    /// The response to [`Task::Head`].
     Head {
-        /// The last entry of its log.
+        /// The index of the last entry in the vgroup's log.
         index: u64,
-        /// The version of its clients' last change.
+        /// The version of the last change that a client made.
         written: u64,
     },
-    /// To [`Task::Taken`].
+    /// The response to [`Task::Taken`].
     Taken(Taken),
-    /// To [`Task::Pairing`].
+    /// The response to [`Task::Pairing`].
     Pairing {
-        /// None if it has no link.
+        /// The vgroup's replication state, or `None` if it has no link.
         pairing: Option<Box<Pairing>>,
-        /// The version of its last entry.
+        /// The version of the vgroup's last entry.
         clock: u64,
     },
 }
 
-/// What the leader of a vgroup sees.
+/// The state of a vgroup's log, as its leader reports it for archiving.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct Seen {
-    /// All that was acknowledged stands up to here.
+    /// A position that covers all acknowledged writes.
     pub position: Position,
-    /// The epoch that its log had reached by then.
+    /// The vgroup's epoch at `position`.
     pub epoch: u64,
-    /// Something was written that is not bookkeeping.
+    /// Whether there are new entries other than bookkeeping.
     pub news: bool,
-    /// So much log is kept that a cut should not wait.
+    /// Whether so much log is retained that an archive segment should be written without delay.
     pub pressing: bool,
 }

@@ -1,8 +1,8 @@
-//! What is written into the log of a group that is not open when one replica is to go on alone: nobody else is left, or ever was, so
-//! nobody has to agree.
+//! Forces a new membership on a Raft group by writing directly to its log while the group is not running.
 //!
-//! The replica gets a term of its own behind all that its log knows. Whatever stands in the log stays: of what was committed it has
-//! all that is left anywhere.
+//! This makes one replica the only voter when no other replica is left, so no agreement is needed. The replica gets a
+//! new term that is higher than any in its log. All existing entries are kept, because this log holds all committed
+//! entries that still exist.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -16,8 +16,8 @@ use super::log_store::{LogStore, MEMBERSHIP};
 use super::types::{Entry, Member, Vote, founding};
 
 impl LogStore {
-    /// Ends the log with an entry that says that `replica` is the only member of the group. `applied` is the last entry that the state
-    /// machine holds: it may lie behind the end of the log.
+    /// Appends a membership entry that makes `replica` the only member of the group. `applied` is the last entry in the
+    /// state machine, which may be after the end of the log.
     pub(crate) async fn leave_to(&self, replica: u64, member: Member, applied: Option<Position>) -> io::Result<()> {
         let position = self.behind_all(replica, applied)?;
         self.vote_for(position).await?;
@@ -32,18 +32,19 @@ impl LogStore {
         Ok(written.await.unwrap_or(Err(Halt::Closed))?)
     }
 
-    /// Votes for who is to write at `position`. No log may be ahead of its vote.
+    /// Saves a vote for the term and node of `position`. The vote must be saved first, because a log must never be
+    /// ahead of its vote.
     pub(crate) async fn vote_for(&self, position: Position) -> io::Result<()> {
         self.clone().save_vote(&Vote::new(position.term, position.node)).await
     }
 
-    /// Has the log begin anew behind `position`, where a state stands that is stored elsewhere.
+    /// Purges the log through `position`, which a snapshot covers, and syncs.
     pub(crate) async fn begin_behind(&self, position: Position) -> io::Result<()> {
         self.log().purge(position)?;
         self.sync().await
     }
 
-    /// The next position, in the next term, which `replica` leads.
+    /// Returns the position after both the log and `applied`, in a new term that `replica` leads.
     pub(crate) fn behind_all(&self, replica: u64, applied: Option<Position>) -> io::Result<Position> {
         let last = self.end().into_iter().chain(applied).max_by_key(|position| position.index);
         let voted = self.vote()?.map_or(0, |vote| vote.leader_id.term);
@@ -51,16 +52,16 @@ impl LogStore {
         Ok(Position { term, node: replica, index: last.map_or(0, |last| last.index + 1) })
     }
 
-    /// The entries behind `applied`, all of them.
+    /// Reads all entries after `applied`. Fails if some of them have been purged.
     pub(crate) fn rest(&self, applied: Option<Position>) -> io::Result<Vec<Entry>> {
         let from = applied.map_or(0, |applied| applied.index + 1);
         if self.log().state().purged.is_some_and(|purged| purged.index >= from) {
-            return Err(io::Error::new(io::ErrorKind::InvalidData, format!("the log before entry {from} is not kept")));
+            return Err(io::Error::new(io::ErrorKind::InvalidData, format!("log entry {from} is still needed but has been purged")));
         }
         self.read(from, u64::MAX, usize::MAX)
     }
 
-    /// The last entry, whether it is still there or not.
+    /// Returns the position of the last entry, even if it has been purged.
     pub(crate) fn end(&self) -> Option<Position> {
         let state = self.log().state();
         state.last.or(state.purged)

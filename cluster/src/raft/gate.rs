@@ -1,23 +1,25 @@
-//! What a vgroup's leader tells the witness: the rule that makes two replicas and a witness as good as three.
+//! Limits the entries that a vgroup's leader sends to the witness, so that two replicas and a witness are as safe as
+//! three replicas.
 //!
-//! A witness is a voter like any other, only that it keeps the ids of entries and not what they say. So whatever it is told
-//! and whenever, Raft holds: nobody is elected who lacks an entry that the witness has acknowledged. But that alone would lose
-//! rows to a single failure. Let A lead, B follow and W be the witness, and let W hear of every entry at once: then A and W
-//! acknowledge a write that B, a little slower, does not have yet. If A's disk dies now, the row is nowhere, and W, who knows
-//! that something is missing, can never vote for B.
+//! A witness is an ordinary voter, except that it stores only the ids of entries and not their contents. Raft's
+//! guarantee therefore always holds: no replica is elected that lacks an entry which the witness has acknowledged. But
+//! that alone could lose rows in a single failure. Suppose that A is the leader, B a follower and W the witness, and
+//! that W receives every entry immediately. Then A and W can commit a write that the slower B does not have yet. If A's
+//! disk fails now, the row is lost, and W can never vote for B because B lacks the entry.
 //!
-//! So the leader keeps W behind. **While enough replicas keep up to be a majority without the witness, it hears of no entry
-//! that one of them lacks.** Then
-//! 1. an entry is committed when a majority has it without W, who is the last to get it and never makes the difference: of two
-//!    replicas both have what was acknowledged;
-//! 2. what W has, each of them has: whoever of them is left asks for W's vote with a log that is not behind W's, and gets it.
+//! So the leader delays the witness. **While the replicas that keep up form a quorum without the witness, the witness
+//! receives no entry that one of them lacks.** This has two consequences:
+//! 1. W receives each entry last, so it never decides a commit. With two replicas, both have every acknowledged write.
+//! 2. Each of these replicas has every entry that W has. Whichever survives has a log that is at least as long as W's,
+//!    and gets W's vote.
 //!
-//! Once a replica is down W is told everything, so that A and W are a majority and writes go on. From then on A alone has the
-//! new rows: if A dies too, B is refused by W (Raft again) and the vgroup waits for A. When B is back and nearly has what A
-//! has, the gate shuts. The next write that is acknowledged is on A and B, and with it all that stands before it in the log.
+//! When a replica is down, W receives all entries, so that A and W form a quorum and writes continue. From then on only
+//! A has the new rows. If A fails too, W refuses to vote for B, and the vgroup waits for A. When B is back and has
+//! nearly caught up, the gate closes again. The next acknowledged write is then on both A and B, as are all entries
+//! before it.
 //!
-//! W is told in batches, some time later, what all of them have: else it would lack so much when it is needed that writes had
-//! to wait for it, and the leader's log could not be purged.
+//! While the gate is closed, W periodically receives the entries that all replicas have. Otherwise it would be so far
+//! behind when it is needed that writes would wait for it, and the leader could not purge its log.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -30,31 +32,32 @@ use tokio::time::Instant;
 use super::quiet::Quiescence;
 use super::types::Types;
 
-/// Between two looks whether a witness may be told something.
+/// The interval between checks of whether entries may be sent to a witness.
 const LOOK: Duration = Duration::from_millis(20);
 
-/// Between two times that a witness is told what all replicas have.
+/// The interval between batches of entries for a witness while the gate is closed.
 const TOLD_EVERY: Duration = Duration::from_secs(1);
 
-/// Entries that a replica may lack and still keep up again. Writes wait for it while it gets them.
+/// The maximum lag, in entries, at which a recovering replica counts as keeping up again. Writes wait while it receives
+/// those entries.
 const LAG_ENTRIES_MAX: u64 = 1024;
 
-/// What the leader of a group knows of the others.
+/// The leader's view of the replication progress of its group.
 #[derive(Clone, Debug, Default)]
 pub(super) struct View {
     pub(super) term: u64,
-    /// Index of the last entry.
+    /// The index of the last log entry.
     pub(super) last: u64,
-    /// The voters; more than one set while they change.
+    /// The voter sets. There are two during a membership change.
     pub(super) configs: Vec<BTreeSet<u64>>,
-    /// The last entry that each is known to have.
+    /// The last log index that each replica is known to have.
     pub(super) matched: BTreeMap<u64, u64>,
-    /// How long ago each was heard in this term.
+    /// The time since each replica last responded in this term.
     pub(super) heard: BTreeMap<u64, Duration>,
 }
 
 impl View {
-    /// None if the replica does not lead.
+    /// Builds the view from openraft's metrics. Returns `None` if this replica is not the leader.
     pub(super) fn of(metrics: &RaftMetrics<Types>, quiescence: &Quiescence) -> Option<Self> {
         let matched = metrics.replication.iter().flatten();
         (metrics.state == ServerState::Leader).then(|| Self {
@@ -67,32 +70,32 @@ impl View {
     }
 }
 
-/// Looks at the group; none if this replica does not lead.
+/// A function that returns the current [`View`], or `None` if this replica is not the leader.
 pub(super) type Look = Box<dyn Fn() -> Option<View> + Send + Sync>;
 
-/// How long the leader is patient.
+/// The timeouts after which the leader stops waiting for a replica and relies on the witness instead.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Patience {
-    /// With a replica that was not heard since the term began.
+    /// The timeout for a replica's first response in a new term.
     pub(super) first: Duration,
-    /// With one that falls silent.
+    /// The timeout for a replica that stops responding.
     pub(super) silence: Duration,
-    /// With one that answers and does not get on.
+    /// The timeout for a replica that responds but makes no progress.
     pub(super) standstill: Duration,
 }
 
-/// The gate of one group. Only its leader's matters.
+/// Decides when entries may be sent to the witness of one group. It has an effect only on the leader.
 pub(super) struct Gate {
     own: u64,
     patience: Patience,
     look: std::sync::OnceLock<Look>,
     watch: Mutex<Option<Watch>>,
-    /// Lets everything pass at any time: tests show what comes of it.
+    /// Disables the gate, so that tests can show why it is needed.
     #[cfg(test)]
     pub(super) gone: std::sync::atomic::AtomicBool,
 }
 
-/// What a leader remembers, as long as it leads.
+/// The replica progress that a leader tracks during one term.
 #[derive(Debug)]
 struct Watch {
     term: u64,
@@ -100,24 +103,25 @@ struct Watch {
     replicas: BTreeMap<u64, Progress>,
 }
 
-/// Of one replica.
+/// The progress of one replica, as the gate tracks it.
 #[derive(Clone, Copy, Debug)]
 struct Progress {
     keeps_up: bool,
-    /// It was to get this entry from then on.
+    /// The log index that the replica has been expected to reach since `since`.
     wanted: u64,
     since: Instant,
 }
 
-/// How far a witness may be told.
+/// The entries that may be sent to a witness.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Pass {
     Everything,
-    /// What every replica that keeps up has: up to this entry.
+    /// Only entries up to this index, which all replicas that keep up have.
     Upto(u64),
 }
 
 impl Gate {
+    /// Creates the gate for the replica with the id `own`.
     pub(super) fn new(own: u64, patience: Patience) -> Self {
         Self {
             own,
@@ -129,14 +133,16 @@ impl Gate {
         }
     }
 
-    /// From now on the group is seen by `look`. Before, nothing passes.
+    /// Sets the function through which the gate observes the group. Until then, no entries pass.
     pub(super) fn watch_by(&self, look: Look) {
-        // A group is started once.
+        // A group is started only once, so this cannot fail.
         let _ = self.look.set(look);
     }
 
-    /// Returns when a witness may be told the entries up to `last`: never, if this replica does not lead any more; then
-    /// openraft drops the call. `told` is when the witness last had all that it may know.
+    /// Waits until the entries up to `last` may be sent to a witness. `told` is the last time at which the witness had
+    /// all entries that it was allowed to have.
+    ///
+    /// Never returns if this replica is no longer the leader; openraft then drops the call.
     pub(super) async fn pass(&self, last: u64, told: &mut Option<Instant>) {
         loop {
             #[cfg(test)]
@@ -212,7 +218,8 @@ mod tests {
         standstill: Duration::from_secs(5),
     };
 
-    /// Replica 1 leads; the others are given with their last entry and when they were heard, in milliseconds.
+    /// Builds a view in which replica 1 leads. Each other replica is given as its id, its last entry and the
+    /// milliseconds since it responded.
     fn view(last: u64, others: &[(u64, u64, u64)]) -> View {
         let voters = others.iter().map(|other| other.0).chain([1, W]).collect();
         View {
@@ -229,23 +236,23 @@ mod tests {
         let gate = Gate::new(1, PATIENCE);
         let begin = Instant::now();
         let at = |ms: u64, view: &View| gate.judge(view, begin + Duration::from_millis(ms));
-        // Nobody was heard yet: that may take a moment.
+        // No replica has responded yet, which is normal at the start of a term.
         assert_eq!(at(0, &View { heard: BTreeMap::new(), ..view(10, &[(2, 0, 0)]) }), Pass::Upto(0));
         assert_eq!(at(200, &view(10, &[(2, 10, 5)])), Pass::Upto(10));
-        // It is behind, as always under load, however far.
+        // The follower lags, as it always does under load. The size of the lag does not matter.
         assert_eq!(at(300, &view(5_000, &[(2, 12, 5)])), Pass::Upto(12));
-        // Silent: the writes need the witness.
+        // The follower is unreachable, so writes need the witness.
         assert_eq!(at(1_000, &view(5_000, &[(2, 12, 800)])), Pass::Everything);
-        // Back, it gets on, and nearly has everything at last.
+        // The follower returns, makes progress and finally nearly catches up.
         assert_eq!(at(1_100, &view(6_000, &[(2, 4_000, 5)])), Pass::Everything);
         assert_eq!(at(1_200, &view(7_000, &[(2, 6_500, 5)])), Pass::Upto(6_500));
-        // It answers and gets nothing done.
+        // The follower responds but makes no progress.
         assert_eq!(at(6_100, &view(7_001, &[(2, 6_500, 5)])), Pass::Upto(6_500));
         assert_eq!(at(6_300, &view(7_001, &[(2, 6_500, 5)])), Pass::Everything);
-        // An idle group is not one that stands still.
+        // An idle group does not count as stalled.
         assert_eq!(at(6_400, &view(7_001, &[(2, 7_001, 5)])), Pass::Upto(7_001));
         assert_eq!(at(900_000, &view(7_002, &[(2, 7_001, 5)])), Pass::Upto(7_001));
-        // A new term begins anew.
+        // A new term resets the tracking.
         let next = |view: View| View { term: 2, ..view };
         assert_eq!(at(900_100, &next(view(7_003, &[(2, 0, 10_000)]))), Pass::Upto(0));
         assert_eq!(at(900_300, &next(view(7_003, &[(2, 0, 10_000)]))), Pass::Everything);
@@ -259,7 +266,7 @@ mod tests {
         assert_eq!(at(0, &view(10, &[(2, 9, 5), (3, 10, 5), (4, 8, 5)])), Pass::Upto(8));
         assert_eq!(at(900, &view(20, &[(2, 19, 5), (3, 20, 5), (4, 8, 900)])), Pass::Upto(19));
         assert_eq!(at(1_800, &view(30, &[(2, 29, 5), (3, 20, 900), (4, 8, 900)])), Pass::Everything);
-        // While voters change, each set needs its majority.
+        // During a membership change, each voter set needs its own quorum.
         let joint = View {
             configs: vec![BTreeSet::from([1, 2, 3]), BTreeSet::from([1, 3, W])],
             ..view(30, &[(2, 30, 5), (3, 30, 900)])

@@ -1,4 +1,5 @@
-//! One replica of one Raft group, as the rest of the room uses it.
+//! The handle to one replica of a Raft group, through which the rest of the crate proposes, reads and changes
+//! membership.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
@@ -29,32 +30,32 @@ use crate::peers::{Network, RaftCall};
 use crate::raft::inbox::Inbox;
 use crate::suspect::Suspicion;
 
-/// Part of an election timeout that a lease may be used for: the rest is for clocks that drift.
+/// The percentage of the election timeout for which a leader lease is valid. The rest is a margin for clock drift.
 const LEASE_PERCENT: u64 = 80;
 
-/// Between the first two campaigns of a new group, and between its later ones: a busy machine answers none in time if the
-/// next one always takes its place.
+/// The minimum and maximum backoff between the campaigns of a new group. Without backoff, each campaign could replace
+/// the previous one before a busy machine has responded.
 const CAMPAIGN_PAUSE_MIN: Duration = Duration::from_millis(50);
 const CAMPAIGN_PAUSE_MAX: Duration = Duration::from_secs(2);
 
-/// How long a founder waits for each one before it.
+/// The delay before a replica initializes a new group, for each replica that is ahead of it in the order.
 const FOUND_LATER: Duration = Duration::from_secs(3);
 
-/// Why a group did not do what it was asked.
+/// The reason why a proposal or a read barrier failed.
 #[derive(Clone, Debug)]
 pub(crate) enum Lost {
-    /// Nothing happened: somebody else leads, or nobody does.
+    /// This replica is not the leader, so nothing happened. Contains the leader, if it is known.
     NotLeader(Option<Member>),
-    /// It was proposed, and nobody here knows what became of it.
+    /// The entry was proposed, but this replica does not know whether it was committed.
     Unknown(String),
-    /// This replica has stopped: its disk failed, or the dnode is going down. Nothing happened.
+    /// This replica has stopped because its disk failed or the dnode is shutting down. Nothing happened.
     Stopped(String),
 }
 
-/// The answer to a proposal, once it is there.
+/// A proposal whose result has not arrived yet.
 pub(crate) struct Pending(tokio::sync::oneshot::Receiver<ClientWriteResult<Types>>);
 
-/// One replica of one group.
+/// One replica of a Raft group.
 pub(crate) struct Group {
     pub(crate) id: VgroupId,
     pub(crate) replica: u64,
@@ -62,53 +63,56 @@ pub(crate) struct Group {
     pub(super) raft: Raft<Types, Machine>,
     pub(super) lease: Duration,
     pub(crate) quiescence: Arc<Quiescence>,
-    /// No vote is granted before this in a group larger than one: an old leader may still use its lease.
+    /// In a group with several replicas, no vote is granted before this time, because a previous leader may still hold
+    /// its lease.
     votes_from: Instant,
     pub(super) suspicion: Arc<Suspicion>,
-    /// Where a candidate's log must end at least to get the vote of this suspect; None: it votes for nobody.
+    /// While this replica is marked unsynced, the log id that a candidate must have reached to get its vote. `None`
+    /// means that it votes for no candidate.
     votes_for: Mutex<Option<Option<LogId>>>,
     inbox: Inbox,
-    /// Snapshots that are on their way to other replicas.
+    /// The snapshots that are being sent to other replicas.
     pub(crate) transfers: Arc<Transfers>,
     role_ms: AtomicI64,
-    /// It has begun to stop: openraft would log an error for each message that still comes.
+    /// Set when shutdown begins. Messages are then rejected, because openraft would log an error for each one.
     stopping: AtomicBool,
     #[cfg(test)]
     gate: Arc<Gate>,
 }
 
-/// Who is in a group, as of one entry of its log.
+/// The membership of a group as of one log entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Members {
-    /// The entry that says so.
+    /// The log entry that established this membership.
     pub(crate) at: Option<LogId>,
     pub(crate) voters: BTreeSet<u64>,
-    /// With or without a vote.
+    /// All members, both voters and learners.
     pub(crate) all: BTreeSet<u64>,
-    /// A change of the voters is half done, and whoever made it may be gone: then nobody else ends it.
+    /// Whether a change of voters is half done (joint consensus). If the leader that started it is gone, the change
+    /// does not finish by itself.
     pub(crate) joint: bool,
 }
 
-/// A change of the members of a group.
+/// A change to the membership of a group.
 #[derive(Clone, Debug)]
 pub(crate) enum Change {
-    /// These follow, without a vote.
+    /// Adds these replicas as learners, which do not vote.
     Follow(BTreeMap<u64, Member>),
-    /// These, who follow, have a vote too.
+    /// Promotes these learners to voters.
     AddVoters(BTreeSet<u64>),
-    /// These vote, and nobody else; who loses the vote is no longer of the group.
+    /// Replaces the set of voters. Former voters leave the group.
     Voters(BTreeSet<u64>),
-    /// These only follow from now on.
+    /// Demotes these voters to learners.
     FollowersOnly(BTreeSet<u64>),
-    /// These, who have no vote, are no longer of the group.
+    /// Removes these learners from the group.
     Forget(BTreeSet<u64>),
-    /// These are at other endpoints than the members know.
+    /// Updates the endpoints of these members.
     Rename(BTreeMap<u64, Member>),
-    /// End a change that is half done. Who loses the vote is no longer of the group.
+    /// Completes a half-done change of voters. Former voters leave the group.
     Finish,
 }
 
-/// What a group is made of.
+/// The components from which a [`Group`] is started.
 pub(crate) struct Parts {
     pub(crate) id: VgroupId,
     pub(crate) replica: u64,
@@ -119,7 +123,7 @@ pub(crate) struct Parts {
     pub(crate) inbox: Inbox,
 }
 
-/// How openraft is set up, the same for every group. A witness never campaigns: it has nothing to serve.
+/// Builds the openraft configuration for a replica. A witness never campaigns, because it has no data to serve.
 fn config(settings: &Settings, replica: u64) -> Result<Arc<Config>, String> {
     let config = Config {
         cluster_name: "marigraph".to_owned(),
@@ -140,8 +144,8 @@ fn config(settings: &Settings, replica: u64) -> Result<Arc<Config>, String> {
     config.validate().map(Arc::new).map_err(|error| error.to_string())
 }
 
-/// Whether a leader that starts again leads at once. Never: after a power loss it would give the ids of entries that it has
-/// lost to other ones, and replicas would differ without anybody noticing.
+/// Returns whether a restarted leader resumes leading without an election. This is always false outside of tests: after
+/// a power loss, the leader would reuse the ids of lost entries, and the replicas would silently diverge.
 fn restores_leaders() -> bool {
     #[cfg(test)]
     return crate::tests::simulation::rules::Rule::LeadersStartAsFollowers.is_broken();
@@ -150,11 +154,11 @@ fn restores_leaders() -> bool {
 }
 
 impl Group {
-    /// Starts a replica. A single voter campaigns at once: nobody else could be leading.
+    /// Starts a replica. A sole voter campaigns immediately, because no other replica can be the leader.
     pub(crate) async fn start(parts: Parts, settings: &Settings) -> io::Result<Arc<Self>> {
         let Parts { id, replica, store, machine, network, suspicion, inbox } = parts;
         let config = config(settings, replica).map_err(io::Error::other)?;
-        // A replica without a past has promised nobody a lease.
+        // A replica that has never voted has not granted any lease.
         let state = store.log().state();
         let lease_ms = if state.vote.is_none() { 0 } else { settings.election_max_ms };
         let transfers = Arc::new(Transfers::new(settings.move_bytes_per_second));
@@ -197,7 +201,8 @@ impl Group {
         Ok(group)
     }
 
-    /// In a group larger than one it does not vote for itself either, while an old leader may use its lease.
+    /// Delays this replica's own campaigns while a previous leader may still hold its lease. A sole voter does not
+    /// wait.
     fn wait_for_old_leases(self: &Arc<Self>) {
         if self.alone() || self.votes_from <= Instant::now() {
             return;
@@ -214,13 +219,16 @@ impl Group {
         });
     }
 
+    /// Enables elections on this replica, unless it is a witness.
     pub(super) fn allow_campaigns(&self) {
         self.raft.runtime_config().elect(!is_witness(self.replica));
     }
 
-    /// Makes the group's first membership, if it has none: the first founder at once, the others one after the other if by
-    /// then they have heard of none. They all say the same, but each campaigns for it with a first entry of its own, and who
-    /// comes late would only depose the leader.
+    /// Initializes the membership of a new group. `before` is the number of replicas ahead of this one in the order.
+    ///
+    /// The first replica initializes immediately. The others do so in turn, and only if they have received no entry by
+    /// then. All propose the same membership, but each would campaign with its own first entry, so a late one would
+    /// only depose the leader.
     pub(crate) async fn found(self: &Arc<Self>, members: BTreeMap<u64, Member>, before: u32) -> io::Result<()> {
         if self.store.log().state().vote.is_some() {
             return self.initialize(members).await;
@@ -239,13 +247,14 @@ impl Group {
                 && group.last().is_none()
                 && let Err(error) = group.initialize(members).await
             {
-                tracing::warn!(group = %group.id, %error, "a new group was not founded here");
+                tracing::warn!(group = %group.id, %error, "could not initialize a new Raft group on this dnode");
             }
         });
         Ok(())
     }
 
-    /// Makes the group's first membership, if it has none. Every first member may do so: they say the same.
+    /// Initializes the group's membership, unless it already has one. Any initial member may call this, because all
+    /// pass the same members.
     pub(crate) async fn initialize(&self, members: BTreeMap<u64, Member>) -> io::Result<()> {
         match self.raft.initialize(members).await {
             Ok(()) => {}
@@ -266,8 +275,8 @@ impl Group {
         Ok(())
     }
 
-    /// Campaigns at once, and again until somebody leads: a new group need not wait for the silence of a leader that it has
-    /// never had. For the replica that can win; the others may not be open yet.
+    /// Campaigns immediately, and retries until there is a leader, so that a new group does not wait for an election
+    /// timeout. Call this on the replica that can win; the other replicas may not be open yet.
     pub(crate) fn campaign_first(self: &Arc<Self>) {
         let group = Arc::downgrade(self);
         tokio::spawn(async move {
@@ -284,12 +293,12 @@ impl Group {
         });
     }
 
-    /// Whether this replica is the only voter.
+    /// Returns whether this replica is the only voter.
     pub(crate) fn alone(&self) -> bool {
         self.raft.voter_ids().eq([self.replica])
     }
 
-    /// Wakes a quiet leader and waits for its lease, without which openraft refuses new entries.
+    /// Wakes a quiescent leader and waits for its lease, without which openraft rejects new entries.
     async fn wake_for_write(&self) -> Result<(), Lost> {
         self.quiescence.wake_leader();
         if self.quiescence.awaits_lease() {
@@ -298,8 +307,7 @@ impl Group {
         Ok(())
     }
 
-    /// Puts an entry at the end of the log. Proposals of one caller keep their order. `Err` means that nothing was
-    /// proposed.
+    /// Proposes a log entry. The proposals of one caller keep their order. An error means that nothing was proposed.
     pub(crate) async fn propose(&self, command: Bytes) -> Result<Pending, Lost> {
         self.wake_for_write().await?;
         let (responder, answer) = ProgressResponder::complete_only();
@@ -309,32 +317,36 @@ impl Group {
         }
     }
 
-    /// Waits for the answer to what this replica proposed. What is slow is waited for; but a leader that no majority
-    /// answers may wait for ever: from `deadline` on it is [`Lost::Unknown`] what became of the proposal.
+    /// Waits for the result of a proposal, and returns its log index and the state machine's answer.
+    ///
+    /// A slow proposal is awaited past `deadline` as long as a quorum responds. Without a quorum the wait could last
+    /// forever, so after `deadline` it fails with [`Lost::Unknown`].
     pub(crate) async fn answer_to(&self, pending: Pending, deadline: Instant) -> Result<(u64, Answer), Lost> {
         let mut answer = std::pin::pin!(pending.answer());
         let mut look = deadline;
         loop {
             match tokio::time::timeout_at(look, &mut answer).await {
-                // The stop cut of an archive has only what was applied before the stop.
+                // Do not acknowledge: the final archive segment contains only what was applied before the shutdown
+                // began.
                 Ok(Ok(_)) if self.stopping.load(Ordering::Acquire) => {
                     return Err(Lost::Unknown("the replica has stopped".to_owned()));
                 }
                 Ok(answer) => return answer,
                 Err(_) if self.is_heard() => look = Instant::now() + self.lease,
-                Err(_) => return Err(Lost::Unknown("no majority of the replicas answers".to_owned())),
+                Err(_) => return Err(Lost::Unknown("no quorum of the replicas is reachable".to_owned())),
             }
         }
     }
 
-    /// Whether this replica leads and a majority has answered it lately.
+    /// Returns whether this replica is the leader and a quorum has responded recently.
     fn is_heard(&self) -> bool {
         let metrics = self.raft.metrics();
         let acked = metrics.borrow_watched().last_quorum_acked;
         self.alone() || acked.is_some_and(|acked| openraft::Instant::elapsed(&*acked) < self.lease * 2)
     }
 
-    /// Returns when everything that was committed before the call is applied here. Only a leader can know.
+    /// Waits until this replica has applied everything that was committed before the call, and returns that read index.
+    /// Fails unless this replica is the leader.
     pub(crate) async fn barrier(&self) -> Result<u64, Lost> {
         self.quiescence.wake_leader();
         let option = LinearizerOption::new(Some(self.lease), true).with_wait_timeout(self.lease);
@@ -348,28 +360,28 @@ impl Group {
         }
     }
 
-    /// Returns when `index` is applied here, or `false` after `limit`.
+    /// Waits until this replica has applied `index`. Returns `false` if that takes longer than `limit`.
     pub(crate) async fn applied(&self, index: u64, limit: Duration) -> bool {
         self.raft.wait(Some(limit)).applied_index_at_least(Some(index), "applied").await.is_ok()
     }
 
-    /// Whether this replica leads, to its own knowledge.
+    /// Returns whether this replica believes that it is the leader.
     pub(crate) fn is_leader(&self) -> bool {
         self.raft.is_leader()
     }
 
-    /// Whether the replica is alive: not stopped, and not halted by its disk.
+    /// Returns whether the replica is running, which means neither stopped nor halted by a disk failure.
     pub(crate) fn running(&self) -> bool {
         self.raft.metrics().borrow_watched().running_state.is_ok()
     }
 
-    /// Why the replica has stopped by itself, and whether openraft could not make sense of what it found.
+    /// Returns the fatal error that stopped the replica, if any, and whether it was a panic in openraft.
     pub(crate) fn fatal(&self) -> Option<(String, bool)> {
         let state = self.raft.metrics().borrow_watched().running_state.clone();
         state.err().map(|fatal| (fatal.to_string(), matches!(fatal, openraft::errors::Fatal::Panicked)))
     }
 
-    /// Where the leader is, to this replica's knowledge.
+    /// Returns the current leader, if this replica knows it.
     pub(crate) fn leader(&self) -> Option<Member> {
         let metrics = self.raft.server_metrics();
         let metrics = metrics.borrow_watched();
@@ -377,7 +389,8 @@ impl Group {
         metrics.membership_config.membership().get_node(&leader).cloned()
     }
 
-    /// leader, follower, candidate or learner; `arb` of a witness; `unsynced` while it is suspect.
+    /// Returns the replica's role for display: `leader`, `follower`, `candidate`, `learner`, `offline`, `arb` for a
+    /// witness, or `unsynced` while the unsynced marker is set.
     pub(crate) fn role(&self) -> &'static str {
         if !self.running() {
             return "offline";
@@ -397,36 +410,37 @@ impl Group {
         }
     }
 
-    /// Index of the last applied entry.
+    /// Returns the index of the last applied entry.
     pub(crate) fn applied_index(&self) -> u64 {
         self.raft.data_metrics().borrow_watched().last_applied.as_ref().map_or(0, |id| id.index)
     }
 
-    /// Milliseconds since the epoch of the last change of role.
+    /// Returns the time of the last role change, in milliseconds since the epoch.
     pub(crate) fn role_ms(&self) -> i64 {
         self.role_ms.load(Ordering::Relaxed)
     }
 
-    /// Notes that the role has just changed.
+    /// Records `now_ms` as the time of the last role change.
     pub(crate) fn role_changed(&self, now_ms: i64) {
         self.role_ms.store(now_ms, Ordering::Relaxed);
     }
 
-    /// Tells openraft that the state machine has a new state on disk, so that the log before it may be purged.
+    /// Notifies openraft that the state machine has flushed to disk, so that the log up to that state can be purged.
     pub(crate) async fn flushed(&self) -> io::Result<()> {
         self.raft.trigger().snapshot().await.map_err(io::Error::other)
     }
 
-    /// Stops the replica. Proposals that are under way end as unknown.
+    /// Stops the replica. Proposals in progress end with an unknown outcome.
     pub(crate) async fn stop(&self) {
         self.stopping.store(true, Ordering::Release);
         if let Err(error) = self.raft.shutdown().await {
-            tracing::warn!(group = %self.id, %error, "a Raft group did not stop in order");
+            tracing::warn!(group = %self.id, %error, "Raft group did not shut down cleanly");
         }
     }
 
-    /// Changes the members if they are still those that were `seen`. Only a leader can. A change of voters is first
-    /// one to both sets, then to the new one: [`Members::joint`] says that it is half done.
+    /// Changes the membership, provided that it still equals `seen`. Fails unless this replica is the leader.
+    ///
+    /// A change of voters goes through joint consensus, during which [`Members::joint`] is true.
     pub(crate) async fn change(&self, change: Change, seen: &Members) -> io::Result<()> {
         use openraft::ChangeMembers;
         let (change, retain) = match change {
@@ -443,7 +457,7 @@ impl Group {
         self.raft.change_membership_if(change, retain, [still]).await.map(drop).map_err(io::Error::other)
     }
 
-    /// Who is in the group, to this replica's knowledge.
+    /// Returns the membership that this replica knows.
     pub(crate) fn membership(&self) -> Members {
         let metrics = self.raft.server_metrics();
         let metrics = metrics.borrow_watched();
@@ -457,20 +471,20 @@ impl Group {
         }
     }
 
-    /// Where all replicas are.
+    /// Returns the dnode and endpoint of every member, by replica id.
     pub(crate) fn members(&self) -> BTreeMap<u64, Member> {
         let metrics = self.raft.server_metrics();
         let metrics = metrics.borrow_watched();
         metrics.membership_config.membership().nodes().map(|(id, member)| (*id, member.clone())).collect()
     }
 
-    /// Where those are that have a vote.
+    /// Returns the dnodes and endpoints of the voters.
     pub(crate) fn voting(&self) -> Vec<Member> {
         let voters = self.voters();
         self.members().into_iter().filter(|(id, _)| voters.contains(id)).map(|(_, member)| member).collect()
     }
 
-    /// Where the other replicas are.
+    /// Returns the dnodes and endpoints of all other replicas.
     pub(crate) fn others(&self) -> Vec<Member> {
         let metrics = self.raft.server_metrics();
         let metrics = metrics.borrow_watched();
@@ -478,12 +492,12 @@ impl Group {
         nodes.filter(|(replica, _)| **replica != self.replica).map(|(_, member)| member.clone()).collect()
     }
 
-    /// Who has a vote.
+    /// Returns the replica ids of the voters.
     pub(crate) fn voters(&self) -> BTreeSet<u64> {
         self.raft.voter_ids().collect()
     }
 
-    /// Entries that each other replica lacks, to the knowledge of this one, which leads.
+    /// Returns the number of entries that each replica lacks. Only the leader has this information.
     pub(crate) fn lags(&self) -> BTreeMap<u64, u64> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -492,13 +506,13 @@ impl Group {
         metrics.replication.iter().flatten().map(|(replica, matched)| (*replica, lag(matched))).collect()
     }
 
-    /// How long ago each other replica was heard, to the knowledge of this one, which leads.
+    /// Returns the time since each replica last responded. Only the leader has this information.
     pub(crate) fn heard(&self) -> BTreeMap<u64, Duration> {
         self.quiescence.contact_ages(&self.raft.metrics().borrow_watched())
     }
 
-    /// The replicas that answer and have at most `entries` entries less than this one, which leads. A witness has what it is to
-    /// have.
+    /// Returns the responsive replicas that lag this leader by at most `entries` entries. A witness is delayed on
+    /// purpose, so its lag is ignored.
     pub(crate) fn caught_up(&self, entries: u64) -> BTreeSet<u64> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -512,10 +526,10 @@ impl Group {
         near.filter(answers).collect()
     }
 
-    /// Answers a message of another replica.
+    /// Handles a Raft message from another replica, and returns the encoded response.
     pub(crate) async fn answer(&self, call: RaftCall) -> io::Result<Vec<u8>> {
         if self.stopping.load(Ordering::Acquire) {
-            return Err(io::Error::other("the replica stops"));
+            return Err(io::Error::other("the replica is shutting down"));
         }
         let failed = |error: RaftError<Types>| io::Error::other(error);
         let bytes = match call {
@@ -526,7 +540,7 @@ impl Group {
             RaftCall::Vote(rpc) => encode(&self.vote(decode(&rpc)?, false).await?),
             RaftCall::PreVote(rpc) => encode(&self.vote(decode(&rpc)?, true).await?),
             RaftCall::Transfer(_) if self.suspicion.is_suspect() || is_witness(self.replica) => {
-                return Err(io::Error::other("a suspect replica does not lead, nor does a witness"));
+                return Err(io::Error::other("cannot transfer leadership to a witness or to a replica that may have lost unsynced entries"));
             }
             RaftCall::Transfer(rpc) => {
                 let answer = self.raft.handle_transfer_leader(decode(&rpc)?).await.map_err(io::Error::other)?;
@@ -553,26 +567,30 @@ impl Group {
         Ok(bytes.to_vec())
     }
 
-    /// Truncates the log from the entry on that stands where a snapshot ends and is another one. openraft would truncate it from the
-    /// last entry on that this replica knows to be committed, which after a start are few: a crash before the snapshot is
-    /// in place would forget entries that this replica has acknowledged. A leader that says what stands there does no such harm.
+    /// Truncates the log from the snapshot's `last` index if the entry there conflicts with the snapshot.
+    ///
+    /// openraft would instead truncate from the last entry known to be committed, which is far back after a restart. A
+    /// crash before the snapshot is installed would then lose acknowledged entries. Simulating an empty append from the
+    /// leader truncates only the conflicting entries.
     async fn give_way_to(&self, vote: Vote, last: Option<LogId>) -> io::Result<()> {
         let says = AppendEntriesRequest { vote, prev_log_id: last, entries: Vec::new(), leader_commit: None };
         self.raft.append_entries(says).await.map(drop).map_err(io::Error::other)
     }
 
-    /// Has this replica, though suspect, vote for candidates whose log ends no earlier than `end`.
+    /// Allows this replica, although it is marked unsynced, to vote for candidates whose log reaches `end`.
     pub(super) fn vote_from(&self, end: Option<LogId>) {
         *self.votes_for.lock() = Some(end);
     }
 
-    /// Stands for election if a majority would vote for it.
+    /// Starts an election if a pre-vote shows that a quorum would vote for this replica.
     pub(super) async fn campaign(&self) -> io::Result<()> {
         self.raft.trigger().elect(true).await.map_err(io::Error::other)
     }
 
-    /// Grants or refuses a vote. A replica that has just started refuses, and so does a suspect that does not know what it
-    /// has lost (see `parley.rs`); alone it is never asked.
+    /// Handles a vote request, or a pre-vote request if `before` is set.
+    ///
+    /// A replica that has just started refuses the vote. So does an unsynced replica, unless the candidate has all
+    /// entries that it may have lost (see `parley.rs`).
     async fn vote(&self, request: VoteRequest<Types>, before: bool) -> io::Result<VoteResponse<Types>> {
         let lacks = || self.votes_for.lock().is_none_or(|end| request.last_log_id < end);
         let is_led = !request.leadership_transfer && self.quiescence.has_live_leader();
@@ -583,19 +601,20 @@ impl Group {
         let end = request.last_log_id;
         let answer = if before { self.raft.pre_vote(request).await } else { self.raft.vote(request).await };
         let answer = answer.map_err(io::Error::other)?;
-        // Who asks cannot win, and this replica may: it would waste the time in which nobody leads to wait for its own turn. It does
-        // nothing while it hears the leader.
+        // The candidate cannot win, but this replica may, so campaign now instead of waiting for the election timeout.
+        // This has no effect while the leader is still in contact.
         if before && end < answer.last_log_id && !is_witness(self.replica) && !self.suspicion.is_suspect() {
             self.campaign().await?;
         }
         Ok(answer)
     }
 
-    /// Whether this replica may have lost what it had acknowledged.
+    /// Returns whether this replica may have lost unsynced entries that it had acknowledged.
     pub(crate) fn is_suspect(&self) -> bool {
         self.suspicion.is_suspect()
     }
 
+    /// Returns the id and location of the leader, if it is known and is another replica.
     pub(super) fn leader_id(&self) -> Option<(u64, Member)> {
         let metrics = self.raft.server_metrics();
         let metrics = metrics.borrow_watched();
@@ -604,7 +623,7 @@ impl Group {
         (leader != self.replica).then_some((leader, member))
     }
 
-    /// Calls `changed` with each change of leadership, until the replica stops.
+    /// Calls `changed` whenever the replica's Raft role changes, until the replica stops.
     pub(crate) fn on_role_change<F, Fut>(&self, changed: F)
     where
         F: Fn() -> Fut + Send + 'static,
@@ -623,28 +642,28 @@ impl Group {
         });
     }
 
-    /// The term of which this replica is the leader.
+    /// Returns the current term if this replica is the leader.
     pub(crate) fn leading_term(&self) -> Option<u64> {
         self.is_leader().then(|| self.raft.metrics().borrow_watched().current_term)
     }
 
-    /// The newest term that this replica knows of.
+    /// Returns the newest term that this replica knows.
     pub(crate) fn term(&self) -> u64 {
         self.raft.metrics().borrow_watched().current_term
     }
 
-    /// The last entry in the log.
+    /// Returns the position of the last entry in the log.
     pub(crate) fn last(&self) -> Option<storage::wal::Position> {
         self.store.log().state().last
     }
 
-    /// Tells witnesses everything at any time from now on, which is wrong.
+    /// Disables the witness gate, so that tests can show that this is unsafe.
     #[cfg(test)]
     pub(crate) fn remove_gate(&self) {
         self.gate.gone.store(true, Ordering::Release);
     }
 
-    /// Where the log was purged to.
+    /// Returns the position of the last purged entry.
     #[cfg(test)]
     pub(crate) fn purged(&self) -> Option<storage::wal::Position> {
         self.raft.metrics().borrow_watched().purged.as_ref().map(super::types::position)
@@ -652,7 +671,7 @@ impl Group {
 }
 
 impl Pending {
-    /// Waits for the answer.
+    /// Waits for the proposal's log index and the state machine's answer.
     pub(crate) async fn answer(self) -> Result<(u64, Answer), Lost> {
         match self.0.await {
             Ok(Ok(response)) => Ok((response.log_id.index, response.data)),

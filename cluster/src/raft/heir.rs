@@ -1,4 +1,4 @@
-//! Another replica leads instead of this one: because this one stops, or because somebody wants it so.
+//! Transfers leadership to another replica, either before this replica stops or on request.
 
 use std::io;
 use std::sync::Arc;
@@ -10,15 +10,15 @@ use openraft::raft::VoteRequest;
 use super::group::Group;
 use super::types::{Types, Vote, log_id};
 
-/// Entries that a voter may lack and still be handed the leadership.
+/// The maximum lag, in entries, of a voter that may receive the leadership.
 const LAG_ENTRIES_MAX: u64 = 64;
 
-/// Between two attempts to step down.
+/// The interval between attempts to step down.
 const STEP_DOWN_AGAIN: Duration = Duration::from_millis(50);
 
 impl Group {
-    /// Before this replica stops: if it leads, has another voter lead, so that nobody waits for an election. Gives up after
-    /// `limit`; then they elect one.
+    /// Transfers leadership to a caught-up voter before this replica stops, so that the group does not wait for an
+    /// election. Gives up after `limit`, in which case the group elects a leader as usual.
     pub(crate) async fn hand_over(&self, limit: Duration) {
         if self.alone() || !self.is_leader() {
             return;
@@ -28,37 +28,41 @@ impl Group {
         let Some(heir) = self.voters().into_iter().find(able) else { return };
         if self.transfer(heir).await.is_ok() {
             let follows = |metrics: &openraft::RaftMetrics<Types>| metrics.current_leader != Some(self.replica);
-            let _ = self.raft.wait(Some(limit)).metrics(follows, "hand over").await;
+            let _ = self.raft.wait(Some(limit)).metrics(follows, "leader transfer").await;
         }
     }
 
-    /// Asks another replica to lead. From then on this one refuses everything.
+    /// Starts a leader transfer to replica `to`. From then on, this replica rejects all requests.
     pub(crate) async fn transfer(&self, to: u64) -> io::Result<()> {
         self.quiescence.wake_leader();
         self.raft.trigger().transfer_leader(to).await.map_err(io::Error::other)
     }
 
-    /// Has another replica lead that stays in the group. Fails if it does not within a lease: then the others may elect one, and
-    /// this one stands for election too. That goes on if the caller does not wait for it.
+    /// Transfers leadership to replica `heir`, which must stay in the group, and waits for it to take over.
+    ///
+    /// Fails if that takes longer than a lease. The transfer is then aborted, and all replicas including this one may
+    /// campaign. This continues even if the caller stops waiting.
     pub(crate) async fn lead_instead(self: &Arc<Self>, heir: u64) -> io::Result<()> {
-        let Some(term) = self.leading_term() else { return Err(io::Error::other("this replica does not lead")) };
+        let Some(term) = self.leading_term() else { return Err(io::Error::other("this replica is not the leader")) };
         let group = Arc::clone(self);
         let handing_over = tokio::spawn(async move {
             group.transfer(heir).await?;
             let leads = |metrics: &openraft::RaftMetrics<Types>| metrics.current_leader == Some(heir);
-            if group.raft.wait(Some(group.lease)).metrics(leads, "hand over").await.is_ok() {
+            if group.raft.wait(Some(group.lease)).metrics(leads, "leader transfer").await.is_ok() {
                 return Ok(());
             }
             group.take_back(term, heir).await?;
-            let what = format!("replica {heir} of {} does not take over the leadership", group.id);
+            let what = format!("leader transfer to replica {heir} of {} timed out", group.id);
             Err(io::Error::new(io::ErrorKind::TimedOut, what))
         });
         handing_over.await.map_err(io::Error::other)?
     }
 
-    /// Ends a hand-over that has come to nothing. openraft lets a leader that hands over do nothing else until it is deposed,
-    /// and a leader does not stand for election. So this one votes for the heir, as it would if it were asked to, which deposes
-    /// it, and then campaigns like any follower. Should the heir have been elected unheard, that is refused as it must be.
+    /// Aborts a leader transfer that has failed.
+    ///
+    /// In openraft, a transferring leader does nothing else until it is deposed, and a leader never campaigns. So this
+    /// replica votes for the transfer target as if it had been asked, which deposes it, and then campaigns like any
+    /// follower. If the target was in fact elected, the campaign fails, as it must.
     async fn take_back(&self, term: u64, heir: u64) -> io::Result<()> {
         #[cfg(test)]
         if crate::tests::simulation::rules::Rule::HandOversEnd.is_broken() {

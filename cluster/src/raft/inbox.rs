@@ -1,4 +1,4 @@
-//! Where the parts of a snapshot wait until all are there.
+//! Collects the parts of an incoming snapshot on disk until the snapshot is complete.
 
 use std::fs;
 use std::io;
@@ -9,14 +9,14 @@ use parking_lot::Mutex;
 
 use crate::peers::SnapshotPart;
 
-/// The incoming snapshot of one replica: at most one transfer at a time. The first part of another one replaces it; its
-/// own come in order, so that one that is complete lacks none.
+/// Receives snapshots for one replica, one transfer at a time. The first part of a new transfer discards the previous
+/// one. Parts must arrive in order, so a completed transfer has no gaps.
 pub(crate) struct Inbox {
     directory: PathBuf,
     transfer: Mutex<Option<Transfer>>,
 }
 
-/// What has come of a snapshot.
+/// The id of the current snapshot transfer, and the number of parts received.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Transfer {
     id: u64,
@@ -24,29 +24,29 @@ struct Transfer {
 }
 
 impl Inbox {
-    /// Parts go below `directory`, which is emptied.
+    /// Creates an inbox that stores parts in `directory`, and deletes any previous contents.
     pub(crate) fn new(directory: PathBuf) -> io::Result<Self> {
         remove(&directory)?;
         Ok(Self { directory, transfer: Mutex::new(None) })
     }
 
-    /// Keeps a part.
+    /// Verifies a snapshot part and writes it to its file.
     pub(crate) fn take(&self, part: &SnapshotPart) -> io::Result<()> {
         if crc32c::crc32c(&part.bytes) != part.checksum {
-            let message = format!("a part of {} was damaged on its way", part.file);
+            let message = format!("checksum mismatch in a received part of snapshot file {}", part.file);
             return Err(io::Error::new(io::ErrorKind::InvalidData, message));
         }
         let name = Path::new(&part.file);
         if !name.components().all(|component| matches!(component, Component::Normal(_))) {
-            return Err(io::Error::new(io::ErrorKind::InvalidInput, format!("{} is no file name", part.file)));
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, format!("invalid snapshot file name {}", part.file)));
         }
         let mut transfer = self.transfer.lock();
         if part.number == 0 {
-            // Until its first part is kept nothing is expected.
+            // Accept no further parts until the first one is written.
             *transfer = None;
             remove(&self.directory)?;
         } else if *transfer != Some(Transfer { id: part.transfer, parts: part.number }) {
-            let message = format!("part {} of a snapshot does not follow what came before", part.number);
+            let message = format!("snapshot part {} arrived out of order", part.number);
             return Err(io::Error::new(io::ErrorKind::InvalidInput, message));
         }
         let path = self.directory.join(name);
@@ -57,11 +57,12 @@ impl Inbox {
         Ok(())
     }
 
-    /// The directory with all files, which is the caller's from now on, if it has so many parts.
+    /// Completes transfer `id` if all of its `parts` have arrived. Returns the directory with the files, which the
+    /// caller now owns.
     pub(crate) fn complete(&self, id: u64, parts: u64) -> io::Result<PathBuf> {
         let mut own = self.transfer.lock();
         if *own != Some(Transfer { id, parts }) {
-            return Err(io::Error::other("parts of the snapshot are missing, or another one came in between"));
+            return Err(io::Error::other("the snapshot is incomplete: parts are missing, or another transfer has replaced it"));
         }
         *own = None;
         let complete = self.directory.with_extension("complete");
@@ -100,7 +101,7 @@ mod tests {
         let complete = inbox.complete(1, 3).expect("all are there");
         assert_eq!(fs::read(complete.join("a/b")).expect("reads"), [[0; 8], [1; 8], [2; 8]].concat());
 
-        // The late part of one transfer takes nothing from another one, nor does it make it look whole.
+        // A late part of an old transfer neither damages the current transfer nor completes it.
         inbox.take(&part(2, 0)).expect("the first");
         inbox.take(&part(1, 5)).expect_err("of a transfer that is over");
         inbox.take(&part(2, 1)).expect("the next");
@@ -109,7 +110,7 @@ mod tests {
         inbox.take(&part(1, 0)).expect("another one begins");
         inbox.take(&part(3, 1)).expect_err("its beginning is gone");
         inbox.complete(3, 2).expect_err("its beginning is gone");
-        // After a start nothing is known of what came before it.
+        // A restart discards the transfer in progress.
         let again = Inbox::new(directory.path().join("2.incoming")).expect("cleared");
         again.take(&part(1, 1)).expect_err("its beginning is gone");
     }

@@ -1,10 +1,10 @@
-//! openraft's log storage over one [`GroupLog`] of the shared log.
+//! Implements openraft's log storage on one [`GroupLog`] of the shared write-ahead log.
 //!
-//! What openraft calls persisted is what the database's policy calls acknowledged: at level 1 after the write, at
-//! level 2 with period 0 after the sync. Votes are always synced. What a power loss may then take is what the suspect
-//! rule (`suspect`) is for.
+//! An entry counts as persisted according to the database's sync policy: after the write at WAL_LEVEL 1, and after the
+//! sync at WAL_LEVEL 2 with period 0. Votes are always synced. The unsynced marker (`suspect`) handles the entries that
+//! a power loss can remove.
 //!
-//! What openraft has purged may stay for readers of the log: see [`LogStore::trim`].
+//! Entries that openraft has purged may be retained for readers of the log; see [`LogStore::trim`].
 
 use std::fmt::Debug;
 use std::io;
@@ -24,46 +24,46 @@ use storage::wal::{GroupLog, Position, Record, Wal};
 
 use super::types::{Command, Entry, LogId, Types, Vote, decode, encode, log_id, position};
 
-/// Bytes of payload that one read of the log takes into memory.
+/// The maximum payload bytes that one read of the log loads into memory.
 const READ_BYTES_MAX: usize = 8 << 20;
 
-/// Bytes of payload that one message takes to another replica, if an entry is not larger: what arrives is not sent again, so
-/// the less there is in one, the less a broken connection costs.
+/// The maximum payload bytes in one replication message, unless a single entry is larger. Smaller messages mean that
+/// less is resent after a broken connection.
 const SEND_BYTES_MAX: usize = 1 << 20;
 
-/// [`Record::kind`] of each payload.
+/// The values of [`Record::kind`] for each kind of payload.
 const BLANK: u8 = 0;
 pub(crate) const NORMAL: u8 = 1;
 pub(super) const MEMBERSHIP: u8 = 2;
 
-/// The log of one group. Clones see the same log.
+/// The Raft log of one group. Clones share the same log.
 #[derive(Clone, Debug)]
 pub(crate) struct LogStore {
     wal: Wal,
     log: GroupLog,
     policy: Arc<RwLock<FsyncPolicy>>,
-    /// The last entry that all readers have.
+    /// The index of the last entry that all readers of the log have consumed.
     floor: Arc<AtomicU64>,
     kept: Arc<Mutex<Kept>>,
 }
 
-/// What stays though the group itself is done with it.
+/// Tracks the entries that are retained although Raft no longer needs them.
 #[derive(Debug, Default)]
 struct Kept {
-    /// Up to where openraft has purged.
+    /// The position through which openraft has purged.
     unneeded: Option<Position>,
-    /// While others have this too, all stays.
+    /// Nothing is purged while another reference to this exists.
     holds: Arc<()>,
 }
 
 impl LogStore {
-    /// The log of group `id`; `policy` says when its entries count as persisted.
+    /// Opens the log of group `id`. `policy` determines when an entry counts as persisted.
     pub(crate) fn open(wal: &Wal, id: VgroupId, policy: FsyncPolicy) -> Result<Self, Halt> {
         let (policy, floor) = (Arc::new(RwLock::new(policy)), Arc::new(AtomicU64::new(u64::MAX)));
         Ok(Self { wal: wal.clone(), log: wal.group(id)?, policy, floor, kept: Arc::default() })
     }
 
-    /// The same log, which keeps the entries behind `floor`.
+    /// Makes the log retain all entries after the index in `floor`, for its readers.
     pub(crate) fn keeping(self, floor: Arc<AtomicU64>) -> Self {
         #[cfg(test)]
         if crate::tests::simulation::rules::Rule::LogIsKeptForReaders.is_broken() {
@@ -72,17 +72,18 @@ impl LogStore {
         Self { floor, ..self }
     }
 
-    /// Keeps all that is there until this is dropped.
+    /// Prevents purging until the returned guard is dropped.
     pub(crate) fn hold(&self) -> Arc<()> {
         Arc::clone(&self.kept.lock().holds)
     }
 
-    /// Purges what neither the group nor a reader needs. Gives how many entries stay for readers alone.
+    /// Purges the entries that neither Raft nor a reader needs. Returns the number of entries that are retained only
+    /// for readers.
     pub(crate) fn trim(&self) -> Result<u64, Halt> {
         let kept = self.kept.lock();
         let Some(unneeded) = kept.unneeded else { return Ok(0) };
         let upto = match self.log.position_at(unneeded.index) {
-            // A snapshot has taken the place of this log, which must not get a hole.
+            // A snapshot has replaced this log. Purge regardless of readers, so that the log has no gap.
             found if found != Some(unneeded) => Some(unneeded),
             _ if Arc::strong_count(&kept.holds) > 1 => None,
             _ => self.log.position_at(self.floor.load(Ordering::Acquire).min(unneeded.index)),
@@ -94,31 +95,31 @@ impl LogStore {
         Ok(unneeded.index.saturating_sub(purged().unwrap_or(0)))
     }
 
-    /// Purges what stays for readers alone.
+    /// Purges the entries that are retained only for readers.
     pub(crate) fn let_go(&self) -> Result<(), Halt> {
         self.kept.lock().unneeded.map_or(Ok(()), |unneeded| self.log.purge(unneeded))
     }
 
-    /// Syncs; fails if `position` is not in the log then.
+    /// Syncs the log. Fails if the synced log does not reach `position`.
     pub(crate) async fn sync_until(&self, position: Position) -> io::Result<()> {
         self.wal.sync().await?;
         if self.log.synced() < Some(position) {
-            return Err(io::Error::other(format!("{position} is not in the log")));
+            return Err(io::Error::other(format!("the synced log does not reach {position}")));
         }
         Ok(())
     }
 
-    /// Makes all that was said to the log so far durable.
+    /// Makes all log writes so far durable.
     pub(crate) async fn sync(&self) -> io::Result<()> {
         Ok(self.wal.sync().await?)
     }
 
-    /// ALTER DATABASE changed WAL_LEVEL or WAL_FSYNC_PERIOD: from the next append on.
+    /// Sets the sync policy for later appends, after ALTER DATABASE has changed WAL_LEVEL or WAL_FSYNC_PERIOD.
     pub(crate) fn set_policy(&self, policy: FsyncPolicy) {
         *self.policy.write() = policy;
     }
 
-    /// Saves a vote as [`GroupState::vote`] gives it.
+    /// Durably saves an encoded vote, in the form that [`GroupState::vote`] returns.
     ///
     /// [`GroupState::vote`]: storage::wal::GroupState::vote
     pub(crate) async fn put_vote(&self, vote: bytes::Bytes) -> io::Result<()> {
@@ -127,15 +128,17 @@ impl LogStore {
         saved.await.unwrap_or(Err(Halt::Closed)).map_err(io::Error::from)
     }
 
-    /// The group's log itself.
+    /// Returns the underlying group log.
     pub(crate) fn log(&self) -> &GroupLog {
         &self.log
     }
 
+    /// Returns the saved vote, if there is one.
     pub(super) fn vote(&self) -> io::Result<Option<Vote>> {
         self.log.state().vote.map(|bytes| decode(&bytes)).transpose()
     }
 
+    /// Reads the entries in `from..to`, up to about `bytes_max` bytes of payload.
     pub(super) fn read(&self, from: u64, to: u64, bytes_max: usize) -> io::Result<Vec<Entry>> {
         let records = self.log.read(from..to, bytes_max).map_err(io::Error::from)?;
         records.into_iter().map(entry).collect()
@@ -157,14 +160,14 @@ fn entry(record: Record) -> io::Result<Entry> {
         NORMAL => EntryPayload::Normal(Command(record.payload)),
         MEMBERSHIP => EntryPayload::Membership(decode(&record.payload)?),
         kind => {
-            let message = format!("log entry {} has kind {kind}, which this program does not know", record.position);
+            let message = format!("log entry {} has kind {kind}, which this version does not support", record.position);
             return Err(io::Error::new(io::ErrorKind::InvalidData, message));
         }
     };
     Ok(Entry { log_id: log_id(record.position), payload })
 }
 
-/// First and last + 1 of a range.
+/// Converts a range to its inclusive start and exclusive end.
 fn ends<RB: RangeBounds<u64>>(range: &RB) -> (u64, u64) {
     let from = match range.start_bound() {
         Bound::Included(index) => *index,
@@ -192,15 +195,16 @@ impl RaftLogReader<Types> for LogStore {
         self.vote()
     }
 
-    /// For replication. One that is about to be replaced may ask for what has been purged meanwhile: then nothing, and `Link` ends it. What
-    /// comes after it must not follow on `start - 1`, or the other replica's log would have a hole.
+    /// Reads entries for replication. Returns none if `start` has been purged, which can happen to a replication task
+    /// that is about to be replaced; `Link` then ends that task. Returning later entries would leave a gap in the
+    /// follower's log.
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
         let entries = self.read(start, end, SEND_BYTES_MAX)?;
         let begins = entries.first().is_some_and(|first| first.index() == start);
         Ok(if begins { entries } else { Vec::new() })
     }
 
-    /// Reads as it goes, so that a replay of the whole log needs the memory of one read.
+    /// Streams entries in chunks, so that replaying the whole log needs only the memory of one read.
     async fn entries_stream<RB>(&mut self, range: RB) -> impl Stream<Item = io::Result<Entry>> + OptionalSend
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,

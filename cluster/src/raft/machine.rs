@@ -1,5 +1,7 @@
-//! What a group applies its log to: the catalog, a vnode, or the little that a witness keeps. Each is a [`StateMachine`].
-//! openraft is given one type for them all: it would be compiled anew for each other one, which takes minutes.
+//! The interface to the state that a Raft group applies its log to: the catalog, a vnode or a witness. Each implements
+//! [`StateMachine`].
+//!
+//! openraft sees a single type for all three, because instantiating it for each would add minutes of compile time.
 
 use std::io;
 use std::sync::Arc;
@@ -13,20 +15,20 @@ use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
 use super::network::Snapshot;
 use super::types::{Answer, LogId, Payload, SnapshotMeta, StoredMembership, Types};
 
-/// A snapshot, and what it contains.
+/// A snapshot together with its metadata.
 pub(crate) type Described = openraft::type_config::alias::SnapshotOf<Types, Snapshot>;
 
-/// Between two looks whether a machine has room again.
+/// The interval between checks of whether a stalled state machine can accept entries again.
 const LOOK_FOR_ROOM: Duration = Duration::from_millis(5);
 
-/// One replica's state, as the log of its group makes it.
+/// The state of one replica, which results from applying its group's log.
 #[async_trait]
 pub(crate) trait StateMachine: Send + Sync {
-    /// The last entry that is applied, and who the members are by then.
+    /// Returns the last applied log id and the membership as of that entry.
     fn applied(&self) -> io::Result<(Option<LogId>, StoredMembership)>;
 
-    /// Whether a command is applied without waiting for the disk: that wait would hold one of the threads that everything
-    /// else of this process runs on.
+    /// Returns whether a command can be applied without waiting for the disk. Such a wait would block one of the
+    /// runtime threads that the whole process shares.
     fn has_room(&self) -> io::Result<bool> {
         Ok(true)
     }
@@ -34,17 +36,17 @@ pub(crate) trait StateMachine: Send + Sync {
     /// Applies the next entry.
     fn apply(&self, id: LogId, payload: Payload) -> io::Result<Answer>;
 
-    /// The newest snapshot that there is.
+    /// Returns the newest existing snapshot, if there is one.
     fn snapshot(&self) -> io::Result<Option<Described>>;
 
-    /// Makes a snapshot of what is applied, if none is as new.
+    /// Returns a snapshot of the applied state, and creates one if necessary.
     async fn make_snapshot(&self) -> io::Result<Described>;
 
-    /// Takes the state of another replica in place of this one.
+    /// Replaces the state with a snapshot from another replica.
     async fn install(&self, meta: &SnapshotMeta, snapshot: Snapshot) -> io::Result<()>;
 }
 
-/// A [`StateMachine`] as openraft wants it.
+/// Adapts a [`StateMachine`] to openraft's traits.
 #[derive(Clone)]
 pub(crate) struct Machine(pub(crate) Arc<dyn StateMachine>);
 

@@ -1,5 +1,5 @@
-//! The one place that knows openraft: types, the log store over the shared log, the network over `peers`, and
-//! [`group::Group`], which is all that the rest of the room sees of a Raft group.
+//! The Raft layer, and the only module that uses openraft. It implements openraft's log store on the shared write-ahead
+//! log and openraft's network on `peers`. The rest of the crate uses Raft through [`group::Group`].
 
 mod alone;
 mod gate;

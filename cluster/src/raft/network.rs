@@ -1,4 +1,4 @@
-//! openraft's network over the seam of [`crate::peers`].
+//! Implements openraft's network on top of [`crate::peers`], including the transfer of snapshots.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -30,23 +30,23 @@ use super::types::{Command, LogId, Member, SnapshotMeta, Types, Vote, decode, en
 use crate::peers::{Heartbeat, Network, PART_BYTES, RaftCall, Request, Response, SnapshotPart};
 use crate::world::blocking;
 
-/// Heartbeats that have less time than this are not gathered with others.
+/// A heartbeat with a shorter timeout than this is sent immediately instead of being batched.
 const GATHER_TTL_MIN: Duration = Duration::from_millis(100);
 
-/// A snapshot of any group.
+/// The contents of a snapshot, for any kind of group.
 #[derive(Clone)]
 pub(crate) enum Snapshot {
     /// The whole catalog.
     Catalog(Bytes),
-    /// A vnode that makes a checkpoint of itself when one is to be sent.
+    /// A vnode, which writes a checkpoint only when the snapshot is sent.
     Vnode(Arc<dyn Checkpoint>),
-    /// Files that came from the leader.
+    /// Files received from the leader.
     Received(Received),
-    /// Nothing but what the description says: for a witness.
+    /// No contents besides the metadata. Used for a witness.
     Ids,
 }
 
-/// Files that came from the leader, in a directory that goes to whoever installs them.
+/// Snapshot files received from the leader. The state machine that installs them takes ownership of the directory.
 #[derive(Clone)]
 pub(crate) struct Received {
     directory: PathBuf,
@@ -58,21 +58,23 @@ impl Received {
         Self { directory, log }
     }
 
-    /// The directory, once nothing in the log contradicts its files any more. What was truncated for them must be gone for
-    /// good before they are there for good: a log that goes on after them with entries of an older term is not opened again.
+    /// Syncs the log and returns the snapshot's directory.
+    ///
+    /// Any truncation for this snapshot must be durable before its files are. A log that continues after the snapshot
+    /// with entries of an older term cannot be reopened.
     pub(crate) async fn directory(self) -> std::io::Result<PathBuf> {
         self.log.sync().await?;
         Ok(self.directory)
     }
 }
 
-/// Something that can write its state into a directory.
+/// State that can be written to a directory as a snapshot.
 pub(crate) trait Checkpoint: Send + Sync {
-    /// Writes files into a new directory; says what they contain.
+    /// Writes a checkpoint to a new directory, and returns the directory and the snapshot metadata.
     fn make(&self, transfer: u64) -> std::io::Result<(PathBuf, SnapshotMeta)>;
 }
 
-/// Makes connections for one group.
+/// Creates the connections from one replica to the other replicas of its group.
 #[derive(Clone)]
 pub(crate) struct Links {
     pub(crate) group: VgroupId,
@@ -80,30 +82,31 @@ pub(crate) struct Links {
     pub(crate) transfers: Arc<Transfers>,
     pub(super) gate: Arc<Gate>,
     pub(super) log: GroupLog,
-    /// Set while a request waits for the heartbeats of a leader that was quiet.
+    /// Set while a request waits for a previously quiescent leader to renew its lease.
     pub(super) waking: Arc<AtomicBool>,
 }
 
-/// The snapshots of one group that are being sent, and how fast that may be.
+/// Tracks and rate-limits the snapshots that one replica is sending.
 #[derive(Debug)]
 pub(crate) struct Transfers {
-    /// Of each snapshot; 0 is no limit.
+    /// The rate limit for each snapshot. 0 means no limit.
     bytes_per_second: u64,
     under_way: Mutex<BTreeMap<u64, (u64, u64)>>,
 }
 
 impl Transfers {
+    /// Creates a tracker with a rate limit for each snapshot. 0 means no limit.
     pub(crate) fn new(bytes_per_second: u64) -> Self {
         Self { bytes_per_second, under_way: Mutex::new(BTreeMap::new()) }
     }
 
-    /// By replica that receives one: all bytes, and those that were sent.
+    /// Returns the total bytes and the sent bytes of each snapshot in progress, by receiving replica.
     pub(crate) fn under_way(&self) -> BTreeMap<u64, (u64, u64)> {
         self.under_way.lock().clone()
     }
 }
 
-/// One snapshot on its way. Dropped, it is no longer counted.
+/// A snapshot transfer in progress. Dropping it removes it from [`Transfers`].
 struct Transfer<'a> {
     transfers: &'a Transfers,
     replica: u64,
@@ -123,7 +126,7 @@ impl<'a> Transfer<'a> {
         Self { transfers, replica, number, start: Instant::now() }
     }
 
-    /// Counts what was sent, and waits if that was too fast.
+    /// Records sent bytes, and sleeps if the rate limit is exceeded.
     async fn sent(&self, bytes: u64) {
         let done = match self.transfers.under_way.lock().get_mut(&self.replica) {
             Some((_, done)) => {
@@ -139,22 +142,22 @@ impl<'a> Transfer<'a> {
     }
 }
 
-/// One connection: from a replica to another of its group.
+/// A connection from one replica to another replica of its group.
 pub(crate) struct Link {
     group: VgroupId,
     replica: u64,
     endpoint: String,
     network: Arc<dyn Network>,
     transfers: Arc<Transfers>,
-    /// Pieces sent of the snapshot that is under way: there is one at a time.
+    /// The number of parts sent of the current snapshot. A connection sends one snapshot at a time.
     pieces: AtomicU64,
     gate: Arc<Gate>,
-    /// See [`Gate::pass`].
+    /// The last time at which the witness had all entries that it was allowed to have; see [`Gate::pass`].
     told: Option<Instant>,
     log: GroupLog,
-    /// Whether it is for heartbeats alone.
+    /// Whether this connection is used only for heartbeats.
     beats: bool,
-    /// See [`Links::waking`].
+    /// Set while a previously quiescent leader renews its lease; see [`Links::waking`].
     waking: Arc<AtomicBool>,
 }
 
@@ -196,20 +199,22 @@ impl Link {
     ) -> Result<Answer, Unreachable<Types>> {
         match answer {
             Ok(Response::Raft(bytes)) => decode(&bytes).map_err(|error| Unreachable::new(&error)),
-            Ok(other) => Err(Unreachable::from_string(format!("{} answered {other:?}", self.endpoint))),
+            Ok(other) => Err(Unreachable::from_string(format!("unexpected response from {}: {other:?}", self.endpoint))),
             Err(error) => Err(Unreachable::new(&error)),
         }
     }
 
-    /// Whether the entry after `last` is no longer in the log. openraft may go on sending entries to a replica that has lost
-    /// the end of its log although it has begun to send it a snapshot instead. It finds nothing to send then, says so with
-    /// empty messages, and looks for its next task only when one of them fails: without that, never.
+    /// Returns whether the entry after `last` has been purged.
+    ///
+    /// openraft may keep replicating to a follower that has lost the end of its log, even after it has started to send
+    /// a snapshot. It then finds no entries and sends empty messages forever. Only a failed message makes it move on to
+    /// its next task.
     fn is_purged_after(&self, last: Option<&LogId>) -> bool {
         let next = last.map_or(0, |last| last.index + 1);
         self.log.state().purged.is_some_and(|purged| next <= purged.index)
     }
 
-    /// Sends all files of a snapshot and has them installed.
+    /// Sends all files of a snapshot, and then asks the replica to install it.
     async fn send(&self, vote: Vote, meta: SnapshotMeta, snapshot: Snapshot) -> Result<Vote, Unreachable<Types>> {
         let transfer = rand::random::<u64>();
         self.pieces.store(0, Ordering::Relaxed);
@@ -234,7 +239,7 @@ impl Link {
                 meta
             }
             Snapshot::Received(_) | Snapshot::Ids => {
-                return Err(Unreachable::from_string("a received snapshot is not sent on"));
+                return Err(Unreachable::from_string("cannot forward a received snapshot to another replica"));
             }
         };
         let (vote, meta) = (bytes_of(&vote), bytes_of(&meta));
@@ -302,7 +307,7 @@ impl Link {
     }
 }
 
-/// All files below a directory, sorted, so that every transfer sends them in one order.
+/// Lists all files under a directory, sorted so that every transfer uses the same order.
 fn files_below(directory: &Path) -> std::io::Result<Vec<PathBuf>> {
     let mut files = Vec::new();
     let mut open = vec![directory.to_owned()];
@@ -320,7 +325,7 @@ fn files_below(directory: &Path) -> std::io::Result<Vec<PathBuf>> {
     Ok(files)
 }
 
-/// Whether a [`RaftCall::Append`] is more than a heartbeat.
+/// Returns whether an encoded [`RaftCall::Append`] contains entries, rather than being a heartbeat.
 pub(crate) fn brings_entries(append: &[u8]) -> bool {
     decode::<AppendEntriesRequest<Types>>(append).is_ok_and(|append| !append.entries.is_empty())
 }
@@ -348,7 +353,7 @@ impl RaftNetworkV2<Types> for Link {
             }
         }
         if !self.beats && rpc.entries.is_empty() && self.is_purged_after(rpc.prev_log_id.as_ref()) {
-            return Err(NetworkError::from_string("the entries that come next are in a snapshot only").into());
+            return Err(NetworkError::from_string("the next entries have been purged and are only available in a snapshot").into());
         }
         let append = bytes_of(&rpc);
         if !self.beats || option.hard_ttl() < GATHER_TTL_MIN || self.waking.load(Ordering::Acquire) {

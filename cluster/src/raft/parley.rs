@@ -1,16 +1,19 @@
-//! How a group finds a leader when too many of its replicas are suspect to elect one: all machines have lost their power.
+//! The recovery election: finds a leader when too many replicas are marked unsynced for a normal election, as after a
+//! power loss on all machines.
 //!
-//! A suspect (`crate::suspect`) grants no vote, because it may have acknowledged entries that its log has lost, and a candidate
-//! may lack them too. Where they are not lost they stand in the log of another replica. So each suspect asks **all** replicas
-//! for the end of their logs. Of two logs the one with the greater end has everything that was committed and stands in either
-//! (Raft's rule for elections). So a candidate whose log ends no earlier than any of these has all that is left of what this
-//! suspect had acknowledged: it gets the vote. The replica with the greatest end campaigns, the others learn from it as from any
-//! leader, and are suspect no more.
+//! A replica with the unsynced marker (`crate::suspect`) does not vote, because its log may have lost acknowledged
+//! entries that a candidate lacks too. If those entries still exist, they are in another replica's log. So each
+//! unsynced replica asks **all** replicas where their logs end.
 //!
-//! While one replica does not answer, the group waits for it: it may be the one that has the rows. If it never comes back an
-//! operator says so (RESTORE VGROUP … ACCEPT DATA LOSS). What no log has any more is
-//! lost, as the database's WAL_LEVEL says. Witnesses are asked whether they are there, but the ends of their logs bind nobody:
-//! they keep ids of entries whose rows may be nowhere.
+//! By Raft's election rule, the log with the greatest end has every committed entry that is in any of the logs. A
+//! candidate whose log reaches that end therefore has all surviving entries that the unsynced replica had acknowledged,
+//! and gets its vote. The replica with the greatest end campaigns. The others catch up from it as from any leader, and
+//! then clear their markers.
+//!
+//! The group waits for any replica that does not respond, because it may be the one that has the rows. If it never
+//! returns, an operator can run RESTORE VGROUP … ACCEPT DATA LOSS. Entries that are in no log any more are lost, as the
+//! database's WAL_LEVEL permits. Witnesses must respond too, but their log ends are ignored, because they store the ids
+//! of entries whose rows may no longer exist.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -26,23 +29,25 @@ use super::group::Group;
 use super::types::{LogId, Member, Types, Vote, decode, encode, log_id};
 use crate::peers::{Network, RaftCall, Request, Response};
 
-/// What a replica says of itself: whether it leads, and where its log ends.
+/// A replica's report of whether it is the leader and where its log ends.
 type Standing = (bool, Option<LogId>);
 
-/// Where the log of the replica ends that gave this answer to [`RaftCall::Standing`].
+/// Extracts the end of a replica's log from its encoded response to [`RaftCall::Standing`].
 pub(crate) fn end_of(standing: &[u8]) -> io::Result<Option<LogId>> {
     decode::<Standing>(standing).map(|(_, end)| end)
 }
 
 impl Group {
-    /// The answer to [`RaftCall::Standing`].
+    /// Returns this replica's encoded response to [`RaftCall::Standing`].
     pub(super) fn standing(&self) -> Vec<u8> {
         let standing: Standing = (self.is_leader(), self.last().map(log_id));
         encode(&standing).to_vec()
     }
 
-    /// Has this replica learn what it lacks, if it is suspect: from whoever leads, else from all replicas. `carriers` are those that
-    /// the catalog knows. What does not succeed is tried again by calling it again. Gives those that have to answer first.
+    /// Makes one attempt to recover a replica that is marked unsynced: catches up with the leader if there is one, and
+    /// otherwise runs a recovery election. `carriers` returns the replicas that the catalog lists.
+    ///
+    /// Returns the unreachable replicas that the recovery is waiting for. The caller retries by calling again.
     pub(crate) async fn end_doubt(
         &self,
         network: &Arc<dyn Network>,
@@ -57,19 +62,19 @@ impl Group {
             other => other.map(|_| Vec::new()),
         };
         ended.unwrap_or_else(|error| {
-            tracing::warn!(group = %self.id, %error, "a suspect replica cannot be cleared yet");
+            tracing::warn!(group = %self.id, %error, "could not yet recover a replica that may have lost unsynced entries");
             Vec::new()
         })
     }
 
-    /// Takes the suspicion from this replica once its synced log reaches what the leader had when it was asked. `false` if
-    /// nobody leads.
+    /// Clears the unsynced marker once the synced log reaches the leader's log end as of this call. Returns `false` if
+    /// there is no leader.
     async fn clear_suspicion(&self, network: &Arc<dyn Network>) -> io::Result<bool> {
         if !self.suspicion.is_suspect() {
             return Ok(true);
         }
         if self.is_leader() {
-            // Whoever leads has all that there is, once a majority follows.
+            // A leader that a quorum follows has all surviving entries.
             if self.barrier().await.is_ok() {
                 self.store.sync().await?;
                 self.end_suspicion()?;
@@ -83,7 +88,7 @@ impl Group {
         };
         let Some(barrier) = decode::<Option<Position>>(&bytes)? else { return Ok(false) };
         if self.applied_index() == 0 {
-            // It is being made anew: nobody waits here for the leader's snapshot.
+            // The replica is being rebuilt. Do not wait here for the leader's snapshot.
             return Ok(true);
         }
         let limit = self.lease * 10;
@@ -100,9 +105,11 @@ impl Group {
         Ok(())
     }
 
-    /// Asks all replicas, those of the group's membership and the `carriers`, and campaigns if it is to lead. Does nothing if one
-    /// of them does not answer, unless the operator has accepted that its rows may be lost: then a majority is enough. Gives those that
-    /// do not.
+    /// Polls all replicas in the membership and in `carriers` for their log ends, and campaigns if this replica has the
+    /// greatest.
+    ///
+    /// If some replicas do not respond, returns them and does nothing else. With `loss_accepted` they are ignored
+    /// instead, and a quorum is enough.
     async fn parley(
         &self,
         network: &Arc<dyn Network>,
@@ -136,14 +143,14 @@ impl Group {
         self.vote_from(greatest);
         let first = ends.iter().find(|(_, end)| **end == greatest).map(|(replica, _)| *replica);
         if first == Some(self.replica) {
-            tracing::info!(group = %self.id, end = ?greatest, loss_accepted, "no replica that answers has more: campaigning");
+            tracing::info!(group = %self.id, end = ?greatest, loss_accepted, "recovery election: no reachable replica has a longer log, campaigning");
             self.campaign().await?;
         }
         Ok(Vec::new())
     }
 }
 
-/// Has a replica answer a call; None if it does not.
+/// Sends a Raft call to a replica and decodes the response. Returns `None` if the replica does not respond.
 async fn ask<T: for<'de> serde::Deserialize<'de>>(
     network: &Arc<dyn Network>,
     group: VgroupId,
@@ -156,18 +163,20 @@ async fn ask<T: for<'de> serde::Deserialize<'de>>(
     }
 }
 
-/// Who leads in place of a replica that has lost its state.
+/// The leader from which a replica that has lost its state can be rebuilt.
 pub(crate) struct Heir {
-    /// Where it is.
+    /// The leader's endpoint.
     pub(crate) endpoint: String,
-    /// The vote that the lost replica must keep: none that it gave was for a later term.
+    /// The vote that the rebuilt replica must start with. The replica has never voted in a later term.
     pub(crate) vote: Option<Bytes>,
 }
 
-/// The leader among the `others` of a group, if it has all that replica `lost` has acknowledged: then that one can begin anew.
+/// Finds the leader among `others` from which replica `lost` can be rebuilt. The leader must have every entry that
+/// `lost` has acknowledged.
 ///
-/// Its log tells what it had, and its vote. If that is lost too, all others have to answer: what was committed with its help
-/// stands in the log of one of them, and whoever it voted for has kept that vote itself.
+/// The replica's log shows what it had and how it voted. If the log is lost too, all other replicas must respond. Every
+/// entry committed with its help is then in one of their logs, and any candidate that it voted for has stored that
+/// vote.
 pub(crate) async fn heir(
     network: &Arc<dyn Network>,
     group: VgroupId,
@@ -184,7 +193,7 @@ pub(crate) async fn heir(
             }
             continue;
         };
-        // One that was replaced may not know it yet.
+        // A deposed leader may not know that yet, so prefer the one with the longer log.
         if leads && leader.is_none_or(|(other, _)| other < end) {
             leader = Some((end, member));
         }

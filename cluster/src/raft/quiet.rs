@@ -1,7 +1,9 @@
-//! Stops the Raft timers of an idle group, and starts them again (`docs/decisions/0014-idle-vgroups-are-quiet.md`).
+//! Stops the Raft timers of an idle group, which makes it *quiescent*, and restarts them on demand
+//! (`docs/decisions/0014-idle-vgroups-are-quiet.md`).
 //!
-//! A quiet leader sends [`QuietHeartbeat`]s, which never reach openraft. They postpone elections but grant no lease, so a mistake here
-//! can cost time, but cannot cause a stale read or a second leader. Start reading at [`Quiescence::poll`].
+//! A quiescent leader sends [`QuietHeartbeat`]s, which never reach openraft. They postpone elections but grant no
+//! lease, so a mistake here can cost time, but cannot cause a stale read or a second leader. Start reading at
+//! [`Quiescence::poll`].
 //!
 //! Where both locks are held, openraft's metrics are borrowed before the state is locked.
 
@@ -23,37 +25,38 @@ use crate::Settings;
 #[cfg(doc)]
 use crate::peers::QuietHeartbeat;
 
-/// A group becomes quiet when it was not used for this many times `election_max_ms`.
+/// A group becomes quiescent after it has been idle for this many times `election_max_ms`.
 const IDLE_ELECTION_TIMEOUTS: u32 = 3;
 
-/// Whether the timers of a replica run, and why not.
+/// Whether a replica's Raft timers are running, and if not, why.
 #[derive(Clone, Copy)]
 enum Mode {
-    /// The timers run. Nobody polls the replica yet, so nobody would start them again.
+    /// The timers run. They must not be stopped yet, because no task polls the replica to restart them.
     Starting,
     /// The timers run.
     Awake,
-    /// It leads and is the only member, so it needs no timers even while it is in use.
+    /// The replica is the leader and the only member, so it needs no timers even while it is in use.
     Sole,
-    /// It leads a quiet group whose logs end at `last`.
+    /// The replica leads a quiescent group whose logs end at `last`.
     Leading { last: Position },
-    /// It follows a quiet leader, and starts its timers if `timeout` passes after `heard`.
+    /// The replica follows a quiescent leader, and restarts its timers if `timeout` passes after `heard`.
     Following { last: Position, heard: Instant, timeout: Duration },
 }
 
+/// The mutable state of a [`Quiescence`].
 struct State {
     mode: Mode,
     /// When `mode` was last set.
     since: Instant,
     /// When the replica was last seen in use.
     active: Instant,
-    /// Whether it was used since the last poll.
+    /// Whether the replica was used since the last poll.
     used: bool,
-    /// For each follower, when the newest quiet heartbeat that it accepted was sent.
+    /// For each follower, the send time of the newest quiescent heartbeat that it accepted.
     accepted: BTreeMap<u64, Instant>,
 }
 
-/// Decides when the timers of one replica run.
+/// Decides when the Raft timers of one replica run.
 pub(crate) struct Quiescence {
     raft: Raft<Types, Machine>,
     metrics: WatchReceiverOf<Types, RaftMetrics<Types>>,
@@ -61,7 +64,7 @@ pub(crate) struct Quiescence {
     election_min: Duration,
     election_max: Duration,
     lease: Duration,
-    /// Set while a leader that was quiet renews its lease. Its links then send heartbeats without delay.
+    /// Set while a previously quiescent leader renews its lease. Its connections then send heartbeats without batching.
     waking: Arc<AtomicBool>,
     state: Mutex<State>,
 }
@@ -87,10 +90,10 @@ impl Quiescence {
         }
     }
 
-    /// Stops or starts the timers as the state of the replica requires. It must be called once in each heartbeat interval.
+    /// Stops or starts the timers as the state of the replica requires. Must be called once per heartbeat interval.
     ///
-    /// A group with several members becomes quiet only if that is `allowed`. Its leader then calls `send` with each follower and the
-    /// end of the log.
+    /// A group with several members becomes quiescent only if that is `allowed`. Its leader then calls `send` with each
+    /// follower and the end of the log.
     pub(crate) fn poll(self: &Arc<Self>, now: Instant, allowed: bool, mut send: impl FnMut(u64, &Member, Position)) {
         let metrics = self.metrics.borrow_watched();
         let state = &mut *self.state.lock();
@@ -137,7 +140,8 @@ impl Quiescence {
         self.raft.runtime_config().tick(matches!(mode, Mode::Awake));
     }
 
-    /// Waits for the exact end of a follower's timeout. openraft's own has long passed, so the replica campaigns at its first tick.
+    /// Restarts a follower's timers at `deadline` unless a heartbeat arrives first. openraft's own timeout has long
+    /// passed by then, so the replica campaigns at its first tick.
     async fn wake_if_silent_at(self: Arc<Self>, deadline: Instant) {
         tokio::time::sleep_until(deadline).await;
         let state = &mut *self.state.lock();
@@ -159,7 +163,7 @@ impl Quiescence {
         metrics.last_quorum_acked.is_some_and(|acked| openraft::Instant::elapsed(&*acked) < self.lease)
     }
 
-    /// Records that the group is in use, and starts the timers of a quiet leader.
+    /// Records that the group is in use, and restarts the timers of a quiescent leader.
     pub(crate) fn wake_leader(&self) {
         let state = &mut *self.state.lock();
         state.used = true;
@@ -173,7 +177,8 @@ impl Quiescence {
         self.waking.load(Ordering::Acquire) && !self.has_lease(&self.metrics.borrow_watched())
     }
 
-    /// Handles a quiet heartbeat. Returns false unless this replica follows its sender and has applied the same log.
+    /// Handles a heartbeat from a quiescent leader. Returns false unless this replica follows the sender and has
+    /// applied the same log.
     pub(crate) fn accept_heartbeat(&self, last: Position) -> bool {
         let metrics = self.metrics.borrow_watched();
         if settled_at(&metrics) != Some(last) {
@@ -192,15 +197,15 @@ impl Quiescence {
         true
     }
 
-    /// Records that a follower has accepted the quiet heartbeat that was `sent` at that time.
+    /// Records that a follower has accepted the quiescent heartbeat that was `sent` at that time.
     pub(crate) fn record_acceptance(&self, follower: u64, sent: Instant) {
         let mut state = self.state.lock();
         let newest = state.accepted.entry(follower).or_insert(sent);
         *newest = sent.max(*newest);
     }
 
-    /// Returns whether quiet heartbeats show that the leader is alive. Votes are then refused, so that one replica with a broken link
-    /// cannot depose it.
+    /// Returns whether quiescent heartbeats show that the leader is alive. Votes are then refused, so that one replica
+    /// with a broken link cannot depose it.
     pub(super) fn has_live_leader(&self) -> bool {
         let metrics = self.metrics.borrow_watched();
         let state = self.state.lock();
@@ -211,7 +216,7 @@ impl Quiescence {
         }
     }
 
-    /// Returns how long ago this leader heard each replica, through either kind of heartbeat.
+    /// Returns the time since each replica last responded to this leader, through either kind of heartbeat.
     pub(super) fn contact_ages(&self, metrics: &RaftMetrics<Types>) -> BTreeMap<u64, Duration> {
         let mut ages = heartbeat_ages(metrics);
         #[cfg(test)]

@@ -1,5 +1,5 @@
-//! openraft's own conformance suite on our log store and the catalog's state machine, and what it takes to keep its log
-//! and its streams right.
+//! Runs openraft's conformance suite on the log store and the catalog's state machine, and tests log truncation and
+//! replication streams.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,7 +23,7 @@ use super::types::{Member, Types, Vote, log_id};
 use crate::mnode;
 use crate::peers::local::LocalNetwork;
 
-/// Makes stores whose entries count as persisted as the policy says.
+/// Builds log stores with the given sync policy.
 struct Builder(FsyncPolicy);
 
 impl StoreBuilder<Types, LogStore, Machine, Wal> for Builder {
@@ -55,7 +55,7 @@ async fn what_was_truncated_does_not_come_back_with_a_power_loss() {
     store.log().append(records.collect(), FsyncPolicy::Always, done).await;
     synced.await.expect("answered").expect("synced");
     let (writes, _) = files.counts();
-    // A snapshot of a newer term, up to entry 100, is put in place.
+    // Install a snapshot from a newer term that ends at entry 100.
     store.truncate_after(Some(log_id(at(50)))).await.expect("truncated");
     while files.counts().0 == writes {
         tokio::time::sleep(std::time::Duration::from_millis(1)).await;
@@ -92,7 +92,7 @@ async fn a_stream_whose_next_entries_are_purged_ends_and_heartbeats_go_on() {
             results.push(answer.expect_err("nobody is there"));
         }
     }
-    // What is sent at all finds nobody.
+    // Any message that is actually sent fails as unreachable.
     let sent = |error: &RPCError<Types>| matches!(error, RPCError::Unreachable(_));
     assert_eq!(results.iter().map(sent).collect::<Vec<_>>(), [false, true, true, true], "{results:?}");
 }

@@ -1,4 +1,4 @@
-//! What openraft is told of our types, and how our answers survive the way between dnodes.
+//! The type configuration for openraft, and the encoding of messages between dnodes.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,8 @@ use storage::wal::Position;
 use crate::peers::Refusal;
 
 openraft::declare_raft_types!(
-    /// Of every group: the mnode group and the vgroups differ in what their commands say.
+    /// The openraft type configuration for all groups. The mnode group and the vgroups differ only in the contents of
+    /// their commands.
     pub(crate) Types:
         D = Command,
         R = Answer,
@@ -28,24 +29,24 @@ pub(crate) type Payload = openraft::EntryPayload<Command, u64, Member>;
 pub(crate) type Membership = openraft::Membership<u64, Member>;
 pub(crate) type SnapshotMeta = openraft::type_config::alias::SnapshotMetaOf<Types>;
 
-/// Where a replica is.
+/// The location of a replica.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Member {
-    /// Its dnode.
+    /// The dnode that hosts the replica.
     pub(crate) dnode: DnodeId,
-    /// `host:port` of that dnode.
+    /// The `host:port` of that dnode.
     pub(crate) endpoint: String,
 }
 
-/// `dnode 3 (db3:6030)`.
+/// Formats a member as `dnode 3 (db3:6030)`.
 impl std::fmt::Display for Member {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "dnode {} ({})", self.dnode.0, self.endpoint)
     }
 }
 
-/// What a log entry carries: for a vgroup a `storage::entry`, for the mnode group a `mnode::Proposal`. Already
-/// encoded, so that it is encoded once and nothing between here and the disk looks inside.
+/// The payload of a log entry: a `storage::entry` for a vgroup, or a `mnode::Proposal` for the mnode group. It is
+/// encoded once, and is opaque to all layers between here and the disk.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Command(pub(crate) Bytes);
 
@@ -69,6 +70,7 @@ impl Serialize for Command {
 
 impl<'de> Deserialize<'de> for Command {
     fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        /// Deserializes a [`Command`] from a byte string.
         struct Visitor;
         impl serde::de::Visitor<'_> for Visitor {
             type Value = Command;
@@ -89,49 +91,49 @@ impl<'de> Deserialize<'de> for Command {
     }
 }
 
-/// What applying an entry answers to whoever proposed it.
+/// The result of applying a log entry, which is returned to the proposer.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Answer {
-    /// A blank entry or a change of membership.
+    /// No result: the entry was blank or a membership change.
     Nothing,
-    /// An entry of a vgroup.
+    /// The result of a vgroup entry.
     Applied(Applied),
-    /// An entry of the mnode group.
+    /// The result of an mnode group entry.
     Defined(Result<Defined, Refusal>),
 }
 
-/// The membership of a group that begins with these voters.
+/// Encodes the initial membership of a group in which all `members` are voters.
 pub(crate) fn founding(members: BTreeMap<u64, Member>) -> Bytes {
     let voters = members.keys().copied().collect();
-    encode(&Membership::new(vec![voters], members).expect("every voter is there"))
+    encode(&Membership::new(vec![voters], members).expect("every voter is a member"))
 }
 
-/// A log id as the log and the vnodes keep it.
+/// Converts an openraft log id to the position that the log and the vnodes store.
 pub(crate) fn position(id: &LogId) -> Position {
     Position { term: id.leader_id.term, node: id.leader_id.node_id, index: id.index }
 }
 
-/// The way back.
+/// Converts a stored position to an openraft log id.
 pub(crate) fn log_id(position: Position) -> LogId {
     let leader = openraft::impls::leader_id_adv::LeaderId { term: position.term, node_id: position.node };
     openraft::LogId { leader_id: leader, index: position.index }
 }
 
-/// Encodes what only this room reads.
+/// Encodes a value with postcard, for data that only this crate reads.
 ///
 /// # Panics
 ///
-/// Never for our types: postcard fails on maps of unknown length only.
+/// Never for this crate's types: postcard fails only on maps of unknown length.
 pub(crate) fn encode<T: Serialize>(value: &T) -> Bytes {
     Bytes::from(postcard::to_stdvec(value).expect("our types have known lengths"))
 }
 
-/// Reads what [`encode`] wrote, and gives what stands behind it.
+/// Decodes a value that [`encode`] wrote, and also returns the bytes after it.
 pub(crate) fn decode_first<T: for<'de> Deserialize<'de>>(bytes: &[u8]) -> std::io::Result<(T, &[u8])> {
     postcard::take_from_bytes(bytes).map_err(|error| std::io::Error::new(std::io::ErrorKind::InvalidData, error))
 }
 
-/// Reads what [`encode`] wrote.
+/// Decodes a value that [`encode`] wrote.
 pub(crate) fn decode<T: for<'de> Deserialize<'de>>(bytes: &[u8]) -> std::io::Result<T> {
     postcard::from_bytes(bytes).map_err(|error| std::io::Error::new(std::io::ErrorKind::InvalidData, error))
 }

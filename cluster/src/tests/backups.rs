@@ -1,4 +1,5 @@
-//! Backups of three dnodes: whoever dies, the next one has all rows; and a folder that not all of them see is refused.
+//! Tests backups of three dnodes: they are complete whichever dnode fails, and a directory that some dnodes cannot see
+//! is rejected.
 
 use archive::Manifest;
 use model::backup::{BackupOptions, Order, RestoreOrder};
@@ -34,7 +35,7 @@ async fn each_backup_is_whole_whichever_replica_makes_it() {
     assert_ne!(worker(&back_up(&cluster, left, database).await.expect("saved")), dead);
     let all = read(&*cluster.plane(left), &meters).await;
 
-    // The replica that is away gets its rows from the others.
+    // The replica that is down receives its rows from the others.
     let order = RestoreOrder { database: Some(("d".to_owned(), "e".to_owned())), ..RestoreOrder::default() };
     cluster.node(left).carry_out(Order::Restore(order)).await.expect("restored");
     cluster.run(dead).await.expect("starts");

@@ -1,4 +1,5 @@
-//! Clocks that are wrong by more than KEEP: nothing is erased by them, and what has ended goes from all replicas.
+//! Tests retention with clocks that are wrong by more than KEEP. A wrong clock deletes nothing, and expired data is
+//! deleted on all replicas.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -22,11 +23,11 @@ use crate::{Node, Settings, World};
 
 const DAY_MS: i64 = 24 * 3_600_000;
 
-/// Days after the rows: they are kept for ten.
+/// The correct and the wrong clock reading, in days after the rows were written. KEEP is ten days.
 const RIGHT: i64 = 2;
 const WRONG: i64 = 32;
 
-/// A clock that says so many days after the rows.
+/// A clock that can be set to a number of days after the rows were written.
 struct Watch {
     days: AtomicI64,
     begun: Instant,
@@ -53,14 +54,14 @@ async fn start(network: &LocalNetwork, settings: Settings, watch: &Arc<Watch>) -
     Node::start(world, settings).await.expect("starts")
 }
 
-/// Dnode `number`, of which the first one founds.
+/// Returns the settings of dnode `number`. Dnode 1 creates the cluster.
 fn member(directory: &Path, number: usize) -> Settings {
     let first_ep = if number == 1 { String::new() } else { "d1:6030".to_owned() };
     let own = settings(&directory.join(number.to_string()));
     Settings { endpoint: format!("d{number}:6030"), first_ep, background_ms: 20, ..own }
 }
 
-/// A database with rows on disk.
+/// Creates a database with flushed rows.
 async fn fill(plane: &dyn DataPlane, replica: u8) -> (DatabaseId, Arc<Relation>) {
     let keep_minutes = [10 * 24 * 60; 3];
     let options =
@@ -92,7 +93,7 @@ async fn a_start_with_the_clock_ahead_erases_nothing() {
     assert!(message.starts_with("the clock of dnode 1 is 30 days ahead of the time that it had"), "{message}");
     stop(node).await;
 
-    // It has gone evenly for long enough.
+    // The clock has now run without jumps for long enough.
     let proven = Settings { clock_proven_s: 0, ..own };
     let node = start(&LocalNetwork::new(), proven, &watch).await;
     let vgroup = node.catalog().database("d").expect("there").vgroups[0];
@@ -178,7 +179,7 @@ async fn a_trim_is_not_done_by_a_dnode_that_is_gone() {
     stop(node).await;
 }
 
-/// Whatever has a lower stamp stands before it in the log, or a state of some time would be none.
+/// Timestamps must increase in log order, or the state as of a given time would not be well defined.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn stamps_go_on_after_a_stop_in_order_though_the_clock_is_set_back() {
     let (directory, watch) = (tempfile::tempdir().expect("a directory"), Watch::new());
@@ -224,7 +225,8 @@ async fn an_archive_gets_a_base_each_day_and_keep_takes_no_restored_row_unasked(
     stop(node).await;
 }
 
-/// The child `a` and the normal table `n` live for three days; the super table of `c` keeps rows for four.
+/// Gives the child table `a` and the normal table `n` a TTL of three days, and the super table of `c` a KEEP of four
+/// days.
 async fn limit_lives(plane: &dyn DataPlane, database: DatabaseId, meters: &Relation) -> Arc<Relation> {
     let ttl = Ttl::new(3, START + RIGHT * DAY_MS).expect("some days");
     let change = Change::SetTags { suid: meters.suid, name: "a".to_owned(), values: vec![(Ttl::TAG, ttl.value())] };
@@ -239,7 +241,7 @@ async fn limit_lives(plane: &dyn DataPlane, database: DatabaseId, meters: &Relat
     short
 }
 
-/// Which of the tables are left.
+/// Returns the names of the tables that still exist.
 async fn living(plane: &dyn DataPlane, database: DatabaseId) -> String {
     plane.refresh().await.expect("a leader");
     let names = ["a", "b", "c", "n"].map(str::to_owned);

@@ -1,5 +1,5 @@
-//! Three dnodes in one process: every statement through every gateway, and one dnode after the other away. Over a network
-//! whose links can be cut, and over TCP, encrypted or not.
+//! Tests three dnodes in one process: every kind of statement through every dnode, with each dnode down in turn. They
+//! run over the in-process network and over TCP, with and without TLS.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -22,24 +22,24 @@ use crate::peers::{Network, Request};
 use crate::tls::{PeerTls, authority};
 use crate::{Node, Settings, World};
 
-/// Until a dnode that has stopped gives its data directory back.
+/// The time to wait for a stopped dnode to release its data directory.
 const RELEASED_MAX: Duration = Duration::from_secs(60);
 
-/// A dnode that answers on a port of its own.
+/// The gRPC server of a dnode that listens on its own port.
 struct Served {
     stop: oneshot::Sender<()>,
     task: JoinHandle<std::io::Result<()>>,
 }
 
-/// Dnodes of one cluster, three at first.
+/// A test cluster, which initially has three dnodes.
 pub(super) struct Cluster {
-    /// Links that can be cut; None: TCP.
+    /// The in-process network, or `None` for TCP.
     pub(super) network: Option<LocalNetwork>,
     pub(super) settings: Vec<Settings>,
     pub(super) nodes: Vec<Option<Arc<Node>>>,
     served: Vec<Option<Served>>,
     directory: tempfile::TempDir,
-    /// Makes certificates for those that speak TCP; None: nothing is encrypted.
+    /// The directory of the CA for TCP connections, or `None` for no encryption.
     authority: Option<PathBuf>,
 }
 
@@ -55,7 +55,7 @@ impl Cluster {
         cluster.grown(change).await
     }
 
-    /// The first dnode alone.
+    /// Starts a cluster with a single dnode.
     pub(super) async fn alone(network: Option<LocalNetwork>, change: impl Fn(&mut Settings)) -> Self {
         let directory = tempfile::tempdir().expect("a directory");
         let (settings, nodes, served) = (Vec::new(), Vec::new(), Vec::new());
@@ -64,7 +64,7 @@ impl Cluster {
         cluster
     }
 
-    /// Over TCP, with certificates.
+    /// Starts a cluster over TCP with TLS.
     async fn start_encrypted() -> Self {
         let directory = tempfile::tempdir().expect("a directory");
         let authority = directory.path().join("ca");
@@ -82,7 +82,7 @@ impl Cluster {
         self
     }
 
-    /// Who speaks as the dnode at `endpoint`, with a certificate if they have some.
+    /// Returns the TLS configuration for the dnode at `endpoint`, if the cluster uses TLS.
     fn tls(&self, endpoint: &str) -> Option<Arc<PeerTls>> {
         let folder = self.directory.path().join(endpoint);
         if !folder.exists() {
@@ -125,7 +125,7 @@ impl Cluster {
                 World::real(network)
             }
         };
-        // Whoever answers a peer while a dnode stops holds it, and with it its data directory, a little longer.
+        // A peer request in progress keeps a stopped dnode and its data directory alive a little longer.
         let start = Instant::now();
         let node = loop {
             match Node::start(world.clone(), settings.clone()).await {
@@ -148,7 +148,7 @@ impl Cluster {
         }
     }
 
-    /// As kill -9 does: nothing is flushed or handed over.
+    /// Kills a dnode like `kill -9`, without a flush or a leader transfer.
     pub(super) async fn kill(&mut self, at: usize) {
         let node = self.nodes[at].take().expect("runs");
         node.abandon().await;
@@ -172,7 +172,7 @@ impl Cluster {
         self.nodes[at].as_ref().expect("runs")
     }
 
-    /// Which of them leads a vgroup; it has proved it.
+    /// Returns the index of the dnode that leads a vgroup, as confirmed by a read barrier.
     pub(super) async fn leader(&self, vgroup: VgroupId) -> usize {
         let look = async {
             loop {
@@ -242,7 +242,7 @@ async fn three_dnodes_serve_every_statement_while_one_is_away() {
         assert_eq!(write(&*plane, database, delete).await.expect("deleted").deleted, 0);
     }
 
-    // Each in turn cannot be reached: the two others go on, and it catches up.
+    // Partition each dnode in turn. The other two continue, and it catches up afterwards.
     let mut expected = 120;
     for away in 0..3 {
         network.cut(&cluster.settings[away].endpoint);
@@ -285,7 +285,7 @@ async fn three_dnodes_talk_over_tcp() {
         assert_eq!(write(&*plane, database, change).await.expect("written").written, 60);
         expected += 60;
     }
-    // Each in turn is down: the others go on, and it comes back as who it was.
+    // Stop each dnode in turn. The others continue, and it returns with the same identity.
     for away in 0..3 {
         cluster.halt(away).await;
         let plane = cluster.plane((away + 1) % 3);
@@ -315,7 +315,7 @@ async fn three_dnodes_talk_encrypted_and_to_nobody_else() {
         assert_eq!(read(&*cluster.plane(at), &meters).await.len(), 40, "through {at}");
     }
 
-    // With a certificate of the cluster a question is answered; without one, and with another's, it does not arrive.
+    // A request succeeds with a certificate from the cluster's CA, and fails with none or with one from another CA.
     let other = tempfile::tempdir().expect("a directory");
     authority::found(&other.path().join("ca"), 1).expect("made");
     authority::certify(&other.path().join("ca"), &["127.0.0.1".to_owned()], 1, other.path(), false).expect("made");
@@ -325,21 +325,21 @@ async fn three_dnodes_talk_encrypted_and_to_nobody_else() {
     ask(cluster.tls("127.0.0.1:1")).await.expect("answered");
     ask(None).await.unwrap_err();
     let refused = ask(Some(stranger)).await.unwrap_err();
-    assert!(!refused.sent && refused.why.contains("another authority"), "{refused:?}");
-    // One that trusts the cluster hears only after its handshake that it is not trusted itself.
+    assert!(!refused.sent && refused.why.contains("untrusted authority"), "{refused:?}");
+    // A client that trusts the cluster learns only after the handshake that it is not trusted itself.
     let trusted = [cluster.authority.as_ref().expect("there is one").join("ca.crt"), other.path().join("ca.crt")];
     let both = trusted.each_ref().map(|file| std::fs::read_to_string(file).expect("read")).concat();
     std::fs::write(&trusted[1], both).expect("written");
     let stranger = PeerTls::open(other.path(), "127.0.0.1:1").expect("of use");
     let refused = ask(Some(stranger)).await.unwrap_err();
-    // Whether the reason still arrives before the end of the connection is chance.
+    // The connection may close before the reason arrives.
     assert!(refused.why.contains("UnknownCA") || refused.why.contains("closed"), "{refused:?}");
     cluster.end().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_dnode_that_stops_hands_over_what_it_leads() {
-    // Nobody is elected for want of a heartbeat in the time that this takes.
+    // The election timeout is so long that no election happens during this test.
     let patient = |settings: &mut Settings| (settings.election_min_ms, settings.election_max_ms) = (120_000, 121_000);
     let mut cluster = Cluster::start_with(Some(LocalNetwork::new()), patient).await;
     let options = DatabaseOptions { vgroups: 2, replica: 3, ..DatabaseOptions::default() };
@@ -365,13 +365,13 @@ async fn a_dnode_that_stops_hands_over_what_it_leads() {
 async fn who_does_not_belong_is_refused() {
     let network = LocalNetwork::new();
     let mut cluster = Cluster::start(Some(network.clone())).await;
-    // Its data directory is gone: it must not come back as a dnode that has forgotten its votes.
+    // A dnode that has lost its data directory, and so its votes, must not rejoin.
     cluster.halt(2).await;
     let lost = cluster.settings[2].data_dir.clone();
     std::fs::remove_dir_all(&lost).expect("removed");
     let Err(StartError::NotJoined(why)) = cluster.run(2).await else { panic!("it was taken") };
-    assert!(why.contains("has joined from \"d3:6030\" before, with other data"), "{why}");
-    // Nor does one with another token join.
+    assert!(why.contains("\"d3:6030\" has already joined with a different data directory"), "{why}");
+    // A dnode with the wrong token must not join either.
     let stranger = cluster.settings[2].data_dir.with_file_name("stranger");
     let settings = Settings {
         endpoint: "d9:6030".to_owned(),

@@ -1,4 +1,4 @@
-//! A whole dnode: found, define, write, scan, restart.
+//! Tests a single dnode: cluster creation, DDL, writes, scans and restarts. Also has the helpers that other tests use.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,13 +18,13 @@ use storage::vnode::Vnode;
 use crate::peers::local::LocalNetwork;
 use crate::{Node, Settings, World};
 
-/// A start of the times that rows of these tests have: recent, so that KEEP leaves them.
+/// The first timestamp of test rows. It is recent, so that KEEP does not delete them.
 pub(super) const START: i64 = 1_767_225_600_000;
 
-/// How long anything may take that has to happen at last.
+/// The timeout for anything that must happen eventually.
 pub(super) const PATIENCE: Duration = Duration::from_secs(120);
 
-/// Waits for what has to happen at last.
+/// Waits until a condition holds. Panics with `what` on timeout.
 pub(super) async fn until(what: &str, mut has_come: impl AsyncFnMut() -> bool) {
     let looks = async {
         while !has_come().await {
@@ -81,7 +81,7 @@ pub(super) async fn create(
     relation(plane, suid)
 }
 
-/// A plain table whose first column must not be NULL.
+/// Creates a plain table whose first column is NOT NULL.
 pub(super) async fn create_strict(plane: &dyn DataPlane, database: DatabaseId, name: &str) -> Arc<Relation> {
     let change = CatalogChange::CreateRelation {
         database,
@@ -101,7 +101,7 @@ fn relation(plane: &dyn DataPlane, suid: Suid) -> Arc<Relation> {
     plane.catalog().relation(suid).expect("there").1.clone()
 }
 
-/// `rows` rows of each table, one second apart, the value counting on.
+/// Builds `rows` rows for each table, one second apart and with increasing values.
 pub(super) fn rows(relation: &Relation, tables: &[&str], from: i64, rows: i64) -> Change {
     let count = tables.len() as i64 * rows;
     let table = |name: &&str| {
@@ -132,7 +132,7 @@ pub(super) async fn write(plane: &dyn DataPlane, database: DatabaseId, change: C
     plane.write(WriteBatch { database, changes: vec![change] }).await?.total()
 }
 
-/// Table, key and value of all rows.
+/// Builds a request that scans the table name, key and value of all rows.
 pub(super) fn all_rows(relation: &Arc<Relation>) -> ScanRequest {
     ScanRequest::Rows(RowsRequest {
         relation: relation.clone(),
@@ -149,17 +149,17 @@ pub(super) fn all_rows(relation: &Arc<Relation>) -> ScanRequest {
     })
 }
 
-/// Table, key and value of all rows of a relation in one vgroup.
+/// Scans the table name, key and value of all rows of a relation in one vgroup.
 pub(super) async fn scan(plane: &dyn DataPlane, relation: &Arc<Relation>, vgroup: VgroupId) -> RowStream {
     plane.scan(vgroup, all_rows(relation)).await.expect("scans")
 }
 
-/// All rows of a relation as (table, key, value), sorted.
+/// Reads all rows of a relation as sorted (table, key, value) tuples.
 pub(super) async fn read(plane: &dyn DataPlane, relation: &Arc<Relation>) -> Vec<(String, i64, f64)> {
     try_read(plane, relation).await.expect("reads")
 }
 
-/// The same, where it may fail.
+/// Reads all rows like [`read`], but returns errors instead of panicking.
 pub(super) async fn try_read(
     plane: &dyn DataPlane,
     relation: &Arc<Relation>,
@@ -175,7 +175,7 @@ pub(super) async fn try_read(
     Ok(found)
 }
 
-/// The same of what one replica holds.
+/// Reads all rows like [`read`], but from a single vnode.
 pub(super) fn read_vnode(vnode: &Vnode, relation: &Arc<Relation>) -> Result<Vec<(String, i64, f64)>, storage::Halt> {
     let batches = vnode.scan(all_rows(relation))?.collect::<Result<Vec<RecordBatch>, _>>()?;
     let mut found: Vec<_> = batches.iter().flat_map(tuples).collect();
@@ -212,7 +212,7 @@ async fn one_dnode_keeps_everything_over_restarts() {
     drop(plane);
     stop(node).await;
 
-    // In order, and then as if the process had died: no flush, no marker.
+    // Restart after a clean shutdown, and then after a simulated crash without a flush or shutdown marker.
     let node = start(&settings).await;
     assert_eq!(read(&*node.plane(), &meters).await, before);
     write(&*node.plane(), database, rows(&meters, &["a", "f"], 100, 3)).await.expect("written");
@@ -246,7 +246,7 @@ async fn tables_come_and_go() {
     write(&*plane, database, rows(&normal, &["n"], 0, 4)).await.expect("written");
     write(&*plane, database, rows(&meters, &["a", "b"], 0, 4)).await.expect("written");
 
-    // One name is one thing.
+    // All kinds of tables share one namespace.
     let refused = write(&*plane, database, rows(&meters, &["n"], 0, 1)).await.expect_err("n is a normal table");
     assert_eq!(refused.state(), SqlState::DuplicateTable);
     let again = CatalogChange::CreateRelation {
@@ -264,7 +264,7 @@ async fn tables_come_and_go() {
     let twice = Change::CreateTables { suid: meters.suid, tables, if_not_exists: false };
     assert_eq!(write(&*plane, database, twice).await.expect_err("is there").state(), SqlState::DuplicateTable);
 
-    // Deletes say what was there.
+    // Deletes count only the rows that existed.
     let range = TimeRange { min: START, max: START + 1000 };
     let delete = Change::DeleteRange { suid: meters.suid, tables: Tables::Named(vec!["a".to_owned()]), range };
     assert_eq!(write(&*plane, database, delete).await.expect("deleted").deleted, 2);
@@ -341,7 +341,7 @@ async fn what_a_crash_left_half_done_is_finished() {
     let database = create_database(&*plane, "d", DatabaseOptions::default()).await;
     let meters = create(&*plane, database, "s", RelationKind::Super).await;
     write(&*plane, database, rows(&meters, &["a", "b", "c"], 0, 4)).await.expect("written");
-    // The mnode has dropped the super table, and nobody told the vgroups.
+    // The mnode drops the super table without notifying the vgroups.
     node.define(CatalogChange::DropRelation { suid: meters.suid }).await.expect("led").0.expect("dropped");
     drop(plane);
     node.abandon().await;
@@ -362,7 +362,7 @@ async fn what_a_crash_left_half_done_is_finished() {
     let again = create(&*plane, database, "s", RelationKind::Super).await;
     write(&*plane, database, rows(&again, &["a", "b", "c"], 0, 4)).await.expect("the names are free");
 
-    // A replica that has halted alone is opened again.
+    // A replica that has halted is reopened.
     let halted = node.replica(vgroups[0]).expect("here");
     halted.group.stop().await;
     drop(halted);
@@ -374,7 +374,7 @@ async fn what_a_crash_left_half_done_is_finished() {
     stop(node).await;
 }
 
-/// The machine's disk, but for a log that can be made to fail.
+/// The real disk, but with a simulated log that can be made to fail.
 #[derive(Default)]
 pub(super) struct FailingLog(pub(super) storage::files::SimulatedFiles);
 
@@ -437,7 +437,7 @@ async fn a_flush_waits_for_a_vnode_that_is_being_replaced() {
     write(&*plane, database, rows(&meters, &["a"], 0, 10)).await.expect("written");
     plane.admin(Command::Flush(database)).await.expect("flushed");
     let shard = Arc::clone(&node.replica(plane.catalog().databases["d"].vgroups[0]).expect("open").shard);
-    // As a scan does, this keeps the snapshot waiting.
+    // Holding the vnode blocks the snapshot installation, as a scan would.
     let (old, snapshot) = (shard.vnode().expect("open"), directory.path().join("snapshot"));
     old.checkpoint(&snapshot).expect("made");
     let replaced = Arc::clone(&shard);

@@ -1,4 +1,4 @@
-//! The lock of DROP DATABASE: it holds writers back, and never outlasts its statement.
+//! Tests that the lock of DROP DATABASE blocks writers and never outlives its statement.
 
 use model::SqlState;
 use model::archival::{ArchivalChange, DropLock};
@@ -22,7 +22,7 @@ async fn an_abandoned_lock_is_released_and_no_drop_succeeds_without_one() {
     let url = Some(format!("file://{}", folder.path().display()));
     cluster.node(0).carry_out(Order::Archive { database, url, interval_s: None }).await.expect("archived");
 
-    // The first lock is of a statement that its dnode no longer runs, the second of a dnode that is dead.
+    // The first lock belongs to a statement that is no longer running, and the second to a dead dnode.
     let holders = [cluster.node(1).dnode(), cluster.node(2).dnode()];
     cluster.kill(2).await;
     for (round, dnode) in holders.into_iter().enumerate() {

@@ -1,4 +1,4 @@
-//! Dnodes of two versions in one cluster, and what the older one hears when the newer ones have moved on.
+//! Tests clusters with dnodes of two versions, and the errors that an old dnode gets after the feature level is raised.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use crate::peers::local::LocalNetwork;
 use crate::peers::{Caller, Request, Response};
 use crate::{Node, Settings, World};
 
-/// Dnodes of one process, each started as the version that a test wants.
+/// A test cluster in which each dnode can start as a different version.
 struct Versions {
     network: LocalNetwork,
     directory: tempfile::TempDir,
@@ -38,7 +38,7 @@ impl Versions {
         let world = World { level, ..self.network.world(&settings) };
         loop {
             match Node::start(world.clone(), settings.clone()).await {
-                // Whoever answers a peer while a dnode stops holds it a little longer.
+                // A peer request in progress keeps a stopped dnode alive a little longer.
                 Err(StartError::InUse(_)) => tokio::time::sleep(Duration::from_millis(5)).await,
                 started => return started,
             }
@@ -50,7 +50,7 @@ async fn until_level(node: &Node, level: u32) {
     until("the level is reached", async || node.catalog().level == level).await;
 }
 
-/// The format of a dnode's catalog file.
+/// Returns the format version of a dnode's catalog file.
 fn format(data: &Path) -> u16 {
     let bytes = std::fs::read(data.join("mnode").join(CatalogFile::NAME)).expect("is there");
     u16::from_le_bytes([bytes[6], bytes[7]])
@@ -68,7 +68,7 @@ async fn the_level_rises_when_the_last_dnode_is_new_and_older_ones_are_refused_t
     let held_up = async {
         loop {
             match &one.alerts.all()[..] {
-                // Before it was asked nobody knows.
+                // The other dnode's version is unknown until it has been polled.
                 [alert] if !alert.message.contains("does not answer") => return alert.message.clone(),
                 _ => tokio::time::sleep(Duration::from_millis(5)).await,
             }
@@ -94,7 +94,7 @@ async fn the_level_rises_when_the_last_dnode_is_new_and_older_ones_are_refused_t
     assert!(refused.contains("runs marigraph 0.1.0, which is too old"), "{refused}");
     assert!(refused.contains("Install marigraph 0.3.0 or newer"), "{refused}");
 
-    // One that has not heard of the new level yet, as the version that it was.
+    // Send a request as an old version that does not know the new level yet.
     let caller = Caller { identity: two.identity(), knows: level::FIRST, speaks: level::FIRST };
     let older = versions.network.at("d2:6030");
     older.introduce(caller);
@@ -104,7 +104,7 @@ async fn the_level_rises_when_the_last_dnode_is_new_and_older_ones_are_refused_t
 
     stop(two).await;
     let Err(refused) = versions.start(2, level::FIRST).await else { panic!("an older dnode opens newer data") };
-    // By its own file, or by the other dnode where the file was not written before the stop.
+    // The start is rejected by the catalog file, or by the other dnode if the file was not written before the stop.
     let by_file = matches!(refused, StartError::NewerFormat(_));
     assert!(by_file || refused.to_string().contains("which is too old"), "{refused}");
     stop(one).await;
@@ -145,7 +145,8 @@ async fn a_lone_dnode_is_of_the_newest_level_when_it_is_founded_and_soon_after_a
     stop(node).await;
     let node = older.start(1, level::NEWEST).await.expect("is upgraded");
     until_level(&node, level::NEWEST).await;
-    // The first release would take the log for damage: it reads the file before, and refuses it by name.
+    // The first release would treat the log as corrupt. It reads the catalog file first, and must reject that as too
+    // new.
     until("the file is in a newer format", async || format(&older.settings(1).data_dir) != 5).await;
     stop(node).await;
 }

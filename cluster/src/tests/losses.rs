@@ -1,5 +1,5 @@
-//! Dnodes that never come back, dnodes that are alone, and dnodes that wait for each other: what goes on by itself, and what only
-//! when an operator says so.
+//! Tests permanently lost dnodes, single dnodes and dnodes that wait for each other. Some cases recover automatically,
+//! and others need an operator.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,14 +17,14 @@ use crate::node::StartError;
 use crate::peers::local::LocalNetwork;
 use crate::{Node, Settings, Waiting, restore};
 
-/// Nothing moves by itself, and nobody waits long for a leader.
+/// Disables automatic balancing and shortens the wait for a leader.
 fn impatient(settings: &mut Settings) {
     by_hand(settings);
     settings.leader_wait_ms = 3_000;
 }
 
 impl Cluster {
-    /// Returns when the catalog of a dnode is as wanted.
+    /// Waits until the catalog of dnode `at` satisfies `holds`.
     async fn comes(&self, at: usize, what: &str, holds: impl Fn(&Catalog) -> bool) -> Arc<Catalog> {
         let look = async {
             loop {
@@ -39,7 +39,7 @@ impl Cluster {
         timeout(PATIENCE, look).await.unwrap_or_else(|_| panic!("{what}: {:#?}", self.plane(at).catalog().work))
     }
 
-    /// Returns when the replica of a dnode has what that of another has.
+    /// Waits until the replica on dnode `at` has the same last entry as the one on `other`.
     async fn has_all(&self, at: usize, other: usize, vgroup: VgroupId) {
         let last = |at| self.node(at).replica(vgroup).and_then(|replica| replica.group.last());
         let look = async {
@@ -75,7 +75,7 @@ async fn a_vgroup_that_has_lost_its_majority_goes_on_with_what_is_left_when_told
     write(&*cluster.plane(0), database, rows(&meters, &["a", "b"], 0, 10)).await.expect("written");
     let before = cluster.node(0).replica(vgroup).expect("here").group.replica;
 
-    // Two of three cannot be reached, though they live.
+    // Two of the three replicas are running but partitioned.
     let away = [2, 3].map(|at: usize| cluster.settings[at].endpoint.clone());
     away.iter().for_each(|endpoint| network.cut(endpoint));
     let accept = || CatalogChange::AcceptLoss(vgroup);
@@ -95,12 +95,12 @@ async fn a_vgroup_that_has_lost_its_majority_goes_on_with_what_is_left_when_told
     assert_eq!(read(&*cluster.plane(0), &meters).await.len(), 40);
     let alone = cluster.node(0).replica(vgroup).expect("here").group.replica;
     assert!(outlives(alone, before), "{alone} after {before}");
-    // The second dnode that is left gets a copy.
+    // The other surviving dnode gets a new replica.
     cluster.comes(0, "two copies", |catalog| catalog.vgroups[&vgroup].vnodes().count() == 2).await;
     let twice = cluster.define(1, accept()).await.expect_err("it is led");
     assert!(twice.to_string().contains("leads it"), "{twice}");
 
-    // One comes back with its old replica, which is heard by nobody and goes.
+    // One dnode returns. Its old replica is ignored and then removed.
     network.heal(&away[0]);
     let gone = async {
         while cluster.node(2).replica(vgroup).is_some() {
@@ -109,7 +109,7 @@ async fn a_vgroup_that_has_lost_its_majority_goes_on_with_what_is_left_when_told
     };
     timeout(PATIENCE, gone).await.expect("it hears of the catalog");
     assert_eq!(read(&*cluster.plane(2), &meters).await.len(), 40);
-    // The other one never does.
+    // The other dnode never returns.
     cluster.kill(3).await;
     cluster.drop_by_force(0, 4).await;
     network.heal(&away[1]);
@@ -158,7 +158,7 @@ async fn metadata_that_have_lost_their_majority_go_on_with_what_is_left_when_tol
     };
     refused(&[1], "a majority of them is not gone").await;
     refused(&[1, 3], "dnode 3 is none of the others").await;
-    // Whoever is there has a say.
+    // The recovery is rejected if a supposedly lost dnode responds.
     let (first, waiting) = (cluster.settings[0].clone(), Waiting::default());
     let (one, told) = (network.world(&first), waiting.clone());
     let alive = tokio::spawn(async move { Node::start_telling(one, first, told).await.map(drop) });
@@ -194,7 +194,7 @@ async fn a_lone_dnode_takes_its_new_endpoint_and_others_can_join_it() {
     let database = create_database(&*cluster.plane(0), "d", options).await;
     let meters = create(&*cluster.plane(0), database, "s", RelationKind::Super).await;
     write(&*cluster.plane(0), database, rows(&meters, &["a"], 0, 10)).await.expect("written");
-    // Once after a crash, when the catalog is in the log alone, and once after a stop.
+    // Change the endpoint once after a crash, when the catalog is only in the log, and once after a clean shutdown.
     cluster.kill(0).await;
     for endpoint in ["second:6030", "third:6030"] {
         cluster.settings[0].endpoint = endpoint.to_owned();
@@ -211,7 +211,7 @@ async fn a_lone_dnode_takes_its_new_endpoint_and_others_can_join_it() {
     cluster.at_rest(1).await;
     assert_eq!(read(&*cluster.plane(1), &meters).await.len(), 10);
 
-    // From now on somebody else knows it.
+    // Another dnode now knows the endpoint, so it can no longer change.
     cluster.halt(0).await;
     cluster.settings[0].endpoint = "fourth:6030".to_owned();
     let Err(StartError::Setting(why)) = cluster.run(0).await else { panic!("nobody would find it") };

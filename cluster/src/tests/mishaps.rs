@@ -1,5 +1,5 @@
-//! What goes wrong with one vnode while the dnode goes on: a crash in the middle of a snapshot, a disk that was full for a
-//! moment, a scan that does not end, a majority that is away.
+//! Tests failures of a single vnode on a running dnode: a crash during a snapshot, a failed flush, an endless scan and
+//! an unreachable quorum.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -24,7 +24,7 @@ fn one_vgroup(replica: u8) -> DatabaseOptions {
     DatabaseOptions { vgroups: 1, replica, ..DatabaseOptions::default() }
 }
 
-/// A database of one vgroup, and a super table in it.
+/// Creates a database with one vgroup and a super table.
 async fn meters(plane: &dyn DataPlane, name: &str, replica: u8) -> (DatabaseId, VgroupId, Arc<Relation>) {
     let database = create_database(plane, name, one_vgroup(replica)).await;
     let meters = create(plane, database, "s", RelationKind::Super).await;
@@ -49,12 +49,12 @@ async fn a_crash_while_a_snapshot_is_put_in_place_costs_nothing() {
     drop((replica, plane));
     stop(node).await;
 
-    // The old state was moved aside, and the new one not into its place yet.
+    // Simulate a crash after the old state was moved aside but before the new one was moved in.
     let path = vnode(&settings, vgroup);
     std::fs::rename(&path, path.with_extension("replaced")).expect("moved");
     let new = path.with_extension("complete");
     std::fs::create_dir(&new).expect("made");
-    // Of a vgroup that is gone nothing is wanted.
+    // The leftovers of a dropped vgroup must be removed.
     let gone = path.with_file_name("999.replaced");
     std::fs::create_dir(&gone).expect("made");
     let node = start(&settings).await;
@@ -63,7 +63,7 @@ async fn a_crash_while_a_snapshot_is_put_in_place_costs_nothing() {
     stop(node).await;
 }
 
-/// Has the next flush of a vnode fail.
+/// Makes the next flush of a vnode fail.
 fn break_flush(vnode: &Path) {
     std::fs::remove_dir_all(vnode.join("incoming")).expect("removed");
 }
@@ -75,7 +75,7 @@ async fn a_vnode_whose_flush_has_failed_comes_back() {
     let node = start(&settings).await;
     let plane = node.plane();
     let (database, vgroup, relation) = meters(&*plane, "d", 1).await;
-    // Again and again: each time it has to wait longer.
+    // Fail repeatedly. The backoff before reopening grows each time.
     for round in 0..2 {
         write(&*plane, database, rows(&relation, &["a", "b"], round * 10, 10)).await.expect("written");
         break_flush(&vnode(&settings, vgroup));
@@ -102,7 +102,7 @@ async fn a_leader_whose_flush_has_failed_hands_over_and_comes_back() {
     break_flush(&vnode(&cluster.settings[leader], vgroup));
     let broken = cluster.node(leader).replica(vgroup).expect("here");
     broken.flush().await.expect_err("the disk has failed");
-    // Nobody writes, so Raft does not notice.
+    // There are no writes, so Raft does not notice the failure.
     let sound = async {
         while cluster.node(leader).replica(vgroup).is_none_or(|now| Arc::ptr_eq(&now, &broken)) {
             tokio::time::sleep(Duration::from_millis(20)).await;
@@ -133,7 +133,7 @@ async fn a_scan_of_a_dropped_database_holds_nobody_up() {
         }
     };
     timeout(settings_wait(&settings) / 2, others).await.expect("others are not held up");
-    // Its log is not kept for the reader, its files are.
+    // The scan keeps the vgroup's files alive, but not its log.
     until("the log is gone", async || !node.log_groups().contains(&vgroup)).await;
     assert!(vnode(&settings, vgroup).exists());
     while let Some(batch) = cursor.next().await {
@@ -167,7 +167,7 @@ async fn a_write_whose_majority_is_away_is_40003_in_time() {
     let written = timeout(Duration::from_secs(20), write(&*plane, database, rows(&relation, &["a"], 10, 10))).await;
     let unknown = written.expect("answered in time").expect_err("nobody can know");
     assert_eq!(unknown.state(), SqlState::StatementCompletionUnknown, "{unknown}");
-    // A definition neither: the mnode group has lost the same two dnodes.
+    // DDL fails too, because the mnode group has lost the same two dnodes.
     let created = CatalogChange::CreateDatabase { name: "e".to_owned(), options: one_vgroup(1), if_not_exists: false };
     let defined = timeout(Duration::from_secs(20), plane.define(created)).await.expect("answered in time");
     let state = defined.expect_err("nobody can know").state();
@@ -214,8 +214,8 @@ async fn entries_that_wait_for_a_flush_hold_no_thread() {
             }
         }
     });
-    // This thread is none of those that tasks run on. A second for the writes to fill the memtables, then a look whether tasks
-    // still get their turn, however busy the machine is.
+    // This thread is not a runtime worker. Give the writes a second to fill the memtables, then check that tasks still
+    // run, however busy the machine is.
     let filled = Instant::now() + Duration::from_secs(1);
     let mut before = 0;
     while ticks.load(Ordering::Relaxed) < before + 10 && filled.elapsed() < PATIENCE {
@@ -239,7 +239,7 @@ async fn entries_that_wait_for_a_flush_hold_no_thread() {
 async fn dnodes_that_write_to_each_other_do_not_wait_for_each_other() {
     let small = |settings: &mut Settings| (settings.memtable_bytes, settings.background_ms) = (1 << 20, 50);
     let cluster = Cluster::start_with(Some(LocalNetwork::new()), small).await;
-    // A table on each of two dnodes.
+    // Find one table on each of two dnodes.
     let mut tables: BTreeMap<usize, (DatabaseId, Arc<Relation>)> = BTreeMap::new();
     for number in 0..6 {
         let (database, vgroup, relation) = meters(&*cluster.plane(0), &format!("d{number}"), 1).await;

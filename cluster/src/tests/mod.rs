@@ -1,7 +1,5 @@
-//! Tests of the whole room: one dnode from its founding to its restart, groups of three voters in one
-//! process, three dnodes in one process, what goes wrong with single vnodes and with dnodes that never come back, bits that flip on the disk, dnodes of two versions,
-//! clocks that are wrong, two replicas with a witness, regions, and whole histories of
-//! a cluster from a seed.
+//! Tests of the whole crate, with one or more dnodes in one process. They cover normal operation, failures, corruption,
+//! upgrades, wrong clocks, witnesses and regions, and include a deterministic simulation of whole clusters.
 
 mod backups;
 mod clocks;

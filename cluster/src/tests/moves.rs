@@ -1,4 +1,5 @@
-//! Replicas move, their number changes, and dnodes come and go, all while rows are written through every gateway.
+//! Tests replica moves, changes of the replica count, and joining and dropping dnodes, while rows are written through
+//! every dnode.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,14 +21,14 @@ use crate::Settings;
 use crate::node::StartError;
 use crate::peers::local::LocalNetwork;
 
-/// Rows of one write of a [`Writers`], in each of its tables.
+/// The number of rows per table in each write of [`Writers`].
 const ROWS: i64 = 5;
 const TABLES: usize = 6;
 
-/// Sessions that write rows of their own, each through one gateway, and must not fail.
+/// Background sessions that each write their own rows through one dnode. No write may fail.
 pub(super) struct Writers {
     stop: Arc<AtomicBool>,
-    /// Each gives the number of its writes and the longest of them.
+    /// Each task returns its number of writes and the duration of the slowest.
     tasks: Vec<JoinHandle<(i64, Duration)>>,
 }
 
@@ -61,7 +62,7 @@ impl Writers {
         Self { stop, tasks }
     }
 
-    /// The same without one of them, whose dnode is gone: it may have failed.
+    /// Stops like [`Writers::stop`], but ignores writer `at`, which may have failed because its dnode is gone.
     async fn stop_but(mut self, at: usize) -> (usize, Duration) {
         let gone = self.tasks.remove(at);
         gone.abort();
@@ -69,7 +70,7 @@ impl Writers {
         self.stop().await
     }
 
-    /// The rows that were acknowledged, and the longest write.
+    /// Stops the writers. Returns the number of acknowledged rows and the duration of the slowest write.
     pub(super) async fn stop(self) -> (usize, Duration) {
         self.stop.store(true, Ordering::Release);
         let (mut rows, mut longest) = (0, Duration::ZERO);
@@ -95,7 +96,7 @@ impl Cluster {
         self.define(at, CatalogChange::AlterDatabase { database: database.id, options }).await
     }
 
-    /// Returns when nothing is under way, and every dnode has what the catalog says and nothing else.
+    /// Waits until no move is in progress, and every dnode hosts exactly the replicas that the catalog lists.
     pub(super) async fn at_rest(&self, at: usize) {
         let rests = async {
             loop {
@@ -114,7 +115,7 @@ impl Cluster {
         }
     }
 
-    /// Vnodes of a database by dnode.
+    /// Counts the replicas of a database on each dnode.
     fn spread(&self, at: usize, name: &str) -> BTreeMap<u32, usize> {
         let catalog = self.plane(at).catalog();
         let mut spread = BTreeMap::new();
@@ -126,7 +127,7 @@ impl Cluster {
         spread
     }
 
-    /// The dnode that leads the mnode group, as a place in `nodes`.
+    /// Returns the index in `nodes` of the dnode that leads the mnode group.
     fn controller(&self) -> usize {
         let leads = |node: &Option<Arc<crate::Node>>| node.as_ref().is_some_and(|node| node.mnode().is_leader());
         self.nodes.iter().position(leads).expect("somebody leads")
@@ -147,7 +148,7 @@ impl Cluster {
     }
 }
 
-/// No move by itself.
+/// Disables automatic balancing.
 pub(super) fn by_hand(settings: &mut Settings) {
     settings.balance = false;
 }
@@ -166,7 +167,7 @@ async fn replicas_move_and_change_their_number_under_writers() {
     assert_eq!(cluster.spread(2, "d").values().sum::<usize>(), 9);
     let grown = begin.elapsed();
 
-    // One vgroup to where it is not.
+    // Move one replica to the dnode that does not host the vgroup.
     let catalog = cluster.plane(0).refresh().await.expect("led");
     let vgroup = catalog.vgroups[&catalog.database("d").expect("there").vgroups[0]].clone();
     let absent = (1..=4).map(DnodeId).find(|dnode| vgroup.replicas.iter().all(|of| of.dnode != *dnode));
@@ -186,7 +187,7 @@ async fn replicas_move_and_change_their_number_under_writers() {
     for at in 0..4 {
         assert_eq!(read(&*cluster.plane(at), &meters).await.len(), written, "through gateway {at}");
     }
-    // What is left behind does not come back with a restart.
+    // Removed replicas do not reappear after a restart.
     for at in 0..4 {
         cluster.restart(at).await;
     }
@@ -195,7 +196,7 @@ async fn replicas_move_and_change_their_number_under_writers() {
     cluster.end().await;
 }
 
-/// Moves a vgroup whose log is gone, forth and back: the second time over what the first one left.
+/// Moves a vgroup with a purged log back and forth, so that later moves go to a dnode that hosted it before.
 async fn moves_by_snapshot(network: Option<LocalNetwork>) {
     let mut cluster = Cluster::start_with(network, by_hand).await;
     let (database, meters) = cluster.database(1, 1).await;
@@ -219,7 +220,7 @@ async fn moves_by_snapshot(network: Option<LocalNetwork>) {
         };
         tokio::time::timeout(PATIENCE, purged).await.expect("the log is purged");
         drop(source);
-        // A little that only the log has.
+        // Add a few rows that are only in the log.
         write(&*cluster.plane(1), database, rows(&meters, &["a"], turn * 1000 + 500, 10)).await.expect("written");
         expected += 10;
         let to = DnodeId(from.dnode.0 % 2 + 1);
@@ -294,7 +295,7 @@ async fn a_killed_transaction_leaves_everything_as_it_was() {
     let (database, meters) = cluster.database(2, 1).await;
     write(&*cluster.plane(0), database, rows(&meters, &["a", "b", "c", "d"], 0, 10)).await.expect("written");
     let before = cluster.plane(0).catalog().vgroups.clone();
-    // Nothing can reach the third, so nothing can be done before it is killed.
+    // Partition the third dnode, so that the move cannot finish before it is killed.
     let on_three = |vgroup: &model::catalog::Vgroup| vgroup.replicas.iter().any(|of| of.dnode == DnodeId(3));
     let vgroup = before.values().find(|of| of.database == database && !on_three(of)).expect("two on three").id;
     network.cut(&cluster.settings[2].endpoint);
@@ -326,7 +327,7 @@ async fn a_dnode_that_joins_gets_its_part_and_one_that_is_dropped_gives_it_back(
         .await;
     cluster.at_rest(3).await;
 
-    // The one that founded the cluster goes. It leads most.
+    // Drop the dnode that created the cluster, which leads the most groups.
     let begin = Instant::now();
     let drop = |force| CatalogChange::DropDnode { dnode: DnodeId(1), force, automatic: false };
     cluster.define(1, drop(false)).await.expect("begun");
@@ -343,13 +344,13 @@ async fn a_dnode_that_joins_gets_its_part_and_one_that_is_dropped_gives_it_back(
     let Err(StartError::NotJoined(why)) = cluster.run(0).await else { panic!("it was taken back") };
     assert!(why.contains("was dropped") && why.contains("CREATE DNODE"), "{why}");
     assert!(read(&*cluster.plane(1), &meters).await.len() >= written);
-    // Three dnodes carry three replicas: another cannot go.
+    // Three dnodes host three replicas, so no further dnode can be dropped.
     let refused =
         cluster.define(1, CatalogChange::DropDnode { dnode: DnodeId(2), force: false, automatic: false }).await;
     let refused = refused.expect_err("no room");
     assert!(refused.to_string().contains("more dnodes are needed"), "{refused}");
 
-    // Wiped, it is refused until it is authorised, and is somebody else then.
+    // With a wiped directory, the dnode is rejected until CREATE DNODE, and then joins with a new id.
     std::fs::remove_dir_all(&cluster.settings[0].data_dir).expect("wiped");
     cluster.settings[0].first_ep = cluster.settings[1].endpoint.clone();
     let Err(StartError::NotJoined(why)) = cluster.run(0).await else { panic!("it was taken") };
@@ -387,7 +388,7 @@ async fn a_dnode_that_is_silent_for_too_long_is_dropped_and_its_replicas_made_an
     let Err(StartError::NotJoined(why)) = cluster.run(2).await else { panic!("it was taken back") };
     assert!(why.contains("was dropped"), "{why}");
 
-    // The next one is not: there is nobody to take what it has.
+    // The next unreachable dnode is not dropped, because no other dnode can take its replicas.
     cluster.kill(3).await;
     until("it is noticed", async || cluster.plane(0).catalog().work.silent.contains_key(&DnodeId(4))).await;
     // The leader proposes the same change when the threshold has passed.
@@ -427,7 +428,8 @@ async fn leaders_are_spread_when_asked() {
             tokio::time::sleep(Duration::from_millis(200)).await;
         }
     };
-    // All to one first. Another one leads all of another database, which is no reason to give it none of this one.
+    // First move all leaders to one dnode. Another dnode leads all vgroups of a second database, which must not affect
+    // the balance of this one.
     let other = catalog.database("other").expect("there").vgroups.clone();
     let uneven = async {
         for (vgroups, at) in [(&vgroups, 0), (&other, 2)] {
@@ -451,7 +453,7 @@ async fn leaders_are_spread_when_asked() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_dnode_that_holds_much_more_gives_some_away() {
-    // More than empty vnodes weigh, which would be spread too.
+    // The threshold exceeds the size of empty vnodes, which would otherwise be moved too.
     let soon = |settings: &mut Settings| (settings.background_ms, settings.balance_bytes) = (20, 100_000);
     let cluster = Cluster::start_with(Some(LocalNetwork::new()), soon).await;
     until("the balance for new dnodes is over", async || cluster.plane(0).catalog().work.newcomers.is_empty()).await;
@@ -465,7 +467,7 @@ async fn a_dnode_that_holds_much_more_gives_some_away() {
     let names: Vec<String> = (0..60).map(|table| format!("t{table}")).collect();
     let names: Vec<&str> = names.iter().map(String::as_str).collect();
     let Change::Rows(mut batch) = rows(&meters, &names, 0, 1_000) else { unreachable!("they are rows") };
-    // Values that no codec makes small.
+    // Use values that do not compress well.
     batch.columns[0].values = Arc::new(Float64Array::from_iter_values((0..60_000).map(|row| f64::from(row).sin())));
     write(&*cluster.plane(0), database, Change::Rows(batch)).await.expect("written");
     cluster.plane(0).admin(Command::Flush(database)).await.expect("flushed");
@@ -498,7 +500,7 @@ async fn a_database_is_led_from_the_zone_that_it_asks_for() {
             }
         };
         tokio::time::timeout(PATIENCE, led).await.expect("the dnode in that zone leads all");
-        // Asked to spread leaders, none leaves the zone; whoever comes back there leads again.
+        // Balancing leaders does not move any out of the zone, and the dnode leads again after a restart.
         cluster.plane(0).admin(Command::BalanceLeaders(Some(database))).await.expect("done");
         if round == 0 {
             cluster.restart(1).await;

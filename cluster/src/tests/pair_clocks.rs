@@ -1,4 +1,4 @@
-//! Two paired clusters whose clocks are wrong, or pass the end of a TTL while the link is cut.
+//! Tests an active-active pair whose clocks are wrong, or pass the expiry of a TTL while the link is down.
 
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::sync::{Arc, Weak};
@@ -22,7 +22,7 @@ use crate::{Node, Settings, World};
 const HOUR_MS: i64 = 3_600_000;
 const DAY_MS: i64 = 24 * HOUR_MS;
 
-/// The machine of one cluster: its clock, and the port at which the other cluster asks it.
+/// The machine of one cluster: its clock, and the node to which the partner cluster connects.
 #[derive(Default)]
 struct Machine {
     ahead_ms: AtomicI64,
@@ -63,7 +63,8 @@ impl Source for Connection {
     }
 }
 
-/// Two clusters of one dnode each, which take the database `d` of each other. It has the super table `s` and the normal table `n`.
+/// An active-active pair of single-dnode clusters. They replicate the database `d`, which has the super table `s` and
+/// the normal table `n`.
 struct Pair {
     directory: tempfile::TempDir,
     machines: [Arc<Machine>; 2],
@@ -101,7 +102,7 @@ impl Pair {
         node
     }
 
-    /// Restarts the first cluster with a clock that is so far ahead.
+    /// Restarts the first cluster with its clock `ahead_ms` ahead.
     async fn restart(&mut self, ahead_ms: i64) {
         let node = self.nodes.remove(0);
         let stopped = std::mem::take(&mut *self.machines[0].node.lock());
@@ -112,7 +113,7 @@ impl Pair {
         self.nodes.insert(0, node);
     }
 
-    /// Sets the clock of a running cluster, and waits until it believes it.
+    /// Sets the clock of a running cluster, and waits until the cluster trusts it.
     async fn set_clock(&self, at: usize, ahead_ms: i64) {
         self.machines[at].ahead_ms.store(ahead_ms, Ordering::Relaxed);
         until("the clock is believed", async || self.nodes[at].ahead_ms() == 0).await;
@@ -134,7 +135,7 @@ impl Pair {
         self.nodes[at].plane().admin(Command::Replication(order)).await.expect("accepted");
     }
 
-    /// Writes one row to a new child.
+    /// Writes one row to a new child table.
     async fn write(&self, at: usize, child: &str) {
         let change = rows(&self.relation(at, "s"), &[child], 0, 1);
         write(&*self.nodes[at].plane(), self.database(at), change).await.expect("written");
@@ -157,7 +158,7 @@ impl Pair {
         plane.define(CatalogChange::Preset(change)).await.expect("set");
     }
 
-    /// Returns the TTL in days of each of the two that exists.
+    /// Returns the TTL in days of `first` and of `n`, for those that exist.
     async fn ttls(&self, at: usize) -> Vec<u32> {
         let (catalog, id) = (self.nodes[at].catalog(), self.database(at));
         let tables = self.nodes[at].plane().lookup(id, &["first".to_owned(), "n".to_owned()]).await.expect("found");
@@ -185,11 +186,11 @@ impl Pair {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_start_with_the_clock_ahead_leaves_no_lead() {
     let mut pair = Pair::new(3_600).await;
-    // An hour is too little to be doubted, but the link's own entries take no time from that clock.
+    // A clock that is an hour ahead is still trusted, but the link's own entries do not use it.
     pair.restart(HOUR_MS).await;
     pair.write(1, "taken").await;
     pair.until_rows(2).await;
-    // A month is doubted, so the writes of clients take none either.
+    // A clock that is a month ahead is not trusted, so client writes do not use it either.
     pair.restart(30 * DAY_MS).await;
     pair.write(0, "written").await;
     pair.restart(0).await;

@@ -23,7 +23,7 @@ pub(super) fn is_quiet(node: &Node, vgroup: VgroupId) -> bool {
     node.replica(vgroup).is_some_and(|replica| replica.group.quiescence.is_quiet())
 }
 
-/// Waits until three replicas are quiet and the lease has run out. Returns the index of the leader's dnode.
+/// Waits until all three replicas are quiescent and the lease has expired. Returns the index of the leader's dnode.
 async fn await_quiet(cluster: &Cluster, vgroup: VgroupId) -> usize {
     until("the vgroup is quiet", async || (0..3).all(|at| is_quiet(cluster.node(at), vgroup))).await;
     tokio::time::sleep(Duration::from_millis(2 * cluster.settings[0].election_max_ms)).await;

@@ -1,5 +1,5 @@
-//! One cluster over regions: where replicas, witnesses and mnodes are, who answers reads that may be stale, and a region that
-//! vanishes without a word.
+//! Tests one cluster across regions: the placement of replicas, witnesses and mnodes, follower reads, and the sudden
+//! loss of a region.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,13 +17,13 @@ use crate::catalog::{apply, mnode_replica, mnodes};
 use crate::peers::local::LocalNetwork;
 use crate::peers::{Reached, Request, Response};
 
-/// Longer than any test.
+/// A staleness bound that is longer than any test.
 const HOUR: Duration = Duration::from_secs(3600);
 
-/// A staleness that a test can outwait.
+/// A staleness bound that is short enough for a test to wait out.
 const MOMENT: Duration = Duration::from_millis(20);
 
-/// How many of these dnodes each zone has, the most first.
+/// Counts these dnodes by zone, in descending order.
 fn by_zone(catalog: &Catalog, dnodes: impl IntoIterator<Item = DnodeId>) -> Vec<usize> {
     let mut zones: BTreeMap<&str, usize> = BTreeMap::new();
     for dnode in dnodes {
@@ -34,7 +34,7 @@ fn by_zone(catalog: &Catalog, dnodes: impl IntoIterator<Item = DnodeId>) -> Vec<
     counts
 }
 
-/// The votes of each group by zone, the mnodes' first.
+/// Counts the voters of each group by zone. The mnode group comes first.
 fn votes(catalog: &Catalog) -> Vec<Vec<usize>> {
     let vgroups = catalog.vgroups.values().map(|own| by_zone(catalog, own.replicas.iter().map(|place| place.dnode)));
     [by_zone(catalog, catalog.mnodes.keys().copied())].into_iter().chain(vgroups).collect()
@@ -50,7 +50,7 @@ fn create(catalog: &mut Catalog, replica: u8) {
     change(catalog, CatalogChange::CreateDatabase { name, options, if_not_exists: false });
 }
 
-/// What the leaders do when a dnode has joined.
+/// Simulates the rebalancing that the leaders do after a dnode has joined.
 fn settle(catalog: &mut Catalog) {
     change(catalog, CatalogChange::Balance);
     for (vgroup, own) in catalog.work.moves.clone() {
@@ -61,7 +61,8 @@ fn settle(catalog: &mut Catalog) {
     }
 }
 
-/// A cluster whose dnodes have joined in this order of zones, with databases of 2 to 5 replicas from when each could be made.
+/// Builds the catalog of a cluster whose dnodes joined in this order of zones. Databases with 2 to 5 replicas are
+/// created whenever there are enough dnodes.
 fn grown(zones: &[usize], level: u32) -> Catalog {
     let mut catalog = Catalog::default();
     for (number, zone) in (1..).zip(zones) {
@@ -71,7 +72,7 @@ fn grown(zones: &[usize], level: u32) -> Catalog {
             _ => change(&mut catalog, CatalogChange::Join { endpoint, support_vnodes, uuid: number.into() }),
         }
         catalog.level = level;
-        // It may be given vnodes before it has said where it is.
+        // A dnode may be given vnodes before it has reported its zone.
         settle(&mut catalog);
         change(&mut catalog, CatalogChange::SetZone { dnode, zone: zone.to_string() });
         if matches!(number, 2 | 3) {
@@ -87,7 +88,7 @@ fn grown(zones: &[usize], level: u32) -> Catalog {
 fn no_zone_has_a_majority_of_any_group_in_whatever_order_dnodes_join() {
     let orders = (0..3_usize.pow(6)).map(|order| (0..6).map(|at| order / 3_usize.pow(at) % 3).collect::<Vec<_>>());
     let two_each = |zones: &Vec<usize>| (0..3).all(|zone| zones.iter().filter(|own| **own == zone).count() == 2);
-    // What a zone is called makes no difference.
+    // Skip orders that differ only in the names of the zones.
     let named = |zones: &Vec<usize>| zones[0] == 0 && zones.iter().find(|zone| **zone != 0) == Some(&1);
     for zones in orders.filter(two_each).filter(named) {
         let catalog = grown(&zones, level::NEWEST);
@@ -100,7 +101,7 @@ fn no_zone_has_a_majority_of_any_group_in_whatever_order_dnodes_join() {
 }
 
 impl Cluster {
-    /// Dnodes that join in this order of zones.
+    /// Starts dnodes that join in this order of zones.
     async fn in_zones(network: Option<LocalNetwork>, zones: &str, change: impl Fn(&mut crate::Settings)) -> Self {
         let change = &change;
         let mut all = zones.chars().map(|zone| {
@@ -118,7 +119,7 @@ impl Cluster {
         cluster
     }
 
-    /// The only vgroup of a new database with ten rows, on these dnodes and led by the first.
+    /// Creates a database with one vgroup and ten rows. The vgroup is hosted by `dnodes` and led by the first.
     async fn carried_by(&self, dnodes: &[u32]) -> (VgroupId, Arc<Relation>) {
         let (database, meters) = self.database(1, dnodes.len() as u8).await;
         let vgroup = self.plane(0).catalog().database("d").expect("there").vgroups[0];
@@ -137,13 +138,13 @@ impl Cluster {
         (vgroup, meters)
     }
 
-    /// How many rows a dnode reads, and the dnode of the near replica that gave them.
+    /// Runs a follower read through dnode `at`. Returns the number of rows and the dnode that served them.
     async fn read_near(&self, at: usize, meters: &Arc<Relation>, staleness: Duration) -> (usize, Option<u32>) {
         let near = self.plane(at).near(staleness).expect("a cluster has replicas");
         (read(&*near, meters).await.len(), near.answered_near().into_values().next().map(|dnode| dnode.0))
     }
 
-    /// Until a dnode reads the first ten rows from the replica on `dnode`.
+    /// Waits until dnode `at` reads the first ten rows from the replica on `dnode`.
     async fn reads_from(&self, at: usize, meters: &Arc<Relation>, dnode: u32) {
         until("the near replica answers", async || self.read_near(at, meters, HOUR).await == (10, Some(dnode))).await;
     }
@@ -223,7 +224,7 @@ async fn a_dnode_without_a_replica_finds_who_leads_instead_of_one_that_hangs() {
     let plane = cluster.plane(3);
     plane.refresh().await.expect("the mnode group has a leader");
     add(&*plane, &meters, "b").await.expect("written");
-    // Nothing here gives up on a dnode that hangs.
+    // The test network has no timeout for a dnode that hangs.
     network.hang("d1:6030");
     let both = async {
         add(&*plane, &meters, "c").await.expect("written");

@@ -1,4 +1,5 @@
-//! A remote log in a store that lies, hangs and is taken over, under dnodes that lose their power and their leaders.
+//! Tests the remote WAL with an object store that misreports conflicts, hangs or is taken over, and with dnodes that
+//! lose power or leadership.
 
 use std::io;
 use std::sync::Arc;
@@ -22,12 +23,13 @@ use crate::{Node, Settings, World};
 
 const URL: &str = "s3://bucket/log";
 
-/// Of each three calls of `create` one says 409 and stores nothing, and one meets its own first try.
+/// A faulty object store. Of every three `create` calls, one reports a conflict and stores nothing, and one stores the
+/// object but reports a conflict.
 #[derive(Default)]
 struct Store {
     objects: Memory,
     creates: AtomicU64,
-    /// No cut gets through while a test has this.
+    /// No object can be created while a test holds the write lock.
     open: RwLock<()>,
 }
 
@@ -39,7 +41,7 @@ impl Objects for Store {
 
     async fn create(&self, name: &str, bytes: Bytes) -> io::Result<bool> {
         let _open = self.open.read().await;
-        // The first claim is a statement's, which tries nothing again.
+        // The first ownership claim comes from a statement, which does not retry.
         if !name.contains("/cut/") && !name.starts_with("owner") || name == "owner/00000000" {
             return self.objects.create(name, bytes).await;
         }
@@ -63,7 +65,7 @@ impl Objects for Store {
     }
 }
 
-/// Single dnodes that share a store and a key.
+/// An object store and an encryption key that several single-dnode clusters share.
 struct Site {
     store: Arc<Store>,
     folder: tempfile::TempDir,
@@ -101,7 +103,7 @@ fn order(database: DatabaseId, url: &str) -> Order {
     Order::Remote { database, url: Some(url.to_owned()), linger_ms: Some(0) }
 }
 
-/// One that syncs nothing by itself.
+/// Creates a database with a remote WAL and WAL_LEVEL 1, which never syncs locally.
 async fn remote_database(node: &Arc<Node>, url: &str, vgroups: u32) -> DatabaseId {
     let options = DatabaseOptions { vgroups, wal_level: 1, ..DatabaseOptions::default() };
     let database = create_database(&*node.plane(), "d", options).await;
@@ -160,7 +162,7 @@ async fn a_store_that_hangs_gets_no_more_to_do_and_a_claim_alone_deposes() {
     drop(closed);
     stop(node).await;
 
-    // An heir has not seen this timeline, and so not fenced it.
+    // The new owner has not seen this timeline, and so has not fenced it.
     let node = start(&world, &settings).await;
     while write(&*node.plane(), database, rows(&meters, &["a"], 2, 1)).await.is_err() {}
     let claim = Owner { number: 1, cluster: 7, source: node.catalog().cluster_id };

@@ -1,5 +1,5 @@
-//! One bit flips on the disk, in any file that a dnode writes. Afterwards it serves every row that it had acknowledged, or says
-//! what is damaged; it removes nothing, and others make up for it where there are some.
+//! Tests single bit flips in every file that a dnode writes. The dnode must either serve every acknowledged row or
+//! report the corruption. It must not delete anything, and other replicas repair the damage if there are any.
 
 use std::path::{Path, PathBuf};
 use std::process::Command as Process;
@@ -22,13 +22,13 @@ use super::dnode::{
 use crate::peers::local::LocalNetwork;
 use crate::{Node, Settings};
 
-/// Bits that are flipped in each file, one at a time.
+/// The number of bits that are flipped in each file, one at a time.
 const BITS: usize = 3;
 
-/// So many dnodes are tried at once.
+/// The number of corrupted copies that are tested concurrently.
 const AT_ONCE: usize = 4;
 
-/// A table that only the log knows at first.
+/// The name of a table that initially exists only in the log.
 const MARKED: &str = "marked";
 
 type Row = (String, i64, f64);
@@ -41,7 +41,7 @@ fn vnode_of(settings: &Settings, vgroup: VgroupId) -> PathBuf {
     settings.data_dir.join("vnode").join(vgroup.0.to_string())
 }
 
-/// Some flushes of a table of one vgroup, and rows that only the log has.
+/// Creates a database with one vgroup, some flushed rows and some rows that are only in the log.
 async fn fill(plane: &dyn DataPlane, name: &str, replica: u8) -> (VgroupId, Arc<Relation>) {
     let options = DatabaseOptions { vgroups: 1, replica, ..DatabaseOptions::default() };
     let database = create_database(plane, name, options).await;
@@ -51,15 +51,15 @@ async fn fill(plane: &dyn DataPlane, name: &str, replica: u8) -> (VgroupId, Arc<
         plane.admin(Command::Flush(database)).await.expect("flushed");
     }
     write(plane, database, rows(&meters, &["a", MARKED], 300, 10)).await.expect("written");
-    // The last write looks cut if it is damaged.
+    // Add another write, because corruption in the last one would look like a torn write.
     write(plane, database, rows(&meters, &["a"], 310, 10)).await.expect("written");
     (plane.catalog().database(name).expect("there").vgroups[0], meters)
 }
 
-/// A data directory that a process has left by dying, with what must be in it.
+/// Creates the data directory of a crashed dnode, and returns the rows that it must contain.
 async fn left(directory: &Path) -> (VgroupId, Arc<Relation>, Vec<Row>) {
     let settings = own(directory);
-    // One orderly stop, so that there is a file of the catalog.
+    // Shut down cleanly once, so that the catalog file exists.
     stop(start(&settings).await).await;
     let node = start(&settings).await;
     let plane = node.plane();
@@ -67,7 +67,8 @@ async fn left(directory: &Path) -> (VgroupId, Arc<Relation>, Vec<Row>) {
     let purged = || node.replica(vgroup).and_then(|own| own.group.purged());
     until("the log is purged", async || purged().is_some()).await;
     let all = read(&*plane, &meters).await;
-    // What the log has synced last looks like a write that a crash has cut: nobody can tell.
+    // Corruption in the last synced record is indistinguishable from a torn write, so add a record that does not
+    // matter.
     create_database(&*plane, "tail", DatabaseOptions { vgroups: 1, ..DatabaseOptions::default() }).await;
     node.abandon().await;
     (vgroup, meters, all)
@@ -88,14 +89,14 @@ pub(super) fn flip(path: &Path, at: u64, bit: u8) {
     file.write_all_at(&[byte[0] ^ (1 << bit)], at).expect("written");
 }
 
-/// A place of a file that says something: the log's files are mostly empty.
+/// Picks a random offset within the used part of a file. Log files are mostly empty.
 fn place(path: &Path, chance: &mut StdRng) -> Option<u64> {
     let bytes = std::fs::read(path).expect("read");
     let end = bytes.iter().rposition(|byte| *byte != 0)?;
     Some(chance.random_range(0..=end) as u64)
 }
 
-/// What a dnode answers over a directory: all rows, or why not.
+/// Starts a dnode on a directory and returns all rows, or the error.
 async fn answer(directory: &Path, meters: &Arc<Relation>) -> Result<Vec<Row>, String> {
     let settings = own(directory);
     let world = LocalNetwork::new().world(&settings);
@@ -121,7 +122,7 @@ async fn a_flipped_bit_in_any_file_costs_no_row_in_silence() {
     let mut flips = Vec::new();
     for file in written {
         let name = file.strip_prefix(&template).expect("inside").to_owned();
-        // Other vnodes are like this one.
+        // Skip the other vnodes, which have the same kinds of files.
         if name.starts_with("vnode") && !name.starts_with(format!("vnode/{}", vgroup.0)) {
             continue;
         }
@@ -131,7 +132,7 @@ async fn a_flipped_bit_in_any_file_costs_no_row_in_silence() {
         }
     }
     let flipped = flips.len();
-    // Each waits for the disk most of the time.
+    // Run several at once, because each mostly waits for the disk.
     let served: Vec<bool> = futures::stream::iter(flips)
         .map(|(name, at, bit)| is_served(&template, name, at, bit, &meters, &all))
         .buffer_unordered(AT_ONCE)
@@ -142,9 +143,11 @@ async fn a_flipped_bit_in_any_file_costs_no_row_in_silence() {
     assert!(flipped - served > 10 && served > 0);
 }
 
-/// Whether a dnode serves all rows though a bit of a file is flipped. If not it says so, and serves them when the bit is back.
+/// Returns whether a dnode serves all rows although one bit is flipped. If not, it must report the corruption, and
+/// serve the rows once the bit is restored.
 async fn is_served(template: &Path, name: PathBuf, at: u64, bit: u8, meters: &Arc<Relation>, all: &[Row]) -> bool {
-    // Each has a folder of its own: what a dnode has begun may end a moment after it, in files that it still makes.
+    // Use a separate directory each time, because a stopped dnode's background work may still create files for a
+    // moment.
     let folder = tempfile::tempdir().expect("a directory");
     let copy = folder.path().join("copy");
     let copied = Process::new("cp").args(["-a", "--sparse=always"]).args([template, &copy]).status();
@@ -159,7 +162,7 @@ async fn is_served(template: &Path, name: PathBuf, at: u64, bit: u8, meters: &Ar
         Err(why) => {
             println!("{what}: {why}");
             assert!(why.contains("damaged") || why.contains("newer marigraph"), "{what}: {why}");
-            // The log has written down that it is damaged, and where.
+            // The log records its own corruption, so restoring the bit does not repair it.
             if !name.starts_with("wal") {
                 flip(&copy.join(&name), at, bit);
                 let found = answer(&copy, meters).await.unwrap_or_else(|why| panic!("{what}, and back: {why}"));
@@ -170,10 +173,10 @@ async fn is_served(template: &Path, name: PathBuf, at: u64, bit: u8, meters: &Ar
     }
 }
 
-/// Done to a vnode and the dnode's log.
+/// A function that corrupts a vnode's directory or the dnode's log directory.
 type Damage = fn(&Path, &Path);
 
-/// What becomes of the files of one replica of three.
+/// Returns the kinds of damage to apply to one of three replicas.
 fn damages() -> [(&'static str, Damage); 5] {
     fn flip_in(vnode: &Path, is_it: fn(&str) -> bool) {
         let mut found = Vec::new();
@@ -203,7 +206,7 @@ fn damages() -> [(&'static str, Damage); 5] {
     ]
 }
 
-/// Waits until a dnode's own replica has all rows, and nothing on it is broken.
+/// Waits until a dnode's own replica has all rows, and none of its vnodes is broken.
 async fn until_whole(node: &Arc<Node>, vgroup: VgroupId, meters: &Arc<Relation>, all: &[Row], what: &str) {
     let begun = Instant::now();
     let whole = || {
@@ -224,7 +227,7 @@ async fn a_damaged_replica_is_made_anew_from_the_others() {
     let (vgroup, meters) = fill(&*cluster.plane(0), "d", 3).await;
     for (what, damage) in damages() {
         let all = read(&*cluster.plane(0), &meters).await;
-        // A majority may have done without it so far.
+        // The other two replicas may have formed the quorum so far.
         until_whole(cluster.node(2), vgroup, &meters, &all, "no damage").await;
         cluster.kill(2).await;
         let directory = vnode_of(&cluster.settings[2], vgroup);
@@ -236,7 +239,7 @@ async fn a_damaged_replica_is_made_anew_from_the_others() {
         cluster.run(2).await.expect("starts");
         until_whole(cluster.node(2), vgroup, &meters, &all, what).await;
         assert!(!old.exists() && !directory.with_extension("damaged").exists(), "without {what}");
-        // A new copy has nothing in meta's log yet.
+        // Write and flush, because the metadata log of a rebuilt replica is still empty.
         let plane = cluster.plane(0);
         let database = plane.catalog().database("d").expect("there").id;
         write(&*plane, database, rows(&meters, &["a"], 320, 10)).await.expect("written");

@@ -1,4 +1,4 @@
-//! Vgroups are split while rows are written and read through every gateway, and while dnodes die.
+//! Tests vgroup splits during writes and reads through every dnode, and during crashes.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -26,7 +26,7 @@ impl Cluster {
         self.plane(at).catalog().database("power").expect("there").vgroups.clone()
     }
 
-    /// Every dnode answers with the same rows, and every replica has those of its vgroup.
+    /// Asserts that every dnode returns the same rows, and that every replica has the rows of its vgroup.
     async fn agrees(&self, meters: &Arc<Relation>, expected: usize) {
         let all = read(&*self.plane(0), meters).await;
         assert_eq!(all.len(), expected);
@@ -48,7 +48,7 @@ impl Cluster {
     }
 }
 
-/// Reads all rows again and again: there are never fewer than before.
+/// Reads all rows repeatedly, and asserts that their number never decreases.
 async fn watch(plane: Arc<dyn DataPlane>, meters: Arc<Relation>, stop: Arc<AtomicBool>) -> usize {
     plane.refresh().await.expect("a catalog");
     let (mut known, mut reads) = (0, 0);
@@ -130,7 +130,7 @@ async fn two_replicas_with_a_witness_are_split_while_rows_are_written() {
 async fn a_split_goes_on_whoever_dies_or_is_given_up() {
     let (mut cluster, database, meters) = start(3).await;
     write(&*cluster.plane(0), database, rows(&meters, &["a", "b", "c", "d"], 0, 50)).await.expect("written");
-    // Given up: the vgroup takes rows as before.
+    // After an aborted split, the vgroup accepts writes as before.
     let whole = cluster.vgroups(0)[0];
     cluster.define(0, CatalogChange::Split(whole)).await.expect("begun");
     let busy = cluster.define(1, CatalogChange::Split(whole)).await.expect_err("once at a time");
@@ -141,7 +141,7 @@ async fn a_split_goes_on_whoever_dies_or_is_given_up() {
     assert_eq!(cluster.vgroups(0).len(), if killed.is_ok() { 1 } else { 2 });
     write(&*cluster.plane(1), database, rows(&meters, &["a", "b"], 50, 50)).await.expect("written");
     cluster.agrees(&meters, 300).await;
-    // The leader dies in the middle, whichever step that is.
+    // Kill the leader at various points of the split.
     for (round, wait) in [0, 60, 150].into_iter().enumerate() {
         let first = cluster.vgroups(0)[0];
         let before = cluster.vgroups(0).len();
@@ -174,12 +174,12 @@ async fn a_split_that_cannot_be_done_keeps_no_writer_waiting_for_ever() {
     write(&*cluster.plane(0), database, rows(&meters, &["a", "b"], 0, 50)).await.expect("written");
     let whole = cluster.vgroups(0);
     let other = (cluster.leader(whole[0]).await + 1) % 3;
-    // One replica answers and cannot make its part.
+    // One replica is reachable but cannot create its copy of a new vgroup.
     let part = cluster.plane(0).refresh().await.expect("a catalog").next.vgroup;
     let copy = cluster.settings[other].data_dir.join("vnode").join(format!("{}.copy", part.0));
     std::fs::write(copy, b"in the way").expect("written");
     let epoch = || cluster.node(other).replica(whole[0]).expect("it has one").shard.vnode().expect("open").epoch();
-    // From the catalog: the replica may not have applied its first entry yet.
+    // Read the epoch from the catalog, because the replica may not have applied its first entry yet.
     let before = cluster.node(0).catalog().vgroups[&whole[0]].epoch;
     cluster.define(0, CatalogChange::Split(whole[0])).await.expect("begun");
     until("the vgroup refuses writes", async || epoch() > before).await;

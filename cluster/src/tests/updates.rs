@@ -1,4 +1,4 @@
-//! UPDATEs of plain tables beside DELETEs: a row that is gone stays gone.
+//! Tests that an UPDATE of a plain table does not recreate concurrently deleted rows.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use super::dnode::{create_database, create_strict, scan, settings, start, stop, 
 use crate::Node;
 use crate::raft::types::Answer;
 
-/// Rows of the table in each round.
+/// The number of rows in the table in each round.
 const ROWS: i64 = 200;
 
 fn batch(relation: &Relation, keys: Keys, columns: Vec<WriteColumn>) -> Change {
@@ -57,7 +57,7 @@ fn delete(relation: &Relation, keys: Vec<i64>) -> Change {
     Change::DeleteKeys { suid, ordinals: vec![0; keys.len()], names, keys }
 }
 
-/// Writes new cells to rows without a look whether they are there: as leaders did before they resolved UPDATEs.
+/// Writes new cells without checking that their rows exist, as leaders of older versions did.
 async fn update_blindly(node: &Arc<Node>, relation: &Relation, keys: Vec<i64>) {
     let catalog = node.catalog();
     let (database, _) = catalog.relation(relation.suid).expect("there");
@@ -95,7 +95,7 @@ async fn an_update_beside_a_delete_leaves_no_row() {
     let plane: Arc<dyn DataPlane> = node.plane();
     let database = create_database(&*plane, "d", DatabaseOptions::default()).await;
     let table = create_strict(&*plane, database, "t").await;
-    // Row ids are given out from 1 on, and never again.
+    // Row ids start at 1 and are never reused.
     for round in 0..4 {
         write(&*plane, database, insert(&table)).await.expect("written");
         let first = 1 + round * ROWS;
@@ -120,7 +120,7 @@ async fn an_update_beside_a_delete_leaves_no_row() {
     let late = write(&*plane, database, update(&table, vec![first + 1, first + 2])).await.expect("one is there");
     assert_eq!(late.written, 1);
 
-    // What such UPDATEs have left in a directory goes with the next start.
+    // The rows that such UPDATEs left behind are removed after the next start.
     update_blindly(&node, &table, vec![first, first + 1]).await;
     assert_eq!(count(&*plane, &table).await, ROWS);
     drop(plane);

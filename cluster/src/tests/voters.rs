@@ -1,4 +1,5 @@
-//! The mnode group and a vgroup with three voters: leader changes, snapshots, suspects, lost answers.
+//! Tests the mnode group and a vgroup with three voters: leader changes, snapshots, unsynced replicas and lost
+//! responses.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -38,7 +39,7 @@ use crate::{Settings, World};
 
 const VGROUP: VgroupId = VgroupId(2);
 const DATABASE: DatabaseId = DatabaseId(1);
-/// What survives a restart of a voter.
+/// The state that survives a restart of a voter.
 struct Disk {
     directory: PathBuf,
     wal: SimulatedFiles,
@@ -46,7 +47,7 @@ struct Disk {
     marks: SimulatedFiles,
 }
 
-/// One of three dnodes, with nothing but its replicas.
+/// A minimal dnode that has only its two replicas.
 struct Voter {
     number: u64,
     wal: Wal,
@@ -54,7 +55,7 @@ struct Voter {
     catalog: mnode::Machine,
     replica: Arc<Replica>,
     world: World,
-    /// How often another replica of the vgroup has asked it for a vote.
+    /// The number of vote requests that this voter has received for the vgroup.
     votes_asked: AtomicU64,
 }
 
@@ -128,7 +129,7 @@ impl Voter {
         voter
     }
 
-    /// What a dnode does for its vnodes now and then.
+    /// Makes one recovery attempt for an unsynced replica, as a dnode does periodically.
     async fn end_doubt(&self, loss_accepted: bool) {
         self.replica.group.end_doubt(&self.world.network, BTreeMap::new, loss_accepted).await;
     }
@@ -184,7 +185,7 @@ fn relation() -> Arc<Relation> {
     })
 }
 
-/// One row into each of three tables, with sequence number `seq`.
+/// Builds an entry batch with one row for each of three tables, and the sequence number `seq`.
 fn part(seq: u64) -> Part {
     let names: Vec<Name> = (0..3).map(|table| format!("t{table}").into()).collect();
     let create = |name: &Name| Target::Create(Creation { name: name.to_string(), uid: 0, tags: Vec::new() }.into());
@@ -216,7 +217,7 @@ struct Cluster {
 }
 
 impl Cluster {
-    /// With a few writes that all replicas have.
+    /// Starts a cluster in which all replicas have a few writes.
     async fn written() -> Self {
         let mut cluster = Self::start().await;
         cluster.define("found", &[]).await;
@@ -247,7 +248,7 @@ impl Cluster {
         self.voters.insert(number, voter);
     }
 
-    /// The voter that leads the vgroup, among those that are not `without`; it has proved it.
+    /// Returns the vgroup's leader, as confirmed by a read barrier. Ignores the voters in `without`.
     async fn leader(&self, without: &[u64]) -> Arc<Voter> {
         let look = async {
             loop {
@@ -266,7 +267,7 @@ impl Cluster {
     async fn write(&mut self, count: u64, without: &[u64]) {
         for _ in 0..count {
             self.seq += 1;
-            // A busy machine may change the leader in the middle: the same (writer, seq) again is applied once.
+            // On a busy machine the leader may change midway. A retry with the same (writer, seq) is applied only once.
             let write = async {
                 loop {
                     let leader = self.leader(without).await;
@@ -283,7 +284,7 @@ impl Cluster {
         }
     }
 
-    /// One step of DDL through whoever leads the mnode group.
+    /// Applies one catalog change through the leader of the mnode group.
     async fn define(&self, name: &str, without: &[u64]) {
         let change = CatalogChange::CreateDatabase {
             name: name.to_owned(),
@@ -307,7 +308,7 @@ impl Cluster {
         tokio::time::timeout(PATIENCE, define).await.expect("a leader is elected");
     }
 
-    /// Waits until all replicas have applied the same, and compares what they hold.
+    /// Waits until all replicas have applied the same entries, and compares their contents.
     async fn all_equal(&self) {
         let indexes = |voter: &Arc<Voter>| (voter.replica.group.applied_index(), voter.mnode.applied_index());
         let settled = async {
@@ -345,7 +346,7 @@ async fn a_follower_that_missed_the_log_gets_a_snapshot() {
     cluster.write(20, &[]).await;
     cluster.all_equal().await;
 
-    // One is cut off, and the others go on and purge what it misses.
+    // Partition one follower. The others continue and purge the entries that it misses.
     let away = (1..=3).find(|n| !cluster.voters[n].replica.group.is_leader()).expect("two do not lead");
     cluster.network.cut(&endpoint(away));
     cluster.write(20, &[away]).await;
@@ -366,7 +367,7 @@ async fn a_follower_that_missed_the_log_gets_a_snapshot() {
     cluster.write(5, &[away]).await;
     cluster.all_equal().await;
 
-    // What came as a snapshot survives a restart, and leads when it is asked to.
+    // The installed snapshot survives a restart, and the replica can become the leader.
     cluster.restart(away, false).await;
     cluster.all_equal().await;
     let lead = async {
@@ -388,7 +389,7 @@ async fn a_lost_leader_is_replaced_and_its_unanswered_write_is_unknown() {
     cluster.write(5, &[]).await;
     let old = cluster.leader(&[]).await;
     cluster.network.cut(&endpoint(old.number));
-    // It does not know yet that nobody hears it.
+    // The old leader does not know yet that it is partitioned.
     let pending = old.replica.propose(&part(1_000_000), Default::default()).await.expect("proposed");
     let unanswered = tokio::spawn(pending.answer());
     cluster.write(5, &[old.number]).await;
@@ -399,7 +400,7 @@ async fn a_lost_leader_is_replaced_and_its_unanswered_write_is_unknown() {
     assert!(matches!(answer, Err(Lost::Unknown(_))), "discarded, and only the new leader knows");
     drop(old);
 
-    // The same (writer, seq) is applied once, whoever leads.
+    // The same (writer, seq) is applied only once, even under a new leader.
     let leader = cluster.leader(&[]).await;
     let again = leader.replica.propose(&part(cluster.seq), Default::default()).await.expect("proposed");
     again.answer().await.expect("answered");
@@ -417,7 +418,7 @@ async fn a_suspect_decides_nothing_until_it_has_caught_up() {
     cluster.restart(suspect, true).await;
     assert_eq!(cluster.voters[&suspect].replica.group.role(), "unsynced");
 
-    // Without the leader there are a sound replica and a suspect: nobody can be elected.
+    // Without the leader, only a healthy and an unsynced replica remain, so no election can succeed.
     cluster.network.cut(&endpoint(leader));
     let votes_asked = || cluster.voters[&suspect].votes_asked.load(Ordering::Relaxed);
     let before = votes_asked();
@@ -429,11 +430,11 @@ async fn a_suspect_decides_nothing_until_it_has_caught_up() {
         votes_asked() > before + 2
     })
     .await;
-    // A second start does not make it sound.
+    // A second restart does not clear the marker.
     cluster.restart(suspect, false).await;
     assert_eq!(cluster.voters[&suspect].replica.group.role(), "unsynced");
 
-    // The leader back, the suspect catches up, is cleared, and counts again.
+    // When the leader returns, the unsynced replica catches up, clears its marker and votes again.
     cluster.network.heal(&endpoint(leader));
     let back = cluster.leader(&[suspect]).await.number;
     let cleared = async {
@@ -451,7 +452,7 @@ async fn a_suspect_decides_nothing_until_it_has_caught_up() {
     cluster.stop().await;
 }
 
-/// It was so: after a power cut of all machines a database with `WAL_LEVEL 1` never had a leader again.
+/// Regression test: after a power loss on all machines, a database with `WAL_LEVEL 1` never elected a leader again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn when_all_are_suspect_the_one_that_has_most_leads_once_all_are_there() {
     let mut cluster = Cluster::written().await;
@@ -462,7 +463,7 @@ async fn when_all_are_suspect_the_one_that_has_most_leads_once_all_are_there() {
     for number in 1..=3 {
         cluster.restart(number, true).await;
     }
-    // One of those that have everything is away: what the two others have may not be all.
+    // One of the complete replicas is partitioned, so the other two cannot know that they have all entries.
     let away = others[0];
     cluster.network.cut(&endpoint(away));
     cluster.network.heal(&endpoint(behind));
@@ -488,7 +489,7 @@ async fn when_all_are_suspect_the_one_that_has_most_leads_once_all_are_there() {
     cluster.stop().await;
 }
 
-/// RESTORE VGROUP … ACCEPT DATA LOSS.
+/// Covers RESTORE VGROUP … ACCEPT DATA LOSS.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn when_all_are_suspect_and_one_is_gone_for_good_a_majority_goes_on_once_that_is_accepted() {
     let mut cluster = Cluster::written().await;

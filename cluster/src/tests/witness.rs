@@ -1,5 +1,5 @@
-//! Two replicas and a witness: what a client sees when each of them fails, before and after the replicas have the same, and
-//! how they come to be.
+//! Tests vgroups with two replicas and a witness: the failure of each member, with the replicas in sync or not, and
+//! changes to and from this layout.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -17,13 +17,14 @@ use crate::Settings;
 use crate::node::StartError;
 use crate::peers::local::LocalNetwork;
 
-/// Where the arbitrator is in `Cluster::nodes`.
+/// The index of the arbitrator in `Cluster::nodes`.
 const ARBITRATOR: usize = 2;
 
-/// The first two are dnodes; the third is an arbitrator that they name and that knows nobody.
+/// Configures two ordinary dnodes and a third as their arbitrator, which waits to be invited.
 fn with_arbitrator(settings: &mut Settings) {
     settings.balance = false;
-    // What a busy machine takes for silence would let the witness hear more than a replica that is killed then has left.
+    // Use long timeouts. Otherwise a busy machine could make a replica seem unreachable, and the witness would get
+    // entries that the surviving replica lacks.
     (settings.election_min_ms, settings.election_max_ms) = (1_500, 2_500);
     if settings.endpoint == "d3:6030" {
         settings.support_vnodes = 0;
@@ -40,7 +41,7 @@ struct Pair {
     database: DatabaseId,
     meters: Arc<Relation>,
     vgroup: VgroupId,
-    /// Rows that were acknowledged.
+    /// The number of acknowledged rows.
     rows: i64,
 }
 
@@ -58,7 +59,7 @@ impl Pair {
         pair
     }
 
-    /// Writes ten rows through a dnode, again and again until they are acknowledged; how long that took.
+    /// Writes ten rows through a dnode, and retries until they are acknowledged. Returns the time taken.
     async fn write(&mut self, at: usize) -> Duration {
         let begin = Instant::now();
         loop {
@@ -78,7 +79,7 @@ impl Pair {
         begin.elapsed()
     }
 
-    /// All acknowledged rows are there, and nothing else, once somebody leads.
+    /// Waits for a leader, and asserts that exactly the acknowledged rows exist.
     async fn whole(&self, at: usize) {
         let found = async {
             let plane = self.cluster.plane(at);
@@ -89,7 +90,7 @@ impl Pair {
         assert_eq!(found, self.rows, "through dnode {}", at + 1);
     }
 
-    /// Which of the two leads, and which does not.
+    /// Returns the indexes of the leader and the follower.
     async fn roles(&self) -> (usize, usize) {
         let leads = |at: usize| {
             let replica = self.cluster.nodes[at].as_ref().and_then(|node| node.replica(self.vgroup));
@@ -113,7 +114,7 @@ impl Pair {
         tokio::time::timeout(PATIENCE, look).await.expect("one of them leads")
     }
 
-    /// Returns when both replicas have the same log, and the witness not more.
+    /// Waits until both replicas have the same log, and the witness is not ahead of them.
     async fn in_sync(&self) {
         let last = |at: usize| self.cluster.node(at).replica(self.vgroup).and_then(|own| own.group.last());
         let told = || self.witness_has();
@@ -123,7 +124,7 @@ impl Pair {
         .await;
     }
 
-    /// The last entry that the witness has heard of, if it is there.
+    /// Returns the index of the witness's last entry, if the witness is running.
     fn witness_has(&self) -> Option<u64> {
         self.cluster.nodes[ARBITRATOR].as_ref().and_then(|node| node.heard_by_witness(self.vgroup))
     }
@@ -152,11 +153,11 @@ async fn an_arbitrator_may_fail_and_is_refused_without_its_votes() {
     pair.cluster.run(ARBITRATOR).await.expect("it knows the cluster now");
     pair.write(0).await;
 
-    // It comes back empty: it has forgotten whom it voted for.
+    // The arbitrator returns with an empty directory, so it has lost its votes.
     pair.cluster.kill(ARBITRATOR).await;
     std::fs::remove_dir_all(&pair.cluster.settings[ARBITRATOR].data_dir).expect("wiped");
     let Err(StartError::NotJoined(why)) = pair.cluster.run(ARBITRATOR).await else { panic!("it was taken back") };
-    assert!(why.contains("before, with other data"), "{why}");
+    assert!(why.contains("already joined with a different data directory"), "{why}");
     pair.write(1).await;
     pair.whole(0).await;
     pair.cluster.end().await;
@@ -165,7 +166,7 @@ async fn an_arbitrator_may_fail_and_is_refused_without_its_votes() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn either_replica_may_fail_after_both_had_the_same() {
     let mut pair = Pair::start().await;
-    // The one that follows, then the one that leads.
+    // Kill the follower first, and then the leader.
     for leader in [false, true] {
         let (leads, follows) = pair.roles().await;
         pair.in_sync().await;
@@ -180,7 +181,7 @@ async fn either_replica_may_fail_after_both_had_the_same() {
         pair.write(away).await;
         pair.whole(away).await;
     }
-    // Both, and one returns: it has everything.
+    // Kill both. The one that returns has all rows.
     pair.in_sync().await;
     pair.cluster.kill(0).await;
     pair.cluster.kill(1).await;
@@ -200,11 +201,11 @@ async fn a_leader_whose_heir_does_not_lead_goes_on() {
     let (leader, heir) = (of(leads), of(follows).replica);
     pair.network.cut(&pair.cluster.settings[follows].endpoint);
     let late = leader.lead_instead(heir).await.expect_err("it cannot be asked");
-    assert!(late.to_string().contains("does not take over"), "{late}");
+    assert!(late.to_string().contains("timed out"), "{late}");
     pair.write(leads).await;
     pair.network.heal(&pair.cluster.settings[follows].endpoint);
     pair.in_sync().await;
-    // It is asked again, and does.
+    // A second leader transfer succeeds.
     leader.lead_instead(heir).await.expect("it leads");
     drop(leader);
     pair.write(follows).await;
@@ -218,7 +219,7 @@ async fn a_replica_that_lacks_rows_never_leads() {
     let (leads, follows) = pair.roles().await;
     pair.cluster.kill(follows).await;
     pair.write(leads).await;
-    // Only one replica has these rows. It goes, and the other comes back.
+    // Only the leader has these rows. Kill it, and restart the other replica.
     pair.cluster.kill(leads).await;
     pair.cluster.settings[follows].leader_wait_ms = 3_000;
     pair.cluster.run(follows).await.expect("starts again");
@@ -233,8 +234,8 @@ async fn a_replica_that_lacks_rows_never_leads() {
     pair.cluster.end().await;
 }
 
-/// One replica answers and gets no entries while a row is written; the other one, which leads, is lost then. Whether the row
-/// was acknowledged, and whether the replica that is left leads.
+/// Writes a row while the follower responds but receives no entries, and then kills the leader. Returns whether the row
+/// was acknowledged, and whether the follower became the leader.
 async fn lose_the_leader_of_a_slow_replica(gate: bool) -> (bool, bool) {
     let mut pair = Pair::start().await;
     let (leads, follows) = pair.roles().await;
@@ -268,7 +269,7 @@ async fn lose_the_leader_of_a_slow_replica(gate: bool) -> (bool, bool) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_gate_keeps_a_single_failure_from_taking_rows() {
     assert_eq!(lose_the_leader_of_a_slow_replica(true).await, (false, true));
-    // Without it the witness acknowledges what the slow replica lacks. Only the lost one has it.
+    // Without the gate, the witness acknowledges a row that only the lost leader has.
     assert_eq!(lose_the_leader_of_a_slow_replica(false).await, (true, false));
 }
 
@@ -296,7 +297,7 @@ async fn a_witness_that_was_away_hears_what_is_gone_from_the_log() {
     pair.cluster.kill(follows).await;
     pair.write(leads).await;
     pair.whole(leads).await;
-    // The witness remembers that after a restart.
+    // The witness keeps its position across a restart.
     let heard = pair.witness_has();
     pair.cluster.restart(ARBITRATOR).await;
     assert!(pair.witness_has() >= heard);
@@ -304,7 +305,7 @@ async fn a_witness_that_was_away_hears_what_is_gone_from_the_log() {
     pair.cluster.run(follows).await.expect("starts again");
     pair.in_sync().await;
     pair.whole(follows).await;
-    // If that rots it begins anew, and votes again.
+    // If its state file is corrupt, the witness is rebuilt and votes again.
     pair.cluster.halt(ARBITRATOR).await;
     let state = pair.cluster.settings[ARBITRATOR].data_dir.join("boot").join(format!("witness-{}", pair.vgroup.0));
     flip(&state, 9, 3);
@@ -334,7 +335,7 @@ async fn replicas_are_any_number_from_one_to_five() {
         }
         of.flat_map(|vgroup| &vgroup.replicas).filter(|replica| is_witness(replica.id)).count()
     };
-    // With three dnodes, each of which has a part in the end: a vnode takes the place of a witness and the other way round.
+    // With three dnodes, all of them are needed, so a vnode must replace a witness and vice versa.
     for (replica, expected) in [(2, 2), (3, 0), (2, 2)] {
         cluster.alter(1, "d", replica).await.expect("begun");
         cluster.at_rest(2).await;
@@ -343,7 +344,7 @@ async fn replicas_are_any_number_from_one_to_five() {
     let refused = cluster.alter(1, "d", 4).await.expect_err("three dnodes");
     assert!(refused.to_string().contains("more dnodes are needed"), "{refused}");
     cluster.add(by_hand).await;
-    // Whoever hosts a witness can go.
+    // A replica can move to the dnode that hosts the witness.
     let catalog = cluster.plane(0).refresh().await.expect("led");
     let of = catalog.vgroups.values().filter(|vgroup| vgroup.database == database);
     let host = of.flat_map(|vgroup| &vgroup.replicas).find(|replica| replica.is_witness()).expect("two").dnode;

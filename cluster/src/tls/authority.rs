@@ -1,6 +1,6 @@
-//! A cluster's own certificate authority: it makes itself, and certificates for dnodes.
+//! The cluster's own certificate authority (CA): creates the CA and issues certificates for dnodes.
 //!
-//! An authority is its key: the name that stands in certificates follows from it, so `ca.key` alone can sign.
+//! The CA's name in certificates is derived from its key, so `ca.key` alone is enough to sign.
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
@@ -15,23 +15,24 @@ use rcgen::{
 
 use super::{CA_CERTIFICATE, CERTIFICATE, KEY, damaged, name, peer_parts};
 
-/// In an authority's folder: its secret key.
+/// The file in a CA's directory with its private key.
 pub const CA_KEY: &str = "ca.key";
-/// A certificate begins so long before it is made: clocks differ.
+/// A certificate is backdated by this much, to tolerate clock skew.
 const CLOCKS_DIFFER: Duration = Duration::from_secs(3600);
 const DAY: Duration = Duration::from_secs(24 * 3600);
-/// Who may read a file: its owner, or everybody.
+/// The file modes for private keys (owner only) and for certificates (readable by all).
 const SECRET: u32 = 0o600;
 const PUBLIC: u32 = 0o644;
 
-/// From when to when a certificate is valid.
+/// The start and end of a certificate's validity period.
 type Validity = (SystemTime, SystemTime);
 
-/// Makes an authority: `ca.key` in `folder`, with which it signs, and `ca.crt`, which everybody may know.
+/// Creates a certificate authority in `folder`: the private signing key `ca.key` and the public certificate `ca.crt`.
 ///
 /// # Errors
 ///
-/// `AlreadyExists` if there is one: nobody could sign for those who trust it any more. Else what the disk says.
+/// `AlreadyExists` if there is already a CA, because replacing it would make it impossible to issue certificates that
+/// existing dnodes trust. Otherwise, any I/O error.
 pub fn found(folder: &Path, days: u32) -> io::Result<()> {
     let (secret, public) = (folder.join(CA_KEY), folder.join(CA_CERTIFICATE));
     refuse_to_replace(&[&secret, &public])?;
@@ -45,13 +46,14 @@ pub fn found(folder: &Path, days: u32) -> io::Result<()> {
     write(&public, &certificate.pem(), PUBLIC)
 }
 
-/// Makes a key and a certificate for the dnode that others reach by the names and addresses `hosts`. `folder` is then what
-/// [`super::PeerTls::open`] reads; the authority is added to those that its `ca.crt` may hold. `renew`: the key and the
-/// certificate that are there may be replaced.
+/// Issues a key and a certificate for a dnode with the names and addresses in `hosts`, and writes them to `folder` for
+/// [`super::PeerTls::open`]. Adds the CA to any that the folder's `ca.crt` already trusts. With `renew`, an existing
+/// key and certificate are replaced.
 ///
 /// # Errors
 ///
-/// `AlreadyExists` if there are some that may not; a name that no certificate can have; what the disk says.
+/// `AlreadyExists` if a key or certificate exists and `renew` is false. Also fails on an invalid host name or an I/O
+/// error.
 pub fn certify(authority: &Path, hosts: &[String], days: u32, folder: &Path, renew: bool) -> io::Result<()> {
     let (secret, public) = (folder.join(KEY), folder.join(CERTIFICATE));
     if !renew {
@@ -63,7 +65,8 @@ pub fn certify(authority: &Path, hosts: &[String], days: u32, folder: &Path, ren
     let signing = KeyPair::from_pem(&signing).map_err(|fault| damaged(&ca_key, fault))?;
     let (key, certificate) = sign(signing, hosts, for_days(days))?;
 
-    // Nothing is written that dnodes would not take, such as by a key that `ca.crt` is not of.
+    // Verify before writing, so that no unusable certificate is left, such as one signed by a key that does not match
+    // `ca.crt`.
     let made = [&ca, &certificate, &key].map(|pem| pem.as_bytes().to_vec());
     for name in &names {
         peer_parts(&[CA_CERTIFICATE, CERTIFICATE, KEY].map(PathBuf::from), &made, name)?;
@@ -79,23 +82,23 @@ pub fn certify(authority: &Path, hosts: &[String], days: u32, folder: &Path, ren
     write(&public, &certificate, PUBLIC)
 }
 
-/// A new key and its certificate, both PEM.
+/// Generates a key and a certificate that is signed by `authority`. Returns both in PEM format.
 pub(super) fn sign(authority: KeyPair, hosts: &[String], valid: Validity) -> io::Result<(String, String)> {
     let first =
-        hosts.first().ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, "a certificate needs a name"))?;
+        hosts.first().ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, "a certificate needs at least one host name"))?;
     let issuer = Issuer::new(called(&name_of(&authority), valid), authority);
     let mut own = called(first, valid);
     own.subject_alt_names = CertificateParams::new(hosts).map_err(io::Error::other)?.subject_alt_names;
     own.use_authority_key_identifier_extension = true;
     own.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-    // A dnode is called by others and calls them; clients may be shown the same certificate.
+    // A dnode acts as both a TLS server and a TLS client. The same certificate may also be presented to SQL clients.
     own.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
     let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(io::Error::other)?;
     let certificate = own.signed_by(&key, &issuer).map_err(io::Error::other)?;
     Ok((key.serialize_pem(), certificate.pem()))
 }
 
-/// What authorities are told apart by.
+/// Returns the name of a CA, which includes part of its key id so that different CAs have different names.
 fn name_of(authority: &KeyPair) -> String {
     let id = CertificateParams::default().key_identifier(authority);
     let id: String = id.iter().take(4).map(|byte| format!("{byte:02x}")).collect();
@@ -119,7 +122,7 @@ fn for_days(days: u32) -> Validity {
 fn refuse_to_replace(files: &[&Path]) -> io::Result<()> {
     match files.iter().find(|file| file.exists()) {
         Some(there) => {
-            Err(io::Error::new(io::ErrorKind::AlreadyExists, format!("{} is there already", there.display())))
+            Err(io::Error::new(io::ErrorKind::AlreadyExists, format!("{} already exists", there.display())))
         }
         None => Ok(()),
     }
@@ -129,7 +132,7 @@ fn read(file: &Path) -> io::Result<String> {
     fs::read_to_string(file).map_err(|fault| io::Error::new(fault.kind(), format!("{}: {fault}", file.display())))
 }
 
-/// Writes a file as a whole: a dnode may be reading it.
+/// Writes a file atomically, because a dnode may be reading it.
 fn write(file: &Path, text: &str, mode: u32) -> io::Result<()> {
     let fresh = file.with_added_extension("new");
     match fs::remove_file(&fresh) {

@@ -1,7 +1,8 @@
-//! Encrypted connections: of dnodes among each other ([`PeerTls`]), and of clients ([`ServerTls`]).
+//! TLS for connections between dnodes ([`PeerTls`]) and from clients ([`ServerTls`]).
 //!
-//! Dnodes show each other certificates of the cluster's own authority, which [`authority`] makes. Keys and certificates are
-//! files; whoever replaces them need not restart anything. Start reading at [`PeerTls::open`].
+//! Dnodes authenticate each other with certificates from the cluster's own certificate authority (CA), which
+//! [`authority`] creates. Keys and certificates are files, and are reloaded without a restart when they change. Start
+//! reading at [`PeerTls::open`].
 
 pub mod authority;
 pub mod outbound;
@@ -30,41 +31,43 @@ use renewed::Renewed;
 
 pub use tokio_rustls::server::TlsStream;
 
-/// In a dnode's folder: the authorities that it trusts.
+/// The file in a dnode's TLS directory with the CA certificates that the dnode trusts.
 pub const CA_CERTIFICATE: &str = "ca.crt";
-/// In a dnode's folder: its certificate, and those between it and the authority.
+/// The file in a dnode's TLS directory with its certificate and any intermediate certificates.
 pub const CERTIFICATE: &str = "tls.crt";
-/// In a dnode's folder: the secret key of its certificate.
+/// The file in a dnode's TLS directory with the private key of its certificate.
 pub const KEY: &str = "tls.key";
 
-/// Until a peer that does not take the connection is given up.
+/// The timeout for connecting to a peer.
 const CONNECT_MAX: Duration = Duration::from_millis(500);
-/// Until one that does not come to an end with the handshake is.
+/// The timeout for a TLS handshake.
 const HANDSHAKE_MAX: Duration = Duration::from_secs(5);
-/// Before the end of its certificate by so much a dnode begins to warn.
+/// A dnode starts to warn this long before its certificate expires.
 const WARN_BEFORE: Duration = Duration::from_secs(30 * 24 * 3600);
-/// 9999-12-31: no certificate is valid any more.
+/// The date 9999-12-31, by which every certificate has expired.
 const END_OF_TIME: Duration = Duration::from_secs(253_402_300_799);
 
-/// How a dnode speaks with others: TLS 1.3, in which both show a certificate of the cluster's authority.
+/// The TLS configuration for connections between dnodes: TLS 1.3, in which both sides present a certificate from the
+/// cluster's CA.
 pub struct PeerTls {
     parts: Renewed<PeerParts>,
 }
 
+/// The acceptor and connector that are built from a dnode's certificate files.
 struct PeerParts {
     accept: TlsAcceptor,
     connect: TlsConnector,
-    /// When this dnode's certificate ends.
+    /// The expiry time of this dnode's certificate.
     ends: UnixTime,
 }
 
 impl PeerTls {
-    /// Reads [`CA_CERTIFICATE`], [`CERTIFICATE`] and [`KEY`] of `folder`. The certificate must be one that others take of the
-    /// dnode at `endpoint` (`host:port`).
+    /// Loads [`CA_CERTIFICATE`], [`CERTIFICATE`] and [`KEY`] from `folder`. The certificate must be valid for the dnode
+    /// at `endpoint` (`host:port`).
     ///
     /// # Errors
     ///
-    /// If a file is missing, damaged, or the certificate is of no use; the message names file and reason.
+    /// If a file is missing or corrupt, or the certificate is invalid. The message gives the file and the reason.
     pub fn open(folder: &Path, endpoint: &str) -> io::Result<Arc<Self>> {
         let files = [CA_CERTIFICATE, CERTIFICATE, KEY].map(|name| folder.join(name)).to_vec();
         let own = host(endpoint)?;
@@ -74,12 +77,12 @@ impl PeerTls {
         Ok(Arc::new(tls))
     }
 
-    /// Answers a handshake. Whoever shows no certificate of the authority gets no further.
+    /// Performs the server side of a handshake. Fails unless the peer presents a certificate from a trusted CA.
     pub(crate) async fn accept(&self, stream: TcpStream) -> io::Result<TlsStream<TcpStream>> {
         within(HANDSHAKE_MAX, self.parts.current().accept.accept(stream)).await
     }
 
-    /// Connects to the dnode at `endpoint`, whose certificate must name that host.
+    /// Connects to the dnode at `endpoint`, whose certificate must be valid for that host.
     pub(crate) async fn connect(&self, endpoint: &str) -> io::Result<client::TlsStream<TcpStream>> {
         let name = host(endpoint)?;
         let stream = within(CONNECT_MAX, TcpStream::connect(endpoint)).await?;
@@ -87,33 +90,33 @@ impl PeerTls {
         within(HANDSHAKE_MAX, self.parts.current().connect.connect(name, stream)).await
     }
 
-    /// Tells the operator when this dnode's certificate is about to end: then no other dnode takes it.
+    /// Logs a warning if this dnode's certificate expires soon. Other dnodes reject an expired certificate.
     pub(crate) fn warn_of_end(&self) {
         let left = self.parts.current().ends.as_secs().saturating_sub(UnixTime::now().as_secs());
         if left < WARN_BEFORE.as_secs() {
             let days = left / (24 * 3600);
-            tracing::warn!(days, "the certificate for other dnodes ends soon: `marigraph cert dnode` renews it");
+            tracing::warn!(days, "this dnode's peer certificate expires soon: renew it with `marigraph cert dnode`");
         }
     }
 }
 
-/// How a server speaks with clients: TLS 1.2 or 1.3, in which the server shows a certificate.
+/// The TLS configuration for client connections: TLS 1.2 or 1.3, in which only the server presents a certificate.
 pub struct ServerTls {
     parts: Renewed<ServerParts>,
 }
 
+/// The acceptor that is built from the server's certificate files, and the certificates in PEM format.
 struct ServerParts {
     accept: TlsAcceptor,
     certificates: Arc<[u8]>,
 }
 
 impl ServerTls {
-    /// Reads a certificate (PEM, with those between it and its authority) and its key. Clients that name a protocol inside
-    /// TLS must name `protocol`.
+    /// Loads a certificate chain in PEM format and its private key. Clients that use ALPN must offer `protocol`.
     ///
     /// # Errors
     ///
-    /// If a file is missing or damaged, or the two do not belong together.
+    /// If a file is missing or corrupt, or the key does not match the certificate.
     pub fn open(certificate: PathBuf, key: PathBuf, protocol: &'static str) -> io::Result<Self> {
         let files = vec![certificate, key];
         let parts = Renewed::open(files, move |files, contents| {
@@ -128,11 +131,12 @@ impl ServerTls {
         Ok(Self { parts })
     }
 
-    /// Answers a handshake; also gives the certificates (PEM) that the client was shown.
+    /// Performs the server side of a handshake. Also returns the certificates that were presented to the client, in PEM
+    /// format.
     ///
     /// # Errors
     ///
-    /// Why there was none.
+    /// If the handshake fails or times out.
     pub async fn accept(&self, stream: TcpStream) -> io::Result<(TlsStream<TcpStream>, Arc<[u8]>)> {
         let parts = self.parts.current();
         Ok((within(HANDSHAKE_MAX, parts.accept.accept(stream)).await?, Arc::clone(&parts.certificates)))
@@ -152,18 +156,18 @@ fn peer_parts(files: &[PathBuf], contents: &[Vec<u8>], own: &ServerName<'static>
     let called = WebPkiServerVerifier::builder_with_provider(roots, Arc::clone(&provider)).build();
     let called = called.map_err(|fault| other(fault.into()))?;
 
-    // As others will look at it: a dnode that nobody takes had better not start.
+    // Verify the certificate as peers will, because a dnode that all peers would reject should not start.
     let refused = |fault| damaged(&files[1], why(&io::Error::other(fault)));
     called.verify_server_cert(&chain[0], &chain[1..], own, &[], UnixTime::now()).map_err(refused)?;
     callers.verify_client_cert(&chain[0], &chain[1..], UnixTime::now()).map_err(refused)?;
-    // When it ends is said of a certificate that has ended.
+    // The verifier reports the expiry time only in its error for an expired certificate.
     let at_last = UnixTime::since_unix_epoch(END_OF_TIME);
     let ends = match called.verify_server_cert(&chain[0], &chain[1..], own, &[], at_last) {
         Err(rustls::Error::InvalidCertificate(CertificateError::ExpiredContext { not_after, .. })) => not_after,
         _ => at_last,
     };
 
-    // Sessions are not resumed: each connection looks at the certificates as they are then.
+    // Session resumption is disabled, so that every connection checks the current certificates.
     let accept = ServerConfig::builder_with_provider(Arc::clone(&provider)).with_protocol_versions(&[&TLS13]);
     let accept = accept.map_err(io::Error::other)?.with_client_cert_verifier(callers);
     let accept = accept.with_single_cert(chain.clone(), key.clone_key());
@@ -186,55 +190,55 @@ fn damaged(file: &Path, fault: impl Display) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, format!("{}: {fault}", file.display()))
 }
 
-/// At least one certificate.
+/// Parses the certificates in a PEM file. Fails if there are none.
 fn certificates(file: &Path, pem: &[u8]) -> io::Result<Vec<CertificateDer<'static>>> {
     let all = CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>();
     let all = all.map_err(|fault| damaged(file, fault))?;
-    if all.is_empty() { Err(damaged(file, "there is no certificate in it")) } else { Ok(all) }
+    if all.is_empty() { Err(damaged(file, "the file contains no certificate")) } else { Ok(all) }
 }
 
 fn secret(file: &Path, pem: &[u8]) -> io::Result<PrivateKeyDer<'static>> {
     PrivateKeyDer::from_pem_slice(pem).map_err(|fault| damaged(file, fault))
 }
 
-/// A host as certificates name it.
+/// Converts a host name or IP address to the form that certificates use.
 fn name(host: &str) -> io::Result<ServerName<'static>> {
     let wrong =
-        |_| io::Error::new(io::ErrorKind::InvalidInput, format!("{host:?} is neither a host's name nor its address"));
+        |_| io::Error::new(io::ErrorKind::InvalidInput, format!("{host:?} is not a valid host name or IP address"));
     ServerName::try_from(host.to_owned()).map_err(wrong)
 }
 
-/// The host of `host:port`.
+/// Returns the host part of `host:port` as a server name.
 fn host(endpoint: &str) -> io::Result<ServerName<'static>> {
     let host = endpoint.rsplit_once(':').map_or(endpoint, |(host, _)| host);
     name(host.trim_start_matches('[').trim_end_matches(']'))
 }
 
 async fn within<T>(longest: Duration, work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
-    let late = |_| io::Error::new(io::ErrorKind::TimedOut, format!("no connection within {} ms", longest.as_millis()));
+    let late = |_| io::Error::new(io::ErrorKind::TimedOut, format!("connection timed out after {} ms", longest.as_millis()));
     tokio::time::timeout(longest, work).await.map_err(late)?.map_err(|fault| io::Error::new(fault.kind(), why(&fault)))
 }
 
-/// Why a connection was not made, for an operator who knows certificates and not this library.
+/// Describes a TLS failure in terms of certificates, for an operator who does not know rustls.
 fn why(fault: &io::Error) -> String {
     let Some(error) = fault.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>()) else {
         return fault.to_string();
     };
     match error {
-        rustls::Error::InvalidMessage(_) => "it does not speak TLS".to_owned(),
-        rustls::Error::NoCertificatesPresented => "it shows no certificate".to_owned(),
+        rustls::Error::InvalidMessage(_) => "the peer does not use TLS".to_owned(),
+        rustls::Error::NoCertificatesPresented => "the peer presented no certificate".to_owned(),
         rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::BadSignature) => {
-            "the certificate is of another authority".to_owned()
+            "the certificate is signed by an untrusted authority".to_owned()
         }
-        // Said without the time, so that it stays the same.
+        // Omit the current time, so that repeated messages are identical.
         rustls::Error::InvalidCertificate(CertificateError::ExpiredContext { .. }) => {
-            "the certificate has ended".to_owned()
+            "the certificate has expired".to_owned()
         }
         rustls::Error::InvalidCertificate(CertificateError::NotValidYetContext { .. }) => {
-            "the certificate is not valid yet: do the clocks agree?".to_owned()
+            "the certificate is not valid yet: check that the clocks are synchronized".to_owned()
         }
         rustls::Error::InvalidCertificate(fault) => fault.to_string(),
-        rustls::Error::AlertReceived(alert) => format!("the other side refuses: {alert:?}"),
+        rustls::Error::AlertReceived(alert) => format!("the peer rejected the handshake: {alert:?}"),
         other => other.to_string(),
     }
 }

@@ -37,7 +37,7 @@ fn read_roots(file: &Path) -> io::Result<RootCertStore> {
     Ok(roots)
 }
 
-/// Checks a certificate's authority and its name independently, which rustls's own verifier cannot.
+/// Checks a certificate's issuer and its host name independently, which rustls's own verifier cannot do.
 #[derive(Debug)]
 struct Verifier {
     roots: Option<RootCertStore>,

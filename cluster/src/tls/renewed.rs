@@ -1,4 +1,4 @@
-//! What is made of files, and made anew when they change.
+//! Reloads a value that is built from files, such as a TLS configuration, when the files change.
 
 use std::io;
 use std::path::PathBuf;
@@ -7,28 +7,29 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-/// Between two looks at the files.
+/// The minimum interval between checks of the files.
 pub(super) const LOOK_AGAIN: Duration = Duration::from_secs(1);
 
-/// Makes a value of files and their contents.
+/// A function that builds a value from file paths and their contents.
 type Make<T> = dyn Fn(&[PathBuf], &[Vec<u8>]) -> io::Result<T> + Send + Sync;
 
-/// A value made of small files.
+/// A value that is built from small files, and is rebuilt when they change.
 pub(super) struct Renewed<T> {
     files: Vec<PathBuf>,
     make: Box<Make<T>>,
     made: Mutex<Made<T>>,
 }
 
+/// The current value and the result of the last check of its files.
 struct Made<T> {
     value: Arc<T>,
-    /// The contents that were last looked at, of use or not.
+    /// The file contents at the last check, whether or not they were valid.
     contents: Vec<Vec<u8>>,
     looked: Instant,
 }
 
 impl<T> Renewed<T> {
-    /// Makes the first value.
+    /// Reads the files and builds the initial value with `make`.
     pub(super) fn open(
         files: Vec<PathBuf>,
         make: impl Fn(&[PathBuf], &[Vec<u8>]) -> io::Result<T> + Send + Sync + 'static,
@@ -41,24 +42,24 @@ impl<T> Renewed<T> {
         Ok(Self { files, make: Box::new(make), made: Mutex::new(Made { value, contents, looked: Instant::now() }) })
     }
 
-    /// The value of the files as they are. While nothing can be made of them, as when only some have been replaced, the one
-    /// before.
+    /// Returns the current value, and first rebuilds it if the files have changed. Keeps the previous value while the
+    /// files are invalid, as when only some of them have been replaced.
     pub(super) fn current(&self) -> Arc<T> {
         let mut made = self.made.lock();
         if made.looked.elapsed() < LOOK_AGAIN {
             return Arc::clone(&made.value);
         }
         made.looked = Instant::now();
-        // A file that is gone is as good as an empty one: nothing can be made of it.
+        // Treat a missing file as empty, which is invalid too.
         let contents: Vec<_> = self.files.iter().map(|file| std::fs::read(file).unwrap_or_default()).collect();
         if contents != made.contents {
             let file = self.files[0].display();
             match (self.make)(&self.files, &contents) {
                 Ok(value) => {
-                    tracing::info!(%file, "new certificates are taken up");
+                    tracing::info!(%file, "reloaded the TLS certificates");
                     made.value = Arc::new(value);
                 }
-                Err(fault) => tracing::warn!(%fault, "new certificates are of no use: the old ones stay"),
+                Err(fault) => tracing::warn!(%fault, "could not load the new TLS certificates, keeping the old ones"),
             }
             made.contents = contents;
         }

@@ -1,4 +1,4 @@
-//! Who is let in, who is not, and what the operator reads of it.
+//! Tests which TLS connections are accepted and rejected, and the errors that the operator sees.
 
 use std::os::unix::fs::PermissionsExt;
 
@@ -11,7 +11,7 @@ use super::*;
 
 const DAYS: u32 = 30;
 
-/// A folder with an authority of each name.
+/// Creates a directory with one CA for each name.
 fn authorities(names: &[&str]) -> tempfile::TempDir {
     let folder = tempfile::tempdir().expect("a directory");
     for name in names {
@@ -20,14 +20,14 @@ fn authorities(names: &[&str]) -> tempfile::TempDir {
     folder
 }
 
-/// The certificate of a dnode that is called by `host`.
+/// Issues a certificate for a dnode at `host`, and returns its directory.
 fn dnode(top: &Path, authority: &str, folder: &str, host: &str) -> PathBuf {
     let folder = top.join(folder);
     certify(&top.join(authority), &[host.to_owned()], DAYS, &folder, false).expect("made");
     folder
 }
 
-/// One call from a dnode to another: what each of them makes of it.
+/// Connects one dnode to another, and returns the result on each side.
 async fn meet(caller: &PeerTls, called: &PeerTls) -> (Result<(), String>, Result<(), String>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let endpoint = listener.local_addr().expect("bound").to_string();
@@ -56,15 +56,15 @@ async fn dnodes_of_one_authority_meet_and_others_do_not() {
     let stranger = open(&dnode(top.path(), "other", "stranger", "127.0.0.1"), "127.0.0.1");
     assert_eq!(meet(&two, &one).await, (Ok(()), Ok(())));
 
-    // Who is called must be who was meant.
+    // The server's certificate must be valid for the requested host.
     let (caller, called) = meet(&one, &two).await;
     let said = caller.unwrap_err();
     assert!(said.contains("not valid for name \"127.0.0.1\"") && said.contains("db2.example.org"), "{said}");
-    assert_eq!(called.unwrap_err(), "the other side refuses: BadCertificate");
+    assert_eq!(called.unwrap_err(), "the peer rejected the handshake: BadCertificate");
 
     let (caller, called) = meet(&one, &stranger).await;
-    assert_eq!(caller.unwrap_err(), "the certificate is of another authority");
-    assert_eq!(called.unwrap_err(), "the other side refuses: UnknownCA");
+    assert_eq!(caller.unwrap_err(), "the certificate is signed by an untrusted authority");
+    assert_eq!(called.unwrap_err(), "the peer rejected the handshake: UnknownCA");
 }
 
 #[tokio::test]
@@ -85,9 +85,9 @@ async fn who_is_called_looks_at_the_caller() {
         stream.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").await.expect("written");
         let _ = stream.read_to_end(&mut Vec::new()).await;
     };
-    assert_eq!(tokio::join!(answer(), plain).0, "it does not speak TLS");
+    assert_eq!(tokio::join!(answer(), plain).0, "the peer does not use TLS");
 
-    // With TLS, and no certificate, one of another authority that names itself as ours does, and one that has ended.
+    // With TLS: no certificate, a certificate from another CA, and an expired certificate.
     let mut roots = RootCertStore::empty();
     for certificate in CertificateDer::pem_file_iter(folder.join(CA_CERTIFICATE)).expect("read") {
         roots.add(certificate.expect("a certificate")).expect("an authority");
@@ -99,9 +99,9 @@ async fn who_is_called_looks_at_the_caller() {
     let other = sign(KeyPair::generate().expect("a key"), &hosts, (now - hour, now + hour)).expect("signed");
     let ended = sign(KeyPair::from_pem(&ours).expect("a key"), &hosts, (now - 2 * day, now - day)).expect("signed");
     for (shown, expected) in [
-        (None, "it shows no certificate"),
-        (Some(other), "the certificate is of another authority"),
-        (Some(ended), "the certificate has ended"),
+        (None, "the peer presented no certificate"),
+        (Some(other), "the certificate is signed by an untrusted authority"),
+        (Some(ended), "the certificate has expired"),
     ] {
         let config = ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
         let config = config.expect("versions").with_root_certificates(roots.clone());
@@ -117,7 +117,8 @@ async fn who_is_called_looks_at_the_caller() {
         let call = async {
             let stream = TcpStream::connect(endpoint).await.expect("connected");
             let connector = TlsConnector::from(Arc::new(config));
-            // The caller has its handshake before the other side has looked at it: it hears of the refusal at its first read.
+            // The client completes its handshake before the server has checked it, and learns of the rejection at its
+            // first read.
             if let Ok(mut stream) = connector.connect(host("127.0.0.1:1").expect("a name"), stream).await {
                 assert!(stream.read_u8().await.is_err(), "it was let in");
             }
@@ -135,7 +136,7 @@ async fn new_certificates_are_taken_up() {
     let [one, two] = [0, 1].map(|at| open(&folders[at], "127.0.0.1"));
     assert_eq!(meet(&one, &two).await, (Ok(()), Ok(())));
 
-    // First everybody trusts the new authority, then each shows a certificate of it, and then the old one goes.
+    // Rotate the CA: first trust the new one, then present certificates from it, and finally remove the old one.
     let new = std::fs::read_to_string(top.path().join("new").join(CA_CERTIFICATE)).expect("read");
     for folder in &folders {
         let trusted = folder.join(CA_CERTIFICATE);
@@ -156,7 +157,7 @@ async fn new_certificates_are_taken_up() {
     assert_eq!(meet(&one, &two).await, (Ok(()), Ok(())));
     assert_eq!(meet(&two, &one).await, (Ok(()), Ok(())));
 
-    // What is of no use changes nothing.
+    // An invalid certificate file is ignored.
     std::fs::write(folders[0].join(CERTIFICATE), "half a").expect("written");
     look().await;
     assert_eq!(meet(&one, &two).await, (Ok(()), Ok(())));
@@ -178,9 +179,9 @@ fn what_is_there_stays_and_keys_are_secret() {
     let named = PeerTls::open(&folder, "db1:6030").map(|_| ()).unwrap_err().to_string();
     assert!(named.contains("tls.crt: ") && named.contains("not valid for name \"db1\""), "{named}");
     let wrong = certify(&ca, &hosts(&["db1", "db1:6030"]), DAYS, &folder, true).unwrap_err().to_string();
-    assert_eq!(wrong, "\"db1:6030\" is neither a host's name nor its address");
+    assert_eq!(wrong, "\"db1:6030\" is not a valid host name or IP address");
     std::fs::copy(top.path().join("other").join(CA_KEY), ca.join(CA_KEY)).expect("copied");
     let mixed = certify(&ca, &hosts(&["db1"]), DAYS, &folder, true).unwrap_err().to_string();
-    assert_eq!(mixed, "tls.crt: the certificate is of another authority");
+    assert_eq!(mixed, "tls.crt: the certificate is signed by an untrusted authority");
     assert!(PeerTls::open(&folder, "[::1]:6030").is_ok(), "nothing was replaced");
 }

@@ -1,4 +1,4 @@
-//! The state machine of a vgroup: a [`Shard`].
+//! The Raft state machine of a vgroup, which applies entries to a [`Shard`].
 
 use std::io;
 use std::sync::Arc;
@@ -58,7 +58,7 @@ impl StateMachine for Machine {
         }
     }
 
-    /// What is on disk, described: the files are made when they are to be sent.
+    /// Describes the state on disk. The snapshot's files are only created when it is sent.
     fn snapshot(&self) -> io::Result<Option<Described>> {
         let meta = Shard::meta(self.shard.vnode()?.on_disk())?;
         Ok(meta.last_log_id.is_some().then(|| Described { meta, snapshot: Snapshot::Vnode(self.shard.clone()) }))
@@ -68,15 +68,15 @@ impl StateMachine for Machine {
         if let Some(snapshot) = self.snapshot()? {
             return Ok(snapshot);
         }
-        // openraft wants one although nothing was flushed yet.
+        // openraft needs a snapshot, but nothing has been flushed yet.
         let flushing = self.clone();
         blocking(move || flushing.shard.vnode()?.flush()).await.map_err(io::Error::other)??;
-        self.snapshot()?.ok_or_else(|| io::Error::other("there is nothing to make a snapshot of"))
+        self.snapshot()?.ok_or_else(|| io::Error::other("cannot create a snapshot: no log entry has been applied"))
     }
 
     async fn install(&self, _meta: &SnapshotMeta, snapshot: Snapshot) -> io::Result<()> {
         let Snapshot::Received(received) = snapshot else {
-            return Err(io::Error::other("a vnode is replaced by files only"));
+            return Err(io::Error::other("a vnode can only install a snapshot that consists of received files"));
         };
         let directory = received.directory().await?;
         Arc::clone(&self.shard).install(directory).await

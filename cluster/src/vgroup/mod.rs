@@ -1,8 +1,9 @@
 //! A vgroup's replica on this dnode: a Raft group whose state machine is a [`storage::vnode::Vnode`].
 //!
-//! A write arrives as [`part`]s. [`Replica`] proposes and reads, [`resolve`] turns names into sids, [`Machine`] applies, [`Shard`] is the vnode and
-//! how a snapshot takes its place. [`removals`] keeps an UPDATE from rows that are being deleted. [`witness`] is the state
-//! machine of a replica that only votes.
+//! A write arrives as entry batches ([`part`]). [`Replica`] proposes writes and serves reads, [`resolve`] translates
+//! table names to series ids (sids), and [`Machine`] applies committed entries. [`Shard`] holds the vnode and lets a
+//! snapshot replace it. [`removals`] keeps an UPDATE from recreating rows that are being deleted. [`witness`] is the
+//! state machine of a replica that only votes.
 
 mod machine;
 pub(crate) mod part;

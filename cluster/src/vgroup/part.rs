@@ -1,7 +1,8 @@
-//! One entry of a vgroup that still names its tables, how it travels to the leader, and how a share is cut into such parts.
+//! Entry batches: log entries that still refer to their tables by name. This module encodes them for the leader, and
+//! splits a shard batch (one vgroup's portion of a write) into them.
 //!
-//! The leader turns names into sids ([`super::resolve`]). Parts of one share are entries of their own: a share above
-//! [`PART_BYTES_MAX`] is not atomic.
+//! The leader translates the names to sids ([`super::resolve`]). Each entry batch becomes its own log entry, so a shard
+//! batch larger than [`PART_BYTES_MAX`] is not atomic.
 
 use std::collections::BTreeMap;
 
@@ -14,10 +15,10 @@ use model::write::{Keys, WriteColumn};
 use serde::{Deserialize, Serialize};
 use storage::entry::{Item, Rows, encode_items};
 
-/// Bytes of a part, estimated; its entry must stay below the 8 MiB that the log takes.
+/// The maximum estimated size of an entry batch. Its entry must stay below the log's limit of 8 MiB.
 pub(crate) const PART_BYTES_MAX: usize = 6 << 20;
 
-/// One entry that is not resolved yet.
+/// The contents of one log entry, before the leader has resolved its table names.
 #[derive(Clone, Debug)]
 pub(crate) struct Part {
     pub(crate) stamp: Stamp,
@@ -26,27 +27,31 @@ pub(crate) struct Part {
     pub(crate) steps: Vec<Step>,
 }
 
-/// One operation that still names its tables.
+/// One operation of an entry batch, which still refers to its tables by name.
 ///
-/// Of a [`Operation::Write`] `names` are the targets in order: [`Target::Create`] may be created, and
-/// [`Target::Existing`] must be there (its ids are not filled in). Of a [`Operation::DeleteRange`] they are the tables;
-/// none means all. Of a [`Operation::DeleteKeys`] they are the dictionary that its `sids` point into.
+/// The meaning of `names` depends on the operation:
+/// - [`Operation::Write`]: the names of the targets, in order. A [`Target::Create`] may be created. A
+///   [`Target::Existing`] must exist, and its ids are not filled in yet.
+/// - [`Operation::DeleteRange`]: the tables to delete from. Empty means all tables.
+/// - [`Operation::DeleteKeys`]: the dictionary that its `sids` index into.
 #[derive(Clone, Debug)]
 pub(crate) struct Step {
     pub(crate) operation: Operation,
     pub(crate) names: Vec<Name>,
-    /// Of a [`Operation::Write`] which rows of its columns are meant, while its keys and ordinals are of these rows already:
-    /// the vgroups of a statement share its columns, and each entry copies its rows out of them. None: all rows.
+    /// For an [`Operation::Write`], the rows of its columns that belong to this step. `None` means all rows.
+    ///
+    /// The vgroups of a statement share its columns, and each entry copies out its own rows. The keys and ordinals
+    /// already contain only the selected rows.
     pub(crate) picked: Option<Vec<u32>>,
 }
 
 impl Step {
-    /// An operation of whole columns, or of none.
+    /// Creates a step that uses all rows of its columns, if it has any.
     pub(crate) fn new(operation: Operation, names: Vec<Name>) -> Self {
         Self { operation, names, picked: None }
     }
 
-    /// Whether every row has a name. One without would stand in the log as an entry that no replica can read.
+    /// Returns whether every row's table has a name. Otherwise the log would get an entry that no replica can read.
     fn is_coherent(&self) -> bool {
         match &self.operation {
             Operation::Write(chunk) => chunk.targets.len() == self.names.len(),
@@ -55,7 +60,7 @@ impl Step {
         }
     }
 
-    /// What is encoded of a step that needs no resolving, or of which it is still to be done.
+    /// Returns the item to encode for this step as it is, without resolving names.
     fn item(&self) -> Item<'_> {
         match &self.operation {
             Operation::Write(chunk) => self.rows(chunk, &chunk.targets),
@@ -63,13 +68,13 @@ impl Step {
         }
     }
 
-    /// Its rows, into these targets.
+    /// Returns the item that writes this step's rows of `chunk` to `targets`.
     pub(crate) fn rows<'a>(&'a self, chunk: &'a Chunk, targets: &'a [Target]) -> Item<'a> {
         Item::Rows(Rows { chunk, targets, picked: self.picked.as_deref() })
     }
 }
 
-/// How a part travels.
+/// The wire form of a [`Part`]: the table names of each step, and the encoded entry.
 #[derive(Serialize, Deserialize)]
 struct Envelope {
     names: Vec<Vec<Name>>,
@@ -77,6 +82,7 @@ struct Envelope {
 }
 
 impl Part {
+    /// Encodes the batch for sending to the leader.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let items: Vec<Item<'_>> = self.steps.iter().map(Step::item).collect();
         let entry = encode_items(self.stamp, self.database, self.epoch, &items);
@@ -84,22 +90,23 @@ impl Part {
         crate::raft::types::encode(&Envelope { names, entry: entry.to_vec() }).to_vec()
     }
 
+    /// Decodes a batch that [`Part::encode`] wrote, and checks that all of its tables have names.
     pub(crate) fn decode(bytes: &[u8]) -> std::io::Result<Self> {
         let Envelope { names, entry } = crate::raft::types::decode(bytes)?;
         let entry = storage::entry::decode(Bytes::from(entry)).map_err(std::io::Error::other)?;
         if names.len() != entry.operations.len() {
-            return Err(std::io::Error::other("a share names the tables of another number of operations"));
+            return Err(std::io::Error::other("invalid write batch: the number of table name lists differs from the number of operations"));
         }
         let steps = names.into_iter().zip(entry.operations);
         let steps: Vec<Step> = steps.map(|(names, operation)| Step::new(operation, names)).collect();
         if !steps.iter().all(Step::is_coherent) {
-            return Err(std::io::Error::other("a share does not name the tables of its rows"));
+            return Err(std::io::Error::other("invalid write batch: some rows have no table name"));
         }
         Ok(Self { stamp: entry.stamp, database: entry.database, epoch: entry.epoch, steps })
     }
 }
 
-/// Cuts the steps of one share into groups of at most [`PART_BYTES_MAX`].
+/// Splits the steps of a shard batch into groups of at most `bytes_max` estimated bytes, one for each log entry.
 pub(crate) fn cut(steps: Vec<Step>, bytes_max: usize) -> Vec<Vec<Step>> {
     let mut parts = Vec::new();
     let mut open = Vec::new();
@@ -119,7 +126,8 @@ pub(crate) fn cut(steps: Vec<Step>, bytes_max: usize) -> Vec<Vec<Step>> {
     parts
 }
 
-/// A step as it is if it is small enough, else its halves, and so on. What cannot be halved stays as it is.
+/// Halves a step repeatedly until each piece has at most `bytes_max` bytes. A step that cannot be halved is returned as
+/// it is.
 fn halve(step: Step, bytes_max: usize) -> Vec<Step> {
     if step_bytes(&step) <= bytes_max {
         return vec![step];
@@ -149,7 +157,7 @@ fn halve(step: Step, bytes_max: usize) -> Vec<Step> {
     halves.into_iter().flat_map(|half| halve(half, bytes_max)).collect()
 }
 
-/// Some rows of a chunk, with no more targets than they need.
+/// Returns a step with `rows` rows of a chunk, starting at `from`, and with only the targets that they need.
 fn rows_of(chunk: &Chunk, names: &[Name], picked: Option<&[u32]>, from: usize, rows: usize) -> Step {
     let mut used = BTreeMap::new();
     let mut ordinals = Vec::new();
@@ -178,18 +186,18 @@ fn rows_of(chunk: &Chunk, names: &[Name], picked: Option<&[u32]>, from: usize, r
         values: column.values.slice(from, rows),
         absent: column.absent.as_ref().map(|absent| absent.slice(from, rows)),
     };
-    // Columns that are picked from stay whole.
+    // With a row selection, only the selection is sliced and the columns stay whole.
     let columns = if picked.is_some() { chunk.columns.clone() } else { chunk.columns.iter().map(column).collect() };
     let chunk = Chunk { suid: chunk.suid, version: chunk.version, targets, ordinals, keys, columns };
     Step { operation: Operation::Write(chunk), names, picked: picked.map(|picked| picked[from..from + rows].to_vec()) }
 }
 
-/// Bytes of some steps in entries, roughly.
+/// Estimates the encoded size of some steps, in bytes.
 pub(crate) fn bytes_of(steps: &[Step]) -> u64 {
     steps.iter().map(step_bytes).sum::<usize>() as u64
 }
 
-/// Bytes of a step in an entry, roughly.
+/// Estimates the encoded size of a step, in bytes.
 fn step_bytes(step: &Step) -> usize {
     let creation = |creation: &Creation| 32 + creation.name.len() + model::schema::estimate_tag_bytes(&creation.tags);
     match &step.operation {
@@ -211,7 +219,7 @@ fn step_bytes(step: &Step) -> usize {
     }
 }
 
-/// Bytes of some rows of an array, or of all.
+/// Estimates the size of the `picked` rows of an array, or of all rows, in bytes.
 fn array_bytes(array: &ArrayRef, picked: Option<&[u32]>) -> usize {
     let Some(rows) = picked else {
         return array.to_data().get_slice_memory_size().unwrap_or_else(|_| array.get_array_memory_size());
@@ -221,7 +229,7 @@ fn array_bytes(array: &ArrayRef, picked: Option<&[u32]>) -> usize {
         Arrow::Binary => rows.iter().map(|row| array.as_binary::<i32>().value_length(*row as usize) as usize).sum(),
         _ => 0,
     };
-    // Offsets of text have four bytes; bits are counted as bytes.
+    // Types without a fixed byte width count as four bytes, which is the size of a text offset.
     let each = array.data_type().primitive_width().unwrap_or(4);
     text + rows.len() * each + rows.len() / 8
 }
@@ -237,7 +245,7 @@ pub(crate) mod tests {
 
     use super::*;
 
-    /// Rows 0..rows, in tables t0, t1, …, by turns; absent where the row is a multiple of three.
+    /// Builds a write of rows `0..rows` that cycles through tables t0, t1, …. The value of every third row is absent.
     pub(crate) fn step(rows: i64, tables: u32) -> Step {
         let names: Vec<Name> = (0..tables).map(|table| format!("t{table}").into()).collect();
         let absent = BooleanBuffer::from_iter((0..rows).map(|row| row % 3 == 0));
@@ -257,13 +265,13 @@ pub(crate) mod tests {
         Step::new(Operation::Write(chunk), names)
     }
 
-    /// (table, key, value or absent) of all rows of some parts.
+    /// Returns the table, key and value of every row in some entry batches.
     pub(crate) fn rows(parts: &[Vec<Step>]) -> Vec<(String, i64, Option<i32>)> {
         let mut found = Vec::new();
         for step in parts.iter().flatten() {
             let Operation::Write(chunk) = &step.operation else { panic!("{step:?}") };
             let Keys::Given(keys) = &chunk.keys else { panic!("{chunk:?}") };
-            // What has travelled has whole numbers in fewer bytes.
+            // Encoding may have narrowed the integer type.
             let values = arrow::compute::cast(&chunk.columns[0].values, &Arrow::Int32).expect("whole numbers");
             let values = values.as_primitive::<Int32Type>();
             let absent = chunk.columns[0].absent.as_ref().expect("some are absent");
@@ -312,7 +320,7 @@ pub(crate) mod tests {
         assert_eq!(rows(&[back.steps[..1].to_vec()]), rows(&[part.steps[..1].to_vec()]));
         assert_eq!(back.steps[1].names, part.steps[1].names);
         assert!(Part::decode(&part.encode()[..20]).is_err());
-        // Rows and deletes of tables that it does not name.
+        // Rows and deletes whose tables have no name are rejected.
         for step in 0..2 {
             let mut fewer = part.clone();
             fewer.steps[step].names.pop();

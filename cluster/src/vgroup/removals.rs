@@ -1,9 +1,9 @@
-//! Deletes of rows of plain tables that are on their way through the log.
+//! Tracks deletes from plain tables that are proposed but may not be applied yet.
 //!
-//! Apply takes the new cells of an UPDATE as they come. If their row was deleted before, they would be a row of their own,
-//! NULL everywhere else. So the leader, through whom all writes of the vgroup go, leaves out rows that are gone: those that
-//! its vnode does not have any more ([`super::resolve`]), and those of deletes that stand in the log and that the vnode had
-//! not applied yet when it was asked. These are remembered here, for as long as an UPDATE may have missed them.
+//! Applying an UPDATE writes its new cells unconditionally. If the row was deleted earlier, the cells would form a new
+//! row with NULL in all other columns. All writes of a vgroup go through its leader, so the leader omits deleted rows
+//! from an UPDATE. It finds applied deletes in its vnode ([`super::resolve`]). Deletes that were in the log but not
+//! applied at that time are remembered here, for as long as an UPDATE may have missed them.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -11,18 +11,20 @@ use model::command::Operation;
 use model::{Suid, TimeRange};
 use parking_lot::Mutex;
 
-/// The deletes of one vgroup, as its leader proposes them.
+/// The recent deletes that a vgroup's leader has proposed.
 #[derive(Default)]
 pub(crate) struct Removals(Mutex<Known>);
 
+/// The remembered deletes, and the UPDATEs that may still need them.
 #[derive(Default)]
 struct Known {
-    /// By their stamp.
+    /// The deletes, ordered by timestamp.
     deletes: VecDeque<Delete>,
-    /// What the vnode had applied when those began that are being resolved, and how many of them.
+    /// The number of UPDATEs being resolved, by the timestamp that the vnode had applied when they started.
     readers: BTreeMap<u64, usize>,
 }
 
+/// A proposed delete from a plain table.
 struct Delete {
     term: u64,
     hlc: u64,
@@ -30,13 +32,15 @@ struct Delete {
     rows: Rows,
 }
 
+/// The rows that a delete removes.
 enum Rows {
-    /// Ascending.
+    /// Row ids in ascending order.
     Ids(Vec<i64>),
     Range(TimeRange),
 }
 
-/// An UPDATE that is being resolved: what is deleted from now on is remembered for it.
+/// Registers an UPDATE that is being resolved. Deletes that it may have missed are remembered until this guard is
+/// dropped.
 pub(crate) struct Reader<'a> {
     removals: &'a Removals,
     term: u64,
@@ -44,7 +48,8 @@ pub(crate) struct Reader<'a> {
 }
 
 impl Removals {
-    /// Begins to resolve an UPDATE in this term. `applied` tells the stamp up to which the vnode has applied the log.
+    /// Registers an UPDATE that starts resolving in `term`. `applied` returns the timestamp up to which the vnode has
+    /// applied the log.
     pub(crate) fn reader(&self, term: u64, applied: impl FnOnce() -> u64) -> Reader<'_> {
         let mut known = self.0.lock();
         let seen = applied();
@@ -52,7 +57,7 @@ impl Removals {
         Reader { removals: self, term, seen }
     }
 
-    /// Remembers a delete that is about to be proposed.
+    /// Records a delete that is about to be proposed. Ignores other operations.
     pub(crate) fn add(&self, term: u64, hlc: u64, operation: &Operation, applied: u64) {
         let (suid, rows) = match operation {
             Operation::DeleteKeys { suid, keys, .. } => (*suid, Rows::Ids(keys.clone())),
@@ -66,7 +71,7 @@ impl Removals {
 }
 
 impl Known {
-    /// Forgets what every UPDATE sees in the vnode.
+    /// Removes the deletes that every current UPDATE already sees in the vnode.
     fn forget(&mut self, applied: u64) {
         let seen = self.readers.first_key_value().map_or(applied, |(seen, _)| applied.min(*seen));
         while self.deletes.front().is_some_and(|delete| delete.hlc <= seen) {
@@ -76,13 +81,13 @@ impl Known {
 }
 
 impl Reader<'_> {
-    /// In which term it began.
+    /// Returns the term in which the UPDATE started.
     pub(crate) fn term(&self) -> u64 {
         self.term
     }
 
-    /// Which of some rows were deleted since it began; None if none was. What an older term proposed is applied by now, or
-    /// never will be.
+    /// Returns, for each of `rows`, whether it was deleted since the UPDATE started, or `None` if none was. Deletes
+    /// from older terms are ignored, because they are either applied by now or never will be.
     pub(crate) fn deleted(&self, suid: Suid, rows: &[i64]) -> Option<Vec<bool>> {
         let known = self.removals.0.lock();
         let newer = |delete: &&Delete| delete.hlc > self.seen && delete.term == self.term && delete.suid == suid;
@@ -124,7 +129,7 @@ mod tests {
         removals.add(1, 10, &delete(&[1, 5]), 9);
         let early = removals.reader(1, || 9);
         let late = removals.reader(1, || 10);
-        // Applied meanwhile, but not when the first one began.
+        // The first delete is applied by now, but was not when the early UPDATE started.
         removals.add(1, 11, &delete(&[2]), 10);
         assert_eq!(early.deleted(Suid(7), &[5, 6, 2]), Some(vec![true, false, true]));
         assert_eq!(late.deleted(Suid(7), &[5, 6, 2]), Some(vec![false, false, true]));

@@ -1,4 +1,4 @@
-//! A vgroup's replica on this dnode: proposing writes and reading, both as its leader.
+//! A vgroup's replica on this dnode, which proposes writes and serves reads.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -31,47 +31,48 @@ use crate::raft::log_store::NORMAL;
 use crate::raft::types::Answer;
 use crate::world::{Clock, blocking};
 
-/// Rows that are worth a visit to a thread that may block.
+/// The number of rows that one blocking task of a scan produces, so that the thread switch is worth its cost.
 const VISIT_ROWS: usize = 4096;
-/// The same in bytes: each scan has so much in memory, and as much again ahead.
+/// The byte limit for one blocking task of a scan. Each scan holds this much in memory, and prefetches as much again.
 const VISIT_BYTES: usize = 1 << 20;
-/// Bytes of a visit beside which no other is made.
+/// The output size of a blocking task above which a scan stops prefetching.
 const WIDE_BYTES: usize = 4 * VISIT_BYTES;
 
-/// Bytes of a log entry that a paired vgroup leaves free: the other cluster needs them for a row's table and version.
+/// The bytes that a replicated vgroup leaves free in each log entry. The partner cluster needs them for a row's table
+/// and version.
 const PAGE_HEAD_BYTES: usize = 2048;
 
-/// The replica of one vgroup on this dnode.
+/// The replica of one vgroup on this dnode: its Raft group and its vnode.
 pub(crate) struct Replica {
     pub(crate) group: Arc<Group>,
     pub(crate) shard: Arc<Shard>,
     pub(crate) start_ms: i64,
-    /// Entries of the log when it was opened; it is restored when they are applied.
+    /// The last log index when the replica was opened. The replica counts as restored once that index is applied.
     pub(crate) start_index: u64,
     clock: Arc<dyn Clock>,
     uids: Arc<Uids>,
-    /// Held while an entry is stamped and proposed, so that stamps and log have one order.
+    /// Held while an entry is timestamped and proposed, so that timestamps are in log order.
     order: Mutex<Hlc>,
     removals: Removals,
-    /// The term in which everything older is known to be applied: before, names cannot be resolved.
+    /// The term for which all entries of earlier terms are known to be applied. Names cannot be resolved before that.
     ready_term: AtomicU64,
-    /// The epoch of the vgroup's hash range by the catalog.
+    /// The epoch of the vgroup's hash range, according to the catalog.
     epoch: AtomicU64,
-    /// The split that writers wait for, and since when.
+    /// The split transaction that is blocking writers, and the time since which it has done so.
     splitting: parking_lot::Mutex<Option<(u64, Instant)>>,
 }
 
-/// Why a part of a write was not applied.
+/// The reason why a replica did not propose a write or serve a read.
 #[derive(Debug)]
 pub(crate) enum NotWritten {
-    /// Not proposed: this replica does not lead.
+    /// This replica is not the leader or has stopped, so the request may succeed elsewhere.
     Lost(Lost),
-    /// Not proposed: it can never be applied.
+    /// The request was rejected with an error for the client.
     Refused(model::Error),
 }
 
 impl From<Halt> for NotWritten {
-    /// One that is closed is elsewhere, or opened again.
+    /// A closed vnode has moved or is being reopened, so that error can be retried.
     fn from(halt: Halt) -> Self {
         match halt {
             Halt::Closed => Self::Lost(Lost::Stopped(halt.to_string())),
@@ -81,6 +82,7 @@ impl From<Halt> for NotWritten {
 }
 
 impl Replica {
+    /// Creates a replica from its started Raft group and its vnode.
     pub(crate) fn new(group: Arc<Group>, shard: Arc<Shard>, clock: Arc<dyn Clock>, uids: Arc<Uids>) -> Arc<Self> {
         let start_ms = clock.now_ms();
         group.role_changed(start_ms);
@@ -103,11 +105,13 @@ impl Replica {
         })
     }
 
+    /// Returns the id of the vgroup.
     pub(crate) fn id(&self) -> VgroupId {
         self.group.id
     }
 
-    /// Waits, once for each term, until all that earlier leaders committed is applied here. Gives the term.
+    /// Waits, once per term, until all entries that earlier leaders committed are applied here. Returns the term. Fails
+    /// unless this replica is the leader.
     pub(crate) async fn ready(&self) -> Result<u64, Lost> {
         let Some(term) = self.group.leading_term() else {
             return Err(Lost::NotLeader(self.group.leader()));
@@ -119,23 +123,24 @@ impl Replica {
         Ok(term)
     }
 
-    /// Waits until all that was acknowledged before the call is applied here. Nobody but a sole voter acknowledges
-    /// anything, and it has applied it by then: it need not ask itself.
+    /// Waits until all writes acknowledged before the call are applied here. A sole voter needs no read barrier,
+    /// because it applies every write before acknowledging it.
     pub(crate) async fn current(&self) -> Result<(), NotWritten> {
         let current =
             if self.group.alone() { self.ready().await.map(drop) } else { self.group.barrier().await.map(drop) };
         current.map_err(NotWritten::Lost)?;
-        // Its parts take its place, or the catalog that says that it stays whole is on its way.
+        // A split has closed the vgroup for reads. Either its two halves replace it, or a catalog change that aborts
+        // the split is about to arrive.
         let left = self.shard.vnode().is_ok_and(|vnode| vnode.epoch() >= self.epoch.load(Ordering::Acquire) + EPOCHS);
         if left { Err(NotWritten::Lost(Lost::NotLeader(None))) } else { Ok(()) }
     }
 
-    /// Takes up the epoch that the catalog gives the vgroup.
+    /// Sets the epoch that the catalog has for the vgroup.
     pub(crate) fn follow_epoch(&self, epoch: u64) {
         self.epoch.store(epoch, Ordering::Release);
     }
 
-    /// How long writers have waited for the split of this transaction, to the knowledge of this replica.
+    /// Returns how long writers have been blocked by the split `transaction`, measured from the first call for it.
     pub(crate) fn waited_for(&self, transaction: u64) -> Duration {
         let mut splitting = self.splitting.lock();
         match *splitting {
@@ -147,15 +152,17 @@ impl Replica {
         }
     }
 
-    /// Begins an epoch of the vgroup's hash range: what was meant for an older one is refused from there on.
+    /// Starts a new epoch of the vgroup's hash range in the log. Later entries for an older epoch are rejected.
     pub(crate) async fn begin_epoch(&self, vgroup: &Vgroup, epoch: u64, deadline: Instant) -> io::Result<()> {
         let said = self.say(vgroup.database, epoch, &[], self.clock.now_ms(), deadline).await;
         said.map(drop).map_err(|lost| io::Error::other(format!("{lost:?}")))
     }
 
-    /// Deletes whole buckets of time below tick `floor`, if this replica leads. By the log: all replicas lose the same, and what
-    /// is written there later stays.
-    /// Of all relations, or `only` of one.
+    /// Deletes whole time buckets before the retention cutoff `floor`, in all relations or `only` in one. Does nothing
+    /// if another replica is the leader.
+    ///
+    /// The deletes go through the log, so that all replicas delete the same rows, and rows written to those buckets
+    /// later are kept.
     pub(crate) async fn expire(
         &self,
         database: DatabaseId,
@@ -176,13 +183,13 @@ impl Replica {
         if deletes.is_empty() {
             return Ok(());
         }
-        tracing::info!(vgroup = %self.id(), floor, relations = deletes.len(), "deleting what KEEP has left behind");
+        tracing::info!(vgroup = %self.id(), floor, relations = deletes.len(), "deleting data older than KEEP");
         let items: Vec<Item<'_>> = deletes.iter().map(Item::Other).collect();
         let epoch = self.epoch.load(Ordering::Acquire);
         self.say(database, epoch, &items, self.clock.now_ms(), deadline).await.map(drop).map_err(lost)
     }
 
-    /// Returns the children whose TTL has ended at `now_ms`, if this replica leads.
+    /// Returns the child tables whose TTL has expired at `now_ms`. Returns none unless this replica is the leader.
     pub(crate) async fn ended_children(&self, now_ms: i64) -> Result<Vec<String>, model::Error> {
         if self.group.leading_term().is_none() {
             return Ok(Vec::new());
@@ -191,8 +198,10 @@ impl Replica {
         blocking(move || vnode.ended(now_ms)).await.map_err(model::Error::internal)
     }
 
-    /// Drops those of some children whose TTL has still ended at `now_ms`, if this replica leads. Each entry gets a writer and its
-    /// number from `next_seq`, as a client's does, so that the drop reaches the other cluster of a pair.
+    /// Drops the child tables in `names` whose TTL is still expired at `now_ms`, if this replica is the leader.
+    ///
+    /// Each entry gets a writer id and sequence number from `next_seq`, like a client's write, so that the drop is
+    /// replicated to a partner cluster.
     pub(crate) async fn drop_ended(
         &self,
         database: DatabaseId,
@@ -204,7 +213,8 @@ impl Replica {
         const AT_ONCE: usize = 4096;
         let Some(term) = self.group.leading_term() else { return Ok(()) };
         for names in names.chunks(AT_ONCE) {
-            // A name may get another table or more time. So nothing is let into the log between the last look and the drop.
+            // A table could be recreated or get a longer TTL, so no other entry may be proposed between the final check
+            // and the drop.
             let mut hlc = self.order.lock().await;
             let mut say = |operations: &[Operation]| {
                 let (writer, seq) = next_seq();
@@ -222,25 +232,28 @@ impl Replica {
             if self.group.leading_term() != Some(term) {
                 break;
             }
-            tracing::info!(vgroup = %self.id(), tables = drops.len(), "dropping tables whose TTL has ended");
+            tracing::info!(vgroup = %self.id(), tables = drops.len(), "dropping tables whose TTL has expired");
             say(&drops).await.map_err(|lost| self.changing(&lost))?;
         }
         Ok(())
     }
 
-    /// What a client hears of a leader that is lost.
+    /// Returns the error that a client receives when this replica has lost the leadership.
     pub(crate) fn changing(&self, lost: &Lost) -> model::Error {
         model::error!(CannotConnectNow, "the leader of vgroup {} is changing", self.id().0)
             .with_detail(format!("{lost:?}"))
     }
 
-    /// Tells all replicas how far a reader of the log has come. That needs no time, and so spreads no wrong one.
+    /// Records the progress of a log reader on all replicas. The entry does not use the wall clock, so it cannot spread
+    /// a wrong time.
     pub(crate) async fn hear(&self, heard: Heard, deadline: Instant) -> Result<(), Lost> {
         self.say(DatabaseId::default(), 0, &[Item::Other(&Operation::Heard(heard))], 0, deadline).await.map(drop)
     }
 
-    /// Puts what concerns the other cluster of a pair into the log, and waits until it is applied. The entry is stamped no later
-    /// than the other cluster's version `latest`: only the writes of clients let a wrong clock into a vgroup's versions.
+    /// Proposes an entry for replication with the partner cluster, and waits until it is applied.
+    ///
+    /// The wall clock is capped at the partner's version `latest`, so that only client writes can bring a wrong clock
+    /// into a vgroup's versions.
     pub(crate) async fn say_for_pair(
         &self,
         vgroup: &Vgroup,
@@ -254,16 +267,17 @@ impl Replica {
             Applied::Done(_) => Ok(()),
             Applied::Rejected(Rejection::OtherRelation(name)) => Err(model::error!(
                 DuplicateTable,
-                "the two clusters disagree about \"{name}\": it belongs to another table there"
+                "schema conflict between the two clusters on \"{name}\": it belongs to a different table on \
+                     the source"
             )
-            .with_hint("Drop it on one side")),
+            .with_hint("Drop the table on one of the clusters")),
             Applied::Rejected(_) => {
-                Err(model::error!(SerializationFailure, "vgroup {} has changed meanwhile", vgroup.id.0))
+                Err(model::error!(SerializationFailure, "vgroup {} was changed concurrently", vgroup.id.0))
             }
         }
     }
 
-    /// Puts an entry into the log that no client has asked for, and waits until it is applied.
+    /// Proposes an internal entry, which no client has requested, and waits until it is applied.
     async fn say(
         &self,
         database: DatabaseId,
@@ -277,14 +291,15 @@ impl Replica {
             let stamp = Stamp { hlc: hlc.next(time_ms, self.shard.hlc()), ..Stamp::default() };
             let bytes = encode_items(stamp, database, epoch, items);
             if bytes.len() > storage::wal::RECORD_PAYLOAD_BYTES_MAX {
-                return Err(Lost::Stopped(format!("a log entry of {} bytes is too long", bytes.len())));
+                return Err(Lost::Stopped(format!("log entry of {} bytes is too large", bytes.len())));
             }
             self.group.propose(bytes).await?
         };
         self.group.answer_to(proposed, deadline).await
     }
 
-    /// Why this replica cannot serve, if nobody else can either: a sole voter whose vnode has stopped.
+    /// Returns the error of a halted vnode if this replica is the sole voter, in which case no other replica can serve
+    /// the vgroup either.
     pub(crate) fn broken(&self) -> Option<model::Error> {
         if !self.group.alone() {
             return None;
@@ -292,18 +307,18 @@ impl Replica {
         self.halt().map(failed)
     }
 
-    /// Why this replica has stopped by itself, if it has.
+    /// Returns the reason why this replica has stopped on an error, if it has.
     pub(crate) fn stopped(&self) -> Option<String> {
         let halted = self.halt().map(|halt| halt.to_string());
         halted.or_else(|| self.group.fatal().map(|(why, _)| format!("its Raft replica has stopped: {why}")))
     }
 
-    /// Whether opening it again will not do: its files are damaged.
+    /// Returns whether the vnode has halted on corrupt files, which reopening does not fix.
     pub(crate) fn is_damaged(&self) -> bool {
         matches!(self.halt(), Some(Halt::Corrupt { .. }))
     }
 
-    /// Whether the vnode has stopped, which the group may not know yet: it must be opened again.
+    /// Returns whether the vnode has halted and must be reopened. The Raft group may not have noticed yet.
     pub(crate) fn has_halted(&self) -> bool {
         self.halt().is_some()
     }
@@ -313,9 +328,10 @@ impl Replica {
         sound.err().filter(|halt| !matches!(halt, Halt::Closed))
     }
 
-    /// Returns the stamp of the last entry, if there was any. After a crash that entry may be in the log and not applied yet.
+    /// Returns the timestamp of the last entry, if there is one. After a crash, that entry may be in the log but not
+    /// applied yet.
     pub(crate) fn last_stamp(&self) -> Option<u64> {
-        /// Raft's own entries have no stamp, so several are looked at.
+        /// The number of trailing entries to inspect, because Raft's own entries have no timestamp.
         const LOOK_BACK: usize = 16;
         let (vnode, log) = (self.shard.vnode().ok()?, self.group.store.log());
         let pending =
@@ -328,8 +344,10 @@ impl Replica {
         pending.rev().take(LOOK_BACK).find_map(stamp).max(Some(vnode.clock())).filter(|stamp| *stamp > 0)
     }
 
-    /// Turns names into sids, stamps and proposes. Parts that one caller proposes one after the other stand in the
-    /// log in that order. A range delete counts no row below the key that `keep_floors` has for its relation.
+    /// Resolves the table names of an entry batch, timestamps it and proposes it. Batches that one caller proposes in
+    /// sequence keep that order in the log.
+    ///
+    /// A range delete does not count the rows before its relation's retention cutoff in `keep_floors`.
     pub(crate) async fn propose(&self, part: &Part, keep_floors: BTreeMap<Suid, i64>) -> Result<Pending, NotWritten> {
         let term = self.ready().await.map_err(NotWritten::Lost)?;
         let vnode = self.shard.vnode().map_err(NotWritten::from)?;
@@ -353,19 +371,19 @@ impl Replica {
         if bytes.len() > most {
             return Err(NotWritten::Refused(model::error!(
                 StatementTooComplex,
-                "one row or definition makes a log entry of {} bytes, at most {most} are possible",
+                "row or definition is too large: its log entry has {} bytes, the maximum is {most}",
                 bytes.len()
             )));
         }
         for delete in resolved.iter().filter_map(|one| one.delete(&vnode)) {
             self.removals.add(term, stamp.hlc, delete, self.shard.hlc());
         }
-        // A quiet leader waits for its lease, and a snapshot must not have to wait for that.
+        // A quiescent leader may wait for its lease, and must not block a snapshot installation meanwhile.
         drop(vnode);
         self.group.propose(bytes).await.map_err(NotWritten::Lost)
     }
 
-    /// `reads`: it blocks on the disk.
+    /// Resolves the names in an entry batch. Runs on a blocking thread if that `reads` rows from disk.
     async fn resolve(
         &self,
         vnode: &Arc<Vnode>,
@@ -381,26 +399,26 @@ impl Replica {
         resolved.map_err(|error| NotWritten::Refused(model::Error::internal(error)))?.map_err(NotWritten::Refused)
     }
 
-    /// What these names are, after everything that was acknowledged before the call.
+    /// Looks up tables by name. The result reflects all writes acknowledged before the call.
     pub(crate) async fn lookup(&self, names: &[String]) -> Result<Vec<Option<FoundTable>>, NotWritten> {
         self.current().await?;
         self.lookup_applied(names)
     }
 
-    /// The same by what is applied here.
+    /// Looks up tables by name in this replica's applied state, which may be stale.
     pub(crate) fn lookup_applied(&self, names: &[String]) -> Result<Vec<Option<FoundTable>>, NotWritten> {
         let vnode = self.shard.vnode().map_err(NotWritten::from)?;
         Ok(vnode.lookup(names).into_iter().map(|found| found.map(table)).collect())
     }
 
-    /// Reads, after everything that was acknowledged before the call. Batches are made one visit ahead of the reader, on
-    /// a thread that may block; no thread is held while nobody reads.
+    /// Starts a scan that sees all writes acknowledged before the call. Blocking tasks produce the batches one task
+    /// ahead of the consumer, so an idle scan occupies no thread.
     pub(crate) async fn scan(&self, request: ScanRequest) -> Result<RowStream, NotWritten> {
         self.current().await?;
         self.scan_applied(request).await
     }
 
-    /// The same of what is applied here.
+    /// Starts a scan of this replica's applied state, which may be stale.
     pub(crate) async fn scan_applied(&self, request: ScanRequest) -> Result<RowStream, NotWritten> {
         let vnode = self.shard.vnode().map_err(NotWritten::from)?;
         let opened = blocking(move || vnode.scan(request).map(make)).await;
@@ -409,14 +427,14 @@ impl Replica {
         Ok(Box::pin(stream::unfold(Reading::new(made), Reading::next)))
     }
 
-    /// Brings all that is applied to disk.
+    /// Flushes all applied data to disk.
     pub(crate) async fn flush(&self) -> Result<(), model::Error> {
         let vnode = self.shard.vnode().map_err(failed)?;
         let done = blocking(move || vnode.flush().map(drop));
         done.await.map_err(model::Error::internal)?.map_err(failed)
     }
 
-    /// COMPACT, which somebody else may watch and stop.
+    /// Runs COMPACT on the vnode. Other tasks can observe and cancel it through `compaction`.
     pub(crate) async fn compact(&self, compaction: Arc<Compaction>) -> Result<(), model::Error> {
         let vnode = self.shard.vnode().map_err(failed)?;
         let done = blocking(move || vnode.compact_watched(&compaction));
@@ -430,14 +448,14 @@ impl Replica {
     }
 }
 
-/// What one visit to a thread that may block has made.
+/// The output of one blocking task of a scan.
 struct Made {
     batches: VecDeque<Result<RecordBatch, Halt>>,
-    /// None at the end.
+    /// The remainder of the scan, or `None` if it is complete.
     rest: Option<Batches>,
 }
 
-/// Makes some batches: one, or as many small ones as are worth a visit. A small answer is whole after the first.
+/// Reads batches until the row or byte limit of one blocking task is reached. A small scan completes in the first call.
 fn make(mut rest: Batches) -> Made {
     let mut batches = VecDeque::new();
     let (mut rows, mut bytes) = (0, 0);
@@ -445,7 +463,7 @@ fn make(mut rest: Batches) -> Made {
         match rest.next() {
             None => return Made { batches, rest: None },
             Some(batch) => {
-                // An empty batch stands for much work: the reader may have gone meanwhile.
+                // An empty batch follows a lot of work without output. Return, because the consumer may be gone.
                 let enough = batch.as_ref().map_or(true, |batch| batch.num_rows() == 0);
                 rows += batch.as_ref().map_or(0, RecordBatch::num_rows);
                 bytes += batch.as_ref().map_or(0, RecordBatch::get_array_memory_size);
@@ -458,11 +476,12 @@ fn make(mut rest: Batches) -> Made {
     }
 }
 
-/// A scan on its way to the reader, with a visit ahead.
+/// The state of a running scan, which prefetches one blocking task ahead of its consumer.
 struct Reading {
     made: VecDeque<Result<RecordBatch, Halt>>,
     ahead: Option<tokio::task::JoinHandle<Made>>,
-    /// What is left behind rows so wide that two visits at once would take much memory.
+    /// The remainder of the scan if prefetching is off, because the rows are so wide that it would take too much
+    /// memory.
     rest: Option<Batches>,
 }
 
@@ -494,10 +513,10 @@ fn table(found: SeriesInfo) -> FoundTable {
     FoundTable { suid: found.suid, uid: found.uid, tags: found.tags, created_ms: found.created_ms }
 }
 
-/// The answer to an entry of a vgroup.
+/// Extracts the result of a vgroup entry from the state machine's answer.
 pub(crate) fn applied(answer: Answer) -> model::Result<Applied> {
     match answer {
         Answer::Applied(applied) => Ok(applied),
-        other => Err(model::Error::internal(format!("a vgroup answered {other:?}"))),
+        other => Err(model::Error::internal(format!("unexpected result from a vgroup: {other:?}"))),
     }
 }

@@ -1,7 +1,7 @@
-//! Names become sids: the last thing that happens to a write before it stands in the log.
+//! Resolves table names to series ids (sids), which is the leader's last step before it proposes a write.
 //!
-//! What is found here may be gone when the entry is applied; then the vnode rejects it as stale and the gateway asks
-//! again.
+//! A table found here may be gone when the entry is applied. The vnode then rejects the entry as stale, and the dnode
+//! that received the statement retries.
 
 use std::collections::BTreeMap;
 
@@ -16,8 +16,8 @@ use super::part::{Part, Step};
 use super::removals::Reader;
 use crate::hlc::Uids;
 
-/// Whether a part has new cells for stored rows of a plain table. Where a time series has no row it becomes one; here it
-/// must not.
+/// Returns whether an entry batch updates stored rows of a plain table. In a time-series table, a write to a missing
+/// row creates it; in a plain table it must not.
 pub(crate) fn updates_rows(vnode: &Vnode, part: &Part) -> bool {
     part.steps.iter().any(|step| matches!(&step.operation, Operation::Write(chunk) if is_update(vnode, chunk)))
 }
@@ -26,24 +26,24 @@ fn is_update(vnode: &Vnode, chunk: &Chunk) -> bool {
     matches!(chunk.keys, Keys::Given(_)) && chunk.targets.len() == 1 && vnode.gives_row_ids(chunk.suid)
 }
 
-/// Whether a part has deletes, for which resolving reads rows too.
+/// Returns whether an entry batch contains deletes, which read rows during resolution.
 pub(crate) fn deletes_rows(part: &Part) -> bool {
     let deletes = |step: &Step| matches!(step.operation, Operation::DeleteRange { .. } | Operation::DeleteKeys { .. });
     part.steps.iter().any(deletes)
 }
 
-/// What resolving makes of a step.
+/// The result of resolving one step.
 pub(crate) enum Resolved {
-    /// The targets of its rows, which are in the step.
+    /// The resolved targets of a write. The rows stay in the step.
     Rows(Vec<Target>),
-    /// Those of its rows that there still are, and where each stands in its columns.
+    /// The rows of an UPDATE that still exist, and the position of each in the columns.
     Left(Chunk, Vec<u32>),
-    /// All of it.
+    /// A complete resolved operation.
     Whole(Operation),
 }
 
 impl Resolved {
-    /// What is to be encoded: of `step`, which this was made of.
+    /// Returns the item to encode. `step` must be the step that this was resolved from.
     pub(crate) fn item<'a>(&'a self, step: &'a Step) -> Item<'a> {
         match (self, &step.operation) {
             (Self::Rows(targets), Operation::Write(chunk)) => step.rows(chunk, targets),
@@ -55,7 +55,7 @@ impl Resolved {
         }
     }
 
-    /// The delete that it is, if it is one of rows of a plain table.
+    /// Returns the operation if it deletes rows of a plain table.
     pub(crate) fn delete(&self, vnode: &Vnode) -> Option<&Operation> {
         match self {
             Self::Whole(operation @ (Operation::DeleteRange { suid, .. } | Operation::DeleteKeys { suid, .. })) => {
@@ -65,7 +65,7 @@ impl Resolved {
         }
     }
 
-    /// Leaves out the rows of an UPDATE that were deleted since `reader` began.
+    /// Omits the rows of an UPDATE that were deleted since `reader` was registered.
     pub(crate) fn without_deleted(&mut self, step: &Step, reader: &Reader<'_>) {
         let left = match (&*self, &step.operation) {
             (Self::Left(chunk, picked), _) => deleted(chunk, reader).map(|gone| left(chunk, Some(picked), &gone)),
@@ -86,7 +86,7 @@ fn deleted(chunk: &Chunk, reader: &Reader<'_>) -> Option<Vec<bool>> {
     }
 }
 
-/// The rows of a chunk that are not `gone`.
+/// Returns the rows of a chunk that are not marked as `gone`.
 fn left(chunk: &Chunk, picked: Option<&[u32]>, gone: &[bool]) -> Resolved {
     let rows = || (0..gone.len()).filter(|row| !gone[*row]);
     let keys = match &chunk.keys {
@@ -98,11 +98,11 @@ fn left(chunk: &Chunk, picked: Option<&[u32]>, gone: &[bool]) -> Resolved {
     Resolved::Left(Chunk { keys, ordinals, ..chunk.clone() }, picked)
 }
 
-/// The operations of a part as the log wants them.
+/// Resolves all steps of an entry batch to the form that is stored in the log.
 ///
 /// # Errors
 ///
-/// 42P01 for a table that must be there and is not, 42P07 for a name that another relation has.
+/// 42P01 if a required table does not exist, or 42P07 if a name belongs to another relation.
 pub(crate) fn resolve(
     vnode: &Vnode,
     part: &Part,
@@ -126,7 +126,8 @@ fn one(vnode: &Vnode, step: &Step, uids: &Uids, keep_floors: &BTreeMap<Suid, i64
             } else {
                 Tables::Named(step.names.iter().map(ToString::to_string).collect())
             };
-            // Rows that KEEP hides are not counted. They are deleted all the same, or a longer KEEP would bring them back.
+            // Rows hidden by KEEP are not counted. They are still deleted, because a longer KEEP would otherwise bring
+            // them back.
             let visible = TimeRange { min: keep_floors.get(suid).copied().unwrap_or(i64::MIN), max: i64::MAX };
             let found = vnode.resolve_range(*suid, &tables, range.intersect(visible)).map_err(failed)?;
             Operation::DeleteRange { suid: *suid, sids: found.sids, range: *range, counted: found.counted }
@@ -161,7 +162,7 @@ fn write(vnode: &Vnode, chunk: &Chunk, step: &Step, uids: &Uids) -> Result<Resol
 
 fn targets(vnode: &Vnode, chunk: &Chunk, names: &[Name], uids: &Uids) -> Result<Vec<Target>> {
     if names.len() != chunk.targets.len() {
-        return Err(model::Error::internal("a write does not name all of its tables"));
+        return Err(model::Error::internal("the number of table names in a write differs from its number of targets"));
     }
     let found = vnode.find(names);
     let targets = chunk.targets.iter().zip(names).zip(found);
@@ -177,19 +178,19 @@ fn target(suid: Suid, wanted: &Target, name: &str, found: Option<TableId>, uids:
             Ok(Target::Create(creation.into()))
         }
         (_, Target::Existing { .. }) => Err(error!(UndefinedTable, "table \"{name}\" does not exist")
-            .with_detail("The statement gives no tags for it, so it is not created; or it was dropped meanwhile.")
-            .with_hint("give its tags too, or create it first: CREATE TABLE … USING … TAGS (…)")),
+            .with_detail("The table was not created because the statement has no tags for it, or it was dropped concurrently.")
+            .with_hint("Specify its tags in the statement, or create it first: CREATE TABLE … USING … TAGS (…)")),
     }
 }
 
-/// A failure of this dnode's disk as a client sees it.
+/// Converts a storage failure on this dnode to the error that a client receives.
 pub(crate) fn failed(halt: Halt) -> model::Error {
     match &halt {
         Halt::Disk { error, .. } if error.kind() == std::io::ErrorKind::StorageFull => {
             model::error!(DiskFull, "{halt}").with_hint("Free space on the data directory's disk")
         }
         Halt::Disk { .. } => {
-            model::error!(IoError, "{halt}").with_hint("See the server's log; restart it when the disk is sound")
+            model::error!(IoError, "{halt}").with_hint("See the server log, and restart the server once the disk works again")
         }
         Halt::Corrupt { .. } | Halt::Newer { .. } => model::error!(DataCorrupted, "{halt}"),
         Halt::Closed => model::error!(CannotConnectNow, "the vnode is closed"),

@@ -1,4 +1,4 @@
-//! A vnode that can be replaced by a snapshot while others hold on to it.
+//! Holds a vnode so that a snapshot can replace it while other tasks refer to it.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -15,80 +15,81 @@ use crate::raft::network::Checkpoint;
 use crate::raft::types::{Membership, SnapshotMeta, StoredMembership, decode, log_id};
 use crate::world::blocking;
 
-/// How long a snapshot waits for scans of the state that it replaces.
+/// The time that a snapshot installation waits for scans of the old state to end.
 const SCANS_WAIT: Duration = Duration::from_secs(60);
 
-/// The vnode of one replica.
+/// The vnode of one replica, behind a pointer that installing a snapshot replaces.
 pub(crate) struct Shard {
     directory: PathBuf,
     options: VnodeOptions,
     env: Arc<StorageEnv>,
     vnode: RwLock<Option<Arc<Vnode>>>,
-    /// Not below any stamp that was applied here.
+    /// An upper bound on the timestamps of all applied entries.
     hlc: AtomicU64,
-    /// The last entry that all readers of the log have.
+    /// The index of the last entry that all readers of the log have consumed.
     floor: Arc<AtomicU64>,
 }
 
 impl Shard {
-    /// Opens the vnode in `directory`, or makes one.
+    /// Opens the vnode in `directory`, or creates it.
     pub(crate) fn open(directory: PathBuf, options: VnodeOptions, env: Arc<StorageEnv>) -> Result<Arc<Self>, Halt> {
         let vnode = Vnode::open(&directory, options.clone(), env.clone())?;
-        // Entries that are on disk are not applied again: what they were stamped with is known by the vnode alone.
+        // Flushed entries are not applied again, so only the vnode knows their timestamps.
         let hlc = AtomicU64::new(vnode.clock());
         let floor = Arc::new(AtomicU64::new(vnode.bookmarks().floor()));
         Ok(Arc::new(Self { directory, options, env, vnode: RwLock::new(Some(vnode)), hlc, floor }))
     }
 
-    /// The vnode as it is now.
+    /// Returns the current vnode, or `Halt::Closed` if it is closed or being replaced.
     pub(crate) fn vnode(&self) -> Result<Arc<Vnode>, Halt> {
         self.vnode.read().clone().ok_or(Halt::Closed)
     }
 
-    /// Not below any stamp that was applied here.
+    /// Returns an upper bound on the timestamps of all applied entries.
     pub(crate) fn hlc(&self) -> u64 {
         self.hlc.load(Ordering::Acquire)
     }
 
-    /// An entry with this stamp was applied.
+    /// Records that an entry with this timestamp was applied.
     pub(crate) fn stamped(&self, hlc: u64) {
         self.hlc.fetch_max(hlc, Ordering::AcqRel);
     }
 
-    /// The last entry that all readers of the log have, now and later.
+    /// Returns the shared, continuously updated index of the last entry that all readers of the log have consumed.
     pub(crate) fn floor(&self) -> Arc<AtomicU64> {
         Arc::clone(&self.floor)
     }
 
-    /// The readers of this, its vnode, may have moved.
+    /// Updates the readers' index from the bookmarks of `vnode`, which must be this shard's vnode.
     pub(crate) fn heard(&self, vnode: &Vnode) {
         self.floor.store(vnode.bookmarks().floor(), Ordering::Release);
     }
 
-    /// Closes the vnode: it does not flush, whoever wants that does it before. A merge under way is broken off.
+    /// Closes the vnode without flushing it, and aborts any running compaction.
     pub(crate) fn close(&self) {
         if let Some(vnode) = self.vnode.write().take() {
             vnode.leave();
         }
     }
 
-    /// What single columns ask for, to be changed while the vnode is open.
+    /// Returns the per-column storage options, which can be changed while the vnode is open.
     pub(crate) fn columns(&self) -> &ColumnOptions {
         &self.options.columns
     }
 
-    /// Membership as openraft wants it.
+    /// Returns the vnode's membership in openraft's form.
     pub(crate) fn membership(vnode: &Vnode) -> io::Result<StoredMembership> {
         stored(vnode.membership())
     }
 
-    /// What a snapshot holds, as openraft wants it. Its membership is the one of its last entry, and no later one.
+    /// Converts a vnode snapshot's description to openraft's metadata. The membership is the one as of the snapshot's
+    /// last entry.
     pub(crate) fn meta(snapshot: storage::vnode::Snapshot) -> io::Result<SnapshotMeta> {
         let last_log_id = snapshot.position.map(log_id);
         Ok(SnapshotMeta { last_log_id, last_membership: stored(snapshot.membership)? })
     }
 
-    /// Puts the snapshot in `from` in place of the vnode, which is closed meanwhile: readers are told so.
+    /// Replaces the vnode with the snapshot in `from`. Readers get `Halt::Closed` in the meantime.
     pub(crate) async fn install(self: Arc<Self>, from: PathBuf) -> io::Result<()> {
         let old = self.vnode.write().take();
         if let Some(vnode) = old {
@@ -98,7 +99,7 @@ impl Shard {
             while closed.strong_count() > 0 {
                 if Instant::now() > deadline {
                     *self.vnode.write() = closed.upgrade();
-                    let busy = io::Error::new(io::ErrorKind::TimedOut, "scans of the old state do not end");
+                    let busy = io::Error::new(io::ErrorKind::TimedOut, "timed out waiting for running scans to end");
                     return Err(Halt::disk(format!("replace {}", self.directory.display()), busy).into());
                 }
                 tokio::time::sleep(Duration::from_millis(5)).await;
@@ -110,7 +111,7 @@ impl Shard {
     /// Replaces the files of the closed vnode with those in `from`, and opens it again. Blocks.
     fn replace_files(&self, from: &Path) -> Result<(), Halt> {
         let installed = Vnode::install(from, &self.directory, &self.env);
-        // The log as it was at the start says nothing of what comes from a peer.
+        // The log state recorded at startup does not apply to a snapshot from a peer.
         let options = VnodeOptions { log: None, ..self.options.clone() };
         let vnode = Vnode::open(&self.directory, options, self.env.clone())?;
         self.stamped(vnode.clock());
@@ -120,7 +121,7 @@ impl Shard {
     }
 }
 
-/// What a vnode keeps as openraft wants it.
+/// Decodes the membership that a vnode stores into openraft's form.
 fn stored(kept: Option<(storage::wal::Position, bytes::Bytes)>) -> io::Result<StoredMembership> {
     let Some((position, bytes)) = kept else { return Ok(StoredMembership::default()) };
     let membership: Membership = decode(&bytes)?;

@@ -1,5 +1,5 @@
-//! The state machine of a witness: it knows how far the log is applied and who the members are, and nothing of what
-//! entries say. That is in one small file, so that its log can be purged.
+//! The state machine of a witness. It tracks only the applied log id and the membership, and ignores the contents of
+//! entries. This state is saved in one small file, so that the log can be purged.
 
 use std::io;
 use std::sync::Arc;
@@ -15,23 +15,25 @@ use crate::raft::network::Snapshot;
 use crate::raft::types::{Answer, LogId, Payload, SnapshotMeta, StoredMembership, decode, encode, position};
 use crate::world::blocking;
 
-/// What a witness has applied. Clones are the same.
+/// The Raft state machine of a witness. Clones share the same state.
 #[derive(Clone)]
 pub(crate) struct Machine(Arc<Shared>);
 
+/// The state that all clones of a witness's [`Machine`] share.
 struct Shared {
     files: Arc<dyn LogFiles>,
     name: String,
     log: LogStore,
     applied: Mutex<SnapshotMeta>,
-    /// What the file says.
+    /// The state that is saved in the file.
     stored: Mutex<Option<SnapshotMeta>>,
-    /// Held while the file is written, so that no older state is written over a newer one.
+    /// Held while the file is written, so that an older state cannot overwrite a newer one.
     writing: tokio::sync::Mutex<()>,
 }
 
 impl Machine {
-    /// Reads the file `name`. Fails if the log before a later entry is gone: what the witness knew is lost.
+    /// Loads the state from the file `name`. Fails if there is a gap between the file and the log, which means that the
+    /// witness has lost state.
     pub(crate) fn open(files: Arc<dyn LogFiles>, name: String, log: LogStore) -> io::Result<Self> {
         let damaged = |why: &str| io::Error::from(Halt::corrupt(format!("the file {name:?}{why}")));
         let stored: Option<SnapshotMeta> = match read_small(files.as_ref(), &name)? {
@@ -53,7 +55,7 @@ impl Machine {
         Ok(Self(Arc::new(Shared { files, name, log, applied, stored: Mutex::new(stored), writing })))
     }
 
-    /// Entries that were applied since the file was written.
+    /// Returns the number of entries applied since the file was last written.
     pub(crate) fn unstored(&self) -> u64 {
         let index = |meta: &SnapshotMeta| meta.last_log_id.as_ref().map_or(0, |last| last.index);
         let stored = self.0.stored.lock().as_ref().map_or(0, index);
@@ -101,7 +103,7 @@ impl StateMachine for Machine {
         self.store(applied).await
     }
 
-    /// What was truncated for it must be gone for good before, as with the files of a vnode.
+    /// Syncs the log first, because any truncation for this snapshot must be durable before the snapshot is.
     async fn install(&self, meta: &SnapshotMeta, _snapshot: Snapshot) -> io::Result<()> {
         self.0.log.sync().await?;
         self.store(meta.clone()).await?;

@@ -1,4 +1,5 @@
-//! Dates each name, comment and column of a relation by itself, so that a later change of one does not undo an earlier change of another.
+//! Tracks separate modification times for the name, the comment and each column of a relation. When two clusters merge
+//! their schemas, a later change to one of these then does not undo an earlier change to another.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -13,7 +14,8 @@ fn all_columns(relation: &Relation) -> impl Iterator<Item = &Column> {
     relation.columns.iter().chain(&relation.tags)
 }
 
-/// Returns the dates of a relation of this `cluster`, with an entry for every column and tag.
+/// Returns the modification times of a relation that belongs to `cluster`, with an entry for every column and tag.
+/// Entries missing from `stored` get defaults.
 pub(super) fn complete(relation: &Relation, stored: Option<&Arc<RelationDates>>, cluster: u64) -> RelationDates {
     let stored = stored.map(|dates| RelationDates::clone(dates)).unwrap_or_default();
     let column = |column: &Column| {
@@ -23,16 +25,17 @@ pub(super) fn complete(relation: &Relation, stored: Option<&Arc<RelationDates>>,
     RelationDates { columns: all_columns(relation).map(column).collect(), ..stored }
 }
 
-/// Returns the dates of one of this cluster's relations.
+/// Returns the modification times of one of this cluster's relations.
 pub(super) fn of(catalog: &Catalog, relation: &Relation) -> RelationDates {
     complete(relation, catalog.partners.dates.get(&relation.suid), catalog.cluster_id)
 }
 
+/// Stores the modification times of a relation in the catalog.
 pub(super) fn store(catalog: &mut Catalog, suid: Suid, dates: RelationDates) {
     Arc::make_mut(&mut catalog.partners.dates).insert(suid, Arc::new(dates));
 }
 
-/// Dates an ALTER, and forgets the dates of dropped relations.
+/// Records the modification times after an ALTER, and removes those of dropped relations.
 pub(super) fn follow(old: &Catalog, catalog: &mut Catalog, change: &CatalogChange, stamp_ms: i64) {
     let mut dropped: Vec<Suid> = Vec::new();
     match change {
@@ -76,14 +79,15 @@ fn altered(before: &Relation, after: &Relation, dates: RelationDates, (now_ms, c
     }
 }
 
-/// One cluster's version of a relation, with its complete dates.
+/// One cluster's version of a relation, with all of its modification times.
 #[derive(Clone, Copy)]
 pub(super) struct Dated<'a> {
     pub(super) relation: &'a Relation,
     pub(super) dates: &'a RelationDates,
 }
 
-/// Sets `merged` to the later of two values, and returns its date. It stays as it is if the dates are equal.
+/// Sets `merged` to the more recently modified of two values, and returns that time. Leaves `merged` unchanged if the
+/// times are equal.
 fn keep_later<T: Clone>(merged: &mut T, (own, own_ms): (&T, i64), (theirs, their_ms): (&T, i64)) -> i64 {
     match own_ms.cmp(&their_ms) {
         Ordering::Greater => merged.clone_from(own),
@@ -93,8 +97,8 @@ fn keep_later<T: Clone>(merged: &mut T, (own, own_ms): (&T, i64), (theirs, their
     own_ms.max(their_ms)
 }
 
-/// Gives a merged relation the later of each name and comment, puts its columns in the order of their creation, and returns its dates.
-/// `twins` maps the ids of the source's columns to those here.
+/// Resolves each name and comment of a merged relation by last-writer-wins, and sorts its columns by creation time.
+/// Returns the merged modification times. `twins` maps the source's column ids to the local ones.
 pub(super) fn resolve(
     merged: &mut Relation,
     own: Dated<'_>,

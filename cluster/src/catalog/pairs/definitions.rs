@@ -1,4 +1,5 @@
-//! A source's description of a database, and the steps of the catalog that a sink derives from it.
+//! The description of a database that a replication source sends, and the catalog changes that the sink derives from
+//! it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,15 +15,15 @@ use super::join::{Schema, conflict, differences};
 use super::lineage::Lineage;
 use super::ownership::reconcile;
 
-/// The number of columns after which a step ends, since each step is one log entry.
+/// The number of columns after which a batch of schema changes is split, because each batch is one log entry.
 const STEP_COLUMNS: usize = 20_000;
 
-/// A database as its source tells it. All ids are the source's.
+/// The definition of a database, as the replication source sends it. All ids are the source's.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Definitions {
     pub(crate) schema: Schema,
     pub(crate) lineage: Lineage,
-    /// Whether the source gives or gave this database to the sink.
+    /// Whether the source replicates this database to the sink, or has done so before.
     pub(crate) has_given: bool,
     dates: BTreeMap<Suid, Arc<RelationDates>>,
     owners: BTreeMap<Suid, Ownership>,
@@ -37,7 +38,7 @@ pub(crate) struct SharedTable<'a> {
     pub(crate) record: Ownership,
 }
 
-/// The changes that bring a sink's schema up to date, and the conflicts that hold some back.
+/// The changes that bring a sink's schema up to date, and the conflicts that block some of them.
 pub(crate) struct Differences {
     pub(crate) drops: Vec<(String, CatalogChange)>,
     pub(crate) joined: Vec<Joined>,
@@ -45,7 +46,7 @@ pub(crate) struct Differences {
 }
 
 impl Definitions {
-    /// Describes a database to the one that is, or is to be, its `sink`.
+    /// Describes a database for `sink`, its current or future replication sink.
     pub(crate) fn of(catalog: &Catalog, database: &Arc<Database>, sink: Other) -> Self {
         let partner = catalog.partner(database.id).filter(|partner| partner.other == sink);
         let dated =
@@ -60,9 +61,11 @@ impl Definitions {
         }
     }
 
-    /// Returns what is to be dropped and joined, as [`differences`] does, and the conflicts that keep drops back.
+    /// Returns the objects to drop and to merge, as [`differences`] does, and the conflicts that block some of the
+    /// drops.
     ///
-    /// The source may have dropped a plain table that was taken from it by force. That DROP must not take the rows written here since.
+    /// The source may have dropped a plain table that this cluster took over by force. That DROP must not delete the
+    /// rows written here since the takeover.
     pub(crate) fn differences(&self, catalog: &Catalog, own: &Database, twins: &BTreeMap<Suid, Twin>) -> Differences {
         let (drops, mut joined) = differences(own, twins, &self.schema);
         let is_taken_over = |suid: Suid| catalog.ownership(own.id, suid).dispute.is_some();
@@ -74,13 +77,15 @@ impl Definitions {
             _ => true,
         });
         let describe = |(name, _): (String, _)| {
-            conflict(&name, "the source has dropped this plain table without the changes made here since the takeover")
-                .with_hint("Save it here with CREATE TABLE … AS if it is still needed, and drop it")
+            conflict(&name, "the source has dropped this plain table, but has not received the changes made here since the \
+                 takeover")
+                .with_hint("If you still need the table, copy it on this cluster with CREATE TABLE … AS. Then drop it")
         };
         Differences { drops, joined, conflicts: kept.into_iter().map(describe).collect() }
     }
 
-    /// Cuts differences into steps. All renames are in the first one, and relations without a twin come last.
+    /// Splits schema changes into batches of one log entry each. All renames are in the first batch, and relations
+    /// without a local counterpart come last.
     pub(crate) fn steps(
         &self,
         own: &Database,
@@ -120,7 +125,7 @@ impl Definitions {
         SchemaChanges { position: self.lineage.position(), ..SchemaChanges::default() }
     }
 
-    /// Returns the plain tables that are twins in a catalog that has joined this schema.
+    /// Returns the plain tables that exist in both clusters. `catalog` must already have merged this schema.
     pub(crate) fn shared_tables<'a>(&'a self, catalog: &'a Catalog, id: DatabaseId) -> Vec<SharedTable<'a>> {
         let Some((database, inbound)) = catalog.database_by_id(id).zip(catalog.inbound(id)) else { return Vec::new() };
         let plain = self.schema.database.relations.values().filter(|theirs| !theirs.is_time_series());
@@ -138,11 +143,12 @@ impl Definitions {
         shared.collect()
     }
 
-    /// Returns the step that brings owners and SERIAL counters up to date in such a catalog, unless they are.
+    /// Returns the changes that update plain table ownership and SERIAL counters, or `None` if they are up to date.
+    /// `catalog` must already have merged this schema.
     pub(crate) fn plain_step(&self, catalog: &Catalog, id: DatabaseId) -> Option<SchemaChanges> {
         let (cluster, shared, mut step) = (catalog.cluster_id, self.shared_tables(catalog, id), self.empty_step());
         for SharedTable { own, theirs, record } in &shared {
-            // Both clusters decide if both take, and must agree: the older table stays the original.
+            // In an active-active pair both clusters decide, and they must agree: the older table remains the original.
             let is_younger = (own.created_ms, cluster) > (theirs.created_ms, self.schema.cluster);
             let from = catalog.ownership(id, own.suid);
             let to = reconcile(cluster, from, *record, is_younger || catalog.outbound(id).is_none());
@@ -150,7 +156,7 @@ impl Definitions {
         }
         let twins = &catalog.inbound(id)?.twins;
         let paired: BTreeSet<Suid> = twins.values().map(|twin| twin.own).collect();
-        // A table that the source no longer has is this cluster's alone, unless its DROP is in dispute.
+        // A table that the source no longer has belongs to this cluster alone, unless its DROP is disputed.
         let shared: BTreeSet<Suid> = shared.iter().map(|table| table.own.suid).collect();
         for (suid, from) in catalog.ownerships(id).filter(|(suid, _)| !paired.contains(suid)) {
             let term = from.term + u64::from(from.role != Role::Original);

@@ -1,11 +1,13 @@
-//! Joins the source's schema with this cluster's, as state: statements would come back as an echo.
+//! Merges the source's schema into this cluster's. The schema is replicated as state, because replicated statements
+//! would echo back to the source.
 //!
-//! Each side knows which of its relations, views and columns are *twins* of the other's, and says so with its schema. What has no twin
-//! gets one: that of its name, or a new one. What has lost its twin is dropped. Names and comments are those of the side that altered
-//! the relation last. Start reading at [`differences`].
+//! Each cluster maps its relations, views and columns to their counterparts in the other cluster, and sends these
+//! mappings with its schema. An object without a counterpart is mapped to the local object of the same name, or is
+//! created. An object whose counterpart was dropped is dropped too. Names and comments come from the cluster that
+//! altered the relation last. Start reading at [`differences`].
 //!
-//! [`apply`] joins one relation at a time. It serves partners of an older version, and the logs that such versions wrote; between newer
-//! ones `merge.rs` takes its place.
+//! [`apply`] merges one relation at a time. It is used for partners that run an older version, and to replay logs that
+//! such versions wrote. Newer versions use `merge.rs` instead.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,26 +22,27 @@ use serde::{Deserialize, Serialize};
 use super::{ended, inbound, linked};
 use crate::catalog::{database, database_mut, relation};
 
-/// A database as its source tells it.
+/// The schema of a database, as the replication source sends it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Schema {
-    /// Whose.
+    /// The id of the source cluster.
     pub(crate) cluster: u64,
-    /// Of the source's catalog.
+    /// The log index of the source's catalog.
     pub(crate) index: u64,
     pub(crate) database: Arc<Database>,
-    /// What the sink's relations and views are there, if it takes them.
+    /// The source's mappings for the sink's relations and views, if the source also replicates from the sink.
     pub(crate) twins: BTreeMap<Suid, Twin>,
 }
 
 impl Schema {
-    /// What a cluster tells about a database to the one that is its `sink`.
+    /// Describes the schema of a database for its replication `sink`.
     pub(crate) fn of(catalog: &Catalog, database: &Arc<Database>, sink: Other) -> Self {
         let paired = catalog.replication.pairs.get(&database.id).filter(|paired| paired.other == sink);
         let twins = paired.and_then(|paired| Some(paired.inbound.as_ref()?.twins.clone())).unwrap_or_default();
         Self { cluster: catalog.cluster_id, index: catalog.index, database: Arc::clone(database), twins }
     }
 
+    /// Returns the ids of the source cluster and its database.
     pub(crate) fn other(&self) -> Other {
         Other { cluster: self.cluster, database: self.database.id }
     }
@@ -50,7 +53,8 @@ fn suids(database: &Database) -> BTreeSet<Suid> {
     relations.chain(database.views.values().map(|view| view.suid)).collect()
 }
 
-/// What is to be dropped here, by name, because the source has dropped its twin; and what is to be joined after that.
+/// Compares the local database with the source's schema. Returns the objects to drop, with their names, because the
+/// source has dropped their counterparts, and the objects to merge afterwards.
 pub(crate) fn differences(
     own: &Database,
     twins: &BTreeMap<Suid, Twin>,
@@ -78,7 +82,7 @@ pub(crate) fn differences(
         twins.keys().filter(|suid| !theirs.contains(suid)).copied().map(Joined::Forget).collect();
     let is_news = |of: &&Arc<Relation>| twins.get(&of.suid).is_none_or(|twin| twin.version != of.version);
     let mut relations_new: Vec<&Arc<Relation>> = schema.database.relations.values().filter(is_news).collect();
-    // One that is renamed first: a new one may have its old name.
+    // Older relations go first, because a new relation may reuse the old name of a renamed one.
     relations_new.sort_by_key(|relation| relation.suid);
     joined.extend(relations_new.into_iter().map(|of| Joined::Relation(Arc::clone(of), taken.remove(&of.suid))));
     let views_new = schema.database.views.values().filter(|view| !twins.contains_key(&view.suid));
@@ -86,14 +90,15 @@ pub(crate) fn differences(
     (relations.chain(views).collect(), joined)
 }
 
-/// Refuses a schema, by the index of its catalog, that is older than one of which something was taken.
+/// Rejects a schema whose catalog `index` is older than that of a schema already applied.
 pub(crate) fn in_order(index: u64, known: &Inbound) -> Result<()> {
     if index < known.index {
-        fail!(SerializationFailure, "a newer schema of the source was taken before");
+        fail!(SerializationFailure, "a newer schema from the source has already been applied");
     }
     Ok(())
 }
 
+/// Merges one relation or view of the source, or removes its mapping. `index` is the log index of the source's catalog.
 pub(crate) fn apply(catalog: &mut Catalog, link: u64, index: u64, joined: &Joined, stamp_ms: i64) -> Result<()> {
     let (id, known) = (linked(catalog, link).ok_or_else(ended)?, inbound(catalog, link)?);
     in_order(index, known)?;
@@ -116,7 +121,7 @@ pub(crate) fn apply(catalog: &mut Catalog, link: u64, index: u64, joined: &Joine
     Ok(())
 }
 
-/// Returns the twin of a relation, from the one that is known here and the one that the source has told.
+/// Combines the locally `known` mapping of a relation with the one `taken` from the source.
 pub(super) fn combine_twins(known: Option<&Twin>, taken: Option<&Twin>) -> Option<Twin> {
     let mut twin = known.or(taken)?.clone();
     if let Some(taken) = taken.filter(|taken| taken.own == twin.own) {
@@ -125,26 +130,31 @@ pub(super) fn combine_twins(known: Option<&Twin>, taken: Option<&Twin>) -> Optio
     Some(twin)
 }
 
-/// Whether what the source has done at one time counts, and not what was done here at another.
+/// Returns whether the source's change at `theirs_ms` wins over the local change at `own_ms`. The cluster's site breaks
+/// a tie.
 pub(super) fn is_later(catalog: &Catalog, id: DatabaseId, theirs_ms: i64, own_ms: i64) -> bool {
     (theirs_ms, catalog.site(id) == Some(Site::Lower)) > (own_ms, false)
 }
 
+/// Returns the error for a schema conflict between the two clusters over the object `name`.
 pub(crate) fn conflict(name: &str, why: impl std::fmt::Display) -> Error {
-    error!(DatatypeMismatch, "the two clusters disagree about \"{name}\": {why}")
-        .with_hint("Drop or rename on one side what stands in the way")
+    error!(DatatypeMismatch, "schema conflict between the two clusters on \"{name}\": {why}")
+        .with_hint("Drop or rename the conflicting object on one of the clusters")
 }
 
+/// Allocates an id for a new relation or view.
 pub(super) fn new_suid(catalog: &mut Catalog) -> Suid {
     let suid = catalog.next.suid;
     catalog.next.suid = suid.next();
     suid
 }
 
+/// Creates a view of the source locally, or replaces the local view of that name if the source's is newer. Returns the
+/// local suid.
 pub(super) fn join_view(catalog: &mut Catalog, id: DatabaseId, theirs: &View) -> Result<Suid> {
     let owner = database(catalog, id)?;
     if owner.relations.contains_key(&theirs.name) {
-        return Err(conflict(&theirs.name, "it is a view there and a table here"));
+        return Err(conflict(&theirs.name, "it is a view on the source and a table on this cluster"));
     }
     let suid = match owner.views.get(&theirs.name) {
         Some(own) if !is_later(catalog, id, theirs.created_ms, own.created_ms) => return Ok(own.suid),
@@ -183,30 +193,32 @@ fn join_relation(
     if let Some(own) = own {
         owner.relations.remove(&own.name);
     }
-    relation::free(owner, &joined.name).map_err(|_| conflict(&joined.name, "the name is something else here"))?;
+    relation::free(owner, &joined.name).map_err(|_| conflict(&joined.name, "another object on this cluster has this name"))?;
     owner.relations.insert(joined.name.clone(), Arc::new(joined));
     Ok(twin)
 }
 
-/// Returns a new relation that is defined like one of the source, and its twin.
+/// Returns a local copy of a source relation's definition, and its mapping.
 pub(super) fn copy_of(theirs: &Relation, suid: Suid, stamp_ms: i64) -> (Relation, Twin) {
     let columns = theirs.columns.iter().chain(&theirs.tags).map(|column| (column.id, column.id)).collect();
     let relation = Relation { suid, version: 1, created_ms: stamp_ms, ..theirs.clone() };
     (relation, Twin { own: suid, version: 0, copy: theirs.kind == RelationKind::Plain, columns })
 }
 
-/// Makes twins of two relations that were created apart, if they can be.
+/// Maps two relations that were created independently under the same name to each other. Fails if they are
+/// incompatible.
 pub(super) fn namesake(own: &Relation, theirs: &Relation) -> Result<Twin> {
     let why = match (own.kind, theirs.kind) {
-        (RelationKind::Plain, RelationKind::Plain) => "it is a plain table in both, and can be written in one only",
-        (own, theirs) if own != theirs => "it is another kind of table there",
-        _ if own.columns[0].name != theirs.columns[0].name => "its first column has another name there",
+        (RelationKind::Plain, RelationKind::Plain) => "it is a plain table on both clusters, but only one of them can write it",
+        (own, theirs) if own != theirs => "it is a different kind of table on the source",
+        _ if own.columns[0].name != theirs.columns[0].name => "its first column has a different name on the source",
         _ => return Ok(Twin { own: own.suid, ..Twin::default() }),
     };
     Err(conflict(&own.name, why))
 }
 
-/// One relation of two. `twins` are the ids here of their columns and tags, and get those that are new.
+/// Merges the source's version of a relation into the local one. `twins` maps the source's column and tag ids to local
+/// ids, and is updated with new columns.
 pub(super) fn merge(
     own: &Relation,
     theirs: &Relation,
@@ -233,7 +245,7 @@ pub(super) fn merge(
             };
             twins.insert(column.id, id);
             taken.insert(id);
-            // One that was dropped here stays so.
+            // A column that was dropped locally stays dropped.
             if let Some(known) = columns.iter_mut().find(|known| known.id == id) {
                 *known = merge_column(known, column, is_later).map_err(|why| conflict(&own.name, why))?;
             }
@@ -250,7 +262,7 @@ fn merge_column(own: &Column, theirs: &Column, is_later: bool) -> Result<Column,
     let data_type = match (own.data_type, theirs.data_type) {
         (here, there) if here == there || relation::is_wider(here, there) => here,
         (here, there) if relation::is_wider(there, here) => there,
-        (here, there) => return Err(format!("\"{}\" is {there} there and {here} here", own.name)),
+        (here, there) => return Err(format!("column \"{}\" has type {there} on the source and {here} on this cluster", own.name)),
     };
     Ok(Column { id: own.id, data_type, ..if is_later { theirs } else { own }.clone() })
 }

@@ -1,4 +1,5 @@
-//! The TTL of normal and plain tables and the KEEP of super tables travel between paired clusters. The last change of each wins.
+//! Replicates lifetimes between paired clusters: the TTL of normal and plain tables, and the KEEP of super tables. The
+//! latest change to each wins.
 
 use std::collections::BTreeSet;
 
@@ -19,9 +20,10 @@ pub(crate) fn list(catalog: &Catalog, database: &Database) -> Vec<DatedLifetime>
     all.filter(|own| own.lifetime.is_some() || own.time_ms > 0).collect()
 }
 
-/// Whether the other cluster's lifetime of a relation replaces this cluster's.
+/// Returns whether the partner cluster's lifetime for a relation should replace this cluster's.
 pub(crate) fn is_later(catalog: &Catalog, id: DatabaseId, theirs: &DatedLifetime) -> bool {
-    // An undated KEEP was set when each cluster had its own, and must not erase rows that the other one was meant to keep.
+    // A KEEP without a modification time was set before KEEP was replicated. It must not delete rows that the other
+    // cluster was meant to keep.
     if theirs.time_ms == 0 && matches!(theirs.lifetime, Some(Lifetime::KeepMinutes(_))) {
         return false;
     }
@@ -36,7 +38,7 @@ pub(crate) fn is_later(catalog: &Catalog, id: DatabaseId, theirs: &DatedLifetime
     rank(theirs) > rank(&dated(catalog, id, theirs.suid))
 }
 
-/// Takes those of the other cluster's lifetimes that are later.
+/// Applies the partner cluster's lifetimes that are newer than the local ones.
 pub(super) fn take(catalog: &mut Catalog, id: DatabaseId, lifetimes: &[DatedLifetime]) -> Result<()> {
     let suids: BTreeSet<Suid> = database(catalog, id)?.relations.values().map(|relation| relation.suid).collect();
     for theirs in lifetimes {
@@ -50,7 +52,8 @@ pub(super) fn take(catalog: &mut Catalog, id: DatabaseId, lifetimes: &[DatedLife
     Ok(())
 }
 
-/// Dates a lifetime that a change has set, and forgets the dates of the relations that it has dropped.
+/// Records the modification time of a lifetime that `change` has set, and removes the times of the relations that it
+/// has dropped.
 pub(in crate::catalog) fn follow(catalog: &mut Catalog, change: &CatalogChange, stamp_ms: i64) {
     match change {
         CatalogChange::Preset(PresetChange::Lifetime(suid, _)) if catalog.level >= level::PAIR_CHECKS => {

@@ -1,7 +1,8 @@
-//! Joins the changes of the source's schema in one step, so that relations can swap their names or pass them on.
+//! Merges the source's schema changes in one step, so that relations can swap names or take over each other's names.
 //!
-//! Relations that have twins are merged and renamed first. Each remaining one then becomes the twin of the relation that has its name and no
-//! twin yet, or is created. A relation that the clusters disagree about is left out and reported; it does not keep the others back.
+//! Relations that already have a local counterpart are merged and renamed first. Each remaining relation is then mapped
+//! to the unmapped local relation of the same name, or is created. A conflicting relation is skipped and reported, and
+//! does not block the others.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,29 +18,29 @@ use super::partners::partner_mut;
 use super::{ended, inbound, lineage, linked, ownership};
 use crate::catalog::{database, database_mut, relation};
 
-/// A relation as it is to be stored.
+/// A merged relation that is ready to be stored in the catalog.
 struct Merged {
-    /// Its suid at the source.
+    /// The relation's suid on the source.
     source: Suid,
     twin: Twin,
-    /// Its name here so far.
+    /// The relation's local name before the merge.
     old_name: String,
     relation: Relation,
     dates: RelationDates,
 }
 
-/// One join under way.
+/// The state of one schema merge in progress.
 struct Merger<'a> {
     catalog: &'a mut Catalog,
     changes: &'a SchemaChanges,
     database: DatabaseId,
-    /// The id of the source.
+    /// The id of the source cluster.
     source: u64,
     twins: BTreeMap<Suid, Twin>,
     conflicts: Vec<Error>,
 }
 
-/// Takes up changes of the source's catalog, and returns the conflicts that kept some of them out.
+/// Applies the source's schema changes. Returns the conflicts that caused some of them to be skipped.
 pub(crate) fn apply(catalog: &mut Catalog, link: u64, changes: &SchemaChanges, stamp_ms: i64) -> Result<Vec<Error>> {
     let (database, known) = (linked(catalog, link).ok_or_else(ended)?, inbound(catalog, link)?);
     join::in_order(changes.position.index, known)?;
@@ -62,7 +63,7 @@ pub(crate) fn apply(catalog: &mut Catalog, link: u64, changes: &SchemaChanges, s
 }
 
 impl<'a> Merger<'a> {
-    /// Merges the relations that have twins, and returns the others.
+    /// Merges the relations that have a local counterpart, and returns the others.
     fn merge_twins(&mut self) -> Result<Vec<&'a Relation>> {
         let (own, changes) = (Arc::clone(database(self.catalog, self.database)?), self.changes);
         let (mut merged, mut newcomers) = (Vec::new(), Vec::new());
@@ -79,7 +80,7 @@ impl<'a> Merger<'a> {
                 newcomers.push(theirs);
                 continue;
             };
-            // One that was dropped here stays so. One in conflict keeps its old version, and so is tried again.
+            // A locally dropped relation stays dropped. A conflicting one keeps its old version, so that it is retried.
             let own = own.relations.get_by_suid(twin.own);
             let version = if own.is_some() { twin.version } else { theirs.version };
             self.twins.insert(theirs.suid, Twin { version, ..twin.clone() });
@@ -132,7 +133,8 @@ impl<'a> Merger<'a> {
     }
 
     fn merge(&self, own: &Relation, theirs: &Relation, mut twin: Twin) -> Result<Merged> {
-        // The last ALTER decides only where the dates do not, as for changes that an older version has made.
+        // The time of the last ALTER is only a fallback for changes without their own modification time, such as those
+        // made by an older version.
         let is_later = join::is_later(self.catalog, self.database, theirs.altered_ms, own.altered_ms);
         let mut merged = join::merge(own, theirs, &mut twin.columns, is_later)?;
         let (here, there) = (dates::of(self.catalog, own), self.their_dates(theirs));
@@ -164,7 +166,7 @@ impl<'a> Merger<'a> {
     }
 }
 
-/// Finds a relation whose new name is still in use after all of these have been renamed.
+/// Returns the index of a relation whose new name would still be in use after all renames in `merged`.
 fn blocked_rename(own: &model::catalog::Database, merged: &[Merged]) -> Option<usize> {
     let vacated: BTreeSet<&String> = merged.iter().map(|one| &one.old_name).collect();
     let kept = merged.iter().filter(|one| one.relation.name == one.old_name);
@@ -176,10 +178,11 @@ fn blocked_rename(own: &model::catalog::Database, merged: &[Merged]) -> Option<u
 }
 
 fn name_in_use(name: &str) -> Error {
-    conflict(name, "the name is something else here")
+    conflict(name, "another object on this cluster has this name")
 }
 
-/// Makes twins of two relations that were created apart, if they can be.
+/// Maps two relations that were created independently under the same name to each other. Fails if they are
+/// incompatible.
 fn namesake(own: &Relation, theirs: &Relation) -> Result<Twin> {
     if own.kind != RelationKind::Plain || theirs.kind != RelationKind::Plain {
         return join::namesake(own, theirs);
@@ -190,7 +193,7 @@ fn namesake(own: &Relation, theirs: &Relation) -> Result<Twin> {
         columns.map(|of| (of.name.clone(), of.nullable, of.default.clone(), is_key(&of.id))).collect()
     };
     if constraints(own) != constraints(theirs) {
-        return Err(conflict(&own.name, "it has another PRIMARY KEY, NOT NULL or DEFAULT there"));
+        return Err(conflict(&own.name, "it has a different PRIMARY KEY, NOT NULL or DEFAULT on the source"));
     }
     Ok(Twin { own: own.suid, ..Twin::default() })
 }

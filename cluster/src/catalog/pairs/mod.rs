@@ -1,4 +1,5 @@
-//! Replicas and the links of paired databases, as far as they are metadata. The work is done in `node/recovery/pair/`.
+//! Catalog changes for replication between clusters: REPLICA objects and the replication links of databases. The data
+//! is replicated by `node/recovery/pair/`.
 
 pub(crate) mod abandoned;
 mod dates;
@@ -20,10 +21,12 @@ use model::{Catalog, DatabaseId, Error, Result, VgroupId, error, fail, level};
 use super::recovery::standby;
 use super::{database, limits};
 
-/// The note of a replica that [`stop_in_copy`] has stopped.
+/// The note on a replica that [`stop_in_copy`] has stopped. The text is stored in the catalog and compared, so it must
+/// not change.
 pub(crate) const STOPPED_IN_COPY: &str = "this is a copy of the data directory, started under another endpoint. \
     If it replaces the original for good, say ALTER REPLICA ALL RESTART";
 
+/// Applies a change to a replica or a replication link. A standby rejects all such changes.
 pub(super) fn apply(catalog: &mut Catalog, change: &ReplicationChange, stamp_ms: i64) -> Result<Defined> {
     if catalog.is_standby() {
         return Err(standby::read_only());
@@ -41,7 +44,7 @@ pub(super) fn apply(catalog: &mut Catalog, change: &ReplicationChange, stamp_ms:
         }
         ReplicationChange::Drop(name) => {
             if links(catalog, name).next().is_some() {
-                fail!(ObjectInUse, "replica \"{name}\" has got another database meanwhile");
+                fail!(ObjectInUse, "cannot drop replica \"{name}\": a database was added to it concurrently");
             }
             catalog.replication.replicas.remove(name);
         }
@@ -78,7 +81,7 @@ pub(super) fn apply(catalog: &mut Catalog, change: &ReplicationChange, stamp_ms:
     Ok(Defined::Done)
 }
 
-/// Updates the state of pairs after `change` has turned `old` into `catalog`.
+/// Updates the replication state after `change` has turned `old` into `catalog`.
 pub(super) fn follow(old: &Catalog, catalog: &mut Catalog, change: &CatalogChange, stamp_ms: i64) {
     if catalog.level >= level::PARTNERS {
         partners::follow(catalog, change);
@@ -96,7 +99,7 @@ pub(super) fn follow(old: &Catalog, catalog: &mut Catalog, change: &CatalogChang
     lifetimes::follow(catalog, change, stamp_ms);
     abandoned::follow(catalog);
     let replication = &mut catalog.replication;
-    // Of a vgroup that was split.
+    // Remove the notes of vgroups that were split.
     let is_gone = |vgroup: &VgroupId| *vgroup != VgroupId::MNODE && !catalog.vgroups.contains_key(vgroup);
     for paired in replication.pairs.values_mut() {
         if paired.inbound.iter().any(|inbound| inbound.notes.keys().any(is_gone)) {
@@ -105,23 +108,23 @@ pub(super) fn follow(old: &Catalog, catalog: &mut Catalog, change: &CatalogChang
     }
 }
 
-/// 42704.
+/// Returns error 42704 for a replica that does not exist.
 pub(crate) fn no_replica(name: &str) -> Error {
-    error!(UndefinedObject, "replica \"{name}\" does not exist").with_hint("SHOW REPLICAS lists them")
+    error!(UndefinedObject, "replica \"{name}\" does not exist").with_hint("Use SHOW REPLICAS to list the replicas")
 }
 
-/// 55000.
+/// Returns error 55000 for a replication link that no longer exists.
 pub(crate) fn ended() -> Error {
-    error!(ObjectNotInPrerequisiteState, "the link to the other cluster has ended")
+    error!(ObjectNotInPrerequisiteState, "the replication link to the other cluster no longer exists")
 }
 
-/// The databases that a replica takes.
+/// Returns the databases that a replica pulls from its source, each with its inbound link.
 pub(crate) fn links<'a>(catalog: &'a Catalog, replica: &'a str) -> impl Iterator<Item = (DatabaseId, &'a Inbound)> {
     let all = catalog.replication.pairs.iter().filter_map(|(id, paired)| Some((*id, paired.inbound.as_ref()?)));
     all.filter(move |(_, inbound)| inbound.replica == replica)
 }
 
-/// The database that a link of either direction is of.
+/// Returns the database that an inbound or outbound link belongs to.
 pub(crate) fn linked(catalog: &Catalog, link: u64) -> Option<DatabaseId> {
     let has = |paired: &Paired| {
         paired.inbound.iter().map(|of| of.link).chain(paired.outbound.iter().map(|of| of.link)).any(|of| of == link)
@@ -129,14 +132,15 @@ pub(crate) fn linked(catalog: &Catalog, link: u64) -> Option<DatabaseId> {
     catalog.replication.pairs.iter().find(|(_, paired)| has(paired)).map(|(id, _)| *id)
 }
 
-/// Refuses DROP DATABASE of one that is paired: the other cluster would keep its deletes for it, or bring it back.
+/// Rejects DROP DATABASE of a replicated database. Otherwise the partner cluster would keep retaining deletes for it,
+/// or would recreate it.
 pub(super) fn may_drop(catalog: &Catalog, id: DatabaseId) -> Result<()> {
     let name = &database(catalog, id)?.name;
     let way_out = match (catalog.inbound(id), catalog.outbound(id)) {
-        (Some(inbound), _) => format!("ALTER REPLICA {} DROP DATABASE {name} ends that", inbound.replica),
+        (Some(inbound), _) => format!("Stop replicating it first with ALTER REPLICA {} DROP DATABASE {name}", inbound.replica),
         (_, Some(outbound)) => {
             format!(
-                "Remove it from replica {} of {}, or DROP SUBSCRIBER OF DATABASE {name}",
+                "Remove it from replica {} on {}, or run DROP SUBSCRIBER OF DATABASE {name}",
                 outbound.replica, outbound.sink
             )
         }
@@ -145,7 +149,8 @@ pub(super) fn may_drop(catalog: &Catalog, id: DatabaseId) -> Result<()> {
     Err(error!(ObjectInUse, "database \"{name}\" is replicated with another cluster").with_hint(way_out))
 }
 
-/// Stops all replicas in a copy of a data directory. It would confirm changes to the source that the original never gets.
+/// Stops all replicas because the data directory is a copy. The copy would otherwise acknowledge changes to the source
+/// that the original never receives.
 pub(crate) fn stop_in_copy(catalog: &mut Catalog) {
     for replica in catalog.replication.replicas.values_mut() {
         (replica.stopped, replica.note) = (true, Some(STOPPED_IN_COPY.to_owned()));
@@ -156,6 +161,7 @@ pub(crate) fn stop_in_copy(catalog: &mut Catalog) {
     }
 }
 
+/// Applies one ALTER REPLICA action to the definition of a replica.
 pub(crate) fn alter(replica: &mut Replica, alteration: &Alteration) {
     match alteration.clone() {
         Alteration::Source(url, source) => (replica.url, replica.source) = (url, source),
@@ -174,20 +180,22 @@ fn link_in(catalog: &mut Catalog, id: DatabaseId, other: Other, link: u64, repli
     let name = database(catalog, id)?.name.clone();
     catalog.replication.replicas.get_mut(replica).ok_or_else(|| no_replica(replica))?.unwanted.remove(&name);
     match &mut pair(catalog, id, other)?.inbound {
-        Some(known) => fail!(DuplicateObject, "database \"{name}\" is taken by replica \"{}\" already", known.replica),
+        Some(known) => fail!(DuplicateObject, "database \"{name}\" already belongs to replica \"{}\"", known.replica),
         free => *free = Some(Inbound { link, replica: replica.to_owned(), ..Inbound::default() }),
     }
     Ok(())
 }
 
-/// The pair of a database with another one, which it begins if it has none.
+/// Returns the replication state that pairs a database with `other`, and creates it if necessary. Fails if the database
+/// has a different partner.
 fn pair(catalog: &mut Catalog, id: DatabaseId, other: Other) -> Result<&mut Paired> {
     let name = database(catalog, id)?.name.clone();
     let new = || Arc::new(Paired { other, inbound: None, outbound: None });
     let paired = catalog.replication.pairs.entry(id).or_insert_with(new);
     if paired.other != other {
-        return Err(error!(ObjectInUse, "database \"{name}\" is replicated with another one already, and can be with one only")
-            .with_hint(format!("If that is gone for good: DROP REPLICA … FORCE and DROP SUBSCRIBER OF DATABASE {name}, in the cluster that is left")));
+        return Err(error!(ObjectInUse, "database \"{name}\" is already replicated with another database, and can have only one partner")
+            .with_hint(format!("If the old partner is permanently lost, run DROP REPLICA … FORCE and DROP SUBSCRIBER OF \
+                 DATABASE {name} on the surviving cluster")));
     }
     Ok(Arc::make_mut(paired))
 }

@@ -1,12 +1,14 @@
-//! Decides which cluster writes a plain table. Each has its own record of the table, and adopts the other's if that has a higher term.
+//! Decides which cluster may write a plain table. Each cluster has its own ownership record for the table, and adopts
+//! the partner's record if that has a higher term.
 //!
 //! ```text
-//! Original --hands over--> Copy                  Copy --is handed--> Offered --has all rows--> Original
-//! Original --is overruled--> Unchecked --loses nothing--> Stale --is replaced--> Copy
-//!                            Unchecked --has own changes--> Diverged --is emptied--> Stale
+//! Original --transfers ownership--> Copy         Copy --receives ownership--> Offered --has all rows--> Original
+//! Original --is overruled--> Unchecked --would lose no rows--> Stale --rows are replaced--> Copy
+//!                            Unchecked --has local changes--> Diverged --is emptied--> Stale
 //! ```
 //!
-//! A forced takeover makes any table the original, in a new term. So does the first write after its replica was removed.
+//! A forced takeover makes a table the original in a new term, whatever its role. So does the first write after its
+//! replica was removed.
 
 use std::sync::Arc;
 
@@ -15,12 +17,12 @@ use model::{Catalog, DatabaseId, Result, Suid, fail};
 
 use super::partners::partner_mut;
 
-/// Replaces ownership records, and has the twins of the database take rows accordingly.
+/// Replaces ownership records, and updates the database's relation mappings so that only copies receive rows.
 pub(super) fn apply(catalog: &mut Catalog, database: DatabaseId, transfers: &[Transfer]) -> Result<()> {
     for Transfer { suid, from, to } in transfers {
         let Some(name) = catalog.relation(*suid).map(|(_, relation)| relation.name.clone()) else { continue };
         if ![from, to].contains(&&catalog.ownership(database, *suid)) {
-            fail!(SerializationFailure, "the owner of plain table \"{name}\" has changed meanwhile");
+            fail!(SerializationFailure, "ownership of plain table \"{name}\" changed concurrently");
         }
         partner_mut(catalog, database)?.tables.insert(*suid, *to);
     }
@@ -35,8 +37,8 @@ pub(super) fn apply(catalog: &mut Catalog, database: DatabaseId, transfers: &[Tr
     Ok(())
 }
 
-/// Gives a term to the plain tables that this cluster has created, after a forced takeover. They then stay the originals if the lost
-/// cluster returns with tables of the same names.
+/// Gives the plain tables created by this cluster a higher term after a forced takeover. They then remain the originals
+/// if the lost cluster returns with tables of the same names.
 pub(super) fn outrank_namesakes(catalog: &mut Catalog, database: DatabaseId) {
     let relations = catalog.database_by_id(database).into_iter().flat_map(|own| own.relations.values());
     let plain: Vec<Suid> = relations.filter(|own| !own.is_time_series()).map(|own| own.suid).collect();
@@ -47,12 +49,13 @@ pub(super) fn outrank_namesakes(catalog: &mut Catalog, database: DatabaseId) {
     }
 }
 
-/// Returns this cluster's record of a table after it has seen the source's. `yields` decides between two originals of the same term.
+/// Returns this cluster's ownership record for a table, updated with the source's record. If both are originals of the
+/// same term, `yields` means that this cluster gives way.
 pub(super) fn reconcile(cluster: u64, own: Ownership, theirs: Ownership, yields: bool) -> Ownership {
     if own.writer == theirs.writer {
         let dispute = match (own.role, theirs.role) {
             (Role::Original, Role::Diverged) => Some(Role::Diverged),
-            // The source has not given the table up until it has compared its rows.
+            // The source still claims the table until it has compared its rows.
             (Role::Original, Role::Unchecked) => Some(Role::Original),
             _ => None,
         };
@@ -72,15 +75,17 @@ pub(super) fn reconcile(cluster: u64, own: Ownership, theirs: Ownership, yields:
     Ownership { role, dispute: None, ..theirs }
 }
 
-/// Whether a plain table is written here, but the other cluster discards its changes because it keeps its own rows.
+/// Returns whether this cluster writes a plain table whose changes the partner cluster discards, because the partner
+/// keeps its own rows.
 pub(crate) fn is_disputed(catalog: &Catalog, database: DatabaseId, suid: Suid) -> bool {
     // Only an inbound link keeps the records up to date.
     catalog.inbound(database).is_some() && catalog.ownership(database, suid).dispute.is_some()
 }
 
-/// Returns the record of a table that this cluster takes without asking. `checksum` is that of its rows.
+/// Returns the ownership record for a table that this cluster takes over by force. `checksum` is the checksum of its
+/// rows.
 pub(crate) fn claim(cluster: u64, own: Ownership, checksum: u64) -> Ownership {
-    // An operator who keeps a diverged table has decided against the other cluster's deletes.
+    // By keeping a diverged table, the operator has chosen to ignore the other cluster's deletes.
     let inherited = (own.role != Role::Diverged).then_some(checksum);
     Ownership { term: own.term + 1, writer: cluster, inherited, role: Role::Original, dispute: Some(Role::Original) }
 }

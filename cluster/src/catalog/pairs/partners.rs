@@ -1,4 +1,4 @@
-//! Keeps the records of [`model::partner`], and begins links together with them.
+//! Maintains the records of [`model::partner`], and creates replication links together with them.
 
 use std::sync::Arc;
 
@@ -9,10 +9,11 @@ use model::{Catalog, DatabaseId, Result};
 
 use super::{ended, lineage, link_in, linked, merge, ownership, pair, users};
 
+/// Applies a change to the record of a partner cluster.
 pub(super) fn apply(catalog: &mut Catalog, change: &PartnerChange, stamp_ms: i64) -> Result<()> {
     match change {
         PartnerChange::Begin(beginning) => begin(catalog, beginning)?,
-        // The dnode that has proposed it reports the conflicts.
+        // Conflicts are reported by the dnode that proposed the change.
         PartnerChange::Join(link, changes) => drop(merge::apply(catalog, *link, changes, stamp_ms)?),
         PartnerChange::Seen(database, position) => lineage::see(partner_mut(catalog, *database)?, *position),
         PartnerChange::Transfer(database, transfers) => ownership::apply(catalog, *database, transfers)?,
@@ -30,6 +31,7 @@ pub(super) fn apply(catalog: &mut Catalog, change: &PartnerChange, stamp_ms: i64
     Ok(())
 }
 
+/// Returns the partner record of a database for modification, or an error if it has none.
 pub(super) fn partner_mut(catalog: &mut Catalog, database: DatabaseId) -> Result<&mut Partner> {
     catalog.partners.databases.get_mut(&database).map(Arc::make_mut).ok_or_else(ended)
 }
@@ -38,7 +40,8 @@ fn linked_partner(catalog: &mut Catalog, link: u64) -> Result<&mut Partner> {
     partner_mut(catalog, linked(catalog, link).ok_or_else(ended)?)
 }
 
-/// Returns the record of a database's partner. It begins empty if the database had another partner, or none.
+/// Returns the partner record of a database. Creates an empty record if the database had no partner, or a different
+/// one.
 fn remember(catalog: &mut Catalog, database: DatabaseId, other: Other) -> &mut Partner {
     let (has_taken, has_given, sync_suspended, seen, tables, has_lost_rows, check) = Default::default();
     let new = Arc::new(Partner { other, has_taken, has_given, sync_suspended, seen, tables, has_lost_rows, check });
@@ -53,12 +56,12 @@ fn begin(catalog: &mut Catalog, beginning: &Beginning) -> Result<()> {
     let Beginning { database, other, restarts, own_loss, partner_loss, .. } = *beginning;
     let paired = pair(catalog, database, other)?;
     paired.outbound = beginning.outbound.clone().or(paired.outbound.take());
-    // Both clusters may begin the same links at once.
+    // Both clusters may create the same links concurrently.
     let known = paired.inbound.as_ref().map(|inbound| inbound.link);
     let new = beginning.inbound.as_ref().filter(|(link, _)| Some(*link) != known);
     match (new, paired.inbound.as_mut().filter(|_| restarts)) {
         (Some((link, _)), Some(inbound)) => {
-            // A cluster that has lost changes gives out their suids again.
+            // A cluster that has lost changes reuses their suids, so the old mappings are invalid.
             let twins = if own_loss || partner_loss { Default::default() } else { std::mem::take(&mut inbound.twins) };
             let (replica, stopped) = (inbound.replica.clone(), inbound.stopped);
             *inbound = Inbound { link: *link, replica, stopped, twins, ..Inbound::default() };
@@ -73,14 +76,14 @@ fn begin(catalog: &mut Catalog, beginning: &Beginning) -> Result<()> {
     if new.is_some() {
         partner.check = if beginning.needs_check { ContentCheck::Pending(None) } else { ContentCheck::Done };
     } else if beginning.outbound.is_some() && partner.check != ContentCheck::Done {
-        // The rows that only this cluster has travel now.
+        // The rows that only this cluster has are replicated now, so the contents must be compared again.
         partner.check = ContentCheck::Pending(None);
     }
     for record in partner.tables.values_mut() {
         match record.role {
             // The copy may have rows that the original has lost.
             Role::Copy | Role::Stale(_) if partner_loss => (record.role, record.inherited) = (Role::Unchecked, None),
-            // A first copy brings no deletes.
+            // The initial copy does not replicate deletes.
             Role::Copy if new.is_some() => record.role = Role::Stale(0),
             _ => {}
         }
@@ -88,7 +91,7 @@ fn begin(catalog: &mut Catalog, beginning: &Beginning) -> Result<()> {
     ownership::apply(catalog, database, &beginning.transfers)
 }
 
-/// Keeps the records in step with the links, also with those that an older version has begun.
+/// Keeps the partner records consistent with the replication links, including links that an older version created.
 pub(super) fn follow(catalog: &mut Catalog, change: &CatalogChange) {
     let is_older_join =
         matches!(change, CatalogChange::Replication(change) if matches!(**change, ReplicationChange::Join(..)));

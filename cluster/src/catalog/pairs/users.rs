@@ -1,4 +1,4 @@
-//! Users that travel between two clusters: of each name the last change wins.
+//! Replicates users between two clusters. For each user name, the latest change wins.
 
 use std::collections::BTreeSet;
 
@@ -10,12 +10,13 @@ use model::replication::UserState;
 
 use crate::catalog::ROOT;
 
-/// The number of dropped users whose names are remembered, so that another cluster does not bring them back.
+/// The number of dropped user names that are remembered, so that the partner cluster does not recreate them.
 const DROPPED_MAX: usize = 4096;
 
-/// Dates every user that a change has created, altered or dropped, whether or not the cluster is paired yet.
+/// Records the modification time of every user that `change` has created, altered or dropped, even if the cluster has
+/// no partner yet.
 pub(super) fn follow(old: &Catalog, catalog: &mut Catalog, change: &CatalogChange, stamp_ms: i64) {
-    // Users of the other cluster come with their dates, and those of a backup are not new.
+    // Users from the partner cluster come with their own times, and users from a backup are not new changes.
     let is_imported = matches!(change, CatalogChange::Replication(_) | CatalogChange::Recovery(_));
     if is_imported || (old.users == catalog.users && old.presets.users == catalog.presets.users) {
         return;
@@ -41,14 +42,14 @@ pub(super) fn follow(old: &Catalog, catalog: &mut Catalog, change: &CatalogChang
     }
 }
 
-/// Records a change of a user, and returns its date.
+/// Records that a user was changed, and returns the modification time.
 pub(super) fn date(catalog: &mut Catalog, name: &str, stamp_ms: i64) -> i64 {
     let time_ms = catalog.replication.users_ms.entry(name.to_owned()).or_default();
     *time_ms = stamp_ms.max(*time_ms + 1);
     *time_ms
 }
 
-/// Returns the state of every name that a user has or had. `root` is each cluster's own.
+/// Returns the state of every current or dropped user except `root`, which is not replicated.
 pub(crate) fn states(catalog: &Catalog) -> Vec<UserState> {
     let names: BTreeSet<&String> = catalog.users.keys().chain(catalog.replication.users_ms.keys()).collect();
     names.into_iter().filter(|name| *name != ROOT).map(|name| state(catalog, name)).collect()
@@ -60,7 +61,7 @@ fn state(catalog: &Catalog, name: &str) -> UserState {
     UserState { name: name.to_owned(), time_ms: time_ms.unwrap_or(0), user }
 }
 
-/// Returns the state of a name together with the user's settings.
+/// Returns the state of a user together with the user's settings.
 pub(crate) fn record(catalog: &Catalog, name: &str) -> UserRecord {
     UserRecord {
         state: state(catalog, name),
@@ -74,19 +75,21 @@ fn rights(state: &UserState) -> Option<User> {
     state.user.clone().map(|user| User { created_ms: 0, ..user })
 }
 
-/// Whether two records differ in anything but their dates.
+/// Returns whether two user records differ in anything but their times.
 pub(crate) fn differ(one: &UserRecord, other: &UserRecord) -> bool {
     rights(&one.state) != rights(&other.state) || one.settings != other.settings
 }
 
-/// Whether the source's state of a name is later than the one here. The site is this cluster's.
+/// Returns whether the source's state of a user is newer than the local one. `site` is this cluster's site, which
+/// breaks a tie.
 pub(crate) fn is_later(catalog: &Catalog, theirs: &UserState, site: Site) -> bool {
     let own = state(catalog, &theirs.name);
     let wins_a_tie = site == Site::Lower && rights(theirs) != rights(&own);
     theirs.name != ROOT && (theirs.time_ms, wins_a_tie) > (own.time_ms, false)
 }
 
-/// The same of a record. Older versions did not send settings, so in a tie the side that has some wins.
+/// Returns whether the source's user record is newer than the local one. Older versions did not send settings, so in a
+/// tie the record with settings wins.
 pub(crate) fn is_later_record(catalog: &Catalog, theirs: &UserRecord, site: Site) -> bool {
     let own = record(catalog, &theirs.state.name);
     let wins_a_tie = site == Site::Lower && differ(theirs, &own);
@@ -94,14 +97,14 @@ pub(crate) fn is_later_record(catalog: &Catalog, theirs: &UserRecord, site: Site
     theirs.state.name != ROOT && (age(theirs), wins_a_tie) > (age(&own), false)
 }
 
-/// Takes up a user of a source that sends no settings.
+/// Applies a user from a source that sends no settings, if it is newer than the local one.
 pub(super) fn take(catalog: &mut Catalog, theirs: &UserState, site: Site) {
     if is_later(catalog, theirs, site) {
         replace(catalog, theirs, false);
     }
 }
 
-/// Takes up a user with its settings.
+/// Applies a user and its settings from the source, if they are newer than the local ones.
 pub(super) fn take_record(catalog: &mut Catalog, theirs: &UserRecord, site: Site) {
     if !is_later_record(catalog, theirs, site) {
         return;
@@ -115,7 +118,8 @@ pub(super) fn take_record(catalog: &mut Catalog, theirs: &UserRecord, site: Site
     catalog.presets.users.insert(name.clone(), theirs.settings.clone());
 }
 
-/// Sessions know their user by the time of its creation. That changes only if the user `was_dropped` in between, which ends them.
+/// Replaces the local user with the source's. Sessions identify their user by its creation time, so that time changes
+/// only if the user `was_dropped` in between, which ends those sessions.
 fn replace(catalog: &mut Catalog, theirs: &UserState, was_dropped: bool) {
     let own_ms = catalog.users.remove(&theirs.name).map(|own| own.created_ms);
     if let Some(user) = &theirs.user {

@@ -1,4 +1,4 @@
-//! Applies [`ArchivalChange`]s, and gives the cluster's archive to databases as they appear.
+//! Applies [`ArchivalChange`]s, and enables the cluster-wide WAL archive for new databases.
 
 use model::archival::{ArchivalChange, ClusterArchive};
 use model::catalog::{CatalogChange, Database};
@@ -8,9 +8,12 @@ use super::archive::{self, INTERVAL_S};
 use super::{is_untouched, standby};
 use crate::catalog::database;
 
-/// Processes of one dnode whose stop cuts are accepted. A cut stays unread for as long as its store is unreachable.
+/// The number of a dnode's past processes whose final archive segments are accepted. A segment stays unread for as long
+/// as its object store is unreachable.
 const STOP_AUTHORS_MAX: usize = 64;
 
+/// Applies a change to the cluster-wide archive setting, a DROP DATABASE lock, the authors of final segments or a
+/// standby's source.
 pub(super) fn apply(catalog: &mut Catalog, change: &ArchivalChange, stamp_ms: i64) -> Result<()> {
     match change {
         ArchivalChange::SetClusterArchive { url, interval_s, seed } => {
@@ -35,7 +38,8 @@ pub(super) fn apply(catalog: &mut Catalog, change: &ArchivalChange, stamp_ms: i6
     Ok(())
 }
 
-/// Refuses to drop an archived database whose writers are not locked out: they may have been acknowledged after its last cut.
+/// Rejects dropping an archived database unless its writers are locked out. Otherwise writes could be acknowledged
+/// after the last archive segment.
 pub(in crate::catalog) fn admit(catalog: &Catalog, change: &CatalogChange) -> Result<()> {
     let CatalogChange::DropDatabase { database: id } = change else { return Ok(()) };
     let is_locked = catalog.archival.drop_locks.contains_key(id);
@@ -45,12 +49,12 @@ pub(in crate::catalog) fn admit(catalog: &Catalog, change: &CatalogChange) -> Re
     let name = &database(catalog, *id)?.name;
     Err(error!(
         ObjectNotInPrerequisiteState,
-        "database \"{name}\" is not dropped: its archive may lack the last writes"
+        "cannot drop database \"{name}\": its WAL archive may lack the latest writes"
     )
     .with_hint("Run the statement again"))
 }
 
-/// Returns the databases that are archived in the cluster's store, except those with a remote log.
+/// Returns the databases that use the cluster-wide WAL archive, except those with a remote WAL.
 pub(crate) fn in_cluster_archive(catalog: &Catalog) -> Vec<DatabaseId> {
     let url = catalog.archival.cluster.as_ref().map(|setting| &setting.url);
     let archives = catalog.recovery.archives.iter();
@@ -66,7 +70,8 @@ pub(crate) fn unarchived(catalog: &Catalog) -> impl Iterator<Item = &Database> {
     all.filter(|database| needs_archive(catalog, database) && !catalog.recovery.archives.contains_key(&database.id))
 }
 
-/// An empty `postgres` needs none: its base would be the newest backup of a store that a new cluster is about to be restored from.
+/// Returns whether a database should be archived. An empty `postgres` database is not, because its base backup would
+/// become the newest backup in an object store that a new cluster is about to restore from.
 fn needs_archive(catalog: &Catalog, database: &Database) -> bool {
     !catalog.is_standby() && !is_untouched(database)
 }
@@ -88,8 +93,8 @@ fn set_cluster_archive(
         (Some(url), _) => url.to_owned(),
         (None, Some(old)) => old.url,
         (None, None) => {
-            return Err(error!(ObjectNotInPrerequisiteState, "the cluster has no archive")
-                .with_hint("Give WAL_ARCHIVE 'url' together with ARCHIVE_INTERVAL"));
+            return Err(error!(ObjectNotInPrerequisiteState, "the cluster has no WAL archive")
+                .with_hint("Specify WAL_ARCHIVE 'url' together with ARCHIVE_INTERVAL"));
         }
     };
     catalog.archival.cluster = Some(ClusterArchive { url: new_url, interval_s, seed });
@@ -102,12 +107,13 @@ fn set_cluster_archive(
 
 fn give_cluster_archive(catalog: &mut Catalog, database: DatabaseId, stamp_ms: i64) -> Result<()> {
     let Some(ClusterArchive { url, interval_s, seed }) = catalog.archival.cluster.clone() else { return Ok(()) };
-    // The time keeps apart two copies of a cluster, whose seeds and counters are equal.
+    // The timestamp distinguishes two copies of a cluster, which have the same seed and counter.
     let timeline = seed ^ catalog.recovery.last_archive.rotate_right(20) ^ stamp_ms.cast_unsigned();
     archive::set(catalog, database, (Some(&url), Some(interval_s)), timeline, stamp_ms)
 }
 
-/// Archives the databases that need an archive in `catalog` and needed none in `old`: new, restored and promoted ones.
+/// Starts archiving the databases that need an archive in `catalog` but did not in `old`: new, restored and promoted
+/// databases.
 pub(super) fn follow(old: &Catalog, catalog: &mut Catalog, stamp_ms: i64) {
     if catalog.archival.cluster.is_none() {
         return;

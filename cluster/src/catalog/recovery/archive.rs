@@ -1,19 +1,20 @@
-//! WAL_ARCHIVE: how far the archive of a database is, and the DDL that it has not got yet.
+//! The catalog state of WAL_ARCHIVE: the progress of each database's archive, and the DDL that is not archived yet.
 
 use std::sync::Arc;
 
 use model::recovery::{Archived, Archiving, Edit, Gap, Health};
 use model::{Catalog, DatabaseId, Result, error};
 
-/// ARCHIVE_INTERVAL where none is said.
+/// The default ARCHIVE_INTERVAL, in seconds.
 pub(crate) const INTERVAL_S: u32 = 10;
 
-/// Steps of DDL that wait for a store which cannot be reached.
+/// The maximum number of DDL changes that are kept while the object store is unreachable.
 const EDITS_MAX: usize = 10_000;
 
-/// Gaps that are remembered.
+/// The number of archive gaps that are remembered.
 const GAPS_MAX: usize = 20;
 
+/// Sets the archive URL or interval of a database. An empty URL disables archiving, and a new URL starts `timeline`.
 pub(super) fn set(
     catalog: &mut Catalog,
     database: DatabaseId,
@@ -34,14 +35,15 @@ pub(super) fn set(
             Archiving { number, url, timeline, until_ms: stamp_ms, ..Archiving::default() }
         }
         (None, _) => {
-            return Err(error!(ObjectNotInPrerequisiteState, "the log of database \"{name}\" is not archived")
-                .with_hint("Say WAL_ARCHIVE 'url' beside ARCHIVE_INTERVAL"));
+            return Err(error!(ObjectNotInPrerequisiteState, "database \"{name}\" has no WAL archive")
+                .with_hint("Specify WAL_ARCHIVE 'url' together with ARCHIVE_INTERVAL"));
         }
     };
     recovery.archives.insert(database, Archiving { interval_s, ..own });
     Ok(())
 }
 
+/// Records a report from the archiver of `timeline`: a new author, a written segment, its health or a gap.
 pub(super) fn hear(catalog: &mut Catalog, timeline: u64, news: &Archived) {
     let Some(own) = catalog.recovery.archives.values_mut().find(|own| own.timeline == timeline) else { return };
     match news {
@@ -53,7 +55,7 @@ pub(super) fn hear(catalog: &mut Catalog, timeline: u64, news: &Archived) {
         Archived::Cut { .. } => {}
         Archived::Health(health) => own.health = health.clone(),
         Archived::Gap { reason, timeline } => {
-            // Without a base nothing of this timeline could be restored: the gap before it goes on.
+            // Without a base backup, nothing in this timeline could be restored, so the previous gap simply continues.
             if let Some((_, newest_ms)) = own.bases_ms.take() {
                 own.gaps.push(Gap { from_ms: own.until_ms.max(newest_ms), to_ms: None, reason: reason.clone() });
                 own.gaps.drain(..own.gaps.len().saturating_sub(GAPS_MAX));
@@ -63,7 +65,7 @@ pub(super) fn hear(catalog: &mut Catalog, timeline: u64, news: &Archived) {
     }
 }
 
-/// Writes down what a change has done to archived databases, so that a restore finds the schema of any millisecond.
+/// Records the schema changes of archived databases, so that a restore can find the schema as of any millisecond.
 pub(super) fn note_edits(old: &Catalog, catalog: &mut Catalog, stamp_ms: i64) {
     for (name, now) in &catalog.databases {
         let Some(own) = catalog.recovery.archives.get_mut(&now.id) else { continue };

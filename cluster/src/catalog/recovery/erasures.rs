@@ -1,11 +1,11 @@
-//! Keeps the [`Erasure`]s of archived databases until a cut has them.
+//! Keeps the [`Erasure`]s of archived databases until they are written to an archive segment.
 
 use std::sync::Arc;
 
 use model::ddl_log::{Erasure, PendingErasure};
 use model::{Catalog, DatabaseId};
 
-/// The most erasures of one database that wait for a cut.
+/// The maximum number of erasures per database that wait for the next archive segment.
 const PENDING_MAX: usize = 10_000;
 
 /// Records a statement that is about to run. It runs no earlier than the millisecond after `stamp_ms`.
@@ -14,14 +14,14 @@ pub(super) fn record(catalog: &mut Catalog, database: DatabaseId, statement: &st
     let pending = catalog.erasures.entry(database).or_default();
     let statement = match pending.len() {
         PENDING_MAX.. => return,
-        count if count + 1 == PENDING_MAX => format!("{statement} -- further ones up to the next cut are not listed"),
+        count if count + 1 == PENDING_MAX => format!("{statement} -- further statements before the next archive segment are not listed"),
         _ => statement.to_owned(),
     };
     let erasure = Erasure { time_ms: stamp_ms + 1, statement };
     pending.push(Arc::new(PendingErasure { timeline: archiving.timeline, cut: archiving.cuts, erasure }));
 }
 
-/// Forgets the erasures that are in the store, and those whose timeline has ended.
+/// Removes the erasures that are already archived, and those whose timeline has ended.
 pub(super) fn prune(catalog: &mut Catalog) {
     catalog.erasures.retain(|database, pending| {
         let Some(archiving) = catalog.recovery.archives.get(database) else { return false };
@@ -30,7 +30,7 @@ pub(super) fn prune(catalog: &mut Catalog) {
     });
 }
 
-/// Returns the erasures for the next cut of a database.
+/// Returns the erasures to include in the next archive segment of a database.
 pub(crate) fn pending(catalog: &Catalog, database: DatabaseId) -> Vec<Erasure> {
     catalog.erasures.get(&database).into_iter().flatten().map(|of| of.erasure.clone()).collect()
 }

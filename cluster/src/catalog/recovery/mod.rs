@@ -1,4 +1,5 @@
-//! Backups, restores, archives of the log and a standby, as far as they are metadata. The work is done in `node/recovery/`.
+//! Catalog changes for backups, restores, WAL archives and standby clusters. The jobs themselves run in
+//! `node/recovery/`.
 
 pub(crate) mod archival;
 mod archive;
@@ -21,12 +22,13 @@ use super::{ROOT, moves};
 pub(crate) use archive::INTERVAL_S;
 pub(crate) use restore::is_untouched;
 
-/// Backups under way: each may keep replaced runs on the disks.
+/// The maximum number of concurrent backups. Each one may keep obsolete runs on disk.
 pub(crate) const BACKUPS_MAX: usize = 16;
 
-/// Outcomes that are kept.
+/// The number of finished backups and restores whose outcome is kept.
 const OUTCOMES_MAX: usize = 256;
 
+/// Applies a change that concerns a backup, restore, WAL archive or standby.
 pub(super) fn apply(catalog: &mut Catalog, change: &RecoveryChange, stamp_ms: i64) -> Result<Defined> {
     match change {
         RecoveryChange::BackUp(backup) => return back_up(catalog, backup, stamp_ms),
@@ -40,9 +42,10 @@ pub(super) fn apply(catalog: &mut Catalog, change: &RecoveryChange, stamp_ms: i6
         }
         RecoveryChange::Failed(transaction, dnode, why) => {
             let error = Error::from(why.clone());
-            // Nobody waits for a base, and a client may have gone.
+            // Raise an alert, because no client waits for a base backup, and the client of another job may have
+            // disconnected.
             if end(catalog, *transaction, Err(error.clone())) == Defined::Done {
-                moves::alert(catalog, *dnode, "failed", format!("backup or restore {transaction}: {error}"), stamp_ms);
+                moves::alert(catalog, *dnode, "failed", format!("backup or restore transaction {transaction} failed: {error}"), stamp_ms);
             }
         }
         RecoveryChange::Users(users, time_ms) => take_users(catalog, users, *time_ms),
@@ -80,7 +83,7 @@ pub(super) fn apply(catalog: &mut Catalog, change: &RecoveryChange, stamp_ms: i6
     Ok(Defined::Done)
 }
 
-/// What follows from any change that has made `catalog` of `old`.
+/// Updates restores and WAL archives after any change has turned `old` into `catalog`.
 pub(super) fn follow(old: &Catalog, catalog: &mut Catalog, stamp_ms: i64) {
     restore::settle(catalog);
     archival::follow(old, catalog, stamp_ms);
@@ -89,7 +92,7 @@ pub(super) fn follow(old: &Catalog, catalog: &mut Catalog, stamp_ms: i64) {
     stores::note_abandoned(old, catalog);
 }
 
-/// Forgets what is known of a database that is gone.
+/// Removes the backup and archive state of a dropped database.
 pub(super) fn forget(catalog: &mut Catalog, database: DatabaseId) {
     catalog.recovery.archives.remove(&database);
     catalog.recovery.backed_up.remove(&database);
@@ -97,13 +100,13 @@ pub(super) fn forget(catalog: &mut Catalog, database: DatabaseId) {
     catalog.archival.drop_locks.remove(&database);
 }
 
-/// The backups under way, with their transactions.
+/// Returns the backups in progress, with their transaction ids.
 pub(crate) fn backups(catalog: &Catalog) -> impl Iterator<Item = (u64, &Backup)> {
     let all = catalog.work.transactions.iter();
     all.filter_map(|(id, own)| if let Purpose::Backup(backup) = &own.purpose { Some((*id, backup)) } else { None })
 }
 
-/// The same of restores.
+/// Returns the restores in progress, with their transaction ids.
 pub(crate) fn restores(catalog: &Catalog) -> impl Iterator<Item = (u64, &Arc<Restore>)> {
     catalog.work.transactions.iter().filter_map(|(id, own)| match &own.purpose {
         Purpose::Restore(restore) => Some((*id, restore)),
@@ -111,7 +114,7 @@ pub(crate) fn restores(catalog: &Catalog) -> impl Iterator<Item = (u64, &Arc<Res
     })
 }
 
-/// Ends a backup or a restore, unless somebody has.
+/// Ends a backup or restore and records its outcome. Does nothing if it has already ended.
 pub(super) fn end(catalog: &mut Catalog, transaction: u64, outcome: Result<Vec<String>>) -> Defined {
     if catalog.work.transactions.remove(&transaction).is_none() {
         return Defined::Existed;
@@ -125,8 +128,8 @@ pub(super) fn end(catalog: &mut Catalog, transaction: u64, outcome: Result<Vec<S
 fn back_up(catalog: &mut Catalog, backup: &Backup, stamp_ms: i64) -> Result<Defined> {
     backup.databases.iter().try_for_each(|id| super::database(catalog, *id).map(drop))?;
     if backups(catalog).count() >= BACKUPS_MAX {
-        return Err(error!(ConfigurationLimitExceeded, "{BACKUPS_MAX} backups are under way already")
-            .with_hint("SHOW TRANSACTIONS lists them; one BACKUP takes any number of databases"));
+        return Err(error!(ConfigurationLimitExceeded, "too many backups: {BACKUPS_MAX} are already in progress")
+            .with_hint("Use SHOW TRANSACTIONS to list them. One BACKUP statement can include any number of databases"));
     }
     Ok(Defined::Transaction(moves::begin(catalog, Purpose::Backup(backup.clone()), stamp_ms)))
 }
@@ -141,8 +144,8 @@ fn backed_up(catalog: &mut Catalog, database: DatabaseId, timeline: Option<u64>,
     }
 }
 
-/// A restore adds the users that are missing; a standby has those of its source and no others. Whoever runs this cluster stays its
-/// root.
+/// Imports users from a backup or archive. A restore only adds the missing users, while a standby replaces its users
+/// with the source's. This cluster's `root` is always kept.
 fn take_users(catalog: &mut Catalog, users: &[User], time_ms: i64) {
     if let Some(standby) = &mut catalog.recovery.standby {
         if time_ms <= standby.users_ms {

@@ -1,4 +1,4 @@
-//! WAL_REMOTE: an archive of the log that writers wait for.
+//! The catalog state of WAL_REMOTE. A remote WAL is a WAL archive that writers wait for before they are acknowledged.
 
 use model::catalog::CatalogChange;
 use model::presets::{Owner, PresetChange};
@@ -8,6 +8,7 @@ use model::{Catalog, DatabaseId, Result, error};
 use super::standby;
 use crate::catalog::database;
 
+/// Enables the remote WAL of a database with the given linger time, or disables it if `linger_ms` is `None`.
 pub(super) fn set(catalog: &mut Catalog, id: DatabaseId, linger_ms: Option<u32>) -> Result<()> {
     database(catalog, id)?;
     match linger_ms {
@@ -18,7 +19,8 @@ pub(super) fn set(catalog: &mut Catalog, id: DatabaseId, linger_ms: Option<u32>)
     Ok(())
 }
 
-/// Refuses any change that has made `catalog` of `old`, if a remote log could not go on as it is.
+/// Rejects a change from `old` to `catalog` that would break a remote WAL, by adding replicas or by replacing its
+/// archive.
 pub(in crate::catalog) fn check(old: &Catalog, catalog: &Catalog) -> Result<()> {
     for id in catalog.remote_logs.keys() {
         let own = database(catalog, *id)?;
@@ -28,26 +30,26 @@ pub(in crate::catalog) fn check(old: &Catalog, catalog: &Catalog) -> Result<()> 
         let number = |of: &Catalog| of.recovery.archives.get(id).map(|archive| archive.number);
         if number(catalog).is_none() || number(catalog) != number(old) {
             let name = &own.name;
-            return Err(error!(ObjectInUse, "the remote log of database \"{name}\" needs its archive as it is")
-                .with_hint("Another session has changed it meanwhile: see SHOW WAL ARCHIVE"));
+            return Err(error!(ObjectInUse, "cannot change the WAL archive of database \"{name}\": its remote WAL depends on it")
+                .with_hint("Another session changed the archive concurrently; see SHOW WAL ARCHIVE"));
         }
     }
     Ok(())
 }
 
-/// Whose cuts have what a change does.
+/// Identifies the WAL archives that must record a catalog change.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Concern {
-    /// Those of one database.
+    /// The archive of one database.
     Database(DatabaseId),
-    /// All that are encrypted.
+    /// All encrypted archives, which also record the users.
     Users,
-    /// None, or the step sees to that itself.
+    /// No archive, or the operation archives the change itself.
     Nobody,
 }
 
 impl Concern {
-    /// By the catalog before it.
+    /// Returns the archives that `change` affects. `catalog` is the state before the change.
     pub(crate) fn of(catalog: &Catalog, change: &CatalogChange) -> Self {
         use CatalogChange::{
             AlterDatabase, AlterRelation, CreateRelation, CreateView, DropRelation, DropUser, DropView, Preset, PutUser,

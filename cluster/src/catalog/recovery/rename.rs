@@ -1,7 +1,7 @@
 //! ALTER DATABASE … RENAME TO. The catalog refers to databases by id, so only the name and the text of views change.
 //!
-//! A store finds a database by the name in its backups. An archived database therefore gets a new base in the same step; its
-//! timeline goes on without a gap.
+//! A database is found in an object store by the name in its backups. An archived database therefore starts a new base
+//! backup in the same step. Its timeline continues without a gap.
 
 use std::sync::Arc;
 
@@ -13,13 +13,14 @@ use model::{Catalog, DatabaseId, Result, error, fail};
 use super::{back_up, backups, standby};
 use crate::catalog::{FIRST_DATABASE, database, free_name};
 
-/// Returns a backup under way that includes the database. If it ended after the new base, the old name would count as the newest.
+/// Returns the transaction of a running backup that includes the database. If that backup ended after the new base
+/// backup, the old name would appear to be the newest.
 pub(crate) fn backup_under_way(catalog: &Catalog, id: DatabaseId) -> Option<u64> {
     let includes = |backup: &Backup| backup.databases.is_empty() || backup.databases.contains(&id);
     backups(catalog).find(|(_, backup)| includes(backup)).map(|(transaction, _)| transaction)
 }
 
-/// Refuses a rename for the reasons that waiting does not remove.
+/// Checks a rename for the errors that waiting would not resolve.
 pub(crate) fn check(catalog: &Catalog, rename: &DatabaseRename) -> Result<()> {
     if catalog.is_standby() {
         return Err(standby::read_only());
@@ -38,18 +39,19 @@ pub(crate) fn check(catalog: &Catalog, rename: &DatabaseRename) -> Result<()> {
     free_name(catalog, &rename.name, false)
 }
 
-/// Renames a database. Returns the transaction of its new base, named `base`, if its log is archived.
+/// Renames a database. If it has a WAL archive, also starts a base backup with the id `base` and returns its
+/// transaction.
 pub(super) fn apply(catalog: &mut Catalog, rename: &DatabaseRename, base: &str, stamp_ms: i64) -> Result<Defined> {
     check(catalog, rename)?;
     let mut renamed = Database::clone(database(catalog, rename.database)?);
     let old = std::mem::replace(&mut renamed.name, rename.name.clone());
     if let Some(transaction) = backup_under_way(catalog, rename.database) {
-        return Err(error!(ObjectInUse, "database \"{old}\" cannot be renamed while it is backed up")
+        return Err(error!(ObjectInUse, "database \"{old}\" cannot be renamed while it is being backed up")
             .with_hint(format!("Try again when transaction {transaction} has ended: see SHOW TRANSACTIONS")));
     }
     for view in renamed.views.values_mut() {
         let Some(query) = rename.views.get(&view.suid) else {
-            return Err(error!(SerializationFailure, "view \"{}\" was defined while \"{old}\" was renamed", view.name)
+            return Err(error!(SerializationFailure, "view \"{}\" was created while database \"{old}\" was being renamed", view.name)
                 .with_hint("Run the statement again"));
         };
         Arc::make_mut(view).query.clone_from(query);

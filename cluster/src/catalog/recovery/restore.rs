@@ -1,4 +1,5 @@
-//! RESTORE: a database gets new ids and places, and is shown when its replicas are built.
+//! The catalog state of RESTORE. A restored database gets new ids and replica placements, and becomes visible once its
+//! replicas are built.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -13,12 +14,12 @@ use super::{end, restores, standby};
 use crate::catalog::split::EPOCHS;
 use crate::catalog::{FIRST_DATABASE, drop_database, free_name, limits, moves, placement};
 
-/// Whether a database is the one that every cluster is founded with, and as empty.
+/// Returns whether a database is the initial `postgres` database and is still empty.
 pub(crate) fn is_untouched(database: &Database) -> bool {
     database.name == FIRST_DATABASE && database.relations.is_empty() && database.views.is_empty()
 }
 
-/// Whether the database that has a name may give way to a restored one.
+/// Returns whether a restored database may take this name, replacing any database that has it.
 fn gives_way(catalog: &Catalog, name: &str) -> bool {
     catalog.is_standby() || catalog.database(name).is_none_or(|database| is_untouched(database))
 }
@@ -27,6 +28,7 @@ fn hint(hint: &str) -> impl Fn(Error) -> Error {
     move |error| error.with_hint(hint)
 }
 
+/// Starts a restore: assigns new ids, places the vgroups and returns the transaction.
 pub(super) fn begin(
     catalog: &mut Catalog,
     mut restore: Restore,
@@ -35,7 +37,7 @@ pub(super) fn begin(
 ) -> Result<Defined> {
     let name = &restore.slice.database.name;
     if !gives_way(catalog, name) {
-        free_name(catalog, name, false).map_err(hint("RESTORE DATABASE … AS another name puts it beside"))?;
+        free_name(catalog, name, false).map_err(hint("Use RESTORE DATABASE … AS to restore it under another name"))?;
     }
     free_name(catalog, name, true)?;
     match restore.follow {
@@ -51,11 +53,11 @@ pub(super) fn begin(
     limits::options(options)?;
     database.id = catalog.next.database;
     catalog.next.database = database.id.next();
-    // Above all that their vnodes have seen, and never 1, which would found an empty group.
+    // The epoch must exceed all that the vnodes have seen. It must not be 1, which would initialize an empty group.
     vgroups.iter_mut().for_each(|vgroup| vgroup.epoch += EPOCHS);
     let id = database.id;
     place(catalog, &mut restore.slice, |_, _| true)
-        .map_err(hint("Start more dnodes, or ask for fewer replicas: WITH (REPLICA = 1)"))?;
+        .map_err(hint("Start more dnodes, or request fewer replicas: WITH (REPLICA = 1)"))?;
     if let Some(DatabasePresets { settings, lifetimes }) = presets.cloned() {
         let renamed = |suid| if restore.follow.is_some() { Some(suid) } else { restore.suids.get(&suid).copied() };
         let lifetimes = lifetimes.into_iter().filter_map(|(suid, own)| Some((renamed(suid)?, own))).collect();
@@ -64,9 +66,9 @@ pub(super) fn begin(
     Ok(Defined::Transaction(moves::begin(catalog, Purpose::Restore(Arc::new(restore)), stamp_ms)))
 }
 
-/// Gives the chosen vgroups of a restore new ids and replicas. The catalog stays as it is if that fails.
+/// Assigns new ids and replicas to the chosen vgroups of a restore. Leaves the catalog unchanged on failure.
 fn place(catalog: &mut Catalog, slice: &mut Slice, is_chosen: impl Fn(&Catalog, &Vgroup) -> bool) -> Result<()> {
-    // Placing counts what the catalog shows.
+    // Placement counts only visible vgroups, so add the pending ones to a copy of the catalog.
     let mut shown = catalog.clone();
     shown.vgroups.extend(catalog.parts().map(|part| (part.id, part.clone())));
     for vgroup in slice.vgroups.iter_mut().filter(|vgroup| is_chosen(catalog, vgroup)) {
@@ -84,7 +86,8 @@ fn place(catalog: &mut Catalog, slice: &mut Slice, is_chosen: impl Fn(&Catalog, 
     Ok(())
 }
 
-/// Places the vgroups of a restore again that wait for a dnode, if others can take them. Their replicas are built from the start.
+/// Moves the vgroups of a restore that are waiting for a dnode to other dnodes, if possible. Their replicas are then
+/// built from scratch.
 fn relocate(catalog: &mut Catalog, transaction: u64, restore: &Restore) {
     let mut moved = restore.clone();
     if place(catalog, &mut moved.slice, |catalog, vgroup| !catalog.awaited_dnodes(vgroup).is_empty()).is_err() {
@@ -98,7 +101,7 @@ fn relocate(catalog: &mut Catalog, transaction: u64, restore: &Restore) {
     }
 }
 
-/// Gives relations and views new suids: the old ones may be in use here.
+/// Assigns new suids to the restored relations and views, because the old ones may be in use in this cluster.
 fn rename(catalog: &mut Catalog, restore: &mut Restore) {
     let Restore { slice, suids, .. } = restore;
     let mut renew = |suid: &mut Suid| {
@@ -112,6 +115,7 @@ fn rename(catalog: &mut Catalog, restore: &mut Restore) {
     slice.numbers = Numbers { suid: catalog.next.suid, serials: serials.collect() };
 }
 
+/// Records that a replica of a restore has been built, and which damaged data it found.
 pub(super) fn built(catalog: &mut Catalog, transaction: u64, replica: u64, damaged: &[String]) {
     if let Some(Purpose::Restore(restore)) = catalog.work.transactions.get_mut(&transaction).map(|own| &mut own.purpose)
     {
@@ -119,7 +123,7 @@ pub(super) fn built(catalog: &mut Catalog, transaction: u64, replica: u64, damag
     }
 }
 
-/// Ends the restores that are done, and those that never will be.
+/// Ends the restores that have finished or can no longer succeed.
 pub(super) fn settle(catalog: &mut Catalog) {
     let all: Vec<_> = restores(catalog).map(|(id, restore)| (id, Arc::clone(restore))).collect();
     for (id, restore) in all {
@@ -136,7 +140,8 @@ pub(super) fn settle(catalog: &mut Catalog) {
     }
 }
 
-/// Whether most replicas are, and nobody else answers. Those get theirs from the rest.
+/// Returns whether a majority of the vgroup's replicas is built and all others are unreachable. Those are rebuilt from
+/// the majority later.
 fn is_built(catalog: &Catalog, restore: &Restore, vgroup: &Vgroup) -> bool {
     let (built, rest): (Vec<&Replica>, Vec<_>) = vgroup.vnodes().partition(|of| restore.built.contains_key(&of.id));
     built.len() > rest.len() && rest.iter().all(|replica| catalog.work.silent.contains_key(&replica.dnode))
@@ -148,24 +153,25 @@ fn check(catalog: &Catalog, restore: &Restore) -> Result<()> {
         if let Some(leaves) = vgroup.replicas.iter().find(|replica| catalog.work.draining(replica.dnode).is_some()) {
             return Err(error!(
                 SerializationFailure,
-                "dnode {} was dropped while \"{name}\" was restored", leaves.dnode.0
+                "dnode {} was dropped while database \"{name}\" was being restored", leaves.dnode.0
             )
             .with_hint("Run the statement again"));
         }
         if vgroup.vnodes().filter_map(|replica| restore.built.get(&replica.id)).collect::<BTreeSet<_>>().len() > 1 {
             fail!(
                 DataCorrupted,
-                "the replicas of \"{name}\" would differ: the store does not give all of them the same"
+                "the restored replicas of database \"{name}\" differ: the object store returned different \
+                     data to them"
             );
         }
     }
     if !gives_way(catalog, name) {
-        fail!(DuplicateDatabase, "database \"{name}\" has got tables while it was restored");
+        fail!(DuplicateDatabase, "tables were created in database \"{name}\" while it was being restored");
     }
     Ok(())
 }
 
-/// Gives what is damaged.
+/// Makes a restored database visible in the catalog. Returns descriptions of the damaged data that the restore found.
 fn show(catalog: &mut Catalog, restore: &Restore) -> Result<Vec<String>> {
     let database = &restore.slice.database;
     if let Some(old) = catalog.database(&database.name).map(|old| old.id) {
@@ -180,7 +186,7 @@ fn show(catalog: &mut Catalog, restore: &Restore) -> Result<Vec<String>> {
     Ok(restore.built.values().flatten().cloned().collect::<BTreeSet<_>>().into_iter().collect())
 }
 
-/// None below these is given out from now on.
+/// Advances the suid and SERIAL counters to at least `numbers`, so that lower values are never allocated again.
 pub(super) fn take_numbers(catalog: &mut Catalog, numbers: &Numbers) {
     catalog.next.suid = catalog.next.suid.max(numbers.suid);
     for (suid, column, next) in &numbers.serials {

@@ -7,9 +7,10 @@ use model::{Catalog, Result, error, fail};
 use super::back_up;
 use crate::catalog::limits;
 
-/// The most schedules of a cluster.
+/// The maximum number of backup schedules in a cluster.
 const SCHEDULES_MAX: usize = 64;
 
+/// Creates or drops a backup schedule, or advances its status and optionally starts its backup.
 pub(super) fn apply(catalog: &mut Catalog, change: &ScheduleChange, stamp_ms: i64) -> Result<Defined> {
     match change {
         ScheduleChange::Create { name, if_not_exists: true, .. } if catalog.backup_schedules.contains_key(name) => {
@@ -21,7 +22,7 @@ pub(super) fn apply(catalog: &mut Catalog, change: &ScheduleChange, stamp_ms: i6
             None if *if_exists => return Ok(Defined::Existed),
             None => {
                 return Err(error!(UndefinedObject, "backup schedule \"{name}\" does not exist")
-                    .with_hint("SHOW BACKUP SCHEDULES lists them"));
+                    .with_hint("Use SHOW BACKUP SCHEDULES to list the schedules"));
             }
         },
         ScheduleChange::Advance { id, from, to, backup } => {
@@ -49,8 +50,8 @@ fn create(catalog: &mut Catalog, name: &str, schedule: &Schedule) -> Result<()> 
         fail!(DuplicateObject, "backup schedule \"{name}\" already exists");
     }
     if schedules.len() >= SCHEDULES_MAX {
-        return Err(error!(ConfigurationLimitExceeded, "the cluster has {SCHEDULES_MAX} backup schedules already")
-            .with_hint("One schedule takes any number of databases"));
+        return Err(error!(ConfigurationLimitExceeded, "too many backup schedules: the cluster already has {SCHEDULES_MAX}")
+            .with_hint("One schedule can include any number of databases"));
     }
     // The shorter retention would delete the backups that the other schedule promises to keep.
     let url = &schedule.options.url;
@@ -60,7 +61,7 @@ fn create(catalog: &mut Catalog, name: &str, schedule: &Schedule) -> Result<()> 
     };
     let conflicts = |other: &Schedule| other.options.url == *url && other.retention != schedule.retention;
     if let Some((other, _)) = schedules.iter().find(|(_, other)| conflicts(other) && overlaps(other)) {
-        let message = format!("backup schedule \"{other}\" saves the same databases to {url} with another retention");
+        let message = format!("backup schedule \"{other}\" backs up the same databases to {url} with a different retention");
         return Err(error!(InvalidParameterValue, "{message}")
             .with_hint("Give both the same KEEP_BACKUPS and KEEP_DAYS, or different URLs"));
     }

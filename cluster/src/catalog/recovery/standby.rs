@@ -1,4 +1,4 @@
-//! A standby: a cluster whose databases are another one's, and change only as that one's archives say.
+//! The catalog state of a standby: a read-only cluster that replays the WAL archives of a source cluster.
 
 use std::collections::BTreeMap;
 
@@ -13,18 +13,19 @@ use super::{end, restores};
 use crate::catalog::split::EPOCHS;
 use crate::catalog::{ROOT, database, database_mut, drop_database};
 
-/// 25006.
+/// Returns error 25006 for a write on a standby.
 pub(crate) fn read_only() -> Error {
-    error!(ReadOnlySqlTransaction, "this cluster is a standby, and takes no writes")
-        .with_hint("PROMOTE STANDBY ends that")
+    error!(ReadOnlySqlTransaction, "this cluster is a standby and does not accept writes")
+        .with_hint("Run PROMOTE STANDBY to make it writable")
 }
 
-/// 55000.
+/// Returns error 55000 for a standby command on a cluster that is not a standby.
 pub(crate) fn none() -> Error {
-    error!(ObjectNotInPrerequisiteState, "this cluster is no standby")
+    error!(ObjectNotInPrerequisiteState, "this cluster is not a standby")
 }
 
-/// Refuses what would make a standby differ from its source. Its dnodes and replicas are its own.
+/// Rejects changes that would make a standby differ from its source. A standby still manages its own dnodes and
+/// replicas.
 pub(in crate::catalog) fn admit(catalog: &Catalog, change: &CatalogChange) -> Result<()> {
     use CatalogChange::{
         AlterRelation, CreateDatabase, CreateRelation, CreateView, DropDatabase, DropRelation, DropView, Split,
@@ -35,38 +36,41 @@ pub(in crate::catalog) fn admit(catalog: &Catalog, change: &CatalogChange) -> Re
     if differs && catalog.is_standby() { Err(read_only()) } else { Ok(()) }
 }
 
-/// Refuses a change of a user that the next cut would undo. The dnode that was asked checks this, because older versions apply it.
+/// Rejects a change to a user that the next archive segment would undo. The dnode that receives the statement checks
+/// this, not the state machine, because older versions would apply the change.
 pub(crate) fn check_user_change(catalog: &Catalog, name: &str) -> Result<()> {
     let follows_users = catalog.recovery.standby.as_ref().is_some_and(|standby| standby.users_ms > 0);
     if follows_users && name != ROOT {
         return Err(error!(
             ReadOnlySqlTransaction,
-            "cannot change user \"{name}\": a standby has the users of its source"
+            "cannot change user \"{name}\": a standby copies its users from its source"
         )
         .with_hint("Run the statement on the source, or after PROMOTE STANDBY"));
     }
     Ok(())
 }
 
+/// Returns the standby state for modification, or an error if the cluster is not a standby.
 pub(super) fn of(catalog: &mut Catalog) -> Result<&mut Standby> {
     catalog.recovery.standby.as_mut().ok_or_else(none)
 }
 
-/// Only an empty cluster can: relations keep their suids, since the entries that follow name them.
+/// Makes this cluster a standby of `cluster`. It must be empty, because relations keep the suids that the replayed log
+/// entries refer to.
 pub(super) fn begin(catalog: &mut Catalog, options: &RestoreOptions, cluster: u64) -> Result<()> {
     if catalog.is_standby() {
         return Err(read_only());
     }
     if cluster == catalog.cluster_id {
-        fail!(ObjectNotInPrerequisiteState, "the newest backup in {} is this cluster's own", options.url);
+        fail!(ObjectNotInPrerequisiteState, "cannot become a standby: the newest backup in {} was made by this cluster", options.url);
     }
     let restored = restores(catalog).map(|(_, restore)| &restore.slice.database);
     if let Some(own) =
         catalog.databases.values().map(|own| &**own).filter(|own| !is_untouched(own)).chain(restored).next()
     {
         return Err(error!(ObjectNotInPrerequisiteState, "only an empty cluster can become a standby")
-            .with_detail(format!("This one uses database \"{}\".", own.name))
-            .with_hint("Found a new cluster for it"));
+            .with_detail(format!("Database \"{}\" is in use on this cluster.", own.name))
+            .with_hint("Create a new cluster for the standby"));
     }
     let standby = Standby { options: options.clone(), cluster, databases: BTreeMap::new(), users_ms: 0, trouble: None };
     catalog.recovery.standby = Some(standby);
@@ -78,6 +82,8 @@ fn state(catalog: &mut Catalog, id: DatabaseId) -> Result<&mut Followed> {
     of(catalog)?.databases.get_mut(&name).ok_or_else(none)
 }
 
+/// Applies a schema change from the source to a standby database, and advances its counters and vgroup epochs. The
+/// standby keeps its own REPLICA and VGROUPS.
 pub(super) fn redefine(
     catalog: &mut Catalog,
     id: DatabaseId,
@@ -102,6 +108,7 @@ pub(super) fn redefine(
     Ok(())
 }
 
+/// Records how far a standby database has replayed its archive. Drops the database if the source has `dropped` it.
 pub(super) fn followed(catalog: &mut Catalog, id: DatabaseId, cut: u64, until_ms: i64, dropped: bool) -> Result<()> {
     let own = state(catalog, id)?;
     own.until_ms = own.until_ms.max(until_ms);
@@ -114,7 +121,8 @@ pub(super) fn followed(catalog: &mut Catalog, id: DatabaseId, cut: u64, until_ms
     Ok(())
 }
 
-/// Changes the source. Each database is restored again from the heir, which need not have an empty `postgres`.
+/// Switches the standby to the source cluster `heir`. Each database is restored again from the new source, which need
+/// not have an empty `postgres` database.
 pub(super) fn follow_heir(catalog: &mut Catalog, heir: u64) -> Result<()> {
     let empty = catalog.databases.values().find(|own| is_untouched(own)).map(|own| own.name.clone());
     let standby = of(catalog)?;
@@ -123,6 +131,7 @@ pub(super) fn follow_heir(catalog: &mut Catalog, heir: u64) -> Result<()> {
     Ok(())
 }
 
+/// Applies PROMOTE STANDBY: makes the cluster writable and cancels its restores.
 pub(super) fn promote(catalog: &mut Catalog) -> Result<()> {
     catalog.recovery.standby.take().ok_or_else(none)?;
     for id in restores(catalog).map(|(id, _)| id).collect::<Vec<_>>() {

@@ -1,13 +1,15 @@
-//! Keeps the record of the stores that this cluster has written to.
+//! Records the object stores that this cluster has written to.
 
 use model::recovery::Health;
 use model::stores::MarkedStore;
 use model::{Catalog, level};
 
-/// The number of stores that are remembered. A job that backs up to a new prefix every day must not grow the catalog for ever.
+/// The number of object stores that are remembered. A job that backs up to a new prefix every day must not grow the
+/// catalog without bound.
 const STORES_MAX: usize = 256;
 
-/// Records that a store holds the cluster's mark. Beyond the limit, forgets the oldest store that no archive uses.
+/// Records that an object store contains this cluster's marker. Above the limit, forgets the oldest store that no
+/// archive uses.
 pub(super) fn mark(catalog: &mut Catalog, store: &MarkedStore) {
     let (stores, archives) = (&mut catalog.stores, &catalog.recovery.archives);
     stores.abandoned.remove(&store.url);
@@ -21,7 +23,8 @@ pub(super) fn mark(catalog: &mut Catalog, store: &MarkedStore) {
     stores.marked.push(store.clone());
 }
 
-/// Notes the stores whose failing archive a change has ended. A later cut shows that the store is back, and withdraws the note.
+/// Records an object store as abandoned if a change has disabled its failing archive. A later archive segment shows
+/// that the store works again, and clears the record.
 pub(super) fn note_abandoned(old: &Catalog, catalog: &mut Catalog) {
     if catalog.level < level::STORE_MARKS {
         return;

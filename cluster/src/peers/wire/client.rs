@@ -1,4 +1,4 @@
-//! Asking other dnodes.
+//! The client side of the peer protocol: sends requests and scans to other dnodes.
 
 use std::io;
 use std::sync::{Arc, Weak};
@@ -28,19 +28,21 @@ use crate::peers::{Reached, Request, Response, Unreachable};
 use crate::raft::types::{decode, encode};
 use crate::tls::PeerTls;
 
-/// Until a peer that does not take the connection is given up.
+/// The timeout for connecting to a peer.
 const CONNECT_MAX: Duration = Duration::from_millis(500);
-/// Between two probes of a silent connection, and until an unanswered one ends it: a peer that hangs looks dead after both.
+/// The keep-alive interval of an idle connection, and the timeout of each ping. A hung peer is detected after the sum
+/// of both.
 const PROBE: Duration = Duration::from_secs(2);
-/// The latter where a probe may stand behind much that is sent: what the buffers of a slow link hold takes seconds.
+/// The keep-alive timeout on lanes with bulk data, where a ping may be queued for seconds in the buffers of a slow
+/// link.
 const PROBE_BEHIND_BULK: Duration = Duration::from_secs(30);
-/// Bytes that a peer may send ahead of its reader, for each call and each scan. A connection has no bound of its own: with
-/// one, a few scans that nobody reads would hold up all others.
+/// The flow control windows for each call, each scan and a whole connection. The connection window is effectively
+/// unlimited, because otherwise a few stalled scans would block all others.
 const CALL_AHEAD_BYTES: u32 = 8 << 20;
 const SCAN_AHEAD_BYTES: u32 = 1 << 20;
 const CONNECTION_AHEAD_BYTES: u32 = (1 << 31) - 1;
 
-/// Makes the encrypted connections of a channel.
+/// Opens the TLS connections of a gRPC channel.
 struct Encrypted {
     endpoint: String,
     tls: Arc<PeerTls>,
@@ -84,7 +86,7 @@ impl WireNetwork {
             return Ok(channel.clone());
         }
         let to = Endpoint::from_shared(format!("http://{endpoint}"));
-        let to = to.map_err(|error| unreachable(endpoint, format!("not an address: {error}"), false))?;
+        let to = to.map_err(|error| unreachable(endpoint, format!("invalid address: {error}"), false))?;
         let to = to
             .http2_keep_alive_interval(PROBE)
             .keep_alive_timeout(match lane {
@@ -114,6 +116,8 @@ impl WireNetwork {
         Ok(grpc)
     }
 
+    /// Starts a scan on the dnode at `endpoint` and returns its rows. The outer error is a network failure, and the
+    /// inner one comes from the dnode.
     pub(super) async fn ask_rows(
         &self,
         endpoint: &str,
@@ -136,25 +140,26 @@ impl WireNetwork {
             Ok((first, frames))
         };
         let (first, frames) = while_it_answers(self, endpoint, begun).await?;
-        // The first frame says whether the scan has begun: an error before it is one of the request.
+        // The first frame reports whether the scan has started. An error before that is an error of the request.
         match first {
             Some(Ok(Frame::Begun)) => Ok(Ok(rows(frames, endpoint.to_owned(), self.myself.clone()))),
             Some(Ok(Frame::Failed(error))) => Ok(Err(error)),
-            Some(Ok(Frame::Rows(_))) => Err(unreachable(endpoint, "rows before the scan has begun", true)),
+            Some(Ok(Frame::Rows(_))) => Err(unreachable(endpoint, "received rows before the start of the scan", true)),
             Some(Err(error)) => Err(unreachable(endpoint, error, true)),
-            None => Err(unreachable(endpoint, "the scan has no beginning", true)),
+            None => Err(unreachable(endpoint, "the stream ended before the scan started", true)),
         }
     }
 }
 
-/// The batches of a scan that has begun. A stream that breaks off is an error, never an end.
+/// Returns the batches of a started scan. An interrupted stream yields an error, so that it is never mistaken for the
+/// end.
 fn rows(
     frames: Frames<BoxStream<'static, std::result::Result<Bytes, Status>>>,
     endpoint: String,
     network: Weak<WireNetwork>,
 ) -> RowStream {
     let broken = |endpoint: &str, why: String| -> Error {
-        error!(CannotConnectNow, "the rows of {endpoint} broke off").with_detail(why).with_hint("Run the query again")
+        error!(CannotConnectNow, "the scan on dnode {endpoint} was interrupted").with_detail(why).with_hint("Run the query again")
     };
     Box::pin(futures::stream::unfold(Some((frames, endpoint, network)), move |state| async move {
         let (mut frames, endpoint, network) = state?;
@@ -167,21 +172,22 @@ fn rows(
             Ok(None) => None,
             Ok(Some(Ok(Frame::Rows(batch)))) => Some((Ok(batch), Some((frames, endpoint, network)))),
             Ok(Some(Ok(Frame::Failed(error)))) => Some((Err(error), None)),
-            Ok(Some(Ok(Frame::Begun))) => Some((Err(broken(&endpoint, "a scan has begun twice".to_owned())), None)),
+            Ok(Some(Ok(Frame::Begun))) => Some((Err(broken(&endpoint, "received the start of the scan twice".to_owned())), None)),
             Ok(Some(Err(why))) => Some((Err(broken(&endpoint, why)), None)),
             Err(unreachable) => Some((Err(broken(&endpoint, unreachable.why)), None)),
         }
     }))
 }
 
-/// A request that was not answered. It was not carried out if there was no connection, or if our own server says so.
+/// Converts a gRPC failure to [`Unreachable`]. The request counts as not sent if no connection was made, or if the
+/// status shows that the peer rejected it.
 fn lost(endpoint: &str, status: &Status) -> Unreachable {
     let mut cause: Option<&(dyn std::error::Error + 'static)> = std::error::Error::source(status);
     let mut connected = true;
     let mut why = status.message().to_owned();
     while let Some(error) = cause {
         connected &= !error.is::<ConnectError>();
-        // The layers above the last say no more than that there is an error.
+        // Keep only the innermost cause. The outer errors add no information.
         why = error.to_string();
         cause = error.source();
     }

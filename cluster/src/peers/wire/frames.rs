@@ -1,8 +1,11 @@
-//! How a scan travels: its request with the arrays that wait in a transaction, and its rows.
+//! The wire encoding of scans: the request, including a transaction's uncommitted changes, and the result rows.
 //!
-//! Rows are one Arrow IPC stream cut at its messages. A frame is a kind and what belongs to it: [`BEGUN`] says that the
-//! scan is under way, [`ROWS`] holds the IPC messages of a batch (the first also those of the schema), [`FAILED`] ends
-//! the scan with an error, and [`DONE`] says that nothing is missing.
+//! The rows are one Arrow IPC stream, split into frames at message boundaries. Each frame starts with a kind byte:
+//!
+//! - [`BEGUN`]: the scan has started.
+//! - [`ROWS`]: the IPC messages of one batch. The first such frame also has the schema.
+//! - [`FAILED`]: the scan has ended with an error.
+//! - [`DONE`]: the scan is complete.
 
 use std::io;
 use std::sync::Arc;
@@ -28,7 +31,7 @@ const ROWS: u8 = 1;
 const FAILED: u8 = 2;
 const DONE: u8 = 3;
 
-/// A scan on its way.
+/// A scan request in serializable form.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Packed {
     vgroup: VgroupId,
@@ -36,7 +39,7 @@ pub(super) struct Packed {
     overlay: Vec<PackedChange>,
 }
 
-/// A change of an overlay; arrays are an Arrow IPC stream.
+/// One uncommitted change of a scan's overlay, in serializable form. Arrays are encoded as an Arrow IPC stream.
 #[derive(Serialize, Deserialize)]
 enum PackedChange {
     Rows { suid: Suid, version: u32, tables: Vec<TableRef>, ordinals: Vec<u32>, keys: Keys, columns: PackedColumns },
@@ -48,14 +51,15 @@ enum PackedChange {
     DeleteKeys { suid: Suid, ordinals: Vec<u32>, names: Vec<String>, keys: Vec<i64> },
 }
 
-/// Columns of rows: for each its id, type, and whether what is absent is said in a second array behind it.
+/// The columns of a row batch in serializable form. Each head has the column's id, its type, and whether a second array
+/// follows that marks the absent values.
 #[derive(Serialize, Deserialize)]
 struct PackedColumns {
     heads: Vec<(ColumnId, DataType, bool)>,
     arrays: Vec<u8>,
 }
 
-/// The overlay of a request, wherever it stands.
+/// Returns the overlay of a request, if this kind of request has one.
 fn overlay(request: &mut ScanRequest) -> Option<&mut Overlay> {
     match request {
         ScanRequest::Rows(rows) => Some(&mut rows.overlay),
@@ -65,14 +69,14 @@ fn overlay(request: &mut ScanRequest) -> Option<&mut Overlay> {
     }
 }
 
-/// Makes a request ready to travel.
+/// Converts a scan request to its serializable form.
 pub(super) fn pack(vgroup: VgroupId, mut request: ScanRequest) -> io::Result<Packed> {
     let changes = overlay(&mut request).map(std::mem::take).unwrap_or_default();
     let overlay = changes.iter().map(|change| pack_change(change)).collect::<io::Result<_>>()?;
     Ok(Packed { vgroup, request, overlay })
 }
 
-/// The way back.
+/// Restores the scan request that [`pack`] converted.
 pub(super) fn unpack(packed: Packed) -> io::Result<(VgroupId, ScanRequest)> {
     let Packed { vgroup, mut request, overlay: changes } = packed;
     let changes = changes.into_iter().map(|change| unpack_change(change).map(Arc::new)).collect::<io::Result<_>>()?;
@@ -142,7 +146,7 @@ fn pack_columns(rows: &RowBatch) -> io::Result<PackedColumns> {
 }
 
 fn unpack_columns(packed: PackedColumns, rows: usize) -> io::Result<Vec<WriteColumn>> {
-    let damaged = || io::Error::new(io::ErrorKind::InvalidData, "the held rows of a scan are damaged");
+    let damaged = || io::Error::new(io::ErrorKind::InvalidData, "the uncommitted rows in a scan request are corrupt");
     if packed.heads.is_empty() {
         return Ok(Vec::new());
     }
@@ -179,7 +183,7 @@ fn failure(error: Error) -> Bytes {
     frame(FAILED, &encode(&Refusal::from(error)))
 }
 
-/// The frames of a scan, made as the reader takes them.
+/// Encodes the result of a scan as a stream of frames, which are produced on demand.
 pub(super) fn send(rows: Result<RowStream>) -> impl Stream<Item = Bytes> + Send {
     let (first, rows) = match rows {
         Ok(rows) => (frame(BEGUN, &[]), Some((rows, None))),
@@ -199,7 +203,7 @@ pub(super) fn send(rows: Result<RowStream>) -> impl Stream<Item = Bytes> + Send 
     stream::once(async move { first }).chain(rest)
 }
 
-/// A batch as the next messages of the stream.
+/// Encodes a batch as the next frame of the IPC stream.
 fn written(
     batch: &RecordBatch,
     writer: &mut Option<StreamWriter<Vec<u8>>>,
@@ -212,21 +216,21 @@ fn written(
     Ok(Bytes::from(std::mem::replace(writer.get_mut(), vec![ROWS])))
 }
 
-/// What a frame says.
+/// A decoded frame of a scan's result stream.
 pub(super) enum Frame {
-    /// The scan is under way.
+    /// The scan has started.
     Begun,
-    /// A batch.
+    /// A batch of rows.
     Rows(RecordBatch),
-    /// The end, and why.
+    /// The scan has ended with this error.
     Failed(Error),
 }
 
-/// Reads the frames of one scan.
+/// Decodes the frames of one scan.
 pub(super) struct Frames<S> {
     stream: S,
     decoder: StreamDecoder,
-    /// What of the last frame is not decoded yet.
+    /// The part of the last frame that is not decoded yet.
     left: Buffer,
     done: bool,
 }
@@ -236,7 +240,8 @@ impl<S: Stream<Item = std::result::Result<Bytes, Status>> + Unpin> Frames<S> {
         Self { stream, decoder: StreamDecoder::new(), left: Buffer::from_vec(Vec::<u8>::new()), done: false }
     }
 
-    /// The next one. The end comes only after the sender has said that nothing is missing; anything else is an error.
+    /// Returns the next frame. Returns `None` only after the sender has marked the scan as complete; any other end of
+    /// the stream is an error.
     pub(super) async fn next(&mut self) -> Option<std::result::Result<Frame, String>> {
         loop {
             if !self.left.is_empty() {
@@ -250,7 +255,7 @@ impl<S: Stream<Item = std::result::Result<Bytes, Status>> + Unpin> Frames<S> {
                 Some(Ok(frame)) => frame,
                 Some(Err(status)) => return Some(Err(status.message().to_owned())),
                 None if self.done => return None,
-                None => return Some(Err("the connection has ended".to_owned())),
+                None => return Some(Err("the connection was closed".to_owned())),
             };
             match frame.first() {
                 Some(&BEGUN) => return Some(Ok(Frame::Begun)),
@@ -263,7 +268,7 @@ impl<S: Stream<Item = std::result::Result<Bytes, Status>> + Unpin> Frames<S> {
                         refusal.map(|refusal| Frame::Failed(refusal.into())).map_err(|error| error.to_string()),
                     );
                 }
-                _ => return Some(Err("a frame of an unknown kind".to_owned())),
+                _ => return Some(Err("received a frame of unknown kind".to_owned())),
             }
         }
     }

@@ -1,5 +1,7 @@
-//! Heartbeats of many vgroups travel together. A leader tells each follower of each vgroup several times a second that it is
-//! there: alone, those of two hundred vgroups would be a thousand messages a second that say nothing.
+//! Batches the heartbeats of many vgroups into one message per dnode.
+//!
+//! Each leader sends several heartbeats per second to each follower. Without batching, two hundred vgroups would send a
+//! thousand nearly empty messages per second.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,17 +11,17 @@ use tokio::sync::oneshot;
 use super::{WireNetwork, unreachable};
 use crate::peers::{Heartbeat, Network, Request, Response, Unreachable};
 
-/// How long a heartbeat waits for others that go the same way.
+/// The time that a heartbeat waits for others to the same dnode.
 const GATHER: Duration = Duration::from_millis(20);
 
-/// A heartbeat that waits, and whoever waits for its answer.
+/// A queued heartbeat and the channel for its response.
 pub(super) struct Waiting {
     heartbeat: Heartbeat,
     answer: oneshot::Sender<Result<Response, Unreachable>>,
 }
 
 impl WireNetwork {
-    /// Has a heartbeat sent with the next ones to `endpoint`.
+    /// Adds a heartbeat to the next batch for `endpoint`, and waits for its response.
     pub(super) async fn gather(&self, endpoint: &str, heartbeat: Heartbeat) -> Result<Response, Unreachable> {
         let (answer, answered) = oneshot::channel();
         let waiting = Waiting { heartbeat, answer };
@@ -39,7 +41,7 @@ impl WireNetwork {
         if first && let Some(own) = self.myself.upgrade() {
             tokio::spawn(own.send_gathered(endpoint.to_owned()));
         }
-        answered.await.unwrap_or_else(|_| Err(unreachable(endpoint, "this dnode stops", false)))
+        answered.await.unwrap_or_else(|_| Err(unreachable(endpoint, "this dnode is shutting down", false)))
     }
 
     async fn send_gathered(self: Arc<Self>, endpoint: String) {
@@ -48,11 +50,11 @@ impl WireNetwork {
         let (heartbeats, askers): (Vec<_>, Vec<_>) = waiting.into_iter().map(|one| (one.heartbeat, one.answer)).unzip();
         let answers = match self.call(&endpoint, Request::Heartbeats(heartbeats)).await {
             Ok(Response::Heartbeats(answers)) if answers.len() == askers.len() => answers.into_iter().map(Ok).collect(),
-            // The dnode as a whole refuses, or is not there.
+            // The dnode rejected the whole batch or is unreachable.
             other => vec![other; askers.len()],
         };
         for (asker, answer) in askers.into_iter().zip(answers) {
-            // Who has stopped waiting needs no answer.
+            // The caller may have stopped waiting.
             let _ = asker.send(answer);
         }
     }

@@ -4,13 +4,15 @@ use std::fs::File;
 use std::io::{self, BufRead, BufReader};
 use std::net::{IpAddr, SocketAddr};
 
-/// An IPv6 socket can connect to an IPv4 address, so both tables are searched for every connection.
+/// The kernel's socket tables. An IPv6 socket can connect to an IPv4 address, so both are searched for every
+/// connection.
 const TABLES: [&str; 2] = ["/proc/self/net/tcp", "/proc/self/net/tcp6"];
 
-/// A table can skip a row when other sockets close while it is read.
+/// The number of times that each socket table is read. A read can skip a row if other sockets close at the same time.
 const READS_MAX: usize = 3;
 
-/// The state of a socket that a process has open. A closed one is shown as root's, regardless of its owner.
+/// The state code of an established socket. Other states are ignored, because a closed socket is listed as root's
+/// regardless of its owner.
 const ESTABLISHED: &str = "01";
 
 /// Returns the id of the user who owns the socket that connects `client` to `server`. Blocks while it reads.
@@ -33,7 +35,7 @@ pub(super) fn find_owner(client: SocketAddr, server: SocketAddr) -> io::Result<u
             }
         }
     }
-    Err(io::Error::new(io::ErrorKind::NotFound, format!("{} lists no open socket for it", TABLES[0])))
+    Err(io::Error::new(io::ErrorKind::NotFound, format!("{} lists no open socket for the connection", TABLES[0])))
 }
 
 /// Parses the local address, the remote address and the owner of an established socket.

@@ -1,8 +1,9 @@
-//! The way between dnodes of different processes: gRPC, whose messages are our own bytes.
+//! The network between dnodes in different processes: gRPC with Marigraph's own message encoding.
 //!
-//! [`client`] asks and [`server`] answers; both speak of [`Envelope`]s, scans travel as [`frames`], and [`heartbeats`] together. Each
-//! [`Lane`] to a peer is an HTTP/2 connection, made again when it breaks: flow control, keep-alive and many requests at a time
-//! are its business. With certificates both sides of a connection have shown theirs before. Start reading at [`WireNetwork`].
+//! [`client`] sends requests and [`server`] handles them. Each request is wrapped in an [`Envelope`], scan results are
+//! streamed as [`frames`], and [`heartbeats`] are batched. Each [`Lane`] to a peer is one HTTP/2 connection, which
+//! provides flow control, keep-alive and multiplexing, and is reopened when it breaks. If certificates are configured,
+//! both sides authenticate with them. Start reading at [`WireNetwork`].
 
 mod client;
 mod frames;
@@ -31,22 +32,23 @@ use crate::tls::PeerTls;
 
 pub use server::serve;
 
-/// The version of what dnodes say to each other in a cluster of level 0; each level makes it one more. A dnode answers all
-/// that need no newer level than it knows.
+/// The peer protocol version at feature level 0. Each level adds one. A dnode serves all requests up to the level that
+/// it supports.
 const PROTOCOL: u16 = 1;
 
-/// Most bytes of one message: a batch of log entries, each of at most 8 MiB.
+/// The maximum size of a message. The largest messages are batches of log entries, each of at most 8 MiB.
 const MESSAGE_BYTES_MAX: usize = 1 << 30;
 
-/// Where a request goes.
+/// The gRPC path for requests.
 const CALL: &str = "/marigraph.Peer/Call";
-/// Where a scan goes.
+/// The gRPC path for scans on a leader.
 const SCAN: &str = "/marigraph.Peer/Scan";
-/// Where a scan goes that says what the replica must have reached.
+/// The gRPC path for follower scans, which specify the index that the replica must have applied.
 const SCAN_NEAR: &str = "/marigraph.Peer/ScanNear";
 
-/// A request or a scan, and who asks. The newest level that the caller knows stands behind it; the first release says nothing
-/// there, and reads nothing.
+/// A request or scan together with the caller's identity.
+///
+/// The caller's newest supported feature level follows the envelope. The first release neither sends nor reads it.
 #[derive(Serialize, Deserialize)]
 struct Envelope<T> {
     protocol: u16,
@@ -54,35 +56,35 @@ struct Envelope<T> {
     body: T,
 }
 
-/// What is known of a peer.
+/// The reachability of a peer, used for logging.
 struct Heard {
     last: Instant,
     silent: bool,
 }
 
-/// Without an answer for so long a peer is called silent: one slow answer is none.
+/// The time without a response after which a peer is logged as unreachable. One slow response must not be enough.
 const SILENCE: Duration = Duration::from_secs(3);
 
-/// The network of one dnode.
+/// A dnode's gRPC connections to the other dnodes.
 pub struct WireNetwork {
-    /// For tasks that outlast a call.
+    /// A handle to this network, for tasks that outlive a call.
     myself: Weak<Self>,
-    /// Its own endpoint: what goes there needs no wire.
+    /// This dnode's endpoint. Requests to it bypass the network.
     own: String,
-    /// None: nothing is encrypted.
+    /// The TLS configuration, or `None` for unencrypted connections.
     tls: Option<Arc<PeerTls>>,
     caller: RwLock<Caller>,
     service: RwLock<Option<Weak<dyn Service>>>,
     channels: Mutex<HashMap<(String, Lane), Channel>>,
     lanes: Lanes,
-    /// When each peer last answered, and whether the operator was told that it does not.
+    /// For each peer, when it last responded and whether it has been logged as unreachable.
     heard: Mutex<HashMap<String, Heard>>,
-    /// Heartbeats that wait for others, by where they go.
+    /// The heartbeats that wait to be sent as a batch, by endpoint.
     gathered: Mutex<HashMap<String, Vec<heartbeats::Waiting>>>,
 }
 
 impl WireNetwork {
-    /// The network of the dnode that others reach at `own`. Without `tls` that must be a loopback address.
+    /// Creates the network for the dnode at the endpoint `own`. Without `tls`, that must be a loopback address.
     #[must_use]
     pub fn new(own: &str, tls: Option<Arc<PeerTls>>) -> Arc<Self> {
         Arc::new_cyclic(|myself| Self {
@@ -98,7 +100,7 @@ impl WireNetwork {
         })
     }
 
-    /// Tells the operator when a peer falls silent and when it is back: once each, and not of every message.
+    /// Records the outcome of a request. Logs once when a peer becomes unreachable, and once when it recovers.
     fn heard(&self, endpoint: &str, answer: Result<(), &Unreachable>) {
         let mut heard = self.heard.lock();
         let Some(peer) = heard.get_mut(endpoint) else {
@@ -109,13 +111,13 @@ impl WireNetwork {
             Ok(()) => {
                 peer.last = Instant::now();
                 if std::mem::take(&mut peer.silent) {
-                    tracing::warn!(endpoint, "a dnode answers again");
+                    tracing::warn!(endpoint, "peer dnode is reachable again");
                 }
             }
             Err(unreachable) => {
                 if !peer.silent && peer.last.elapsed() > SILENCE {
                     peer.silent = true;
-                    tracing::warn!(endpoint, why = unreachable.why, "a dnode does not answer");
+                    tracing::warn!(endpoint, why = unreachable.why, "peer dnode is unreachable");
                 }
             }
         }
@@ -139,7 +141,7 @@ impl Network for WireNetwork {
             let caller = *self.caller.read();
             return match self.service() {
                 Some(service) => Ok(service.answer(&caller, request).await),
-                None => Err(unreachable(endpoint, "this dnode is not up", false)),
+                None => Err(unreachable(endpoint, "this dnode is not running", false)),
             };
         }
         let answer = self.lanes.ask(self, endpoint, request).await;
@@ -162,7 +164,7 @@ impl Network for WireNetwork {
             let caller = *self.caller.read();
             return match self.service() {
                 Some(service) => Ok(service.scan(&caller, vgroup, reached, request).await),
-                None => Err(unreachable(endpoint, "this dnode is not up", false)),
+                None => Err(unreachable(endpoint, "this dnode is not running", false)),
             };
         }
         self.ask_rows(endpoint, vgroup, reached, request).await
@@ -181,7 +183,7 @@ fn unreachable(endpoint: &str, why: impl std::fmt::Display, sent: bool) -> Unrea
     Unreachable { endpoint: endpoint.to_owned(), why: why.to_string(), sent }
 }
 
-/// Messages as they are: tonic's framing around our bytes.
+/// A tonic codec that passes already encoded bytes through unchanged.
 #[derive(Clone, Copy, Default)]
 struct Raw;
 

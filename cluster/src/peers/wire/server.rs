@@ -1,4 +1,4 @@
-//! Answering other dnodes.
+//! The server side of the peer protocol: accepts connections from other dnodes and handles their requests.
 
 use std::collections::HashMap;
 use std::convert::Infallible;
@@ -28,23 +28,24 @@ use super::{CALL, Envelope, MESSAGE_BYTES_MAX, PROTOCOL, Raw, SCAN, SCAN_NEAR, W
 use crate::peers::{Caller, Service};
 use crate::raft::types::{decode, decode_first, encode};
 
-/// Between two probes of a silent connection, and until an unanswered one ends it: its answer may stand behind much that is
-/// sent over a slow link.
+/// The keep-alive interval of an idle connection, and the timeout of each ping. The timeout is long because the reply
+/// may be queued after bulk data on a slow link.
 const PROBE: Duration = Duration::from_secs(5);
 const PROBE_BEHIND_BULK: Duration = Duration::from_secs(30);
-/// Bytes that a peer may send ahead, for each request and for all of a connection.
+/// The flow control windows for each request and for a whole connection.
 const AHEAD_BYTES: u32 = 8 << 20;
 const CONNECTION_AHEAD_BYTES: u32 = (1 << 31) - 1;
-/// Handshakes at a time; who connects beyond them waits.
+/// The maximum number of concurrent handshakes. Further connections wait.
 const HANDSHAKES_MAX: usize = 256;
-/// Until the operator hears of the same refusal again, and of how many it is remembered.
+/// The interval after which the same refused connection is logged again, and the number of refusals that are remembered
+/// for this.
 const TELL_AGAIN: Duration = Duration::from_secs(60);
 const REFUSALS_MAX: usize = 256;
-/// Between two looks at how long this dnode's certificate lasts.
+/// The interval between checks of the expiry date of this dnode's certificate.
 const LOOK_AT_END: Duration = Duration::from_secs(24 * 3600);
 
-/// Answers other dnodes on `listener` until `stop` is there. What is asked before the dnode is up is refused as unavailable.
-/// Without certificates, `only_user` names the one operating-system user whose processes are served.
+/// Serves other dnodes on `listener` until `stop` completes. Requests that arrive before the dnode has started are
+/// rejected. Without certificates, `only_user` restricts connections to the processes of one operating-system user.
 ///
 /// # Errors
 ///
@@ -83,7 +84,7 @@ pub async fn serve(
     }
 }
 
-/// Returns the connections that pass `check`, and logs the others. No request of those is read.
+/// Returns the connections that pass `check`. The others are logged and closed before any request is read.
 fn admit<T, F: Future<Output = io::Result<T>>>(
     incoming: TcpIncoming,
     check: impl Fn(TcpStream) -> F,
@@ -116,15 +117,15 @@ async fn check_user(stream: TcpStream, only_user: Option<u32>) -> io::Result<Tcp
     let (client, server) = (stream.peer_addr()?, stream.local_addr()?);
     let owner = match tokio::task::spawn_blocking(move || local_user::find_owner(client, server)).await? {
         Ok(owner) if owner == allowed => return Ok(stream),
-        Ok(owner) => format!("it comes from operating-system user {owner}"),
-        Err(error) => format!("its operating-system user is unknown ({error})"),
+        Ok(owner) => format!("the connection comes from operating-system user {owner}"),
+        Err(error) => format!("the operating-system user of the connection is unknown ({error})"),
     };
     Err(io::Error::other(format!(
-        "{owner}; without join_token or rpc_tls_dir only user {allowed}, who runs this server, is served"
+        "{owner}; without join_token or rpc_tls_dir, only user {allowed}, who runs this server, may connect"
     )))
 }
 
-/// What the operator was told of connections that were refused: whoever is refused comes again at once.
+/// Rate-limits the logging of refused connections, because a refused peer retries immediately.
 #[derive(Default)]
 struct Refusals(Mutex<HashMap<(IpAddr, String), Instant>>);
 
@@ -138,12 +139,12 @@ impl Refusals {
         if told.len() >= REFUSALS_MAX {
             told.clear();
         }
-        tracing::warn!(%peer, why = key.1, "a connection to the port for dnodes is refused");
+        tracing::warn!(%peer, why = key.1, "refused a connection to the peer port");
         told.insert(key, Instant::now());
     }
 }
 
-/// Takes requests to their methods.
+/// Routes gRPC requests to their handlers.
 #[derive(Clone)]
 struct Routes(Arc<WireNetwork>);
 
@@ -168,27 +169,28 @@ impl HttpService<http::Request<Body>> for Routes {
                     let scans = Scans { network, near: path == SCAN_NEAR };
                     grpc.server_streaming(scans, request).await
                 }
-                other => Status::unimplemented(format!("no method {other}")).into_http(),
+                other => Status::unimplemented(format!("unknown method {other}")).into_http(),
             })
         })
     }
 }
 
-/// The dnode that answers, if it is up.
+/// Returns the dnode's request handler, or an error if the dnode has not started.
 fn service(network: &WireNetwork) -> Result<Arc<dyn Service>, Status> {
-    // Aborted and not unavailable: the caller is to know that nothing was done.
-    network.service().ok_or_else(|| Status::aborted("the dnode is not up yet"))
+    // The status is `aborted` rather than `unavailable`, so that the caller knows that the request had no effect.
+    network.service().ok_or_else(|| Status::aborted("the dnode has not started yet"))
 }
 
-/// What came and who says it, if we understand it.
+/// Decodes an envelope into the caller and the request. Rejects a protocol version that is too new.
 fn open<T: for<'de> serde::Deserialize<'de>>(bytes: &[u8]) -> Result<(Caller, T), Status> {
     let damaged = |error: io::Error| Status::invalid_argument(error.to_string());
-    // The version stands first, so that a message of a newer one is named and not taken for damage.
+    // The version comes first, so that a newer message is reported as such and not as corrupt.
     let (protocol,): (u16,) = decode(bytes).map_err(damaged)?;
     let speaks = u32::from(protocol.saturating_sub(PROTOCOL));
     if speaks > level::NEWEST {
         return Err(Status::failed_precondition(format!(
-            "the cluster is at level {speaks}, this dnode's version knows up to {}: install a newer marigraph on it",
+            "the cluster is at feature level {speaks}, but this dnode supports only up to {}: install a \
+                 newer marigraph on it",
             level::NEWEST
         )));
     }
@@ -197,7 +199,7 @@ fn open<T: for<'de> serde::Deserialize<'de>>(bytes: &[u8]) -> Result<(Caller, T)
     Ok((Caller { identity, knows, speaks }, body))
 }
 
-/// One request, one answer.
+/// The gRPC handler for requests with a single response.
 struct Calls(Arc<WireNetwork>);
 
 impl UnaryService<Bytes> for Calls {
@@ -214,10 +216,10 @@ impl UnaryService<Bytes> for Calls {
     }
 }
 
-/// One request, many frames.
+/// The gRPC handler for scans, which respond with a stream of frames.
 struct Scans {
     network: Arc<WireNetwork>,
-    /// The request begins with what the replica must have reached.
+    /// Whether this is a follower scan, whose request starts with the index that the replica must have applied.
     near: bool,
 }
 
@@ -247,7 +249,7 @@ mod tests {
     use crate::identity::Identity;
     use crate::peers::{Network, Request};
 
-    /// Who is upgraded first speaks with dnodes of the first release, whose envelope had nothing behind it.
+    /// During an upgrade, new dnodes talk to dnodes of the first release, which send nothing after the envelope.
     #[test]
     fn the_first_release_is_understood_and_understands_until_the_level_is_raised() {
         let network = WireNetwork::new("a:1", None);

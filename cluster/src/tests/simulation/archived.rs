@@ -1,12 +1,14 @@
-//! Histories of a database whose log is remote or archived, and which moves from one cluster to the next through its store.
-//! Start reading at [`history`].
+//! Simulates a database with a remote WAL or a WAL archive, which moves from cluster to cluster through its object
+//! store. Start reading at [`history`].
 //!
 //! Invariants:
-//! - A takeover of a remote log recovers every acknowledged row, however the owner has ended, and also while it still runs.
-//! - A restore recovers every acknowledged row after an orderly stop and after DROP DATABASE.
+//! - A takeover of a remote WAL recovers every acknowledged row, however the owner has ended, and also while it still
+//!   runs.
+//! - A restore recovers every acknowledged row after a clean shutdown and after DROP DATABASE.
 //! - Both also recover deletes, drops, tags and TTLs as they were.
-//! - The newest backup is the one made last, whatever clocks and data directories did: RESTORE takes it, and `delete` keeps it.
-//! - `delete` keeps a dropped database, also when its name is used again.
+//! - The newest backup is the one made last, even with wrong clocks or rolled-back data directories. RESTORE uses it,
+//!   and `delete` keeps it.
+//! - `delete` keeps a dropped database, even if its name is reused.
 
 use std::collections::BTreeSet;
 
@@ -29,10 +31,11 @@ const URL: &str = "store";
 /// The name of a database that is restored only to be compared.
 const RESTORED: &str = "restored";
 
-/// The operator deletes backups so much later that those which a crash has cut off no longer count as under way.
+/// The delay before backups are deleted, long enough that backups interrupted by a crash no longer count as in
+/// progress.
 const DELETE_AFTER_MS: i64 = 3_600_000;
 
-/// Every history has each of these once, in an order of its own.
+/// Every history runs each of these episodes once, in random order.
 const EPISODES: [Episode; 7] = [
     Episode::Crash,
     Episode::OrderlyStop,
@@ -43,6 +46,7 @@ const EPISODES: [Episode; 7] = [
     Episode::OlderDirectory,
 ];
 
+/// One failure scenario within a history.
 #[derive(Clone, Copy, Debug)]
 enum Episode {
     Crash,
@@ -54,15 +58,16 @@ enum Episode {
     OlderDirectory,
 }
 
+/// The state of a history with a remote WAL or a WAL archive.
 struct Archived<'a> {
     sites: &'a mut Sites,
     /// The cluster that has the database now.
     owner: Site,
-    /// Whether the log is remote; otherwise it is archived.
+    /// Whether the database has a remote WAL rather than a WAL archive.
     remote: bool,
 }
 
-/// Protects a database by a store, and takes it through all episodes.
+/// Creates a database that is protected by an object store, and runs all episodes on it.
 pub(super) fn history(sites: &mut Sites) -> Checked {
     let (size, remote) = (sites.random_size(), sites.chance.random_bool(0.5));
     sites.store.set_latency(5);
@@ -93,7 +98,8 @@ impl Archived<'_> {
         self.sites.stop_clients()
     }
 
-    /// Lets clients work while single requests to the store fail. They are still connected when this returns.
+    /// Runs clients while individual requests to the object store fail. The clients are still connected when this
+    /// returns.
     fn work(&mut self) -> Checked {
         self.sites.start_clients(self.owner);
         self.sites.store.set_moody(true);
@@ -102,14 +108,16 @@ impl Archived<'_> {
         self.sites.await_write()
     }
 
-    /// Ends the edits, and returns their result. The writers go on, and a remote log has all edits when this returns.
+    /// Stops the editors and returns the edited contents. The writers continue, and a remote WAL has all edits when
+    /// this returns.
     fn finish_edits(&mut self) -> Checked<Contents> {
         self.sites.stop_editors()?;
         let contents = self.sites.contents(self.owner, DATABASE)?;
         self.sites.await_write().map(|()| contents)
     }
 
-    /// The owner crashes. An archive goes on after a restart. A remote log is taken over, at times from an owner that runs again.
+    /// Crashes the owner. An archive continues after a restart. A remote WAL is taken over, sometimes while the
+    /// restarted owner is running.
     fn crash(&mut self) -> Checked {
         let (old, edited) = (self.owner, self.finish_edits()?);
         self.sites.crash(old.dnodes());
@@ -128,7 +136,7 @@ impl Archived<'_> {
         self.restore_and_compare("the restore after a crash", &edited)
     }
 
-    /// The owner is stopped in order while clients write, and never started again.
+    /// Shuts the owner down cleanly during writes, and never restarts it.
     fn orderly_stop(&mut self) -> Checked {
         let edited = self.finish_edits()?;
         self.sites.stop(self.owner)?;
@@ -136,7 +144,7 @@ impl Archived<'_> {
         self.compare("the recovery after an orderly stop", DATABASE, &edited)
     }
 
-    /// The database is dropped while clients write, and restored under its name.
+    /// Drops the database during writes, and restores it under the same name.
     fn drop_and_restore(&mut self) -> Checked {
         let edited = self.finish_edits()?;
         self.drop_database(DATABASE)?;
@@ -146,7 +154,8 @@ impl Archived<'_> {
         self.protect()
     }
 
-    /// The database is dropped, and another one of its name is created and backed up. The old one must stay in the store.
+    /// Drops the database, then creates and backs up another with the same name. The old one must stay in the object
+    /// store.
     fn name_used_again(&mut self) -> Checked {
         let edited = self.finish_edits()?;
         self.sites.stop_clients()?;
@@ -169,7 +178,7 @@ impl Archived<'_> {
         self.drop_database(RESTORED)
     }
 
-    /// A backup is made under a wrong clock, and the next one under the right one.
+    /// Makes one backup with a wrong clock, and the next with the correct one.
     fn wrong_clock(&mut self) -> Checked {
         let at = self.sites.upset_clock(self.owner)?;
         self.sites.start_clients(self.owner);
@@ -180,14 +189,15 @@ impl Archived<'_> {
         self.check_newest_backup()
     }
 
-    /// A table is dropped by its TTL, and must not come back from the store.
+    /// Lets a table's TTL expire. A restore must not bring the table back.
     fn ttl_ends(&mut self) -> Checked {
         let doomed = CHILDREN[0];
         self.sites.stop_clients()?;
         for edit in [Edit::Write { from: 0, count: 3 }, Edit::SetTtl(1)] {
             self.sites.retry(self.owner, "a table gets a TTL", |node| edit.apply(node, doomed))?;
         }
-        // An archived database keeps the lead of a wrong clock in its stamps, and a TTL counts from the stamp of the table's creation.
+        // Timestamps in an archived database may still be ahead from a wrong clock, and a TTL counts from the timestamp
+        // of the table's creation.
         self.sites.skip_days(LEAP_DAYS + 1)?;
         self.sites.command(self.owner, &Command::Trim(self.sites.database(self.owner, DATABASE)?))?;
         self.sites.start_writers(self.owner);
@@ -199,7 +209,7 @@ impl Archived<'_> {
         self.restore_and_compare("the restore after a TTL has ended", &edited)
     }
 
-    /// The owner returns to an older state than its store has, with more backups than it can know of.
+    /// Rolls the owner back to an older data directory, which does not know the newer backups in the object store.
     fn older_directory(&mut self) -> Checked {
         let copies = self.sites.copy_directories(self.owner)?;
         let copied_ms = system::now_ms();
@@ -210,12 +220,12 @@ impl Archived<'_> {
         self.sites.start_writers(self.owner);
         self.sites.work(1_500)?;
         if self.remote {
-            // The store has more than the old directory, which must not make the takeover lose any of it.
+            // The object store has more data than the old directory, and the takeover must not lose any of it.
             self.sites.crash(self.owner.dnodes());
             self.move_to_new_cluster()?;
             return self.compare("the takeover from an older data directory", DATABASE, &edited);
         }
-        // With an archive the operator gives up what was written after the copy, and begins the archive again.
+        // With an archive, the operator accepts the loss of writes made after the copy, and restarts the archive.
         self.sites.stop_clients()?;
         self.sites.ledger.forget(copied_ms);
         let database = self.sites.database(self.owner, DATABASE)?;
@@ -226,14 +236,14 @@ impl Archived<'_> {
     }
 }
 
-/// Statements of the operator, and comparisons.
+/// Operator statements and comparisons.
 impl Archived<'_> {
     fn order(&mut self, order: Order) -> Checked {
         self.sites.command(self.owner, &Command::Recovery(order))
     }
 
     fn create_database(&mut self) -> Checked {
-        // A remote log survives a power loss whatever the WAL level.
+        // A remote WAL survives a power loss at any WAL level.
         let (wal_level, replica) = if self.remote { (1, 1) } else { (2, self.owner.size as u8) };
         let vgroups = self.sites.chance.random_range(1..=2);
         let options = DatabaseOptions { vgroups, replica, wal_level, wal_fsync_period_ms: 0, ..Default::default() };
@@ -241,7 +251,7 @@ impl Archived<'_> {
         self.protect()
     }
 
-    /// Sets WAL_REMOTE or WAL_ARCHIVE, and waits for the first base.
+    /// Sets WAL_REMOTE or WAL_ARCHIVE, and waits for the first base backup.
     fn protect(&mut self) -> Checked {
         let (owner, database) = (self.owner, self.sites.database(self.owner, DATABASE)?);
         let (url, linger_ms) = (Some(URL.to_owned()), Some(self.sites.chance.random_range(0..150)));
@@ -262,14 +272,14 @@ impl Archived<'_> {
         self.sites.trace.note(self.owner, format!("drops database {name}"));
         self.sites.retry(self.owner, "DROP DATABASE", |node| async move {
             match node.plane().define(CatalogChange::DropDatabase { database }).await {
-                // The outcome of the try before was unknown.
+                // An earlier attempt with an unknown outcome has succeeded.
                 Err(error) if error.state() == SqlState::InvalidCatalogName => Ok(()),
                 other => other.map(drop),
             }
         })
     }
 
-    /// Restores the database under a name: from one backup, or else with all that the store has.
+    /// Restores the database as `name`, either from one `backup` or to the latest state in the object store.
     fn restore(&mut self, name: &str, backup: Option<String>) -> Checked {
         let options = RestoreOptions { url: URL.to_owned(), replica: Some(1), ..RestoreOptions::default() };
         let database = Some((DATABASE.to_owned(), name.to_owned()));
@@ -277,7 +287,7 @@ impl Archived<'_> {
         self.order(Order::Restore(RestoreOrder { options, database, backup, ..RestoreOrder::default() }))
     }
 
-    /// Founds the cluster that follows an owner which is down. It takes over a remote log, or restores from an archive.
+    /// Creates the successor of an owner that is down. It takes over the remote WAL, or restores from the archive.
     fn move_to_new_cluster(&mut self) -> Checked {
         self.owner = self.sites.found(1, if self.remote { URL } else { "" })?;
         if self.remote {
@@ -316,7 +326,7 @@ impl Archived<'_> {
         self.restore_and_compare("the restore of the newest backup", &edited)
     }
 
-    /// Restores all that the store has beside the database, and compares it.
+    /// Restores the latest state under another name, and compares it with the original.
     fn restore_and_compare(&mut self, who: &str, edited: &Contents) -> Checked {
         self.restore(RESTORED, None)?;
         self.compare(who, RESTORED, edited)?;

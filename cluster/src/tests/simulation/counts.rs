@@ -1,40 +1,40 @@
-//! What was done in a simulation, and whether that was enough.
+//! Counts the events in a simulation, and checks that there were enough to be meaningful.
 
 use std::fmt::Display;
 
-/// How long a history is at least.
+/// The minimum simulated duration of a history.
 const SIMULATED_MS_MIN: u64 = 30_000;
 
-/// How often the power fails at least.
+/// The minimum number of power losses in a history.
 pub(super) const LOSSES_MIN: u64 = 4;
 
-/// How many writes are acknowledged at least.
+/// The minimum number of acknowledged writes in a history.
 pub(super) const WRITES_MIN: u64 = 500;
 
 /// The minimum number of writes for each episode of a history with several sites.
 const EPISODE_WRITES_MIN: u64 = 4;
 
-/// What was done in a simulation, or in many.
+/// The event counts of one or more histories.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Counts {
     pub(super) histories: u64,
     pub(super) simulated_ms: u64,
     pub(super) power_losses: u64,
-    /// All machines lost their power at once. These losses are not counted above.
+    /// Power losses on all machines at once. These are not included in `power_losses`.
     pub(super) blackouts: u64,
     pub(super) kills: u64,
     pub(super) cuts: u64,
     pub(super) slow_links: u64,
     pub(super) moves: u64,
     pub(super) splits: u64,
-    /// Faults that were injected while a vgroup was quiet.
+    /// Faults that were injected while a vgroup was quiescent.
     pub(super) quiet_faults: u64,
-    /// Disks that lost something of a vnode which they had synced.
+    /// Disks that lost synced data of a vnode.
     pub(super) rotten: u64,
-    /// States that were restored and compared, and gaps of archives.
+    /// The restores that were compared, and the gaps in archives.
     pub(super) restores: u64,
     pub(super) gaps: u64,
-    /// Episodes of histories with several sites, and what happened in them.
+    /// The episodes of histories with several sites, and their events.
     pub(super) episodes: u64,
     pub(super) stops: u64,
     pub(super) wrong_clocks: u64,
@@ -68,7 +68,7 @@ impl Counts {
         ]
     }
 
-    /// Adds those of another simulation.
+    /// Adds the counts of another history.
     pub(super) fn add(&mut self, other: &Self) {
         let mut other = *other;
         for ((_, own), (_, other)) in self.all().into_iter().zip(other.all()) {
@@ -76,7 +76,7 @@ impl Counts {
         }
     }
 
-    /// Whether so much has happened in one history that it proves something.
+    /// Returns whether one history had enough events to be meaningful.
     pub(super) fn are_enough(&self) -> bool {
         if self.episodes > 0 {
             return self.acknowledged >= self.episodes * EPISODE_WRITES_MIN;
@@ -88,7 +88,7 @@ impl Counts {
             && self.acknowledged >= WRITES_MIN
     }
 
-    /// What `Display` wrote.
+    /// Parses the output of `Display`.
     pub(super) fn read(text: &str) -> Self {
         let mut counts = Self::default();
         for ((name, own), word) in counts.all().into_iter().zip(text.split(' ')) {

@@ -1,5 +1,5 @@
-//! One dnode of a simulation: a runtime of its own, so that its death takes every task at once, wherever it is; and what
-//! survives that, its disk.
+//! A simulated dnode and its disk. Each dnode has its own runtime, so that a crash stops all of its tasks at once, and
+//! only the disk survives.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -26,25 +26,25 @@ use crate::peers::Network;
 use crate::world::{Clock, Disk, Randomness, Sources, SystemRandomness};
 use crate::{Node, Settings, World};
 
-/// Bytes of a segment of the log: few, so that there are many.
+/// The size of a log segment. It is small, so that there are many segments.
 const SEGMENT_BYTES: u64 = 128 << 10;
 
-/// What a write and a sync take.
+/// The simulated duration of a write and its sync.
 const WRITE: Duration = Duration::from_millis(1);
 
-/// How often a dnode turns to its tasks in one step: for messages, and for timers that have run out by then.
+/// The number of times that a dnode runs its tasks in one step: once for messages, and once for expired timers.
 const TURNS: usize = 2;
 
-/// Tasks between two looks at the timers: all that can run.
+/// The number of tasks that run between two timer checks, which is effectively unlimited.
 const TASKS_MAX: u32 = 1 << 20;
 
-/// What a dnode keeps over its death.
+/// The state of a dnode that survives a crash.
 struct SimulatedDisk {
     directories: Mutex<BTreeMap<PathBuf, SimulatedFiles>>,
     stores: MemoryStores,
-    /// What the metas of the vnodes were when the process was started last.
+    /// The metadata of the vnodes when the process last started.
     past: Mutex<Metas>,
-    /// Power losses.
+    /// The number of power losses.
     losses: AtomicU64,
 }
 
@@ -54,7 +54,7 @@ impl SimulatedDisk {
         Self { directories, stores: MemoryStores::in_directories(), past, losses }
     }
 
-    /// The process dies; or the machine, where a seed says what is left of what was not synced.
+    /// Simulates a process crash, or a power loss if `power` is a seed, which decides how much unsynced data survives.
     fn crash(&self, power: Option<u64>) {
         for (number, files) in self.directories.lock().values().enumerate() {
             match power {
@@ -85,7 +85,7 @@ impl Disk for SimulatedDisk {
 
     fn boot_id(&self) -> Result<String, Halt> {
         let losses = self.losses.load(Ordering::Relaxed);
-        // Who does not notice a power loss suspects nobody.
+        // With a constant boot id, power losses go unnoticed and no replica is marked unsynced.
         Ok(if Rule::SuspectsDoNotVote.is_broken() { "always".to_owned() } else { format!("boot {losses}") })
     }
 
@@ -94,7 +94,7 @@ impl Disk for SimulatedDisk {
     }
 }
 
-/// In place of the log's own thread.
+/// Does the work of the log's writer thread.
 async fn write(mut stepper: Stepper) {
     let begun = Instant::now();
     loop {
@@ -109,7 +109,7 @@ async fn write(mut stepper: Stepper) {
     }
 }
 
-/// A directory that says it has synced its names, and has not.
+/// A directory that ignores requests to sync its entries.
 #[derive(Debug)]
 struct Forgetful(SimulatedFiles);
 
@@ -154,14 +154,14 @@ impl Clock for Watch {
 /// A copy of the data directory of a dnode that was down.
 pub(super) struct DirectoryCopy {
     disk: SimulatedDisk,
-    /// The directories of its vnodes, which exist in the real file system too.
+    /// The directories of the dnode's vnodes, which also exist in the real file system.
     vnodes: Vec<PathBuf>,
 }
 
-/// What became of a start.
+/// The result of starting a dnode.
 type Started = Result<Arc<Node>, StartError>;
 
-/// One dnode, running or not.
+/// A simulated dnode, which may be running or down.
 pub(super) struct Dnode {
     pub(super) number: usize,
     settings: Settings,
@@ -173,8 +173,9 @@ pub(super) struct Dnode {
     life: Option<Life>,
 }
 
+/// The running process of a simulated dnode.
 struct Life {
-    /// Empty while it starts. Dropped before the runtime.
+    /// Empty while the dnode is starting. Dropped before the runtime.
     node: Arc<Mutex<Option<Started>>>,
     runtime: Runtime,
 }
@@ -193,12 +194,12 @@ impl Dnode {
         }
     }
 
-    /// Gives the dnode a way to other clusters.
+    /// Sets the dnode's connector to other clusters.
     pub(super) fn with_sources(self, sources: Arc<dyn Sources>) -> Self {
         Self { sources: Some(sources), ..self }
     }
 
-    /// Begins to start the process.
+    /// Starts the process, without waiting until it is ready.
     pub(super) fn start(&mut self) {
         *self.disk.past.lock() = self.disk.stores.metas();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().event_interval(TASKS_MAX).build();
@@ -226,7 +227,8 @@ impl Dnode {
         self.life = Some(Life { node, runtime });
     }
 
-    /// Ends the process where it is; or the machine, where a seed says what is left of what was not synced.
+    /// Kills the process. If `power` is a seed, also simulates a power loss, and the seed decides how much unsynced
+    /// data survives.
     pub(super) fn crash(&mut self, power: Option<u64>) {
         if let Some(life) = self.life.take() {
             drop(life.node.lock().take());
@@ -235,7 +237,8 @@ impl Dnode {
         self.disk.crash(power);
     }
 
-    /// The disk has lost what a vnode synced of its meta since the process was started, which must be dead now. Whether it had any.
+    /// Makes the disk lose the metadata that a vnode has synced since the process started. The process must have ended.
+    /// Returns whether anything was lost.
     pub(super) fn forget(&self, vgroup: VgroupId) -> bool {
         let directory = self.settings.data_dir.join("vnode").join(vgroup.0.to_string());
         self.disk.stores.forget(&directory, &self.disk.past.lock())
@@ -271,27 +274,27 @@ impl Dnode {
         self.disk = Arc::new(copy.disk);
     }
 
-    /// The clock is wrong by so much from now on.
+    /// Sets the dnode's clock `ahead_ms` ahead of the true time.
     pub(super) fn misjudge(&self, ahead_ms: i64) {
         self.watch.ahead_ms.store(ahead_ms, Ordering::Relaxed);
     }
 
-    /// Whether there is a process, ready or not.
+    /// Returns whether the process is running, even if it is not ready yet.
     pub(super) fn is_alive(&self) -> bool {
         self.life.is_some()
     }
 
-    /// The dnode, once it is ready.
+    /// Returns the node, if it is ready.
     pub(super) fn node(&self) -> Option<Arc<Node>> {
         self.life.as_ref()?.node.lock().as_ref()?.as_ref().ok().cloned()
     }
 
-    /// Why it did not start.
+    /// Takes the error with which the start failed, if there is one.
     pub(super) fn failure(&self) -> Option<StartError> {
         self.life.as_ref()?.node.lock().take_if(|outcome| outcome.is_err())?.err()
     }
 
-    /// Does all that can be done by now.
+    /// Runs all tasks that are ready at the current time.
     pub(super) fn turn(&self) {
         if let Some(life) = &self.life {
             let _own = tracing::error_span!("dnode", number = self.number).entered();
@@ -303,7 +306,7 @@ impl Dnode {
         }
     }
 
-    /// A task of the process. None if there is no process.
+    /// Spawns a task in the process. Returns `None` if the dnode is down.
     pub(super) fn spawn<T: Send + 'static>(
         &self,
         task: impl Future<Output = T> + Send + 'static,

@@ -6,24 +6,24 @@ use super::dnode::Dnode;
 use super::system;
 use crate::Node;
 
-/// Milliseconds of one step. A message that is sent in one step arrives in a later one.
+/// The simulated milliseconds in one step. A message that is sent in one step arrives in a later one.
 pub(super) const STEP_MS: u64 = 5;
 
-/// The timeout of any step while no fault is injected.
+/// The timeout for any operation while no fault is injected.
 pub(super) const PATIENCE_MS: u64 = 60_000;
 
-/// The error describes the invariant that was violated.
+/// A result whose error describes a violated invariant.
 pub(super) type Checked<T = ()> = Result<T, String>;
 
-/// The owner of some dnodes, which runs them.
+/// Runs a set of simulated dnodes.
 pub(super) trait Driver: Sized {
-    /// Advances the time by [`STEP_MS`], and runs all that is due.
+    /// Advances the time by [`STEP_MS`], and runs all tasks that are due.
     fn step(&mut self) -> Checked;
 
-    /// Returns the dnode with this index, which is its number less one.
+    /// Returns the dnode with this index, which is its number minus one.
     fn dnode(&self, at: usize) -> &Dnode;
 
-    /// Runs for so many milliseconds.
+    /// Runs the simulation for `ms` milliseconds.
     fn go_on(&mut self, ms: u64) -> Checked {
         let end = system::now_ms() + ms;
         while system::now_ms() < end {
@@ -32,7 +32,7 @@ pub(super) trait Driver: Sized {
         Ok(())
     }
 
-    /// Runs until a condition holds, which must be within [`PATIENCE_MS`].
+    /// Runs the simulation until a condition holds. Fails after [`PATIENCE_MS`].
     fn until(&mut self, what: &str, has_come: impl Fn(&Self) -> bool) -> Checked {
         let end = system::now_ms() + PATIENCE_MS;
         while !has_come(self) {

@@ -22,14 +22,14 @@ use crate::tests::dnode::{START, rows, try_read, write};
 pub(super) const SUPER: &str = "sensors";
 pub(super) const NORMAL: &str = "notes";
 
-/// The children of [`SUPER`]. They are few, and so are their keys, so that edits conflict.
+/// The child tables of [`SUPER`]. There are few tables and few keys, so that edits conflict.
 pub(super) const CHILDREN: [&str; 3] = ["c0", "c1", "c2"];
 const KEYS: i64 = 12;
 
-/// Most milliseconds between two edits.
+/// The maximum pause between two edits, in milliseconds.
 const PAUSE_MS: u64 = 200;
 
-/// One change of one table.
+/// One change to one table.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Edit {
     /// Writes rows from the first key on, and creates the table if it is missing.
@@ -139,7 +139,7 @@ pub(super) async fn keep_editing(node: Arc<Node>, who: String, editing: Arc<Atom
         }
         let table = CHILDREN.get(rand::random_range(0..=CHILDREN.len())).copied().unwrap_or(NORMAL);
         let edit = Edit::random();
-        // A table that is loaded again at once meets the edits of those who have not heard of its drop.
+        // Reloading a table immediately makes it conflict with edits from clusters that have not seen the drop yet.
         let reloads = matches!(edit, Edit::Drop) && rand::random_ratio(2, 3);
         for edit in std::iter::once(edit).chain(reloads.then_some(Edit::Write { from: 0, count: KEYS })) {
             let failure = edit.apply(node.clone(), table).await.err().map(|error| format!(": {error}"));
@@ -148,12 +148,12 @@ pub(super) async fn keep_editing(node: Arc<Node>, who: String, editing: Arc<Atom
     }
 }
 
-/// All that clients can see of the edited tables, as one line for each relation, child and row.
+/// The client-visible state of the edited tables, as one line for each relation, child table and row.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Contents(BTreeSet<String>);
 
 impl Contents {
-    /// Reads them through one dnode.
+    /// Reads the contents through one dnode.
     pub(super) async fn read(node: Arc<Node>, database: &str) -> Result<Self> {
         let (plane, mut lines) = (node.plane(), BTreeSet::new());
         let catalog = plane.refresh().await?;

@@ -1,4 +1,4 @@
-//! What was written in a simulation, and what became of it: the truth that the cluster is compared with.
+//! Records every write of a simulation and its outcome. The cluster's contents are checked against this record.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -21,37 +21,38 @@ use crate::Node;
 use crate::raft::types::{Command, Types, decode, encode, position};
 use crate::tests::dnode::{rows, write};
 
-/// The database and the super table of a simulation.
+/// The names of the database and the super table of a simulation.
 pub(super) const DATABASE: &str = "d";
 pub(super) const METERS: &str = "s";
 
-/// Tables that each dnode's session writes to in turn.
+/// The number of tables that each dnode's session writes to in turn.
 const TABLES: i64 = 4;
 
-/// Rows of one write.
+/// The number of rows in one write.
 const ROWS: i64 = 2;
 
-/// Most milliseconds between two writes of a session.
+/// The maximum pause between two writes of a session, in milliseconds.
 const PAUSE_MS: u64 = 90;
 
-/// A row as the cluster shows it: table, key and value.
+/// A row as the cluster returns it: table, key and value.
 pub(super) type Row = (String, i64, f64);
 
-/// What became of a write.
+/// The outcome of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fate {
-    /// Under way, or nobody was told; or no machine had synced it when all lost their power.
+    /// The write is in progress, the client got no answer, or it may have been unsynced when all machines lost power.
     Unknown,
-    /// The client was told that it is there.
+    /// The client was told that the write succeeded.
     Acknowledged,
-    /// The client was told that it had no effect.
+    /// The client was told that the write had no effect.
     Refused,
 }
 
+/// One written row and the outcome of its write.
 struct Written {
     value: f64,
     fate: Fate,
-    /// The dnode that was asked, when, and when it answered.
+    /// The dnode that received the write, and the times of the request and the response.
     through: usize,
     begun_ms: u64,
     ended_ms: Option<u64>,
@@ -68,54 +69,55 @@ impl Display for Written {
     }
 }
 
-/// The ledger of one simulation. Clones are the same.
+/// The record of all writes in one simulation. Clones share the same record.
 #[derive(Clone, Default)]
 pub(super) struct Ledger(Arc<Mutex<Book>>);
 
+/// The contents of a [`Ledger`].
 #[derive(Default)]
 struct Book {
     rows: BTreeMap<(String, i64), Written>,
-    /// By dnode: how many writes its sessions have begun, and how many were acknowledged.
+    /// The number of started writes and of acknowledged writes, by dnode.
     begun: BTreeMap<usize, i64>,
     acknowledged: BTreeMap<usize, u64>,
-    /// By dnode: the rows of the write that its session waits for.
+    /// The rows of the write in progress, by dnode.
     under_way: BTreeMap<usize, Vec<(String, i64)>>,
     closed: bool,
     paused: bool,
-    /// Checksums of all entries that were sent from replica to replica.
+    /// The checksums of all log entries that were sent between replicas.
     entries: BTreeMap<(VgroupId, Position), u32>,
-    /// Moves that were begun.
+    /// The number of moves that were started.
     moves: u64,
     violation: Option<String>,
 }
 
 impl Ledger {
-    /// Something was seen that must never be. The first one counts.
+    /// Records a violated invariant. Only the first violation is kept.
     pub(super) fn violate(&self, what: String) {
         self.0.lock().violation.get_or_insert(what);
     }
 
-    /// What was seen that must never be.
+    /// Returns the first violated invariant, if there is one.
     pub(super) fn violation(&self) -> Option<String> {
         self.0.lock().violation.clone()
     }
 
-    /// A replica is going to be moved.
+    /// Records that a move has started.
     pub(super) fn moved(&self) {
         self.0.lock().moves += 1;
     }
 
-    /// Moves that were begun.
+    /// Returns the number of moves that were started.
     pub(super) fn moves(&self) -> u64 {
         self.0.lock().moves
     }
 
-    /// Writes that were acknowledged, by the dnode that was asked.
+    /// Returns the number of acknowledged writes, by the dnode that received them.
     pub(super) fn acknowledged(&self) -> BTreeMap<usize, u64> {
         self.0.lock().acknowledged.clone()
     }
 
-    /// Sessions begin no more writes. Whether those under way have ended.
+    /// Stops the sessions from starting new writes. Returns whether all writes in progress have ended.
     pub(super) fn close(&self) -> bool {
         let mut book = self.0.lock();
         book.closed = true;
@@ -132,12 +134,13 @@ impl Ledger {
         self.0.lock().closed = false;
     }
 
-    /// The session of this dnode is gone with it: nobody will know what became of its write.
+    /// Records that a dnode's session has died with it. The outcome of its current write stays unknown.
     pub(super) fn abandoned(&self, through: usize) {
         self.0.lock().under_way.remove(&through);
     }
 
-    /// All machines lost their power, and what was acknowledged from this time on may be gone with it.
+    /// Marks the writes acknowledged since `since_ms` as unknown, because a power loss on all machines may have removed
+    /// them.
     pub(super) fn forget(&self, since_ms: u64) {
         let mut book = self.0.lock();
         let late = |written: &&mut Written| written.ended_ms.is_some_and(|ended_ms| ended_ms >= since_ms);
@@ -145,7 +148,7 @@ impl Ledger {
         acknowledged.filter(late).for_each(|written| written.fate = Fate::Unknown);
     }
 
-    /// A session: writes rows that nobody else writes, one after the other, until the ledger is closed.
+    /// Runs a session that writes its own rows, one write after another, until the ledger is closed.
     pub(super) async fn keep_writing(self, through: usize, node: Arc<Node>, trace: Trace) {
         let plane = node.plane();
         loop {
@@ -213,7 +216,7 @@ impl Ledger {
         }
     }
 
-    /// One replica sends entries to another: an id never has two contents.
+    /// Inspects the entries that one replica sends to another. The same log id must never have different contents.
     pub(super) fn replicated(&self, group: VgroupId, message: &[u8]) {
         let message: AppendEntriesRequest<Types> = decode(message).expect("what was encoded can be decoded");
         for entry in &message.entries {
@@ -230,12 +233,13 @@ impl Ledger {
         }
     }
 
-    /// Compares the rows that somebody found with what was written.
+    /// Checks the rows that `who` has found against the recorded writes.
     pub(super) fn compare(&self, who: &str, found: &[Row]) -> Result<(), String> {
         self.compare_as_of(who, found, (u64::MAX, u64::MAX))
     }
 
-    /// The same of a state that has all which was acknowledged up to one time, and nothing that began after another.
+    /// Checks the rows of a past state. It must have all writes acknowledged by `least_ms`, and none that started after
+    /// `most_ms`.
     pub(super) fn compare_as_of(
         &self,
         who: &str,

@@ -15,10 +15,10 @@ use crate::Node;
 use crate::peers::lanes::Lane;
 use crate::world::{Source, Sources};
 
-/// The dnodes that accept clients, by their numbers. Clones share them.
+/// The dnodes that accept clients, by number. Clones share the same map.
 pub(super) type Listeners = Arc<Mutex<BTreeMap<usize, Weak<Node>>>>;
 
-/// Connects one dnode to other clusters. A URL is a list of endpoints with commas between them.
+/// Connects one dnode to other clusters. A URL is a comma-separated list of endpoints.
 #[derive(Clone)]
 pub(super) struct Dialer {
     pub(super) own: usize,

@@ -1,27 +1,20 @@
-//! Simulated clusters: several dnodes on one thread, whose clock, network, disks and chances all come from one number.
+//! Deterministic simulation of clusters. Several dnodes run on one thread, and one seed determines their clocks,
+//! network, disks and randomness. One simulated run is called a *history*.
 //!
-//!     make simulate KIND=pair SEED=17             # one history, told line by line
-//!     make simulate KIND=pair SEED=17 LOG=info    # with what the dnodes log
-//!     make simulate KIND=pair EPISODE=CutLink     # histories of that episode alone
-//!     make simulate SEEDS=0..2000 MINUTES=15      # many of every kind, none begun after so long
+//!     make simulate KIND=pair SEED=17             # one history, with its trace
+//!     make simulate KIND=pair SEED=17 LOG=info    # also with the dnodes' logs
+//!     make simulate KIND=pair EPISODE=CutLink     # histories with only that episode
+//!     make simulate SEEDS=0..2000 MINUTES=15      # many histories of every kind, with a time limit
 //!
-//! Everything that runs is production code: log store, groups, catalog, controller, mover, vnodes, data plane. Only the
-//! [`crate::World`] is another one. There are three [`Kind`]s of histories. Start reading at [`run::run`].
+//! The simulation runs the production code: log store, Raft groups, catalog, controller, mover, vnodes and data plane.
+//! Only the [`crate::World`] is replaced. There are three [`Kind`]s of histories. Each injects faults, records every
+//! write in a ledger, and then checks invariants. To show that the checks work, [`rules`] can disable individual safety
+//! rules. Start reading at [`run::run`].
 //!
-//! - `system.rs`: time and chance, for everything in the process. `dnode.rs`: one dnode and its disk, and how it dies.
-//!   `network.rs`: what is under way between them. `store.rs`: where backups go. `driver.rs`: how time passes.
-//! - `run.rs`: a history from its beginning to its end. `run/tempt.rs`, `run/narrow.rs`: the mishap that it begins with. `run/disturb.rs`: those that
-//!   follow by chance. `run/judge.rs`: what must hold then.
-//!   `run/idle.rs`: faults of quiet vgroups.
-//!   `run/recover.rs`: backups, an archive and a standby beside all that. `counts.rs`: whether enough has happened.
-//! - `sites.rs`: several clusters, for `pair.rs` (two active ones, over `link.rs`) and `archived.rs` (a remote log or an archive).
-//!   `editor.rs`: their client that deletes, drops and sets TTLs.
-//! - `ledger.rs`: what was written and what became of it. `rules.rs`: rules that can be broken, to show that it is noticed.
+//! Each history runs in its own process, because tokio seeds its randomness from a per-process count of runtimes.
 //!
-//! Each history has a process of its own, because tokio counts its runtimes per process and takes chances from that.
-//!
-//! What is not simulated: RocksDB (blocks are in memory, and whole after a power loss), the files of a snapshot on its way
-//! (they survive a power loss), gRPC, and threads: a dnode has one, so no two things of it happen at once.
+//! These are not simulated: RocksDB (blocks are in memory and survive a power loss), the files of a snapshot in transit
+//! (they survive too), gRPC, and threads (each dnode has one, so nothing within it runs in parallel).
 
 mod archived;
 mod counts;
@@ -55,10 +48,10 @@ use counts::Counts;
 use rules::Rule;
 use trace::Trace;
 
-/// Seeds within which a broken rule must be noticed.
+/// The number of seeds within which a broken rule must be detected.
 const NOTICED_WITHIN: u64 = 200;
 
-/// A history that takes so long hangs.
+/// The real time after which a history is considered hung.
 const HANGS: Duration = Duration::from_secs(600);
 
 /// The environment variables that give a history's process its kind, its seed, and the rule to break.
@@ -66,7 +59,7 @@ const KIND: &str = "SIMULATE_KIND";
 const SIMULATE: &str = "SIMULATE";
 const BREAK: &str = "SIMULATE_BROKEN";
 
-/// Before the counts, and before what must never be, in what that process prints.
+/// The prefixes of the output lines with the counts and with a violated invariant.
 const COUNTS: &str = "counts: ";
 const VIOLATION: &str = "violation: ";
 
@@ -84,7 +77,7 @@ enum Kind {
 impl Kind {
     const ALL: [Self; 3] = [Self::Cluster, Self::Pair, Self::Store];
 
-    /// Returns what `make simulate KIND=…` calls it.
+    /// Returns the name that `make simulate KIND=…` uses.
     fn name(self) -> String {
         format!("{self:?}").to_lowercase()
     }
@@ -106,7 +99,7 @@ impl Kind {
     }
 }
 
-/// The result of a history, in its own process.
+/// The result of a history, as seen inside its process.
 struct Outcome {
     counts: Counts,
     trace: Trace,
@@ -118,12 +111,12 @@ thread_local! {
     static PANIC: RefCell<Option<String>> = const { RefCell::new(None) };
 }
 
-/// A task of the simulation has panicked: its runtime would only drop it.
+/// Returns the panic of a simulated task, if there was one. The runtime would otherwise discard it.
 fn panicked() -> Option<String> {
     PANIC.take()
 }
 
-/// The time that a dnode's log says.
+/// Formats log timestamps in simulated time.
 struct SimulatedTime;
 
 impl FormatTime for SimulatedTime {
@@ -132,8 +125,10 @@ impl FormatTime for SimulatedTime {
     }
 }
 
-/// `LOG=info`, or another filter of `tracing`: prints what the dnodes log. It is made on a thread of its own, because hash maps take
-/// their order from how many a thread has made before: a history must be the same with a log.
+/// Enables the dnodes' logs if `LOG` holds a `tracing` filter, such as `info`.
+///
+/// The subscriber is built on another thread, because the order of a hash map depends on how many maps its thread has
+/// created, and logging must not change the history.
 fn log() -> Option<DefaultGuard> {
     let filter = std::env::var("LOG").ok()?;
     let log = move || {
@@ -144,7 +139,7 @@ fn log() -> Option<DefaultGuard> {
     Some(tracing::dispatcher::set_default(&log))
 }
 
-/// What the process of one history does. Without being told of one there is nothing to do.
+/// The entry point of a history's child process. Does nothing unless the environment specifies a seed.
 #[test]
 fn one_history() {
     let Ok(seed) = std::env::var(SIMULATE) else { return };
@@ -175,7 +170,7 @@ fn one_history() {
     }
 }
 
-/// What came of a history.
+/// The output of a history's process.
 struct History {
     text: String,
     violation: Option<String>,
@@ -183,7 +178,7 @@ struct History {
 
 /// Runs one history in a process of its own.
 fn simulate(kind: Kind, seed: u64, broken: Option<Rule>) -> History {
-    // The tests beside it have real clocks, and go first.
+    // Run at low priority, because the other tests use real clocks.
     let mut process = Command::new("nice");
     process.arg("-n19").arg(std::env::current_exe().expect("this program has a path"));
     process.args(["--exact", "tests::simulation::one_history", "--nocapture", "--quiet"]);
@@ -191,23 +186,23 @@ fn simulate(kind: Kind, seed: u64, broken: Option<Rule>) -> History {
     process.envs(broken.map(|rule| (BREAK, format!("{rule:?}"))));
     let output = process.output().expect("this program can be run");
     let text = String::from_utf8_lossy(&output.stdout).into_owned() + &String::from_utf8_lossy(&output.stderr);
-    // What the test harness says after it, among it the time, is no part of the history.
+    // Drop the test harness's summary, which includes the real time.
     let text = text.split("\ntest result").next().unwrap_or_default();
-    // Nor is its warning about a slow test, which a busy machine brings about.
+    // Also drop its warning about a slow test, which depends on machine load.
     let text = text.lines().filter(|line| !line.contains("has been running for over")).collect::<Vec<_>>().join("\n");
     let violation = text.lines().find_map(|line| line.strip_prefix(VIOLATION).map(str::to_owned));
     let violation = violation.or_else(|| (!output.status.success()).then(|| output.status.to_string()));
     History { text, violation }
 }
 
-/// `MINUTES=n`: for how long histories are begun. A slow machine tells fewer.
+/// Returns the time limit from `MINUTES=n`, after which no new history is started.
 fn minutes() -> Duration {
     let minutes = std::env::var("MINUTES").ok();
     minutes
         .map_or(Duration::MAX, |minutes| Duration::from_secs(60 * minutes.parse::<u64>().expect("a number of minutes")))
 }
 
-/// `SEED=n` or `SEEDS=a..b`.
+/// Returns the seeds from `SEED=n` or `SEEDS=a..b`.
 fn asked() -> Option<Range<u64>> {
     let number = |text: &str| text.parse::<u64>().expect("a seed is a number");
     if let Ok(seed) = std::env::var("SEED") {

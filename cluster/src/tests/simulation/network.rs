@@ -1,5 +1,5 @@
-//! The network of a simulation: a request travels to another dnode and its answer back, each for as long as the link takes
-//! at that time, or is lost where the link is cut.
+//! The simulated network. Each request and response is delayed by the link's current latency, or is lost if the link is
+//! partitioned.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
@@ -24,44 +24,46 @@ use crate::peers::lanes::{Carrier, Lane, Lanes};
 use crate::peers::{Caller, Network, RaftCall, Reached, Request, Response, Service, Unreachable};
 use crate::raft::types::{decode, encode};
 
-/// Most milliseconds that a parcel takes over a link that is not slow.
+/// The maximum latency of a normal link, in milliseconds.
 const QUICK_MS: u64 = 12;
 
-/// Most milliseconds until somebody notices that a parcel is lost.
+/// The maximum time until a lost message is noticed, in milliseconds.
 const LOSS_MS: u64 = 2_000;
 
-/// What a dnode does with what it was sent.
+/// The work that a dnode does when it receives a request.
 type Work = Box<dyn FnOnce(Arc<dyn Service>) -> BoxFuture<'static, ()> + Send>;
 
-/// What travels.
+/// A message on the simulated network.
 enum Parcel {
-    /// To be done by the dnode of this number.
+    /// A request for the dnode with this number.
     Request(usize, Work),
-    /// Wakes whoever has asked.
+    /// A response, which wakes the caller.
     Answer(Box<dyn FnOnce() + Send>),
 }
 
+/// A message in flight.
 struct Sent {
     parcel: Parcel,
-    /// It is never delivered: whoever waits for it learns so when it is dropped.
+    /// Whether the message is lost. The caller notices when the message is dropped.
     lost: bool,
 }
 
-/// All that is under way between the dnodes of a simulation. Clones are the same.
+/// The simulated network, which holds all messages in flight. Clones share the same network.
 #[derive(Clone)]
 pub(super) struct Post(Arc<Mutex<Office>>);
 
+/// The messages in flight and the state of every link.
 struct Office {
     chance: StdRng,
-    /// By the time of delivery, and then in the order in which they were sent.
+    /// The messages, ordered by delivery time and then by the order of sending.
     parcels: BTreeMap<(u64, u64), Sent>,
     sent: u64,
-    /// From which dnode to which other nothing comes through.
+    /// The partitioned links, as (from, to).
     cut: BTreeSet<(usize, usize)>,
-    /// Most milliseconds on links that are slow.
+    /// The maximum latency of each slow link, in milliseconds.
     slow: BTreeMap<(usize, usize), u64>,
-    /// Bytes that a link takes in a millisecond, if that is of account, and until when it has enough to do: what is short does
-    /// not wait for the rest.
+    /// The bandwidth of each link in bytes per millisecond, if it is limited, and the time until which each link is
+    /// busy. Short requests have their own queue.
     width: Option<u64>,
     busy: BTreeMap<(usize, usize, bool), u64>,
     services: BTreeMap<usize, Weak<dyn Service>>,
@@ -81,28 +83,28 @@ impl Post {
         })))
     }
 
-    /// The network as the dnode of this number sees it.
+    /// Returns the network interface for the dnode with this number.
     pub(super) fn at(&self, own: usize, trace: &Trace, ledger: &Ledger) -> Arc<dyn Network> {
         let (caller, lanes) = (RwLock::default(), Lanes::default());
         Arc::new(View { post: self.clone(), own, caller, lanes, trace: trace.clone(), ledger: ledger.clone() })
     }
 
-    /// From now on nothing comes from the one dnode to the other.
+    /// Drops all later messages from one dnode to another.
     pub(super) fn cut(&self, from: usize, to: usize) {
         self.0.lock().cut.insert((from, to));
     }
 
-    /// From now on what goes from the one dnode to the other takes up to `most_ms`.
+    /// Delays later messages from one dnode to another by up to `most_ms`.
     pub(super) fn slow(&self, from: usize, to: usize, most_ms: u64) {
         self.0.lock().slow.insert((from, to), most_ms);
     }
 
-    /// From now on a link takes so many bytes in a millisecond; what is more waits.
+    /// Limits the bandwidth of every link. Messages above the limit are queued.
     pub(super) fn narrow(&self, bytes_per_ms: u64) {
         self.0.lock().width = Some(bytes_per_ms);
     }
 
-    /// Every link is as it was.
+    /// Restores all links to normal.
     pub(super) fn heal(&self) {
         let mut office = self.0.lock();
         office.cut.clear();
@@ -111,13 +113,13 @@ impl Post {
         office.busy.clear();
     }
 
-    /// Whether any link is cut or slow.
+    /// Returns whether any link is partitioned or slow.
     pub(super) fn is_disturbed(&self) -> bool {
         let office = self.0.lock();
         !(office.cut.is_empty() && office.slow.is_empty())
     }
 
-    /// Delivers all that has arrived by now. `dnodes` are in the order of their numbers.
+    /// Delivers all messages that are due. `dnodes` must be ordered by number.
     pub(super) fn deliver(&self, dnodes: &[Dnode]) {
         while let Some(parcel) = self.next() {
             match parcel {
@@ -131,7 +133,7 @@ impl Post {
         }
     }
 
-    /// The next parcel that has arrived by now.
+    /// Takes the next message that is due.
     fn next(&self) -> Option<Parcel> {
         loop {
             let sent = {
@@ -145,12 +147,13 @@ impl Post {
         }
     }
 
-    /// Who answers at a dnode, if it runs.
+    /// Returns the request handler of a dnode, if it is running.
     fn service(&self, number: usize) -> Option<Arc<dyn Service>> {
         self.0.lock().services.get(&number)?.upgrade()
     }
 
-    /// Has `work` done at `endpoint` and waits for what comes of it, with the bytes that it takes to say so.
+    /// Runs `work` on the dnode at `endpoint` and waits for its result. `work` also returns the size of the response in
+    /// bytes.
     pub(super) async fn ask<T: Send + 'static>(
         &self,
         from: usize,
@@ -195,17 +198,18 @@ impl Post {
     }
 }
 
-/// Under which address the dnode of a number answers.
+/// Returns the endpoint of the dnode with this number.
 pub(super) fn endpoint(number: usize) -> String {
     format!("d{number}:6030")
 }
 
+/// Returns the number of the dnode at this endpoint.
 pub(super) fn number(endpoint: &str) -> usize {
     let number = endpoint.strip_prefix('d').and_then(|rest| rest.strip_suffix(":6030"));
     number.and_then(|number| number.parse().ok()).expect("an endpoint of this simulation")
 }
 
-/// The network from one dnode.
+/// One dnode's interface to the simulated network.
 struct View {
     post: Post,
     own: usize,
@@ -218,7 +222,7 @@ struct View {
 #[async_trait]
 impl Carrier for View {
     async fn carry(&self, endpoint: &str, lane: Lane, request: Request) -> Result<Response, Unreachable> {
-        // Witnesses are told that there is an entry, and not what it says.
+        // Skip messages to witnesses, whose entries have no contents.
         if let Request::Raft { group, replica, call: RaftCall::Append(message) } = &request
             && !is_witness(*replica)
         {
@@ -256,7 +260,7 @@ impl Network for View {
         request: ScanRequest,
     ) -> Result<model::Result<RowStream>, Unreachable> {
         let caller = *self.caller.read();
-        // Nobody reads over narrow links.
+        // Scans count as zero bytes, because no scenario reads over a narrow link.
         let scanned = self.post.ask(self.own, endpoint, (Lane::Scans, 0), move |service| {
             async move {
                 let rows =

@@ -1,11 +1,11 @@
-//! Histories of two paired clusters whose clients change the same tables. Start reading at [`history`].
+//! Simulates an active-active pair whose clients change the same tables. Start reading at [`history`].
 //!
 //! Invariants:
 //! - After the link heals, both sides become equal and both have every acknowledged row.
-//! - The link resumes by itself. Only after an older data directory was put back may it stay interrupted, and then it says why, and
-//!   the sides become equal when the database is added to a replica again.
-//! - In `sync` mode the other side has a row as soon as it is acknowledged.
-//! - A table whose TTL has ended is dropped on both sides.
+//! - The link resumes by itself. It may stay interrupted only after a data directory was rolled back. It then reports
+//!   the reason, and the sides become equal when the database is added to a replica again.
+//! - In `sync` mode, the other side has a row as soon as it is acknowledged.
+//! - A table whose TTL has expired is dropped on both sides.
 
 use model::SqlState;
 use model::options::DatabaseOptions;
@@ -30,7 +30,7 @@ const COMPARE_MS: u64 = 500;
 /// The number of bursts of client work in an episode with a slow link.
 const BURSTS: usize = 3;
 
-/// Every history has each of these once, in an order of its own.
+/// Every history runs each of these episodes once, in random order.
 const EPISODES: [Episode; 8] = [
     Episode::SlowLink,
     Episode::CutLink,
@@ -42,6 +42,7 @@ const EPISODES: [Episode; 8] = [
     Episode::OlderDirectory,
 ];
 
+/// One failure scenario within a history. `EPISODE=name` selects a variant by its name.
 #[derive(Clone, Copy, Debug)]
 enum Episode {
     SlowLink,
@@ -54,15 +55,16 @@ enum Episode {
     OlderDirectory,
 }
 
+/// The state of a history with an active-active pair.
 struct Pair<'a> {
     sites: &'a mut Sites,
-    /// An episode happens to `victim`. The two change places at random between episodes.
+    /// The site that an episode affects. The two sites swap roles at random between episodes.
     victim: Site,
     partner: Site,
     mode: Mode,
 }
 
-/// Pairs two clusters, and takes them through all episodes.
+/// Pairs two clusters, and runs all episodes on them.
 pub(super) fn history(sites: &mut Sites) -> Checked {
     let mut pair = Pair::found(sites)?;
     for episode in pair.sites.shuffle(&EPISODES) {
@@ -125,7 +127,7 @@ impl<'a> Pair<'a> {
         self.sites.start_clients(self.partner);
     }
 
-    /// Pages take long and cross, so each side changes tables that the other has dropped meanwhile. Later edits would hide a
+    /// Slows the link, so that each side changes tables that the other has already dropped. Later edits would hide a
     /// difference, so the sides are compared after each of several short bursts.
     fn slow_link(&mut self) -> Checked {
         for _ in 0..BURSTS {
@@ -139,7 +141,7 @@ impl<'a> Pair<'a> {
         Ok(())
     }
 
-    /// Both sides go on while they cannot reach each other.
+    /// Partitions the two sides while both keep writing.
     fn cut_link(&mut self) -> Checked {
         self.sites.cut(self.victim, self.partner);
         self.sites.work(3_000)?;
@@ -167,7 +169,7 @@ impl<'a> Pair<'a> {
         self.sites.work(900)
     }
 
-    /// One clock is wrong for some seconds. In some histories only the partner has clients meanwhile.
+    /// Makes one clock wrong for a few seconds. In some histories, only the partner has clients during that time.
     fn wrong_clock(&mut self) -> Checked {
         self.sites.stop_clients()?;
         let at = self.sites.upset_clock(self.victim)?;
@@ -182,7 +184,8 @@ impl<'a> Pair<'a> {
         self.sites.work(900)
     }
 
-    /// Three tables get a TTL. While the link is cut, one side removes it from two of them, and the day ends on both.
+    /// Gives three tables a TTL. During a partition, one side removes it from two of them, and then the TTL passes on
+    /// both sides.
     fn ttl_ends(&mut self) -> Checked {
         let [doomed, spared, _] = CHILDREN;
         self.converge()?;
@@ -213,7 +216,7 @@ impl<'a> Pair<'a> {
         }
     }
 
-    /// One side takes no changes for a while, since the database is not in its replica.
+    /// Removes the database from one side's replica for a while, so that this side receives no changes.
     fn added_again(&mut self) -> Checked {
         self.sites.stop_clients()?;
         self.remove_database(self.victim)?;
@@ -223,7 +226,7 @@ impl<'a> Pair<'a> {
         self.sites.work(900)
     }
 
-    /// One side returns to an older state. The other has all that was written since, so no row may be lost.
+    /// Rolls one side back to an older data directory. The other side has all later writes, so no row may be lost.
     fn older_directory(&mut self) -> Checked {
         let copies = self.sites.copy_directories(self.victim)?;
         self.start_clients();
@@ -252,8 +255,8 @@ impl<'a> Pair<'a> {
         self.sites.command(sink, &alter_replica(Action::Remove))
     }
 
-    /// Adds the database to a replica. That is refused if the source has dropped a table that came from the sink; the hint then
-    /// says to add the database again on the other side too.
+    /// Adds the database to a replica. That is rejected if the source has dropped a table that came from the sink. The
+    /// database is then added again on the other side too, as the hint advises.
     fn add_database(&mut self, sink: Site) -> Checked {
         self.sites.trace.note(sink, "adds the database to its replica");
         let refusal = self.sites.retry(sink, "ADD DATABASE", |node| async move {
@@ -267,11 +270,11 @@ impl<'a> Pair<'a> {
         let source = if sink == self.victim { self.partner } else { self.victim };
         self.remove_database(source)?;
         self.sites.command(sink, &alter_replica(Action::Add))?;
-        // Clients go on dropping tables, so this can be refused in turn.
+        // Clients keep dropping tables, so this can be rejected too.
         self.add_database(source)
     }
 
-    /// Makes one edit. In `sync` mode it is applied but not confirmed while the link is cut.
+    /// Makes one edit. In `sync` mode during a partition, it is applied but not acknowledged.
     fn edit(&mut self, site: Site, table: &'static str, edit: Edit) -> Checked {
         self.sites.trace.note(site, format!("{table} {edit:?}"));
         self.sites.retry(site, "a table is edited", |node| async move {
@@ -282,7 +285,7 @@ impl<'a> Pair<'a> {
         })
     }
 
-    /// Has both sides drop the tables whose TTL has ended.
+    /// Makes both sides drop the tables whose TTL has expired.
     fn trim(&mut self) -> Checked {
         for site in [self.victim, self.partner] {
             let database = self.sites.database(site, DATABASE)?;
@@ -301,7 +304,8 @@ impl<'a> Pair<'a> {
         self.sites.ledger.compare_as_of(&format!("in sync mode {site}"), &rows, (now_ms, u64::MAX))
     }
 
-    /// Stops the clients and heals the network. Both sides must become equal, with a link that runs and all acknowledged rows.
+    /// Stops the clients and heals the network. Both sides must become equal and have all acknowledged rows, and the
+    /// link must be running.
     fn converge(&mut self) -> Checked {
         self.sites.heal();
         self.sites.stop_clients()?;
@@ -310,7 +314,8 @@ impl<'a> Pair<'a> {
         self.sites.ledger.compare("the pair", &rows)
     }
 
-    /// Waits until `is_settled` accepts how the sides differ and why the link is interrupted.
+    /// Waits until `is_settled` returns true for the difference between the sides and the reason for any interruption
+    /// of the link.
     fn await_agreement(&mut self, is_settled: fn(Option<&str>, Option<&str>) -> bool) -> Checked {
         let end = system::now_ms() + CONVERGENCE_MS;
         loop {

@@ -1,4 +1,5 @@
-//! Rules that a simulation may break, to show that it would notice if somebody did: each was once broken, or nearly.
+//! Safety rules that a simulation can disable, to show that it would detect a violation. Each of them was once broken,
+//! or nearly so.
 
 use std::cell::Cell;
 
@@ -8,48 +9,49 @@ thread_local! {
     static BROKEN: Cell<Option<Rule>> = const { Cell::new(None) };
 }
 
-/// What keeps acknowledged writes, and the cluster at work.
+/// A rule that protects acknowledged writes or the availability of the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Rule {
-    /// A leader that starts again is a follower first: it may have lost entries, and would give their ids to others.
+    /// A restarted leader starts as a follower, because it may have lost entries and would reuse their ids.
     LeadersStartAsFollowers,
-    /// A replica that may have lost what it acknowledged grants no vote (`suspect.rs`).
+    /// A replica that may have lost acknowledged entries does not vote (`suspect.rs`).
     SuspectsDoNotVote,
-    /// A witness hears of no entry that one of two replicas lacks while both are there (`raft/gate.rs`).
+    /// While both replicas are up, the witness receives no entry that one of them lacks (`raft/gate.rs`).
     WitnessesAreKeptBehind,
-    /// A new name in a directory is there after a power loss because the directory was synced.
+    /// A directory is synced, so that a new file name survives a power loss.
     NamesAreSynced,
-    /// Rows expire when a majority of the dnodes says that their time has come (`node/clocks.rs`).
+    /// Rows expire only when a majority of the dnodes' clocks agree (`node/clocks.rs`).
     ClocksAreCompared,
-    /// A message that a slow link is busy with is not lost (`peers/lanes.rs`).
+    /// A message that is delayed by a slow link is not treated as lost (`peers/lanes.rs`).
     SlowIsNotLost,
-    /// What is short does not wait behind what is long (`peers/lanes.rs`).
+    /// Short requests do not queue after large transfers (`peers/lanes.rs`).
     CallsTravelAlone,
-    /// A leader goes on if the one that is to lead instead does not (`raft/heir.rs`).
+    /// A leader continues if the target of its leader transfer does not take over (`raft/heir.rs`).
     HandOversEnd,
-    /// A replica whose disk has lost something begins anew (`node/renewal.rs`).
+    /// A replica whose disk has lost data is rebuilt (`node/renewal.rs`).
     LostReplicasBeginAnew,
-    /// A follower that accepts quiet heartbeats is not taken for dead when its leader wakes (`raft/quiet.rs`).
+    /// A follower that accepts quiescent heartbeats is not considered dead when its leader wakes (`raft/quiet.rs`).
     QuietFollowersCountAsHeard,
-    /// What an archive has not got is not purged (`raft/log_store.rs`).
+    /// Entries are not purged before they are archived (`raft/log_store.rs`).
     LogIsKeptForReaders,
-    /// Who finds the number of a cut taken goes on from the cut that has it (`node/recovery/archiver.rs`).
+    /// An archiver that finds its segment number taken continues from the existing segment
+    /// (`node/recovery/archiver.rs`).
     TheFirstCutCounts,
-    /// A backup has the log between its files and its moment (`node/recovery/upload.rs`).
+    /// A backup includes the log from its files up to its consistent point (`node/recovery/upload.rs`).
     BackupsReachTheirMoment,
-    /// A restore leaves out what was stamped after its time (`node/recovery/rebuild.rs`).
+    /// A restore omits entries with a timestamp after its target time (`node/recovery/rebuild.rs`).
     RestoresEndInTime,
-    /// A standby restores a database again whose vgroups have become others (`node/recovery/standby.rs`).
+    /// A standby restores a database again after its vgroups were split (`node/recovery/standby.rs`).
     StandbysOutliveSplits,
     /// In `sync` mode a write is acknowledged only when the sink has it (`node/recovery/pair/source.rs`).
     SyncWritesAwaitTheSink,
-    /// With a remote log a write is acknowledged only when the store has it (`node/recovery/remote/gate.rs`).
+    /// With a remote WAL, a write is acknowledged only when the object store has it (`node/recovery/remote/gate.rs`).
     RemoteWritesAwaitTheStore,
 }
 
 impl Rule {
-    /// Every rule, with a history that notices when it is broken. A change of the product may change what a seed does; the test then
-    /// searches for another seed and prints it, to be recorded here.
+    /// Every rule, with a kind and seed whose history detects its violation. A change to the product may change what a
+    /// seed does. The test then searches for another seed and prints it, to be recorded here.
     pub(super) const ALL: [(Self, Kind, u64); 17] = [
         (Self::LeadersStartAsFollowers, Kind::Cluster, 0),
         (Self::SuspectsDoNotVote, Kind::Cluster, 0),
@@ -70,18 +72,18 @@ impl Rule {
         (Self::RemoteWritesAwaitTheStore, Kind::Store, 0),
     ];
 
-    /// Returns whether the history of a seed has what it takes to notice the broken rule.
+    /// Returns whether the history of a seed has the features needed to detect a violation of this rule.
     pub(super) fn suits(self, kind: Kind, seed: u64) -> bool {
         kind != Kind::Cluster || super::run::has_store(seed) == (self >= Self::LogIsKeptForReaders)
     }
 
-    /// Whether the simulation of this thread breaks it.
+    /// Returns whether this thread's simulation has disabled the rule.
     pub(crate) fn is_broken(self) -> bool {
         BROKEN.get() == Some(self)
     }
 }
 
-/// From now on the simulation of this thread breaks this one.
+/// Disables a rule in this thread's simulation.
 pub(super) fn break_rule(rule: Option<Rule>) {
     BROKEN.set(rule);
 }

@@ -1,5 +1,5 @@
-//! One simulation from its beginning to its end: a cluster is founded, disturbed while sessions write through every dnode,
-//! left in peace, and compared with what was written. Start reading at [`run`].
+//! Runs one history of a single cluster. It creates the cluster, injects faults while sessions write through every
+//! dnode, lets the cluster recover, and checks its contents against the ledger. Start reading at [`run`].
 
 mod clocks;
 mod disturb;
@@ -34,19 +34,20 @@ use super::trace::Trace;
 use crate::Settings;
 use crate::tests::dnode::create;
 
-/// Dnodes of the cluster: one more than a vgroup has votes, so that replicas can move.
+/// The number of dnodes: one more than a vgroup has voters, so that replicas can move.
 const DNODES: usize = 4;
 
-/// What `REPLICA` may be. Two have a witness.
+/// The `REPLICA` values to choose from. Two replicas also have a witness.
 const REPLICAS: [u8; 3] = [2, 3, 3];
 
-/// Vgroups of the database at first, and when none is split any more.
+/// The initial number of vgroups, and the number at which splitting stops.
 const VGROUPS: u32 = 2;
 const VGROUPS_MAX: usize = 5;
 
-/// Rows are younger, whatever single clocks say.
+/// The database's KEEP. All rows are younger than this, so none may expire even if one clock is wrong.
 const KEEP_DAYS: u32 = 10;
 
+/// The state of one history of a single cluster.
 struct Simulation {
     chance: StdRng,
     replicas: u8,
@@ -55,7 +56,7 @@ struct Simulation {
     trace: Trace,
     ledger: Ledger,
     dnodes: Vec<Dnode>,
-    /// When those that are down are started again.
+    /// The restart time of each dnode that is down.
     restarts: BTreeMap<usize, u64>,
     counts: Counts,
     protection: Option<recover::Protection>,
@@ -74,11 +75,12 @@ pub(super) fn run(seed: u64, directory: &Path) -> Outcome {
     Outcome { counts: simulation.counts, trace: simulation.trace.clone(), violation }
 }
 
-/// Whether the history of a seed has backups, an archive and a standby.
+/// Returns whether the history of a seed has backups, an archive and a standby.
 pub(super) fn has_store(seed: u64) -> bool {
     seed % 3 == 1
 }
 
+/// Returns the settings of the simulated dnode with this number.
 pub(super) fn settings(directory: &Path, number: usize) -> Settings {
     Settings {
         data_dir: directory.join(number.to_string()),
@@ -86,7 +88,7 @@ pub(super) fn settings(directory: &Path, number: usize) -> Settings {
         first_ep: endpoint(1),
         balance: false,
         flush_interval_ms: 4_000,
-        // A history has no hour to wait.
+        // A history is too short to wait the default hour.
         clock_proven_s: 0,
         ..Settings::default()
     }
@@ -101,7 +103,7 @@ impl Driver for Simulation {
         self.ledger.violation().or_else(super::panicked).map_or(Ok(()), Err)
     }
 
-    /// Behind those of the cluster stands the standby.
+    /// The standby's index follows those of the cluster's dnodes.
     fn dnode(&self, at: usize) -> &Dnode {
         self.dnodes.get(at).or(self.protection.as_ref().map(|of| &of.standby)).expect("there is one")
     }
@@ -111,7 +113,7 @@ impl Simulation {
     fn new(seed: u64, directory: &Path) -> Self {
         let mut chance = StdRng::seed_from_u64(seed);
         let replicas = *REPLICAS.choose(&mut chance).expect("some");
-        // While one of two replicas is away the other one alone has the new rows, which must not fall with its power.
+        // While one of two replicas is down, only the other has the new rows, so it must sync every write.
         let policies = [FsyncPolicy::Always, FsyncPolicy::Every { period_ms: 500 }, FsyncPolicy::Never];
         let policies = if replicas == 2 { &policies[..1] } else { &policies };
         let policy = *policies.choose(&mut chance).expect("some");
@@ -146,7 +148,7 @@ impl Simulation {
         self.recover()
     }
 
-    /// Founds the cluster, with a database and a super table.
+    /// Creates the cluster, with a database and a super table.
     fn found(&mut self) -> Checked {
         for at in 0..DNODES {
             self.dnodes[at].start();
@@ -177,7 +179,7 @@ impl Simulation {
         self.go_on(1_000)
     }
 
-    /// Begins a session at a dnode that is ready.
+    /// Starts a writing session on a dnode that is ready.
     fn write_through(&self, at: usize) {
         let dnode = &self.dnodes[at];
         let Some(node) = dnode.node() else { return };
@@ -190,7 +192,7 @@ impl Simulation {
         });
     }
 
-    /// Starts what is due to be started, and gives those a session that have become ready.
+    /// Restarts the dnodes that are due, and starts a session on those that have become ready.
     fn start_again(&mut self) -> Checked {
         let now = system::now_ms();
         for at in 0..DNODES {
@@ -219,7 +221,7 @@ impl Simulation {
         self.trace.note(format!("d{}", at + 1), what);
     }
 
-    /// Nothing goes wrong any more: everybody comes back, moves end, and sessions get on.
+    /// Ends all faults, and waits until all dnodes are back, moves have ended and writes succeed.
     fn settle(&mut self) -> Checked {
         self.trace.note("network", "is left in peace");
         self.post.heal();
@@ -232,7 +234,7 @@ impl Simulation {
         };
         self.until("writes are acknowledged through every dnode again", gets_on)?;
         if self.ledger.moves() == 0 {
-            // The dnode that is asked must know of a split that has just ended.
+            // The dnode that receives the request must know about a split that has just ended.
             let can_begin = |own: &Self| {
                 let (newest, first) = (own.newest(), own.dnodes[0].node());
                 newest.work.transactions.is_empty() && first.is_some_and(|node| node.catalog().index == newest.index)
@@ -246,13 +248,14 @@ impl Simulation {
         self.until("all replicas have applied the same", Self::agree)
     }
 
-    /// The newest catalog that any dnode has.
+    /// Returns the newest catalog that any dnode has.
     fn newest(&self) -> Arc<Catalog> {
         let catalogs = self.dnodes.iter().filter_map(|dnode| dnode.node()).map(|node| node.catalog());
         catalogs.max_by_key(|catalog| catalog.index).unwrap_or_default()
     }
 
-    /// The vgroups of the database, and who has their replicas. Witnesses are none.
+    /// Returns the vgroups of the database, each with the indexes of the dnodes that hold its data. Witnesses are
+    /// excluded.
     fn vgroups(&self) -> BTreeMap<VgroupId, Vec<usize>> {
         let catalog = self.newest();
         let Some(database) = catalog.database(DATABASE) else { return BTreeMap::new() };

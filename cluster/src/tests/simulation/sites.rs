@@ -1,7 +1,8 @@
-//! Several simulated clusters on one network, with one store, and all that an operator or an accident does to a whole cluster.
+//! Simulates several clusters (*sites*) that share a network and an object store, and the operator actions and failures
+//! that affect a whole cluster.
 //!
-//! The histories of `pair.rs` and `archived.rs` are sequences of episodes on these sites. Clients work while an episode disturbs the
-//! sites; then they pause, and the episode checks its invariants.
+//! The histories of `pair.rs` and `archived.rs` are sequences of episodes on these sites. Clients work while an episode
+//! disturbs the sites; then they pause, and the episode checks its invariants.
 
 use std::collections::BTreeMap;
 use std::fmt::{Debug, Display};
@@ -38,25 +39,25 @@ use crate::{Node, Settings};
 
 const DAY_MS: i64 = 86_400_000;
 
-/// The greatest error of a clock.
+/// The largest clock error, in days.
 pub(super) const LEAP_DAYS: i64 = 30;
 
-/// By how much a wrong clock is ahead.
+/// The errors that a wrong clock can have. Positive values are ahead.
 const CLOCK_ERRORS_MS: [i64; 4] = [LEAP_DAYS * DAY_MS, LEAP_DAYS * DAY_MS, -LEAP_DAYS * DAY_MS, 20_000];
 
 /// The time for which a clock must run without a jump before a dnode trusts it. Injected clock faults are shorter.
 const CLOCK_PROVEN_S: u64 = 8;
 
-/// How long an orderly stop may take, as in the server.
+/// The timeout for a clean shutdown, as in the server.
 const SHUTDOWN_MAX: Duration = Duration::from_secs(25);
 
-/// Most milliseconds that a message takes over a slow link.
+/// The maximum latency of a slow link, in milliseconds.
 const SLOW_MS: u64 = 500;
 
-/// Milliseconds between two tries of something that has to succeed at last.
+/// The interval between retries, in milliseconds.
 const RETRY_MS: u64 = 250;
 
-/// One cluster, by the indexes of its dnodes.
+/// One cluster, identified by the indexes of its dnodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Site {
     pub(super) first: usize,
@@ -73,7 +74,7 @@ impl Site {
         self.dnodes().flat_map(move |one| other.dnodes().flat_map(move |two| [(one + 1, two + 1), (two + 1, one + 1)]))
     }
 
-    /// Returns the URL under which other clusters reach it.
+    /// Returns the URL at which other clusters reach this site.
     pub(super) fn url(self) -> String {
         self.dnodes().map(|at| endpoint(at + 1)).collect::<Vec<_>>().join(",")
     }
@@ -152,7 +153,7 @@ impl Sites {
         if self.chance.random_ratio(1, 5) { 3 } else { 1 }
     }
 
-    /// Returns the episodes of a history in a random order, or only the one that `EPISODE=name` asks for.
+    /// Returns the episodes of a history in random order, or only the one that `EPISODE=name` selects.
     pub(super) fn shuffle<E: Copy + Debug>(&mut self, episodes: &[E]) -> Vec<E> {
         let asked = std::env::var("EPISODE").ok();
         let is_asked = |episode: &E| asked.as_ref().is_none_or(|name| *name == format!("{episode:?}"));
@@ -162,7 +163,7 @@ impl Sites {
         chosen
     }
 
-    /// Founds a cluster. Its first dnode takes over the remote logs in `recover_from`, unless that is empty.
+    /// Creates a cluster. Its first dnode takes over the remote WALs in `recover_from`, unless that is empty.
     pub(super) fn found(&mut self, size: usize, recover_from: &str) -> Checked<Site> {
         let site = Site { first: self.dnodes.len(), size };
         self.trace.note(site, format!("is founded with {size} dnodes"));
@@ -175,7 +176,7 @@ impl Sites {
                 leader_wait_ms: 4_000,
                 ..super::run::settings(&self.directory, number)
             };
-            // Clusters give the same ids to their log entries, so the ledger of the history must not compare them.
+            // Different clusters use the same log ids, so the history's ledger must not compare their entries.
             let network = self.post.at(number, &self.trace, &Ledger::default());
             let dialer = Dialer { own: number, post: self.post.clone(), listeners: self.listeners.clone() };
             self.dnodes.push(Dnode::new(number, settings, network, self.store.clone()).with_sources(Arc::new(dialer)));
@@ -245,7 +246,7 @@ impl Sites {
         Ok(())
     }
 
-    /// Closes the port of a dnode. The outcome of a write that is under way stays unknown.
+    /// Closes the client port of a dnode. The outcome of a write in progress stays unknown.
     fn disconnect(&mut self, at: usize) {
         self.listeners.lock().remove(&(at + 1));
         if let Some(Clients { writer, editor }) = self.clients.remove(&at) {
@@ -272,12 +273,13 @@ impl Sites {
         self.start(site.dnodes())
     }
 
-    /// Makes the clock of a dnode wrong by so many milliseconds; 0 sets it right.
+    /// Sets the clock of a dnode `ahead_ms` ahead. 0 corrects it.
     pub(super) fn set_clock(&self, at: usize, ahead_ms: i64) {
         self.dnodes[at].misjudge(self.skipped_ms + ahead_ms);
     }
 
-    /// Makes the clock of one dnode of a site wrong, while it runs or between two starts. Returns which dnode.
+    /// Makes the clock of one dnode of a site wrong, either while it runs or across a restart. Returns the dnode's
+    /// index.
     pub(super) fn upset_clock(&mut self, site: Site) -> Checked<usize> {
         let at = self.chance.random_range(site.dnodes());
         let ahead_ms = *CLOCK_ERRORS_MS.choose(&mut self.chance).expect("there are some");
@@ -291,7 +293,7 @@ impl Sites {
         Ok(at)
     }
 
-    /// Moves all clocks on by some days and an hour, and waits until the dnodes believe them.
+    /// Advances all clocks by some days and an hour, and waits until the dnodes trust them.
     pub(super) fn skip_days(&mut self, days: i64) -> Checked {
         self.trace.note("clocks", format!("skip {days} days"));
         self.skipped_ms += days * DAY_MS + DAY_MS / 24;
@@ -299,12 +301,12 @@ impl Sites {
         self.go_on(CLOCK_PROVEN_S * 1000 + 3_000)
     }
 
-    /// Returns the right time, in milliseconds since the epoch.
+    /// Returns the true time, in milliseconds since the epoch.
     pub(super) fn time_ms(&self) -> i64 {
         system::epoch_ms() + self.skipped_ms
     }
 
-    /// Cuts the network between two sites.
+    /// Partitions two sites from each other.
     pub(super) fn cut(&mut self, one: Site, other: Site) {
         self.trace.note(one, format!("is cut off from {other}"));
         self.counts.cuts += 1;
@@ -326,7 +328,7 @@ impl Sites {
 
 /// Clients and statements.
 impl Sites {
-    /// Creates the database, with the super table that the ledger knows.
+    /// Creates the database, with the super table that the ledger tracks.
     pub(super) fn create_database(&mut self, site: Site, options: DatabaseOptions) -> Checked {
         self.trace.note(
             site,
@@ -344,7 +346,7 @@ impl Sites {
         self.connect(site);
     }
 
-    /// Connects only writers: the editors end at once.
+    /// Connects only writers. The editors exit immediately.
     pub(super) fn start_writers(&mut self, site: Site) {
         self.editing.store(false, Ordering::Relaxed);
         self.connect(site);
@@ -368,13 +370,13 @@ impl Sites {
         self.go_on(ms)
     }
 
-    /// Waits until the editors have ended. The writers go on.
+    /// Stops the editors and waits for them. The writers continue.
     pub(super) fn stop_editors(&mut self) -> Checked {
         self.editing.store(false, Ordering::Relaxed);
         self.until("the editors have ended", |own| own.clients.values().all(|clients| clients.editor.is_finished()))
     }
 
-    /// Waits until all clients have their last answer, and disconnects them.
+    /// Waits until all clients have received their last response, and disconnects them.
     pub(super) fn stop_clients(&mut self) -> Checked {
         self.ledger.close();
         self.stop_editors()?;
@@ -388,7 +390,7 @@ impl Sites {
         self.ledger.acknowledged().values().sum()
     }
 
-    /// Waits until a write is acknowledged that has begun after the call.
+    /// Waits until a write that started after this call is acknowledged.
     pub(super) fn await_write(&mut self) -> Checked {
         let enough = self.acknowledged() + self.clients.len() as u64 + 1;
         self.until("writes are acknowledged", |own| own.acknowledged() >= enough)
@@ -405,7 +407,7 @@ impl Sites {
         self.catalog(site).database(name).map(|own| own.id).ok_or_else(|| format!("{site} has no database {name}"))
     }
 
-    /// Repeats a statement at a site until it succeeds, which must be within [`PATIENCE_MS`].
+    /// Retries a statement at a site until it succeeds. Fails after [`PATIENCE_MS`].
     pub(super) fn retry<T, F>(&mut self, site: Site, what: &str, statement: impl Fn(Arc<Node>) -> F) -> Checked<T>
     where
         T: Send + 'static,
@@ -422,7 +424,7 @@ impl Sites {
         }
     }
 
-    /// Repeats a command until it succeeds.
+    /// Retries a command until it succeeds.
     pub(super) fn command(&mut self, site: Site, command: &Command) -> Checked {
         let what = format!("{command:?}");
         self.trace.note(site, &what);
@@ -438,7 +440,7 @@ impl Sites {
         self.retry(site, "the edited tables are read", |node| Contents::read(node, database))
     }
 
-    /// Reads the rows of a database that the ledger knows.
+    /// Reads the rows of the table that the ledger tracks.
     pub(super) fn rows(&mut self, site: Site, database: &'static str) -> Checked<Vec<Row>> {
         let rows = self.retry(site, "all rows are read", |node| async move {
             let catalog = node.plane().refresh().await?;

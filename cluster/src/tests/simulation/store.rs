@@ -1,4 +1,4 @@
-//! The store of a simulation. It outlives every dnode, and does all that real ones were seen to do.
+//! The simulated object store. It outlives every dnode, and has all the faults that were observed in real stores.
 
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -10,28 +10,28 @@ use bytes::Bytes;
 
 use super::system;
 
-/// Objects in memory behind a bad link.
+/// An in-memory object store with injected latency and failures.
 #[derive(Default)]
 pub(super) struct Store {
     objects: Memory,
     moody: AtomicBool,
-    /// It says 503 until then.
+    /// All requests fail with 503 until this time.
     away_until_ms: AtomicU64,
     latency_ms: AtomicU64,
 }
 
 impl Store {
-    /// Whether single requests fail from now on.
+    /// Enables or disables random failures of individual requests.
     pub(super) fn set_moody(&self, moody: bool) {
         self.moody.store(moody, Ordering::Relaxed);
     }
 
-    /// Makes each request and each answer take so many milliseconds.
+    /// Delays each request and each response by `ms` milliseconds.
     pub(super) fn set_latency(&self, ms: u64) {
         self.latency_ms.store(ms, Ordering::Relaxed);
     }
 
-    /// All requests fail for so long.
+    /// Makes all requests fail for the next `ms` milliseconds.
     pub(super) fn go_away(&self, ms: u64) {
         self.away_until_ms.store(system::now_ms() + ms, Ordering::Relaxed);
     }
@@ -40,7 +40,7 @@ impl Store {
         self.moody.load(Ordering::Relaxed) && rand::random_ratio(1, times)
     }
 
-    /// The way there, or back.
+    /// Simulates the latency and failures of one direction of a request.
     async fn travel(&self) -> io::Result<()> {
         if let latency_ms @ 1.. = self.latency_ms.load(Ordering::Relaxed) {
             tokio::time::sleep(Duration::from_millis(latency_ms)).await;
@@ -66,12 +66,12 @@ impl Objects for Store {
     }
 
     async fn create(&self, name: &str, bytes: Bytes) -> io::Result<bool> {
-        // 409, and nothing is stored.
+        // Report a conflict (409) without storing anything.
         if self.once_in(10) {
             return Ok(false);
         }
         let created = self.serve(self.objects.create(name, bytes)).await?;
-        // The answer is lost, and the client gives up, or its next try meets its first.
+        // Simulate a lost response: either the client gives up, or its retry conflicts with its first attempt.
         if self.once_in(10) { Err(io::Error::other("500")) } else { Ok(created && !self.once_in(10)) }
     }
 

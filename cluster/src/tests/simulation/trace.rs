@@ -1,4 +1,4 @@
-//! What happened in a simulation: lines for people, and a sum over everything, also over what no line says.
+//! The trace of a simulation: readable lines, and a checksum that also covers events without a line.
 
 use std::fmt::Display;
 use std::sync::Arc;
@@ -7,10 +7,11 @@ use parking_lot::Mutex;
 
 use super::system;
 
-/// The trace of one simulation. Clones are the same.
+/// The trace of one simulation. Clones share the same trace.
 #[derive(Clone, Default)]
 pub(super) struct Trace(Arc<Mutex<Written>>);
 
+/// The contents of a [`Trace`].
 #[derive(Default)]
 struct Written {
     lines: Vec<String>,
@@ -18,7 +19,7 @@ struct Written {
 }
 
 impl Trace {
-    /// `who` did or suffered `what`.
+    /// Adds a line that describes an event of `who`.
     pub(super) fn note(&self, who: impl Display, what: impl Display) {
         let now = system::now_ms();
         let line = format!("{:>3}.{:03}  {who:<8} {what}", now / 1000, now % 1000);
@@ -27,19 +28,19 @@ impl Trace {
         self.0.lock().lines.push(line);
     }
 
-    /// Something happened that is too much for a line.
+    /// Adds an event to the checksum without adding a line.
     pub(super) fn count(&self, what: &[u8]) {
         let mut written = self.0.lock();
         let sum = crc32c::crc32c_append(written.sum, &system::now_ms().to_le_bytes());
         written.sum = crc32c::crc32c_append(sum, what);
     }
 
-    /// Equal for two simulations in which the same has happened at the same times.
+    /// Returns the checksum, which is equal for two simulations with the same events at the same times.
     pub(super) fn sum(&self) -> u32 {
         self.0.lock().sum
     }
 
-    /// All lines.
+    /// Returns all lines.
     pub(super) fn text(&self) -> String {
         self.0.lock().lines.join("\n")
     }

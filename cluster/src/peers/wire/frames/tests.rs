@@ -1,4 +1,4 @@
-//! What travels comes out as it went in, and what breaks off is an error.
+//! Tests that scan requests and results survive encoding, and that a truncated stream is an error.
 
 use arrow::array::{Float64Array, Int64Array, StringArray};
 use model::Precision;
@@ -74,7 +74,7 @@ fn a_request_comes_out_as_it_went_in() {
     let packed = pack(VgroupId(7), sent.clone()).expect("packs");
     let (vgroup, came) = unpack(decode(&encode(&packed)).expect("decodes")).expect("unpacks");
     assert_eq!(vgroup, VgroupId(7));
-    // The bits of `absent` may lie in another buffer.
+    // Compare the values of `absent`, because its buffer layout may differ.
     let shown = |request: &ScanRequest| {
         let ScanRequest::Rows(rows) = request else { panic!("{request:?}") };
         let Change::Rows(held) = &*rows.overlay[0] else { panic!("{rows:?}") };
@@ -134,9 +134,9 @@ async fn rows_and_errors_arrive_in_order_and_a_broken_stream_is_no_end() {
     let all = received(whole.clone()).await;
     assert_eq!(all.len(), 3, "{all:?}");
     assert!(all[0] == "begun" && all[1].contains('1') && all[2].contains('6'));
-    // Without its last frame the same stream has broken off.
+    // Without its last frame, the same stream is incomplete.
     let cut = received(whole[..whole.len() - 1].to_vec()).await;
-    assert_eq!(cut.last().map(String::as_str), Some("broken: the connection has ended"));
+    assert_eq!(cut.last().map(String::as_str), Some("broken: the connection was closed"));
 
     let error = || model::error!(DiskFull, "no room").with_hint("make some");
     let failing: RowStream = Box::pin(stream::iter([Ok(batch(1)), Err(error())]));

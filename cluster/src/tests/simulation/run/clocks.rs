@@ -1,4 +1,5 @@
-//! Clocks that go wrong: by seconds on any dnode, and by more than KEEP on one of them, while it runs or between two starts.
+//! Injects clock faults: a skew of seconds on any dnode, and of more than KEEP on one dnode, either while it runs or
+//! across a restart.
 
 use model::plane::Command;
 use rand::Rng;
@@ -6,17 +7,17 @@ use rand::Rng;
 use super::{DNODES, Simulation};
 use crate::tests::simulation::ledger::DATABASE;
 
-/// Milliseconds by which all clocks may be wrong.
+/// The maximum skew of any clock, in milliseconds.
 const WRONG_MS: i64 = 5_000;
 
-/// How far a clock leaps: beyond KEEP.
+/// The size of a large clock jump, which exceeds KEEP.
 const LEAP_MS: i64 = 30 * 24 * 3_600_000;
 
-/// The only dnode whose clock does: with a majority nobody could know.
+/// The only dnode whose clock jumps. If a majority jumped, the cluster could not detect it.
 const UNLUCKY: usize = 0;
 
 impl Simulation {
-    /// A dnode has another time from now on.
+    /// Changes the clock of a dnode.
     pub(super) fn upset_clock(&mut self, at: usize) {
         if self.protection.as_ref().is_some_and(|of| of.true_clocks) {
             return;
@@ -34,7 +35,7 @@ impl Simulation {
         self.dnodes[at].misjudge(ahead_ms);
     }
 
-    /// Somebody has deleted what KEEP has left behind: that is nothing, whatever single clocks say.
+    /// Runs TRIM DATABASE on a random dnode. It must delete nothing, even if one clock is wrong.
     pub(super) fn trim(&mut self) {
         let at = self.chance.random_range(0..DNODES);
         let Some(node) = self.dnodes[at].node() else { return };

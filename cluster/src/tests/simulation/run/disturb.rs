@@ -1,4 +1,4 @@
-//! What goes wrong while sessions write: one thing after the other, by chance.
+//! Injects random faults, one after another, while sessions write.
 
 use model::catalog::{CatalogChange, Defined};
 use model::options::FsyncPolicy;
@@ -13,19 +13,20 @@ use crate::tests::simulation::dnode::Dnode;
 use crate::tests::simulation::ledger::DATABASE;
 use crate::tests::simulation::system;
 
-/// How long the cluster is disturbed, and how often it is compared meanwhile. To found it takes two seconds more.
+/// The duration of the fault phase, and the interval between replica comparisons during it. Creating the cluster takes
+/// two more seconds.
 const DISTURBED_MS: u64 = 28_500;
 const COMPARED_MS: u64 = 3_000;
 
-/// A log that is synced every so often lacks no more than this after a power loss, in milliseconds, besides its period.
+/// The time, in addition to its sync period, for which a periodically synced log may lose writes in a power loss.
 const SYNC_MS: u64 = 100;
 
 impl Simulation {
-    /// One thing after the other goes wrong.
+    /// Runs the fault phase of a history.
     pub(super) fn disturb(&mut self) -> Checked {
         let (end, mut compared) = (system::now_ms() + DISTURBED_MS, system::now_ms());
         self.tempt()?;
-        // To catch up over a narrow link can take longer than all the rest, and has a limit of its own.
+        // Catching up over a narrow link can take longer than the whole phase, and has its own timeout.
         let deadline = end.max(system::now_ms()) + PATIENCE_MS;
         let written = |own: &Self| own.ledger.acknowledged().values().sum::<u64>();
         while system::now_ms() < end || self.counts.power_losses < LOSSES_MIN || written(self) < WRITES_MIN {
@@ -49,6 +50,7 @@ impl Simulation {
         Ok(())
     }
 
+    /// Injects one random fault or operation.
     pub(super) fn disturb_once(&mut self) {
         let at = self.chance.random_range(0..DNODES);
         let other = (at + self.chance.random_range(1..DNODES)) % DNODES;
@@ -79,7 +81,7 @@ impl Simulation {
         }
     }
 
-    /// What a history must have and did not come to by chance: writes need a network, and power has to fail.
+    /// Heals the network and forces power losses, if chance has not produced the minimum of writes and power losses.
     fn make_up(&mut self) {
         self.post.heal();
         let at = self.chance.random_range(0..DNODES);
@@ -88,7 +90,7 @@ impl Simulation {
         }
     }
 
-    /// Nothing comes from this dnode to those, nor back.
+    /// Partitions dnode `at` from `others` in both directions.
     pub(super) fn cut_off(&mut self, at: usize, others: &[usize]) {
         let names: Vec<String> = others.iter().map(|other| format!("d{}", other + 1)).collect();
         self.note(at, format!("is cut off from {}", names.join(", ")));
@@ -99,13 +101,15 @@ impl Simulation {
         }
     }
 
+    /// Drops the messages from dnode `at` to `other`, in that direction only.
     pub(super) fn cut(&mut self, at: usize, other: usize) {
         self.note(at, format!("cannot reach d{}", other + 1));
         self.counts.cuts += 1;
         self.post.cut(at + 1, other + 1);
     }
 
-    /// A policy that syncs late survives the loss of one machine at a time: until that one has all again, no other may fail.
+    /// Returns whether a dnode may lose power now. With delayed syncs, only one machine may fail at a time, until it
+    /// has caught up.
     fn may_lose_power(&self, at: usize) -> bool {
         let whole = |dnode: &Dnode| {
             let lacks = |role: &str| role == "unsynced" || role == "offline";
@@ -117,7 +121,7 @@ impl Simulation {
             && (self.policy == FsyncPolicy::Always || others.clone().all(|(_, dnode)| whole(dnode)))
     }
 
-    /// A process ends, or its machine, and is to be started again.
+    /// Kills a dnode or cuts its power, and schedules its restart after a random delay.
     pub(super) fn crash(&mut self, at: usize, power: bool) {
         if !self.dnodes[at].is_alive() {
             return;
@@ -127,7 +131,7 @@ impl Simulation {
         self.lose(at, power, after_ms);
     }
 
-    /// All machines lose their power at once. What was not synced in time may be gone from every log.
+    /// Cuts the power of all machines at once. Unsynced writes may be lost from every log.
     fn black_out(&mut self) {
         let since = match self.policy {
             FsyncPolicy::Always => None,
@@ -142,7 +146,7 @@ impl Simulation {
         since.into_iter().for_each(|since| self.ledger.forget(since));
     }
 
-    /// The same, to be started again after so many milliseconds.
+    /// Kills a dnode or cuts its power, and schedules its restart after `after_ms`.
     pub(super) fn lose(&mut self, at: usize, power: bool, after_ms: u64) {
         self.counts.power_losses += u64::from(power);
         self.counts.kills += u64::from(!power);
@@ -157,7 +161,7 @@ impl Simulation {
         self.restarts.insert(at, system::now_ms() + after_ms);
     }
 
-    /// Asks a dnode to have a replica moved to where there is none. It may not get through.
+    /// Asks a dnode to move a replica to a dnode that has none. The request may fail.
     pub(super) fn begin_move(&mut self, at: usize) {
         let Some(node) = self.dnodes[at].node() else { return };
         let catalog = node.catalog();
@@ -182,7 +186,7 @@ impl Simulation {
         });
     }
 
-    /// Asks a dnode to have a vgroup split. It may not get through.
+    /// Asks a dnode to split a vgroup. The request may fail.
     fn begin_split(&mut self, at: usize) {
         let Some(node) = self.dnodes[at].node() else { return };
         let vgroups: Vec<VgroupId> = self.vgroups().into_keys().collect();

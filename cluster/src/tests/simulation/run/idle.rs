@@ -1,4 +1,4 @@
-//! Faults that strike while no session writes and the vgroups are quiet.
+//! Injects faults while no session writes and the vgroups are quiescent.
 
 use std::sync::Arc;
 
@@ -15,13 +15,13 @@ const FAILOVER_MS: u64 = 3_000;
 /// After this time without Raft's own heartbeats, all of openraft's leases and election timeouts have passed.
 const EXPIRED_MS: u64 = 2_000;
 
-/// A follower whose link was cut this recently does not count as silent yet.
+/// A follower that was partitioned this recently does not count as unreachable yet.
 const UNNOTICED_MS: u64 = 400;
 
 /// The number of random faults in a pause of the sessions.
 const RANDOM_FAULTS: usize = 3;
 
-/// A quiet vgroup, with the indices of the dnodes of its leader and of one follower.
+/// A quiescent vgroup, with the indexes of the dnodes of its leader and of one follower.
 #[derive(Clone, Copy)]
 struct QuietVgroup {
     id: VgroupId,
@@ -31,7 +31,8 @@ struct QuietVgroup {
 }
 
 impl Simulation {
-    /// Injects one fault into a healthy, quiet cluster, and checks the reaction. No request helps the replicas to notice it.
+    /// Injects one fault into a healthy, quiescent cluster, and checks the reaction. No request helps the replicas to
+    /// notice the fault.
     pub(super) fn test_quiet_vgroup(&mut self) -> Checked {
         if self.replicas == 2 {
             let vgroup = self.await_quiet()?;
@@ -74,7 +75,7 @@ impl Simulation {
         self.go_on(1_000)
     }
 
-    /// Pauses the sessions, injects random faults, and lets the sessions meet the result.
+    /// Pauses the sessions, injects random faults, and then resumes the sessions.
     pub(super) fn disturb_while_idle(&mut self) -> Checked {
         self.post.heal();
         self.ledger.set_paused(true);
@@ -90,7 +91,7 @@ impl Simulation {
         self.go_on(1_000)
     }
 
-    /// Pauses the sessions until all vgroups are quiet, checks that they stay so, and returns one of them.
+    /// Pauses the sessions until all vgroups are quiescent, checks that they stay so, and returns one of them.
     fn await_quiet(&mut self) -> Checked<QuietVgroup> {
         self.ledger.set_paused(true);
         self.until("all vgroups are quiet", Self::is_quiet)?;
@@ -106,7 +107,8 @@ impl Simulation {
         Ok(QuietVgroup { id, term: self.group(leader, id).expect("it leads").term(), leader, follower })
     }
 
-    /// Only the witness answers a leader that wakes. The two must not commit while the other replica still counts as alive.
+    /// Wakes a leader that only the witness can answer. The two must not commit while the other replica still counts as
+    /// alive.
     fn wake_without_follower(&mut self, QuietVgroup { id, leader, follower, .. }: QuietVgroup) -> Checked {
         let before = self.applied(leader, id);
         self.cut(leader, follower);

@@ -1,4 +1,4 @@
-//! Compares replicas with each other, and everything with what was written.
+//! Checks the invariants of a history: replicas must match each other and the ledger.
 
 use std::collections::BTreeMap;
 
@@ -11,8 +11,8 @@ use crate::tests::simulation::dnode::Dnode;
 use crate::tests::simulation::ledger::{DATABASE, METERS, Row};
 
 impl Simulation {
-    /// Whether all replicas that there are to be have applied all that their leader has, and there are no others. Without a leader
-    /// they may agree about an old state.
+    /// Returns whether exactly the catalog's replicas exist, and each has applied its leader's whole log. A leader is
+    /// required, because replicas without one may agree on an old state.
     pub(super) fn agree(&self) -> bool {
         let wanted: usize = self.newest().vgroups.values().map(|vgroup| vgroup.replicas.len()).sum();
         let open = self.dnodes.iter().filter_map(Dnode::node).map(|node| node.own_status().vnodes.len());
@@ -24,17 +24,18 @@ impl Simulation {
             })
     }
 
-    /// The last entry that the leader of a vgroup has.
+    /// Returns the last log entry of a vgroup's leader.
     fn led_up_to(&self, vgroup: VgroupId, places: &[usize]) -> Option<Position> {
         let leader = places.iter().find(|at| self.leads(**at, vgroup))?;
         self.dnodes[*leader].node()?.replica(vgroup)?.group.last()
     }
 
+    /// Returns the last entry that a dnode's replica has applied.
     pub(super) fn applied(&self, at: usize, vgroup: VgroupId) -> Option<Position> {
         self.dnodes[at].node()?.replica(vgroup)?.shard.vnode().ok()?.applied()
     }
 
-    /// Replicas that have applied the same entries hold the same rows.
+    /// Checks that replicas which have applied the same entries hold the same rows.
     pub(super) fn compare_replicas(&mut self) -> Checked {
         for (vgroup, places) in self.vgroups() {
             let mut seen: BTreeMap<Position, (usize, Vec<Row>)> = BTreeMap::new();
@@ -55,7 +56,7 @@ impl Simulation {
         Ok(())
     }
 
-    /// What one replica holds.
+    /// Reads the rows of one replica.
     fn rows(&self, at: usize, vgroup: VgroupId) -> Checked<Vec<Row>> {
         let Some(node) = self.dnodes[at].node() else { return Ok(Vec::new()) };
         let catalog = node.catalog();
@@ -66,7 +67,7 @@ impl Simulation {
             .map_err(|halt| format!("vgroup {} on d{} cannot be read: {halt}", vgroup.0, at + 1))
     }
 
-    /// Compares everything with what was written.
+    /// Checks every replica, and reads through every dnode, against the ledger.
     pub(super) fn judge(&mut self) -> Checked {
         self.compare_replicas()?;
         let vgroups = self.vgroups();

@@ -1,5 +1,5 @@
-//! Links that take few bytes in a second, and a dnode that comes back and lacks more than they take in a time that one would
-//! wait for a message. Bytes are fewer than on a real network, and so is what the link takes: 1 Mbit/s at most.
+//! Simulates a dnode that catches up over a low-bandwidth link, where the transfer takes longer than a normal request
+//! timeout. Both the data and the bandwidth (at most 1 Mbit/s) are scaled down from a real network.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,19 +14,21 @@ use crate::tests::dnode::{create, rows, write};
 use crate::tests::simulation::ledger::DATABASE;
 use crate::tests::simulation::system;
 
-/// Bytes that a link takes in a millisecond: it is busy with one write for longer than one would wait for what is short, or with several.
+/// The link bandwidths, in bytes per millisecond. At the first, one write takes longer than the timeout of a short
+/// request; at the second, several writes do.
 const WIDTHS: [u64; 2] = [40, 125];
 
-/// Writes that a dnode lacks, and rows of each: 160 KB.
+/// The number of writes that the dnode misses, and the rows in each (160 KB).
 const WRITES: i64 = 6;
 const ROWS: i64 = 48_000;
 
-/// How long the dnode is away, and how long it may be unheard once it is back.
+/// The time for which the dnode is down, and the longest time without a response from it after it returns.
 const AWAY_MS: u64 = 4_000;
 const UNHEARD: Duration = Duration::from_secs(2);
 
 impl Simulation {
-    /// A dnode comes back over a narrow link. It must get everything in the end, and its leaders must hear it all the time.
+    /// Restarts a dnode on a narrow link. It must eventually catch up, and must keep responding to its leaders
+    /// throughout.
     pub(super) fn tempt_narrow(&mut self, leader: usize, away: usize) -> Checked {
         self.lose(away, false, AWAY_MS);
         self.go_on(AWAY_MS / 2)?;
@@ -36,7 +38,7 @@ impl Simulation {
             let relation = create(&*plane, database, "long", RelationKind::Super).await;
             for number in 0..WRITES {
                 let table = format!("l{number}");
-                // Whatever becomes of it stands in the log.
+                // The outcome does not matter, because the entry is in the log either way.
                 let _ = write(&*plane, database, rows(&relation, &[&table], 0, ROWS)).await;
             }
         })?;
@@ -57,7 +59,7 @@ impl Simulation {
         Ok(())
     }
 
-    /// What others have applied of the vgroups that a dnode carries too.
+    /// Returns the last entry that other dnodes have applied, for each vgroup of dnode `away`.
     fn ends(&self, away: usize) -> BTreeMap<VgroupId, Position> {
         let carried = self.vgroups().into_iter().filter(|(_, places)| places.contains(&away));
         let end = |(vgroup, places): (VgroupId, Vec<usize>)| {
@@ -67,7 +69,7 @@ impl Simulation {
         carried.filter_map(end).collect()
     }
 
-    /// Fails if a leader that has heard a dnode hears it no longer.
+    /// Fails if a leader loses contact with dnode `away` after having had it.
     fn listen(&self, away: usize, heard: &mut BTreeMap<VgroupId, bool>) -> Checked {
         for (vgroup, places) in self.vgroups() {
             let Some(leader) = places.iter().copied().find(|at| self.leads(*at, vgroup)) else { continue };

@@ -1,5 +1,5 @@
-//! Histories whose database is archived, backed up and followed by a standby, through a store that fails too. In the end all that
-//! can be restored is compared with what was written by then.
+//! Adds a WAL archive, backups and a standby to a history, on an object store that also fails. At the end, each kind of
+//! restore is checked against the ledger.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -24,14 +24,15 @@ use crate::tests::simulation::system;
 const URL: &str = "store";
 const RESTORED: &str = "restored";
 
-/// What the standby is called among the dnodes.
+/// The dnode index of the standby.
 const STANDBY: usize = DNODES;
 
+/// The object store and the standby of a history that has them.
 pub(super) struct Protection {
     store: Arc<Store>,
-    /// A cluster of one.
+    /// The standby, which is a single-dnode cluster.
     pub(super) standby: Dnode,
-    /// No clock goes wrong, so that times mean something.
+    /// Whether all clocks stay correct, so that point-in-time restores can be checked.
     pub(super) true_clocks: bool,
 }
 
@@ -48,7 +49,7 @@ fn from_store(replica: Option<u8>) -> RestoreOrder {
     RestoreOrder { options, ..RestoreOrder::default() }
 }
 
-/// A millisecond since the epoch as one of the history.
+/// Converts milliseconds since the epoch to milliseconds since the start of the history.
 fn simulated(epoch_ms: i64) -> u64 {
     system::now_ms().saturating_add_signed(epoch_ms - system::epoch_ms())
 }
@@ -61,7 +62,7 @@ impl Simulation {
             .map_err(|why| format!("{what}: {why:?}"))
     }
 
-    /// Has the log archived, and a standby follow. A flush while the store is away must leave no gap.
+    /// Enables the WAL archive and starts the standby. A flush while the object store is down must not leave a gap.
     pub(super) fn protect(&mut self) -> Checked {
         let Some(own) = &mut self.protection else { return Ok(()) };
         let store = own.store.clone();
@@ -82,6 +83,7 @@ impl Simulation {
         Ok(())
     }
 
+    /// Randomly takes down the object store or the standby, or starts a backup.
     pub(super) fn disturb_protection(&mut self) {
         let Some(own) = &mut self.protection else { return };
         match self.chance.random_range(0..20) {
@@ -105,7 +107,8 @@ impl Simulation {
         }
     }
 
-    /// Restores the end of the archive, a backup and a time, and promotes the standby.
+    /// Restores the latest state, a backup and a point in time, and promotes the standby. Checks each against the
+    /// ledger.
     pub(super) fn recover(&mut self) -> Checked {
         let Some(own) = &self.protection else { return Ok(()) };
         let (true_clocks, database) = (own.true_clocks, self.newest().databases[DATABASE].id);
@@ -141,7 +144,7 @@ impl Simulation {
         })
     }
 
-    /// Restores the database beside itself, and compares it with the ledger as of some time.
+    /// Restores the database under another name, and checks it against the ledger as of some time.
     fn restore(&mut self, order: RestoreOrder, as_of: (u64, u64)) -> Checked {
         let who = format!("what was restored as of {as_of:?}");
         self.order(
@@ -157,7 +160,7 @@ impl Simulation {
             .map_err(|why| why.to_string())
     }
 
-    /// All rows of a database, as a dnode gives them.
+    /// Reads all rows of a database through one dnode.
     pub(super) fn read_all(&mut self, at: usize, database: &'static str) -> Checked<Vec<Row>> {
         self.ask(at, "everything is read", |node| async move {
             read(&*node.plane(), &node.catalog().databases[database].relations[METERS]).await

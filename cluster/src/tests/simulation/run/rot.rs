@@ -1,4 +1,4 @@
-//! A disk that has lost what it had synced: a vnode comes back with the meta that it had at an earlier time, and newer rows.
+//! Simulates a disk that loses synced data: a vnode restarts with older metadata and newer rows.
 
 use model::VgroupId;
 use model::options::FsyncPolicy;
@@ -9,12 +9,13 @@ use super::Simulation;
 use crate::tests::simulation::dnode::Dnode;
 
 impl Simulation {
-    /// Vgroups whose replica at this dnode is of no use to anybody but itself: the others have all that it has, and nothing moves.
+    /// Returns the vgroups whose replica on this dnode can be lost safely: the other replicas have all of its entries,
+    /// and no move is in progress.
     fn spare(&self, at: usize) -> Vec<VgroupId> {
         if !self.dnodes.iter().all(Dnode::is_alive) || !self.newest().work.transactions.is_empty() {
             return Vec::new();
         }
-        // One that is suspect after a power loss has no vote: with a second one lost, no majority is left.
+        // An unsynced replica does not vote, so losing a second replica would leave no quorum.
         let votes = |vgroup: VgroupId, other: usize| {
             self.dnodes[other].node().is_some_and(|node| {
                 !node.own_status().vnodes.iter().any(|vnode| vnode.vgroup == vgroup && vnode.role == "unsynced")
@@ -30,11 +31,12 @@ impl Simulation {
         vgroups.map(|(vgroup, _)| vgroup).collect()
     }
 
+    /// Returns whether a dnode has a replica that can be corrupted safely.
     pub(super) fn may_rot(&self, at: usize) -> bool {
         !self.spare(at).is_empty()
     }
 
-    /// A process ends, and its disk has lost something of one of its vnodes.
+    /// Kills a dnode, and makes its disk lose metadata of one of its vnodes.
     pub(super) fn rot(&mut self, at: usize) {
         let vgroup = *self.spare(at).choose(&mut self.chance).expect("there is one");
         let after_ms = self.chance.random_range(0..2_000);

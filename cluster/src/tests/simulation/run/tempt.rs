@@ -1,4 +1,5 @@
-//! What a history begins with: a mishap that a rule is there for, so that many would notice if it were broken.
+//! The scripted failure that starts each history. Each scenario targets one safety rule, so that many seeds detect a
+//! violation of that rule.
 
 use std::time::Duration;
 
@@ -8,12 +9,13 @@ use rand::Rng;
 use super::{Checked, Driver, PATIENCE_MS, Simulation};
 use crate::tests::simulation::system;
 
-/// How late one of two replicas gets entries at most, and how long it may take to lead when it is alone.
+/// The maximum latency of the slow one of two replicas, and the time within which it must become the leader once it is
+/// alone.
 const LATE_MS: u64 = 200;
 const ALONE_MS: u64 = 8_000;
 
 impl Simulation {
-    /// Begins with what a rule is there for.
+    /// Runs one of the scenarios.
     pub(super) fn tempt(&mut self) -> Checked {
         let Some((vgroup, places)) = self.vgroups().pop_first() else { return Ok(()) };
         let leader = places.iter().copied().find(|at| self.leads(*at, vgroup)).unwrap_or(places[0]);
@@ -27,7 +29,7 @@ impl Simulation {
         }
     }
 
-    /// One of two replicas is to lead instead of the other one, and dies in that moment. There is nobody else who could.
+    /// Kills the target of a leader transfer during the transfer. With two replicas, only the old leader can then lead.
     fn tempt_heir(&mut self, vgroup: VgroupId, leader: usize, heir: usize) -> Checked {
         let Some(node) = self.dnodes[leader].node() else { return Ok(()) };
         let replica =
@@ -47,8 +49,8 @@ impl Simulation {
         Ok(())
     }
 
-    /// Two replicas have what the third one lacks; one of them loses it with its power, and the other one is cut off. The two
-    /// that are left must not elect each other.
+    /// Lets two replicas get entries that the third lacks. One of them then loses the entries in a power loss, and the
+    /// other is partitioned. The remaining two must not elect a leader.
     fn tempt_suspect(&mut self, leader: usize, others: &[usize]) -> Checked {
         self.cut_off(leader, &others[..1]);
         self.go_on(1_000)?;
@@ -61,8 +63,8 @@ impl Simulation {
         Ok(())
     }
 
-    /// One of two replicas gets everything a little late, and the other one dies. What the witness has heard of must not keep
-    /// the one that is left from leading.
+    /// Slows one of two replicas and kills the other. The entries that the witness has must not prevent the survivor
+    /// from becoming the leader.
     fn tempt_witness(&mut self, vgroup: VgroupId, leader: usize, other: usize) -> Checked {
         self.post.slow(leader + 1, other + 1, LATE_MS);
         self.go_on(2_000)?;
@@ -79,6 +81,7 @@ impl Simulation {
         Ok(())
     }
 
+    /// Returns whether dnode `at` leads a vgroup.
     pub(super) fn leads(&self, at: usize, vgroup: VgroupId) -> bool {
         let replica = self.dnodes[at].node().and_then(|node| node.replica(vgroup));
         replica.is_some_and(|replica| replica.group.is_leader())
