@@ -1,4 +1,5 @@
-//! Aggregates that collect their input with `array_agg`, for a function that then makes one value of the array.
+//! Rewrites aggregates into an `array_agg` that collects the input and a scalar function that reduces the array to one
+//! value.
 
 use std::ops::ControlFlow;
 
@@ -10,7 +11,7 @@ use sqlparser::ast::{
 use syntax::build::{boolean, call, ordered, text};
 use syntax::visit::visit_expressions;
 
-/// Returns the call as `array_agg` of its argument.
+/// Rewrites an aggregate call into `array_agg` of its argument.
 pub(super) fn collect_values(function: &mut Function) -> Expr {
     function.name = ObjectName::from(vec![Ident::new("array_agg")]);
     let order = distinct_order(function).map(|order| order.options);
@@ -20,7 +21,8 @@ pub(super) fn collect_values(function: &mut Function) -> Expr {
     call("pg_distinct_elements", vec![array, boolean(descending), boolean(order.nulls_first.unwrap_or(descending))])
 }
 
-/// Returns the call as `array_agg` of rows of its two arguments.
+/// Rewrites an aggregate call with two arguments into `array_agg` of a struct that holds both. Returns `None` for other
+/// argument lists.
 pub(super) fn collect_pairs(function: &mut Function) -> Option<Expr> {
     let [first, second] = two_arguments(function)?.map(Expr::clone);
     let pair = call("named_struct", vec![text("first"), first.clone(), text("second"), second]);
@@ -33,7 +35,7 @@ pub(super) fn collect_pairs(function: &mut Function) -> Option<Expr> {
     Some(collect_values(function))
 }
 
-/// Rewrites `string_agg` unless its separator is a constant, which is all that DataFusion's takes.
+/// Rewrites `string_agg` if its separator is not a constant. DataFusion's version accepts only constant separators.
 pub(super) fn string_agg(function: &mut Function) -> Option<Expr> {
     distinct_order(function);
     let [_, separator] = two_arguments(function)?;
@@ -55,7 +57,8 @@ fn two_arguments(function: &Function) -> Option<[&Expr; 2]> {
     }
 }
 
-/// Returns the first sort key of a call with DISTINCT. It adds one if there is none, since PostgreSQL sorts such values.
+/// Returns the first sort key of a call with DISTINCT. Adds a key if there is none, because PostgreSQL sorts distinct
+/// values.
 fn distinct_order(function: &mut Function) -> Option<&mut OrderByExpr> {
     let FunctionArguments::List(list) = &mut function.args else { return None };
     let FunctionArg::Unnamed(FunctionArgExpr::Expr(first)) = list.args.first()? else { return None };

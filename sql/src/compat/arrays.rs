@@ -1,4 +1,4 @@
-//! Array literals under a cast, subscripts, slices, and fields of rows.
+//! Rewrites casts of array literals, array subscripts and slices, and access to the fields of a row.
 
 use std::ops::ControlFlow;
 
@@ -10,12 +10,14 @@ use crate::functions::pg::ArrayLiteral;
 use syntax::build::{call, cast, folded, literal, null, number, take, text};
 use syntax::visit::visit_expressions_mut;
 
-/// Bytes of an array's text that is taken apart here. A longer one is read in one piece when the plan is made.
+/// The maximum size, in bytes, of an array literal that is expanded into its elements here. A longer literal is parsed
+/// as a whole during planning.
 const ARRAY_TEXT_MAX: usize = 1 << 10;
-/// The upper bound of a slice that has none. It is beyond every array, and leaves room to add to it.
+/// The upper bound used for a slice that specifies none. It exceeds the length of any array, but is small enough that
+/// adding to it cannot overflow.
 const NO_BOUND: i64 = 1 << 40;
 
-/// Rewrites an expression before its parts.
+/// Rewrites an array cast, a subscript or a field access. Must run before the subexpressions are rewritten.
 pub(super) fn rewrite(expr: &mut Expr) -> Result<()> {
     match expr {
         Expr::Cast { expr: inner, data_type, .. } => {
@@ -23,13 +25,13 @@ pub(super) fn rewrite(expr: &mut Expr) -> Result<()> {
             if let Some(written) = literal(inner).filter(|written| written.len() <= ARRAY_TEXT_MAX) {
                 **inner = constructor(ArrayLiteral::parse(written)?).unwrap_or_else(|| text("{}"));
             }
-            // Without the cast of the whole, small bigint constants would become integers.
+            // Without a cast of the whole array, small bigint constants would become integers.
             let needs_cast =
                 matches!(element, DataType::BigInt(_) | DataType::Int8(_)) || super::casts::is_object_name(&element);
             if cast_elements(inner, &element) && !needs_cast {
                 *expr = take(inner);
             } else {
-                // The number of dimensions is no part of a type.
+                // The number of dimensions is not part of an array type.
                 *data_type = DataType::Array(ArrayElemTypeDef::SquareBracket(Box::new(element), None));
             }
         }
@@ -43,7 +45,8 @@ pub(super) fn rewrite(expr: &mut Expr) -> Result<()> {
     Ok(())
 }
 
-/// Makes a call of each `ARRAY[…]`: DataFusion plans its elements without outer columns, CTEs and the types of parameters.
+/// Replaces each `ARRAY[…]` with a call of `make_array`. DataFusion would plan the elements of `ARRAY[…]` without
+/// access to outer columns, CTEs and parameter types.
 pub(super) fn call_constructors(query: &mut Query) {
     let _ = visit_expressions_mut(query, |expr| {
         if let Expr::Array(array) = expr {
@@ -59,7 +62,7 @@ pub(super) fn element_type(data_type: &DataType) -> Option<&DataType> {
     Some(element_type(element).unwrap_or(element))
 }
 
-/// Returns a literal as `ARRAY[…]`; None if it is empty.
+/// Converts an array literal to `ARRAY[…]`. Returns `None` if it is empty.
 fn constructor(literal: ArrayLiteral) -> Option<Expr> {
     let mut parts: Vec<Expr> = literal.elements.iter().map(|of| of.as_deref().map_or_else(null, text)).collect();
     for length in literal.dimensions.into_iter().rev() {
@@ -69,7 +72,8 @@ fn constructor(literal: ArrayLiteral) -> Option<Expr> {
     parts.pop()
 }
 
-/// Casts each element of an `ARRAY[…]` of constants, and says whether it is one. Other expressions may be arrays themselves.
+/// Casts each element of an `ARRAY[…]` of constants. Returns false for any other expression, because elements that are
+/// not constants may be arrays themselves.
 fn cast_elements(array: &mut Expr, element: &DataType) -> bool {
     if !matches!(array, Expr::Array(_)) || !is_constant(array) {
         return false;
@@ -92,7 +96,8 @@ fn is_constant(expr: &Expr) -> bool {
     }
 }
 
-/// Returns `t.column[i][j]` or `(row).field` as calls; None leaves it to DataFusion.
+/// Rewrites `t.column[i][j]` or `(row).field` into function calls. Returns `None` to leave the expression to
+/// DataFusion.
 fn access(root: &Expr, chain: &[AccessExpr]) -> Option<Expr> {
     let is_subscript = |step: &AccessExpr| matches!(step, AccessExpr::Subscript(_));
     let mut value = root.clone();
@@ -119,7 +124,7 @@ fn unwrap(expr: Expr) -> Expr {
 
 fn subscript(container: Expr, steps: &[AccessExpr]) -> Option<Expr> {
     let container = match &container {
-        // Elsewhere a cast to name gives text.
+        // Everywhere else, a cast to `name` yields text.
         Expr::Cast { data_type: DataType::Custom(name, _), .. } if system_name(name).as_deref() == Some("name") => {
             call("pg_name", vec![container])
         }
@@ -145,7 +150,7 @@ fn subscript(container: Expr, steps: &[AccessExpr]) -> Option<Expr> {
     Some(call(if is_slice { "pg_slice" } else { "pg_subscript" }, args))
 }
 
-/// Whether it is `(array_agg(…))[1]`.
+/// Returns whether the expression is `(array_agg(…))[1]`.
 fn takes_first_value(function: &Function, steps: &[AccessExpr]) -> bool {
     system_name(&function.name).as_deref() == Some("array_agg")
         && steps == [AccessExpr::Subscript(Subscript::Index { index: number(1) })]

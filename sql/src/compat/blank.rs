@@ -1,5 +1,9 @@
-//! What has no rows here, ever: this server has no such things as triggers, enums or foreign keys. Clients ask for them all
-//! the same, in queries that need not be planned in full. Their columns keep their types. Start reading at [`blank_if_empty`].
+//! Simplifies queries over system catalogs that are always empty.
+//!
+//! This server has no triggers, enums, foreign keys and similar objects. Client tools query for them anyway, and these
+//! queries need not be planned in full. The result columns keep their types.
+//!
+//! Start reading at [`blank_if_empty`].
 
 use std::ops::ControlFlow;
 
@@ -13,7 +17,7 @@ use super::system_name;
 use syntax::build::{arguments, boolean, call, cast, conjuncts, literal, nothing, null, number};
 use syntax::visit::{Visit, Visitor};
 
-/// System relations that have no rows here, ever: this server has no such things.
+/// System catalogs that are always empty, because this server has no such objects.
 const EMPTY: [&str; 15] = [
     "pg_policy",
     "pg_statistic_ext",
@@ -32,8 +36,8 @@ const EMPTY: [&str; 15] = [
     "pg_event_trigger",
 ];
 
-/// A SELECT over a system relation that is always empty gives no rows, so what it would compute need not be planned:
-/// its subqueries and array work become NULLs of their types.
+/// Simplifies a SELECT that cannot return rows because it reads an empty system catalog. Its subqueries and array
+/// operations are replaced with NULLs of the same types, so they need not be planned.
 pub(super) fn blank_if_empty(select: &mut Select) {
     if finds_nothing(select) {
         for item in &mut select.projection {
@@ -42,12 +46,12 @@ pub(super) fn blank_if_empty(select: &mut Select) {
                 *expr = eased(expr);
             }
         }
-        // Said once more, so that nothing is planned of it: its NULLs would count as sorted.
+        // Add an explicit WHERE false so that none of the query is planned. Otherwise its NULLs would count as sorted.
         select.selection = Some(boolean(false));
     }
 }
 
-/// Whether an inner join of FROM has an empty relation: then there are no rows.
+/// Returns whether a FROM item has no rows because it inner-joins an empty catalog.
 fn joins_empty(from: &TableWithJoins) -> bool {
     use sqlparser::ast::JoinOperator as Op;
     let inner = |op: &Op| matches!(op, Op::Join(_) | Op::Inner(_) | Op::CrossJoin(_));
@@ -78,7 +82,8 @@ fn is_empty(table: &TableFactor) -> bool {
     }
 }
 
-/// Array columns of system relations that are NULL in every row here: nothing has options or privileges of its own.
+/// Returns whether `expr` is one of the catalogs' array columns that are always NULL. No object here has its own
+/// options or privileges.
 fn is_unset(expr: &Expr) -> bool {
     const UNSET: [&str; 9] =
         ["reloptions", "attoptions", "spcoptions", "relacl", "attacl", "nspacl", "datacl", "proacl", "rolconfig"];
@@ -90,7 +95,7 @@ fn is_unset(expr: &Expr) -> bool {
     column.is_some_and(|of| UNSET.contains(&of.value.to_ascii_lowercase().as_str()))
 }
 
-/// Whether a query gives no rows, whatever the data: an inner join with what is always empty.
+/// Returns whether a query returns no rows regardless of the data, for example because it inner-joins an empty catalog.
 pub(super) fn is_blank(query: &Query) -> bool {
     matches!(query.body.as_ref(), SetExpr::Select(select) if finds_nothing(select))
 }
@@ -99,8 +104,10 @@ fn finds_nothing(select: &Select) -> bool {
     !is_grouped(select) && select.from.iter().any(joins_empty) || wants_foreign_keys(select)
 }
 
-/// A recursion that finds nothing in its second term is the first one, and no recursion. Where that is all that a query reads,
-/// it stands there: a name would keep the outer query's columns out of it.
+/// Replaces a recursive CTE whose recursive term is always empty with its first term.
+///
+/// If the query reads only that CTE, it is inlined as a subquery, because a named CTE could not refer to columns of the
+/// outer query.
 pub(super) fn end_recursion(query: &mut Query) {
     let Some(with) = query.with.as_mut().filter(|with| with.recursive) else { return };
     let mut ended = false;
@@ -125,11 +132,13 @@ pub(super) fn end_recursion(query: &mut Query) {
     }
 }
 
+/// Returns a NULL that is cast to `data_type`.
 pub(super) fn null_of(data_type: DataType) -> Expr {
     cast(null(), data_type)
 }
 
-/// `contype = 'f'`, `'c'`, …: there are no constraints but primary keys.
+/// Returns whether the WHERE clause requires a constraint type other than a primary key, as in `contype = 'f'`. No such
+/// constraints exist.
 fn wants_foreign_keys(select: &Select) -> bool {
     let absent = |expr: &&Expr| {
         let Expr::BinaryOp { left, op: BinaryOperator::Eq, right } = expr else { return false };
@@ -147,8 +156,9 @@ fn wants_foreign_keys(select: &Select) -> bool {
     !is_grouped(select) && conjuncts(condition).iter().any(absent)
 }
 
-/// Whether an expression has a subquery or an array function, which may not be planned.
+/// Returns whether an expression contains a subquery or an array function, which DataFusion may be unable to plan.
 fn is_hard(expr: &Expr) -> bool {
+    /// A visitor that stops at the first subquery or array function.
     struct Hard;
     impl Visitor for Hard {
         type Break = ();
@@ -168,7 +178,8 @@ fn is_hard(expr: &Expr) -> bool {
     expr.visit(&mut Hard).is_break()
 }
 
-/// Something of the type of a hard expression that is quickly planned; text where its own words do not tell the type.
+/// Returns a placeholder for `expr` that has the same type and is cheap to plan. The type is text if it cannot be seen
+/// from the expression alone.
 fn eased(expr: &Expr) -> Expr {
     match expr {
         Expr::Nested(inner) => eased(inner),
@@ -190,7 +201,8 @@ fn eased(expr: &Expr) -> Expr {
     }
 }
 
-/// A query without rows whose column is of the type of that of `query`; None where it is more than a column of a table.
+/// Returns an empty query whose column has the same type as that of `query`. Returns `None` unless `query` selects a
+/// single table column.
 pub(super) fn typed(query: &Query) -> Option<Query> {
     fn is_column(expr: &Expr) -> bool {
         match expr {

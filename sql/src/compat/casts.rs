@@ -1,18 +1,21 @@
-//! Casts to types that DataFusion does not know: `name`, `"char"`, `oid`, `regclass` and its kin, arrays of them; and to types
-//! with a length or a precision, `varchar(n)`, `timestamp(n)`.
+//! Rewrites casts that DataFusion cannot plan.
+//!
+//! These are casts to types that it lacks (`name`, `"char"`, `oid`, `regclass` and the other OID aliases, and arrays of
+//! them), and casts to types with a length or precision, such as `varchar(n)` and `timestamp(n)`.
 
 use sqlparser::ast::{ArrayElemTypeDef, CharacterLength, DataType, ExactNumberInfo, Expr, TimezoneInfo};
 
 use super::system_name;
 use syntax::build::{call, cast, is_placeholder, literal, take};
 
-/// Rewrites `expr::data_type`, of which `inner` is the expression; None leaves it as it is.
+/// Rewrites the cast `inner::data_type`. Returns `None` if the expression remains a cast, whose `data_type` may have
+/// been changed.
 pub(super) fn rewrite(inner: &mut Expr, data_type: &mut DataType) -> Option<Expr> {
     if let DataType::Array(ArrayElemTypeDef::SquareBracket(element, _)) = data_type {
         return array(inner, element);
     }
     if let Some((precision, scale)) = numeric(data_type) {
-        // A parameter gets its type by the cast.
+        // Keep the cast, because it determines the type of the parameter.
         if is_placeholder(inner) && precision.is_none() {
             *data_type = DataType::Numeric(ExactNumberInfo::None);
             return None;
@@ -52,7 +55,7 @@ pub(super) fn rewrite(inner: &mut Expr, data_type: &mut DataType) -> Option<Expr
     Some(call(function, vec![take(inner)]))
 }
 
-/// Precision and scale of numeric and its other names.
+/// Returns the precision and scale if the type is `numeric` or one of its aliases.
 fn numeric(data_type: &DataType) -> Option<(Option<i64>, Option<i64>)> {
     let (DataType::Numeric(info) | DataType::Decimal(info) | DataType::Dec(info)) = data_type else { return None };
     let whole = |n: u64| i64::try_from(n).unwrap_or(i64::MAX);
@@ -63,13 +66,13 @@ fn numeric(data_type: &DataType) -> Option<(Option<i64>, Option<i64>)> {
     })
 }
 
-/// Takes the precision out of `timestamp(n)`, `timestamptz(n)` and `time(n)`.
+/// Removes the precision from `timestamp(n)`, `timestamptz(n)` or `time(n)` and returns it.
 fn second_digits(data_type: &mut DataType) -> Option<Expr> {
     let (DataType::Timestamp(digits, _) | DataType::Time(digits, _)) = data_type else { return None };
     digits.take().map(|digits| syntax::build::number(i64::try_from(digits).unwrap_or(i64::MAX)))
 }
 
-/// The name of a type without length, lower case, without PostgreSQL's schema.
+/// Returns the lower-case name of a type that has no length, without a `pg_catalog` prefix.
 fn type_name(data_type: &DataType) -> Option<String> {
     match data_type {
         DataType::Regclass => Some("regclass".into()),
@@ -80,7 +83,7 @@ fn type_name(data_type: &DataType) -> Option<String> {
     }
 }
 
-/// PostgreSQL's internal names of types that SQL spells otherwise.
+/// Returns the SQL type for one of PostgreSQL's internal type names, such as `int4`.
 fn builtin(name: &str) -> Option<DataType> {
     Some(match name {
         "int2" | "smallint" => DataType::SmallInt(None),
@@ -107,7 +110,8 @@ fn oid(inner: &mut Expr, data_type: &mut DataType) -> Option<Expr> {
     Some(call("pg_oid", vec![take(inner)]))
 }
 
-/// Text: a literal needs no cast that PostgreSQL would print otherwise, a parameter gets its type by the cast.
+/// Rewrites a cast to a text type into `pg_text`, which formats values as PostgreSQL does. A literal needs no
+/// formatting and keeps a plain cast. So does a parameter, whose type the cast determines.
 fn text(inner: &mut Expr, data_type: &mut DataType) -> Option<Expr> {
     if is_placeholder(inner) || literal(inner).is_some() {
         *data_type = DataType::Text;
@@ -116,7 +120,8 @@ fn text(inner: &mut Expr, data_type: &mut DataType) -> Option<Expr> {
     Some(call("pg_text", vec![take(inner)]))
 }
 
-/// The function that casts to a type that is text with a length or with a form of its own.
+/// Returns the cast function and the length for a type that is stored as text but has a length limit or its own format,
+/// such as `varchar(n)` or `json`.
 pub(super) fn text_like(data_type: &DataType) -> Option<(&'static str, Option<u64>)> {
     let length = |of: &Option<CharacterLength>| match of {
         Some(CharacterLength::IntegerLength { length, .. }) => Some(*length),
@@ -127,7 +132,7 @@ pub(super) fn text_like(data_type: &DataType) -> Option<(&'static str, Option<u6
             ("pg_varchar", length(of))
         }
         DataType::Char(of) | DataType::Character(of) => ("pg_bpchar", length(of).or(Some(1))),
-        // TDengine's names of text.
+        // TDengine's names for text types.
         DataType::Binary(length) => ("pg_varchar", *length),
         DataType::Custom(name, length) if system_name(name).as_deref() == Some("nchar") => {
             ("pg_varchar", length.first().map(|length| length.parse()).transpose().ok()?)
@@ -146,7 +151,7 @@ fn array(inner: &mut Expr, element: &mut Box<DataType>) -> Option<Expr> {
     let name = type_name(element)?;
     match name.as_str() {
         _ if is_object_name(element) => Some(call("pg_names", vec![take(inner), syntax::build::text(&name)])),
-        // An array literal, or an array given as a parameter, is read where it is used: as text.
+        // An array that is given as a literal or a parameter stays text, and is parsed where it is used.
         _ if is_placeholder(inner) => Some(take(inner)),
         "text" | "varchar" if literal(inner).is_none() => Some(call("pg_text_array", vec![take(inner)])),
         _ => {
@@ -160,7 +165,7 @@ fn array(inner: &mut Expr, element: &mut Box<DataType>) -> Option<Expr> {
     }
 }
 
-/// Whether an array of this type shows the names of objects in place of their oids.
+/// Returns whether an array of this element type displays object names instead of OIDs.
 pub(super) fn is_object_name(element: &DataType) -> bool {
     matches!(type_name(element).as_deref(), Some("regtype" | "regclass" | "regproc"))
 }

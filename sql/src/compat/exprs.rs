@@ -1,5 +1,5 @@
-//! Expressions: operators with a schema, collations, ANY and ALL over arrays, LIKE with another escape,
-//! functions that return sets.
+//! Rewrites scalar expressions, including schema-qualified operators, collations, ANY and ALL over arrays, LIKE with a
+//! custom escape character, and set-returning functions.
 
 use std::collections::HashSet;
 
@@ -13,7 +13,7 @@ use crate::functions::pg::{given, parse_number};
 use syntax::build::{arguments, call, cast, literal, number, take, text};
 use syntax::parser::chains::balanced;
 
-/// Rewrites one expression whose parts are rewritten already.
+/// Rewrites one expression. Its subexpressions must have been rewritten already.
 pub(super) fn rewrite(expr: &mut Expr) {
     let new = match expr {
         Expr::BinaryOp { left, op, right } => {
@@ -79,13 +79,13 @@ pub(super) fn rewrite(expr: &mut Expr) {
     }
 }
 
-/// `text [NOT] REGEXP pattern`.
+/// Rewrites `text [NOT] REGEXP pattern` into the operator `~` or `!~`.
 fn regexp(negated: bool, text: &mut Expr, pattern: &mut Expr) -> Expr {
     let op = if negated { BinaryOperator::PGRegexNotMatch } else { BinaryOperator::PGRegexMatch };
     Expr::BinaryOp { left: Box::new(take(text)), op, right: Box::new(take(pattern)) }
 }
 
-/// Whether an expression is text for certain.
+/// Returns whether an expression is certain to be of type text.
 fn is_text(expr: &Expr) -> bool {
     match expr {
         Expr::Cast { data_type: DataType::Text | DataType::Varchar(_) | DataType::CharacterVarying(_), .. } => true,
@@ -96,7 +96,7 @@ fn is_text(expr: &Expr) -> bool {
     }
 }
 
-/// Operators before an operand that DataFusion lacks.
+/// Rewrites the prefix operators that DataFusion lacks or evaluates differently.
 fn unary(op: UnaryOperator, inner: &mut Expr) -> Option<Expr> {
     match (op, &*inner) {
         (UnaryOperator::PGAbs, _) => Some(call("abs", vec![take(inner)])),
@@ -105,7 +105,7 @@ fn unary(op: UnaryOperator, inner: &mut Expr) -> Option<Expr> {
             let less_one = Box::new(Expr::UnaryOp { op: UnaryOperator::Minus, expr: Box::new(number(1)) });
             Some(Expr::Nested(Box::new(Expr::BinaryOp { left: less_one, op: BinaryOperator::Minus, right })))
         }
-        // DataFusion would put the minus before the first number only.
+        // DataFusion would negate only the first number of the interval.
         (UnaryOperator::Minus, Expr::Interval(interval)) => times::negated(interval).map(Expr::Interval),
         (UnaryOperator::Minus, _) if has_own_type(inner) => {
             let signed = Box::new(call("pg_signed", vec![take(inner)]));
@@ -115,7 +115,7 @@ fn unary(op: UnaryOperator, inner: &mut Expr) -> Option<Expr> {
     }
 }
 
-/// Whether an expression behind a sign may be a number without one, which DataFusion refuses there.
+/// Returns whether the operand of a minus sign may be an unsigned number, which DataFusion cannot negate.
 fn has_own_type(operand: &Expr) -> bool {
     match operand {
         Expr::Nested(inner) => has_own_type(inner),
@@ -129,7 +129,7 @@ fn has_own_type(operand: &Expr) -> bool {
     }
 }
 
-/// `x LIKE ANY (ARRAY[a, b])` and `x LIKE ALL (…)`: one LIKE for each pattern.
+/// Expands `x LIKE ANY (ARRAY[a, b])` and `x LIKE ALL (…)` into one LIKE for each pattern.
 fn patterns(like: &Expr) -> Option<Expr> {
     let (Expr::Like { any, pattern, .. } | Expr::ILike { any, pattern, .. }) = like else { return None };
     let (list, op) = match pattern.as_ref() {
@@ -153,7 +153,7 @@ fn patterns(like: &Expr) -> Option<Expr> {
     balanced(each.collect(), |left, right| Expr::Nested(Box::new(join(left, right))))
 }
 
-/// `LIKE pattern ESCAPE 'c'` as the pattern with a backslash in its place.
+/// Rewrites `LIKE pattern ESCAPE 'c'` so that the pattern uses a backslash as its escape character.
 fn like_escape(pattern: &mut Expr, escape: &mut Option<ValueWithSpan>) {
     let Some(of) = escape.take() else { return };
     match &of.value {
@@ -163,7 +163,7 @@ fn like_escape(pattern: &mut Expr, escape: &mut Option<ValueWithSpan>) {
     }
 }
 
-/// `indisprimary = 't'`: a flag of a system relation compared with the text of a truth value.
+/// Replaces the string with a boolean where a catalog's flag column is compared with one, as in `indisprimary = 't'`.
 fn flag(left: &Expr, right: &mut Expr) {
     const PREFIXES: [&str; 9] = ["indis", "relis", "relhas", "attis", "attnotnull", "atthas", "typis", "rol", "datis"];
     let column = match left {
@@ -183,7 +183,7 @@ fn flag(left: &Expr, right: &mut Expr) {
     *right = syntax::build::boolean(value);
 }
 
-/// A number with more digits than a numeric has here, as a double.
+/// Casts a number literal to double precision if it has more digits than our `numeric` supports.
 fn huge(digits: &str) -> Option<Expr> {
     const DIGITS_MAX: i64 = 70;
     let (mantissa, exponent) = digits.split_once(['e', 'E']).unwrap_or((digits, "0"));
@@ -195,7 +195,7 @@ fn huge(digits: &str) -> Option<Expr> {
     (whole.saturating_add(scale) > DIGITS_MAX).then(|| cast(text(digits), DataType::DoublePrecision))
 }
 
-/// The function that an operator is.
+/// Returns the name of the function that implements an operator.
 fn operator_function(op: &BinaryOperator) -> Option<&'static str> {
     match op {
         BinaryOperator::HashArrow => Some("pg_json_path"),
@@ -209,7 +209,7 @@ fn operator_function(op: &BinaryOperator) -> Option<&'static str> {
     }
 }
 
-/// `OPERATOR(pg_catalog.~)`: the operator itself.
+/// Replaces a qualified operator, such as `OPERATOR(pg_catalog.~)`, with the plain operator.
 fn operator(op: &mut BinaryOperator) {
     let BinaryOperator::PGCustomBinaryOperator(parts) = op else { return };
     let known = match parts.last().map(String::as_str) {
@@ -235,7 +235,8 @@ fn operator(op: &mut BinaryOperator) {
     *op = known;
 }
 
-/// `x = ANY(array)` and, negated, `x <> ALL(array)`. A subquery is left: DataFusion knows it.
+/// Rewrites `x = ANY(array)` or, if `negated`, `x <> ALL(array)`. A subquery operand becomes `IN`, which DataFusion
+/// supports.
 fn any(left: &mut Expr, right: &mut Expr, negated: bool) -> Option<Expr> {
     let expr = Box::new(take(left));
     let right = match take(right) {
@@ -265,7 +266,7 @@ fn elements(array: &sqlparser::ast::Array) -> Vec<Expr> {
         .collect()
 }
 
-/// `x < ANY(ARRAY[a, b])`: a comparison with each member. Other arrays are left to DataFusion.
+/// Expands `x < ANY(ARRAY[a, b])` into one comparison for each element. Other kinds of arrays are left to DataFusion.
 fn each(left: &Expr, op: &BinaryOperator, right: &Expr, joined: BinaryOperator) -> Option<Expr> {
     let Expr::Array(array) = right else { return None };
     let compare = |member: &Expr| {
@@ -281,7 +282,7 @@ fn each(left: &Expr, op: &BinaryOperator, right: &Expr, joined: BinaryOperator) 
     all.reduce(join).map(|of| Expr::Nested(Box::new(of)))
 }
 
-/// PostgreSQL's functions that DataFusion has under another name or as a list.
+/// Rewrites calls of PostgreSQL functions that DataFusion has under another name, or as a function that returns a list.
 fn function(function: &mut Function) -> Option<Expr> {
     let name = system_name(&function.name)?;
     if function.name.0.len() > 1 {
@@ -317,7 +318,7 @@ fn function(function: &mut Function) -> Option<Expr> {
             Some(call("pg_precision", vec![call(&name, Vec::new()), digits]))
         }
         "percentile_cont" | "percentile_disc" => percentile(function, &name, args()?.pop()?),
-        // DataFusion's take the first one only.
+        // DataFusion's versions affect only the first match.
         "array_remove" => Some(call("pg_array_remove", args()?)),
         "array_replace" => Some(call("array_replace_all", args()?)),
         "string_agg" => aggregates::string_agg(function),
@@ -328,7 +329,7 @@ fn function(function: &mut Function) -> Option<Expr> {
             let [left, right] = [left, right].map(|side| Box::new(Expr::Nested(Box::new(side))));
             Some(Expr::Nested(Box::new(Expr::BinaryOp { left, op: BinaryOperator::Modulo, right })))
         }
-        // A type's name is the function that casts to it.
+        // A type name that is called as a function is a cast.
         "text" | "name" | "bpchar" | "bool" | "int2" | "int4" | "int8" | "float4" | "float8" | "oid" | "date"
         | "timestamptz" => {
             let [value] = <[Expr; 1]>::try_from(args()?).ok()?;
@@ -341,14 +342,14 @@ fn function(function: &mut Function) -> Option<Expr> {
     }
 }
 
-/// `to_number` of two literals as a numeric constant, which keeps its trailing zeros.
+/// Folds `to_number` of two literals into a numeric constant, which keeps its trailing zeros.
 fn constant_number(args: &[Expr]) -> Option<Expr> {
     let [given, pattern] = args else { return None };
     let digits = parse_number(literal(given)?, literal(pattern)?).ok()??;
     Some(call("pg_numeric", vec![text(&digits)]))
 }
 
-/// `percentile_cont(fraction) WITHIN GROUP (ORDER BY x)`: of the list of all x.
+/// Rewrites `percentile_cont(fraction) WITHIN GROUP (ORDER BY x)` into a function over the array of all values of `x`.
 fn percentile(function: &mut Function, name: &str, fraction: Expr) -> Option<Expr> {
     let [order] = <[OrderByExpr; 1]>::try_from(std::mem::take(&mut function.within_group)).ok()?;
     let descending = syntax::build::boolean(order.options.asc == Some(false));
@@ -359,10 +360,10 @@ fn percentile(function: &mut Function, name: &str, fraction: Expr) -> Option<Exp
     Some(call(&format!("pg_{name}"), vec![Expr::Function(function.clone()), fraction, descending]))
 }
 
-/// Words that are functions without parentheses.
+/// Keywords that call a function without parentheses.
 const WORDS: [&str; 6] = ["current_schema", "current_catalog", "current_role", "current_user", "session_user", "user"];
 
-/// Whether an identifier is no name, but a function without parentheses.
+/// Returns whether an identifier is a function call without parentheses, such as `current_user`, rather than a name.
 pub(crate) fn is_word(ident: &Ident) -> bool {
     ident.quote_style.is_none() && WORDS.iter().any(|word| ident.value.eq_ignore_ascii_case(word))
 }
@@ -371,7 +372,8 @@ fn bare(ident: &Ident) -> Option<Expr> {
     is_word(ident).then(|| call(&ident.value.to_ascii_lowercase(), Vec::new()))
 }
 
-/// DataFusion wants the columns of a SELECT told apart by name: PostgreSQL does not. Later ones of a name get a number.
+/// Appends a number to duplicate column names in a select list. DataFusion requires unique names, while PostgreSQL does
+/// not.
 pub(super) fn tell_apart(items: &mut [SelectItem]) {
     let mut seen = HashSet::new();
     for (at, item) in items.iter_mut().enumerate() {
@@ -393,8 +395,11 @@ pub(super) fn tell_apart(items: &mut [SelectItem]) {
     }
 }
 
-/// Marks what is written in VALUES: DataFusion casts the rows of a column to a common type of its own, which must be undone.
-/// A column of one kind of literal needs no mark; one whose kinds differ has no type until all of them are known.
+/// Wraps the expressions of a VALUES list in a marker call, so that the common type to which DataFusion casts each
+/// column can be undone later.
+///
+/// A column with only one kind of literal needs no marker. A column with several kinds has no type until all of them
+/// are known.
 pub(super) fn mark_values(values: &mut Values) {
     let kind = |expr: &Expr| match expr {
         Expr::Value(of) => match &of.value {
@@ -424,7 +429,7 @@ pub(super) fn mark_values(values: &mut Values) {
     }
 }
 
-/// The type of functions that count, which are unsigned in DataFusion.
+/// Returns PostgreSQL's result type for counting functions such as `row_number`, which are unsigned in DataFusion.
 fn ranking(function: &Function) -> Option<DataType> {
     match system_name(&function.name)?.as_str() {
         "row_number" | "rank" | "dense_rank" | "regr_count" => Some(DataType::BigInt(None)),

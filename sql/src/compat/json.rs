@@ -1,4 +1,5 @@
-//! JSON functions that DataFusion plans as something else: aggregates, functions that return rows, and paths.
+//! Rewrites the JSON functions that DataFusion cannot plan directly: aggregates, set-returning functions and path
+//! functions.
 
 use model::{Result, error, fail};
 use sqlparser::ast::{
@@ -9,17 +10,17 @@ use sqlparser::ast::{
 use super::{aggregates, arrays, casts, system_name};
 use syntax::build::{arguments, boolean, call, cast, folded, number, text};
 
-/// Splits `jsonb_each` into `jsonb` and `each`; None for functions of other types.
+/// Splits a name such as `jsonb_each` into `jsonb` and `each`. Returns `None` if it is not the name of a JSON function.
 pub(super) fn split_name(function: &str) -> Option<(&str, &str)> {
     function.split_once('_').filter(|(json_type, _)| matches!(*json_type, "json" | "jsonb"))
 }
 
-/// Casts an argument to json or jsonb, which checks a literal.
+/// Casts an argument to `json` or `jsonb`. The cast also validates a literal.
 fn document(json_type: &str, value: &Expr) -> Expr {
     call(&format!("pg_{json_type}"), vec![value.clone()])
 }
 
-/// Refuses jsonpath, and records outside FROM.
+/// Rejects jsonpath expressions, and record-returning JSON functions outside FROM.
 pub(super) fn check(expr: &Expr) -> Result<()> {
     let is_path = match expr {
         Expr::BinaryOp { op, .. } => matches!(op, BinaryOperator::AtQuestion | BinaryOperator::AtAt),
@@ -40,7 +41,7 @@ pub(super) fn check(expr: &Expr) -> Result<()> {
     Ok(())
 }
 
-/// Rewrites a call in an expression; None if it stays.
+/// Rewrites a call of a JSON aggregate or path function. Returns `None` if the call needs no rewrite.
 pub(super) fn rewrite_call(name: &str, function: &mut Function) -> Option<Expr> {
     let (json_type, operation) = split_name(name)?;
     match operation {
@@ -56,7 +57,8 @@ pub(super) fn rewrite_call(name: &str, function: &mut Function) -> Option<Expr> 
     }
 }
 
-/// Returns the columns of a function that returns rows, each as a list with its name if it has one.
+/// Returns the output columns of a set-returning JSON function. Each column is a list expression, with the column name
+/// if the function defines one.
 pub(super) fn column_lists(function: &str, args: &[Expr]) -> Option<Vec<(Option<&'static str>, Expr)>> {
     let ((json_type, operation), [value]) = (split_name(function)?, args) else { return None };
     let list = |name, list: &str| (name, call(list, vec![document(json_type, value)]));
@@ -70,7 +72,7 @@ pub(super) fn column_lists(function: &str, args: &[Expr]) -> Option<Vec<(Option<
     })
 }
 
-/// Whether a function needs a column definition list.
+/// Returns whether a function returns records, and so needs a column definition list.
 pub(super) fn returns_records(function: &str) -> bool {
     matches!(split_name(function), Some((_, "to_record" | "to_recordset" | "populate_record" | "populate_recordset")))
 }
@@ -93,7 +95,8 @@ fn null_row_type(value: &Expr) -> Option<&ObjectName> {
     (**expr == syntax::build::null()).then_some(name)
 }
 
-/// Returns the list of the objects that such a function makes records of.
+/// Returns an expression for the list of JSON objects that a record-returning function, such as `json_to_recordset`,
+/// converts to records.
 pub(super) fn record_objects(function: &str, args: &[Expr]) -> Result<Expr> {
     let (json_type, operation) = split_name(function).unwrap_or_default();
     let value = match (operation.starts_with("populate"), args) {
@@ -110,7 +113,8 @@ pub(super) fn record_objects(function: &str, args: &[Expr]) -> Result<Expr> {
     ))
 }
 
-/// Returns one column of the record that is made of `object`; None if its type is not given.
+/// Returns the expression that extracts `column` from the JSON `object`. Returns `None` if the column definition has no
+/// type.
 pub(super) fn record_column(object: Expr, column: &TableAliasColumnDef) -> Option<Expr> {
     let data_type = column.data_type.as_ref()?;
     let is_json = |of: &DataType| matches!(of, DataType::JSON | DataType::JSONB);

@@ -1,9 +1,11 @@
-//! PostgreSQL's SQL that DataFusion does not plan, rewritten in the AST into SQL that it does.
+//! Rewrites PostgreSQL syntax that DataFusion cannot plan into equivalent SQL that it can. The rewrites work on the
+//! AST.
 //!
-//! Clients' catalog queries use such SQL most, and users' own queries too. A rewrite never changes what a query means:
-//! where DataFusion has no word for it, a function of [`crate::functions::pg`] stands in (`pg_any`, `pg_only`, `pg_regclass`).
-//! Start reading at [`rewrite`]; [`exprs`] has the expressions, [`rows`] comparisons of rows, [`subqueries`] the subqueries, [`blank`] what has no rows, [`tables`] what stands in FROM, [`series`] `generate_series`,
-//! [`windows`] named windows, and [`arrays`], [`json`] and [`aggregates`] what their names say.
+//! Such syntax is most common in the catalog queries of client tools, but users' queries have it too. A rewrite never
+//! changes the meaning of a query. Where DataFusion has no equivalent, the rewrite calls a function of
+//! [`crate::functions::pg`], such as `pg_any`, `pg_only` or `pg_regclass`.
+//!
+//! Start reading at [`rewrite`].
 
 mod aggregates;
 mod arrays;
@@ -29,11 +31,12 @@ use sqlparser::ast::{self, Expr, Query, Select, TableFactor};
 use syntax::visit::{VisitMut as _, VisitorMut};
 pub(crate) use tables::gives_rows;
 
-/// Rewrites a query in place.
+/// Applies all PostgreSQL compatibility rewrites to a query, in place. Syntax that is not recognized is left for
+/// DataFusion to reject.
 ///
 /// # Errors
 ///
-/// 42601 for rows that are compared and have not as many fields. What is not understood is left for DataFusion to refuse.
+/// Fails if a construct is invalid, for example with 42601 if two compared rows have different numbers of fields.
 pub fn rewrite(query: &mut Query) -> model::Result<()> {
     let mut rewriter = Rewriter { has_arrays: false };
     if let ControlFlow::Break(error) = query.visit(&mut rewriter) {
@@ -45,6 +48,7 @@ pub fn rewrite(query: &mut Query) -> model::Result<()> {
     Ok(())
 }
 
+/// The AST visitor that applies the rewrites of this module to each node.
 struct Rewriter {
     has_arrays: bool,
 }
@@ -104,7 +108,8 @@ fn stop_on_error(result: model::Result<()>) -> ControlFlow<model::Error> {
     result.map_or_else(ControlFlow::Break, ControlFlow::Continue)
 }
 
-/// The last part of a name, lower case, if the parts before it are one of PostgreSQL's own schemas or nothing.
+/// Returns the last part of a name, in lower case unless it is quoted. Returns `None` if the name is qualified by
+/// anything other than `pg_catalog` or `information_schema`.
 fn system_name(name: &ast::ObjectName) -> Option<String> {
     let mut parts = name.0.iter().map(|part| part.as_ident());
     let last = parts.next_back()??;

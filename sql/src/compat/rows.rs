@@ -1,6 +1,8 @@
-//! Comparisons of rows, such as `(a, b) = (c, d)` and `(a, b) IN ((1, 2), (3, 4))`, as comparisons of their fields.
+//! Rewrites row comparisons, such as `(a, b) = (c, d)` and `(a, b) IN ((1, 2), (3, 4))`, into comparisons of their
+//! fields.
 //!
-//! DataFusion compares rows as structs, of which NULL is a value like others. In PostgreSQL a row compares as its fields do.
+//! DataFusion compares rows as structs, in which NULL is an ordinary value. PostgreSQL compares them field by field,
+//! with the usual NULL semantics.
 
 use model::{Result, fail};
 use sqlparser::ast::{BinaryOperator, Expr, Ident, SelectItem, UnaryOperator};
@@ -9,7 +11,7 @@ use super::system_name;
 use syntax::build::{arguments, call, nothing, over_rows};
 use syntax::parser::chains::balanced;
 
-/// What a comparison of rows is; None for anything else.
+/// Returns the field-by-field form of a row comparison, or `None` if `expr` is not a row comparison.
 pub(super) fn rewrite(expr: &Expr) -> Result<Option<Expr>> {
     let negate = |expr: Expr, negated: bool| match negated {
         true => Expr::UnaryOp { op: UnaryOperator::Not, expr: Box::new(expr) },
@@ -55,7 +57,7 @@ pub(super) fn rewrite(expr: &Expr) -> Result<Option<Expr>> {
     }))
 }
 
-/// `(a, b) IN (SELECT c, d …)`: a subquery of one column, whose values are rows too.
+/// Rewrites `(a, b) IN (SELECT c, d …)` so that the subquery returns a single struct column.
 pub(super) fn among(expr: &mut Expr) {
     let Expr::InSubquery { expr: row, subquery, .. } = expr else { return };
     let Some(fields) = fields(row) else { return };
@@ -67,7 +69,7 @@ pub(super) fn among(expr: &mut Expr) {
     **row = fields;
 }
 
-/// The fields of `(a, b)` and `ROW(a, b)`.
+/// Returns the fields of `(a, b)` or `ROW(a, b)`.
 fn fields(expr: &Expr) -> Option<Vec<&Expr>> {
     match expr {
         Expr::Tuple(fields) => Some(fields.iter().collect()),
@@ -92,7 +94,8 @@ fn pairs(left: &[&Expr], right: &[&Expr]) -> Result<impl DoubleEndedIterator<Ite
     Ok(cloned(left).into_iter().zip(cloned(right)))
 }
 
-/// The first pair of fields that differ decides; one with a NULL before it leaves it open.
+/// Builds the comparison of two rows. The first pair of fields that differ determines the order. If an earlier pair has
+/// a NULL, the result is NULL.
 fn compare(left: &[&Expr], op: &BinaryOperator, right: &[&Expr]) -> Result<Expr> {
     let strict = match op {
         BinaryOperator::Eq => return all(left, op, right, &BinaryOperator::And),
@@ -119,7 +122,7 @@ fn all(left: &[&Expr], op: &BinaryOperator, right: &[&Expr], between: &BinaryOpe
     Ok(joined(fields.collect::<Result<_>>()?, between))
 }
 
-/// Fields may be rows themselves.
+/// Builds the comparison of two fields, which may be rows themselves.
 fn field(left: Expr, op: &BinaryOperator, right: Expr) -> Result<Expr> {
     let one = Expr::BinaryOp { left: Box::new(left), op: op.clone(), right: Box::new(right) };
     Ok(nested(rewrite(&one)?.unwrap_or(one)))
@@ -129,7 +132,7 @@ fn nested(expr: Expr) -> Expr {
     Expr::Nested(Box::new(expr))
 }
 
-/// `a op b op …`, as a tree that is no deeper than it must be.
+/// Combines `parts` with `op` into a balanced tree, to keep the expression shallow.
 fn joined(parts: Vec<Expr>, op: &BinaryOperator) -> Expr {
     let join = |left, right| nested(Expr::BinaryOp { left: Box::new(left), op: op.clone(), right: Box::new(right) });
     balanced(parts, join).unwrap_or_else(|| syntax::build::boolean(*op == BinaryOperator::And))

@@ -1,4 +1,5 @@
-//! `generate_series` in FROM and in a select list: its list unnested, with the types that PostgreSQL gives its arguments.
+//! Rewrites `generate_series` in FROM and in select lists. The call becomes an unnested list, and its arguments get the
+//! types that PostgreSQL would give them.
 
 use sqlparser::ast::{
     DataType, ExactNumberInfo, Expr, FunctionArg, FunctionArgExpr, Ident, ObjectName, Select, SelectItem, TableAlias,
@@ -8,12 +9,12 @@ use sqlparser::ast::{
 use crate::functions::pg::TIMES;
 use syntax::build::{arguments, call, cast, is_placeholder, literal};
 
-/// `unnest(pg_series(…))`: what the call is in a select list.
+/// Returns `unnest(pg_series(…))`, which replaces `generate_series` in a select list.
 pub(super) fn unnested(args: Vec<Expr>) -> Expr {
     call("unnest", vec![call("pg_series", typed(args))])
 }
 
-/// `generate_series(…) [WITH ORDINALITY] AS alias` in FROM: a subquery that may look at the tables before it.
+/// Rewrites `generate_series(…) [WITH ORDINALITY] AS alias` in FROM into a lateral subquery.
 pub(super) fn table(args: Vec<Expr>, ordinality: bool, alias: Option<TableAlias>) -> TableFactor {
     let alias = alias.unwrap_or_else(|| TableAlias {
         explicit: true,
@@ -29,7 +30,7 @@ pub(super) fn table(args: Vec<Expr>, ordinality: bool, alias: Option<TableAlias>
     let narrow = args.iter().all(|arg| whole(arg).is_some_and(|n| i32::try_from(n).is_ok()));
     let plain = !ordinality && (2..=3).contains(&args.len()) && args.iter().all(|arg| whole(arg).is_some());
     let mut select = syntax::build::empty_select();
-    // What is written as literals is not collected in a list, so there may be any number of values.
+    // A series with literal arguments is streamed rather than collected in a list, so it may be of any length.
     let times = literal_times(&args).filter(|_| !ordinality);
     let columns = if times.is_some() || plain && args.get(2).is_none_or(|step| whole(step) != Some(0)) {
         let narrow = narrow && times.is_none();
@@ -59,7 +60,7 @@ pub(super) fn table(args: Vec<Expr>, ordinality: bool, alias: Option<TableAlias>
     }
 }
 
-/// The type, the first, the last and the step of a series of times whose arguments are all literals.
+/// Returns the type, start, end and step of a timestamp series if all its arguments are literals.
 fn literal_times(args: &[Expr]) -> Option<[String; 4]> {
     let (mut zoned, mut naive) = (false, false);
     let [first, last, step] = args else { return None };
@@ -78,7 +79,7 @@ fn literal_times(args: &[Expr]) -> Option<[String; 4]> {
             Some(DataType::Timestamp(None, _) | DataType::Date) => zoned = true,
             Some(_) => return None,
         }
-        // Words such as `now` say something else each time.
+        // Words such as `now` have a different value on each execution.
         let word = given.trim().to_ascii_lowercase();
         let lasting = !word.starts_with(|c: char| c.is_ascii_alphabetic()) || word.starts_with("inf");
         lasting.then(|| given.to_owned())
@@ -94,7 +95,7 @@ fn literal_times(args: &[Expr]) -> Option<[String; 4]> {
     Some([kind.to_owned(), first, last, step.to_owned()])
 }
 
-/// `SELECT generate_series(…)` without FROM as the same in FROM, where its values are made one after the other.
+/// Moves the call of a `SELECT generate_series(…)` without FROM into FROM, where its values are streamed.
 pub(super) fn alone(select: &mut Select) {
     let [SelectItem::UnnamedExpr(expr) | SelectItem::ExprWithAlias { expr, .. }] = select.projection.as_mut_slice()
     else {
@@ -114,7 +115,7 @@ pub(super) fn alone(select: &mut Select) {
     }
 }
 
-/// A function of tables: DataFusion's own, which takes whole numbers, or [`TIMES`].
+/// Builds a call of a streaming table function: DataFusion's `generate_series`, which takes integers, or [`TIMES`].
 fn stream(function: &str, args: Vec<Expr>) -> TableFactor {
     let args = args.into_iter().map(|arg| FunctionArg::Unnamed(FunctionArgExpr::Expr(arg))).collect();
     TableFactor::Function {
@@ -131,7 +132,7 @@ fn stream(function: &str, args: Vec<Expr>) -> TableFactor {
     }
 }
 
-/// The value of a whole number as written.
+/// Returns the value of an integer literal.
 fn whole(expr: &Expr) -> Option<i64> {
     match expr {
         Expr::Nested(inner) => whole(inner),
@@ -144,7 +145,7 @@ fn whole(expr: &Expr) -> Option<i64> {
     }
 }
 
-/// Digits after the point of a number as written.
+/// Returns the number of digits after the decimal point of a number literal.
 fn scale(expr: &Expr) -> Option<usize> {
     match expr {
         Expr::Nested(inner) => scale(inner),
@@ -159,7 +160,7 @@ fn scale(expr: &Expr) -> Option<usize> {
     }
 }
 
-/// The type that an argument says it is.
+/// Returns the type of an argument if it is evident from the syntax.
 fn said(expr: &Expr) -> Option<DataType> {
     match expr {
         Expr::Nested(inner) => said(inner),
@@ -179,7 +180,7 @@ fn timestamptz() -> DataType {
     DataType::Timestamp(None, TimezoneInfo::WithTimeZone)
 }
 
-/// The arguments with the types that PostgreSQL finds for literals and parameters.
+/// Casts literal and parameter arguments to the types that PostgreSQL would infer for them.
 fn typed(args: Vec<Expr>) -> Vec<Expr> {
     let bounds: Vec<DataType> = args.iter().take(2).filter_map(said).collect();
     let step = args.get(2).and_then(said);

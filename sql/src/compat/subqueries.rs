@@ -1,4 +1,4 @@
-//! Subqueries used as values: `ARRAY(SELECT …)`, and those that find nothing.
+//! Rewrites subqueries that are used as values: `ARRAY(SELECT …)`, and scalar subqueries that are always empty.
 
 use std::ops::ControlFlow;
 
@@ -13,12 +13,13 @@ use super::tables::gives_rows;
 use syntax::build::{call, call_with, folded, nothing, take};
 use syntax::visit::{Visit, Visitor, visit_expressions};
 
+/// Returns whether a SELECT aggregates without GROUP BY, and so always returns exactly one row.
 pub(super) fn is_grouped(select: &Select) -> bool {
     let grouped = match &select.group_by {
         GroupByExpr::Expressions(exprs, modifiers) => !exprs.is_empty() || !modifiers.is_empty(),
         GroupByExpr::All(_) => true,
     };
-    // Without GROUP BY an aggregate gives a row even of nothing.
+    // Without GROUP BY, an aggregate returns a row even for empty input.
     let aggregate = |item: &SelectItem| match item {
         SelectItem::UnnamedExpr(expr) | SelectItem::ExprWithAlias { expr, .. } => is_aggregate(expr),
         _ => false,
@@ -26,6 +27,7 @@ pub(super) fn is_grouped(select: &Select) -> bool {
     !grouped && select.projection.iter().any(aggregate)
 }
 
+/// Returns whether an expression calls one of the common aggregate functions, outside of its subqueries.
 pub(super) fn is_aggregate(expr: &Expr) -> bool {
     const NAMES: [&str; 16] = [
         "count",
@@ -45,7 +47,8 @@ pub(super) fn is_aggregate(expr: &Expr) -> bool {
         "first",
         "last",
     ];
-    /// How many subqueries deep: theirs are not this SELECT's.
+    /// A visitor that finds aggregate calls. It tracks the subquery depth, because aggregates in a subquery do not
+    /// belong to this SELECT.
     struct Aggregate(u32);
     impl Visitor for Aggregate {
         type Break = ();
@@ -66,7 +69,7 @@ pub(super) fn is_aggregate(expr: &Expr) -> bool {
     expr.visit(&mut Aggregate(0)).is_break()
 }
 
-/// Rewrites an expression that is a subquery.
+/// Rewrites `expr` if it is `ARRAY(SELECT …)` or a scalar subquery that is always empty.
 pub(super) fn rewrite(expr: &mut Expr) {
     match expr {
         Expr::Function(function) if system_name(&function.name).as_deref() == Some("array") => {
@@ -96,7 +99,7 @@ fn select_of(query: &mut Query) -> Option<&mut Select> {
     }
 }
 
-/// `(SELECT array_agg(x) FROM (…))`, of any query.
+/// Wraps any query in `(SELECT array_agg(x) FROM (…))`.
 fn gather_rows(query: &mut Query) -> Expr {
     let column = Ident::with_quote('"', "_f0");
     let item = SelectItem::UnnamedExpr(call("array_agg", vec![Expr::Identifier(column.clone())]));
@@ -104,7 +107,8 @@ fn gather_rows(query: &mut Query) -> Expr {
     Expr::Subquery(Box::new(gathered))
 }
 
-/// `(SELECT array_agg(x ORDER BY …) FROM …)` of `(SELECT x FROM … ORDER BY …)`; None if it is not that simple.
+/// Rewrites `(SELECT x FROM … ORDER BY …)` into `(SELECT array_agg(x ORDER BY …) FROM …)`. Returns `None` if the query
+/// is more complex than that.
 fn gather(query: &mut Query) -> Option<Expr> {
     if query.with.is_some() || query.limit_clause.is_some() || query.fetch.is_some() {
         return None;

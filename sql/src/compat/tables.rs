@@ -1,4 +1,4 @@
-//! What stands in FROM: functions that return rows, and the names that PostgreSQL gives their columns.
+//! Rewrites the items of FROM, mainly set-returning functions, and names their columns as PostgreSQL does.
 
 use std::ops::ControlFlow;
 
@@ -12,7 +12,7 @@ use super::{json, system_name};
 use syntax::build::{self, WHOLE_ROW, arguments, call, folded};
 use syntax::visit::visit_expressions;
 
-/// Functions that are read as tables: the function and the table of `pg_catalog` that has its rows.
+/// Functions that are implemented as system tables, as pairs of function name and table name.
 const TABLES: [(&str, &str); 7] = [
     ("pg_available_extensions", "pg_available_extensions"),
     ("pg_available_extension_versions", "pg_available_extension_versions"),
@@ -23,7 +23,7 @@ const TABLES: [(&str, &str); 7] = [
     ("pg_stat_get_activity", "pg_stat_activity"),
 ];
 
-/// The columns of `aclexplode`, and the functions that give each as a list.
+/// The columns of `aclexplode`, each with the function that returns its values as a list.
 const PRIVILEGE_COLUMNS: [(&str, &str); 4] = [
     ("grantor", "pg_acl_grantor"),
     ("grantee", "pg_acl_grantee"),
@@ -31,17 +31,17 @@ const PRIVILEGE_COLUMNS: [(&str, &str); 4] = [
     ("is_grantable", "pg_acl_grantable"),
 ];
 
-/// Rewrites one member of FROM.
+/// Rewrites one item of FROM.
 pub(super) fn rewrite(table: &mut TableFactor) -> Result<()> {
     if json::populated_table(table).is_some() {
-        // Lowering comes back with the columns of that table.
+        // Lowering calls this again after it has added the columns of that table.
         return Ok(());
     }
     let (function, args, ordinality, alias) = match table {
         TableFactor::Table { name, args: Some(args), alias, with_ordinality, .. } => {
             (system_name(name), args.args.iter().map(plain).collect(), *with_ordinality, alias)
         }
-        // LATERAL before a function only says what holds anyway.
+        // LATERAL is redundant before a function, which is always lateral.
         TableFactor::Function { lateral: true, name, args, with_ordinality, alias } => {
             (system_name(name), args.iter().map(plain).collect(), *with_ordinality, alias)
         }
@@ -70,7 +70,8 @@ pub(super) fn rewrite(table: &mut TableFactor) -> Result<()> {
     Ok(())
 }
 
-/// The right side of a RIGHT or FULL JOIN cannot look at the left one, and DataFusion refuses it if it is said to.
+/// Removes LATERAL from the right side of RIGHT and FULL joins. That side cannot refer to the left one, and DataFusion
+/// rejects the keyword there.
 pub(super) fn detach_outer_sides(select: &mut Select) {
     for join in select.from.iter_mut().flat_map(|table| &mut table.joins) {
         if let JoinOperator::Right(_) | JoinOperator::RightOuter(_) | JoinOperator::FullOuter(_) = join.join_operator
@@ -81,7 +82,7 @@ pub(super) fn detach_outer_sides(select: &mut Select) {
     }
 }
 
-/// Returns a function in FROM as a subquery that may look at the tables before it.
+/// Rewrites a function call in FROM into a lateral subquery.
 fn function_subquery(function: &str, args: Vec<Expr>, ordinality: bool, mut alias: TableAlias) -> Result<TableFactor> {
     let table_name = folded(&alias.name);
     let (mut columns, lists): (Vec<(String, Expr)>, Vec<Expr>) = if json::returns_records(function) {
@@ -116,13 +117,13 @@ fn function_subquery(function: &str, args: Vec<Expr>, ordinality: bool, mut alia
     }
     let mut names: Vec<String> = alias.columns.iter().map(|column| folded(&column.name)).collect();
     for (at, (name, _)) in columns.iter().enumerate().skip(given) {
-        // Equal names are told apart behind the mark of `crate::error::shown`.
+        // Duplicate names get a unique suffix, after the marker character that `crate::error::shown` strips.
         names.push(if names.contains(name) { format!("{name}\u{1}{at}") } else { name.clone() });
     }
     let mut select = build::empty_select();
     select.projection =
         columns.iter().enumerate().map(|(at, of)| build::named(of.1.clone(), format!("_f{at}"))).collect();
-    // The name of the table means its only column too.
+    // The table alias also refers to the table's only column.
     if is_scalar && given == 0 && names[0] != table_name {
         select.projection.push(build::named(columns.swap_remove(0).1, WHOLE_ROW));
         names.push(table_name);
@@ -137,7 +138,8 @@ fn function_subquery(function: &str, args: Vec<Expr>, ordinality: bool, mut alia
     })
 }
 
-/// Returns the columns of a function that returns rows, each as a list with its name if it has one; None for other functions.
+/// Returns the output columns of a set-returning function, or `None` for other functions. Each column is a list
+/// expression, with the column name if the function defines one.
 fn column_lists(function: &str, args: &[Expr]) -> Option<Vec<(Option<&'static str>, Expr)>> {
     let list = match function {
         "unnest" if !args.is_empty() => return Some(args.iter().map(|array| (None, flatten(array))).collect()),
@@ -153,7 +155,7 @@ fn column_lists(function: &str, args: &[Expr]) -> Option<Vec<(Option<&'static st
     Some(vec![(None, call(list, args.to_vec()))])
 }
 
-/// Returns all elements of an array in one dimension. The lists that our own functions make stay as they are.
+/// Flattens an array to one dimension. Lists that our own functions return are left as they are.
 fn flatten(array: &Expr) -> Expr {
     let name = if let Expr::Function(function) = array { system_name(&function.name) } else { None };
     match name.as_deref() {
@@ -162,7 +164,7 @@ fn flatten(array: &Expr) -> Expr {
     }
 }
 
-/// Returns a function that returns rows as it stands in a select list; None for other functions.
+/// Rewrites a call of a set-returning function in a select list. Returns `None` for other functions.
 pub(super) fn select_rows(function: &str, args: &[&Expr]) -> Option<Expr> {
     if !returns_rows(function, args.len()) {
         return None;
@@ -180,7 +182,7 @@ fn returns_rows(function: &str, argument_count: usize) -> bool {
     column_lists(function, &vec![build::null(); argument_count]).is_some()
 }
 
-/// Whether a function that gives many rows stands in an expression, outside of its subqueries.
+/// Returns whether an expression calls a set-returning function outside of its subqueries.
 pub(crate) fn gives_rows(expr: &Expr) -> bool {
     let found = visit_expressions(expr, |inner| match inner {
         Expr::Subquery(_) | Expr::Exists { .. } | Expr::InSubquery { .. } => ControlFlow::Break(false),

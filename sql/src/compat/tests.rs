@@ -1,16 +1,17 @@
-//! Clients' catalog queries, as they were captured, planned and run over a small catalog.
+//! Plans and runs catalog queries that were captured from client tools, against a small catalog.
 
 use crate::catalogs::tests::{context, print, run};
 
 const CLIENTS: &str = include_str!("testdata/clients.sql");
 
-/// Queries of psql 15 and what PostgreSQL 15 answers to them for the same schema, each pair apart by a line of dashes.
+/// Queries of psql 15, with the results that PostgreSQL 15 returns for the same schema. A line of dashes separates each
+/// query from its result.
 const PSQL: &str = include_str!("testdata/psql.golden");
 
-/// How many of [`CLIENTS`] run. May only grow.
+/// The number of statements in [`CLIENTS`] that must run. It may only increase.
 const RUN_MIN: usize = 119;
 
-/// A statement with its parameters filled in as its client would.
+/// Substitutes the parameter values that the client would send into a statement.
 fn bound(statement: &str) -> String {
     let text = statement.replace("$1::oid[]", "'{1009}'::oid[]");
     let text = text

@@ -1,7 +1,8 @@
-//! Literals of times that PostgreSQL reads and Arrow does not: `'1 day 02:03:04'`, `'2017-03-01 12:00'`, `'05 Dec 2000'`.
+//! Rewrites date, time and interval literals that PostgreSQL accepts but Arrow does not, such as `'1 day 02:03:04'`,
+//! `'2017-03-01 12:00'` and `'05 Dec 2000'`.
 //!
-//! What Arrow reads as PostgreSQL would is left alone. The session's time zone is not known here, so a literal that needs it
-//! becomes a call that is folded when the query is planned.
+//! Literals that Arrow parses as PostgreSQL does are left alone. The session's time zone is not known here, so a
+//! literal that depends on it becomes a call that is folded during planning.
 
 mod arguments;
 
@@ -27,20 +28,21 @@ pub(super) fn rewrite_interval(of: &Interval) -> Option<Expr> {
     cast_to_interval(&of.value, fields, digits)
 }
 
-/// Returns a literal that DataFusion reads if the value is known here, and a call otherwise.
+/// Converts `value` to an interval. Returns a literal that DataFusion can parse if the value is already known, and a
+/// function call otherwise.
 fn cast_to_interval(value: &Expr, fields: Option<String>, digits: Option<u64>) -> Option<Expr> {
     let fields = fields.as_deref().unwrap_or("SECOND");
     let qualifier = IntervalQualifier::new(fields, digits)?;
     if let Some(length) = literal(value).and_then(|given| length_of(given, qualifier)) {
         return Some(Expr::Interval(interval_literal(length)));
     }
-    // Only a literal is read under the qualifier. Other values become intervals first.
+    // The qualifier affects only how a literal is parsed. Other values are cast to interval first.
     let value = if literal(value).is_none() { cast(value.clone(), INTERVAL_TYPE) } else { value.clone() };
     let digits = digits.map_or_else(null, |digits| number(digits.min(6).cast_signed()));
     Some(call("pg_interval", vec![value, text(fields), digits]))
 }
 
-/// The interval that goes the other way; None if it is not a literal in one of PostgreSQL's forms.
+/// Returns the negated interval, or `None` if it is not a literal in one of PostgreSQL's formats.
 pub(super) fn negated(of: &Interval) -> Option<Interval> {
     if of.leading_field.is_some() {
         return None;
@@ -51,7 +53,8 @@ pub(super) fn negated(of: &Interval) -> Option<Interval> {
     Some(interval_literal(turned))
 }
 
-/// Returns None for a text that is invalid, or whose meaning depends on the session's IntervalStyle.
+/// Parses an interval literal. Returns `None` if it is invalid, or if its meaning depends on the session's
+/// IntervalStyle.
 fn length_of(given: &str, qualifier: IntervalQualifier) -> Option<IntervalMonthDayNano> {
     let read = |style| qualifier.read(given, style).ok();
     read(IntervalStyle::Postgres).filter(|length| read(IntervalStyle::SqlStandard) == Some(*length))
@@ -69,7 +72,7 @@ fn interval_literal(length: IntervalMonthDayNano) -> Interval {
     }
 }
 
-/// `TIMESTAMP '2017-03-01 12:00'`.
+/// Rewrites a typed literal such as `TIMESTAMP '2017-03-01 12:00'`.
 pub(super) fn typed(of: &TypedString) -> Option<Expr> {
     match &of.value.value {
         Value::SingleQuotedString(given) => constant(&text(given), &of.data_type),
@@ -77,7 +80,8 @@ pub(super) fn typed(of: &TypedString) -> Option<Expr> {
     }
 }
 
-/// `'2017-03-01 12:00'::timestamp`, `'1 day 02:03:04'::interval`, and any cast to an interval with a qualifier.
+/// Rewrites the cast of a literal, such as `'2017-03-01 12:00'::timestamp` or `'1 day 02:03:04'::interval`, and any
+/// cast to an interval type with a qualifier.
 pub(super) fn constant(inner: &Expr, data_type: &DataType) -> Option<Expr> {
     match data_type {
         DataType::Interval { fields, precision } if literal(inner).is_some() || *data_type != INTERVAL_TYPE => {
@@ -87,7 +91,7 @@ pub(super) fn constant(inner: &Expr, data_type: &DataType) -> Option<Expr> {
     }
 }
 
-/// `'now'`, `'today'` and the like.
+/// Rewrites special input values such as `'now'` and `'today'`.
 fn special(given: &str, data_type: &DataType) -> Option<Expr> {
     let now = || call("now", Vec::new());
     let day = |by: i64| {
@@ -112,7 +116,7 @@ fn special(given: &str, data_type: &DataType) -> Option<Expr> {
 
 fn moment(given: &str, data_type: &DataType) -> Option<Expr> {
     let function = match data_type {
-        // The cast that rounds is made first.
+        // A cast with a precision is rewritten first, into one that rounds.
         DataType::Timestamp(Some(_), _) => return None,
         DataType::Timestamp(_, TimezoneInfo::WithTimeZone | TimezoneInfo::Tz) => "pg_timestamptz",
         DataType::Timestamp(..) => "pg_timestamp",
@@ -122,7 +126,7 @@ fn moment(given: &str, data_type: &DataType) -> Option<Expr> {
     if let Some(special) = special(given, data_type) {
         return Some(special);
     }
-    // Arrow cuts the seventh digit of a second off, PostgreSQL rounds.
+    // Arrow truncates the seventh fractional digit of a second, while PostgreSQL rounds.
     let fine = given.split_once('.').is_some_and(|(_, rest)| rest.bytes().take_while(u8::is_ascii_digit).count() > 6);
     (fine || string_to_datetime(&Utc, given).is_err()).then(|| call(function, vec![text(given)]))
 }

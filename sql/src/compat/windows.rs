@@ -1,4 +1,5 @@
-//! `WINDOW w AS (…)`: every window function with the whole of its window, as PostgreSQL puts it together.
+//! Expands named windows (`WINDOW w AS (…)`), so that every window function has its full specification. The rules are
+//! PostgreSQL's.
 
 use std::ops::ControlFlow;
 
@@ -9,11 +10,11 @@ use syntax::build::folded;
 use syntax::parser::markers::position_of;
 use syntax::visit::{VisitMut, VisitorMut};
 
-/// Spells out the windows of one SELECT, in its ORDER BY too.
+/// Replaces references to named windows with their definitions in one SELECT, including its ORDER BY.
 ///
 /// # Errors
 ///
-/// 42704 for one that is not defined, 42P20 for one that says again what the one it builds on has said.
+/// 42704 if a window is not defined. 42P20 if a window overrides a clause of the window that it builds on.
 pub(super) fn spell_out(query: &mut Query) -> Result<()> {
     let SetExpr::Select(select) = query.body.as_mut() else { return Ok(()) };
     if select.named_window.is_empty() {
@@ -50,9 +51,10 @@ fn visit_list(select: &mut Select, windows: &mut Windows) -> ControlFlow<Error> 
     select.qualify.visit(windows)
 }
 
+/// A visitor that expands references to the named windows of one SELECT.
 struct Windows {
     known: Vec<(String, WindowSpec)>,
-    /// How many subqueries deep: theirs are others.
+    /// The current subquery depth. Subqueries have their own named windows.
     depth: usize,
 }
 
@@ -87,7 +89,7 @@ impl VisitorMut for Windows {
     }
 }
 
-/// 42704 for a window function whose window nobody has defined.
+/// Fails with 42704 if a window function refers to an undefined window.
 pub(super) fn check(expr: &Expr) -> Result<()> {
     let Expr::Function(function) = expr else { return Ok(()) };
     match &function.over {
@@ -98,7 +100,7 @@ pub(super) fn check(expr: &Expr) -> Result<()> {
     }
 }
 
-/// A window with what the one that it names says.
+/// Merges a window specification with the named window that it builds on.
 fn built(mut spec: WindowSpec, known: &[(String, WindowSpec)]) -> Result<WindowSpec> {
     let Some(name) = spec.window_name.take() else { return Ok(spec) };
     let base = find(known, &name)?;

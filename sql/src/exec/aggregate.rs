@@ -1,7 +1,8 @@
-//! A leaf that reads groups: the first half of an aggregation, done by the vgroups that have the rows.
+//! A leaf operator that reads partial aggregates, which are computed by the vgroups that store the rows.
 //!
-//! `plan/pushdown.rs` puts it where a partial aggregation stood over [`super::scan::VgroupScanExec`]. Its output is what
-//! that aggregation would have given: group columns, then the states of each function as DataFusion merges them.
+//! The rule in `plan/pushdown.rs` substitutes it for a partial aggregation over [`super::scan::VgroupScanExec`]. It has
+//! the same output as that aggregation: the group columns, followed by the state of each function in the form that
+//! DataFusion merges.
 
 use std::fmt;
 use std::sync::Arc;
@@ -28,22 +29,22 @@ use super::reading;
 use super::scan::Places;
 use crate::error::to_datafusion;
 
-/// One output column, made of columns of the vgroups' answer.
+/// Describes how one output column is computed from a column of the vgroups' response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Part {
-    /// As it comes.
+    /// The column, unchanged.
     Column(usize),
-    /// A sum of whole numbers that must fit into the output's type: 22003 if it does not.
+    /// An integer sum that must fit the output type. Overflow fails with 22003.
     Checked(usize),
-    /// A sum of whole numbers as a float.
+    /// An integer sum, converted to a float.
     Rounded(usize),
-    /// What [`Part::Rounded`] of the same column rounds away.
+    /// The rounding error of [`Part::Rounded`] for the same column.
     RoundedOff(usize),
-    /// A float; zero where there is none.
+    /// A float column, with NULL replaced by zero.
     OrZero(usize),
 }
 
-/// Reads groups of one relation from the vgroups that have its rows.
+/// Reads partial aggregates of one relation from the vgroups that store its rows.
 pub struct VgroupAggregateExec {
     plane: Arc<dyn DataPlane>,
     table: String,
@@ -54,7 +55,7 @@ pub struct VgroupAggregateExec {
 }
 
 impl VgroupAggregateExec {
-    /// One partition per request; `parts` make the columns of `schema`.
+    /// Creates the operator with one partition per request. `parts` describes how each column of `schema` is computed.
     #[must_use]
     pub fn new(
         plane: Arc<dyn DataPlane>,
@@ -75,19 +76,20 @@ impl VgroupAggregateExec {
 }
 
 impl VgroupAggregateExec {
-    /// Whether each group has rows of one vgroup only, and comes once in a batch.
+    /// Returns whether the rows of each group are all in one vgroup, and each group appears at most once in a batch.
     pub(crate) fn has_whole_groups(&self) -> bool {
         let [(_, request), ..] = &self.requests[..] else { return false };
         let one_vgroup = self.requests.len() == 1 && request.series.is_empty();
         one_vgroup || request.series.contains(&SeriesKey::TableName)
     }
 
-    /// Which vgroup each partition reads.
+    /// Returns the vgroup that each partition reads.
     pub(crate) fn vgroups(&self) -> Vec<VgroupId> {
         self.requests.iter().map(|(vgroup, _)| *vgroup).collect()
     }
 
-    /// The same groups of rows in other places. None if its partitions would be others, or the windows depend on the time.
+    /// Returns a copy of this operator that reads the tables and time range in `places`. Returns `None` if the number
+    /// of partitions would change, or if the window boundaries depend on the time range.
     pub(crate) fn moved(&self, places: &Places) -> Option<Self> {
         let of = |((_, request), (vgroup, series)): (&(VgroupId, AggregateRequest), &(VgroupId, Series))| {
             if matches!(request.windows, Some(Windows::Starts(_))) {
@@ -182,7 +184,7 @@ impl ExecutionPlan for VgroupAggregateExec {
             let columns = parts.iter().enumerate().map(column).collect::<Result<Vec<_>>>()?;
             Ok(RecordBatch::try_new(Arc::clone(&schema), columns)?)
         });
-        // A step that has found no group yet says so with an empty batch.
+        // A scan step that has not found a group yet returns an empty batch.
         let batches = batches.try_filter(|batch| futures::future::ready(batch.num_rows() > 0));
         Ok(Box::pin(RecordBatchStreamAdapter::new(output, batches)))
     }
@@ -215,7 +217,7 @@ impl Part {
     }
 }
 
-/// Sums of up to [`SUM_DIGITS`] digits in the type that `sum` has.
+/// Narrows sums of up to [`SUM_DIGITS`] digits to the result type of `sum`. Fails with 22003 on overflow.
 fn checked(sums: &ArrayRef, wanted: &DataType) -> Result<ArrayRef> {
     debug_assert!(matches!(sums.data_type(), DataType::Decimal128(SUM_DIGITS, 0)));
     let sums = sums.as_primitive::<Decimal128Type>();

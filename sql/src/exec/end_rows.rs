@@ -1,7 +1,7 @@
-//! Reads the newest or the oldest row of each table, by asking a vgroup for the last or first value of each column.
+//! Reads the newest or oldest row of each table by requesting the last or first value of each column from a vgroup.
 //!
-//! A vgroup with very many tables may return further rows of a table. They are stored rows, and each comes once, so the operators
-//! above discard them as they would in a full scan.
+//! A vgroup with very many tables may return additional rows of a table. These are stored rows and each appears once,
+//! so the operators above discard them as they would in a full scan.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -24,7 +24,7 @@ use crate::settings::Pushdown;
 
 type Batches = BoxStream<'static, Result<RecordBatch>>;
 
-/// An end of a table's rows in the order of time.
+/// Selects the oldest or the newest row of a table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum End {
     Oldest,
@@ -32,7 +32,7 @@ pub(crate) enum End {
 }
 
 impl End {
-    /// Returns the end whose time this aggregate function finds.
+    /// Returns the end of a table whose timestamp the aggregate function `name` (`min` or `max`) finds.
     pub(crate) fn of_function(name: &str) -> Option<Self> {
         match name {
             "min" => Some(Self::Oldest),
@@ -46,12 +46,13 @@ impl End {
 #[derive(Clone, Debug)]
 pub(crate) struct EndRows {
     pub(crate) end: End,
-    /// Scans with the same name here have the same columns and conditions, and share one read of each vgroup.
+    /// Scans that have the same name in this field have the same columns and predicates. They share one read of each
+    /// vgroup.
     pub(crate) shared_as: Option<String>,
 }
 
 impl EndRows {
-    /// Returns the request, and the position of each output of `rows` in its answer.
+    /// Converts `rows` into an aggregate request. Also returns the position of each output of `rows` in the response.
     pub(crate) fn build_request(&self, rows: RowsRequest, pushdown: Pushdown) -> (AggregateRequest, Vec<usize>) {
         let function = if self.end == End::Newest { Function::LastRow } else { Function::First };
         let as_key = |output: &Output| match output {
@@ -60,13 +61,13 @@ impl EndRows {
             _ => Some(SeriesKey::TableName),
         };
         let mut series: Vec<_> = rows.output.iter().filter_map(as_key).collect();
-        // Any key makes each table a group of its own.
+        // Grouping by any series key makes each table a separate group.
         if series.is_empty() {
             series.push(SeriesKey::TableName);
         }
         let mut aggregates = vec![Aggregate { function, column: ColumnId::KEY }];
         let mut keys = 0;
-        // The answer has the keys, and then a time and a value for each aggregate.
+        // The response has the keys, followed by a time and a value for each aggregate.
         let locate = |output: &Output| match *output {
             Output::Column(ColumnId::KEY) => series.len() + 1,
             Output::Column(column) => {
@@ -83,7 +84,8 @@ impl EndRows {
         (AggregateRequest { rows, series, windows: None, aggregates, newest: None, statistics, last_cache }, positions)
     }
 
-    /// Turns a vgroup's answer into rows. If another scan has begun the same read, `answer` is never polled.
+    /// Converts a vgroup's response into rows. If another scan has already started the same read, `answer` is never
+    /// polled.
     pub(super) fn read_rows(
         &self,
         mut answer: Batches,
@@ -109,7 +111,8 @@ impl EndRows {
     }
 }
 
-/// `first` skips NULLs, so a value with another time than the first row's stands for a NULL in that row.
+/// Replaces values that do not belong to a table's first row with NULL. `first` skips NULLs, so a value with a later
+/// timestamp means that the column is NULL in the first row.
 fn clear_later_values(batch: &RecordBatch, keys: usize) -> Result<RecordBatch> {
     let mut columns = batch.columns().to_vec();
     for time in (keys + 2..columns.len()).step_by(2) {
@@ -118,6 +121,6 @@ fn clear_later_values(batch: &RecordBatch, keys: usize) -> Result<RecordBatch> {
     Ok(RecordBatch::try_new(batch.schema(), columns)?)
 }
 
-/// The reads that scans share during one run of a plan.
+/// The reads that scans share during one execution of a plan.
 #[derive(Default)]
 pub(crate) struct SharedReads(Mutex<HashMap<(String, VgroupId), Made>>);

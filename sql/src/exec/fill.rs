@@ -1,7 +1,8 @@
-//! FILL: the windows that a range of time has and the data lacks.
+//! Executes FILL, which adds a row for each window of the time range that has no data.
 //!
-//! The input is sorted by partition and window start; one partition is held at a time. Start reading at
-//! [`Filling::fill`].
+//! The input is sorted by partition and window start. One partition is buffered at a time.
+//!
+//! Start reading at [`Filling::fill`].
 
 use std::fmt;
 use std::sync::Arc;
@@ -37,7 +38,7 @@ use crate::functions::floats;
 use crate::functions::grid::{Windows, ticks_of};
 use syntax::parser::markers::FillMode;
 
-/// Windows that one partition may have with FILL, at most.
+/// The maximum number of windows that FILL produces for one partition.
 pub const FILLED_ROWS_MAX: usize = 10_000_000;
 
 /// The times at which a filled result has rows.
@@ -49,34 +50,35 @@ pub enum FillGrid {
     Buckets(Buckets),
 }
 
-/// How windows are filled.
+/// The parameters of one FILL operation, resolved for execution.
 #[derive(Clone, Debug)]
 pub struct Filling {
-    /// The grid.
+    /// The times at which the result has rows.
     pub grid: FillGrid,
-    /// With what.
+    /// The method that fills missing values.
     pub mode: FillMode,
-    /// One value per filled column, of its type: NULL without VALUE and SURROUND.
+    /// The fill value of each filled column, in the column's type. The values are NULL unless VALUE or SURROUND is
+    /// used.
     pub values: Vec<ScalarValue>,
-    /// The time of the query, both ends inside.
+    /// The time range of the query, inclusive at both ends.
     pub range: TimeRange,
-    /// Columns of the partition, after the start.
+    /// The number of partition columns, which follow the window start column.
     pub groups: usize,
-    /// Ticks that PREV, NEXT and NEAR look at most.
+    /// The maximum distance, in ticks, at which PREV, NEXT and NEAR look for a value.
     pub surround: Option<u64>,
-    /// Whether INTERP leaves out a point that has no sample at any distance, in spite of SURROUND.
+    /// Whether INTERP omits a point that has no sample at any distance, even with SURROUND.
     pub needs_sample: bool,
     /// Whether the windows are the points of INTERP.
     pub points: bool,
 }
 
 impl Filling {
-    /// Whether what lies at `time` may fill `point`.
+    /// Returns whether a value at `time` is close enough to fill `point` under the SURROUND limit.
     pub(super) fn reaches(&self, point: i64, time: i64) -> bool {
         self.surround.is_none_or(|most| point.abs_diff(time) <= most)
     }
 
-    /// The starts of all windows of the range.
+    /// Returns the start times of all windows in the range.
     fn grid(&self) -> Result<Vec<i64>> {
         let mut grid = Vec::new();
         if self.range.is_empty() {
@@ -105,7 +107,8 @@ impl Filling {
         self.points || matches!(self.mode, FillMode::NullForced | FillMode::ValueForced)
     }
 
-    /// One partition with every window of the grid; `rows` has the ones with data, ascending.
+    /// Returns one partition with a row for every window of the grid. `rows` holds the windows that have data, in
+    /// ascending order.
     fn fill(&self, rows: &RecordBatch, grid: &[i64], schema: &SchemaRef) -> Result<RecordBatch> {
         if self.points {
             return super::interp::points(self, rows, grid, schema);
@@ -133,7 +136,7 @@ impl Filling {
         Ok(RecordBatch::try_new(Arc::clone(schema), columns)?)
     }
 
-    /// One filled column. `source` says for each window its row, if it has data.
+    /// Fills one column. `source` holds the input row of each window, or `None` if the window has no data.
     fn column(
         &self,
         column: &ArrayRef,
@@ -160,16 +163,18 @@ impl Filling {
     }
 }
 
+/// Returns the error for a result that would exceed [`FILLED_ROWS_MAX`] rows.
 pub(super) fn too_many_rows() -> datafusion::error::DataFusionError {
-    let error = error!(ConfigurationLimitExceeded, "FILL would give more than {FILLED_ROWS_MAX} rows");
-    to_datafusion(error.with_hint("narrow the range of time or widen the INTERVAL"))
+    let error = error!(ConfigurationLimitExceeded, "FILL would return more than {FILLED_ROWS_MAX} rows");
+    to_datafusion(error.with_hint("narrow the time range or use a larger INTERVAL"))
 }
 
 fn outside() -> datafusion::error::DataFusionError {
-    to_datafusion(error!(DatetimeFieldOverflow, "the time of FILL is outside the calendar"))
+    to_datafusion(error!(DatetimeFieldOverflow, "time range of FILL is outside the supported range of timestamps"))
 }
 
-/// Grid and data in one ascending row, with the row of the data.
+/// Merges the grid with the window starts of the data. Returns all times in ascending order, and the input row for each
+/// time that has one.
 fn merge(grid: &[i64], starts: &[i64]) -> (Vec<i64>, Vec<Option<u64>>) {
     let mut ticks = Vec::with_capacity(grid.len());
     let mut source = Vec::with_capacity(grid.len());
@@ -195,7 +200,8 @@ fn merge(grid: &[i64], starts: &[i64]) -> (Vec<i64>, Vec<Option<u64>>) {
     (ticks, source)
 }
 
-/// Straight lines between the nearest values that are not null; NULL where one side has none.
+/// Interpolates linearly between the nearest non-null values. The result is NULL where there is no such value on one
+/// side.
 fn linear(column: &ArrayRef, source: &[Option<u64>], ticks: &[i64]) -> Result<ArrayRef> {
     let values = floats::nearest(column, &DataType::Float64)?;
     let values = values.as_primitive::<Float64Type>();
@@ -221,7 +227,7 @@ fn linear(column: &ArrayRef, source: &[Option<u64>], ticks: &[i64]) -> Result<Ar
     Ok(zip(&has_row, &own, &lines)?)
 }
 
-/// The operator.
+/// The physical operator for FILL. It adds rows for the windows that are missing from its sorted input.
 #[derive(Debug)]
 pub struct FillExec {
     input: Arc<dyn ExecutionPlan>,
@@ -232,11 +238,12 @@ pub struct FillExec {
 }
 
 impl FillExec {
-    /// FILL over `input`: the window's start, the partition, the filled columns. `schema` is the same with nullable ones.
+    /// Creates the operator over `input`, whose columns are the window start, the partition columns and the columns to
+    /// fill. `schema` has the same columns, made nullable.
     ///
     /// # Errors
     ///
-    /// If the input has no columns.
+    /// Fails if the input has no columns.
     pub fn try_new(input: Arc<dyn ExecutionPlan>, schema: SchemaRef, filling: Filling) -> Result<Self> {
         let column = |at: usize| {
             let expr: Arc<dyn PhysicalExpr> = Arc::new(Column::new(schema.field(at).name(), at));
@@ -244,7 +251,7 @@ impl FillExec {
         };
         let sort: Vec<PhysicalSortExpr> = (1..=filling.groups).chain([0]).map(column).collect();
         let order = LexOrdering::new(sort.clone());
-        let order = order.ok_or_else(|| to_datafusion(model::Error::internal("FILL without a start")))?;
+        let order = order.ok_or_else(|| to_datafusion(model::Error::internal("FillExec has no window start column")))?;
         let properties = PlanProperties::new(
             EquivalenceProperties::new_with_orderings(schema, [sort]),
             input.output_partitioning().clone(),
@@ -291,7 +298,7 @@ impl ExecutionPlan for FillExec {
         vec![Some(OrderingRequirements::from(self.order.clone()))]
     }
 
-    /// Otherwise a sort or a limit from above would be pushed below the filling.
+    /// Returns false, so that the optimizer does not push a sort or a limit below this operator.
     fn maintains_input_order(&self) -> Vec<bool> {
         vec![false]
     }
@@ -304,7 +311,7 @@ impl ExecutionPlan for FillExec {
     }
 
     fn with_new_children(self: Arc<Self>, mut children: Vec<Arc<dyn ExecutionPlan>>) -> Result<Arc<dyn ExecutionPlan>> {
-        let input = children.pop().ok_or_else(|| to_datafusion(model::Error::internal("FILL without an input")))?;
+        let input = children.pop().ok_or_else(|| to_datafusion(model::Error::internal("FillExec has no input")))?;
         Ok(Arc::new(Self::try_new(input, self.schema(), self.filling.clone())?))
     }
 
@@ -343,23 +350,23 @@ impl ExecutionPlan for FillExec {
     }
 }
 
-/// One partition of the operator at work.
+/// The execution state of one output partition of [`FillExec`].
 struct Work {
-    /// For the partition that is held, the grid, and the partition that was filled last.
+    /// Memory for the buffered partition, the grid and the most recently filled partition.
     reserved: MemoryReservation,
     input: SendableRecordBatchStream,
     filling: Filling,
     grid: Option<Vec<i64>>,
-    /// The rest of the last input batch, split by partition, the last one first.
+    /// The rest of the last input batch, split by partition, in reverse order.
     pending: Vec<RecordBatch>,
-    /// Rows of the partition that may go on.
+    /// The rows of the current partition, which may continue in the next batch.
     held: Vec<RecordBatch>,
-    /// Filled batches that wait to be taken, the last one first.
+    /// Filled batches that have not been returned yet, in reverse order.
     ready: Vec<RecordBatch>,
     schema: SchemaRef,
     any: bool,
     done: bool,
-    /// Rows in a batch.
+    /// The number of rows per output batch.
     rows: usize,
 }
 
@@ -389,7 +396,7 @@ impl Work {
         }
     }
 
-    /// Splits sorted rows by partition. Each is filled only when the one before has been taken.
+    /// Splits a sorted batch by partition. A partition is filled only after the previous one has been returned.
     fn take(&mut self, batch: &RecordBatch) -> Result<()> {
         if batch.num_rows() == 0 {
             return Ok(());
@@ -403,7 +410,7 @@ impl Work {
         Ok(())
     }
 
-    /// Adds rows of one partition, after filling the previous partition if they begin a new one.
+    /// Buffers rows of one partition. If they start a new partition, the previous one is filled first.
     fn hold(&mut self, rows: RecordBatch) -> Result<()> {
         if !self.goes_on(&rows)? {
             self.flush()?;
@@ -413,7 +420,7 @@ impl Work {
         Ok(())
     }
 
-    /// Whether `rows` belong to the partition that is held.
+    /// Returns whether `rows` belong to the partition that is currently buffered.
     fn goes_on(&self, rows: &RecordBatch) -> Result<bool> {
         let Some(held) = self.held.last() else { return Ok(true) };
         for at in 1..=self.filling.groups {
@@ -433,7 +440,7 @@ impl Work {
             self.grid = Some(self.filling.grid()?);
         }
         let grid = self.grid.as_deref().unwrap_or_default();
-        // Where each window is and comes from, and about as much again for each column.
+        // Estimated bytes per window: its time and source row, and about as much again for each column.
         let width = size_of::<(i64, Option<u64>)>() + size_of::<Option<f64>>() * rows.num_columns();
         let held: usize = held.iter().map(cell_bytes).sum();
         self.reserved.try_grow(held + (grid.len() + rows.num_rows()) * width)?;
@@ -445,42 +452,47 @@ impl Work {
     }
 }
 
-/// What lowering says of one FILL: the derived table below it has the window's start, `groups` columns of the
-/// partition, and then the columns to be filled.
+/// Describes one FILL clause, as passed from lowering to the planner.
+///
+/// The derived table below the FILL has the window start, then `groups` partition columns, then the columns to fill.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct FillSpec {
-    /// How.
+    /// The method that fills missing values.
     pub mode: FillMode,
     /// The number of constants that follow the filled columns: the values of FILL, or the arguments of `time_bucket_gapfill`.
     pub constants: usize,
-    /// INTERVAL's width.
+    /// The window width given in INTERVAL.
     pub width: String,
-    /// INTERVAL's offset, empty for none.
+    /// The offset given in INTERVAL, or an empty string.
     pub offset: String,
-    /// SLIDING, empty for none.
+    /// The step given in SLIDING, or an empty string.
     pub sliding: String,
-    /// The session's zone.
+    /// The session's time zone.
     pub zone: String,
-    /// Columns of the partition.
+    /// The number of partition columns.
     pub groups: usize,
-    /// See [`Filling::needs_sample`].
+    /// Whether INTERP omits points without any sample; see [`Filling::needs_sample`].
     pub needs_sample: bool,
     /// For `time_bucket_gapfill`, the method of each filled column.
     pub gap_fills: Option<Vec<GapFill>>,
-    /// Whether a window starts where the time of the query does.
+    /// Whether the windows are aligned to the start of the query's time range.
     pub anchored: bool,
-    /// SURROUND's length.
+    /// The duration given in SURROUND.
     pub surround: Option<String>,
-    /// The calls of INTERP, which have four columns each, see [`super::interp`]; 0 for INTERVAL.
+    /// The number of INTERP calls, or 0 for INTERVAL. Each call has four columns; see [`super::interp`].
     pub calls: usize,
 }
 
 impl FillSpec {
+    /// Parses the window definition for timestamps of precision `unit`. Anchored windows are aligned to the start of
+    /// `range`.
     pub(crate) fn windows(&self, range: TimeRange, unit: TimeUnit) -> model::Result<Windows> {
         let windows = Windows::parse(&self.width, &self.offset, &self.sliding, &self.zone, unit)?;
         if self.anchored && !range.is_empty() { windows.anchored(range.min) } else { Ok(windows) }
     }
 
+    /// Resolves the clause for execution. Converts SURROUND to ticks, and the fill values in `given` to the types of
+    /// their columns.
     pub(crate) fn filling(
         &self,
         grid: FillGrid,
@@ -499,7 +511,7 @@ impl FillSpec {
             let value = match given.get(at) {
                 Some(value) if !value.is_null() => convert_value(value, field.data_type()).map_err(|_| {
                     let of = syntax::pgtype::PgType::of(field).name;
-                    to_datafusion(error!(InvalidTextRepresentation, "FILL's value {value} is no {of}"))
+                    to_datafusion(error!(InvalidTextRepresentation, "FILL value {value} is not valid for type {of}"))
                 })?,
                 _ => null()?,
             };
@@ -518,7 +530,8 @@ impl FillSpec {
     }
 }
 
-/// Casts a value of FILL to the type of its column. A fraction goes through a double, unless the column is exact.
+/// Casts a fill value to the type of its column. A fractional value is converted via a double, unless the column is a
+/// decimal or an integer.
 fn convert_value(value: &ScalarValue, to: &DataType) -> Result<ScalarValue> {
     let double = floats::nearest_literal(value, &DataType::Float64).filter(|_| !to.is_decimal() && !to.is_integer());
     double.as_ref().unwrap_or(value).cast_to(to)

@@ -1,4 +1,5 @@
-//! The parts of FILL that are particular to `time_bucket_gapfill`: its buckets, and the methods `locf` and `interpolate`.
+//! The parts of FILL that are specific to `time_bucket_gapfill`: its buckets, and the fill methods `locf` and
+//! `interpolate`.
 
 use std::sync::Arc;
 
@@ -19,22 +20,22 @@ const MINUTE_NANOS: i128 = 60_000_000_000;
 const DAY_NANOS: i128 = 1440 * MINUTE_NANOS;
 const SAMPLES_PER_BATCH: usize = 8192;
 
-/// The method that fills one column in a bucket without rows.
+/// The method that fills a column in a bucket that has no rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum GapFill {
-    /// With NULL.
+    /// Fills with NULL.
     Null,
-    /// With the value of the previous bucket.
+    /// Fills with the value of the previous bucket.
     Previous {
         /// Whether a bucket whose value is NULL counts as missing.
         skips_nulls: bool,
     },
-    /// With the straight line between the nearest buckets that have rows.
+    /// Interpolates linearly between the nearest buckets that have rows.
     Linear,
 }
 
 impl GapFill {
-    /// Fills a column. `source` has the row of each bucket, and `starts` its time.
+    /// Fills a column. `source` holds the input row of each bucket, and `starts` holds its start time.
     pub(super) fn apply(self, column: &ArrayRef, source: &[Option<u64>], starts: &[i64]) -> Result<ArrayRef> {
         let mut rows = source.to_vec();
         if let Self::Previous { skips_nulls } = self {
@@ -49,11 +50,12 @@ impl GapFill {
     }
 }
 
-/// Unlike FILL(LINEAR), this rounds integers, and draws no line across a bucket whose value is NULL.
+/// Interpolates linearly. Unlike FILL(LINEAR), this rounds integers and does not interpolate across a bucket whose
+/// value is NULL.
 fn interpolate(values: &ArrayRef, source: &[Option<u64>], starts: &[i64]) -> Result<ArrayRef> {
     let data_type = values.data_type();
     if !data_type.is_numeric() {
-        return Err(to_datafusion(error!(UndefinedFunction, "interpolate takes a number")));
+        return Err(to_datafusion(error!(UndefinedFunction, "interpolate requires a numeric argument")));
     }
     let doubles = numbers::<Float64Type>(values)?;
     let present: Vec<usize> = (0..source.len()).filter(|at| source[*at].is_some()).collect();
@@ -70,10 +72,11 @@ fn interpolate(values: &ArrayRef, source: &[Option<u64>], starts: &[i64]) -> Res
     Ok(zip(&has_rows, values, &cast(&Float64Array::from(lines), data_type)?)?)
 }
 
-/// The buckets of a call of `time_bucket`. They are found by evaluating the call, so they always agree with the groups.
+/// The buckets of a `time_bucket` call. They are found by evaluating the call, so they always match the groups of the
+/// query.
 #[derive(Clone, Debug)]
 pub struct Buckets {
-    /// The call, over the only column of `schema`.
+    /// The `time_bucket` call, which reads the only column of `schema`.
     pub(crate) call: Arc<dyn PhysicalExpr>,
     pub(crate) schema: SchemaRef,
     pub(crate) width: IntervalMonthDayNano,
@@ -91,14 +94,14 @@ impl Buckets {
         if width <= 0 {
             return Err(to_datafusion(error!(
                 InvalidParameterValue,
-                "the width of time_bucket_gapfill must be positive"
+                "bucket width of time_bucket_gapfill must be positive"
             )));
         }
         let ticks = |nanos: i128| usize::try_from(nanos / i128::from(self.tick_nanos)).unwrap_or(usize::MAX).max(1);
         if range.max.abs_diff(range.min) as usize / ticks(width) >= FILLED_ROWS_MAX {
             return Err(too_many_rows());
         }
-        // A change of the clocks shortens a bucket by up to two hours.
+        // A daylight saving time change shortens a bucket by up to two hours.
         let shortest =
             if self.has_zone { (width - 120 * MINUTE_NANOS).max(width.min(15 * MINUTE_NANOS)) } else { width };
         let mut samples = (range.min..range.max).step_by(ticks(shortest)).chain([range.max]).peekable();

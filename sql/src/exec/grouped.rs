@@ -1,7 +1,7 @@
-//! What GROUPING SETS, ROLLUP and CUBE are told of their input: nothing but its rows.
+//! Hides the properties of the input from GROUPING SETS, ROLLUP and CUBE.
 //!
-//! DataFusion takes what holds of the columns below for true of the groups: that two are equal, constant or sorted. In a row of
-//! a subtotal they are NULL, each by itself, and a sort above would be left out.
+//! DataFusion assumes that input columns that are equal, constant or sorted remain so after grouping. That is wrong for
+//! subtotal rows, in which each column can be NULL independently, and it would cause a required sort to be removed.
 
 use std::fmt;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use datafusion::physical_plan::{
     DisplayAs, DisplayFormatType, ExecutionPlan, Partitioning, PlanProperties, SendableRecordBatchStream,
 };
 
-/// Its input, of which only the number of partitions is known.
+/// Passes its input through, but hides all of its orderings, equivalences and partitioning keys from the optimizer.
 #[derive(Debug)]
 struct UnknownExec {
     input: Arc<dyn ExecutionPlan>,
@@ -68,7 +68,7 @@ impl ExecutionPlan for UnknownExec {
     fn with_new_children(self: Arc<Self>, mut children: Vec<Arc<dyn ExecutionPlan>>) -> Result<Arc<dyn ExecutionPlan>> {
         match children.pop() {
             Some(input) => Ok(Arc::new(Self::new(input))),
-            None => internal_err!("rows without an input"),
+            None => internal_err!("UnknownExec has no input"),
         }
     }
 
@@ -77,7 +77,8 @@ impl ExecutionPlan for UnknownExec {
     }
 }
 
-/// Puts the operator below such groups. Before all rules that look at what is equal or sorted.
+/// The rule that inserts [`UnknownExec`] below aggregations with grouping sets. It must run before all rules that use
+/// equivalences or orderings.
 #[derive(Debug)]
 pub(crate) struct GroupingSets;
 

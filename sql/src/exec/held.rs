@@ -1,7 +1,8 @@
-//! Counts rows for an operator that holds all of its input and reserves nothing for it: window functions over whole
-//! partitions.
+//! Accounts for the memory of window functions over whole partitions, which buffer all their input without reserving
+//! memory for it.
 //!
-//! What passes is reserved until the reader is done, so that a query that cannot have the memory fails with 53200.
+//! Memory is reserved for each batch that passes, until the consumer finishes. A query that exceeds its memory limit
+//! then fails with 53200.
 
 use std::sync::Arc;
 
@@ -18,10 +19,10 @@ use model::scan::cell_bytes;
 
 use super::pipe::piped;
 
-/// What the reader makes of each byte: it puts all batches together in one before it begins.
+/// The number of copies of the input that the consumer holds. It concatenates all batches into one before it starts.
 const COPIES: usize = 2;
 
-/// The operator.
+/// Wraps `input` in an operator that reserves memory for each batch that passes through it.
 fn held(input: Arc<dyn ExecutionPlan>) -> Arc<dyn ExecutionPlan> {
     piped("HeldExec", input, |rows, context| {
         let reserved = MemoryConsumer::new("a window function").register(context.memory_pool());
@@ -34,7 +35,8 @@ fn held(input: Arc<dyn ExecutionPlan>) -> Arc<dyn ExecutionPlan> {
     })
 }
 
-/// Puts the operator below window functions that hold their input. Behind all rules that look for what stands where.
+/// The rule that adds memory accounting below window operators that buffer their input. It must run after all rules
+/// that match on the shape of the plan.
 #[derive(Debug)]
 pub(crate) struct Holders;
 

@@ -1,7 +1,9 @@
-//! INTERP: the value at each point of a grid, from the first and the last sample between each point and the next.
+//! Executes INTERP, which computes a value at each point of a time grid from the first and last sample between adjacent
+//! points.
 //!
-//! Rows have the point, the partition, time and value of the first sample of each call, and then the same of the last ones.
-//! What comes of them has time and value of each call once: the time is that of the sample that was taken.
+//! An input row holds the point, the partition columns, the time and value of each call's first sample, and then the
+//! time and value of each call's last sample. An output row holds one time and one value per call. The time is that of
+//! the sample that was used.
 
 use std::sync::Arc;
 
@@ -14,20 +16,21 @@ use super::fill::Filling;
 use crate::functions::numbers;
 use syntax::parser::markers::FillMode;
 
-/// The arrays that a result is taken from.
+/// Indexes of the arrays from which result values are taken.
 const FIRSTS: usize = 0;
 const LASTS: usize = 1;
 const VALUE: usize = 2;
 const LINES: usize = 3;
 
+/// The time of an input sample and the location of its value.
 #[derive(Clone, Copy)]
 struct Sample {
     time: i64,
-    /// Array and row.
+    /// The index of the array and the row in it.
     place: (usize, usize),
 }
 
-/// What a point gets.
+/// The source of the value at one point: none, the fill value, a sample, or a line between two samples.
 #[derive(Clone, Copy)]
 enum Found {
     Nothing,
@@ -36,7 +39,7 @@ enum Found {
     Line(Sample, Sample),
 }
 
-/// The points of one partition, without those at which no call has found anything.
+/// Computes the INTERP rows of one partition. Points at which no call has a value are omitted.
 pub(super) fn points(filling: &Filling, rows: &RecordBatch, grid: &[i64], schema: &SchemaRef) -> Result<RecordBatch> {
     let mut columns = vec![cast(&Int64Array::from(grid.to_vec()), schema.field(0).data_type())?];
     columns.extend(take_arrays(&rows.columns()[1..=filling.groups], &UInt32Array::from_value(0, grid.len()), None)?);
@@ -85,7 +88,8 @@ fn find(filling: &Filling, point: i64, before: Option<Sample>, next: Option<Samp
     }
 }
 
-/// `value` is NULL wherever a point can get nothing.
+/// Builds the result column of one call. `value` is the fill value. It is NULL in every mode in which a point can end
+/// up without a value.
 fn values(
     found: &[Found],
     grid: &[i64],

@@ -1,4 +1,6 @@
-//! The operators that DataFusion lacks. Start reading at [`scan`], the leaf of every plan over our tables.
+//! Physical operators that DataFusion lacks.
+//!
+//! Start reading at [`scan`], the leaf of every plan that reads our tables.
 
 pub mod aggregate;
 pub(crate) mod end_rows;

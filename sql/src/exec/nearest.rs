@@ -1,6 +1,7 @@
-//! ASOF and WINDOW joins: each row of the kept side with the rows of the other whose time is near its own.
+//! Executes ASOF and WINDOW joins, which match each row of the preserved side with the rows of the other side that are
+//! close to it in time.
 //!
-//! Both sides come sorted by keys and time or are put in that order ([`sort`]), and [`merge`] goes through each once.
+//! Both sides arrive sorted by keys and time, or are sorted here ([`sort`]). [`merge`] then reads each side once.
 
 mod merge;
 mod sort;
@@ -28,37 +29,37 @@ use super::runs::ascending;
 use crate::functions::numbers;
 use merge::Merge;
 
-/// Which rows are partners of a row.
+/// Defines which rows of the other side match a row of the preserved side.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Reach {
-    /// The least and the most ticks from its time to theirs; None for no bound.
+    /// The minimum and maximum offset, in ticks, from a row's time to the time of a match. `None` means unbounded.
     pub(crate) from: Option<i64>,
     pub(crate) to: Option<i64>,
-    /// How many at most.
+    /// The maximum number of matches per row.
     pub(crate) limit: usize,
-    /// Whether these are the newest ones, else the oldest.
+    /// Whether the limit keeps the newest matches rather than the oldest.
     pub(crate) newest: bool,
 }
 
 impl Reach {
-    /// The oldest time of a partner.
+    /// Returns the earliest time that a match of a row at `time` can have.
     pub(crate) fn first(&self, time: i64) -> i64 {
         self.from.map_or(i64::MIN, |from| time.saturating_add(from))
     }
 
-    /// The newest one.
+    /// Returns the latest time that a match of a row at `time` can have.
     pub(crate) fn last(&self, time: i64) -> i64 {
         self.to.map_or(i64::MAX, |to| time.saturating_add(to))
     }
 }
 
-/// One side of the join.
+/// One input of the join, with its key and time expressions.
 #[derive(Clone, Debug)]
 pub(crate) struct Side {
     pub(crate) input: Arc<dyn ExecutionPlan>,
     pub(crate) keys: Vec<Arc<dyn PhysicalExpr>>,
     pub(crate) time: Arc<dyn PhysicalExpr>,
-    /// Whether the join sorts its rows itself.
+    /// Whether the join sorts this input itself.
     pub(crate) sorts: bool,
 }
 
@@ -72,7 +73,8 @@ impl Side {
     }
 }
 
-/// The operator: the columns of the kept side, then those of the other.
+/// The physical operator for ASOF and WINDOW joins. It outputs the columns of the preserved side, followed by those of
+/// the other side.
 #[derive(Debug)]
 pub(crate) struct NearestExec {
     sides: [Side; 2],
@@ -82,6 +84,7 @@ pub(crate) struct NearestExec {
 }
 
 impl NearestExec {
+    /// Creates the join. `sides[0]` is the preserved side, whose order and partitioning the output keeps.
     pub(crate) fn new(sides: [Side; 2], reach: Reach, schema: SchemaRef) -> Self {
         let order = EquivalenceProperties::new_with_orderings(schema, sides[0].order());
         let partitions = sides[0].input.output_partitioning().clone();
@@ -89,7 +92,7 @@ impl NearestExec {
         Self { sides, reach, properties: Arc::new(properties), metrics: ExecutionPlanMetricsSet::new() }
     }
 
-    /// The same join with its own sort in the place of those that DataFusion has put below it.
+    /// Returns a copy of the join that sorts its inputs itself, replacing the sorts that DataFusion inserted below it.
     pub(crate) fn sorting(&self) -> Self {
         let sides = self.sides.clone().map(|side| match side.input.downcast_ref::<SortExec>() {
             Some(sort) if sort.fetch().is_none() => Side { input: Arc::clone(sort.input()), sorts: true, ..side },
@@ -98,7 +101,7 @@ impl NearestExec {
         Self::new(sides, self.reach, self.schema())
     }
 
-    /// One partition of a side, in order.
+    /// Executes one partition of an input and returns its rows sorted by keys and time.
     fn rows(&self, side: &Side, at: usize, context: &Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
         let rows = side.input.execute(at, Arc::clone(context))?;
         Ok(if side.sorts { sort::sorted(rows, side, context, SpillMetrics::new(&self.metrics, at)) } else { rows })

@@ -1,5 +1,4 @@
-//! Rows that several parts of a query read, and that are made once: those of a WITH query whose functions give something else
-//! every time.
+//! Materializes a CTE that calls volatile functions, so that all its readers see the same rows.
 //!
 //! Start reading at [`shared`].
 
@@ -30,19 +29,19 @@ use tokio::sync::OnceCell;
 
 use crate::asynchronous::asynchronous;
 
-/// A plan as a table, whose scans all give the same rows: those of the one time that it runs.
+/// Wraps a plan in a table that executes it once and returns the same rows to every scan.
 fn table(plan: LogicalPlan, name: &str) -> Result<LogicalPlan> {
     let rows = Rows { plan, physical: OnceCell::new(), made: Arc::default() };
     LogicalPlanBuilder::scan(name, provider_as_source(Arc::new(rows)), None)?.build()
 }
 
-/// What stands behind the mark in the names of queries whose rows are made once.
+/// The marker in the name of a CTE that must be evaluated only once.
 pub(crate) const ONCE: &str = "\u{1}once";
 
-/// Makes such tables of the queries that are called so, each for all its readers. `runs_alone` tells those that need no columns from
-/// outside.
+/// Replaces each CTE whose name contains [`ONCE`] with a materialized table that all its readers share. This applies
+/// only if `runs_alone` reports that the CTE has no outer references.
 pub(crate) fn shared(plan: LogicalPlan, runs_alone: fn(&LogicalPlan) -> Result<bool>) -> Result<LogicalPlan> {
-    // To look is much cheaper than to take a plan apart.
+    // Searching a plan is much cheaper than rewriting it.
     let found = plan.apply_with_subqueries(|node| {
         Ok(if marked(node).is_some() { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
     })?;
@@ -76,9 +75,10 @@ fn marked(node: &LogicalPlan) -> Option<&SubqueryAlias> {
     }
 }
 
-/// The rows, and the memory that is theirs.
+/// Rows that are computed once, on first use, together with their memory reservation.
 pub(super) type Made = Arc<OnceCell<(Vec<RecordBatch>, MemoryReservation)>>;
 
+/// The table provider for a materialized CTE.
 #[derive(Debug)]
 struct Rows {
     plan: LogicalPlan,
@@ -120,7 +120,7 @@ impl TableProvider for Rows {
     asynchronous!(scan);
 }
 
-/// One reader of the rows.
+/// A scan of a materialized CTE. The first scan that executes computes the rows.
 #[derive(Debug)]
 struct OnceExec {
     input: Arc<dyn ExecutionPlan>,
@@ -144,7 +144,7 @@ impl ExecutionPlan for OnceExec {
         &self.properties
     }
 
-    /// None: what is below belongs to other readers, too.
+    /// Reports no children, because the input is shared with other scans.
     fn children(&self) -> Vec<&Arc<dyn ExecutionPlan>> {
         Vec::new()
     }

@@ -1,9 +1,12 @@
-//! What one side of a join tells a scan of the other: which tables, and which times, can have a partner.
+//! Uses the build side of a hash join to restrict the tables and the time range that a scan of the other side reads.
 //!
-//! A hash join reads its smaller side first. What it has found there it makes a condition on the rows of the larger side,
-//! which is known before the first of them is asked for ([`DynamicFilterPhysicalExpr`]). The scan takes from it what lets
-//! a vgroup leave out rows unread: a range of keys, and the tables whose tags and names satisfy it. The join itself looks at
-//! every row once more, so what is taken may say less than the condition, and never more. Start reading at [`narrowed`].
+//! A hash join reads its smaller side first and derives a filter for the larger side from it
+//! ([`DynamicFilterPhysicalExpr`]). The filter is known before the first row of the larger side is requested. The scan
+//! extracts the parts that let a vgroup skip rows: a key range, and the tables whose tags and names satisfy the filter.
+//!
+//! The join still checks every row, so the extracted restrictions may be weaker than the filter, but never stronger.
+//!
+//! Start reading at [`narrowed`].
 
 use std::sync::Arc;
 
@@ -20,13 +23,13 @@ use model::{ColumnId, DataPlane, Sid, TimeRange, VgroupId};
 
 use crate::error::to_datafusion;
 
-/// A condition on columns of a scan that is known when a join has read its other side. None if it is no such.
+/// Returns `filter` if it is a dynamic filter, whose value is known only after a join has read its other side.
 pub(super) fn awaited(filter: &Arc<dyn PhysicalExpr>) -> Option<Arc<dyn PhysicalExpr>> {
     filter.is::<DynamicFilterPhysicalExpr>().then(|| Arc::clone(filter))
 }
 
-/// What the awaited conditions leave of a request to a vgroup; None if no row of it can have a partner. `outputs[n]` is what
-/// column `n` of a condition stands for.
+/// Narrows a request to a vgroup by the current values of the dynamic filters in `awaited`. Returns `None` if no row of
+/// the vgroup can match. `outputs[n]` describes column `n` of the filters.
 pub(super) async fn narrowed(
     plane: &dyn DataPlane,
     vgroup: VgroupId,
@@ -45,7 +48,7 @@ pub(super) async fn narrowed(
     if request.range.is_empty() {
         return Ok(None);
     }
-    // Tables that only a transaction knows of have no numbers yet.
+    // Tables that exist only in an uncommitted transaction have no series ids yet.
     let Some(predicate) = of_tables.into_iter().reduce(and).filter(|_| request.overlay.is_empty()) else {
         return Ok(Some(request));
     };
@@ -67,7 +70,8 @@ pub(super) async fn narrowed(
     Ok(Some(request))
 }
 
-/// The tables of one vgroup whose tags satisfy `predicate`, which is one on the batches of `request`, and how many there are.
+/// Returns the tables of one vgroup whose tags satisfy `predicate`, and the total number of tables examined. The
+/// predicate is evaluated on the batches that `request` returns.
 pub(crate) async fn choose(
     plane: &dyn DataPlane,
     vgroup: VgroupId,
@@ -88,7 +92,7 @@ pub(crate) async fn choose(
     Ok((sids, all))
 }
 
-/// Which rows satisfy a predicate, where NULL is no.
+/// Evaluates a predicate for each row, treating NULL as false.
 fn satisfied(predicate: &Arc<dyn PhysicalExpr>, batch: &RecordBatch) -> Result<BooleanArray> {
     let verdict = predicate.evaluate(batch)?.into_array(batch.num_rows())?;
     let verdict: &BooleanArray = as_boolean_array(&verdict)?;
@@ -106,8 +110,8 @@ fn or(left: Arc<dyn PhysicalExpr>, right: Arc<dyn PhysicalExpr>) -> Arc<dyn Phys
     Arc::new(BinaryExpr::new(left, Operator::Or, right))
 }
 
-/// What a condition comes to if only tags and names are known: true for every table that has a row which satisfies it. None
-/// if that is every table.
+/// Weakens a predicate to one that reads only tags and table names. The result is true for every table that has a row
+/// which satisfies `expr`. Returns `None` if no table can be excluded.
 fn weakened(expr: &Arc<dyn PhysicalExpr>, outputs: &[Output]) -> Result<Option<Arc<dyn PhysicalExpr>>> {
     if let Some(literal) = expr.downcast_ref::<Literal>() {
         let holds = matches!(literal.value(), ScalarValue::Boolean(Some(true)));
@@ -124,14 +128,14 @@ fn weakened(expr: &Arc<dyn PhysicalExpr>, outputs: &[Output]) -> Result<Option<A
             _ => Ok(None),
         };
     }
-    // One of its results it is, whatever decides which.
+    // A CASE evaluates to one of its branches, so their disjunction covers it.
     let Some(case) = expr.downcast_ref::<CaseExpr>() else { return Ok(None) };
     let mut any: Option<Arc<dyn PhysicalExpr>> = None;
     for result in results(case) {
         let Some(result) = weakened(result, outputs)? else { return Ok(None) };
         any = any.into_iter().chain([result]).reduce(or);
     }
-    // Without ELSE it may be NULL, which is no.
+    // Without ELSE the CASE may also be NULL, which counts as false.
     Ok(any)
 }
 
@@ -139,7 +143,7 @@ fn results(case: &CaseExpr) -> impl Iterator<Item = &Arc<dyn PhysicalExpr>> {
     case.when_then_expr().iter().map(|(_, result)| result).chain(case.else_expr())
 }
 
-/// Whether a condition reads tags and names, and nothing else.
+/// Returns whether a predicate reads only tags and table names.
 fn is_of_tables(expr: &Arc<dyn PhysicalExpr>, outputs: &[Output]) -> Result<bool> {
     let (mut some, mut others) = (false, false);
     expr.apply(|node| {
@@ -152,9 +156,10 @@ fn is_of_tables(expr: &Arc<dyn PhysicalExpr>, outputs: &[Output]) -> Result<bool
     Ok(some && !others)
 }
 
-/// The same condition on the batches of a [`TagsRequest`] for these tags.
+/// Rewrites a predicate so that it can be evaluated on the batches of a [`TagsRequest`]. Also returns the tags to
+/// request.
 fn on_tags(expr: Arc<dyn PhysicalExpr>, outputs: &[Output]) -> Result<(Vec<ColumnId>, Arc<dyn PhysicalExpr>)> {
-    /// Where the name and the first tag stand in such a batch.
+    /// The positions of the table name and of the first tag in those batches.
     const NAME: usize = 1;
     const TAGS: usize = 4;
     let mut tags: Vec<ColumnId> = Vec::new();
@@ -176,7 +181,7 @@ fn on_tags(expr: Arc<dyn PhysicalExpr>, outputs: &[Output]) -> Result<(Vec<Colum
     Ok((tags, expr))
 }
 
-/// The keys of all rows that satisfy a condition lie in this range.
+/// Returns a time range that contains the keys of all rows that satisfy a predicate.
 fn times(expr: &Arc<dyn PhysicalExpr>, outputs: &[Output]) -> TimeRange {
     let hull = |one: TimeRange, other: TimeRange| match (one.is_empty(), other.is_empty()) {
         (true, _) => other,
@@ -198,7 +203,8 @@ fn times(expr: &Arc<dyn PhysicalExpr>, outputs: &[Output]) -> TimeRange {
     }
 }
 
-/// `key >= literal` and the like. Both are of one type, so the literal counts the same ticks.
+/// Returns the time range for a comparison such as `key >= literal`. Both sides have the same type, so the literal has
+/// the key's precision.
 fn compared(binary: &BinaryExpr, op: Operator, outputs: &[Output]) -> Option<TimeRange> {
     let column: &Column = binary.left().downcast_ref()?;
     if outputs.get(column.index()) != Some(&Output::Column(ColumnId::KEY)) {

@@ -1,4 +1,4 @@
-//! Rows in batches of no more than the query wants, over operators that give as many as they have.
+//! Splits the output of operators that emit arbitrarily large batches into batches of the session's batch size.
 
 use std::sync::Arc;
 
@@ -9,12 +9,12 @@ use futures::{Stream, StreamExt, TryStreamExt};
 
 use super::pipe::piped;
 
-/// The operator.
+/// Wraps `input` in an operator that limits its batches to the session's batch size.
 pub(crate) fn in_pieces(input: Arc<dyn ExecutionPlan>) -> Arc<dyn ExecutionPlan> {
     piped("PiecesExec", input, |rows, context| cut(rows, context.session_config().batch_size()).boxed())
 }
 
-/// The same rows, at most `most` in a batch and none in no batch.
+/// Splits `batches` so that each has at most `most` rows. Empty batches are dropped.
 pub(super) fn cut(
     batches: impl Stream<Item = Result<RecordBatch>>,
     most: usize,

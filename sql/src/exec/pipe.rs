@@ -1,4 +1,5 @@
-//! An operator that gives the rows of its input as they are, and does something to their batches on the way.
+//! A generic pass-through operator. It returns the rows of its input unchanged, and applies a function to the stream of
+//! batches.
 
 use std::fmt;
 use std::sync::Arc;
@@ -14,14 +15,15 @@ use datafusion::physical_plan::{
 };
 use futures::stream::BoxStream;
 
-/// What is done to the batches of each partition.
+/// A function that transforms the stream of batches of one partition.
 pub(crate) type Pipe = fn(SendableRecordBatchStream, &TaskContext) -> BoxStream<'static, Result<RecordBatch>>;
 
-/// The operator over `input`. EXPLAIN calls it `name`.
+/// Wraps `input` in an operator that applies `pipe` to each partition. EXPLAIN shows the operator as `name`.
 pub(crate) fn piped(name: &'static str, input: Arc<dyn ExecutionPlan>, pipe: Pipe) -> Arc<dyn ExecutionPlan> {
     Arc::new(PipeExec { name, input, pipe })
 }
 
+/// An operator that applies a [`Pipe`] to its input and preserves the input's order and other properties.
 #[derive(Debug)]
 struct PipeExec {
     name: &'static str,
@@ -62,7 +64,7 @@ impl ExecutionPlan for PipeExec {
     fn with_new_children(self: Arc<Self>, mut children: Vec<Arc<dyn ExecutionPlan>>) -> Result<Arc<dyn ExecutionPlan>> {
         match children.pop() {
             Some(input) => Ok(piped(self.name, input, self.pipe)),
-            None => internal_err!("{} without an input", self.name),
+            None => internal_err!("{} has no input", self.name),
         }
     }
 

@@ -24,7 +24,7 @@ use futures::StreamExt;
 
 type Plan = Arc<dyn ExecutionPlan>;
 
-/// The rule that inserts [`RankExec`]. It follows the rules that sort and partition the input.
+/// The rule that inserts [`RankExec`]. It must run after the rules that sort and partition the input.
 #[derive(Debug)]
 pub(crate) struct SortedRanks;
 
@@ -46,6 +46,7 @@ impl PhysicalOptimizerRule for SortedRanks {
     }
 }
 
+/// The ranking functions that [`RankExec`] computes.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum RankFunction {
     RowNumber,
@@ -65,7 +66,7 @@ pub(crate) struct RankExec {
     metrics: ExecutionPlanMetricsSet,
 }
 
-/// The state after the rows so far.
+/// The ranking state that is carried from one batch to the next.
 #[derive(Default)]
 struct RankState {
     /// The keys of the last batch that had rows.
@@ -169,7 +170,7 @@ impl ExecutionPlan for RankExec {
     }
 
     fn with_new_children(self: Arc<Self>, mut children: Vec<Plan>) -> Result<Plan> {
-        let Some(input) = children.pop() else { return internal_err!("RankExec without an input") };
+        let Some(input) = children.pop() else { return internal_err!("RankExec has no input") };
         Ok(Arc::new(Self { input, metrics: ExecutionPlanMetricsSet::new(), ..self.as_ref().clone() }))
     }
 

@@ -1,4 +1,5 @@
-//! How the leaves read a vgroup, and what is known of it afterwards: EXPLAIN ANALYZE tells it by dnode.
+//! Reads from a vgroup on behalf of the leaf operators, and collects the statistics that EXPLAIN ANALYZE reports per
+//! dnode.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -12,11 +13,12 @@ use model::{DataPlane, VgroupId};
 
 use crate::error::to_datafusion;
 
-/// Names of what is counted.
+/// The names of the metrics.
 const BYTES: &str = "bytes_read";
 const WAITED: &str = "waited";
 
-/// The batches of a vgroup, which is the leaf's partition `partition`. Counts their bytes, and how long they were waited for.
+/// Streams the response of a vgroup as partition `partition` of a leaf operator. Records the bytes read and the time
+/// spent waiting.
 pub(super) fn read(
     plane: Arc<dyn DataPlane>,
     (vgroup, request): (VgroupId, ScanRequest),
@@ -26,7 +28,8 @@ pub(super) fn read(
     read_once(plane, vgroup, async { Ok(Some(request)) }, metrics, partition)
 }
 
-/// The same for a request that is known when the first batch is asked for; None reads nothing.
+/// Like [`read`], but computes the request only when the first batch is polled. If the request is `None`, nothing is
+/// read.
 pub(super) fn read_once(
     plane: Arc<dyn DataPlane>,
     vgroup: VgroupId,
@@ -52,12 +55,12 @@ pub(super) fn read_once(
     })
 }
 
-/// Bytes of the cells of a batch, which may be a part of something larger.
+/// Returns the size in bytes of the cells of a batch, which may be a slice of a larger one.
 fn cells(batch: &RecordBatch) -> usize {
     batch.columns().iter().map(|column| column.to_data().get_slice_memory_size().unwrap_or(0)).sum()
 }
 
-/// What a leaf has read of one vgroup.
+/// Statistics of the data that a leaf operator has read from one vgroup.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Reading {
     pub(crate) rows: usize,
@@ -65,7 +68,7 @@ pub(crate) struct Reading {
     pub(crate) waited: Duration,
 }
 
-/// What a leaf with these metrics has read of each of its `vgroups`.
+/// Extracts the read statistics for each of `vgroups` from the metrics of a leaf operator.
 pub(crate) fn readings(vgroups: &[VgroupId], metrics: &MetricsSet) -> Vec<(VgroupId, Reading)> {
     let mut all: Vec<(VgroupId, Reading)> = vgroups.iter().map(|vgroup| (*vgroup, Reading::default())).collect();
     for metric in metrics.iter() {

@@ -1,4 +1,4 @@
-//! Runs of rows with equal keys, in batches where these lie together.
+//! Finds runs of adjacent rows that have equal keys in a batch.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -9,27 +9,29 @@ use arrow::row::{RowConverter, SortField};
 use datafusion::common::Result;
 use datafusion::physical_expr::{PhysicalExpr, PhysicalSortExpr};
 
-/// The order in which keys are asked for, and in which those of runs compare.
+/// The sort order that operators require of their keys. The encoded keys of runs compare in this order too.
 const ASCENDING: SortOptions = SortOptions { descending: false, nulls_first: false };
 
-/// Rows of one batch with one key.
+/// Adjacent rows of one batch that have the same key.
 pub(super) struct Run {
     pub(super) rows: Range<usize>,
-    /// Bytes that compare as the key does.
+    /// The key, encoded so that the bytes sort in key order.
     pub(super) key: Box<[u8]>,
-    /// Whether a NULL is part of it.
+    /// Whether any column of the key is NULL.
     pub(super) null: bool,
 }
 
+/// Returns a sort expression for `key`: ascending, with NULLs last.
 pub(super) fn ascending(key: &Arc<dyn PhysicalExpr>) -> PhysicalSortExpr {
     PhysicalSortExpr::new(Arc::clone(key), ASCENDING)
 }
 
+/// Evaluates each expression on `batch`.
 pub(super) fn evaluate(exprs: &[Arc<dyn PhysicalExpr>], batch: &RecordBatch) -> Result<Vec<ArrayRef>> {
     exprs.iter().map(|expr| expr.evaluate(batch)?.into_array(batch.num_rows())).collect()
 }
 
-/// The runs of a batch that has rows; one, if there are no keys.
+/// Splits a non-empty batch into runs of equal keys. Without keys, the whole batch is one run.
 pub(super) fn runs(keys: &[Arc<dyn PhysicalExpr>], batch: &RecordBatch) -> Result<Vec<Run>> {
     if keys.is_empty() {
         return Ok(vec![Run { rows: 0..batch.num_rows(), key: Box::default(), null: false }]);

@@ -1,4 +1,5 @@
-//! The leaf: one partition per vgroup, each a stream of [`DataPlane::scan`].
+//! The leaf operator that scans a relation. It has one partition per vgroup, each of which streams the result of
+//! [`DataPlane::scan`].
 
 use std::fmt;
 use std::sync::Arc;
@@ -32,29 +33,30 @@ use super::time_bounds::SubqueryBound;
 use super::{partners, pieces, reading};
 use crate::memory::work;
 
-/// Reads one relation from the vgroups that have it.
+/// Reads one relation from the vgroups that store it.
 pub struct VgroupScanExec {
     plane: Arc<dyn DataPlane>,
     table: String,
     requests: Vec<(VgroupId, ScanRequest)>,
-    /// Which columns of the request's schema are the output, in order.
+    /// The positions of the output columns in the request's schema.
     keep: Vec<usize>,
-    /// Conditions on the output that are known when a join above has read its other side.
+    /// Dynamic filters on the output. Their values are known once a join above has read its other side.
     awaited: Vec<Arc<dyn PhysicalExpr>>,
-    /// Bounds of the time that are known when the scalar subqueries of the plan have run.
+    /// Time bounds whose values are known once the plan's scalar subqueries have run.
     bounds: Vec<SubqueryBound>,
-    /// How many rows there may be, where it matters.
+    /// The estimated number of rows, if the planner needs one.
     estimate: Option<usize>,
-    /// The number of the logical scan that it was made from.
+    /// The number of the logical scan from which this operator was created.
     number: usize,
-    /// Set if it reads one row of each table. Its requests are then for aggregates.
+    /// Set if the scan reads only one row of each table. It then sends aggregate requests.
     end_rows: Option<EndRows>,
     properties: Arc<PlanProperties>,
     metrics: ExecutionPlanMetricsSet,
 }
 
 impl VgroupScanExec {
-    /// A scan with one partition per request. `schema` names and types the columns at `keep` of each request's batches.
+    /// Creates a scan with one partition per request. The output consists of the columns at the positions `keep` of
+    /// each response, with the names and types in `schema`.
     #[must_use]
     pub fn new(
         plane: Arc<dyn DataPlane>,
@@ -89,25 +91,29 @@ impl VgroupScanExec {
         }
     }
 
-    /// The same scan with a guess at how many rows it gives: joins hold the smaller side in memory.
+    /// Sets the estimated number of rows. Joins use it to choose the smaller side, which they hold in memory.
     #[must_use]
     pub fn with_estimate(self, rows: Option<usize>) -> Self {
         Self { estimate: rows, ..self }
     }
 
+    /// Sets the number of the logical scan from which this operator was created.
     pub(crate) fn with_number(self, number: usize) -> Self {
         Self { number, ..self }
     }
 
+    /// Restricts the scan to the oldest or newest row of each table, if `end_rows` is set.
     pub(crate) fn with_end_rows(self, end_rows: Option<EndRows>) -> Self {
         Self { end_rows, ..self }
     }
 
+    /// Returns the number of the logical scan from which this operator was created.
     pub(crate) fn number(&self) -> usize {
         self.number
     }
 
-    /// Returns the scan with the bounds that subqueries in the filter above it set for the time, if there are any.
+    /// Returns a copy of the scan whose time range is bounded by the scalar subqueries in `predicate`, the filter above
+    /// it. Returns `None` if there are no such bounds.
     pub(crate) fn with_subquery_bounds(&self, predicate: &Arc<dyn PhysicalExpr>) -> Option<Self> {
         let ScanRequest::Rows(rows @ RowsRequest { limit: None, .. }) = &self.requests.first()?.1 else { return None };
         let key = (0..self.keep.len()).find(|at| self.output(*at) == Some(Output::Column(ColumnId::KEY)))?;
@@ -115,12 +121,13 @@ impl VgroupScanExec {
         (!bounds.is_empty()).then(|| Self { bounds, ..self.same(self.requests.clone()) })
     }
 
-    /// The same scan, whose rows satisfy these conditions too once they are known.
+    /// Returns a copy of the scan that also applies the given dynamic filters, once their values are known.
     fn awaiting(&self, awaited: Vec<Arc<dyn PhysicalExpr>>) -> Self {
         Self { awaited, ..self.same(self.requests.clone()) }
     }
 
-    /// A scan that is like this one but for its requests, which give as many partitions in the same order.
+    /// Returns a copy of the scan with other requests. They must have the same number of partitions and the same row
+    /// order.
     fn same(&self, requests: Vec<(VgroupId, ScanRequest)>) -> Self {
         Self {
             plane: Arc::clone(&self.plane),
@@ -137,7 +144,8 @@ impl VgroupScanExec {
         }
     }
 
-    /// What one partition asks of its vgroup, when all is known that was waited for; None if nothing.
+    /// Builds the request of one partition, narrowed by the subquery bounds and dynamic filters. Returns `None` if
+    /// there is nothing to read.
     fn request(&self, partition: usize) -> impl Future<Output = Result<Option<ScanRequest>>> + Send + 'static {
         let (vgroup, mut request) = self.requests[partition].clone();
         if let ScanRequest::Rows(rows) = &mut request {
@@ -156,7 +164,8 @@ impl VgroupScanExec {
                     let rows = partners::narrowed(plane.as_ref(), vgroup, rows, &awaited, &outputs).await?;
                     Ok(rows.map(ScanRequest::Rows))
                 }
-                // Only tables are left out: in another range of time, another row would be at the end.
+                // Narrow only the set of tables. With a different time range, a different row would be the oldest or
+                // newest.
                 ScanRequest::Aggregate(mut request) if !awaited.is_empty() => {
                     let rows = &request.rows;
                     let narrowed =
@@ -172,7 +181,8 @@ impl VgroupScanExec {
     }
 }
 
-/// The order that every request asks for, where it is one of output columns: rows of one table come by time anyway.
+/// Returns the output order, if all requests return rows in the same time order and the key is an output column. The
+/// rows of a single table are always in time order.
 fn ordering(requests: &[(VgroupId, ScanRequest)], keep: &[usize], schema: &SchemaRef) -> Option<Vec<PhysicalSortExpr>> {
     let descends = |(_, request): &(VgroupId, ScanRequest)| match request {
         ScanRequest::Rows(rows) => match (rows.order, &rows.series) {
@@ -195,18 +205,19 @@ fn ordering(requests: &[(VgroupId, ScanRequest)], keep: &[usize], schema: &Schem
     })
 }
 
-/// What a scan reads of a table.
+/// The part of a relation that a scan reads: its tables, time range and column predicates.
 pub(crate) struct Places {
-    /// Vgroups, and which tables of each.
+    /// The vgroups to read, with the tables in each.
     pub(crate) targets: Vec<(VgroupId, Series)>,
-    /// Keys.
+    /// The range of keys to read.
     pub(crate) range: TimeRange,
-    /// Conditions that rows satisfy; there are always as many.
+    /// Predicates that the rows must satisfy. Their number is the same in every execution of a plan.
     pub(crate) conditions: Vec<ColumnFilter>,
 }
 
 impl VgroupScanExec {
-    /// The same rows by time, the first `limit` of each vgroup. None if it does not read rows, or has a limit already.
+    /// Returns a copy of the scan that reads in time order, with at most `limit` rows from each vgroup. Returns `None`
+    /// if the scan does not read rows, or already has a limit or filters.
     pub(crate) fn by_time(&self, descending: bool, limit: Option<usize>) -> Option<Self> {
         let order = if descending { Order::TimeDescending } else { Order::TimeAscending };
         if self
@@ -219,7 +230,8 @@ impl VgroupScanExec {
         self.changed(|rows| (rows.order, rows.limit) = (order, limit))
     }
 
-    /// The same scan with each request changed. None if it does not read rows, or has a limit.
+    /// Returns a copy of the scan with `change` applied to each request. Returns `None` if the scan does not read rows,
+    /// or has a limit.
     pub(crate) fn changed(&self, change: impl Fn(&mut RowsRequest)) -> Option<Self> {
         let mut requests = self.requests.clone();
         for (_, request) in &mut requests {
@@ -234,7 +246,8 @@ impl VgroupScanExec {
         )
     }
 
-    /// The same scan in other places. None if its partitions, or their order, would be others.
+    /// Returns a copy of the scan that reads the tables and time range in `places`. Returns `None` if the number of
+    /// partitions or the row order would change.
     pub(crate) fn moved(&self, places: &Places) -> Option<Self> {
         let of = |((_, request), (vgroup, series)): (&(VgroupId, ScanRequest), &(VgroupId, Series))| match request {
             ScanRequest::Rows(rows) => Some((*vgroup, ScanRequest::Rows(moved(rows, series, places)?))),
@@ -253,7 +266,7 @@ impl VgroupScanExec {
         Some(Self { awaited: Vec::new(), bounds: Vec::new(), ..self.same(requests) })
     }
 
-    /// What an output column is.
+    /// Returns the column, tag or pseudo-column that is read into the output at position `column`.
     pub(crate) fn output(&self, column: usize) -> Option<Output> {
         match &self.requests.first()?.1 {
             ScanRequest::Rows(rows) => rows.output.get(*self.keep.get(column)?).copied(),
@@ -261,29 +274,29 @@ impl VgroupScanExec {
         }
     }
 
-    /// Where it reads.
+    /// Returns the data plane that the scan reads from.
     pub(crate) fn plane(&self) -> &Arc<dyn DataPlane> {
         &self.plane
     }
 
-    /// What it reads.
+    /// Returns the name of the scanned table.
     pub(crate) fn table(&self) -> &str {
         &self.table
     }
 
-    /// Which vgroup each partition reads.
+    /// Returns the vgroup that each partition reads.
     pub(crate) fn vgroups(&self) -> Vec<VgroupId> {
         self.requests.iter().map(|(vgroup, _)| *vgroup).collect()
     }
 
-    /// What it asks of each vgroup.
+    /// Returns the request for each vgroup.
     pub(crate) fn requests(&self) -> &[(VgroupId, ScanRequest)] {
         &self.requests
     }
 }
 
-/// The same request for other tables, another time and other conditions of the scan: others that came to it later are
-/// behind these. None if its rows would come in another order.
+/// Returns a copy of a request with the tables in `series`, and with the time range and predicates of `places`.
+/// Predicates that were added after the scan's own are kept. Returns `None` if the row order would change.
 pub(super) fn moved(rows: &RowsRequest, series: &Series, places: &Places) -> Option<RowsRequest> {
     let alike = match (&rows.series, series) {
         (Series::All, Series::All) | (Series::Sids(_), Series::Sids(_)) => true,
@@ -348,11 +361,11 @@ impl DisplayAs for VgroupScanExec {
     }
 }
 
-/// Bytes of others that a column may keep in memory.
+/// The maximum number of bytes outside its own cells that a column slice may keep alive.
 const SHARED_BYTES_MAX: usize = 64 << 10;
 
-/// A column that keeps little but its own cells in memory: a few rows of a memtable would else count, and be held, as all
-/// of it.
+/// Copies a column if it is a small slice of a large buffer. Otherwise a few rows of a memtable would keep the whole
+/// buffer alive, and would be accounted at its full size.
 fn own(values: &ArrayRef) -> ArrayRef {
     let held = values.get_array_memory_size();
     if held <= SHARED_BYTES_MAX {
@@ -373,7 +386,7 @@ fn bound(tick: i64) -> String {
     }
 }
 
-/// Which tables and which times the requests of one leaf ask for.
+/// Writes the number of tables and the time range of a leaf operator's requests, for EXPLAIN.
 pub(super) fn describe<'a>(
     f: &mut fmt::Formatter<'_>,
     requests: impl Iterator<Item = &'a RowsRequest> + Clone,
@@ -416,7 +429,7 @@ impl ExecutionPlan for VgroupScanExec {
         Ok(self)
     }
 
-    /// To be read once more, for another join than the one that it has heard of.
+    /// Drops the dynamic filters, because the next execution belongs to a different instance of the join.
     fn reset_state(self: Arc<Self>) -> Result<Arc<dyn ExecutionPlan>> {
         Ok(if self.awaited.is_empty() { self } else { Arc::new(self.awaiting(Vec::new())) })
     }
@@ -443,8 +456,8 @@ impl ExecutionPlan for VgroupScanExec {
             }
             Ok(batch)
         });
-        // A vgroup that has looked at much and found nothing yet says so with an empty batch, which is left out here.
-        // Operators count their batches in rows, of which there are few in each where they are wide.
+        // Drop the empty batches that a vgroup sends when it has scanned much data without a match. Also limit the rows
+        // per batch, because operators measure batches in rows and the limit is low for wide rows.
         let batches = pieces::cut(batches, most);
         Ok(Box::pin(RecordBatchStreamAdapter::new(output, batches)))
     }
@@ -462,7 +475,8 @@ impl ExecutionPlan for VgroupScanExec {
         Ok(Arc::new(statistics))
     }
 
-    /// Takes what a join will know of its rows. The join decides all the same, so it is never said to be done here.
+    /// Accepts the dynamic filters of a join. The join still checks every row, so the filters are always reported as
+    /// unsupported.
     fn handle_child_pushdown_result(
         &self,
         phase: FilterPushdownPhase,

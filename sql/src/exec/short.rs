@@ -1,7 +1,9 @@
-//! What stands over one leaf, done in one go where the leaf gives little.
+//! A fused operator that runs everything above a single leaf in one step if the leaf returns few rows.
 //!
-//! Most answers are a few rows of one vgroup, which need less time to be finished, sorted and listed than DataFusion's
-//! operators need to be made and begun. So these are made only once a second batch comes, or a large one.
+//! Most results are a few rows from one vgroup. Aggregating, sorting and projecting them takes less time than creating
+//! and starting DataFusion's operators. Those operators are therefore created only if the leaf returns a second batch
+//! or a large one.
+//!
 //! Start reading at [`ShortExec::over`].
 
 use std::fmt;
@@ -37,15 +39,16 @@ use super::whole::{WholeGroupsExec, finishes, resumed};
 
 type Plan = Arc<dyn ExecutionPlan>;
 
-/// Rows that are worked on at once; DataFusion's operators know what they may hold of more.
+/// The maximum number of rows that are processed directly. Larger inputs go to DataFusion's operators, which manage
+/// their memory.
 const ROWS_MAX: usize = 8192;
 
-/// One of the things that are done with the rows of a leaf, in the place of one of DataFusion's operators.
+/// One operation on the rows of a leaf. Each step replaces one of DataFusion's operators.
 #[derive(Clone, Debug)]
 pub(crate) enum Step {
-    /// The states of groups become results.
+    /// Computes final aggregate results from partial states.
     Finish(Finish),
-    /// `sorted`: the leaf gives each partition in this order.
+    /// Sorts the rows. `sorted` is true if the leaf already returns each partition in this order.
     Order {
         by: LexOrdering,
         fetch: Option<usize>,
@@ -61,34 +64,35 @@ pub(crate) enum Step {
     },
 }
 
-/// The last half of an aggregation.
+/// The final phase of an aggregation, which turns partial states into results.
 #[derive(Clone, Debug)]
 pub(crate) struct Finish {
     pub(crate) groups: PhysicalGroupBy,
     pub(crate) functions: Arc<[Arc<AggregateFunctionExpr>]>,
-    /// The rows that the first half reads.
+    /// The input schema of the partial phase.
     pub(crate) rows: SchemaRef,
-    /// Groups and results.
+    /// The output schema: the group columns and the aggregate results.
     pub(crate) schema: SchemaRef,
-    /// Whether a group comes once in a batch, and from one vgroup.
+    /// Whether each group comes from a single vgroup and appears at most once in a batch.
     pub(crate) whole: bool,
 }
 
-/// A leaf of one partition and what is done with its rows.
+/// A fused operator: a leaf with a single partition, and the steps that are applied to its rows.
 pub(crate) struct ShortExec {
     leaf: Plan,
     steps: Arc<[Step]>,
     properties: Arc<PlanProperties>,
-    /// DataFusion's operators, once they were needed: they know what they spilled.
+    /// The equivalent plan of DataFusion's operators, set if the input was too large. It is kept for its spill metrics.
     long: Arc<OnceLock<Plan>>,
 }
 
 impl ShortExec {
-    /// These steps over a leaf: in one go if they may be, else as DataFusion's operators.
+    /// Builds a plan that applies `steps` to `leaf`. The plan is a fused operator if possible, and a chain of
+    /// DataFusion's operators otherwise.
     ///
     /// # Errors
     ///
-    /// If the columns of the steps are not those of the leaf.
+    /// Fails if the steps refer to columns that the leaf does not have.
     pub(crate) fn over(leaf: Plan, steps: Vec<Step>) -> Result<Plan> {
         match Self::new(leaf, steps) {
             Ok(short) => Ok(Arc::new(short)),
@@ -100,7 +104,7 @@ impl ShortExec {
         let whole = leaf.downcast_ref::<VgroupAggregateExec>().is_none_or(VgroupAggregateExec::has_whole_groups);
         let one = leaf.output_partitioning().partition_count() == 1;
         let whole = whole && steps.iter().all(Step::can_be_done);
-        // What need not wait for the last row does not wait for the second batch.
+        // Do not fuse steps that can stream, because the fused operator waits for the second batch.
         if !whole || !one || !steps.iter().any(Step::waits) {
             return Err((leaf, steps));
         }
@@ -114,7 +118,7 @@ impl ShortExec {
         Ok(Self { leaf, steps: steps.into(), properties: Arc::new(properties), long: Arc::default() })
     }
 
-    /// What does the same as a plan of DataFusion's operators, if these are such as steps stand for.
+    /// Returns a fused operator that is equivalent to `plan`, or `None` if one of its operators cannot be fused.
     pub(crate) fn instead_of(plan: &Plan) -> Option<Self> {
         let (mut steps, mut plan) = (Vec::new(), plan);
         while !plan.is::<VgroupAggregateExec>() && !plan.is::<VgroupScanExec>() {
@@ -148,12 +152,12 @@ impl Step {
         finishes(aggregate).then_some(Self::Finish(finish))
     }
 
-    /// Whether it gives nothing before it has seen all rows.
+    /// Returns whether the step must see all its input before it returns any output.
     fn waits(&self) -> bool {
         matches!(self, Self::Finish(_) | Self::Order { sorted: false, .. })
     }
 
-    /// The schema of what it gives, if that is another one.
+    /// Returns the output schema of the step, if it differs from the input schema.
     pub(crate) fn schema(&self) -> Option<&SchemaRef> {
         match self {
             Self::Finish(Finish { schema, .. }) | Self::List { schema, .. } => Some(schema),
@@ -161,13 +165,14 @@ impl Step {
         }
     }
 
-    /// Whether [`Step::done`] does it: not all functions can finish many groups at once.
+    /// Returns whether [`Step::done`] supports this step. Not every aggregate function can finalize many groups at
+    /// once.
     fn can_be_done(&self) -> bool {
         let Self::Finish(finish) = self else { return true };
         finish.functions.iter().all(|function| function.groups_accumulator_supported())
     }
 
-    /// Does it with all rows that there are.
+    /// Applies the step to a batch that holds the entire input.
     fn done(&self, batch: &RecordBatch) -> Result<RecordBatch> {
         match self {
             Self::Finish(finish) => finish.results(batch),
@@ -189,7 +194,7 @@ impl Step {
         }
     }
 
-    /// The operator that does it.
+    /// Builds the DataFusion operator that is equivalent to this step.
     fn operator(&self, input: Plan) -> Result<Plan> {
         let apart = input.output_partitioning().partition_count() > 1;
         Ok(match self {
@@ -208,7 +213,7 @@ impl Step {
 }
 
 impl Finish {
-    /// The results of groups each of which is there once.
+    /// Computes the final results from `states`, in which each group must appear only once.
     fn results(&self, states: &RecordBatch) -> Result<RecordBatch> {
         super::whole::results(self.groups.expr().len(), &self.functions, &self.schema, states)
     }
@@ -222,7 +227,7 @@ impl Finish {
     }
 }
 
-/// All partitions as one.
+/// Coalesces all partitions of a plan into one.
 fn gathered(plan: Plan) -> Plan {
     match plan.output_partitioning().partition_count() {
         1 => plan,
@@ -230,12 +235,13 @@ fn gathered(plan: Plan) -> Plan {
     }
 }
 
-/// The steps as DataFusion's operators.
+/// Builds the chain of DataFusion operators that is equivalent to `steps`.
 fn long(leaf: Plan, steps: &[Step]) -> Result<Plan> {
     steps.iter().try_fold(Arc::new(CooperativeExec::new(leaf)) as Plan, |input, step| step.operator(input))
 }
 
-/// All rows of a leaf after these steps.
+/// Applies `steps` to the rows of a leaf: directly if they fit in one small batch, and otherwise through DataFusion's
+/// operators.
 async fn rows(
     mut input: SendableRecordBatchStream,
     steps: Arc<[Step]>,
@@ -245,7 +251,7 @@ async fn rows(
     let first = input.next().await.transpose()?;
     let few = first.as_ref().is_none_or(|first| first.num_rows() <= ROWS_MAX);
     let second = if few && first.is_some() { input.next().await } else { None };
-    // Without groups there is one result, also of nothing.
+    // An aggregation without groups returns exactly one row, even for empty input.
     let one = steps.iter().any(|step| matches!(step, Step::Finish(finish) if finish.groups.is_empty()));
     let fits = !one || first.as_ref().is_some_and(|first| first.num_rows() == 1);
     if few && second.is_none() && fits {
@@ -295,7 +301,7 @@ impl ExecutionPlan for ShortExec {
         &self,
         _: &mut dyn FnMut(&Arc<dyn PhysicalExpr>) -> Result<TreeNodeRecursion>,
     ) -> Result<TreeNodeRecursion> {
-        // It is there after all rules have run.
+        // This operator is created after all optimizer rules have run.
         Ok(TreeNodeRecursion::Continue)
     }
 
@@ -342,7 +348,7 @@ mod tests {
         Arc::new(Column::new(name, at))
     }
 
-    /// `count(v) AS n`, by `g` or of all rows.
+    /// Returns `count(v) AS n`, grouped by `g` or over all rows.
     fn counted(groups: &[(&str, DataType)]) -> Finish {
         let rows = schema(&[("g", DataType::Utf8), ("v", DataType::Int64)]);
         let count = AggregateExprBuilder::new(count_udaf(), vec![column("v", 1)]);
@@ -353,7 +359,7 @@ mod tests {
         Finish { groups, functions, rows, schema: results, whole: true }
     }
 
-    /// The rows, and whether DataFusion's operators were needed.
+    /// Returns the result rows, and whether DataFusion's operators were needed.
     async fn all(leaf: SchemaRef, batches: Vec<RecordBatch>, steps: Vec<Step>) -> (RecordBatch, bool) {
         let leaf = resumed(leaf, futures::stream::iter(batches.into_iter().map(Ok)).boxed()).expect("a leaf");
         let plan = ShortExec::over(leaf, steps).expect("a plan");
@@ -362,7 +368,7 @@ mod tests {
         (concat_batches(&plan.schema(), &rows).expect("batches of one schema"), operators)
     }
 
-    /// Groups are finished, sorted, counted off and listed in the same way, however many batches they come in.
+    /// Groups are finalized, sorted, limited and projected identically, regardless of the number of input batches.
     #[tokio::test]
     async fn few_rows_and_many_have_the_same_steps() {
         let (groups, states) =
@@ -406,7 +412,7 @@ mod tests {
         }
     }
 
-    /// Of nothing there is a count too.
+    /// An empty input still has a count.
     #[tokio::test]
     async fn without_groups_there_is_one_result() {
         let states = schema(&[("n[count]", DataType::Int64)]);
@@ -419,7 +425,7 @@ mod tests {
         }
     }
 
-    /// `max` of booleans finishes one group at a time.
+    /// `max` of booleans can finalize only one group at a time.
     #[tokio::test]
     async fn not_all_functions_finish_many_groups_at_once() {
         let [rows, states, results] = ["b", "m[max]", "m"].map(|name| schema(&[(name, DataType::Boolean)]));

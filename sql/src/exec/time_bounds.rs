@@ -1,4 +1,4 @@
-//! Converts comparisons of the time with a value into the range of keys that a scan must read.
+//! Converts comparisons between the timestamp key and a value into the range of keys that a scan must read.
 
 use std::sync::Arc;
 
@@ -15,9 +15,9 @@ use syntax::pgvalue::{nanos_of, unit_nanos};
 
 pub(crate) const NOTHING: TimeRange = TimeRange { min: 1, max: 0 };
 
-/// The ticks `t` for which `t op value`.
+/// Returns the range of ticks `t` for which `t op value` holds. `tick` is the length of one tick in nanoseconds.
 ///
-/// `tick` is in nanoseconds. None if the value is no timestamp with a zone or the operator no comparison.
+/// Returns `None` if `value` is not a timestamp with time zone, or if `op` is not a comparison.
 #[must_use]
 pub(crate) fn range_of(op: Operator, value: &ScalarValue, tick: i64) -> Option<TimeRange> {
     if value.is_null() {
@@ -50,7 +50,7 @@ pub(super) struct SubqueryBound {
 }
 
 impl SubqueryBound {
-    /// Returns the bounds that a predicate sets for the column at position `key`.
+    /// Returns the subquery bounds that a predicate sets on the column at position `key`.
     pub(super) fn find_all(predicate: &Arc<dyn PhysicalExpr>, key: usize, precision: Precision) -> Vec<Self> {
         let find = |part: &Arc<dyn PhysicalExpr>| {
             let binary = part.downcast_ref::<BinaryExpr>()?;
@@ -66,18 +66,19 @@ impl SubqueryBound {
         split_conjunction(predicate).into_iter().filter_map(find).collect()
     }
 
-    /// Returns the keys that can satisfy the condition. If the value cannot be computed, the filter reports the error.
+    /// Returns the range of keys that can satisfy the condition. Returns `None` if the value cannot be computed; the
+    /// filter then reports the error.
     pub(super) fn evaluate(&self, precision: Precision) -> Option<TimeRange> {
         let options = RecordBatchOptions::new().with_row_count(Some(1));
         let row = RecordBatch::try_new_with_options(Arc::new(Schema::empty()), Vec::new(), &options).ok()?;
         let values = self.value.evaluate(&row).ok()?.into_array(1).ok()?;
-        // NULL is no bound: IS DISTINCT FROM NULL holds for every key.
+        // NULL sets no bound, because IS DISTINCT FROM NULL holds for every key.
         let value = ScalarValue::try_from_array(&values, 0).ok().filter(|value| !value.is_null())?;
         range_of(self.op, &value, precision.nanos_per_tick())
     }
 }
 
-/// Whether the expression is the key, or a cast of it that keeps its value.
+/// Returns whether the expression is the key column, or a lossless cast of it.
 fn is_key(expr: &Arc<dyn PhysicalExpr>, key: usize, precision: Precision) -> bool {
     match expr.downcast_ref::<CastExpr>() {
         Some(cast) => {

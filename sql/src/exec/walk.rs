@@ -1,6 +1,9 @@
-//! Runs walks ([`crate::functions::walk`]) batch by batch, where DataFusion's operator would hold all rows of a thread.
+//! Executes streaming window functions ([`crate::functions::walk`]) batch by batch. DataFusion's window operator would
+//! buffer all rows of an execution partition.
 //!
-//! Only rows whose cells are not decided yet are held. Start reading at [`Walking::take`].
+//! Only rows whose results are not known yet are buffered.
+//!
+//! Start reading at [`Walking::take`].
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -28,29 +31,31 @@ use model::scan::cell_bytes;
 use super::runs::{ascending, evaluate, runs};
 use crate::functions::walk::{Begin, Walk, Walker};
 
-/// How rows come into the order of a walk.
+/// Describes how the input of a streaming window function gets into the required order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Feed {
-    /// DataFusion partitions and sorts them.
+    /// DataFusion partitions and sorts the rows.
     Sorted,
-    /// Vgroups give them table by table.
+    /// The vgroups return the rows table by table.
     ByTable,
-    /// The same, while the input is hidden from rules that would deal its batches out to threads.
+    /// Like `ByTable`, but the input is hidden from optimizer rules that would distribute its batches over threads.
     Sealed,
 }
 
-/// The operator: the columns of its input, and one for each function.
+/// The physical operator for streaming window functions. It outputs the input columns, followed by one column per
+/// function.
 #[derive(Clone, Debug)]
 pub(crate) struct WalkExec {
     pub(crate) input: Arc<dyn ExecutionPlan>,
     pub(crate) feed: Feed,
-    /// All have one partition and one order.
+    /// The functions to compute. All have the same PARTITION BY and ORDER BY.
     functions: Vec<(Arc<dyn WindowExpr>, Begin)>,
     properties: Arc<PlanProperties>,
 }
 
 impl WalkExec {
-    /// What takes the place of window functions that are all walks.
+    /// Returns a replacement for `windows` if all its functions are streaming window functions with the same
+    /// partitioning and order.
     pub(crate) fn instead_of(windows: &WindowAggExec) -> Option<Self> {
         let first = windows.window_expr().first()?;
         let walk = |expr: &Arc<dyn WindowExpr>| {
@@ -64,7 +69,7 @@ impl WalkExec {
         Some(Self { input: Arc::clone(&input), feed: Feed::Sorted, functions, properties }.over(input, Feed::Sorted))
     }
 
-    /// The same functions over another input.
+    /// Returns a copy of this operator that reads from `input`.
     pub(crate) fn over(&self, input: Arc<dyn ExecutionPlan>, feed: Feed) -> Self {
         let mut new = Self { input, feed, ..self.clone() };
         let order = EquivalenceProperties::new_with_orderings(self.schema(), new.order());
@@ -74,12 +79,12 @@ impl WalkExec {
         new
     }
 
-    /// Its partition and order.
+    /// Returns a window expression that has the partitioning and order common to all functions.
     pub(crate) fn window(&self) -> &dyn WindowExpr {
         self.functions[0].0.as_ref()
     }
 
-    /// The order that it asks for, and gives.
+    /// Returns the order that the operator requires of its input and preserves in its output.
     fn order(&self) -> Option<LexOrdering> {
         let keys = self.window().partition_by().iter().map(ascending);
         LexOrdering::new(keys.chain(self.window().order_by().iter().cloned())).filter(|_| self.feed == Feed::Sorted)
@@ -143,7 +148,7 @@ impl ExecutionPlan for WalkExec {
             decided: 0,
         };
         let walking = Walking {
-            reserved: MemoryConsumer::new("rows without a state").register(context.memory_pool()),
+            reserved: MemoryConsumer::new("a streaming window function").register(context.memory_pool()),
             input: Some(self.input.execute(at, context)?),
             schema: self.schema(),
             keys: self.window().partition_by().to_vec(),
@@ -158,12 +163,12 @@ impl ExecutionPlan for WalkExec {
     }
 }
 
-/// One function at work.
+/// The execution state of one streaming window function.
 struct Lane {
     arguments: Vec<Arc<dyn PhysicalExpr>>,
     begin: Begin,
     walk: Option<Box<dyn Walk>>,
-    /// Those of the oldest rows that wait, and how many they are.
+    /// The computed results for the oldest buffered rows, and their number.
     cells: VecDeque<ArrayRef>,
     decided: usize,
 }
@@ -190,7 +195,7 @@ impl Lane {
         self.cells.push_back(cells);
     }
 
-    /// The oldest so many cells.
+    /// Removes and returns the results for the oldest `rows` rows.
     fn pop(&mut self, mut rows: usize) -> Result<ArrayRef> {
         self.decided -= rows;
         let mut parts = Vec::new();
@@ -208,14 +213,14 @@ impl Lane {
     }
 }
 
-/// One thread of the operator at work.
+/// The execution state of one output partition of [`WalkExec`].
 struct Walking {
     reserved: MemoryReservation,
-    /// None behind its end.
+    /// The input stream, or `None` after it has ended.
     input: Option<SendableRecordBatchStream>,
     schema: SchemaRef,
     keys: Vec<Arc<dyn PhysicalExpr>>,
-    /// That of the last row.
+    /// The partition key of the last row.
     key: Option<Box<[u8]>>,
     lanes: Vec<Lane>,
     waiting: VecDeque<RecordBatch>,
@@ -243,7 +248,7 @@ impl Walking {
         }
     }
 
-    /// Shows rows to every function, which begins anew with each partition.
+    /// Passes a batch to every function. Each function restarts at the start of a window partition.
     fn take(&mut self, batch: RecordBatch) -> Result<()> {
         self.reserved.try_grow(cell_bytes(&batch))?;
         let mut runs = runs(&self.keys, &batch)?;

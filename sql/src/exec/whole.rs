@@ -1,7 +1,10 @@
-//! The second half of an aggregation whose groups are whole: each has rows of one vgroup only, as a table lives in one.
+//! The final phase of an aggregation in which all rows of a group are in one vgroup. This holds when grouping by table,
+//! because a table is stored in a single vgroup.
 //!
-//! Groups need not be brought together from all partitions then, and what a vgroup answers in one batch has every group
-//! once, so that it is not looked through for them again. Start reading at [`finished`].
+//! Such groups need no repartitioning. Each group also appears only once in a batch from a vgroup, so a single batch
+//! needs no regrouping.
+//!
+//! Start reading at [`finished`].
 
 use std::fmt;
 use std::sync::Arc;
@@ -28,30 +31,31 @@ use parking_lot::Mutex;
 
 use super::aggregate::VgroupAggregateExec;
 
-/// Makes results of the states that vgroups give, for each partition by itself.
+/// Computes final aggregate results from the partial states of the vgroups, separately for each partition.
 pub(crate) struct WholeGroupsExec {
-    /// What it stands for, over the leaf.
+    /// The final aggregation that this operator replaces. Its input is the leaf.
     aggregate: Arc<AggregateExec>,
     metrics: ExecutionPlanMetricsSet,
-    /// Aggregations of partitions with more than one batch: they know what they spilled.
+    /// The fallback aggregations of partitions that had more than one batch. They are kept for their spill metrics.
     again: Arc<Mutex<Vec<Arc<dyn ExecutionPlan>>>>,
 }
 
 impl WholeGroupsExec {
-    /// In the place of the last half of an aggregation, if that stands over a leaf with whole groups.
+    /// Returns a replacement for `plan` if it is a final aggregation over a leaf whose groups are each local to one
+    /// vgroup.
     pub(crate) fn instead_of(plan: &dyn ExecutionPlan) -> Option<Self> {
         let aggregate = plan.downcast_ref::<AggregateExec>()?;
         let whole = aggregate.input().downcast_ref::<VgroupAggregateExec>()?.has_whole_groups();
         if whole { Self::of(aggregate) } else { None }
     }
 
-    /// The same where the input is known to have whole groups.
+    /// Returns a replacement for a final aggregation whose groups are already known to be local to one vgroup each.
     pub(crate) fn of(aggregate: &AggregateExec) -> Option<Self> {
         let fits = finishes(aggregate) && !aggregate.group_expr().is_empty();
         fits.then(|| Self::new(aggregate.clone()))
     }
 
-    /// What it stands for.
+    /// Returns the aggregation that this operator replaces.
     pub(crate) fn aggregate(&self) -> &AggregateExec {
         &self.aggregate
     }
@@ -61,7 +65,7 @@ impl WholeGroupsExec {
     }
 }
 
-/// Whether [`results`] does what a last half of an aggregation does.
+/// Returns whether `aggregate` is a final aggregation that [`results`] can compute.
 pub(super) fn finishes(aggregate: &AggregateExec) -> bool {
     let groups = aggregate.group_expr();
     let in_place = |(at, (expr, _)): (usize, &(Arc<dyn PhysicalExpr>, String))| {
@@ -74,7 +78,7 @@ pub(super) fn finishes(aggregate: &AggregateExec) -> bool {
         && aggregate.aggr_expr().iter().all(|function| function.groups_accumulator_supported())
 }
 
-/// The results of all groups of one partition.
+/// Computes the final results for all groups of one partition.
 async fn finished(
     aggregate: Arc<AggregateExec>,
     mut states: SendableRecordBatchStream,
@@ -93,7 +97,7 @@ async fn finished(
         let results = futures::stream::iter(results.map(Ok));
         return Ok(Box::pin(RecordBatchStreamAdapter::new(aggregate.schema(), results)));
     };
-    // Groups may come again: they are looked for as DataFusion does it.
+    // A group may appear in several batches, so fall back to DataFusion's aggregation.
     let schema = states.schema();
     let again = futures::stream::iter(first.map(Ok).into_iter().chain([more])).chain(states);
     let aggregation = replace_children_if_necessary(aggregate, vec![resumed(schema, again.boxed())?])?;
@@ -101,7 +105,8 @@ async fn finished(
     aggregation.execute(0, context)
 }
 
-/// The results of groups each of which is there once: `groups` columns, then the states of each function.
+/// Computes final results from a batch in which each group appears once. `states` has `groups` key columns, followed by
+/// the state columns of each function.
 pub(super) fn results(
     groups: usize,
     functions: &[Arc<AggregateFunctionExpr>],
@@ -122,7 +127,7 @@ pub(super) fn results(
     Ok(RecordBatch::try_new(Arc::clone(schema), columns)?)
 }
 
-/// A leaf that goes on with a stream, once.
+/// Wraps a stream that has already started in a leaf operator, which can be executed only once.
 pub(super) fn resumed(
     schema: SchemaRef,
     rest: futures::stream::BoxStream<'static, Result<RecordBatch>>,
@@ -131,7 +136,7 @@ pub(super) fn resumed(
     Ok(Arc::new(StreamingTableExec::try_new(schema, vec![Arc::new(resumed)], None, [], false, None)?))
 }
 
-/// A stream that has begun.
+/// A partition that yields a stream that has already started. It can be read only once.
 struct Resumed {
     schema: SchemaRef,
     rest: Mutex<Option<futures::stream::BoxStream<'static, Result<RecordBatch>>>>,
@@ -151,7 +156,7 @@ impl PartitionStream for Resumed {
     fn execute(&self, _: Arc<TaskContext>) -> SendableRecordBatchStream {
         let rest = self.rest.lock().take();
         let rest = rest.unwrap_or_else(|| {
-            futures::stream::iter([internal_err!("a stream that has begun is read to its end once")]).boxed()
+            futures::stream::iter([internal_err!("a resumed stream cannot be executed more than once")]).boxed()
         });
         Box::pin(RecordBatchStreamAdapter::new(Arc::clone(&self.schema), rest))
     }
@@ -194,7 +199,7 @@ impl ExecutionPlan for WholeGroupsExec {
         let aggregate = replace_children_if_necessary(Arc::clone(&self.aggregate) as _, children)?;
         match aggregate.downcast_ref::<AggregateExec>() {
             Some(aggregate) => Ok(Arc::new(Self::new(aggregate.clone()))),
-            None => internal_err!("an aggregation with another input is none"),
+            None => internal_err!("replacing the input of an aggregation did not yield an aggregation"),
         }
     }
 
@@ -227,7 +232,7 @@ mod tests {
 
     use super::*;
 
-    /// What comes in one batch is finished as it is; of several batches groups that come again are put together.
+    /// A single batch is finalized directly. Groups that repeat across several batches are merged.
     #[tokio::test]
     async fn groups_are_put_together_whenever_they_come() {
         let field = |name: &str, of: DataType| Field::new(name, of, true);

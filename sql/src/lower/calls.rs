@@ -1,5 +1,7 @@
-//! Calls of TDengine's aggregates and scalars ([`syntax::functions`]) as those of functions that there are. Those that give rows
-//! are [`super::rows`]', INTERP is [`super::points`]'.
+//! Lowers calls of TDengine's aggregate and scalar functions ([`syntax::functions`]) to calls of functions that the
+//! planner has.
+//!
+//! Functions that return several rows are handled in [`super::rows`], and INTERP in [`super::points`].
 
 use std::ops::{ControlFlow, RangeInclusive};
 
@@ -18,7 +20,7 @@ use syntax::functions::{self, Kind};
 use syntax::parser::markers::Unit;
 use syntax::visit::{VisitMut, VisitorMut};
 
-/// What stands for the call `expr`, if something else does.
+/// Returns the expression that replaces the function call `expr`, or `None` if the call needs no rewrite.
 pub(super) fn lowered(function: &Function, name: &str, expr: &Expr, scope: &Scope) -> Result<Option<Expr>> {
     let Some(args) = plain_args(function) else { return Ok(None) };
     match (name, args.as_slice(), function.within_group.as_slice()) {
@@ -30,7 +32,7 @@ pub(super) fn lowered(function: &Function, name: &str, expr: &Expr, scope: &Scop
             return Ok(Some(with_args(function, name, vec![by.expr.clone()])));
         }
         ("__length", &[text], _) => return Ok(Some(super::results::measure(text, scope))),
-        // With the time that they go by.
+        // These calls already have their time argument.
         ("first" | "last" | "last_row" | "twa", [_, _], _) => return Ok(None),
         _ => {}
     }
@@ -39,28 +41,28 @@ pub(super) fn lowered(function: &Function, name: &str, expr: &Expr, scope: &Scop
     };
     let args: Vec<Expr> = args.into_iter().cloned().collect();
     let error = match known.kind {
-        _ if !known.takes(args.len()) => error!(UndefinedFunction, "{name} takes another number of arguments")
-            .with_hint(format!("It is {name}({}).", known.arguments)),
-        Kind::Refused => error!(FeatureNotSupported, "the function {name} is not supported").with_hint(known.about),
-        // Before the argument is copied, level after level.
+        _ if !known.takes(args.len()) => error!(UndefinedFunction, "wrong number of arguments for function {name}")
+            .with_hint(format!("Call it as {name}({}).", known.arguments)),
+        Kind::Refused => error!(FeatureNotSupported, "function {name} is not supported").with_hint(known.about),
+        // Check this first, because lowering copies the argument at every level of nesting.
         Kind::Aggregate if name != "cols" && function.over.is_none() && contains_aggregate(&args[0]) => {
             error!(GroupingError, "aggregate function calls cannot be nested")
         }
         _ if name == "cols" && super::expand::is_expanded(expr) => {
-            error!(SyntaxError, "cols with several columns or an alias must be a whole item of the select list")
-                .with_hint("Write each alias behind its column: cols(max(v), ts AS peak_time, f).")
+            error!(SyntaxError, "cols with several columns or an alias must be a top-level item of the select list")
+                .with_hint("Write each alias after its column: cols(max(v), ts AS peak_time, f).")
         }
         _ if name == "histogram" => {
-            error!(FeatureNotSupported, "histogram must be a whole item of the select list, and stand there once")
+            error!(FeatureNotSupported, "histogram must be a top-level item of the select list, and can appear only once")
         }
         _ if name == "percentile" && args.len() > 11 => {
-            error!(InvalidParameterValue, "percentile takes ten percentiles at most")
+            error!(InvalidParameterValue, "percentile accepts at most 10 percentiles")
         }
         Kind::Aggregate => return aggregate(function, name, &args, expr, scope),
         Kind::Scalar => return Ok(scalar(name, &args, scope)),
         _ if function.filter.is_none() && function.over.is_none() => return Ok(None),
         _ => {
-            error!(FeatureNotSupported, "{name} takes neither FILTER nor OVER").with_hint("use WHERE and PARTITION BY")
+            error!(FeatureNotSupported, "function {name} does not support FILTER or OVER").with_hint("use WHERE and PARTITION BY instead")
         }
     };
     Err(placed(error, expr))
@@ -73,7 +75,7 @@ fn aggregate(function: &Function, name: &str, args: &[Expr], expr: &Expr, scope:
         let own = super::nearest::searched_time(&args[0], scope)
             .or_else(|| scope.own_key(&args[..1], matches!(name, "first" | "last")));
         match own.map_or_else(|| key(scope, expr), Ok) {
-            // Constants are in order without a time.
+            // The order of constants does not matter, so no time column is needed.
             Err(_) if name == "leastsquares" && columns_in(&args[0]).is_empty() => Ok(instant(build::text("epoch"))),
             time => time,
         }
@@ -90,7 +92,7 @@ fn aggregate(function: &Function, name: &str, args: &[Expr], expr: &Expr, scope:
         "std" => of_value("stddev_pop"),
         "irate" => {
             let errors = call("__irate_points", vec![build::call("__rounding_error", args.to_vec()), time()?]);
-            // The time tells how long a tick is.
+            // The type of the time column determines the length of a tick.
             build::call("__irate", vec![by_time("__irate_points")?, errors, call("__at_last", vec![time()?; 3])])
         }
         "leastsquares" => build::call("__leastsquares", [&[by_time("__leastsquares_points")?], &args[1..]].concat()),
@@ -98,7 +100,7 @@ fn aggregate(function: &Function, name: &str, args: &[Expr], expr: &Expr, scope:
         "apercentile" => {
             let known = |name: &str| ["default", "t-digest"].iter().any(|known| name.eq_ignore_ascii_case(known));
             if let Some(other) = args.get(2).filter(|algorithm| !build::literal(algorithm).is_some_and(known)) {
-                return Err(placed(error!(InvalidParameterValue, "the algorithm is 'default' or 't-digest'"), other));
+                return Err(placed(error!(InvalidParameterValue, "algorithm of apercentile must be 'default' or 't-digest'"), other));
             }
             call("approx_percentile_cont", vec![value(DataType::DoublePrecision), fraction(&args[1])?])
         }
@@ -123,7 +125,7 @@ fn aggregate(function: &Function, name: &str, args: &[Expr], expr: &Expr, scope:
             joined
         }
         "cols" => companion(&args[0], &args[1], scope).ok_or_else(|| {
-            placed(error!(InvalidParameterValue, "cols takes MAX, MIN, FIRST, LAST or LAST_ROW of a time series"), expr)
+            placed(error!(InvalidParameterValue, "first argument of cols must be MAX, MIN, FIRST, LAST or LAST_ROW over a time series"), expr)
         })?,
         _ => return Ok(None),
     }))
@@ -140,21 +142,24 @@ fn scalar(name: &str, args: &[Expr], scope: &Scope) -> Option<Expr> {
     })
 }
 
+/// Casts an expression to `timestamptz`.
 pub(super) fn instant(of: Expr) -> Expr {
     build::cast(of, DataType::Timestamp(None, TimezoneInfo::Tz))
 }
 
+/// Parses `expr` as a `T` if it is a number literal.
 pub(super) fn literal<T: std::str::FromStr>(expr: &Expr) -> Option<T> {
     let Expr::Value(value) = expr else { return None };
     let Value::Number(digits, _) = &value.value else { return None };
     digits.parse().ok()
 }
 
-/// A literal within `range`; 22023 says `what` should be one.
+/// Returns the value of an integer literal. Fails with 22023 unless `expr` is one within `range`; the message refers to
+/// it as `what`.
 pub(super) fn whole(expr: &Expr, range: RangeInclusive<i64>, what: &str) -> Result<i64> {
     literal(expr).filter(|number| range.contains(number)).ok_or_else(|| {
         placed(
-            error!(InvalidParameterValue, "{what} is a whole number from {} to {}", range.start(), range.end()),
+            error!(InvalidParameterValue, "{what} must be an integer from {} to {}", range.start(), range.end()),
             expr,
         )
     })
@@ -163,13 +168,14 @@ pub(super) fn whole(expr: &Expr, range: RangeInclusive<i64>, what: &str) -> Resu
 fn fraction(percent: &Expr) -> Result<Expr> {
     match literal::<f64>(percent).filter(|percent| *percent <= 100.0) {
         Some(percent) => Ok(build::cast(build::text(&(percent / 100.0).to_string()), DataType::DoublePrecision)),
-        None => Err(placed(error!(InvalidParameterValue, "a percentile is a number from 0 to 100"), percent)),
+        None => Err(placed(error!(InvalidParameterValue, "percentile must be a number from 0 to 100"), percent)),
     }
 }
 
-/// Durations that are arguments become plain values before anything else reads them as intervals: `elapsed(ts, 1s)`,
-/// `timetruncate(ts, 1h)`, `timediff(a, b, 1m)`.
+/// Replaces duration arguments with plain values, as in `elapsed(ts, 1s)`, `timetruncate(ts, 1h)` and `timediff(a, b,
+/// 1m)`. This must run before other rewrites interpret them as intervals.
 pub(super) fn spell_units(query: &mut Query) -> Result<()> {
+    /// A visitor that rewrites the time unit argument of each call that has one.
     struct Units;
     impl VisitorMut for Units {
         type Break = Error;
@@ -195,7 +201,8 @@ pub(super) fn spell_units(query: &mut Query) -> Result<()> {
     }
 }
 
-/// A unit such as `1s` in one of its spellings: as text, or in nanoseconds, 0 for ticks of the precision.
+/// Converts a unit such as `1s` to text or, if `in_nanos` is set, to nanoseconds. A unit of 0 stands for one tick of
+/// the database's precision.
 fn unit_argument(unit: &Expr, in_nanos: bool) -> Result<Expr> {
     let text = match unit {
         Expr::Value(value) => match &value.value {
@@ -210,19 +217,19 @@ fn unit_argument(unit: &Expr, in_nanos: bool) -> Result<Expr> {
         Some(duration) if in_nanos => {
             let nanos = duration.unit.nanos().and_then(|nanos| nanos.checked_mul(duration.count));
             let nanos = nanos.filter(|nanos| *nanos > 0).ok_or_else(|| {
-                placed(error!(InvalidParameterValue, "{duration} is not a unit of fixed length"), unit)
+                placed(error!(InvalidParameterValue, "time unit {duration} does not have a fixed, positive length"), unit)
             })?;
             Ok(build::number(nanos))
         }
         Some(duration) => Ok(build::text(&duration.to_string())),
         None if in_nanos && !is_zero(unit) => {
-            Err(placed(error!(InvalidParameterValue, "the unit must be a duration such as 1s"), unit))
+            Err(placed(error!(InvalidParameterValue, "time unit must be a duration such as 1s"), unit))
         }
         None => Ok(unit.clone()),
     }
 }
 
-/// 0: TDengine's word for the precision of the database.
+/// Returns whether the unit is the literal 0, which in TDengine means the precision of the database.
 fn is_zero(unit: &Expr) -> bool {
     matches!(unit, Expr::Value(value) if matches!(&value.value, Value::Number(digits, _) if digits == "0"))
 }

@@ -1,5 +1,7 @@
-//! `functions = 'tdengine'`: TDengine's meaning of names that PostgreSQL has too. `pg_catalog.name(…)` and `::` keep
-//! PostgreSQL's, which the catalog queries of drivers count on.
+//! Implements `functions = 'tdengine'`, which gives TDengine's semantics to the functions and operators that PostgreSQL
+//! also has.
+//!
+//! `pg_catalog.name(…)` and `::` keep PostgreSQL's semantics, because the catalog queries of drivers rely on them.
 
 use std::ops::ControlFlow;
 
@@ -15,8 +17,10 @@ use syntax::build::{self, call, take};
 use syntax::functions;
 use syntax::visit::{VisitMut, VisitorMut};
 
-/// `last(a, b)` in a list is `last(a), last(b)`. Before outputs are named.
+/// Expands `last(a, b)` in a select list into `last(a), last(b)`, and likewise `first` and `last_row`. Must run before
+/// the output columns are named.
 pub(super) fn spread(query: &mut Query) {
+    /// A visitor that expands multi-column calls in each select list.
     struct Lists;
     impl VisitorMut for Lists {
         type Break = ();
@@ -37,7 +41,9 @@ fn each_column(item: &SelectItem) -> Option<Vec<SelectItem>> {
     Some(build::arguments(function).filter(|args| args.len() > 1)?.into_iter().map(one).collect())
 }
 
+/// Rewrites the functions, operators, casts and conditions of a query so that they behave as in TDengine.
 pub(super) fn rewrite(query: &mut Query) {
+    /// A visitor that applies TDengine's semantics to each expression.
     struct Meanings;
     impl VisitorMut for Meanings {
         type Break = ();
@@ -57,7 +63,8 @@ pub(super) fn rewrite(query: &mut Query) {
     let _ = query.visit(&mut Meanings);
 }
 
-/// Lets a number stand as a condition. DataFusion refuses one by itself, and an operand of AND is converted before it looks.
+/// Allows a number to be used as a condition, by rewriting `x` to `x AND true`. DataFusion rejects a bare number, but
+/// the operands of AND are coerced before that check.
 pub(super) fn as_condition(expr: &mut Expr) {
     use BinaryOperator::{BitwiseAnd, BitwiseOr, Divide, Minus, Modulo, Multiply, Plus};
     match expr {
@@ -77,7 +84,8 @@ pub(super) fn as_condition(expr: &mut Expr) {
     }
 }
 
-/// Changes an expression whose parts are rewritten already, or gives another one for it.
+/// Applies TDengine's semantics to an expression whose subexpressions are already rewritten. Either modifies it in
+/// place or returns a replacement.
 fn meant(expr: &mut Expr) -> Option<Expr> {
     match expr {
         Expr::Function(function) if function.name.0.len() == 1 => return of_call(function),
@@ -137,7 +145,7 @@ fn fold_integers(expr: &Expr) -> Option<i64> {
     }
 }
 
-/// Turns SUBSTRING into a call of `function`, unless it looks for a pattern.
+/// Rewrites SUBSTRING into a call of `function`, unless it matches a pattern.
 pub(super) fn call_substring(function: &str, substring: &mut Expr) -> Option<Expr> {
     let Expr::Substring { expr, substring_from: Some(from), substring_for, .. } = substring else { return None };
     build::literal(from).is_none().then(|| {
@@ -146,7 +154,7 @@ pub(super) fn call_substring(function: &str, substring: &mut Expr) -> Option<Exp
     })
 }
 
-/// Drops the fraction of a count or a position, which may be a quotient.
+/// Truncates a count or position to an integer, since it may be the result of a division.
 fn truncate(number: Expr) -> Expr {
     if build::is_placeholder(&number) || fold_integers(&number).is_some() {
         number
@@ -198,7 +206,7 @@ fn of_call(function: &mut Function) -> Option<Expr> {
     None
 }
 
-/// NULL for zero.
+/// Wraps a divisor so that zero becomes NULL.
 fn divisor(expr: Expr) -> Expr {
     let never_zero = |digits: &str| digits.parse::<f64>().is_ok_and(|number| number != 0.0);
     match &expr {
@@ -207,7 +215,7 @@ fn divisor(expr: Expr) -> Expr {
     }
 }
 
-/// A value of which the cast to a number or a truth value cannot fail.
+/// Wraps a value so that casting it to the numeric or boolean type `to` cannot fail.
 fn fitted(value: Expr, to: &DataType) -> Expr {
     let (least, greatest): (i64, i64) = match to {
         DataType::TinyInt(_) => (i8::MIN.into(), i8::MAX.into()),

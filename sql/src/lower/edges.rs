@@ -1,8 +1,11 @@
-//! What windows ask of their neighbours: TWA and ELAPSED beside INTERVAL, and a HAVING that names a window.
+//! Lowers INTERVAL queries whose results depend on adjacent windows or on window boundaries: TWA, ELAPSED, and HAVING
+//! with a window pseudo-column.
 //!
-//! TWA follows the straight line to the row before the window and to the one after it; ELAPSED counts the whole window where
-//! there are such rows. So there is a level more: the inner SELECT has the bare aggregates (`_a0 …`), the one above it looks
-//! from window to window of a partition. Start reading at [`with_neighbours`].
+//! TWA interpolates linearly to the last row before the window and the first row after it. ELAPSED extends to the
+//! window boundary if such rows exist. This needs an extra query level: the inner SELECT computes the plain aggregates
+//! (`_a0 …`), and the SELECT above it combines adjacent windows of each partition.
+//!
+//! Start reading at [`with_neighbours`].
 
 use std::cell::RefCell;
 
@@ -15,10 +18,10 @@ use super::walk::{name_of, placed, plain_args};
 use super::window::{START, Window, columns_in, grouped_select, is_pseudo_column, level, partition_columns, replace};
 use syntax::build;
 
-/// The name of HAVING's condition where it is a column.
+/// The name of the column that holds the result of the HAVING condition.
 const HAVING: &str = "_h";
 
-/// Whether the plain inner SELECT cannot say `expr`.
+/// Returns whether `expr` needs the extra query level, because the grouping SELECT alone cannot compute it.
 pub(super) fn needs_neighbours(expr: &Expr, having: bool) -> bool {
     let found = RefCell::new(false);
     let mut expr = expr.clone();
@@ -29,7 +32,7 @@ pub(super) fn needs_neighbours(expr: &Expr, having: bool) -> bool {
     found.into_inner()
 }
 
-/// `twa(…)` or `__elapsed(…)`.
+/// Returns the call and its name if `expr` is `twa(…)` or `__elapsed(…)`.
 fn of_neighbours(expr: &Expr) -> Option<(&Function, String)> {
     let Expr::Function(function) = expr else { return None };
     let name = name_of(function)?;
@@ -37,7 +40,8 @@ fn of_neighbours(expr: &Expr) -> Option<(&Function, String)> {
     ours.then_some((function, name))
 }
 
-/// The levels below the outer SELECT: `_w`, `_p0 …`, and `columns` as `_e0 …`.
+/// Builds the query levels below the outer SELECT. The result has the columns `_w` and `_p0 …`, followed by `columns`
+/// as `_e0 …`.
 pub(super) fn with_neighbours(
     parts: &mut Parts<'_>,
     window: &Window,
@@ -57,7 +61,7 @@ pub(super) fn with_neighbours(
     select.projection.extend(columns.into_iter().zip(&outputs).map(|(column, name)| build::named(column, name)));
     select.from = build::from(build::derived(inner, name));
     let Some(having) = having else { return Ok(build::query(select)) };
-    // A window that HAVING leaves out is a neighbour all the same, so it is left out one level above.
+    // A window that HAVING rejects still counts as a neighbour, so apply the filter one level higher.
     select.projection.push(build::named(having, HAVING));
     let mut above = level(groups);
     above.projection.extend(outputs.iter().map(|name| build::named(build::column(name), name)));
@@ -66,11 +70,11 @@ pub(super) fn with_neighbours(
     Ok(build::query(above))
 }
 
-/// Expressions over the rows of the inner SELECT.
+/// Rewrites expressions so that they read the output of the inner, grouping SELECT.
 struct Above<'a> {
     window: &'a Window,
     aggregation: &'a Aggregation<'a>,
-    /// The aggregates so far: `_a0 …`.
+    /// The aggregates collected so far, which become the columns `_a0 …`.
     calls: RefCell<Vec<Expr>>,
     failure: RefCell<Option<model::Error>>,
 }
@@ -114,14 +118,15 @@ impl Above<'_> {
         Ok(build::over("__twa", vec![points, start, self.window.end()], self.partition(), order))
     }
 
-    /// The window's own ends in place of its first and last row, where the partition has rows beyond them.
+    /// Lowers ELAPSED. It uses the window's boundaries instead of the times of its first and last row if the partition
+    /// has rows beyond them.
     fn elapsed(&self, function: &Function) -> Result<Expr> {
         let [min, max, unit] = <[Expr; 3]>::try_from(args(function)?)
-            .map_err(|_| model::Error::internal("elapsed has two ends and a unit"))?;
+            .map_err(|_| model::Error::internal("__elapsed requires a start, an end and a unit"))?;
         let time = if let Expr::Function(min) = &min { args(min)? } else { Vec::new() };
         let columns = time.iter().flat_map(columns_in);
         if let Some(column) = columns.into_iter().find(|column| !self.aggregation.same(column, &self.window.key)) {
-            let error = error!(InvalidColumnReference, "elapsed with INTERVAL takes the time column of the rows");
+            let error = error!(InvalidColumnReference, "argument of elapsed must be the timestamp key column in a query with INTERVAL");
             return Err(placed(error, &column));
         }
         let (min, max) = (self.take(min), self.take(max));
@@ -134,6 +139,6 @@ impl Above<'_> {
 
 fn args(function: &Function) -> Result<Vec<Expr>> {
     let args =
-        plain_args(function).ok_or_else(|| error!(FeatureNotSupported, "{} takes plain arguments", function.name))?;
+        plain_args(function).ok_or_else(|| error!(FeatureNotSupported, "function {} accepts only plain positional arguments", function.name))?;
     Ok(args.into_iter().cloned().collect())
 }

@@ -1,4 +1,5 @@
-//! Groups without rows under `results = 'tdengine'`. A query that counts has a row for each of them, and any other query has none.
+//! Handles empty groups under `results = 'tdengine'`. A query with a counting aggregate returns a row for each empty
+//! group. Any other query returns none.
 //!
 //! Start reading at [`Lowering::adjust_empty_groups`].
 
@@ -17,9 +18,9 @@ use syntax::build::{self, ROWS};
 use syntax::visit::visit_expressions;
 
 impl Lowering<'_> {
-    /// Adds or removes the empty groups of a SELECT without windows.
+    /// Adds or removes the rows for empty groups in a SELECT without windows, to match TDengine.
     pub(super) fn adjust_empty_groups(&mut self, list: &mut [Listed], parts: &mut Parts<'_>, scope: &Scope) {
-        // ARRAY(…) and ALL (…) are rewritten to aggregates that need their row.
+        // ARRAY(…) and ALL (…) are rewritten to aggregates, which must always return a row.
         if !scope.reads_time_series || scope.item(ROWS).is_some() {
             return;
         }
@@ -38,7 +39,8 @@ impl Lowering<'_> {
         }
     }
 
-    /// Where tags alone define the groups, aggregates the rows in a subquery and joins it to the list of child tables.
+    /// If the query groups only by tags, aggregates the rows in a subquery and joins it to the list of child tables, so
+    /// that empty groups appear too.
     fn join_all_tables(&mut self, calls: &[Expr], list: &mut [Listed], parts: &mut Parts<'_>, scope: &Scope) {
         let mut keys = parts.group_keys(list, scope);
         if keys.is_empty() || keys.iter().any(|key| reads_rows(key, scope)) {
@@ -71,12 +73,12 @@ impl Lowering<'_> {
                 Some(if is_count(candidate) { build::call("coalesce", vec![result, build::number(0)]) } else { result })
             });
         }
-        // The tables of one group have the same results.
+        // All tables of a group have the same results, so grouping by the results changes nothing.
         keys.extend(results);
         parts.select.group_by = GroupByExpr::Expressions(keys, Vec::new());
     }
 
-    /// Returns a table with the name of `item` that has the tags of each of its children.
+    /// Builds a derived table that has the name of `item` and one row of tags for each of its child tables.
     fn list_tables(&mut self, item: &Item, parts: &Parts<'_>) -> Option<TableFactor> {
         let source = item.relation.as_ref().filter(|source| source.kind == RelationKind::Super)?;
         let TableFactor::Table { alias: Some(alias), .. } = &parts.select.from.first()?.relation else { return None };
@@ -98,7 +100,8 @@ fn is_count(call: &Expr) -> bool {
     calls_any(call, &["count", "approx_distinct"])
 }
 
-/// Returns whether `expr` may differ between the rows of one table. In a subquery only qualified names are recognized.
+/// Returns whether `expr` can differ between the rows of one table. Inside a subquery, only qualified names are
+/// recognized.
 pub(super) fn reads_rows(expr: &Expr, scope: &Scope) -> bool {
     let is_of_row =
         |expr: &Expr| scope.resolve(expr).is_some_and(|(_, column)| matches!(column.class, Class::Key | Class::Data));
@@ -110,14 +113,14 @@ pub(super) fn reads_rows(expr: &Expr, scope: &Scope) -> bool {
     elsewhere.is_break() || columns_in(expr).iter().any(is_of_row)
 }
 
-/// Returns the condition on which aggregates that do not count have a row.
+/// Returns the HAVING condition that drops the result row of an empty group, for queries without a counting aggregate.
 fn require_rows(calls: &[Expr], scope: &Scope) -> Expr {
     let are_all = |names: &[&str]| calls.iter().all(|call| calls_any(call, names));
     let values = calls.iter().filter(|call| calls_any(call, &["first", "last"])).cloned();
     match (build::any_of(values.map(build::not_null).collect()), scope.key()) {
         // FIRST and LAST also have no row if all values are NULL.
         (Some(has_value), _) if are_all(&["first", "last", "__at_first", "__at_last"]) => has_value,
-        // Last values are found without reading all rows, which a count would prevent.
+        // Avoid a count here. It would force a full scan, while last values can be found without one.
         (_, Some(key)) if are_all(&["last", "last_row", "__at_last", "__at_last_row"]) => {
             build::not_null(build::call("last_row", vec![key.clone(), key]))
         }

@@ -1,4 +1,5 @@
-//! Calls that stand for several columns of a SELECT list: `last(*)`, `last(t.*)` and `cols(max(v), ts, f AS peak)`.
+//! Expands calls that stand for several columns of a select list: `last(*)`, `last(t.*)` and `cols(max(v), ts, f AS
+//! peak)`.
 
 use model::{Result, error};
 use sqlparser::ast::{Expr, FunctionArg, FunctionArgExpr, FunctionArguments};
@@ -10,7 +11,8 @@ use super::walk::{name_of, with_args};
 use syntax::build::{self, folded, parts_of};
 use syntax::parser::markers::split_alias;
 
-/// Splits such a call into the arguments that each column repeats and those that name the columns.
+/// Splits a multi-column call into the argument that is repeated for each column, and the arguments that select the
+/// columns.
 fn split_arguments(expr: &Expr) -> Option<(Option<&Expr>, &[FunctionArg])> {
     use FunctionArg::Unnamed;
     let Expr::Function(function) = expr else { return None };
@@ -28,12 +30,13 @@ fn split_arguments(expr: &Expr) -> Option<(Option<&Expr>, &[FunctionArg])> {
     }
 }
 
-/// Returns whether `expr` is such a call. It names its columns itself.
+/// Returns whether `expr` is a call that expands to several columns, such as `last(*)`. Such a call names its own
+/// columns.
 pub(super) fn is_expanded(expr: &Expr) -> bool {
     split_arguments(expr).is_some()
 }
 
-/// Returns the columns that a call stands for, or None if it is an ordinary expression.
+/// Expands a multi-column call into its columns. Returns `None` if `expr` is an ordinary expression.
 pub(super) fn expand_call(expr: &Expr, scope: &Scope) -> Result<Option<Vec<Listed>>> {
     let (Expr::Function(function), Some((selection, arguments))) = (expr, split_arguments(expr)) else {
         return Ok(None);
@@ -64,7 +67,7 @@ fn list_columns(argument: &FunctionArg, scope: &Scope) -> Result<Vec<Listed>> {
             let missing = || error!(UndefinedTable, "missing FROM-clause entry for table \"{table}\"");
             std::slice::from_ref(scope.item(&table).ok_or_else(missing)?)
         }
-        other => return Err(error!(SyntaxError, "cols does not take the argument {other}")),
+        other => return Err(error!(SyntaxError, "invalid argument {other} for function cols")),
     };
     let mut list = Vec::new();
     for item in items {

@@ -1,4 +1,5 @@
-//! Turns a join into one derived table, for SESSION and the other windows that number the rows of a single table.
+//! Wraps a join in a single derived table. SESSION and the other row-based windows need this, because they number the
+//! rows of one table.
 
 use sqlparser::ast::Expr;
 
@@ -12,7 +13,7 @@ use syntax::parser::markers::Windowing;
 const TIME: &str = "_t";
 
 impl Lowering<'_> {
-    /// Moves FROM and WHERE into a subquery, points all other clauses at its columns, and returns its scope.
+    /// Moves FROM and WHERE into a subquery, rewrites the other clauses to use its columns, and returns its scope.
     pub(super) fn flatten_join(
         &mut self,
         list: &mut [Listed],

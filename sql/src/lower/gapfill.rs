@@ -1,7 +1,9 @@
-//! TimescaleDB's `time_bucket_gapfill`, `locf` and `interpolate`.
+//! Lowers TimescaleDB's `time_bucket_gapfill`, `locf` and `interpolate`.
 //!
-//! As for INTERVAL, an inner SELECT groups the rows, FILL adds the missing buckets, and an outer SELECT computes the list. Each filled
-//! column has a method of its own. Start reading at [`Lowering::fill_gaps`].
+//! The query has the same structure as one with INTERVAL: an inner SELECT groups the rows, FILL adds the missing
+//! buckets, and an outer SELECT computes the select list. Each filled column has its own fill method.
+//!
+//! Start reading at [`Lowering::fill_gaps`].
 
 use std::cell::RefCell;
 
@@ -26,7 +28,7 @@ use syntax::visit::visit_expressions;
 
 const GAPFILL: &str = "time_bucket_gapfill";
 
-/// Returns the call of `time_bucket_gapfill` among the keys of GROUP BY.
+/// Returns the `time_bucket_gapfill` call among the GROUP BY keys, if there is one.
 pub(super) fn find(list: &[Listed], parts: &Parts<'_>, scope: &Scope) -> Result<Option<Expr>> {
     let mut calls =
         parts.group_keys(list, scope).into_iter().filter(|key| called_name(key).as_deref() == Some(GAPFILL));
@@ -44,7 +46,7 @@ fn refuse_calls(expr: &Expr) -> Result<()> {
         Some(name @ (GAPFILL | "locf" | "interpolate")) => {
             let error = error!(FeatureNotSupported, "{name} is not allowed here");
             let hint = format!(
-                "GROUP BY must have the call of {GAPFILL} as a key, and locf and interpolate cannot be nested."
+                "{GAPFILL} must be a GROUP BY key, and calls of locf and interpolate cannot be nested."
             );
             std::ops::ControlFlow::Break(placed(error.with_hint(hint), part))
         }
@@ -66,11 +68,11 @@ fn list_arguments(call: &Expr) -> Vec<(Option<String>, &FunctionArgExpr)> {
     arguments.collect()
 }
 
-/// Puts the arguments of a call in the order of `parameters`. Those behind the `required` ones default to NULL.
+/// Orders the arguments of a call to match `parameters`. Arguments after the first `required` ones default to NULL.
 fn bind_arguments<const N: usize>(call: &Expr, parameters: [&str; N], required: usize) -> Result<[Expr; N]> {
     let usage = || {
         let name = called_name(call).unwrap_or_default();
-        placed(error!(UndefinedFunction, "the arguments of {name} are {}", parameters.join(", ")), call)
+        placed(error!(UndefinedFunction, "invalid arguments for function {name}, whose parameters are {}", parameters.join(", ")), call)
     };
     let mut bound = [const { None }; N];
     for (at, (name, argument)) in list_arguments(call).into_iter().enumerate() {
@@ -86,10 +88,11 @@ fn bind_arguments<const N: usize>(call: &Expr, parameters: [&str; N], required: 
     Ok(bound.map(|value| value.unwrap_or_else(build::null)))
 }
 
-/// Returns the call of `time_bucket`, and the constants of the fill: width, zone, start and finish.
+/// Returns the equivalent `time_bucket` call, and the constant arguments of the fill: width, time zone, start and
+/// finish.
 fn read_buckets(call: &Expr) -> Result<(Expr, [Expr; 4])> {
     let arguments = list_arguments(call);
-    // The third argument is a zone, unless it is the first of two bounds or starts with a digit.
+    // The third argument is a time zone, unless it is the first of two bounds or starts with a digit.
     let is_bound = |third: &Expr| {
         arguments.len() == 4 && arguments[3].0.is_none()
             || build::literal(third).is_some_and(|text| text.starts_with(|first: char| first.is_ascii_digit()))
@@ -109,7 +112,7 @@ fn read_buckets(call: &Expr) -> Result<(Expr, [Expr; 4])> {
     let constants = [width, zone, bound(start), bound(finish)];
     if !constants.iter().all(is_constant) {
         return Err(placed(
-            error!(InvalidParameterValue, "the width, zone, start and finish of {GAPFILL} must be constants"),
+            error!(InvalidParameterValue, "bucket width, time zone, start and finish of {GAPFILL} must be constants"),
             call,
         ));
     }
@@ -130,7 +133,8 @@ impl FilledColumns {
         Ok(self.columns.add(value))
     }
 
-    /// Returns the outer SELECT's expression for an aggregate, `locf` or `interpolate`.
+    /// Adds a filled column for an aggregate, `locf` or `interpolate`, and returns the outer SELECT's expression for
+    /// it.
     fn take(&mut self, call: &Expr) -> Option<Result<Expr>> {
         match called_name(call)?.as_str() {
             "locf" => Some(self.carry_forward(call)),
@@ -143,7 +147,7 @@ impl FilledColumns {
         let [value, earlier, flag] = bind_arguments(call, ["value", "prev", "treat_null_as_missing"], 1)?;
         let skips_nulls = flag == build::boolean(true);
         if !skips_nulls && flag != build::boolean(false) && flag != build::null() {
-            fail!(InvalidParameterValue, "treat_null_as_missing of locf must be the literal true or false");
+            fail!(InvalidParameterValue, "argument treat_null_as_missing of locf must be the literal true or false");
         }
         let value = self.add(value, GapFill::Previous { skips_nulls })?;
         if earlier == build::null() {
@@ -160,7 +164,7 @@ impl FilledColumns {
     fn interpolate(&mut self, call: &Expr) -> Result<Expr> {
         let [value, earlier, later] = bind_arguments(call, ["value", "prev", "next"], 1)?;
         if earlier != build::null() || later != build::null() {
-            let error = error!(FeatureNotSupported, "prev and next of interpolate are not supported");
+            let error = error!(FeatureNotSupported, "arguments prev and next of interpolate are not supported");
             return Err(placed(error.with_hint("Fill a wider range in a subquery, and filter its buckets."), call));
         }
         self.add(build::call(AS_INEXACT, vec![value]), GapFill::Linear)
@@ -168,7 +172,7 @@ impl FilledColumns {
 }
 
 impl Lowering<'_> {
-    /// Lowers a SELECT that groups by `call`: `parts` becomes the outer SELECT.
+    /// Lowers a SELECT that groups by the `time_bucket_gapfill` call `call`. `parts` becomes the outer SELECT.
     pub(super) fn fill_gaps(
         &mut self,
         call: &Expr,
@@ -207,7 +211,7 @@ impl Lowering<'_> {
         let mut buckets = level(groups.len());
         buckets.projection.extend(columns.iter().map(|(_, name)| build::named(build::column(name), name)));
         // Subqueries such as the `prev` of locf refer to the keys by their original names.
-        let item = scope.items.first().ok_or_else(|| error!(FeatureNotSupported, "{GAPFILL} needs a FROM"))?;
+        let item = scope.items.first().ok_or_else(|| error!(FeatureNotSupported, "{GAPFILL} requires a FROM clause"))?;
         for column in &item.columns {
             let is_column = |key| scope.resolve(key).is_some_and(|(_, found)| std::ptr::eq(found, column));
             buckets

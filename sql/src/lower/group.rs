@@ -1,8 +1,10 @@
-//! Aggregates beside plain columns: what TDengine allows and SQL does not.
+//! Lowers select lists that mix aggregates with ungrouped columns, which TDengine allows and standard SQL does not.
 //!
-//! Over a time series, a tag beside an aggregate is part of the group when the group is one table, and any other column
-//! beside exactly one selection function (`max`, `min`, `first`, `last`, `last_row`) is that of the chosen row: it
-//! becomes `__at_max(column, value, key)`. Start reading at [`Lowering::grouped`].
+//! Over a time series, a tag next to an aggregate is added to the group key if each group is a single table. Any other
+//! column is allowed next to exactly one selection function (`max`, `min`, `first`, `last` or `last_row`) and takes its
+//! value from the selected row. Such a *companion* column becomes, for example, `__at_max(column, value, key)`.
+//!
+//! Start reading at [`Lowering::grouped`].
 
 use std::collections::HashSet;
 use std::ops::ControlFlow;
@@ -24,18 +26,19 @@ use syntax::build::folded;
 use syntax::parser::markers::Windowing;
 use syntax::visit::{Visit, Visitor};
 
-/// The groups of one SELECT and what stands beside its aggregates.
+/// The grouping keys of one SELECT, and the information needed to resolve ungrouped columns next to its aggregates.
 pub(super) struct Aggregation<'s> {
     scope: &'s Scope,
-    /// What is grouped by; tags that are read join it.
+    /// The grouping keys. Tags that the query reads are added to them.
     pub(super) groups: Vec<Expr>,
-    /// Each group is one table.
+    /// Whether each group is a single table.
     by_table: bool,
-    /// The one selection function of the list.
+    /// The selection function of the select list, if there is exactly one.
     selection: Option<Expr>,
 }
 
 impl<'s> Aggregation<'s> {
+    /// Analyzes a SELECT that groups by `groups`, and finds the selection function in its select list.
     pub(super) fn new(scope: &'s Scope, groups: Vec<Expr>, list: &[Listed]) -> Result<Self> {
         let tbname = |expr: &Expr| scope.resolve(expr).is_some_and(|(_, column)| column.name == "tbname");
         let single =
@@ -47,19 +50,19 @@ impl<'s> Aggregation<'s> {
                 selections.push(call);
             }
         }
-        // Several LAST_ROWs are of one row.
+        // All LAST_ROW calls select the same row.
         let same = selections.iter().all(|call| picker(call) == Some("__at_last_row"));
         let selection = if selections.len() == 1 || same { selections.pop() } else { None };
         Ok(Self { scope, groups, by_table, selection })
     }
 
-    /// The place of `expr` among the groups.
+    /// Returns the position of `expr` among the grouping keys.
     pub(super) fn group(&self, expr: &Expr) -> Option<usize> {
         let wanted = self.canonical(expr);
         self.groups.iter().position(|group| self.canonical(group) == wanted)
     }
 
-    /// Whether two expressions are the same column.
+    /// Returns whether two expressions refer to the same column.
     pub(super) fn same(&self, left: &Expr, right: &Expr) -> bool {
         self.canonical(left) == self.canonical(right)
     }
@@ -71,17 +74,20 @@ impl<'s> Aggregation<'s> {
         }
     }
 
-    /// Makes the plain columns beside aggregates in `expr` legal.
+    /// Makes the ungrouped columns in `expr` valid SQL. Each becomes a grouping key, or takes its value from the row of
+    /// the selection function.
     pub(super) fn complete(&mut self, expr: &mut Expr) -> Result<()> {
         self.stand_ins(expr, &mut |_, companion| companion, false)
     }
 
-    /// `expr`, which aggregates nothing, over the grouped rows: groups become `_p0 …`, companions what `take` gives.
+    /// Rewrites `expr`, which contains no aggregates, to read the grouped rows. Grouping keys become `_p0 …`, and each
+    /// companion column becomes the result of `take`.
     pub(super) fn references(&mut self, expr: &mut Expr, take: &mut dyn FnMut(Expr) -> Expr) -> Result<()> {
         self.stand_ins(expr, &mut |_, companion| take(companion), true)
     }
 
-    /// Replaces groups (where `outer`) and companions. Aggregates and what is named with `_` are left alone.
+    /// Replaces companion columns in `expr`, and also grouping keys if `outer` is set. Aggregates and generated
+    /// columns, whose names start with `_`, are left alone.
     fn stand_ins(&mut self, expr: &mut Expr, take: &mut dyn FnMut(&Self, Expr) -> Expr, outer: bool) -> Result<()> {
         let mut made: Vec<(Expr, Expr)> = Vec::new();
         for column in self.free_columns(expr) {
@@ -119,7 +125,7 @@ impl<'s> Aggregation<'s> {
         Ok(())
     }
 
-    /// Columns of `expr` that are in no aggregate and no group.
+    /// Returns the columns of `expr` that are neither inside an aggregate nor part of a grouping key.
     pub(super) fn free_columns(&self, expr: &Expr) -> Vec<Expr> {
         let mut rest = expr.clone();
         replace(&mut rest, &|candidate| {
@@ -128,14 +134,14 @@ impl<'s> Aggregation<'s> {
         columns_in(&rest)
     }
 
-    /// The same for all rows of a group.
+    /// Returns whether a column has the same value in all rows of a group.
     fn is_fixed(&self, item: &Item, column: &Column) -> bool {
         let ours = item.relation.is_some();
         ours && self.by_table && (column.class == Class::Tag || column.name == "tbname")
     }
 }
 
-/// The value of `column` in the row that a selection function chose.
+/// Returns an aggregate that yields the value of `column` in the row that the function `selection` selects.
 pub(super) fn companion(selection: &Expr, column: &Expr, scope: &Scope) -> Option<Expr> {
     let Expr::Function(function) = selection else { return None };
     let name = picker(selection)?;
@@ -149,7 +155,7 @@ pub(super) fn companion(selection: &Expr, column: &Expr, scope: &Scope) -> Optio
     Some(Expr::Function(call))
 }
 
-/// `expr` without SPREAD and ELAPSED: the MAX and MIN in them choose no row.
+/// Returns `expr` without its SPREAD and ELAPSED calls. The MAX and MIN inside them do not select a row.
 fn without_spans(expr: &Expr) -> Expr {
     let mut rest = expr.clone();
     replace(&mut rest, &|candidate| {
@@ -159,7 +165,7 @@ fn without_spans(expr: &Expr) -> Expr {
     rest
 }
 
-/// The function that gives a companion of a selection function.
+/// Returns the name of the aggregate that reads a companion column for the selection function `call`.
 fn picker(call: &Expr) -> Option<&'static str> {
     let Expr::Function(function) = call else { return None };
     let count = plain_args(function)?.len();
@@ -174,7 +180,8 @@ fn picker(call: &Expr) -> Option<&'static str> {
 }
 
 impl Lowering<'_> {
-    /// A SELECT without INTERVAL: groups and companions. PARTITION BY beside aggregates is GROUP BY.
+    /// Lowers the grouping keys and companion columns of a SELECT without INTERVAL. With aggregates, PARTITION BY acts
+    /// as GROUP BY.
     pub(super) fn grouped(
         &mut self,
         list: &mut [Listed],
@@ -218,7 +225,7 @@ impl Lowering<'_> {
             if !named && contains_aggregate(expr) {
                 aggregation.complete(expr)?;
             } else if self.context.tdengine_functions && aggregation.free_columns(expr).iter().any(is_of_rows) {
-                // A single row is in any order.
+                // The result is a single row, so the sort key does not matter.
                 if known == 0 {
                     *expr = build::number(1);
                 } else {
@@ -237,7 +244,8 @@ impl Lowering<'_> {
         Ok(())
     }
 
-    /// Applies LIMIT inside each partition and SLIMIT to the partitions. With SLIMIT, or TDengine's results, groups count as partitions.
+    /// Applies LIMIT within each partition, and SLIMIT to the partitions. With SLIMIT or `results = 'tdengine'`, groups
+    /// count as partitions.
     pub(super) fn sliced(
         &mut self,
         list: &[Listed],
@@ -269,7 +277,8 @@ impl Lowering<'_> {
     }
 }
 
-/// `GROUP BY ()`, and HAVING without GROUP BY, make one group of all rows. DataFusion does that only for an aggregate.
+/// Makes all rows form one group for `GROUP BY ()` and for HAVING without GROUP BY. DataFusion does so only if the
+/// query has an aggregate.
 fn force_single_group(list: &[Listed], parts: &mut Parts<'_>) {
     let GroupByExpr::Expressions(keys, _) = &mut parts.select.group_by else { return };
     let is_grouped = !keys.is_empty() || parts.select.having.is_some();
@@ -289,11 +298,13 @@ fn has_aggregates(list: &[Listed], parts: &mut Parts<'_>) -> bool {
         || parts.order_exprs().into_iter().any(|expr| contains_aggregate(expr))
 }
 
+/// Returns whether a GROUP BY key is ROLLUP, CUBE or GROUPING SETS.
 pub(super) fn is_grouping_set(key: &Expr) -> bool {
     matches!(key, Expr::Rollup(_) | Expr::Cube(_) | Expr::GroupingSets(_))
 }
 
-/// In `SELECT i a, i b … GROUP BY a, ROLLUP (b)` two columns are the same, and one of them has subtotals.
+/// Makes duplicate select list expressions distinct. In `SELECT i a, i b … GROUP BY a, ROLLUP (b)`, both columns are
+/// the same expression, but only one has subtotals.
 fn tell_apart(list: &mut [Listed]) {
     for at in 1..list.len() {
         let (before, rest) = list.split_at_mut(at);
@@ -304,7 +315,8 @@ fn tell_apart(list: &mut [Listed]) {
     }
 }
 
-/// `_qstart` and the like outside windows; `time` makes an expression that may stand there of the key.
+/// Replaces `_qstart` and the other query range pseudo-columns in a query without windows. `time` converts the key
+/// column to an expression that is valid in the select list.
 fn range_columns(list: &mut [Listed], parts: &mut Parts<'_>, scope: &Scope, time: &dyn Fn(Expr) -> Expr) -> Result<()> {
     let selection = parts.select.selection.clone();
     let mut exprs: Vec<&mut Expr> = list.iter_mut().map(|listed| &mut listed.expr).collect();
@@ -324,7 +336,7 @@ fn range_columns(list: &mut [Listed], parts: &mut Parts<'_>, scope: &Scope, time
     Ok(())
 }
 
-/// A GROUP BY key: a position or alias of the list is what stands there.
+/// Resolves a GROUP BY key. A position or an alias is replaced with the select list expression that it refers to.
 pub(super) fn spelled(key: &Expr, list: &[Listed], scope: &Scope) -> Expr {
     let found = match key {
         Expr::Value(value) => {
@@ -340,7 +352,7 @@ pub(super) fn spelled(key: &Expr, list: &[Listed], scope: &Scope) -> Expr {
     found.map_or_else(|| key.clone(), |listed| listed.expr.clone())
 }
 
-/// Whether `name` is an aggregate: DataFusion's and ours.
+/// Returns whether `name` is an aggregate function, either DataFusion's or ours.
 pub(super) fn is_aggregate_name(name: &str) -> bool {
     static NAMES: OnceLock<HashSet<String>> = OnceLock::new();
     let names = NAMES.get_or_init(|| {
@@ -352,19 +364,20 @@ pub(super) fn is_aggregate_name(name: &str) -> bool {
     names.contains(name)
 }
 
-/// Whether `expr` itself is a call of an aggregate, not over a window.
+/// Returns whether `expr` itself is an aggregate call without OVER.
 pub(super) fn is_aggregate(expr: &Expr) -> bool {
     let Expr::Function(function) = expr else { return false };
     function.over.is_none() && name_of(function).is_some_and(|name| is_aggregate_name(&name))
 }
 
-/// Whether `expr` aggregates, outside subqueries.
+/// Returns whether `expr` contains an aggregate call outside of its subqueries.
 pub(super) fn contains_aggregate(expr: &Expr) -> bool {
     !aggregates_in(expr).is_empty()
 }
 
-/// The calls of aggregates in `expr`, outermost only, not those in subqueries.
+/// Returns the outermost aggregate calls in `expr`, excluding those in subqueries.
 pub(super) fn aggregates_in(expr: &Expr) -> Vec<Expr> {
+    /// A visitor that collects the outermost aggregate calls.
     #[derive(Default)]
     struct Calls {
         found: Vec<Expr>,

@@ -1,6 +1,7 @@
-//! `histogram(x, kind, bins, normalized)`: an aggregate that gives one row for each bin.
+//! Lowers `histogram(x, kind, bins, normalized)`, an aggregate that returns one row for each bin.
 //!
-//! The aggregate itself gives a list. Three SELECTs around it number its rows, unnest the lists, and restore the order.
+//! The underlying aggregate returns a list. Three SELECTs around it number its rows, unnest the lists and restore the
+//! order.
 
 use model::{Result, error, fail};
 use sqlparser::ast::{Expr, OrderBy, OrderByKind, Query, Select, SelectItem};
@@ -14,7 +15,7 @@ use syntax::parser::markers::Markers;
 const ROW: &str = "_row";
 const BIN: &str = "_bin";
 
-/// Rewrites a SELECT that has `histogram` in its list, before it is lowered.
+/// Rewrites a SELECT that has `histogram` in its select list. Must run before the SELECT is lowered.
 pub(super) fn unnest_bins(select: &mut Select, order_by: &mut Option<OrderBy>, has_limit: bool) -> Result<()> {
     let found = select.projection.iter_mut().enumerate().find_map(|(at, item)| match item {
         SelectItem::ExprWithAlias { expr, .. } if called_name(expr).as_deref() == Some("histogram") => Some((at, expr)),
@@ -26,14 +27,14 @@ pub(super) fn unnest_bins(select: &mut Select, order_by: &mut Option<OrderBy>, h
         SelectItem::ExprWithAlias { expr, alias } if called_name(expr).as_deref() != Some("histogram") => {
             Ok(alias.value.clone())
         }
-        _ => Err(error!(FeatureNotSupported, "histogram is not supported beside {item}")),
+        _ => Err(error!(FeatureNotSupported, "histogram cannot be used together with {item}")),
     };
     let names = select.projection.iter().map(name).collect::<Result<Vec<_>>>()?;
     if has_limit
         && order_by.is_none()
         && Markers::take(&mut select.clone()).is_some_and(|clauses| !clauses.partition.is_empty())
     {
-        fail!(FeatureNotSupported, "LIMIT inside each partition is not supported beside histogram");
+        fail!(FeatureNotSupported, "histogram cannot be used with a LIMIT that applies to each partition");
     }
     let read = |query: Query| {
         let projection = names.iter().map(|name| build::named(build::column(name), name)).collect();
@@ -54,10 +55,10 @@ pub(super) fn unnest_bins(select: &mut Select, order_by: &mut Option<OrderBy>, h
     Ok(())
 }
 
-/// Checks the arguments, replaces the call by the aggregate, and returns the number of bins.
+/// Checks the arguments, replaces the call with the list-valued aggregate, and returns the number of bins.
 fn lower_call(call: &mut Expr) -> Result<usize> {
     let usage = || {
-        error!(InvalidParameterValue, "histogram takes a number and three literals")
+        error!(InvalidParameterValue, "histogram requires a numeric argument followed by three literals")
             .with_hint("For example: histogram(v, 'user_input', '[0, 5, 15]', 0).")
     };
     let Expr::Function(function) = &*call else { return Err(usage()) };

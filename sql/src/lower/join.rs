@@ -1,4 +1,4 @@
-//! One join of a FROM: its condition, the columns that it makes one, and what is left of its sides.
+//! Lowers one join in FROM: its condition, the columns that USING or NATURAL merges, and the sides that remain visible.
 
 use model::{Result, fail};
 use sqlparser::ast::{BinaryOperator, Expr, Join, JoinConstraint, JoinOperator, ObjectName, ObjectNamePart};
@@ -10,7 +10,7 @@ use syntax::build::parts_of;
 use syntax::parser::markers::Nearest;
 
 impl Lowering<'_> {
-    /// Lowers the condition of a join whose right side has just come into the scope.
+    /// Lowers the condition of a join whose right side has just been added to `scope`.
     pub(super) fn constraint(&mut self, join: &mut Join, env: &Env, scope: &mut Scope, left: Left) -> Result<()> {
         let kind = join.join_operator.clone();
         let (first, before) = left.items;
@@ -56,7 +56,7 @@ impl Lowering<'_> {
                 }
             }
             JoinConstraint::Natural => {
-                // Hidden columns have the same names everywhere, so NATURAL is spelled out over the visible ones.
+                // Hidden columns have the same names in all tables, so expand NATURAL over the visible columns only.
                 let own: Vec<_> = scope.items[first..before].iter().flat_map(|item| &item.columns).cloned().collect();
                 let right = scope.items[before..].iter().flat_map(|item| &item.columns);
                 let shared = right.filter(|c| c.starred && own.iter().any(|l| l.starred && l.name == c.name));
@@ -81,8 +81,8 @@ impl Lowering<'_> {
     }
 }
 
-/// Merges columns of both sides of a join. The condition, if one of them is merged for the second time: DataFusion would
-/// compare the column of the first table only.
+/// Merges the columns `names` of both sides of a join. Returns an explicit join condition if a column is merged for the
+/// second time, because DataFusion would compare only the first table's column.
 fn merge_all(names: &[String], scope: &mut Scope, left: Left, join: &JoinOperator) -> Result<Option<Expr>> {
     let (mut pairs, mut again) = (Vec::new(), false);
     for (at, name) in names.iter().enumerate() {

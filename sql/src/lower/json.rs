@@ -1,8 +1,8 @@
-//! Fields of JSON tags and columns: `j->'key'`, `j->>'key'`, `j CONTAINS 'key'`.
+//! Lowers access to the fields of JSON tags and columns: `j->'key'`, `j->>'key'` and `j CONTAINS 'key'`.
 //!
-//! TDengine compares a field by what stands beside it: with a string if it is one, with a number if it is one. So the
-//! comparison says which of [`crate::functions::pg`]'s functions takes the field out. Where both sides turn out to be jsonb,
-//! the planner compares them as PostgreSQL does.
+//! In TDengine, the other operand of a comparison determines whether a field is read as a string or as a number. The
+//! comparison therefore selects the function of [`crate::functions::pg`] that extracts the field. If both operands turn
+//! out to be `jsonb`, the planner compares them as PostgreSQL does.
 
 mod records;
 
@@ -11,7 +11,8 @@ use sqlparser::ast::{BinaryOperator, Expr, UnaryOperator, Value};
 use super::walk::{name_of, plain_args};
 use syntax::build;
 
-/// What stands for `expr`, whose parts are done.
+/// Returns the replacement for a JSON field access or comparison, or `None` for other expressions. The subexpressions
+/// must be lowered already.
 pub(super) fn replacement(expr: &Expr) -> Option<Expr> {
     match expr {
         Expr::BinaryOp { left, op, right } => {
@@ -50,7 +51,7 @@ fn compared(left: &Expr, op: &BinaryOperator, right: &Expr) -> Option<Expr> {
     Some(Expr::BinaryOp { left: side(new_left, left), op: op.clone(), right: side(new_right, right) })
 }
 
-/// The function that takes a field out to stand beside `other`.
+/// Returns the function that extracts a JSON field in the right type for a comparison with `other`.
 fn function(other: &Expr) -> &'static str {
     match other {
         Expr::Nested(inner) => function(inner),
@@ -65,7 +66,7 @@ fn function(other: &Expr) -> &'static str {
     }
 }
 
-/// `j->'key'` taken out by another function.
+/// Rewrites `j->'key'` to extract the field with the function `with`. Returns `None` for other expressions.
 fn taken(expr: &Expr, with: &str) -> Option<Expr> {
     let inner = match expr {
         Expr::Nested(inner) => return taken(inner, with),

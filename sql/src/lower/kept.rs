@@ -1,7 +1,8 @@
-//! The order of a subquery in FROM, a view or a CTE, which PostgreSQL's rows keep on their way up.
+//! Preserves the order of a subquery in FROM, a view or a CTE in the query that reads it, as PostgreSQL does.
 //!
-//! DataFusion's rows have no order but one that is asked for. So a query that is read as a table says by which of its columns
-//! it is sorted ([`Lowering::source`]), and what reads it and nothing else asks for the same ([`keep`]).
+//! DataFusion guarantees an order only where one is requested. A query that is read as a table therefore reports the
+//! columns by which it is sorted ([`Lowering::source`]). A SELECT that reads only that table requests the same order
+//! ([`keep`]).
 
 use std::ops::ControlFlow;
 
@@ -23,13 +24,13 @@ use syntax::build::folded;
 use syntax::parser::markers::Windowing;
 use syntax::visit::{VisitMut, VisitorMut};
 
-/// What a column does for the order of the rows.
+/// The role of an output column in the sort order of a subquery.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct Sorted {
-    /// Its place in ORDER BY.
+    /// The column's position in ORDER BY.
     at: usize,
     options: OrderByOptions,
-    /// Whether it is there for nothing else.
+    /// Whether the column was added only to carry the order.
     pub(super) hidden: bool,
 }
 
@@ -40,11 +41,11 @@ impl Sorted {
     }
 }
 
-/// The place of a column that was made for an order which cannot be told after all.
+/// The position of a column that was added for an order which could not be expressed after all.
 const NOWHERE: usize = usize::MAX;
 
 impl Lowering<'_> {
-    /// Lowers a query that is read as a table.
+    /// Lowers a query that is read as a table, and records its sort order in the output columns.
     pub(super) fn source(&mut self, query: &mut Query, env: &Env) -> Result<Vec<Out>> {
         let mut outs = self.query(query, env)?;
         let Some(OrderBy { kind: OrderByKind::Expressions(order), .. }) = &query.order_by else { return Ok(outs) };
@@ -53,7 +54,7 @@ impl Lowering<'_> {
         for (at, (by, place)) in order.iter().zip(places.unwrap_or_default()).enumerate() {
             let out = &mut outs[place];
             let hidden = out.sorted.is_some_and(|sorted| sorted.hidden);
-            // A column that is there twice sorts by its first place.
+            // A column that appears twice in ORDER BY keeps its first position.
             if out.sorted.is_none_or(|sorted| sorted.at == NOWHERE) {
                 out.sorted = Some(Sorted { at, options: by.options, hidden });
             }
@@ -61,7 +62,8 @@ impl Lowering<'_> {
         Ok(outs)
     }
 
-    /// The output that a key of ORDER BY is; one more, if it is none yet and there may be one.
+    /// Returns the position of the output column that an ORDER BY key refers to. If there is none, adds a hidden column
+    /// where that is possible.
     fn place(&mut self, key: &Expr, body: &mut SetExpr, outs: &mut Vec<Out>) -> Option<usize> {
         match key {
             Expr::Value(value) => return value.value.to_string().parse::<usize>().ok()?.checked_sub(1),
@@ -87,14 +89,14 @@ impl Lowering<'_> {
         let name = self.unique("order");
         select.projection.push(build::named(key.clone(), &name));
         let sorted = Some(Sorted { at: NOWHERE, options: OrderByOptions::default(), hidden: true });
-        // Windows have a time even where the list does not show it.
+        // A window query has a time column even if its select list omits it.
         let time = !outs.iter().any(|out| out.time) && [START, FIRST].iter().any(|start| *key == build::column(start));
         outs.push(Out { name, key: false, time, nchar: false, sorted });
         Some(outs.len() - 1)
     }
 }
 
-/// Has a SELECT over one sorted query go through its rows in their order.
+/// Makes a SELECT over a single sorted subquery process and return rows in the order of that subquery.
 pub(super) fn keep(list: &mut [Listed], parts: &mut Parts<'_>, windowing: &Windowing, scope: &Scope) {
     let [item] = scope.items.as_slice() else { return };
     let mut sorted: Vec<_> = item
@@ -127,7 +129,7 @@ pub(super) fn keep(list: &mut [Listed], parts: &mut Parts<'_>, windowing: &Windo
     }
 }
 
-/// Gives an order to the functions that go by one and say none.
+/// A visitor that adds an ORDER BY to order-sensitive function calls that have none.
 struct Ordered {
     order: Vec<OrderByExpr>,
     depth: usize,
@@ -160,7 +162,7 @@ impl Ordered {
     fn order(&self, function: &mut Function) {
         let name = name_of(function).unwrap_or_default();
         match (&mut function.over, &mut function.args) {
-            // Of others an order would change the frame, and with it what they are.
+            // For other window functions, adding an order would change the frame and thus the result.
             (Some(WindowType::WindowSpec(window)), _)
                 if window.order_by.is_empty() && matches!(name.as_str(), "row_number" | "ntile" | "lag" | "lead") =>
             {

@@ -1,10 +1,13 @@
-//! TDengine's SELECT as plain SQL: a rewriting of the AST that DataFusion's planner then reads.
+//! Lowers TDengine's SELECT to plain SQL, by rewriting the AST before DataFusion's planner reads it.
 //!
-//! Start reading at [`lower`]. Every SELECT at every depth is taken the same way ([`select`]): its tables get unique
-//! names, `*` becomes columns, pseudo-columns and TDengine's functions become what they mean, and every output gets the
-//! name that PostgreSQL gives it. Equal names are kept apart by a mark after `\u{1}` that the wire does not show.
+//! Every SELECT, at any depth, goes through the same steps ([`select`]). Its tables get unique names, `*` is expanded,
+//! pseudo-columns and TDengine's functions are replaced with equivalent expressions, and each output column gets the
+//! name that PostgreSQL would give it. Duplicate names get a suffix that starts with `\u{1}` and is not sent to
+//! clients.
 //!
-//! Pure: depends on the query, the resolved names and the [`PlanContext`].
+//! Lowering is a pure function of the query, the resolved names and the [`PlanContext`].
+//!
+//! Start reading at [`lower`].
 
 mod calls;
 mod dialect;
@@ -58,24 +61,25 @@ use scope::Item;
 
 use syntax::visit::{visit_expressions, visit_relations};
 
-/// The mark between a name and what keeps it apart from its twins.
+/// The character that separates a name from the suffix that makes it unique.
 pub const MARK: char = '\u{1}';
 
-/// What lowering gives.
+/// The result of lowering: a query in plain SQL, and the information needed to plan it.
 pub struct Lowered {
-    /// Plain SQL.
+    /// The query in plain SQL.
     pub query: Query,
-    /// Its tables by their unique names.
+    /// The tables that the query reads, by their unique names.
     pub tables: HashMap<String, Arc<dyn TableProvider>>,
-    /// What is to be filled: the derived tables of these names.
+    /// The FILL clauses, by the name of the derived table to which each applies.
     pub fills: HashMap<String, FillSpec>,
 }
 
-/// Makes plain SQL of `query`.
+/// Lowers `query` to plain SQL.
 ///
 /// # Errors
 ///
-/// 42P01 for a table that does not exist, 0A000 for a clause that is not supported, and what each clause refuses.
+/// 42P01 if a table does not exist, and 0A000 if a clause is not supported. Each clause can also fail with its own
+/// errors.
 pub fn lower(query: &Query, names: &Names, context: &PlanContext, catalogs: &Arc<CatalogContext>) -> Result<Lowered> {
     let mut query = query.clone();
     let plane = &catalogs.plane;
@@ -102,7 +106,7 @@ pub fn lower(query: &Query, names: &Names, context: &PlanContext, catalogs: &Arc
     Ok(Lowered { query, tables, fills: lowering.fills })
 }
 
-/// Names every output as PostgreSQL does, and then says in DataFusion's words what it would not understand.
+/// Names every output column as PostgreSQL does, and then rewrites syntax that DataFusion does not support.
 fn prepare(query: &mut Query, context: &PlanContext) -> Result<()> {
     if context.tdengine_functions {
         dialect::spread(query);
@@ -121,53 +125,53 @@ fn prepare(query: &mut Query, context: &PlanContext) -> Result<()> {
 /// One output column of a query.
 #[derive(Clone, Debug, PartialEq)]
 struct Out {
-    /// Its name in the plan.
+    /// The column's name in the plan.
     name: String,
-    /// Whether it is the time of its row: windows and FIRST over a subquery go by it.
+    /// Whether the column is the timestamp key of its row. Windows and FIRST over a subquery order by it.
     key: bool,
-    /// Whether it is a time at all: windows go by it if it is the only one.
+    /// Whether the column is a timestamp. Windows order by it if it is the only timestamp column.
     time: bool,
-    /// Whether it is an NCHAR.
+    /// Whether the column has type NCHAR.
     nchar: bool,
-    /// What it does for the order of the rows.
+    /// The column's role in the sort order of the rows, if any.
     sorted: Option<Sorted>,
 }
 
-/// What surrounds a query.
+/// The context in which a query resolves table names.
 #[derive(Clone, Debug)]
 struct Env {
-    /// The current database there.
+    /// The database of unqualified table names.
     database: String,
-    /// CTEs in sight, the innermost last.
+    /// The visible CTEs, with the innermost last.
     ctes: Vec<Known>,
 }
 
-/// A CTE in sight.
+/// A CTE that the current query can refer to.
 #[derive(Clone, Debug)]
 struct Known {
     name: String,
-    /// Its name in the plan.
+    /// The CTE's name in the plan.
     called: String,
     outs: Vec<Out>,
 }
 
-/// One lowering.
+/// The state of lowering one query, including its subqueries and views.
 struct Lowering<'a> {
     names: &'a Names,
     context: &'a PlanContext,
     catalogs: &'a Arc<CatalogContext>,
     plane: &'a Arc<dyn DataPlane>,
     tables: HashMap<String, Arc<dyn TableProvider>>,
-    /// Tables that are ours: how they are read may still change.
+    /// The tables that are stored in vgroups. Lowering may still change how they are scanned.
     ours: HashMap<String, RelationTable>,
     fills: HashMap<String, FillSpec>,
-    /// For unique names.
+    /// The counter for generating unique names.
     counter: usize,
-    /// Depth of views inside views.
+    /// The current nesting depth of views.
     views: usize,
-    /// The number of time series that the query has named so far.
+    /// The number of time series that the query has referred to so far.
     time_series: usize,
-    /// Whether a column named `today` was seen. If not, that name calls the function.
+    /// Whether a column named `today` was seen. Otherwise that name is a function call.
     has_today_column: bool,
 }
 
@@ -179,14 +183,14 @@ impl Lowering<'_> {
         format!("{stem}#{}", self.counter)
     }
 
-    /// Makes a table in the plan give one row per child, without reading rows.
+    /// Makes the scan of `table` return one row per child table, without reading any data rows.
     fn tags_scan(&mut self, table: &str) {
         if let Some(own) = self.ours.remove(table) {
             self.ours.insert(table.to_owned(), own.with_tags_only());
         }
     }
 
-    /// Lowers a query in place and says what it gives.
+    /// Lowers a query in place and returns its output columns.
     fn query(&mut self, query: &mut Query, outer: &Env) -> Result<Vec<Out>> {
         let mut env = outer.clone();
         if let Some(with) = &mut query.with {
@@ -243,7 +247,7 @@ impl Lowering<'_> {
         }
     }
 
-    /// Lowers a set operation with those of its kind to the left of it.
+    /// Lowers a set operation, together with the chain of operations of the same kind on its left.
     fn sides(&mut self, body: &mut SetExpr, env: &Env) -> Result<Vec<Out>> {
         let mut chain = sets::Chain::of(std::mem::replace(body, nothing()));
         let (first, others) = chain.sides.split_at_mut(1);
@@ -267,7 +271,7 @@ impl Lowering<'_> {
         }
         if recursive && is_recursive(&cte.query) {
             check_recursion(&cte.query, &name)?;
-            // What the recursion sees is the shape of the first arm.
+            // The recursive term sees the columns of the non-recursive term.
             let mut first = cte.query.clone();
             if let SetExpr::SetOperation { left, .. } = first.body.as_ref() {
                 first.body = left.clone();
@@ -281,10 +285,10 @@ impl Lowering<'_> {
         Ok(Known { name, called, outs })
     }
 
-    /// Lowers the query of a view as if it stood in the view's own database.
+    /// Lowers the query of a view, resolving its names in the view's own database.
     fn view(&mut self, database: &str, query: &Query) -> Result<(Query, Vec<Out>)> {
         if self.views == VIEW_DEPTH_MAX {
-            fail!(StatementTooComplex, "views inside views go deeper than {VIEW_DEPTH_MAX} levels");
+            fail!(StatementTooComplex, "views are nested more than {VIEW_DEPTH_MAX} levels deep");
         }
         self.views += 1;
         let mut query = query.clone();
@@ -295,7 +299,7 @@ impl Lowering<'_> {
     }
 }
 
-/// What stands in for a body that was taken out of the tree.
+/// Returns a placeholder for a query body that is moved out of the AST.
 fn nothing() -> SetExpr {
     SetExpr::Select(Box::new(build::empty_select()))
 }
@@ -304,7 +308,7 @@ fn is_recursive(query: &Query) -> bool {
     matches!(query.body.as_ref(), SetExpr::SetOperation { op: SetOperator::Union, .. })
 }
 
-/// Whether a query may give other rows when it runs again.
+/// Returns whether a query may return different rows when it runs again.
 fn is_volatile(query: &Query) -> bool {
     const NAMES: [&str; 8] =
         ["random", "rand", "sample", "uuid", "gen_random_uuid", "clock_timestamp", "timeofday", "pg_sleep"];
@@ -317,7 +321,8 @@ fn is_volatile(query: &Query) -> bool {
     volatile.is_break()
 }
 
-/// 0A000 for clauses behind a recursion, which would be for all of its rows: there may be no end of them.
+/// Rejects ORDER BY, OFFSET, LIMIT and row locks on a recursive query with 0A000. They would apply to all its rows,
+/// which may be infinite.
 fn check_recursion(query: &Query, name: &str) -> Result<()> {
     let itself = |of: &ObjectName| match parts_of(of).as_slice() {
         [of] if of == name => ControlFlow::Break(()),
@@ -337,13 +342,14 @@ fn check_recursion(query: &Query, name: &str) -> Result<()> {
     match clauses.into_iter().find(|(_, there)| *there) {
         Some((clause, _)) if visit_relations(query, itself).is_break() => {
             let error = error!(FeatureNotSupported, "{clause} in a recursive query is not implemented");
-            Err(error.with_hint("Put it behind the SELECT that reads the recursive query."))
+            Err(error.with_hint("Move the clause to the SELECT that reads the recursive query."))
         }
         _ => Ok(()),
     }
 }
 
-/// The outputs under the names that an alias gives them. It may name the first ones only; then it names all of them.
+/// Renames the output columns according to the column list of `alias`. If that list is shorter than the output, it is
+/// extended with the remaining names.
 fn renamed(mut outs: Vec<Out>, alias: &mut TableAlias) -> Result<Vec<Out>> {
     if alias.columns.len() > outs.len() {
         let (has, given) = (outs.len(), alias.columns.len());
@@ -364,7 +370,7 @@ fn renamed(mut outs: Vec<Out>, alias: &mut TableAlias) -> Result<Vec<Out>> {
     Ok(outs)
 }
 
-/// The outputs as a table in FROM.
+/// Builds a FROM item from the output columns of a query.
 fn item_of(qualifier: String, outs: &[Out]) -> Item {
     let columns = outs.iter().map(|out| scope::Column {
         name: out.name.clone(),
@@ -377,7 +383,7 @@ fn item_of(qualifier: String, outs: &[Out]) -> Item {
     Item { qualifier, database: None, columns: columns.collect(), relation: None, oid: None, optional: false }
 }
 
-/// Whether a SELECT has GROUP BY.
+/// Returns whether a SELECT has a GROUP BY clause.
 fn has_group_by(select: &Select) -> bool {
     match &select.group_by {
         sqlparser::ast::GroupByExpr::All(_) => true,

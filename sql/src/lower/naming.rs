@@ -1,4 +1,4 @@
-//! The name that PostgreSQL gives a column that has no alias (its `FigureColname`).
+//! Chooses the name of an output column that has no alias, following PostgreSQL's `FigureColname`.
 
 use std::ops::ControlFlow;
 
@@ -11,12 +11,13 @@ use super::expand::is_expanded;
 use syntax::build::folded;
 use syntax::visit::{VisitMut, VisitorMut};
 
-/// The name of an output without alias.
+/// Returns the name that PostgreSQL gives an output column without an alias.
 pub(super) fn name_of(expr: &Expr) -> String {
     figure(expr).map_or_else(|| "?column?".to_owned(), |(name, _)| name)
 }
 
-/// A name and how much it weighs: 2 wins over the type of a cast around it, 1 does not.
+/// Returns a candidate column name and its strength. A name of strength 2 takes precedence over the type name of an
+/// enclosing cast; one of strength 1 does not.
 fn figure(expr: &Expr) -> Option<(String, u8)> {
     let strong = |name: &str| Some((name.to_owned(), 2));
     match expr {
@@ -75,7 +76,7 @@ fn last_of(name: &ObjectName) -> String {
     name.0.last().and_then(|part| part.as_ident()).map_or_else(String::new, folded)
 }
 
-/// `pg_type.typname` of a type as written.
+/// Returns the `pg_type.typname` for a type as it is written in SQL.
 fn type_name(data_type: &DataType) -> String {
     let name = match data_type {
         DataType::Int(_) | DataType::Integer(_) | DataType::Int4(_) => "int4",
@@ -108,10 +109,11 @@ fn type_name(data_type: &DataType) -> String {
     name.to_owned()
 }
 
-/// Gives every output of every SELECT inside `query` the name that it has without an alias.
+/// Gives an explicit, unique alias to every output column of every SELECT in `query`.
 ///
-/// Calls such as `last(*)` stay: they are several columns.
+/// Calls such as `last(*)` are skipped, because they expand to several columns.
 pub(super) fn name_all(query: &mut Query) {
+    /// A visitor that names the output columns of each SELECT.
     struct Namer;
     impl VisitorMut for Namer {
         type Break = ();
@@ -133,12 +135,12 @@ pub(super) fn name_all(query: &mut Query) {
     let _ = query.visit(&mut Namer);
 }
 
-/// Keeps equal names apart: the first keeps its name, later ones get a mark and a number.
+/// Makes duplicate names unique. The first occurrence keeps its name, and later ones get a marker and a number.
 #[derive(Default)]
 pub(super) struct Unique(std::collections::HashMap<String, usize>);
 
 impl Unique {
-    /// `name`, marked if it was taken.
+    /// Returns `name`, with a suffix if it has been used before.
     pub(super) fn take(&mut self, name: &str) -> String {
         let shown = crate::error::shown(name);
         let count = self.0.entry(shown.to_owned()).or_insert(0);
@@ -147,7 +149,7 @@ impl Unique {
     }
 }
 
-/// An alias as an identifier that is taken as it is.
+/// Returns an alias as a quoted identifier, which is not case-folded.
 pub(super) fn alias(name: &str) -> Ident {
     Ident::with_quote('"', name)
 }

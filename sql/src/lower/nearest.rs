@@ -1,5 +1,8 @@
-//! ASOF and WINDOW joins: which times are compared and how, in whichever spelling. What comes of it is an outer join on equal keys
-//! and [`NEAREST`]. Start reading at [`Lowering::nearest`].
+//! Lowers ASOF and WINDOW joins in all their syntax variants, by determining which times are compared and how.
+//!
+//! The result is an outer join on equal keys, with a [`NEAREST`] marker call in its condition.
+//!
+//! Start reading at [`Lowering::nearest`].
 
 use model::{Result, error, fail};
 use sqlparser::ast::{BinaryOperator, Expr, GroupByExpr, JoinOperator};
@@ -14,25 +17,25 @@ use crate::functions::nearest::NEAREST;
 use syntax::build;
 use syntax::parser::markers::{Nearest, Spelling, Windowing};
 
-/// Most partners that JLIMIT may ask for.
+/// The maximum number of matches per row that JLIMIT allows.
 const LIMIT_MAX: u64 = 1024;
 
-/// What the rest of a SELECT must know of such a join.
+/// The information about an ASOF or WINDOW join that is needed to lower the rest of the SELECT.
 #[derive(Clone, Debug)]
 pub(super) struct Joined {
-    /// The first table of the side that is kept.
+    /// The index of the first table of the preserved side.
     kept: usize,
-    /// That side's keys, if it is a WINDOW join.
+    /// The join keys of the preserved side, if this is a WINDOW join.
     window: Option<Vec<Expr>>,
-    /// What rows with a partner satisfy, if the others are dropped.
+    /// The condition that only matched rows satisfy, if unmatched rows must be dropped.
     matched: Option<Expr>,
 }
 
-/// A comparison of the kept side with the other, in this order.
+/// A comparison with the preserved side's operand on the left and the other side's on the right.
 type Compared = (Expr, BinaryOperator, Expr);
 
 impl Lowering<'_> {
-    /// The condition that stands for the marker `at`.
+    /// Lowers an ASOF or WINDOW join. Returns the join condition that replaces the parser's marker `at`.
     pub(super) fn nearest(
         &mut self,
         mut join: Nearest,
@@ -78,7 +81,7 @@ impl Lowering<'_> {
 
 fn marker(join: &Nearest, (own, op, theirs): Compared) -> Result<Expr> {
     if join.limit > Some(LIMIT_MAX) {
-        fail!(InvalidParameterValue, "JLIMIT is a whole number from 0 to {LIMIT_MAX}");
+        fail!(InvalidParameterValue, "JLIMIT must be an integer from 0 to {LIMIT_MAX}");
     }
     let asof = join.spelling != Spelling::Window;
     let (from, to) = join.within.unzip();
@@ -108,7 +111,8 @@ fn compared(condition: &Expr, [kept, other]: &[Scope; 2]) -> Option<Compared> {
     Some((*own.clone(), op, *theirs.clone()))
 }
 
-/// Which condition compares the times: an inequality, or else an equality of the rows' own times, truncated or not.
+/// Returns the index of the condition that compares the times. This is an inequality if there is one, and otherwise an
+/// equality of the timestamp keys, which may be truncated.
 fn comparison(conditions: &[Expr], sides: &[Scope; 2]) -> Option<usize> {
     let is_time = |expr: &Expr, side: &Scope| match expr {
         Expr::Function(call) => name_of(call).as_deref() == Some("timetruncate"),
@@ -121,26 +125,27 @@ fn comparison(conditions: &[Expr], sides: &[Scope; 2]) -> Option<usize> {
     })
 }
 
-/// The time of one side, as it is called among both.
+/// Returns the time column of one side, qualified so that it is unambiguous in the join.
 fn time(side: &Scope, at: &Expr) -> Result<Expr> {
     let time = key(side, at)?;
     Ok(side.resolve(&time).map_or(time, |(item, column)| build::qualified(&item.qualifier, &column.name)))
 }
 
-/// The time that FIRST and its kin go by, if `value` is of the windows of a WINDOW join.
+/// Returns the time column by which FIRST and similar functions order `value`, if `value` comes from the windowed side
+/// of a WINDOW join.
 pub(super) fn searched_time(value: &Expr, scope: &Scope) -> Option<Expr> {
     let join = scope.nearest.iter().find(|join| join.window.is_some() && scope.items.len() == 2)?;
     let other = scope.among(1 - join.kept..2 - join.kept);
     columns_in(value).iter().any(|column| other.resolve(column).is_some()).then(|| time(&other, value).ok())?
 }
 
-/// Drops rows without a partner where the spelling says so, and gives the aggregates of a WINDOW join a group for each kept row,
-/// in the order of time.
+/// Finishes the ASOF and WINDOW joins of a SELECT. Drops unmatched rows if the join syntax requires it. For a WINDOW
+/// join with aggregates, forms one group per preserved row, in time order.
 pub(super) fn complete(list: &[Listed], parts: &mut Parts<'_>, windowing: &Windowing, scope: &Scope) -> Result<()> {
     for Joined { kept, window, matched } in &scope.nearest {
         let item = &scope.items[*kept];
         let in_subquery = |what: &str| {
-            Err(error!(FeatureNotSupported, "{what} is not supported").with_hint("make a subquery of the join"))
+            Err(error!(FeatureNotSupported, "{what} is not supported").with_hint("move the join into a subquery"))
         };
         match matched {
             Some(_) if item.optional => return in_subquery("an inner ASOF JOIN inside an outer join"),
@@ -152,7 +157,7 @@ pub(super) fn complete(list: &[Listed], parts: &mut Parts<'_>, windowing: &Windo
         let grouped = has_group_by(parts.select) || windowing.has_window() || !windowing.partition.is_empty();
         let Some(keys) = window.as_ref().filter(|_| !grouped && exprs.iter().any(contains_aggregate)) else { continue };
         let Some(source) = item.relation.as_ref().filter(|_| scope.items.len() == 2) else {
-            return in_subquery("an aggregate without GROUP BY over a WINDOW JOIN of other than two tables");
+            return in_subquery("an aggregate without GROUP BY over a WINDOW JOIN that does not join exactly two tables");
         };
         let alone = source.child || source.kind == model::schema::RelationKind::Normal;
         let identity =

@@ -1,8 +1,11 @@
-//! SESSION, STATE_WINDOW, EVENT_WINDOW and COUNT_WINDOW: a walk numbers the windows, and the rest is GROUP BY.
+//! Lowers the row-based windows: SESSION, STATE_WINDOW, EVENT_WINDOW and COUNT_WINDOW. A streaming window function
+//! assigns a window number to each row, and the query then groups by that number.
 //!
-//! FROM becomes a table with the same name and columns, and the number ([`number`]). The SELECT above it has a row for each window,
-//! as that of [`super::window`]. HAVING is decided last, since EXTEND looks at windows that it leaves out. Start reading at
-//! [`Lowering::numbered`].
+//! FROM becomes a derived table with the same name and columns, plus the window number ([`number`]). The SELECT above
+//! it returns one row per window, as in [`super::window`]. HAVING is evaluated last, because EXTEND also uses the
+//! windows that HAVING rejects.
+//!
+//! Start reading at [`Lowering::numbered`].
 
 use model::schema::RelationKind;
 use model::{Result, error, fail};
@@ -21,19 +24,19 @@ use crate::functions::grid::COUNTED_PER_ROW_MAX;
 use syntax::build;
 use syntax::parser::markers::{OtherWindow, Windowing};
 
-/// The times of a window's first and last row.
+/// The names of the columns that hold the times of a window's first and last row.
 pub(super) const FIRST: &str = "_first";
 pub(super) const LAST: &str = "_last";
 
-/// Rows with the numbers of their windows.
+/// The expressions that define row-based windows after the rows have been numbered.
 pub(super) struct Numbers {
-    /// That of a row.
+    /// The window number of a row.
     pub(super) number: Expr,
-    /// What a window must satisfy: conditions on aggregates.
+    /// Conditions on aggregates that a window must satisfy.
     pub(super) conditions: Vec<Expr>,
 }
 
-/// Puts FROM and WHERE of `parts` below the walk.
+/// Moves FROM and WHERE of `parts` into a subquery that assigns a window number to each row.
 pub(super) fn number(
     other: &OtherWindow,
     windowing: &Windowing,
@@ -42,7 +45,7 @@ pub(super) fn number(
     key: &Expr,
 ) -> Result<Numbers> {
     let [item] = scope.items.as_slice() else {
-        fail!(FeatureNotSupported, "this window needs a FROM");
+        fail!(FeatureNotSupported, "SESSION, STATE_WINDOW, EVENT_WINDOW and COUNT_WINDOW require a FROM clause");
     };
     let name = format!("{MARK}window");
     let mut numbers = Numbers { number: build::column(&name), conditions: Vec::from_iter(true_for(windowing, key)) };
@@ -53,7 +56,7 @@ pub(super) fn number(
         build::restrict(&mut rows.selection, build::not_null(key.clone()));
     }
     let (walk, arguments) = match other {
-        OtherWindow::Session(_, gap) if gap.count < 0 => fail!(InvalidParameterValue, "the gap of SESSION is negative"),
+        OtherWindow::Session(_, gap) if gap.count < 0 => fail!(InvalidParameterValue, "gap of SESSION must not be negative"),
         OtherWindow::Session(_, gap) => ("__session", vec![shifted(key.clone(), &gap.to_string())]),
         OtherWindow::Event(start, end) => {
             numbers.conditions.push(build::call("bool_or", vec![*end.clone()]));
@@ -62,7 +65,7 @@ pub(super) fn number(
         OtherWindow::State(states) => {
             numbers.conditions.extend(not_zeroth(states, &windowing.zeroth)?);
             let extend @ 0..=2 = windowing.extend.unwrap_or(0) else {
-                fail!(InvalidParameterValue, "EXTEND is 0, 1 or 2")
+                fail!(InvalidParameterValue, "EXTEND must be 0, 1 or 2")
             };
             ("__state_window", [&[build::number(extend.cast_signed())], &states[..]].concat())
         }
@@ -70,7 +73,7 @@ pub(super) fn number(
             ("__count_window", vec![counted(arguments, &mut numbers.number, &mut rows.selection)?])
         }
     };
-    // Rows of one time go by name, so that the answer does not depend on vgroups.
+    // Order rows with equal timestamps by table name, so that the result does not depend on the vgroups.
     let several = item.relation.as_ref().is_some_and(|source| source.kind == RelationKind::Super && !source.child);
     let order = [key.clone()].into_iter().chain(several.then(|| build::column("tbname")));
     let order = order.map(|by| build::ordered(by, true)).collect();
@@ -82,7 +85,8 @@ pub(super) fn number(
     Ok(numbers)
 }
 
-/// `COUNT_WINDOW(size [, step] [, columns …])`: how many rows get one number. Where windows overlap, each row has its own.
+/// Lowers `COUNT_WINDOW(size [, step] [, columns …])` and returns the number of rows that share a window number. If the
+/// windows overlap, each row gets its own number, and `number` becomes the windows that contain the row.
 fn counted(arguments: &[Expr], number: &mut Expr, selection: &mut Option<Expr>) -> Result<Expr> {
     let size = whole(&arguments[0], 1..=i32::MAX.into(), "the size of COUNT_WINDOW")?;
     let (step, columns) = match &arguments[1..] {
@@ -94,7 +98,7 @@ fn counted(arguments: &[Expr], number: &mut Expr, selection: &mut Option<Expr>) 
     if size > step * COUNTED_PER_ROW_MAX as i64 {
         fail!(
             ConfigurationLimitExceeded,
-            "the step is so short that a row is in more than {COUNTED_PER_ROW_MAX} windows"
+            "step of COUNT_WINDOW is too small: a row would be in more than {COUNTED_PER_ROW_MAX} windows"
         );
     }
     if let Some(counts) = build::any_of(columns.iter().cloned().map(build::not_null).collect()) {
@@ -110,7 +114,7 @@ fn counted(arguments: &[Expr], number: &mut Expr, selection: &mut Option<Expr>) 
 
 fn not_zeroth(states: &[Expr], zeroth: &[Expr]) -> Result<Option<Expr>> {
     if let Some(first) = zeroth.first().filter(|_| zeroth.len() != states.len()) {
-        return Err(placed(error!(InvalidParameterValue, "ZEROTH_STATE takes one value for each state"), first));
+        return Err(placed(error!(InvalidParameterValue, "ZEROTH_STATE requires one value for each state expression"), first));
     }
     let equal =
         states.iter().zip(zeroth).map(|(state, zero)| build::binary(state.clone(), BinaryOperator::Eq, zero.clone()));
@@ -132,12 +136,12 @@ fn shifted(time: Expr, length: &str) -> Expr {
     build::call("__shifted", vec![time, build::text(length)])
 }
 
-/// Those of STATE_WINDOW.
+/// Returns the state expressions of STATE_WINDOW, or an empty slice for other windows.
 pub(super) fn states(windowing: &Windowing) -> &[Expr] {
     if let Some(OtherWindow::State(states)) = &windowing.other { states } else { &[] }
 }
 
-/// Makes aggregates of the states that stand beside aggregates.
+/// Wraps each state expression that appears outside an aggregate in an aggregate that returns the window's state.
 fn with_states(expr: &mut Expr, states: &[Expr], key: &Expr, aggregation: &Aggregation<'_>) {
     replace(expr, &|candidate| {
         if is_aggregate(candidate) {
@@ -151,7 +155,7 @@ fn with_states(expr: &mut Expr, states: &[Expr], key: &Expr, aggregation: &Aggre
 }
 
 impl Lowering<'_> {
-    /// Lowers a SELECT that aggregates such windows: `parts` becomes the outer SELECT.
+    /// Lowers a SELECT that aggregates over row-based windows. `parts` becomes the outer SELECT.
     pub(super) fn numbered(
         &mut self,
         mut list: Vec<Listed>,
@@ -193,7 +197,8 @@ impl Lowering<'_> {
         Ok(finish(list, parts.select))
     }
 
-    /// The same windows, each up to the next one or from the last one on.
+    /// Applies EXTEND. Each window is extended up to the start of the next one if `forward` is set, and otherwise back
+    /// to the end of the previous one.
     fn extended(&mut self, windows: Query, forward: bool, groups: usize, outputs: usize) -> Query {
         let (moved, stays, look, tick) = if forward { (LAST, FIRST, "lead", "-1") } else { (FIRST, LAST, "lag", "1") };
         let order = vec![build::ordered(build::column(START), true)];

@@ -1,6 +1,9 @@
-//! ORDER BY and DISTINCT ON of what stands in no place where DataFusion finds it: a subquery, which it knows only in the list of
-//! a SELECT, and a column of FROM whose name an output has as well. Such a key becomes a column of the SELECT, and one around
-//! it sorts. Start reading at [`Lowering::sorted`].
+//! Lowers ORDER BY and DISTINCT ON keys that DataFusion cannot resolve.
+//!
+//! DataFusion supports subqueries only in the select list, and it cannot refer to a FROM column that has the same name
+//! as an output column. Such a key becomes an extra column of the SELECT, and an enclosing SELECT sorts by it.
+//!
+//! Start reading at [`Lowering::sorted`].
 
 use std::ops::ControlFlow;
 
@@ -16,7 +19,9 @@ use syntax::build;
 use syntax::build::folded;
 use syntax::visit::{Visit, Visitor};
 
+/// Returns whether an expression contains a subquery.
 pub(super) fn has_subquery(expr: &Expr) -> bool {
+    /// A visitor that stops at the first subquery.
     struct Subquery;
     impl Visitor for Subquery {
         type Break = ();
@@ -27,7 +32,7 @@ pub(super) fn has_subquery(expr: &Expr) -> bool {
     expr.visit(&mut Subquery).is_break()
 }
 
-/// The name at the end of a column's.
+/// Returns the unqualified name of a column reference.
 fn column_of(expr: &Expr) -> Option<&Ident> {
     match expr {
         Expr::Identifier(ident) => Some(ident),
@@ -36,7 +41,7 @@ fn column_of(expr: &Expr) -> Option<&Ident> {
     }
 }
 
-/// An output and its name.
+/// Returns the expression and alias of a select list item.
 fn output(item: &SelectItem) -> Option<(&Expr, &Ident)> {
     match item {
         SelectItem::ExprWithAlias { expr, alias } => Some((expr, alias)),
@@ -44,12 +49,15 @@ fn output(item: &SelectItem) -> Option<(&Expr, &Ident)> {
     }
 }
 
-/// Whether `key` names a column of FROM that an output of another value is called like.
+/// Returns whether `key` refers to a FROM column that is shadowed by an output column with the same name but another
+/// value.
 fn is_hidden(key: &Expr, items: &[SelectItem], scope: &Scope, grouped: bool) -> bool {
+    /// A visitor that stops at the first shadowed column reference.
     struct Hidden<'a> {
         items: &'a [SelectItem],
         scope: &'a Scope,
-        /// Beside aggregates a bare name is the output's, though PostgreSQL refuses it.
+        /// Whether the SELECT aggregates. An unqualified name then refers to the output column, although PostgreSQL
+        /// rejects that.
         grouped: bool,
     }
     impl Visitor for Hidden<'_> {
@@ -73,7 +81,7 @@ fn is_hidden(key: &Expr, items: &[SelectItem], scope: &Scope, grouped: bool) -> 
     key.visit(&mut Hidden { items, scope, grouped }).is_break()
 }
 
-/// Whether a key is an output, by its name or position.
+/// Returns whether a key refers to an output column, by name or position.
 fn is_output(key: &Expr, outs: &[Out]) -> bool {
     match key {
         Expr::Value(_) => true,
@@ -82,7 +90,7 @@ fn is_output(key: &Expr, outs: &[Out]) -> bool {
     }
 }
 
-/// Makes a key the name of a column among `items`, which may get one more.
+/// Replaces a key with the name of a column in `items`, adding that column if necessary.
 fn place(key: &mut Expr, outs: &[Out], items: &mut Vec<SelectItem>) {
     if is_output(key, outs) {
         return;
@@ -96,7 +104,8 @@ fn place(key: &mut Expr, outs: &[Out], items: &mut Vec<SelectItem>) {
     *key = Expr::Identifier(alias);
 }
 
-/// Replaces each sort key of SELECT DISTINCT by the position of the output that it equals, whichever of the two names the table.
+/// Replaces each sort key of SELECT DISTINCT with the position of the equal output column. The two match even if only
+/// one of them is qualified with its table.
 pub(super) fn match_distinct_outputs(list: &[Listed], parts: &mut Parts<'_>, scope: &Scope) {
     if !matches!(parts.select.distinct, Some(Distinct::Distinct)) {
         return;
@@ -118,12 +127,13 @@ pub(super) fn match_distinct_outputs(list: &[Listed], parts: &mut Parts<'_>, sco
 }
 
 impl Lowering<'_> {
-    /// Puts the SELECT, whose outputs are `outs`, into another one if it must be sorted there.
+    /// Wraps the SELECT, whose output columns are `outs`, in an outer SELECT if its sort keys can only be resolved
+    /// there.
     pub(super) fn sorted(&mut self, outs: &[Out], parts: &mut Parts<'_>, scope: &Scope) {
         let by_keys = match &parts.select.distinct {
             None => false,
             Some(Distinct::On(_)) => true,
-            // What the others are sorted by stands in the list.
+            // With plain DISTINCT, all sort keys are already in the select list.
             Some(_) => return,
         };
         let items = std::mem::take(&mut parts.select.projection);

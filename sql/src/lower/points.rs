@@ -1,5 +1,8 @@
-//! INTERP: the rows between one point and the next are a window, of which vgroups give the first and the last sample. So rows
-//! from years before RANGE count, and none of them travels. FILL makes points of these windows (`exec::interp`).
+//! Lowers INTERP.
+//!
+//! The rows between two adjacent interpolation points form a window, for which the vgroups return only the first and
+//! the last sample. Rows from long before RANGE therefore count, without being transferred. FILL then computes the
+//! points from these windows (`exec::interp`).
 
 use std::cell::RefCell;
 
@@ -20,14 +23,14 @@ use crate::exec::fill::FillSpec;
 use syntax::build;
 use syntax::parser::markers::Windowing;
 
-/// The arguments of `expr`, if it is a call of INTERP.
+/// Returns the arguments of `expr` if it is a call of INTERP.
 fn interp(expr: &Expr) -> Option<Vec<&Expr>> {
     let Expr::Function(function) = expr else { return None };
     (name_of(function)? == "interp").then(|| plain_args(function))?
 }
 
 impl Lowering<'_> {
-    /// Lowers a SELECT with RANGE: `parts` becomes the outer SELECT.
+    /// Lowers a SELECT with INTERP and RANGE. `parts` becomes the outer SELECT.
     pub(super) fn points(
         &mut self,
         mut list: Vec<Listed>,
@@ -40,14 +43,14 @@ impl Lowering<'_> {
         let width = match (windowing.every, to) {
             (Some(every), _) if every.count > 0 => every.to_string(),
             (None, None) => "1".to_owned(),
-            _ => fail!(InvalidParameterValue, "RANGE needs an EVERY that is longer than nothing"),
+            _ => fail!(InvalidParameterValue, "RANGE requires an EVERY clause with a positive duration"),
         };
         let mut aggregation = Aggregation::new(scope, windowing.partition.clone(), &[])?;
         let calls = RefCell::new(Vec::new());
         let mut outer = |expr: &mut Expr| {
             if contains_aggregate(expr) {
                 return Err(placed(
-                    error!(GroupingError, "no aggregate stands beside INTERP").with_hint("take INTERP from a subquery"),
+                    error!(GroupingError, "INTERP cannot be used together with aggregate functions").with_hint("compute INTERP in a subquery"),
                     expr,
                 ));
             }
@@ -66,7 +69,7 @@ impl Lowering<'_> {
             .try_for_each(outer)?;
         let (calls, groups) = (calls.into_inner(), aggregation.groups.len());
         if calls.is_empty() {
-            fail!(SyntaxError, "RANGE needs INTERP in the select list");
+            fail!(SyntaxError, "RANGE requires INTERP in the select list");
         }
         let spec = FillSpec { width, anchored: true, calls: calls.len(), ..self.fill(windowing, groups, listed)? };
         let (first, last) = (end(from, &key)?, end(to.as_ref().unwrap_or(from), &key)?);
@@ -87,15 +90,15 @@ impl Lowering<'_> {
     }
 }
 
-/// The tick of `key` that an end of RANGE lies in.
+/// Converts a bound of RANGE to the precision of `key`, rounding down.
 fn end(written: &Expr, key: &Expr) -> Result<Expr> {
     if !columns_in(written).is_empty() || matches!(written, Expr::Subquery(_)) {
-        return Err(placed(error!(InvalidParameterValue, "RANGE takes constant times"), written));
+        return Err(placed(error!(InvalidParameterValue, "bounds of RANGE must be constant timestamps"), written));
     }
     Ok(bound(&[(BinaryOperator::Eq, as_time(written))], false, key))
 }
 
-/// What the outer SELECT has for a call or a pseudo-column, which is about the first call.
+/// Returns the outer SELECT's expression for an INTERP call or pseudo-column. Pseudo-columns describe the first call.
 fn of_point(expr: &Expr, calls: &mut Vec<Vec<Expr>>) -> Option<Expr> {
     if let Some(args) = interp(expr) {
         calls.push(args.into_iter().cloned().collect());
@@ -111,7 +114,8 @@ fn of_point(expr: &Expr, calls: &mut Vec<Vec<Expr>>) -> Option<Expr> {
     }
 }
 
-/// Time and value of the first sample of each call, then of the last ones; in aggregates that vgroups know.
+/// Returns the aggregates for the time and value of each call's first sample, followed by those for its last sample.
+/// Uses only aggregates that the vgroups can compute.
 fn samples(calls: &[Vec<Expr>], key: &Expr) -> Result<Vec<(Expr, String)>> {
     let (mut firsts, mut lasts) = (Vec::new(), Vec::new());
     for args in calls {

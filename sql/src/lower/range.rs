@@ -1,4 +1,4 @@
-//! What a WHERE says of the time: the bounds that `_qstart`, `_qend` and `_qduration` show.
+//! Extracts the time bounds from a WHERE clause, for the pseudo-columns `_qstart`, `_qend` and `_qduration`.
 
 use sqlparser::ast::{BinaryOperator, DataType, Expr, TimezoneInfo, Value};
 
@@ -7,10 +7,10 @@ use super::window::{columns_in, replace};
 use syntax::build;
 use syntax::build::folded;
 
-/// Pseudo-columns of the range of a query.
+/// The pseudo-columns that describe the time range of a query.
 pub(super) const RANGE_COLUMNS: [&str; 3] = ["_qstart", "_qend", "_qduration"];
 
-/// The conjuncts of `selection` that compare the key with something constant, as if the key stood left.
+/// Returns the conjuncts of `selection` that compare `key` with a constant, normalized so that the key is on the left.
 pub(super) fn bounds(selection: Option<&Expr>, key: &Expr, scope: &Scope) -> Vec<(BinaryOperator, Expr)> {
     let mut found = Vec::new();
     if let Some(selection) = selection {
@@ -45,6 +45,8 @@ fn collect(expr: &Expr, key: &Expr, scope: &Scope, found: &mut Vec<(BinaryOperat
     }
 }
 
+/// Returns the comparison operator that results from swapping the operands. Returns `None` for operators other than
+/// `=`, `<`, `<=`, `>` and `>=`.
 pub(super) fn swapped(op: &BinaryOperator) -> Option<BinaryOperator> {
     Some(match op {
         BinaryOperator::Eq => BinaryOperator::Eq,
@@ -56,7 +58,7 @@ pub(super) fn swapped(op: &BinaryOperator) -> Option<BinaryOperator> {
     })
 }
 
-/// A string is a time here.
+/// Casts a string literal to `timestamptz`. Returns other expressions unchanged.
 pub(super) fn as_time(expr: &Expr) -> Expr {
     match expr {
         Expr::Value(value) if matches!(value.value, Value::SingleQuotedString(_)) => {
@@ -66,14 +68,15 @@ pub(super) fn as_time(expr: &Expr) -> Expr {
     }
 }
 
-/// The pseudo-column of the range that `expr` is.
+/// Returns the name of the pseudo-column if `expr` is `_qstart`, `_qend` or `_qduration`.
 pub(super) fn range_column(expr: &Expr) -> Option<String> {
     let Expr::Identifier(ident) = expr else { return None };
     let name = folded(ident);
     (ident.quote_style.is_none() && RANGE_COLUMNS.contains(&name.as_str())).then_some(name)
 }
 
-/// Replaces `_qstart`, `_qend` and `_qduration`. Only the type of `time` matters, and in how many rows it stands.
+/// Replaces `_qstart`, `_qend` and `_qduration` in `expr`. `time` supplies only the result type and the number of rows;
+/// its value is ignored.
 pub(super) fn pseudo_columns(expr: &mut Expr, bounds: &[(BinaryOperator, Expr)], time: &Expr) {
     replace(expr, &|candidate| {
         Some(match range_column(candidate)?.as_str() {
@@ -84,7 +87,8 @@ pub(super) fn pseudo_columns(expr: &mut Expr, bounds: &[(BinaryOperator, Expr)],
     });
 }
 
-/// `_qstart` or `_qend`: the first or last tick of the range; NULL where WHERE gives none.
+/// Builds the expression for `_qstart` if `lower` is set, and for `_qend` otherwise. It yields the first or last tick
+/// of the range, or NULL if WHERE sets no such bound.
 pub(super) fn bound(bounds: &[(BinaryOperator, Expr)], lower: bool, start: &Expr) -> Expr {
     let mut args = vec![start.clone()];
     for (op, expr) in bounds {

@@ -1,4 +1,5 @@
-//! `results = 'tdengine'`: the scalar expressions that have another value in TDengine. `pg_catalog.name(…)` and `::` are not affected.
+//! Implements `results = 'tdengine'` for the scalar expressions whose value differs in TDengine. `pg_catalog.name(…)`
+//! and `::` are not affected.
 
 use std::ops::ControlFlow;
 
@@ -12,7 +13,9 @@ use syntax::build::{self, call, take};
 use syntax::parser::markers::duration_of;
 use syntax::visit::{VisitMut, VisitorMut};
 
+/// Rewrites the scalar expressions of a query so that they return the same values as in TDengine.
 pub(super) fn rewrite(query: &mut Query) {
+    /// A visitor that rewrites expressions to return TDengine's results.
     struct Rewriter;
     impl VisitorMut for Rewriter {
         type Break = ();
@@ -36,8 +39,10 @@ pub(super) fn rewrite(query: &mut Query) {
     let _ = query.visit(&mut Rewriter);
 }
 
-/// Makes an output such as `1 + 1s` a number. A duration counts its ticks. Months and years count as written, unless the number is
-/// large enough to be a time: the values of INSERT are outputs too.
+/// Makes an output such as `1 + 1s` a number, in which the duration counts as its ticks.
+///
+/// Months and years count as the number that is written, unless the left operand is large enough to be a timestamp.
+/// That exception is needed because the values of INSERT are outputs too.
 fn add_as_number(expr: &mut Expr) {
     let Expr::BinaryOp { left, op: BinaryOperator::Plus | BinaryOperator::Minus, right } = expr else { return };
     match literal::<i64>(left).and(duration_of(right)) {
@@ -75,12 +80,12 @@ fn rewrite_expr(expr: &mut Expr) -> Option<Expr> {
     None
 }
 
-/// Returns the number of bytes in which TDengine stores `text`.
+/// Returns an expression for the number of bytes in which TDengine stores `text`.
 pub(super) fn measure(text: &Expr, scope: &Scope) -> Expr {
     call(if is_nchar(text, scope) { "__nchar_bytes" } else { "octet_length" }, vec![text.clone()])
 }
 
-/// Returns whether a text is an NCHAR. A function's result is one if any argument is.
+/// Returns whether a text expression has type NCHAR. A function returns NCHAR if any of its arguments is one.
 pub(super) fn is_nchar(text: &Expr, scope: &Scope) -> bool {
     match text {
         Expr::Nested(expr) | Expr::Trim { expr, .. } | Expr::Cast { expr, .. } => is_nchar(expr, scope),

@@ -1,9 +1,14 @@
-//! SELECTs that give rows, not aggregates, though one of TDengine's functions or windows stands in them: TOP, DIFF
-//! and their kin, and plain columns beside a window.
+//! Lowers SELECTs that use TDengine's functions or windows but return individual rows rather than aggregates. These
+//! have a *row function* such as TOP or DIFF, or select plain columns together with a window clause.
 //!
-//! Such a SELECT becomes three. The innermost reads: the columns that are named (`_c0 …`), the partition (`_p0 …`), the
-//! time (`_t`), and the start of the window (`_w`), a row once for each of its windows. The middle one has the outputs
-//! (`_e0 …`) and drops rows. The outer one counts LIMIT and SLIMIT over what is left. Start reading at [`Lowering::rowwise`].
+//! Such a SELECT becomes three nested ones:
+//!
+//! - The inner SELECT reads the referenced columns (`_c0 …`), the partition keys (`_p0 …`), the time (`_t`) and the
+//!   window start (`_w`). It returns a row once for each window that contains it.
+//! - The middle SELECT computes the outputs (`_e0 …`) and filters rows.
+//! - The outer SELECT applies LIMIT and SLIMIT to the remaining rows.
+//!
+//! Start reading at [`Lowering::rowwise`].
 
 use std::cell::RefCell;
 
@@ -24,12 +29,13 @@ use syntax::build;
 use syntax::functions::{Function, Kind};
 use syntax::parser::markers::{FillMode, Windowing};
 
-/// The name of the rows' time in the inner SELECTs.
+/// The name of the time column in the inner and middle SELECTs.
 const TIME: &str = "_t";
-/// That of the random number by which SAMPLE chooses.
+/// The name of the column with the random number by which SAMPLE chooses rows.
 const LOT: &str = "_r";
 
-/// Kind, name and arguments of a call that gives rows, if `expr` is one. Without OVER, LAG and LEAD go by time.
+/// Returns the kind, name and arguments of `expr` if it calls a row function. LAG and LEAD without OVER count as row
+/// functions, ordered by time.
 fn rows_call(expr: &Expr) -> Option<(Kind, String, Vec<&Expr>)> {
     let Expr::Function(function @ sqlparser::ast::Function { over: None, .. }) = expr else { return None };
     let name = name_of(function)?;
@@ -40,7 +46,7 @@ fn rows_call(expr: &Expr) -> Option<(Kind, String, Vec<&Expr>)> {
     Some((kind, name, plain_args(function).filter(|args| !args.is_empty())?))
 }
 
-/// Such calls in `expr`, not those in subqueries.
+/// Returns the row function calls in `expr`, excluding those in subqueries.
 fn calls_in(expr: &Expr) -> Vec<Expr> {
     let found = RefCell::new(Vec::new());
     replace(&mut expr.clone(), &|candidate| {
@@ -51,7 +57,7 @@ fn calls_in(expr: &Expr) -> Vec<Expr> {
     found.into_inner()
 }
 
-/// Returns whether `expr` calls such a function.
+/// Returns whether `expr` calls a row function, such as TOP or DIFF.
 pub(super) fn gives_rows(expr: &Expr) -> bool {
     !calls_in(expr).is_empty()
 }
@@ -60,7 +66,8 @@ fn is_call_of(call: &Expr, names: &[&str]) -> bool {
     rows_call(call).is_some_and(|(_, name, _)| names.contains(&name.as_str()))
 }
 
-/// Returns the time that orders the rows. Calls whose result does not depend on the order take rows without a time, too.
+/// Returns the time expression that orders the rows. If no call depends on the order, the input need not have a time
+/// column.
 fn choose_time(calls: &[Expr], first: &Expr, scope: &Scope) -> Result<Expr> {
     let is_unordered = |call: &Expr| {
         is_call_of(call, &["top", "bottom", "sample"])
@@ -75,7 +82,8 @@ fn choose_time(calls: &[Expr], first: &Expr, scope: &Scope) -> Result<Expr> {
 }
 
 impl Lowering<'_> {
-    /// Lowers a SELECT that is of this kind; None for others.
+    /// Lowers a SELECT that has row functions, or plain columns together with a window clause. Returns `None` for any
+    /// other SELECT.
     pub(super) fn rowwise(
         &mut self,
         list: &mut Vec<Listed>,
@@ -142,7 +150,7 @@ impl Lowering<'_> {
 }
 
 impl Parts<'_> {
-    /// The expressions of ORDER BY and DISTINCT ON.
+    /// Returns the expressions of DISTINCT ON and ORDER BY.
     fn ordering(&mut self) -> Vec<&mut Expr> {
         let on = match &mut self.select.distinct {
             Some(Distinct::On(exprs)) => exprs.iter_mut().collect(),
@@ -156,12 +164,13 @@ impl Parts<'_> {
     }
 }
 
-/// An output of the middle SELECT.
+/// Returns a reference to output column `n` of the middle SELECT.
 fn output(n: usize) -> Expr {
     build::column(&format!("_e{n}"))
 }
 
-/// A column that makes a SELECT give the rows of its windows: no aggregate stands beside it.
+/// Returns a plain column of a windowed SELECT without aggregates. Such a column makes the SELECT return the individual
+/// rows of its windows.
 fn projected(exprs: &[&Expr], windowing: &Windowing, scope: &Scope) -> Result<Option<Expr>> {
     if !windowing.has_window() || exprs.iter().any(|expr| contains_aggregate(expr)) {
         return Ok(None);
@@ -174,7 +183,7 @@ fn projected(exprs: &[&Expr], windowing: &Windowing, scope: &Scope) -> Result<Op
     }))
 }
 
-/// Such calls where rows are chosen or grouped.
+/// Rejects row function calls in WHERE, HAVING and GROUP BY.
 fn refuse_elsewhere(parts: &Parts<'_>) -> Result<()> {
     let mut clauses: Vec<(&str, &Expr)> = Vec::new();
     clauses.extend(parts.select.selection.as_ref().map(|expr| ("WHERE", expr)));
@@ -187,13 +196,13 @@ fn refuse_elsewhere(parts: &Parts<'_>) -> Result<()> {
             && let Some((_, name, _)) = rows_call(call)
         {
             let error = error!(GroupingError, "{name} is not allowed in {clause}");
-            return Err(placed(error.with_hint("take it from a subquery"), call));
+            return Err(placed(error.with_hint("compute the function in a subquery"), call));
         }
     }
     Ok(())
 }
 
-/// What such a SELECT is partitioned by, or why it may not be.
+/// Checks that the other clauses of the SELECT can be combined with row functions, and returns its partition keys.
 fn allowed(
     first: &Expr,
     exprs: &[&Expr],
@@ -202,46 +211,46 @@ fn allowed(
     windowing: &Windowing,
     scope: &Scope,
 ) -> Result<Vec<Expr>> {
-    let name = rows_call(first).map_or_else(|| "a plain column".to_owned(), |(_, name, _)| name);
+    let name = rows_call(first).map_or_else(|| "a non-aggregated column".to_owned(), |(_, name, _)| name);
     if windowing.extend > Some(0) {
-        return Err(placed(error!(FeatureNotSupported, "EXTEND is not supported beside {name}"), first));
+        return Err(placed(error!(FeatureNotSupported, "EXTEND cannot be used together with {name}"), first));
     }
     if !windowing.has_window() {
         refuse_window_columns(list, scope)?;
     }
     if exprs.iter().any(|expr| contains_aggregate(expr)) || parts.select.having.is_some() {
-        let error = error!(GroupingError, "{name} gives rows: it cannot stand beside an aggregate or HAVING");
-        return Err(placed(error.with_hint("take one of them from a subquery"), first));
+        let error = error!(GroupingError, "{name} returns multiple rows and cannot be used together with an aggregate function or HAVING");
+        return Err(placed(error.with_hint("compute one of them in a subquery"), first));
     }
     if windowing.fill.as_ref().is_some_and(|fill| fill.mode != FillMode::None) {
-        return Err(placed(error!(FeatureNotSupported, "FILL is not supported beside {name}"), first));
+        return Err(placed(error!(FeatureNotSupported, "FILL cannot be used together with {name}"), first));
     }
     let keys = match &mut parts.select.group_by {
         GroupByExpr::Expressions(keys, modifiers) if modifiers.is_empty() => std::mem::take(keys),
-        _ => return Err(error!(FeatureNotSupported, "{name} with this GROUP BY is not supported")),
+        _ => return Err(error!(FeatureNotSupported, "{name} is not supported with this form of GROUP BY")),
     };
     if keys.is_empty() {
         return Ok(windowing.partition.clone());
     }
     if matches!(rows_call(first), Some((Kind::Walk, ..))) {
-        let error = error!(GroupingError, "{name} gives rows: it cannot stand beside GROUP BY");
-        return Err(placed(error.with_hint("use PARTITION BY in place of GROUP BY"), first));
+        let error = error!(GroupingError, "{name} returns multiple rows and cannot be used together with GROUP BY");
+        return Err(placed(error.with_hint("use PARTITION BY instead of GROUP BY"), first));
     }
     Ok(keys.iter().map(|key| spelled(key, list, scope)).collect())
 }
 
-/// The rows of one such SELECT.
+/// Builds the inner and middle SELECTs of a query with row functions.
 struct Rows<'a> {
     scope: &'a Scope,
     window: Option<Window>,
     bounds: Vec<(BinaryOperator, Expr)>,
-    /// How many expressions the partition has.
+    /// The number of partition keys.
     partition: usize,
-    /// Whether DIFF has no row for the first value, as in TDengine.
+    /// Whether DIFF omits the row of the first value, as in TDengine.
     skips_first: bool,
     /// Whether the rows are read and returned from the newest to the oldest.
     newest_first: bool,
-    /// What is read: `_c0 …`.
+    /// The input columns referenced so far, which become `_c0 …`.
     columns: RefCell<Vec<Expr>>,
     failure: RefCell<Option<Error>>,
 }
@@ -251,7 +260,7 @@ impl Rows<'_> {
         partition_columns(self.partition)
     }
 
-    /// What rows are ordered by inside a partition.
+    /// Returns the columns that order the rows within a partition.
     fn times(&self) -> Vec<Expr> {
         let start = self.window.as_ref().map(|_| build::column(START));
         start.into_iter().chain([build::column(TIME)]).collect()
@@ -261,13 +270,13 @@ impl Rows<'_> {
         vec![build::ordered(build::column(TIME), !self.newest_first)]
     }
 
-    /// The rows that a function looks at together.
+    /// Returns the keys of the row sets that a function processes separately: the partition keys and the window start.
     fn together(&self) -> Vec<Expr> {
         let start = self.window.as_ref().map(|_| build::column(START));
         self.partition_columns().into_iter().chain(start).collect()
     }
 
-    /// The innermost SELECT: what was named so far, and FROM and WHERE of `parts`.
+    /// Builds the inner SELECT from the columns referenced so far, and from the FROM and WHERE of `parts`.
     fn inner(&self, parts: &mut Parts<'_>, partition: Vec<Expr>, time: Expr) -> Result<sqlparser::ast::Select> {
         let mut inner = build::empty_select();
         inner.projection.extend(self.window.as_ref().map(|window| build::named(window.start(), START)));
@@ -281,7 +290,8 @@ impl Rows<'_> {
         Ok(inner)
     }
 
-    /// The middle SELECT, and for each expression of ORDER BY the output that it became.
+    /// Builds the middle SELECT. Also returns, for each ORDER BY expression, the index of the output that was added for
+    /// it.
     fn middle(
         &self,
         list: &[Listed],
@@ -316,7 +326,7 @@ impl Rows<'_> {
         Ok((middle, hidden))
     }
 
-    /// An expression of the list over the innermost SELECT.
+    /// Rewrites a select list expression to read the columns of the inner SELECT.
     fn over(&self, mut expr: Expr) -> Result<Expr> {
         match &self.window {
             Some(window) => window.pseudo_columns(&mut expr),
@@ -333,7 +343,7 @@ impl Rows<'_> {
         self.failure.take().map_or(Ok(expr), Err)
     }
 
-    /// `_c0 …` for a column of FROM.
+    /// Returns the inner SELECT's column (`_c0 …`) for a column of FROM, adding it if necessary.
     fn column(&self, candidate: &Expr) -> Option<Expr> {
         if !matches!(candidate, Expr::Identifier(_) | Expr::CompoundIdentifier(_)) {
             return None;
@@ -347,30 +357,30 @@ impl Rows<'_> {
         Some(build::column(&format!("_c{at}")))
     }
 
-    /// An aggregate of the row's window.
+    /// Rewrites an aggregate call so that it is computed over the window that contains the row.
     fn of_window(&self, call: &sqlparser::ast::Function) -> Result<Expr> {
         let args = plain_args(call).unwrap_or_default().into_iter().map(|arg| self.over(arg.clone()));
         Ok(build::over(&call.name.to_string(), args.collect::<Result<_>>()?, self.together(), Vec::new()))
     }
 
-    /// An end of a numbered window.
+    /// Rewrites a reference to the first or last time of a row-based window.
     fn end(&self, candidate: &Expr) -> Option<Expr> {
         let (_, end) =
             [(FIRST, "min"), (LAST, "max")].into_iter().find(|(name, _)| *candidate == build::column(name))?;
         Some(build::over(end, vec![build::column(TIME)], self.together(), Vec::new()))
     }
 
-    /// What stands for a call.
+    /// Returns the expression that replaces a row function call.
     fn function(&self, call: &Expr) -> Result<Expr> {
-        let Some((kind, name, args)) = rows_call(call) else { return Err(Error::internal("no function of rows")) };
+        let Some((kind, name, args)) = rows_call(call) else { return Err(Error::internal("expression is not a row function call")) };
         if let Some((_, inner, _)) = args.iter().flat_map(|arg| calls_in(arg)).next().as_ref().and_then(rows_call) {
-            return Err(placed(error!(GroupingError, "{inner} inside {name} needs a subquery"), call));
+            return Err(placed(error!(GroupingError, "{inner} cannot be nested inside {name} without a subquery"), call));
         }
         let mut args = args.into_iter().map(|arg| self.over(arg.clone())).collect::<Result<Vec<_>>>()?;
         let by_time = |name: &str, args| build::over(name, args, self.together(), self.order());
         match kind {
             Kind::Point => Err(placed(
-                error!(SyntaxError, "interp needs RANGE").with_hint("add RANGE(from, to) EVERY(1s) FILL(LINEAR)"),
+                error!(SyntaxError, "interp requires a RANGE clause").with_hint("add RANGE(from, to) EVERY(1s) FILL(LINEAR)"),
                 call,
             )),
             Kind::Choice => Ok(args.swap_remove(0)),
@@ -379,24 +389,24 @@ impl Rows<'_> {
         }
     }
 
-    /// Which rows the calls keep.
+    /// Returns the conditions that a row must satisfy to be returned by `calls`.
     fn kept(&self, calls: &[Expr]) -> Result<Vec<Expr>> {
         if let Some(call) = calls.iter().find(|call| matches!(rows_call(call), Some((Kind::Choice, ..)))) {
             if let Some(other) = calls.iter().find(|other| *other != call) {
-                let error = error!(FeatureNotSupported, "one TOP or BOTTOM chooses the rows of a SELECT");
+                let error = error!(FeatureNotSupported, "a SELECT can have only one call of TOP, BOTTOM, TAIL, SAMPLE or UNIQUE");
                 return Err(placed(
-                    error.with_hint("use a subquery for each of them; so it is with TAIL, SAMPLE and UNIQUE"),
+                    error.with_hint("use a separate subquery for each call"),
                     other,
                 ));
             }
             return self.chosen(call);
         }
-        // A row goes only if every call in it is null and says that nulls go.
+        // A row is dropped only if every call is NULL in it and drops its NULL rows.
         let conditions = calls.iter().map(|call| self.has_row(call)).collect::<Result<Vec<_>>>()?;
         Ok(Vec::from_iter(conditions.into_iter().collect::<Option<_>>().and_then(build::any_of)))
     }
 
-    /// The condition on which a call has a row; None if it always has.
+    /// Returns the condition under which a call produces a row, or `None` if it always does.
     fn has_row(&self, call: &Expr) -> Result<Option<Expr>> {
         if drops_nulls(call) {
             return self.function(call).map(build::not_null).map(Some);
@@ -410,7 +420,8 @@ impl Rows<'_> {
         Ok(build::any_of(vec![is_later, Expr::IsNull(Box::new(value))]))
     }
 
-    /// The rows that a call chooses, the earlier one of equal ones.
+    /// Returns the conditions that select the rows of TOP, BOTTOM, TAIL, SAMPLE or UNIQUE. Among equal values, the
+    /// earlier row wins.
     fn chosen(&self, call: &Expr) -> Result<Vec<Expr>> {
         let Some((_, name, args)) = rows_call(call) else { return Ok(Vec::new()) };
         let most = if name == "sample" { 1000 } else { 100 };
@@ -436,7 +447,7 @@ impl Rows<'_> {
     }
 }
 
-/// What the walk of a call takes.
+/// Validates the arguments of a call, and converts them to those of its streaming window function.
 fn walk_arguments(name: &str, args: Vec<Expr>) -> Result<Vec<Expr>> {
     let or_zero = |at: usize| args.get(at).cloned().unwrap_or_else(|| build::number(0));
     let checked = |at: usize, range| {
@@ -463,14 +474,14 @@ fn operator(name: &Expr) -> Result<BinaryOperator> {
         "NE" => BinaryOperator::NotEq,
         _ => {
             return Err(placed(
-                error!(InvalidParameterValue, "the operator is 'LT', 'LE', 'GT', 'GE', 'EQ' or 'NE'"),
+                error!(InvalidParameterValue, "comparison operator must be 'LT', 'LE', 'GT', 'GE', 'EQ' or 'NE'"),
                 name,
             ));
         }
     })
 }
 
-/// Whether a call has no row where it has no value.
+/// Returns whether a call omits the rows in which its result is NULL.
 fn drops_nulls(call: &Expr) -> bool {
     rows_call(call).is_some_and(|(_, name, args)| match name.as_str() {
         "diff" => args.get(1).is_some_and(|option| whole(option, 2..=3, &name).is_ok()),

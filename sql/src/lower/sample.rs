@@ -1,4 +1,5 @@
-//! TABLESAMPLE, as a condition that each row meets by chance. SYSTEM, too, draws rows and not pages.
+//! Lowers TABLESAMPLE to a predicate that each row passes with the given probability. SYSTEM also samples rows, not
+//! pages.
 
 use model::{Result, error};
 use sqlparser::ast::{
@@ -7,7 +8,8 @@ use sqlparser::ast::{
 
 use syntax::build;
 
-/// Moves the sample of a SELECT's only table into its WHERE. [`unsupported`] refuses those that are left.
+/// Moves the TABLESAMPLE clause of a SELECT's only table into its WHERE. Any clause that remains is rejected later with
+/// [`unsupported`].
 pub(super) fn lower(select: &mut Select) -> Result<()> {
     let [TableWithJoins { relation: TableFactor::Table { sample, .. }, joins }] = select.from.as_mut_slice() else {
         return Ok(());
@@ -36,6 +38,7 @@ pub(super) fn lower(select: &mut Select) -> Result<()> {
     Ok(())
 }
 
+/// Returns the error for a form of TABLESAMPLE that is not supported.
 pub(super) fn unsupported() -> model::Error {
     error!(FeatureNotSupported, "this form of TABLESAMPLE is not supported")
         .with_hint("Use SYSTEM or BERNOULLI with a percentage, without REPEATABLE, on the only table of a SELECT")

@@ -1,4 +1,5 @@
-//! FROM: what each table is, which columns it brings, and which of them `*` means.
+//! Name resolution for FROM: which relation each table name refers to, which columns it provides, and which of them `*`
+//! includes.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -20,19 +21,19 @@ use syntax::build;
 use syntax::build::{ROWS, folded, parts_of};
 use syntax::parser::markers::position_of;
 
-/// Words that are no names of tables unless they are quoted: the stock grammar takes them for such.
+/// Keywords that are not valid table names unless they are quoted. sqlparser's grammar accepts them as names.
 const NEVER_NAMES: [&str; 8] = ["from", "where", "select", "group", "order", "having", "limit", "union"];
 
-/// What a column is to TDengine's clauses.
+/// The role of a column in TDengine's clauses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Class {
-    /// The time of its row.
+    /// The timestamp key of the row.
     Key,
-    /// Any other column.
+    /// A data column, which is neither the key nor a tag.
     Data,
-    /// A tag: the same for all rows of a table.
+    /// A tag, which has the same value in all rows of a table.
     Tag,
-    /// `tbname`, `_rowid`: never part of `*`.
+    /// `tbname` or `_rowid`, which `*` never includes.
     Hidden,
 }
 
@@ -41,63 +42,65 @@ pub(super) enum Class {
 pub(super) struct Column {
     pub(super) name: String,
     pub(super) class: Class,
-    /// A time, of the row or any other.
+    /// Whether the column is a timestamp, either the key or another one.
     pub(super) time: bool,
-    /// An NCHAR, which TDengine measures in four bytes a character.
+    /// Whether the column is an NCHAR, which TDengine measures as four bytes per character.
     pub(super) nchar: bool,
-    /// Part of `*`.
+    /// Whether `*` includes the column.
     pub(super) starred: bool,
-    /// What it does for the order of the table's rows, if that is a sorted query.
+    /// The column's role in the sort order, if the table is a sorted subquery.
     pub(super) sorted: Option<Sorted>,
 }
 
-/// One table in FROM.
+/// One table, subquery or function in FROM, with its columns.
 #[derive(Clone, Debug)]
 pub(super) struct Item {
-    /// Its name in the query.
+    /// The name or alias by which the query refers to the table.
     pub(super) qualifier: String,
-    /// Its database, where the table's own name may be written with it.
+    /// The table's database, if column references may be qualified with it.
     pub(super) database: Option<String>,
     pub(super) columns: Vec<Column>,
-    /// The relation, if it is one of ours; a child is its super table.
+    /// The stored relation that the item reads, if any. For a child table, this is its super table.
     pub(super) relation: Option<Source>,
-    /// What `tableoid` is, of tables.
+    /// The value of `tableoid`, if the item is a table.
     pub(super) oid: Option<u32>,
-    /// Whether an outer join may have no row of it.
+    /// Whether the table is on the nullable side of an outer join.
     pub(super) optional: bool,
 }
 
-/// Which of our tables an [`Item`] is.
+/// The stored relation that an [`Item`] reads.
 #[derive(Clone, Debug)]
 pub(super) struct Source {
     pub(super) kind: RelationKind,
-    /// Its unique name in the plan.
+    /// The relation's unique name in the plan.
     pub(super) table: String,
-    /// One child of a super table.
+    /// Whether only one child table of a super table is read.
     pub(super) child: bool,
 }
 
 impl Item {
+    /// Returns the column called `name`.
     pub(super) fn column(&self, name: &str) -> Option<&Column> {
         self.columns.iter().find(|column| column.name == name)
     }
 
+    /// Returns the timestamp key column, if the table has one.
     pub(super) fn key(&self) -> Option<&Column> {
         self.columns.iter().find(|column| column.class == Class::Key)
     }
 }
 
-/// A column that USING or NATURAL made of one of each side.
+/// A column that USING or NATURAL merged from one column of each side of a join.
 #[derive(Clone, Debug)]
 pub(super) struct Merged {
     pub(super) name: String,
-    /// What it is: the side that has every row, or either.
+    /// The merged value: the column of the preserved side or, in a FULL join, whichever is not NULL.
     pub(super) value: Expr,
-    /// The tables whose columns it stands for.
+    /// The tables whose columns were merged.
     members: Vec<String>,
 }
 
-/// What `*` has, in this order.
+/// One entry in the expansion of `*`: a table or a merged column.
 #[derive(Clone, Debug)]
 enum Place {
     /// The columns of a table that are not merged.
@@ -105,28 +108,29 @@ enum Place {
     Merged(Box<Merged>),
 }
 
-/// All tables of a FROM.
+/// The tables and columns that a FROM clause makes visible.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Scope {
     pub(super) items: Vec<Item>,
-    /// The same tables with the columns that USING or NATURAL made one, which stand before those of their join.
+    /// The tables and merged columns in the order of `*`. Merged columns precede the other columns of their join.
     order: Vec<Place>,
-    /// Its ASOF and WINDOW joins.
+    /// The ASOF and WINDOW joins of the FROM clause.
     pub(super) nearest: Vec<Joined>,
-    /// Tables that a SEMI or ANTI join has searched. Their items have no columns any more.
+    /// The tables on the searched side of a SEMI or ANTI join. Their columns are no longer visible.
     closed: Vec<String>,
-    /// Whether a time series is read, directly or through a subquery.
+    /// Whether the FROM clause reads a time series, directly or through a subquery.
     pub(super) reads_time_series: bool,
 }
 
-/// Where the left side of a join begins and ends.
+/// The extent of the left side of a join within a [`Scope`].
 #[derive(Clone, Copy)]
 pub(super) struct Left {
     pub(super) items: (usize, usize),
     order: usize,
 }
 
-/// How many columns a name can mean, and what it stands for if that is a merged one.
+/// The result of looking up an unqualified column name: no match, one plain column, one merged column, or several
+/// matches.
 enum Meaning<'s> {
     Nothing,
     Column,
@@ -140,7 +144,8 @@ impl Scope {
         Self { order: vec![Place::Table(item.qualifier.clone())], items: vec![item], ..Self::default() }
     }
 
-    /// What is NULL in every row that has none of the table: its key, or any of its columns.
+    /// Returns an expression that is NULL where an outer join has no row of `item`. It tests the table's key, or else
+    /// all its columns.
     fn mark(&self, item: &Item) -> Expr {
         let hidden = |column: &&Column| column.class == Class::Key || column.class == Class::Hidden;
         if let Some(column) = item.columns.iter().find(hidden).filter(|_| item.relation.is_some()) {
@@ -152,17 +157,18 @@ impl Scope {
         build::call("nullif", vec![some.unwrap_or_else(|| build::boolean(true)), build::boolean(false)])
     }
 
-    /// What `count(t.*)` counts: every row, if each has one of the table.
+    /// Returns the argument that replaces `t.*` in `count(t.*)`. It is a constant unless an outer join can omit the
+    /// table's row.
     pub(super) fn counted(&self, table: &str) -> Option<Expr> {
         self.item(table).map(|item| if item.optional { self.mark(item) } else { build::number(1) })
     }
 
-    /// A reference to a column of `item` that is not ambiguous.
+    /// Returns an unambiguous reference to a column of `item`.
     pub(super) fn reference(&self, item: &Item, name: &str) -> Expr {
         if self.items.len() == 1 { build::column(name) } else { build::qualified(&item.qualifier, name) }
     }
 
-    /// The table and column that an expression names, if it is a plain column of this FROM.
+    /// Returns the table and column that `expr` refers to, if it is a plain column reference in this scope.
     pub(super) fn resolve(&self, expr: &Expr) -> Option<(&Item, &Column)> {
         match expr {
             Expr::Nested(inner) => self.resolve(inner),
@@ -179,7 +185,7 @@ impl Scope {
         }
     }
 
-    /// Columns that USING or NATURAL made one.
+    /// Returns the columns that USING or NATURAL has merged.
     fn merged(&self) -> impl Iterator<Item = &Merged> {
         self.order.iter().filter_map(|place| match place {
             Place::Merged(merged) => Some(merged.as_ref()),
@@ -187,7 +193,7 @@ impl Scope {
         })
     }
 
-    /// What a bare name means among the tables from `from` on; merged columns count once.
+    /// Looks up an unqualified name in the tables from index `from` on. A merged column counts as one match.
     fn meaning(&self, name: &str, from: usize) -> Meaning<'_> {
         let merged: Vec<&Merged> = self.merged().filter(|of| of.name == name).collect();
         let apart = |item: &&Item| !merged.iter().any(|of| of.members.contains(&item.qualifier));
@@ -201,11 +207,11 @@ impl Scope {
         }
     }
 
-    /// The merged column that a bare name means.
+    /// Returns the value of the merged column that an unqualified name refers to, if it refers to one.
     ///
     /// # Errors
     ///
-    /// 42702 if it can mean several columns.
+    /// 42702 if the name is ambiguous.
     pub(super) fn merged_column(&self, name: &str, at: &Expr) -> Result<Option<Expr>> {
         match self.meaning(name, 0) {
             Meaning::Merged(merged) => Ok(Some(merged.value.clone())),
@@ -214,7 +220,7 @@ impl Scope {
         }
     }
 
-    /// Takes the columns of these tables away: no row of the join has them.
+    /// Hides the columns of the tables at `places`, which a SEMI or ANTI join does not return.
     pub(super) fn close(&mut self, places: Range<usize>) {
         for item in &mut self.items[places] {
             item.columns.clear();
@@ -224,16 +230,17 @@ impl Scope {
         self.order.retain(|place| !matches!(place, Place::Merged(of) if of.members.iter().all(closed)));
     }
 
-    /// 0A000 for a table that [`close`](Self::close) has left without columns.
+    /// Fails with 0A000 if [`close`](Self::close) has hidden the columns of `table`.
     pub(super) fn check_open(&self, table: &str) -> Result<()> {
         if self.closed.iter().any(|closed| closed == table) {
-            return Err(error!(FeatureNotSupported, "a SEMI or ANTI join gives no columns of \"{table}\"")
-                .with_hint("JOIN gives every partner, and LEFT JOIN gives NULL where there is none."));
+            return Err(error!(FeatureNotSupported, "cannot refer to columns of \"{table}\", because a SEMI or ANTI join does not return them")
+                .with_hint("Use JOIN to get every matching row, or LEFT JOIN to also get NULLs where there is no match."));
         }
         Ok(())
     }
 
-    /// 42702 for a column that its table has twice, and what [`check_open`](Self::check_open) refuses.
+    /// Checks a qualified column reference. Fails with 42702 if the table has two columns of that name, and as
+    /// [`check_open`](Self::check_open) does if its columns are hidden.
     pub(super) fn check_qualified(&self, table: &str, name: &str, at: &Expr) -> Result<()> {
         self.check_open(table).map_err(|error| super::walk::placed(error, at))?;
         let twins = |item: &Item| item.columns.iter().filter(|column| shown(&column.name) == name).count();
@@ -243,8 +250,10 @@ impl Scope {
         }
     }
 
-    /// Makes one column of those that both sides of a join call `name`, the `at`th of its own. The right side is what stands
-    /// behind the left one. Gives both, and whether the left one was merged before.
+    /// Merges the columns called `name` on both sides of a join into the join's merged column number `at`. The right
+    /// side consists of all items after the left side.
+    ///
+    /// Returns the left column, the right column, and whether either of them was already a merged column.
     pub(super) fn merge(
         &mut self,
         name: &str,
@@ -270,7 +279,7 @@ impl Scope {
         Ok((left_value, right_value, left_merged || right_merged))
     }
 
-    /// Some of the tables, with what is merged of them alone.
+    /// Returns a scope with only the tables at `places`, and the columns that were merged among them.
     pub(super) fn among(&self, places: Range<usize>) -> Self {
         let items = self.items[places].to_vec();
         let of = |table: &String| items.iter().any(|item| item.qualifier == *table);
@@ -282,7 +291,8 @@ impl Scope {
         Self { items, order, ..Self::default() }
     }
 
-    /// The column `name` of one side of a join, the tables that it stands for, and whether it was merged before.
+    /// Looks up the column `name` on one side of a join. Returns its value, the tables it comes from, and whether it is
+    /// a merged column.
     fn part(&self, name: &str, side: &str) -> Result<(Expr, Vec<String>, bool)> {
         let found = self.items.iter().find(|item| item.column(name).is_some());
         match (self.meaning(name, 0), found) {
@@ -297,30 +307,31 @@ impl Scope {
         }
     }
 
+    /// Returns the table with the given name or alias.
     pub(super) fn item(&self, qualifier: &str) -> Option<&Item> {
         self.items.iter().find(|item| item.qualifier == qualifier)
     }
 
-    /// The table whose row an expression is: nothing but that table's name.
+    /// Returns the table if `expr` is a whole-row reference to it, that is, just the table's name.
     pub(super) fn whole_row(&self, expr: &Expr) -> Option<&Item> {
         let Expr::Identifier(ident) = expr else { return None };
         self.item(&folded(ident)).filter(|_| self.resolve(expr).is_none())
     }
 
-    /// The row of a table as one value.
+    /// Returns an expression for the whole row of a table, as a struct.
     pub(super) fn record(&self, item: &Item) -> Expr {
         let columns = self.star_of(item, false).into_iter().flat_map(|(value, name)| [build::text(&name), value]);
         let record = build::call("named_struct", columns.collect());
         if item.optional { build::case(build::not_null(self.mark(item)), record, build::null()) } else { record }
     }
 
-    /// The one time series that this FROM is, if it is that and nothing else.
+    /// Returns the item and its stored relation if FROM consists of exactly one such relation.
     pub(super) fn single_source(&self) -> Option<(&Item, &Source)> {
         let [item] = self.items.as_slice() else { return None };
         Some((item, item.relation.as_ref()?))
     }
 
-    /// What `*` means: an expression and a name per column.
+    /// Expands `*` into an expression and a name for each column.
     pub(super) fn star(&self) -> Vec<(Expr, String)> {
         let joined = self.items.len() > 1;
         let mut all = Vec::new();
@@ -337,7 +348,8 @@ impl Scope {
         all
     }
 
-    /// What `t.*` means; beside other tables tags are left out.
+    /// Expands `t.*` into an expression and a name for each column. Tags are omitted if the table is `joined` with
+    /// others.
     pub(super) fn star_of(&self, item: &Item, joined: bool) -> Vec<(Expr, String)> {
         let wanted = |column: &&Column| column.starred && !(joined && column.class == Class::Tag);
         let columns = item.columns.iter().filter(wanted);
@@ -346,7 +358,7 @@ impl Scope {
 }
 
 impl Lowering<'_> {
-    /// Lowers FROM in place.
+    /// Lowers a FROM clause in place and returns its scope.
     pub(super) fn from(&mut self, from: &mut [TableWithJoins], env: &Env) -> Result<Scope> {
         let (mut scope, before) = (Scope::default(), self.time_series);
         for table in from.iter_mut() {
@@ -454,7 +466,7 @@ impl Lowering<'_> {
             return of_cte(known, qualifier, name, alias);
         }
         let resolved = self.names.get(&env.database, &parts).cloned().or_else(|| {
-            // What a function in FROM was rewritten to is not among the names that were looked up.
+            // A function in FROM may have been rewritten to a system table, which name resolution has not seen.
             let [schema, table] = parts.as_slice() else { return None };
             let known = crate::tables::system::exists(schema, table);
             known.then(|| Resolved::System(schema.clone(), table.clone()))
@@ -557,7 +569,7 @@ impl Lowering<'_> {
     }
 }
 
-/// A table that is a CTE, under its name in the plan.
+/// Builds the FROM item for a reference to a CTE, using the CTE's name in the plan.
 fn of_cte(
     known: &Known,
     qualifier: String,
@@ -575,11 +587,13 @@ fn of_cte(
     Ok((build::table(if hidden { called } else { name.clone() }, alias), item))
 }
 
+/// Builds a reference to the table that has the name `unique` in the plan.
 pub(super) fn named_table(unique: &str, alias: TableAlias) -> TableFactor {
     build::table(ObjectName(vec![ObjectNamePart::Identifier(build::ident(unique))]), Some(alias))
 }
 
-/// `t AS x(a, b)` renames the first columns; the rest keep their names, so all are spelled out.
+/// Applies the column aliases of `t AS x(a, b)`. They rename the first columns, and the list is extended with the names
+/// of the others.
 fn alias_columns(item: &mut Item, alias: &mut TableAlias) -> Result<()> {
     if alias.columns.is_empty() {
         return Ok(());
@@ -598,7 +612,7 @@ fn alias_columns(item: &mut Item, alias: &mut TableAlias) -> Result<()> {
     Ok(())
 }
 
-/// A function in FROM: one column, named as PostgreSQL names it.
+/// Builds the FROM item for a table function. Without column aliases it has one column, named as in PostgreSQL.
 fn table_function(function: &str, alias: &mut Option<TableAlias>) -> Item {
     let alias = alias.get_or_insert_with(|| build::alias(function));
     if alias.columns.is_empty() {

@@ -1,4 +1,5 @@
-//! One SELECT: its list is spelled out and named, then it goes its way: as it is, grouped, in windows, or at points.
+//! Lowers one SELECT. Its select list is expanded and named first. The SELECT is then lowered according to its kind:
+//! plain, grouped, windowed or interpolated.
 //!
 //! Start reading at [`Lowering::select`].
 
@@ -22,34 +23,34 @@ use syntax::build::{folded, parts_of};
 use syntax::parser::markers::{FillMode, Markers, OtherWindow, Windowing};
 use syntax::visit::{Visit, Visitor};
 
-/// Most columns of a SELECT list: as many as the wire protocol can count.
+/// The maximum number of columns in a select list, which is the most that the wire protocol can represent.
 const COLUMNS_MAX: usize = i16::MAX as usize;
 
-/// One column of a SELECT list.
+/// One column of a select list.
 #[derive(Clone, Debug)]
 pub(super) struct Listed {
     pub(super) expr: Expr,
-    /// As the user meets it.
+    /// The column name that the user sees.
     pub(super) name: String,
-    /// Whether it is the time of its row.
+    /// Whether the column is the timestamp key of its row.
     pub(super) key: bool,
-    /// Whether it is a time.
+    /// Whether the column is a timestamp.
     pub(super) time: bool,
-    /// Whether it is an NCHAR.
+    /// Whether the column has type NCHAR.
     pub(super) nchar: bool,
 }
 
-/// What is rewritten besides the list.
+/// The clauses of a SELECT that lowering rewrites, apart from its select list.
 pub(super) struct Parts<'s> {
     pub(super) select: &'s mut Select,
     pub(super) order_by: &'s mut Option<OrderBy>,
     pub(super) limit: &'s mut Option<LimitClause>,
-    /// Whether LIMIT counts the rows of all partitions together.
+    /// Whether LIMIT applies to the whole result rather than to each partition.
     pub(super) limits_whole: bool,
 }
 
 impl Parts<'_> {
-    /// The expressions of ORDER BY; none for `ORDER BY ALL`.
+    /// Returns the expressions of ORDER BY. There are none for `ORDER BY ALL`.
     pub(super) fn order_exprs(&mut self) -> Vec<&mut Expr> {
         match self.order_by {
             Some(OrderBy { kind: OrderByKind::Expressions(exprs), .. }) => {
@@ -59,7 +60,7 @@ impl Parts<'_> {
         }
     }
 
-    /// Returns the expressions outside the list that are computed after grouping.
+    /// Returns the expressions outside the select list that are evaluated after grouping.
     pub(super) fn output_exprs(&mut self) -> Vec<&mut Expr> {
         let mut exprs: Vec<&mut Expr> = self.select.having.iter_mut().chain(&mut self.select.qualify).collect();
         if let Some(Distinct::On(keys)) = &mut self.select.distinct {
@@ -71,7 +72,8 @@ impl Parts<'_> {
         exprs
     }
 
-    /// Returns the keys of GROUP BY, with positions and aliases replaced by what they name. Grouping sets have none.
+    /// Returns the GROUP BY keys, with positions and aliases resolved to their expressions. Returns no keys for
+    /// grouping sets.
     pub(super) fn group_keys(&self, list: &[Listed], scope: &Scope) -> Vec<Expr> {
         match &self.select.group_by {
             GroupByExpr::Expressions(keys, _) if !keys.iter().any(is_grouping_set) => {
@@ -83,7 +85,7 @@ impl Parts<'_> {
 }
 
 impl Lowering<'_> {
-    /// Lowers a SELECT with the ORDER BY and LIMIT that belong to it.
+    /// Lowers a SELECT together with its ORDER BY and LIMIT, and returns its output columns.
     pub(super) fn select(
         &mut self,
         select: &mut Select,
@@ -105,7 +107,7 @@ impl Lowering<'_> {
         self.has_today_column |= list.iter().any(|listed| listed.name == "today" && name_of(&listed.expr) != "today");
         let mut windowing = windowing.unwrap_or_default();
         if self.context.tdengine_results && order_by.is_some() {
-            // ORDER BY merges the partitions, which leaves SLIMIT nothing to choose.
+            // ORDER BY merges the partitions, so SLIMIT and SOFFSET no longer apply.
             (windowing.slimit, windowing.soffset) = (None, None);
         }
         let limits_whole = self.context.tdengine_results && (order_by.is_some() || windowing.range.is_some());
@@ -148,7 +150,7 @@ impl Lowering<'_> {
         Ok(outs)
     }
 
-    /// The list, every `*` spelled out, every column named.
+    /// Takes the select list, expands every `*` and names every column.
     fn list(&mut self, select: &mut Select, scope: &Scope) -> Result<Vec<Listed>> {
         let mut list = Vec::new();
         for item in std::mem::take(&mut select.projection) {
@@ -219,7 +221,8 @@ impl Lowering<'_> {
         Ok(())
     }
 
-    /// `SELECT TAGS …` and `SELECT DISTINCT tbname, tag …` are answered from the tables, not from their rows.
+    /// Answers `SELECT TAGS …` and `SELECT DISTINCT tbname, tag …` from the list of child tables, without reading their
+    /// rows.
     fn tags_only(
         &mut self,
         list: &[Listed],
@@ -229,7 +232,7 @@ impl Lowering<'_> {
     ) -> Result<()> {
         let asked = windowing.tags;
         let distinct = matches!(parts.select.distinct, Some(Distinct::Distinct));
-        // TDengine lists the tables for a GROUP BY without aggregates, too.
+        // TDengine also lists the tables for a GROUP BY without aggregates.
         let keys = parts.group_keys(list, scope);
         let lists_tables =
             if has_group_by(parts.select) { self.context.tdengine_results && !keys.is_empty() } else { distinct };
@@ -252,7 +255,7 @@ impl Lowering<'_> {
             scope.resolve(expr).is_some_and(|(_, column)| matches!(column.class, Class::Tag | Class::Hidden))
         };
         let source = scope.single_source().filter(|(_, source)| source.kind == model::schema::RelationKind::Super);
-        // A subquery may refer to a column of the rows.
+        // A subquery may refer to a data column of the outer rows.
         let is_correlated = !asked && exprs.iter().any(|expr| super::empty_groups::reads_rows(expr, scope));
         let fits = !is_correlated && source.is_some() && !names.is_empty() && names.iter().all(plain);
         match source {
@@ -262,7 +265,7 @@ impl Lowering<'_> {
                 Ok(())
             }
             _ if asked => {
-                let error = error!(InvalidColumnReference, "SELECT TAGS takes tags and tbname of one super table");
+                let error = error!(InvalidColumnReference, "SELECT TAGS can select only the tags and tbname of a single super table");
                 Err(match windowing.position {
                     0 => error,
                     position => error.at(position),
@@ -273,7 +276,7 @@ impl Lowering<'_> {
     }
 }
 
-/// Refuses what PostgreSQL refuses of clauses by their form alone.
+/// Performs PostgreSQL's syntactic checks of ORDER BY, GROUP BY, WHERE and HAVING.
 fn check_clauses(parts: &mut Parts<'_>, width: usize) -> Result<()> {
     for expr in parts.order_exprs() {
         check_position(expr, width, "ORDER BY")?;
@@ -304,7 +307,8 @@ fn check_clauses(parts: &mut Parts<'_>, width: usize) -> Result<()> {
     Ok(())
 }
 
-/// 42P10 for a number that is no position of the select list.
+/// Checks that a number in ORDER BY or GROUP BY is a valid position in the select list. Fails with 42P10 if it is out
+/// of range.
 pub(super) fn check_position(expr: &Expr, width: usize, clause: &str) -> Result<()> {
     let Expr::Value(value) = expr else { return Ok(()) };
     let sqlparser::ast::Value::Number(digits, _) = &value.value else { return Ok(()) };
@@ -315,8 +319,9 @@ pub(super) fn check_position(expr: &Expr, width: usize, clause: &str) -> Result<
     }
 }
 
-/// 42P20 for a window function in a clause that is read before there are windows.
+/// Fails with 42P20 if `expr` has a window function. `clause` is a clause that is evaluated before window functions.
 fn no_window(expr: &Expr, clause: &str) -> Result<()> {
+    /// A visitor that finds a window function call outside of subqueries.
     struct Windows(u32);
     impl Visitor for Windows {
         type Break = Expr;
@@ -343,7 +348,8 @@ fn no_window(expr: &Expr, clause: &str) -> Result<()> {
     }
 }
 
-/// Whether an expression of ORDER BY is the name of an output, which goes before the columns of FROM.
+/// Returns whether an ORDER BY expression is the name of an output column. Such names take precedence over the columns
+/// of FROM.
 fn names_output(expr: &Expr, list: &[Listed]) -> Result<bool> {
     let Expr::Identifier(ident) = expr else { return Ok(false) };
     let name = folded(ident);
@@ -359,25 +365,25 @@ fn refuse(windowing: &Windowing, grouped: bool) -> Result<()> {
     let Windowing { partition, interval, fill, other, range, surround, .. } = windowing;
     if grouped && (windowing.has_window() || range.is_some() || !partition.is_empty()) {
         let error = error!(SyntaxError, "GROUP BY cannot be combined with PARTITION BY or a window");
-        return Err(at_clause(error, windowing).with_hint("use PARTITION BY in place of GROUP BY"));
+        return Err(at_clause(error, windowing).with_hint("use PARTITION BY instead of GROUP BY"));
     }
     let states = matches!(other, Some(OtherWindow::State(_)));
     let looks = fill.as_ref().filter(|fill| matches!(fill.mode, FillMode::Prev | FillMode::Next | FillMode::Near));
     let faults = [
-        (windowing.windows > 1, "a SELECT has one kind of window, or RANGE"),
-        (fill.is_some() && interval.is_none() && range.is_none(), "FILL needs an INTERVAL"),
+        (windowing.windows > 1, "a SELECT can have only one window clause or RANGE clause"),
+        (fill.is_some() && interval.is_none() && range.is_none(), "FILL requires an INTERVAL or RANGE clause"),
         (
             !grouped && partition.is_empty() && windowing.slimit.or(windowing.soffset).is_some(),
-            "SLIMIT and SOFFSET need PARTITION BY",
+            "SLIMIT and SOFFSET require PARTITION BY or GROUP BY",
         ),
-        (windowing.every.is_some() && range.is_none(), "EVERY needs RANGE"),
+        (windowing.every.is_some() && range.is_none(), "EVERY requires a RANGE clause"),
         (
             !states && (windowing.extend.is_some() || !windowing.zeroth.is_empty()),
-            "EXTEND and ZEROTH_STATE need STATE_WINDOW",
+            "EXTEND and ZEROTH_STATE require STATE_WINDOW",
         ),
-        (windowing.true_for.is_some() && other.is_none(), "TRUE_FOR needs STATE_WINDOW or EVENT_WINDOW"),
-        (surround.is_some() && looks.is_none(), "SURROUND needs FILL with PREV, NEXT or NEAR"),
-        (surround.is_none() && looks.is_some_and(|fill| !fill.values.is_empty()), "these values of FILL need SURROUND"),
+        (windowing.true_for.is_some() && other.is_none(), "TRUE_FOR requires STATE_WINDOW or EVENT_WINDOW"),
+        (surround.is_some() && looks.is_none(), "SURROUND requires FILL with PREV, NEXT or NEAR"),
+        (surround.is_none() && looks.is_some_and(|fill| !fill.values.is_empty()), "FILL with PREV, NEXT or NEAR accepts values only together with SURROUND"),
     ];
     match faults.iter().find(|(is, _)| *is) {
         Some((_, fault)) => Err(at_clause(error!(SyntaxError, "{fault}"), windowing)),
@@ -385,7 +391,7 @@ fn refuse(windowing: &Windowing, grouped: bool) -> Result<()> {
     }
 }
 
-/// PARTITION BY takes positions and aliases of the list, as GROUP BY does.
+/// Resolves positions and aliases in PARTITION BY to their select list expressions, as for GROUP BY.
 fn resolve_partition(windowing: &mut Windowing, list: &[Listed], scope: &Scope) -> Result<()> {
     for expr in &mut windowing.partition {
         let replacement = match &*expr {
@@ -410,6 +416,7 @@ fn resolve_partition(windowing: &mut Windowing, list: &[Listed], scope: &Scope) 
     Ok(())
 }
 
+/// Creates a select list column for `expr`. Without an alias, it gets PostgreSQL's default name.
 pub(super) fn listed(expr: Expr, alias: Option<String>, scope: &Scope) -> Listed {
     let name = alias.unwrap_or_else(|| name_of(&expr));
     let pseudo = |name: &str| matches!(name, "_wstart" | "_irowts" | "_c0" | "_rowts");
@@ -420,7 +427,8 @@ pub(super) fn listed(expr: Expr, alias: Option<String>, scope: &Scope) -> Listed
     Listed { nchar: super::results::is_nchar(&expr, scope), expr, name, key, time }
 }
 
-/// Whether an expression is a time for certain: a column that is one, something near it, or cast to one.
+/// Returns whether an expression is certain to be a timestamp: a timestamp column, a value derived from one, or a cast
+/// to timestamp.
 fn is_time(expr: &Expr, scope: &Scope) -> bool {
     let of_time = |of: &DataType| matches!(of, DataType::Timestamp(..));
     let length = |expr: &Expr| matches!(expr, Expr::Interval(_) | Expr::Value(_));
@@ -468,7 +476,7 @@ fn starred(columns: Vec<(Expr, String)>, options: &WildcardAdditionalOptions, sc
     Ok(kept.map(|(expr, name)| listed(expr, Some(name), scope)).collect())
 }
 
-/// Puts the list back, every column under a name of its own.
+/// Writes `list` back into `select`, with a unique name for every column, and returns the output columns.
 pub(super) fn finish(list: Vec<Listed>, select: &mut Select) -> Vec<Out> {
     let mut unique = Unique::default();
     let mut outs = Vec::new();
@@ -480,7 +488,7 @@ pub(super) fn finish(list: Vec<Listed>, select: &mut Select) -> Vec<Out> {
     outs
 }
 
-/// The first pseudo-column of a window in a SELECT without one.
+/// Rejects window pseudo-columns, such as `_wstart`, in a SELECT that has no window clause.
 pub(super) fn refuse_window_columns(list: &[Listed], scope: &Scope) -> Result<()> {
     for listed in list {
         for column in super::window::columns_in(&listed.expr) {
@@ -489,7 +497,7 @@ pub(super) fn refuse_window_columns(list: &[Listed], scope: &Scope) -> Result<()
                 && WINDOW_COLUMNS.contains(&folded(ident).as_str())
                 && scope.resolve(&column).is_none()
             {
-                let error = error!(InvalidColumnReference, "{} needs an INTERVAL", folded(ident));
+                let error = error!(InvalidColumnReference, "{} requires a window clause, such as INTERVAL", folded(ident));
                 return Err(placed(error, &column));
             }
         }

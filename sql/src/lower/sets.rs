@@ -1,9 +1,13 @@
-//! INTERSECT and EXCEPT as groups of what both sides have: DataFusion joins the sides, which neither brings their types
-//! together nor counts copies as ALL does.
+//! Lowers INTERSECT and EXCEPT to a grouping over the union of their inputs. DataFusion would use a join, which neither
+//! unifies the column types nor counts duplicates as ALL requires.
 //!
-//! `a EXCEPT b` is `SELECT c FROM (a, 1 UNION ALL b, 2) GROUP BY c HAVING max(side) = 1`; for ALL the copies of a row are
-//! numbered on each side and grouped by their number too. `a EXCEPT b EXCEPT c` has three sides, and so have others of one kind
-//! in a row: what is long is not deep. Start reading at [`Chain`].
+//! `a EXCEPT b` becomes `SELECT c FROM (a, 1 UNION ALL b, 2) GROUP BY c HAVING max(side) = 1`. For ALL, the duplicates
+//! of a row are numbered within each input, and the number is part of the group key.
+//!
+//! A chain of operations of the same kind, such as `a EXCEPT b EXCEPT c`, becomes a single grouping. A long chain
+//! therefore does not produce a deep plan.
+//!
+//! Start reading at [`Chain`].
 
 use model::{Error, error};
 use sqlparser::ast::{
@@ -19,10 +23,11 @@ use syntax::build;
 use syntax::build::folded;
 use syntax::parser::markers::position_of;
 
-/// What the column that says the side of a row is called; the coercion of types knows the operation by it.
+/// For each operation, the name of the column that identifies the input of a row. Type coercion recognizes the
+/// operation by this name.
 pub(crate) const SIDES: [(&str, &str); 2] = [("INTERSECT", "\u{1}INTERSECT"), ("EXCEPT", "\u{1}EXCEPT")];
 
-/// The columns of the rows of both sides in the new query.
+/// Returns the name of column `at` in the union of the inputs.
 fn column(at: usize) -> String {
     format!("_c{at}")
 }
@@ -30,7 +35,7 @@ fn column(at: usize) -> String {
 const SIDE: &str = "_side";
 const COPY: &str = "_copy";
 
-/// Set operations of one kind in a row, without parentheses.
+/// A sequence of set operations of the same kind, without parentheses.
 pub(super) struct Chain {
     pub(super) op: SetOperator,
     quantifier: SetQuantifier,
@@ -38,12 +43,13 @@ pub(super) struct Chain {
 }
 
 impl Chain {
-    /// The chain that a set operation is the end of; anything else is its only side.
+    /// Flattens the chain of set operations that ends in `body`. Any other body becomes a chain with one input.
     pub(super) fn of(body: SetExpr) -> Self {
         let SetExpr::SetOperation { op, set_quantifier: quantifier, left, right } = body else {
             return Self { op: SetOperator::Union, quantifier: SetQuantifier::All, sides: vec![body] };
         };
-        // On the right there are such only where the parser has made a long row flat: they are of the same kind.
+        // A right operand is itself a set operation only where the parser has flattened a long chain. It is then of the
+        // same kind.
         let is_one = |of: SetOperator, this: SetQuantifier, beside: Option<SetQuantifier>| match beside {
             None => of == op && continues(op, this, quantifier),
             Some(beside) => of == op && this == beside && op != SetOperator::Except,
@@ -60,14 +66,14 @@ impl Chain {
         Self { op, quantifier, sides }
     }
 
-    /// One query of the sides, which are lowered and whose columns are `outs`.
+    /// Combines the inputs, which must be lowered already, into one query with the columns `outs`.
     pub(super) fn joined(self, outs: &[Out]) -> SetExpr {
         let Self { op, quantifier, sides } = self;
         if matches!(op, SetOperator::Intersect | SetOperator::Except) {
             return as_groups(op, quantifier == SetQuantifier::All, sides, outs);
         }
         let mut all = union_all(sides);
-        // Copies go once, at the end.
+        // Remove duplicates only once, at the end.
         if let SetExpr::SetOperation { set_quantifier, .. } = &mut all {
             *set_quantifier = quantifier;
         }
@@ -75,21 +81,21 @@ impl Chain {
     }
 }
 
-/// Whether an operation is one with the next of its kind.
+/// Returns whether an operation can be merged with the next operation of the same kind.
 fn continues(op: SetOperator, this: SetQuantifier, next: SetQuantifier) -> bool {
     let distinct = |of| matches!(of, SetQuantifier::None | SetQuantifier::Distinct);
     match op {
-        // Copies that the next takes away may stay until then.
+        // Duplicates need not be removed here if the next operation removes them.
         SetOperator::Union => {
             this == SetQuantifier::All && (next == this || distinct(next)) || distinct(this) && distinct(next)
         }
-        // Each EXCEPT ALL takes copies away that the one before has left.
+        // Each EXCEPT ALL removes duplicates from the result of the previous one, so they cannot be merged.
         SetOperator::Except => distinct(this) && distinct(next),
         _ => this == next || distinct(this) && distinct(next),
     }
 }
 
-/// How many sides have a row.
+/// Returns the expression that counts the inputs which contain a row.
 fn sides_of_row() -> Expr {
     let mut call = build::function("count", vec![build::column(SIDE)]);
     if let FunctionArguments::List(list) = &mut call.args {
@@ -108,7 +114,7 @@ fn union_all(sides: Vec<SetExpr>) -> SetExpr {
     sides.into_iter().reduce(both).unwrap_or_else(super::nothing)
 }
 
-/// What the rows have in common, or what only the first side has, as a SELECT over all sides.
+/// Builds INTERSECT or EXCEPT as a grouping SELECT over the union of all inputs.
 fn as_groups(op: SetOperator, all: bool, sides: Vec<SetExpr>, outs: &[Out]) -> SetExpr {
     let name = SIDES[usize::from(op == SetOperator::Except)].1;
     let count = sides.len() as i64;
@@ -154,8 +160,8 @@ fn derived(body: SetExpr, name: &str, columns: impl Iterator<Item = String>) -> 
     TableWithJoins { relation, joins: Vec::new() }
 }
 
-/// The same rows with one more column, which says the side. It stands beside the literals of the list, so that they keep
-/// the unknown type that a subquery would take from them.
+/// Adds a column with the number of the input to `body`. The column is added to the select list itself, because
+/// wrapping it in a subquery would make its literals lose their unknown type.
 fn sided(body: SetExpr, side: i64, name: &str) -> SetExpr {
     match body {
         SetExpr::Select(mut select) => {
@@ -183,7 +189,7 @@ fn sided(body: SetExpr, side: i64, name: &str) -> SetExpr {
     }
 }
 
-/// The ORDER BY of a set operation names its columns, by name or position, and nothing else.
+/// Checks that the ORDER BY of a set operation refers only to output columns, by name or position.
 pub(super) fn check_order(order_by: &Option<OrderBy>, outs: &[Out]) -> Result<(), Error> {
     let Some(OrderBy { kind: OrderByKind::Expressions(exprs), .. }) = order_by else { return Ok(()) };
     for OrderByExpr { expr, .. } in exprs {
@@ -206,7 +212,7 @@ pub(super) fn check_order(order_by: &Option<OrderBy>, outs: &[Out]) -> Result<()
     Ok(())
 }
 
-/// Literals of LIMIT and OFFSET become whole numbers; columns are refused.
+/// Casts the literals of LIMIT and OFFSET to integers, and rejects column references and subqueries in them.
 pub(super) fn check_limit(clause: &mut Option<LimitClause>) -> Result<(), Error> {
     let Some(LimitClause::LimitOffset { limit, offset, .. }) = clause else { return Ok(()) };
     let exprs = limit.iter_mut().map(|of| (of, "LIMIT")).chain(offset.iter_mut().map(|of| (&mut of.value, "OFFSET")));
@@ -240,7 +246,7 @@ pub(super) fn check_limit(clause: &mut Option<LimitClause>) -> Result<(), Error>
     Ok(())
 }
 
-/// 42601 where the sides are not equally wide.
+/// Fails with 42601 if two inputs of a set operation have different numbers of columns.
 pub(super) fn check_width(op: SetOperator, left: &[Out], right: &[Out], body: &SetExpr) -> Result<(), Error> {
     if left.len() == right.len() {
         return Ok(());
@@ -252,7 +258,7 @@ pub(super) fn check_width(op: SetOperator, left: &[Out], right: &[Out], body: &S
     })
 }
 
-/// Where the list of a query begins.
+/// Returns the position in the SQL text at which the select list of a query starts.
 fn first_position(body: &SetExpr) -> u32 {
     match body {
         SetExpr::Select(select) => match select.projection.first() {

@@ -1,8 +1,10 @@
-//! ROLLUP and CUBE that name a column twice, which DataFusion refuses: written out as the GROUPING SETS that they stand for.
+//! Expands a ROLLUP or CUBE that repeats a column into the equivalent GROUPING SETS, because DataFusion rejects the
+//! repetition.
 
 use sqlparser::ast::Expr;
 
-/// The same key, as sets if it has to be.
+/// Returns the equivalent GROUPING SETS if `key` is a ROLLUP or CUBE that repeats a column. Returns other keys
+/// unchanged.
 pub(super) fn written_out(key: &Expr) -> Expr {
     let twice = |groups: &[Vec<Expr>]| {
         let all: Vec<&Expr> = groups.iter().flatten().collect();
@@ -21,7 +23,7 @@ pub(super) fn written_out(key: &Expr) -> Expr {
     }
 }
 
-/// The members of these groups, each once.
+/// Returns the expressions of all `groups`, without duplicates.
 fn together<'a>(groups: impl Iterator<Item = &'a Vec<Expr>>) -> Vec<Expr> {
     let mut set: Vec<Expr> = Vec::new();
     for expr in groups.flatten() {

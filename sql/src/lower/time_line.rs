@@ -1,4 +1,4 @@
-//! Chooses the time by which windows and functions such as FIRST and DIFF order the rows of a FROM.
+//! Chooses the time column by which windows and functions such as FIRST and DIFF order the rows of a FROM clause.
 
 use sqlparser::ast::Expr;
 
@@ -7,10 +7,11 @@ use super::window::columns_in;
 use syntax::build;
 
 impl Scope {
-    /// Returns the time of a row: the key of the first table that every row has, or else the first key that is not NULL.
+    /// Returns the timestamp key of the rows. This is the key of the first table that no outer join can omit, or else
+    /// the first key that is not NULL.
     pub(super) fn key(&self) -> Option<Expr> {
         let kept = self.items.iter().filter(|item| !item.optional).find_map(|item| self.key_of(item));
-        // Nested like the column that FULL JOIN … USING merges, so that the two are equal.
+        // Nest the calls as FULL JOIN … USING does for its merged column, so that the two expressions are equal.
         let either = |left, right| build::call("coalesce", vec![left, right]);
         kept.or_else(|| self.items.iter().filter_map(|item| self.key_of(item)).reduce(either))
     }
@@ -19,7 +20,8 @@ impl Scope {
         Some(self.reference(item, &item.key()?.name))
     }
 
-    /// Returns whether `expr` may serve as the time of the rows. The key of a side that an outer join may lack does not.
+    /// Returns whether `expr` can serve as the timestamp key of the rows. The key on the nullable side of an outer join
+    /// cannot, unless it is the only key.
     pub(super) fn is_key(&self, expr: &Expr) -> bool {
         let merged = match expr {
             Expr::Identifier(name) => self.merged_column(&build::folded(name), expr).ok().flatten(),
@@ -44,8 +46,8 @@ impl Scope {
         Some(self.reference(item, &column.name))
     }
 
-    /// Returns the key of the table that all of `values` come from. A table that an outer join may lack counts only if the caller
-    /// `skips_nulls`, because its key is NULL in some rows.
+    /// Returns the timestamp key of the table from which all `values` come. A table on the nullable side of an outer
+    /// join qualifies only if the caller `skips_nulls`, because its key is NULL in some rows.
     pub(super) fn own_key(&self, values: &[Expr], skips_nulls: bool) -> Option<Expr> {
         let columns: Vec<Expr> = values.iter().flat_map(columns_in).collect();
         let mut items = columns.iter().filter_map(|column| Some(self.resolve(column)?.0));

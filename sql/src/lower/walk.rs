@@ -1,4 +1,5 @@
-//! One expression of a SELECT: subqueries inside it are lowered, pseudo-columns and TDengine's functions replaced.
+//! Lowers one expression of a SELECT. Its subqueries are lowered, and pseudo-columns and TDengine's functions are
+//! replaced.
 //!
 //! Start reading at [`Lowering::walk`].
 
@@ -16,14 +17,15 @@ use syntax::build::{folded, parts_of};
 use syntax::parser::markers::position_of;
 use syntax::visit::{VisitMut, VisitorMut};
 
-/// Pseudo-columns that only a window gives a meaning.
+/// The pseudo-columns that are valid only with a window clause.
 pub(super) const WINDOW_COLUMNS: [&str; 3] = ["_wstart", "_wend", "_wduration"];
 
+/// The visitor that lowers an expression and its subqueries.
 struct Walker<'w, 'a> {
     lowering: &'w mut Lowering<'a>,
     scope: &'w Scope,
     env: &'w Env,
-    /// How deep inside subqueries.
+    /// The current subquery depth.
     depth: usize,
 }
 
@@ -74,10 +76,10 @@ impl VisitorMut for Walker<'_, '_> {
     }
 }
 
-/// What stands for `expr`, if something else does.
+/// Returns the expression that replaces `expr`, or `None` if it needs no rewrite.
 fn replacement(expr: &Expr, scope: &Scope) -> Result<Option<Expr>> {
     match expr {
-        // What lowering made itself says what it means.
+        // References that lowering generated have no position, and are already unambiguous.
         Expr::Identifier(ident) if scope.resolve(expr).is_some() => match position_of(expr) {
             0 => Ok(None),
             _ => scope.merged_column(&folded(ident), expr),
@@ -97,7 +99,7 @@ fn replacement(expr: &Expr, scope: &Scope) -> Result<Option<Expr>> {
                 scope.check_qualified(table, name, expr)?;
             }
             match names.as_slice() {
-                // db.t.c and db.public.t.c are t.c where t is that table.
+                // Shorten `db.t.c` and `db.public.t.c` to `t.c` if `t` is that table.
                 [.., database, table, name] if parts.len() <= 4 => {
                     let known = scope.item(table).is_some_and(|item| {
                         database == "public" || item.database.as_deref() == Some(database.as_str())
@@ -122,14 +124,14 @@ fn replacement(expr: &Expr, scope: &Scope) -> Result<Option<Expr>> {
     }
 }
 
-/// Finds the output `last_row(v)` of a subquery under the name `v`, as TDengine does.
+/// Resolves the name `v` to a subquery's output column `last_row(v)`, `last(v)` or `first(v)`, as TDengine does.
 fn find_selected(name: &str, scope: &Scope) -> Option<Expr> {
     let outputs = ["first", "last", "last_row"].map(|function| build::column(&format!("{function}({name})")));
     let mut found = outputs.into_iter().filter(|output| scope.resolve(output).is_some());
     found.next().filter(|_| found.next().is_none())
 }
 
-/// A column that every table has besides its own: `tableoid`, and `xmin` and `xmax` of system tables.
+/// Returns the value of a system column: `tableoid` for any table, and `xmin` and `xmax` for system tables.
 fn system_column(item: &Item, name: &str) -> Option<Expr> {
     let oid = item.oid?;
     match name {
@@ -140,18 +142,20 @@ fn system_column(item: &Item, name: &str) -> Option<Expr> {
     }
 }
 
-/// The time column, or the only time that there is, or why there is none.
+/// Returns the timestamp key of the rows, or else their only timestamp column. If there is neither, fails with an error
+/// positioned at `at`.
 pub(super) fn key(scope: &Scope, at: &Expr) -> Result<Expr> {
     scope.key().or_else(|| scope.time()).ok_or_else(|| no_time(at))
 }
 
 fn no_time(at: &Expr) -> Error {
-    placed(error!(InvalidColumnReference, "there is no time column here"), at).with_hint(
-        "FROM must be a super table, child table or normal table, or a subquery that gives its time column or one timestamp",
+    placed(error!(InvalidColumnReference, "could not find a time column to order the rows by"), at).with_hint(
+        "FROM must be a super table, child table or normal table, or a subquery that returns its timestamp \
+             key or exactly one timestamp column",
     )
 }
 
-/// The error at the place of `expr`.
+/// Sets the position of `error` to that of `expr` in the SQL text, if it has one.
 pub(super) fn placed(error: Error, expr: &Expr) -> Error {
     match position_of(expr) {
         0 => error,
@@ -159,7 +163,7 @@ pub(super) fn placed(error: Error, expr: &Expr) -> Error {
     }
 }
 
-/// A function's bare name in lower case.
+/// Returns the unqualified name of a function, in lower case unless it is quoted.
 pub(super) fn name_of(function: &Function) -> Option<String> {
     let ObjectName(parts) = &function.name;
     let [.., ObjectNamePart::Identifier(ident)] = parts.as_slice() else { return None };
@@ -171,7 +175,8 @@ pub(super) fn called_name(expr: &Expr) -> Option<String> {
     if let Expr::Function(function) = expr { name_of(function) } else { None }
 }
 
-/// The arguments of a call that are plain expressions; None if there are others, or DISTINCT.
+/// Returns the arguments of a call if all are plain positional expressions. Returns `None` otherwise, or if the call
+/// has DISTINCT.
 pub(super) fn plain_args(function: &Function) -> Option<Vec<&Expr>> {
     let FunctionArguments::List(list) = &function.args else { return None };
     if list.duplicate_treatment.is_some() {
@@ -184,7 +189,7 @@ pub(super) fn plain_args(function: &Function) -> Option<Vec<&Expr>> {
     list.args.iter().map(plain).collect()
 }
 
-/// The table of `name(t.*)` and `name(t)`.
+/// Returns the table `t` in a call of the form `name(t.*)` or `name(t)`.
 fn whole_row(function: &Function, scope: &Scope) -> Option<String> {
     let FunctionArguments::List(list) = &function.args else { return None };
     match list.args.as_slice() {
@@ -198,7 +203,7 @@ fn whole_row(function: &Function, scope: &Scope) -> Option<String> {
     }
 }
 
-/// The same call with other arguments; FILTER and OVER stay.
+/// Builds a call of `name` with `args` that keeps the FILTER and OVER clauses of `function`.
 pub(super) fn with_args(function: &Function, name: &str, args: Vec<Expr>) -> Expr {
     let mut new = build::function(name, args);
     new.filter.clone_from(&function.filter);
@@ -206,7 +211,8 @@ pub(super) fn with_args(function: &Function, name: &str, args: Vec<Expr>) -> Exp
     Expr::Function(new)
 }
 
-/// The same call with records where the name of a table stands for its rows, as in `row_to_json(t)`; None if it has none.
+/// Replaces the whole-row arguments of a call, as in `row_to_json(t)`, with records. Returns `None` if it has no such
+/// argument.
 fn with_records(function: &Function, scope: &Scope) -> Option<Expr> {
     let whole_row = |arg: &FunctionArg| match arg {
         FunctionArg::Unnamed(FunctionArgExpr::Expr(expr)) => scope.whole_row(expr),
@@ -227,7 +233,7 @@ fn with_records(function: &Function, scope: &Scope) -> Option<Expr> {
     })
 }
 
-/// What stands for a call, if something else does.
+/// Returns the expression that replaces a function call, or `None` if it needs no rewrite.
 fn call(function: &Function, expr: &Expr, scope: &Scope) -> Result<Option<Expr>> {
     let Some(name) = name_of(function) else { return Ok(None) };
     if let ("count", Some(table)) = (name.as_str(), whole_row(function, scope)) {

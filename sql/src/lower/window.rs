@@ -1,8 +1,11 @@
-//! INTERVAL: an inner SELECT that groups by the window's start, FILL above it, and an outer SELECT with the list.
+//! Lowers INTERVAL to an inner SELECT that groups by window start, an optional FILL above it, and an outer SELECT that
+//! computes the select list.
 //!
-//! The inner one has `_w`, the start; `_p0 …`, the partition; `_e0 …`, one column per output that aggregates.
-//! FILL works on that: the derived table's name says which [`FillSpec`] to put above it. Start reading at
-//! [`Lowering::windowed`].
+//! The inner SELECT returns the window start (`_w`), the partition keys (`_p0 …`) and one column for each aggregated
+//! output (`_e0 …`). FILL operates on these columns. The name of the derived table identifies the [`FillSpec`] to apply
+//! to it.
+//!
+//! Start reading at [`Lowering::windowed`].
 
 use std::ops::ControlFlow;
 
@@ -24,11 +27,11 @@ use syntax::build::folded;
 use syntax::parser::markers::{Duration, FillMode, OtherWindow, Unit, Windowing};
 use syntax::visit::{Visit, VisitMut, Visitor, VisitorMut};
 
-/// The name of the window's start in the inner SELECT.
+/// The name of the window start column in the inner SELECT.
 pub(super) const START: &str = "_w";
 
 impl Lowering<'_> {
-    /// Lowers a SELECT with INTERVAL: `parts` becomes the outer SELECT.
+    /// Lowers a SELECT with INTERVAL. `parts` becomes the outer SELECT.
     pub(super) fn windowed(
         &mut self,
         mut list: Vec<Listed>,
@@ -42,7 +45,7 @@ impl Lowering<'_> {
         }
         let mut aggregation = Aggregation::new(scope, windowing.partition.clone(), &list)?;
         let mut columns = Columns::default();
-        // An aggregate that is listed twice is filled twice, if FILL has a value for each.
+        // An aggregate that appears twice gets two filled columns, if FILL has a value for each.
         let fills_each =
             fill_values(windowing).count() >= list.iter().filter(|listed| contains_aggregate(&listed.expr)).count();
         for listed in &mut list {
@@ -56,13 +59,13 @@ impl Lowering<'_> {
         let names: Vec<String> = list.iter().map(|listed| listed.name.clone()).collect();
         for expr in parts.order_exprs() {
             if !is_output(expr, &names) {
-                // Like HAVING, it is computed from the filled columns.
+                // Like HAVING, a sort key is computed from the filled columns.
                 let convert = if is_filled { Window::over_calls } else { Window::outer };
                 *expr = convert(&window, expr.clone(), &mut aggregation, &mut columns)?;
             }
         }
         let mut having = parts.select.having.take();
-        // HAVING sees the windows as FILL has made them.
+        // HAVING is evaluated after FILL.
 
         let after_fill = having.take_if(|_| is_filled).map(|of| window.over_calls(of, &mut aggregation, &mut columns));
         let after_fill = after_fill.transpose()?;
@@ -91,12 +94,12 @@ impl Lowering<'_> {
         Ok(finish(list, parts.select))
     }
 
-    /// The windows of a SELECT that has some. Those that are numbered change its FROM.
+    /// Validates and resolves the window clause of a SELECT. For row-based windows, this also rewrites its FROM.
     pub(super) fn window(&self, windowing: &Windowing, parts: &mut Parts<'_>, scope: &Scope) -> Result<Window> {
         check(windowing, self.context.tdengine_functions)?;
         let key = match (&windowing.other, windowing.partition.first()) {
             (Some(OtherWindow::Session(time, _)), _) if scope.resolve(time).is_some_and(|(_, column)| !column.time) => {
-                return Err(placed(error!(DatatypeMismatch, "SESSION takes a column of times"), time));
+                return Err(placed(error!(DatatypeMismatch, "first argument of SESSION must be a timestamp column"), time));
             }
             (Some(OtherWindow::Session(time, _)), _) => *time.clone(),
             (_, Some(first)) => key(scope, first)?,
@@ -119,18 +122,19 @@ impl Lowering<'_> {
         }
     }
 
-    /// What FILL and SURROUND say.
+    /// Validates the FILL and SURROUND clauses and returns their specification. `listed` is the number of aggregated
+    /// columns in the select list.
     pub(super) fn fill(&self, windowing: &Windowing, groups: usize, listed: usize) -> Result<FillSpec> {
         let Spec { width, offset, sliding, zone, anchored } = self.spec(windowing);
         let mode = windowing.fill.as_ref().map_or(FillMode::None, |fill| fill.mode);
         let given = fill_values(windowing).count();
         if let Some(value) = fill_values(windowing).find(|value| !is_constant(value)) {
-            return Err(error!(InvalidParameterValue, "FILL takes constants, not {value}"));
+            return Err(error!(InvalidParameterValue, "FILL value must be a constant, but is {value}"));
         }
         // TDengine ignores surplus values.
         if given > 0 && (given < listed || given > listed && !self.context.tdengine_functions) {
             let error = error!(InvalidParameterValue, "FILL(VALUE) has {given} values for {listed} columns");
-            return Err(error.with_hint("give one value per aggregated column of the SELECT list"));
+            return Err(error.with_hint("specify one value for each aggregated column of the SELECT list"));
         }
         let surround = windowing.surround.as_ref().map(|(length, _)| length.to_string());
         Ok(FillSpec {
@@ -149,7 +153,8 @@ impl Lowering<'_> {
         })
     }
 
-    /// The inner SELECT as a table whose name says that it is to be filled. The constants become its last columns, so that they are planned.
+    /// Wraps the inner SELECT in a derived table, and registers `spec` as its FILL. The constants are appended as
+    /// columns, so that the planner evaluates them.
     pub(super) fn filled<'e>(
         &mut self,
         mut inner: Query,
@@ -166,55 +171,56 @@ impl Lowering<'_> {
     }
 }
 
-/// The error at TDengine's first clause, unless it has a place.
+/// Sets the position of `error` to that of the first TDengine clause, unless it already has a position.
 pub(super) fn at_clause(error: Error, windowing: &Windowing) -> Error {
     if windowing.position == 0 { error } else { error.or_at(windowing.position) }
 }
 
-/// `_p0 …`.
+/// Returns references to the first `count` partition key columns, `_p0 …`.
 pub(super) fn partition_columns(count: usize) -> Vec<Expr> {
     (0..count).map(|n| build::column(&format!("_p{n}"))).collect()
 }
 
-/// How many partitions are wanted.
+/// The range of partitions that SLIMIT and SOFFSET select.
 pub(super) struct Slices {
     limit: Option<u64>,
     offset: u64,
 }
 
 impl Slices {
-    /// What SLIMIT and SOFFSET say.
+    /// Returns the range of partitions given by the SLIMIT and SOFFSET clauses.
     pub(super) fn of(windowing: &Windowing) -> Self {
         Self { limit: windowing.slimit, offset: windowing.soffset.unwrap_or(0) }
     }
 }
 
-/// The window as calls take it.
+/// The parameters of INTERVAL, in the text form that the window functions take as arguments.
 struct Spec {
     width: String,
     offset: String,
     sliding: String,
     zone: String,
-    /// Whether a window starts at the lower bound of WHERE.
+    /// Whether the windows are aligned to the lower time bound of WHERE.
     anchored: bool,
 }
 
-/// The windows of one SELECT.
+/// The resolved window clause of one SELECT.
 pub(super) struct Window {
     spec: Spec,
-    /// Of all windows but INTERVAL's.
+    /// The numbering of row-based windows, or `None` for INTERVAL.
     numbers: Option<Numbers>,
-    /// The time of the rows.
+    /// The time column of the rows.
     pub(super) key: Expr,
-    /// What WHERE says of the key: `_qstart` and `_qend`.
+    /// The bounds that WHERE sets on the time column. They define `_qstart` and `_qend`.
     bounds: Vec<(BinaryOperator, Expr)>,
 }
 
-/// The columns of the inner SELECT that aggregate.
+/// The aggregated columns of the inner SELECT, which become `_e0 …`.
 #[derive(Default)]
 pub(super) struct Columns(pub(super) Vec<Expr>);
 
 impl Columns {
+    /// Returns each column with its name, `_e0 …`.
     pub(super) fn named(self) -> impl Iterator<Item = (Expr, String)> {
         self.0.into_iter().enumerate().map(|(n, column)| (column, format!("_e{n}")))
     }
@@ -223,6 +229,7 @@ impl Columns {
         self.0.iter().position(|known| known == expr).map(|at| build::column(&format!("_e{at}")))
     }
 
+    /// Appends a column and returns a reference to it.
     pub(super) fn add(&mut self, expr: Expr) -> Expr {
         self.0.push(expr);
         build::column(&format!("_e{}", self.0.len() - 1))
@@ -234,19 +241,20 @@ impl Columns {
 }
 
 impl Window {
-    /// The arguments of a function of windows.
+    /// Returns the arguments for a function such as `__window_start`: `time`, followed by the window parameters.
     fn call(&self, time: Expr) -> Vec<Expr> {
         let Spec { width, offset, sliding, zone, anchored } = &self.spec;
         let offset = if *anchored { super::range::bound(&self.bounds, true, &time) } else { build::text(offset) };
         vec![time, build::text(width), offset, build::text(sliding), build::text(zone)]
     }
 
-    /// What a window must satisfy to be one.
+    /// Returns the conditions that a row-based window must satisfy to be part of the result.
     pub(super) fn conditions(&self) -> &[Expr] {
         self.numbers.as_ref().map_or(&[], |numbers| &numbers.conditions)
     }
 
-    /// The start of the row's window, or its number; where windows overlap, one row per window.
+    /// Returns the expression for the start of a row's window, or for its number if the windows are row-based. With
+    /// overlapping windows, it yields one row per window.
     pub(super) fn start(&self) -> Expr {
         if let Some(numbers) = &self.numbers {
             return numbers.number.clone();
@@ -259,12 +267,12 @@ impl Window {
         }
     }
 
-    /// The first tick after a window, where [`START`] is in sight.
+    /// Returns the expression for the first tick after a window. It is valid where the [`START`] column is visible.
     pub(super) fn end(&self) -> Expr {
         build::call("__window_end", self.call(build::column(START)))
     }
 
-    /// An expression of the list as the outer SELECT has it.
+    /// Rewrites a select list expression for the outer SELECT. Its aggregated parts are added to `columns`.
     pub(super) fn outer(&self, expr: Expr, aggregation: &mut Aggregation<'_>, columns: &mut Columns) -> Result<Expr> {
         let pseudo = columns_in(&expr).iter().any(is_pseudo_column);
         if contains_aggregate(&expr) && !pseudo {
@@ -275,7 +283,8 @@ impl Window {
         self.over_calls(expr, aggregation, columns)
     }
 
-    /// An expression of the outer SELECT in which each aggregate is a column of the inner one.
+    /// Rewrites an expression for the outer SELECT, so that each aggregate call becomes a separate column of the inner
+    /// SELECT.
     fn over_calls(&self, mut expr: Expr, aggregation: &mut Aggregation<'_>, columns: &mut Columns) -> Result<Expr> {
         replace(&mut expr, &|candidate| {
             columns.find(candidate).or_else(|| is_aggregate(candidate).then(|| candidate.clone()))
@@ -289,7 +298,8 @@ impl Window {
         Ok(expr)
     }
 
-    /// Replaces the pseudo-columns of windows where [`START`] is in sight.
+    /// Replaces window pseudo-columns, such as `_wstart`, in `expr`. The result is valid where the [`START`] column is
+    /// visible.
     pub(super) fn pseudo_columns(&self, expr: &mut Expr) {
         let numbered = self.numbers.is_some();
         let start = build::column(if numbered { FIRST } else { START });
@@ -310,19 +320,19 @@ impl Window {
     }
 }
 
-/// The pseudo-column that `expr` is.
+/// Returns the name of the window pseudo-column that `expr` refers to, if any.
 fn window_column(expr: &Expr) -> Option<String> {
     let Expr::Identifier(ident) = expr else { return None };
     let name = folded(ident);
     (ident.quote_style.is_none() && WINDOW_COLUMNS.contains(&name.as_str())).then_some(name)
 }
 
-/// Whether `expr` is a pseudo-column of the window or the range.
+/// Returns whether `expr` is a pseudo-column of the window or of the query's time range.
 pub(super) fn is_pseudo_column(expr: &Expr) -> bool {
     window_column(expr).is_some() || super::range::range_column(expr).is_some()
 }
 
-/// A SELECT of the window's start and the partition, from a level that has them.
+/// Returns a SELECT without FROM that passes on the window start and the `groups` partition keys.
 pub(super) fn level(groups: usize) -> Select {
     let mut select = build::empty_select();
     let names = std::iter::once(START.to_owned()).chain((0..groups).map(|n| format!("_p{n}")));
@@ -330,7 +340,8 @@ pub(super) fn level(groups: usize) -> Select {
     select
 }
 
-/// The innermost SELECT: one row per window and partition, with these columns. Takes FROM and WHERE of `parts`.
+/// Builds the inner SELECT, which returns `columns` once for each window and partition. It takes over the FROM and
+/// WHERE of `parts`.
 pub(super) fn grouped_select(
     parts: &mut Parts<'_>,
     start: Expr,
@@ -351,7 +362,7 @@ pub(super) fn grouped_select(
     build::query(inner)
 }
 
-/// Whether an ORDER BY expression is a position or the name of an output.
+/// Returns whether an ORDER BY expression is a position or the name of an output column.
 pub(super) fn is_output(expr: &Expr, names: &[String]) -> bool {
     match expr {
         Expr::Value(_) => true,
@@ -360,7 +371,7 @@ pub(super) fn is_output(expr: &Expr, names: &[String]) -> bool {
     }
 }
 
-/// By partition and time, unless something else was asked for.
+/// Orders the result by partition and time, unless the query has ORDER BY or DISTINCT.
 pub(super) fn default_order(parts: &mut Parts<'_>, partition: &[Expr], times: &[Expr]) {
     if parts.order_by.is_some() || parts.select.distinct.is_some() {
         return;
@@ -369,7 +380,7 @@ pub(super) fn default_order(parts: &mut Parts<'_>, partition: &[Expr], times: &[
     *parts.order_by = Some(OrderBy { kind: OrderByKind::Expressions(exprs), interpolate: None });
 }
 
-/// LIMIT inside each partition, SLIMIT over partitions. Rows of equal rank in ORDER BY come by `times`.
+/// Applies LIMIT within each partition, and SLIMIT to the partitions. Rows that tie in ORDER BY are ordered by `times`.
 pub(super) fn slice(parts: &mut Parts<'_>, list: &[Listed], partition: &[Expr], slices: &Slices, times: &[Expr]) {
     if partition.is_empty() {
         return;
@@ -411,7 +422,7 @@ pub(super) fn slice(parts: &mut Parts<'_>, list: &[Listed], partition: &[Expr], 
     parts.select.qualify = build::all_of(conditions);
 }
 
-/// LIMIT or OFFSET as a number; NULL is as if it were not there.
+/// Converts a LIMIT or OFFSET expression to a bigint. NULL becomes `absent`, as if the clause were omitted.
 fn count(expr: Expr, absent: i64) -> Expr {
     match &expr {
         Expr::Value(value) if matches!(value.value, sqlparser::ast::Value::Number(..)) => expr,
@@ -419,7 +430,7 @@ fn count(expr: Expr, absent: i64) -> Expr {
     }
 }
 
-/// The output that an expression of ORDER BY means by its position or name.
+/// Returns the select list expression that an ORDER BY key refers to by position or name.
 fn output_of<'l>(expr: &Expr, list: &'l [Listed]) -> Option<&'l Expr> {
     let listed = match expr {
         Expr::Value(value) => {
@@ -435,7 +446,7 @@ fn output_of<'l>(expr: &Expr, list: &'l [Listed]) -> Option<&'l Expr> {
     Some(&listed.expr)
 }
 
-/// LIMIT and OFFSET, taken away.
+/// Removes the LIMIT clause and returns its limit and offset.
 fn taken_limit(limit: &mut Option<LimitClause>) -> Option<(Option<Expr>, Option<Expr>)> {
     match limit.take()? {
         LimitClause::LimitOffset { limit: None, offset: None, .. } => None,
@@ -444,19 +455,19 @@ fn taken_limit(limit: &mut Option<LimitClause>) -> Option<(Option<Expr>, Option<
     }
 }
 
-/// What INTERVAL, its offset and SLIDING may be, as far as that does not depend on the precision.
+/// Validates INTERVAL, its offset and SLIDING, as far as that is possible without knowing the database's precision.
 fn check(windowing: &Windowing, months_slide_by_days: bool) -> Result<()> {
     let at = |error| at_clause(error, windowing);
     let refuse = |message: String| Err(at(error!(InvalidParameterValue, "{message}")));
     let Some(width) = windowing.interval else { return Ok(()) };
     let calendar = |d: Duration| matches!(d.unit, Unit::Month | Unit::Year);
     if width.count <= 0 {
-        return refuse(format!("INTERVAL({width}) is not longer than nothing"));
+        return refuse(format!("INTERVAL({width}) must be a positive duration"));
     }
     let is_mixed = |s: Duration| calendar(s) != calendar(width) && (calendar(s) || !months_slide_by_days);
     let slides = |s: &Duration| s.count <= 0 || is_mixed(*s) || longer(*s, width) == Some(true);
     if let Some(sliding) = windowing.sliding.filter(slides) {
-        return refuse(format!("SLIDING({sliding}) must be longer than nothing and no longer than INTERVAL({width})"));
+        return refuse(format!("SLIDING({sliding}) must be positive and no longer than INTERVAL({width})"));
     }
     if let Some(offset) = windowing.offset {
         let fits = match (calendar(width), calendar(offset)) {
@@ -465,17 +476,17 @@ fn check(windowing: &Windowing, months_slide_by_days: bool) -> Result<()> {
             _ => longer(width, offset) != Some(false),
         };
         if offset.count < 0 || !fits {
-            return refuse(format!("the offset {offset} must be shorter than INTERVAL({width})"));
+            return refuse(format!("window offset {offset} must be non-negative and shorter than INTERVAL({width})"));
         }
     }
     let fill = windowing.fill.as_ref().filter(|fill| fill.mode != FillMode::None);
     if fill.is_some_and(|fill| fill.mode == FillMode::Near) {
-        return Err(at(error!(FeatureNotSupported, "FILL(NEAR) is only for INTERP")));
+        return Err(at(error!(FeatureNotSupported, "FILL(NEAR) is supported only with INTERP")));
     }
     Ok(())
 }
 
-/// Whether `a` is longer than `b`; None where only the database's precision says.
+/// Returns whether `a` is longer than `b`, or `None` if that depends on the database's precision.
 fn longer(a: Duration, b: Duration) -> Option<bool> {
     let nanos = |d: Duration| d.unit.nanos().map(|n| i128::from(n) * i128::from(d.count));
     match (a.months(), b.months()) {
@@ -496,8 +507,9 @@ pub(super) fn is_constant(expr: &Expr) -> bool {
     columns_in(expr).is_empty() && !contains_aggregate(expr) && !super::order::has_subquery(expr)
 }
 
-/// Every column reference in `expr`, not those in subqueries.
+/// Returns all column references in `expr`, excluding those in subqueries.
 pub(super) fn columns_in(expr: &Expr) -> Vec<Expr> {
+    /// A visitor that collects the column references outside of subqueries.
     #[derive(Default)]
     struct Columns(Vec<Expr>, usize);
     impl Visitor for Columns {
@@ -522,12 +534,14 @@ pub(super) fn columns_in(expr: &Expr) -> Vec<Expr> {
     columns.0
 }
 
-/// Replaces parts of `expr`, from the outside in; what was put in is not looked at again. Subqueries are left alone.
+/// Replaces the subexpressions of `expr` for which `with` returns a value, from the top down. Does not descend into
+/// replacements or subqueries.
 pub(super) fn replace(expr: &mut Expr, with: &dyn Fn(&Expr) -> Option<Expr>) {
+    /// The visitor that implements [`replace`].
     struct Replacer<'f> {
         with: &'f dyn Fn(&Expr) -> Option<Expr>,
         queries: usize,
-        /// Inside what was put in.
+        /// The current depth inside a replacement, or 0 outside of one.
         inside: usize,
     }
     impl VisitorMut for Replacer<'_> {

@@ -1,4 +1,5 @@
-//! A query's rows on their way to its reader: made in a task of its own, a little ahead, and counted while they wait.
+//! Delivers the rows of a query to its reader. The query runs in its own task, slightly ahead of the reader, and queued
+//! batches count against query memory.
 //!
 //! Start reading at [`apart`].
 
@@ -20,23 +21,24 @@ use crate::error::from_datafusion;
 use crate::memory::Memory;
 use crate::memory::admission::Slot;
 
-/// Batches that a running query may be ahead of its reader.
+/// The number of batches by which a query may run ahead of its reader.
 const BATCHES_AHEAD: usize = 2;
-/// Bytes of a batch behind which none is made before the reader is done with it.
+/// After a batch larger than this, in bytes, no further batch is produced until the reader has consumed it.
 const ALONE_BYTES: usize = 2 << 20;
-/// Bytes of a batch that count when it waits, twice: it becomes a message.
+/// A queued batch larger than this, in bytes, is accounted. It counts twice, because it is also encoded into a message.
 const COUNTED_BYTES: usize = 64 << 10;
-/// How long a query that needs much memory waits for its reader before another may run in its place.
+/// How long a memory-intensive query waits for its reader before it releases its slot to another query.
 const READER_MAX: Duration = Duration::from_secs(1);
-/// How long rows wait for memory that the readers of others hold.
+/// How long a batch waits for memory that is held for the readers of other queries.
 const ROOM_MAX: Duration = Duration::from_secs(10);
-/// How often they ask.
+/// The interval between attempts to reserve that memory.
 const ROOM_STEP: Duration = Duration::from_millis(20);
 
-/// What is given back when the reader is done with a batch: its memory, and the turn of the next one.
+/// The resources that are released when the reader has consumed a batch: its memory, and the permit to produce the next
+/// batch.
 type Held = (Option<MemoryReservation>, Option<OwnedSemaphorePermit>);
 
-/// A batch on its way to the reader.
+/// A batch that is queued for the reader.
 struct Waiting {
     batch: Result<RecordBatch>,
     held: Held,
@@ -62,7 +64,7 @@ impl Waiting {
     }
 }
 
-/// Waits for the reader of a query. One that takes long makes room for another query.
+/// Waits for the reader of a query. If that takes too long, releases the query's slot so that another query can run.
 async fn reader<T>(ready: impl Future<Output = T>, slot: &Slot) -> T {
     let mut ready = pin!(ready);
     match timeout(READER_MAX, ready.as_mut()).await {
@@ -74,9 +76,13 @@ async fn reader<T>(ready: impl Future<Output = T>, slot: &Slot) -> T {
     }
 }
 
-/// Runs a stream in a task of its own, so that a reader is never held up by work that does not yield: it can stop waiting
-/// at once. Dropping the result ends the task at its next yield, and tells work that does not yield.
+/// Runs `stream` in its own task, so that work that does not yield cannot block the reader, which can stop waiting at
+/// any time.
+///
+/// Dropping the returned stream aborts the task at its next yield, and signals cancellation to work that does not
+/// yield.
 pub(super) fn apart(mut stream: RowStream, slot: Arc<Slot>, threads: &Handle, memory: Memory) -> RowStream {
+    /// A guard that cancels the query and aborts its task when it is dropped.
     struct Running(Option<JoinHandle<()>>, Arc<Slot>);
     impl Drop for Running {
         fn drop(&mut self) {
@@ -90,7 +96,7 @@ pub(super) fn apart(mut stream: RowStream, slot: Arc<Slot>, threads: &Handle, me
     let (ending, turns) = (Arc::clone(&slot), Arc::new(Semaphore::new(1)));
     let task = threads.spawn(async move {
         loop {
-            // Nobody closes the semaphore.
+            // The semaphore is never closed.
             let turn = reader(Arc::clone(&turns).acquire_owned(), &slot).await.ok();
             let Some(batch) = stream.next().await else { break };
             let waiting = Waiting::new(batch, turn, &memory).await;
@@ -102,16 +108,16 @@ pub(super) fn apart(mut stream: RowStream, slot: Arc<Slot>, threads: &Handle, me
     });
     let begun = (receiver, Running(Some(task), ending), None);
     Box::pin(futures::stream::unfold(begun, |(mut receiver, mut running, before)| async move {
-        // The reader is done with the batch before.
+        // The reader has consumed the previous batch.
         drop(before);
         if let Some(Waiting { batch, held }) = receiver.recv().await {
             return Some((batch, (receiver, running, Some(held))));
         }
-        // A task that panicked has not come to the end of the rows.
+        // If the task panicked, the result is incomplete. Report an error instead of the end of the rows.
         match running.0.take()?.await {
             Ok(()) => None,
             Err(failure) => {
-                Some((Err(model::Error::internal(format!("the query broke: {failure}"))), (receiver, running, None)))
+                Some((Err(model::Error::internal(format!("query task failed: {failure}"))), (receiver, running, None)))
             }
         }
     }))

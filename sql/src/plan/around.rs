@@ -1,4 +1,5 @@
-//! A rule of DataFusion that is applied by a function of ours, which prepares a node for it or keeps it away.
+//! Wraps one of DataFusion's optimizer rules in a function of ours, which prepares a plan node for the rule or keeps
+//! the rule away from it.
 
 use std::sync::Arc;
 
@@ -14,11 +15,12 @@ pub(super) type Rule = Arc<dyn OptimizerRule + Send + Sync>;
 
 type Apply = fn(&Rule, LogicalPlan, &dyn OptimizerConfig) -> Result<Transformed<LogicalPlan>>;
 
-/// The rule as `apply` applies it if it has this name, else as it is.
+/// Wraps `rule` so that `apply` runs in its place, if the rule is called `name`. Returns other rules unchanged.
 pub(super) fn around(rule: Rule, name: &str, apply: Apply) -> Rule {
     if rule.name() == name { Arc::new(Around { rule, apply }) } else { rule }
 }
 
+/// A logical optimizer rule that is applied through a wrapper function.
 #[derive(Debug)]
 struct Around {
     rule: Rule,
@@ -43,11 +45,12 @@ pub(super) type PhysicalRule = Arc<dyn PhysicalOptimizerRule + Send + Sync>;
 
 type ApplyPhysical = fn(&PhysicalRule, Arc<dyn ExecutionPlan>, &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>>;
 
-/// The same as [`around`] for a physical rule, which gets the whole plan.
+/// Like [`around`], but for a physical rule, which receives the whole plan.
 pub(super) fn around_physical(rule: PhysicalRule, name: &str, apply: ApplyPhysical) -> PhysicalRule {
     if rule.name() == name { Arc::new(AroundPhysical { rule, apply }) } else { rule }
 }
 
+/// A physical optimizer rule that is applied through a wrapper function.
 #[derive(Debug)]
 struct AroundPhysical {
     rule: PhysicalRule,

@@ -1,6 +1,8 @@
-//! Planning of large queries: on threads that serve no client, and no longer than somebody waits for it.
+//! Plans large queries on threads that serve no client, and cancels the planning when the caller stops waiting.
 //!
-//! A thread cannot be stopped, so what plans asks [`go_on`] between its steps. Start reading at [`Aside::run`].
+//! A thread cannot be interrupted, so planning code calls [`go_on`] between its steps.
+//!
+//! Start reading at [`Aside::run`].
 
 use std::cell::RefCell;
 use std::sync::{Arc, Weak};
@@ -20,25 +22,26 @@ use tokio::sync::Semaphore;
 use crate::error::to_datafusion;
 use syntax::stack::with_room;
 
-/// Large queries that are planned at the same time. Their threads are those that read for queries, too: some must be left.
+/// The maximum number of large queries that are planned at the same time. They use the same blocking threads as scans,
+/// so some threads must remain free.
 const PLACES: usize = 32;
 
 thread_local! {
-    /// Dies with whoever waits for what this thread plans.
+    /// A weak reference that expires when the caller stops waiting for the plan that this thread is building.
     static WAITING: RefCell<Option<Weak<()>>> = const { RefCell::new(None) };
 }
 
-/// Whether somebody still waits for what this thread plans.
+/// Checks that the caller is still waiting for the plan that this thread is building.
 ///
 /// # Errors
 ///
-/// 57014 if nobody does.
+/// 57014 if the caller has stopped waiting.
 pub(crate) fn go_on() -> DataFusionResult<()> {
     let alone = WAITING.with_borrow(|waiting| waiting.as_ref().is_some_and(|waiting| waiting.strong_count() == 0));
-    if alone { Err(to_datafusion(error!(QueryCanceled, "nobody waits for this plan"))) } else { Ok(()) }
+    if alone { Err(to_datafusion(error!(QueryCanceled, "query planning was canceled because the client is no longer waiting"))) } else { Ok(()) }
 }
 
-/// Where large queries are planned.
+/// The pool of threads on which large queries are planned.
 #[derive(Clone, Debug)]
 pub(super) struct Aside {
     places: Arc<Semaphore>,
@@ -46,13 +49,14 @@ pub(super) struct Aside {
 }
 
 impl Aside {
-    /// `threads` has them; None: the caller's runtime.
+    /// Creates a pool that uses the blocking threads of `threads`, or those of the caller's runtime if it is `None`.
     pub(super) fn new(threads: Option<Handle>) -> Self {
         Self { places: Arc::new(Semaphore::new(PLACES)), threads }
     }
 
-    /// Runs `work` on a thread of its own, with room for deep trees, when there is a place for it. May be dropped at any time:
-    /// the work then ends at the next step that asks, and gives its place back.
+    /// Waits for a free slot, then runs `work` on its own thread, with a stack that is large enough for deep trees.
+    ///
+    /// The future may be dropped at any time. The work then ends at its next cancellation check and releases its slot.
     pub(super) async fn run<T: Send + 'static>(&self, work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
         let waiting = Arc::new(());
         let place = Arc::clone(&self.places).acquire_owned().await.map_err(Error::internal)?;
@@ -73,7 +77,7 @@ impl Aside {
     }
 }
 
-/// While it lives, this thread plans for somebody.
+/// A guard that associates the current thread with a waiting caller, for cancellation checks.
 struct Watch;
 
 impl Watch {
@@ -89,7 +93,7 @@ impl Drop for Watch {
     }
 }
 
-/// A rule that is not applied any more once nobody waits for the plan.
+/// A wrapper for an optimizer rule that fails instead of applying the rule once planning has been cancelled.
 #[derive(Debug)]
 pub(super) struct Heeding<R: ?Sized>(pub(super) Arc<R>);
 

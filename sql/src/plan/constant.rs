@@ -1,4 +1,4 @@
-//! What a literal is by the column beside it, where no plan is needed to know that.
+//! Determines the type of a literal from the column that it is compared with, in the cases where that needs no plan.
 
 use std::sync::Arc;
 
@@ -10,21 +10,22 @@ use crate::tables::PlanContext;
 use syntax::pgtype::PgType;
 use syntax::pgvalue::{timestamp, unit_nanos};
 
-/// What a literal stands for.
+/// The type in which a literal is interpreted.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Constant {
-    /// A value of a column of text.
+    /// A value for a text column.
     Text,
-    /// A value of a column of times, with its unit and zone.
+    /// A value for a timestamp column, with the column's unit and time zone.
     Time(TimeUnit, Arc<str>),
-    /// A value of a column of numbers of this type.
+    /// A value for a numeric column of this type.
     Number(DataType),
-    /// Rows of LIMIT or OFFSET.
+    /// The row count of LIMIT or OFFSET.
     Count,
 }
 
 impl Constant {
-    /// What a literal beside a column is. None where the statement by itself has to say.
+    /// Returns the type of a literal that is compared with `column`. Returns `None` if only full planning can determine
+    /// it.
     pub(crate) fn beside(column: &Field, quoted: bool) -> Option<Self> {
         Some(match column.data_type() {
             of if !quoted && of.is_numeric() => Self::Number(of.clone()),
@@ -34,8 +35,8 @@ impl Constant {
         })
     }
 
-    /// The value of a literal, without its quotes. None if the type has no such value, or not exactly: a comparison with it is
-    /// another one then.
+    /// Parses the text of a literal, given without its quotes. Returns `None` if the type cannot represent the value
+    /// exactly, because the comparison would then need a different plan.
     pub(crate) fn value(&self, text: &str, context: &PlanContext) -> Option<ScalarValue> {
         match self {
             Self::Text => Some(ScalarValue::from(text)),
@@ -46,7 +47,7 @@ impl Constant {
     }
 }
 
-/// A literal as a whole number of ticks.
+/// Parses a timestamp literal. Returns `None` unless it is a whole number of ticks.
 fn instant(text: &str, unit: TimeUnit, zone: &Arc<str>, context: &PlanContext) -> Option<ScalarValue> {
     let nanos = parse_instant(text, context).ok()?;
     let tick = i128::from(unit_nanos(unit));
@@ -54,10 +55,10 @@ fn instant(text: &str, unit: TimeUnit, zone: &Arc<str>, context: &PlanContext) -
     (nanos.rem_euclid(tick) == 0).then(|| timestamp(unit, ticks, Arc::clone(zone)))
 }
 
-/// Characters of a number whose digits are every one exact in a double.
+/// The maximum length of a number literal whose digits a double represents exactly.
 const DOUBLE_CHARACTERS: usize = 15;
 
-/// A number of a type as it is written.
+/// Parses a number literal as a value of `data_type`.
 fn number(text: &str, data_type: &DataType) -> Option<ScalarValue> {
     Some(match data_type {
         DataType::Int8 => ScalarValue::from(text.parse::<i8>().ok()?),
@@ -70,7 +71,7 @@ fn number(text: &str, data_type: &DataType) -> Option<ScalarValue> {
         DataType::UInt64 => ScalarValue::from(text.parse::<u64>().ok()?),
         DataType::Float64 if text.len() <= DOUBLE_CHARACTERS => {
             let value = text.parse::<f64>().ok()?;
-            // A literal has no zero with a sign.
+            // A literal cannot be negative zero.
             ScalarValue::from(if value == 0.0 { 0.0 } else { value })
         }
         _ => return None,

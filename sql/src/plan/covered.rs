@@ -1,5 +1,5 @@
-//! What the condition of a DELETE comes to where it speaks of nothing but the time and the tags of a series: then no row has to
-//! be read to know which ones go.
+//! Converts the condition of a DELETE into a set of tables and a time range, if it refers only to time and tags. Such a
+//! DELETE needs to read no rows.
 
 use std::sync::Arc;
 
@@ -19,8 +19,8 @@ use crate::tables::filter::Pushed;
 use crate::tables::table::RelationTable;
 
 impl Planner {
-    /// The tables and the range of time of all rows that a query of one relation reads. None if these say less than its
-    /// condition.
+    /// Returns the tables and the time range that a query over one relation selects. Returns `None` if they do not
+    /// fully express its condition.
     pub(crate) async fn covered(&self, planned: &Planned) -> Result<Option<(Tables, TimeRange)>> {
         let state = self.states.for_optimizing(&planned.plan, &planned.context, &planned.catalogs);
         let plan = state.optimize(&planned.plan).map_err(unplannable)?;
@@ -48,7 +48,7 @@ impl Planner {
         Ok(Some((tables, range)))
     }
 
-    /// The names of the tables that these conditions choose.
+    /// Returns the names of the tables that satisfy `conditions`.
     async fn names_where(
         &self,
         planned: &Planned,

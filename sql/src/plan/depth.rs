@@ -1,4 +1,4 @@
-//! How deep a plan may be. Whoever runs and drops it does so by recursion, on threads whose stacks are as they are.
+//! Limits the depth of a plan. Plans are executed and dropped recursively, on threads with a fixed stack size.
 
 use datafusion::common::Result;
 use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion, TreeNodeVisitor};
@@ -7,22 +7,24 @@ use model::error;
 
 use crate::error::to_datafusion;
 
-/// Most operators between a row that is read and the client.
+/// The maximum number of operators between a scan and the client.
 const OPERATORS_MAX: usize = 1024;
 
-/// Most expressions inside each other. A statement may have fewer; those of its subqueries and views come together in one.
+/// The maximum nesting depth of an expression. It is higher than the limit for a statement, because the expressions of
+/// subqueries and views are merged into one.
 const EXPRESSIONS_MAX: usize = 1536;
 
-/// Refuses a plan that is too deep to run.
+/// Rejects a plan that is too deep to run.
 ///
 /// # Errors
 ///
-/// 54001.
+/// 54001 if operators or expressions are nested too deeply.
 pub(super) fn check(plan: &LogicalPlan) -> Result<()> {
     let mut operators = Depth { now: 0, max: OPERATORS_MAX, what: "operators" };
     plan.visit_with_subqueries(&mut operators).map(|_| ())
 }
 
+/// Tracks the current nesting depth against a limit. As a visitor, it checks the depth of operators.
 struct Depth {
     now: usize,
     max: usize,
@@ -37,8 +39,8 @@ impl Depth {
         }
         let Self { max, what, .. } = self;
         let error =
-            error!(StatementTooComplex, "the query is nested too deeply: more than {max} {what} inside each other");
-        Err(to_datafusion(error.with_hint("Keep the rows of a part of it: CREATE TABLE … AS.")))
+            error!(StatementTooComplex, "query is nested too deeply: more than {max} levels of {what}");
+        Err(to_datafusion(error.with_hint("Store the result of a part of the query with CREATE TABLE … AS, and query that table.")))
     }
 }
 
@@ -58,6 +60,7 @@ impl<'n> TreeNodeVisitor<'n> for Depth {
     }
 }
 
+/// A visitor that checks the nesting depth of one expression.
 struct Expressions(Depth);
 
 impl<'n> TreeNodeVisitor<'n> for Expressions {

@@ -1,6 +1,7 @@
-//! Handles expressions that repeat, or seem to.
+//! Handles expressions that are duplicates, or that DataFusion mistakes for duplicates.
 //!
-//! DataFusion identifies an expression by a name that leaves out casts and the contents of subqueries, so `x` and `x::date` have one name.
+//! DataFusion identifies an expression by a name that omits casts and the contents of subqueries, so `x` and `x::date`
+//! have the same name.
 
 use std::collections::HashMap;
 use std::ops::ControlFlow;
@@ -18,7 +19,8 @@ use super::states::has_subquery;
 use syntax::build;
 use syntax::visit::visit_expressions_mut;
 
-/// Plans a query. If keys differ only in a cast, as in `GROUP BY ts::date, ts::time`, plans it again with the types in their names.
+/// Plans a query. If keys differ only in a cast, as in `GROUP BY ts::date, ts::time`, plans it again with the types
+/// included in their names.
 pub(super) fn plan_with_distinct_keys(
     query: &ast::Query,
     plan: impl Fn(ast::Query) -> Result<LogicalPlan>,
@@ -57,12 +59,13 @@ fn has_namesake_keys(plan: &LogicalPlan) -> Result<bool> {
     Ok(search == TreeNodeRecursion::Stop)
 }
 
-/// Gives different aggregates and window functions of one statement different names. Holds the operands seen, by function and name.
+/// Gives distinct names to the distinct aggregates and window functions of one statement. It records the operands seen
+/// so far, by function and name.
 #[derive(Debug, Default)]
 pub(super) struct DistinctNames(Mutex<HashMap<String, Vec<Expr>>>);
 
 impl DistinctNames {
-    /// Gives an alias to each operand that has the name of a different, earlier one.
+    /// Gives an alias to each operand that has the same name as a different, earlier operand.
     fn rename<'a>(&self, function: &str, operands: impl Iterator<Item = &'a mut Expr>) {
         let mut seen = self.0.lock();
         for operand in operands {
@@ -101,10 +104,11 @@ impl ExprPlanner for DistinctNames {
     }
 }
 
-/// Returns the rule, corrected if it is the one that removes repeated keys.
+/// Wraps DataFusion's rule that removes repeated keys, to correct its handling of casts and ordered aggregates. Returns
+/// other rules unchanged.
 pub(super) fn remove_repeated_keys(rule: Rule) -> Rule {
     around(rule, "eliminate_duplicated_expr", |rule, plan, config| match &plan {
-        // It would take the cast of a unique column for unique, and drop the keys after it.
+        // The rule would treat the cast of a unique column as unique, and drop the keys after it.
         LogicalPlan::Sort(sort) if sort.expr.iter().any(|key| matches!(key.expr, Expr::Cast(_) | Expr::TryCast(_))) => {
             Ok(Transformed::no(plan))
         }
@@ -115,7 +119,7 @@ pub(super) fn remove_repeated_keys(rule: Rule) -> Rule {
     })
 }
 
-/// Removes repeated keys from the ORDER BY of an aggregate, on which its accumulator would panic.
+/// Removes repeated keys from the ORDER BY of an aggregate, because its accumulator would panic on them.
 fn shorten_order(expr: Expr) -> Result<Transformed<Expr>> {
     if !expr.exists(|part| Ok(matches!(part, Expr::AggregateFunction(call) if call.params.order_by.len() > 1)))? {
         return Ok(Transformed::no(expr));

@@ -1,4 +1,4 @@
-//! EXPLAIN: a plan as lines of text, with what happened in it if it was run.
+//! Implements EXPLAIN, which prints a plan as text, with runtime statistics if the plan was executed.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -22,23 +22,24 @@ use crate::exec::reading::{Reading, readings};
 use crate::exec::scan::VgroupScanExec;
 use crate::memory::admission::Slot;
 
-/// What EXPLAIN was asked for.
+/// The options of an EXPLAIN statement.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ExplainOptions {
-    /// Run it, and show rows, time and bytes per operator.
+    /// Whether to run the query and show the rows, time and bytes of each operator.
     pub analyze: bool,
-    /// The logical plan too.
+    /// Whether to show the logical plan too.
     pub verbose: bool,
-    /// One JSON document.
+    /// Whether to return a single JSON document instead of text lines.
     pub json: bool,
 }
 
 impl Planner {
-    /// Explains a planned query: one text column `QUERY PLAN`, one row per line (one row in all with `json`).
+    /// Explains a planned query. The result has one text column, `QUERY PLAN`, with one row per line, or a single row
+    /// for JSON.
     ///
     /// # Errors
     ///
-    /// As [`Planner::execute`].
+    /// Fails as [`Planner::execute`] does.
     pub async fn explain(
         &self,
         planned: &Planned,
@@ -50,7 +51,7 @@ impl Planner {
         let planning = begun.elapsed();
         let mut rows = None;
         if options.analyze {
-            // What is said of each operator must be of one run.
+            // Do not let the query restart, so that the statistics of all operators come from a single run.
             let mut stream =
                 self.run_as(Arc::clone(&plan), state.task_ctx(), planned.context.deadline, Slot::in_haste())?;
             let mut count = 0;
@@ -98,16 +99,16 @@ impl Planner {
     }
 }
 
-/// Who has answered for each vgroup.
+/// Records which dnode served the reads of each vgroup.
 struct Leaders {
-    /// Where the query ran.
+    /// The dnode on which the query ran.
     own: DnodeId,
-    /// Empty if there are no other dnodes.
+    /// The dnode that served each vgroup. Empty if the cluster has no other dnodes.
     of: BTreeMap<VgroupId, DnodeId>,
 }
 
 impl Leaders {
-    /// What a leaf has read from each dnode, and the vgroups that it has there.
+    /// Returns, for each dnode, the read statistics of a leaf operator and the vgroups that it read there.
     fn read(&self, plan: &Arc<dyn ExecutionPlan>) -> BTreeMap<DnodeId, (Reading, Vec<VgroupId>)> {
         let scan = plan.downcast_ref::<VgroupScanExec>().map(VgroupScanExec::vgroups);
         let vgroups = scan.or_else(|| plan.downcast_ref::<VgroupAggregateExec>().map(VgroupAggregateExec::vgroups));
@@ -124,7 +125,7 @@ impl Leaders {
         all
     }
 
-    /// Bytes that came from other dnodes.
+    /// Returns the number of bytes that a plan received from other dnodes.
     fn received(&self, plan: &Arc<dyn ExecutionPlan>) -> usize {
         let read = self.read(plan);
         let here: usize = read.iter().filter(|(dnode, _)| **dnode != self.own).map(|(_, (of, _))| of.bytes).sum();
@@ -132,7 +133,7 @@ impl Leaders {
     }
 }
 
-/// Lines as rows of one column.
+/// Converts lines of text into a result with one column.
 fn text(lines: Vec<String>) -> (SchemaRef, RowStream) {
     let schema = Arc::new(Schema::new(vec![Field::new("QUERY PLAN", DataType::Utf8, false)]));
     let plain = lines.iter().map(|line| line.replace('\u{1}', "_"));
@@ -141,7 +142,8 @@ fn text(lines: Vec<String>) -> (SchemaRef, RowStream) {
     (schema, Box::pin(futures::stream::iter([batch])))
 }
 
-/// One line for each operator; with `ran`, which is there if it has run, what happened there.
+/// Appends one line for each operator. `ran` is set if the plan was executed, and the lines then include runtime
+/// statistics.
 fn describe(plan: &Arc<dyn ExecutionPlan>, depth: usize, ran: Option<&Leaders>, lines: &mut Vec<String>) {
     let mut line = "  ".repeat(depth);
     if depth > 0 {
@@ -169,6 +171,7 @@ fn describe(plan: &Arc<dyn ExecutionPlan>, depth: usize, ran: Option<&Leaders>, 
 }
 
 fn label(plan: &Arc<dyn ExecutionPlan>) -> String {
+    /// Displays a single operator, without its children.
     struct One<'p>(&'p dyn ExecutionPlan);
     impl std::fmt::Display for One<'_> {
         fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -178,7 +181,7 @@ fn label(plan: &Arc<dyn ExecutionPlan>) -> String {
     shown(&One(plan.as_ref()).to_string()).to_owned()
 }
 
-/// Rows, time and bytes of one operator, as a person reads them.
+/// Formats the rows, time and bytes of one operator for display.
 fn figures(metrics: &MetricsSet) -> String {
     let mut parts = Vec::new();
     if let Some(rows) = metrics.output_rows() {

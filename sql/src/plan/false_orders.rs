@@ -1,7 +1,7 @@
-//! Hides sort orders that DataFusion's operators report but do not have, so that the sorts above them are not skipped.
+//! Hides sort orders that DataFusion's operators report but do not have, so that the sorts above them are not removed.
 //!
-//! A join appends the order of one side to that of the other, which is wrong when keys repeat. A window operator reports a running
-//! `min` or `max` as sorted, which is wrong when some of its values are NULL.
+//! A join appends the order of one side to that of the other, which is wrong when keys repeat. A window operator
+//! reports a running `min` or `max` as sorted, which is wrong when some of its values are NULL.
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ use datafusion::physical_plan::windows::{BoundedWindowAggExec, WindowAggExec};
 use super::around::{PhysicalRule, around_physical};
 use super::fence::{FenceExec, VisibleOrder};
 
-/// Returns the rule, with this correction if it is the one that places sorts.
+/// Wraps DataFusion's rule that inserts sorts, so that it does not see incorrect orders. Returns other rules unchanged.
 pub(super) fn hide_false_orders(rule: PhysicalRule) -> PhysicalRule {
     around_physical(rule, "EnsureRequirements", |rule, plan, config| {
         // The fences stay in the plan, because a sort checks the order of its input again when it runs.
@@ -47,7 +47,7 @@ fn find_true_order(node: &Arc<dyn ExecutionPlan>) -> Result<VisibleOrder> {
     Ok(if has_false_order { VisibleOrder::FirstChild } else { VisibleOrder::All })
 }
 
-/// Returns whether a plan can have an order once the sorts are placed.
+/// Returns whether a plan may have an order after the sorts have been inserted.
 fn may_be_sorted(plan: &Arc<dyn ExecutionPlan>) -> Result<bool> {
     plan.exists(|node| {
         Ok(node.properties().output_ordering().is_some() || node.required_input_ordering().iter().any(Option::is_some))

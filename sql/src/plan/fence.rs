@@ -11,7 +11,7 @@ use datafusion::physical_plan::{
     DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties, SendableRecordBatchStream,
 };
 
-/// Removes the temporary fences.
+/// Removes the temporary fences from a plan.
 pub(super) fn remove_fences(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
     let remove = |node: Arc<dyn ExecutionPlan>| match node.downcast_ref::<FenceExec>() {
         Some(fence) if !fence.is_permanent => Ok(Transformed::yes(Arc::clone(&fence.input))),
@@ -24,12 +24,13 @@ pub(super) fn remove_fences(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn Exec
 #[derive(Clone, Copy, Debug)]
 pub(super) enum VisibleOrder {
     All,
-    /// The orders of its first child, whose columns must come first in its output.
+    /// Only the orders of the fenced operator's first child are visible. That child's columns must come first in the
+    /// output.
     FirstChild,
     None,
 }
 
-/// Passes its input through. Nothing can be pushed below it.
+/// Passes its input through unchanged. The optimizer cannot push anything below it.
 #[derive(Debug)]
 pub(super) struct FenceExec {
     order: VisibleOrder,
@@ -39,11 +40,12 @@ pub(super) struct FenceExec {
 }
 
 impl FenceExec {
-    /// Returns a fence that lasts until [`remove_fences`].
+    /// Wraps `input` in a fence that [`remove_fences`] removes again.
     pub(super) fn temporary(input: Arc<dyn ExecutionPlan>, order: VisibleOrder) -> Arc<dyn ExecutionPlan> {
         Arc::new(Self::new(input, order, false))
     }
 
+    /// Wraps `input` in a fence that stays in the final plan.
     pub(super) fn permanent(input: Arc<dyn ExecutionPlan>, order: VisibleOrder) -> Arc<dyn ExecutionPlan> {
         Arc::new(Self::new(input, order, true))
     }
@@ -63,7 +65,8 @@ impl FenceExec {
     }
 }
 
-/// Looks through operators that later rules put between a fence and the fenced operator.
+/// Returns the orders of the fenced operator's first child. Skips the operators that later rules inserted between the
+/// fence and that operator.
 fn first_child_orders(node: &Arc<dyn ExecutionPlan>) -> Vec<LexOrdering> {
     match node.children().as_slice() {
         _ if node.maintains_input_order().first() != Some(&true) => Vec::new(),
@@ -105,7 +108,7 @@ impl ExecutionPlan for FenceExec {
 
     fn with_new_children(self: Arc<Self>, mut children: Vec<Arc<dyn ExecutionPlan>>) -> Result<Arc<dyn ExecutionPlan>> {
         children.pop().map_or_else(
-            || internal_err!("a fence without an input"),
+            || internal_err!("FenceExec has no input"),
             |input| Ok(Arc::new(Self::new(input, self.order, self.is_permanent)) as _),
         )
     }

@@ -1,7 +1,7 @@
-//! FILL in a plan: the logical node, and how it becomes [`FillExec`].
+//! Plans FILL: the logical node, and its conversion to [`FillExec`].
 //!
-//! Lowering gives the derived table below FILL a name of its own and says what to do in a [`FillSpec`]; [`insert`] puts
-//! the node there once the plan is typed, with what WHERE says of the time.
+//! Lowering gives a unique name to the derived table below FILL and describes the clause in a [`FillSpec`]. After type
+//! coercion, [`insert`] adds the node above that table, with the time bounds from WHERE.
 
 mod buckets;
 
@@ -33,23 +33,23 @@ use crate::exec::time_bounds::range_of;
 
 use syntax::pgvalue::unit_nanos;
 
-/// FILL over windows.
+/// The logical plan node for FILL.
 #[derive(Clone, Debug)]
 struct FillNode {
     input: LogicalPlan,
     spec: FillSpec,
     schema: DFSchemaRef,
-    /// What WHERE says of the time.
+    /// The bounds that WHERE sets on the time column.
     bounds: Vec<(Operator, Expr)>,
-    /// See [`FillSpec::constants`].
+    /// The constant arguments of the fill; see [`FillSpec::constants`].
     constants: Vec<Expr>,
 }
 
-/// Puts FILL above the derived tables that `fills` names.
+/// Inserts a FILL node above each derived table that is named in `fills`.
 ///
 /// # Errors
 ///
-/// 22023 if the time of the query has no bounds.
+/// 22023 if the time range of the query is unbounded.
 pub fn insert(plan: LogicalPlan, fills: &HashMap<String, FillSpec>) -> Result<LogicalPlan> {
     if fills.is_empty() {
         return Ok(plan);
@@ -62,7 +62,7 @@ pub fn insert(plan: LogicalPlan, fills: &HashMap<String, FillSpec>) -> Result<Lo
             let plan = Arc::new(LogicalPlan::Extension(Extension { node: Arc::new(node) }));
             Ok(Transformed::yes(LogicalPlan::SubqueryAlias(SubqueryAlias::try_new(plan, alias.alias)?)))
         }
-        // Columns that may be filled with NULL are nullable from here on.
+        // Recompute the schema, because filled columns are now nullable.
         other => Ok(Transformed::yes(other.recompute_schema()?)),
     })?;
     Ok(filled.data)
@@ -76,7 +76,7 @@ impl FillNode {
         let bounded =
             has([Operator::Eq, Operator::Gt, Operator::GtEq]) && has([Operator::Eq, Operator::Lt, Operator::LtEq]);
         if !bounded && spec.gap_fills.is_none() {
-            let error = error!(InvalidParameterValue, "FILL needs a WHERE with a lower and an upper bound of the time");
+            let error = error!(InvalidParameterValue, "FILL requires a WHERE clause with a lower and an upper time bound");
             return Err(to_datafusion(error.with_hint("add ts >= '…' AND ts < '…' to the WHERE of the same SELECT")));
         }
         let filled = input.schema().fields().len() - 1 - spec.groups;
@@ -95,12 +95,13 @@ impl FillNode {
 
 /// Removes the last `count` columns of a SELECT, and returns their expressions.
 fn split_constants(plan: LogicalPlan, count: usize) -> Result<(LogicalPlan, Vec<Expr>)> {
-    let LogicalPlan::Projection(mut select) = plan else { return internal_err!("FILL needs a projection below it") };
+    let LogicalPlan::Projection(mut select) = plan else { return internal_err!("the input of FILL is not a projection") };
     let constants = select.expr.split_off(select.expr.len() - count).into_iter().map(Expr::unalias).collect();
     Ok((LogicalPlan::Projection(Projection::try_new(select.expr, select.input)?), constants))
 }
 
-/// The conjuncts of the WHERE below `plan` that compare the time of the windows with a constant; of INTERP, its RANGE.
+/// Returns the conjuncts of the WHERE below `plan` that compare the windows' time column with a constant. For INTERP,
+/// returns the bounds of its RANGE.
 fn bounds(plan: &LogicalPlan, of_buckets: bool) -> Result<Vec<(Operator, Expr)>> {
     let mut key = None;
     let mut node = plan;
@@ -139,7 +140,7 @@ fn bounds(plan: &LogicalPlan, of_buckets: bool) -> Result<Vec<(Operator, Expr)>>
         }
         let inputs = node.inputs();
         match inputs.as_slice() {
-            // Above the windows there may be a level that looks at their neighbours.
+            // Above the grouping SELECT there may be an extra level that combines adjacent windows.
             [input] if key.is_none() || !matches!(node, LogicalPlan::SubqueryAlias(_)) => node = input,
             _ => return Ok(found),
         }
@@ -217,14 +218,14 @@ impl UserDefinedLogicalNodeCore for FillNode {
     }
 
     fn with_exprs_and_inputs(&self, mut exprs: Vec<Expr>, mut inputs: Vec<LogicalPlan>) -> Result<Self> {
-        let input = inputs.pop().ok_or_else(|| to_datafusion(model::Error::internal("FILL without an input")))?;
+        let input = inputs.pop().ok_or_else(|| to_datafusion(model::Error::internal("FILL node has no input")))?;
         let constants = exprs.split_off(self.bounds.len());
         let bounds = self.bounds.iter().zip(exprs).map(|((op, _), expr)| (*op, expr)).collect();
         Ok(Self { input, bounds, constants, spec: self.spec.clone(), schema: Arc::clone(&self.schema) })
     }
 }
 
-/// Makes [`FillExec`] of the node.
+/// Converts the logical FILL node to a [`FillExec`].
 pub(super) struct FillPlanner;
 
 impl FillPlanner {
@@ -242,7 +243,7 @@ impl FillPlanner {
         let schema = input.schema();
         let time = schema.field(0).data_type();
         let DataType::Timestamp(unit, _) = time else {
-            return Err(to_datafusion(error!(FeatureNotSupported, "gaps can only be filled between timestamps")));
+            return Err(to_datafusion(error!(FeatureNotSupported, "gap filling requires a timestamp column")));
         };
         let empty = DFSchema::empty();
         let evaluate = |expr: &Expr| {
@@ -257,7 +258,7 @@ impl FillPlanner {
             let value = evaluate(expr)?;
             let value = if value.data_type().is_integer() { value.cast_to(time)? } else { value };
             let bound = match op {
-                // INTERP's first point is the tick that RANGE begins in.
+                // The first point of INTERP is the tick that contains the start of RANGE.
                 Operator::GtEq if fill.spec.calls > 0 && !value.is_null() => {
                     range_of(Operator::LtEq, &value, unit_nanos(*unit))
                         .map(|until| TimeRange { min: until.max, max: i64::MAX })
@@ -265,7 +266,7 @@ impl FillPlanner {
                 op => range_of(*op, &value, unit_nanos(*unit)),
             };
             range = range.intersect(bound.ok_or_else(|| {
-                to_datafusion(error!(DatatypeMismatch, "a bound of FILL's time is a {}, no time", value.data_type()))
+                to_datafusion(error!(DatatypeMismatch, "time bound of FILL must be a timestamp, not {}", value.data_type()))
             })?);
         }
         let (grid, values) = match &fill.spec.gap_fills {

@@ -1,7 +1,9 @@
-//! Filters that give all columns of their input.
+//! Works around a bug in DataFusion's projection pushdown through filters.
 //!
-//! DataFusion pushes projections down twice. The first time a filter may take one in. The second time its columns are mistaken for
-//! those of its input, where the sides of a join have columns of one name. Start reading at [`BareFilters`].
+//! DataFusion pushes projections down twice. The first pass may embed a projection in a filter. The second pass then
+//! mistakes the filter's output columns for its input columns, if the sides of a join have columns with the same name.
+//!
+//! Start reading at [`BareFilters`].
 
 use std::sync::Arc;
 
@@ -14,7 +16,8 @@ use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::filter::{FilterExec, FilterExecBuilder};
 use datafusion::physical_plan::projection::{ProjectionExec, ProjectionExpr};
 
-/// Takes projections out of filters. It stands right before the second pushdown, which puts them in again.
+/// The rule that moves embedded projections out of filters. It runs directly before the second pushdown, which embeds
+/// them again.
 #[derive(Debug)]
 pub(super) struct BareFilters;
 

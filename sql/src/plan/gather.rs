@@ -1,5 +1,5 @@
-//! Small batches put together: to hand one over takes longer than to make it, and a recursion or a cross join makes one for
-//! each of its steps.
+//! Coalesces small batches. Passing a small batch to another task costs more than producing it, and a recursive query
+//! or a cross join produces one for each step.
 //!
 //! Start reading at [`gathered`].
 
@@ -21,24 +21,28 @@ use model::scan::{RowStream, cell_bytes};
 
 use crate::exec::pipe::{Pipe, piped};
 
-/// Rows of a batch that is never put together with another, and of what is put together.
+/// The row count up to which batches are coalesced. A batch of this size is never combined with another.
 const ROWS_MAX: usize = 4096;
-/// The same in bytes.
+/// The size in bytes up to which batches are coalesced.
 const BYTES_MAX: usize = 64 << 10;
 
 type Batches<E> = BoxStream<'static, Result<RecordBatch, E>>;
 
+/// The state of a stream that coalesces small batches.
 struct Gathering<E> {
     rows: Batches<E>,
     rows_max: usize,
-    /// Rows that have gone on.
+    /// The number of rows returned so far.
     given: usize,
-    /// What came behind the last batch that went on.
+    /// An item that was read from the input but not included in the last output batch.
     behind: Option<Result<RecordBatch, E>>,
 }
 
-/// The same rows in fewer batches. Nobody waits for a row that is there: only what comes without waiting is put together,
-/// and never more rows than have gone on before, because the reader may want only a few of very many.
+/// Coalesces the small batches of a stream without adding latency: only batches that are ready immediately are
+/// combined.
+///
+/// An output batch is not filled beyond the number of rows returned so far, because the reader may need only the first
+/// few rows of a very large result.
 pub(super) fn gathered(rows: RowStream) -> RowStream {
     gather(rows, ROWS_MAX, |fault| Error::internal(fault.to_string()))
 }
@@ -89,7 +93,8 @@ impl<E> Gathering<E> {
     }
 }
 
-/// Gathers what cross joins give before it goes to another thread, where each batch would be waited for.
+/// The rule that coalesces the output of cross joins before it passes to another thread, where each batch would cost a
+/// wait.
 #[derive(Debug)]
 pub(super) struct CrossJoins;
 
@@ -100,7 +105,7 @@ impl PhysicalOptimizerRule for CrossJoins {
         _: &ConfigOptions,
     ) -> Result<Arc<dyn ExecutionPlan>, DataFusionError> {
         let pipe: Pipe = |rows, context| {
-            // A query of wide rows has asked for short batches.
+            // Respect the batch size, which is small for queries with wide rows.
             gather(rows.boxed(), context.session_config().batch_size().min(ROWS_MAX), DataFusionError::from)
         };
         plan.transform_up(|node| {

@@ -1,7 +1,8 @@
-//! Keeps conditions from being pushed to where they would mean something else.
+//! Prevents predicates from being pushed down to where their meaning would change.
 //!
-//! DataFusion pushes a condition below groups, windows and joins whenever it has no column that prevents it. But `random()` must be drawn
-//! once for each row that the condition is about, and a total has a row even if a condition below it leaves none.
+//! DataFusion pushes a predicate below aggregations, windows and joins unless one of its columns prevents that. But
+//! `random()` must be evaluated once for each row at the predicate's original position, and an aggregation without
+//! GROUP BY returns a row even if a predicate below it removes all input.
 
 use std::sync::Arc;
 
@@ -11,7 +12,7 @@ use datafusion::logical_expr::{Expr, Filter, LogicalPlan};
 
 use super::around::{Rule, around};
 
-/// Returns the rule, which leaves such conditions in place if it is the one that pushes filters down.
+/// Wraps DataFusion's filter pushdown rule so that it leaves unsafe predicates in place. Returns other rules unchanged.
 pub(super) fn pin_conditions(rule: Rule) -> Rule {
     around(rule, "push_down_filter", |rule, plan, config| {
         // The rule merges adjacent filters before it pushes them.

@@ -1,8 +1,10 @@
-//! Functions in FROM that look at the tables before them: `FROM t, generate_series(1, t.n) g`.
+//! Flattens lateral functions in FROM, such as `FROM t, generate_series(1, t.n) g`.
 //!
-//! DataFusion plans them as a join with a subquery that refers outside, and has no operator for that. Where the subquery
-//! only computes and unnests, what it does is done to the rows of the other tables instead; [`super::dependent`] has a way for
-//! the rest. Start reading at [`flatten`].
+//! DataFusion plans them as a join with a correlated subquery, for which it has no operator. If the subquery only
+//! projects and unnests, these steps are applied directly to the rows of the other tables. [`super::dependent`] handles
+//! the remaining cases.
+//!
+//! Start reading at [`flatten`].
 
 use std::sync::Arc;
 
@@ -12,11 +14,11 @@ use datafusion::logical_expr::{
     Expr, Filter, Join, JoinType, LogicalPlan, Projection, Subquery, SubqueryAlias, Unnest,
 };
 
-/// Takes such joins out of `plan`, inside subqueries too.
+/// Replaces joins with simple lateral subqueries by projections and unnests, throughout `plan` and its subqueries.
 ///
 /// # Errors
 ///
-/// Whatever DataFusion says of plans that do not fit together.
+/// Fails if DataFusion rejects the rewritten plan.
 pub(super) fn flatten(plan: LogicalPlan) -> Result<LogicalPlan> {
     let flat = plan.transform_up_with_subqueries(|node| match node {
         LogicalPlan::Join(join) => match inlined(&join)? {
@@ -28,7 +30,7 @@ pub(super) fn flatten(plan: LogicalPlan) -> Result<LogicalPlan> {
     Ok(flat.data)
 }
 
-/// The join as one line of operators over its left side; None if it is no such join.
+/// Rewrites a lateral join as a chain of operators over its left side. Returns `None` if the join cannot be flattened.
 fn inlined(join: &Join) -> Result<Option<LogicalPlan>> {
     let (subquery, alias) = match join.right.as_ref() {
         LogicalPlan::Subquery(subquery) => (subquery, None),
@@ -62,7 +64,7 @@ fn inlined(join: &Join) -> Result<Option<LogicalPlan>> {
     finished(join, alias, plan, &kept).map(Some)
 }
 
-/// The operators of a subquery that only computes and unnests one row, the first one first.
+/// Returns the operators of a subquery that only projects and unnests a single row, in execution order.
 fn steps(subquery: &Subquery) -> Option<Vec<&LogicalPlan>> {
     let mut steps = Vec::new();
     let mut node = subquery.subquery.as_ref();
@@ -89,7 +91,7 @@ fn bare(name: &str) -> Expr {
     Expr::Column(Column::new_unqualified(name))
 }
 
-/// An expression of the subquery with the outer columns under their names inside the line.
+/// Rewrites an expression of the subquery so that its outer references read the renamed columns of the left side.
 fn here(expr: Expr, outer: &[Column], kept: &[String]) -> Result<Expr> {
     let name = expr.qualified_name();
     let made = expr.transform_up(|expr| {
@@ -99,11 +101,11 @@ fn here(expr: Expr, outer: &[Column], kept: &[String]) -> Result<Expr> {
             None => Ok(Transformed::no(expr)),
         }
     })?;
-    // What is above knows the column by its old name.
+    // Keep the old name, by which the operators above refer to the column.
     Ok(if made.transformed { made.data.alias_if_changed(name.1)? } else { made.data })
 }
 
-/// The columns as the join had them, and its condition.
+/// Restores the join's output columns, and applies its condition as filters.
 fn finished(join: &Join, alias: Option<&TableReference>, plan: LogicalPlan, kept: &[String]) -> Result<LogicalPlan> {
     let left = join.left.schema().iter().zip(kept);
     let mut exprs: Vec<Expr> =

@@ -1,9 +1,13 @@
-//! Keeps the optimiser from merging two IN lists where that changes the answer.
+//! Keeps the optimizer from merging two IN lists where that would change the result.
 //!
-//! It merges lists of one operand that meet in an AND or an OR, and takes what is left of two without a common member for TRUE or
-//! FALSE, also where the operand is NULL. Which lists meet is known only as it goes: it drops `1 = 1`, makes lists of `x = 1 OR
-//! x = 2`, and puts expressions in the place of a subquery's columns. So before each of its passes, wherever both sides might
-//! become lists, those of one side are hidden in [`maybe`]. Start reading at [`apart`].
+//! The optimizer merges lists with the same operand that meet in an AND or an OR. If the lists have no common member,
+//! it folds the result to TRUE or FALSE, which is wrong when the operand is NULL.
+//!
+//! Which lists meet is not known in advance, because the optimizer also drops `1 = 1`, turns `x = 1 OR x = 2` into a
+//! list, and substitutes expressions for a subquery's columns. So before each of its passes, wherever both sides might
+//! become lists, the lists on one side are wrapped in [`maybe`].
+//!
+//! Start reading at [`apart`].
 
 use std::collections::HashMap;
 
@@ -15,7 +19,8 @@ use datafusion::logical_expr::{BinaryExpr, Expr, LogicalPlan, Operator};
 use super::around::{Rule, around};
 use crate::functions::pg::{MAYBE, maybe};
 
-/// The same rule, but that it merges lists only where that does no harm.
+/// Wraps DataFusion's expression simplifier so that it merges IN lists only where that is safe. Returns other rules
+/// unchanged.
 pub(super) fn apart(rule: Rule) -> Rule {
     around(rule, "simplify_expressions", |rule, plan, config| {
         prepared(plan)?.transform_data(|plan| rule.rewrite(plan, config))
@@ -29,7 +34,8 @@ fn prepared(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     })
 }
 
-/// Rewrites those expressions of a node that have a matching part, and keeps their names.
+/// Applies `rewrite` to each expression of a node that has a subexpression for which `matches` is true. The expressions
+/// keep their names.
 pub(super) fn rewrite_expressions(
     plan: LogicalPlan,
     matches: fn(&Expr) -> bool,
@@ -49,30 +55,31 @@ pub(super) fn rewrite_expressions(
     })
 }
 
-/// How a condition compares one operand for equality.
+/// Describes the equality tests that a predicate applies to one operand.
 #[derive(Clone, Copy)]
 struct Lookup {
-    /// It has a list, or comparisons enough to make one.
+    /// Whether the predicate has an IN list, or enough comparisons to form one.
     listed: bool,
-    /// With constants only, and under nothing but AND and OR.
+    /// Whether the operand is compared only with constants, and only under AND and OR.
     plain: bool,
 }
 
-/// An operand is known by its least column, which stays the same when a cast goes or two terms change places.
+/// Identifies an operand by its smallest column, which does not change when a cast is removed or two terms are swapped.
 type Operand = Option<Column>;
 
 type Lookups = HashMap<Operand, Lookup>;
 
-/// An expression whose children are being visited.
+/// The traversal state of an expression whose children are being visited.
 struct Step {
-    /// NULL and FALSE of a child come to the same: the row is left out.
+    /// Whether NULL and FALSE are equivalent in a child, because both filter out the row.
     filters: bool,
-    /// Those of each child so far.
+    /// The equality tests of each child visited so far.
     children: Vec<Lookups>,
 }
 
+/// The rewriter that hides IN lists which must not be merged.
 struct Hider {
-    /// From what holds the whole expression down.
+    /// The ancestors of the current expression, starting with the plan node that holds it.
     path: Vec<Step>,
 }
 
@@ -87,13 +94,13 @@ impl TreeNodeRewriter for Hider {
 
     fn f_up(&mut self, mut expr: Expr) -> Result<Transformed<Expr>> {
         let (Some(Step { filters, mut children }), Some(above)) = (self.path.pop(), self.path.last_mut()) else {
-            return internal_err!("an expression was left that was not entered");
+            return internal_err!("IN list rewriter left an expression that it had not entered");
         };
         let mut hidden = Lookups::new();
         if let Expr::BinaryExpr(BinaryExpr { op: op @ (Operator::And | Operator::Or), right, .. }) = &mut expr
             && let [of_left, of_right] = children.as_mut_slice()
         {
-            // The union of plain lists is right, and their intersection is at worst FALSE for NULL.
+            // For plain lists, the union is correct, and the intersection at worst yields FALSE instead of NULL.
             let harmless = |one: &Lookup, other: &Lookup| one.plain && other.plain && (filters || *op == Operator::Or);
             hidden.extend(of_right.extract_if(|operand, one| {
                 of_left.get(operand).is_some_and(|other| one.listed && other.listed && !harmless(one, other))
@@ -107,7 +114,8 @@ impl TreeNodeRewriter for Hider {
     }
 }
 
-/// Hides these and nothing else: the rest may be a join's key, or what a scan decides.
+/// Hides the equality tests on the operands in `lookups`. The rest stays visible, because it may be a join key or a
+/// predicate for a scan.
 fn hide(condition: Expr, lookups: &Lookups) -> Result<Expr> {
     let each = |expr: Expr| {
         Ok(match own_lookup(&expr) {
@@ -121,9 +129,9 @@ fn hide(condition: Expr, lookups: &Lookups) -> Result<Expr> {
     condition.transform_down(each).data()
 }
 
-/// Those of an expression, from those of its children.
+/// Computes the equality tests of an expression from those of its children.
 fn lookups(expr: &Expr, mut children: Vec<Lookups>, filters: bool) -> Lookups {
-    // `<>` becomes part of a list by a negation only, and none stands above what filters.
+    // `<>` joins a list only through a negation, and there is none above a filtering position.
     if is_hidden(expr) || filters && children.iter().all(Lookups::is_empty) && is_inequality(expr) {
         return Lookups::new();
     }

@@ -1,6 +1,7 @@
-//! Sorts again where DataFusion has lost track of an order, and would reject its own plan.
+//! Adds a sort where DataFusion has lost track of an order and would reject its own plan.
 //!
-//! It sorts each side of a UNION. If two columns are equal on each side, the union may then report its order by the other one.
+//! This happens when it sorts each input of a UNION. If two columns are equal in every input, the union may report its
+//! order in terms of the other column.
 
 use std::sync::Arc;
 
@@ -12,7 +13,8 @@ use datafusion::physical_plan::{ExecutionPlan, ExecutionPlanProperties, replace_
 
 use super::around::{PhysicalRule, around_physical};
 
-/// Returns the rule, which repairs a plan that it rejects if it is the one that checks plans.
+/// Wraps DataFusion's plan sanity check so that a rejected plan is repaired with sorts and checked again. Returns other
+/// rules unchanged.
 pub(super) fn restore_orders(rule: PhysicalRule) -> PhysicalRule {
     around_physical(rule, "SanityCheckPlan", |rule, plan, config| {
         rule.optimize(Arc::clone(&plan), config)

@@ -15,7 +15,8 @@ use datafusion::physical_plan::joins::utils::{ColumnIndex, JoinFilter};
 use super::around::{PhysicalRule, around_physical};
 use super::fence::{FenceExec, VisibleOrder, remove_fences};
 
-/// Returns the rule, with these corrections if it is the one that selects joins or pushes projections.
+/// Wraps DataFusion's join selection and projection pushdown rules so that they preserve the filters of sort-merge
+/// joins. Returns other rules unchanged.
 pub(super) fn keep_filters(rule: PhysicalRule) -> PhysicalRule {
     let rule = around_physical(rule, "join_selection", |rule, plan, config| {
         Ok(rule.optimize(plan, config)?.transform_up(complete_filter)?.data)
@@ -36,7 +37,7 @@ pub(super) fn keep_filters(rule: PhysicalRule) -> PhysicalRule {
     })
 }
 
-/// Gives a filter at least one column, and makes all of them nullable.
+/// Gives the filter of a sort-merge join at least one column, and makes all its columns nullable.
 fn complete_filter(node: Arc<dyn ExecutionPlan>) -> Result<Transformed<Arc<dyn ExecutionPlan>>> {
     let Some(join @ SortMergeJoinExec { filter: Some(filter), .. }) = node.downcast_ref::<SortMergeJoinExec>() else {
         return Ok(Transformed::no(node));

@@ -1,8 +1,10 @@
-//! Merges of sorted partitions by all that they are sorted by.
+//! Makes each merge of sorted partitions use their full sort order.
 //!
-//! DataFusion may merge partitions that are sorted by (a, b) by a alone, where nothing asks for more at that place, and takes
-//! the result for sorted by (a, b) all the same: a sort above by (a, b) is then left out, and rows come out of order. Merging
-//! by the whole order makes true what was taken for granted. Start reading at [`WholeMerges`].
+//! DataFusion may merge partitions that are sorted by (a, b) on a alone, if nothing at that point requires more. It
+//! still treats the result as sorted by (a, b), so a later sort by (a, b) is removed and rows come out of order.
+//! Merging on the full order makes that assumption true.
+//!
+//! Start reading at [`WholeMerges`].
 
 use std::sync::Arc;
 
@@ -14,7 +16,8 @@ use datafusion::physical_optimizer::PhysicalOptimizerRule;
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::sorts::sort_preserving_merge::SortPreservingMergeExec;
 
-/// The rule. The last one: no other may put merges in after it.
+/// The rule that extends each sort-preserving merge to the full order of its input. It must run last, so that no other
+/// rule adds a merge after it.
 #[derive(Debug)]
 pub(super) struct WholeMerges;
 
@@ -38,8 +41,8 @@ impl PhysicalOptimizerRule for WholeMerges {
     }
 }
 
-/// The longest order of the partitions that begins with the merge's own, if it is longer. Columns that are equal in every
-/// row, and constants, make no difference.
+/// Returns the longest order of the input partitions that extends the merge's own order, if there is one. Constants,
+/// and columns that are equal in every row, are ignored.
 fn whole(merge: &SortPreservingMergeExec) -> Option<LexOrdering> {
     let mut input = merge.input().properties().eq_properties.clone();
     input.clear_per_partition_constants();

@@ -1,8 +1,10 @@
-//! From a SELECT to rows: names are looked up, [`crate::lower`] makes plain SQL of TDengine's, DataFusion plans it,
-//! and the leaves scan vgroups.
+//! Plans and runs queries. Names are resolved first, and [`crate::lower`] converts TDengine's SQL to plain SQL.
+//! DataFusion then builds a plan, whose leaves scan the vgroups.
 //!
-//! Start reading at [`Planner::plan_query`]. Only the lookup of names is asynchronous; what follows is a pure function of
-//! the statement, the resolved names and the [`PlanContext`].
+//! Only name resolution is asynchronous. The rest of planning is a pure function of the statement, the resolved names
+//! and the [`PlanContext`].
+//!
+//! Start reading at [`Planner::plan_query`].
 
 mod apart;
 mod around;
@@ -85,13 +87,13 @@ use states::States;
 use syntax::pgtype::PgType;
 use views::Views;
 
-/// How often a query begins anew because a vgroup was split when it began to read.
+/// The maximum number of times that a query is restarted because a vgroup was split just as it started to read.
 const SPLITS_MAX: usize = 8;
 
-/// Parameters that a statement may have, as many as the wire protocol can say.
+/// The maximum number of parameters in a statement, which is the most that the wire protocol can represent.
 pub const PARAMETERS_MAX: usize = 65_535;
 
-/// Plans and runs queries of one process.
+/// Plans and runs the queries of one process.
 #[derive(Clone)]
 pub struct Planner {
     plane: Arc<dyn DataPlane>,
@@ -104,11 +106,11 @@ pub struct Planner {
 }
 
 impl Planner {
-    /// A planner over this cluster.
+    /// Creates a planner that reads from `plane`.
     ///
     /// # Errors
     ///
-    /// If the settings make no sense to DataFusion.
+    /// Fails if DataFusion rejects the settings.
     pub fn new(plane: Arc<dyn DataPlane>, settings: &PlannerSettings) -> Result<Self> {
         crate::functions::pg::series::bound(settings.memory_bytes);
         let memory = Memory::new(settings).map_err(from_datafusion)?;
@@ -117,23 +119,24 @@ impl Planner {
         Ok(Self { plane, memory, states, layouts, aside: Aside::new(threads.clone()), threads, views: Arc::default() })
     }
 
-    /// The columns of relations that its statements know of.
+    /// Returns the cache of column layouts that all statements share.
     #[must_use]
     pub fn layouts(&self) -> &Arc<Layouts> {
         &self.layouts
     }
 
-    /// The memory of queries and of statements under way.
+    /// Returns the memory pools of queries and of statements in progress.
     #[must_use]
     pub fn memory(&self) -> &Memory {
         &self.memory
     }
 
-    /// Plans a query. `parameter_types[n]` is what the client said of `$n+1`; None and missing ones are inferred.
+    /// Plans a query. `parameter_types[n]` is the type that the client declared for `$n+1`. Types that are `None` or
+    /// missing are inferred.
     ///
     /// # Errors
     ///
-    /// Whatever is wrong with the query, with its SQLSTATE and place.
+    /// Fails if the query is invalid. The error has a SQLSTATE and a position in the SQL text.
     pub async fn plan_query(
         &self,
         query: &ast::Query,
@@ -145,7 +148,8 @@ impl Planner {
         self.plan_named(query, names, context, parameter_types).await
     }
 
-    /// Plans a query whose names are known where that may take as long as it does.
+    /// Plans a query whose names are resolved. A large query is planned on the planner pool, where it does not block
+    /// other clients.
     async fn plan_named(
         &self,
         query: &ast::Query,
@@ -160,11 +164,11 @@ impl Planner {
         self.aside.run(move || planner.planned(&query, names, context, &types)).await
     }
 
-    /// Does what takes long, and waits for nothing, where no client waits for another's work.
+    /// Runs long, CPU-bound `work` on the planner pool, so that it does not block other clients.
     ///
     /// # Errors
     ///
-    /// As `work`.
+    /// Returns the error of `work`.
     pub(crate) async fn aside<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> Result<T> + Send + 'static,
@@ -172,7 +176,7 @@ impl Planner {
         self.aside.run(work).await
     }
 
-    /// Plans a query whose names are known.
+    /// Plans a query whose names are resolved, on the current thread.
     fn planned(
         &self,
         query: &ast::Query,
@@ -198,7 +202,7 @@ impl Planner {
         Ok(Planned { plan, columns, parameters, context, catalogs, large, lookups })
     }
 
-    /// The logical plan of a lowered query.
+    /// Builds the logical plan of a lowered query.
     fn logical(
         &self,
         state: &QueryState,
@@ -238,7 +242,7 @@ impl Planner {
         fill::insert(plan, &lowered.fills).map_err(from_datafusion)
     }
 
-    /// Finds the types of parameters that nobody said by planning without them.
+    /// Infers the types of undeclared parameters by planning the query without them.
     fn infer(
         &self,
         state: &QueryState,
@@ -252,22 +256,22 @@ impl Planner {
         }
         let field = |(n, of): (usize, &Option<PgType>)| of.map(|of| parameter_field(n, of));
         let known = types.known().iter().enumerate().map(field).collect();
-        // What cannot be planned without all types is planned with text for those that are not known.
+        // If planning fails without all types, the unknown ones default to text.
         if let Ok(plan) = self.logical(state, lowered, context, known, query) {
             parameters::implied(&plan, types).map_err(from_datafusion)?;
         }
         Ok(())
     }
 
-    /// Runs a planned query. `values` has one value of `PgType::arrow` per parameter.
+    /// Runs a planned query. `values` must have one value per parameter, of the type given by `PgType::arrow`.
     ///
     /// # Errors
     ///
-    /// What can be refused before the first row; the rest comes in the stream.
+    /// Returns the errors that occur before the first row. Later errors are reported in the stream.
     pub async fn execute(&self, planned: &Planned, values: Vec<ScalarValue>) -> Result<(SchemaRef, RowStream)> {
         for _ in 0..SPLITS_MAX {
             match self.begun(planned, values.clone()).await {
-                // Of a vgroup that was split since: its tables are elsewhere.
+                // A vgroup has been split and its tables have moved. Refresh the catalog and retry.
                 Err(error) if error.state() == model::SqlState::SerializationFailure => self.plane.refresh().await?,
                 begun => return begun,
             };
@@ -275,8 +279,10 @@ impl Planner {
         self.begun(planned, values).await
     }
 
-    /// Begins to run a query. While a vgroup is being split, and where memory may not do for a join, the first rows are there
-    /// when this returns, or what has failed: nobody has seen anything yet then.
+    /// Starts a query.
+    ///
+    /// During a vgroup split, and if a hash join may run out of memory, this waits for the first batch. The query can
+    /// then be retried after a failure, because the client has not seen any rows yet.
     async fn begun(&self, planned: &Planned, values: Vec<ScalarValue>) -> Result<(SchemaRef, RowStream)> {
         let splitting = self.plane.catalog().parts().next().is_some();
         let (state, plan) = self.physical(planned, values.clone(), true).await?;
@@ -299,7 +305,7 @@ impl Planner {
         Ok((schema, futures::stream::iter(first).chain(stream).boxed()))
     }
 
-    /// Runs a physical plan on the threads of queries.
+    /// Runs a physical plan on the query thread pool.
     fn run(
         &self,
         plan: Arc<dyn ExecutionPlan>,
@@ -309,7 +315,7 @@ impl Planner {
         self.run_as(plan, tasks, deadline, Slot::default())
     }
 
-    /// The same with a slot of some kind.
+    /// Like `run`, but with the given admission control slot.
     fn run_as(
         &self,
         plan: Arc<dyn ExecutionPlan>,
@@ -323,11 +329,12 @@ impl Planner {
         let running = Running::start(&self.memory, plan, tasks, Arc::clone(&slot))?;
         drop(entered);
         let stream = apart(gather::gathered(running.rows()), slot, &threads, self.memory.clone());
-        // Whoever fetches behind the end finds it again.
+        // Fuse the stream, because a cursor may be fetched again after its end.
         Ok(within(stream, deadline).fuse().boxed())
     }
 
-    /// The physical plan with its parameters filled in. Without `hash_joins` joins sort where they can.
+    /// Builds the physical plan with the parameter values filled in. Without `hash_joins`, it uses sort-merge joins
+    /// where possible.
     async fn physical(
         &self,
         planned: &Planned,
@@ -366,6 +373,7 @@ impl Planner {
         Ok((state, plan))
     }
 
+    /// Returns the logical plan with `values` substituted for its parameters.
     pub(crate) fn bound(&self, planned: &Planned, values: Vec<ScalarValue>) -> Result<LogicalPlan> {
         let (given, wanted) = (values.len(), planned.parameters.len());
         if given != wanted {
@@ -375,12 +383,13 @@ impl Planner {
             return Ok(planned.plan.clone());
         }
         let plan = planned.plan.clone().with_param_values(values).map_err(from_datafusion)?;
-        // A parameter beside a timestamp is only now a literal.
+        // Coerce again, because a parameter that is compared with a timestamp has only now become a literal.
         coerce_with_references(plan, &planned.context).map_err(from_datafusion)
     }
 }
 
-/// Coerces a plan until its outer references have the types of their columns. Each round settles one more level of subqueries.
+/// Coerces a plan repeatedly, until its outer references have the types of their columns. Each round settles one more
+/// level of subqueries.
 fn coerce_with_references(mut plan: LogicalPlan, context: &PlanContext) -> datafusion::common::Result<LogicalPlan> {
     const ROUNDS_MAX: usize = 128;
     for _ in 0..ROUNDS_MAX {
@@ -393,7 +402,8 @@ fn coerce_with_references(mut plan: LogicalPlan, context: &PlanContext) -> dataf
     Err(crate::error::to_datafusion(crate::error::unsupported_subquery()))
 }
 
-/// Names were found when the query was planned: if one is missing later, a subquery was not taken apart.
+/// Converts an error from optimization or physical planning. All names were resolved earlier, so a missing name here
+/// means that a subquery could not be decorrelated.
 fn unplannable(fault: datafusion::error::DataFusionError) -> model::Error {
     let error = from_datafusion(fault);
     match error.state() {
@@ -402,11 +412,11 @@ fn unplannable(fault: datafusion::error::DataFusionError) -> model::Error {
     }
 }
 
-/// What the client and the text say of the parameters of a query.
+/// Collects the parameter types that the client declared or that the SQL text states.
 fn parameter_types_of(query: &ast::Query, given: &[Option<PgType>]) -> Result<parameters::Types> {
     let count = output::highest_parameter(query)?.max(given.len());
     if count > PARAMETERS_MAX {
-        fail!(StatementTooComplex, "a statement has at most {PARAMETERS_MAX} parameters");
+        fail!(StatementTooComplex, "a statement can have at most {PARAMETERS_MAX} parameters");
     }
     let mut types = parameters::Types::given(given, count);
     if count > 0 {
@@ -420,7 +430,7 @@ fn parameter_field(n: usize, pg: PgType) -> FieldRef {
     if PgType::of(&field) == pg {
         return Arc::new(field);
     }
-    // It shares its Arrow type with another.
+    // The type shares its Arrow type with another one, so record its OID in the metadata.
     let oid = (syntax::pgtype::PG_OID.to_owned(), pg.oid.to_string());
     Arc::new(field.with_metadata([oid].into()))
 }
@@ -441,7 +451,7 @@ fn register(state: &mut datafusion::execution::context::SessionState) -> datafus
     crate::functions::bounded::bound(state)
 }
 
-/// What comes of some work, if it ends in time.
+/// Awaits `work`, and fails with a statement timeout if `deadline` passes first.
 async fn in_time<T>(deadline: Option<Instant>, work: impl Future<Output = Result<T>>) -> Result<T> {
     match deadline {
         None => work.await,
@@ -453,7 +463,7 @@ fn timed_out() -> model::Error {
     model::error!(QueryCanceled, "canceling statement due to statement timeout")
 }
 
-/// The rows, until the statement's time is up.
+/// Wraps a stream of rows so that it fails with a statement timeout when `deadline` passes.
 fn within(stream: RowStream, deadline: Option<Instant>) -> RowStream {
     let Some(deadline) = deadline else { return stream };
     Box::pin(futures::stream::unfold(Some(stream), move |stream| async move {

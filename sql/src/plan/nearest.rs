@@ -1,5 +1,8 @@
-//! ASOF and WINDOW joins in a plan. They pass the logical rules as outer joins, which takes conditions and columns to their scans,
-//! and become a node of ours behind these ([why so](../../../docs/decisions/0008-joins-by-time-are-merges.md)).
+//! Plans ASOF and WINDOW joins.
+//!
+//! They pass through the logical rules as outer joins, so that predicates and projections are pushed down to their
+//! scans. Afterwards they are replaced with our own node
+//! ([rationale](../../../docs/decisions/0008-joins-by-time-are-merges.md)).
 //!
 //! Start reading at [`insert`].
 
@@ -34,7 +37,7 @@ use crate::functions::nearest::{NEAREST, unsupported};
 use crate::functions::numbers;
 use syntax::pgtype::PgType;
 
-/// The arguments of the marker.
+/// Returns the arguments of `condition` if it is the marker call of an ASOF or WINDOW join.
 fn marker(condition: &Expr) -> Option<&[Expr; 6]> {
     let Expr::ScalarFunction(call) = condition else { return None };
     call.args.as_slice().try_into().ok().filter(|_| call.name() == NEAREST)
@@ -44,7 +47,7 @@ fn is_marked(join: &Join) -> bool {
     join.filter.iter().flat_map(split_conjunction).any(|condition| marker(condition).is_some())
 }
 
-/// Whether a plan has such a join.
+/// Returns whether a plan contains an ASOF or WINDOW join.
 pub(super) fn is_in(plan: &LogicalPlan) -> Result<bool> {
     let end = plan.apply_with_subqueries(|node| match node {
         LogicalPlan::Join(join) if is_marked(join) => Ok(TreeNodeRecursion::Stop),
@@ -53,8 +56,11 @@ pub(super) fn is_in(plan: &LogicalPlan) -> Result<bool> {
     Ok(end == TreeNodeRecursion::Stop)
 }
 
-/// The same rule, but that these joins stay outer ones. Below an inner one WHERE would take the nearest row away, and the next
-/// one would be found in its place.
+/// Wraps DataFusion's outer join elimination so that ASOF and WINDOW joins remain outer joins. Returns other rules
+/// unchanged.
+///
+/// Below an inner join, a WHERE predicate could remove the nearest row, and the join would then match the next one
+/// instead.
 pub(super) fn sparing(rule: Rule) -> Rule {
     around(rule, "eliminate_outer_join", |rule, plan, config| {
         if matches!(plan, LogicalPlan::Filter(_)) && is_in(&plan)? {
@@ -64,7 +70,7 @@ pub(super) fn sparing(rule: Rule) -> Rule {
     })
 }
 
-/// Puts our node in the place of each such join.
+/// Replaces each ASOF or WINDOW join with our own logical node.
 pub(super) fn insert(plan: LogicalPlan) -> Result<LogicalPlan> {
     plan.transform_up_with_subqueries(|node| match node {
         LogicalPlan::Join(mut join) if is_marked(&join) => {
@@ -82,7 +88,7 @@ pub(super) fn insert(plan: LogicalPlan) -> Result<LogicalPlan> {
     .data()
 }
 
-/// A left join that DataFusion does not plan.
+/// The logical node for an ASOF or WINDOW join. It wraps a left join to keep DataFusion from planning it.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Hash)]
 struct NearestNode(Join);
 
@@ -108,12 +114,12 @@ impl UserDefinedLogicalNodeCore for NearestNode {
     }
 
     fn with_exprs_and_inputs(&self, _: Vec<Expr>, inputs: Vec<LogicalPlan>) -> Result<Self> {
-        let Ok([left, right]) = <[_; 2]>::try_from(inputs) else { return internal_err!("a join has two sides") };
+        let Ok([left, right]) = <[_; 2]>::try_from(inputs) else { return internal_err!("an ASOF or WINDOW join requires exactly two inputs") };
         Ok(Self(Join { left: Arc::new(left), right: Arc::new(right), ..self.0.clone() }))
     }
 }
 
-/// Makes [`NearestExec`] of the node.
+/// Converts the logical node of an ASOF or WINDOW join to a [`NearestExec`].
 pub(super) struct NearestPlanner;
 
 impl NearestPlanner {
@@ -156,8 +162,8 @@ fn time_type(kept: &Side, other: &Side) -> Result<DataType> {
         _ if whole(&one) && whole(&other) => Ok(one),
         _ => {
             let [one, other] = [&one, &other].map(|of| PgType::of_arrow(of).name);
-            let error = error!(DatatypeMismatch, "a join cannot find the nearest {other} to a {one}");
-            Err(to_datafusion(error.with_hint("Cast both to one type of timestamp, to date or to bigint.")))
+            let error = error!(DatatypeMismatch, "ASOF or WINDOW JOIN cannot match a time column of type {one} with one of type {other}");
+            Err(to_datafusion(error.with_hint("Cast both columns to the same timestamp type, to date or to bigint.")))
         }
     }
 }
@@ -167,7 +173,7 @@ fn reach([_, _, from, to, limit, newest]: &[Expr; 6], time: &DataType) -> Result
         let Some(length) = length.as_literal().and_then(|of| of.try_as_str()?) else { return Ok(None) };
         let ticks = match time {
             DataType::Timestamp(unit, _) => ticks_of(length, *unit),
-            _ => length.parse().map_err(|_| error!(DatatypeMismatch, "only timestamps are {length} apart")),
+            _ => length.parse().map_err(|_| error!(DatatypeMismatch, "duration {length} requires a timestamp join column")),
         };
         ticks.map(Some).map_err(to_datafusion)
     };
@@ -177,12 +183,12 @@ fn reach([_, _, from, to, limit, newest]: &[Expr; 6], time: &DataType) -> Result
     };
     let (from, to) = (ticks(from)?, ticks(to)?);
     if from.zip(to).is_some_and(|(from, to)| from > to) {
-        return Err(to_datafusion(error!(InvalidParameterValue, "the window of a join ends before it begins")));
+        return Err(to_datafusion(error!(InvalidParameterValue, "time window of the join ends before it starts")));
     }
     Ok(Reach { from, to, limit, newest: newest.as_literal() == Some(&ScalarValue::from(true)) })
 }
 
-/// The scan of the other side without the times that no kept row reaches.
+/// Returns the scan of the other side, restricted to the times that can match a row of the preserved side.
 async fn narrowed(kept: &Side, other: &Side, reach: &Reach) -> Result<Option<VgroupScanExec>> {
     let [own, theirs] = [kept, other]
         .map(|side| origin(&side.input, &side.time).filter(|time| time.output == Output::Column(ColumnId::KEY)));
@@ -196,7 +202,8 @@ async fn narrowed(kept: &Side, other: &Side, reach: &Reach) -> Result<Option<Vgr
     Ok(theirs.scan.changed(|rows| rows.range = rows.range.intersect(range)))
 }
 
-/// The time from which on every table has its newest row up to `until`. Headers of blocks know it.
+/// Finds the newest row at or before `until` in each table, and returns the earliest of their times. The vgroups answer
+/// this from block headers.
 async fn oldest_of_newest(scan: &VgroupScanExec, until: i64) -> Result<i64> {
     let mut oldest = until;
     for (vgroup, request) in scan.requests() {

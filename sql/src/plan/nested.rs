@@ -1,6 +1,9 @@
-//! Subqueries in the expressions of subqueries, many levels of them. DataFusion checks a subquery and all those inside it once
-//! for each that is around it, which takes twice as long with every level. So those that need nothing from around them are
-//! planned by themselves, a few levels at a time. Start reading at [`cut`].
+//! Splits deeply nested subqueries into parts that are planned separately.
+//!
+//! DataFusion checks a subquery, and all those inside it, once for each enclosing subquery, so planning time doubles
+//! with every level. Uncorrelated subqueries are therefore planned on their own, a few levels at a time.
+//!
+//! Start reading at [`cut`].
 
 use std::sync::Arc;
 
@@ -18,17 +21,18 @@ use model::error;
 use crate::asynchronous::asynchronous;
 use crate::error::to_datafusion;
 
-/// Levels of subqueries that are planned together.
+/// The number of subquery levels that are planned together.
 const TOGETHER: usize = 4;
 
-/// Levels of subqueries that need something from around them, at most.
+/// The maximum nesting depth of correlated subqueries.
 const DEPENDENT_MAX: usize = 12;
 
-/// `plan` with whatever is inside more than [`TOGETHER`] subqueries as tables that are planned when they are read.
+/// Replaces the uncorrelated subqueries that are nested more than [`TOGETHER`] levels deep with tables that are planned
+/// when they are scanned.
 ///
 /// # Errors
 ///
-/// 54001 if that leaves too many levels.
+/// 54001 if too many levels remain.
 pub(super) fn cut(plan: LogicalPlan, names: &AliasGenerator) -> Result<LogicalPlan> {
     if levels(&plan) <= TOGETHER {
         return Ok(plan);
@@ -44,14 +48,14 @@ pub(super) fn cut(plan: LogicalPlan, names: &AliasGenerator) -> Result<LogicalPl
     if levels(&plan.data) > DEPENDENT_MAX {
         let error = error!(
             StatementTooComplex,
-            "subqueries that refer to what is around them are nested too deeply: more than {DEPENDENT_MAX} levels"
+            "correlated subqueries are nested too deeply: more than {DEPENDENT_MAX} levels"
         );
-        return Err(to_datafusion(error.with_hint("Use joins, or WITH queries.")));
+        return Err(to_datafusion(error.with_hint("Use joins or WITH queries instead.")));
     }
     Ok(plan.data)
 }
 
-/// How many subqueries are inside each other's expressions.
+/// Returns the maximum nesting depth of the subqueries in a plan's expressions.
 fn levels(plan: &LogicalPlan) -> usize {
     let mut most = 0;
     let visited = plan.apply(|node| {
@@ -72,7 +76,7 @@ fn levels(plan: &LogicalPlan) -> usize {
     visited.map_or(usize::MAX, |_| most)
 }
 
-/// Whether anything in a plan refers to what is around a subquery.
+/// Returns whether a plan or any of its subqueries has an outer reference.
 fn is_dependent(plan: &LogicalPlan) -> bool {
     let mut found = false;
     let visited = plan.apply_with_subqueries(|node| {
@@ -82,7 +86,7 @@ fn is_dependent(plan: &LogicalPlan) -> bool {
     found || visited.is_err()
 }
 
-/// A query as a table.
+/// A table provider that plans its query when it is scanned.
 #[derive(Debug)]
 struct Apart(Arc<LogicalPlan>);
 

@@ -1,8 +1,11 @@
-//! Makes a page keep its rows while DataFusion places sorts.
+//! Keeps LIMIT and OFFSET correct while DataFusion inserts sorts.
 //!
-//! DataFusion moves a sort below a limit together with a number of rows to fetch, and forgets the rows that the limit skips. So while it
-//! places the sorts, each OFFSET below an operator that needs an order stands behind a [`FenceExec`], which admits no order.
-//! It also removes the sort below a limit if a projection between them drops the keys, so the limit is put directly on its sort.
+//! DataFusion pushes a sort below a limit together with the number of rows to fetch, but ignores the rows that the
+//! limit skips. While that rule runs, each OFFSET below an operator that needs an order is therefore hidden behind a
+//! [`FenceExec`] that exposes no order.
+//!
+//! DataFusion also removes the sort below a limit if a projection between them drops the sort keys. The limit is
+//! therefore moved directly above its sort.
 
 use std::sync::Arc;
 
@@ -17,7 +20,8 @@ use datafusion::physical_plan::sorts::sort::SortExec;
 use super::around::{PhysicalRule, around_physical};
 use super::fence::{FenceExec, VisibleOrder, remove_fences};
 
-/// Returns the rule, with fences around it if it is the one that places sorts.
+/// Wraps DataFusion's rule that inserts sorts, so that offsets are fenced off while it runs. Returns other rules
+/// unchanged.
 pub(super) fn fenced(rule: PhysicalRule) -> PhysicalRule {
     around_physical(rule, "EnsureRequirements", |rule, plan, config| {
         let plan = plan.transform_down(lower_limit)?.data;
@@ -46,7 +50,8 @@ fn skips_rows(node: &Arc<dyn ExecutionPlan>) -> bool {
     node.downcast_ref::<GlobalLimitExec>().is_some_and(|limit| limit.skip() > 0)
 }
 
-/// `is_sorted_above` says whether an operator above `node` sorts its input or needs it sorted.
+/// Puts a temporary fence above each OFFSET that is below a sort. `is_sorted_above` is true if an operator above `node`
+/// sorts its input or requires sorted input.
 fn add_fences(node: Arc<dyn ExecutionPlan>, is_sorted_above: bool) -> Result<Arc<dyn ExecutionPlan>> {
     let sorts = node.downcast_ref::<SortExec>().is_some() || node.required_input_ordering().iter().any(Option::is_some);
     let children = node.children().into_iter().map(|child| add_fences(Arc::clone(child), is_sorted_above || sorts));

@@ -1,4 +1,4 @@
-//! The scan that rows come from, where only filters and projections lie between.
+//! Traces a column back to the scan that produces it, through filters and projections.
 
 use std::sync::Arc;
 
@@ -12,15 +12,16 @@ use model::scan::Output;
 
 use crate::exec::scan::VgroupScanExec;
 
-/// A column of a scan.
+/// The scan column from which an expression is read.
 pub(super) struct Origin<'p> {
     pub(super) scan: &'p VgroupScanExec,
     pub(super) output: Output,
-    /// Whether some of the scan's rows are left out on the way.
+    /// Whether a filter above the scan removes some of its rows.
     pub(super) filtered: bool,
 }
 
-/// What an expression over the rows of `plan` is in the scan below, if it is a column of that.
+/// Returns the scan column that `expr`, an expression over the output of `plan`, refers to. Returns `None` if it is not
+/// a plain scan column.
 pub(super) fn origin<'p>(plan: &'p Arc<dyn ExecutionPlan>, expr: &Arc<dyn PhysicalExpr>) -> Option<Origin<'p>> {
     let column = expr.downcast_ref::<Column>()?.index();
     if let Some(projection) = plan.downcast_ref::<ProjectionExec>() {
@@ -33,7 +34,7 @@ pub(super) fn origin<'p>(plan: &'p Arc<dyn ExecutionPlan>, expr: &Arc<dyn Physic
     Some(Origin { scan, output: scan.output(column)?, filtered: false })
 }
 
-/// Such a plan over another scan.
+/// Returns a copy of `plan`, a chain of filters and projections, with `scan` as its leaf.
 pub(super) fn over(plan: &Arc<dyn ExecutionPlan>, scan: VgroupScanExec) -> Result<Arc<dyn ExecutionPlan>> {
     match plan.children().first() {
         Some(input) => replace_children_if_necessary(Arc::clone(plan), vec![over(input, scan)?]),

@@ -1,7 +1,7 @@
-//! Moves an aggregate out of a subquery if it has only columns of the query around it. In SQL it belongs to that query, and groups its
-//! rows: `SELECT (SELECT max(t.n)) FROM t` gives one row.
+//! Moves an aggregate out of a subquery if it reads only columns of the enclosing query. In SQL, such an aggregate
+//! belongs to the enclosing query and groups its rows: `SELECT (SELECT max(t.n)) FROM t` returns one row.
 //!
-//! This is done for subqueries directly in the select list or in HAVING. Elsewhere such an aggregate is refused.
+//! This is supported for subqueries directly in the select list or in HAVING. Elsewhere, such an aggregate is rejected.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use model::error;
 use super::dependent::{has_subqueries, outer_columns, query_of, reads_subqueries};
 use crate::error::to_datafusion;
 
-/// Returns the plan with each aggregate in the query that it belongs to.
+/// Moves each aggregate of outer columns into the query that it belongs to.
 pub(super) fn lift(plan: LogicalPlan) -> Result<LogicalPlan> {
     if !has_subqueries(&plan)? {
         return Ok(plan);
@@ -32,7 +32,8 @@ pub(super) fn lift(plan: LogicalPlan) -> Result<LogicalPlan> {
     Ok(plan)
 }
 
-/// `ARRAY(SELECT …)` has become an `array_agg` that belongs to the subquery whatever it reads. Gives it a column of its own to read.
+/// Keeps the `array_agg` of an `ARRAY(SELECT …)` in its subquery, by giving it a local column to read. It belongs there
+/// even if it reads only outer columns.
 fn anchor_array(mut expr: Expr) -> Result<Transformed<Expr>> {
     if let Expr::ScalarFunction(array) = &mut expr
         && array.name() == "pg_array"
@@ -56,8 +57,8 @@ fn anchor_array(mut expr: Expr) -> Result<Transformed<Expr>> {
 
 fn refusal() -> DataFusionError {
     to_datafusion(
-        error!(FeatureNotSupported, "an aggregate of an outer query's columns is not supported in this subquery")
-            .with_hint("Compute it in the outer query, or in a subquery of its FROM"),
+        error!(FeatureNotSupported, "aggregate over the columns of an outer query is not supported in this subquery")
+            .with_hint("Compute the aggregate in the outer query, or in a subquery in its FROM clause"),
     )
 }
 
@@ -75,7 +76,7 @@ fn outer_references(expr: &Expr) -> Result<Vec<Column>> {
     Ok(columns)
 }
 
-/// Whether a call reads columns, but none of the query in which it is written.
+/// Returns whether an aggregate call reads columns, but none of the query in which it is written.
 fn is_outer(call: &Expr, node: &Aggregate) -> bool {
     let is_own = |column: &Column| node.input.schema().has_column(column);
     !call.any_column_refs() && outer_references(call).is_ok_and(|read| !read.is_empty() && !read.iter().any(is_own))
@@ -85,7 +86,7 @@ fn is_all_outer(groups: &Aggregate) -> bool {
     groups.group_expr.is_empty() && groups.aggr_expr.iter().all(|call| is_outer(call, groups))
 }
 
-/// Returns the groups that a node of a SELECT reads, through its window functions and HAVING.
+/// Returns the aggregation below a node of a SELECT, looking through window functions and HAVING.
 pub(super) fn find_groups(input: &LogicalPlan) -> Option<&Aggregate> {
     match input {
         LogicalPlan::Aggregate(groups) => Some(groups),
@@ -95,7 +96,7 @@ pub(super) fn find_groups(input: &LogicalPlan) -> Option<&Aggregate> {
     }
 }
 
-/// Moves the outer aggregates of a node's subqueries into the groups below it.
+/// Moves the outer aggregates of a node's subqueries into the aggregation below that node.
 fn lift_into(node: LogicalPlan, names: &AliasGenerator) -> Result<Transformed<LogicalPlan>> {
     let input = match &node {
         _ if !reads_subqueries(&node)? => return Ok(Transformed::no(node)),
@@ -122,7 +123,7 @@ fn lift_into(node: LogicalPlan, names: &AliasGenerator) -> Result<Transformed<Lo
     node.map_children(|_| Ok(Transformed::yes(grouped.clone())))
 }
 
-/// Adds aggregates to the groups of a SELECT, or makes one group of its rows.
+/// Adds aggregate calls to the aggregation of a SELECT. If it has none, adds one that makes a single group of all rows.
 pub(super) fn add_calls(input: &LogicalPlan, calls: &[Expr]) -> Result<LogicalPlan> {
     let groups = match input {
         LogicalPlan::Aggregate(of) => {
@@ -138,9 +139,9 @@ pub(super) fn add_calls(input: &LogicalPlan, calls: &[Expr]) -> Result<LogicalPl
     groups.map(LogicalPlan::Aggregate)
 }
 
-/// Collects the aggregates that belong to one SELECT.
+/// Collects the aggregates in subqueries that belong to one enclosing SELECT.
 struct Lifter<'a> {
-    /// The columns of its FROM.
+    /// The columns of the enclosing SELECT's FROM clause.
     rows: &'a DFSchema,
     names: &'a AliasGenerator,
     calls: Vec<Expr>,
@@ -149,9 +150,9 @@ struct Lifter<'a> {
 impl Lifter<'_> {
     fn rewrite_subquery(&mut self, query: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
         let rewritten = query.transform_down(|node| match &node {
-            // HAVING would have to make a group although no aggregate is left.
+            // HAVING would still need a group, although no aggregate would remain.
             LogicalPlan::Filter(of) if find_groups(&of.input).is_some_and(is_all_outer) => Err(refusal()),
-            // A lateral subquery has other outer columns.
+            // The outer references of a lateral subquery refer to a different query.
             LogicalPlan::Join(_) => Ok(Transformed::new(node, false, TreeNodeRecursion::Jump)),
             LogicalPlan::Aggregate(of) if of.aggr_expr.iter().any(|call| is_outer(call, of)) => {
                 self.take_calls(of).map(Transformed::yes)
@@ -167,7 +168,8 @@ impl Lifter<'_> {
         }))
     }
 
-    /// Returns a plan with the columns of `groups`, which reads its outer aggregates from the outer query.
+    /// Returns a plan with the same columns as `groups`, in which the outer aggregates are references to the enclosing
+    /// query.
     fn take_calls(&mut self, groups: &Aggregate) -> Result<LogicalPlan> {
         let mut columns: Vec<_> = groups.schema.columns().into_iter().map(Expr::Column).collect();
         let mut own = Vec::new();

@@ -1,4 +1,5 @@
-//! What a plan gives the client: names, types and origins of columns, and where in the text an error belongs.
+//! Describes a query to the client: the names, types and source tables of its result columns, and the number of its
+//! parameters.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -12,7 +13,7 @@ use crate::tables::layout::{ATTNUM, TABLE_OID};
 use syntax::pgtype::{OutputColumn, PG_TYPMOD, PgType};
 use syntax::visit::{Visit, Visitor};
 
-/// The columns of a result.
+/// Returns the descriptions of the result columns for the given Arrow fields.
 #[must_use]
 pub(super) fn columns(fields: &Fields) -> Arc<[OutputColumn]> {
     fields.iter().map(|field| column(field)).collect()
@@ -21,7 +22,7 @@ pub(super) fn columns(fields: &Fields) -> Arc<[OutputColumn]> {
 fn column(field: &Field) -> OutputColumn {
     let declared = PgType::declared_by(field).unwrap_or_else(|| PgType::of(field));
     if !fits(declared, field.data_type()) {
-        // A cast keeps what was said of its operand.
+        // A cast keeps the metadata of its operand, which no longer applies.
         let pg_type = PgType::of_arrow(field.data_type());
         let name = shown(field.name()).to_owned();
         return OutputColumn { name, pg_type, typmod: -1, table_oid: 0, attnum: 0 };
@@ -36,7 +37,7 @@ fn column(field: &Field) -> OutputColumn {
     }
 }
 
-/// Whether values of this Arrow type can be what the field's metadata says.
+/// Returns whether values of an Arrow type can have the PostgreSQL type that the field's metadata declares.
 fn fits(declared: PgType, data_type: &DataType) -> bool {
     let text = matches!(data_type, DataType::Utf8 | DataType::LargeUtf8 | DataType::Utf8View);
     let decimal = matches!(data_type, DataType::Decimal128(..) | DataType::Decimal256(..));
@@ -46,12 +47,13 @@ fn fits(declared: PgType, data_type: &DataType) -> bool {
         || (decimal && declared == PgType::NUMERIC)
 }
 
-/// The highest `$n` in a query, 0 if there is none.
+/// Returns the highest `n` of any parameter `$n` in a query, or 0 if there are no parameters.
 ///
 /// # Errors
 ///
-/// 42P02 for `$0` and for a parameter with a name.
+/// 42P02 for `$0` and for named parameters.
 pub(super) fn highest_parameter(query: &Query) -> Result<usize> {
+    /// A visitor that finds the highest parameter number.
     struct Highest(usize);
     impl Visitor for Highest {
         type Break = Error;

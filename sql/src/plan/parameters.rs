@@ -1,8 +1,8 @@
-//! The types of parameters that the client did not say, found as PostgreSQL finds them: the first place that says
-//! something about a parameter decides.
+//! Infers the types of parameters that the client did not declare. As in PostgreSQL, the first use that constrains a
+//! parameter determines its type.
 //!
-//! Some places say it in the text alone ([`stated`]): a cast, LIMIT, an argument that has one type only. Others need the
-//! types of what stands beside the parameter, and so a plan ([`implied`]).
+//! Some uses determine the type from the SQL text alone ([`stated`]): a cast, LIMIT, or a function argument that has
+//! only one type. Others depend on the types of neighbouring expressions, and so need a plan ([`implied`]).
 
 use std::ops::ControlFlow;
 
@@ -19,13 +19,14 @@ use syntax::build::folded;
 use syntax::pgtype::PgType;
 use syntax::visit::{Visit, Visitor};
 
-/// What is known of `$1`, `$2`, … so far.
+/// The types of `$1`, `$2`, … as far as they are known.
 pub(super) struct Types(Vec<Option<PgType>>);
 
-/// Names of functions, and their arguments, counted from 0, with their types.
+/// A group of function names, with the zero-based position and the type of each argument.
 type Arguments = (&'static [&'static str], &'static [(usize, PgType)]);
 
-/// Arguments that have one type whatever the others are. Text needs no mention.
+/// Function arguments whose type does not depend on the other arguments. Text arguments are omitted, because text is
+/// the default.
 const ARGUMENTS: &[Arguments] = &[
     (&["left", "right", "repeat", "lpad", "rpad", "round", "trunc"], &[(1, PgType::INT4)]),
     (&["substr", "substring"], &[(1, PgType::INT4), (2, PgType::INT4)]),
@@ -55,16 +56,16 @@ const ARGUMENTS: &[Arguments] = &[
     (&["set_config"], &[(2, PgType::BOOL)]),
 ];
 
-/// Functions whose arguments and result are of one type.
+/// Functions whose arguments and result all have the same type.
 const ALIKE: [&str; 8] = ["coalesce", "nullif", "greatest", "least", "nvl", "ifnull", "make_array", "pg_time_between"];
 
-/// The number of `$n`, counted from 0.
+/// Returns the zero-based index of the parameter `$n`.
 fn number(id: &str) -> Option<usize> {
     id.strip_prefix('$')?.parse::<usize>().ok()?.checked_sub(1)
 }
 
 impl Types {
-    /// What the client said.
+    /// Starts with the types that the client declared, for a statement with `count` parameters.
     pub(super) fn given(types: &[Option<PgType>], count: usize) -> Self {
         let known = |n: usize| types.get(n).copied().flatten().filter(|of| *of != PgType::UNKNOWN);
         Self((0..count).map(known).collect())
@@ -76,25 +77,26 @@ impl Types {
         }
     }
 
-    /// What is known of each.
+    /// Returns the type of each parameter, or `None` where it is still unknown.
     pub(super) fn known(&self) -> &[Option<PgType>] {
         &self.0
     }
 
-    /// All types: text where nothing says anything.
+    /// Returns the final types. Parameters whose type is still unknown become text.
     pub(super) fn decided(self) -> Vec<PgType> {
         self.0.into_iter().map(|of| of.unwrap_or(PgType::TEXT)).collect()
     }
 }
 
-/// Notes what the text says by itself.
+/// Records the parameter types that follow from the SQL text alone.
 pub(super) fn stated(query: &ast::Query, types: &mut Types) {
     let _ = query.visit(&mut Stated(types));
 }
 
+/// A visitor that infers parameter types from the SQL text.
 struct Stated<'t>(&'t mut Types);
 
-/// The parameter that an expression is, in parentheses or not.
+/// Returns the index of the parameter if `expr` is one, possibly in parentheses.
 fn parameter(expr: &ast::Expr) -> Option<usize> {
     match expr {
         ast::Expr::Nested(inner) => parameter(inner),
@@ -154,7 +156,8 @@ impl Visitor for Stated<'_> {
 }
 
 impl Stated<'_> {
-    /// `generate_series(1, $1)`, `generate_series($1::timestamptz, $2, $3)`: one argument says what the others are.
+    /// Infers the parameters of `generate_series` from an argument of known type, as in `generate_series(1, $1)` or
+    /// `generate_series($1::timestamptz, $2, $3)`.
     fn series(&mut self, args: &[ast::Expr]) {
         let of = args.iter().find_map(|arg| match arg {
             ast::Expr::Value(value) if matches!(value.value, ast::Value::Number(..)) => Some(PgType::INT4),
@@ -179,14 +182,14 @@ impl Stated<'_> {
         for (at, of) in known.flat_map(|(_, arguments)| *arguments) {
             self.0.note(list.args.get(*at).and_then(expr), *of);
         }
-        // One argument is seconds since the epoch; two are text and its pattern.
+        // With one argument, `to_timestamp` takes seconds since the epoch. With two, it takes a text and a format.
         if name == "to_timestamp" && list.args.len() == 1 {
             self.0.note(list.args.first().and_then(expr), PgType::FLOAT8);
         }
     }
 }
 
-/// The arguments of a function in FROM, if it has any.
+/// Returns the arguments of a function in FROM, if it has any.
 fn table_arguments(table: &ast::TableFactor) -> Option<&[ast::FunctionArg]> {
     match table {
         ast::TableFactor::Table { args: Some(args), .. } => Some(&args.args),
@@ -195,11 +198,11 @@ fn table_arguments(table: &ast::TableFactor) -> Option<&[ast::FunctionArg]> {
     }
 }
 
-/// Notes what stands beside parameters in a plan.
+/// Records the parameter types that follow from neighbouring expressions in a plan.
 ///
 /// # Errors
 ///
-/// Never.
+/// Never fails.
 pub(super) fn implied(plan: &LogicalPlan, types: &mut Types) -> Result<()> {
     plan.apply_with_subqueries(|node| {
         let mut schema = merge_schema(&node.inputs());
@@ -218,13 +221,14 @@ pub(super) fn implied(plan: &LogicalPlan, types: &mut Types) -> Result<()> {
     Ok(())
 }
 
+/// Infers parameter types from neighbouring expressions within one plan node.
 struct Beside<'a> {
     schema: &'a DFSchema,
     types: &'a mut Types,
 }
 
-/// The parameter that an expression is, by whatever name it goes. A cast that was written has been seen already, so
-/// that one here is the planner's.
+/// Returns the parameter that `expr` is, ignoring aliases and casts. Explicit casts were handled earlier, so a cast
+/// that remains to be considered here is the planner's.
 fn placeholder(expr: &Expr) -> Option<&Placeholder> {
     match without_cast(expr) {
         Expr::Placeholder(placeholder) => Some(placeholder),
@@ -243,7 +247,8 @@ fn without_cast(expr: &Expr) -> &Expr {
 impl Beside<'_> {
     fn note(&mut self, expr: &Expr, of: Option<PgType>) {
         let Some(found) = placeholder(expr) else { return };
-        // What the planner has found out already: in comparisons, of which varchar has none.
+        // Fall back to the type that the planner inferred from a comparison. Use text for varchar, which has no
+        // comparison operators.
         let own = found.field.as_ref().filter(|field| !field.data_type().is_null()).map(|field| PgType::of(field));
         let own = own.map(|of| if of == PgType::VARCHAR { PgType::TEXT } else { of });
         let of = if own == Some(PgType::INTERVAL) { own } else { of.or(own) };
@@ -252,12 +257,12 @@ impl Beside<'_> {
         }
     }
 
-    /// The type of an expression that is no parameter without one.
+    /// Returns the type of an expression, or `None` if it is a parameter without a type.
     fn type_of(&self, expr: &Expr) -> Option<PgType> {
         if placeholder(expr).is_some_and(|found| found.field.is_none()) {
             return None;
         }
-        // A whole number that fits is int4, as in PostgreSQL.
+        // An integer literal is int4 if it fits, as in PostgreSQL.
         if let Expr::Literal(ScalarValue::Int64(Some(n)), _) = without_cast(expr) {
             return Some(if i32::try_from(*n).is_ok() { PgType::INT4 } else { PgType::INT8 });
         }
@@ -265,18 +270,20 @@ impl Beside<'_> {
         (!field.data_type().is_null()).then(|| Typed::of(&field).pg)
     }
 
-    /// The type that an expression is compared as: PostgreSQL has no operators of varchar.
+    /// Returns the type in which an expression is compared. This is text for varchar, which has no operators in
+    /// PostgreSQL.
     fn compared(&self, expr: &Expr) -> Option<PgType> {
         self.type_of(expr).map(|of| if of == PgType::VARCHAR { PgType::TEXT } else { of })
     }
 
-    /// Those that are compared with one another have the type of the first that has one.
+    /// Gives the parameters among `exprs`, which are compared with each other, the comparison type of the first typed
+    /// expression.
     fn comparable<'e>(&mut self, exprs: impl Iterator<Item = &'e Expr> + Clone) {
         let of = exprs.clone().find_map(|expr| self.compared(expr));
         exprs.for_each(|expr| self.note(expr, of));
     }
 
-    /// Those that are alike have the type of the first that has one.
+    /// Gives the parameters among `exprs`, which must share one type, the type of the first typed expression.
     fn alike<'e>(&mut self, exprs: impl Iterator<Item = &'e Expr> + Clone) {
         let of = exprs.clone().find_map(|expr| self.type_of(expr));
         exprs.for_each(|expr| self.note(expr, of));
@@ -350,7 +357,7 @@ impl Beside<'_> {
     }
 }
 
-/// The expression of one of a plan's columns, and its type if it is no parameter.
+/// Returns the expression of a plan's output column, and its type unless it is a parameter.
 fn output_column(plan: &LogicalPlan, at: usize) -> Option<(&Expr, Option<PgType>)> {
     let LogicalPlan::Projection(projection) = plan else { return None };
     let expr = projection.expr.get(at)?;

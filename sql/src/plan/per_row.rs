@@ -1,7 +1,7 @@
-//! Makes an IN list with computed members evaluate them for each row.
+//! Makes an IN list evaluate its computed members for each row.
 //!
-//! DataFusion evaluates the members on an empty batch, and treats the list as constant if all of them return a scalar. A CASE does
-//! that even if it reads columns.
+//! DataFusion evaluates the members on an empty batch, and treats the list as constant if all of them return a scalar.
+//! A CASE returns a scalar there even if it reads columns.
 
 use datafusion::arrow::datatypes::{DataType, FieldRef};
 use datafusion::common::Result;
@@ -16,7 +16,8 @@ use super::lists::rewrite_expressions;
 
 const NAME: &str = "pg_per_row";
 
-/// It comes last, because other rules create lists and replace their columns with expressions.
+/// The rule that wraps the computed members of IN lists so that they are evaluated per row. It must run last, because
+/// other rules create lists and replace their columns with expressions.
 #[derive(Debug)]
 pub(super) struct ComputedListMembers;
 
@@ -52,7 +53,7 @@ fn wrap_members(mut expr: Expr) -> Transformed<Expr> {
     Transformed::yes(expr)
 }
 
-/// Returns its argument as an array, never as a scalar.
+/// A function that returns its argument as an array, never as a scalar.
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct PerRow(Signature);
 

@@ -1,7 +1,9 @@
-//! Where in the text of a query an error belongs.
+//! Finds the position in the SQL text at which a planning error is reported.
 //!
-//! A plan has no positions, so the place is looked for in the statement: by the name or literal that the message has, or
-//! by the construct that was refused if the statement has just one of its kind. Start reading at [`placed`].
+//! A plan has no positions, so the statement is searched instead: for the name or literal that the message mentions, or
+//! for the rejected construct if the statement has only one of its kind.
+//!
+//! Start reading at [`placed`].
 
 use std::ops::ControlFlow;
 
@@ -16,7 +18,7 @@ use syntax::build::folded;
 use syntax::parser::markers::position_of;
 use syntax::visit::{Visit, Visitor};
 
-/// The error that a client sees, with its place in `query` if that can be told.
+/// Converts a DataFusion error to a client error, with its position in `query` if that can be determined.
 #[must_use]
 pub(super) fn placed_fault(fault: DataFusionError, query: &Query) -> Error {
     let position = match &fault {
@@ -30,7 +32,7 @@ pub(super) fn placed_fault(fault: DataFusionError, query: &Query) -> Error {
     }
 }
 
-/// The place of the expression that does not fit, if the statement has one construct of the kind.
+/// Returns the position of the offending expression, if the statement has exactly one construct of the reported kind.
 fn locate(spotted: &Spotted, query: &Query) -> Option<u32> {
     let mut candidates = Candidates { construct: &spotted.construct, found: Vec::new(), inside: 0 };
     let _ = query.visit(&mut candidates);
@@ -39,11 +41,12 @@ fn locate(spotted: &Spotted, query: &Query) -> Option<u32> {
     row.get(spotted.column).copied()
 }
 
-/// The constructs of one kind: for each its rows, for each row the places of its columns.
+/// A visitor that collects all constructs of one kind, such as CASE or UNION. For each, it records the position of
+/// every column in every row.
 struct Candidates<'a> {
     construct: &'a str,
     found: Vec<Vec<Vec<u32>>>,
-    /// Set operations around the one that is visited.
+    /// The number of set operations that enclose the current node.
     inside: usize,
 }
 
@@ -144,7 +147,8 @@ impl Visitor for Candidates<'_> {
     }
 }
 
-/// The error with the place of the name that it complains of, where the text has it.
+/// Adds a position to `error`: that of the name or literal in `query` which its message mentions. Returns the error
+/// unchanged if there is none.
 #[must_use]
 pub(super) fn placed(error: Error, query: &Query) -> Error {
     if error.fields().position.is_some() {
@@ -168,8 +172,10 @@ pub(super) fn placed(error: Error, query: &Query) -> Error {
     if finder.found == 0 { error } else { error.at(finder.found) }
 }
 
-/// A qualified column that does not exist because nothing in the statement is called like its qualifier.
+/// Converts an error about an undefined qualified column into one about a missing FROM-clause entry, if no table in the
+/// statement has that qualifier.
 fn missing_table(error: Error, query: &Query) -> Error {
+    /// A visitor that stops at a table with the given name or alias.
     struct Tables<'a>(&'a str);
     impl Visitor for Tables<'_> {
         type Break = ();
@@ -209,7 +215,7 @@ fn missing_table(error: Error, query: &Query) -> Error {
     }
 }
 
-/// Whether an error of this kind may be about a literal of the statement.
+/// Returns whether an error with this SQLSTATE can be caused by a literal in the statement.
 fn is_of_literal(state: SqlState) -> bool {
     use SqlState::{
         DatetimeFieldOverflow, InvalidDatetimeFormat, InvalidParameterValue, InvalidTextRepresentation,
@@ -225,8 +231,9 @@ fn is_of_literal(state: SqlState) -> bool {
     )
 }
 
-/// The error at the first literal with the text that its message quotes.
+/// Positions an error at the first literal whose text its message quotes.
 fn at_literal(error: Error, query: &Query) -> Error {
+    /// A visitor that finds the position of the first literal with the given text.
     struct Literal<'a>(&'a str, u32);
     impl Visitor for Literal<'_> {
         type Break = ();
@@ -258,8 +265,9 @@ fn at_literal(error: Error, query: &Query) -> Error {
     if literal.1 == 0 { error } else { error.at(literal.1) }
 }
 
-/// The error at the only literal that is cast to bytea: the message does not have it.
+/// Positions an error at the only literal that is cast to bytea. These messages do not quote the literal.
 fn at_bytea(error: Error, query: &Query) -> Error {
+    /// A visitor that collects the positions of literals that may be cast to bytea.
     struct Casts(Vec<u32>);
     impl Visitor for Casts {
         type Break = ();
@@ -288,6 +296,7 @@ fn text_of(value: &Value) -> Option<&str> {
     }
 }
 
+/// A visitor that finds the first column or function whose name appears in an error message.
 struct Finder<'m> {
     words: Vec<&'m str>,
     function: bool,

@@ -1,4 +1,4 @@
-//! A query that is planned, and whether other statements may have its plan.
+//! A planned query, and the checks that decide whether another statement may reuse its plan.
 
 use std::sync::Arc;
 
@@ -11,39 +11,39 @@ use crate::tables::names::Lookup;
 use crate::tables::{PlanContext, system};
 use syntax::pgtype::{OutputColumn, PgType};
 
-/// A query that is planned and waits for its parameters.
+/// A query that has been planned and can be executed once its parameter values are known.
 #[derive(Clone, Debug)]
 pub struct Planned {
-    /// The plan, not yet optimised; parameters are placeholders.
+    /// The logical plan before optimization. Parameters are still placeholders.
     pub plan: LogicalPlan,
     /// The columns of the result.
     pub columns: Arc<[OutputColumn]>,
     /// The types of `$1`, `$2`, … in order.
     pub parameters: Vec<PgType>,
-    /// What it was planned with.
+    /// The session state with which the query was planned.
     pub context: Arc<PlanContext>,
-    /// What its system tables and session functions see.
+    /// The state that the query's system tables and session functions read.
     pub catalogs: Arc<CatalogContext>,
-    /// Whether planning it takes long.
+    /// Whether the query is large enough that planning it takes long.
     pub(crate) large: bool,
-    /// The names that vgroups were asked for, and what they said.
+    /// The table names that were looked up in vgroups, with the results.
     pub(crate) lookups: Arc<[Lookup]>,
 }
 
 impl Planned {
-    /// Whether other statements may use the plan: it knows of nothing but the tables that it reads and what
-    /// [`PlanContext::is_like`] compares.
+    /// Returns whether other statements may reuse the plan. It must depend only on the stored tables that it reads, and
+    /// on the state that [`PlanContext::is_like`] compares.
     #[must_use]
     pub fn is_lasting(&self) -> bool {
         let known = Arc::ptr_eq(&self.catalogs.catalog, &self.context.catalog);
         known && !self.context.is_dated() && self.context.overlay.is_empty() && all_tables(&self.plan, |_| true)
     }
 
-    /// The same plan for another statement; None if that would be planned otherwise.
+    /// Returns a copy of this plan for another statement, or `None` if that statement would be planned differently.
     ///
     /// # Errors
     ///
-    /// As [`DataPlane::lookup`].
+    /// Fails as [`DataPlane::lookup`] does.
     pub async fn again(&self, plane: &Arc<dyn DataPlane>, context: Arc<PlanContext>) -> Result<Option<Self>> {
         if !self.context.is_like(&context) || !self.is_lasting() || !self.still_means(plane.as_ref()).await? {
             return Ok(None);
@@ -53,7 +53,7 @@ impl Planned {
         Ok(Some(Self { context, catalogs, ..self.clone() }))
     }
 
-    /// Whether the names that vgroups know still mean the same.
+    /// Returns whether the names that were looked up in vgroups still resolve to the same tables.
     pub(crate) async fn still_means(&self, plane: &dyn DataPlane) -> Result<bool> {
         for lookup in self.lookups.iter() {
             if !lookup.holds(self.context.asked(plane)).await? {

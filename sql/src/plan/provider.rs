@@ -1,4 +1,5 @@
-//! What DataFusion's SQL planner asks: tables by the names that lowering gave them, functions from the shared state.
+//! Resolves names for DataFusion's SQL planner. Tables are found by the unique names from lowering, and functions in
+//! the shared session state.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -20,19 +21,19 @@ use crate::functions::strict::strict;
 use crate::plan::state::QueryState;
 use crate::tables::PlanContext;
 
-/// The names of one statement.
+/// Provides the tables and functions of one statement to DataFusion's SQL planner.
 pub(super) struct Provider<'a> {
-    /// Functions and options.
+    /// The query state, which has the functions and options.
     pub state: &'a QueryState,
-    /// Tables by the unique names that lowering gave them.
+    /// The tables, by the unique names that lowering gave them.
     pub tables: &'a HashMap<String, Arc<dyn TableProvider>>,
-    /// What is asked before DataFusion's own rules, and they.
+    /// The expression planners: ours first, then DataFusion's.
     pub expr_planners: Vec<Arc<dyn ExprPlanner>>,
     tdengine_functions: bool,
 }
 
 impl<'a> Provider<'a> {
-    /// What SQL may name in one statement.
+    /// Creates the provider for one statement.
     #[must_use]
     pub(super) fn new(
         state: &'a QueryState,
@@ -120,7 +121,7 @@ impl ContextProvider for Provider<'_> {
     }
 }
 
-/// The types that are others here than in DataFusion.
+/// Maps the SQL types for which we use a different Arrow type than DataFusion does.
 #[derive(Debug)]
 struct Types;
 

@@ -1,9 +1,13 @@
-//! Takes work to the vgroups: the first half of an aggregation over a scan becomes [`VgroupAggregateExec`], the second half
-//! [`WholeGroupsExec`] where no group is of several vgroups, and a scan of which only the oldest or newest rows are wanted
-//! asks for no more than these.
+//! Pushes work down to the vgroups.
 //!
-//! Start reading at [`Pushdowns`]. It is the first physical rule, so that it sees plans as they were made, and the others
-//! arrange partitions and order around the new leaves. What it does not know stays as it is.
+//! - A partial aggregation over a scan becomes a [`VgroupAggregateExec`].
+//! - A final aggregation becomes a [`WholeGroupsExec`] if no group spans several vgroups.
+//! - A scan of which only the oldest or newest rows are needed requests only those rows.
+//!
+//! This is the first physical rule, so it sees plans as they were created, and later rules arrange partitioning and
+//! order around the new leaves. Operators that it does not recognize are left unchanged.
+//!
+//! Start reading at [`Pushdowns`].
 
 use std::sync::Arc;
 
@@ -48,7 +52,7 @@ impl ExtensionOptions for Pushdown {
     }
 
     fn set(&mut self, key: &str, _: &str) -> Result<()> {
-        datafusion::common::config_err!("{key} is set by the session")
+        datafusion::common::config_err!("option {key} can be set only through the session")
     }
 
     fn entries(&self) -> Vec<datafusion::config::ConfigEntry> {
@@ -56,7 +60,7 @@ impl ExtensionOptions for Pushdown {
     }
 }
 
-/// The rule.
+/// The physical rule that pushes aggregations, limits and time bounds down into the scans of vgroups.
 #[derive(Debug)]
 pub struct Pushdowns;
 
@@ -76,15 +80,15 @@ impl PhysicalOptimizerRule for Pushdowns {
     }
 }
 
-/// What the rule knows of the session.
+/// The session settings that affect pushdown.
 #[derive(Clone, Copy)]
 pub(super) struct Session {
     pub(super) pushdown: Pushdown,
-    /// Whether its wall clock is UTC.
+    /// Whether the session's time zone is UTC.
     pub(super) utc: bool,
 }
 
-/// Of an output column only the rows with the greatest so many values are wanted.
+/// States that only the rows with the `rows` largest values in an output column are needed.
 #[derive(Clone, Copy)]
 pub(super) struct Greatest {
     pub(super) column: usize,
@@ -139,7 +143,7 @@ fn push(plan: Arc<dyn ExecutionPlan>, greatest: Option<Greatest>, session: Sessi
     Ok(whole.unwrap_or(plan))
 }
 
-/// The scan below a sort by time of which only the first rows are wanted, asked for these alone.
+/// Returns the scan below a sort by time with a limit, changed to request only the first rows in that order.
 fn ordered(sort: &SortExec) -> Option<VgroupScanExec> {
     let limit = sort.fetch()?;
     let scan = sort.input().downcast_ref::<VgroupScanExec>()?;
@@ -149,7 +153,7 @@ fn ordered(sort: &SortExec) -> Option<VgroupScanExec> {
     is_key.then(|| scan.by_time(by.options.descending, Some(limit)))?
 }
 
-/// The leaf that takes the place of a partial aggregation, if vgroups can do all of it.
+/// Returns the leaf that replaces a partial aggregation, if the vgroups can compute all of it.
 fn pushed(aggregate: &AggregateExec, greatest: Option<Greatest>, session: Session) -> Option<VgroupAggregateExec> {
     let groups = aggregate.group_expr();
     let plain = (groups.is_empty() || groups.is_single())
@@ -160,7 +164,7 @@ fn pushed(aggregate: &AggregateExec, greatest: Option<Greatest>, session: Sessio
     half.pushed(aggregate.input(), greatest, session).filter(|_| plain)
 }
 
-/// The first half of an aggregation: what it groups by, its functions, and the schema of groups and states.
+/// The partial phase of an aggregation: its grouping keys, its functions, and its output schema of keys and states.
 pub(super) struct Half<'a> {
     pub(super) groups: &'a [(Arc<dyn PhysicalExpr>, String)],
     pub(super) functions: &'a [Arc<AggregateFunctionExpr>],
@@ -168,7 +172,8 @@ pub(super) struct Half<'a> {
 }
 
 impl Half<'_> {
-    /// The leaf that takes its place over a scan.
+    /// Returns the leaf that replaces this aggregation over `input`, if `input` is a scan and the vgroups can compute
+    /// it.
     pub(super) fn pushed(
         self,
         input: &Arc<dyn ExecutionPlan>,
@@ -222,11 +227,11 @@ impl Half<'_> {
     }
 }
 
-/// The scan below an aggregation, and the conditions between them, if they are such as vgroups decide exactly. Those of the
-/// scan itself are exact anyway.
+/// Returns the scan below an aggregation and the predicates between the two, if the vgroups can evaluate them exactly.
+/// The scan's own predicates are always exact.
 fn below(input: &Arc<dyn ExecutionPlan>) -> Option<(&VgroupScanExec, Vec<ColumnFilter>)> {
     if let Some(scan) = input.downcast_ref::<VgroupScanExec>() {
-        // Filters that only the scan knows of are not exact.
+        // The `filters` of a request are inexact, so such a scan cannot be aggregated in the vgroups.
         let plain =
             |(_, request): &(_, ScanRequest)| matches!(request, ScanRequest::Rows(rows) if rows.filters.is_empty());
         return scan.requests().iter().all(plain).then(|| (scan, Vec::new()));
@@ -237,7 +242,7 @@ fn below(input: &Arc<dyn ExecutionPlan>) -> Option<(&VgroupScanExec, Vec<ColumnF
     Some((scan, conditions.collect::<Option<Vec<_>>>()?))
 }
 
-/// `column < literal` and the like, for a column of numbers.
+/// Converts a comparison such as `column < literal` on a numeric column into a filter for the vgroups.
 fn condition(scan: &VgroupScanExec, expr: &Arc<dyn PhysicalExpr>) -> Option<ColumnFilter> {
     let comparison = expr.downcast_ref::<BinaryExpr>()?;
     let (column, op, literal) = match (comparison.left().downcast_ref(), comparison.right().downcast_ref()) {
@@ -256,7 +261,7 @@ fn condition(scan: &VgroupScanExec, expr: &Arc<dyn PhysicalExpr>) -> Option<Colu
     Some(ColumnFilter { column: id, min, max })
 }
 
-/// A literal as storage compares it; None for NULL, NaN and what is no number.
+/// Converts a literal to the value that storage compares. Returns `None` for NULL, NaN and non-numeric values.
 fn bound(literal: &ScalarValue) -> Option<Value> {
     Some(match literal {
         ScalarValue::Int8(Some(value)) => Value::Int((*value).into()),
@@ -273,15 +278,16 @@ fn bound(literal: &ScalarValue) -> Option<Value> {
     })
 }
 
-/// A column of a group.
+/// One grouping key of an aggregation that is pushed down.
 #[derive(Clone, Copy)]
 enum Key {
-    /// A place in [`AggregateRequest::series`].
+    /// An index into [`AggregateRequest::series`].
     Series(usize),
     Window,
 }
 
-/// A state of a function: how it is made, of which state of which aggregate.
+/// Describes how one of DataFusion's state columns is derived. The fields are the index of the requested aggregate and,
+/// where needed, of its state.
 #[derive(Clone, Copy)]
 enum State {
     Same(usize, usize),
@@ -291,7 +297,7 @@ enum State {
     OrZero(usize, usize),
 }
 
-/// A request that is being put together.
+/// Builds the aggregate request for the vgroups.
 struct Pushing<'a> {
     scan: &'a VgroupScanExec,
     rows: &'a RowsRequest,
@@ -302,7 +308,7 @@ struct Pushing<'a> {
 }
 
 impl Pushing<'_> {
-    /// What a column of the scan is.
+    /// Returns the scan output that `expr` refers to, if it is a column.
     fn output(&self, expr: &Arc<dyn PhysicalExpr>) -> Option<Output> {
         self.scan.output(expr.downcast_ref::<Column>()?.index())
     }
@@ -328,7 +334,7 @@ impl Pushing<'_> {
         })))
     }
 
-    /// The windows that a call sorts the key into.
+    /// Returns the time windows into which `call` groups the timestamp key.
     fn windows_of(&self, call: &ScalarFunctionExpr) -> Option<Windows> {
         let of_key = |expr| self.output(expr) == Some(Output::Column(ColumnId::KEY));
         let args = call.args();
@@ -363,7 +369,7 @@ impl Pushing<'_> {
         }
     }
 
-    /// Asks for an aggregate; its number.
+    /// Adds an aggregate to the request unless it is already there, and returns its index.
     fn ask(&mut self, function: Function, column: ColumnId) -> usize {
         let wanted = Aggregate { function, column };
         self.aggregates.iter().position(|known| *known == wanted).unwrap_or_else(|| {
@@ -372,7 +378,7 @@ impl Pushing<'_> {
         })
     }
 
-    /// The states of one function in DataFusion's order.
+    /// Requests the aggregates that `function` needs, and returns its state columns in DataFusion's order.
     fn function(&mut self, function: &AggregateFunctionExpr) -> Option<Vec<State>> {
         if function.is_distinct() || !function.order_bys().is_empty() || function.ignore_nulls() {
             return None;
@@ -384,7 +390,7 @@ impl Pushing<'_> {
             let all = name == "count" && args.len() == 1 && !literal.value().is_null();
             return all.then(|| vec![State::Same(self.ask(Function::Rows, ColumnId::KEY), 0)]);
         }
-        // `sum` and `avg` widen what they add up.
+        // `sum` and `avg` cast their argument to a wider type.
         let widens = matches!(name, "sum" | "avg");
         let cast = first.downcast_ref::<CastExpr>().filter(|_| widens);
         let inner = cast.map_or(first, CastExpr::expr);
@@ -434,10 +440,10 @@ impl Pushing<'_> {
     }
 }
 
-/// Where things are in the vgroups' answer.
+/// The positions of the keys and states in the vgroups' response.
 struct Places {
     series: usize,
-    /// The first state of each aggregate.
+    /// The position of the first state column of each aggregate.
     states: Vec<usize>,
 }
 

@@ -1,4 +1,4 @@
-//! Chooses the optimizer's rules: DataFusion's, our corrections of them, and our own.
+//! Selects the optimizer rules: DataFusion's, with our corrections, and our own.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use super::{
     per_row, pushdown, spills, top_rows, walks,
 };
 
-/// Logical rules that change nothing in a query of one table without subqueries.
+/// Logical rules that have no effect on a single-table query without subqueries.
 const FOR_SEVERAL_TABLES: [&str; 13] = [
     "rewrite_set_comparison",
     "optimize_unions",
@@ -29,7 +29,8 @@ const FOR_SEVERAL_TABLES: [&str; 13] = [
     "push_down_leaf_projections",
 ];
 
-/// The same of physical rules: joins, window functions, files, and checks of other rules.
+/// Physical rules that a single-table query does not need. They deal with joins, window functions and files, or check
+/// the work of other rules.
 const PHYSICAL_FOR_SEVERAL_TABLES: [&str; 6] = [
     "aggregate_statistics",
     "join_selection",
@@ -39,12 +40,13 @@ const PHYSICAL_FOR_SEVERAL_TABLES: [&str; 6] = [
     "SanityCheckPlan",
 ];
 
-/// It finds columns by their names, which the sides of a join may share: a condition on both is taken for one on one of them. The
-/// logical rules have taken conditions as far down as they go.
+/// A rule that is always disabled. It identifies columns by name, so if both sides of a join have the same name, it
+/// mistakes a predicate on both sides for a predicate on one. The logical rules have already pushed predicates down as
+/// far as possible.
 const BY_NAME: &str = "FilterPushdown";
 
-/// DataFusion's rules without which some plans cannot run. For example, `coalesce` exists only as a simplification, and a scan of tags
-/// cannot give other columns.
+/// DataFusion's rules without which some plans cannot run. For example, `coalesce` is implemented only as a
+/// simplification, and a tags-only scan cannot return other columns.
 const REQUIRED: [&str; 15] = [
     "rewrite_set_comparison",
     "simplify_expressions",
@@ -63,13 +65,13 @@ const REQUIRED: [&str; 15] = [
     "SanityCheckPlan",
 ];
 
-/// The rules that a query is planned with.
+/// The set of optimizer rules with which a query is planned.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum RuleSet {
     All,
-    /// Those that matter to a query of one table without subqueries or window functions.
+    /// Only the rules that affect a single-table query without subqueries or window functions.
     OneTable,
-    /// No optional ones.
+    /// Only the rules without which some plans cannot run.
     Required,
 }
 
@@ -83,6 +85,7 @@ impl RuleSet {
         }
     }
 
+    /// Returns the logical optimizer rules of this set, in the order in which they run.
     pub(super) fn logical(self) -> Vec<Rule> {
         let rules = Optimizer::new().rules.into_iter().filter(|rule| self.includes(rule.name()));
         let rules = rules.map(nearest::sparing).map(lists::apart).map(having::pin_conditions);
@@ -90,6 +93,8 @@ impl RuleSet {
         rules.map(|rule| Arc::new(Heeding(rule)) as _).collect()
     }
 
+    /// Returns the physical optimizer rules of this set, in the order in which they run. `memory_bytes` is the memory
+    /// available to all queries.
     pub(super) fn physical(self, memory_bytes: usize) -> Vec<PhysicalRule> {
         let mut rules = PhysicalOptimizer::default().rules;
         rules.retain(|rule| self.includes(rule.name()));

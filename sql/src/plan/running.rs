@@ -1,7 +1,9 @@
-//! A physical plan under way: it starts over when it needs a slot and finds none, or has rows too wide for its batches, as
-//! long as nobody has seen a row of it.
+//! Executes a physical plan. Until the first row is returned, execution restarts if the query needs an admission slot
+//! and none is free, or if its rows are too wide for its batch size.
 //!
-//! Start reading at [`Running::rows`]. Who may hold how much is said in [`crate::memory::admission`].
+//! The memory limits are described in [`crate::memory::admission`].
+//!
+//! Start reading at [`Running::rows`].
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -25,7 +27,8 @@ use crate::memory::admission::{QueryPool, Slot};
 use crate::memory::work::Scoped;
 use crate::memory::{Memory, Spilling};
 
-/// The plan, its rows, and what it may hold. Fields are dropped in this order.
+/// A plan that is being executed, with its output stream and its memory pool. The fields are dropped in declaration
+/// order.
 pub(super) struct Running {
     rows: SendableRecordBatchStream,
     spilling: Spilling,
@@ -37,7 +40,7 @@ pub(super) struct Running {
 }
 
 impl Running {
-    /// Begins to run a plan, where tasks can be spawned: operators have some of their own from the beginning.
+    /// Starts executing a plan. Must be called inside a Tokio runtime, because some operators spawn tasks immediately.
     pub(super) fn start(
         memory: &Memory,
         plan: Arc<dyn ExecutionPlan>,
@@ -71,7 +74,7 @@ impl Running {
         Ok(Self { rows, spilling, plan, tasks, pool, slot, memory: memory.clone() })
     }
 
-    /// The rows.
+    /// Returns the stream of result rows. Execution is restarted as needed before the first batch.
     pub(super) fn rows(mut self) -> RowStream {
         let begun = async move {
             loop {
@@ -92,12 +95,12 @@ impl Running {
         futures::stream::once(begun).try_flatten().boxed()
     }
 
-    /// Gives back everything, waits for a slot if that is what it needs, and begins anew.
+    /// Releases all resources, waits for an admission slot if the query needs one, and restarts execution.
     async fn again(self) -> Result<Self> {
         let Self { rows, spilling, plan, tasks, pool, slot, memory } = self;
         let waits = pool.waits();
         drop((rows, spilling, pool));
-        // What operators keep in the plan goes with the old one.
+        // Discard the state that operators keep in the plan.
         let plan = reset_plan_states(plan).map_err(from_datafusion)?;
         if waits {
             memory.admission().wait(&slot).await;
@@ -106,7 +109,8 @@ impl Running {
     }
 }
 
-/// The plan with batches of so many rows also where operators were told when it was made, or give as many as there are.
+/// Applies a batch size of `rows` to the operators that ignore the session's: those that fixed it during planning, and
+/// those that emit batches of any size.
 fn with_batches_of(plan: Arc<dyn ExecutionPlan>, rows: usize) -> datafusion::common::Result<Arc<dyn ExecutionPlan>> {
     plan.transform_up(|node| {
         if let Some(filter) = node.downcast_ref::<FilterExec>() {

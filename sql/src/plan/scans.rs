@@ -9,24 +9,24 @@ use datafusion::logical_expr::{Expr, LogicalPlan, TableScan};
 
 use crate::tables::table::RelationTable;
 
-/// Returns the table of a scan, if it is a stored one.
+/// Returns the table that a scan reads, if it is a stored table.
 pub(super) fn table_of(scan: &TableScan) -> Option<&RelationTable> {
     scan.source.downcast_ref::<DefaultTableSource>()?.table_provider.downcast_ref()
 }
 
-/// Returns the same scan of another table with the same columns.
+/// Returns a copy of `scan` that reads `table`, which must have the same columns.
 pub(super) fn with_table(scan: &TableScan, table: RelationTable) -> TableScan {
     TableScan { source: provider_as_source(Arc::new(table)), ..scan.clone() }
 }
 
-/// Returns whether a condition holds for every operator.
+/// Returns whether `holds` is true for every node of a plan and its subqueries.
 pub(super) fn all_nodes(plan: &LogicalPlan, holds: impl Fn(&LogicalPlan) -> bool) -> bool {
     let visit =
         |node: &LogicalPlan| Ok(if holds(node) { TreeNodeRecursion::Continue } else { TreeNodeRecursion::Stop });
     plan.apply_with_subqueries(visit).is_ok_and(|end| end != TreeNodeRecursion::Stop)
 }
 
-/// Returns whether every scan reads a stored table for which a condition holds.
+/// Returns whether every scan in a plan reads a stored table for which `holds` is true.
 pub(super) fn all_tables(plan: &LogicalPlan, holds: impl Fn(&RelationTable) -> bool) -> bool {
     all_nodes(plan, |node| match node {
         LogicalPlan::TableScan(scan) => table_of(scan).is_some_and(&holds),

@@ -1,8 +1,10 @@
-//! What lets a query that is larger than its memory come to an end: sorts that keep no heap of rows, joins that sort.
+//! Lets queries finish that need more memory than they have, by replacing operators that cannot spill.
 //!
-//! A sort with a LIMIT keeps that many rows in memory and cannot spill; beyond a number of rows it becomes a sort of all
-//! of them, which can ([`LargeLimits`]). A hash join cannot spill either: a query that runs out of memory with one in it,
-//! before its first row, runs again with joins that sort ([`super::Planner::execute`]).
+//! A sort with a LIMIT keeps that many rows in memory and cannot spill. Above a size limit it is replaced with a full
+//! sort, which can spill ([`LargeLimits`]).
+//!
+//! A hash join cannot spill either. If a query with a hash join runs out of memory before its first row, it is run
+//! again with sort-merge joins ([`super::Planner::execute`]).
 
 use std::sync::Arc;
 
@@ -16,19 +18,21 @@ use datafusion::physical_plan::joins::HashJoinExec;
 use datafusion::physical_plan::limit::LocalLimitExec;
 use datafusion::physical_plan::sorts::sort::SortExec;
 
-/// Parts of the memory of all queries that the rows of one LIMIT may take.
+/// The rows of one LIMIT may use at most the memory of all queries divided by this number.
 const PARTS: usize = 16;
-/// Bytes that a value of no fixed length is taken for.
+/// The assumed size in bytes of a variable-length value.
 const VALUE_BYTES: usize = 256;
 
-/// The rule. After all that look for a limit in a sort.
+/// The rule that replaces a top-k sort with a full sort and a limit if its rows may not fit in memory. It must run
+/// after all rules that look for a limit in a sort.
 #[derive(Debug)]
 pub(super) struct LargeLimits {
-    /// Bytes that the rows of one LIMIT may take.
+    /// The maximum number of bytes that the rows of one LIMIT may use.
     most: usize,
 }
 
 impl LargeLimits {
+    /// Creates the rule. `memory_bytes` is the memory available to all queries.
     pub(super) fn new(memory_bytes: usize) -> Self {
         Self { most: memory_bytes / PARTS }
     }
@@ -58,7 +62,7 @@ impl PhysicalOptimizerRule for LargeLimits {
     }
 }
 
-/// Roughly what a row takes in memory.
+/// Estimates the size of one row in memory.
 fn row_bytes(schema: &SchemaRef) -> usize {
     let of = |data_type: &DataType| match data_type {
         DataType::Boolean => 1,
@@ -67,7 +71,7 @@ fn row_bytes(schema: &SchemaRef) -> usize {
     schema.fields().iter().map(|field| of(field.data_type())).sum()
 }
 
-/// Whether there is a join in a plan that holds one side in memory, where sorting both would do.
+/// Returns whether a plan has a hash join that could be replaced with a sort-merge join.
 pub(super) fn has_hash_join(plan: &Arc<dyn ExecutionPlan>) -> bool {
     let is = plan.downcast_ref::<HashJoinExec>().is_some_and(|join| !join.null_aware);
     is || plan.children().into_iter().any(has_hash_join)

@@ -1,8 +1,8 @@
-//! What one query works with: the functions and rules of a shared state, and options of its own.
+//! The per-query DataFusion session. It shares the functions and rules of a common state, and has its own options.
 //!
-//! A `SessionState` has several hundred functions in maps, and copying these for each query would take longer than many
-//! a query runs. So a [`QueryState`] borrows them, and the tasks of a query get none: whatever calls a function has it
-//! in its plan.
+//! A `SessionState` has several hundred functions in maps. Copying them for each query would take longer than many
+//! queries run, so a [`QueryState`] borrows them. The tasks of a query get no function registry at all, because the
+//! plan already holds every function that it calls.
 
 use std::any::Any;
 use std::collections::HashMap;
@@ -36,7 +36,7 @@ use crate::settings::Pushdown;
 use crate::tables::PlanContext;
 use crate::tables::table::Estimates;
 
-/// The state of one query.
+/// The DataFusion session of one query: shared functions and rules, and its own options.
 pub(super) struct QueryState {
     shared: Arc<SessionState>,
     config: SessionConfig,
@@ -44,8 +44,8 @@ pub(super) struct QueryState {
 }
 
 impl QueryState {
-    /// A state with what the session sets, and at most so many passes of the logical rules. Functions find these options
-    /// when they run.
+    /// Creates the state for one query from the session's settings, which functions also read at run time. `passes`
+    /// limits the number of passes of the logical optimizer.
     pub(super) fn new(
         shared: &Arc<SessionState>,
         context: &PlanContext,
@@ -57,7 +57,8 @@ impl QueryState {
         options.execution.time_zone = Some(context.timezone.arrow_name());
         options.extensions.insert(catalogs.extension());
         options.extensions.insert(context.pushdown);
-        // Scans look once, before they begin: what a join knows by then. What a sort learns with time would be for nothing.
+        // Scans read dynamic filters only once, before they start. A join's filter is known by then, but those of sorts
+        // and aggregates are not.
         options.optimizer.enable_join_dynamic_filter_pushdown = context.pushdown.joins;
         options.optimizer.enable_topk_dynamic_filter_pushdown = false;
         options.optimizer.enable_aggregate_dynamic_filter_pushdown = false;
@@ -70,31 +71,31 @@ impl QueryState {
         Self { shared: Arc::clone(shared), config, props }
     }
 
-    /// Has scans say how many rows there may be, which decides what side a join holds in memory.
+    /// Makes scans estimate their row counts, which determine the side that a join holds in memory.
     pub(super) fn estimate_rows(&mut self) {
         self.config.set_extension(Arc::new(Estimates));
     }
 
-    /// Runs the query on one thread.
+    /// Makes the query run in a single partition, and so on one thread.
     pub(super) fn one_partition(&mut self) {
-        // The only other holder of the options would have them copied.
+        // Drop the only other reference to the options first, so that modifying them does not copy them.
         self.props.config_options = None;
         self.config.options_mut().execution.target_partitions = 1;
         self.props.config_options = Some(Arc::clone(self.config.options()));
     }
 
-    /// Joins by sorting both sides, which needs little memory, where there is a choice.
+    /// Makes the planner prefer sort-merge joins, which need little memory, wherever it has a choice.
     pub(super) fn without_hash_joins(&mut self) {
         self.props.config_options = None;
         let options = self.config.options_mut();
         options.optimizer.prefer_hash_join = false;
-        // DataFusion has no such join in plans of one partition.
+        // DataFusion does not use sort-merge joins in plans with a single partition.
         let partitions = &mut options.execution.target_partitions;
         *partitions = (*partitions).max(2);
         self.props.config_options = Some(Arc::clone(self.config.options()));
     }
 
-    /// The state whose functions and rules it uses.
+    /// Returns the shared state that provides the functions and rules.
     pub(super) fn shared(&self) -> &SessionState {
         &self.shared
     }

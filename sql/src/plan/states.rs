@@ -1,8 +1,8 @@
-//! DataFusion's states: functions, rules and options. Made once; each query shares one of them and has options of its own
-//! ([`QueryState`]).
+//! The shared DataFusion session states, which hold functions, rules and options. They are created once. Each query
+//! uses one of them, with its own options ([`QueryState`]).
 //!
-//! Most queries are about one table, and most rules are about several: planning a query of one table without them takes
-//! half as long.
+//! Most queries read a single table, while most rules deal with several. Omitting those rules halves the planning time
+//! of a single-table query.
 
 use std::sync::Arc;
 
@@ -27,10 +27,10 @@ use crate::memory::{Memory, PlannerSettings};
 use crate::plan::state::QueryState;
 use crate::tables::PlanContext;
 
-/// DataFusion's planner with our nodes.
+/// DataFusion's physical planner, extended with our logical nodes.
 #[derive(Debug)]
 struct Extended {
-    /// Whether plans may have joins.
+    /// Whether the plans may contain joins.
     joins: bool,
 }
 
@@ -57,16 +57,17 @@ impl QueryPlanner for Extended {
     );
 }
 
-/// The states that queries start from.
+/// The shared session states from which queries start, one for each set of rules.
 pub(super) struct States {
     full: Arc<SessionState>,
-    /// For [`is_simple`] plans.
+    /// The state for simple single-table plans; see [`Shape`].
     simple: Arc<SessionState>,
-    /// For sessions with `optimizer = off`.
+    /// The state for sessions with `optimizer = off`.
     required: Arc<SessionState>,
 }
 
 impl States {
+    /// Creates the shared states and registers all functions in them.
     pub(super) fn new(settings: &PlannerSettings, memory: &Memory) -> Result<Self> {
         let make = |rules: RuleSet| -> Result<Arc<SessionState>> {
             let mut config = SessionConfig::new()
@@ -78,13 +79,16 @@ impl States {
             options.sql_parser.map_string_types_to_utf8view = false;
             options.optimizer.max_passes = 4;
             options.explain.show_statistics = false;
-            // The logical plan knows of arms of CASE that are never taken, the physical one does not.
+            // The logical plan knows which CASE branches are never taken, but the physical plan does not, so their
+            // schemas can differ.
             options.execution.skip_physical_aggregate_schema_check = true;
-            // Each sort of each partition sets so much aside for its merge: small queries sort too.
+            // Every sort in every partition reserves this much for its merge. Keep it low, because small queries sort
+            // too.
             let merge = &mut options.execution.sort_spill_reservation_bytes;
             *merge = (*merge).min(memory.admission().small() / (4 * settings.target_partitions.max(1)));
-            // A file for each batch that spills between threads. In files of many batches DataFusion's receiver may wait
-            // for more of the first one while the batch that it was told of lies in the second, and all senders for it.
+            // Use a separate file for each batch that spills between threads. With many batches per file, DataFusion
+            // can deadlock: the receiver waits for more data in the first file while the announced batch is in the
+            // second, and all senders wait for the receiver.
             let file = ConfigNonZeroUsize::try_new(1).map_err(from_datafusion)?;
             options.execution.max_spill_file_size_bytes = file;
             let mut state = SessionStateBuilder::new()
@@ -102,12 +106,13 @@ impl States {
         Ok(Self { full: make(RuleSet::All)?, simple: make(RuleSet::OneTable)?, required: make(RuleSet::Required)? })
     }
 
-    /// For making a logical plan.
+    /// Returns a query state for building a logical plan.
     pub(super) fn for_planning(&self, context: &PlanContext, catalogs: &Arc<CatalogContext>) -> QueryState {
         QueryState::new(&self.simple, context, catalogs, None)
     }
 
-    /// For optimising a plan and running it.
+    /// Returns a query state for optimizing and running `plan`. It omits the optional rules if the session has
+    /// `optimizer = off`.
     pub(super) fn for_running(
         &self,
         plan: &LogicalPlan,
@@ -122,7 +127,8 @@ impl States {
         state
     }
 
-    /// The same with the optional rules, whatever the session has set.
+    /// Returns a query state for optimizing `plan`. It includes the optional rules regardless of the session's
+    /// settings.
     pub(super) fn for_optimizing(
         &self,
         plan: &LogicalPlan,
@@ -131,15 +137,16 @@ impl States {
     ) -> QueryState {
         let shape = Shape::of(plan);
         let shared = if shape.simple { &self.simple } else { &self.full };
-        // A second pass can only move a LIMIT past a WHERE that the first has taken to the scan.
+        // A second pass is useful only to move a LIMIT past a WHERE that the first pass has pushed into the scan.
         let passes = (shape.simple && !shape.limited).then_some(1);
         QueryState::new(shared, context, catalogs, passes)
     }
 }
 
-/// Fits a state to a plan as it is after the logical rules. One that reads a few tables of one relation gets one partition:
-/// handing rows from thread to thread would take longer than reading them. So does one that reads one row of each table.
-/// One that joins gets estimates.
+/// Tunes a query state for an optimized logical plan.
+///
+/// A plan that reads only a few tables of one relation, or only one row of each table, gets a single partition. Passing
+/// its rows between threads would take longer than reading them. A plan with a join gets row estimates.
 pub(super) fn fit(state: &mut QueryState, plan: &LogicalPlan) {
     let is_narrow = is_narrow(plan);
     if is_narrow || super::latest::reads_no_history(plan) {
@@ -150,7 +157,7 @@ pub(super) fn fit(state: &mut QueryState, plan: &LogicalPlan) {
     }
 }
 
-/// Whether a plan, as it is after the logical rules, reads a few tables of one relation.
+/// Returns whether an optimized logical plan reads only a few tables of one relation.
 pub(super) fn is_narrow(plan: &LogicalPlan) -> bool {
     let (mut scans, mut wide) = (0, false);
     let visited = plan.apply(|node| {
@@ -163,14 +170,15 @@ pub(super) fn is_narrow(plan: &LogicalPlan) -> bool {
     visited.is_ok() && scans == 1 && !wide
 }
 
-/// What of a plan decides which rules it needs.
+/// The properties of a plan that determine which optimizer rules it needs.
 pub(super) struct Shape {
-    /// One table at most, no subquery, no window function, nothing of ours.
+    /// Whether the plan has at most one table, and no subquery, window function or custom node.
     pub(super) simple: bool,
     limited: bool,
 }
 
 impl Shape {
+    /// Inspects `plan` and returns its properties.
     pub(super) fn of(plan: &LogicalPlan) -> Self {
         let mut shape = Self { simple: true, limited: false };
         let mut tables = 0;
@@ -194,6 +202,7 @@ impl Shape {
     }
 }
 
+/// Returns whether an expression contains a subquery.
 pub(super) fn has_subquery(expr: &Expr) -> bool {
     let is = |expr: &Expr| {
         matches!(expr, Expr::ScalarSubquery(_) | Expr::InSubquery(_) | Expr::Exists(_) | Expr::SetComparison(_))

@@ -1,13 +1,16 @@
-//! Plans that serve many statements: queries that differ in values only, and read one table or the latest row of each device.
+//! Plan templates, which are shared by queries that differ only in their literal values. The queries must read a single
+//! table, or the latest row of each device.
 //!
-//! A [`Template`] is an optimised plan whose values are parameters in conditions and in LIMIT. Once it has run, what is
-//! left to do is even less: where all parameters of conditions are in such that the scan itself decides, the physical plan
-//! for as many rows is the same but for its leaf, which reads other tables, another time or other numbers ([`Frame`]).
+//! A [`Template`] is an optimized logical plan with parameters in its predicates and in LIMIT. After its first
+//! execution, its physical plan can be cached too ([`Frame`]), provided that the scans evaluate all parameterized
+//! predicates themselves. For the same LIMIT, only the leaves then differ: they read other tables, another time range
+//! or other value ranges.
+//!
+//! A template is verified rather than assumed to be equivalent to its query: binding the query's own values must yield
+//! the query's own plan. The functions in a template see a copy of the session's settings. Only functions that depend
+//! on no more session state than [`PlanContext::is_like`] compares are allowed.
+//!
 //! Start reading at [`Planner::template`].
-//!
-//! That a template says the same as the query it was made of is not concluded but checked: the plan that it gives with the
-//! query's own values must be the plan of the query. Its functions see a copy of the session's settings, and only those
-//! functions are let in that depend on no more of a session than [`PlanContext::is_like`] compares.
 
 use std::mem::Discriminant;
 use std::sync::Arc;
@@ -59,27 +62,28 @@ use crate::tables::filter::{Pushed, has_parameter};
 use crate::tables::table::RelationTable;
 use syntax::pgtype::OutputColumn;
 
-/// Functions that are called stable because they go by the session's time zone, and depend on nothing else of it.
+/// Functions that are stable only because they depend on the session's time zone. They read no other session state.
 const OF_THE_ZONE: [&str; 3] = ["date_trunc", "date_bin", "timezone"];
 
-/// The plan of queries that differ in values only.
+/// A reusable plan for queries that differ only in their literal values.
 pub struct Template {
     planned: Planned,
-    /// Optimised; parameters stand in conditions and in LIMIT only.
+    /// The optimized plan. Parameters occur only in predicates and in LIMIT.
     plan: LogicalPlan,
-    /// Its scans, by their numbers.
+    /// The scans of the plan, indexed by scan number.
     scans: Vec<TemplateScan>,
-    /// Whether it has a simple [`Shape`].
+    /// Whether the plan is a simple single-table plan; see [`Shape`].
     is_simple: bool,
-    /// Which parameters are those of LIMIT and OFFSET.
+    /// The indexes of the parameters in LIMIT and OFFSET.
     counts: Vec<usize>,
-    /// The same as physical plans, once it has run.
+    /// The physical plans that earlier executions have cached.
     frames: Mutex<Frames>,
 }
 
+/// One table scan of a template, with its parameterized predicates.
 struct TemplateScan {
     table: RelationTable,
-    /// The conditions, and what each is to the table.
+    /// The predicates, each with the way in which the table evaluates it.
     filters: Vec<(Expr, Discriminant<Pushed>)>,
 }
 
@@ -102,24 +106,28 @@ impl TemplateScan {
     }
 }
 
-/// Frames of one template at most: one for each LIMIT, for each number of vgroups that have what is asked for, and the like.
+/// The maximum number of physical plans cached for one template. A separate plan is needed for each LIMIT, each number
+/// of vgroups read, and so on.
 const FRAMES_MAX: usize = 8;
 
+/// The cache of physical plans of one template.
 #[derive(Clone, Default)]
 struct Frames {
     made: Vec<Arc<Frame>>,
-    /// It has operators or parameters that are not to be used twice.
+    /// Whether caching is disabled, because the plan has operators or parameters that cannot be reused.
     never: bool,
 }
 
-/// A physical plan to be used again with another leaf.
+/// A cached physical plan, which is reused by replacing its leaves.
 struct Frame {
     root: Arc<dyn ExecutionPlan>,
-    /// Made for few tables.
+    /// Whether the plan was built for reading only a few tables.
     narrow: bool,
-    /// For each scan, whether it had nothing to read. Such a scan has no leaf that could read anything.
+    /// For each scan, whether it had nothing to read. The plan has no leaf for such a scan, so it cannot be reused to
+    /// read something there.
     empty_scans: Vec<bool>,
-    /// The parameters of LIMIT and OFFSET with their values, which are all over the plan.
+    /// The indexes and values of the LIMIT and OFFSET parameters. These values are built into many operators of the
+    /// plan.
     counts: Vec<(usize, ScalarValue)>,
     state: QueryState,
     tasks: Arc<TaskContext>,
@@ -132,27 +140,27 @@ impl std::fmt::Debug for Template {
 }
 
 impl Template {
-    /// The columns of the result.
+    /// Returns the columns of the result.
     #[must_use]
     pub fn columns(&self) -> Arc<[OutputColumn]> {
         Arc::clone(&self.planned.columns)
     }
 
-    /// Whether it reads one table, without subqueries or window functions.
+    /// Returns whether the plan reads one table, without subqueries or window functions.
     pub(crate) fn is_simple(&self) -> bool {
         self.is_simple
     }
 
-    /// Whether it was made of the metadata that are in force in this context.
+    /// Returns whether the template was built from the catalog version that `context` uses.
     #[must_use]
     pub fn is_of(&self, context: &PlanContext) -> bool {
         Arc::ptr_eq(&self.planned.context.catalog, &context.catalog)
     }
 
-    /// The conditions of each scan with these values. None if the plan is not right with them: the scan was taken to decide
-    /// conditions that it decides with most.
+    /// Binds `values` into the predicates of each scan. Returns `None` if the plan is not valid for these values, for
+    /// example because a scan can no longer evaluate a predicate in the way that was planned.
     fn filters(&self, values: &[ScalarValue]) -> Option<Vec<Vec<Expr>>> {
-        // LIMIT 0 is a plan of no rows.
+        // LIMIT 0 needs a different plan, which returns no rows.
         let nothing = self.counts.iter().any(|at| values.get(*at) == Some(&ScalarValue::Int64(Some(0))));
         if nothing || values.iter().any(ScalarValue::is_null) {
             return None;
@@ -160,7 +168,7 @@ impl Template {
         self.scans.iter().map(|scan| scan.bind_filters(values)).collect()
     }
 
-    /// The plan of the first frame that reads what these values say. None if it would be a plan of none of them.
+    /// Instantiates the first of the cached plans in `frames` that suits these values. Returns `None` if none does.
     async fn with(
         &self,
         frames: &[Arc<Frame>],
@@ -182,7 +190,7 @@ impl Template {
         {
             if let Some(mut plan) = rebuilt(&frame.root, &places)? {
                 if has_hash_join(&plan) {
-                    // Lets the new joins tell the new scans which tables have partners.
+                    // Connect the dynamic filters of the new joins to the new scans.
                     plan = FilterPushdown::new_post_optimization().optimize(plan, frame.state.config().options())?;
                 }
                 return Ok(Some((plan, Arc::clone(&frame.tasks))));
@@ -191,7 +199,7 @@ impl Template {
         Ok(None)
     }
 
-    /// Whether a statement in this context would be planned in the same way.
+    /// Returns whether a statement in `context` would be planned in the same way as this template.
     #[must_use]
     pub fn is_for(&self, context: &PlanContext) -> bool {
         self.planned.context.is_like(context)
@@ -199,11 +207,11 @@ impl Template {
 }
 
 impl Planner {
-    /// Plans a query whose parameters are of these types, to make a template of it.
+    /// Plans a query whose parameters have the types in `fields`, as the basis for a template.
     ///
     /// # Errors
     ///
-    /// Whatever is wrong with the query.
+    /// Fails if the query is invalid.
     pub(crate) async fn plan_with(
         &self,
         query: &ast::Query,
@@ -222,7 +230,8 @@ impl Planner {
         Ok(Planned { plan, columns, parameters: Vec::new(), context, catalogs, large, lookups })
     }
 
-    /// A template of `planned`, if it can be one. `original` is the plan of the query with `values` in their places.
+    /// Builds a template from `planned`, or returns `None` if the plan is not suitable. `original` is the plan of the
+    /// same query with `values` as literals, against which the template is verified.
     pub(crate) fn template(
         &self,
         planned: &Planned,
@@ -247,7 +256,7 @@ impl Planner {
             return None;
         }
         let bound = bound(&plan, values, &state).ok()?;
-        // A new state generates the same names again.
+        // Use a fresh state, so that the optimizer generates the same aliases again.
         let state = self.states.for_running(&planned.plan, &context, &catalogs);
         let wanted = Session::optimize(&state, original).ok()?;
         let planned = Planned { context, catalogs, ..planned.clone() };
@@ -255,18 +264,19 @@ impl Planner {
         is_same(&bound, &wanted).then(|| Template { planned, plan, scans, is_simple, counts, frames: Mutex::default() })
     }
 
-    /// Runs a template with these values, none of them NULL. None if the statement must be planned by itself.
+    /// Runs a template with `values`, none of which may be NULL. Returns `None` if the statement must be planned from
+    /// scratch instead.
     ///
     /// # Errors
     ///
-    /// As [`Planner::execute`].
+    /// Fails as [`Planner::execute`] does.
     pub(crate) async fn run_template(
         &self,
         template: &Template,
         values: &[ScalarValue],
         context: &PlanContext,
     ) -> Result<Option<(SchemaRef, RowStream)>> {
-        // While a vgroup is being split a query may have to begin anew: see `Planner::execute`.
+        // During a vgroup split a query may need to restart, which only `Planner::execute` supports.
         let splitting = context.catalog.parts().next().is_some();
         if splitting || !template.is_for(context) {
             return Ok(None);
@@ -284,7 +294,7 @@ impl Planner {
         let mut stream = self.run(plan, tasks, context.deadline)?;
         if joins {
             stream = match stream.next().await {
-                // Planned by itself, it can join by sorting.
+                // When planned from scratch, the query can fall back to sort-merge joins.
                 Some(Err(error)) if matches!(error.state(), SqlState::OutOfMemory | SqlState::SerializationFailure) => {
                     return Ok(None);
                 }
@@ -294,7 +304,8 @@ impl Planner {
         Ok(Some((schema, stream)))
     }
 
-    /// The physical plan of a template with these values, and so these conditions of its scan.
+    /// Returns the physical plan of a template for `values`, from the cache if possible. `filters` holds the bound
+    /// predicates of each scan.
     async fn made(
         &self,
         template: &Template,
@@ -313,7 +324,7 @@ impl Planner {
         fit(&mut state, &plan);
         let root = state.query_planner().create_physical_plan(&plan, &state).await?;
         let tasks = state.task_ctx();
-        // A scan of nothing says nothing about others.
+        // Do not cache a plan that was optimized away as empty, because it is of no use for other values.
         let nothing = root.exists(|node| Ok(node.is::<EmptyExec>()))?
             && !find_empty_scans(&root, template.scans.len()).contains(&false);
         if frames.never || frames.made.len() >= FRAMES_MAX || nothing {
@@ -332,8 +343,8 @@ impl Planner {
 }
 
 impl Frame {
-    /// A frame of a physical plan, if nothing in it but its leaf depends on parameters of conditions, and all of it can
-    /// run twice.
+    /// Prepares a physical plan for caching. Returns `None` unless only its leaves depend on predicate parameters and
+    /// all its operators can run again.
     fn new(
         template: &Template,
         values: &[ScalarValue],
@@ -353,13 +364,14 @@ impl Frame {
         Some(Self { root, narrow, empty_scans, counts, state, tasks })
     }
 
-    /// Whether it gives as many rows as these values say.
+    /// Returns whether the plan was built for the LIMIT and OFFSET in `values`.
     fn is_for(&self, values: &[ScalarValue]) -> bool {
         self.counts.iter().all(|(at, value)| values.get(*at) == Some(value))
     }
 }
 
-/// The plan with other leaves, and nothing left of an earlier run. `places` has an entry for each scan.
+/// Returns a copy of a cached plan with new leaves and without state from earlier executions. `places` has one entry
+/// for each scan.
 fn rebuilt(
     plan: &Arc<dyn ExecutionPlan>,
     places: &[Option<Places>],
@@ -372,19 +384,20 @@ fn rebuilt(
         let Some(Some(places)) = places.get(leaf.number()) else { return Ok(None) };
         return Ok(leaf.moved(places).map(|leaf| Arc::new(leaf) as _));
     }
-    // A new leaf makes all operators above it new.
+    // Replacing a leaf causes all operators above it to be rebuilt.
     if let Some(leaf) = plan.downcast_ref::<EmptyExec>() {
         return Ok(Some(Arc::new(leaf.clone())));
     }
     let children = plan.children().into_iter().map(|child| rebuilt(child, places));
     let Some(children) = children.collect::<DataFusionResult<Option<Vec<_>>>>()? else { return Ok(None) };
     let plan = replace_children_if_necessary(Arc::clone(plan), children)?;
-    // The greatest rows so far, and the hash table, are kept beside the plan.
+    // Sorts and hash joins keep their top rows and their hash table in shared state, which must be reset.
     let plan = if plan.is::<SortExec>() || plan.is::<HashJoinExec>() { plan.reset_state()? } else { plan };
     Ok(Some(plan))
 }
 
-/// Whether it has only operators that keep nothing of a run, or nothing that [`rebuilt`] does not take away.
+/// Returns whether a plan can run again. Its operators must keep no execution state, or only state that [`rebuilt`]
+/// resets.
 fn is_reusable(plan: &Arc<dyn ExecutionPlan>) -> bool {
     if plan.is::<VgroupAggregateExec>() || plan.is::<VgroupScanExec>() || plan.is::<EmptyExec>() {
         return true;
@@ -406,7 +419,7 @@ fn is_reusable(plan: &Arc<dyn ExecutionPlan>) -> bool {
     known && plan.children().into_iter().all(is_reusable)
 }
 
-/// Returns for each scan of a template whether the physical plan has no leaf for it.
+/// Returns, for each scan of a template, whether the physical plan has no leaf for it.
 fn find_empty_scans(plan: &Arc<dyn ExecutionPlan>, scans: usize) -> Vec<bool> {
     let reads = |node: &Arc<dyn ExecutionPlan>, number| {
         node.is::<VgroupAggregateExec>()
@@ -415,7 +428,8 @@ fn find_empty_scans(plan: &Arc<dyn ExecutionPlan>, scans: usize) -> Vec<bool> {
     (0..scans).map(|number| !plan.exists(|node| Ok(reads(node, number))).unwrap_or(true)).collect()
 }
 
-/// The only table of a plan with the conditions of its scan.
+/// Returns the table and the predicates of a plan's scan, if the plan has exactly one scan and that reads a stored
+/// table.
 pub(crate) fn only_scan(plan: &LogicalPlan) -> Option<(Arc<dyn TableProvider>, Vec<Expr>)> {
     let mut found = None;
     let mut scans = 0;
@@ -430,7 +444,7 @@ pub(crate) fn only_scan(plan: &LogicalPlan) -> Option<(Arc<dyn TableProvider>, V
     found.filter(|(table, _)| scans == 1 && table.is::<RelationTable>())
 }
 
-/// Whether parameters stand in the conditions of scans and of filters, and in LIMIT, only.
+/// Returns whether parameters occur only in scans, filters and LIMIT.
 fn has_parameters_in_place(plan: &LogicalPlan) -> bool {
     all_nodes(plan, |node| match node {
         LogicalPlan::TableScan(_) | LogicalPlan::Filter(_) | LogicalPlan::Limit(_) => true,
@@ -438,7 +452,7 @@ fn has_parameters_in_place(plan: &LogicalPlan) -> bool {
     })
 }
 
-/// Whether no parameter of a condition is left for the operators above the scan.
+/// Returns whether all parameterized predicates are evaluated by the scans, with none left for the operators above.
 fn decided_below(plan: &LogicalPlan) -> bool {
     all_nodes(plan, |node| match node {
         LogicalPlan::TableScan(_) | LogicalPlan::Limit(_) => true,
@@ -446,7 +460,7 @@ fn decided_below(plan: &LogicalPlan) -> bool {
     })
 }
 
-/// Which parameters are those of LIMIT and OFFSET.
+/// Returns the indexes of the parameters in LIMIT and OFFSET.
 fn counts(plan: &LogicalPlan) -> Vec<usize> {
     let mut places = Vec::new();
     let _ = plan.apply_with_subqueries(|node| {
@@ -463,7 +477,7 @@ fn counts(plan: &LogicalPlan) -> Vec<usize> {
     places
 }
 
-/// The place among the values of the parameter that an expression is.
+/// Returns the zero-based index of the parameter if `expr` is one.
 fn place(expr: &Expr) -> Option<usize> {
     let Expr::Placeholder(parameter) = expr else { return None };
     parameter.id.strip_prefix('$')?.parse::<usize>().ok()?.checked_sub(1)
@@ -485,7 +499,8 @@ fn has_lasting_functions(plan: &LogicalPlan) -> bool {
     all_nodes(plan, |node| node.expressions().iter().all(only))
 }
 
-/// The plan with values in the place of its parameters. What a LIMIT says goes down only now that it is a number.
+/// Substitutes `values` for the parameters of a plan. Then pushes limits down, which is possible only once they are
+/// literals.
 fn bound(plan: &LogicalPlan, values: &[ScalarValue], state: &QueryState) -> DataFusionResult<LogicalPlan> {
     if values.is_empty() {
         return Ok(plan.clone());
@@ -508,12 +523,13 @@ fn bound(plan: &LogicalPlan, values: &[ScalarValue], state: &QueryState) -> Data
 fn with_values(expr: Expr, values: &[ScalarValue]) -> DataFusionResult<Transformed<Expr>> {
     expr.transform(|expr| match (&expr, place(&expr).and_then(|at| values.get(at))) {
         (_, Some(value)) => Ok(Transformed::yes(Expr::Literal(value.clone(), None))),
-        (Expr::Placeholder(parameter), None) => datafusion::common::plan_err!("no value for {}", parameter.id),
+        (Expr::Placeholder(parameter), None) => datafusion::common::plan_err!("no value supplied for parameter {}", parameter.id),
         _ => Ok(Transformed::no(expr)),
     })
 }
 
-/// Whether two optimised plans are the same, as far as scans are concerned in what they read.
+/// Returns whether two optimized plans are equivalent. Scans are compared by the data that they read rather than by the
+/// form of their predicates.
 fn is_same(one: &LogicalPlan, other: &LogicalPlan) -> bool {
     let (Some(scans), Some(others)) = (list_scans(one), list_scans(other)) else { return false };
     let alike = scans.iter().zip(&others).all(|((table, filters), (other, others))| {

@@ -1,4 +1,4 @@
-//! Queries over a plane in memory, from text to printed rows.
+//! End-to-end planner tests, which run SQL text against an in-memory data plane and print the rows.
 
 use std::sync::Arc;
 
@@ -18,21 +18,21 @@ use crate::tables::PlanContext;
 use crate::testing::FakePlane;
 use syntax::pgtype::{OutputColumn, PgType};
 
-/// A planner over a plane in memory, and a session's settings.
+/// A planner over an in-memory data plane, with the settings of a session.
 pub(crate) struct Fixture {
     pub(crate) planner: Planner,
     pub(crate) context: PlanContext,
 }
 
-/// Milliseconds of a time in UTC.
+/// Parses a UTC time into milliseconds since the epoch.
 pub(crate) fn ms(text: &str) -> i64 {
     let time = chrono::NaiveDateTime::parse_from_str(text, "%Y-%m-%d %H:%M:%S").expect("a time");
     time.and_utc().timestamp_millis()
 }
 
 impl Fixture {
-    /// Database `power` with super table `meters` (ts, v DOUBLE, n INT; location, grp) of three children, normal table
-    /// `alone` and plain table `people`.
+    /// Creates the database `power`. It has the super table `meters` (ts, v DOUBLE, n INT; tags location, grp) with
+    /// three child tables, the normal table `alone` and the plain table `people`.
     pub(crate) fn new() -> Self {
         let plane = FakePlane::with_database("power", Precision::Milli, 3);
         let columns = [("ts", DataType::Timestamp), ("v", DataType::Double), ("n", DataType::Int)];
@@ -64,7 +64,7 @@ impl Fixture {
         Self::over(plane, "power")
     }
 
-    /// A planner over this plane.
+    /// Creates a fixture over `plane`, with `database` as the current database.
     pub(crate) fn over(plane: Arc<FakePlane>, database: &str) -> Self {
         let settings = PlannerSettings { target_partitions: 2, ..PlannerSettings::default() };
         let planner = Planner::new(plane.clone(), &settings).expect("the settings are fine");
@@ -72,7 +72,8 @@ impl Fixture {
         Self { planner, context }
     }
 
-    /// Runs a query: a header, then rows, `|` between columns. If it can be planned directly, that must give the same.
+    /// Runs a query and returns a header line followed by the rows, with `|` between columns. If the query qualifies
+    /// for the fast path, also checks that it returns the same result there.
     pub(crate) async fn rows(&self, sql: &str, values: Vec<ScalarValue>) -> model::Result<Vec<String>> {
         let query = parse(sql)?;
         let context = Arc::new(self.context.clone());
@@ -93,7 +94,7 @@ impl Fixture {
         Ok(lines)
     }
 
-    /// What EXPLAIN ANALYZE says of a query.
+    /// Returns the output of EXPLAIN ANALYZE for a query.
     async fn explained(&self, sql: &str) -> String {
         let query = parse(sql).expect("the SQL is right");
         let planned = self.planner.plan_query(&query, Arc::new(self.context.clone()), &[]).await.expect("it is right");
@@ -103,7 +104,7 @@ impl Fixture {
         datafusion::arrow::util::pretty::pretty_format_batches(&batches).expect("printable").to_string()
     }
 
-    /// As [`Fixture::rows`], one line per row, or the error's SQLSTATE and message.
+    /// Like [`Fixture::rows`], but returns one string: the lines of the result, or the error's SQLSTATE and message.
     pub(crate) async fn run(&self, sql: &str) -> String {
         match self.rows(sql, Vec::new()).await {
             Ok(lines) => lines.join("\n"),
@@ -115,7 +116,7 @@ impl Fixture {
     }
 }
 
-/// A header and rows.
+/// Formats a result as a header line followed by one line per row.
 async fn printed(columns: &[OutputColumn], stream: RowStream) -> model::Result<Vec<String>> {
     let batches: Vec<_> = stream.try_collect().await?;
     let header: Vec<_> = columns.iter().map(|column| format!("{}:{}", column.name, column.pg_type.name)).collect();
@@ -131,6 +132,7 @@ async fn printed(columns: &[OutputColumn], stream: RowStream) -> model::Result<V
     Ok(lines)
 }
 
+/// Parses a single query.
 pub(crate) fn parse(sql: &str) -> model::Result<sqlparser::ast::Query> {
     let mut statements = syntax::message::parse(sql, &syntax::statement::ParserOptions::default())?;
     match statements.pop().map(|parsed| parsed.statement) {
@@ -139,7 +141,8 @@ pub(crate) fn parse(sql: &str) -> model::Result<sqlparser::ast::Query> {
     }
 }
 
-/// Runs a golden script: `> SELECT …` prints rows, `zone Europe/Berlin` and `division double` set the session.
+/// Runs a golden script. `> SELECT …` prints rows, while `zone Europe/Berlin` and `division double` change session
+/// settings.
 struct Script {
     fixture: Fixture,
     runtime: tokio::runtime::Runtime,
@@ -189,7 +192,7 @@ fn functions() {
     script("functions", Fixture::new());
 }
 
-/// One row per hour over both changes of daylight saving of 2024, in Berlin and New York.
+/// Tests calendar windows on one row per hour, across both daylight saving changes of 2024 in Berlin and New York.
 #[test]
 fn calendars() {
     let plane = FakePlane::with_database("clock", Precision::Milli, 1);
@@ -225,7 +228,7 @@ async fn parameters_have_types_and_values() {
     assert_eq!(few.err().map(|error| error.state().code()), Some("08P01"));
 }
 
-/// Drivers write such casts beside every parameter.
+/// Drivers add such a cast to every parameter.
 #[tokio::test]
 async fn a_cast_of_a_parameter_to_its_own_type_is_not_there() {
     let f = Fixture::new();
@@ -331,7 +334,7 @@ async fn only_rows_that_may_have_a_partner_are_read() {
         ("alone a JOIN meters m ON m.ts = a.ts", 0),
         ("(SELECT * FROM people WHERE name = 'bob') p LEFT JOIN meters m ON m.grp = p.id", 2),
         ("meters m WHERE grp IN (SELECT id FROM people WHERE name = 'bob')", 2),
-        // Rows without a partner are in the answer.
+        // Unmatched rows are part of the result, so all rows must be read.
         ("meters m LEFT JOIN people p ON m.grp = p.id AND p.id > 1", 6),
     ];
     for pushed in [true, false] {
@@ -368,7 +371,7 @@ async fn a_query_that_had_to_wait_starts_over_and_gives_the_same_rows() {
     let settings = PlannerSettings { target_partitions: 2, memory_bytes: 64 << 20, ..PlannerSettings::default() };
     f.planner = Planner::new(Arc::clone(&f.planner.plane), &settings).expect("the settings are fine");
     let admission = f.planner.memory.admission();
-    // With so many small queries whoever needs anything needs a slot.
+    // With this many small queries running, any query that needs memory must get a slot.
     let crowd: Vec<_> = (0..4).map(|_| MemoryConsumer::new("a small query").register(&admission.pool())).collect();
     crowd.iter().for_each(|one| one.try_grow(4 << 20).expect("it is small"));
     for sql in [

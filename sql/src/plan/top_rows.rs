@@ -1,8 +1,8 @@
-//! Keeps a sort with a limit from dropping rows because of another partition's rows.
+//! Prevents a top-k sort from dropping rows of one partition because of rows in another.
 //!
-//! The partitions of such a sort share the worst key that is still needed. But DataFusion leaves out keys that are constant in each
-//! partition, like the label in `SELECT 'a', v … UNION ALL SELECT 'b', v … ORDER BY 1, 2 LIMIT 9`. The remaining keys of two
-//! partitions cannot be compared.
+//! The partitions of such a sort share a threshold: the worst key that is still needed. But DataFusion omits sort keys
+//! that are constant within each partition, like the label in `SELECT 'a', v … UNION ALL SELECT 'b', v … ORDER BY 1, 2
+//! LIMIT 9`. The remaining keys are not comparable across partitions.
 
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ use datafusion::physical_plan::{ExecutionPlan, ExecutionPlanProperties};
 
 type Plan = Arc<dyn ExecutionPlan>;
 
-/// The rule, which follows DataFusion's.
+/// The rule that corrects top-k sorts whose partitions have different constant keys. It runs after DataFusion's rules.
 #[derive(Debug)]
 pub(super) struct SeparateTopRows;
 
@@ -36,7 +36,8 @@ impl PhysicalOptimizerRule for SeparateTopRows {
     }
 }
 
-/// Restores the keys from the merge above the sort. Without one, each partition is sorted in full and then limited.
+/// Restores the omitted keys of a top-k sort from the merge above it. If there is no such merge, each partition is
+/// sorted in full and then limited.
 fn correct_sort(node: Plan, parent: &Plan) -> Transformed<Plan> {
     let Some((sort, limit)) = node.downcast_ref::<SortExec>().and_then(|sort| Some((sort, sort.fetch()?))) else {
         return Transformed::no(node);

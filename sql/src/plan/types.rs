@@ -1,4 +1,4 @@
-//! PostgreSQL's rules of types: which one several expressions have in common, and what casts there are.
+//! PostgreSQL's type rules: the common type of several expressions, and the casts that exist.
 //!
 //! Start reading at [`common`].
 
@@ -14,28 +14,28 @@ use syntax::pgtype::PgType;
 use syntax::pgvalue::numeric::Shape;
 use syntax::pgvalue::type_name;
 
-/// A type as an expression has it: PostgreSQL's, and the Arrow type of its values.
+/// The type of an expression, as a PostgreSQL type and as the Arrow type of its values.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Typed {
-    /// `unknown` for a quoted literal, NULL, or a parameter whose type is not known.
+    /// The PostgreSQL type. It is `unknown` for a quoted literal, NULL, or a parameter whose type is not known.
     pub pg: PgType,
-    /// Null where there is no value yet.
+    /// The Arrow type. It is `Null` while the type is unknown.
     pub arrow: DataType,
 }
 
 impl Typed {
-    /// A literal or parameter that takes whatever type is asked of it.
+    /// Returns the type of a literal or parameter that adopts whichever type its context requires.
     #[must_use]
     pub fn unknown() -> Self {
         Self { pg: PgType::UNKNOWN, arrow: DataType::Null }
     }
 
-    /// Of a field.
+    /// Returns the type of an Arrow field, using its PostgreSQL metadata where that applies.
     #[must_use]
     pub fn of(field: &Field) -> Self {
         let declared = PgType::of(field);
         let arrow = field.data_type().clone();
-        // Metadata of an operand outlives a cast of it.
+        // A cast keeps the metadata of its operand, so the declared type may be stale.
         let fits = PgType::of_arrow(&arrow) == declared
             || declared.arrow() == arrow
             || is_text(&arrow)
@@ -43,19 +43,19 @@ impl Typed {
         Self { pg: if fits { declared } else { PgType::of_arrow(&arrow) }, arrow }
     }
 
-    /// Of values of an Arrow type.
+    /// Returns the default PostgreSQL type for an Arrow type.
     #[must_use]
     pub fn of_arrow(arrow: DataType) -> Self {
         Self { pg: PgType::of_arrow(&arrow), arrow }
     }
 
-    /// Whether it is still to be found out.
+    /// Returns whether the type has yet to be determined.
     #[must_use]
     pub fn is_unknown(&self) -> bool {
         self.pg == PgType::UNKNOWN || self.arrow.is_null()
     }
 
-    /// As messages call it.
+    /// Returns the name of the type as it appears in messages.
     #[must_use]
     pub fn name(&self) -> String {
         type_name(self.pg)
@@ -66,7 +66,7 @@ fn is_text(arrow: &DataType) -> bool {
     matches!(arrow, DataType::Utf8 | DataType::LargeUtf8 | DataType::Utf8View)
 }
 
-/// `pg_type.typcategory`: types of one category are converted into each other.
+/// Returns the `pg_type.typcategory` of a type. Only types of the same category can have a common type.
 #[must_use]
 pub fn category(pg: PgType) -> char {
     match pg {
@@ -82,12 +82,12 @@ pub fn category(pg: PgType) -> char {
     }
 }
 
-/// The type that others of its category are rather converted to.
+/// Returns whether `pg` is a preferred type, to which other types of its category are converted if there is a choice.
 fn preferred(pg: PgType) -> bool {
     matches!(pg, PgType::BOOL | PgType::FLOAT8 | PgType::OID | PgType::TEXT | PgType::TIMESTAMPTZ | PgType::INTERVAL)
 }
 
-/// Place of a number type among those that convert into the next without being asked.
+/// Returns the position of a numeric type in the chain of implicit conversions, from `int2` to `float8`.
 fn rank(pg: PgType) -> Option<u8> {
     match pg {
         PgType::INT2 => Some(0),
@@ -100,7 +100,7 @@ fn rank(pg: PgType) -> Option<u8> {
     }
 }
 
-/// Whether a value of one type becomes one of another without a cast.
+/// Returns whether type `from` converts implicitly to type `to`.
 #[must_use]
 pub fn implicit(from: PgType, to: PgType) -> bool {
     if from == to {
@@ -123,17 +123,17 @@ pub fn implicit(from: PgType, to: PgType) -> bool {
     }
 }
 
-/// Whether `CAST(x AS …)` exists.
+/// Returns whether an explicit cast from type `from` to type `to` exists.
 #[must_use]
 pub fn castable(from: PgType, to: PgType) -> bool {
     if from == to || implicit(from, to) {
         return true;
     }
-    // Everything has a text form, and is read from one.
+    // Every type can be cast to and from text.
     if category(from) == 'S' || category(to) == 'S' || matches!(from, PgType::UNKNOWN | PgType::VOID) {
         return true;
     }
-    // A vector is an array but for its subscripts.
+    // A vector differs from an array only in its subscripts.
     if let (Some(member), Some(to)) = (from.of_vector(), PgType::from_oid(to.element)) {
         return castable(member, to);
     }
@@ -141,7 +141,7 @@ pub fn castable(from: PgType, to: PgType) -> bool {
         (PgType::BOOL, to) => to == PgType::INT4,
         (from, PgType::BOOL) => from == PgType::INT4,
         (from, to) if rank(from).is_some() && rank(to).is_some() => true,
-        // TDengine's: ticks of an instant.
+        // As in TDengine, integers convert to and from the ticks of a timestamp.
         (PgType::INT2 | PgType::INT4 | PgType::INT8, PgType::TIMESTAMP | PgType::TIMESTAMPTZ) => true,
         (PgType::TIMESTAMP | PgType::TIMESTAMPTZ, PgType::INT2 | PgType::INT4 | PgType::INT8) => true,
         (PgType::TIMESTAMP | PgType::TIMESTAMPTZ, to) => {
@@ -153,17 +153,17 @@ pub fn castable(from: PgType, to: PgType) -> bool {
         (PgType::JSON | PgType::JSONB, PgType::JSON | PgType::JSONB) => true,
         (from, to) => match (PgType::from_oid(from.element), PgType::from_oid(to.element)) {
             (Some(from), Some(to)) if category(from) != 'A' => castable(from, to),
-            // What is no type of PostgreSQL's is left to DataFusion.
+            // Casts between types that PostgreSQL does not have are left to DataFusion.
             _ => from.element == 0 && to.element == 0 && category(from) == 'U' && category(to) == 'U',
         },
     }
 }
 
-/// The type that `all` have in common (PostgreSQL's select_common_type), text if all are unknown.
+/// Returns the common type of `all`, like PostgreSQL's `select_common_type`. This is text if all types are unknown.
 ///
 /// # Errors
 ///
-/// 42804 with the place among them of the one that does not fit; `construct` is what they stand in.
+/// 42804, with the index of the type that does not match. The message refers to the enclosing syntax as `construct`.
 pub fn common(construct: &str, all: &[Typed]) -> Result<Typed, (Error, usize)> {
     let Some(first) = all.first() else { return Ok(Typed::of_arrow(DataType::Utf8)) };
     let mut chosen = if first.is_unknown() { PgType::UNKNOWN } else { first.pg };
@@ -186,7 +186,7 @@ pub fn common(construct: &str, all: &[Typed]) -> Result<Typed, (Error, usize)> {
     Ok(Typed { pg: chosen, arrow: arrow(chosen, all) })
 }
 
-/// The Arrow type of `pg` that holds the values of `all`.
+/// Returns the Arrow type for `pg` that can hold the values of all types in `all`.
 fn arrow(pg: PgType, all: &[Typed]) -> DataType {
     let known = || all.iter().filter(|of| !of.is_unknown());
     let mut same = known().filter(|of| of.pg == pg);
@@ -214,7 +214,7 @@ fn arrow(pg: PgType, all: &[Typed]) -> DataType {
     }
 }
 
-/// The ticks of a timestamp; a date's, and any other type's, are PostgreSQL's.
+/// Returns the unit of a timestamp type. For dates and all other types, returns PostgreSQL's unit, microseconds.
 fn unit_of(arrow: &DataType) -> TimeUnit {
     match arrow {
         DataType::Timestamp(unit, _) => *unit,

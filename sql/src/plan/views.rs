@@ -1,4 +1,5 @@
-//! The columns of views, for the catalogs: nobody knows them before the view's query is planned.
+//! Determines the columns of views for the system catalogs. They are known only after the view's query has been
+//! planned.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -12,18 +13,21 @@ use super::Planner;
 use crate::catalogs::ViewColumns;
 use crate::tables::{PlanContext, names};
 
-/// How long a catalog waits for vgroups without a leader: views that speak of their tables have no columns meanwhile.
+/// How long a catalog query waits for a vgroup that has no leader. After that, views over its tables are listed without
+/// columns.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// The views that were planned last, which most queries of the same client ask for again.
+/// A cache of the most recently planned view columns, which later catalog queries of the same client usually need
+/// again.
 #[derive(Debug, Default)]
 pub(super) struct Views(Mutex<Option<Known>>);
 
+/// The columns of one database's views, with the catalog version and the settings for which they are valid.
 #[derive(Debug)]
 struct Known {
     catalog: Weak<Catalog>,
     database: String,
-    /// The settings that decide types: `division`, `functions` and `results`.
+    /// The settings that affect result types: `division`, `functions` and `results`.
     meaning: (bool, bool, bool),
     columns: Arc<ViewColumns>,
 }
@@ -41,7 +45,7 @@ impl Views {
 }
 
 impl Planner {
-    /// The columns of the current database's views, if the query reads a catalog that has them.
+    /// Returns the columns of the current database's views, if the query reads a system catalog that lists columns.
     pub(super) async fn view_columns(&self, names: &names::Names, context: &Arc<PlanContext>) -> Arc<ViewColumns> {
         let catalog = &names.catalog;
         let views = catalog.database(&context.database).map(|database| &database.views);
@@ -72,7 +76,7 @@ impl Planner {
         columns
     }
 
-    /// The query of a view with its names. None if some vgroup does not say in time what these are.
+    /// Parses the query of a view and resolves its names. Returns `None` if a vgroup does not respond in time.
     async fn names_of(&self, view: &View, context: &PlanContext) -> Option<Result<(Query, names::Names)>> {
         let named = async {
             let query = names::parse_view(view)?;

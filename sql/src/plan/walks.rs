@@ -1,5 +1,7 @@
-//! Puts [`WalkExec`] in the place of window functions that are walks. Where a partition is a table, nothing is sorted: vgroups
-//! give their rows by table and time, and each is walked by a thread of its own.
+//! Replaces DataFusion's window operator with [`WalkExec`] for streaming window functions.
+//!
+//! If each window partition is one table, no sort is needed. The vgroups return their rows by table and time, and each
+//! vgroup is processed by its own thread.
 
 use std::sync::Arc;
 
@@ -17,7 +19,7 @@ use crate::exec::nearest::NearestExec;
 use crate::exec::scan::VgroupScanExec;
 use crate::exec::walk::{Feed, WalkExec};
 
-/// The rule, before DataFusion's.
+/// The rule that inserts [`WalkExec`]. It runs before DataFusion's rules.
 #[derive(Debug)]
 pub(super) struct Walks;
 
@@ -44,7 +46,8 @@ impl PhysicalOptimizerRule for Walks {
     }
 }
 
-/// Behind DataFusion's rules: walks show the inputs that were sealed, and joins by time take over the sorts below them.
+/// The rule that finalizes operator inputs after DataFusion's rules have run. It exposes the hidden inputs of streaming
+/// window operators, and lets ASOF and WINDOW joins take over the sorts below them.
 #[derive(Debug)]
 pub(super) struct Feeds;
 
@@ -71,7 +74,8 @@ impl PhysicalOptimizerRule for Feeds {
     }
 }
 
-/// The scan that gives a walk its partitions one after the other, each by time.
+/// Returns a scan that yields the window partitions of `walk` one after another, each in time order, if its input
+/// allows that.
 fn by_table(walk: &WalkExec) -> Option<VgroupScanExec> {
     let by = walk.window().order_by().first().filter(|by| !by.options.descending)?;
     let time = origin(&walk.input, &by.expr).filter(|time| time.output == Output::Column(ColumnId::KEY))?;

@@ -1,4 +1,5 @@
-//! What planning depends on besides the statement: one value, so that planning is a pure function of it.
+//! All inputs of planning other than the statement itself. They are collected in one value, so that planning is a pure
+//! function.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -17,12 +18,12 @@ use crate::catalogs::CatalogContext;
 use crate::settings::Pushdown;
 use syntax::pgvalue::{DateOrder, IntervalStyle, TimeZone, ValueSettings};
 
-/// Where a query reads that may lack the newest writes.
+/// The settings of a follower read, which may miss the most recent writes.
 #[derive(Clone)]
 pub struct Near {
-    /// `max_staleness`.
+    /// The value of `max_staleness`.
     pub staleness: Duration,
-    /// What [`DataPlane::near`] gave for it.
+    /// The data plane that [`DataPlane::near`] returned for this staleness.
     pub plane: Arc<dyn DataPlane>,
 }
 
@@ -38,59 +39,61 @@ impl std::fmt::Debug for Near {
     }
 }
 
-/// The session as planning sees it.
+/// The session state on which planning depends.
 #[derive(Clone, Debug)]
 pub struct PlanContext {
-    /// The metadata that the statement is planned on.
+    /// The catalog version against which the statement is planned.
     pub catalog: Arc<Catalog>,
     /// The current database.
     pub database: String,
-    /// The precision of the tables that the statement reads, if they share one that is not the current database's.
+    /// The precision of the tables that the statement reads, if they all share one that differs from the current
+    /// database's.
     pub(crate) table_precision: Option<Precision>,
-    /// The outputs that a write stores in integer columns, which casts them.
+    /// The positions of the output columns that a write stores in integer columns, and therefore casts.
     pub(crate) integer_outputs: Vec<usize>,
-    /// `search_path`: `public` and `pg_catalog` are meant anyway.
+    /// The value of `search_path`. `public` and `pg_catalog` are always searched.
     pub search_path: Vec<String>,
-    /// `TimeZone`: calendar windows, times without a zone.
+    /// The value of `TimeZone`, used for calendar windows and for times without a zone.
     pub timezone: TimeZone,
-    /// The second word of `DateStyle`: dates like 05/06/2024.
+    /// The field order of `DateStyle`, used to parse dates such as 05/06/2024.
     pub date_order: DateOrder,
-    /// `IntervalStyle`: whether a leading sign applies to all fields of an interval.
+    /// The value of `IntervalStyle`, which determines whether a leading sign applies to all fields of an interval.
     pub interval_style: IntervalStyle,
-    /// Microseconds since the epoch: what `now()` is in this statement or transaction. What goes into the plan is taken
-    /// from [`PlanContext::now`].
+    /// The value of `now()` in this statement or transaction, in microseconds since the epoch. Code that embeds it in a
+    /// plan must call [`PlanContext::now`] instead.
     pub now_us: i64,
-    /// Whether the plan has this time in it.
+    /// Whether the current time has been embedded in the plan.
     pub(crate) dated: Arc<AtomicBool>,
-    /// Who asks.
+    /// The name of the user who runs the statement.
     pub user: String,
-    /// The backend's process id on the wire.
+    /// The backend process id that is reported to the client.
     pub backend: i32,
-    /// `division = 'double'`: `7 / 2` is 3.5.
+    /// Whether `division = 'double'` is set, so that `7 / 2` is 3.5.
     pub double_division: bool,
-    /// `functions = 'tdengine'`: where one name means two things, TDengine's is meant.
+    /// Whether `functions = 'tdengine'` is set, so that functions that both systems have behave as in TDengine.
     pub tdengine_functions: bool,
-    /// `results = 'tdengine'`: where the two languages give other rows for one query, TDengine's are given.
+    /// Whether `results = 'tdengine'` is set, so that a query returns TDengine's rows where they differ from
+    /// PostgreSQL's.
     pub tdengine_results: bool,
-    /// What of a query vgroups may do.
+    /// The kinds of work that may be pushed down to the vgroups.
     pub pushdown: Pushdown,
-    /// None: the leaders are read.
+    /// The follower read settings, or `None` to read from the leaders.
     pub near: Option<Near>,
-    /// What the transaction holds and its own reads must see.
+    /// The transaction's uncommitted writes, which its own reads must see.
     pub overlay: HashMap<Suid, Overlay>,
-    /// What system tables and session functions see beyond this (settings, address, observer); its catalog is replaced
-    /// by the one that the statement is planned on. None: made of what is here.
+    /// Further state for system tables and session functions: settings, client address and observer. Its catalog is
+    /// replaced with the one against which the statement is planned. If `None`, it is built from this context.
     pub catalogs: Option<Arc<CatalogContext>>,
-    /// When the statement is to be cancelled (57014).
+    /// The time at which the statement is cancelled with 57014.
     pub deadline: Option<Instant>,
-    /// The statement's own text, for positions in errors. Empty if unknown.
+    /// The SQL text of the statement, for error positions. Empty if unknown.
     pub text: Arc<str>,
-    /// The columns of relations, made once for all statements that share this.
+    /// The cache of relation layouts, which is shared between statements.
     pub layouts: Arc<Layouts>,
 }
 
 impl PlanContext {
-    /// A context with PostgreSQL's defaults: UTC, integer division, nothing held, no deadline.
+    /// Creates a context with PostgreSQL's defaults: UTC, integer division, no uncommitted writes and no deadline.
     #[must_use]
     pub fn new(catalog: Arc<Catalog>, database: impl Into<String>, now_us: i64) -> Self {
         Self {
@@ -119,12 +122,13 @@ impl PlanContext {
         }
     }
 
-    /// Who is asked for names: `plane`, unless near replicas will do.
+    /// Returns the data plane for name lookups: the follower read plane if there is one, and `plane` otherwise.
     pub(crate) fn asked<'a>(&'a self, plane: &'a dyn DataPlane) -> &'a dyn DataPlane {
         self.near.as_ref().map_or(plane, |near| near.plane.as_ref())
     }
 
-    /// A relation as this statement reads it, or one child of it; `catalog` is where it was found.
+    /// Returns the table provider through which this statement reads `relation`, or only its child table `child`.
+    /// `catalog` is the version in which the relation was found.
     pub(crate) fn table(
         &self,
         plane: &Arc<dyn DataPlane>,
@@ -146,7 +150,7 @@ impl PlanContext {
         })
     }
 
-    /// The same without what the session may still change.
+    /// Returns a copy that shares no mutable state with the session, and has no deadline or statement text.
     pub(crate) fn detached(&self) -> Self {
         let catalogs = self.catalogs.as_ref().map(|own| {
             let settings = own.settings.detached();
@@ -155,20 +159,20 @@ impl PlanContext {
         Self { catalogs, deadline: None, text: Arc::from(""), dated: Arc::default(), ..self.clone() }
     }
 
-    /// What `now()` is, for a plan that is then of this statement only.
+    /// Returns the value of `now()`, and marks the plan as valid only for this statement.
     pub(crate) fn now(&self) -> i64 {
         self.dated.store(true, Ordering::Relaxed);
         self.now_us
     }
 
-    /// Returns the precision in which a number counts ticks, where no column decides it.
+    /// Returns the precision in which a number counts ticks if no column determines it.
     pub(crate) fn precision(&self) -> Precision {
         self.table_precision
             .or_else(|| Some(self.catalog.database(&self.database)?.options.precision))
             .unwrap_or_default()
     }
 
-    /// Returns the context of a statement whose tables have this precision.
+    /// Returns the context for a statement whose tables all have the given precision.
     pub(crate) fn with_precision(mut self: Arc<Self>, precision: Option<Precision>) -> Arc<Self> {
         if precision.is_some_and(|precision| precision != self.precision()) {
             Arc::make_mut(&mut self).table_precision = precision;
@@ -176,7 +180,7 @@ impl PlanContext {
         self
     }
 
-    /// Returns the context of a query whose outputs are stored in these columns.
+    /// Returns the context for a query whose output is stored in `columns`.
     pub(crate) fn storing_in<'c>(mut self: Arc<Self>, columns: impl Iterator<Item = Option<&'c Column>>) -> Arc<Self> {
         let is_integer = |column: &Column| column.data_type.arrow(Precision::default()).is_integer();
         let places = columns.enumerate().filter(|(_, column)| column.is_some_and(is_integer));
@@ -184,7 +188,7 @@ impl PlanContext {
         self
     }
 
-    /// How literals are read.
+    /// Returns the settings for parsing literals.
     pub(crate) fn reading(&self) -> ValueSettings {
         ValueSettings {
             time_zone: self.timezone,
@@ -194,16 +198,18 @@ impl PlanContext {
         }
     }
 
-    /// Whether a plan that was made in this context has its time in it.
+    /// Returns whether a plan built in this context has the current time embedded in it.
     pub(crate) fn is_dated(&self) -> bool {
         self.dated.load(Ordering::Relaxed)
     }
 
-    /// Whether a plan that was made in the one context is what the other would give, if it asks for no time and no system
-    /// table. Metadata is compared by its identity: whatever changes in it makes another one.
+    /// Returns whether both contexts produce the same plan for a query that reads neither the current time nor a system
+    /// table.
+    ///
+    /// Catalogs are compared by identity, because every change creates a new catalog version.
     #[must_use]
     pub fn is_like(&self, other: &Self) -> bool {
-        // Every field is named, so that a new one is thought of.
+        // List every field, so that a new one causes a compile error here.
         let Self {
             catalog,
             database,

@@ -1,6 +1,9 @@
-//! How much a query is once its views and WITH queries stand wherever they are named, which is how it is planned.
+//! Measures the size of a query with all its views and CTEs expanded, which is the form in which it is planned.
 //!
-//! Said before anything is planned: a query of twenty lines can name a million tables. Start reading at [`Extent::of`].
+//! The size is checked before planning starts, because a query of twenty lines can expand to a million table
+//! references.
+//!
+//! Start reading at [`Extent::of`].
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::ops::ControlFlow;
@@ -12,60 +15,61 @@ use super::names::Written;
 use syntax::build::{folded, parts_of};
 use syntax::visit::{Visit, Visitor};
 
-/// Most tables that a query may name, those of its views and WITH queries counted wherever these are named.
+/// The maximum number of table references in a query. Those of a view or CTE count once for each reference to it.
 pub(crate) const TABLES_MAX: u64 = 4096;
 
-/// Most queries that may be inside each other, where their views and WITH queries stand where they are named.
+/// The maximum nesting depth of queries, with views and CTEs expanded.
 const LEVELS_MAX: u64 = 1024;
 
-/// How often DataFusion is asked for the rows of a query whose `IN` is a value, see [`crate::compat`].
+/// The number of times that a subquery is planned if its `IN` is used as a value; see [`crate::compat`].
 const ASKED: u64 = 3;
 
-/// Most elements of CUBE, as in PostgreSQL: there are twice as many sets of rows with each.
+/// The maximum number of elements in a CUBE, as in PostgreSQL. Each element doubles the number of grouping sets.
 pub(crate) const CUBE_MAX: usize = 12;
 
-/// Expressions that take as long to plan as one table.
+/// The number of expressions that take as long to plan as one table.
 const EXPRS_PER_TABLE: u64 = 16;
 
-/// Tables, or what takes as long, from which on a query is large: planning it takes longer than handing it to another thread
-/// by a hundred times.
+/// The size, in tables or equivalent work, from which a query counts as large. Planning it then takes a hundred times
+/// longer than handing it to another thread.
 const LARGE: u64 = 16;
 
-/// How much is to be planned.
+/// The size of a query with its views and CTEs expanded, as a measure of the planning work.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Extent {
     pub(crate) tables: u64,
     pub(crate) exprs: u64,
-    /// Queries inside each other, at most.
+    /// The maximum nesting depth of queries.
     pub(crate) levels: u64,
 }
 
 impl Extent {
-    /// Of a query with these counts; `views` has each view's database and counts, by the name that it was called by.
+    /// Computes the size of a query from its `counts`. `views` maps the name of each referenced view to its database
+    /// and its own counts.
     ///
     /// # Errors
     ///
-    /// 54001 beyond [`TABLES_MAX`] and [`LEVELS_MAX`].
+    /// 54001 if the size exceeds [`TABLES_MAX`] or [`LEVELS_MAX`].
     pub(crate) fn of(database: &str, counts: &Counts, views: &HashMap<Written, (String, Counts)>) -> Result<Self> {
         let extent = Expansion { views, known: HashMap::new() }.of(database, counts);
         if extent.tables > TABLES_MAX {
             return Err(error!(
                 StatementTooComplex,
-                "the query reads more than {TABLES_MAX} tables once its views and WITH queries stand where they are named"
+                "query reads more than {TABLES_MAX} tables after its views and WITH queries are expanded"
             )
-            .with_hint("Name a WITH query or view less often, or keep its rows: CREATE TABLE … AS."));
+            .with_hint("Refer to a WITH query or view less often, or store its result with CREATE TABLE … AS."));
         }
         if extent.levels > LEVELS_MAX {
             return Err(error!(
                 StatementTooComplex,
-                "queries, views and WITH queries go deeper than {LEVELS_MAX} levels"
+                "subqueries, views and WITH queries are nested more than {LEVELS_MAX} levels deep"
             )
-            .with_hint("Keep the rows of some of them: CREATE TABLE … AS."));
+            .with_hint("Store the results of some of them with CREATE TABLE … AS."));
         }
         Ok(extent)
     }
 
-    /// Whether planning it would hold up whoever else the thread serves.
+    /// Returns whether planning the query would noticeably delay the other clients of the thread.
     pub(crate) fn is_large(self) -> bool {
         self.tables + self.exprs / EXPRS_PER_TABLE >= LARGE || self.levels >= LARGE
     }
@@ -77,9 +81,10 @@ impl Extent {
     }
 }
 
+/// Computes the size of a query by expanding its views recursively.
 struct Expansion<'a> {
     views: &'a HashMap<Written, (String, Counts)>,
-    /// Views that were counted; one that is being counted is there too, with nothing.
+    /// The sizes of the views expanded so far. A view that is currently being expanded has size zero.
     known: HashMap<Written, Extent>,
 }
 
@@ -108,12 +113,12 @@ impl Expansion<'_> {
     }
 }
 
-/// What a query names how often, where its WITH queries stand where they are named.
+/// The number of table references and expressions in a query, with its CTEs expanded but not its views.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Counts {
     tables: BTreeMap<Vec<String>, u64>,
     exprs: u64,
-    /// Queries inside each other, itself too.
+    /// The nesting depth of queries, including this one.
     levels: u64,
 }
 
@@ -132,27 +137,29 @@ impl Counts {
     }
 }
 
-/// The names of a query at any depth.
+/// The table and CTE names that a query refers to at any depth, with their counts.
 #[derive(Default)]
 pub(crate) struct Collected {
     pub(crate) tables: BTreeSet<Vec<String>>,
     pub(crate) ctes: BTreeSet<String>,
     pub(crate) counts: Counts,
-    /// The queries around the place that is visited.
+    /// The queries that enclose the current node.
     around: Vec<Around>,
-    /// Queries in `x IN (…)` among the results of a SELECT, by their places in memory: each is asked [`ASKED`] times.
+    /// The addresses of the `x IN (…)` subqueries in select lists. Each is planned [`ASKED`] times.
     asked: HashSet<usize>,
 }
 
-/// A query that is being visited.
+/// The traversal state of a query that is being visited.
 #[derive(Default)]
 struct Around {
     counts: Counts,
-    /// Its WITH queries that are still to come, the next one last, and those that were counted: they are visited first.
+    /// The CTEs that are still to be visited, in reverse order, and the counts of those already visited. CTEs are
+    /// visited before the query body.
     coming: Vec<String>,
     ctes: HashMap<String, Counts>,
 }
 
+/// Collects the table and CTE names in `query`, and counts its table references and expressions.
 pub(crate) fn collect(query: &Query) -> Collected {
     let mut collected = Collected::default();
     let _ = query.visit(&mut collected);
@@ -202,7 +209,7 @@ impl Visitor for Collected {
 
     fn pre_visit_expr(&mut self, expr: &Expr) -> ControlFlow<()> {
         if let Some(query) = self.around.last_mut() {
-            // Each of its sets is planned.
+            // Each grouping set of a CUBE is planned separately.
             let sets = if let Expr::Cube(sets) = expr { 1 << sets.len().min(CUBE_MAX) } else { 0 };
             query.counts.exprs += 1 + sets;
         }
@@ -214,7 +221,7 @@ fn place(query: &Query) -> usize {
     std::ptr::from_ref(query).addr()
 }
 
-/// Finds `x IN (…)` in a SELECT list, but not inside its subqueries.
+/// A visitor that finds `x IN (SELECT …)` in a select list, but not inside its subqueries.
 struct Values<'a> {
     asked: &'a mut HashSet<usize>,
     inside: usize,
@@ -244,7 +251,8 @@ impl Visitor for Values<'_> {
 }
 
 impl Collected {
-    /// `TABLE t` is no table factor. What reads no table gives rows by itself, and counts as one.
+    /// Counts the parts of a query body that have no FROM item. `TABLE t` refers to a table, and VALUES or a SELECT
+    /// without FROM counts as one table.
     fn bodies(&mut self, body: &SetExpr) {
         let mut open = vec![body];
         while let Some(body) = open.pop() {

@@ -1,6 +1,9 @@
-//! What of a WHERE a vgroup can do itself: ranges of the key, bounds on columns, predicates on tags and names.
+//! Classifies the conjuncts of WHERE by how a vgroup can evaluate them: as ranges of the timestamp key, bounds on
+//! columns, or predicates on tags and table names.
 //!
-//! Start reading at [`classify`]. DataFusion hands over conjuncts one by one.
+//! DataFusion passes the conjuncts one at a time.
+//!
+//! Start reading at [`classify`].
 
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
@@ -21,34 +24,36 @@ use crate::exec::time_bounds::{NOTHING, range_of};
 use crate::functions::pg::any::{ends_of, list_of};
 use syntax::pgvalue::unit_nanos;
 
-/// What one conjunct is to a scan.
+/// The way in which a scan can use one conjunct of WHERE.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Pushed {
-    /// Exactly this range of keys.
+    /// The predicate selects exactly this range of keys.
     Range(TimeRange),
-    /// Rows outside this range of keys cannot satisfy it.
+    /// Only rows in this range of keys can satisfy the predicate, but not all of them do.
     Within(TimeRange),
-    /// Exactly the tables of these names: none, if no row satisfies it.
+    /// The predicate selects exactly the tables with these names. The set is empty if no row can satisfy it.
     Names(BTreeSet<String>),
-    /// Exactly the rows inside these bounds; the column is one of numbers.
+    /// The predicate selects exactly the rows within these bounds on a numeric or timestamp column.
     Condition(ColumnFilter),
-    /// Depends on tags and the table's name only: tables are chosen by it.
+    /// The predicate depends only on tags and the table name, so it selects whole tables.
     Tags,
-    /// Rows outside these bounds cannot satisfy it.
+    /// Only rows within these bounds can satisfy the predicate, but not all of them do.
     Bounds(ColumnFilter),
-    /// Nothing that a scan could use.
+    /// The scan cannot use the predicate.
     Nothing,
 }
 
-/// What `filter` is to a scan of `relation`. With parameters whose types are known: what it is with most of their values;
-/// whoever puts values in has to look whether it is that with these.
+/// Determines how a scan of `relation` can use `filter`.
+///
+/// If the filter has typed parameters, the result holds for most of their values. The caller must classify the filter
+/// again after binding the actual values.
 #[must_use]
 pub fn classify(filter: &Expr, relation: &Relation, precision: Precision) -> Pushed {
     if has_parameter(filter) {
         return sampled(filter).map_or(Pushed::Nothing, |filter| classify(&filter, relation, precision));
     }
-    // Conjuncts come once more when all of them have been made simpler: `g <> NULL`, of which a scan has said that it
-    // does it, is NULL by then.
+    // DataFusion offers the conjuncts again after simplifying them. A predicate that the scan has already accepted,
+    // such as `g <> NULL`, may have become a constant NULL by then.
     if is_never(filter) {
         return Pushed::Names(BTreeSet::new());
     }
@@ -78,7 +83,7 @@ pub fn classify(filter: &Expr, relation: &Relation, precision: Precision) -> Pus
     bounds(filter, relation, precision).map_or(Pushed::Nothing, Pushed::Bounds)
 }
 
-/// Whether it is FALSE or NULL, whatever the row.
+/// Returns whether a predicate is constant FALSE or NULL.
 fn is_never(filter: &Expr) -> bool {
     match filter {
         Expr::Literal(value, _) => value.is_null() || *value == ScalarValue::from(false),
@@ -87,14 +92,14 @@ fn is_never(filter: &Expr) -> bool {
     }
 }
 
-/// Whether there is a parameter in it.
+/// Returns whether an expression contains a parameter.
 #[must_use]
 pub fn has_parameter(expr: &Expr) -> bool {
     expr.exists(|expr| Ok(matches!(expr, Expr::Placeholder(_)))).unwrap_or(true)
 }
 
-/// The same with a value in the place of each parameter. None if there is one of a type whose values are not all alike to
-/// a scan.
+/// Replaces each parameter with a sample value of its type. Returns `None` for a type whose values a scan does not all
+/// treat alike.
 fn sampled(filter: &Expr) -> Option<Expr> {
     let sampled = filter.clone().transform(|expr| {
         let Expr::Placeholder(parameter) = &expr else { return Ok(Transformed::no(expr)) };
@@ -104,14 +109,15 @@ fn sampled(filter: &Expr) -> Option<Expr> {
             Some(Arrow::Date32) => ScalarValue::Date32(Some(0)),
             Some(Arrow::Boolean) => ScalarValue::from(true),
             Some(number) if number.is_integer() || number.is_floating() => ScalarValue::new_one(number)?,
-            _ => return datafusion::common::plan_err!("a parameter that may be anything"),
+            _ => return datafusion::common::plan_err!("no sample value exists for the type of this parameter"),
         };
         Ok(Transformed::yes(Expr::Literal(sample, None)))
     });
     sampled.ok().map(|sampled| sampled.data)
 }
 
-/// Subqueries, parameters and references to an outer query cannot be evaluated before the scan.
+/// Returns whether a predicate has a subquery, a parameter or an outer reference, which cannot be evaluated before the
+/// scan.
 fn has_unknown(filter: &Expr) -> bool {
     let mut unknown = false;
     let _ = filter.apply(|expr| {
@@ -129,8 +135,8 @@ fn has_unknown(filter: &Expr) -> bool {
     unknown
 }
 
-/// The name of the column that `expr` is. With the length of a tick in nanoseconds also under a cast to a timestamp that
-/// is no coarser than that.
+/// Returns the column name if `expr` is a column. If `tick`, the length of a tick in nanoseconds, is given, also looks
+/// through casts to a timestamp type that is at least as precise.
 fn column_under_cast(expr: &Expr, tick: Option<i64>) -> Option<&str> {
     match expr {
         Expr::Column(column) => Some(&column.name),
@@ -144,7 +150,7 @@ fn column_under_cast(expr: &Expr, tick: Option<i64>) -> Option<&str> {
     }
 }
 
-/// Column, operator (as if the column stood left) and literal of a comparison.
+/// Splits a comparison into its column, operator and literal, normalized so that the column is on the left.
 fn comparison(filter: &Expr, tick: Option<i64>) -> Option<(&str, Operator, &ScalarValue)> {
     let Expr::BinaryExpr(BinaryExpr { left, op, right }) = filter else { return None };
     if let (Some(name), Expr::Literal(value, _)) = (column_under_cast(left, tick), right.as_ref()) {
@@ -156,7 +162,7 @@ fn comparison(filter: &Expr, tick: Option<i64>) -> Option<(&str, Operator, &Scal
     None
 }
 
-/// The keys that satisfy `filter`, if it says nothing but that.
+/// Returns the range of keys that satisfy `filter`, if the filter is exactly equivalent to that range.
 #[must_use]
 pub fn key_range(filter: &Expr, key: &str, precision: Precision) -> Option<TimeRange> {
     if is_never(filter) {
@@ -175,7 +181,7 @@ pub fn key_range(filter: &Expr, key: &str, precision: Precision) -> Option<TimeR
     (name == key).then(|| range_of(op, value, precision.nanos_per_tick())).flatten()
 }
 
-/// The keys from the least to the greatest of `key IN (…)`.
+/// Returns the range from the smallest to the largest value in `key IN (…)`.
 fn listed_range(filter: &Expr, key: &str, precision: Precision) -> Option<TimeRange> {
     let (expr, least, greatest) = ends(filter)?;
     let tick = precision.nanos_per_tick();
@@ -184,7 +190,8 @@ fn listed_range(filter: &Expr, key: &str, precision: Precision) -> Option<TimeRa
     Some(low.intersect(range_of(Operator::LtEq, greatest, tick)?))
 }
 
-/// Returns the keys that can satisfy a comparison of `key::date` with a date. The range has a day to spare at each end, for any time zone.
+/// Returns a range that contains all keys that can satisfy a comparison of `key::date` with a date. It has a margin of
+/// one day at each end, to cover any time zone.
 fn date_range(filter: &Expr, key: &str, precision: Precision) -> Option<TimeRange> {
     const DAY_NANOS: i64 = 86_400_000_000_000;
     let Expr::BinaryExpr(BinaryExpr { left, op, right }) = filter else { return None };
@@ -206,7 +213,8 @@ fn date_range(filter: &Expr, key: &str, precision: Precision) -> Option<TimeRang
     }
 }
 
-/// Returns the operand of a conversion to a date in UTC or a named time zone. A zone with digits may be several days away from UTC.
+/// Returns the operand of a conversion to a date in UTC or in a named time zone. A zone given by a numeric offset does
+/// not qualify, because it may be several days away from UTC.
 fn time_under_date(expr: &Expr) -> Option<&Expr> {
     let time = match expr {
         Expr::Cast(cast) if *cast.field.data_type() == Arrow::Date32 => &cast.expr,
@@ -218,7 +226,7 @@ fn time_under_date(expr: &Expr) -> Option<&Expr> {
     (!text_of(zone)?.contains(char::is_numeric)).then_some(time)
 }
 
-/// The expression of `x IN (…)`, and the least and the greatest literal of the list.
+/// Returns the operand of `x IN (…)`, with the smallest and the largest literal of the list.
 fn ends(filter: &Expr) -> Option<(&Expr, &ScalarValue, &ScalarValue)> {
     match filter {
         Expr::ScalarFunction(call) => ends_of(call),
@@ -244,7 +252,7 @@ fn ends(filter: &Expr) -> Option<(&Expr, &ScalarValue, &ScalarValue)> {
     }
 }
 
-/// The table names in `tbname = 'x'`, `tbname IN ('x', 'y')` and ORs of them.
+/// Returns the table names in `tbname = 'x'`, `tbname IN ('x', 'y')`, or an OR of these.
 fn names(filter: &Expr) -> Option<BTreeSet<String>> {
     match filter {
         Expr::InList(InList { expr, list, negated: false }) => {
@@ -281,7 +289,8 @@ fn text_of(value: &ScalarValue) -> Option<String> {
     value.try_as_str().flatten().map(str::to_owned)
 }
 
-/// A comparison with a number or a time, BETWEEN two, or IS NOT NULL, as the values that satisfy it and no others.
+/// Converts a predicate to exact bounds on a numeric or timestamp column. Supports comparisons, BETWEEN and IS NOT
+/// NULL.
 fn condition(filter: &Expr, relation: &Relation, precision: Precision) -> Option<ColumnFilter> {
     let exact = |name: &str| {
         let column = relation.column(name)?;
@@ -303,7 +312,8 @@ fn condition(filter: &Expr, relation: &Relation, precision: Precision) -> Option
     Some(ColumnFilter { column: column.id, min, max })
 }
 
-/// A column of whole numbers beside a decimal, as which it is compared: `i > 90.0`, `i <= 4.5`. `exact` finds the column.
+/// Converts the comparison of an integer column with a decimal, such as `i > 90.0` or `i <= 4.5`, to exact bounds.
+/// `exact` looks up the column.
 fn beside_decimal<'a>(filter: &Expr, exact: impl Fn(&str) -> Option<&'a Column>) -> Option<ColumnFilter> {
     let Expr::BinaryExpr(BinaryExpr { left, op, right }) = filter else { return None };
     let (cast, op, value) = match (left.as_ref(), right.as_ref()) {
@@ -311,7 +321,7 @@ fn beside_decimal<'a>(filter: &Expr, exact: impl Fn(&str) -> Option<&'a Column>)
         (Expr::Literal(value, _), Expr::Cast(cast)) => (cast, op.swap()?, value),
         _ => return None,
     };
-    // Every whole number has at most so many digits: none is lost, and the cast never fails.
+    // An integer has at most 20 digits, so a cast to such a type is lossless and never fails.
     let wide = |digits: u8, scale: i8| scale >= 0 && i16::from(digits) - i16::from(scale) >= 20;
     let holds_all = match cast.field.data_type() {
         Arrow::Decimal128(digits, scale) | Arrow::Decimal256(digits, scale) => wide(*digits, *scale),
@@ -345,8 +355,11 @@ fn beside_decimal<'a>(filter: &Expr, exact: impl Fn(&str) -> Option<&'a Column>)
     Some(ColumnFilter { column: column.id, min: value(min)?, max: value(max)? })
 }
 
-/// The least and the greatest number `n` for which `n op value`; bounds that nothing satisfies past the last whole number,
-/// so that what a comparison is to a scan does not depend on the value. None for another operator, or past an infinity.
+/// Returns the inclusive bounds of the numbers `n` for which `n op value` holds. Returns `None` for other operators,
+/// and for a strict comparison with an infinity.
+///
+/// Beyond the range of integers, the bounds are empty rather than `None`. The classification of a comparison therefore
+/// does not depend on its value.
 #[must_use]
 pub fn closed(op: Operator, value: Value) -> Option<(Option<Value>, Option<Value>)> {
     match (op, &value) {
@@ -368,7 +381,7 @@ pub fn closed(op: Operator, value: Value) -> Option<(Option<Value>, Option<Value
     })
 }
 
-/// The next greater or the next smaller number. None past the last one.
+/// Returns the next larger number if `up` is set, and the next smaller one otherwise. Returns `None` if there is none.
 fn neighbour(value: Value, up: bool) -> Option<Value> {
     Some(match value {
         Value::Int(value) => Value::Int(if up { value.checked_add(1)? } else { value.checked_sub(1)? }),
@@ -378,7 +391,7 @@ fn neighbour(value: Value, up: bool) -> Option<Value> {
     })
 }
 
-/// The column of truth values that `flag` and `NOT flag` ask for, and which value.
+/// Returns the boolean column of the predicate `flag` or `NOT flag`, and the value that it requires.
 fn truth(filter: &Expr) -> Option<(&str, bool)> {
     match filter {
         Expr::Column(column) => Some((&column.name, true)),
@@ -415,7 +428,7 @@ fn bounds(filter: &Expr, relation: &Relation, precision: Precision) -> Option<Co
     Some(ColumnFilter { column: column.id, min, max })
 }
 
-/// The literal as a value of the column's own type: only where that is the same value.
+/// Converts a literal to the column's type. Returns `None` if that would change its value.
 fn value_of(value: &ScalarValue, column: &Column, precision: Precision) -> Option<Value> {
     let arrow = column.data_type.arrow(precision);
     if value.is_null() || (value.data_type() != arrow && !same_kind(&value.data_type(), &arrow)) {
@@ -459,11 +472,11 @@ fn same_kind(left: &Arrow, right: &Arrow) -> bool {
     alike(&Arrow::is_integer) || alike(&text) || alike(&time) || alike(&decimal)
 }
 
-/// Column references without their table's name.
+/// Removes the table qualifiers from all column references in `expr`.
 ///
 /// # Errors
 ///
-/// Never.
+/// Never fails.
 pub fn without_qualifiers(expr: Expr) -> datafusion::common::Result<Expr> {
     let bare = expr.transform(|expr| {
         Ok(match expr {

@@ -1,7 +1,7 @@
-//! The columns of a relation as DataFusion sees them.
+//! The Arrow schema under which DataFusion sees a relation.
 //!
-//! Making them takes a sixth of the time in which a short query is planned, so they are kept for as long as the relation is
-//! the same ([`Layouts`]).
+//! Building it takes a sixth of the planning time of a short query, so it is cached until the relation changes
+//! ([`Layouts`]).
 
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
@@ -15,19 +15,19 @@ use parking_lot::RwLock;
 use super::system::table_oid;
 use syntax::pgtype::{PG_OID, PG_TYPMOD, PgType};
 
-/// Metadata key of an Arrow field: the oid of the table that it is a column of.
+/// The Arrow field metadata key for the OID of the table that a column belongs to.
 pub(crate) const TABLE_OID: &str = "pg.table";
-/// Metadata key of an Arrow field: its number in that table, starting at 1.
+/// The Arrow field metadata key for a column's number in its table, starting at 1.
 pub(crate) const ATTNUM: &str = "pg.attnum";
 
-/// Columns that are kept at most, of all relations together: about 8 MiB.
+/// The maximum number of cached columns over all relations, which take about 8 MiB.
 const COLUMNS_MAX: usize = 16_384;
 
-/// What a scan of a relation can give: its columns, its tags, and a hidden `tbname` or `_rowid`.
+/// The columns that a scan of a relation can return: its data columns, its tags, and the hidden `tbname` or `_rowid`.
 #[derive(Debug)]
 pub(crate) struct Layout {
     pub(crate) schema: SchemaRef,
-    /// What a vgroup is asked for to get each of them.
+    /// The output to request from a vgroup for each column of the schema.
     pub(crate) outputs: Vec<Output>,
 }
 
@@ -55,22 +55,24 @@ impl Layout {
     }
 }
 
-/// The layouts of relations that were read lately.
+/// A cache of the layouts of recently read relations.
 #[derive(Debug, Default)]
 pub struct Layouts {
     known: RwLock<HashMap<Suid, Known>>,
 }
 
+/// A cached layout, with the version of the relation for which it is valid.
 #[derive(Debug)]
 struct Known {
-    /// What the layout was made of. Whatever changes in a relation makes another one, and while this is here none can have
-    /// its address.
+    /// The relation from which the layout was built. Every change creates a new relation object, and this weak
+    /// reference keeps its address from being reused.
     relation: Weak<Relation>,
     layout: Arc<Layout>,
 }
 
 impl Layouts {
-    /// The layout of a relation in a database of this precision, which never changes.
+    /// Returns the layout of a relation, from the cache if possible. `precision` is that of its database, which never
+    /// changes.
     pub(crate) fn of(&self, relation: &Arc<Relation>, precision: Precision) -> Arc<Layout> {
         if let Some(known) = self.known.read().get(&relation.suid)
             && std::ptr::eq(known.relation.as_ptr(), Arc::as_ptr(relation))
@@ -88,7 +90,7 @@ impl Layouts {
     }
 }
 
-/// The Arrow field of a column, which knows its PostgreSQL type and where it comes from.
+/// Builds the Arrow field for a column, with its PostgreSQL type and its source table in the metadata.
 fn field(column: &Column, precision: Precision, oid: u32, attnum: usize, nullable: bool) -> Field {
     let (pg_type, typmod) = wire_type(column.data_type);
     let said = [
@@ -101,7 +103,7 @@ fn field(column: &Column, precision: Precision, oid: u32, attnum: usize, nullabl
     Field::new(&column.name, column.data_type.arrow(precision), nullable).with_metadata(metadata)
 }
 
-/// PostgreSQL's type and type modifier of a column.
+/// Returns the PostgreSQL type and type modifier for a column type.
 fn wire_type(data_type: DataType) -> (PgType, i32) {
     match data_type {
         DataType::Char(n) => (PgType::BPCHAR, i32::try_from(n).unwrap_or(i32::MAX - 4) + 4),
@@ -133,7 +135,8 @@ mod tests {
         let layouts = Layouts::default();
         let first = layouts.of(&relation, Precision::Milli);
         assert!(Arc::ptr_eq(&first, &layouts.of(&relation, Precision::Milli)));
-        // Changed where it stands, if nobody else has it: what is kept must not be taken for its layout.
+        // With no other strong reference, the relation is modified in place. The cached layout must not be reused for
+        // it.
         Arc::make_mut(&mut relation).columns[0].name = "at".to_owned();
         assert_eq!(layouts.of(&relation, Precision::Milli).schema.field(0).name(), "at");
         let column = relation.columns[0].clone();

@@ -1,6 +1,6 @@
-//! The tables of a query: which ones it names, what each looks like, and what of a WHERE their vgroups can do.
+//! The tables of a query: name resolution, table schemas, and the parts of WHERE that the vgroups can evaluate.
 //!
-//! Start reading at [`names::resolve`], then [`table::RelationTable`], which is such a table for DataFusion.
+//! Start reading at [`names::resolve`], and then at [`table::RelationTable`], which presents a table to DataFusion.
 
 pub(crate) mod context;
 pub(crate) mod extent;

@@ -1,8 +1,10 @@
-//! Which tables a query names, at any depth, and what they are.
+//! Resolves the table names in a query, at any depth.
 //!
-//! The only part of planning that waits: children are asked of the vgroups that own their names. A name that is nothing
-//! costs one [`DataPlane::refresh`] and a second look; then lowering says 42P01, because only it knows which names are
-//! CTEs. Start reading at [`resolve`].
+//! This is the only asynchronous part of planning, because child tables are looked up in the vgroups that own their
+//! names. An unknown name causes one [`DataPlane::refresh`] and a second attempt. If it is still unknown, lowering
+//! reports 42P01, because only lowering knows which names are CTEs.
+//!
+//! Start reading at [`resolve`].
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -16,37 +18,39 @@ use super::PlanContext;
 use super::extent::{Collected, Counts, Extent, collect};
 use syntax::build::parts_of;
 
-/// What a name means.
+/// The object that a table name refers to.
 #[derive(Clone, Debug)]
 pub enum Resolved {
     /// A super, normal or plain table.
     Relation(Arc<Database>, Arc<Relation>),
     /// A child table.
     Child(Arc<Database>, Box<ChildTable>),
-    /// A view and its query, parsed.
+    /// A view with its parsed query.
     View(Arc<Database>, Arc<View>, Box<Query>),
-    /// A system table: schema and name.
+    /// A system table, by schema and name.
     System(String, String),
 }
 
-/// A name as written, in the database that was current where it stands (views have their own).
+/// A table name as written: the database that is current at that point, and the parts of the name. Inside a view, the
+/// view's own database is current.
 pub(crate) type Written = (String, Vec<String>);
 
-/// All names of a statement.
+/// The resolved table names of a statement.
 #[derive(Debug)]
 pub struct Names {
-    /// The metadata that they were found in.
+    /// The catalog version in which the names were resolved.
     pub catalog: Arc<Catalog>,
     found: HashMap<Written, Resolved>,
-    /// What vgroups were asked.
+    /// The lookups that were sent to vgroups.
     pub(crate) lookups: Vec<Lookup>,
-    /// How much is to be planned.
+    /// The size of the query with its views expanded.
     pub(crate) extent: Extent,
-    /// The columns of views, where the statement asks for them.
+    /// The columns of views, if the statement reads a system catalog that lists them.
     pub(crate) views: Arc<crate::catalogs::ViewColumns>,
 }
 
-/// Names that vgroups were asked for, and what they said: no change of metadata tells that one means something else.
+/// Names that were looked up in vgroups, with the results. These can change without a new catalog version, so a cached
+/// plan must check them again.
 #[derive(Clone, Debug)]
 pub(crate) struct Lookup {
     database: DatabaseId,
@@ -55,11 +59,11 @@ pub(crate) struct Lookup {
 }
 
 impl Lookup {
-    /// Whether the names still mean what they meant.
+    /// Repeats the lookup and returns whether the names still resolve to the same tables.
     ///
     /// # Errors
     ///
-    /// As [`DataPlane::lookup`].
+    /// Fails as [`DataPlane::lookup`] does.
     pub(crate) async fn holds(&self, plane: &dyn DataPlane) -> Result<bool> {
         let found = plane.lookup(self.database, &self.names).await?;
         let same = |(old, new): (&Option<Table>, &Option<Table>)| match (old, new) {
@@ -84,13 +88,13 @@ impl Names {
         precisions.next().filter(|first| precisions.all(|other| other == *first))
     }
 
-    /// What `parts` means where `database` is the current one.
+    /// Returns the object that the name `parts` refers to when `database` is the current database.
     #[must_use]
     pub fn get(&self, database: &str, parts: &[String]) -> Option<&Resolved> {
         self.found.get(&(database.to_owned(), parts.to_vec()))
     }
 
-    /// Whether a system table is read that knows the columns of views.
+    /// Returns whether the statement reads a system table that lists the columns of views.
     pub(crate) fn lists_columns(&self) -> bool {
         self.found.values().any(|found| match found {
             Resolved::System(schema, name) => {
@@ -101,11 +105,11 @@ impl Names {
     }
 }
 
-/// Looks up every table that `query` names, and that its views name.
+/// Resolves every table name in `query` and in the views that it reads.
 ///
 /// # Errors
 ///
-/// As [`DataPlane::lookup`] and [`DataPlane::refresh`]; whatever is wrong with a view's text.
+/// Fails as [`DataPlane::lookup`] and [`DataPlane::refresh`] do, or if the text of a view is invalid.
 pub async fn resolve(plane: &dyn DataPlane, query: &Query, context: &PlanContext) -> Result<Names> {
     let first = attempt(plane, query, context, Arc::clone(&context.catalog)).await?;
     if first.1.is_empty() {
@@ -115,11 +119,12 @@ pub async fn resolve(plane: &dyn DataPlane, query: &Query, context: &PlanContext
     Ok(attempt(plane, query, context, refreshed).await?.0)
 }
 
-/// The table that one name means. None for views and system tables, and for a name that is nothing as far as is known.
+/// Resolves a single table name. Returns `None` for views, system tables and unknown names, without refreshing the
+/// catalog.
 ///
 /// # Errors
 ///
-/// As [`DataPlane::lookup`].
+/// Fails as [`DataPlane::lookup`] does.
 pub(crate) async fn table_of(
     plane: &dyn DataPlane,
     name: &ObjectName,
@@ -136,7 +141,7 @@ pub(crate) async fn table_of(
     }
 }
 
-/// The names found, and those that are nothing and no CTE either.
+/// Resolves the names against one catalog version. Also returns the names that are neither tables nor CTEs.
 async fn attempt(
     plane: &dyn DataPlane,
     query: &Query,
@@ -191,7 +196,7 @@ async fn children(
     missing: &mut BTreeSet<Written>,
 ) -> Result<()> {
     let Some(database) = names.catalog.database(owner).cloned() else { return Ok(()) };
-    // A name that is a CTE somewhere is most likely only that: no vgroup needs to be asked.
+    // A name that is used for a CTE somewhere most likely refers only to that CTE, so skip the lookup.
     let (ctes, asked): (Vec<_>, Vec<_>) =
         asked.into_iter().partition(|((_, parts), name)| parts.len() == 1 && collected.ctes.contains(name));
     drop(ctes);
@@ -215,6 +220,7 @@ async fn children(
     Ok(())
 }
 
+/// The result of looking up a table name in the catalog alone, without asking a vgroup.
 enum Known {
     Is(Resolved),
     IsView(Arc<Database>, Arc<View>),
@@ -224,7 +230,7 @@ enum Known {
 
 const SYSTEM_SCHEMAS: [&str; 3] = ["pg_catalog", "information_schema", "performance_schema"];
 
-/// What the catalog alone says of a name.
+/// Looks up a table name in the catalog alone. Child tables are not listed there.
 fn known(catalog: &Catalog, current: &str, parts: &[String], search_path: &[String]) -> Known {
     let system = |schema: &str, name: &str| {
         crate::tables::system::exists(schema, name)
@@ -266,10 +272,11 @@ fn table(catalog: &Catalog, database: &str, name: &str) -> Known {
     Known::MayBeChild(database.name.clone(), name.to_owned())
 }
 
+/// Parses the stored SQL text of a view.
 pub(crate) fn parse_view(view: &View) -> Result<Query> {
     let mut parsed = syntax::message::parse(&view.query, &syntax::statement::ParserOptions::default())?;
     match parsed.pop().map(|parsed| parsed.statement) {
         Some(syntax::statement::Statement::Query(query)) if parsed.is_empty() => Ok(*query),
-        _ => model::fail!(InternalError, "the text of view {} is not a query", view.name),
+        _ => model::fail!(InternalError, "definition of view {} is not a query", view.name),
     }
 }

@@ -1,4 +1,4 @@
-//! The system tables of [`crate::catalogs`], as names and lowering need them.
+//! Gives name resolution and lowering access to the system tables of [`crate::catalogs`].
 
 use std::sync::Arc;
 
@@ -8,23 +8,24 @@ use model::{Catalog, DataPlane, Result, Suid, error};
 use super::PlanContext;
 use crate::catalogs::{self, CatalogContext, relations};
 
-/// Whether `schema` has a system table of this name.
+/// Returns whether `schema` has a system table called `name`.
 #[must_use]
 pub fn exists(schema: &str, name: &str) -> bool {
     relations::find(schema, name).is_some()
 }
 
-/// The system table.
+/// Returns the table provider for the system table `schema.name`.
 ///
 /// # Errors
 ///
-/// 42P01 if there is none.
+/// 42P01 if it does not exist.
 pub fn table(schema: &str, name: &str, catalogs: &Arc<CatalogContext>) -> Result<Arc<dyn TableProvider>> {
     catalogs::table(schema, name, catalogs)
         .ok_or_else(|| error!(UndefinedTable, "relation \"{schema}.{name}\" does not exist"))
 }
 
-/// What system tables and session functions see: the session's own, on the metadata that the names were found in.
+/// Builds the state that system tables and session functions read. It is the session's own, but with `catalog`, the
+/// version in which the names were resolved.
 #[must_use]
 pub fn context(plane: &Arc<dyn DataPlane>, catalog: &Arc<Catalog>, context: &PlanContext) -> Arc<CatalogContext> {
     let mut made = match &context.catalogs {
@@ -46,7 +47,8 @@ pub fn context(plane: &Arc<dyn DataPlane>, catalog: &Arc<Catalog>, context: &Pla
     Arc::new(made)
 }
 
-/// The oid of a relation in `pg_class`. Children are not listed there: their columns are their super table's.
+/// Returns the OID of a relation in `pg_class`. Child tables are not listed there, and their columns belong to their
+/// super table.
 #[must_use]
 pub fn table_oid(suid: Suid) -> u32 {
     catalogs::names::relation_oid(suid)

@@ -1,7 +1,7 @@
-//! Our tables as DataFusion sees them: [`RelationTable`], whose scans go to the vgroups that have the rows.
+//! Presents stored tables to DataFusion as a [`RelationTable`], whose scans read from the vgroups that store the rows.
 //!
-//! The schema of a time series is its columns, its tags, and a hidden `tbname`; of a plain table its columns and a
-//! hidden `_rowid`. A child table is its super table restricted to one name.
+//! The schema of a time series has its columns, its tags and a hidden `tbname`. That of a plain table has its columns
+//! and a hidden `_rowid`. A child table is treated as its super table, restricted to one table name.
 
 use std::fmt;
 use std::mem::Discriminant;
@@ -32,61 +32,63 @@ use crate::exec::partners;
 use crate::exec::scan::{Places, VgroupScanExec};
 use crate::settings::Pushdown;
 
-/// In the configuration of a query: scans say how many rows there may be, which decides what side a join holds in memory.
+/// A marker in a query's configuration that makes scans estimate their row counts. The estimates determine the side
+/// that a join holds in memory.
 pub(crate) struct Estimates;
 
-/// Tables that a narrow scan reads at most.
+/// The maximum number of tables that a scan may read and still count as narrow.
 const NARROW_TABLES_MAX: usize = 16;
 
-/// One relation, or one child of it, in one statement.
+/// The DataFusion table provider for one relation, or one of its child tables, within one statement.
 #[derive(Clone)]
 pub struct RelationTable {
     plane: Arc<dyn DataPlane>,
     relation: Arc<Relation>,
     precision: Precision,
-    /// One table only: a child, or the series of a normal or plain table.
+    /// The name of the only table to read: a child table, or the single series of a normal or plain table.
     only: Option<String>,
-    /// One row per table, from tags alone.
+    /// Whether the scan returns one row per table, built from its tags alone.
     tags_only: bool,
-    /// One row per table, its newest or oldest.
+    /// Set if the scan returns only the newest or oldest row of each table.
     end_rows: Option<EndRows>,
-    /// Distinguishes the scans of one plan.
+    /// The number that distinguishes this scan from the others in its plan.
     scan_number: usize,
-    /// The vgroups that have tables of it, with a function from a name to one of them.
+    /// The catalog, which lists the relation's vgroups and maps table names to them.
     catalog: Arc<Catalog>,
     database: Arc<Database>,
-    /// Microseconds since the epoch, for KEEP, where a scan is not told when its statement began.
+    /// The current time for retention (KEEP), in microseconds since the epoch. It is used if a scan does not know when
+    /// its statement started.
     now_us: i64,
     overlay: Overlay,
-    /// Whether vgroups decide conditions on numbers.
+    /// Whether the vgroups evaluate predicates on numeric columns exactly.
     decides: bool,
     layout: Arc<Layout>,
 }
 
-/// Where a [`RelationTable`] comes from.
+/// The arguments for creating a [`RelationTable`].
 pub struct TableOrigin<'a> {
-    /// The cluster.
+    /// The data plane to read from.
     pub plane: &'a Arc<dyn DataPlane>,
-    /// The metadata that the statement is planned on.
+    /// The catalog version against which the statement is planned.
     pub catalog: &'a Arc<Catalog>,
     /// The relation's database.
     pub database: &'a Arc<Database>,
-    /// The relation.
+    /// The relation to read.
     pub relation: &'a Arc<Relation>,
-    /// The name of the child, if it is one.
+    /// The name of the child table, if only one is read.
     pub child: Option<&'a str>,
-    /// What is known of columns.
+    /// The cache of relation layouts.
     pub layouts: &'a Layouts,
-    /// Microseconds since the epoch, for KEEP.
+    /// The current time for retention (KEEP), in microseconds since the epoch.
     pub now_us: i64,
-    /// What the transaction holds.
+    /// The transaction's uncommitted writes to the relation.
     pub overlay: Overlay,
-    /// Whether vgroups decide conditions on numbers.
+    /// Whether the vgroups evaluate predicates on numeric columns exactly.
     pub decides: bool,
 }
 
 impl RelationTable {
-    /// The table.
+    /// Creates the table provider for the relation or child table in `origin`.
     #[must_use]
     pub fn new(origin: TableOrigin<'_>) -> Self {
         let relation = origin.relation;
@@ -109,67 +111,73 @@ impl RelationTable {
         }
     }
 
-    /// The same table with one row per child instead of one per stored row: only tags and `tbname` may be asked for.
+    /// Makes the table return one row per child table instead of the stored rows. Only tags and `tbname` can then be
+    /// selected.
     #[must_use]
     pub fn with_tags_only(mut self) -> Self {
         self.tags_only = true;
         self
     }
 
-    /// Returns the same table with only one stored row of each child. Vgroups must decide all conditions of its scan.
+    /// Returns a copy that reads only the newest or oldest row of each child table. The vgroups must be able to
+    /// evaluate all predicates of its scan.
     pub(crate) fn with_end_rows(&self, end_rows: EndRows) -> Self {
         Self { end_rows: Some(end_rows), ..self.clone() }
     }
 
+    /// Returns whether the scan is restricted to the newest or oldest row of each table.
     pub(crate) fn reads_end_rows(&self) -> bool {
         self.end_rows.is_some()
     }
 
-    /// Whether it is a time series with all its rows.
+    /// Returns whether this is a time series whose scan returns all rows, rather than one row per table.
     pub(crate) fn reads_history(&self) -> bool {
         self.relation.is_time_series() && !self.tags_only && self.end_rows.is_none()
     }
 
+    /// Returns a copy with the given scan number, which identifies the scan within its plan.
     pub(crate) fn with_scan_number(&self, scan_number: usize) -> Self {
         Self { scan_number, ..self.clone() }
     }
 
+    /// Returns the number that identifies this scan within its plan.
     pub(crate) fn scan_number(&self) -> usize {
         self.scan_number
     }
 
+    /// Returns whether both providers read the same version of the same relation or child table.
     pub(crate) fn is_same_table(&self, other: &Self) -> bool {
         self.database.id == other.database.id && Arc::ptr_eq(&self.relation, &other.relation) && self.only == other.only
     }
 
-    /// Returns what a vgroup is asked for to get each column.
+    /// Returns the output to request from a vgroup for each column.
     pub(crate) fn outputs(&self) -> &[Output] {
         &self.layout.outputs
     }
 
-    /// The place of the time of its rows, if they have one.
+    /// Returns the position of the timestamp key column, if the table is a time series.
     pub(crate) fn key(&self) -> Option<usize> {
         self.relation.is_time_series().then_some(0)
     }
 
-    /// How many of its columns `*` means: the first ones.
+    /// Returns the number of leading columns that `*` expands to.
     pub(crate) fn starred(&self) -> usize {
         let child = self.relation.kind == RelationKind::Super && self.only.is_some();
         self.relation.columns.len() + if child { 0 } else { self.relation.tags.len() }
     }
 
-    /// Whether these filters leave so few tables that one thread reads them sooner than several.
+    /// Returns whether `filters` select so few tables that one thread reads them faster than several.
     #[must_use]
     pub fn is_narrow(&self, filters: &[Expr]) -> bool {
         self.chosen(filters, self.now_us).is_narrow()
     }
 
-    /// Whether these filters and the others are the same to a scan.
+    /// Returns whether `filters` and `others` make a scan read the same data.
     pub(crate) fn reads_alike(&self, filters: &[Expr], others: &[Expr]) -> bool {
         self.chosen(filters, self.now_us) == self.chosen(others, self.now_us)
     }
 
-    /// Whether a scan decides a condition by itself.
+    /// Returns whether the scan evaluates `filter` exactly, so that no filter operator is needed above it.
     pub(crate) fn is_decided(&self, filter: &Expr) -> bool {
         match self.classify(filter) {
             Pushed::Range(_) | Pushed::Names(_) | Pushed::Tags => true,
@@ -178,28 +186,28 @@ impl RelationTable {
         }
     }
 
-    /// What a condition is to a scan.
+    /// Determines how a scan of this table can use `filter`.
     pub(crate) fn classify(&self, filter: &Expr) -> Pushed {
         classify(filter, &self.relation, self.precision)
     }
 
-    /// The same, whatever its values.
+    /// Returns the variant of [`Self::classify`]'s result, without its values.
     pub(crate) fn kind(&self, filter: &Expr) -> Discriminant<Pushed> {
         std::mem::discriminant(&self.classify(filter))
     }
 
-    /// The name of the only table that it reads.
+    /// Returns the table name if the scan is restricted to a single table.
     pub(crate) fn only(&self) -> Option<&str> {
         self.only.as_deref()
     }
 
-    /// Whether it gives stored rows, and no more than those.
+    /// Returns whether the scan returns exactly the stored rows, rather than only tags or also uncommitted writes.
     pub(crate) fn is_of_rows(&self) -> bool {
         !self.tags_only && self.overlay.is_empty()
     }
 
-    /// Where a scan with these filters that begins at `now_us` reads, and when, and which rows; None if nowhere. And whether
-    /// it is a narrow one.
+    /// Returns the tables, time range and column predicates of a scan with `filters` that starts at `now_us`, and
+    /// whether that scan is narrow. Returns `None` if there is nothing to read.
     pub(crate) async fn places(
         &self,
         state: &dyn Session,
@@ -216,7 +224,8 @@ impl RelationTable {
         Ok((!targets.is_empty()).then_some((Places { targets, range, conditions }, narrow)))
     }
 
-    /// Vgroups and tables to read. `names` restricts them, `predicates` chooses among them by their tags.
+    /// Returns the vgroups to read, with the tables in each. The tables must be among `names`, if given, and their tags
+    /// must satisfy `predicates`.
     async fn targets(
         &self,
         state: &dyn Session,
@@ -242,7 +251,7 @@ impl RelationTable {
         Ok(targets)
     }
 
-    /// The tables of one vgroup whose tags satisfy `predicate`.
+    /// Returns the tables of one vgroup whose tags satisfy `predicate`.
     async fn choose(
         &self,
         state: &dyn Session,
@@ -266,7 +275,7 @@ impl RelationTable {
         Ok((vgroup, Series::Sids(sids.into())))
     }
 
-    /// How many rows the vgroups have for a scan, about. None if one of them does not say.
+    /// Estimates the number of rows that a scan returns. Returns `None` if a vgroup does not provide statistics.
     async fn estimate(&self, targets: &[(VgroupId, Series)], range: TimeRange) -> Option<usize> {
         let of = |(vgroup, series): &(VgroupId, Series)| {
             let (vgroup, relation) = (*vgroup, Arc::clone(&self.relation));
@@ -292,7 +301,7 @@ impl RelationTable {
         counts.into_iter().sum()
     }
 
-    /// The schema of tags with what this table says of their types: an operator of JSON must know JSON from text.
+    /// Adds this table's type metadata to a schema of tags, so that JSON operators can distinguish JSON from text.
     fn described(&self, tags: &SchemaRef) -> Schema {
         let of = |field: &FieldRef| {
             let own = self.layout.schema.field_with_name(field.name()).ok();
@@ -302,7 +311,8 @@ impl RelationTable {
         Schema::new(tags.fields().iter().map(of).collect::<Vec<_>>())
     }
 
-    /// A row needs at least one column on its way: of none asked for, the cheapest is taken and left out again.
+    /// Returns the positions and the schema of the projected columns. If there are none, the request still reads the
+    /// cheapest column and drops it, because a row needs at least one column in transit.
     fn requested(&self, projection: Option<&Vec<usize>>) -> (Vec<usize>, SchemaRef) {
         let Layout { schema, outputs } = self.layout.as_ref();
         let all = || (0..outputs.len()).collect();
@@ -391,7 +401,7 @@ impl RelationTable {
     }
 }
 
-/// What the filters of a scan come to.
+/// The restrictions that the filters of a scan impose, grouped by kind.
 #[derive(PartialEq)]
 struct Chosen {
     range: TimeRange,
@@ -408,7 +418,7 @@ impl Chosen {
 }
 
 impl RelationTable {
-    /// What KEEP hides nothing of, at a time in microseconds since the epoch.
+    /// Returns the time range that retention (KEEP) leaves visible at `now_us`, in microseconds since the epoch.
     fn kept(&self, now_us: i64) -> TimeRange {
         if !self.relation.is_time_series() {
             return TimeRange::ALL;

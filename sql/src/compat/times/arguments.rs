@@ -1,4 +1,4 @@
-//! Named arguments of date and time functions, such as `make_interval(days => 3)`, rewritten as positional ones.
+//! Rewrites named arguments of date and time functions, such as `make_interval(days => 3)`, into positional arguments.
 
 use model::{Result, error, fail};
 use sqlparser::ast::{Expr, FunctionArg, FunctionArgExpr, FunctionArguments};
@@ -18,11 +18,12 @@ fn parameter_names(function: &str) -> Option<&'static [&'static str]> {
     })
 }
 
-/// Puts the named arguments of a call in their positions, and fills the gaps with defaults.
+/// Moves the named arguments of a call to their positions, and fills the gaps with default values.
 ///
 /// # Errors
 ///
-/// 42883 for an unknown name or a missing argument, 42601 for a repeated one or a positional one after a named one.
+/// 42883 for an unknown name or a missing argument. 42601 for a repeated argument, or for a positional argument after a
+/// named one.
 pub(crate) fn order_named_arguments(expr: &mut Expr) -> Result<()> {
     let Expr::Function(function) = expr else { return Ok(()) };
     let FunctionArguments::List(list) = &mut function.args else { return Ok(()) };
@@ -62,7 +63,7 @@ pub(crate) fn order_named_arguments(expr: &mut Expr) -> Result<()> {
 fn fill_defaults(function: &str, slots: &mut [Option<Expr>]) {
     match (function, slots) {
         ("make_interval", slots) => slots.iter_mut().for_each(|slot| _ = slot.get_or_insert_with(|| number(0))),
-        // Without a zone, the type of the third argument tells an origin from an offset.
+        // Without a time zone, the type of the third argument distinguishes an origin from an offset.
         ("time_bucket", [_, _, third @ None, origin, None]) => *third = origin.take(),
         ("time_bucket", [_, _, third @ None, None, offset]) => {
             let is_untyped = |value: &Expr| literal(value).is_some() || is_placeholder(value);

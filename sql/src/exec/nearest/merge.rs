@@ -1,4 +1,7 @@
-//! The merge of two sorted sides. It holds a batch of the kept side, and the partners of one row. Start reading at [`Merge::step`].
+//! Merges the two sorted inputs of an ASOF or WINDOW join. It buffers one batch of the preserved side and the matches
+//! of one row.
+//!
+//! Start reading at [`Merge::step`].
 
 use std::cmp::Ordering;
 use std::collections::VecDeque;
@@ -18,14 +21,14 @@ use model::scan::cell_bytes;
 use super::{NearestExec, Reach, Side};
 use crate::exec::runs::{Run, runs};
 
-/// A place in the rows of one side.
+/// The read position in one input of the join.
 struct Cursor {
     side: Side,
-    /// None behind its end.
+    /// The input stream, or `None` after it has ended.
     input: Option<SendableRecordBatchStream>,
     batch: RecordBatch,
     times: Int64Array,
-    /// What is left of the batch.
+    /// The runs of the current batch that have not been consumed.
     runs: VecDeque<Run>,
 }
 
@@ -35,7 +38,7 @@ impl Cursor {
         Self { side: side.clone(), input: Some(input), batch, times: Int64Array::new_null(0), runs: VecDeque::new() }
     }
 
-    /// Goes to the next batch; false if there is none.
+    /// Advances to the next batch. Returns false at the end of the input.
     async fn read(&mut self) -> Result<bool> {
         while let Some(input) = &mut self.input {
             match input.try_next().await? {
@@ -53,7 +56,7 @@ impl Cursor {
     }
 }
 
-/// A row of the other side; its batch is counted from 1.
+/// A matching row of the other side. Batch numbers start at 1.
 #[derive(Clone, Copy)]
 struct Partner {
     time: i64,
@@ -61,27 +64,29 @@ struct Partner {
     row: usize,
 }
 
-/// What the merge cannot go on without.
+/// The reason why the merge has paused: it needs a batch from one of the sides, or its output batch is full.
 enum Need {
     Kept,
     Other,
     Room,
 }
 
-/// One thread of the operator at work.
+/// The execution state of one output partition of the join.
 pub(super) struct Merge {
     kept: Cursor,
     other: Cursor,
     reach: Reach,
-    /// The key of the last kept row, its partners by time, and how many of these the current row has been given.
+    /// The key of the last preserved row, its matches in time order, and the number of matches already output for the
+    /// current row.
     key: Box<[u8]>,
     partners: VecDeque<Partner>,
     given: usize,
-    /// The batches that partners are in, and how many came before these.
+    /// The batches that contain the current matches, and the number of earlier batches that were released.
     held: VecDeque<RecordBatch>,
     dropped: usize,
     reserved: MemoryReservation,
-    /// The next output: rows of the kept batch, and places in `held`, counted from 1; 0 for no partner.
+    /// The next output batch: rows of the preserved batch, and the locations of their matches in `held`. Batch numbers
+    /// start at 1, and 0 means no match.
     rows: Vec<u32>,
     places: Vec<(usize, usize)>,
     rows_max: usize,
@@ -89,6 +94,7 @@ pub(super) struct Merge {
 }
 
 impl Merge {
+    /// Starts executing partition `at` of both inputs of `join`.
     pub(super) fn new(join: &NearestExec, at: usize, context: &Arc<TaskContext>) -> Result<Self> {
         Ok(Self {
             kept: Cursor::new(&join.sides[0], join.rows(&join.sides[0], at, context)?),
@@ -107,6 +113,7 @@ impl Merge {
         })
     }
 
+    /// Returns the next batch of joined rows, or `None` after the last one.
     pub(super) async fn next(&mut self) -> Result<Option<RecordBatch>> {
         loop {
             match self.step() {
@@ -121,7 +128,8 @@ impl Merge {
                     }
                 }
                 _ => {
-                    // Wide windows make many batches without reading any, and a query is stopped only where it waits.
+                    // Wide windows produce many batches without reading any. Yield here, because a query can be
+                    // cancelled only while it waits.
                     tokio::task::coop::consume_budget().await;
                     return self.output().map(Some);
                 }
@@ -129,7 +137,7 @@ impl Merge {
         }
     }
 
-    /// Pairs rows for as long as it can.
+    /// Matches rows until more input is needed or the output batch is full.
     fn step(&mut self) -> Need {
         while let Some(run) = self.kept.runs.front() {
             if run.key != self.key {
@@ -146,7 +154,7 @@ impl Merge {
         Need::Kept
     }
 
-    /// Pairs kept rows of one key; `rows` is what is left of them.
+    /// Matches the preserved rows of one key. `rows` is advanced past the rows that are finished.
     fn pair(&mut self, rows: &mut Range<usize>, null: bool) -> Result<(), Need> {
         let mut found = !null && self.seek()?;
         while rows.start < rows.end {
@@ -156,7 +164,7 @@ impl Merge {
             if self.kept.times.is_valid(rows.start) {
                 self.slide(self.kept.times.value(rows.start), &mut found)?;
             } else {
-                // Such rows are the last ones of their key.
+                // Rows with a NULL time sort last within their key.
                 self.partners.clear();
             }
             if self.partners.is_empty() {
@@ -171,7 +179,7 @@ impl Merge {
         Ok(())
     }
 
-    /// Passes over lesser keys of the other side. Whether its next row has the current one.
+    /// Skips smaller keys on the other side. Returns whether its next row has the current key.
     fn seek(&mut self) -> Result<bool, Need> {
         while let Some(run) = self.other.runs.front() {
             match run.key.cmp(&self.key) {
@@ -182,7 +190,7 @@ impl Merge {
         if self.other.input.is_some() { Err(Need::Other) } else { Ok(false) }
     }
 
-    /// Makes `partners` those of a row at `time`. `found` is what [`Self::seek`] says.
+    /// Updates `partners` to the matches of a row at `time`. `found` is the latest result of [`Self::seek`].
     fn slide(&mut self, time: i64, found: &mut bool) -> Result<(), Need> {
         let (first, last, Reach { limit, newest, .. }) = (self.reach.first(time), self.reach.last(time), self.reach);
         while self.partners.pop_front_if(|partner| partner.time < first).is_some() {}
@@ -207,7 +215,7 @@ impl Merge {
         Ok(())
     }
 
-    /// Keeps the new batch of the other side, and lets those go that have no partner in them.
+    /// Retains the new batch of the other side, and releases the batches that no longer contain a match.
     fn hold(&mut self) -> Result<()> {
         let bytes = |batch: &RecordBatch| cell_bytes(batch) + batch.num_rows() * size_of::<Partner>();
         let unused = self.partners.front().map_or(self.held.len(), |oldest| oldest.batch - self.dropped - 1);

@@ -1,5 +1,9 @@
-//! A natural merge sort by keys and time. Rows of a table come in order, so it compares stretches of rows where DataFusion's sort
-//! compares each row. Start reading at [`Sorter::sort`].
+//! A natural merge sort by keys and time, for the inputs of ASOF and WINDOW joins.
+//!
+//! The rows of a table arrive in time order, so this sort compares whole ascending ranges, where DataFusion's sort
+//! would compare single rows.
+//!
+//! Start reading at [`Sorter::sort`].
 
 use std::cmp::{Ordering, Reverse};
 use std::collections::{BinaryHeap, HashMap, VecDeque};
@@ -20,10 +24,10 @@ use model::scan::cell_bytes;
 use super::Side;
 use crate::exec::runs::runs;
 
-/// Bytes of a batch in a temporary file, about: a merge holds one of each file.
+/// The approximate size in bytes of a batch in a spill file. A merge holds one batch of each file in memory.
 const BATCH_BYTES: usize = 128 << 10;
 
-/// The rows of one partition of a side, sorted.
+/// Sorts one partition of a join input by keys and time.
 pub(super) fn sorted(
     rows: SendableRecordBatchStream,
     side: &Side,
@@ -49,26 +53,27 @@ pub(super) fn sorted(
     Box::pin(RecordBatchStreamAdapter::new(schema, batches.try_flatten_stream()))
 }
 
+/// A batch together with its evaluated time column.
 struct Timed {
     batch: RecordBatch,
     times: Int64Array,
 }
 
 impl Timed {
-    /// NULL is the latest.
+    /// Returns the sort key for the time of a row. NULL sorts last.
     fn time(&self, row: usize) -> (bool, i64) {
         if self.times.is_null(row) { (true, 0) } else { (false, self.times.value(row)) }
     }
 }
 
-/// Rows of one key whose times ascend.
+/// A range of rows in one batch that have the same key and ascending times.
 struct Stretch {
     key: Box<[u8]>,
-    /// That of the first one.
+    /// The time of the first row.
     time: (bool, i64),
     of: Arc<Timed>,
     rows: Range<usize>,
-    /// The reader whose batch ends with them.
+    /// The reader whose current batch ends with this range, if any.
     ends: Option<usize>,
 }
 
@@ -92,12 +97,13 @@ impl PartialEq for Stretch {
 
 impl Eq for Stretch {}
 
+/// An external merge sort, which spills to temporary files when it runs out of memory.
 struct Sorter {
     side: Side,
-    /// What is being merged: stretches in memory, and the files that more come from.
+    /// The current merge: the sorted ranges in memory, and the readers of the spill files that supply more.
     heap: BinaryHeap<Reverse<Stretch>>,
     readers: Vec<SendableRecordBatchStream>,
-    /// Sorted files that wait, and how many are merged at once.
+    /// The spill files that wait to be merged, and the maximum number that are merged at once.
     files: VecDeque<Arc<dyn SpillFile>>,
     files_max: usize,
     spills: SpillManager,
@@ -106,7 +112,7 @@ struct Sorter {
 }
 
 impl Sorter {
-    /// Reads all rows, and merges files until one more merge gives them in order.
+    /// Reads all rows, and merges spill files until one final merge yields the rows in order.
     async fn sort(mut self, mut rows: SendableRecordBatchStream) -> Result<Self> {
         while let Some(batch) = rows.try_next().await? {
             let Some(width) = cell_bytes(&batch).checked_div(batch.num_rows()) else { continue };
@@ -118,7 +124,7 @@ impl Sorter {
         }
         while !self.files.is_empty() {
             self.spill().await?;
-            // No more is written again than leaves one full merge.
+            // Rewrite only as many files as necessary to leave one full merge.
             let beyond = self.files.len().saturating_sub(self.files_max);
             let count = if beyond == 0 { self.files.len() } else { self.files_max.min(beyond + 1) };
             let readers = self.files.drain(..count).map(|file| self.spills.read_spill_as_stream_unbuffered(file, None));
@@ -131,7 +137,7 @@ impl Sorter {
         Ok(self)
     }
 
-    /// Takes a batch into the merge; the bytes that this holds.
+    /// Adds a batch to the merge. Returns the number of bytes that it occupies.
     fn push(&mut self, batch: RecordBatch, reader: Option<usize>) -> Result<usize> {
         let mut bytes = cell_bytes(&batch);
         let of = Arc::new(Timed { times: self.side.times(&batch)?, batch });
@@ -161,7 +167,7 @@ impl Sorter {
         Ok(())
     }
 
-    /// Ends the merge in a file.
+    /// Writes the remaining rows of the current merge to a spill file.
     async fn spill(&mut self) -> Result<()> {
         let mut file = self.spills.create_in_progress_file("the sort of a join")?;
         while let Some(batch) = self.next().await? {
@@ -172,7 +178,7 @@ impl Sorter {
         Ok(())
     }
 
-    /// The next rows of the merge.
+    /// Returns the next batch of merged rows.
     async fn next(&mut self) -> Result<Option<RecordBatch>> {
         tokio::task::coop::consume_budget().await;
         let (mut used, mut numbers, mut places) = (Vec::new(), HashMap::new(), Vec::with_capacity(self.rows_max));

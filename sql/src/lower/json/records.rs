@@ -1,4 +1,4 @@
-//! `json_populate_record(NULL::table, …)` in FROM, which has the columns of that table.
+//! Lowers `json_populate_record(NULL::table, …)` in FROM, which returns the columns of that table.
 
 use model::schema::Column;
 use model::{Result, fail};
@@ -11,7 +11,8 @@ use crate::tables::names::Resolved;
 use syntax::build::{self, parts_of};
 
 impl Lowering<'_> {
-    /// Gives such a call its column definition list, and has it rewritten. Other members of FROM stay as they are.
+    /// Adds the table's columns to such a call as its column definition list, and then applies the compatibility
+    /// rewrites. Other FROM items are left unchanged.
     pub(in crate::lower) fn populate_record(&self, factor: &mut TableFactor, env: &Env) -> Result<()> {
         let Some(table) = compat::populated_table(factor).map(parts_of) else { return Ok(()) };
         let columns: Vec<&Column> = match self.names.get(&env.database, &table) {

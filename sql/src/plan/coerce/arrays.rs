@@ -1,4 +1,4 @@
-//! Arrays: their subscripts, their casts, and the type that the elements of several have in common.
+//! Type coercion for arrays: subscripts, array literals, and the common element type of several arrays.
 
 use datafusion::arrow::datatypes::DataType;
 use datafusion::common::utils::{base_type, list_ndims};
@@ -18,7 +18,7 @@ use syntax::pgtype::PgType;
 use syntax::pgvalue::numeric::Shape;
 
 impl Rewriter<'_> {
-    /// Checks `value[i]` or `value[i:j]`, and makes the subscripts of an array integers that count from 1.
+    /// Type-checks `value[i]` or `value[i:j]`, and converts array subscripts to one-based integers.
     pub(super) fn subscript(&self, mut of: ScalarFunction) -> Result<Expr> {
         let Some(container) = of.args.first().and_then(|value| self.typed(value)) else {
             return Ok(Expr::ScalarFunction(of));
@@ -60,7 +60,8 @@ impl Rewriter<'_> {
         Ok(Expr::ScalarFunction(of))
     }
 
-    /// Gives numbers and arrays of numbers one element type. DataFusion's choice would add zeros to numerics.
+    /// Converts numbers and arrays of numbers to a common element type. DataFusion's choice would add trailing zeros to
+    /// numerics.
     pub(super) fn unify_elements(&self, args: Vec<Expr>) -> Result<Vec<Expr>> {
         let args: Vec<Expr> = args.into_iter().map(narrow).collect();
         let Some(types) = args.iter().map(|arg| self.typed(arg)).collect::<Option<Vec<_>>>() else { return Ok(args) };
@@ -73,14 +74,15 @@ impl Rewriter<'_> {
         args.into_iter().zip(types).map(convert).collect()
     }
 
-    /// Makes an array of a number that `||` joins to one, if either has numerics: DataFusion mixes those in two arrays only.
+    /// Wraps a number in an array when `||` appends it to an array and either side is a numeric. DataFusion can combine
+    /// numerics only in two arrays.
     pub(super) fn number_as_array(&self, operand: Expr, array: &Expr) -> Expr {
         let types = self.type_of(&operand).filter(DataType::is_numeric).zip(self.type_of(array));
         let has_numerics = types.is_some_and(|(number, array)| number.is_decimal() || base_type(&array).is_decimal());
         if has_numerics { make_array(vec![operand]) } else { operand }
     }
 
-    /// Reads a literal in braces as an array of the type that stands beside it.
+    /// Parses a literal in braces as an array of the same type as the other operand, `beside`.
     pub(super) fn read_array_literal(&self, operand: Expr, beside: &Expr) -> Result<Expr> {
         let has_braces = operand.as_literal().and_then(|of| of.try_as_str()?).is_some_and(|of| of.starts_with('{'));
         match self.typed(beside) {
@@ -90,12 +92,13 @@ impl Rewriter<'_> {
     }
 }
 
-/// Returns an `int2vector` or `oidvector` as an array like others.
+/// Converts an `int2vector` or `oidvector` to an ordinary array.
 pub(super) fn vector_as_array(vector: Expr) -> Expr {
     call(members(), vec![vector])
 }
 
-/// Reads an array of numerics as a type that holds all of their digits; None if the text is no such array, or has no number.
+/// Parses an array of numerics, with an element type that holds all their digits. Returns `None` if the text is not
+/// such an array or contains no number.
 pub(super) fn read_numerics(text: &str) -> Option<ScalarValue> {
     let ArrayLiteral { dimensions, elements } = ArrayLiteral::parse(text).ok()?;
     let numbers = elements.iter().map(|element| element.as_deref().map_or(Some(ScalarValue::Null), numeric::literal));

@@ -1,4 +1,4 @@
-//! Casts: of literals, which are read at once, and of values.
+//! Type coercion for explicit and implicit casts. Casts of literals are evaluated immediately.
 
 use std::sync::Arc;
 
@@ -22,18 +22,18 @@ use syntax::pgvalue::decode;
 use syntax::pgvalue::numeric::Shape;
 
 impl Rewriter<'_> {
-    /// A cast that was written.
+    /// Rewrites an explicit cast so that it behaves as in PostgreSQL.
     pub(super) fn cast(&self, cast: Cast) -> Result<Expr> {
         let to = Typed::of(&cast.field);
         let Some(from) = self.typed(&cast.expr) else { return Ok(Expr::Cast(cast)) };
         if from.is_unknown() && !matches!(*cast.expr, Expr::Placeholder(_)) && !is_named(to.pg) {
             if let (Expr::Literal(value, _), true) = (cast.expr.as_ref(), to.arrow.is_string()) {
-                // Text stays a cast, so that it is not unknown any more.
+                // Keep a cast to text, so that the literal's type is no longer unknown.
                 let _ = value;
                 return Ok(Expr::Cast(cast));
             }
             let value = self.converted(*cast.expr, &from, &to)?;
-            // An array of numerics is read with the scales that it was written with.
+            // The elements of a numeric array keep the scale with which they were written.
             return Ok(match self.typed(&value).filter(|_| to.pg.element == PgType::NUMERIC.oid) {
                 Some(read) => cast_array(Cast { expr: Box::new(value), field: cast.field }, &read, &to),
                 None => value,
@@ -50,7 +50,7 @@ impl Rewriter<'_> {
             return Err(to_datafusion(error));
         }
         if matches!(*cast.expr, Expr::Placeholder(_)) && from.pg == to.pg && from.arrow == to.arrow {
-            // Drivers write the type of each parameter beside it; without the cast a condition is one that a scan decides.
+            // Drivers add a cast to each parameter. Removing it lets a scan evaluate the predicate.
             return Ok(*cast.expr);
         }
         if to.arrow == PgType::NUMERIC.arrow() && from.arrow.is_decimal() {
@@ -84,18 +84,21 @@ impl Rewriter<'_> {
         Ok(self.of_time(Cast { expr: cast.expr, field: cast.field }))
     }
 
-    /// A cast of a computed text to numeric. `pg_numeric` would change its type when the optimiser makes a literal of the text.
+    /// Rewrites a cast of a constant text expression to numeric, so that it has a fixed type. `pg_numeric` would change
+    /// its type when the optimizer folds the text into a literal.
     pub(super) fn constant_numeric(&self, call: &ScalarFunction) -> Option<Expr> {
         let ("pg_numeric", [text]) = (call.name(), call.args.as_slice()) else { return None };
         let is_computed = text.as_literal().is_none() && !text.any_column_refs() && self.type_of(text)?.is_string();
         is_computed.then(|| conversion(text.clone(), PgType::NUMERIC, Shape::FREE.arrow()))
     }
 
+    /// Converts a number of ticks in the database's precision to a timestamp.
     pub(super) fn of_ticks(&self, ticks: Expr) -> Expr {
         cast_to(cast_to(ticks, DataType::Int64), model::DataType::Timestamp.arrow(self.context.precision()))
     }
 
-    /// In TDengine a length of time is a number of ticks, so `now - ts > 1h` compares numbers.
+    /// Converts an interval literal to ticks if the other operand, `beside`, is an integer. In TDengine a duration is a
+    /// number of ticks, so `now - ts > 1h` compares numbers.
     pub(super) fn length_in_ticks(&self, beside: &Typed, length: &Expr) -> Option<Expr> {
         let ScalarValue::IntervalMonthDayNano(Some(length)) = length.as_literal()? else { return None };
         let nanos = i64::from(length.days).checked_mul(86_400_000_000_000)?.checked_add(length.nanoseconds)?;
@@ -105,7 +108,8 @@ impl Rewriter<'_> {
         fits.then(|| Expr::Literal((nanos / tick).into(), None))
     }
 
-    /// TDengine's functions of times take ticks too, and its casts give them.
+    /// Adapts a call to TDengine's use of ticks: its time functions accept integer ticks, and its casts of timestamps
+    /// return them.
     pub(super) fn ticks_as_times(&self, mut call: ScalarFunction) -> ScalarFunction {
         if call.name() == "to_timestamp"
             && call.args.len() == 2
@@ -114,7 +118,7 @@ impl Rewriter<'_> {
         {
             call.func = Arc::new(to_nanosecond_timestamp());
         }
-        // Only a column has a precision of its own.
+        // Only a column has its own precision. Other timestamps use that of the database.
         if matches!(call.name(), "__wrapped" | "__double")
             && let Some(time) = call.args.first_mut().filter(|time| !matches!(time, Expr::Column(_)))
             && let Some(DataType::Timestamp(TimeUnit::Microsecond, zone)) = self.type_of(time)
@@ -135,12 +139,13 @@ impl Rewriter<'_> {
         call
     }
 
-    /// Casts between instants and wall clocks go through the session's zone.
+    /// Rewrites a cast between date and time types. Conversions between types with and without a time zone use the
+    /// session's zone.
     fn of_time(&self, cast: Cast) -> Expr {
         let to = cast.field.data_type().clone();
         let from = self.type_of(&cast.expr);
         if matches!(to, DataType::Timestamp(..)) && from.as_ref().is_some_and(DataType::is_integer) {
-            // A number is ticks of the database, as where it is inserted.
+            // A number counts ticks in the database's precision, as it does in INSERT.
             let instant = self.of_ticks(*cast.expr);
             return self.of_time(Cast { expr: Box::new(instant), field: cast.field });
         }
@@ -157,7 +162,7 @@ impl Rewriter<'_> {
         if local && let Some(DataType::Timestamp(_, Some(zone))) = &from {
             let own = self.context.timezone.arrow_name();
             if matches!(to, DataType::Timestamp(..)) || may_be_infinite(&cast.expr) || zone.as_ref() != own {
-                // A cast would only take the zone away, and leave the wall clock of UTC.
+                // A plain cast would only drop the zone, and leave the time in UTC.
                 return time_as(self.through_zone(*cast.expr), to);
             }
         }
@@ -168,7 +173,7 @@ impl Rewriter<'_> {
         Expr::Cast(cast)
     }
 
-    /// `expr`, of a type that converts without being asked, as `to`.
+    /// Converts `expr` from type `from` to type `to`. The conversion must be an implicit one.
     pub(super) fn converted(&self, expr: Expr, from: &Typed, to: &Typed) -> Result<Expr> {
         if let Expr::Alias(alias) = expr {
             return self.converted(*alias.expr, from, to);
@@ -210,7 +215,7 @@ impl Rewriter<'_> {
         Ok(self.of_time(cast))
     }
 
-    /// A literal or parameter of unknown type, as `to`.
+    /// Gives a literal or parameter of unknown type the type `to`. A literal is parsed immediately.
     fn read(&self, expr: Expr, to: &Typed) -> Result<Expr> {
         match expr {
             Expr::Placeholder(Placeholder { id, field: None }) => {
@@ -236,7 +241,8 @@ impl Rewriter<'_> {
                 if to.pg == PgType::NUMERIC
                     && let Some(number) = literal(text)
                 {
-                    // It keeps the scale that it was written with; whoever needs one type converts it once more.
+                    // The literal keeps the scale with which it was written. A caller that needs one exact type
+                    // converts it again.
                     return Ok(Expr::Literal(number, metadata));
                 }
                 if to.pg.element == PgType::NUMERIC.oid
@@ -245,7 +251,8 @@ impl Rewriter<'_> {
                     return Ok(Expr::Literal(array, metadata));
                 }
                 let read = decode(to.pg, false, text.as_bytes(), &self.context.reading()).map_err(to_datafusion)?;
-                // Clients see a wider type than UNSIGNED and TINYINT columns have: a number between the two is one.
+                // Clients see UNSIGNED and TINYINT columns as wider types, so a number that fits only the wider type is
+                // still valid.
                 let is_deeper = list_ndims(&read.data_type()) > list_ndims(&to.arrow);
                 let arrow = if is_deeper {
                     with_element_type(&read.data_type(), &base_type(&to.arrow))
@@ -264,7 +271,7 @@ impl Rewriter<'_> {
     }
 }
 
-/// Casts the elements of an array, which keeps its dimensions.
+/// Casts the elements of an array and preserves its dimensions.
 fn cast_array(cast: Cast, from: &Typed, to: &Typed) -> Expr {
     let (given, wanted) = (base_type(&from.arrow), base_type(&to.arrow));
     if list_ndims(&from.arrow) < list_ndims(&to.arrow) || from.arrow == to.arrow {
@@ -285,7 +292,7 @@ fn cast_array(cast: Cast, from: &Typed, to: &Typed) -> Expr {
     }
 }
 
-/// Whether an array is NULL or empty for certain. It then fits any number of dimensions.
+/// Returns whether an array is certain to be NULL or empty. Such an array is compatible with any number of dimensions.
 fn is_empty_array(array: &Expr) -> bool {
     match array {
         Expr::Literal(ScalarValue::List(list), _) => list.values().is_empty(),
@@ -297,7 +304,8 @@ fn is_empty_array(array: &Expr) -> bool {
     }
 }
 
-/// Whether a date or timestamp is `infinity` perhaps, which no column holds and no cast of Arrow's knows.
+/// Returns whether a date or timestamp may be `infinity`. Columns never hold that value, and Arrow's casts do not
+/// support it.
 fn may_be_infinite(expr: &Expr) -> bool {
     match expr {
         Expr::Column(_) | Expr::OuterReferenceColumn(..) | Expr::Placeholder(_) => false,
@@ -312,12 +320,12 @@ fn may_be_infinite(expr: &Expr) -> bool {
     }
 }
 
-/// A date or timestamp as another type of time.
+/// Casts a date or timestamp to another date or time type, preserving `infinity`.
 fn time_as(expr: Expr, to: DataType) -> Expr {
     if may_be_infinite(&expr) { conversion(expr, PgType::of_arrow(&to), to) } else { cast_to(expr, to) }
 }
 
-/// Types whose text is a name that is looked up.
+/// Returns whether `pg` is an OID alias type, whose text form is an object name that must be looked up.
 fn is_named(pg: PgType) -> bool {
     matches!(pg, PgType::REGCLASS | PgType::REGTYPE | PgType::REGPROC | PgType::REGNAMESPACE)
 }

@@ -1,7 +1,9 @@
-//! Operands that TDengine mixes and PostgreSQL does not: numbers, text, truth values and times.
+//! Coerces operands that TDengine can combine but PostgreSQL cannot: numbers, text, booleans and timestamps.
 //!
-//! Operands are converted here to types that PostgreSQL's rules accept, and those rules then apply. Start reading at
-//! [`Rewriter::convert_operands`]; [`branches`] does the same for CASE, GREATEST and IN.
+//! The operands are converted to types that PostgreSQL's rules accept, and those rules are then applied. [`branches`]
+//! does the same for CASE, GREATEST and IN.
+//!
+//! Start reading at [`Rewriter::convert_operands`].
 
 mod branches;
 
@@ -17,14 +19,14 @@ use crate::functions::window::{from_ticks, to_ticks};
 use crate::plan::types::{Typed, category};
 use syntax::pgtype::PgType;
 
-/// The kinds of value between which TDengine converts implicitly.
+/// The groups of types between which TDengine converts implicitly.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Family {
     Boolean,
     Number,
     Time,
     Text,
-    /// A quoted literal, whose type PostgreSQL takes from its neighbor.
+    /// A quoted literal, whose type PostgreSQL infers from the other operand.
     Literal,
     Other,
 }
@@ -42,7 +44,8 @@ impl Rewriter<'_> {
         }
     }
 
-    /// Converts a truth value to 0 or 1, a time to its ticks, and text to the number at its start.
+    /// Converts a value to a number: a boolean to 0 or 1, a timestamp to its ticks, and text to the number that it
+    /// starts with.
     pub(super) fn to_number(&self, expr: Expr) -> Expr {
         match self.family(&expr) {
             Family::Boolean => cast_to(expr, DataType::Int32),
@@ -55,7 +58,7 @@ impl Rewriter<'_> {
         }
     }
 
-    /// The same for a comparison: text is read with the digits of the other side.
+    /// Converts a value to a number for a comparison with type `other`. Text is parsed with the precision of that type.
     fn to_comparable(&self, expr: Expr, other: &DataType) -> Expr {
         match (self.family(&expr), other) {
             (Family::Text | Family::Literal, DataType::Int64 | DataType::UInt64) => as_decimal().call(vec![expr]),
@@ -64,7 +67,8 @@ impl Rewriter<'_> {
         }
     }
 
-    /// Returns the type whose ticks a time counts in. Only a column has a precision of its own.
+    /// Returns the timestamp type in whose ticks `time` is counted. Only a column has its own precision; constants use
+    /// that of the database.
     fn time_type(&self, time: &Expr) -> DataType {
         match self.type_of(time).unwrap_or(DataType::Null) {
             DataType::Timestamp(_, zone) if !time.any_column_refs() => {
@@ -74,11 +78,11 @@ impl Rewriter<'_> {
         }
     }
 
-    /// Adds a number of ticks to a time, or subtracts it. Returns None for other operations.
+    /// Adds a number of ticks to a timestamp, or subtracts it. Returns `None` for other operations.
     pub(super) fn shift_time(&self, left: &Expr, op: Operator, right: &Expr) -> Result<Option<Expr>> {
         use Family::{Boolean, Number, Time};
         let (time, ticks) = match (self.family(left), op, self.family(right)) {
-            // The general rules add a literal to a column in a form that scans understand.
+            // The general rules add a literal to a column in a form that scans can evaluate.
             _ if left.any_column_refs() && whole_number(right).is_some() => return Ok(None),
             (Time, Operator::Plus | Operator::Minus, Number | Boolean) => (left, right),
             (Number | Boolean, Operator::Plus, Time) => (right, left),
@@ -88,7 +92,7 @@ impl Rewriter<'_> {
         Ok(Some(from_ticks(self.operate(self.to_number(time.clone()), op, ticks)?, &self.time_type(time))))
     }
 
-    /// Converts the operands of a comparison or of arithmetic as TDengine does.
+    /// Converts the operands of a comparison or an arithmetic operator as TDengine does.
     pub(super) fn convert_operands(&self, left: Expr, op: Operator, right: Expr) -> Result<(Expr, Expr)> {
         use Family::{Boolean, Literal, Number, Other, Text, Time};
         let (Some(one), Some(other)) = (self.typed(&left), self.typed(&right)) else { return Ok((left, right)) };
@@ -122,7 +126,8 @@ impl Rewriter<'_> {
         })
     }
 
-    /// Before `+ 5s`, a literal number and text that is no duration are a time. Beside another integer the duration is its ticks.
+    /// Converts the operands of an expression such as `x + 5s`. If `x` is an integer literal, or text that is not a
+    /// duration, it becomes a timestamp. If it is any other integer, the duration becomes ticks.
     fn convert_before_duration(
         &self,
         (left, of): (Expr, Typed),
@@ -135,7 +140,8 @@ impl Rewriter<'_> {
         Ok((left, self.length_in_ticks(&of, &right).unwrap_or(right)))
     }
 
-    /// Rounds a literal or a parameter beside a FLOAT as it was rounded when it was written to the column.
+    /// Rounds a literal or parameter that is compared with a FLOAT, just as it would be rounded when stored in the
+    /// column.
     fn round_to_float(&self, expr: Expr, beside: &Typed) -> Expr {
         match &expr {
             _ if beside.arrow != DataType::Float32 => expr,
@@ -149,8 +155,10 @@ impl Rewriter<'_> {
         }
     }
 
-    /// TDengine's arithmetic does not overflow. A wider operand changes the result type, which programs rely on. So without TDengine's
-    /// results, it is widened only beside a literal that takes up half of the type's range.
+    /// Widens an integer operand, because TDengine's arithmetic does not overflow.
+    ///
+    /// Widening changes the result type, which programs rely on. Unless `results = 'tdengine'` is set, it is therefore
+    /// done only if a literal operand takes up half of the type's range.
     fn widen_integers(&self, left: Expr, right: Expr) -> (Expr, Expr) {
         let bytes = |expr| self.typed(expr).filter(|of| of.arrow.is_signed_integer())?.arrow.primitive_width();
         let Some(bytes) = bytes(&left).zip(bytes(&right)).map(|(left, right)| left.max(right)) else {
@@ -166,7 +174,8 @@ impl Rewriter<'_> {
         (cast_to(left, wider), right)
     }
 
-    /// Returns a value as a condition, which holds unless it is zero. None where PostgreSQL's rules apply.
+    /// Converts a value to a condition that is true unless the value is zero. Returns `None` where PostgreSQL's rules
+    /// apply.
     pub(super) fn to_condition(&self, expr: &Expr) -> Option<Result<Expr>> {
         let is_boolean =
             || self.converted(expr.clone(), &Typed::unknown(), &Typed::of_arrow(DataType::Boolean)).is_ok();

@@ -1,4 +1,5 @@
-//! What operators give, without their names: DataFusion's `to_field` writes the whole expression out at each of its levels.
+//! Computes the types of expressions without computing their names. DataFusion's `to_field` formats the whole
+//! expression at every level, which is slow.
 
 use std::sync::Arc;
 
@@ -12,7 +13,7 @@ use datafusion::logical_expr::{BinaryExpr, Expr, ExprSchemable, ReturnFieldArgs}
 use super::operators::operator_of;
 use crate::functions::chain;
 
-/// The field of an expression. Its name may be another than DataFusion's.
+/// Returns the Arrow field of an expression. Its name may differ from the one that DataFusion would give it.
 pub(super) fn field_of(expr: &Expr, schema: &DFSchema) -> Result<FieldRef> {
     match expr {
         Expr::BinaryExpr(binary) => Ok(Arc::new(Field::new("", type_of_binary(binary, schema)?, true))),
@@ -28,7 +29,7 @@ pub(super) fn field_of(expr: &Expr, schema: &DFSchema) -> Result<FieldRef> {
     }
 }
 
-/// The type of an expression.
+/// Returns the Arrow type of an expression.
 pub(super) fn type_of(expr: &Expr, schema: &DFSchema) -> Result<DataType> {
     match expr {
         Expr::BinaryExpr(binary) => type_of_binary(binary, schema),

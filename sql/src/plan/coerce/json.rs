@@ -1,4 +1,4 @@
-//! Operators and casts of JSON, once [`super::labels`] has said which values are JSON.
+//! Type coercion for JSON operators and casts. It runs after [`super::labels`] has determined which values are JSON.
 
 use std::sync::Arc;
 
@@ -20,13 +20,13 @@ use syntax::pgtype::PgType;
 use syntax::pgvalue::json::Json;
 use syntax::pgvalue::numeric::Shape;
 
-/// Returns what compares as a value with this label should.
+/// Returns an ordering key for `value` that compares as values of the type `label` do.
 pub(super) fn key_of(value: Expr, label: &Label) -> Expr {
     call(ordering_key(), vec![labelled(value, label.clone())])
 }
 
 impl Rewriter<'_> {
-    /// Returns the label of a value that is jsonb or has some inside.
+    /// Returns the type label of a value that is `jsonb` or contains `jsonb`.
     pub(super) fn jsonb_label(&self, expr: &Expr) -> Option<Label> {
         let label = match expr {
             Expr::Alias(alias) => return self.jsonb_label(&alias.expr),
@@ -36,7 +36,8 @@ impl Rewriter<'_> {
         label.filter(Label::contains_jsonb)
     }
 
-    /// Makes a comparison of jsonb one of ordering keys. Other expressions stay as they are.
+    /// Rewrites a comparison of `jsonb` values into a comparison of their ordering keys. Other expressions are left
+    /// unchanged.
     pub(super) fn compare_jsonb(&self, mut expr: Expr) -> Result<Expr> {
         match &mut expr {
             Expr::BinaryExpr(binary) if is_comparison(binary.op) => return self.compare_operands(expr),
@@ -70,7 +71,8 @@ impl Rewriter<'_> {
         Ok(expr)
     }
 
-    /// Beside what PostgreSQL would not take for jsonb, `j->'key'` keeps the meaning that [`crate::lower`] has given it.
+    /// Replaces the `jsonb` operands of a comparison with ordering keys. If PostgreSQL would not treat every operand as
+    /// `jsonb`, `j->'key'` keeps the meaning that [`crate::lower`] gave it.
     fn compare_operands(&self, comparison: Expr) -> Result<Expr> {
         let mut operands = Vec::new();
         comparison.apply_children(|operand| {
@@ -90,7 +92,7 @@ impl Rewriter<'_> {
         if !operands.iter().all(fits) || has_literals && operands.iter().any(is_nested) {
             return Ok(comparison);
         }
-        // A field that is a string equals a literal with its text, even if that text is JSON too, such as '10'.
+        // A string field equals a literal with the same text, even if that text is also valid JSON, such as '10'.
         let is_quoted = |operand: &&Expr| {
             operand.as_literal().and_then(|of| of.try_as_str()?).is_some_and(|text| text.trim_start().starts_with('"'))
         };
@@ -112,10 +114,10 @@ impl Rewriter<'_> {
         when(of_strings.clone().is_not_null(), of_strings).otherwise(comparison.map_children(key).data()?)
     }
 
-    /// Returns `left - right` as jsonb's operator if `left` is a text, which may yet turn out to be jsonb.
+    /// Returns `left - right` as the `jsonb` operator if `left` is text, because it may later turn out to be `jsonb`.
     pub(super) fn defer_subtraction(&self, left: &Expr, right: &Expr) -> Option<Expr> {
         let is_text = self.typed(left)?.arrow.is_string();
-        // TDengine reads a text beside a number as a number.
+        // TDengine converts text to a number if the other operand is a number.
         let is_key = |key: &str| key.starts_with(char::is_alphabetic);
         let is_number = || {
             self.context.tdengine_functions && !right.as_literal().and_then(|of| of.try_as_str()?).is_some_and(is_key)
@@ -143,7 +145,7 @@ impl Rewriter<'_> {
     }
 }
 
-/// Returns the arguments of a `j->'key'` that stands in a comparison.
+/// Returns the arguments of `operand` if it is a `j->'key'` that was lowered for a comparison.
 fn compared_field(operand: &Expr) -> Option<&[Expr]> {
     match operand {
         Expr::ScalarFunction(of) if matches!(of.name(), "__json_string" | "__json_operand") => Some(&of.args),
@@ -151,7 +153,7 @@ fn compared_field(operand: &Expr) -> Option<&[Expr]> {
     }
 }
 
-/// Casts jsonb to a number or a boolean. It must be one of that kind.
+/// Casts `jsonb` to a number or a boolean. The cast fails at run time if the JSON value is of another kind.
 pub(super) fn cast_jsonb(value: Expr, to: &Typed) -> Expr {
     let kind = if to.arrow == DataType::Boolean { "boolean" } else { "numeric" };
     let text = call(jsonb_scalar(), vec![value, lit(kind), lit(to.name())]);

@@ -1,5 +1,7 @@
-//! Values that are equal though DataFusion tells them apart: 24 hours and a day, `1` and `1.0` in jsonb, a CHAR(n) with and without
-//! its padding. Whatever sorts, groups or chooses by such values does it by a key that equal ones have in common.
+//! Handles values that are equal in SQL but that DataFusion distinguishes: 24 hours and one day, `1` and `1.0` in
+//! `jsonb`, and a CHAR(n) with and without padding.
+//!
+//! Sorting, grouping and selecting by such values uses a derived key that is identical for equal values.
 
 use std::sync::Arc;
 
@@ -28,7 +30,7 @@ impl Rewriter<'_> {
         self.type_of(expr).as_ref().is_some_and(is_interval)
     }
 
-    /// Returns the sort or grouping key that replaces an expression.
+    /// Returns the key by which `expr` is sorted or grouped, which is identical for equal values.
     pub(super) fn sort_key(&self, expr: Expr) -> Expr {
         match self.jsonb_label(&expr) {
             Some(label) => key_of(expr.unalias(), &label),
@@ -37,7 +39,7 @@ impl Rewriter<'_> {
         }
     }
 
-    /// Replaces the keys of a sort, of DISTINCT ON or of a join.
+    /// Replaces the keys of a sort, DISTINCT ON or join with keys that are identical for equal values.
     pub(super) fn replace_keys(&self, node: &mut LogicalPlan) {
         let keys: Vec<&mut Expr> = match node {
             LogicalPlan::Sort(sort) => sort.expr.iter_mut().map(|key| &mut key.expr).collect(),
@@ -55,14 +57,15 @@ impl Rewriter<'_> {
         }
     }
 
-    /// The same of those that are sorted by.
+    /// Replaces each sort expression with its derived key, and corrects the NULL order of arrays and rows.
     pub(super) fn sort_keys(&self, order: Vec<Sort>) -> Vec<Sort> {
         self.separate_null_order(
             order.into_iter().map(|sort| Sort { expr: self.sort_key(sort.expr), ..sort }).collect(),
         )
     }
 
-    /// NULLS FIRST and NULLS LAST place a NULL array or row. A NULL inside one is always the largest value, but Arrow would move it too.
+    /// Adds a separate sort key for the NULL order of arrays and rows. NULLS FIRST and NULLS LAST apply only to a NULL
+    /// array or row. A NULL inside one is always the largest value, but Arrow would move it too.
     pub(super) fn separate_null_order(&self, order: Vec<Sort>) -> Vec<Sort> {
         let mut keys = Vec::with_capacity(order.len());
         for mut key in order {
@@ -75,7 +78,7 @@ impl Rewriter<'_> {
         keys
     }
 
-    /// `min`, `max` and `count(DISTINCT …)`, and the order within an aggregate.
+    /// Makes `min`, `max`, `count(DISTINCT …)` and the ORDER BY of an aggregate compare by derived keys.
     pub(super) fn aggregated(&self, mut of: AggregateFunction) -> AggregateFunction {
         let params = &mut of.params;
         if !params.distinct {
@@ -83,7 +86,7 @@ impl Rewriter<'_> {
         }
         let [arg] = params.args.as_slice() else { return of };
         match of.func.name() {
-            // Of those that are as long it is the last one.
+            // Among intervals of equal length, the last one is returned.
             "min" | "max" if self.gives_interval(arg) => {
                 let asc = of.func.name() == "max";
                 params.order_by = vec![Sort { expr: call(length(), vec![arg.clone()]), asc, nulls_first: true }];
@@ -96,7 +99,7 @@ impl Rewriter<'_> {
         of
     }
 
-    /// `greatest`, `least` and `nullif` of intervals and jsonb; None for all other calls.
+    /// Rewrites `greatest`, `least` and `nullif` over intervals or `jsonb`. Returns `None` for all other calls.
     pub(super) fn chosen(&self, of: &ScalarFunction) -> Result<Option<Expr>> {
         if !matches!(of.name(), "greatest" | "least" | "nullif") {
             return Ok(None);
@@ -122,7 +125,8 @@ impl Rewriter<'_> {
     }
 }
 
-/// Returns what to group by in the place of an expression with this field; None if it serves itself.
+/// Returns the derived grouping key for an expression whose type is `field`, or `None` if the expression can be used as
+/// it is.
 fn group_key(group: &Expr, field: &Field) -> Option<Expr> {
     let value = || group.clone().unalias();
     match Label::of(field).filter(Label::contains_jsonb) {
@@ -132,7 +136,7 @@ fn group_key(group: &Expr, field: &Field) -> Option<Expr> {
     }
 }
 
-/// GROUP BY and DISTINCT: values with one key are one group, which shows one of them.
+/// Rewrites GROUP BY and DISTINCT to group by derived keys. Each group returns one of its original values.
 pub(super) fn grouped(node: LogicalPlan) -> Result<LogicalPlan> {
     let schema = Arc::clone(node.schema());
     let (input, groups, aggregates): (_, Vec<Expr>, _) = match &node {
@@ -140,7 +144,7 @@ pub(super) fn grouped(node: LogicalPlan) -> Result<LogicalPlan> {
             (input, input.schema().columns().into_iter().map(Expr::Column).collect(), Vec::new())
         }
         LogicalPlan::Aggregate(of) if !matches!(of.group_expr.as_slice(), [Expr::GroupingSet(_)]) => {
-            // The schema has a repeated key once.
+            // A repeated key appears only once in the schema.
             (&of.input, grouping_set_to_exprlist(&of.group_expr)?.into_iter().cloned().collect(), of.aggr_expr.clone())
         }
         _ => return Ok(node),

@@ -1,7 +1,9 @@
-//! Keeps json and jsonb from becoming text.
+//! Tracks which text values are `json` or `jsonb`, so that they do not decay to `text`.
 //!
-//! Only a [`Label`] tells them apart, and DataFusion drops that in CASE, rows, arrays, aggregates, unnest and more. So before the
-//! plan is coerced, one pass infers the labels from the tables upwards and states them on every expression that has one.
+//! Only a [`Label`] distinguishes these types, and DataFusion drops it in CASE, rows, arrays, aggregates, unnest and
+//! elsewhere. Before coercion, one pass therefore infers the labels from the tables upwards, and attaches them
+//! explicitly to every expression that has one.
+//!
 //! Start reading at [`infer`].
 
 use std::sync::Arc;
@@ -24,10 +26,11 @@ use crate::plan::aside::go_on;
 use crate::plan::dependent::is_lateral;
 use syntax::pgtype::PgType;
 
-/// One for each column.
+/// The type label of each column of a plan node, if it has one.
 type Labels = Vec<Option<Label>>;
 
-/// States the labels in a plan. One without JSON stays as it is.
+/// Infers the JSON type labels in a plan and attaches them to its expressions. A plan without JSON is returned
+/// unchanged.
 pub(super) fn infer(plan: LogicalPlan) -> Result<LogicalPlan> {
     if !has_json(&plan)? {
         return Ok(plan);
@@ -53,26 +56,28 @@ fn is_json_function(call: &ScalarFunction) -> bool {
     call.name().contains("json")
 }
 
-/// The columns of one input of a node.
+/// The schema and the labels of one input of a plan node.
 struct Input {
     schema: DFSchemaRef,
     labels: Labels,
 }
 
+/// The state of label inference while it traverses a plan.
 #[derive(Default)]
 struct Inference {
-    /// The inputs of the current node come last. Before them are those that an outer reference may mean.
+    /// The visible inputs. Those of the current node come last, after those that an outer reference can refer to.
     inputs: Vec<Input>,
-    /// The recursive queries around the current node, with the labels of their first terms.
+    /// The recursive queries that enclose the current node, with the labels of their non-recursive terms.
     recursions: Vec<(String, Labels)>,
 }
 
-/// The node in which an expression stands.
+/// Describes the plan node whose expressions are being labelled.
 struct Site {
     schema: DFSchema,
-    /// Where its own inputs begin.
+    /// The index of the node's first own input in the list of visible inputs.
     first_input: usize,
-    /// Whether it reads tables of FROM only. Their columns need no label, and must stay bare to serve as keys.
+    /// Whether the node reads only the tables of FROM. Their columns need no label, and must stay unwrapped to serve as
+    /// keys.
     reads_tables: bool,
 }
 
@@ -143,7 +148,7 @@ impl Inference {
         })
     }
 
-    /// Labels an expression whose parts are labelled.
+    /// Labels an expression whose subexpressions are already labelled.
     fn label_expr(&mut self, mut expr: Expr, site: &Site) -> Result<Expr> {
         if let Some(label) = Label::given_by(&expr).cloned()
             && let Expr::ScalarFunction(call) = &mut expr
@@ -162,7 +167,7 @@ impl Inference {
             }
             other => self.derive_label(other, site),
         };
-        // These read the labels when they run, and by then the optimiser may have taken that of a column away.
+        // JSON functions read the labels at run time, and by then the optimizer may have dropped the label of a column.
         if matches!(&expr, Expr::ScalarFunction(call) if is_json_function(call) && !call.name().starts_with("__")) {
             let restate = |arg: Expr| {
                 let label = self.stated(&arg, site);
@@ -173,13 +178,13 @@ impl Inference {
         Ok(with_label(expr, label))
     }
 
-    /// Returns the label of an expression that has been visited.
+    /// Returns the label of an expression that has already been visited.
     fn stated(&self, expr: &Expr, site: &Site) -> Option<Label> {
         let can_hold_json = || type_of(expr, &site.schema).is_ok_and(|of| can_hold_json(&of));
         match expr {
             Expr::Column(column) => find_label(&self.inputs[site.first_input..], column),
             Expr::Alias(alias) => self.stated(&alias.expr, site),
-            // Casts to text that were written are functions by now.
+            // Explicit casts to text have already been rewritten to function calls.
             Expr::Cast(cast) => self.stated(&cast.expr, site).filter(|_| can_hold_json()),
             Expr::ScalarFunction(call) if call.name() == given::NAME => self.stated(call.args.first()?, site),
             _ => match aggregate(expr) {
@@ -190,7 +195,7 @@ impl Inference {
         }
     }
 
-    /// Returns the label that is to be stated on an expression.
+    /// Returns the label that must be attached to an expression, if any.
     fn derive_label(&self, expr: &Expr, site: &Site) -> Option<Label> {
         let declared = || Label::of(field_of(expr, &site.schema).ok()?.as_ref());
         match expr {
@@ -212,7 +217,7 @@ impl Inference {
         }
     }
 
-    /// Returns the label that a call takes from its arguments.
+    /// Returns the label that a function's result inherits from its arguments.
     fn call_label(&self, call: &ScalarFunction, site: &Site) -> Option<Label> {
         let mut args = call.args.iter().map(|arg| self.stated(arg, site));
         match call.name() {
@@ -230,7 +235,7 @@ impl Inference {
             | "array_replace_all"
             | "array_element"
             | MAYBE => args.next()?,
-            // The optimiser removes these where the argument is kept as text.
+            // The optimizer removes these casts if the argument is already stored as text.
             "pg_text" => args.next()?.map(|_| Label::TEXT),
             "pg_varchar" => args.next()?.map(|_| Label::Scalar(PgType::VARCHAR)),
             "struct" => Some(Label::Row { fields: args.collect(), is_anonymous: true }),
@@ -245,10 +250,10 @@ impl Inference {
         }
     }
 
-    /// `||` gives jsonb if it has nothing but JSON and literals.
+    /// Returns the label of a concatenation. `||` returns `jsonb` if all its operands are JSON values or literals.
     fn concatenation_label<'a>(&self, operands: impl Iterator<Item = &'a Expr>, site: &Site) -> Option<Label> {
         let is_untyped = |operand: &Expr| match operand {
-            // A parameter is a literal by the time the query runs.
+            // A parameter becomes a literal before the query runs.
             Expr::Placeholder(parameter) => parameter.field.as_ref().is_none_or(|of| of.data_type().is_string()),
             other => other.as_literal().is_some_and(|value| value.is_null() || value.data_type().is_string()),
         };
@@ -258,6 +263,7 @@ impl Inference {
     }
 }
 
+/// Attaches `label` to an expression, or returns the expression unchanged if there is no label.
 pub(super) fn with_label(expr: Expr, label: Option<Label>) -> Expr {
     match label {
         Some(label) => labelled(expr, label),

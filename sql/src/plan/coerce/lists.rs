@@ -1,7 +1,9 @@
-//! Lists: `x IN (…)`, and `x = ANY(array)` of an array that is known.
+//! Type coercion for `x IN (…)`, and for `x = ANY(array)` with a constant array.
 //!
-//! A few values are an expression each, which scans and the optimiser look into. Many are one set, which costs the same
-//! however long it is: clients look up thousands of ids at once. Start reading at [`Rewriter::any`].
+//! A short list keeps one expression per value, which scans and the optimizer can inspect. A long list becomes a single
+//! set, whose cost does not depend on its length. This matters because clients look up thousands of ids at once.
+//!
+//! Start reading at [`Rewriter::any`].
 
 use std::sync::Arc;
 
@@ -21,13 +23,13 @@ use crate::functions::pg::{flatten_function, maybe, parse_array};
 use crate::plan::types::{Typed, category, common};
 use syntax::pgtype::PgType;
 
-/// Values that are an expression each.
+/// The maximum length of a list that keeps one expression per value.
 const FEW: usize = 32;
-/// Values of a long array that are read as expressions at a time.
+/// The number of values of a long array that are converted to expressions at a time.
 const PIECE: usize = 1024;
 
 impl Rewriter<'_> {
-    /// `x IN (…)`.
+    /// Coerces `x IN (…)`, and converts a long list to a set.
     pub(super) fn in_list(&self, list: InList) -> Result<Expr> {
         let mut list = match self.compared(list)? {
             Expr::InList(list) => list,
@@ -41,7 +43,7 @@ impl Rewriter<'_> {
         }
     }
 
-    /// `x = ANY(array)`, as `x IN (…)` if the array is known and PostgreSQL has such an operator.
+    /// Coerces `x = ANY(array)`. It becomes `x IN (…)` if the array is constant and PostgreSQL can compare the types.
     pub(super) fn any(&self, call: ScalarFunction) -> Result<Expr> {
         let [expr, array] = call.args.as_slice() else { return self.unified(call) };
         if self.type_of(array).is_some_and(|of| list_ndims(&of) > 1) {
@@ -54,7 +56,7 @@ impl Rewriter<'_> {
             ScalarValue::List(list) => (list.value(0), Typed::of_arrow(list.value_type())),
             _ => return self.unified(call),
         };
-        // Numbers beside a time are ticks.
+        // Numbers that are compared with a timestamp are ticks.
         let time = matches!(of.arrow, DataType::Timestamp(_, Some(_)));
         if is_oid_name(&of) || !time && common("", &[of.clone(), item.clone()]).is_err() {
             return match (category(of.pg), category(item.pg)) {
@@ -78,7 +80,7 @@ impl Rewriter<'_> {
         }
     }
 
-    /// A long list of values that are not of the type of `expr`.
+    /// Builds the membership test for a long list whose values must first be converted to the type of `expr`.
     fn read_list(&self, expr: &Expr, values: &ArrayRef) -> Result<Expr> {
         let (mut operand, mut pieces) = (None, Vec::new());
         for start in (0..values.len()).step_by(PIECE) {
@@ -102,7 +104,7 @@ impl Rewriter<'_> {
         self.in_list(InList::new(Box::new(expr.clone()), literals(values)?, false))
     }
 
-    /// A long list as a set, if its values are literals of one type.
+    /// Converts a long list to a set, if its values are literals of one type.
     fn as_set(&self, list: InList) -> Result<Expr> {
         let of = self.type_of(&list.expr).unwrap_or(DataType::Null);
         let set = match array_of(&list.list, &of)? {
@@ -116,7 +118,7 @@ impl Rewriter<'_> {
         })
     }
 
-    /// `x IN (…)` as PostgreSQL compares it.
+    /// Converts the operand and the members of `x IN (…)` to the type in which PostgreSQL compares them.
     fn compared(&self, list: InList) -> Result<Expr> {
         let InList { expr, list, negated } = list;
         let rest = |expr, list| Ok(Expr::InList(InList { expr, list, negated }));
@@ -162,20 +164,20 @@ impl Rewriter<'_> {
     }
 }
 
-/// Whether a member of a list is NULL, or differs from row to row.
+/// Returns whether a list member is NULL or can differ between rows.
 fn is_no_value(item: &Expr) -> bool {
     known(item).is_some_and(|value| value.is_null()) || varies(item)
 }
 
-/// Whether an expression reads a column or a subquery.
+/// Returns whether an expression reads a column or a subquery.
 pub(super) fn varies(expr: &Expr) -> bool {
     let is_read =
         |part: &Expr| Ok(matches!(part, Expr::Column(_) | Expr::OuterReferenceColumn(..) | Expr::ScalarSubquery(_)));
     expr.exists(is_read).unwrap_or(true)
 }
 
-/// The list in a form that the optimiser merges with no other. It would take members that are written differently for different
-/// values, and NULL for one of them.
+/// Returns the list in a form that the optimizer does not merge with other lists. Merging would assume that different
+/// expressions have different values, and would treat NULL as a value.
 fn unmerged(mut list: InList) -> Expr {
     match list.list.as_mut_slice() {
         [only] => binary(*list.expr, if list.negated { Operator::NotEq } else { Operator::Eq }, std::mem::take(only)),
@@ -183,7 +185,7 @@ fn unmerged(mut list: InList) -> Expr {
     }
 }
 
-/// The value of a literal, under a cast or not.
+/// Returns the value of a literal, looking through casts and aliases.
 fn known(expr: &Expr) -> Option<ScalarValue> {
     match expr {
         Expr::Literal(value, _) => Some(value.clone()),
@@ -197,7 +199,8 @@ fn literals(values: &ArrayRef) -> Result<Vec<Expr>> {
     (0..values.len()).map(|at| Ok(Expr::Literal(ScalarValue::try_from_array(values, at)?, None))).collect()
 }
 
-/// Literals as an array of type `of`, or of whole numbers if it is one of them. None if one is something else.
+/// Converts literals to an array of type `of`, or of bigint if `of` is an integer type. Returns `None` if a member is
+/// not such a literal.
 fn array_of(list: &[Expr], of: &DataType) -> Result<Option<ArrayRef>> {
     let value = |item: &Expr| match item {
         Expr::Literal(value, _) => Some(value.clone()),

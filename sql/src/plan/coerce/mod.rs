@@ -1,18 +1,24 @@
-//! What the types of PostgreSQL and TDengine ask beyond DataFusion's own coercions, done once on the fresh plan.
+//! Applies the type coercions of PostgreSQL and TDengine that DataFusion lacks. This runs on the logical plan before
+//! optimization.
 //!
-//! - operators, CASE, COALESCE, lists, VALUES and set operations have PostgreSQL's types: [`operators`], [`lists`], [`unify`], [`sets`];
-//! - casts round, refuse and read text as PostgreSQL's do: [`casts`];
-//! - a quoted string beside a timestamp is a time in the session's zone; a number beside one is ticks of its precision;
-//! - a timestamp without zone beside one with a zone is a wall clock in the session's zone;
-//! - JSON stays JSON: [`labels`], [`json`]; jsonb and intervals compare by value: [`keys`];
-//! - sums and averages of integers divide and round as numerics: [`totals`];
-//! - 0 and -0 are equal: [`zeros`]; so are a CHAR(n) with and without its [`padding`];
-//! - whole numbers that fit are `int4`, as in PostgreSQL, not `int8`;
-//! - `division = 'double'` makes `7 / 2` 3.5, and `functions = 'tdengine'` takes more operands: [`dialect`];
-//! - `now()` is the time that the statement or transaction began.
+//! - Operators, CASE, COALESCE, lists, VALUES and set operations get PostgreSQL's result types: [`operators`],
+//!   [`lists`], [`unify`], [`sets`].
+//! - Casts round, fail and parse text as in PostgreSQL: [`casts`].
+//! - A quoted string that is combined with a timestamp is a time in the session's time zone. A number is a count of
+//!   ticks in the timestamp's precision.
+//! - A timestamp without time zone that is combined with one that has a zone is a local time in the session's time
+//!   zone.
+//! - JSON values keep their type: [`labels`], [`json`]. `jsonb` values and intervals compare by value: [`keys`].
+//! - Sums and averages of integers divide and round as numerics: [`totals`].
+//! - 0 and -0 are equal: [`zeros`]. So are CHAR(n) values with and without their [`padding`].
+//! - Integer literals are `int4` if they fit, as in PostgreSQL, rather than `int8`.
+//! - With `division = 'double'`, `7 / 2` is 3.5. With `functions = 'tdengine'`, operators accept more operand types:
+//!   [`dialect`].
+//! - `now()` is the start time of the statement or transaction.
 //!
-//! Types come from below: every node is rewritten after its inputs, so that an expression sees the types that they have
-//! by then. Rewriting twice changes nothing more. Start reading at [`coerce`].
+//! Every node is rewritten after its inputs, so an expression sees their final types. The rewrite is idempotent.
+//!
+//! Start reading at [`coerce`].
 
 mod arrays;
 mod casts;
@@ -54,13 +60,14 @@ use syntax::pgtype::{PG_OID, PgType};
 use syntax::pgvalue::timestamp;
 pub use times::parse_instant;
 
-/// Rewrites every expression of `plan`, inside subqueries too.
+/// Applies type coercion to every expression of `plan`, including those in subqueries.
 ///
 /// # Errors
 ///
-/// 22P02 and the like for a literal that is no value of its type, 42804 and 42883 for types that do not fit together.
+/// 22P02 or a similar code for a literal that is not a valid value of its type. 42804 or 42883 for incompatible types.
 pub fn coerce(plan: LogicalPlan, context: &PlanContext) -> Result<LogicalPlan> {
-    // What a recursion gives is decided by its first term, before the second is looked at.
+    // The non-recursive term determines the types of a recursive query, so it must be coerced before the recursive
+    // term.
     let plan = labels::infer(plan)?.transform_down_with_subqueries(|node| match node {
         LogicalPlan::RecursiveQuery(query) => {
             Ok(Transformed::new(recursion::coerced(query, context)?, true, TreeNodeRecursion::Jump))
@@ -76,7 +83,7 @@ pub fn coerce(plan: LogicalPlan, context: &PlanContext) -> Result<LogicalPlan> {
     Ok(rewritten.data)
 }
 
-/// Rewrites the expressions of one node.
+/// Coerces the expressions of one plan node.
 fn expressions(node: LogicalPlan, context: &PlanContext) -> Result<Transformed<LogicalPlan>> {
     go_on()?;
     let mut schema = merge_schema(&node.inputs());
@@ -115,7 +122,8 @@ fn expressions(node: LogicalPlan, context: &PlanContext) -> Result<Transformed<L
     node.map_data(LogicalPlan::recompute_schema)?.map_data(keys::grouped)
 }
 
-/// Says in time what DataFusion's planner would refuse before [`coerce`] sees it: operators of types that it does not mix.
+/// Coerces the operands of binary operators while the SQL is being planned. DataFusion's planner would otherwise reject
+/// some type combinations before [`coerce`] runs.
 #[derive(Debug)]
 pub struct EarlyCoercion(pub Arc<PlanContext>);
 
@@ -140,10 +148,10 @@ impl ExprPlanner for EarlyCoercion {
             _ => return Ok(PlannerResult::Original(raw)),
         };
         let rewriter = Rewriter { schema, context: &self.0 };
-        // Those of arrays are DataFusion's.
+        // Array concatenation is left to DataFusion.
         let list = |expr: &Expr| matches!(rewriter.type_of(expr), Some(DataType::List(_)));
         if op == Operator::StringConcat && (list(&raw.left) || list(&raw.right)) {
-            // An untyped NULL is an array too, and an array beside a NULL one is itself.
+            // An untyped NULL counts as an array here, and concatenating a NULL array changes nothing.
             let null = |expr: &Expr| matches!(expr, Expr::Literal(ScalarValue::Null, _));
             if null(&raw.left) || null(&raw.right) {
                 return Ok(PlannerResult::Planned(if null(&raw.left) { raw.right } else { raw.left }));
@@ -159,8 +167,8 @@ impl ExprPlanner for EarlyCoercion {
         {
             return Ok(PlannerResult::Planned(deferred));
         }
-        // The numbers of a CASE or of a UNION have no common type yet. What [`coerce`] does later it does by the right
-        // one; a cast done here would stay.
+        // The numbers in a CASE or a UNION have no common type yet, and a cast added here would be permanent. Leave
+        // this to [`coerce`], which sees the final types.
         if rewriter.casts_numbers(&raw.left, op, &raw.right) {
             return Ok(PlannerResult::Planned(operators::binary(raw.left, op, raw.right)));
         }
@@ -168,11 +176,11 @@ impl ExprPlanner for EarlyCoercion {
     }
 }
 
-/// The same number as `int4`, if it is a literal that fits, as in PostgreSQL.
+/// Narrows an integer literal to `int4` if it fits, as in PostgreSQL.
 fn narrow(expr: Expr) -> Expr {
     match expr {
         Expr::Literal(ScalarValue::Int64(Some(n)), metadata) => match i32::try_from(n) {
-            // PostgreSQL reads the least int4 as minus the first number that is none.
+            // PostgreSQL parses the minimum int4 as the negation of 2147483648, which is an int8.
             Ok(n) if n != i32::MIN => Expr::Literal(ScalarValue::Int32(Some(n)), metadata),
             _ => Expr::Literal(ScalarValue::Int64(Some(n)), metadata),
         },
@@ -180,7 +188,8 @@ fn narrow(expr: Expr) -> Expr {
     }
 }
 
-/// Whole numbers outside calls, as `int4` where they fit. The arguments of calls are narrowed by what knows the call.
+/// Narrows the integer literals outside of function calls to `int4` where they fit. Arguments are narrowed by the code
+/// that coerces the call.
 fn narrow_integers(expr: Expr) -> Result<Transformed<Expr>> {
     expr.transform_down(|expr| match expr {
         number @ Expr::Literal(ScalarValue::Int64(Some(_)), _) => Ok(Transformed::yes(narrow(number))),
@@ -192,7 +201,7 @@ fn narrow_integers(expr: Expr) -> Result<Transformed<Expr>> {
     })
 }
 
-/// A parameter of LIMIT or OFFSET is a whole number.
+/// Gives the untyped parameters of LIMIT or OFFSET the type bigint.
 fn count_parameters(expr: Expr) -> Result<Transformed<Expr>> {
     expr.transform_up(|expr| {
         Ok(match expr {
@@ -205,7 +214,7 @@ fn count_parameters(expr: Expr) -> Result<Transformed<Expr>> {
     })
 }
 
-/// Rewrites expressions over one schema.
+/// Coerces the expressions of one plan node, whose input has the given schema.
 struct Rewriter<'a> {
     schema: &'a DFSchema,
     context: &'a PlanContext,
@@ -229,7 +238,7 @@ impl Rewriter<'_> {
                 Expr::Literal(value, metadata) => number(value, metadata),
                 Expr::Cast(cast) => Transformed::yes(self.cast(cast)?),
                 Expr::ScalarFunction(call) => Transformed::yes(self.call(self.ticks_as_times(call))?),
-                // DataFusion thinks that it always has a row.
+                // DataFusion assumes that a scalar subquery always returns a row, and so is never NULL.
                 Expr::ScalarSubquery(query) if never_null(&query) => {
                     let query = vec![Expr::ScalarSubquery(query)];
                     Transformed::yes(Expr::ScalarFunction(ScalarFunction::new_udf(Arc::clone(maybe()), query)))
@@ -264,7 +273,7 @@ impl Rewriter<'_> {
         fields::type_of(expr, self.schema).ok()
     }
 
-    /// The type of an expression as PostgreSQL sees it; None where it cannot be said.
+    /// Returns the PostgreSQL type of an expression, or `None` if it cannot be determined.
     fn typed(&self, expr: &Expr) -> Option<Typed> {
         Some(match expr {
             Expr::Literal(value, metadata) if value.is_null() && (value.data_type().is_null() || is_text(value)) => {
@@ -338,7 +347,7 @@ impl Rewriter<'_> {
             None => return self.unified(call),
         };
         let mut args = call.args.into_iter();
-        let Some(first) = args.next() else { return internal_err!("an operator without arguments") };
+        let Some(first) = args.next() else { return internal_err!("operator call has no arguments") };
         steps
             .iter()
             .filter_map(|step| operators::operator_of(step))
@@ -347,14 +356,14 @@ impl Rewriter<'_> {
     }
 }
 
-/// Whether DataFusion may take for certain that a subquery on its own is no NULL.
+/// Returns whether DataFusion might conclude that an uncorrelated scalar subquery is never NULL.
 fn never_null(query: &Subquery) -> bool {
     let first = query.subquery.schema().fields().first();
     let certain = first.is_some_and(|column| !column.is_nullable()) || is_computed(&query.subquery, 0);
     query.outer_ref_columns.is_empty() && certain
 }
 
-/// Whether a column of a query may be computed: once it is simplified, it may be known to be no NULL.
+/// Returns whether column `at` of a plan may be a computed value, which simplification could prove to be non-null.
 fn is_computed(plan: &LogicalPlan, at: usize) -> bool {
     match plan {
         LogicalPlan::Projection(of) => match of.expr.get(at).map(|expr| expr.clone().unalias_nested().data) {
@@ -376,7 +385,8 @@ fn is_text(value: &ScalarValue) -> bool {
     matches!(value, ScalarValue::Utf8(_) | ScalarValue::LargeUtf8(_) | ScalarValue::Utf8View(_))
 }
 
-/// A number that DataFusion reads as a type that PostgreSQL does not have: one above bigint, or `1e3` with a negative scale.
+/// Converts a number literal to numeric if DataFusion gave it a type that PostgreSQL lacks: an integer above the bigint
+/// range, or a decimal with a negative scale, such as `1e3`.
 fn number(value: ScalarValue, metadata: Option<FieldMetadata>) -> Transformed<Expr> {
     let wide = |value: &ScalarValue, digits: u8| value.cast_to(&DataType::Decimal128(digits, 0)).ok();
     let better = match &value {
@@ -410,7 +420,7 @@ fn whole_number(expr: &Expr) -> Option<i64> {
     }
 }
 
-/// Returns the name and the arguments of an aggregate, also over a window.
+/// Returns the name and the arguments of an aggregate or window function call.
 fn aggregate(expr: &Expr) -> Option<(&str, &[Expr])> {
     match expr {
         Expr::AggregateFunction(call) => Some((call.func.name(), &call.params.args)),

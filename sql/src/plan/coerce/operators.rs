@@ -1,4 +1,5 @@
-//! Operators: which one PostgreSQL means for two types, and what stands in for it where DataFusion's does something else.
+//! Resolves operators as PostgreSQL does, and substitutes our own functions where DataFusion's operator behaves
+//! differently.
 //!
 //! Start reading at [`Rewriter::operate`].
 
@@ -25,7 +26,7 @@ use crate::plan::types::{Typed, category, common};
 use syntax::pgtype::PgType;
 use syntax::pgvalue::unit_nanos;
 
-/// The operator that one of our functions stands in for.
+/// Returns the operator that `function` implements, if it is one of our operator functions.
 pub(super) fn operator_of(function: &ScalarUDF) -> Option<Operator> {
     let inner = function.inner().as_ref() as &dyn std::any::Any;
     if let Some(of) = inner.downcast_ref::<numeric::Numeric>() {
@@ -40,16 +41,18 @@ pub(super) fn operator_of(function: &ScalarUDF) -> Option<Operator> {
     checked::operator_of(function).or_else(|| chain::operator_of(function))
 }
 
-/// The same, if it gives the same in every session.
+/// Returns whether `function` implements an operator whose result is the same in every session.
 fn is_lasting_operator(function: &ScalarUDF) -> bool {
     operator_of(function).is_some() && function.signature().volatility == Volatility::Immutable
 }
 
+/// Builds a call of `function`.
 pub(super) fn call(function: &Arc<ScalarUDF>, arguments: Vec<Expr>) -> Expr {
     Expr::ScalarFunction(ScalarFunction::new_udf(Arc::clone(function), arguments))
 }
 
-/// A comparison with what is no constant on the left: DataFusion takes `x = f() AND f() = x` for a contradiction.
+/// Puts the operand that reads columns on the left of a comparison. Otherwise DataFusion treats `x = f() AND f() = x`
+/// as a contradiction.
 pub(super) fn column_first(comparison: Expr) -> Expr {
     match comparison {
         Expr::BinaryExpr(BinaryExpr { left, op, right })
@@ -63,11 +66,12 @@ pub(super) fn column_first(comparison: Expr) -> Expr {
     }
 }
 
+/// Builds the expression `left op right`, without any coercion.
 pub(super) fn binary(left: Expr, op: Operator, right: Expr) -> Expr {
     Expr::BinaryExpr(BinaryExpr { left: Box::new(left), op, right: Box::new(right) })
 }
 
-/// The same by the function that checks what it gives, if these types have one.
+/// Builds `left op right` with the function that checks its result, if there is one for these types.
 fn operated(left: Expr, op: Operator, right: Expr, types: [&DataType; 2]) -> Expr {
     match checked(op, types) {
         Some(function) => call(function, vec![left, right]),
@@ -75,7 +79,7 @@ fn operated(left: Expr, op: Operator, right: Expr, types: [&DataType; 2]) -> Exp
     }
 }
 
-/// 42883 for an operator that these types do not have.
+/// Returns error 42883 for an operator that does not exist for these operand types.
 pub(super) fn no_operator(left: &Typed, op: &str, right: &Typed) -> DataFusionError {
     let error = error!(UndefinedFunction, "operator does not exist: {} {op} {}", left.name(), right.name());
     to_datafusion(
@@ -85,13 +89,14 @@ pub(super) fn no_operator(left: &Typed, op: &str, right: &Typed) -> DataFusionEr
     )
 }
 
+/// Returns whether `op` is a comparison, including `IS [NOT] DISTINCT FROM`.
 pub(super) fn is_comparison(op: Operator) -> bool {
     use Operator::{Eq, Gt, GtEq, IsDistinctFrom, IsNotDistinctFrom, Lt, LtEq, NotEq};
     matches!(op, Eq | NotEq | Lt | LtEq | Gt | GtEq | IsDistinctFrom | IsNotDistinctFrom)
 }
 
 impl Rewriter<'_> {
-    /// `left op right` as PostgreSQL means it.
+    /// Builds `left op right` with PostgreSQL's semantics, converting the operands as needed.
     pub(super) fn operate(&self, left: Expr, op: Operator, right: Expr) -> Result<Expr> {
         use Operator::{
             And, Divide, Minus, Modulo, Multiply, Or, Plus, RegexIMatch, RegexMatch, RegexNotIMatch, RegexNotMatch,
@@ -142,7 +147,7 @@ impl Rewriter<'_> {
                 if left_type.arrow == DataType::Int16
                     && matches!(right_type.arrow, DataType::Int16 | DataType::Int32) =>
             {
-                // A smallint is shifted as an integer, of which the low 16 bits are kept.
+                // A smallint is shifted as an integer, and the low 16 bits of the result are kept.
                 let half = || Expr::Literal(16_i32.into(), None);
                 let shifted = binary(cast_to(left, DataType::Int32), op, narrow(right));
                 Ok(cast_to((shifted << half()) >> half(), DataType::Int16))
@@ -151,7 +156,8 @@ impl Rewriter<'_> {
         }
     }
 
-    /// An operator of json or jsonb; None for others. Values are compared in the form that equal ones have in common.
+    /// Resolves an operator on `json` or `jsonb`, or returns `None` for other operators. Comparisons use ordering keys,
+    /// which are identical for equal values.
     fn of_json(&self, left: (&Expr, &Typed), op: Operator, right: (&Expr, &Typed)) -> Option<Expr> {
         let json = |of: &Typed| matches!(of.pg, PgType::JSON | PgType::JSONB);
         let both = (json(left.1) || left.1.is_unknown()) && (json(right.1) || right.1.is_unknown());
@@ -182,7 +188,7 @@ impl Rewriter<'_> {
             return Ok(self.on_ticks(left, op, right));
         }
         if left_type.pg == PgType::BPCHAR || right_type.pg == PgType::BPCHAR {
-            // Spaces at the end of a character(n) do not count.
+            // Trailing spaces of a character(n) are ignored.
             let text = |expr, of: &Typed| match expr {
                 Expr::Literal(ScalarValue::Utf8(Some(text)), metadata) if of.is_unknown() => {
                     Expr::Literal(ScalarValue::from(text.trim_end_matches(' ')), metadata)
@@ -228,14 +234,15 @@ impl Rewriter<'_> {
                 }
                 Err(_) => Err(no_operator(&left_type, &op.to_string(), &right_type)),
             },
-            // Ticks beside a timestamp, and what is no type of PostgreSQL's, are DataFusion's to compare.
+            // DataFusion compares ticks with timestamps, and the types that PostgreSQL does not have.
             ('D', 'N') | ('N', 'D') | ('U', _) | (_, 'U') => Ok(binary(left, op, right)),
             (a, b) if a == b => Ok(binary(left, op, right)),
             _ => Err(no_operator(&left_type, symbol(op), &right_type)),
         }
     }
 
-    /// Two numbers as one type: doubles if one is a double, else numerics that hold both; whole numbers as they are.
+    /// Converts two numbers to one type: double if either is a float, and otherwise a numeric that holds both. Two
+    /// integers are left unchanged.
     fn as_numbers(&self, sides: [(Expr, Typed); 2]) -> Result<[Expr; 2]> {
         let decimal = sides.iter().any(|(_, of)| of.pg == PgType::NUMERIC && !of.arrow.is_integer());
         let float = sides.iter().any(|(_, of)| of.arrow.is_floating());
@@ -253,7 +260,7 @@ impl Rewriter<'_> {
         Ok([self.converted(left, &left_type, &to)?, self.converted(right, &right_type, &to)?])
     }
 
-    /// Whether an operator would have one of two numbers cast, by the types that they have now.
+    /// Returns whether applying `op` would cast one of two numeric operands, given their current types.
     pub(super) fn casts_numbers(&self, left: &Expr, op: Operator, right: &Expr) -> bool {
         let (Some(left), Some(right)) = (self.typed(left), self.typed(right)) else { return false };
         if !left.arrow.is_numeric() || !right.arrow.is_numeric() || is_oid_name(&left) || is_oid_name(&right) {
@@ -268,7 +275,7 @@ impl Rewriter<'_> {
             || op == Operator::Divide && self.context.double_division
     }
 
-    /// `__query_start(time, n, bound, …)`: every bound as it is meant beside the time.
+    /// Converts each bound in `__query_start(time, n, bound, …)` or `__query_end` as if it were compared with `time`.
     pub(super) fn bounds_beside(&self, call: ScalarFunction) -> Result<Expr> {
         let ScalarFunction { func, args } = call;
         let Some(time) = args.first().cloned() else { return Ok(Expr::ScalarFunction(ScalarFunction { func, args })) };
@@ -315,7 +322,8 @@ impl Rewriter<'_> {
         }
     }
 
-    /// `NULL + NULL` is NULL, `$1 + $2` whole numbers; of two literals nobody knows what they are.
+    /// Resolves arithmetic on two operands of unknown type. `NULL + NULL` is NULL, and `$1 + $2` adds integers. Two
+    /// quoted literals are ambiguous.
     fn both_unknown(&self, left: Expr, op: Operator, right: Expr) -> Result<Expr> {
         let literal = |expr: &Expr| matches!(expr, Expr::Literal(value, _) if !value.is_null());
         if literal(&left) && literal(&right) {
@@ -356,7 +364,7 @@ impl Rewriter<'_> {
             if self.context.tdengine_functions
                 && let DataType::Timestamp(_, zone) = &to.arrow
             {
-                // Literals have no precision of their own.
+                // Literals have no precision of their own, so use that of the database.
                 let same = left_arrow == right_arrow && left.any_column_refs() && right.any_column_refs();
                 let time =
                     if same { left_arrow } else { DataType::Timestamp(self.context.precision().unit(), zone.clone()) };
@@ -375,7 +383,8 @@ impl Rewriter<'_> {
         Ok(binary(left, op, right))
     }
 
-    /// A number that DataFusion would compute with without a sign, as PostgreSQL's type for it.
+    /// Casts an unsigned integer to the signed type that represents it in PostgreSQL, so that arithmetic on it is
+    /// signed.
     pub(super) fn signed(&self, expr: Expr, of: &Typed) -> Expr {
         match of.arrow {
             DataType::UInt8 => cast_to(expr, DataType::Int16),
@@ -412,7 +421,7 @@ impl Rewriter<'_> {
         Ok(operated(narrow(left), op, narrow(right), [&left_arrow, &right_arrow]))
     }
 
-    /// At least one side is a decimal, the other is exact too.
+    /// Builds arithmetic on exact numbers, of which at least one is a decimal.
     fn numerics(&self, left: Expr, op: Operator, right: Expr) -> Result<Expr> {
         if op == Operator::Divide
             && let (Expr::Literal(a, _), Expr::Literal(b, _)) = (&left, &right)
@@ -420,11 +429,11 @@ impl Rewriter<'_> {
         {
             return Ok(Expr::Literal(quotient, None));
         }
-        let function = numeric::operator(op).ok_or_else(|| plan_datafusion_err!("{op} is no operator of numerics"))?;
+        let function = numeric::operator(op).ok_or_else(|| plan_datafusion_err!("operator {op} is not supported for type numeric"))?;
         Ok(call(function, vec![exact(left), exact(right)]))
     }
 
-    /// `ts + 1000`: ticks of the timestamp's precision.
+    /// Builds an expression such as `ts + 1000`, in which the number counts ticks of the timestamp's precision.
     fn ticks(&self, left: Expr, op: Operator, n: i64, unit: TimeUnit) -> Expr {
         let nanos = i64::try_from(i128::from(n) * i128::from(unit_nanos(unit))).unwrap_or(i64::MAX);
         let length = Expr::Literal(ScalarValue::new_interval_mdn(0, 0, nanos), None);
@@ -436,6 +445,7 @@ impl Rewriter<'_> {
         }
     }
 
+    /// Builds the negation of `inner` with PostgreSQL's semantics.
     pub(super) fn negative(&self, inner: Expr) -> Result<Expr> {
         let Some(of) = self.typed(&inner) else { return Ok(Expr::Negative(Box::new(inner))) };
         if matches!(of.arrow, DataType::Interval(_) | DataType::Duration(_)) {
@@ -446,7 +456,7 @@ impl Rewriter<'_> {
             return Ok(Expr::Negative(Box::new(self.converted(inner, &of, &double)?)));
         }
         if of.arrow == DataType::Int8 {
-            // Minus the least one is a smallint.
+            // The negation of the smallest tinyint needs a smallint.
             return Ok(Expr::Negative(Box::new(cast_to(inner, DataType::Int16))));
         }
         let number = matches!(&inner, Expr::Literal(ScalarValue::Float64(Some(of)), _) if !of.is_nan());
@@ -456,6 +466,8 @@ impl Rewriter<'_> {
         Ok(Expr::Negative(Box::new(self.signed(inner, &of))))
     }
 
+    /// Coerces BETWEEN. It stays a single predicate if the bounds convert to the operand's type, and becomes two
+    /// comparisons otherwise.
     pub(super) fn between(&self, between: Between) -> Result<Expr> {
         let Between { expr, negated, low, high } = between;
         let types = [self.typed(&expr), self.typed(&low), self.typed(&high)];
@@ -472,8 +484,8 @@ impl Rewriter<'_> {
             }
             return Ok(Expr::Between(Between::new(expr, negated, Box::new(low), Box::new(high))));
         }
-        // The same types on all sides stay one condition, which a scan can use. A real beside another number does not: it is
-        // compared as a double.
+        // With the same type on all sides, keep a single predicate, which a scan can use. A real that is compared with
+        // another kind of number does not qualify, because it is compared as a double.
         let real = |of: &Typed| of.is_unknown() || of.arrow == DataType::Float32;
         let widened = expr_type.arrow == DataType::Float32 && !(real(&low_type) && real(&high_type));
         let all = [expr_type.clone(), low_type.clone(), high_type.clone()];
@@ -499,6 +511,7 @@ impl Rewriter<'_> {
         Ok(if negated { Expr::Not(Box::new(both)) } else { both })
     }
 
+    /// Converts the operand and the subquery's column in `x IN (SELECT …)` to their common type.
     pub(super) fn in_subquery(&self, of: InSubquery) -> Result<Expr> {
         let InSubquery { expr, mut subquery, negated } = of;
         let field = subquery.subquery.schema().fields().first().cloned();
@@ -522,7 +535,7 @@ impl Rewriter<'_> {
         Ok(Expr::InSubquery(InSubquery { expr, subquery, negated }))
     }
 
-    /// `expr LIKE pattern`: PostgreSQL has it of text only.
+    /// Checks the operand types of `expr LIKE pattern`. PostgreSQL defines it only for text.
     pub(super) fn like(&self, like: Like) -> Result<Like> {
         let (Some(of), Some(pattern)) = (self.typed(&like.expr), self.typed(&like.pattern)) else { return Ok(like) };
         let other = |of: &Typed| !of.is_unknown() && matches!(category(of.pg), 'N' | 'B' | 'D' | 'T');
@@ -538,7 +551,7 @@ impl Rewriter<'_> {
         Ok(like)
     }
 
-    /// `expr` as a condition.
+    /// Converts `expr` to a boolean condition. If that fails, the error refers to the enclosing syntax as `construct`.
     pub(super) fn truth(&self, expr: Expr, construct: &str) -> Result<Expr> {
         if self.context.tdengine_functions
             && let Some(condition) = self.to_condition(&expr)
@@ -559,7 +572,7 @@ impl Rewriter<'_> {
     }
 }
 
-/// Whole literals beside numerics are as short as they are written.
+/// Converts an integer literal to a decimal with only as many digits as it has, for arithmetic with numerics.
 fn exact(expr: Expr) -> Expr {
     let short = |n: i64| {
         let digits = n.unsigned_abs().checked_ilog10().map_or(1, |log| log as u8 + 1);
@@ -572,7 +585,7 @@ fn exact(expr: Expr) -> Expr {
     }
 }
 
-/// PostgreSQL's spelling of an operator.
+/// Returns PostgreSQL's symbol for an operator.
 fn symbol(op: Operator) -> &'static str {
     match op {
         Operator::Plus => "+",
@@ -589,12 +602,13 @@ fn symbol(op: Operator) -> &'static str {
     }
 }
 
-/// A regclass and its kin, which take the names of objects.
+/// Returns whether a type is `regclass` or another OID alias, which accepts object names as input.
 pub(super) fn is_oid_name(of: &Typed) -> bool {
     matches!(of.pg, PgType::REGCLASS | PgType::REGTYPE | PgType::REGPROC | PgType::REGNAMESPACE)
 }
 
-/// What an unknown literal is beside `known` in arithmetic; `before` if it stands on the left.
+/// Returns the type that an unknown literal takes in arithmetic with an operand of type `known`. `before` is true if
+/// the literal is the left operand.
 fn beside_in_arithmetic(known: &Typed, op: Operator, before: bool) -> Result<Typed> {
     let interval = || Typed::of_arrow(PgType::INTERVAL.arrow());
     let double = || Typed::of_arrow(DataType::Float64);

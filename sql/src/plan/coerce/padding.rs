@@ -1,4 +1,5 @@
-//! The blanks that pad a CHAR(n) do not count. Columns of tables have none, but casts add them, and so a union may have both.
+//! Makes comparisons ignore the spaces that pad a CHAR(n). Table columns are stored without padding, but casts add it,
+//! so a union can contain both forms.
 
 use std::sync::Arc;
 
@@ -15,12 +16,12 @@ use crate::functions::pg::labelled::{Label, labelled};
 use crate::tables::layout::ATTNUM;
 use syntax::pgtype::PgType;
 
-/// Whether a field is a CHAR(n) that may have padding.
+/// Returns whether a field is a CHAR(n) that may have padding.
 pub(super) fn is_padded(field: &Field) -> bool {
     field.data_type().is_string() && PgType::of(field) == PgType::BPCHAR && !field.metadata().contains_key(ATTNUM)
 }
 
-/// Returns a CHAR(n) as text.
+/// Converts a CHAR(n) to text by removing its padding.
 pub(super) fn unpad(value: Expr) -> Expr {
     labelled(rtrim(vec![value]), Label::TEXT)
 }
@@ -40,7 +41,7 @@ impl Rewriter<'_> {
         if self.char_field(&value).is_some_and(|field| is_padded(&field)) { unpad(value) } else { value }
     }
 
-    /// Takes the padding off the operands of a comparison, a length or a cast to text.
+    /// Removes CHAR(n) padding from the operands of a comparison, a length function or a cast to text.
     pub(super) fn ignore_padding(&self, mut expr: Expr) -> Result<Expr> {
         match &mut expr {
             Expr::BinaryExpr(binary) if is_comparison(binary.op) => {}

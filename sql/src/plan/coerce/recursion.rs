@@ -1,4 +1,5 @@
-//! WITH RECURSIVE: the first term says which types the rows have, and the second must agree.
+//! Type coercion for WITH RECURSIVE. The non-recursive term determines the column types, and the recursive term must
+//! match them.
 
 use std::sync::Arc;
 
@@ -17,7 +18,7 @@ use crate::functions::pg::conversion;
 use crate::plan::types::{Typed, common};
 use crate::tables::PlanContext;
 
-/// The recursion with both terms of one type.
+/// Coerces both terms of a recursive query to the column types of the non-recursive term.
 pub(super) fn coerced(query: RecursiveQuery, context: &PlanContext) -> Result<LogicalPlan> {
     let RecursiveQuery { name, static_term, recursive_term, is_distinct, .. } = query;
     let first = super::coerce(Arc::unwrap_or_clone(static_term), context)?;
@@ -51,7 +52,7 @@ pub(super) fn coerced(query: RecursiveQuery, context: &PlanContext) -> Result<Lo
     Ok(LogicalPlan::RecursiveQuery(query))
 }
 
-/// What is still unknown is text.
+/// Resolves an unknown type to text. Returns other types unchanged.
 fn known(of: &Typed) -> Typed {
     if of.is_unknown() { Typed::of_arrow(datafusion::arrow::datatypes::DataType::Utf8) } else { of.clone() }
 }
@@ -69,7 +70,8 @@ fn work_schema(first: &LogicalPlan) -> SchemaRef {
     Arc::new(Schema::new(first.schema().fields().iter().map(nullable).collect::<Vec<_>>()))
 }
 
-/// The same rows with nothing said of their columns but the types: DataFusion wants both terms to say the same.
+/// Projects a plan so that its columns have only a type and no other metadata. DataFusion requires both terms to have
+/// the same schema.
 fn plain(plan: LogicalPlan, of: &[Typed]) -> Result<LogicalPlan> {
     let exprs = plan.schema().iter().zip(of).map(|((relation, field), of)| {
         let column = Expr::Column(Column::new(relation.cloned(), field.name()));

@@ -1,4 +1,4 @@
-//! Rows from several places as one relation: set operations and VALUES have PostgreSQL's common types.
+//! Type coercion for set operations and VALUES, whose columns get the common type that PostgreSQL would choose.
 
 use std::sync::Arc;
 
@@ -19,7 +19,7 @@ use crate::tables::PlanContext;
 use syntax::pgtype::{PG_OID, PgType};
 use syntax::pgvalue::numeric::Shape;
 
-/// The inputs of a union and of those to the left of it, in the order of the text: `a UNION ALL b UNION ALL c` nests to the left.
+/// Flattens left-nested unions, such as `a UNION ALL b UNION ALL c`, into one union whose inputs are in source order.
 pub(super) fn flat(union: Union) -> Union {
     let Union { mut inputs, schema } = union;
     let mut reversed = Vec::new();
@@ -33,11 +33,11 @@ pub(super) fn flat(union: Union) -> Union {
     Union { inputs, schema }
 }
 
-/// UNION ALL of inputs that have the same types, found pair by pair.
+/// Converts the inputs of a UNION ALL to common column types, which are resolved pairwise from left to right.
 pub(super) fn union(union: Union, context: &PlanContext) -> Result<LogicalPlan> {
     let mut inputs = union.inputs.into_iter().map(Arc::unwrap_or_clone);
-    let Some(first) = inputs.next() else { return datafusion::common::internal_err!("a union of nothing") };
-    // INTERSECT and EXCEPT come as unions of their sides.
+    let Some(first) = inputs.next() else { return datafusion::common::internal_err!("UNION has no inputs") };
+    // INTERSECT and EXCEPT have been lowered to unions of their inputs.
     let last = first.schema().fields().last().map_or("", |field| field.name().as_str());
     let construct = SIDES.iter().find(|(_, side)| *side == last).map_or("UNION", |(name, _)| *name);
     let mut common = Common { construct, types: types(&first), literals: Vec::new(), selects: leaves(&first) };
@@ -47,7 +47,7 @@ pub(super) fn union(union: Union, context: &PlanContext) -> Result<LogicalPlan> 
         let open = types(&next).iter().any(Typed::is_unknown);
         let opened = merged.len() == 1 && common.types.iter().any(Typed::is_unknown);
         common.with(&next)?;
-        // A literal takes the type that its pair has in common, whatever comes behind it.
+        // A literal takes the common type of its own pair, regardless of later inputs.
         if opened && let Some(first) = merged.pop() {
             merged.push(projected(first, &common.types, context)?);
         }
@@ -57,13 +57,13 @@ pub(super) fn union(union: Union, context: &PlanContext) -> Result<LogicalPlan> 
     Ok(LogicalPlan::Union(Union::try_new(merged.collect::<Result<_>>()?)?))
 }
 
-/// What the inputs of a union have in common so far.
+/// The common column types of the union inputs seen so far.
 struct Common<'a> {
     construct: &'a str,
     types: Vec<Typed>,
-    /// For each column what its literals need that are read as numerics only now.
+    /// For each column, the precision and scale needed by its quoted literals, if they are parsed as numerics.
     literals: Vec<Option<Shape>>,
-    /// How many SELECTs there were.
+    /// The number of SELECTs seen so far.
     selects: usize,
 }
 
@@ -82,7 +82,7 @@ impl Common<'_> {
     }
 }
 
-/// A numeric type that has room for these literals too.
+/// Widens a numeric type so that it can also hold literals of the given precision and scale.
 fn holding(to: Typed, literals: Option<Shape>) -> Typed {
     if to.pg != PgType::NUMERIC {
         return to;
@@ -93,7 +93,7 @@ fn holding(to: Typed, literals: Option<Shape>) -> Typed {
     }
 }
 
-/// The shape of the number in a quoted literal that is a column of `plan`.
+/// Returns the precision and scale of column `at` of `plan`, if it is a quoted literal that holds a number.
 fn literal(plan: &LogicalPlan, at: usize) -> Option<Shape> {
     let LogicalPlan::Projection(of) = plan else { return None };
     let mut expr = of.expr.get(at)?;
@@ -106,7 +106,7 @@ fn literal(plan: &LogicalPlan, at: usize) -> Option<Shape> {
     Some(Shape::fixed(whole, scale))
 }
 
-/// How many SELECTs a plan unites.
+/// Returns the number of SELECTs that a plan combines.
 fn leaves(plan: &LogicalPlan) -> usize {
     match plan {
         LogicalPlan::Union(union) => union.inputs.iter().map(|input| leaves(input)).sum(),
@@ -118,7 +118,7 @@ fn leaves(plan: &LogicalPlan) -> usize {
     }
 }
 
-/// The types of a plan's columns; a literal that stands in its list is still of unknown type.
+/// Returns the types of a plan's columns. A quoted literal or NULL in its select list still has unknown type.
 pub(super) fn types(plan: &LogicalPlan) -> Vec<Typed> {
     let literal = |at: usize| match plan {
         LogicalPlan::Projection(projection) => is_unknown(projection.expr.get(at)),
@@ -139,7 +139,7 @@ fn is_unknown(expr: Option<&Expr>) -> bool {
     }
 }
 
-/// `plan` with columns of these types.
+/// Converts the columns of `plan` to the types in `to`.
 pub(super) fn projected(plan: LogicalPlan, to: &[Typed], context: &PlanContext) -> Result<LogicalPlan> {
     let from = types(&plan);
     let same = |(from, to): (&Typed, &Typed)| {
@@ -152,7 +152,7 @@ pub(super) fn projected(plan: LogicalPlan, to: &[Typed], context: &PlanContext) 
         return Ok(plan);
     }
     if let LogicalPlan::Projection(projection) = plan {
-        // Literals must be changed where they stand.
+        // Literals must be converted in place, because a projection above would see them as text.
         let rewriter = Rewriter { schema: projection.input.schema(), context };
         let exprs = projection.expr.into_iter().zip(to).enumerate().map(|(at, (expr, to))| {
             let (relation, field) = projection.schema.qualified_field(at);
@@ -170,7 +170,7 @@ pub(super) fn projected(plan: LogicalPlan, to: &[Typed], context: &PlanContext) 
     Ok(LogicalPlan::Projection(Projection::try_new(exprs, Arc::new(plan))?))
 }
 
-/// A value put into a function, for chains.
+/// Passes a value to a function, for use in method chains.
 trait Pipe: Sized {
     fn pipe<T>(self, into: impl FnOnce(Self) -> T) -> T {
         into(self)
@@ -189,7 +189,7 @@ fn converted(rewriter: &Rewriter<'_>, expr: Expr, to: &Typed) -> Result<Expr> {
         _ => expr,
     };
     match rewriter.type_of(&expr) {
-        // A column of NULL alone, as DISTINCT makes one.
+        // A column of only NULLs, such as DISTINCT can produce.
         Some(arrow) if arrow.is_null() => Ok(super::cast_to(expr, to.arrow.clone())),
         // Arrow has several layouts of text. They are one type to SQL, but a union needs the same one in every input.
         Some(arrow) if arrow != to.arrow && arrow.is_string() && to.arrow.is_string() => {
@@ -200,7 +200,7 @@ fn converted(rewriter: &Rewriter<'_>, expr: Expr, to: &Typed) -> Result<Expr> {
     }
 }
 
-/// VALUES whose columns have the types that their rows have in common.
+/// Converts each column of a VALUES list to the common type of its rows.
 pub(super) fn values(values: Values, context: &PlanContext) -> Result<LogicalPlan> {
     let empty = DFSchema::empty();
     let rewriter = Rewriter { schema: &empty, context };
@@ -250,7 +250,7 @@ fn has_subquery(expr: &Expr) -> bool {
     expr.exists(|expr| Ok(subquery(expr))).unwrap_or(true)
 }
 
-/// VALUES as SELECTs without FROM: those of DataFusion are read before any subquery has run.
+/// Rewrites VALUES as a union of SELECTs without FROM. DataFusion evaluates VALUES before any subquery has run.
 fn selected(rows: Vec<Vec<Expr>>, fields: &[(Option<TableReference>, FieldRef)]) -> Result<LogicalPlan> {
     let one = LogicalPlan::EmptyRelation(EmptyRelation { produce_one_row: true, schema: Arc::new(DFSchema::empty()) });
     let one = Arc::new(one);
@@ -265,8 +265,8 @@ fn selected(rows: Vec<Vec<Expr>>, fields: &[(Option<TableReference>, FieldRef)])
     }
 }
 
-/// An expression of VALUES as it was written: DataFusion has cast it to its own idea of a common type; casts that were
-/// written are marked.
+/// Recovers the original form of a VALUES expression by removing DataFusion's cast to its own common type. Explicit
+/// casts are protected by a marker call.
 fn written(expr: Expr) -> Expr {
     let expr = match expr {
         Expr::Cast(Cast { expr, .. }) => *expr,
@@ -282,7 +282,7 @@ fn written(expr: Expr) -> Expr {
 impl Rewriter<'_> {
     fn column_of_values(&self, column: Vec<Expr>, at: usize) -> Result<Vec<Expr>> {
         let all = self.as_common("VALUES", column).map_err(|fault| moved(fault, at))?;
-        // The rows become one array, which has one layout of text.
+        // The rows become one Arrow array, so all text must have the same layout.
         let in_one_layout = |expr: Expr| match self.type_of(&expr) {
             Some(DataType::Utf8View | DataType::LargeUtf8) => super::cast_to(expr, DataType::Utf8),
             _ => expr,

@@ -1,4 +1,4 @@
-//! Times as text beside timestamps: read in the session's zone, to the nanosecond.
+//! Parses and compares timestamp literals. They are read in the session's time zone, with nanosecond precision.
 
 use std::sync::Arc;
 
@@ -12,12 +12,12 @@ use syntax::literal::{Reading, midnight};
 use syntax::pgtype::PgType;
 use syntax::pgvalue::{decode, instant_nanos, unit_nanos};
 
-/// 22008 for a time that no timestamp can be.
+/// Returns error 22008 for a time that is outside the range of timestamps.
 pub(super) fn out_of_range(text: &str) -> model::Error {
     error!(DatetimeFieldOverflow, "timestamp out of range: \"{text}\"")
 }
 
-/// Whether an expression is a time in finer ticks than `arrow`, a timestamp, has.
+/// Returns whether `expr` is a timestamp literal with a finer precision than the timestamp type `arrow`.
 pub(super) fn is_finer(expr: &Expr, arrow: &DataType) -> bool {
     match (expr, arrow) {
         (Expr::Literal(value, _), DataType::Timestamp(unit, _)) => {
@@ -27,7 +27,8 @@ pub(super) fn is_finer(expr: &Expr, arrow: &DataType) -> bool {
     }
 }
 
-/// A literal in the ticks of `arrow`, a timestamp with a zone. None for a time between two of them, which none of its values is.
+/// Converts a literal to the precision of `arrow`, a timestamp type with time zone. Returns `None` if the literal falls
+/// between two ticks, and so equals no value of that type.
 pub(super) fn in_ticks(literal: Expr, arrow: &DataType) -> Option<Expr> {
     let (Expr::Literal(value, metadata), DataType::Timestamp(unit, Some(zone))) = (&literal, arrow) else {
         return Some(literal);
@@ -38,8 +39,10 @@ pub(super) fn in_ticks(literal: Expr, arrow: &DataType) -> Option<Expr> {
     Some(Expr::Literal(syntax::pgvalue::timestamp(*unit, ticks, Arc::clone(zone)), metadata.clone()))
 }
 
-/// `expr op value` where `value` is a time in finer ticks than `expr`, whose unit is `unit`, has: the same in whole ticks.
-/// A cast of `value` would cut it off, and a cast of `expr` hide it from the scan. None if it is not finer.
+/// Rewrites `expr op value` into an equivalent comparison in whole ticks of `unit`, the precision of `expr`. Returns
+/// `None` unless `value` has a finer precision.
+///
+/// Casting `value` would truncate it, and casting `expr` would hide the predicate from the scan.
 pub(super) fn on_ticks(expr: &Expr, op: Operator, value: &ScalarValue, unit: TimeUnit) -> Option<Expr> {
     let DataType::Timestamp(own, Some(zone)) = value.data_type() else { return None };
     let tick = i128::from(unit_nanos(unit));
@@ -53,12 +56,12 @@ pub(super) fn on_ticks(expr: &Expr, op: Operator, value: &ScalarValue, unit: Tim
     if nanos % tick == 0 {
         return Some(compared(op));
     }
-    // Between two ticks: nothing equals it.
+    // The value lies between two ticks, so no timestamp equals it.
     match op {
         Operator::Gt | Operator::GtEq => Some(compared(Operator::Gt)),
         Operator::Lt | Operator::LtEq => Some(compared(Operator::LtEq)),
         Operator::Eq => {
-            // Not as `=` and `<>` of the tick: DataFusion makes the mere `=` of that.
+            // Avoid combining `=` and `<>` with the tick here, because DataFusion would simplify that to just `=`.
             Some(super::operators::binary(compared(Operator::Gt), Operator::And, compared(Operator::LtEq)))
         }
         Operator::NotEq => {
@@ -70,14 +73,15 @@ pub(super) fn on_ticks(expr: &Expr, op: Operator, value: &ScalarValue, unit: Tim
     }
 }
 
-/// What [`parse_instant`] makes of `infinity`; `-infinity` is as far on the other side.
+/// The value that [`parse_instant`] returns for `infinity`. Its negation stands for `-infinity`.
 pub(super) const INFINITY_NANOS: i128 = i64::MAX as i128 * 1000;
 
-/// Nanoseconds since the epoch of a time as text, as a parameter would be read; the words for days are known too.
+/// Parses a timestamp as a `timestamptz` parameter would be parsed, and returns nanoseconds since the epoch. Also
+/// accepts `now`, `today`, `tomorrow` and `yesterday`.
 ///
 /// # Errors
 ///
-/// 22007 if it is no time, 22008 if no timestamp can be it.
+/// 22007 if the text is not a timestamp, and 22008 if it is out of range.
 pub fn parse_instant(text: &str, context: &PlanContext) -> model::Result<i128> {
     let day = |days: i64| {
         let now_nanos = context.now().saturating_mul(1000);

@@ -1,5 +1,5 @@
-//! Several expressions as one type: CASE, COALESCE, GREATEST, LEAST, NULLIF and arrays, and the functions whose results
-//! have the type of what they are given.
+//! Converts several expressions to a common type: in CASE, COALESCE, GREATEST, LEAST, NULLIF and arrays, and in
+//! functions whose result has the type of their arguments.
 
 use std::collections::HashSet;
 use std::sync::{Arc, OnceLock};
@@ -20,7 +20,7 @@ use crate::plan::types::{Typed, category, common};
 use syntax::pgtype::PgType;
 use syntax::pgvalue::numeric::{Shape, Shown};
 
-/// Functions of DataFusion's and ours that take numerics as they are; all others get doubles.
+/// The functions that accept numerics unchanged. The numeric arguments of all others are converted to doubles.
 const EXACT: &[&str] = &[
     "sum",
     "avg",
@@ -77,7 +77,8 @@ fn is_exact(name: &str) -> bool {
         || name.starts_with("to_json")
 }
 
-/// Literals and whole numbers beside numerics of one scale: that scale, which most values have.
+/// Returns a numeric type with the scale of the numeric columns in `exprs`, if they all have the same scale and it also
+/// holds the literals and integers. Most result values have that scale.
 fn scale_of_columns(exprs: &[Expr], types: &[Typed], to: &Typed) -> Option<DataType> {
     if to.pg != PgType::NUMERIC {
         return None;
@@ -97,7 +98,7 @@ fn scale_of_columns(exprs: &[Expr], types: &[Typed], to: &Typed) -> Option<DataT
     Some(Shape::fixed(whole, first.scale).arrow())
 }
 
-/// Functions that take text: of numbers and the like they do not exist.
+/// Functions that accept only text. They do not exist for numbers, booleans, dates and intervals.
 const OF_TEXT: [&str; 24] = [
     "upper",
     "lower",
@@ -126,7 +127,7 @@ const OF_TEXT: [&str; 24] = [
 ];
 
 impl Rewriter<'_> {
-    /// 42883 where a function of text is given something else.
+    /// Fails with 42883 if a text function is called with an argument of another type.
     fn check_text(&self, name: &str, args: &[Expr]) -> Result<()> {
         let Some(first) = args.first().filter(|_| OF_TEXT.contains(&name)) else { return Ok(()) };
         let Some(of) = self.typed(first).filter(|of| !of.is_unknown()) else { return Ok(()) };
@@ -141,7 +142,8 @@ impl Rewriter<'_> {
         )))
     }
 
-    /// Text among the arguments of a function of times is a time in the session's zone, as beside an operator.
+    /// Parses the untyped arguments of a time function as timestamps in the session's time zone, as for the operands of
+    /// an operator.
     fn with_times(&self, name: &str, mut args: Vec<Expr>) -> Result<Vec<Expr>> {
         let first = match name {
             "date_bin" => 1,
@@ -159,7 +161,7 @@ impl Rewriter<'_> {
         Ok(args)
     }
 
-    /// A literal as the first argument is read as a bytea, and not as the bytes of its text.
+    /// Parses a literal first argument as a bytea, rather than using the bytes of its text.
     fn with_bytes(&self, mut args: Vec<Expr>) -> Result<Vec<Expr>> {
         if let Some(first @ Expr::Literal(..)) = args.first_mut()
             && let Some(of) = self.typed(first).filter(Typed::is_unknown)
@@ -169,11 +171,11 @@ impl Rewriter<'_> {
         Ok(args)
     }
 
-    /// Expressions as the type that they have in common, in the order that decides it.
+    /// Converts expressions to their common type. Their order matters for choosing that type.
     ///
     /// # Errors
     ///
-    /// What [`common`] says, and 22P02 for a literal that is no value of the type.
+    /// Fails as [`common`] does, and with 22P02 for a literal that is not a valid value of the type.
     pub(super) fn as_common(&self, construct: &str, exprs: Vec<Expr>) -> Result<Vec<Expr>> {
         let exprs: Vec<Expr> = exprs.into_iter().map(narrow).collect();
         let Some(mut types) = exprs.iter().map(|expr| self.typed(expr)).collect::<Option<Vec<_>>>() else {
@@ -183,7 +185,7 @@ impl Rewriter<'_> {
         let mut to = common(construct, &types).map_err(fault)?;
         let mut exprs = exprs;
         if [to.pg.oid, to.pg.element].contains(&PgType::NUMERIC.oid) && types.iter().any(Typed::is_unknown) {
-            // Literals have scales of their own, which the common type must hold.
+            // Each literal has its own scale, which the common type must be able to hold.
             for (expr, of) in exprs.iter_mut().zip(&mut types).filter(|(_, of)| of.is_unknown()) {
                 *expr = self.converted(std::mem::take(expr), of, &to)?;
                 *of = self.typed(expr).unwrap_or_else(Typed::unknown);
@@ -196,7 +198,7 @@ impl Rewriter<'_> {
         exprs.into_iter().zip(&types).map(|(expr, of)| self.converted(expr, of, &to)).collect()
     }
 
-    /// Converts the keys of USING and NATURAL as `=` would, where one of a pair is a numeric.
+    /// Converts the join keys of USING and NATURAL as `=` would, if either key of a pair is a numeric.
     pub(super) fn unify_join_keys(&self, keys: &mut [(Expr, Expr)]) -> Result<()> {
         for (left, right) in keys {
             if [&*left, &*right].iter().any(|key| self.type_of(key).is_some_and(|of| of.is_decimal()))
@@ -208,7 +210,8 @@ impl Rewriter<'_> {
         Ok(())
     }
 
-    /// Gives the values and the default of `lag` or `lead` one type, and chooses the function that takes its arguments.
+    /// Converts the value and the default of `lag` or `lead` to a common type, and selects the implementation that
+    /// supports its arguments.
     pub(super) fn unify_shift(&self, shift: &mut WindowFunction) -> Result<()> {
         if let [value, _, default] = shift.params.args.as_mut_slice() {
             let both = self.as_common("", vec![value.clone(), default.clone()])?;
@@ -223,7 +226,7 @@ impl Rewriter<'_> {
         }
         let name = shift.fun.name();
         if let Some(offset) = self.typed(offset).filter(|of| !of.is_unknown() && !of.arrow.is_integer()) {
-            return Err(to_datafusion(error!(UndefinedFunction, "{name} takes no offset of type {}", offset.name())));
+            return Err(to_datafusion(error!(UndefinedFunction, "offset of {name} must be an integer, not {}", offset.name())));
         }
         if shift.params.null_treatment == Some(NullTreatment::IgnoreNulls) {
             let error =
@@ -234,6 +237,7 @@ impl Rewriter<'_> {
         Ok(())
     }
 
+    /// Coerces the conditions of a CASE, and converts its results to their common type.
     pub(super) fn case(&self, case: Case) -> Result<Expr> {
         let Case { expr, when_then_expr, else_expr } = case;
         let (mut whens, thens): (Vec<Expr>, Vec<Expr>) = when_then_expr.into_iter().map(|(w, t)| (*w, *t)).unzip();
@@ -254,7 +258,7 @@ impl Rewriter<'_> {
                 whens = whens.into_iter().map(|when| self.truth(when, "CASE/WHEN")).collect::<Result<_>>()?;
             }
         }
-        // ELSE decides first.
+        // The ELSE result comes first in choosing the common type.
         let otherwise = else_expr.map(|expr| *expr);
         let has_else = otherwise.is_some();
         let mut results: Vec<Expr> = otherwise.into_iter().collect();
@@ -272,7 +276,8 @@ impl Rewriter<'_> {
         Some(no_operator(&of, "=", &wrong))
     }
 
-    /// A call whose arguments must agree in their type, or that takes no numerics.
+    /// Coerces the arguments of a function call. They are converted to a common type if the function needs that, and to
+    /// doubles if it does not accept numerics.
     pub(super) fn unified(&self, call: ScalarFunction) -> Result<Expr> {
         let ScalarFunction { func, args } = call;
         let rebuilt = |args| Ok(Expr::ScalarFunction(ScalarFunction { func: func.clone(), args }));
@@ -316,7 +321,8 @@ impl Rewriter<'_> {
         let args = self.as_comparable(args)?;
         let floats = args.iter().all(|arg| self.is_float(arg));
         let result = call(if floats { float_nullif() } else { general }, args);
-        // A numeric keeps its own digits and a real stays one, whatever they were compared as.
+        // The result keeps the first argument's type if that is a numeric or a real, regardless of the type in which it
+        // was compared.
         Ok(match (own, self.typed(&result).map(|of| of.arrow)) {
             (Some(own), Some(compared)) if own == compared => result,
             (Some(own), Some(compared)) if own.is_decimal() && compared.is_decimal() => cast_to(result, own),
@@ -325,7 +331,7 @@ impl Rewriter<'_> {
         })
     }
 
-    /// The arguments of NULLIF: as `=` would compare them.
+    /// Converts the arguments of NULLIF to the types in which `=` would compare them.
     fn as_comparable(&self, args: Vec<Expr>) -> Result<Vec<Expr>> {
         let args: Vec<Expr> = args.into_iter().map(narrow).collect();
         let [left, right] = args.as_slice() else { return Ok(args) };
@@ -339,7 +345,7 @@ impl Rewriter<'_> {
         }
     }
 
-    /// Decimal arguments as doubles, for a function that does not know numerics.
+    /// Converts decimal arguments to doubles, unless the function `name` accepts numerics.
     pub(super) fn as_doubles(&self, name: &str, args: Vec<Expr>) -> Vec<Expr> {
         if is_exact(name) {
             return args;

@@ -1,4 +1,5 @@
-//! 0 and -0 are equal. DataFusion knows that of comparisons, groups and joins; where it sorts or makes a set it tells them apart.
+//! Makes 0 and -0 equal everywhere. DataFusion treats them as equal in comparisons, groups and joins, but distinguishes
+//! them in sorts and sets.
 
 use datafusion::common::ScalarValue;
 use datafusion::common::utils::normalize_float_zero_scalar;
@@ -10,7 +11,7 @@ use super::operators::call;
 use crate::functions::pg::{ONE_ZERO, one_zero};
 
 impl Rewriter<'_> {
-    /// Makes 0 of -0, if it is a float.
+    /// Rewrites a float expression so that -0 becomes 0. Other expressions are left unchanged.
     pub(super) fn one_zero(&self, expr: &mut Expr) {
         match expr {
             Expr::Literal(value, _) if value.data_type().is_floating() => {
@@ -22,15 +23,18 @@ impl Rewriter<'_> {
         }
     }
 
+    /// Returns whether `expr` has a floating-point type.
     pub(super) fn is_float(&self, expr: &Expr) -> bool {
         self.type_of(expr).is_some_and(|of| of.is_floating())
     }
 
-    /// The last key stays as it is, since its ties come in any order: scans know the order of columns only.
+    /// Normalizes zeros in all sort keys but the last. Ties in the last key may come in any order, and leaving it a
+    /// plain column lets a scan provide the order.
     pub(super) fn zeros_of_order(&self, order: &mut [Sort]) {
         order.iter_mut().rev().skip(1).for_each(|sort| self.one_zero(&mut sort.expr));
     }
 
+    /// Normalizes zeros in the sort keys of an aggregate, and also in its arguments if it has DISTINCT.
     pub(super) fn zeros_of_aggregate(&self, params: &mut AggregateFunctionParams) {
         if !params.distinct {
             return self.zeros_of_order(&mut params.order_by);
@@ -39,13 +43,14 @@ impl Rewriter<'_> {
         params.args.iter_mut().chain(keys).for_each(|expr| self.one_zero(expr));
     }
 
-    /// Rows of a window that tie are peers, so every key counts.
+    /// Normalizes zeros in every key of a window, including the last, because rows that tie are peers.
     pub(super) fn zeros_of_window(&self, params: &mut WindowFunctionParams) {
         let keys = params.order_by.iter_mut().map(|sort| &mut sort.expr);
         params.partition_by.iter_mut().chain(keys).for_each(|expr| self.one_zero(expr));
     }
 
-    /// A list that has no zero or NaN for certain stays as it is, for scans to look into.
+    /// Normalizes zeros in an IN list of floats. A list that certainly has no zero or NaN is left unchanged, so that
+    /// scans can still evaluate it.
     pub(super) fn zeros_of_list(&self, list: &mut InList) {
         if self.is_float(&list.expr) && !list.list.iter().all(|item| is_zero_or_nan(item) == Some(false)) {
             list.list.iter_mut().chain([list.expr.as_mut()]).for_each(|expr| self.one_zero(expr));
@@ -53,7 +58,7 @@ impl Rewriter<'_> {
     }
 }
 
-/// None of all but the literals of floats.
+/// Returns whether a float literal is zero or NaN, or `None` if `expr` is not a float literal.
 fn is_zero_or_nan(expr: &Expr) -> Option<bool> {
     match expr {
         Expr::Literal(ScalarValue::Float64(value), _) => {

@@ -1,9 +1,13 @@
-//! Subqueries that look at the rows around them, as joins.
+//! Decorrelates subqueries, by rewriting them as joins.
 //!
-//! DataFusion takes such a subquery apart only if it compares a column of its own with one from outside by `=`. Here is a
-//! way for all others: the subquery is computed once for all the values that its outer columns have, each of its rows says
-//! for which of them it is, and a join brings it to the rows outside. [`values`] first spells out what IN, ANY, ALL and EXISTS
-//! mean where they are no plain condition; [`spread`] is what happens inside a subquery. Start reading at [`join`].
+//! DataFusion can decorrelate a subquery only if it compares one of its own columns with an outer column by `=`. This
+//! module handles all other cases. The subquery is computed once for all distinct values of its outer columns, each
+//! result row carries the values that it belongs to, and a join matches it with the outer rows.
+//!
+//! [`values`] first expands IN, ANY, ALL and EXISTS where they are not plain filter conditions. [`spread`] rewrites the
+//! plan inside a subquery.
+//!
+//! Start reading at [`join`].
 
 mod retype;
 mod spread;
@@ -30,11 +34,11 @@ pub(crate) use retype::{is_lateral, retype_references};
 use spread::Outside;
 pub(crate) use values::spell;
 
-/// Makes joins of the subqueries of `plan` that DataFusion cannot.
+/// Rewrites the correlated subqueries of `plan` that DataFusion cannot decorrelate into joins.
 ///
 /// # Errors
 ///
-/// 0A000 for one that refers to outside where no join helps.
+/// 0A000 if a subquery has an outer reference in a position that no join can handle.
 pub(crate) fn join(plan: LogicalPlan, names: &AliasGenerator) -> Result<LogicalPlan> {
     let plan = shared(plan, |query| Ok(outer_columns(query)?.is_empty()))?;
     if !has_subqueries(&plan)? {
@@ -50,12 +54,12 @@ pub(crate) fn join(plan: LogicalPlan, names: &AliasGenerator) -> Result<LogicalP
     Ok(joined.data)
 }
 
-/// Whether a plan has any subqueries but those that are plain tables of FROM.
+/// Returns whether a plan has any subquery, other than an uncorrelated derived table in FROM.
 pub(super) fn has_subqueries(plan: &LogicalPlan) -> Result<bool> {
     plan.exists(|node| Ok(matches!(node, LogicalPlan::Subquery(_)) || reads_subqueries(node)?))
 }
 
-/// Whether there is a subquery in the expressions of a node.
+/// Returns whether the expressions of one plan node contain a subquery.
 pub(super) fn reads_subqueries(node: &LogicalPlan) -> Result<bool> {
     let mut some = false;
     node.apply_expressions(|expr| {
@@ -65,7 +69,7 @@ pub(super) fn reads_subqueries(node: &LogicalPlan) -> Result<bool> {
     Ok(some)
 }
 
-/// The query in an expression that is a subquery.
+/// Returns the subquery of a scalar subquery, EXISTS, IN, ANY or ALL expression.
 pub(super) fn query_of(expr: &Expr) -> Option<&Subquery> {
     match expr {
         Expr::ScalarSubquery(of) => Some(of),
@@ -76,7 +80,7 @@ pub(super) fn query_of(expr: &Expr) -> Option<&Subquery> {
     }
 }
 
-/// The columns from outside that a plan reads.
+/// Returns the columns of enclosing queries that a plan refers to.
 pub(super) fn outer_columns(plan: &LogicalPlan) -> Result<Vec<Column>> {
     let mut found: Vec<Column> = Vec::new();
     let mut add = |column: &Column| {
@@ -90,7 +94,7 @@ pub(super) fn outer_columns(plan: &LogicalPlan) -> Result<Vec<Column>> {
                 if let Expr::OuterReferenceColumn(_, column) = expr {
                     add(column);
                 } else if let Some(query) = query_of(expr) {
-                    // What its own query does not have is further out.
+                    // A column that the subquery's parent does not have belongs to a query further out.
                     let near = merge_schema(&node.inputs());
                     outer_columns(&query.subquery)?.iter().filter(|column| !near.has_column(column)).for_each(&mut add);
                 }
@@ -101,8 +105,10 @@ pub(super) fn outer_columns(plan: &LogicalPlan) -> Result<Vec<Column>> {
     Ok(found)
 }
 
-/// Whether DataFusion makes the right join of a subquery: one table, and `its expression = one from outside`.
-/// `aggregated`: one that aggregates all of its rows, else one that does not.
+/// Returns whether DataFusion decorrelates a subquery correctly. It must read one table and be correlated only by
+/// `inner expression = outer expression`.
+///
+/// If `aggregated` is set, the subquery must aggregate all its rows. Otherwise it must not aggregate.
 fn is_plain(plan: &LogicalPlan, aggregated: bool) -> bool {
     let outer = |expr: &Expr| {
         expr.exists(|expr| Ok(matches!(expr, Expr::OuterReferenceColumn(..)) || query_of(expr).is_some()))
@@ -110,7 +116,7 @@ fn is_plain(plan: &LogicalPlan, aggregated: bool) -> bool {
     let outer = |expr: &Expr| outer(expr).unwrap_or(true);
     let equal = |expr: &Expr| match expr {
         Expr::BinaryExpr(BinaryExpr { left, op: Operator::Eq, right }) => {
-            // DataFusion can group by a column only.
+            // DataFusion can group only by a plain column here.
             let is_key = |own: &Expr| !aggregated || matches!(own, Expr::Column(_));
             let apart =
                 |own: &Expr, other: &Expr| is_key(own) && !outer(own) && outer(other) && other.column_refs().is_empty();
@@ -124,7 +130,8 @@ fn is_plain(plan: &LogicalPlan, aggregated: bool) -> bool {
     loop {
         node = match node {
             LogicalPlan::Projection(of) if !filtered && !of.expr.iter().any(outer) => &of.input,
-            // The greatest time in a view or a WITH query. Without an alias, DataFusion could confuse inner and outer columns.
+            // Allow `min` or `max` over a view or CTE, as in a search for the latest time. The alias is required,
+            // because DataFusion could otherwise confuse inner and outer columns.
             LogicalPlan::SubqueryAlias(of)
                 if filtered
                     && finds_extremes
@@ -158,7 +165,7 @@ fn is_min_or_max(expr: &Expr) -> bool {
     matches!(expr.clone().unalias(), Expr::AggregateFunction(call) if End::of_function(call.func.name()).is_some())
 }
 
-/// Whether a plan only selects rows and columns of one table, without subqueries.
+/// Returns whether a plan only filters and projects one table, without subqueries.
 fn is_selection(plan: &LogicalPlan) -> bool {
     use LogicalPlan::{Filter, Projection, SubqueryAlias, TableScan};
     let does_more = |node: &LogicalPlan| {
@@ -167,7 +174,8 @@ fn is_selection(plan: &LogicalPlan) -> bool {
     !plan.exists(does_more).unwrap_or(true)
 }
 
-/// Whether a subquery in an expression of `node` is to be joined here.
+/// Returns whether `expr`, an expression of `node`, is a correlated subquery that we must decorrelate because
+/// DataFusion cannot.
 fn is_ours(expr: &Expr, node: &LogicalPlan, near: &DFSchema) -> Result<bool> {
     let Some(query) = query_of(expr) else { return Ok(false) };
     let outer = outer_columns(&query.subquery)?;
@@ -181,7 +189,7 @@ fn is_ours(expr: &Expr, node: &LogicalPlan, near: &DFSchema) -> Result<bool> {
     Ok(!outer.is_empty() && !plain())
 }
 
-/// Joins the subqueries in the expressions of one node to its input.
+/// Decorrelates the subqueries in the expressions of one node, by joining them to its input.
 fn in_expressions(node: LogicalPlan, names: &AliasGenerator) -> Result<Transformed<LogicalPlan>> {
     let near = merge_schema(&node.inputs());
     let mut some = false;
@@ -191,7 +199,7 @@ fn in_expressions(node: LogicalPlan, names: &AliasGenerator) -> Result<Transform
             Ok(if some { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
         })
     })?;
-    // DataFusion joins IN and EXISTS only where they stand in a filter.
+    // DataFusion converts IN and EXISTS to joins only in a filter, not in a join condition.
     if let LogicalPlan::Join(Join { join_type: JoinType::Inner, filter: Some(on), .. }) = &node
         && !some
     {
@@ -245,7 +253,7 @@ fn in_expressions(node: LogicalPlan, names: &AliasGenerator) -> Result<Transform
     Ok(Transformed::yes(LogicalPlan::Projection(Projection::try_new(columns, Arc::new(plan))?)))
 }
 
-/// The input of a node, and what its subqueries add to it.
+/// Builds the new input of a plan node, by joining each of its subqueries to the original input.
 struct Joined<'a> {
     input: Arc<LogicalPlan>,
     rows: Arc<LogicalPlan>,
@@ -253,7 +261,8 @@ struct Joined<'a> {
 }
 
 impl<'a> Joined<'a> {
-    /// A part of WHERE; none if a join says it all.
+    /// Decorrelates one conjunct of WHERE. Returns the remaining predicate, or `None` if a join has replaced it
+    /// entirely.
     fn condition(&mut self, part: Expr) -> Result<Option<Expr>> {
         let node = LogicalPlan::Filter(Filter::try_new(lit(true), Arc::clone(&self.input))?);
         let schema = Arc::clone(self.input.schema());
@@ -277,7 +286,8 @@ impl<'a> Joined<'a> {
         self.value(part, &node, &schema).map(Some)
     }
 
-    /// Joins the rows of an EXISTS whose WHERE alone looks outside: on that condition. Whether it is such.
+    /// Converts an EXISTS to a semi or anti join on its WHERE condition, if only that condition has outer references.
+    /// Returns whether it did.
     fn beside(&mut self, mut plan: &LogicalPlan, kind: JoinType) -> Result<bool> {
         while let LogicalPlan::Projection(Projection { input, .. }) | LogicalPlan::Distinct(Distinct::All(input)) = plan
         {
@@ -310,7 +320,7 @@ impl<'a> Joined<'a> {
         Ok(true)
     }
 
-    /// An expression with columns in place of its subqueries.
+    /// Replaces the correlated subqueries in `expr` with columns of new joins.
     fn value(&mut self, expr: Expr, node: &LogicalPlan, near: &DFSchema) -> Result<Expr> {
         let done = expr.transform_up(|expr| {
             if !is_ours(&expr, node, near)? {
@@ -346,8 +356,10 @@ impl<'a> Joined<'a> {
     }
 }
 
-/// A join on pairs of which two NULLs are equal. Each becomes two that are never NULL: DataFusion's joins take either all
-/// their conditions so or none, and its rules move conditions between them.
+/// Builds a join on key pairs in which NULL equals NULL.
+///
+/// Each nullable pair becomes two pairs that are never NULL. DataFusion's own option applies to all keys of a join or
+/// to none, and its rules move predicates between joins.
 fn same(
     left: Arc<LogicalPlan>,
     right: Arc<LogicalPlan>,
@@ -374,7 +386,7 @@ fn same(
     Ok(LogicalPlan::Join(Join::try_new(left, right, on, filter, kind, JoinConstraint::On, nulls, false)?))
 }
 
-/// A join with a subquery in FROM that looks at the tables before it; None if it is no such.
+/// Decorrelates a join with a lateral subquery. Returns `None` for other joins.
 fn lateral(join: &Join, names: &AliasGenerator) -> Result<Option<LogicalPlan>> {
     let (query, alias) = match join.right.as_ref() {
         LogicalPlan::Subquery(query) => (query, None),
@@ -400,7 +412,7 @@ fn lateral(join: &Join, names: &AliasGenerator) -> Result<Option<LogicalPlan>> {
     Ok(Some(LogicalPlan::Projection(Projection::try_new(columns, Arc::new(rows))?)))
 }
 
-/// Every row once.
+/// Removes duplicate rows from a plan.
 fn distinct(plan: LogicalPlan) -> Arc<LogicalPlan> {
     Arc::new(LogicalPlan::Distinct(Distinct::All(Arc::new(plan))))
 }

@@ -1,4 +1,5 @@
-//! An outer reference carries the type that its column had when the subquery was planned. Coercion may give the column another one.
+//! Updates the types of outer references. An outer reference records the type that its column had when the subquery was
+//! planned, and coercion may change that type afterwards.
 
 use std::sync::Arc;
 
@@ -9,12 +10,12 @@ use datafusion::logical_expr::{Expr, LogicalPlan};
 
 use super::{has_subqueries, reads_subqueries};
 
-/// Gives each outer reference the present type of its column. A plan that has changed must be coerced again.
+/// Gives each outer reference the current type of its column. If this changes the plan, it must be coerced again.
 pub(crate) fn retype_references(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     if has_subqueries(&plan)? { retype(plan, &[]) } else { Ok(Transformed::no(plan)) }
 }
 
-/// `outer` has the columns of the queries around `plan`, the innermost last.
+/// Updates the outer references in `plan`. `outer` holds the schemas of the enclosing queries, with the innermost last.
 fn retype(plan: LogicalPlan, outer: &[&DFSchema]) -> Result<Transformed<LogicalPlan>> {
     let near = if reads_subqueries(&plan)? { merge_schema(&plan.inputs()) } else { DFSchema::empty() };
     let mut before_lateral = match &plan {
@@ -42,7 +43,7 @@ fn retype(plan: LogicalPlan, outer: &[&DFSchema]) -> Result<Transformed<LogicalP
         })
 }
 
-/// Whether a side of a join refers to the tables before it.
+/// Returns whether an input of a join is a lateral subquery, which refers to the tables before it.
 pub(crate) fn is_lateral(side: &LogicalPlan) -> bool {
     match side {
         LogicalPlan::SubqueryAlias(aliased) => is_lateral(&aliased.input),

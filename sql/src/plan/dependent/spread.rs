@@ -1,8 +1,10 @@
-//! Inside a subquery: it is computed for all outer rows at once, and every row says for which of them it is.
+//! Rewrites a correlated subquery so that it is computed for all outer rows at once. Each result row carries the values
+//! of the outer columns that it belongs to.
 //!
-//! Where a plan reads nothing from outside, its rows are those of every outer row. From there upward every operator keeps the
-//! outer columns apart: they are grouped by, partitioned by, and compared where two sides meet. Start reading at
-//! [`Outside::spread`].
+//! A subplan without outer references is cross-joined with the distinct outer values. Every operator above it then
+//! keeps these values separate: it groups by them, partitions by them, or joins on them.
+//!
+//! Start reading at [`Outside::spread`].
 
 use std::sync::Arc;
 
@@ -25,37 +27,37 @@ use super::{distinct, outer_columns, same};
 use crate::error::{to_datafusion, unsupported_subquery};
 use crate::plan::aside::go_on;
 
-/// The values from outside that a subquery is computed for.
+/// The distinct values of the outer columns for which a subquery is computed.
 pub(super) struct Outside<'a> {
-    /// Its columns, as they are called outside.
+    /// The outer columns, under their names in the enclosing query.
     columns: Vec<Column>,
-    /// Every combination of their values once, under names of their own.
+    /// A plan that returns each combination of their values once, under generated names.
     rows: Arc<LogicalPlan>,
     names: &'a AliasGenerator,
 }
 
-/// A plan for all outer rows, and where it has the columns from outside.
+/// A subquery plan that is computed for all outer rows, with the columns that hold the outer values.
 pub(super) struct Spread {
     pub(super) plan: LogicalPlan,
     pub(super) keys: Vec<Column>,
 }
 
 impl Spread {
-    /// The same under a table's name.
+    /// Wraps the plan in the table alias `alias`.
     pub(super) fn called(self, alias: &TableReference) -> Result<Self> {
         let plan = LogicalPlan::SubqueryAlias(SubqueryAlias::try_new(Arc::new(self.plan), alias.clone())?);
         let keys = self.keys.into_iter().map(|key| Column::new(Some(alias.clone()), key.name)).collect();
         Ok(Self { plan, keys })
     }
 
-    /// The outer columns, to stand before others.
+    /// Returns the columns that hold the outer values, as expressions.
     fn keys(&self) -> Vec<Expr> {
         self.keys.iter().cloned().map(Expr::Column).collect()
     }
 }
 
 impl<'a> Outside<'a> {
-    /// What `query` reads of the rows of `around`.
+    /// Finds the columns of `around` that `query` refers to, and builds the plan for their distinct values.
     pub(super) fn new(query: &LogicalPlan, around: &Arc<LogicalPlan>, names: &'a AliasGenerator) -> Result<Self> {
         let mut columns = outer_columns(query)?;
         columns.retain(|column| around.schema().has_column(column));
@@ -64,21 +66,22 @@ impl<'a> Outside<'a> {
         Ok(Self { columns, rows, names })
     }
 
+    /// Returns whether the subquery refers to none of the enclosing query's columns.
     pub(super) fn is_empty(&self) -> bool {
         self.columns.is_empty()
     }
 
-    /// The columns outside, each with the one that has its value inside.
+    /// Pairs each outer column with the column in `keys` that holds its value inside the subquery.
     pub(super) fn pairs(&self, keys: &[Column]) -> Vec<(Expr, Expr)> {
         self.columns.iter().cloned().map(Expr::Column).zip(keys.iter().cloned().map(Expr::Column)).collect()
     }
 
-    /// Whether a plan reads one of the columns.
+    /// Returns whether `plan` refers to any of the outer columns.
     fn concerns(&self, plan: &LogicalPlan) -> Result<bool> {
         Ok(outer_columns(plan)?.iter().any(|column| self.columns.contains(column)))
     }
 
-    /// `expr` with the outer columns as they are called in a plan.
+    /// Replaces the outer references in `expr` with the corresponding columns in `keys`.
     fn here(&self, expr: &Expr, keys: &[Column]) -> Result<Expr> {
         let here = expr.clone().transform_up(|expr| {
             let Expr::OuterReferenceColumn(_, column) = &expr else { return Ok(Transformed::no(expr)) };
@@ -90,7 +93,7 @@ impl<'a> Outside<'a> {
         Ok(here.data)
     }
 
-    /// The same under the name that it had.
+    /// Replaces the outer references in `expr` and preserves its name.
     fn named(&self, expr: &Expr, keys: &[Column]) -> Result<Expr> {
         let name = NamePreserver::new_for_projection().save(expr);
         Ok(name.restore(self.here(expr, keys)?))
@@ -104,7 +107,7 @@ impl<'a> Outside<'a> {
         sorts.iter().map(|sort| Ok(sort.with_expr(self.here(&sort.expr, keys)?))).collect()
     }
 
-    /// `plan` for all outer rows.
+    /// Rewrites `plan` so that it is computed for all outer values at once.
     pub(super) fn spread(&self, plan: &LogicalPlan) -> Result<Spread> {
         go_on()?;
         if self.is_empty() {
@@ -201,7 +204,8 @@ impl<'a> Outside<'a> {
         Ok(Spread { plan, keys: below.keys })
     }
 
-    /// An aggregate of all rows gives a row for every outer one, also of nothing: so each has a row here that is not counted.
+    /// Rewrites an aggregation without plain GROUP BY keys. It must return a row for every outer value, even if its
+    /// input is empty. A left join therefore supplies a placeholder row, which the aggregates ignore.
     fn whole_aggregate(&self, of: &Aggregate) -> Result<Spread> {
         let present = self.names.next("__present");
         let marked = |plan: &LogicalPlan| {
@@ -245,7 +249,7 @@ impl<'a> Outside<'a> {
                 keys,
             });
         };
-        // Of grouping sets, only the grand total may consist of the row that is not counted.
+        // With grouping sets, only the grand total may consist of just the placeholder row.
         let sets = [sets.clone().map_children(|key| self.named(&key, &keys).map(Transformed::yes))?.data];
         let mut is_positive = |call: Expr| {
             let name = self.names.next("__total");
@@ -278,7 +282,7 @@ impl<'a> Outside<'a> {
         Ok(Spread { plan, keys: below.keys })
     }
 
-    /// LIMIT and OFFSET count for each outer row.
+    /// Rewrites LIMIT and OFFSET so that they apply separately to each outer value.
     fn limit(&self, of: &Limit) -> Result<Spread> {
         if let LogicalPlan::Projection(above) = of.input.as_ref()
             && matches!(above.input.as_ref(), LogicalPlan::Sort(_))
@@ -335,7 +339,7 @@ impl<'a> Outside<'a> {
         Ok(Spread { plan, keys: names.into_iter().map(Column::new_unqualified).collect() })
     }
 
-    /// The same with other names for the outer columns, so that two such plans can be joined.
+    /// Gives the outer value columns of a plan new names, so that it can be joined with another such plan.
     fn renamed(&self, of: Spread) -> Result<Spread> {
         let mut keys = Vec::new();
         let columns =
@@ -355,7 +359,7 @@ impl<'a> Outside<'a> {
     fn join(&self, of: &Join) -> Result<Spread> {
         use JoinType::{Full, Inner, Left, LeftAnti, LeftMark, LeftSemi, Right, RightAnti, RightMark, RightSemi};
         let (left, right) = (self.concerns(&of.left)?, self.concerns(&of.right)?);
-        // A side whose rows all come through says for which outer row they are.
+        // A preserved side must carry the outer values, even if it has no outer references itself.
         let (left, right) = match of.join_type {
             Inner => (left || !right, right),
             Left | LeftSemi | LeftAnti | LeftMark => (true, right),

@@ -1,6 +1,9 @@
-//! IN, ANY, ALL and EXISTS where they are no plain condition of WHERE: what they are by PostgreSQL's three-valued logic.
+//! Expands IN, ANY, ALL and EXISTS according to PostgreSQL's three-valued logic, wherever they are not a plain WHERE
+//! condition.
 //!
-//! DataFusion's joins take NULL for no, which is right where a row is only kept or not. Start reading at [`spell`].
+//! DataFusion's joins treat NULL as false, which is correct only where the result merely decides whether a row is kept.
+//!
+//! Start reading at [`spell`].
 
 use std::sync::Arc;
 
@@ -19,11 +22,11 @@ use datafusion::logical_expr::{BinaryExpr, Expr, Filter, LogicalPlan, Operator, 
 use super::{has_subqueries, is_min_or_max, is_plain, outer_columns, reads_subqueries};
 use crate::functions::pg::only_one;
 
-/// Spells out the subqueries of `plan`, inside subqueries too.
+/// Expands the IN, ANY, ALL and EXISTS subqueries of `plan` that DataFusion would evaluate incorrectly, at every level.
 ///
 /// # Errors
 ///
-/// Whatever DataFusion says of plans that do not fit together.
+/// Fails if DataFusion rejects the rewritten plan.
 pub(crate) fn spell(plan: LogicalPlan) -> Result<LogicalPlan> {
     if !has_subqueries(&plan)? {
         return Ok(plan);
@@ -45,7 +48,7 @@ pub(crate) fn spell(plan: LogicalPlan) -> Result<LogicalPlan> {
     Ok(spelled.data)
 }
 
-/// `EXISTS (…)` as `(SELECT count(1) > 0 FROM …)`.
+/// Rewrites `EXISTS (…)` as `(SELECT count(1) > 0 FROM …)`.
 pub(super) fn counted(query: &Subquery, negated: bool) -> Result<Expr> {
     let rows = || count(lit(1_i64));
     aggregated(query, vec![rows()], |columns| {
@@ -54,7 +57,7 @@ pub(super) fn counted(query: &Subquery, negated: bool) -> Result<Expr> {
     })
 }
 
-/// `(SELECT value FROM (SELECT aggregates FROM …))`.
+/// Builds the scalar subquery `(SELECT value FROM (SELECT aggregates FROM …))` over `query`.
 fn aggregated(query: &Subquery, aggregates: Vec<Expr>, value: impl Fn(&[Expr]) -> Expr) -> Result<Expr> {
     let groups = Aggregate::try_new(Arc::clone(&query.subquery), Vec::new(), aggregates)?;
     let columns: Vec<Expr> = groups.schema.columns().into_iter().map(Expr::Column).collect();
@@ -68,7 +71,7 @@ fn subquery(plan: LogicalPlan) -> Subquery {
     Subquery { subquery: Arc::new(plan), outer_ref_columns, spans: Spans::new() }
 }
 
-/// The only column of a subquery.
+/// Returns the only output column of a subquery.
 fn column_of(query: &Subquery) -> Expr {
     Expr::Column(Column::from(query.subquery.schema().qualified_field(0)))
 }
@@ -77,7 +80,7 @@ fn binary(left: Expr, op: Operator, right: Expr) -> Expr {
     Expr::BinaryExpr(BinaryExpr { left: Box::new(left), op, right: Box::new(right) })
 }
 
-/// The fields of a row, which `(a, b) IN (SELECT …)` has on both sides.
+/// Returns the fields of a row constructor, such as `(a, b) IN (SELECT …)` has on both sides.
 fn fields(expr: &Expr) -> Option<&[Expr]> {
     match expr {
         Expr::Alias(alias) => fields(&alias.expr),
@@ -86,7 +89,7 @@ fn fields(expr: &Expr) -> Option<&[Expr]> {
     }
 }
 
-/// Whether the plan is `SELECT max(…)` or `SELECT min(…)` without groups or HAVING.
+/// Returns whether a plan is `SELECT max(…)` or `SELECT min(…)` without GROUP BY or HAVING.
 fn is_one_extreme(plan: &LogicalPlan) -> bool {
     let LogicalPlan::Projection(projection) = plan else { return false };
     let LogicalPlan::Aggregate(aggregate) = &*projection.input else { return false };
@@ -101,13 +104,14 @@ fn is_column(expr: &Expr) -> bool {
     }
 }
 
-/// Spells out expressions over one schema.
+/// Expands the subquery expressions of one plan node, whose input has the given schema.
 struct Speller {
     schema: DFSchema,
 }
 
 impl Speller {
-    /// A condition: only whether it is true counts. `whole`: nothing but AND is around it.
+    /// Rewrites a filter condition, in which NULL and false are equivalent. `whole` is true if it is a top-level
+    /// conjunct.
     fn condition(&self, expr: Expr, whole: bool) -> Result<Expr> {
         match expr {
             Expr::BinaryExpr(BinaryExpr { left, op: op @ (Operator::And | Operator::Or), right }) => {
@@ -137,15 +141,16 @@ impl Speller {
         }
     }
 
-    /// `x IN (…)` as a condition.
+    /// Rewrites `x IN (SELECT …)` in a filter condition.
     fn among(&self, mut of: InSubquery, whole: bool) -> Result<Expr> {
         let alone = outer_columns(&of.subquery.subquery)?.is_empty();
-        // Such a subquery has exactly one row.
+        // A `min` or `max` without GROUP BY returns exactly one row, so IN is the same as `=`.
         if !alone && !of.negated && fields(&of.expr).is_none() && is_one_extreme(&of.subquery.subquery) {
             return self.value(binary(*of.expr, Operator::Eq, Expr::ScalarSubquery(of.subquery)));
         }
         let joined = alone && (whole || !of.negated) || !of.negated && is_plain(&of.subquery.subquery, false);
-        // A join takes a NULL that no row has given for something that is nowhere, and all but columns may turn out to be one.
+        // An anti join treats a computed NULL as a value that matches nothing. Any operand other than a column may turn
+        // out to be such a NULL.
         let joined = joined && (!of.negated || is_column(&of.expr));
         if joined && fields(&of.expr).is_none() {
             // Below an OR, DataFusion would select an unqualified column of the subquery twice.
@@ -165,7 +170,7 @@ impl Speller {
         self.condition(Expr::Exists(self.matching(*of.expr, Operator::Eq, &of.subquery)?), whole)
     }
 
-    /// A value, which may be NULL.
+    /// Rewrites an expression whose result is used as a value, so that NULL and false must be distinguished.
     fn value(&self, expr: Expr) -> Result<Expr> {
         let spelled = expr.transform_up(|expr| {
             Ok(match expr {
@@ -192,7 +197,8 @@ impl Speller {
         Ok(spelled.data)
     }
 
-    /// `x op ANY (…)`: true if one is, else NULL if it may be, else false.
+    /// Expands `x op ANY (…)`. The result is true if any comparison is true, otherwise NULL if any is NULL, and
+    /// otherwise false.
     fn any(&self, expr: Expr, op: Operator, query: &Subquery) -> Result<Expr> {
         if fields(&expr).is_some() {
             let found = self.matching(expr.clone(), op, query)?;
@@ -215,7 +221,7 @@ impl Speller {
                 counted(&subquery, negated)?
             }
         };
-        // 0: no rows, 1: some, 2: a NULL among them.
+        // The state is 0 for no rows, 1 for rows without a NULL, and 2 for rows with a NULL.
         let state = aggregated(query, vec![count(lit(1_i64)), count(column_of(query))], |columns| {
             let [all, known] = columns else { return lit(0_i64) };
             let null = all.clone().gt(known.clone());
@@ -230,12 +236,12 @@ impl Speller {
             .otherwise(lit(false))
     }
 
-    /// `EXISTS (SELECT FROM (…) WHERE x op value)`.
+    /// Builds `EXISTS (SELECT FROM (…) WHERE x op value)`.
     fn matching(&self, expr: Expr, op: Operator, query: &Subquery) -> Result<Exists> {
         self.compared(expr, op, query, |condition| condition)
     }
 
-    /// The same where something else holds of the comparison.
+    /// Builds an EXISTS over the rows of `query` for which `holds`, applied to the comparison `x op value`, is true.
     fn compared(&self, expr: Expr, op: Operator, query: &Subquery, holds: fn(Expr) -> Expr) -> Result<Exists> {
         let outside = expr.transform_up(|expr| match expr {
             Expr::Column(column) => {
@@ -256,7 +262,8 @@ impl Speller {
         Ok(Exists { subquery: subquery(plan), negated: false })
     }
 
-    /// A subquery that looks outside and may have several rows, which only running it can tell.
+    /// Adds a run-time check to a correlated scalar subquery that may return more than one row. Returns `None` if no
+    /// check is needed.
     fn only(&self, query: &Subquery) -> Result<Option<Expr>> {
         let plan = &query.subquery;
         if plan.max_rows().is_some_and(|rows| rows <= 1) || outer_columns(plan)?.is_empty() {

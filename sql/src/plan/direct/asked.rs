@@ -1,4 +1,5 @@
-//! What a query means of its table: names are places in it, and whatever is none is left to the planner of whole queries.
+//! Binds a fast-path query to its table, by resolving names to column positions. A query with a name that cannot be
+//! resolved is left to the full planner.
 
 use datafusion::catalog::TableProvider;
 use datafusion::logical_expr::Expr;
@@ -8,45 +9,47 @@ use super::shape::{Item, Named, Shape};
 use crate::tables::PlanContext;
 use crate::tables::table::RelationTable;
 
-/// What a query asks of its table. Columns are their places in it.
+/// A fast-path query that is bound to its table. Columns are identified by their positions in the table.
 pub(super) struct Asked {
     pub(super) list: Vec<(String, Output)>,
     pub(super) filters: Vec<Expr>,
     pub(super) window: Option<Window>,
     pub(super) aggregates: Vec<Aggregate>,
-    /// By time, descending or not.
+    /// Set if the result is ordered by time. The value is true for descending order.
     pub(super) order: Option<bool>,
     pub(super) limit: Option<usize>,
     pub(super) offset: usize,
 }
 
-/// What a column of the result is.
+/// The source of one result column.
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Output {
     Column(usize),
     /// The start of the window.
     Start,
-    /// A place in [`Asked::aggregates`].
+    /// An index into [`Asked::aggregates`].
     Aggregate(usize),
 }
 
-/// What sorts rows into groups by their time.
+/// The way in which rows are grouped by time.
 pub(super) enum Window {
-    /// INTERVAL of this width.
+    /// INTERVAL with this width.
     Interval(String),
-    /// `date_trunc` to this unit.
+    /// Grouping by `date_trunc` with this unit.
     Truncated(&'static str),
 }
 
+/// An aggregate call in a fast-path query.
 #[derive(Clone, PartialEq)]
 pub(super) struct Aggregate {
     pub(super) function: &'static str,
-    /// None: of rows.
+    /// The argument column, or `None` for `count(*)`.
     pub(super) column: Option<usize>,
 }
 
 impl Asked {
-    /// None if a name is none of the table's, or if the scan cannot decide all of WHERE.
+    /// Binds `shape` to `table`. Returns `None` if a name is not a column of the table, or if the scan cannot evaluate
+    /// all of WHERE.
     pub(super) fn of(shape: &Shape<'_>, table: &RelationTable, context: &PlanContext) -> Option<Self> {
         let schema = table.schema();
         let conditions = Conditions { shape, schema: &schema, context };
@@ -95,16 +98,17 @@ impl Asked {
         Some(Self { list, filters, window, aggregates, order, limit: shape.limit, offset: shape.offset })
     }
 
+    /// Returns whether the query has windows or aggregate calls.
     pub(super) fn is_aggregated(&self) -> bool {
         self.window.is_some() || !self.aggregates.is_empty()
     }
 
-    /// Rows up to the last one that is wanted.
+    /// Returns the number of rows to fetch, which is LIMIT plus OFFSET.
     pub(super) fn fetch(&self) -> Option<usize> {
         self.limit.map(|limit| limit + self.offset)
     }
 
-    /// The columns that are read, in the order of the table.
+    /// Returns the positions of the columns to read, in table order.
     pub(super) fn projection(&self) -> Vec<usize> {
         let listed = self.list.iter().filter_map(|(_, output)| match output {
             Output::Column(at) => Some(*at),
@@ -129,14 +133,15 @@ impl Aggregate {
         (table.key().is_some() || !of.is_by_time()).then_some(of)
     }
 
-    /// Whether it takes a row by its time.
+    /// Returns whether the aggregate selects a row by its time, as `first` and `last` do.
     pub(super) fn is_by_time(&self) -> bool {
         matches!(self.function, "first" | "last")
     }
 }
 
-/// What the start of a window is in the list; outer None if rows are grouped by anything but their time.
-#[expect(clippy::option_option, reason = "None: other groups are asked for")]
+/// Returns the select list item that denotes the window start, if the query has windows. The outer `None` means that it
+/// groups by something other than time.
+#[expect(clippy::option_option, reason = "the outer None means that the grouping is not supported")]
 fn start(shape: &Shape<'_>, table: &RelationTable) -> Option<Option<Item>> {
     let schema = table.schema();
     let item = match &shape.group {
@@ -144,7 +149,7 @@ fn start(shape: &Shape<'_>, table: &RelationTable) -> Option<Option<Item>> {
             return (shape.interval.is_none() || table.key().is_some()).then(|| shape.interval.map(|_| Item::Start));
         }
         Some(Named::Place(at)) => &shape.list.get(*at)?.1,
-        // A column of the table goes before an output.
+        // A column of the table takes precedence over an output column.
         Some(Named::Name(name)) if schema.index_of(name).is_err() => output(&shape.list, name)?,
         Some(Named::Name(_)) => return None,
         Some(Named::Item(item)) => item,
@@ -153,14 +158,15 @@ fn start(shape: &Shape<'_>, table: &RelationTable) -> Option<Option<Item>> {
     (schema.index_of(column).ok() == Some(table.key()?)).then(|| Some(item.clone()))
 }
 
-/// What an output is, if it is the only one of that name.
+/// Returns the output column called `name`, if exactly one has that name.
 fn output<'l, T>(list: &'l [(String, T)], name: &str) -> Option<&'l T> {
     let mut named = list.iter().filter(|(output, _)| output == name);
     named.next().filter(|_| named.next().is_none()).map(|(_, output)| output)
 }
 
-/// Whether rows come by `time`, descending or not. Outer None if ORDER BY names anything else; INTERVAL is in order anyway.
-#[expect(clippy::option_option, reason = "None: another order is asked for")]
+/// Returns whether the result is ordered by `time`, and if so whether descending. INTERVAL implies ascending order. The
+/// outer `None` means that ORDER BY has another key.
+#[expect(clippy::option_option, reason = "the outer None means that the order is not supported")]
 fn order(
     shape: &Shape<'_>,
     table: &RelationTable,

@@ -1,4 +1,4 @@
-//! Conjuncts of WHERE as scans take them: a column beside literals.
+//! Converts the conjuncts of a fast-path query's WHERE into scan predicates. Each must compare a column with literals.
 
 use std::borrow::Cow;
 
@@ -15,7 +15,7 @@ use syntax::build::{folded, parts_of};
 use syntax::parser::markers::{Unit, duration_of};
 use syntax::pgvalue::TimeZone;
 
-/// Reads the conditions of one query.
+/// Converts the WHERE conditions of one fast-path query.
 pub(super) struct Conditions<'a> {
     pub(super) shape: &'a Shape<'a>,
     pub(super) schema: &'a Schema,
@@ -23,7 +23,7 @@ pub(super) struct Conditions<'a> {
 }
 
 impl Conditions<'_> {
-    /// A conjunct; None if it is anything but a comparison of a column with values that are known at once.
+    /// Converts one conjunct. Returns `None` unless it compares a column with values that are known without planning.
     pub(super) fn read(&self, conjunct: &ast::Expr) -> Option<Expr> {
         match conjunct {
             ast::Expr::BinaryOp { left, op, right } => {
@@ -63,13 +63,13 @@ impl Conditions<'_> {
         Some(Expr::Literal(value, None))
     }
 
-    /// Microseconds since the epoch of `now()`, and of `now() - 1h` and the like.
+    /// Evaluates `now()`, `now() - 1h` and similar expressions to microseconds since the epoch.
     fn relative(&self, expr: &ast::Expr) -> Option<i64> {
         match expr {
             ast::Expr::Nested(inner) => self.relative(inner),
             ast::Expr::BinaryOp { left, op, right } => {
                 let length = duration_of(right)?;
-                // A day has not always as many hours.
+                // Outside UTC, a day does not always have 24 hours.
                 let fixed = length.unit < Unit::Day || self.context.timezone == TimeZone::UTC;
                 let nanos = length.unit.nanos().filter(|_| fixed)?.checked_mul(length.count)?;
                 let micros = (nanos % 1000 == 0).then_some(nanos / 1000)?;
@@ -103,7 +103,7 @@ fn operator(op: &BinaryOperator) -> Option<Operator> {
     })
 }
 
-/// A literal without its quotes, and whether it had some.
+/// Returns the text of a literal without its quotes, and whether it was quoted.
 fn written(expr: &ast::Expr) -> Option<(Cow<'_, str>, bool)> {
     match expr {
         ast::Expr::Value(value) => match &value.value {
@@ -119,7 +119,7 @@ fn written(expr: &ast::Expr) -> Option<(Cow<'_, str>, bool)> {
     }
 }
 
-/// `now()`, or TDengine's `now`.
+/// Returns whether `expr` is `now()` or TDengine's `now`.
 fn is_now(expr: &ast::Expr) -> bool {
     match expr {
         ast::Expr::Identifier(ident) => ident.quote_style.is_none() && folded(ident) == "now",

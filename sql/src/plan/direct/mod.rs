@@ -1,10 +1,15 @@
-//! Plans of the commonest queries, made at once: DataFusion's planner takes longer than many of them run.
+//! The fast path that plans the most common queries directly, because DataFusion's planner takes longer than many of
+//! them run.
 //!
-//! They read one table, by comparisons that the scan decides: rows by time, or aggregates of all of them or of each window.
-//! [`Shape`] says what a query of theirs looks like, and [`Asked`] what that means of its table. It is put together as
-//! DataFusion's planner and [`super::pushdown`] would, from the leaf on, so that nothing is made twice. All others are planned
-//! as a whole, also where anything seems to be wrong with a query: that says what it is. Start reading at
-//! [`Planner::direct`].
+//! These queries read one table, with comparisons that the scan evaluates. They return rows in time order, or
+//! aggregates over all rows or per window. [`Shape`] recognizes their syntax, and [`Asked`] binds it to the table. The
+//! physical plan is then built from the leaf up, as DataFusion's planner and [`super::pushdown`] would build it,
+//! without intermediate plans.
+//!
+//! All other queries go through the full planner. So does any query that appears to be invalid, so that the full
+//! planner reports the error.
+//!
+//! Start reading at [`Planner::direct`].
 
 mod asked;
 mod conditions;
@@ -47,7 +52,7 @@ use syntax::pgvalue::TimeZone;
 
 type Plan = Arc<dyn ExecutionPlan>;
 
-/// A plan that waits to be run.
+/// A physical plan from the fast path that is ready to run.
 pub(crate) struct Direct {
     plan: Plan,
     tasks: Arc<TaskContext>,
@@ -63,13 +68,14 @@ impl std::fmt::Debug for Direct {
 }
 
 impl Planner {
-    /// The plan of a query without parameters, if it is one that is planned directly.
+    /// Plans a query without parameters on the fast path. Returns `None` if the query needs the full planner.
     ///
     /// # Errors
     ///
-    /// What vgroups say when they are asked for tables, and 57014. Nothing is wrong with the query by that.
+    /// Returns errors from table lookups in the vgroups, and 57014 on timeout. These do not mean that the query is
+    /// invalid.
     pub(crate) async fn direct(&self, query: &ast::Query, context: &PlanContext) -> Result<Option<Direct>> {
-        // Rows that a transaction holds are read in another way, and while a vgroup is being split a query may begin anew.
+        // The fast path can neither read a transaction's uncommitted rows nor restart a query during a vgroup split.
         let plain = !context.tdengine_results && context.overlay.is_empty() && context.catalog.parts().next().is_none();
         let Some(shape) = Shape::of(query).filter(|_| plain) else { return Ok(None) };
         let making = async {
@@ -83,7 +89,7 @@ impl Planner {
             let Some(asked) = Asked::of(&shape, &table, context) else { return Ok(None) };
             let catalogs = system::context(&self.plane, &context.catalog, context);
             let mut state = self.states.for_planning(context, &catalogs);
-            // What can be done by several threads is what several vgroups do.
+            // The only parallelism is that of the vgroups.
             state.one_partition();
             let maker = Maker { table: &table, state: &state, context };
             let plan = maker.plan(&asked).await.map_err(crate::error::from_datafusion)?;
@@ -94,21 +100,21 @@ impl Planner {
         in_time(context.deadline, making).await
     }
 
-    /// Runs it.
+    /// Runs a plan from the fast path.
     ///
     /// # Errors
     ///
-    /// As [`Planner::execute`].
+    /// Fails as [`Planner::execute`] does.
     pub(crate) fn run_direct(&self, direct: Direct) -> Result<(SchemaRef, RowStream)> {
         let schema = direct.plan.schema();
         Ok((schema, self.run(direct.plan, direct.tasks, direct.deadline)?))
     }
 }
 
-/// The column of a plan that has the starts of windows.
+/// The name of the column that holds the window start.
 const START: &str = "_wstart";
 
-/// Makes physical plans.
+/// Builds the physical plan for a query on the fast path.
 struct Maker<'a> {
     table: &'a RelationTable,
     state: &'a QueryState,
@@ -116,7 +122,7 @@ struct Maker<'a> {
 }
 
 impl Maker<'_> {
-    /// None if vgroups cannot do the first half of an aggregation.
+    /// Builds the plan. Returns `None` if the vgroups cannot compute the partial aggregation.
     async fn plan(&self, asked: &Asked) -> DataFusionResult<Option<Plan>> {
         let projection = asked.projection();
         let limit = asked.fetch().filter(|_| asked.order.is_none() && !asked.is_aggregated());
@@ -124,7 +130,7 @@ impl Maker<'_> {
         let place = |column: usize| projection.iter().position(|known| *known == column).unwrap_or(0);
         let mut steps = Vec::new();
         let leaf = if asked.is_aggregated() {
-            // A function that does not take the type of its column says so in the plan of the whole.
+            // If a function does not accept its column's type, leave the error to the full planner.
             let Some((leaf, finish)) = self.aggregated(asked, &scan, &place).ok().flatten() else { return Ok(None) };
             steps.push(Step::Finish(finish));
             Arc::new(leaf)
@@ -147,14 +153,15 @@ impl Maker<'_> {
         ShortExec::over(leaf, steps).map(Some)
     }
 
-    /// A scan that gives only the rows that are wanted, where only the first `fetch` by time are.
+    /// Restricts a scan to the first `fetch` rows in time order, if there is such a limit.
     fn first(&self, scan: Plan, descending: bool, fetch: Option<usize>) -> Plan {
         let few = fetch.is_some() && self.context.pushdown.limits;
         let first = scan.downcast_ref::<VgroupScanExec>().filter(|_| few);
         first.and_then(|scan| scan.by_time(descending, fetch)).map_or(scan, |first| Arc::new(first))
     }
 
-    /// Both halves of an aggregation: the start of the window, if there are some, then the functions.
+    /// Builds the partial and the final phase of an aggregation. The output has the window start, if there are windows,
+    /// followed by the aggregates.
     fn aggregated(
         &self,
         asked: &Asked,
@@ -185,7 +192,7 @@ impl Maker<'_> {
         Ok(Some((leaf, finish)))
     }
 
-    /// The start of the window that a row is in.
+    /// Builds the expression for the start of a row's window.
     fn start(&self, window: &Window, input: &SchemaRef) -> DataFusionResult<Arc<dyn PhysicalExpr>> {
         let text = |text: &str| Arc::new(Literal::new(ScalarValue::from(text))) as _;
         let time = column(input, 0);
@@ -229,13 +236,13 @@ fn column(schema: &Schema, at: usize) -> Arc<dyn PhysicalExpr> {
     Arc::new(Column::new(schema.field(at).name(), at))
 }
 
-/// The order of the first column, which is the time.
+/// Returns the ordering by the first column, which is the time.
 fn by_time(schema: &Schema, descending: bool) -> LexOrdering {
     let options = SortOptions { descending, nulls_first: descending };
     LexOrdering::from([PhysicalSortExpr::new(column(schema, 0), options)])
 }
 
-/// The columns of the result, as they are named, if they are not so already.
+/// Returns the projection that selects and names the result columns, or `None` if the input already matches.
 fn listed(asked: &Asked, schema: &Schema, place: &dyn Fn(usize) -> usize) -> DataFusionResult<Option<Step>> {
     let windows = usize::from(asked.window.is_some());
     let at = |output: &Output| match output {

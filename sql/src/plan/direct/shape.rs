@@ -1,7 +1,9 @@
-//! The shape of a query that is planned directly, as it is written: no name has been looked up.
+//! Recognizes the queries that qualify for the fast path, by their syntax alone. No names are resolved here.
 //!
-//! Start reading at [`Shape::of`]. Every field of the AST is named, so that a new one is thought of. What is not known here
-//! makes a query one that is planned as a whole.
+//! The patterns list every field of the AST, so that a new field causes a compile error. Any construct that is not
+//! recognized sends the query to the full planner.
+//!
+//! Start reading at [`Shape::of`].
 
 use sqlparser::ast::{
     Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, GroupByExpr, Ident, LimitClause, ObjectName,
@@ -13,57 +15,58 @@ use crate::compat::is_word;
 use syntax::build::{conjuncts, folded, parts_of};
 use syntax::parser::markers::{Duration, Windowing};
 
-/// Aggregates that are known here. The others are rewritten before they are planned, or are rare.
+/// The aggregates that the fast path supports. The others are rewritten before planning, or are rare.
 const FUNCTIONS: [&str; 7] = ["count", "min", "max", "sum", "avg", "first", "last"];
 
-/// What `date_trunc` cuts off after, as far as vgroups do it.
+/// The units of `date_trunc` that the vgroups can compute.
 const UNITS: [&str; 4] = ["second", "minute", "hour", "day"];
 
-/// Rows that LIMIT and OFFSET count at most. A sort of so few stays in memory.
+/// The maximum of LIMIT plus OFFSET. A sort of this many rows fits in memory.
 const ROWS_MAX: usize = 10_000;
 
-/// A SELECT of one table.
+/// The syntax of a single-table SELECT that qualifies for the fast path.
 pub(super) struct Shape<'q> {
     pub(super) table: &'q ObjectName,
-    /// What columns may be qualified with.
+    /// The table name or alias with which columns may be qualified.
     qualifier: String,
-    /// Names and what they stand for.
+    /// The select list, as output names with their expressions.
     pub(super) list: Vec<(String, Item)>,
     /// The conjuncts of WHERE.
     pub(super) conditions: Vec<&'q Expr>,
     pub(super) interval: Option<Duration>,
-    /// GROUP BY of one expression.
+    /// The only GROUP BY key, if there is one.
     pub(super) group: Option<Named>,
-    /// ORDER BY of one expression, and whether it descends.
+    /// The only ORDER BY key, if there is one, and whether it is descending.
     pub(super) order: Option<(Named, bool)>,
     pub(super) limit: Option<usize>,
     pub(super) offset: usize,
 }
 
-/// What stands in a select list.
+/// An expression in the select list of a fast-path query.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Item {
-    /// `*`.
+    /// The wildcard `*`.
     Star,
-    /// `_wstart`.
+    /// The pseudo-column `_wstart`.
     Start,
     Column(String),
-    /// `date_trunc('minute', column)`.
+    /// A call such as `date_trunc('minute', column)`.
     Truncated(&'static str, String),
-    /// An aggregate of a column, or of rows.
+    /// An aggregate of a column, or `count(*)`.
     Call(&'static str, Option<String>),
 }
 
-/// What stands in GROUP BY and ORDER BY.
+/// A key in GROUP BY or ORDER BY.
 pub(super) enum Named {
-    /// A place in the list, from 0 on.
+    /// A zero-based position in the select list.
     Place(usize),
-    /// An output or a column.
+    /// The name of an output column or a table column.
     Name(String),
     Item(Item),
 }
 
 impl<'q> Shape<'q> {
+    /// Returns the shape of `query`, or `None` if it does not qualify for the fast path.
     pub(super) fn of(query: &'q Query) -> Option<Self> {
         let Query {
             with: None,
@@ -240,7 +243,7 @@ impl<'q> Shape<'q> {
         Some((by, options.asc == Some(false)))
     }
 
-    /// The name of the column that an expression is, if it is one at all.
+    /// Returns the column name if `expr` is a column reference.
     pub(super) fn column(&self, expr: &Expr) -> Option<String> {
         match expr {
             Expr::Identifier(ident) if !is_word(ident) => Some(folded(ident)),
@@ -257,7 +260,7 @@ fn is_start(ident: &Ident) -> bool {
     ident.quote_style.is_none() && ident.value.eq_ignore_ascii_case("_wstart")
 }
 
-/// The only table of FROM, and its name in the query.
+/// Returns the name of a plain table in FROM, and the qualifier by which the query refers to it.
 fn table(factor: &TableFactor) -> Option<(&ObjectName, String)> {
     let TableFactor::Table {
         name,
@@ -282,8 +285,8 @@ fn table(factor: &TableFactor) -> Option<(&ObjectName, String)> {
     (with_hints.is_empty() && partitions.is_empty() && index_hints.is_empty()).then_some((name, qualifier))
 }
 
-/// INTERVAL, if the clauses of TDengine say no more than that.
-#[expect(clippy::option_option, reason = "None: something else is there")]
+/// Returns the INTERVAL width, if there is one. The outer `None` means that the query has other TDengine clauses.
+#[expect(clippy::option_option, reason = "the outer None means that there are unsupported clauses")]
 fn interval(windowing: &Windowing) -> Option<Option<Duration>> {
     let (interval, position) = (windowing.interval, windowing.position);
     let only = Windowing { interval, position, windows: interval.is_some().into(), ..Windowing::default() };
@@ -294,7 +297,7 @@ fn is_text(expr: &Expr, text: &str) -> bool {
     matches!(expr, Expr::Value(value) if matches!(&value.value, Value::SingleQuotedString(of) if of == text))
 }
 
-/// LIMIT and OFFSET.
+/// Returns the LIMIT and OFFSET, if they are literals that the fast path supports.
 fn counts(clause: &LimitClause) -> Option<(Option<usize>, usize)> {
     let LimitClause::LimitOffset { limit, offset, limit_by } = clause else { return None };
     let limit = match limit {
@@ -308,7 +311,7 @@ fn counts(clause: &LimitClause) -> Option<(Option<usize>, usize)> {
     (limit_by.is_empty() && limit.unwrap_or(0) + offset <= ROWS_MAX).then_some((limit, offset))
 }
 
-/// A whole number as it is written.
+/// Returns the value of an integer literal that is at most [`ROWS_MAX`].
 fn number(expr: &Expr) -> Option<usize> {
     let Expr::Value(value) = expr else { return None };
     let Value::Number(digits, false) = &value.value else { return None };

@@ -1,5 +1,5 @@
-//! Which queries are planned directly. That their answers are those of whole plans is checked by [`Fixture::rows`], for these
-//! and for all queries of the planner's scripts.
+//! Tests which queries take the fast path. [`Fixture::rows`] checks that their results match those of the full planner,
+//! both for these queries and for all queries in the planner's scripts.
 
 use datafusion::physical_plan::displayable;
 
@@ -96,7 +96,7 @@ async fn all_others_are_planned_as_a_whole() {
         "SELECT date_trunc('minute', ts), max(n) FROM meters GROUP BY 1 ORDER BY ts",
         "SELECT date_trunc('nothing', ts), max(n) FROM meters GROUP BY 1",
         "SELECT max(location) FROM meters",
-        // Without an end to them there is no list of months.
+        // Calendar months cannot be listed without a bounded time range.
         "SELECT _wstart, max(v) FROM meters INTERVAL(1n)",
         "SELECT date_trunc('month', ts), max(v) FROM meters GROUP BY 1",
         "SELECT last(name) FROM people",

@@ -1,4 +1,4 @@
-//! Plans the buckets of `time_bucket_gapfill`, once its arguments have values.
+//! Plans the buckets of `time_bucket_gapfill`, after its arguments have been evaluated.
 
 use std::sync::Arc;
 
@@ -13,7 +13,8 @@ use crate::exec::gapfill::{Buckets, GapFill};
 use crate::exec::time_bounds::range_of;
 use syntax::pgvalue::unit_nanos;
 
-/// Returns the buckets. A start or a finish among the arguments replaces that end of `range`, which comes from WHERE.
+/// Builds the buckets for the evaluated `arguments`. A start or finish argument replaces the corresponding end of
+/// `range`, which comes from WHERE.
 pub(super) fn plan_buckets(
     arguments: &[ScalarValue],
     methods: &[GapFill],
@@ -26,7 +27,7 @@ pub(super) fn plan_buckets(
         DataType::Timestamp(unit, time_zone),
     ) = (arguments, time)
     else {
-        return Err(to_datafusion(error!(InvalidParameterValue, "the width of time_bucket_gapfill cannot be NULL")));
+        return Err(to_datafusion(error!(InvalidParameterValue, "bucket width of time_bucket_gapfill cannot be NULL")));
     };
     let tick_nanos = unit_nanos(*unit);
     for (op, bound) in
@@ -35,14 +36,14 @@ pub(super) fn plan_buckets(
         let fits = matches!(bound.data_type(), DataType::Timestamp(_, zone) if zone.is_some() == time_zone.is_some());
         let Some(bound) = range_of(op, bound, tick_nanos).filter(|_| fits) else {
             let error =
-                error!(DatatypeMismatch, "start and finish of time_bucket_gapfill must have the type of its time");
+                error!(DatatypeMismatch, "start and finish of time_bucket_gapfill must have the same type as its time argument");
             return Err(to_datafusion(error.with_hint("Cast the time and both bounds to timestamptz.")));
         };
         if op == Operator::GtEq { range.min = bound.min } else { range.max = bound.max }
     }
     if range.min == i64::MIN || range.max == i64::MAX {
-        let error = error!(InvalidParameterValue, "time_bucket_gapfill needs a start and a finish");
-        return Err(to_datafusion(error.with_hint("Pass them as arguments, or bound the time in WHERE.")));
+        let error = error!(InvalidParameterValue, "time_bucket_gapfill requires a start and a finish time");
+        return Err(to_datafusion(error.with_hint("Pass them as arguments, or add a lower and an upper time bound to WHERE.")));
     }
     let schema = Arc::new(Schema::new(vec![Field::new("time", time.clone(), false)]));
     let has_zone = !zone.is_null();

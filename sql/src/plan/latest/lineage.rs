@@ -1,4 +1,4 @@
-//! Traces a column down to the operator that produced it, through operators that handle each row by itself.
+//! Traces a column down to the operator that produces it, through operators that process each row independently.
 
 use datafusion::logical_expr::expr::AggregateFunctionParams;
 use datafusion::logical_expr::{Expr, Join, JoinType, LogicalPlan, TableScan};
@@ -7,19 +7,19 @@ use model::scan::Output;
 use crate::functions::pg::is_conversion;
 use crate::plan::scans::table_of;
 
-/// An output column of an operator.
+/// An output column of the operator from which a traced value originates.
 #[derive(Clone)]
 pub(super) struct Origin<'p> {
     pub(super) node: &'p LogicalPlan,
     pub(super) column: usize,
-    /// The input that was taken at each step down to the operator. It distinguishes two uses of one subplan.
+    /// The index of the input taken at each step down to the operator. It distinguishes two uses of the same subplan.
     pub(super) path: Vec<usize>,
-    /// Whether an outer join on the way may add rows in which the column is NULL.
+    /// Whether an outer join on the path may add rows in which the column is NULL.
     pub(super) is_optional: bool,
 }
 
 impl<'p> Origin<'p> {
-    /// Traces an expression of the operator at `path`.
+    /// Traces an expression of `node`, the operator at `path`, to the column that it reads.
     pub(super) fn of_expr(node: &'p LogicalPlan, expr: &'p Expr, path: &[usize]) -> Option<Self> {
         let mut sides =
             node.inputs().into_iter().enumerate().filter(|(_, input)| match expr.column_refs().iter().next() {
@@ -30,7 +30,7 @@ impl<'p> Origin<'p> {
         sides.next().is_none().then(|| Self::of_input(input, expr, &[path, &[side]].concat()))?
     }
 
-    /// Traces an expression over the output of the operator at `path`.
+    /// Traces an expression over the output of `input`, the operator at `path`, to the column that it reads.
     pub(super) fn of_input(input: &'p LogicalPlan, expr: &'p Expr, path: &[usize]) -> Option<Self> {
         let operand = match expr {
             Expr::Column(column) => {
@@ -66,7 +66,7 @@ impl<'p> Origin<'p> {
         below.unwrap_or_else(|| Self { node, column, path: path.to_vec(), is_optional: false })
     }
 
-    /// Returns the scan that reads the column, and what the column is to it.
+    /// Returns the scan that reads the column, and the column, tag or table name that it reads.
     pub(super) fn as_scanned(&self) -> Option<(&'p TableScan, Output)> {
         let LogicalPlan::TableScan(scan) = self.node else { return None };
         Some((scan, *list_outputs(scan)?.get(self.column)?))
@@ -79,7 +79,7 @@ impl PartialEq for Origin<'_> {
     }
 }
 
-/// Returns the side of a join that an output column is from, and its position there.
+/// Returns the side of a join from which an output column comes, and its position in that side.
 pub(super) fn locate_column(join: &Join, column: usize) -> Option<(usize, usize)> {
     match join.join_type {
         JoinType::LeftMark | JoinType::RightMark => None,
@@ -93,17 +93,20 @@ pub(super) fn list_positions(scan: &TableScan) -> Vec<usize> {
     scan.projection.clone().unwrap_or_else(|| (0..scan.projected_schema.fields().len()).collect())
 }
 
-/// Returns what each output column of a scan is, if the scan reads rows of a time series without a limit.
+/// Returns the column, tag or table name behind each output of a scan, if the scan reads the rows of a time series
+/// without a limit.
 pub(super) fn list_outputs(scan: &TableScan) -> Option<Vec<Output>> {
     let table = table_of(scan).filter(|table| table.reads_history() && scan.fetch.is_none())?;
     Some(list_positions(scan).into_iter().map(|at| table.outputs()[at]).collect())
 }
 
-/// Whether the vgroups decide all conditions of the scan, so that they can find the newest row that satisfies them.
+/// Returns whether the vgroups evaluate all predicates of a scan exactly, so that they can find the newest row that
+/// satisfies them.
 pub(super) fn decides_filters(scan: &TableScan) -> bool {
     table_of(scan).is_some_and(|table| scan.filters.iter().all(|filter| table.is_decided(filter)))
 }
 
+/// Returns `expr` without its outer aliases.
 pub(super) fn strip_aliases(expr: &Expr) -> &Expr {
     match expr {
         Expr::Alias(alias) => strip_aliases(&alias.expr),

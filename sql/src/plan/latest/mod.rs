@@ -1,8 +1,11 @@
-//! Narrows a scan to the newest or the oldest row of each table, where no other row can affect the result.
+//! Restricts a scan to the newest or oldest row of each table, if no other row can affect the result.
 //!
-//! This follows the logical rules, which reduce the many spellings of "the latest row of each device" to a few forms: [`ranking`]
-//! recognizes those that order rows by time, and [`self_join`] those that compare a table with itself. The operators above the scan
-//! still choose among the rows that are left, so ties, NULL tags and tables with equal tags need no special treatment.
+//! This runs after the logical rules, which reduce the many ways to write "the latest row of each device" to a few
+//! forms. [`ranking`] recognizes those that order rows by time, and [`self_join`] those that compare a table with
+//! itself.
+//!
+//! The operators above the scan still choose among the remaining rows, so ties, NULL tags and tables with equal tags
+//! need no special treatment.
 //!
 //! Start reading at [`narrow_scans`].
 
@@ -23,13 +26,14 @@ use super::scans::{all_tables, list_scans, number_scans, table_of, with_table};
 use super::states::has_subquery;
 use crate::exec::end_rows::EndRows;
 
-/// Larger plans are left alone, because the analysis takes more than linear time.
+/// The maximum number of nodes in a plan that is analyzed. The analysis takes more than linear time.
 const NODES_MAX: usize = 400;
 
-/// The plans that replace scans, by the numbers of the scans.
+/// The plans that replace scans, by scan number.
 type Replacements = HashMap<usize, LogicalPlan>;
 
-/// Narrows the scans of an optimized plan.
+/// Restricts the scans of an optimized plan to the newest or oldest row of each table, wherever that does not change
+/// the result.
 pub(super) fn narrow_scans(plan: LogicalPlan, names: &AliasGenerator) -> Result<LogicalPlan> {
     if !is_candidate(&plan)? {
         return Ok(plan);
@@ -61,12 +65,12 @@ pub(super) fn narrow_scans(plan: LogicalPlan, names: &AliasGenerator) -> Result<
     .data()
 }
 
-/// Whether [`narrow_scans`] has changed the plan.
+/// Returns whether [`narrow_scans`] has restricted a scan of the plan.
 pub(super) fn has_narrowed_scan(plan: &LogicalPlan) -> bool {
     list_scans(plan).is_some_and(|scans| scans.iter().any(|(table, _)| table.reads_end_rows()))
 }
 
-/// Whether [`narrow_scans`] has narrowed every scan of a time series in the plan, and there is one.
+/// Returns whether [`narrow_scans`] has restricted every time series scan of the plan, and there is at least one.
 pub(super) fn reads_no_history(plan: &LogicalPlan) -> bool {
     all_tables(plan, |table| !table.reads_history()) && has_narrowed_scan(plan)
 }
@@ -83,12 +87,12 @@ fn is_candidate(plan: &LogicalPlan) -> Result<bool> {
         };
         Ok(TreeNodeRecursion::Continue)
     })?;
-    // A join by time looks like an ordinary one here, but chooses among the matching rows.
+    // An ASOF or WINDOW join looks like an ordinary join here, but it chooses among the matching rows.
     Ok(chooses_rows && nodes <= NODES_MAX && !super::nearest::is_in(plan)?)
 }
 
-/// Replaces the aggregation that DISTINCT ON has become with `row_number() = 1`. The aggregation keeps the sort keys once for each
-/// group and column, which is slower than one sort when groups have few rows.
+/// Replaces the aggregation that implements DISTINCT ON with `row_number() = 1`. The aggregation stores the sort keys
+/// once for each group and column, which is slower than one sort if groups have few rows.
 fn select_first_rows(aggregate: &Aggregate, names: &AliasGenerator) -> Result<Option<LogicalPlan>> {
     let keys: Vec<Expr> = aggregate.group_expr.iter().cloned().map(Expr::unalias).collect();
     if keys.is_empty() || keys.iter().any(|key| matches!(key, Expr::GroupingSet(_)) || key.is_volatile()) {

@@ -1,8 +1,8 @@
-//! Finds scans below an operator that keeps only the first rows by time of each group: DISTINCT ON, `row_number() = 1`, LATERAL
-//! with `LIMIT 1`.
+//! Finds scans below an operator that keeps only the first rows of each group in time order: DISTINCT ON, `row_number()
+//! = 1`, or LATERAL with `LIMIT 1`.
 //!
-//! If the conditions, the joins and the grouping in between treat all rows of a table alike, every group with an older row of the
-//! table also has its newest row. The older row is then never first.
+//! If the filters, joins and grouping in between treat all rows of a table alike, then every group that has an older
+//! row of a table also has its newest row. An older row can therefore never be first.
 
 use datafusion::common::{Column, ScalarValue};
 use datafusion::logical_expr::utils::split_conjunction;
@@ -17,12 +17,12 @@ use crate::exec::end_rows::End;
 #[derive(Clone, Copy, PartialEq)]
 enum Variation {
     Constant,
-    /// It is the time of the row.
+    /// The expression is the row's timestamp key.
     Time,
     Arbitrary,
 }
 
-/// The output of an operator, which treats all rows of each table of a scan alike.
+/// A scan, traced up to an operator through nodes that treat all rows of each of its tables alike.
 struct TracedScan<'p> {
     scan: &'p TableScan,
     node: &'p LogicalPlan,
@@ -30,7 +30,7 @@ struct TracedScan<'p> {
     is_joined: bool,
 }
 
-/// Returns the scans of which this operator needs only one end.
+/// Returns the scans of which `node` needs only the newest or only the oldest row of each table.
 pub(super) fn find_scans(node: &LogicalPlan) -> Vec<(&TableScan, End)> {
     match node {
         LogicalPlan::Filter(filter) => {
@@ -48,6 +48,7 @@ pub(super) fn find_scans(node: &LogicalPlan) -> Vec<(&TableScan, End)> {
     }
 }
 
+/// Returns whether an aggregation has a `first_value` call, which is how DISTINCT ON is planned.
 pub(super) fn has_first_value(aggregate: &Aggregate) -> bool {
     aggregate.aggr_expr.iter().any(|expr| matches!(as_aggregate(expr), Some(("first_value", _))))
 }
@@ -59,7 +60,7 @@ fn find_below_window<'p>(filter: &'p LogicalPlan, condition: &'p Expr) -> Option
     sides.into_iter().find_map(|(result, op, other)| {
         let origin = Origin::of_expr(filter, result, &[])?;
         let LogicalPlan::Window(window) = origin.node else { return None };
-        // A second window function would see the missing rows.
+        // A second window function would be affected by the omitted rows.
         let [function] = window.window_expr.as_slice() else { return None };
         let Expr::WindowFunction(function) = strip_aliases(function) else { return None };
         let call = &function.params;

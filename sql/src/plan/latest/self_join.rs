@@ -1,7 +1,8 @@
-//! Finds two scans of one table of which the first keeps a row only if the second has no later one: `ts = (SELECT max(ts) …)`, a
-//! join with the grouped maxima, NOT EXISTS.
+//! Finds two scans of one table where a row of the first is kept only if the second has no later row. Examples are `ts
+//! = (SELECT max(ts) …)`, a join with the grouped maxima, and NOT EXISTS.
 //!
-//! Both then share one read. With two reads, a device that reports between them would be missing from the result.
+//! Both scans then share one read. With two separate reads, a device that reports between them would be missing from
+//! the result.
 
 use std::sync::Arc;
 
@@ -22,12 +23,13 @@ use crate::tables::filter::without_qualifiers;
 
 const TIME: Output = Output::Column(ColumnId::KEY);
 
-/// A row of `outer` counts only if it is at the `end` of the rows that `inner` reads from the same table.
+/// Two scans of the same table, where a row of `outer` matters only if it is at the `end` of the rows that `inner`
+/// reads.
 pub(super) struct ScanPair<'p> {
     outer: &'p TableScan,
     inner: &'p TableScan,
     end: End,
-    /// The exception: all rows of a table count if one of these tags is NULL.
+    /// Tags that make an exception: if one of them is NULL, all rows of that table matter.
     nullable_keys: Vec<Expr>,
 }
 
@@ -35,11 +37,12 @@ pub(super) struct ScanPair<'p> {
 struct Equality<'p> {
     left: Origin<'p>,
     right: Origin<'p>,
-    /// For an outer join, the path of its optional side: the columns are equal only where that side has a row. Otherwise empty.
+    /// For an outer join, the path to its nullable side, because the columns are equal only where that side has a row.
+    /// Empty for other conditions.
     scope: Vec<usize>,
 }
 
-/// Returns the pairs whose times this operator compares.
+/// Returns the pairs of scans whose timestamps `node` compares.
 pub(super) fn find_pairs(node: &LogicalPlan) -> Vec<ScanPair<'_>> {
     match node {
         LogicalPlan::Join(join) if join.join_type == JoinType::LeftAnti => {
@@ -56,7 +59,7 @@ fn match_extreme<'p>(node: &'p LogicalPlan, times: &Equality<'p>) -> Option<Scan
     let LogicalPlan::Aggregate(aggregate) = extreme.node else { return None };
     let [call] = aggregate.aggr_expr.as_slice() else { return None };
     let (name, call) = as_aggregate(call).filter(|(_, call)| call.filter.is_none())?;
-    // The last of the times is the greatest one.
+    // `last` of the time column equals its maximum, and `first` its minimum.
     let end = match name {
         "last" | "last_row" => End::Newest,
         "first" => End::Oldest,
@@ -112,12 +115,12 @@ fn match_not_exists<'p>(node: &'p LogicalPlan, join: &'p Join) -> Option<ScanPai
     covers_rows(inner, outer, &[])?.then_some(ScanPair { outer, inner, end, nullable_keys })
 }
 
-/// Returns what a column is if it is a tag or the name of the table.
+/// Returns the tag or table name that a column reads, or `None` if it is a data column.
 fn as_table_key(origin: &Origin<'_>) -> Option<Output> {
     origin.as_scanned().map(|(_, output)| output).filter(|output| !matches!(output, Output::Column(_)))
 }
 
-/// Whether the plan returns all rows of a scan, and no column of another one.
+/// Returns whether a plan returns all rows of one scan, and no column from any other.
 fn is_bare_scan(plan: &LogicalPlan) -> bool {
     match plan {
         LogicalPlan::TableScan(scan) => decides_filters(scan),
@@ -129,7 +132,7 @@ fn is_bare_scan(plan: &LogicalPlan) -> bool {
     }
 }
 
-/// Whether `inner` reads every row of `outer` that equals one of its rows in the `common` columns.
+/// Returns whether `inner` reads every row of `outer` that equals one of its own rows in the `common` columns.
 fn covers_rows(inner: &TableScan, outer: &TableScan, common: &[Output]) -> Option<bool> {
     let (table, schema) = (table_of(inner)?, inner.source.schema());
     let is_same_row = common.contains(&TIME) && (common.contains(&Output::TableName) || table.only().is_some());
@@ -197,8 +200,8 @@ fn find_equal_columns<'p>(column: Origin<'p>, equalities: &[Equality<'p>]) -> Ve
 }
 
 impl ScanPair<'_> {
-    /// Makes both scans read the end rows of `inner`, unless one of them is replaced already. The further conditions of `outer`
-    /// are applied to these rows.
+    /// Makes both scans share one read of the newest or oldest rows of `inner`, unless either has already been
+    /// replaced. The additional predicates of `outer` are applied to those rows.
     pub(super) fn replace_scans(&self, names: &AliasGenerator, replacements: &mut Replacements) -> Result<()> {
         let Some((outer, inner)) = table_of(self.outer).zip(table_of(self.inner)) else { return Ok(()) };
         let numbers = [outer.scan_number(), inner.scan_number()];

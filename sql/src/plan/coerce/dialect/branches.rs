@@ -1,4 +1,5 @@
-//! TDengine's conversions outside of operators: the branches of CASE, GREATEST, IN lists, and the operands of casts.
+//! TDengine's implicit conversions outside of operators: in CASE branches, GREATEST, IN lists and the operands of
+//! casts.
 
 use datafusion::arrow::datatypes::DataType;
 use datafusion::common::{Result, ScalarValue};
@@ -10,7 +11,8 @@ use crate::functions::cast_markers::{self, AS_INEXACT, AS_NCHAR, AS_TIME, AS_VAR
 use crate::functions::pg::text_function;
 
 impl Rewriter<'_> {
-    /// Converts the operands of one expression, if the session's dialect asks for it.
+    /// Applies TDengine's implicit conversions to the operands of one expression, if the session's dialect enables
+    /// them.
     pub(in crate::plan::coerce) fn apply_dialect(&self, mut expr: Expr) -> Result<Expr> {
         let is_value = |member: &Expr| !member.as_literal().is_some_and(ScalarValue::is_null);
         if self.context.tdengine_results
@@ -36,7 +38,7 @@ impl Rewriter<'_> {
             Expr::ScalarFunction(call) if matches!(call.name(), "greatest" | "least" | "coalesce") => {
                 self.unify_results(call.args.iter_mut().collect())?;
             }
-            // The result is the first argument as it was, not the number that it is compared as.
+            // The result is the original first argument, not the number to which it is converted for the comparison.
             Expr::ScalarFunction(call)
                 if call.name() == "nullif"
                     && call.args.len() == 2
@@ -73,7 +75,8 @@ impl Rewriter<'_> {
         Ok(expr)
     }
 
-    /// Compares each member of a mixed list as `=` would: text with text, and all else as numbers.
+    /// Splits an IN list with mixed types so that each member is compared as `=` would: text with text, and everything
+    /// else as numbers.
     fn split_list(&self, InList { expr, list, negated }: InList) -> Result<Expr> {
         let is_text = |expr: &Expr| matches!(self.family(expr), Family::Text | Family::Literal);
         let (texts, others): (Vec<_>, Vec<_>) = list.into_iter().partition(|member| is_text(&expr) && is_text(member));
@@ -94,14 +97,15 @@ impl Rewriter<'_> {
         Ok(if negated { of_texts.and(of_numbers) } else { of_texts.or(of_numbers) })
     }
 
-    /// Returns whether the values are of several families, and have no common type in PostgreSQL.
+    /// Returns whether the values belong to several type families and have no common type in PostgreSQL.
     fn is_mixed(&self, values: &[&mut Expr]) -> bool {
         let mut families = values.iter().map(|value| self.family(value)).filter(|family| *family != Family::Other);
         let differ = families.next().is_some_and(|first| families.any(|family| family != first));
         differ && self.as_common("", values.iter().map(|value| (**value).clone()).collect()).is_err()
     }
 
-    /// Makes mixed values text if one is text, else times if one is a time, and else numbers. A number in quotes is no text.
+    /// Converts values of mixed types to one type: text if any is text, otherwise timestamp if any is a timestamp, and
+    /// otherwise a number. A quoted number does not count as text.
     fn unify_results(&self, values: Vec<&mut Expr>) -> Result<()> {
         if !self.is_mixed(&values) {
             return Ok(());

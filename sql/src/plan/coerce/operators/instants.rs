@@ -1,4 +1,4 @@
-//! Converts what is compared with a timestamp: text, ticks, dates and wall clocks.
+//! Converts the values that are compared with a timestamp: text, ticks, dates and timestamps without time zone.
 
 use std::sync::Arc;
 
@@ -19,7 +19,8 @@ use syntax::literal::{self, Reading};
 use syntax::pgvalue::{TimeZone, timestamp, unit_nanos};
 
 impl Rewriter<'_> {
-    /// `expr` as it is meant beside `anchor`: a string or a number beside a timestamp is a time.
+    /// Converts `expr` for a comparison with `anchor`. If `anchor` is a timestamp with time zone, a string or a number
+    /// becomes a timestamp too.
     pub(in crate::plan::coerce) fn beside(&self, anchor: &Expr, expr: Expr) -> Result<Expr> {
         let Some(DataType::Timestamp(unit, Some(zone))) = self.type_of(anchor) else { return Ok(expr) };
         if let Some(n) = whole_number(&expr) {
@@ -36,7 +37,7 @@ impl Rewriter<'_> {
             return Ok(Expr::Placeholder(Placeholder { id: id.clone(), field: Some(field) }));
         }
         match self.typed(&expr) {
-            // A parameter is converted when it has become a literal.
+            // A parameter is converted later, once it has become a literal.
             Some(of)
                 if of.is_unknown()
                     || (of.arrow.is_integer() || of.arrow.is_string()) && matches!(expr, Expr::Placeholder(_)) =>
@@ -57,7 +58,8 @@ impl Rewriter<'_> {
         }
     }
 
-    /// Reads digits as ticks, as INSERT does. It refuses short numbers, which are more likely seconds or a mistyped date.
+    /// Parses a string of digits as ticks, as INSERT does. Short numbers are rejected, because they are more likely
+    /// seconds or a mistyped date.
     fn read_ticks(&self, digits: &str, unit: TimeUnit) -> Option<i64> {
         digits.parse::<i64>().ok()?;
         let precision = [Precision::Milli, Precision::Micro, Precision::Nano]
@@ -67,7 +69,7 @@ impl Rewriter<'_> {
         literal::timestamp(digits, precision, &reading).ok()
     }
 
-    /// A comparison of times, one of which may be a literal in finer ticks than the other has.
+    /// Builds a comparison of timestamps, one of which may be a literal with a finer precision than the other.
     pub(in crate::plan::coerce) fn on_ticks(&self, left: Expr, op: Operator, right: Expr) -> Expr {
         let unit = |expr: &Expr| match self.type_of(expr) {
             Some(DataType::Timestamp(unit, _)) => Some(unit),
@@ -83,29 +85,30 @@ impl Rewriter<'_> {
         compared.unwrap_or_else(|| binary(left, op, right))
     }
 
-    /// A wall clock of the session's zone as an instant.
+    /// Converts a timestamp without time zone to one with a zone, interpreting it in the session's time zone.
     pub(in crate::plan::coerce) fn in_zone(&self, expr: Expr, unit: TimeUnit) -> Expr {
         if let Expr::Placeholder(_) = &expr
             && matches!(self.context.timezone, TimeZone::Named(_) | TimeZone::Fixed(_))
         {
-            // Casts hide no parameter from what finds its type.
+            // Use casts for a parameter, because type inference can look through them.
             let local = DataType::Timestamp(unit, Some(self.context.timezone.arrow_name().into()));
             return cast_to(cast_to(expr, local), DataType::Timestamp(unit, Some("UTC".into())));
         }
-        // Not by a cast: Arrow refuses hours that a zone leaves out or has twice.
+        // Do not use a cast here, because Arrow rejects local times that the zone skips or repeats.
         let wall = cast_to(expr, DataType::Timestamp(unit, None));
         self.through_zone(wall)
     }
 
-    /// An instant as a wall clock of the session's zone, or the other way round.
+    /// Converts a timestamp with time zone to local time in the session's zone, or the reverse.
     pub(in crate::plan::coerce) fn through_zone(&self, expr: Expr) -> Expr {
         let zone = ScalarValue::from(self.context.timezone.clock_name());
         call(zone_function(), vec![Expr::Literal(zone, None), expr])
     }
 
+    /// Parses `text` in the session's time zone, and returns a timestamp literal with the given unit and zone.
     pub(in crate::plan::coerce) fn instant(&self, text: &str, unit: TimeUnit, zone: &Arc<str>) -> Result<Expr> {
         let nanos = parse_instant(text, self.context).map_err(to_datafusion)?;
-        // A time between two ticks is kept in nanoseconds where they can say it: bounds are rounded by the scan.
+        // Keep a time between two ticks in nanoseconds if it fits. The scan rounds the bounds itself.
         let tick = i128::from(unit_nanos(unit));
         let value = if nanos % tick == 0 || i64::try_from(nanos).is_err() {
             let ticks = match i64::try_from(nanos.div_euclid(tick)) {

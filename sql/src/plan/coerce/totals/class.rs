@@ -1,4 +1,5 @@
-//! Infers the class of an expression from those of its operands, and converts the operands that need it.
+//! Infers the number class of an expression from those of its operands, and converts the operands that must be
+//! numerics.
 
 use datafusion::arrow::datatypes::DataType;
 use datafusion::common::DFSchema;
@@ -14,24 +15,26 @@ use crate::plan::coerce::operators::operator_of;
 use crate::plan::coerce::{cast_to, fields, narrow};
 use crate::tables::PlanContext;
 
-/// The type of a number, or of an array's elements, in PostgreSQL and here. Two classes combine to the greater one.
+/// Classifies a number, or the elements of an array, by its type in PostgreSQL and its type here. Combining two classes
+/// yields the greater one.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Class {
-    /// An integer whose sum is an integer too, or a literal without a type.
+    /// A small integer, whose sum is an integer in PostgreSQL too, or an untyped literal.
     Integer,
     Bigint,
-    /// A numeric in PostgreSQL, a bigint here.
+    /// A sum of bigints: a numeric in PostgreSQL, but a bigint here.
     Sum,
     Numeric,
-    /// A numeric in PostgreSQL, a double here.
+    /// An average of integers: a numeric in PostgreSQL, but a double here.
     Average,
-    /// The same of bigints, which may have more digits than a double.
+    /// An average of bigints, which may have more digits than a double can hold.
     BigAverage,
-    /// A float, or not a number.
+    /// A float, or any non-numeric type.
     Other,
 }
 
 impl Class {
+    /// Returns the class of a plain value of `data_type`, or of its elements if it is an array.
     pub(super) fn of(data_type: &DataType) -> Self {
         match base_type(data_type) {
             DataType::Int64 => Self::Bigint,
@@ -41,20 +44,23 @@ impl Class {
         }
     }
 
+    /// Returns the class that results from combining `classes`, which is the greatest of them.
     pub(super) fn common<'a>(classes: impl IntoIterator<Item = &'a Self>) -> Self {
         classes.into_iter().copied().max().unwrap_or(Self::Other)
     }
 
+    /// Returns whether the class is a numeric in PostgreSQL but a double here.
     pub(super) fn is_average(self) -> bool {
         matches!(self, Self::Average | Self::BigAverage)
     }
 }
 
-/// Whether an aggregate of integers is a numeric in PostgreSQL and a double here.
+/// Returns whether the aggregate `name`, applied to integers, returns a numeric in PostgreSQL but a double here.
 pub(super) fn is_statistic(name: &str) -> bool {
     matches!(name, "avg" | "var" | "variance" | "var_samp" | "var_pop" | "stddev" | "stddev_samp" | "stddev_pop")
 }
 
+/// Returns whether `call` is `round`, `trunc`, `ceil` or `floor`.
 pub(super) fn is_rounding(call: &ScalarFunction) -> bool {
     matches!(call.name(), "round" | "trunc" | "ceil" | "floor")
 }
@@ -63,7 +69,7 @@ fn is_cast(call: &ScalarFunction) -> bool {
     matches!(call.name(), "pg_numeric" | "pg_text" | "pg_varchar" | "to_char")
 }
 
-/// Returns the operators between the arguments of a call, if it stands for any.
+/// Returns the operators between the arguments of `call`, if it implements one or more operators.
 fn list_operators(call: &ScalarFunction) -> Option<Vec<Operator>> {
     match chain::steps_of(call) {
         Some(steps) => steps.iter().map(|step| operator_of(step)).collect(),
@@ -71,7 +77,7 @@ fn list_operators(call: &ScalarFunction) -> Option<Vec<Operator>> {
     }
 }
 
-/// Whether an expression is a division, a rounding or a cast.
+/// Returns whether an expression is a division, a rounding or a cast, and so may need a numeric operand.
 pub(super) fn may_convert(expr: &Expr) -> bool {
     match expr {
         Expr::Cast(_) => true,
@@ -85,20 +91,22 @@ pub(super) fn may_convert(expr: &Expr) -> bool {
     }
 }
 
+/// Infers the number classes of the expressions in one plan node, and converts their operands.
 pub(super) struct Classifier<'a> {
     pub(super) schema: &'a DFSchema,
     pub(super) context: &'a PlanContext,
 }
 
 impl Classifier<'_> {
-    /// Converts the operands of an expression, whose classes are given in the order of its children. Returns its class.
+    /// Converts the operands of `expr` where needed, and returns its class. `classes` has the class of each child, in
+    /// order.
     pub(super) fn convert(&self, expr: &mut Expr, classes: &[Class]) -> Class {
         let first = classes.first().copied().unwrap_or(Class::Other);
         let is_total = (first.is_average() || first == Class::Sum) && !self.context.tdengine_functions;
         match expr {
             Expr::BinaryExpr(of) => return self.operate(&[of.op], vec![&mut of.left, &mut of.right], classes),
             Expr::Cast(cast) => {
-                // DataFusion casts the rows of VALUES, and coercion undoes that.
+                // DataFusion casts the rows of VALUES, but coercion removes that cast later.
                 if matches!(cast.expr.as_ref(), Expr::ScalarFunction(call) if call.name() == given::NAME) {
                     return first;
                 }
@@ -113,7 +121,7 @@ impl Classifier<'_> {
                 }
                 if is_total && is_rounding(call) && first.is_average() {
                     make_exact(&mut call.args[0]);
-                    // The result keeps the type that programs know.
+                    // Cast the result back to the type that client programs expect.
                     *expr = cast_to(std::mem::take(expr), DataType::Float64);
                     return first;
                 }
@@ -129,7 +137,8 @@ impl Classifier<'_> {
         self.classify(expr, first, classes)
     }
 
-    /// Applies operators from left to right. One numeric operand makes a division exact.
+    /// Returns the class of a chain of operators, applied from left to right. To make a division exact, it is enough to
+    /// convert one operand to a numeric.
     fn operate(&self, operators: &[Operator], mut operands: Vec<&mut Expr>, classes: &[Class]) -> Class {
         let mut class = classes[0];
         for (at, operator) in operators.iter().enumerate() {
@@ -176,7 +185,7 @@ impl Classifier<'_> {
                 _,
             ) => Class::common(classes),
             _ if KEEP_CLASS.contains(&name) => first,
-            // Whole literals are bigints until they are coerced, and so is what a function makes of them.
+            // Integer literals are bigints until they are coerced, and so are the results of functions over them.
             (_, Class::Integer) if matches!(expr, Expr::ScalarFunction(_)) && !classes.contains(&Class::Bigint) => {
                 Some(declared(expr)).filter(|class| *class != Class::Bigint).unwrap_or(first)
             }

@@ -1,4 +1,4 @@
-//! The function that converts a total to the numeric that PostgreSQL would have.
+//! The function that converts a sum or average of integers to the numeric value that PostgreSQL would return.
 
 use std::sync::Arc;
 
@@ -18,15 +18,16 @@ use syntax::pgvalue::numeric::Shape;
 
 pub(super) const NAME: &str = "__exact";
 
-/// Holds every integer.
+/// A numeric type that can hold every integer value.
 pub(super) const INTEGER: Shape = Shape::fixed(20, 0);
 
-/// Wraps an expression in the function.
+/// Wraps a sum or average in the function that converts it to a numeric.
 pub(super) fn make_exact(total: &mut Expr) {
     let function = ScalarUDF::from(Exact(Signature::any(1, Volatility::Immutable)));
     *total = function.call(vec![std::mem::take(total)]);
 }
 
+/// The scalar function that converts an integer sum or a double average to a numeric.
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct Exact(Signature);
 
@@ -59,11 +60,13 @@ impl ScalarUDFImpl for Exact {
     }
 }
 
-/// Recovers the fraction that an average was computed from, and divides it as numerics: 201 / 200 is 1.005, although its double is less.
+/// Recovers the fraction from which an average was computed, and divides it again as numerics. For example, 201 / 200
+/// becomes exactly 1.005, although the nearest double is smaller.
 fn divide_again(average: f64) -> Result<i256> {
     let overflow = || to_datafusion(error!(NumericValueOutOfRange, "value overflows numeric format"));
     let whole = i256::from_f64(average.abs().trunc()).ok_or_else(overflow)?;
-    // Allows for the rounding errors of a few operations, as in `100 * avg(v)`. Large values have no digits to spare for that.
+    // Tolerate the rounding errors of a few operations, as in `100 * avg(v)`. Large values have no spare digits for
+    // that.
     let precision = average.abs() * f64::EPSILON;
     let (numerator, denominator) =
         find_fraction(average.abs().fract(), (4.0 * precision).min(1e-9).max(precision / 4.0));
@@ -73,7 +76,8 @@ fn divide_again(average: f64) -> Result<i256> {
     numeric::quotient((sum, INTEGER), (denominator, INTEGER), INTEGER.quotient(INTEGER))
 }
 
-/// Returns the first convergent of the continued fraction of `value`, which is below 1, that is within `tolerance` of it.
+/// Returns the first convergent of the continued fraction of `value` that is within `tolerance` of it. `value` must be
+/// less than 1.
 fn find_fraction(value: f64, tolerance: f64) -> (i128, i128) {
     const ONE: i128 = 1 << 120;
     let (mut dividend, mut divisor) = (ONE, (value * ONE as f64) as i128);

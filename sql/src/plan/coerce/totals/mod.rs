@@ -1,8 +1,12 @@
-//! `sum` of bigints and `avg` of integers are numerics in PostgreSQL, and a bigint and a double here. As operands of a division, a rounding
-//! or a cast they are converted to numerics, and so give PostgreSQL's value.
+//! Gives PostgreSQL's results for calculations on sums and averages of integers.
 //!
-//! Arrow's types do not tell such a total from other numbers, so one pass infers a [`Class`] for every column. It runs before coercion,
-//! while the plan has only the casts that were written. Start reading at [`convert_operands`].
+//! In PostgreSQL, `sum` of bigints and `avg` of integers are numerics. Here they are a bigint and a double. When such a
+//! *total* is divided, rounded or cast, it is first converted to a numeric.
+//!
+//! Arrow's types do not distinguish totals from other numbers, so one pass infers a [`Class`] for every column. It runs
+//! before coercion, while the plan has only explicit casts.
+//!
+//! Start reading at [`convert_operands`].
 
 mod class;
 mod exact;
@@ -23,7 +27,8 @@ use crate::plan::dependent::is_lateral;
 use crate::tables::PlanContext;
 use class::{Class, Classifier};
 
-/// Converts the totals that a plan divides, rounds or casts, or that are stored as integers.
+/// Converts sums and averages of integers to numerics wherever a plan divides, rounds or casts them, or stores them as
+/// integers.
 pub(in crate::plan) fn convert_operands(plan: LogicalPlan, context: &PlanContext) -> Result<LogicalPlan> {
     let is_total = |expr: &Expr| aggregate(expr).is_some_and(|(name, _)| name == "sum" || class::is_statistic(name));
     if !has_expression(&plan, is_total)?
@@ -47,7 +52,7 @@ fn has_expression(plan: &LogicalPlan, matches: fn(&Expr) -> bool) -> Result<bool
     Ok(plan.apply_with_subqueries(|node| node.apply_expressions(|expr| expr.apply(visit)))? == TreeNodeRecursion::Stop)
 }
 
-/// The columns of one input of a node, with their classes.
+/// The columns of one input of a plan node, with their number classes.
 type Scope = (DFSchemaRef, Vec<Class>);
 
 fn find_class(scopes: &[Scope], column: &Column) -> Class {
@@ -55,14 +60,15 @@ fn find_class(scopes: &[Scope], column: &Column) -> Class {
     scopes.iter().rev().find_map(find).unwrap_or(Class::Other)
 }
 
+/// The state of the pass that infers number classes and converts totals.
 struct Inference<'a> {
     context: &'a PlanContext,
-    /// The inputs of the current node, after those that an outer reference may mean.
+    /// The visible inputs. Those of the current node come last, after those that an outer reference can refer to.
     scopes: Vec<Scope>,
 }
 
 impl Inference<'_> {
-    /// Returns the rewritten plan and the classes of its columns.
+    /// Rewrites a plan and returns it with the classes of its columns.
     fn rewrite_plan(&mut self, plan: LogicalPlan) -> Result<(LogicalPlan, Vec<Class>)> {
         go_on()?;
         let first = self.scopes.len();
@@ -96,7 +102,8 @@ impl Inference<'_> {
         Ok((plan, classes))
     }
 
-    /// `first` is where the scopes of the expression's own node begin.
+    /// Rewrites an expression and returns it with its class. `first` is the index of the first scope that belongs to
+    /// the expression's own node.
     fn rewrite_expr(&mut self, expr: Expr, schema: &DFSchema, first: usize) -> Result<(Expr, Class)> {
         let mut operands = Vec::new();
         let rewrite_operand = |operand| {
@@ -147,7 +154,7 @@ fn classify_columns(plan: &LogicalPlan, inputs: &[Scope], computed: Vec<Class>) 
         }
         LogicalPlan::Unnest(of) => of.dependency_indices.iter().copied().map(of_inputs).collect(),
         LogicalPlan::Join(_) => plan.schema().columns().iter().map(|column| find_class(inputs, column)).collect(),
-        // The first term decides the types.
+        // The non-recursive term determines the types.
         LogicalPlan::RecursiveQuery(_) => inputs[0].1.clone(),
         _ if inputs.is_empty() => fields.iter().map(|field| Class::of(field.data_type())).collect(),
         _ => (0..fields.len()).map(of_inputs).collect(),

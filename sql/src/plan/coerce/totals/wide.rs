@@ -1,5 +1,8 @@
-//! A sum of bigints may exceed a bigint, and their average may have more digits than a double. Where the select list divides or casts such
-//! an aggregate itself, it gets one that is computed in numerics. The optimizer removes the other if nothing else reads it.
+//! Computes sums and averages of bigints as numerics where their exact value is needed.
+//!
+//! A sum of bigints may overflow a bigint, and their average may have more digits than a double. If the select list
+//! divides or casts such an aggregate directly, a second aggregate is added that computes it in numerics. The optimizer
+//! removes the original if nothing else reads it.
 
 use std::sync::Arc;
 
@@ -12,13 +15,14 @@ use super::exact::{INTEGER, NAME};
 use crate::plan::coerce::cast_to;
 use crate::plan::outer_aggregates::{add_calls, find_groups};
 
-/// Rewrites a select list whose operands are converted. `class_of` classifies the columns of its input.
+/// Replaces the converted bigint totals in a select list with aggregates that are computed as numerics. `class_of`
+/// returns the class of an input column.
 pub(super) fn widen_aggregates(mut plan: LogicalPlan, class_of: impl Fn(&Column) -> Class) -> Result<LogicalPlan> {
     let LogicalPlan::Projection(list) = &mut plan else { return Ok(plan) };
     let Some(groups) = find_groups(&list.input) else { return Ok(plan) };
     let mut calls = Vec::new();
     let mut widen = |part: Expr| {
-        // The result is a double anyway.
+        // The result of rounding is a double anyway.
         if matches!(&part, Expr::ScalarFunction(call) if is_rounding(call) && call.args.iter().any(|arg| converted_column(arg).is_some()))
         {
             return Ok(Transformed::new(part, false, TreeNodeRecursion::Jump));
@@ -46,7 +50,8 @@ fn converted_column(expr: &Expr) -> Option<&Column> {
     }
 }
 
-/// Returns the aggregate of a column with its argument as a numeric, if it is a sum or an average of integers.
+/// Returns the aggregate that produces `column`, with its argument cast to a numeric, if it is a sum or an average of
+/// integers.
 fn widen_call(groups: &Aggregate, column: &Column) -> Option<Expr> {
     let keys = groups.schema.fields().len() - groups.aggr_expr.len();
     let at = groups.schema.maybe_index_of_column(column)?.checked_sub(keys)?;
