@@ -1,74 +1,76 @@
-//! How storage fails. There are two kinds of failure and they must never be confused: a rejection is part of the
-//! replicated history, a [`Halt`] is this disk's private misfortune.
+//! Storage errors. There are two kinds, which must never be confused. A rejection is deterministic and part of the
+//! replicated history. A [`Halt`] is a local failure and stops only this replica.
 
 use std::io;
 use std::sync::Arc;
 
-/// This replica can no longer be trusted to follow its log. It stops; its peers go on.
+/// A local failure after which this replica cannot be trusted to follow its log. The replica stops, and its peers
+/// continue.
 ///
-/// Cheap to clone, because everything that shares a broken disk is told of the same failure.
+/// It is cheap to clone, because all users of a failed disk receive the same error.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum Halt {
-    /// The disk refused a read, a write or a sync. After a failed sync nothing unsynced may be assumed to be stored,
-    /// so whatever was open must be reopened before it is used again; nothing is retried.
-    #[error("the disk failed at {place}: {error}")]
+    /// A read, a write or a sync failed. After a failed sync, unsynced data may be lost, so all open files must be
+    /// reopened before they are used again. The operation is not retried.
+    #[error("disk I/O failed ({place}): {error}")]
     Disk {
-        /// What was being done to which file, for the operator.
+        /// The operation and the file, for the error message.
         place: String,
-        /// What the operating system said.
+        /// The error of the operating system.
         error: Arc<io::Error>,
     },
-    /// Stored bytes are not what was written.
+    /// Stored data differs from the data that was written.
     #[error("stored data is damaged: {place}")]
     Corrupt {
-        /// Which file, where, for the operator.
+        /// The file and the position in it, for the error message.
         place: String,
     },
-    /// Written by a newer version of this program. Nothing was changed.
-    #[error("{place} has format {found}, this program reads up to {known}: use a newer marigraph")]
+    /// The data was written by a newer version of this program. It has not been modified.
+    #[error("{place} has format version {found}, but this program supports only versions up to {known}: use a newer \
+         marigraph")]
     Newer {
-        /// Which file.
+        /// The file that has the newer format.
         place: String,
-        /// The format it says it has.
+        /// The format version found in the file.
         found: u32,
-        /// The newest format known here.
+        /// The newest format version that this program supports.
         known: u32,
     },
-    /// The log was closed, or the group was dropped from it.
+    /// The write-ahead log was closed, or the group was dropped from it.
     #[error("the log is closed")]
     Closed,
 }
 
 impl Halt {
-    /// The disk refused, while doing `place` (such as `sync 0000000000000007.wal`).
+    /// Creates an error for the failed disk operation `place`, such as `sync 0000000000000007.wal`.
     pub fn disk(place: impl Into<String>, error: io::Error) -> Self {
         Self::Disk { place: place.into(), error: Arc::new(error) }
     }
 
-    /// For `map_err`: makes a halt of what the operating system said while doing `place`.
+    /// Returns a closure for `map_err` that converts an I/O error of the operation `place` into a [`Halt`].
     pub fn disk_at(place: impl Into<String>) -> impl FnOnce(io::Error) -> Self {
         move |error| Self::disk(place, error)
     }
 
-    /// Whether the disk had no room, and nothing else is wrong.
+    /// Returns whether the only problem is that the disk is full.
     #[must_use]
     pub fn is_full(&self) -> bool {
         matches!(self, Self::Disk { error, .. } if error.kind() == io::ErrorKind::StorageFull)
     }
 
-    /// Stored bytes are not what was written.
+    /// Creates an error for damaged data at `place`.
     pub fn corrupt(place: impl Into<String>) -> Self {
         Self::Corrupt { place: place.into() }
     }
 
-    /// A format that only newer programs know.
+    /// Creates an error for a format version that only newer programs support.
     pub fn newer(place: impl Into<String>, found: u32, known: u32) -> Self {
         Self::Newer { place: place.into(), found, known }
     }
 }
 
 impl From<Halt> for io::Error {
-    /// For callers whose own interface speaks `io::Error`, such as Raft's storage traits.
+    /// Converts the error for interfaces that require `io::Error`, such as Raft's storage traits.
     fn from(halt: Halt) -> Self {
         let kind = match &halt {
             Halt::Disk { error, .. } => error.kind(),

@@ -1,10 +1,10 @@
-//! Keeps one dnode's data on one disk.
+//! The storage engine: stores the data of one dnode on one disk.
 //!
-//! A vnode is a deterministic function of its log: [`wal::Wal`] keeps the logs of all vgroups of the dnode, a vnode
-//! keeps what its log says. Give two vnodes the same log and they answer the same rows.
+//! A vnode is a deterministic function of its log. [`wal::Wal`] stores the logs of all vgroups of the dnode, and a
+//! vnode stores the state that results from its log. Two vnodes with the same log return the same rows.
 //!
-//! This room knows nothing of Raft, peers or SQL. It is told positions and commands, and answers what became of
-//! them. How it fails is [`halt::Halt`]; how it reaches the disk is [`files::LogFiles`].
+//! This crate does not depend on Raft, peers or SQL. It receives log positions and commands, and returns their
+//! outcomes. Failures are reported as [`halt::Halt`], and the file system is accessed through [`files::LogFiles`].
 //!
 //! Start reading at [`wal`] and [`vnode::Vnode`].
 
@@ -20,11 +20,12 @@ pub mod wal;
 pub use codec::Corrupt;
 pub use halt::Halt;
 
-/// Sets what happens at one of [`vnode::FAILPOINTS`], in this process: `pause` until it is set to `off`.
+/// Configures one of [`vnode::FAILPOINTS`] for this process. For example, the action `pause` blocks there until the
+/// action is set to `off`.
 ///
 /// # Errors
 ///
-/// If `action` is none, or this was built without the feature `failpoints`.
+/// If `action` is invalid, or the crate was built without the feature `failpoints`.
 #[doc(hidden)]
 pub fn failpoint(name: &str, action: &str) -> Result<(), String> {
     fail::cfg(name, action)

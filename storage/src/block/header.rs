@@ -1,18 +1,18 @@
-//! The header of a block: everything a reader needs before it touches a chunk.
+//! The block header, which holds all metadata that a reader needs before it fetches a chunk.
 //!
 //! ```text
 //! format u8 | precision u8 | suid, rows varint
-//! series varint | sids as integers | rows of each as integers
+//! series varint | sids as integers | row count of each series as integers
 //! key min zigzag | key max - key min varint | version min varint | version max - version min varint
-//! chunks varint | place of the keys | place of the versions, unless all are alike
+//! chunks varint | location of the keys | location of the versions, unless all are equal
 //! columns varint | column …
-//! column = id varint | type | place | statistics
-//! type   = tag u8 | length varint (VARCHAR, NCHAR, VARBINARY, GEOMETRY) or digits u8, scale u8 (DECIMAL)
-//! place  = chunk, offset, length varint
-//! statistics = flags u8 | values, NULLs, absent varint | min, max | sum | first | last     each where its flag is set
+//! column     = id varint | type | location | statistics
+//! type       = tag u8 | length varint (VARCHAR, NCHAR, VARBINARY, GEOMETRY) or digits u8, scale u8 (DECIMAL)
+//! location   = chunk, offset, length varint
+//! statistics = flags u8 | values, NULLs, absent varint | min, max | sum | first | last     each if its flag is set
 //! ```
 //!
-//! Integers are vectors of `codec::int` of at most 1,024, one after another.
+//! "Integers" are consecutive `codec::int` vectors of at most 1,024 values each.
 
 use std::ops::Range;
 
@@ -25,7 +25,7 @@ use crate::block::{CompensatedSum, ROWS_MAX, Statistics, Sum};
 use crate::codec::bytes::{Reader, put_varint, put_zigzag};
 use crate::codec::{self, Keys, Number, Numbers, VECTOR_ROWS, int};
 
-/// The format that is written, and the newest that is read.
+/// The format version that is written. It is also the newest that can be read.
 const FORMAT: u8 = 1;
 const PLACE: &str = "block header";
 const CHUNK: &str = "block chunk";
@@ -36,29 +36,29 @@ const HAS_SUM: u8 = 4;
 const HAS_FIRST: u8 = 8;
 const HAS_LAST: u8 = 16;
 
-/// The chunk that holds the keys, and the versions where they differ.
+/// The first chunk of a block. It holds the keys, and usually the row versions if these differ.
 pub const KEYS_CHUNK: u16 = 0;
 
 /// A decoded block header.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Header {
-    /// The relation.
+    /// The relation that the rows belong to.
     pub suid: Suid,
-    /// Length of a tick.
+    /// The unit of timestamps.
     pub precision: Precision,
-    /// Rows: 1 to [`crate::block::ROWS_MAX`].
+    /// The number of rows, from 1 to [`crate::block::ROWS_MAX`].
     pub rows: usize,
-    /// Which rows are whose: ascending, each sid once, together all rows.
+    /// The row range of each series, in ascending order of sid. Together the ranges cover all rows.
     pub directory: Vec<SidRun>,
-    /// Least key of the block.
+    /// The smallest key in the block.
     pub key_min: i64,
-    /// Greatest key of the block.
+    /// The largest key in the block.
     pub key_max: i64,
-    /// Oldest version of a row.
+    /// The oldest row version in the block.
     pub version_min: u64,
-    /// Newest version of a row.
+    /// The newest row version in the block.
     pub version_max: u64,
-    /// How many chunks there are.
+    /// The number of chunks.
     pub chunks: u16,
     /// Columns in the order of the input, without the key.
     pub columns: Vec<ColumnMeta>,
@@ -66,30 +66,30 @@ pub struct Header {
     pub(super) versions: Option<Place>,
 }
 
-/// The rows of one series.
+/// The range of rows that one series occupies in a block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SidRun {
-    /// Whose.
+    /// The series id.
     pub sid: Sid,
-    /// Its first row.
+    /// The first row of the series.
     pub start: u32,
-    /// The row after its last one.
+    /// The row after the last row of the series.
     pub end: u32,
 }
 
-/// What the header says about one column.
+/// The metadata of one column in a block header.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ColumnMeta {
-    /// Which.
+    /// The id of the column.
     pub id: ColumnId,
-    /// Its type when it was written.
+    /// The type that the column had when the block was written.
     pub data_type: DataType,
-    /// What its cells are like.
+    /// The statistics of the column's cells.
     pub statistics: Statistics,
     pub(super) place: Place,
 }
 
-/// Where an encoded column is.
+/// The location of an encoded column within the chunks of a block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Place {
     pub(super) chunk: u16,
@@ -98,22 +98,22 @@ pub(super) struct Place {
 }
 
 impl Place {
-    /// The bytes at this place of its chunk.
+    /// Returns the bytes at this location, given the chunk that it refers to.
     pub(super) fn of(self, chunk: &[u8]) -> Result<&[u8], Corrupt> {
         let (start, length) = (self.offset as usize, self.length as usize);
         let bytes = chunk.get(start..).and_then(|rest| rest.get(..length));
-        bytes.ok_or_else(|| Corrupt::damaged(CHUNK, "it is shorter than its header says"))
+        bytes.ok_or_else(|| Corrupt::damaged(CHUNK, "shorter than the length in the block header"))
     }
 }
 
 impl ColumnMeta {
-    /// The chunk that the column is in.
+    /// Returns the number of the chunk that contains the column.
     #[must_use]
     pub const fn chunk(&self) -> u16 {
         self.place.chunk
     }
 
-    /// Bytes of the encoded column.
+    /// Returns the size of the encoded column in bytes.
     #[must_use]
     pub const fn bytes(&self) -> u32 {
         self.place.length
@@ -121,7 +121,7 @@ impl ColumnMeta {
 }
 
 impl Header {
-    /// Bytes that it takes in memory, without the texts of its statistics.
+    /// Returns the memory used by the header in bytes, excluding text values in its statistics.
     #[must_use]
     pub(crate) fn memory(&self) -> usize {
         size_of::<Self>() + size_of_val(&*self.directory) + size_of_val(&*self.columns)
@@ -136,7 +136,7 @@ impl Header {
         Self::decode_columns(bytes, None)
     }
 
-    /// Reads a header with only the `wanted` columns, which must ascend, or with all of them for `None`.
+    /// Decodes a header, keeping only the `wanted` columns, or all columns for `None`. `wanted` must be sorted.
     pub(crate) fn decode_columns(bytes: &[u8], wanted: Option<&[ColumnId]>) -> Result<Self, Corrupt> {
         let mut reader = Reader::new(bytes, PLACE);
         let format = reader.u8()?;
@@ -147,7 +147,7 @@ impl Header {
             0 => Precision::Milli,
             1 => Precision::Micro,
             2 => Precision::Nano,
-            found => return Err(Corrupt::Encoding { place: "precision of a block", found }),
+            found => return Err(Corrupt::Encoding { place: "block precision", found }),
         };
         let suid = Suid(reader.varint_up_to(u32::MAX as usize)? as u32);
         let rows = reader.varint_up_to(ROWS_MAX)?;
@@ -157,7 +157,7 @@ impl Header {
         let version_min = reader.varint()?;
         let version_max = version_min.checked_add(reader.varint()?);
         let (Some(key_max), Some(version_max)) = (key_max, version_max) else {
-            return Err(reader.damaged("a range is out of range"));
+            return Err(reader.damaged("key or version range overflows"));
         };
         let chunks = reader.varint_up_to(usize::from(u16::MAX))? as u16;
         let keys = take_place(&mut reader, chunks)?;
@@ -179,7 +179,7 @@ impl Header {
         })
     }
 
-    /// What [`Header::decode`] reads.
+    /// Encodes the header in the format that [`Header::decode`] reads.
     pub(super) fn encode(&self) -> Vec<u8> {
         let mut out = vec![FORMAT, self.precision as u8];
         put_varint(&mut out, u64::from(self.suid.0));
@@ -204,33 +204,33 @@ impl Header {
         out
     }
 
-    /// What is known of a column; None if it is absent in all rows.
+    /// Returns the metadata of a column, or `None` if the column is absent in all rows.
     #[must_use]
     pub fn column(&self, id: ColumnId) -> Option<&ColumnMeta> {
-        // Ids count from 1: as a rule a column stands where its id says, and no other has to be looked at.
+        // Column ids start at 1, so a column is usually at index `id - 1` and no search is needed.
         let place = self.columns.get(usize::from(id.0).wrapping_sub(1));
         place.filter(|column| column.id == id).or_else(|| self.columns.iter().find(|column| column.id == id))
     }
 
-    /// Whether all rows belong to one series, so that keys ascend over the whole block.
+    /// Returns whether all rows belong to one series, in which case keys ascend over the whole block.
     #[must_use]
     pub fn is_single_series(&self) -> bool {
         self.directory.len() == 1
     }
 
-    /// Sid of the first row.
+    /// Returns the series id of the first row.
     #[must_use]
     pub fn sid_min(&self) -> Sid {
         self.directory.first().map_or(Sid(0), |run| run.sid)
     }
 
-    /// Sid of the last row.
+    /// Returns the series id of the last row.
     #[must_use]
     pub fn sid_max(&self) -> Sid {
         self.directory.last().map_or(Sid(0), |run| run.sid)
     }
 
-    /// The rows of one series; empty if it has none.
+    /// Returns the row range of one series, which is empty if the block has no rows of it.
     #[must_use]
     pub fn rows_of(&self, sid: Sid) -> Range<usize> {
         match self.directory.binary_search_by_key(&sid, |run| run.sid) {
@@ -239,14 +239,14 @@ impl Header {
         }
     }
 
-    /// The sid of each of `rows`.
+    /// Returns the series id of each row in `rows`.
     ///
     /// # Panics
     ///
-    /// If `rows` goes beyond the block.
+    /// If `rows` extends past the end of the block.
     #[must_use]
     pub fn sids(&self, rows: Range<usize>) -> Vec<u32> {
-        assert!(rows.start <= rows.end && rows.end <= self.rows, "rows {rows:?} of {}", self.rows);
+        assert!(rows.start <= rows.end && rows.end <= self.rows, "rows {rows:?} are outside a block of {} rows", self.rows);
         let mut sids = Vec::with_capacity(rows.len());
         let first = self.directory.partition_point(|run| run.end as usize <= rows.start);
         for run in &self.directory[first..] {
@@ -259,47 +259,48 @@ impl Header {
         sids
     }
 
-    /// The chunk that [`Header::decode_versions`] reads; None when all rows have one version. It is not always
-    /// [`KEYS_CHUNK`]: keys and versions that do not pack well fill more than one.
+    /// Returns the chunk that [`Header::decode_versions`] reads, or `None` if all rows have the same version. This is
+    /// not always [`KEYS_CHUNK`]: keys and versions that compress poorly fill more than one chunk.
     #[must_use]
     pub fn versions_chunk(&self) -> Option<u16> {
         self.versions.map(|place| place.chunk)
     }
 
-    /// The keys of `rows` from the bytes of [`KEYS_CHUNK`].
+    /// Decodes the keys of `rows` from the bytes of [`KEYS_CHUNK`].
     ///
     /// # Errors
     ///
-    /// If the chunk is not this block's.
+    /// If the chunk is damaged or belongs to another block.
     ///
     /// # Panics
     ///
-    /// If `rows` goes beyond the block.
+    /// If `rows` extends past the end of the block.
     pub fn decode_keys(&self, chunk: &[u8], rows: Range<usize>) -> Result<Vec<i64>, Corrupt> {
         codec::decode_longs(self.keys.of(chunk)?, self.rows, rows)
     }
 
-    /// All keys from the bytes of [`KEYS_CHUNK`], or at least those of a range.
+    /// Decodes keys from the bytes of [`KEYS_CHUNK`]. Keys outside `range` may be left out.
     ///
     /// # Errors
     ///
-    /// If the chunk is not this block's.
+    /// If the chunk is damaged or belongs to another block.
     pub(crate) fn keys(&self, chunk: &[u8], range: TimeRange) -> Result<Keys, Corrupt> {
-        // Only keys of one series ascend over the whole block.
+        // Decoding only a range needs sorted keys, and only a single-series block is sorted by key throughout.
         let whole = range.min <= self.key_min && self.key_max <= range.max;
         let some = (self.is_single_series() && !whole).then_some(range.min..=range.max);
         codec::decode_keys(self.keys.of(chunk)?, self.rows, some)
     }
 
-    /// The numbers of `rows` of one column, as [`Header::decode_column`] takes them; of what is absent nothing is said.
+    /// Decodes `rows` of a numeric column into `numbers`. Unlike [`Header::decode_column`], it does not distinguish
+    /// absent cells from NULLs.
     ///
     /// # Errors
     ///
-    /// If the chunk is not this block's.
+    /// If the chunk is damaged or belongs to another block.
     ///
     /// # Panics
     ///
-    /// If `rows` goes beyond the block.
+    /// If `rows` extends past the end of the block.
     pub(crate) fn decode_numbers<T: Number>(
         &self,
         column: &ColumnMeta,
@@ -311,33 +312,34 @@ impl Header {
         codec::decode_numbers(column.place.of(chunk)?, self.rows, rows, numbers)
     }
 
-    /// The versions of `rows` from the bytes of [`Header::versions_chunk`], which may be empty where there is none.
+    /// Decodes the versions of `rows` from the bytes of [`Header::versions_chunk`]. If the block has no such chunk,
+    /// `chunk` may be empty.
     ///
     /// # Errors
     ///
-    /// If the chunk is not this block's.
+    /// If the chunk is damaged or belongs to another block.
     ///
     /// # Panics
     ///
-    /// If `rows` goes beyond the block.
+    /// If `rows` extends past the end of the block.
     pub fn decode_versions(&self, chunk: &[u8], rows: Range<usize>) -> Result<Vec<u64>, Corrupt> {
         let Some(place) = self.versions else { return Ok(vec![self.version_min; rows.len()]) };
         codec::decode_versions(place.of(chunk)?, self.rows, rows)
     }
 
-    /// The cells of `rows` of one column from the bytes of chunk [`ColumnMeta::chunk`]: values of
-    /// `column.data_type.arrow(self.precision)`, null where the cell is NULL or absent, and which cells are absent
-    /// (None: none of them).
+    /// Decodes `rows` of one column from the bytes of chunk [`ColumnMeta::chunk`].
     ///
-    /// Costs whole vectors of [`crate::codec::VECTOR_ROWS`].
+    /// Returns an array of type `column.data_type.arrow(self.precision)`, which is null where a cell is NULL or absent,
+    /// and a bitmap of the absent cells (`None` if there are none). Whole vectors of [`crate::codec::VECTOR_ROWS`]
+    /// values are decoded, even for a few rows.
     ///
     /// # Errors
     ///
-    /// If the chunk is not this block's.
+    /// If the chunk is damaged or belongs to another block.
     ///
     /// # Panics
     ///
-    /// If `rows` goes beyond the block.
+    /// If `rows` extends past the end of the block.
     pub fn decode_column(
         &self,
         column: &ColumnMeta,
@@ -386,18 +388,18 @@ fn take_directory(reader: &mut Reader<'_>, rows: usize) -> Result<Vec<SidRun>, C
     let mut start = 0;
     for (sid, length) in sids.into_iter().zip(lengths) {
         let (Ok(sid), Ok(length)) = (u32::try_from(sid), u32::try_from(length)) else {
-            return Err(reader.damaged("a sid or its rows are out of range"));
+            return Err(reader.damaged("a series id or its row count is out of range"));
         };
         let end = start + length.min(ROWS_MAX as u32);
         let ascends = directory.last().is_none_or(|last| last.sid < Sid(sid));
         if !ascends || length == 0 || end as usize > rows {
-            return Err(reader.damaged("its series do not ascend"));
+            return Err(reader.damaged("series ids are not ascending, or a series has an invalid row count"));
         }
         directory.push(SidRun { sid: Sid(sid), start, end });
         start = end;
     }
     if rows == 0 || start as usize != rows {
-        return Err(reader.damaged("its series have another number of rows"));
+        return Err(reader.damaged("row counts of the series do not add up to the row count of the block"));
     }
     Ok(directory)
 }
@@ -430,7 +432,7 @@ fn put_type(out: &mut Vec<u8>, data_type: DataType) {
         DataType::Float => (10, None),
         DataType::Double => (11, None),
         DataType::Varchar(length) => (12, Some(length)),
-        // To a block they are text like any other.
+        // A block stores NCHAR and CHAR values in the same way.
         DataType::NChar(length) | DataType::Char(length) => (13, Some(length)),
         DataType::Varbinary(length) => (14, Some(length)),
         DataType::Geometry(length) => (15, Some(length)),
@@ -471,7 +473,7 @@ fn take_type(reader: &mut Reader<'_>) -> Result<DataType, Corrupt> {
         17 => DataType::Text,
         18 => DataType::Date,
         19 => DataType::Decimal(reader.u8()?, reader.u8()? as i8),
-        found => return Err(Corrupt::Encoding { place: "type of a column", found }),
+        found => return Err(Corrupt::Encoding { place: "column type", found }),
     })
 }
 
@@ -529,7 +531,7 @@ fn take_statistics(reader: &mut Reader<'_>) -> Result<Statistics, Corrupt> {
                 let compensation = f64::from_le_bytes(reader.array()?);
                 Sum::Float(CompensatedSum { sum, compensation })
             }
-            _ => return Err(reader.damaged("a sum is not a number")),
+            _ => return Err(reader.damaged("a sum in the statistics is not a number")),
         });
     }
     if flags & HAS_FIRST != 0 {
@@ -586,7 +588,7 @@ fn take_value(reader: &mut Reader<'_>) -> Result<Value, Corrupt> {
         7 => {
             let length = reader.varint_up_to(reader.rest().len())?;
             let text = std::str::from_utf8(reader.take(length)?);
-            Value::Text(text.map_err(|_| reader.damaged("text is not UTF-8"))?.to_owned())
+            Value::Text(text.map_err(|_| reader.damaged("text is not valid UTF-8"))?.to_owned())
         }
         8 => {
             let length = reader.varint_up_to(reader.rest().len())?;

@@ -1,4 +1,4 @@
-//! A block printed for people.
+//! Formats a block as human-readable text, for `marigraph inspect`.
 
 use std::fmt::Write;
 
@@ -8,13 +8,13 @@ use crate::Corrupt;
 use crate::block::{ColumnMeta, Header, KEYS_CHUNK, Statistics, Sum};
 use crate::codec;
 
-/// A dump of a block for people: header, statistics, and how each column is encoded.
+/// Returns a human-readable dump of a block: its header, its statistics, and the encoding of each column.
 ///
-/// `chunks` may be empty; then only the header is shown.
+/// If `chunks` is empty, only the header is shown.
 ///
 /// # Errors
 ///
-/// If the bytes are not a block.
+/// If the bytes are not a valid block.
 pub fn inspect(header: &[u8], chunks: &[Vec<u8>]) -> Result<String, Corrupt> {
     let bytes = header.len();
     let header = Header::decode(header)?;

@@ -1,4 +1,5 @@
-//! Blocks: up to 4,096 rows sorted by (sid, key), as one header and a few chunks of columns.
+//! The block format. A block holds up to 4,096 rows sorted by series id (sid) and key. It is stored as one header and a
+//! few chunks of encoded columns.
 //!
 //! Start reading at [`encode`] and [`Header`].
 
@@ -20,55 +21,55 @@ pub use header::{ColumnMeta, Header, KEYS_CHUNK, SidRun};
 pub use inspect::inspect;
 pub use stats::{CompensatedSum, Statistics, Sum};
 
-/// Most bytes of text and binary in one block of more than one row; see [`rows_that_fit`]. A scan has a block of each run
-/// in memory.
+/// The maximum bytes of text and binary values in a block with more than one row; see [`rows_that_fit`]. This bounds
+/// the memory of a scan, which holds one block of each run.
 pub const TEXT_BYTES_MAX: usize = 1 << 20;
 
-/// A chunk with this many bytes gets no more columns.
+/// A chunk is closed once it has this many bytes.
 const CHUNK_BYTES_MIN: usize = 16 << 10;
-/// Only a single column makes a chunk larger than this.
+/// A chunk exceeds this size only if it consists of a single column.
 const CHUNK_BYTES_MAX: usize = 32 << 10;
 
 /// Rows to be encoded as one block. All slices and arrays have the same length, 1 to [`ROWS_MAX`].
 #[derive(Clone, Debug)]
 pub struct BlockInput<'a> {
-    /// The relation.
+    /// The relation that the rows belong to.
     pub suid: Suid,
-    /// Length of a tick, for columns of type TIMESTAMP.
+    /// The unit of TIMESTAMP columns.
     pub precision: Precision,
-    /// Series of each row, never descending.
+    /// The series id of each row, in ascending order.
     pub sids: &'a [u32],
-    /// Key of each row, never descending inside a series.
+    /// The key of each row, in ascending order within a series.
     pub keys: &'a [i64],
-    /// The clock (`Stamp::hlc`) of the newest write to each row.
+    /// The HLC timestamp (`Stamp::hlc`) of the newest write to each row.
     pub versions: &'a [u64],
-    /// How the keys are encoded.
+    /// The compression settings for the keys.
     pub coding: Coding,
-    /// Columns without the key. A column that is not here is absent in every row.
+    /// The columns, excluding the key. A column that is not listed is absent in every row.
     pub columns: Vec<BlockColumn>,
 }
 
 /// One column of a [`BlockInput`].
 #[derive(Clone, Debug)]
 pub struct BlockColumn {
-    /// Which.
+    /// The id of the column.
     pub id: ColumnId,
-    /// Its type; `values` has `data_type.arrow(precision)`.
+    /// The type of the column. `values` has the Arrow type `data_type.arrow(precision)`.
     pub data_type: DataType,
-    /// Values; a null is an explicit NULL.
+    /// The values. A null in the array is an explicit NULL.
     pub values: ArrayRef,
-    /// Set where the row says nothing about this column. None: nowhere.
+    /// Marks the rows in which this column was not written. `None` if there are no such rows.
     pub absent: Option<BooleanBuffer>,
-    /// How it is encoded.
+    /// The compression settings for the column.
     pub coding: Coding,
 }
 
-/// A block as it is stored.
+/// An encoded block, ready to be stored.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Encoded {
-    /// Read it with [`Header::decode`].
+    /// The encoded header, which [`Header::decode`] reads.
     pub header: Vec<u8>,
-    /// Columns, several to a chunk; chunk [`KEYS_CHUNK`] starts with the keys.
+    /// The chunks, each with one or more encoded columns. Chunk [`KEYS_CHUNK`] starts with the keys.
     pub chunks: Vec<Vec<u8>>,
 }
 
@@ -76,8 +77,9 @@ pub struct Encoded {
 ///
 /// # Panics
 ///
-/// If lengths differ, there are no rows or more than [`ROWS_MAX`], sids or keys descend, an array is not of its
-/// column's type, or a vector holds more than [`crate::codec::VECTOR_BYTES_MAX`] of text: cut with [`rows_that_fit`].
+/// If lengths differ, there are no rows or more than [`ROWS_MAX`], the rows are not sorted by sid and key, an array
+/// does not have its column's type, or a vector holds more than [`crate::codec::VECTOR_BYTES_MAX`] of text. Use
+/// [`rows_that_fit`] to split the rows into valid blocks.
 #[must_use]
 pub fn encode(input: &BlockInput<'_>) -> Encoded {
     check(input);
@@ -121,8 +123,9 @@ pub fn encode(input: &BlockInput<'_>) -> Encoded {
     Encoded { header: header.encode(), chunks }
 }
 
-/// How many rows from row `from` may go into one block: at most [`ROWS_MAX`], and no more than [`TEXT_BYTES_MAX`] of
-/// text and binary unless a single row has more. At least 1 if there is a row at `from`.
+/// Returns how many rows, starting at row `from`, fit into one block. The limits are [`ROWS_MAX`] rows and
+/// [`TEXT_BYTES_MAX`] bytes of text and binary values. The result is at least 1 if row `from` exists, even if that row
+/// is larger.
 #[must_use]
 pub fn rows_that_fit(columns: &[ArrayRef], rows: usize, from: usize) -> usize {
     let most = rows.saturating_sub(from).min(ROWS_MAX);
@@ -132,7 +135,7 @@ pub fn rows_that_fit(columns: &[ArrayRef], rows: usize, from: usize) -> usize {
     if bytes(most) <= TEXT_BYTES_MAX {
         return most;
     }
-    // The most rows that fit lie in fits..too_many.
+    // Binary search: the largest row count that fits is in `fits..too_many`.
     let (mut fits, mut too_many) = (0, most);
     while fits + 1 < too_many {
         let middle = usize::midpoint(fits, too_many);
@@ -155,13 +158,13 @@ fn offsets(values: &ArrayRef) -> Option<&[i32]> {
 
 fn check(input: &BlockInput<'_>) {
     let rows = input.keys.len();
-    assert!((1..=ROWS_MAX).contains(&rows), "a block of {rows} rows");
+    assert!((1..=ROWS_MAX).contains(&rows), "invalid row count for a block: {rows}");
     assert!(input.sids.len() == rows && input.versions.len() == rows, "sids, keys and versions differ in length");
     let ascend = (1..rows).all(|row| (input.sids[row - 1], input.keys[row - 1]) <= (input.sids[row], input.keys[row]));
-    assert!(ascend, "rows of a block descend");
+    assert!(ascend, "rows of a block must be sorted by sid and key");
     for column in &input.columns {
-        assert_eq!(column.values.len(), rows, "column {} differs in length", column.id);
-        assert_eq!(*column.values.data_type(), column.data_type.arrow(input.precision), "column {}", column.id);
+        assert_eq!(column.values.len(), rows, "column {} and the keys differ in length", column.id);
+        assert_eq!(*column.values.data_type(), column.data_type.arrow(input.precision), "array of column {} has the wrong type", column.id);
     }
 }
 
@@ -181,7 +184,8 @@ fn directory(sids: &[u32]) -> Vec<SidRun> {
     .collect()
 }
 
-/// Chunks being filled: a chunk ends when it has [`CHUNK_BYTES_MIN`], or before it gets more than [`CHUNK_BYTES_MAX`].
+/// Packs encoded columns into chunks. A chunk is closed when it reaches [`CHUNK_BYTES_MIN`], or when the next column
+/// would make it exceed [`CHUNK_BYTES_MAX`].
 #[derive(Default)]
 struct Chunks {
     done: Vec<Vec<u8>>,

@@ -1,4 +1,4 @@
-//! Statistics of one column of one block, exact for the cells of the block.
+//! Exact statistics of each column of a block, which allow skipping the block or aggregating it without decoding.
 
 use std::cmp::Ordering;
 
@@ -9,59 +9,61 @@ use model::{DataType, Value, text_types};
 
 use crate::codec::{natives, valid_cells};
 
-/// Longer text and bytes are not kept in statistics.
+/// The maximum length of a text or binary value that is stored in statistics.
 const TEXT_BYTES_MAX: usize = 32;
 
-/// Statistics of one column.
+/// The statistics of one column of a block.
 ///
-/// They speak for the rows of the block alone: whoever answers from them makes sure that no tombstone, no other run and
-/// no memtable row touches these rows, and that [`Statistics::usable`] holds.
+/// They describe only the rows of this block. Before answering a query from them, the caller must check that no
+/// tombstone, other run or memtable row affects these rows, and that [`Statistics::usable`] holds.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Statistics {
     /// Cells with a value.
     pub count: u32,
     /// Cells with an explicit NULL.
     pub nulls: u32,
-    /// Cells that this block says nothing about: an older run may hold their value.
+    /// Cells that were not written in this block. An older run may hold their values.
     pub absent: u32,
     /// Whether some value is NaN. NaN is left out of `min` and `max`, not of `sum`.
     pub nan: bool,
-    /// Least value; of floats by IEEE 754's total order. None if there is none, or it is too long to keep.
+    /// The smallest value; floats use the total order of IEEE 754. `None` if there is no value, or it is too long to
+    /// store.
     pub min: Option<Value>,
-    /// Greatest value; None as for `min`, and both are None or neither.
+    /// The largest value. It is `None` exactly when `min` is.
     pub max: Option<Value>,
-    /// Sum of the values; None if the type has none (text, time, bytes) or it overflows (DECIMAL).
+    /// The sum of the values. `None` if the type has no sum (text, time, bytes), or a DECIMAL sum overflows.
     pub sum: Option<Sum>,
-    /// The cell of the block's first row, [`Value::Null`] if it is NULL or absent. None if the block has several
-    /// series, or the value is too long to keep.
+    /// The cell in the block's first row, or [`Value::Null`] if that is NULL or absent. `None` if the block has several
+    /// series, or the value is too long to store.
     pub first: Option<Value>,
-    /// The cell of the block's last row, as `first`.
+    /// The cell in the block's last row, with the same rules as `first`.
     pub last: Option<Value>,
 }
 
 impl Statistics {
-    /// Whether they say all about the column: no cell is absent.
+    /// Returns whether the statistics describe the column completely, which requires that no cell is absent.
     #[must_use]
     pub const fn usable(&self) -> bool {
         self.absent == 0
     }
 }
 
-/// Sum of a column.
+/// The sum of a column's values.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Sum {
-    /// Of integers, truth values (how many are true), and the unscaled digits of a DECIMAL. Exact.
+    /// The exact sum of integers, of booleans (the number of true values), or of the unscaled digits of DECIMAL values.
     Int(i128),
-    /// Of floats, added in row order.
+    /// The sum of floats, added in row order.
     Float(CompensatedSum),
 }
 
-/// Neumaier's sum: the same values in the same order give the same digits, and small terms are not lost.
+/// A floating-point sum with Neumaier's compensation, so that small terms are not lost. The same values in the same
+/// order give the same result.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct CompensatedSum {
-    /// The plain sum.
+    /// The uncompensated sum.
     pub sum: f64,
-    /// What the plain sum lost.
+    /// The accumulated rounding error of `sum`.
     pub compensation: f64,
 }
 
@@ -76,20 +78,20 @@ impl CompensatedSum {
         self.sum = sum;
     }
 
-    /// Adds what another one holds.
+    /// Adds another partial sum to this one.
     pub fn merge(&mut self, other: Self) {
         self.add(other.sum);
         self.compensation += other.compensation;
     }
 
-    /// The sum.
+    /// Returns the sum, corrected by its rounding error.
     #[must_use]
     pub fn value(self) -> f64 {
         if self.sum.is_finite() { self.sum + self.compensation } else { self.sum }
     }
 }
 
-/// The statistics of one column. `single`: all rows are of one series.
+/// Computes the statistics of one column. `single` is true if all rows belong to one series.
 pub(super) fn of(values: &ArrayRef, data_type: DataType, absent: Option<&BooleanBuffer>, single: bool) -> Statistics {
     let valid = valid_cells(values, absent);
     let rows = values.len();
@@ -129,7 +131,7 @@ pub(super) fn of(values: &ArrayRef, data_type: DataType, absent: Option<&Boolean
     statistics
 }
 
-/// A column being looked at.
+/// The cells of a column whose statistics are being computed.
 struct Cells<'a> {
     values: &'a ArrayRef,
     valid: Option<BooleanBuffer>,
@@ -146,7 +148,7 @@ impl Cells<'_> {
         }
     }
 
-    /// Notes the first and the last cell; `value` is None where it is too long.
+    /// Records the first and the last cell. `value` returns `None` for a value that is too long to store.
     fn ends(&mut self, value: impl Fn(usize) -> Option<Value>) {
         let rows = self.values.len();
         if !self.single || rows == 0 {

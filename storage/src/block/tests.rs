@@ -1,4 +1,4 @@
-//! Blocks of every type come back, their statistics are exact, and damage is found.
+//! Tests that blocks of every type round-trip, that their statistics are exact, and that damage is detected.
 
 use std::sync::Arc;
 
@@ -36,7 +36,7 @@ impl Rows {
     }
 }
 
-/// `rows` rows of series with `per_series` rows each, a second apart.
+/// Builds `rows` rows, one second apart, in series of `per_series` rows each.
 fn rows(rows: usize, per_series: usize, same_version: bool, columns: Vec<BlockColumn>) -> Rows {
     Rows {
         sids: (0..rows).map(|row| 100 + 3 * (row / per_series) as u32).collect(),
@@ -61,7 +61,7 @@ fn random_columns(count: usize, kinds: &[(usize, u8, u8, u8)], seed: u64) -> Vec
     kinds.iter().enumerate().map(column).collect()
 }
 
-/// What statistics must say of `cells`, worked out the slow way for doubles and integers of 32 bits.
+/// Checks the statistics of a column against a naive computation. Values are checked only for DOUBLE and INT.
 fn check_numbers(column: &BlockColumn, statistics: &Statistics, single: bool) {
     let cells = cells(&column.values, column.absent.as_ref());
     let absent = column.absent.as_ref().map_or(0, BooleanBuffer::count_set_bits);
@@ -80,7 +80,7 @@ fn check_numbers(column: &BlockColumn, statistics: &Statistics, single: bool) {
         (Value::Int(a), Value::Int(b)) => a.cmp(b),
         _ => unreachable!(),
     };
-    // NaN is not equal to itself, so values are compared as printed, which tells -0 from 0.
+    // NaN is not equal to itself, so compare the printed values, which also distinguishes -0 from 0.
     let show = |value: Option<Value>| format!("{value:?}");
     let all: Vec<Value> = valid.iter().map(|bytes| value(bytes)).collect();
     let is_nan = |value: &Value| matches!(value, Value::Float(value) if value.is_nan());
@@ -99,7 +99,7 @@ fn check_numbers(column: &BlockColumn, statistics: &Statistics, single: bool) {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(96))]
 
-    /// Header, sids, keys, versions, columns and ranges of them are what was given.
+    /// The header, sids, keys, versions and columns round-trip, in full and for a range of rows.
     #[test]
     fn blocks_come_back(
         count in prop_oneof![1..20_usize, 1000..1100_usize, Just(4096)],
@@ -144,7 +144,7 @@ proptest! {
         prop_assert!(inspect(&encoded.header, &encoded.chunks).is_ok());
     }
 
-    /// A damaged header or chunk gives an error or other values.
+    /// A damaged header or chunk causes an error or wrong values, but no panic.
     #[test]
     fn damage_never_panics(
         kinds in prop::collection::vec((0..TYPES.len(), 0..9_u8, 0..4_u8, 0..6_u8), 0..4), seed: u64,
@@ -172,7 +172,8 @@ proptest! {
     }
 }
 
-/// A meter: a tick every second with jitter, a drifting temperature of two decimals, a state that changes at times.
+/// Builds the rows of a meter: one per second with jitter, a drifting temperature with two decimals, and a state that
+/// rarely changes.
 fn meter(count: usize) -> Rows {
     let random = &mut StdRng::seed_from_u64(1);
     let mut temperature = 2150_i64;
@@ -232,7 +233,7 @@ fn columns_share_chunks_of_16_to_32_kilobytes() {
     let encoded = encode(&rows(4096, 4096, true, columns).input());
     let sizes: Vec<usize> = encoded.chunks.iter().map(Vec::len).collect();
     for (at, size) in sizes.iter().enumerate() {
-        // Each column of noise takes 32 KB and more, and closes the chunk before it.
+        // Each random BIGINT column takes at least 32 KB, and so closes the previous chunk.
         let alone = *size > 32 << 10;
         assert!(alone || *size >= 16 << 10 || at == 0 || at + 1 == sizes.len(), "chunks of {sizes:?}");
         assert!(*size <= 34 << 10, "chunks of {sizes:?}");

@@ -1,4 +1,4 @@
-//! Truth values, and which cells are NULL or absent.
+//! Encodes bitsets: boolean values, and the masks of NULL and absent cells.
 //!
 //! ```text
 //! encoding u8
@@ -18,7 +18,7 @@ const ALL: u8 = 1;
 const BITMAP: u8 = 2;
 const RUNS: u8 = 3;
 
-/// Appends at most [`VECTOR_ROWS`] bits.
+/// Encodes at most [`VECTOR_ROWS`] bits and appends them to `out`.
 pub(super) fn encode(bits: &BooleanBuffer, out: &mut Vec<u8>) {
     let set = bits.count_set_bits();
     if set == 0 {
@@ -48,19 +48,19 @@ pub(super) fn encode(bits: &BooleanBuffer, out: &mut Vec<u8>) {
     encode_plain(bits, out);
 }
 
-/// [`encode`], a bit to each value whatever they are.
+/// Encodes `bits` as an uncompressed bitmap, with one bit for each value.
 pub(super) fn encode_plain(bits: &BooleanBuffer, out: &mut Vec<u8>) {
     out.push(BITMAP);
     let bytes = bits.sliced();
     let whole = bits.len() / 8;
     out.extend_from_slice(&bytes[..whole]);
     if !bits.len().is_multiple_of(8) {
-        // What Arrow has after the last bit is anything.
+        // Arrow leaves the bits after the last one undefined, so clear them.
         out.push(bytes[whole] & (0xff >> (8 - bits.len() % 8)));
     }
 }
 
-/// The next `count` bits that [`encode`] wrote.
+/// Decodes `count` bits that [`encode`] wrote.
 pub(super) fn decode(reader: &mut Reader<'_>, count: usize) -> Result<BooleanBuffer, Corrupt> {
     match reader.u8()? {
         NONE => Ok(BooleanBuffer::new_unset(count)),
@@ -74,7 +74,7 @@ pub(super) fn decode(reader: &mut Reader<'_>, count: usize) -> Result<BooleanBuf
     }
 }
 
-/// What an encoding is called.
+/// Returns the name of the encoding that `bytes` use.
 pub(super) fn describe(bytes: &[u8]) -> String {
     let name = match bytes.first() {
         Some(&NONE) => "all false",
@@ -94,7 +94,7 @@ fn decode_runs(reader: &mut Reader<'_>, count: usize) -> Result<BooleanBuffer, C
     let (mut at, mut value) = (0_usize, false);
     for length in &lengths[..runs] {
         let end = usize::try_from(*length).ok().and_then(|length| at.checked_add(length)).filter(|end| *end <= count);
-        let Some(end) = end else { return Err(reader.damaged("runs are longer than the vector")) };
+        let Some(end) = end else { return Err(reader.damaged("run lengths exceed the vector length")) };
         if value {
             for bit in at..end {
                 bits[bit / 8] |= 1 << (bit % 8);
@@ -103,7 +103,7 @@ fn decode_runs(reader: &mut Reader<'_>, count: usize) -> Result<BooleanBuffer, C
         (at, value) = (end, !value);
     }
     if at != count {
-        return Err(reader.damaged("runs are shorter than the vector"));
+        return Err(reader.damaged("run lengths add up to less than the vector length"));
     }
     Ok(BooleanBuffer::new(bits.into(), 0, count))
 }

@@ -1,8 +1,8 @@
-//! A cursor over untrusted bytes, and the variable-length integers that all our formats use.
+//! A bounds-checked reader of untrusted bytes, and the variable-length integers used by all storage formats.
 
 use crate::codec::Corrupt;
 
-/// Reads from the front of a slice; past its end is [`Corrupt`].
+/// A cursor over a byte slice. Reading past the end returns [`Corrupt`].
 #[derive(Clone, Debug)]
 pub(crate) struct Reader<'a> {
     bytes: &'a [u8],
@@ -10,49 +10,49 @@ pub(crate) struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
-    /// A reader of `bytes` that blames `place`.
+    /// Creates a reader of `bytes`. `place` names the data in error messages.
     pub(crate) const fn new(bytes: &'a [u8], place: &'static str) -> Self {
         Self { bytes, place }
     }
 
-    /// The error that `what` does not hold here.
+    /// Returns an error stating that the data is damaged, with `what` as the reason.
     pub(crate) const fn damaged(&self, what: &'static str) -> Corrupt {
         Corrupt::damaged(self.place, what)
     }
 
-    /// What is left.
+    /// Returns the bytes that have not been read yet.
     pub(crate) const fn rest(&self) -> &'a [u8] {
         self.bytes
     }
 
-    /// The next `count` bytes.
+    /// Reads the next `count` bytes.
     pub(crate) fn take(&mut self, count: usize) -> Result<&'a [u8], Corrupt> {
         match self.bytes.split_at_checked(count) {
             Some((taken, rest)) => {
                 self.bytes = rest;
                 Ok(taken)
             }
-            None => Err(self.damaged("it ends early")),
+            None => Err(self.damaged("unexpected end of data")),
         }
     }
 
-    /// The next `N` bytes.
+    /// Reads the next `N` bytes as an array.
     pub(crate) fn array<const N: usize>(&mut self) -> Result<[u8; N], Corrupt> {
         match self.bytes.split_first_chunk::<N>() {
             Some((taken, rest)) => {
                 self.bytes = rest;
                 Ok(*taken)
             }
-            None => Err(self.damaged("it ends early")),
+            None => Err(self.damaged("unexpected end of data")),
         }
     }
 
-    /// The next byte.
+    /// Reads the next byte.
     pub(crate) fn u8(&mut self) -> Result<u8, Corrupt> {
         Ok(self.array::<1>()?[0])
     }
 
-    /// An unsigned integer of 1 to 10 bytes, low bits first, 7 to a byte.
+    /// Reads an unsigned varint: 1 to 10 bytes with 7 bits each, low bits first.
     pub(crate) fn varint(&mut self) -> Result<u64, Corrupt> {
         let mut value = 0_u64;
         for shift in (0..64).step_by(7) {
@@ -69,12 +69,12 @@ impl<'a> Reader<'a> {
         Err(self.damaged("a number is longer than 64 bits"))
     }
 
-    /// A signed integer, small in bytes if it is near zero.
+    /// Reads a zigzag-encoded signed varint, which is short for values near zero.
     pub(crate) fn zigzag(&mut self) -> Result<i64, Corrupt> {
         self.varint().map(unzigzag)
     }
 
-    /// A varint that is at most `max`.
+    /// Reads a varint, and fails if it exceeds `max`.
     pub(crate) fn varint_up_to(&mut self, max: usize) -> Result<usize, Corrupt> {
         match usize::try_from(self.varint()?) {
             Ok(value) if value <= max => Ok(value),
@@ -82,13 +82,13 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Fails unless everything was read.
+    /// Fails unless all bytes have been read.
     pub(crate) const fn end(&self) -> Result<(), Corrupt> {
-        if self.bytes.is_empty() { Ok(()) } else { Err(self.damaged("it has bytes after its end")) }
+        if self.bytes.is_empty() { Ok(()) } else { Err(self.damaged("unexpected trailing bytes")) }
     }
 }
 
-/// Writes what [`Reader::varint`] reads.
+/// Appends an unsigned varint, as read by [`Reader::varint`].
 pub(crate) fn put_varint(out: &mut Vec<u8>, mut value: u64) {
     while value >= 0x80 {
         out.push(value as u8 | 0x80);
@@ -97,7 +97,7 @@ pub(crate) fn put_varint(out: &mut Vec<u8>, mut value: u64) {
     out.push(value as u8);
 }
 
-/// Writes what [`Reader::zigzag`] reads.
+/// Appends a zigzag-encoded signed varint, as read by [`Reader::zigzag`].
 pub(crate) fn put_zigzag(out: &mut Vec<u8>, value: i64) {
     put_varint(out, zigzag(value));
 }
@@ -108,7 +108,7 @@ pub(crate) const fn zigzag(value: i64) -> u64 {
     ((value << 1) ^ (value >> 63)) as u64
 }
 
-/// The inverse of [`zigzag`].
+/// Reverses [`zigzag`].
 #[inline]
 pub(crate) const fn unzigzag(value: u64) -> i64 {
     (value >> 1) as i64 ^ -((value & 1) as i64)

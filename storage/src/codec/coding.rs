@@ -1,40 +1,43 @@
-//! How thoroughly a column is encoded: what `COMP` of a database and `ENCODE`, `COMPRESS` and `LEVEL` of a column mean here.
+//! Translates the compression options (`COMP` of a database; `ENCODE`, `COMPRESS` and `LEVEL` of a column) into codec
+//! settings.
 //!
-//! There are two stages. The *light* one is ours and works on numbers and codes; the *general* one is pco or zstd on top.
-//! TDengine's names choose among them: those of compressors that are not built in choose an effort of zstd.
+//! Compression has two stages. The *light* stage applies this crate's lightweight encodings, such as delta, bit-packing
+//! and dictionaries. The *general* stage applies pco or zstd. The options use TDengine's names; a compressor that is
+//! not built in is mapped to a zstd level.
 
 use model::DataType;
 use model::schema::Compression;
 
-/// How the light stage encodes integers, times, truth values and text.
+/// The lightweight encoding (first compression stage) for integers, timestamps, booleans and text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Light {
-    /// Values as they are.
+    /// Stores values unencoded.
     Off,
-    /// Whatever an estimate finds smallest.
+    /// Uses the encoding with the smallest estimated size.
     Any,
-    /// Integers bit-packed, without differences.
+    /// Bit-packs integers, without delta encoding.
     Frame,
-    /// Integers as differences, or differences of these.
+    /// Uses delta or delta-of-delta encoding for integers.
     Delta,
 }
 
-/// What the general stage does.
+/// The general-purpose compression (second stage) that is applied after the lightweight encoding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum General {
-    /// Nothing.
+    /// No general-purpose compression.
     Off,
-    /// Only where the light stage is of little use: long text by zstd, floats that are no decimals by pco.
+    /// Compresses only data for which lightweight encodings gain little: long text with zstd, and floats that are not
+    /// short decimals with pco.
     Needed,
-    /// zstd of this level wherever it saves something.
+    /// Uses zstd at this level wherever it saves space.
     Zstd(i32),
-    /// Numbers by pco where it saves something.
+    /// Uses pco for numbers wherever it saves space.
     Pco,
-    /// Numbers by pco or zstd where that saves much: they are read several times slower.
+    /// Uses pco or zstd for numbers only if the saving is large, because decoding becomes several times slower.
     Best,
 }
 
-/// How a column is encoded. What is encoded in one way is read as in any other.
+/// The compression settings for writing a column. Decoding does not depend on them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Coding {
     pub(crate) light: Light,
@@ -48,7 +51,8 @@ impl Default for Coding {
 }
 
 impl Coding {
-    /// For a column of a database with `COMP comp` that asks for `wanted`; `last` is the last merge of a bucket.
+    /// Returns the settings for a column with the options `wanted` in a database with `COMP comp`. `last` is true for
+    /// the final compaction of a time bucket.
     #[must_use]
     pub fn of(wanted: Option<&Compression>, data_type: DataType, comp: u8, last: bool) -> Self {
         let usual = match (comp, last) {
@@ -74,7 +78,7 @@ impl Coding {
         Self { light, general }
     }
 
-    /// zstd's level for what the light stage left of numbers and truth values.
+    /// Returns the zstd level for numbers and booleans after the lightweight encoding, or `None` to skip zstd.
     pub(crate) fn zstd(self) -> Option<i32> {
         match self.general {
             General::Off | General::Needed | General::Pco => None,
@@ -83,7 +87,7 @@ impl Coding {
         }
     }
 
-    /// zstd's level for text.
+    /// Returns the zstd level for text, or `None` to skip zstd.
     pub(crate) fn text(self) -> Option<i32> {
         match self.general {
             General::Off => None,
@@ -93,8 +97,8 @@ impl Coding {
         }
     }
 
-    /// Whether numbers are worth `packed` bytes of the general stage in place of the light one's `light`. Who asked for
-    /// the stage by name gets it wherever it saves something.
+    /// Returns whether general-purpose compression to `packed` bytes is worthwhile, compared with `light` bytes without
+    /// it. If the user requested a compressor by name, any saving is enough.
     pub(crate) const fn pays(self, packed: usize, light: usize) -> bool {
         match self.general {
             General::Best => packed * 4 <= light * 3,
@@ -102,18 +106,19 @@ impl Coding {
         }
     }
 
-    /// pco's level for numbers: where it is tried whatever the light stage found.
+    /// Returns the pco level if pco is to be tried on all numbers, regardless of the result of the lightweight
+    /// encoding.
     pub(crate) fn pco(self) -> Option<usize> {
         matches!(self.general, General::Pco | General::Best).then_some(8)
     }
 }
 
-/// Whether values are encoded as integers of up to 64 bits.
+/// Returns whether values of this type are encoded as integers of up to 64 bits.
 fn is_integer(data_type: DataType) -> bool {
     data_type.is_whole() || matches!(data_type, DataType::Timestamp | DataType::Date)
 }
 
-/// The level of zstd that takes about the time of the named compressor at its level.
+/// Returns the zstd level that takes about as long as the named compressor does at `level`.
 fn zstd_level(name: &str, level: &str) -> i32 {
     let levels = match name {
         "lz4" => [-5, 1, 2],

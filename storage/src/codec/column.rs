@@ -1,4 +1,5 @@
-//! Columns: Arrow arrays as vectors of cells, of which only those with a value are encoded.
+//! Encodes Arrow arrays as columns of vectors. NULL and absent cells are recorded in bitsets, and only the remaining
+//! values are stored.
 
 use std::borrow::Cow;
 use std::ops::Range;
@@ -13,32 +14,32 @@ use crate::codec::bytes::{Reader, put_varint};
 use crate::codec::coding::Light;
 use crate::codec::{Coding, Corrupt, ROWS_MAX, VECTOR_ROWS, bitset, float, int, text, wide};
 
-/// The format of columns that the general stage left as they were.
+/// The format of columns without general-purpose compression.
 const FORMAT: u8 = 1;
-/// The newest format: vectors may be packed by zstd, and integers by pco.
+/// The newest format, in which vectors may be compressed with zstd and integers with pco.
 const FORMAT_GENERAL: u8 = 2;
 pub(super) const PLACE: &str = "column";
 
 const HAS_NULLS: u8 = 1;
 const HAS_ABSENT: u8 = 2;
 const ZSTD: u8 = 4;
-/// Vectors with fewer bytes do not pay for a zstd frame.
+/// The minimum size of a vector for which a zstd frame is worth its overhead.
 const ZSTD_BYTES_MIN: usize = 64;
-/// Most bytes of a vector of numbers or truth values, with its cells.
+/// The maximum uncompressed size of a vector of numbers or booleans, including its bitsets.
 const PLAIN_BYTES_MAX: usize = 64 << 10;
 
-/// Appends one column of at most [`ROWS_MAX`] cells.
+/// Encodes a column of at most [`ROWS_MAX`] cells and appends it to `out`.
 ///
-/// Cells are null where `values` is null and where `absent` is set; of the latter no value is kept.
+/// A cell has no value if it is null in `values` or marked in `absent`. The values of absent cells are discarded.
 ///
 /// # Panics
 ///
-/// If `values` is not of an Arrow type of `data_type`, or lengths differ or are too large.
+/// If `values` does not have an Arrow type of `data_type`, or the lengths differ or are too large.
 pub fn encode_column(values: &dyn Array, data_type: DataType, absent: Option<&BooleanBuffer>, out: &mut Vec<u8>) {
     encode_column_as(values, data_type, absent, Coding::default(), out);
 }
 
-/// [`encode_column`] as `coding` says.
+/// Encodes a column like [`encode_column`], with the given compression settings.
 pub(crate) fn encode_column_as(
     values: &dyn Array,
     data_type: DataType,
@@ -46,7 +47,7 @@ pub(crate) fn encode_column_as(
     coding: Coding,
     out: &mut Vec<u8>,
 ) {
-    assert!(values.len() <= ROWS_MAX, "a column of {} rows", values.len());
+    assert!(values.len() <= ROWS_MAX, "too many rows for a column: {}", values.len());
     assert!(absent.is_none_or(|absent| absent.len() == values.len()), "a column and its absent cells differ in length");
     let valid = valid_cells(values, absent);
     encode_vectors(values.len(), out, |rows, out| {
@@ -56,24 +57,24 @@ pub(crate) fn encode_column_as(
         encode_cells(valid.as_ref(), absent.as_ref(), out);
         let rows = Rows { start: rows.start, len: rows.len(), valid };
         let general = encode_values(values, data_type, &rows, coding, out);
-        // Text has its zstd inside.
+        // The text encoding applies zstd itself.
         let level = coding.zstd().filter(|_| !general && !is_text(data_type));
         general | level.is_some_and(|level| squeeze(start, level, coding, out))
     });
 }
 
-/// Appends at most [`ROWS_MAX`] integers, none of them null, as a column.
+/// Encodes at most [`ROWS_MAX`] non-null integers as a column and appends it to `out`.
 ///
 /// # Panics
 ///
-/// If there are more.
+/// If there are more values.
 pub fn encode_longs(values: &[i64], out: &mut Vec<u8>) {
     encode_longs_as(values, Coding::default(), out);
 }
 
-/// [`encode_longs`] as `coding` says.
+/// Encodes integers like [`encode_longs`], with the given compression settings.
 pub(crate) fn encode_longs_as(values: &[i64], coding: Coding, out: &mut Vec<u8>) {
-    assert!(values.len() <= ROWS_MAX, "a column of {} rows", values.len());
+    assert!(values.len() <= ROWS_MAX, "too many rows for a column: {}", values.len());
     encode_vectors(values.len(), out, |rows, out| {
         let start = out.len();
         out.push(0);
@@ -82,16 +83,18 @@ pub(crate) fn encode_longs_as(values: &[i64], coding: Coding, out: &mut Vec<u8>)
     });
 }
 
-/// The cells of `rows` of a column of `total` cells: an array of `data_type.arrow(precision)`, null where the cell is
-/// NULL or absent, and which cells are absent (None: none of them).
+/// Decodes `rows` of a column that has `total` cells.
+///
+/// Returns an array of type `data_type.arrow(precision)`, which is null where a cell is NULL or absent, and a bitmap of
+/// the absent cells (`None` if there are none).
 ///
 /// # Errors
 ///
-/// If the bytes are not such a column of a known format.
+/// If the bytes are not such a column in a supported format.
 ///
 /// # Panics
 ///
-/// If `rows` goes beyond `total`, or `total` beyond [`ROWS_MAX`].
+/// If `rows` extends past `total`, or `total` exceeds [`ROWS_MAX`].
 pub fn decode_column(
     bytes: &[u8],
     data_type: DataType,
@@ -110,15 +113,15 @@ pub fn decode_column(
     Ok((array.slice(from, rows.len()), absent.filter(|absent| absent.count_set_bits() > 0)))
 }
 
-/// The integers of `rows` of a column of `total` that [`encode_longs`] wrote.
+/// Decodes `rows` of a column of `total` integers that [`encode_longs`] wrote.
 ///
 /// # Errors
 ///
-/// If the bytes are not such a column of a known format.
+/// If the bytes are not such a column in a supported format.
 ///
 /// # Panics
 ///
-/// If `rows` goes beyond `total`, or `total` beyond [`ROWS_MAX`].
+/// If `rows` extends past `total`, or `total` exceeds [`ROWS_MAX`].
 pub fn decode_longs(bytes: &[u8], total: usize, rows: Range<usize>) -> Result<Vec<i64>, Corrupt> {
     let bytes = plain(bytes, total, &rows)?;
     let vectors = vectors_of(&bytes, total, &rows)?;
@@ -133,11 +136,11 @@ pub fn decode_longs(bytes: &[u8], total: usize, rows: Range<usize>) -> Result<Ve
     Ok(longs)
 }
 
-/// How each vector of a column of `total` cells is encoded, for people.
+/// Returns a human-readable description of the encoding and size of each vector in a column of `total` cells.
 ///
 /// # Errors
 ///
-/// If the bytes are not a column of a known format.
+/// If the bytes are not a column in a supported format.
 pub fn describe_column(bytes: &[u8], data_type: DataType, total: usize) -> Result<Vec<String>, Corrupt> {
     let mut described = Vec::new();
     let stored = vectors_of(bytes, total, &(0..total))?;
@@ -161,7 +164,7 @@ pub fn describe_column(bytes: &[u8], data_type: DataType, total: usize) -> Resul
     Ok(described)
 }
 
-/// Some rows of an array that is being encoded, and which of them have a value (None: all).
+/// A range of rows in the array being encoded, with a mask of the rows that have a value (`None` if all do).
 struct Rows {
     start: usize,
     len: usize,
@@ -169,7 +172,7 @@ struct Rows {
 }
 
 impl Rows {
-    /// The values of the valid ones among `all`, converted.
+    /// Returns the converted values of the rows that have one. `all` holds the values of the whole array.
     fn pick<T: Copy, U>(&self, all: &[T], convert: impl Fn(T) -> U) -> Vec<U> {
         let all = &all[self.start..self.start + self.len];
         match &self.valid {
@@ -178,7 +181,7 @@ impl Rows {
         }
     }
 
-    /// The rows that are valid.
+    /// Returns the array indices of the rows that have a value.
     fn indices(&self) -> Vec<usize> {
         match &self.valid {
             None => (self.start..self.start + self.len).collect(),
@@ -187,7 +190,7 @@ impl Rows {
     }
 }
 
-/// Where there is a value; None: everywhere.
+/// Returns a bitmap of the cells that are neither NULL nor absent, or `None` if all cells have a value.
 pub(crate) fn valid_cells(values: &dyn Array, absent: Option<&BooleanBuffer>) -> Option<BooleanBuffer> {
     let valid = values.nulls().filter(|nulls| nulls.null_count() > 0).map(|nulls| nulls.inner().clone());
     match (valid, absent.filter(|absent| absent.count_set_bits() > 0)) {
@@ -197,7 +200,8 @@ pub(crate) fn valid_cells(values: &dyn Array, absent: Option<&BooleanBuffer>) ->
     }
 }
 
-/// Appends the frame of a column, with `encode` for each vector, which says whether the general stage did something.
+/// Appends a column's format byte, vector lengths and vectors. `encode` encodes one vector, and returns whether it used
+/// general-purpose compression.
 fn encode_vectors(total: usize, out: &mut Vec<u8>, encode: impl Fn(Range<usize>, &mut Vec<u8>) -> bool) {
     let mut general = false;
     let mut vectors = Vec::new();
@@ -227,13 +231,13 @@ fn encode_cells(valid: Option<&BooleanBuffer>, absent: Option<&BooleanBuffer>, o
     }
 }
 
-/// The native values of an array, nulls included.
+/// Returns the native value buffer of an array, including the slots of nulls.
 pub(crate) fn natives<T: ArrowNativeType>(values: &dyn Array) -> ScalarBuffer<T> {
     let data = values.to_data();
     ScalarBuffer::new(data.buffers()[0].clone(), data.offset(), data.len())
 }
 
-/// How an integer is kept where it is not encoded.
+/// The bit width and signedness of an unencoded integer.
 #[derive(Clone, Copy)]
 pub(super) struct Width {
     pub(super) bits: u32,
@@ -254,7 +258,7 @@ fn is_text(data_type: DataType) -> bool {
     data_type.is_text() || matches!(data_type, DataType::Varbinary(_) | DataType::Geometry(_) | DataType::Json)
 }
 
-/// Appends the values of a vector; whether only format 2 has them so.
+/// Appends the values of a vector. Returns whether the chosen encoding requires format 2.
 fn encode_values(values: &dyn Array, data_type: DataType, rows: &Rows, coding: Coding, out: &mut Vec<u8>) -> bool {
     let none = rows.valid.as_ref().is_some_and(|valid| valid.count_set_bits() == 0);
     if none {
@@ -297,7 +301,8 @@ fn encode_values(values: &dyn Array, data_type: DataType, rows: &Rows, coding: C
     false
 }
 
-/// Packs the vector that begins at `start` by zstd, if that pays and saves a sixteenth of it at least.
+/// Compresses the vector at `start` with zstd, if that is worthwhile and saves at least a sixteenth. Returns whether it
+/// did.
 fn squeeze(start: usize, level: i32, coding: Coding, out: &mut Vec<u8>) -> bool {
     let rest = &out[start + 1..];
     let length = rest.len();
@@ -315,7 +320,8 @@ fn squeeze(start: usize, level: i32, coding: Coding, out: &mut Vec<u8>) -> bool 
     true
 }
 
-/// The column with the vectors of `rows` as the light stage left them; others may be empty then.
+/// Returns the column with zstd compression removed from the vectors that contain `rows`. Other vectors may be empty in
+/// the result.
 pub(super) fn plain<'a>(bytes: &'a [u8], total: usize, rows: &Range<usize>) -> Result<Cow<'a, [u8]>, Corrupt> {
     if bytes.first() != Some(&FORMAT_GENERAL) {
         return Ok(Cow::Borrowed(bytes));
@@ -339,7 +345,7 @@ pub(super) fn plain<'a>(bytes: &'a [u8], total: usize, rows: &Range<usize>) -> R
     Ok(Cow::Owned(out))
 }
 
-/// Appends a vector without what [`squeeze`] did.
+/// Appends a vector to `out`, undoing the compression of [`squeeze`] if it was applied.
 fn unpack(mut reader: Reader<'_>, out: &mut Vec<u8>) -> Result<(), Corrupt> {
     let all = reader.rest();
     let cells = reader.u8()?;
@@ -350,7 +356,7 @@ fn unpack(mut reader: Reader<'_>, out: &mut Vec<u8>) -> Result<(), Corrupt> {
     let length = reader.varint_up_to(PLAIN_BYTES_MAX)?;
     let plain = text::decompress(reader.rest(), length).filter(|plain| plain.len() == length);
     out.push(cells & !ZSTD);
-    out.extend_from_slice(&plain.ok_or_else(|| reader.damaged("zstd refuses a vector"))?);
+    out.extend_from_slice(&plain.ok_or_else(|| reader.damaged("zstd decompression of a vector failed"))?);
     Ok(())
 }
 
@@ -361,15 +367,15 @@ pub(super) struct Vector<'a> {
 }
 
 impl<'a> Vector<'a> {
-    /// The encoded values, if every cell has one.
+    /// Returns the encoded values if no cell is NULL or absent.
     pub(super) fn plain_values(&self) -> Option<&'a [u8]> {
         self.reader.rest().strip_prefix(&[0])
     }
 }
 
-/// The vectors that hold `rows`.
+/// Returns the encoded vectors that contain `rows`.
 pub(super) fn vectors_of<'a>(bytes: &'a [u8], total: usize, rows: &Range<usize>) -> Result<Vec<Vector<'a>>, Corrupt> {
-    assert!(rows.start <= rows.end && rows.end <= total && total <= ROWS_MAX, "rows {rows:?} of {total}");
+    assert!(rows.start <= rows.end && rows.end <= total && total <= ROWS_MAX, "rows {rows:?} are invalid for a column of {total} rows");
     let mut reader = Reader::new(bytes, PLACE);
     let format = reader.u8()?;
     if !(FORMAT..=FORMAT_GENERAL).contains(&format) {
@@ -392,18 +398,19 @@ pub(super) fn vectors_of<'a>(bytes: &'a [u8], total: usize, rows: &Range<usize>)
     Ok(vectors)
 }
 
-/// Where decoded vectors have a value, and where they are absent.
+/// The validity and absence bitmaps collected from the decoded vectors of a column.
 #[derive(Default)]
 pub(super) struct Cells {
-    /// Cells of the first vectors, all of which have a value, as a rule of all vectors.
+    /// The number of cells in the leading vectors that have no NULL or absent cell. Usually these are all vectors.
     plain: usize,
-    /// Length, validity and absent bits of the others; None where all cells are alike.
+    /// The length, validity bitmap and absence bitmap of each remaining vector. A bitmap is `None` if it is not needed.
     rest: Vec<(usize, Bits, Bits)>,
 }
 
 type Bits = Option<BooleanBuffer>;
 
-/// How many cells of a vector have a value, which, and which are absent. Leaves the reader at the values.
+/// Reads the bitsets of a vector, leaving the reader at its values. Returns the number of values, the validity bitmap
+/// and the absence bitmap.
 fn decode_cells(vector: &mut Vector<'_>) -> Result<(usize, Bits, Bits), Corrupt> {
     let reader = &mut vector.reader;
     let flags = reader.u8()?;
@@ -423,7 +430,7 @@ fn decode_cells(vector: &mut Vector<'_>) -> Result<(usize, Bits, Bits), Corrupt>
     Ok((count, valid, absent))
 }
 
-/// Decoded values, one per cell; where there is no value, anything.
+/// Decoded values, one for each cell. Cells without a value hold arbitrary data.
 enum Decoded {
     Fixed(Buffer, usize),
     Bits(BooleanBuffer),
@@ -454,7 +461,7 @@ fn decode_values(vectors: &[Vector<'_>], data_type: DataType, cells: &mut Cells)
     })
 }
 
-/// Decodes values of a fixed size, `decode` filling one vector's from the number that it has.
+/// Decodes vectors of fixed-size values. `decode` is called for each vector with the number of values stored in it.
 fn decode_fixed<T: Copy + Default>(
     vectors: &[Vector<'_>],
     cells: &mut Cells,
@@ -466,7 +473,8 @@ fn decode_fixed<T: Copy + Default>(
     Ok(all)
 }
 
-/// [`decode_fixed`] into `all`, which has a place for each row. Of those from row `end` on the value may be missing.
+/// Decodes like [`decode_fixed`], but into `all`, which has a slot for each row. Rows from `end` onwards may be left
+/// undecoded.
 pub(super) fn fill_fixed<T: Copy + Default>(
     vectors: &[Vector<'_>],
     cells: &mut Cells,
@@ -542,7 +550,7 @@ fn decode_texts(vectors: &[Vector<'_>], cells: &mut Cells) -> Result<text::Value
             _ if count == 0 => (0..vector.rows.len()).for_each(|_| all.push(&[])),
             None => text::decode(&mut vector.reader, count, &mut all)?,
             Some(valid) => {
-                // The offsets of the valid cells are stretched over all cells: the others are empty.
+                // Expand the offsets of the valid cells to all cells. Cells without a value become empty strings.
                 let start = all.offsets.len();
                 text::decode(&mut vector.reader, count, &mut all)?;
                 let some = all.offsets.split_off(start);
@@ -563,7 +571,7 @@ fn decode_texts(vectors: &[Vector<'_>], cells: &mut Cells) -> Result<text::Value
 }
 
 impl Cells {
-    /// Notes the cells of a vector, which must have been read to its end.
+    /// Records the bitmaps of a vector. Fails unless the vector has been read to its end.
     fn push(&mut self, vector: &Vector<'_>, valid: Bits, absent: Bits) -> Result<(), Corrupt> {
         vector.reader.end()?;
         if self.rest.is_empty() && valid.is_none() && absent.is_none() {
@@ -574,17 +582,18 @@ impl Cells {
         Ok(())
     }
 
-    /// Where there is a value; None: everywhere.
+    /// Returns a bitmap of the cells that have a value, or `None` if all do.
     pub(super) fn valid(&self) -> Bits {
         self.concat(|(_, valid, _)| valid.as_ref(), true)
     }
 
-    /// Which cells are absent; None: none of them.
+    /// Returns a bitmap of the absent cells, or `None` if there are none.
     fn absent(&self) -> Bits {
         self.concat(|(.., absent)| absent.as_ref(), false)
     }
 
-    /// The bits of all vectors, `default` where a vector has none; None if no vector has any.
+    /// Concatenates one bitmap of all vectors, filling in `default` for vectors that lack it. Returns `None` if all
+    /// lack it.
     fn concat(&self, bits: impl Fn(&(usize, Bits, Bits)) -> Option<&BooleanBuffer>, default: bool) -> Bits {
         if self.rest.iter().all(|vector| bits(vector).is_none()) {
             return None;
@@ -607,12 +616,12 @@ fn build(
     data_type: DataType,
     precision: Precision,
 ) -> Result<ArrayRef, Corrupt> {
-    let refused = |_| Corrupt::damaged(PLACE, "it is not valid text");
+    let refused = |_| Corrupt::damaged(PLACE, "invalid text or binary values");
     Ok(match values {
         Decoded::Fixed(buffer, count) => {
             let arrow = data_type.arrow(precision);
             let data = ArrayData::builder(arrow).len(count).add_buffer(buffer).nulls(nulls).build();
-            make_array(data.map_err(|_| Corrupt::damaged(PLACE, "Arrow refuses its values"))?)
+            make_array(data.map_err(|_| Corrupt::damaged(PLACE, "values do not form a valid Arrow array"))?)
         }
         Decoded::Bits(bits) => Arc::new(BooleanArray::new(bits, nulls)),
         Decoded::Text(text) => {

@@ -1,22 +1,23 @@
-//! How reading stored bytes fails.
+//! The error returned when stored bytes cannot be decoded.
 
 use crate::halt::Halt;
 
-/// Stored bytes are not what was written, or were written by a newer server. Never a user's mistake.
+/// A decoding error: stored bytes are damaged, or were written by a newer server. It is never caused by a user's
+/// mistake.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Corrupt {
-    /// The bytes contradict themselves.
+    /// The bytes are inconsistent.
     #[error("{place} is damaged: {what}")]
     Damaged {
-        /// Which part of which format.
+        /// The structure that was being decoded.
         place: &'static str,
-        /// What does not hold.
+        /// The inconsistency that was found.
         what: &'static str,
     },
     /// A format version that this server does not know.
-    #[error("{place} has format {found}, this server reads up to {known}")]
+    #[error("{place} has format version {found}, but this server supports only versions up to {known}")]
     Format {
-        /// Which format.
+        /// The structure that was being decoded.
         place: &'static str,
         /// The version in the bytes.
         found: u8,
@@ -24,9 +25,9 @@ pub enum Corrupt {
         known: u8,
     },
     /// An encoding that this server does not know.
-    #[error("{place} has encoding {found}, which this server does not know")]
+    #[error("{place} has encoding {found}, which this server does not support")]
     Encoding {
-        /// Which kind of values.
+        /// The kind of values that were being decoded.
         place: &'static str,
         /// The encoding in the bytes.
         found: u8,
@@ -34,13 +35,13 @@ pub enum Corrupt {
 }
 
 impl Corrupt {
-    /// Bytes of `place` that contradict themselves.
+    /// Creates an error for inconsistent bytes in the structure `place`.
     #[must_use]
     pub const fn damaged(place: &'static str, what: &'static str) -> Self {
         Self::Damaged { place, what }
     }
 
-    /// Which part of which format was being read.
+    /// Returns the name of the structure that was being decoded.
     #[must_use]
     pub const fn place(&self) -> &'static str {
         match self {
@@ -48,7 +49,7 @@ impl Corrupt {
         }
     }
 
-    /// What this means for the vnode that read `file`.
+    /// Converts this error into the [`Halt`] that stops the vnode that read `file`.
     #[must_use]
     pub fn halt(&self, file: impl std::fmt::Display) -> Halt {
         match self {

@@ -1,6 +1,6 @@
-//! Floats: most measurements are decimals of a few digits, so `d = round(v · 10^k)` packs as an integer and `d / 10^k`
-//! gives back the same bits, because one division is correctly rounded. Every value is checked bit by bit; the ones
-//! that do not come back (NaN, infinity, -0.0, more digits) are patched in raw.
+//! Encodes floats. Most measurements are decimals with few digits, so `d = round(v · 10^k)` can be stored as an
+//! integer, and `d / 10^k` restores the same bits because a single division is correctly rounded. Every value is
+//! verified bit by bit. Values that do not round-trip (NaN, infinity, -0.0, more digits) are stored raw as patches.
 //!
 //! ```text
 //! encoding u8
@@ -23,20 +23,20 @@ const PCO: u8 = 2;
 const RAW: u8 = 3;
 
 const POWERS: [f64; 15] = [1e0, 1e1, 1e2, 1e3, 1e4, 1e5, 1e6, 1e7, 1e8, 1e9, 1e10, 1e11, 1e12, 1e13, 1e14];
-/// pco's effort: beyond 4 it costs much and gains little on 1,024 values.
+/// The pco compression level. Levels above 4 are much slower and gain little on 1,024 values.
 const PCO_LEVEL: usize = 4;
 
-/// FLOAT or DOUBLE.
+/// A floating-point type that can be encoded: `f32` for FLOAT, or `f64` for DOUBLE.
 pub(super) trait Float: Copy + pco::data_types::Number {
-    /// Bytes of one value.
+    /// The size of one value in bytes.
     const BYTES: usize;
-    /// As a double; exact but for the payload of NaN.
+    /// Converts the value to `f64`. This is exact except for the payload of a NaN.
     fn widen(self) -> f64;
-    /// Rounds a double.
+    /// Rounds an `f64` to this type.
     fn narrow(value: f64) -> Self;
-    /// IEEE 754 bits, zero-extended.
+    /// Returns the IEEE 754 bits, zero-extended to 64 bits.
     fn bits(self) -> u64;
-    /// The inverse of [`Float::bits`].
+    /// Builds a value from the result of [`Float::bits`].
     fn from_bits(bits: u64) -> Self;
 }
 
@@ -72,7 +72,7 @@ impl Float for f32 {
     }
 }
 
-/// Appends at most [`VECTOR_ROWS`] values.
+/// Encodes at most [`VECTOR_ROWS`] floats and appends them to `out`.
 pub(super) fn encode<T: Float>(values: &[T], coding: Coding, out: &mut Vec<u8>) {
     let start = out.len();
     let raw = values.len() * T::BYTES;
@@ -86,7 +86,7 @@ pub(super) fn encode<T: Float>(values: &[T], coding: Coding, out: &mut Vec<u8>) 
         return;
     }
     let decimal = light && power(values).is_some_and(|power| encode_decimal(values, power, out));
-    // Digits that hardly shrink are noise, and pco may do better on their bits.
+    // If the decimal encoding saves little, the values are noisy and pco may compress their bits better.
     let level = coding.pco();
     if decimal && level.is_none() && out.len() - start <= raw / 2 {
         return;
@@ -110,7 +110,7 @@ pub(super) fn encode<T: Float>(values: &[T], coding: Coding, out: &mut Vec<u8>) 
     }
 }
 
-/// Fills `values` with the first of `total` that [`encode`] wrote, at least one.
+/// Decodes the first `values.len()` (at least one) of the `total` floats that [`encode`] wrote.
 pub(super) fn decode<T: Float>(reader: &mut Reader<'_>, total: usize, values: &mut [T]) -> Result<(), Corrupt> {
     match reader.u8()? {
         CONSTANT => {
@@ -140,14 +140,14 @@ pub(super) fn decode<T: Float>(reader: &mut Reader<'_>, total: usize, values: &m
 }
 
 fn decompress<T: Float>(reader: &Reader<'_>, file: &[u8], values: &mut [T]) -> Result<(), Corrupt> {
-    let progress = simple_decompress_into(file, values).map_err(|_| reader.damaged("pco refuses it"))?;
+    let progress = simple_decompress_into(file, values).map_err(|_| reader.damaged("pco decompression failed"))?;
     if progress.n_processed == values.len() && progress.finished {
         return Ok(());
     }
-    Err(reader.damaged("pco has another number of values"))
+    Err(reader.damaged("pco data has the wrong number of values"))
 }
 
-/// What an encoding is called.
+/// Returns the name of the encoding that `bytes` use.
 pub(super) fn describe(bytes: &[u8]) -> String {
     match bytes {
         [CONSTANT, ..] => "constant".to_owned(),
@@ -168,13 +168,14 @@ fn take_bits<T: Float>(reader: &mut Reader<'_>) -> Result<u64, Corrupt> {
     Ok(u64::from_le_bytes(bits))
 }
 
-/// 1.5 · 2^52. Of a float of this size the lowest bit counts ones, so that adding it to a number below 2^51 rounds that
-/// to an integer, and puts the integer into the low bits: a conversion that every processor does to several at a time.
+/// 1.5 · 2^52. In a float of this magnitude the lowest bit has the value 1. Adding it to a number below 2^51 therefore
+/// rounds that number to an integer and leaves the integer in the low bits. This conversion vectorises on every
+/// processor.
 const ROUND: f64 = 6_755_399_441_055_744.0;
-/// Larger products are not exact.
+/// The limit above which a scaled value cannot be rounded exactly.
 const PRODUCT_MAX: f64 = 2.2e15;
 
-/// `value · scale` rounded to an integer; 0 where it is too large to be exact.
+/// Returns `value · scale` rounded to an integer, or 0 if the product is too large to be exact.
 #[inline]
 fn scaled(value: f64, scale: f64) -> i64 {
     let product = value * scale;
@@ -182,14 +183,15 @@ fn scaled(value: f64, scale: f64) -> i64 {
     if product.abs() < PRODUCT_MAX { digits } else { 0 }
 }
 
-/// `digits / scale`, for digits that [`scaled`] gives.
+/// Returns `digits / scale`, reversing [`scaled`].
 #[inline]
 fn unscaled<T: Float>(digits: i64, scale: f64) -> T {
     let digits = f64::from_bits(ROUND.to_bits().wrapping_add_signed(digits)) - ROUND;
     T::narrow(digits / scale)
 }
 
-/// The power of ten that brings back most of a sample, if that is most of it.
+/// Returns the power of ten with which the most values of a sample round-trip, or `None` if more than a quarter still
+/// do not.
 fn power<T: Float>(values: &[T]) -> Option<usize> {
     let step = (values.len() / 32).max(1);
     let (mut best, mut fewest) = (0, usize::MAX);
@@ -207,7 +209,7 @@ fn power<T: Float>(values: &[T]) -> Option<usize> {
     (fewest * 4 <= sampled).then_some(best)
 }
 
-/// False, and nothing is appended, if too many values do not come back.
+/// Appends `values` in the decimal encoding. Returns false and appends nothing if too many values do not round-trip.
 fn encode_decimal<T: Float>(values: &[T], power: usize, out: &mut Vec<u8>) -> bool {
     let scale = POWERS[power];
     let mut digits = [0_i64; VECTOR_ROWS];
@@ -231,7 +233,7 @@ fn encode_decimal<T: Float>(values: &[T], power: usize, out: &mut Vec<u8>) -> bo
                 last = *digits;
             } else {
                 patches.push((position as u16, *value));
-                // What costs nothing among its neighbours.
+                // Repeat the previous value as a placeholder, because it compresses well.
                 *digits = last;
             }
         }
@@ -260,7 +262,7 @@ fn decode_decimal<T: Float>(reader: &mut Reader<'_>, total: usize, values: &mut 
         match values.get_mut(position) {
             Some(value) => *value = T::from_bits(bits),
             None if position < total => {}
-            None => return Err(reader.damaged("a patch is beyond the vector")),
+            None => return Err(reader.damaged("a patch position is outside the vector")),
         }
     }
     Ok(())

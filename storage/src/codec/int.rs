@@ -1,18 +1,20 @@
-//! Integers of up to 64 bits: differences of order 0, 1 or 2, then bit-packing with the few large ones patched in.
+//! Encodes integers of up to 64 bits: differences of order 0, 1 or 2 are bit-packed, and the few large ones are stored
+//! as patches.
 //!
 //! ```text
 //! mode u8, low 4 bits; bit 4: offsets are zigzag around `base` instead of above it
 //!   0 CONSTANT    value zigzag
 //!   1 FRAME       base zigzag | packed                      v[i] = base + offset[i]
 //!   2 DELTA       base, v[0] zigzag | packed                v[i] - v[i-1] = base + offset[i]
-//!   3 DELTA2      base, v[0], v[1]-v[0] zigzag | packed     the same of the differences
-//!   4 RUNS        runs varint | values | lengths            both as modes 0 to 3
-//!   5 DICTIONARY  entries varint | entries | codes          both as modes 0 to 3
+//!   3 DELTA2      base, v[0], v[1]-v[0] zigzag | packed     DELTA applied to the differences
+//!   4 RUNS        runs varint | values | lengths            both in modes 0 to 3
+//!   5 DICTIONARY  entries varint | entries | codes          both in modes 0 to 3
 //!   6 PCO         length varint | pco standalone file       only in columns of format 2
 //! packed = width u8 | patches varint | position u16 × patches | high bits varint × patches | bit-packed offsets
 //! ```
 //!
-//! All arithmetic wraps, so unsigned 64-bit values travel as their two's complement twins. No values are no bytes.
+//! All arithmetic wraps, so unsigned 64-bit values are stored as the signed values with the same bits. An empty vector
+//! takes no bytes.
 
 use pco::ChunkConfig;
 use pco::standalone::{simple_compress, simple_decompress_into};
@@ -31,12 +33,12 @@ const DICTIONARY: u8 = 5;
 const PCO: u8 = 6;
 const CENTRED: u8 = 0x10;
 
-/// Most entries of an integer dictionary: beyond, the codes are hardly narrower than the offsets.
+/// The maximum number of entries in an integer dictionary. With more, the codes are hardly narrower than plain offsets.
 const DICTIONARY_MAX: usize = 64;
-/// The price of one patch in bits: its position, and that its bytes are not full.
+/// The estimated overhead of one patch in bits: its position, plus the unused bits of its varint.
 const PATCH_BITS: usize = 20;
 
-/// How a vector is to be packed.
+/// The chosen mode, base and bit width for packing a vector, with the estimated size in bits.
 #[derive(Clone, Copy)]
 struct Plan {
     mode: u8,
@@ -46,7 +48,7 @@ struct Plan {
     bits: usize,
 }
 
-/// Appends at most [`VECTOR_ROWS`] values in the smallest mode.
+/// Encodes at most [`VECTOR_ROWS`] integers in the smallest mode and appends them to `out`.
 pub(crate) fn encode(values: &[i64], out: &mut Vec<u8>) {
     let changes = values.windows(2).filter(|pair| pair[0] != pair[1]).count();
     if values.is_empty() || changes == 0 {
@@ -54,7 +56,7 @@ pub(crate) fn encode(values: &[i64], out: &mut Vec<u8>) {
     }
     let plan = plan(values);
     let start = out.len();
-    // The bytes that anything else has to beat.
+    // Another mode is used only if it ends before this offset.
     let limit = start + plan.bits / 8 + 8;
     if (changes + 1) * 4 <= values.len() {
         encode_runs(values, changes + 1, out);
@@ -75,7 +77,8 @@ pub(crate) fn encode(values: &[i64], out: &mut Vec<u8>) {
     encode_plan(values, plan, out);
 }
 
-/// [`encode`] as `coding` says; whether a mode was chosen that only columns of format 2 have.
+/// Encodes integers like [`encode`], with the given compression settings. Returns whether the chosen mode requires
+/// column format 2.
 pub(super) fn encode_as(values: &[i64], width: Width, coding: Coding, out: &mut Vec<u8>) -> bool {
     let start = out.len();
     match coding.light {
@@ -100,13 +103,13 @@ pub(super) fn encode_as(values: &[i64], width: Width, coding: Coding, out: &mut 
     }
 }
 
-/// Every value in the bits of its type.
+/// Stores every value with the full bit width of its type.
 fn encode_as_they_are(values: &[i64], width: Width, out: &mut Vec<u8>) {
     let base = if width.signed && width.bits < 64 { -(1 << (width.bits - 1)) } else { 0 };
     encode_plan(values, Plan { mode: FRAME, centred: false, base, width: width.bits, bits: 0 }, out);
 }
 
-/// The cheaper of the modes 2 and 3.
+/// Returns the plan for delta or delta-of-delta encoding, whichever is smaller.
 fn plan_differences(values: &[i64]) -> Plan {
     let count = values.len();
     if count < 3 {
@@ -124,14 +127,14 @@ fn decode_pco(reader: &mut Reader<'_>, values: &mut [i64]) -> Result<(), Corrupt
     reader.u8()?;
     let length = reader.varint_up_to(reader.rest().len())?;
     let file = reader.take(length)?;
-    let progress = simple_decompress_into(file, values).map_err(|_| reader.damaged("pco refuses it"))?;
+    let progress = simple_decompress_into(file, values).map_err(|_| reader.damaged("pco decompression failed"))?;
     if progress.n_processed == values.len() && progress.finished {
         return Ok(());
     }
-    Err(reader.damaged("pco has another number of values"))
+    Err(reader.damaged("pco data has the wrong number of values"))
 }
 
-/// Appends at most [`VECTOR_ROWS`] values in one of the modes 0 to 3.
+/// Encodes at most [`VECTOR_ROWS`] integers in one of the modes 0 to 3, which use no runs, dictionary or pco.
 pub(crate) fn encode_plain(values: &[i64], out: &mut Vec<u8>) {
     let Some(first) = values.first() else { return };
     if values.iter().all(|value| value == first) {
@@ -142,12 +145,13 @@ pub(crate) fn encode_plain(values: &[i64], out: &mut Vec<u8>) {
     }
 }
 
-/// Fills `values` with what [`encode`] wrote.
+/// Decodes a vector that [`encode`] wrote into `values`.
 pub(crate) fn decode(reader: &mut Reader<'_>, values: &mut [i64]) -> Result<(), Corrupt> {
     decode_first(reader, values.len(), values)
 }
 
-/// Fills `values` with the first of `total` that [`encode`] wrote, at least one. In the modes 0 to 3 the others cost nothing.
+/// Decodes the first `values.len()` (at least one) of the `total` integers that [`encode`] wrote. In modes 0 to 3, the
+/// remaining values are skipped at no cost.
 pub(super) fn decode_first(reader: &mut Reader<'_>, total: usize, values: &mut [i64]) -> Result<(), Corrupt> {
     if total == 0 {
         return Ok(());
@@ -168,21 +172,21 @@ pub(super) fn decode_first(reader: &mut Reader<'_>, total: usize, values: &mut [
     Ok(())
 }
 
-/// The first of encoded values and what each is more than the one before, where the mode says that it is always the same.
+/// Returns the first value and the step, if the encoding shows without decoding that the values are evenly spaced.
 pub(super) fn even(bytes: &[u8]) -> Option<(i64, i64)> {
     let mut reader = Reader::new(bytes, "integer vector");
     match reader.u8().ok()? & !CENTRED {
         CONSTANT => Some((reader.zigzag().ok()?, 0)),
         DELTA => {
             let (step, first) = (reader.zigzag().ok()?, reader.zigzag().ok()?);
-            // No bits and no patches.
+            // The bit width is zero and there are no patches.
             (reader.rest() == [0, 0]).then_some((first, step))
         }
         _ => None,
     }
 }
 
-/// The first of encoded values, where the mode says it.
+/// Returns the first encoded value, if the mode stores it explicitly.
 pub(super) fn first(bytes: &[u8]) -> Option<i64> {
     let mut reader = Reader::new(bytes, "integer vector");
     let mode = reader.u8().ok()? & !CENTRED;
@@ -194,7 +198,7 @@ pub(super) fn first(bytes: &[u8]) -> Option<i64> {
     }
 }
 
-/// What the mode of encoded integers is called.
+/// Returns the name of an integer encoding mode.
 pub(super) fn describe(mode: u8) -> &'static str {
     match (mode & !CENTRED, mode & CENTRED != 0) {
         (CONSTANT, _) => "constant",
@@ -215,7 +219,7 @@ fn bits_of(value: u64) -> u32 {
     64 - value.leading_zeros()
 }
 
-/// Differences to the value before; the first is 0.
+/// Writes the difference between each value and its predecessor to `out`. The first difference is 0.
 fn differences(values: &[i64], out: &mut [i64]) {
     out[0] = 0;
     for (target, pair) in out[1..].iter_mut().zip(values.windows(2)) {
@@ -223,7 +227,7 @@ fn differences(values: &[i64], out: &mut [i64]) {
     }
 }
 
-/// The cheapest of the modes 1 to 3. Second differences are looked at only where first ones help.
+/// Returns the plan for the smallest of the modes 1 to 3. Second differences are tried only if first differences help.
 fn plan(values: &[i64]) -> Plan {
     let mut best = plan_mode(values, FRAME, 0);
     let count = values.len();
@@ -245,7 +249,8 @@ fn plan(values: &[i64]) -> Plan {
     best
 }
 
-/// The best width for offsets of `values`, from their minimum or, where a few values are far out, from their middle.
+/// Chooses the base and bit width for one mode. The base is the minimum of `values`, or their median if there are a few
+/// outliers.
 fn plan_mode(values: &[i64], mode: u8, extra: usize) -> Plan {
     let (mut min, mut max) = (i64::MAX, i64::MIN);
     for value in values {
@@ -272,8 +277,9 @@ fn plan_mode(values: &[i64], mode: u8, extra: usize) -> Plan {
     plan
 }
 
-/// The bits of all offsets from `min` at their full width, if it takes no histogram to see that patches would not pay:
-/// so many offsets have the highest bit that patching them alone costs more than any width saves. Mostly they have.
+/// Returns the size in bits of all offsets from `min` at full width, if it is clear without a histogram that patches
+/// cannot help. That is the usual case: so many offsets have the highest bit set that patching them costs more than any
+/// smaller width saves.
 fn whole_width(values: &[i64], min: i64, spread: u32) -> Option<usize> {
     let Some(highest) = spread.checked_sub(1) else { return Some(0) };
     let high: usize = values.iter().map(|value| (value.wrapping_sub(min) as u64 >> highest) as usize).sum();
@@ -281,7 +287,7 @@ fn whole_width(values: &[i64], min: i64, spread: u32) -> Option<usize> {
     (high * (PATCH_BITS + width) >= values.len() * width).then_some(values.len() * width)
 }
 
-/// The median of a few values, and the bits that the middle half of them needs.
+/// Returns the median of a small sample of `values`, and the bit width of the sample's interquartile range.
 fn sample(values: &[i64]) -> (i64, u32) {
     let mut some = [0; 32];
     let step = (values.len() / some.len()).max(1);
@@ -298,16 +304,17 @@ fn sample(values: &[i64]) -> (i64, u32) {
     }
 }
 
-/// The width, at most `max`, that makes packed offsets and patches smallest, and their bits.
+/// Returns the bit width, at most `max`, that minimises the size of packed offsets plus patches, and that size in bits.
 fn best_width(offsets: impl Iterator<Item = u64>, max: u32, count: usize) -> (u32, usize) {
-    // Four counters of each width, because neighbours are often alike, and counting on one would wait for itself.
+    // Use four counters for each width. Neighbouring values often have the same width, and consecutive increments of
+    // one counter would stall the processor.
     let mut counters = [[0_u16; 4]; 65];
     for (index, offset) in offsets.enumerate() {
         counters[bits_of(offset) as usize][index % 4] += 1;
     }
     let histogram = counters.map(|counters| counters.iter().map(|count| usize::from(*count)).sum::<usize>());
     let (mut best, mut best_bits) = (64, usize::MAX);
-    // Patches at the width looked at, and the sum of their bits.
+    // The number of patches needed at the current width, and their total bits.
     let (mut patches, mut high) = (0, 0);
     for width in (0..=max as usize).rev() {
         let bits = count * width + patches * PATCH_BITS + high - patches * width;
@@ -369,7 +376,7 @@ fn encode_packed(offsets: &mut [u64], width: u32, out: &mut Vec<u8>) {
     packing::pack(offsets, width, out);
 }
 
-/// Fills `values` with the first of `total` in one of the modes 0 to 3.
+/// Decodes the first `values.len()` of `total` integers stored in one of the modes 0 to 3.
 fn decode_plain(reader: &mut Reader<'_>, total: usize, values: &mut [i64]) -> Result<(), Corrupt> {
     let mode = reader.u8()?;
     let centred = mode & CENTRED != 0;
@@ -400,7 +407,7 @@ fn decode_plain(reader: &mut Reader<'_>, total: usize, values: &mut [i64]) -> Re
     Ok(())
 }
 
-/// Each value becomes the sum of all up to it.
+/// Replaces each value with the prefix sum up to and including it.
 fn accumulate(values: &mut [i64]) {
     let mut sum = 0_i64;
     for value in values {
@@ -424,12 +431,12 @@ fn decode_packed(
     }
     packing::unpack(reader, width, total, values)?;
     for position in positions.as_chunks::<2>().0 {
-        let high = highs.varint()?.checked_shl(width).ok_or_else(|| highs.damaged("a patch has no bits"))?;
+        let high = highs.varint()?.checked_shl(width).ok_or_else(|| highs.damaged("a 64-bit wide vector has a patch"))?;
         let position = usize::from(u16::from_le_bytes(*position));
         match values.get_mut(position) {
             Some(offset) => *offset |= high as i64,
             None if position < total => {}
-            None => return Err(highs.damaged("a patch is beyond the vector")),
+            None => return Err(highs.damaged("a patch position is outside the vector")),
         }
     }
     if centred {
@@ -456,7 +463,7 @@ fn decode_runs(reader: &mut Reader<'_>, values: &mut [i64]) -> Result<(), Corrup
     reader.u8()?;
     let runs = reader.varint_up_to(values.len())?;
     if runs == 0 {
-        return Err(reader.damaged("there are no runs"));
+        return Err(reader.damaged("a run-length encoded vector has no runs"));
     }
     let (mut heads, mut lengths) = ([0; VECTOR_ROWS], [0; VECTOR_ROWS]);
     if runs > VECTOR_ROWS {
@@ -468,15 +475,15 @@ fn decode_runs(reader: &mut Reader<'_>, values: &mut [i64]) -> Result<(), Corrup
     for (head, length) in heads.iter().zip(&lengths[..runs]) {
         let taken = std::mem::take(&mut rest);
         let length = usize::try_from(*length).ok().filter(|length| *length <= taken.len());
-        let Some(length) = length else { return Err(reader.damaged("runs are longer than the vector")) };
+        let Some(length) = length else { return Err(reader.damaged("run lengths exceed the vector length")) };
         let (run, after) = taken.split_at_mut(length);
         run.fill(*head);
         rest = after;
     }
-    if rest.is_empty() { Ok(()) } else { Err(reader.damaged("runs are shorter than the vector")) }
+    if rest.is_empty() { Ok(()) } else { Err(reader.damaged("run lengths add up to less than the vector length")) }
 }
 
-/// The distinct values in ascending order, if they are few.
+/// Returns the distinct values in ascending order, or `None` if there are too many for a dictionary.
 fn distinct(values: &[i64]) -> Option<Vec<i64>> {
     let mut entries: Vec<i64> = Vec::with_capacity(DICTIONARY_MAX);
     for value in values {
@@ -511,7 +518,7 @@ fn decode_dictionary(reader: &mut Reader<'_>, values: &mut [i64]) -> Result<(), 
     let entries = &entries[..count];
     for value in values {
         let entry = usize::try_from(*value).ok().and_then(|code| entries.get(code));
-        *value = *entry.ok_or_else(|| reader.damaged("a code is beyond the dictionary"))?;
+        *value = *entry.ok_or_else(|| reader.damaged("a dictionary code is out of range"))?;
     }
     Ok(())
 }
@@ -523,7 +530,7 @@ mod tests {
     use super::*;
 
     proptest! {
-        /// What is decided without a histogram is what the histogram says.
+        /// The shortcut that skips the histogram must choose the same width as the histogram.
         #[test]
         fn the_whole_width_is_the_best_one(
             values in prop::collection::vec(prop_oneof![0..200_i64, Just(0_i64), Just(1000), any::<i64>(), -3..3_i64], 1..300),

@@ -1,4 +1,5 @@
-//! The keys of a block: as a rule a measurement comes every so many ticks, and then no key has to be decoded.
+//! Decodes the keys of a block. Measurements usually arrive at a fixed interval, in which case keys are computed
+//! instead of decoded.
 //!
 //! Start reading at [`decode_keys`].
 
@@ -8,28 +9,28 @@ use std::ops::{Range, RangeInclusive};
 use crate::codec::column::{Cells, PLACE, Vector, fill_fixed, plain, vectors_of};
 use crate::codec::{Corrupt, int};
 
-/// The keys of some rows of a block, by row of the block.
+/// The keys of some or all rows of a block, indexed by row number.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Keys {
-    /// The same step from each row to the next.
+    /// Evenly spaced keys.
     Even {
         /// The key of the first row.
         first: i64,
-        /// Ticks from row to row, not negative.
+        /// The difference between consecutive keys. It is never negative.
         step: i64,
-        /// How many rows.
+        /// The number of rows.
         rows: usize,
     },
-    /// Each by itself.
+    /// Individually decoded keys.
     Each {
-        /// The row of the first of them.
+        /// The row number of the first decoded key.
         start: usize,
-        /// The keys of this row and those behind it.
+        /// The keys of row `start` and the following rows.
         keys: Vec<i64>,
     },
 }
 
-/// None is known.
+/// The default holds no keys.
 impl Default for Keys {
     fn default() -> Self {
         Self::Each { start: 0, keys: Vec::new() }
@@ -37,7 +38,7 @@ impl Default for Keys {
 }
 
 impl Keys {
-    /// The rows whose keys are known.
+    /// Returns the range of rows whose keys are available.
     #[must_use]
     pub fn rows(&self) -> Range<usize> {
         match self {
@@ -46,25 +47,25 @@ impl Keys {
         }
     }
 
-    /// The key of a row.
+    /// Returns the key of a row.
     ///
     /// # Panics
     ///
-    /// If it is not known.
+    /// If the key of that row was not decoded.
     #[must_use]
     pub fn at(&self, row: usize) -> i64 {
         match self {
             Self::Even { first, step, rows } => {
-                assert!(row < *rows, "row {row} of {rows}");
-                // Where it wraps, the bytes were damaged.
+                assert!(row < *rows, "row {row} is outside a block of {rows} rows");
+                // This can wrap only if the stored bytes are damaged.
                 first.wrapping_add(step.wrapping_mul(row as i64))
             }
             Self::Each { start, keys } => keys[row - start],
         }
     }
 
-    /// The first of `rows`, whose keys ascend, that is not before something: `before` holds for the keys of all rows before
-    /// it. Of rows whose keys are not known it must be clear.
+    /// Returns the first of `rows` whose key does not satisfy `before`, like `partition_point`. The keys of `rows` must
+    /// ascend. Rows before the decoded range are assumed to satisfy `before`, and rows after it are assumed not to.
     pub fn partition(&self, rows: Range<usize>, before: impl Fn(i64) -> bool) -> usize {
         let known = self.rows();
         let (mut low, mut high) = (rows.start.max(known.start), rows.end.min(known.end));
@@ -78,7 +79,8 @@ impl Keys {
         low
     }
 
-    /// The first of `rows` behind `at`, whose keys ascend, whose key is after `last`. Looks near `at` first.
+    /// Returns the first row after `at` whose key is greater than `last`, or `end` if there is none before `end`. The
+    /// keys must ascend. The search starts near `at`.
     #[must_use]
     pub fn after(&self, at: usize, end: usize, last: i64) -> usize {
         match self {
@@ -91,11 +93,11 @@ impl Keys {
         }
     }
 
-    /// The keys of `rows`.
+    /// Returns the keys of `rows`.
     ///
     /// # Panics
     ///
-    /// If they are not known.
+    /// If the keys of these rows were not decoded.
     #[must_use]
     pub fn of(&self, rows: Range<usize>) -> Cow<'_, [i64]> {
         match self {
@@ -105,16 +107,16 @@ impl Keys {
     }
 }
 
-/// The keys of a column of `total` that [`crate::codec::encode_longs`] wrote. Of keys that ascend over the whole column only
-/// those of a range may be asked for, and then others may be unknown.
+/// Decodes a column of `total` keys that [`crate::codec::encode_longs`] wrote. If `range` is given, the keys must
+/// ascend over the whole column, and keys outside the range may be left undecoded.
 ///
 /// # Errors
 ///
-/// If the bytes are not such a column of a known format.
+/// If the bytes are not such a column in a supported format.
 ///
 /// # Panics
 ///
-/// If `total` is beyond [`crate::codec::ROWS_MAX`].
+/// If `total` exceeds [`crate::codec::ROWS_MAX`].
 pub(crate) fn decode_keys(bytes: &[u8], total: usize, range: Option<RangeInclusive<i64>>) -> Result<Keys, Corrupt> {
     let bytes = plain(bytes, total, &(0..total))?;
     let vectors = vectors_of(&bytes, total, &(0..total))?;
@@ -133,7 +135,7 @@ pub(crate) fn decode_keys(bytes: &[u8], total: usize, range: Option<RangeInclusi
     Ok(Keys::Each { start: vectors.first().map_or(0, |vector| vector.rows.start), keys })
 }
 
-/// First key and step, if the vectors say that all steps are alike.
+/// Returns the first key and the step, if the encodings of the vectors show that all keys are evenly spaced.
 fn even(vectors: &[Vector<'_>]) -> Option<(i64, i64)> {
     let mut known: Option<(i64, i64)> = None;
     for vector in vectors {
@@ -155,16 +157,17 @@ fn even(vectors: &[Vector<'_>]) -> Option<(i64, i64)> {
     })
 }
 
-/// The vectors that can hold keys of a range; keys ascend.
+/// Returns the indices of the vectors that may hold keys in `range`. The keys must ascend.
 fn touched(vectors: &[Vector<'_>], range: &RangeInclusive<i64>) -> Range<usize> {
     let firsts: Option<Vec<i64>> = vectors.iter().map(|vector| int::first(vector.plain_values()?)).collect();
     let Some(firsts) = firsts else { return 0..vectors.len() };
-    // The key at the end of a vector may be the one at the start of the next.
+    // The last key of a vector may equal the first key of the next.
     let start = firsts.partition_point(|first| first < range.start()).saturating_sub(1);
     start..firsts.partition_point(|first| first <= range.end()).max(start)
 }
 
-/// How many of these ascending keys are not after `last`. Windows are short as a rule: looks near the start first.
+/// Returns how many of the ascending `keys` are at most `last`. The search gallops from the start, because time windows
+/// are usually short.
 fn run_length(keys: &[i64], last: i64) -> usize {
     let mut step = 8;
     let mut low = 0;
@@ -190,7 +193,7 @@ mod tests {
         }
     }
 
-    /// Bytes of keys, and what is read of them.
+    /// Encodes `keys` as a column.
     fn written(keys: &[i64]) -> Vec<u8> {
         let mut bytes = Vec::new();
         crate::codec::encode_longs(keys, &mut bytes);
@@ -205,7 +208,7 @@ mod tests {
                 let found = decode_keys(&written(&keys), keys.len(), None).expect("keys");
                 assert_eq!(found.of(0..keys.len()), keys, "{rows} rows, {step} ticks");
                 let even = matches!(found, Keys::Even { .. });
-                // Of a few keys the differences may not pay.
+                // For very few keys, the encoder may not choose delta encoding.
                 assert!(even || rows < 10 || rows == 1026, "{rows} rows, {step} ticks");
                 for at in [0, keys.len() / 2, keys.len() - 1] {
                     let mut keys = keys.clone();
@@ -223,7 +226,7 @@ mod tests {
 
     #[test]
     fn only_vectors_of_the_range_are_decoded() {
-        // Uneven, and with keys that come again where vectors meet.
+        // The keys are unevenly spaced, and repeat across vector boundaries.
         let keys: Vec<i64> = (0..4096_i64).map(|row| row / 2 * 10 + row * row % 7).collect();
         let mut keys = keys;
         keys.sort_unstable();

@@ -1,18 +1,19 @@
-//! Turns columns into few bytes and back: one encoding per vector of 1,024 values, chosen by a cheap estimate.
+//! Column compression. Each vector of 1,024 values gets its own encoding, chosen by a cheap size estimate.
 //!
 //! ```text
-//! column  format u8 | bytes of each vector: varint × vectors | vector …
+//! column  format u8 | byte length of each vector: varint × vectors | vector …
 //! vector  cells u8 (1: has NULLs, 2: has absent cells) | rest
 //! rest    validity bitset | absent bitset | values of the valid cells
 //! ```
 //!
-//! Format 2 is what the general stage makes: where `cells` has 4, `rest` is its length as a varint and a zstd frame of it.
+//! Format 2 adds general-purpose compression: if flag 4 is set in `cells`, `rest` is stored as its length (a varint)
+//! followed by a zstd frame.
 //!
-//! Every vector is decodable alone. Start reading at [`encode_column`] and [`decode_column`]; what each kind of value
-//! becomes is said at the top of its file: [`int`], [`wide`], [`float`], [`text`], [`bitset`].
+//! Every vector can be decoded on its own. Start reading at [`encode_column`] and [`decode_column`]. The encodings of
+//! each kind of value are described in [`int`], [`wide`], [`float`], [`text`] and [`bitset`].
 //!
-//! Bytes that are read are never trusted: whatever they say, the outcome is a value or [`Corrupt`], and nothing is
-//! allocated beyond [`ROWS_MAX`] values and [`VECTOR_BYTES_MAX`] bytes of text per vector.
+//! Stored bytes are never trusted. Decoding any input returns either values or [`Corrupt`], and allocates at most
+//! [`ROWS_MAX`] values, and [`VECTOR_BYTES_MAX`] bytes of text per vector.
 
 mod bitset;
 pub(crate) mod bytes;
@@ -40,11 +41,12 @@ pub(crate) use keys::decode_keys;
 pub(crate) use numbers::{Number, Numbers, decode_numbers};
 pub(crate) use versions::{decode_versions, encode_versions};
 
-/// Values in a vector: the unit that is encoded, and can be decoded, alone.
+/// The number of values in a vector, which is the unit that is encoded and decoded independently.
 pub const VECTOR_ROWS: usize = 1024;
 
-/// Most rows in one column, hence in a block.
+/// The maximum number of rows in an encoded column, and therefore in a block.
 pub const ROWS_MAX: usize = 4 * VECTOR_ROWS;
 
-/// Most bytes of text or binary in one vector, and so the most that a reader allocates on the word of stored bytes.
+/// The maximum bytes of text or binary values in one vector. It also limits how much a stored length can make a reader
+/// allocate.
 pub const VECTOR_BYTES_MAX: usize = 32 << 20;

@@ -1,5 +1,5 @@
-//! Columns of numbers straight into buffers that are used again, for whoever reduces them: no array is made, and whole
-//! numbers of every width come as they are encoded, with 64 bits.
+//! Decodes numeric columns directly into reusable buffers, for aggregation. No Arrow array is built, and integers of
+//! every width are returned as 64-bit values, as they are encoded.
 //!
 //! Start reading at [`Numbers`].
 
@@ -12,36 +12,37 @@ use crate::codec::bytes::Reader;
 use crate::codec::column::{Cells, fill_fixed, plain, vectors_of};
 use crate::codec::{Corrupt, float, int};
 
-/// The cells of some rows of one column, each in place; where there is no value, anything.
+/// A reusable buffer with the decoded values of some rows of one column. Cells without a value hold arbitrary data.
 #[derive(Debug, Default)]
 pub(crate) struct Numbers<T> {
-    /// Whole vectors.
+    /// The decoded vectors, which may cover more than the requested rows.
     buffer: Vec<T>,
-    /// Where the rows are in `buffer`.
+    /// The position of the requested rows in `buffer`.
     rows: Range<usize>,
     valid: Option<BooleanBuffer>,
 }
 
 impl<T> Numbers<T> {
+    /// Returns one value for each requested row.
     pub(crate) fn values(&self) -> &[T] {
         &self.buffer[self.rows.clone()]
     }
 
-    /// Which cells have a value; None: all.
+    /// Returns a bitmap of the cells that have a value, or `None` if all do.
     pub(crate) fn valid(&self) -> Option<&BooleanBuffer> {
         self.valid.as_ref()
     }
 }
 
-/// A type of cells that a column may be decoded to.
+/// A numeric type that a column can be decoded to.
 pub(crate) trait Number: Copy + Default {
-    /// Whether values of `data_type` are kept so.
+    /// Returns whether columns of `data_type` can be decoded to this type.
     fn holds(data_type: DataType) -> bool;
-    /// Fills `values` with the first of `total` from a vector of such a column.
+    /// Decodes the first `values.len()` of the `total` values in a vector.
     fn decode(reader: &mut Reader<'_>, total: usize, values: &mut [Self]) -> Result<(), Corrupt>;
 }
 
-/// All but BIGINT UNSIGNED, which does not fit.
+/// Covers all integer types except BIGINT UNSIGNED, which does not fit.
 impl Number for i64 {
     fn holds(data_type: DataType) -> bool {
         data_type.is_whole() && data_type != DataType::UBigInt
@@ -70,15 +71,15 @@ impl Number for f64 {
     }
 }
 
-/// Puts the cells of `rows` of a column of `total` cells into `numbers`.
+/// Decodes `rows` of a column of `total` cells into `numbers`.
 ///
 /// # Errors
 ///
-/// If the bytes are not such a column of a known format.
+/// If the bytes are not such a column in a supported format.
 ///
 /// # Panics
 ///
-/// If `rows` goes beyond `total`, or `total` beyond [`crate::codec::ROWS_MAX`].
+/// If `rows` extends past `total`, or `total` exceeds [`crate::codec::ROWS_MAX`].
 pub(crate) fn decode_numbers<T: Number>(
     bytes: &[u8],
     total: usize,
@@ -109,7 +110,7 @@ mod tests {
     use super::*;
     use crate::codec::encode_column;
 
-    /// Values of each mode of integers: alike, in runs, few, near each other, growing, and any.
+    /// Generates values that suit each integer mode: constant, runs, few distinct, clustered, increasing, and random.
     fn shaped(shape: usize, row: usize, noise: i64) -> i64 {
         let row = row as i64;
         match shape {
@@ -124,7 +125,7 @@ mod tests {
     }
 
     proptest! {
-        /// Some rows are what all rows have there, though not all of a vector are decoded.
+        /// Decoding a range of rows returns the original values, even though vectors are decoded only in part.
         #[test]
         fn some_numbers_are_those_of_all(
             shape in 0..7_usize, noise in prop::collection::vec(any::<i64>(), 1..2500), null in 0..3_usize,

@@ -1,15 +1,16 @@
-//! Bit-packing: integers of one width, without the zero bits above it.
+//! Bit-packing: stores integers with a fixed number of bits each, dropping the leading zeros.
 //!
-//! A full vector is packed as 16 lanes side by side: value i stands in lane i % 16, and each lane is a stream of 64
-//! values, so that every step does the same shift to 16 neighbours and the compiler vectorises it. A shorter vector
-//! is one plain stream of bits.
+//! A full vector is packed as 16 interleaved lanes: value i is in lane i % 16, and each lane is a stream of 64 values.
+//! Every step then applies the same shift to 16 adjacent values, which the compiler vectorises. A shorter vector is a
+//! single stream of bits.
 
 use crate::codec::bytes::Reader;
 use crate::codec::{Corrupt, VECTOR_ROWS};
 
 const LANES: usize = 16;
 
-/// Appends `values`, each less than 2^`width`, as `ceil(len * width / 8)` bytes. At most [`VECTOR_ROWS`] of them.
+/// Packs at most [`VECTOR_ROWS`] values, each less than 2^`width`, into `ceil(len * width / 8)` bytes appended to
+/// `out`.
 pub(super) fn pack(values: &[u64], width: u32, out: &mut Vec<u8>) {
     if width == 0 {
         return;
@@ -20,11 +21,12 @@ pub(super) fn pack(values: &[u64], width: u32, out: &mut Vec<u8>) {
     }
 }
 
-/// Fills `values` with the first of `total` that [`pack`] wrote, as the bits of integers with a sign.
+/// Unpacks the first `values.len()` of the `total` values that [`pack`] wrote, reinterpreting their bits as signed
+/// integers.
 pub(super) fn unpack(reader: &mut Reader<'_>, width: u32, total: usize, values: &mut [i64]) -> Result<(), Corrupt> {
     debug_assert!(values.len() <= total);
     if width > 64 || total > VECTOR_ROWS {
-        return Err(reader.damaged("a bit width is over 64"));
+        return Err(reader.damaged("a bit width exceeds 64"));
     }
     if width == 0 {
         values.fill(0);
@@ -69,7 +71,7 @@ fn unpack_lanes(packed: &[u8], width: usize, values: &mut [i64]) {
     }
 }
 
-/// The next value of each lane.
+/// Unpacks value number `step` of each lane.
 #[inline]
 fn unpack_step(words: &[[u8; 8]], width: usize, step: usize, target: &mut [i64; LANES]) {
     let mask = u64::MAX >> (64 - width);
@@ -101,7 +103,7 @@ fn pack_stream(values: &[u64], width: u32, out: &mut Vec<u8>) {
     out.extend_from_slice(&pending.to_le_bytes()[..bits.div_ceil(8) as usize]);
 }
 
-/// Wider values may not lie in one load of eight bytes.
+/// The widest value that is guaranteed to fit in one eight-byte load.
 const LOAD_WIDTH_MAX: u32 = 57;
 
 fn unpack_stream(packed: &[u8], width: u32, values: &mut [i64]) {
@@ -111,7 +113,7 @@ fn unpack_stream(packed: &[u8], width: u32, values: &mut [i64]) {
     let done = if width <= 8 { unpack_eights(packed, width as usize, values) } else { 0 };
     let (packed, values) = (&packed[done / 8 * width as usize..], &mut values[done..]);
     let (mask, width) = (u64::MAX >> (64 - width), width as usize);
-    // The first values have at least eight bytes from where they begin.
+    // Count the leading values from whose first byte a full eight-byte load is possible.
     let whole = packed.len().checked_sub(8).map_or(0, |last| (last * 8 + 7) / width + 1).min(values.len());
     for (index, value) in values[..whole].iter_mut().enumerate() {
         let bit = index * width;
@@ -126,8 +128,8 @@ fn unpack_stream(packed: &[u8], width: u32, values: &mut [i64]) {
     }
 }
 
-/// Eight values of at most eight bits each have whole bytes to themselves, and come with one load. How many were unpacked:
-/// all but the last few.
+/// Unpacks values of at most eight bits in groups of eight, since each group is byte-aligned and fits in one load.
+/// Returns the number of values unpacked, which is all but the last few.
 fn unpack_eights(packed: &[u8], width: usize, values: &mut [i64]) -> usize {
     let mask = u64::MAX >> (64 - width);
     let mut done = 0;
@@ -143,7 +145,7 @@ fn unpack_eights(packed: &[u8], width: usize, values: &mut [i64]) -> usize {
 }
 
 fn unpack_wide(packed: &[u8], width: u32, values: &mut [i64]) {
-    // Room for a whole load at the last bit.
+    // Pad the input, so that a full load is possible at the last bit.
     let mut padded = [0_u8; VECTOR_ROWS * 8 + 16];
     padded[..packed.len()].copy_from_slice(packed);
     let mask = u128::from(u64::MAX >> (64 - width));

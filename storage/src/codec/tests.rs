@@ -1,4 +1,4 @@
-//! Round trips of every type over many shapes of values, damage, and how small typical vectors get.
+//! Tests round trips of every type with many value distributions, damaged input, and the size of typical vectors.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use rand::{Rng, SeedableRng};
 
 use super::*;
 
-/// One of each type.
+/// One data type of each kind.
 pub(crate) const TYPES: [DataType; 21] = [
     DataType::Timestamp,
     DataType::Bool,
@@ -36,10 +36,10 @@ pub(crate) const TYPES: [DataType; 21] = [
     DataType::Date,
 ];
 
-/// Shapes that [`integer`] knows.
+/// The number of value distributions that [`integer`] can generate.
 const SHAPES: u8 = 9;
 
-/// The value of one row in one of several shapes.
+/// Generates the value of one row in the distribution `shape`.
 fn integer(shape: u8, row: usize, random: &mut StdRng) -> i128 {
     let steps = row as i128;
     match shape {
@@ -104,7 +104,7 @@ fn fixed<T: arrow::datatypes::ArrowNativeType>(
     make_array(ArrayData::builder(arrow).len(len).add_buffer(buffer).nulls(nulls).build().expect("a valid array"))
 }
 
-/// A column of `rows` cells.
+/// Generates a column of `rows` cells.
 pub(crate) fn column(data_type: DataType, shape: u8, rows: usize, nulls: Option<NullBuffer>, seed: u64) -> ArrayRef {
     let random = &mut StdRng::seed_from_u64(seed);
     let mut ints = || (0..rows).map(|row| integer(shape % SHAPES, row, random)).collect::<Vec<i128>>();
@@ -155,14 +155,14 @@ pub(crate) fn column(data_type: DataType, shape: u8, rows: usize, nulls: Option<
     }
 }
 
-/// Random bits: none, few, many, or all set.
+/// Generates random bits, of which none, few, many or all are set.
 pub(crate) fn bits(rows: usize, density: u8, seed: u64) -> BooleanBuffer {
     let random = &mut StdRng::seed_from_u64(seed);
     let percent = [0, 3, 60, 100][usize::from(density % 4)];
     (0..rows).map(|_| random.random_range(0..100) < percent).collect()
 }
 
-/// What each cell says, bit for bit; None where null or absent.
+/// Returns the raw bytes of each cell, or `None` for a null or absent cell.
 pub(crate) fn cells(values: &dyn Array, absent: Option<&BooleanBuffer>) -> Vec<Option<Vec<u8>>> {
     let data = values.to_data();
     let cell = |row: usize| match values.data_type() {
@@ -186,7 +186,7 @@ const LEVELS: [&str; 5] = ["", "low", "medium", "high", "disabled"];
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(256))]
 
-    /// Every type comes back bit for bit, whole and in ranges, also from a sliced array.
+    /// Every type round-trips bit for bit, in full and in ranges, also from a sliced array.
     #[test]
     fn columns_come_back(
         kind in 0..TYPES.len(), shape in 0..SHAPES,
@@ -213,7 +213,7 @@ proptest! {
         prop_assert_eq!(gone, expected.filter(|absent| absent.count_set_bits() > 0));
     }
 
-    /// Every combination of COMP, ENCODE, COMPRESS and LEVEL comes back bit for bit, whole and in ranges.
+    /// Every combination of COMP, ENCODE, COMPRESS and LEVEL round-trips bit for bit, in full and in ranges.
     #[test]
     fn every_coding_comes_back(
         kind in 0..TYPES.len(), shape in 0..SHAPES, comp in 0..3_u8, last: bool,
@@ -251,7 +251,7 @@ proptest! {
         }
     }
 
-    /// Any damage gives an error or other values.
+    /// Damage causes an error or wrong values, but no panic.
     #[test]
     fn damage_never_panics(
         kind in 0..TYPES.len(), shape in 0..SHAPES, rows in prop_oneof![1..40_usize, 1000..1100_usize],
@@ -272,7 +272,7 @@ proptest! {
         let _ = describe_column(&bytes, data_type, rows);
     }
 
-    /// Bytes that nobody wrote give an error or values.
+    /// Random bytes cause an error or arbitrary values, but no panic.
     #[test]
     fn noise_never_panics(
         kind in 0..TYPES.len(), rows in 0..1030_usize, noise in prop::collection::vec(0..32_u8, 0..64),
@@ -282,7 +282,7 @@ proptest! {
         let _ = decode_column(&bytes, TYPES[kind], Precision::Milli, rows, 0..rows);
     }
 
-    /// Integers of every width, full and partial vectors.
+    /// Bit-packing round-trips for every width, with full and partial vectors.
     #[test]
     fn packed_integers_come_back(width in 0..=64_u32, count in prop_oneof![0..80_usize, Just(1024)], seed: u64) {
         let random = &mut StdRng::seed_from_u64(seed);
@@ -299,7 +299,7 @@ proptest! {
     }
 }
 
-/// Bytes of 4,096 integers, and what they were encoded as.
+/// Returns the encoded size of `values` and the name of the chosen encoding.
 fn size(values: &[i64]) -> (usize, String) {
     let mut bytes = Vec::new();
     encode_longs(values, &mut bytes);
@@ -343,13 +343,13 @@ fn newer_formats_and_encodings_are_refused_by_name() {
     encode_longs(&[1, 2, 3], &mut bytes);
     bytes[0] = 9;
     let error = decode_longs(&bytes, 3, 0..3).unwrap_err();
-    assert_eq!(error.to_string(), "column has format 9, this server reads up to 2");
+    assert_eq!(error.to_string(), "column has format version 9, but this server supports only versions up to 2");
     (bytes[0], bytes[3]) = (1, 0x0e);
     let error = decode_longs(&bytes, 3, 0..3).unwrap_err();
-    assert_eq!(error.to_string(), "integer vector has encoding 14, which this server does not know");
+    assert_eq!(error.to_string(), "integer vector has encoding 14, which this server does not support");
 }
 
-/// pco and zstd read bytes that are not ours to check; each flipped bit is an error or other values.
+/// pco and zstd parse their own bytes. A flipped bit in them causes an error or wrong values, but no panic.
 #[test]
 fn damage_inside_foreign_formats_never_panics() {
     let random = &mut StdRng::seed_from_u64(3);
@@ -367,7 +367,7 @@ fn damage_inside_foreign_formats_never_panics() {
         assert!(encoding.starts_with(described), "{data_type}: {encoding}");
         for _ in 0..300 {
             let mut damaged = bytes.clone();
-            // Most of what can go wrong is said in front.
+            // Flip bits near the start more often, because the headers are there.
             let most = if random.random() { 120 } else { damaged.len() };
             damaged[random.random_range(0..most)] ^= 1 << random.random_range(0..8);
             let _ = decode_column(&damaged, data_type, Precision::Milli, 700, 0..700);
@@ -377,7 +377,7 @@ fn damage_inside_foreign_formats_never_panics() {
     assert!(sizes[3] < 700 * 20, "JSON of 60 bytes a row takes {} bytes", sizes[3]);
 }
 
-/// A few bytes that claim gigabytes are refused before anything is allocated for them.
+/// A small input that would decode to gigabytes is rejected before that memory is allocated.
 #[test]
 fn small_bytes_do_not_become_large_text() {
     let value = vec![b'x'; VECTOR_BYTES_MAX / 512];
@@ -390,7 +390,7 @@ fn small_bytes_do_not_become_large_text() {
     let mut dictionary = Vec::new();
     let values: Vec<&[u8]> = (0..8).map(|row| if row % 2 < 1 { &value[..] } else { b"y" }).collect();
     text::encode(&values, Coding::default(), &mut dictionary);
-    // The codes of 8 values become those of 1,024, all of them long.
+    // Replace the 8 codes with 1,024 codes that all refer to the long value.
     let mut codes = Vec::new();
     int::encode(&[0, 1, 0, 1, 0, 1, 0, 1], &mut codes);
     dictionary.truncate(dictionary.len() - codes.len());
@@ -406,7 +406,7 @@ fn small_bytes_do_not_become_large_text() {
     assert_eq!(error.to_string(), "vector is damaged: a vector of text is too large");
 }
 
-/// How a column of 4,096 rows of a type and shape is encoded: how its first vector is, and bytes of all.
+/// Encodes a column of 4,096 rows, and returns the encoding of its first vector and its total size.
 fn coded(data_type: DataType, shape: u8, coding: Coding) -> (String, usize) {
     let values = column(data_type, shape, 4096, None, 5);
     let mut bytes = Vec::new();
@@ -418,7 +418,7 @@ fn coded(data_type: DataType, shape: u8, coding: Coding) -> (String, usize) {
 #[test]
 fn comp_is_respected() {
     let of = |data_type, shape, comp, last| coded(data_type, shape, Coding::of(None, data_type, comp, last));
-    // As they are: the bytes of the values and a few for each vector, even where all values are alike.
+    // COMP 0 stores the raw values plus a few bytes per vector, even if all values are equal.
     for (data_type, bytes) in
         [(DataType::Int, 4), (DataType::BigInt, 8), (DataType::UTinyInt, 1), (DataType::Double, 8)]
     {
@@ -429,12 +429,12 @@ fn comp_is_respected() {
     }
     assert_eq!(of(DataType::Bool, 0, 0, true).0, "bitmap");
     assert!(of(DataType::Text, 0, 0, true).0.starts_with("plain"));
-    // The light stage, the same for hot rows and for cold ones of COMP 1.
+    // Hot data, and cold data under COMP 1, use only the lightweight encodings.
     let light = of(DataType::Int, 3, 1, false);
     assert_eq!(light.0, "frame");
     assert_eq!(of(DataType::Int, 3, 1, true), light);
     assert_eq!(of(DataType::Int, 3, 2, false), light);
-    // Both stages: hardly ever larger, and smaller where there is something to find.
+    // With both stages, the result is hardly ever larger, and smaller if the data is compressible.
     for data_type in TYPES {
         for shape in 0..SHAPES {
             let (hot, cold) = (of(data_type, shape, 2, false), of(data_type, shape, 2, true));
@@ -443,7 +443,7 @@ fn comp_is_respected() {
             assert!(hot.1 <= raw.1 + 160, "{data_type} {shape}: {hot:?}, as they are {raw:?}");
         }
     }
-    // Only where it saves much: what saves little would be slower to read and hardly smaller.
+    // The second stage is used only for a large saving, because it makes reading slower.
     let sizes = |values: Vec<i64>| {
         let size = |last| {
             let mut bytes = Vec::new();

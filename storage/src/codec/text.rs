@@ -1,11 +1,12 @@
-//! Text and bytes: few distinct values become codes, long text is compressed.
+//! Encodes text and binary values. A vector with few distinct values uses a dictionary, and long text is compressed
+//! with zstd.
 //!
 //! ```text
 //! encoding u8
 //!   0 CONSTANT    length varint | bytes
 //!   1 DICTIONARY  entries varint | lengths as integers | blob | codes as integers
 //!   2 PLAIN       lengths as integers | blob
-//! blob = kind u8 (0 as it is, 1 zstd) | stored length varint | bytes
+//! blob = kind u8 (0 uncompressed, 1 zstd) | stored length varint | bytes
 //! ```
 
 use std::cell::RefCell;
@@ -24,28 +25,28 @@ const PLAIN: u8 = 2;
 
 const STORED: u8 = 0;
 const ZSTD: u8 = 1;
-/// Shorter blobs do not pay for a zstd frame.
+/// The minimum size of a blob for which a zstd frame is worth its overhead.
 const ZSTD_BYTES_MIN: usize = 256;
-/// Most entries of a dictionary.
+/// The maximum number of entries in a text dictionary.
 const DICTIONARY_MAX: usize = 256;
 
 thread_local! {
-    // A context is some hundred kilobytes: made once per thread, not once per vector.
+    // A zstd context takes several hundred kilobytes, so create one per thread rather than per vector.
     static COMPRESSOR: RefCell<Option<(i32, Compressor<'static>)>> = const { RefCell::new(None) };
     static DECOMPRESSOR: RefCell<Option<Decompressor<'static>>> = const { RefCell::new(None) };
 }
 
-/// Values one after another, as Arrow keeps them: value i is `bytes[offsets[i]..offsets[i + 1]]`.
+/// Variable-length values in Arrow's layout: value i is `bytes[offsets[i]..offsets[i + 1]]`.
 #[derive(Debug)]
 pub(super) struct Values {
-    /// One more than there are values.
+    /// The start of each value, followed by the end of the last one.
     pub(super) offsets: Vec<i32>,
-    /// All bytes.
+    /// The concatenated values.
     pub(super) bytes: Vec<u8>,
 }
 
 impl Values {
-    /// No values, with room for `count`.
+    /// Creates an empty list with capacity for `count` values.
     pub(super) fn with_capacity(count: usize) -> Self {
         let mut offsets = Vec::with_capacity(count + 1);
         offsets.push(0);
@@ -59,10 +60,10 @@ impl Values {
     }
 }
 
-/// Appends at most [`VECTOR_ROWS`] values.
+/// Encodes at most [`VECTOR_ROWS`] text or binary values and appends them to `out`.
 pub(super) fn encode(values: &[&[u8]], coding: Coding, out: &mut Vec<u8>) {
     let total: usize = values.iter().map(|value| value.len()).sum();
-    assert!(total <= VECTOR_BYTES_MAX, "a vector of {total} bytes of text: blocks are cut before");
+    assert!(total <= VECTOR_BYTES_MAX, "a vector has {total} bytes of text: the block should have been split");
     let level = coding.text();
     if coding.light == Light::Off {
         out.push(PLAIN);
@@ -90,7 +91,7 @@ pub(super) fn encode(values: &[&[u8]], coding: Coding, out: &mut Vec<u8>) {
     encode_list(values, level, out);
 }
 
-/// Appends `count` values that [`encode`] wrote to `values`.
+/// Decodes `count` values that [`encode`] wrote, and appends them to `values`.
 pub(super) fn decode(reader: &mut Reader<'_>, count: usize, values: &mut Values) -> Result<(), Corrupt> {
     match reader.u8()? {
         CONSTANT => {
@@ -112,7 +113,7 @@ pub(super) fn decode(reader: &mut Reader<'_>, count: usize, values: &mut Values)
             for code in codes {
                 let range = usize::try_from(*code).ok().and_then(|code| list.offsets.get(code..=code.checked_add(1)?));
                 let Some(&[start, end]) = range else {
-                    return Err(reader.damaged("a code is beyond the dictionary"));
+                    return Err(reader.damaged("a dictionary code is out of range"));
                 };
                 values.push(&list.bytes[start as usize..end as usize]);
                 if values.bytes.len() > limit {
@@ -126,7 +127,7 @@ pub(super) fn decode(reader: &mut Reader<'_>, count: usize, values: &mut Values)
     Ok(())
 }
 
-/// What an encoding is called.
+/// Returns the name of the encoding that `bytes` use.
 pub(super) fn describe(bytes: &[u8]) -> String {
     match bytes {
         [CONSTANT, ..] => "constant".to_owned(),
@@ -136,7 +137,8 @@ pub(super) fn describe(bytes: &[u8]) -> String {
     }
 }
 
-/// A cheap hash. Whoever picks values that collide makes at most [`DICTIONARY_MAX`] of them slow.
+/// A fast, non-cryptographic hasher. Deliberate collisions are harmless, because the table has at most
+/// [`DICTIONARY_MAX`] entries.
 #[derive(Default)]
 struct Fold(u64);
 
@@ -156,7 +158,8 @@ impl Hasher for Fold {
     }
 }
 
-/// Distinct values in order of appearance and the code of each value, if they are few.
+/// Returns the distinct values in order of appearance and the code of each value, or `None` if there are too many
+/// distinct values.
 fn dictionary<'a>(values: &[&'a [u8]]) -> Option<(Vec<&'a [u8]>, Vec<i64>)> {
     let most = DICTIONARY_MAX.min(values.len() / 2);
     let mut index: HashMap<&[u8], i64, BuildHasherDefault<Fold>> = HashMap::default();
@@ -213,15 +216,16 @@ fn decode_list(reader: &mut Reader<'_>, count: usize, values: &mut Values) -> Re
     match kind {
         STORED => values.bytes.extend_from_slice(stored),
         ZSTD => {
-            let plain = decompress(stored, total).ok_or_else(|| reader.damaged("zstd refuses it"))?;
+            let plain = decompress(stored, total).ok_or_else(|| reader.damaged("zstd decompression failed"))?;
             values.bytes.extend_from_slice(&plain);
         }
         found => return Err(Corrupt::Encoding { place: "text blob", found }),
     }
-    if values.bytes.len() == base + total { Ok(()) } else { Err(reader.damaged("text has another length")) }
+    if values.bytes.len() == base + total { Ok(()) } else { Err(reader.damaged("text size does not match the stored value lengths")) }
 }
 
-/// What level 1 makes, or `level` if that is smaller: of text that hardly repeats itself, more effort makes more.
+/// Compresses `blob` at both `level` and level 1, and returns the smaller result. On text with little repetition, a
+/// higher level can produce more bytes.
 fn smallest(blob: &[u8], level: i32) -> Option<Vec<u8>> {
     let wanted = compress(blob, level)?;
     if level <= 1 {
@@ -231,7 +235,7 @@ fn smallest(blob: &[u8], level: i32) -> Option<Vec<u8>> {
     Some(quick.unwrap_or(wanted))
 }
 
-/// None if zstd fails, which costs space only.
+/// Compresses `bytes` with zstd. Returns `None` on failure, in which case the caller stores them uncompressed.
 pub(super) fn compress(bytes: &[u8], level: i32) -> Option<Vec<u8>> {
     COMPRESSOR.with_borrow_mut(|compressor| {
         match compressor {
@@ -246,7 +250,7 @@ pub(super) fn compress(bytes: &[u8], level: i32) -> Option<Vec<u8>> {
     })
 }
 
-/// At most `length` bytes; None if zstd refuses them.
+/// Decompresses `bytes` to at most `length` bytes. Returns `None` if zstd rejects them.
 pub(super) fn decompress(bytes: &[u8], length: usize) -> Option<Vec<u8>> {
     DECOMPRESSOR.with_borrow_mut(|decompressor| {
         if decompressor.is_none() {

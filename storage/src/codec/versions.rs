@@ -1,11 +1,11 @@
-//! Versions of rows: stamps of a hybrid clock, milliseconds << 16 | counter.
+//! Encodes row versions. A version is an HLC timestamp: milliseconds << 16 | counter.
 //!
 //! ```text
-//! format u8 = 3 | bytes of the milliseconds varint | milliseconds | counters     both as columns
+//! format u8 = 3 | byte length of the milliseconds varint | milliseconds | counters     both as columns
 //! ```
 //!
-//! A column of whole stamps, format 1, is read as well. Where every stamp is some milliseconds after the one before, as
-//! where rows come one by one, the counters are all 0, and would take two bytes of each row between the others' bits.
+//! The two parts are stored separately because the counters are all 0 when rows arrive one by one, and would otherwise
+//! add two bytes to each delta. The older format 1, a single column of whole timestamps, can still be read.
 
 use std::ops::Range;
 
@@ -17,11 +17,11 @@ use crate::codec::{Corrupt, decode_longs, encode_longs};
 const FORMAT_SPLIT: u8 = 3;
 const PLACE: &str = "versions";
 
-/// Appends at most [`crate::codec::ROWS_MAX`] versions.
+/// Encodes at most [`crate::codec::ROWS_MAX`] row versions and appends them to `out`.
 ///
 /// # Panics
 ///
-/// If there are more.
+/// If there are more versions.
 pub(crate) fn encode_versions(versions: &[u64], out: &mut Vec<u8>) {
     let part = |of: fn(u64) -> u64| {
         let part: Vec<i64> = versions.iter().map(|version| of(*version) as i64).collect();
@@ -36,15 +36,15 @@ pub(crate) fn encode_versions(versions: &[u64], out: &mut Vec<u8>) {
     out.extend_from_slice(&part(|version| version & ((1 << COUNTER_BITS) - 1)));
 }
 
-/// The versions of `rows` of `total` that [`encode_versions`] wrote.
+/// Decodes `rows` of the `total` versions that [`encode_versions`] wrote.
 ///
 /// # Errors
 ///
-/// If the bytes are none of a known format.
+/// If the bytes are not versions in a supported format.
 ///
 /// # Panics
 ///
-/// If `rows` goes beyond `total`, or `total` beyond [`crate::codec::ROWS_MAX`].
+/// If `rows` extends past `total`, or `total` exceeds [`crate::codec::ROWS_MAX`].
 pub(crate) fn decode_versions(bytes: &[u8], total: usize, rows: Range<usize>) -> Result<Vec<u64>, Corrupt> {
     if bytes.first() != Some(&FORMAT_SPLIT) {
         return Ok(decode_longs(bytes, total, rows)?.into_iter().map(|version| version as u64).collect());
@@ -80,7 +80,7 @@ mod tests {
             encode_versions(&versions, &mut bytes);
             let found = decode_versions(&bytes, versions.len(), rows.clone());
             prop_assert_eq!(found.expect("they were written"), &versions[rows.clone()]);
-            // As it was written before.
+            // The older format must still be readable.
             let whole: Vec<i64> = versions.iter().map(|version| *version as i64).collect();
             bytes.clear();
             encode_longs(&whole, &mut bytes);
@@ -96,7 +96,7 @@ mod tests {
         }
     }
 
-    /// As rows of one series look that came every ten seconds, or in large batches.
+    /// Models the rows of one series that arrived every ten seconds, or in large batches.
     #[test]
     fn millisecond_steps_take_few_bits() {
         for (every, step, most) in [(1, 10_000, 900), (3, 4, 600)] {

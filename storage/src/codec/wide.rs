@@ -1,4 +1,4 @@
-//! Integers of 128 bits: the unscaled digits of DECIMAL.
+//! Encodes 128-bit integers, which hold the unscaled digits of DECIMAL values.
 //!
 //! ```text
 //! encoding u8
@@ -14,7 +14,7 @@ const NARROW: u8 = 0;
 const FRAME: u8 = 1;
 const RAW: u8 = 2;
 
-/// Appends at most [`VECTOR_ROWS`] values, as they are if `raw`.
+/// Encodes at most [`VECTOR_ROWS`] values and appends them to `out`. With `raw`, they are stored uncompressed.
 pub(super) fn encode(values: &[i128], raw: bool, out: &mut Vec<u8>) {
     let min = values.iter().copied().min().unwrap_or(0);
     let max = values.iter().copied().max().unwrap_or(0);
@@ -35,7 +35,7 @@ pub(super) fn encode(values: &[i128], raw: bool, out: &mut Vec<u8>) {
     }
 }
 
-/// Fills `values` with what [`encode`] wrote.
+/// Decodes a vector that [`encode`] wrote into `values`.
 pub(super) fn decode(reader: &mut Reader<'_>, values: &mut [i128]) -> Result<(), Corrupt> {
     let encoding = reader.u8()?;
     let mut narrow = [0_i64; VECTOR_ROWS];
@@ -62,7 +62,7 @@ pub(super) fn decode(reader: &mut Reader<'_>, values: &mut [i128]) -> Result<(),
     Ok(())
 }
 
-/// What an encoding is called.
+/// Returns the name of the encoding that `bytes` use.
 pub(super) fn describe(bytes: &[u8]) -> String {
     match bytes {
         [NARROW, mode, ..] => int::describe(*mode).to_owned(),

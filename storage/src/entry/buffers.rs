@@ -1,4 +1,5 @@
-//! The arrays of an entry: written as they are in memory, read as slices of the entry's bytes.
+//! Writes and reads the arrays of a log entry. They are written in their in-memory layout, and read as slices of the
+//! entry's bytes.
 
 use std::sync::Arc;
 
@@ -18,10 +19,10 @@ use super::PLACE;
 use super::head::HeadColumn;
 use crate::Corrupt;
 
-/// Buffers start at multiples of this.
+/// Every buffer starts at a multiple of this many bytes.
 const ALIGN: usize = 8;
 
-/// The head of a column of which some rows are meant, or all.
+/// Builds the head of a column, considering only the `picked` rows, or all rows for `None`.
 pub(super) fn head(column: &WriteColumn, picked: Option<&[u32]>) -> HeadColumn {
     let values = &column.values;
     let precision = match values.data_type() {
@@ -32,7 +33,7 @@ pub(super) fn head(column: &WriteColumn, picked: Option<&[u32]>) -> HeadColumn {
     let own = own_width(values.data_type());
     let fits = integers(column.data_type, precision, own).as_ref() == Some(values.data_type())
         || *values.data_type() == column.data_type.arrow(precision);
-    assert!(fits, "column {} of type {}: {}", column.id, column.data_type, values.data_type());
+    assert!(fits, "column {} of type {} has an array of type {}", column.id, column.data_type, values.data_type());
     let some = |mut is: Box<dyn FnMut(usize) -> bool + '_>| match picked {
         Some(rows) => rows.iter().any(|row| is(*row as usize)),
         None => (0..values.len()).any(is),
@@ -54,7 +55,7 @@ pub(super) fn head(column: &WriteColumn, picked: Option<&[u32]>) -> HeadColumn {
     }
 }
 
-/// Bytes of the text or binary that some rows of an array show; 0 of other types.
+/// Returns the total size of the text or binary values in the `picked` rows. Returns 0 for other types.
 fn text_bytes(values: &ArrayRef, picked: Option<&[u32]>) -> usize {
     fn of<T: ByteArrayType<Offset = i32>>(values: &GenericByteArray<T>, picked: Option<&[u32]>) -> usize {
         match picked {
@@ -69,14 +70,14 @@ fn text_bytes(values: &ArrayRef, picked: Option<&[u32]>) -> usize {
     }
 }
 
-/// The first offset and the bytes of the rows of an array that may be a slice.
+/// Returns the first offset of an array and the bytes of its values. This accounts for arrays that are slices.
 fn shown<T: ByteArrayType<Offset = i32>>(values: &GenericByteArray<T>) -> (i32, &[u8]) {
     let offsets = values.value_offsets();
     let (first, last) = (offsets[0], offsets[offsets.len() - 1]);
     (first, &values.value_data()[first as usize..last as usize])
 }
 
-/// Bytes of a number of a type; 0 of text, bytes and bits.
+/// Returns the byte width of a numeric type, or 0 for text, binary and boolean types.
 pub(super) fn own_width(arrow: &Arrow) -> u8 {
     match arrow {
         Arrow::Boolean | Arrow::Utf8 | Arrow::Binary => 0,
@@ -84,8 +85,8 @@ pub(super) fn own_width(arrow: &Arrow) -> u8 {
     }
 }
 
-/// The type of whole numbers of so many bytes, in which a column of whole numbers may be stored. None of other columns, and
-/// of more bytes than its type has.
+/// Returns the Arrow integer type of `width` bytes in which an integer column can be stored. Returns `None` for other
+/// columns, or if `width` exceeds the width of the column's type.
 fn integers(data_type: DataType, precision: Precision, width: u8) -> Option<Arrow> {
     let own = data_type.arrow(precision);
     let signed = match own {
@@ -109,9 +110,9 @@ fn integers(data_type: DataType, precision: Precision, width: u8) -> Option<Arro
     })
 }
 
-/// The fewest bytes in which every meant value of an array of whole numbers fits. What a null hides counts too.
+/// Returns the smallest byte width that holds every selected value of an integer array. The slots of nulls count too.
 fn narrow_width(values: &ArrayRef, picked: Option<&[u32]>) -> u8 {
-    // Few of many rows are looked at one by one; else it is quicker to look at all.
+    // Visit the selected rows individually only if they are few. Otherwise it is faster to scan all rows.
     let picked = picked.filter(|picked| picked.len() * 4 < values.len());
     fn all<T: ArrowPrimitiveType>(values: &ArrayRef, picked: Option<&[u32]>, bits: impl Fn(T::Native) -> u64) -> u64 {
         let values = values.as_primitive::<T>().values();
@@ -120,13 +121,13 @@ fn narrow_width(values: &ArrayRef, picked: Option<&[u32]>) -> u8 {
             Some(rows) => rows.iter().fold(0, |seen, row| seen | bits(values[*row as usize])),
         }
     }
-    // Of a signed number the bits that differ from its sign, and one for the sign.
+    // A signed number needs the bits that differ from its sign, plus one bit for the sign.
     let signed = |value: i64| ((value ^ value >> 63) as u64) << 1;
     let seen = match values.data_type() {
         Arrow::Int16 => all::<Int16Type>(values, picked, |value| signed(value.into())),
         Arrow::Int32 => all::<Int32Type>(values, picked, |value| signed(value.into())),
         Arrow::Int64 => {
-            // The sign's bit has no place to the left of 64.
+            // Shifting left to make space for the sign bit could overflow 64 bits.
             let seen = all::<Int64Type>(values, picked, |value| (value ^ value >> 63) as u64);
             if seen >> 62 > 0 { u64::MAX } else { seen << 1 }
         }
@@ -143,21 +144,21 @@ fn narrow_width(values: &ArrayRef, picked: Option<&[u32]>) -> u8 {
     }
 }
 
-/// Where buffers are written to.
+/// Appends aligned buffers to an entry that is being encoded.
 #[derive(Debug)]
 pub(super) struct Target {
     out: Vec<u8>,
 }
 
 impl Target {
-    /// Continues `out`.
+    /// Creates a writer that appends to `out`, after padding it to the alignment.
     pub(super) fn new(out: Vec<u8>) -> Self {
         let mut target = Self { out };
         target.pad();
         target
     }
 
-    /// All bytes.
+    /// Returns the encoded entry.
     pub(super) fn finish(self) -> Vec<u8> {
         self.out
     }
@@ -171,13 +172,13 @@ impl Target {
         self.pad();
     }
 
-    /// Appends the low `bytes` of each number.
+    /// Appends `distance` of each number, truncated to its low `bytes` bytes.
     pub(super) fn put_distances<T>(&mut self, numbers: &[T], bytes: u8, distance: impl Fn(&T) -> u64) {
         let low = |number: &T| distance(number).to_le_bytes();
         match bytes {
             1 => self.put_numbers(numbers, |number| [low(number)[0]]),
-            2 => self.put_numbers(numbers, |number| *low(number).first_chunk::<2>().expect("2 of 8")),
-            4 => self.put_numbers(numbers, |number| *low(number).first_chunk::<4>().expect("4 of 8")),
+            2 => self.put_numbers(numbers, |number| *low(number).first_chunk::<2>().expect("a u64 has at least 2 bytes")),
+            4 => self.put_numbers(numbers, |number| *low(number).first_chunk::<4>().expect("a u64 has at least 4 bytes")),
             8 => self.put_numbers(numbers, low),
             _ => {}
         }
@@ -224,10 +225,10 @@ impl Target {
         self.pad();
     }
 
-    /// Appends the low `T` of the `F` bytes of each number.
+    /// Appends `F`-byte numbers, truncated to their low `T` bytes.
     fn put_low<const F: usize, const T: usize>(&mut self, numbers: &[u8], picked: Option<&[u32]>) {
         let numbers = numbers.as_chunks::<F>().0;
-        let low = |number: &[u8; F]| *number.first_chunk::<T>().expect("a number is not made longer");
+        let low = |number: &[u8; F]| *number.first_chunk::<T>().expect("the stored width never exceeds the original width");
         match picked {
             None if F == T => self.put(numbers.as_flattened()),
             None => self.put_numbers(numbers, low),
@@ -235,7 +236,7 @@ impl Target {
         }
     }
 
-    /// Appends what [`Source::take_column`] reads.
+    /// Appends the buffers of one column, in the layout that [`Source::take_column`] reads.
     pub(super) fn put_column(&mut self, column: &WriteColumn, head: &HeadColumn, picked: Option<&[u32]>) {
         let values = &column.values;
         if let Some(nulls) = values.nulls().filter(|_| head.nulls) {
@@ -272,7 +273,7 @@ impl Target {
     }
 }
 
-/// Where buffers are read from.
+/// Reads the aligned buffers of an encoded entry in sequence.
 #[derive(Debug)]
 pub(super) struct Source {
     bytes: Buffer,
@@ -280,18 +281,18 @@ pub(super) struct Source {
 }
 
 impl Source {
-    /// The buffers after the first `head` bytes.
+    /// Creates a reader of the buffers that follow the first `head` bytes.
     pub(super) fn new(bytes: Bytes, head: usize) -> Self {
         Self { bytes: Buffer::from(bytes), at: head.next_multiple_of(ALIGN) }
     }
 
-    /// Fails unless everything was read.
+    /// Fails unless all bytes have been read.
     pub(super) fn end(&self) -> Result<(), Corrupt> {
         let end = self.bytes.len().next_multiple_of(ALIGN);
-        if self.at == end { Ok(()) } else { Err(Corrupt::damaged(PLACE, "it has bytes after its end")) }
+        if self.at == end { Ok(()) } else { Err(Corrupt::damaged(PLACE, "unexpected trailing bytes")) }
     }
 
-    /// The next `count * width` bytes, not copied.
+    /// Returns the next `count * width` bytes without copying them.
     fn take(&mut self, count: usize, width: usize) -> Result<Buffer, Corrupt> {
         let end = count.checked_mul(width).and_then(|length| self.at.checked_add(length));
         match end {
@@ -300,18 +301,18 @@ impl Source {
                 self.at = end.next_multiple_of(ALIGN);
                 Ok(taken)
             }
-            _ => Err(Corrupt::damaged(PLACE, "it ends early")),
+            _ => Err(Corrupt::damaged(PLACE, "unexpected end of data")),
         }
     }
 
-    /// The next `count * width` bytes at an address that is a multiple of `align`, copied if they are not.
+    /// Returns the next `count * width` bytes, copying them if their address is not a multiple of `align`.
     fn take_aligned(&mut self, count: usize, width: usize, align: usize) -> Result<Buffer, Corrupt> {
         let taken = self.take(count, width)?;
         // Arrow's own buffers are aligned for every type.
         Ok(if taken.as_ptr().align_offset(align) == 0 { taken } else { Buffer::from(taken.as_slice()) })
     }
 
-    /// The next `count` numbers of so many bytes.
+    /// Reads `count` unsigned integers of `bytes` bytes each, and converts them with `number`.
     pub(super) fn take_distances<T>(
         &mut self,
         count: usize,
@@ -323,11 +324,11 @@ impl Source {
             2 => self.take_numbers(count, |bytes| number(u16::from_le_bytes(bytes).into())),
             4 => self.take_numbers(count, |bytes| number(u32::from_le_bytes(bytes).into())),
             8 => self.take_numbers(count, |bytes| number(u64::from_le_bytes(bytes))),
-            _ => Err(Corrupt::damaged(PLACE, "its numbers have other lengths")),
+            _ => Err(Corrupt::damaged(PLACE, "invalid integer width")),
         }
     }
 
-    /// The next `count` numbers.
+    /// Reads `count` numbers of `N` bytes each.
     fn take_numbers<T, const N: usize>(
         &mut self,
         count: usize,
@@ -346,18 +347,18 @@ impl Source {
         let offsets = ScalarBuffer::<i32>::new(buffer, 0, rows + 1);
         let ascend = offsets.windows(2).all(|pair| pair[0] <= pair[1]);
         if !ascend || offsets[0] != 0 || offsets[rows] as usize != bytes {
-            return Err(Corrupt::damaged(PLACE, "its text has other lengths"));
+            return Err(Corrupt::damaged(PLACE, "text offsets are inconsistent"));
         }
         Ok(OffsetBuffer::new(offsets))
     }
 
-    /// The values and absent bits of the next column.
+    /// Reads the next column, and returns its values and its bitmap of absent cells.
     pub(super) fn take_column(
         &mut self,
         column: &HeadColumn,
         rows: usize,
     ) -> Result<(ArrayRef, Option<BooleanBuffer>), Corrupt> {
-        let refused = |_| Corrupt::damaged(PLACE, "its text is not UTF-8");
+        let refused = |_| Corrupt::damaged(PLACE, "text is not valid UTF-8");
         let nulls = if column.nulls { Some(NullBuffer::new(self.take_bits(rows)?)) } else { None };
         let absent = if column.absent { Some(self.take_bits(rows)?) } else { None };
         let arrow = column.data_type.arrow(column.precision);
@@ -376,12 +377,12 @@ impl Source {
                 let arrow = match column.width {
                     same if same == own_width(own) && same > 0 => own.clone(),
                     other => integers(column.data_type, column.precision, other)
-                        .ok_or_else(|| Corrupt::damaged(PLACE, "its numbers have other lengths"))?,
+                        .ok_or_else(|| Corrupt::damaged(PLACE, "invalid number width for the column type"))?,
                 };
                 let width = usize::from(column.width);
                 let buffer = self.take_aligned(rows, width, width)?;
                 let data = ArrayData::builder(arrow).len(rows).add_buffer(buffer).nulls(nulls).build();
-                make_array(data.map_err(|_| Corrupt::damaged(PLACE, "Arrow refuses its values"))?)
+                make_array(data.map_err(|_| Corrupt::damaged(PLACE, "values do not form a valid Arrow array"))?)
             }
         };
         Ok((values, absent))

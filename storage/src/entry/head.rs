@@ -1,4 +1,4 @@
-//! The part of an entry that postcard writes: everything that is not an array of numbers.
+//! The head of a log entry: everything except the bulk arrays. It is serialized with postcard.
 
 use std::borrow::Cow;
 
@@ -11,7 +11,8 @@ use serde::{Deserialize, Serialize};
 
 use super::Rows;
 
-/// An [`Entry`](model::command::Entry) without its arrays; `C` is what stands for a [`Chunk`] in the format at hand.
+/// An [`Entry`](model::command::Entry) without its arrays. `C` is the representation of a [`Chunk`] in the entry's
+/// format version.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Head<C> {
     pub(super) stamp: Stamp,
@@ -41,17 +42,17 @@ pub(super) struct HeadChunk<'a> {
     pub(super) suid: Suid,
     pub(super) version: u32,
     pub(super) targets: HeadTargets<'a>,
-    /// Bytes of each ordinal; 0 if there are none.
+    /// The byte width of each ordinal, or 0 if the chunk has no ordinals.
     pub(super) ordinals: u8,
     pub(super) keys: HeadKeys,
     pub(super) columns: Vec<HeadColumn>,
 }
 
-/// The tables that rows go to.
+/// The target tables of a chunk's rows.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum HeadTargets<'a> {
     Listed(Cow<'a, [Target]>),
-    /// All of them exist, as nearly always: their uids and sids follow.
+    /// All tables already exist, which is the usual case. Their uids and sids follow in buffers.
     Known {
         count: u32,
         uids: Distances<u64>,
@@ -59,17 +60,17 @@ pub(super) enum HeadTargets<'a> {
     },
 }
 
-/// Numbers that follow as distances from `base`, of so many `bytes`: 1, 2, 4 or 8.
+/// Describes a buffer of numbers that are stored as offsets from `base`, each `bytes` wide (1, 2, 4 or 8).
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(super) struct Distances<T> {
     pub(super) base: T,
     pub(super) bytes: u8,
 }
 
-/// How many rows, and whether their keys follow.
+/// The row count of a chunk, and whether its keys follow in a buffer.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(super) enum HeadKeys {
-    /// As distances from `base`, of so many `bytes`: 1, 2, 4 or 8.
+    /// The keys follow as offsets from `base`, each `bytes` wide (1, 2, 4 or 8).
     Given {
         rows: u64,
         base: i64,
@@ -83,20 +84,22 @@ pub(super) enum HeadKeys {
 pub(super) struct HeadColumn {
     pub(super) id: ColumnId,
     pub(super) data_type: DataType,
-    /// Of TIMESTAMP; of no meaning otherwise.
+    /// The unit of a TIMESTAMP column. It is ignored for other types.
     pub(super) precision: Precision,
     pub(super) nulls: bool,
     pub(super) absent: bool,
-    /// Bytes of text or binary.
+    /// The total size of the text or binary values.
     pub(super) bytes: u64,
-    /// Bytes of each number, which may be fewer than those of its type; 0 of text, binary and bits.
+    /// The stored byte width of each number, which may be less than the width of its type. It is 0 for text, binary and
+    /// boolean columns.
     pub(super) width: u8,
 }
 
-/// The head of rows of format 2, which is only read: every table is listed.
+/// The chunk head of format version 2, which lists every table. This version is read but no longer written.
 pub(super) mod second {
     use super::{Deserialize, HeadColumn, HeadKeys, HeadTargets, Suid, Target};
 
+    /// A chunk head as stored in format version 2.
     #[derive(Debug, Deserialize)]
     pub(crate) struct HeadChunk {
         suid: Suid,
@@ -115,10 +118,11 @@ pub(super) mod second {
     }
 }
 
-/// The heads of format 1, which is only read.
+/// The heads of format version 1, which is read but no longer written.
 pub(super) mod first {
     use super::{ColumnId, DataType, Deserialize, HeadTargets, Precision, Suid, Target};
 
+    /// A chunk head as stored in format version 1.
     #[derive(Debug, Deserialize)]
     pub(crate) struct HeadChunk {
         suid: Suid,
@@ -129,12 +133,14 @@ pub(super) mod first {
         columns: Vec<HeadColumn>,
     }
 
+    /// The row count of a chunk in format version 1, and whether its keys follow.
     #[derive(Debug, Deserialize)]
     enum HeadKeys {
         Given(u64),
         Assigned(u64),
     }
 
+    /// A column head as stored in format version 1.
     #[derive(Debug, Deserialize)]
     struct HeadColumn {
         id: ColumnId,
@@ -146,7 +152,7 @@ pub(super) mod first {
     }
 
     impl From<HeadChunk> for super::HeadChunk<'_> {
-        /// Everything has the bytes of its type.
+        /// Converts to the current head. In format version 1, every number has the full width of its type.
         fn from(chunk: HeadChunk) -> Self {
             let column = |column: HeadColumn| super::HeadColumn {
                 id: column.id,
@@ -173,9 +179,9 @@ pub(super) mod first {
 }
 
 impl<C> HeadOperation<C> {
-    /// None for rows, whose head is apart.
+    /// Builds the head of an operation. Returns `None` for a write, whose head is built separately.
     pub(super) fn of(operation: &Operation) -> Option<Self> {
-        // Rows are not cloned: they are most of an entry.
+        // Return early to avoid cloning the rows, which make up most of an entry.
         if matches!(operation, Operation::Write(_)) {
             return None;
         }
@@ -195,7 +201,8 @@ impl<C> HeadOperation<C> {
         })
     }
 
-    /// None for rows, which need their buffers, and for a delete whose sids and keys do not pair.
+    /// Converts the head back into an operation. Returns `None` for a write, which needs its buffers, and for a delete
+    /// with different numbers of sids and keys.
     pub(super) fn into_operation(self) -> Option<Operation> {
         Some(match self {
             Self::Write(_) => return None,
@@ -216,6 +223,7 @@ impl<C> HeadOperation<C> {
 }
 
 impl<'a> HeadChunk<'a> {
+    /// Builds the head of the given rows, choosing the narrowest width for each buffer.
     pub(super) fn of(rows: &Rows<'a>) -> Self {
         let chunk = rows.chunk;
         Self {
@@ -254,14 +262,15 @@ impl<'a> HeadTargets<'a> {
     }
 }
 
-/// The head of keys: how far they are apart.
+/// Builds the head for explicit keys, with the byte width that their range needs.
 fn given(keys: &[i64]) -> HeadKeys {
     let (min, max) = keys.iter().fold((i64::MAX, i64::MIN), |(min, max), key| (min.min(*key), max.max(*key)));
     let base = if keys.is_empty() { 0 } else { min };
     HeadKeys::Given { rows: keys.len() as u64, base, bytes: bytes_for(max.wrapping_sub(min) as u64) }
 }
 
-/// Bytes that hold a number, of 1, 2, 4 and 8. Never none: whoever reads must not believe in rows that have no bytes.
+/// Returns the smallest width of 1, 2, 4 or 8 bytes that holds `most`. It is never 0, so that a reader can check a
+/// stored row count against the size of the entry.
 fn bytes_for(most: u64) -> u8 {
     match most {
         0..=0xff => 1,

@@ -1,15 +1,16 @@
-//! Log entries as bytes: columns as they are in memory, so that reading an entry copies no column.
+//! The binary format of log entries. Columns keep their in-memory layout, so decoding an entry copies no column.
 //!
 //! ```text
 //! format u8 | 3 × 0 | length of the head u32 | head, padded to 8 | buffers, each padded to 8
 //! ```
 //!
-//! The head is postcard of [`head::Head`]: everything but the columns. The buffers follow in the order of the chunks of
-//! rows: uids and sids of tables that exist, ordinals and keys, in as few bytes as they need, then of each column its validity bits, absent bits, offsets i32
-//! (text and bytes) and values, little-endian, each only where the head says so. Whole numbers have the fewest of 1, 2, 4
-//! and 8 bytes that hold all of the column. Lengths follow from the head.
+//! The head is [`head::Head`] in postcard encoding, and holds everything except the bulk data. The buffers follow in
+//! the order of the row chunks. A chunk starts with the uids and sids of existing tables, the ordinals and the keys,
+//! each in as few bytes as needed. Then each column has its validity bits, absent bits, i32 offsets (for text and
+//! bytes) and little-endian values. A buffer is present only if the head indicates it, and its length follows from the
+//! head. An integer column uses the smallest of 1, 2, 4 and 8 bytes that holds all its values.
 //!
-//! What is written goes to the log, to the peers and into the memtable as it is: every byte that is spared here is spared
+//! The encoded entry goes unchanged to the log, to the peers and into the memtable, so every byte saved here is saved
 //! three times.
 //!
 //! Start reading at [`encode_items`].
@@ -30,24 +31,25 @@ use crate::Corrupt;
 use buffers::{Source, Target};
 use head::{Head, HeadChunk, HeadKeys, HeadOperation, HeadTargets, first, second};
 
-/// The newest format: that of entries with `TakeChecked`, `RaiseFloor` or `AcceptLead`.
+/// The newest format version, used for entries with `TakeChecked`, `RaiseFloor` or `AcceptLead`.
 const FORMAT: u8 = 6;
-/// That of other entries with `Pair`.
+/// The format version of other entries with a `Pair` operation.
 const PAIRED: u8 = 5;
-/// That of entries with `Heard` or `Arrived`.
+/// The format version of entries with `Heard` or `Arrived`.
 const BOOKMARKED: u8 = 4;
-/// The format of all others. 1 has every number in the bytes of its type, 1 and 2 list all tables in the head.
+/// The format version of all other entries. Version 1 stores every number at the full width of its type, and versions 1
+/// and 2 list all tables in the head.
 const PLAIN: u8 = 3;
 const PLACE: &str = "log entry";
-/// Format and length of the head.
+/// The size of the fixed prefix, which holds the format version and the length of the head.
 const FRONT: usize = 8;
 
 /// One operation to be encoded.
 #[derive(Clone, Copy, Debug)]
 pub enum Item<'a> {
-    /// [`Operation::Write`].
+    /// The rows of an [`Operation::Write`].
     Rows(Rows<'a>),
-    /// Any other.
+    /// Any operation other than a write.
     Other(&'a Operation),
 }
 
@@ -59,7 +61,7 @@ impl<'a> Item<'a> {
         }
     }
 
-    /// The lowest format that holds it.
+    /// Returns the oldest format version that can represent this operation.
     fn format(&self) -> u8 {
         match self {
             Self::Other(Operation::Pair(Pair::Begin { .. } | Pair::End(_) | Pair::Confirm { .. } | Pair::Take(_))) => {
@@ -74,46 +76,47 @@ impl<'a> Item<'a> {
     fn head(&self) -> HeadOperation<HeadChunk<'a>> {
         match self {
             Self::Rows(rows) => HeadOperation::Write(HeadChunk::of(rows)),
-            Self::Other(operation) => HeadOperation::of(operation).expect("rows are an item of their own"),
+            Self::Other(operation) => HeadOperation::of(operation).expect("a write must be passed as Item::Rows"),
         }
     }
 }
 
-/// Rows to be encoded.
+/// The rows of a write operation that is to be encoded.
 #[derive(Clone, Copy, Debug)]
 pub struct Rows<'a> {
-    /// Its targets do not count.
+    /// The chunk of rows. Its own targets are ignored in favour of `targets`.
     pub chunk: &'a Chunk,
-    /// The targets that count, one for each of the chunk's.
+    /// The target tables to encode, one for each target of the chunk.
     pub targets: &'a [Table],
-    /// The rows of the chunk's columns that are meant; keys and ordinals are of these already. None: all of them.
+    /// The rows to take from the chunk's columns, or `None` for all rows. The chunk's keys and ordinals already cover
+    /// only these rows.
     pub picked: Option<&'a [u32]>,
 }
 
-/// Encodes an entry.
+/// Encodes a log entry.
 ///
 /// # Panics
 ///
-/// As [`encode_items`].
+/// In the same cases as [`encode_items`].
 #[must_use]
 pub fn encode(entry: &Entry) -> Bytes {
     let items: Vec<Item<'_>> = entry.operations.iter().map(Item::of).collect();
     encode_items(entry.stamp, entry.database, entry.epoch, &items)
 }
 
-/// Encodes an entry of these operations.
+/// Encodes a log entry that consists of the given operations.
 ///
 /// # Panics
 ///
-/// If a column's array is not of its type (whole numbers may be of a narrower one), lengths differ, or a picked row is
-/// not there: whoever made the entry has checked.
+/// If a column's array does not have the column's type (integers may have a narrower one), lengths differ, or a
+/// selected row does not exist. The caller must have checked this.
 #[must_use]
 pub fn encode_items(stamp: Stamp, database: DatabaseId, epoch: u64, items: &[Item<'_>]) -> Bytes {
     let head = Head { stamp, database, epoch, operations: items.iter().map(Item::head).collect() };
     let size: usize = head.operations.iter().map(size_of_operation).sum();
     let mut out = Vec::with_capacity(FRONT + 1024 + size);
     out.extend_from_slice(&[items.iter().map(Item::format).fold(PLAIN, u8::max), 0, 0, 0, 0, 0, 0, 0]);
-    let mut out = postcard::to_extend(&head, out).expect("a head has nothing that postcard refuses");
+    let mut out = postcard::to_extend(&head, out).expect("an entry head is always serializable");
     let length = u32::try_from(out.len() - FRONT).expect("an entry is at most 8 MiB");
     out[4..FRONT].copy_from_slice(&length.to_le_bytes());
     let mut target = Target::new(out);
@@ -125,21 +128,23 @@ pub fn encode_items(stamp: Stamp, database: DatabaseId, epoch: u64, items: &[Ite
     Bytes::from(target.finish())
 }
 
-/// Reads an entry. Its columns are slices of `bytes` where these are aligned to 8 bytes (16 for DECIMAL), and copies
-/// where not.
+/// Decodes a log entry. Its columns are slices of `bytes` if these are aligned to 8 bytes (16 for DECIMAL), and copies
+/// otherwise.
+///
+/// A decoded entry is consistent: all columns of a chunk have the chunk's row count, every ordinal refers to a target,
+/// and text is valid UTF-8.
 ///
 /// # Errors
 ///
-/// If the bytes are not an entry of a known format. A decoded entry is coherent: all columns of a chunk have its
-/// number of rows, every ordinal names a target, text is UTF-8.
+/// If the bytes are not an entry in a supported format.
 pub fn decode(bytes: Bytes) -> Result<Entry, Corrupt> {
     let damaged = |what| Corrupt::damaged(PLACE, what);
-    let front = bytes.first_chunk::<FRONT>().ok_or_else(|| damaged("it ends early"))?;
+    let front = bytes.first_chunk::<FRONT>().ok_or_else(|| damaged("unexpected end of data"))?;
     if !(1..=FORMAT).contains(&front[0]) {
         return Err(Corrupt::Format { place: PLACE, found: front[0], known: FORMAT });
     }
     let length = u32::from_le_bytes([front[4], front[5], front[6], front[7]]) as usize;
-    let head = bytes.get(FRONT..).and_then(|rest| rest.get(..length)).ok_or_else(|| damaged("it ends early"))?;
+    let head = bytes.get(FRONT..).and_then(|rest| rest.get(..length)).ok_or_else(|| damaged("unexpected end of data"))?;
     let buffers = FRONT + length;
     match front[0] {
         1 => {
@@ -157,13 +162,14 @@ pub fn decode(bytes: Bytes) -> Result<Entry, Corrupt> {
     }
 }
 
-/// The stamp of an entry, without reading the rest.
+/// Returns the stamp of an encoded entry without decoding the rest.
 #[must_use]
 pub fn stamp(bytes: &[u8]) -> Option<Stamp> {
     postcard::from_bytes(bytes.get(FRONT..)?).ok()
 }
 
-/// [`Entry::is_bookkeeping`], without reading entries that cannot be.
+/// Returns [`Entry::is_bookkeeping`] for an encoded entry. The entry is decoded only if its format version allows
+/// bookkeeping operations.
 #[must_use]
 pub fn is_bookkeeping(bytes: &Bytes) -> bool {
     bytes.first() == Some(&BOOKMARKED) && decode(bytes.clone()).is_ok_and(|entry| entry.is_bookkeeping())
@@ -171,8 +177,8 @@ pub fn is_bookkeeping(bytes: &Bytes) -> bool {
 
 fn take_head<C: for<'de> Deserialize<'de>>(bytes: &[u8]) -> Result<Head<C>, Corrupt> {
     let damaged = |what| Corrupt::damaged(PLACE, what);
-    let (head, rest) = postcard::take_from_bytes(bytes).map_err(|_| damaged("its head cannot be read"))?;
-    if rest.is_empty() { Ok(head) } else { Err(damaged("its head has bytes after its end")) }
+    let (head, rest) = postcard::take_from_bytes(bytes).map_err(|_| damaged("could not decode the entry header"))?;
+    if rest.is_empty() { Ok(head) } else { Err(damaged("unexpected trailing bytes in the entry header")) }
 }
 
 fn take_entry<C: Into<HeadChunk<'static>>>(mut source: Source, head: Head<C>) -> Result<Entry, Corrupt> {
@@ -181,14 +187,14 @@ fn take_entry<C: Into<HeadChunk<'static>>>(mut source: Source, head: Head<C>) ->
     for operation in head.operations {
         operations.push(match operation {
             HeadOperation::Write(chunk) => Operation::Write(take_chunk(&mut source, chunk.into())?),
-            other => other.into_operation().ok_or_else(|| damaged("a delete has more keys than sids or fewer"))?,
+            other => other.into_operation().ok_or_else(|| damaged("a delete has different numbers of keys and series ids"))?,
         });
     }
     source.end()?;
     Ok(Entry { stamp: head.stamp, database: head.database, epoch: head.epoch, operations })
 }
 
-/// About how many bytes an operation takes, so that the buffer need not grow while it is filled.
+/// Estimates the encoded size of an operation, so that the buffer need not grow while it is filled.
 fn size_of_operation(operation: &HeadOperation<HeadChunk<'_>>) -> usize {
     let HeadOperation::Write(chunk) = operation else { return 64 };
     let target = |target: &Table| match target {
@@ -205,7 +211,7 @@ fn size_of_operation(operation: &HeadOperation<HeadChunk<'_>>) -> usize {
     };
     let column = |column: &head::HeadColumn| {
         let bits = usize::from(column.nulls) + usize::from(column.absent) + usize::from(column.width == 0);
-        // Of text the offsets.
+        // A text column needs four bytes per row for its offsets.
         let each = if column.bytes > 0 { 4 } else { usize::from(column.width) };
         rows * each + bits * rows / 8 + column.bytes as usize + 64
     };
@@ -216,11 +222,11 @@ fn put_chunk(target: &mut Target, rows: &Rows<'_>, head: &HeadChunk<'_>) {
     let Rows { chunk, picked, .. } = *rows;
     let count = chunk.keys.len();
     assert!(chunk.ordinals.is_empty() || chunk.ordinals.len() == count, "ordinals and keys differ in length");
-    assert!(picked.is_none_or(|picked| picked.len() == count), "picked rows and keys differ in number");
+    assert!(picked.is_none_or(|picked| picked.len() == count), "selected rows and keys differ in number");
     if let HeadTargets::Known { uids, sids, .. } = head.targets {
         let known = |table: &Table| match table {
             Table::Existing { uid, sid } => (*uid, sid.0),
-            Table::Create(_) => unreachable!("a table that is to be created is listed"),
+            Table::Create(_) => unreachable!("targets that include a new table are listed in the head"),
         };
         target.put_distances(rows.targets, uids.bytes, |table| known(table).0 - uids.base);
         target.put_distances(rows.targets, sids.bytes, |table| (known(table).1 - sids.base).into());
@@ -240,12 +246,12 @@ fn take_chunk(source: &mut Source, head: HeadChunk<'_>) -> Result<Chunk, Corrupt
     let damaged = |what| Corrupt::damaged(PLACE, what);
     let rows = match head.keys {
         HeadKeys::Given { rows, .. } | HeadKeys::Assigned(rows) => {
-            usize::try_from(rows).map_err(|_| damaged("it has too many rows"))?
+            usize::try_from(rows).map_err(|_| damaged("row count is too large"))?
         }
     };
-    // A later apply adds row numbers to ids; no entry is anywhere near this.
+    // Applying the entry adds row numbers to ids, which must not overflow. No valid entry comes near this limit.
     if rows > u32::MAX as usize {
-        return Err(damaged("it has too many rows"));
+        return Err(damaged("row count is too large"));
     }
     let targets = match head.targets {
         HeadTargets::Listed(targets) => targets.into_owned(),
@@ -262,7 +268,7 @@ fn take_chunk(source: &mut Source, head: HeadChunk<'_>) -> Result<Chunk, Corrupt
     };
     let most = ordinals.iter().copied().max().unwrap_or(0) as usize;
     if rows > 0 && most >= targets.len() {
-        return Err(damaged("an ordinal has no target"));
+        return Err(damaged("a row refers to a target table that is not listed"));
     }
     let keys = match head.keys {
         HeadKeys::Given { base, bytes, .. } => {

@@ -1,4 +1,4 @@
-//! Entries come back, borrow their columns from the log, and damage is found.
+//! Tests that log entries round-trip, that their columns borrow from the log's bytes, and that damage is detected.
 
 use std::sync::Arc;
 
@@ -20,7 +20,7 @@ fn creation(uid: u64) -> Creation {
     Creation { name: format!("d{uid}"), uid, tags }
 }
 
-/// One of each operation without rows.
+/// Returns one of each operation that has no rows.
 fn small_operations() -> Vec<Operation> {
     let (suid, range) = (Suid(4), TimeRange { min: i64::MIN, max: 7 });
     let text = vec![(ColumnId(3), Value::Float(2.5)), (ColumnId(4), Value::Null)];
@@ -62,7 +62,7 @@ fn chunk(rows: usize, kinds: &[(usize, u8, u8, u8)], assigned: bool, skip: usize
     }
 }
 
-/// Everything an entry says, printable and comparable.
+/// Formats the whole contents of an entry as comparable lines.
 fn say(entry: &Entry) -> Vec<String> {
     let mut said = vec![format!("{:?} {} {}", entry.stamp, entry.database, entry.epoch)];
     for operation in &entry.operations {
@@ -74,7 +74,7 @@ fn say(entry: &Entry) -> Vec<String> {
         said.push(format!("{suid} {version} {targets:?} {ordinals:?} {keys:?}"));
         for WriteColumn { id, data_type, values, absent } in columns {
             let absent: Option<Vec<bool>> = absent.as_ref().map(|absent| absent.iter().collect());
-            // Whole numbers may have fewer bytes than their type.
+            // Integers may be stored in a narrower type.
             let precision = match values.data_type() {
                 Arrow::Timestamp(TimeUnit::Microsecond, _) => Precision::Micro,
                 Arrow::Timestamp(TimeUnit::Nanosecond, _) => Precision::Nano,
@@ -90,7 +90,7 @@ fn say(entry: &Entry) -> Vec<String> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(128))]
 
-    /// Whatever the columns, sliced or not, and wherever the bytes lie in memory.
+    /// Entries round-trip with any columns, sliced or not, and at any memory alignment.
     #[test]
     fn entries_come_back(
         rows in prop_oneof![0..20_usize, 1000..1030_usize], skip in 0..9_usize, assigned: bool, seed: u64,
@@ -107,7 +107,7 @@ proptest! {
         prop_assert_eq!(encode(&decode(bytes.clone()).unwrap()).len(), bytes.len());
     }
 
-    /// Some rows of columns say what an entry of these rows alone says.
+    /// Encoding selected rows gives the same entry as encoding a chunk with only those rows.
     #[test]
     fn picked_rows_are_what_an_entry_of_them_holds(
         rows in 1..60_usize, skip in 0..9_usize, seed: u64, picks in prop::collection::vec(any::<prop::sample::Index>(), 0..50),
@@ -129,7 +129,7 @@ proptest! {
         prop_assert_eq!(say(&decode(bytes).unwrap()), say(&entry(vec![Operation::Write(alone)])));
     }
 
-    /// Damage gives an error or another entry; a cut is always found.
+    /// Damage causes an error or a different entry, but no panic. Truncation is always detected.
     #[test]
     fn damage_never_panics(
         kinds in prop::collection::vec((0..TYPES.len(), 0..9_u8, 0..4_u8, 0..6_u8), 1..4), seed: u64,
@@ -138,7 +138,7 @@ proptest! {
         let mut operations = small_operations();
         operations.push(Operation::Write(chunk(20, &kinds, false, 3, seed)));
         let bytes = encode(&entry(operations));
-        // Less than the padding may be cut unnoticed: it says nothing.
+        // Truncating only the padding may go unnoticed, which is harmless.
         prop_assert!(decode(bytes.slice(..cut.index(bytes.len() - 7))).is_err());
         let mut damaged = bytes.to_vec();
         for (at, mask) in flips {
@@ -167,7 +167,7 @@ fn columns_are_slices_of_the_entry() {
     }
 }
 
-/// The bytes of whole numbers are those that the column needs, to the last value that fits.
+/// An integer column uses the narrowest width that holds its values, including at the boundaries.
 #[test]
 fn whole_numbers_take_the_bytes_that_they_need() {
     let width = |data_type, values: ArrayRef| {
@@ -195,7 +195,7 @@ fn whole_numbers_take_the_bytes_that_they_need() {
     }
 }
 
-/// The first format, put together by hand: every number in the bytes of its type.
+/// Builds an entry of format 1 by hand. It stores every number at the full width of its type.
 #[test]
 fn entries_of_the_first_format_are_read() {
     let (stamp, targets) =
@@ -228,7 +228,7 @@ fn entries_of_the_first_format_are_read() {
     assert_eq!(say(&decode(Bytes::from(bytes)).unwrap()), say(&expected));
 }
 
-/// The second format: what it has besides the third are tables in the head.
+/// Builds an entry of format 2 by hand. Unlike format 3, it lists the tables in the head.
 #[test]
 fn entries_of_the_second_format_are_read() {
     let (stamp, targets) = (entry(Vec::new()).stamp, vec![Table::Existing { uid: 6, sid: Sid(5) }]);
@@ -259,5 +259,5 @@ fn a_newer_entry_is_refused_by_name() {
     let mut bytes = encode(&entry(Vec::new())).to_vec();
     bytes[0] = 7;
     let error = decode(Bytes::from(bytes)).unwrap_err();
-    assert_eq!(error.to_string(), "log entry has format 7, this server reads up to 6");
+    assert_eq!(error.to_string(), "log entry has format version 7, but this server supports only versions up to 6");
 }

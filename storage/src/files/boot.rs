@@ -1,12 +1,12 @@
-//! What a dnode remembers of its last run: whether it ended cleanly, and whether the machine has gone down since.
+//! Records whether the dnode's previous run shut down cleanly, and whether the machine has rebooted since.
 //!
-//! Under a policy that syncs late, a machine that lost its power may have lost entries that a replica had acknowledged;
-//! such a replica is *suspect* and must not vote until it has caught up. A process that died alone has lost nothing.
+//! With a sync policy that acknowledges before syncing, a power failure can lose acknowledged entries. A replica that
+//! may have lost entries must not vote until it has caught up. A crash of the process alone loses nothing.
 //!
-//! `boot.json` says which machine boot the last run belonged to and which was the weakest policy in use; it is written
-//! before anything else happens. `clean.json` is written after the last sync of an orderly stop, and removed at the
-//! start. The verdict of a start that is not trusted stays in `boot.json` until [`Boot::settle`], so that a second
-//! start does not forget what the first one found before anyone has acted on it.
+//! `boot.json` records the machine boot that the last run belonged to, and the weakest sync policy in use. It is
+//! written first at every start. `clean.json` is written after the last sync of a clean shutdown, and removed at the
+//! next start. A detected machine crash stays recorded in `boot.json` until [`Boot::settle`], so that it is not
+//! forgotten if the process restarts before acting on it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,30 +23,32 @@ const BOOT: &str = "boot.json";
 const CLEAN: &str = "clean.json";
 const FORMAT: u32 = 1;
 
-/// The last entry of every group, as of an orderly stop.
+/// The position of the last log entry of every group at a clean shutdown.
 pub type Lasts = BTreeMap<VgroupId, Option<Position>>;
 
+/// The contents of `boot.json`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct BootMark {
     format: u32,
     boot_id: String,
-    /// Counts the starts.
+    /// The number of starts so far.
     incarnation: u64,
-    /// The weakest policy that anything was acknowledged under since the last trusted start.
+    /// The weakest sync policy under which anything was acknowledged since the last start without possible data loss.
     weakest: FsyncPolicy,
-    /// The machine went down without an orderly stop, and that has not been acted on.
+    /// The machine went down without a clean shutdown, and the affected replicas have not been marked yet.
     unsettled: bool,
 }
 
 impl BootMark {
-    /// What is taken in place of a damaged one: whatever was acknowledged may be lost.
+    /// Returns the substitute for a damaged `boot.json`. It assumes that any acknowledged entry may have been lost.
     fn worst() -> Self {
-        tracing::warn!("the file {BOOT} is damaged: this start is taken for one after a power cut");
+        tracing::warn!("file {BOOT} is damaged: assuming that the machine lost power before this start");
         let (boot_id, weakest) = (String::new(), FsyncPolicy::Never);
         Self { format: FORMAT, boot_id, incarnation: 0, weakest, unsettled: true }
     }
 }
 
+/// The contents of `clean.json`, which marks a clean shutdown.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct CleanMark {
     format: u32,
@@ -55,16 +57,17 @@ struct CleanMark {
     lasts: Vec<(VgroupId, Option<Position>)>,
 }
 
-/// One file: a line with the checksum, then the mark.
+/// Encodes a marker file: a checksum line, followed by the marker as JSON.
 fn seal<T: Serialize>(mark: &T) -> Vec<u8> {
-    let body = serde_json::to_vec_pretty(mark).expect("a mark can always be written");
+    let body = serde_json::to_vec_pretty(mark).expect("a boot marker is always serializable");
     let mut bytes = format!("{:08x}\n", crc32c::crc32c(&body)).into_bytes();
     bytes.extend_from_slice(&body);
     bytes
 }
 
-/// The mark in a file, `None` if the file is not what was written.
+/// Decodes a marker file. Returns `None` if it is damaged.
 fn unseal<T: for<'a> Deserialize<'a>>(name: &str, bytes: &[u8]) -> Result<Option<T>, Halt> {
+    /// The format version alone, which is read first to detect newer files.
     #[derive(Deserialize)]
     struct Format {
         format: u32,
@@ -93,29 +96,29 @@ fn weaker(a: FsyncPolicy, b: FsyncPolicy) -> FsyncPolicy {
     if strength(b) < strength(a) { b } else { a }
 }
 
-/// The marks of this run, and the verdict on the one before.
+/// The boot markers of the current run, and how the previous run ended.
 #[derive(Debug)]
 pub struct Boot {
     files: Arc<dyn LogFiles>,
     mark: BootMark,
-    /// The run before ended in order. True for the first run of all.
+    /// Whether the previous run shut down cleanly. True for the very first run.
     pub clean: bool,
-    /// The machine has not gone down since the run before.
+    /// Whether the machine has stayed up since the previous run.
     pub same_machine_boot: bool,
-    /// Counts the starts on this data, from 1.
+    /// The number of starts on this data directory, counted from 1.
     pub incarnation: u64,
-    /// Where each group's log ended at the orderly stop, if there was one. A log that ends elsewhere comes from a copy
-    /// of the disk that is older or newer than the mark: that replica is suspect whatever else holds.
+    /// The end of each group's log at the clean shutdown, if there was one. A log that ends elsewhere comes from an
+    /// older or newer copy of the disk, so its replica must always be treated as having lost entries.
     pub lasts: Option<Lasts>,
 }
 
 impl Boot {
-    /// Reads the marks and durably begins a new run on the machine boot `boot_id` (see [`machine_boot_id`]). To be called
-    /// before the log is opened.
+    /// Reads the markers of the previous run, and durably records the start of a new run on the machine boot `boot_id`
+    /// (see [`machine_boot_id`]). Must be called before the log is opened.
     ///
     /// # Errors
     ///
-    /// [`Halt::Disk`]; [`Halt::Newer`].
+    /// [`Halt::Disk`] if the disk fails, or [`Halt::Newer`] if a marker has a newer format.
     pub fn open(files: Arc<dyn LogFiles>, boot_id: &str) -> Result<Self, Halt> {
         let read = |name: &str| read_small(&*files, name).map_err(Halt::disk_at(format!("read {name}")));
         let before: Option<BootMark> = match read(BOOT)? {
@@ -124,7 +127,7 @@ impl Boot {
         };
         let marker: Option<CleanMark> = match read(CLEAN)? {
             None => None,
-            // A marker that cannot be read is none: the stop is then not known to have been in order.
+            // Treat an unreadable marker as missing: the shutdown is then not known to have been clean.
             Some(bytes) => unseal(CLEAN, &bytes)?,
         };
         let marker = marker.filter(|marker| {
@@ -156,30 +159,33 @@ impl Boot {
         Ok(boot)
     }
 
-    /// Whether a replica whose policy was `policy` may have lost what it acknowledged: the machine went down, now or
-    /// before a start that was not settled, without an orderly stop, and the policy did not sync first.
+    /// Returns whether a replica with the sync policy `policy` may have lost acknowledged entries. That is the case if
+    /// the policy acknowledges before syncing, and a machine crash was detected that [`Boot::settle`] has not cleared
+    /// yet.
     #[must_use]
     pub fn suspects(&self, policy: FsyncPolicy) -> bool {
         self.mark.unsettled && policy != FsyncPolicy::Always
     }
 
-    /// Whether nothing at all can be suspect: either the machine or the stop was in order, or everything was synced.
+    /// Returns whether no replica can have lost entries, because there was no machine crash or every write was synced
+    /// before it was acknowledged.
     #[must_use]
     pub fn trusted(&self) -> bool {
         !self.suspects(self.mark.weakest)
     }
 
-    /// The weakest policy that was in use since the last time that everything was settled.
+    /// Returns the weakest sync policy in use since the last call of [`Boot::settle`].
     #[must_use]
     pub fn weakest(&self) -> FsyncPolicy {
         self.mark.weakest
     }
 
-    /// Durably notes that `policy` is going to be used. To be called before the first acknowledgement under it.
+    /// Durably records that `policy` is about to be used. Must be called before the first acknowledgement under that
+    /// policy.
     ///
     /// # Errors
     ///
-    /// [`Halt::Disk`].
+    /// [`Halt::Disk`] if the disk fails.
     pub fn note_policy(&mut self, policy: FsyncPolicy) -> Result<(), Halt> {
         let weakest = weaker(self.mark.weakest, policy);
         if weakest != self.mark.weakest {
@@ -189,12 +195,12 @@ impl Boot {
         Ok(())
     }
 
-    /// The verdict has been acted on: every suspect replica is durably marked as such. `weakest` is the weakest policy
-    /// of the replicas that there are.
+    /// Clears the record of a machine crash. Call it once every replica that may have lost entries is durably marked as
+    /// such. `weakest` is the weakest sync policy of the existing replicas.
     ///
     /// # Errors
     ///
-    /// [`Halt::Disk`].
+    /// [`Halt::Disk`] if the disk fails.
     pub fn settle(&mut self, weakest: FsyncPolicy) -> Result<(), Halt> {
         if self.mark.unsettled || self.mark.weakest != weakest {
             self.mark.unsettled = false;
@@ -204,11 +210,11 @@ impl Boot {
         Ok(())
     }
 
-    /// Leaves the mark of an orderly stop: to be called after the log was closed without a failure.
+    /// Writes the clean shutdown marker. Call it after the log was closed without an error.
     ///
     /// # Errors
     ///
-    /// [`Halt::Disk`].
+    /// [`Halt::Disk`] if the disk fails.
     pub fn mark_clean(&self, lasts: &Lasts) -> Result<(), Halt> {
         let mark = CleanMark {
             format: FORMAT,
@@ -224,11 +230,11 @@ impl Boot {
     }
 }
 
-/// The system's name for the time since the machine was last started.
+/// Returns the kernel's boot id, which changes whenever the machine restarts.
 ///
 /// # Errors
 ///
-/// [`Halt::Disk`] if the system does not tell.
+/// [`Halt::Disk`] if the id cannot be read.
 pub fn machine_boot_id() -> Result<String, Halt> {
     let path = "/proc/sys/kernel/random/boot_id";
     let id = std::fs::read_to_string(path).map_err(Halt::disk_at(format!("read {path}")))?;
@@ -275,7 +281,7 @@ mod tests {
         assert!(boot.suspects(PERIOD) && boot.suspects(FsyncPolicy::Never) && !boot.suspects(FsyncPolicy::Always));
     }
 
-    /// The process dies between the start that found the disorder and the marking of the suspects.
+    /// The process dies after detecting a machine crash, but before it has marked the affected replicas.
     #[test]
     fn the_verdict_stays_until_it_is_settled() {
         let files = SimulatedFiles::new();
@@ -318,7 +324,7 @@ mod tests {
         assert_eq!(open(&files, "a").weakest(), FsyncPolicy::Never);
     }
 
-    /// At whatever point a start or a stop loses its power, the next start still knows that the machine went down.
+    /// Wherever a power failure interrupts a start or a shutdown, the next start still detects the machine crash.
     #[test]
     fn a_power_cut_inside_a_start_or_a_stop_is_never_taken_for_order() {
         for failing in 0..8 {
@@ -355,7 +361,7 @@ mod tests {
             BootMark { format: 2, boot_id: "a".into(), incarnation: 7, weakest: FsyncPolicy::Always, unsettled: false };
         write_durably(&files, BOOT, &seal(&newer)).unwrap();
         let refused = Boot::open(Arc::new(files.clone()), "a").unwrap_err();
-        assert_eq!(refused.to_string(), "boot.json has format 2, this program reads up to 1: use a newer marigraph");
+        assert_eq!(refused.to_string(), "boot.json has format version 2, but this program supports only versions up to 1: use a newer marigraph");
         files.damage(BOOT, 20, 1);
         let boot = open(&files, "a");
         assert!(!boot.clean && boot.suspects(PERIOD) && !boot.suspects(FsyncPolicy::Always));

@@ -1,4 +1,4 @@
-//! The contract of [`LogFiles`], checked on the real and on the simulated ones; and what only the simulated ones can show.
+//! Tests the contract of [`LogFiles`] on both real and simulated files, and the crash behaviour of the simulated ones.
 
 use std::io;
 
@@ -28,7 +28,7 @@ fn contract(files: &dyn LogFiles) {
     assert_eq!(a.read_at(1002, &mut [0; 2]).unwrap_err().kind(), io::ErrorKind::UnexpectedEof);
     a.sync().unwrap();
 
-    // A second handle sees the same bytes; handles follow a rename and outlive a removal.
+    // A second handle sees the same bytes. Handles stay valid after a rename or a removal.
     let again = files.open("a").unwrap();
     assert_eq!(read(&*again, 0, 5), b"hello");
     let b = files.create("b").unwrap();

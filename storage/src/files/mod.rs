@@ -1,11 +1,14 @@
-//! The seam to the disk: [`LogFiles`] is one directory of flat files.
+//! The interface to the file system. [`LogFiles`] represents one directory of flat files.
 //!
-//! [`RealFiles`] is a directory of the file system. [`SimulatedFiles`] is memory that can lose what was not synced,
-//! as a machine does that loses its power. One contract test runs on both.
+//! [`RealFiles`] uses a real directory. [`SimulatedFiles`] keeps the files in memory and can lose unsynced data, as a
+//! machine does in a power failure. One contract test runs on both.
 //!
-//! What may be assumed of either: a completed [`LogFile::sync`] makes the bytes and the length of that file durable; a
-//! 512-byte sector is written whole or not at all; a rename is atomic, and like a creation and a removal durable after
-//! [`LogFiles::sync_directory`]. Nothing else is durable, in whatever order it was written.
+//! Both guarantee the following, and nothing else is durable, whatever the order of writes:
+//!
+//! - A completed [`LogFile::sync`] makes the contents and the length of that file durable.
+//! - A 512-byte sector is written completely or not at all.
+//! - A rename is atomic.
+//! - Renames, creations and removals are durable after [`LogFiles::sync_directory`].
 
 mod handles;
 mod real;
@@ -24,21 +27,22 @@ pub use simulated::SimulatedFiles;
 pub use space::{Patient, Space};
 pub use twice::{read_twice, write_twice};
 
-/// Bytes that the disk writes whole or not at all.
+/// The size of a sector, which the disk writes completely or not at all.
 pub const SECTOR_BYTES: usize = 512;
 
 /// One directory of flat files.
 pub trait LogFiles: Send + Sync + Debug {
-    /// Names of all files, sorted.
+    /// Returns the names of all files, sorted.
     fn list(&self) -> io::Result<Vec<String>>;
 
-    /// A new, empty file for reading and writing. [`io::ErrorKind::AlreadyExists`] if there is one of that name.
+    /// Creates an empty file and opens it for reading and writing. Fails with [`io::ErrorKind::AlreadyExists`] if the
+    /// name is taken.
     fn create(&self, name: &str) -> io::Result<Box<dyn LogFile>>;
 
-    /// A file that exists, for reading and writing.
+    /// Opens an existing file for reading and writing.
     fn open(&self, name: &str) -> io::Result<Box<dyn LogFile>>;
 
-    /// Gives a file another name, replacing any file that has it. Open handles follow.
+    /// Renames a file, replacing any file named `to`. Open handles remain valid.
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
 
     /// Removes a file. Open handles keep working.
@@ -48,23 +52,24 @@ pub trait LogFiles: Send + Sync + Debug {
     fn sync_directory(&self) -> io::Result<()>;
 }
 
-/// One open file. Positions are bytes from its start; concurrent calls are allowed.
+/// An open file. Offsets are in bytes from the start of the file. Concurrent calls are allowed.
 pub trait LogFile: Send + Sync + Debug {
     /// Writes all of `bytes` at `offset`, growing the file where needed.
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()>;
 
-    /// Fills `buffer` from `offset`. [`io::ErrorKind::UnexpectedEof`] if the file ends before.
+    /// Fills `buffer` with the bytes at `offset`. Fails with [`io::ErrorKind::UnexpectedEof`] if the file is too short.
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()>;
 
     /// Makes the bytes and the length durable (`fdatasync`).
     fn sync(&self) -> io::Result<()>;
 
-    /// Bytes in the file.
+    /// Returns the length of the file in bytes.
     fn length(&self) -> io::Result<u64>;
 }
 
-/// Replaces the file `name` so that after a crash either the old or the new content is there, and after a return the
-/// new one: temporary file, sync, rename, sync of the directory.
+/// Replaces the file `name` atomically and durably. After a crash the file has either the old or the new content, and
+/// after a successful return it has the new one. Writes a temporary file, syncs it, renames it, and syncs the
+/// directory.
 pub fn write_durably(files: &dyn LogFiles, name: &str, bytes: &[u8]) -> io::Result<()> {
     let temporary = format!("{name}.tmp");
     match files.remove(&temporary) {
@@ -78,7 +83,7 @@ pub fn write_durably(files: &dyn LogFiles, name: &str, bytes: &[u8]) -> io::Resu
     files.sync_directory()
 }
 
-/// A text of lines, and one more with their checksum. Readers that do not know of that stop before it.
+/// Appends a checksum line to `text`, which consists of whole lines. Older readers stop before that line.
 #[must_use]
 pub fn summed(mut text: String) -> String {
     let sum = crc32c::crc32c(text.as_bytes());
@@ -86,7 +91,8 @@ pub fn summed(mut text: String) -> String {
     text
 }
 
-/// The lines that [`summed`] was given, None if they are damaged. A text without a checksum is taken as it is, and `false` with it.
+/// Verifies and removes the checksum line that [`summed`] appended. Returns the text and whether it had a checksum, or
+/// `None` if it is damaged. A text without a checksum is returned unchanged.
 #[must_use]
 pub fn unsummed(bytes: &[u8]) -> Option<(&str, bool)> {
     let text = std::str::from_utf8(bytes).ok()?;
@@ -98,10 +104,10 @@ pub fn unsummed(bytes: &[u8]) -> Option<(&str, bool)> {
     }
 }
 
-/// How the line with the checksum begins.
+/// The prefix of the checksum line.
 const SUM: &str = "sum ";
 
-/// The whole content of a small file, or `None` if there is none.
+/// Reads the whole content of a small file. Returns `None` if the file does not exist.
 pub fn read_small(files: &dyn LogFiles, name: &str) -> io::Result<Option<Vec<u8>>> {
     let file = match files.open(name) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),

@@ -1,4 +1,4 @@
-//! A directory of the file system.
+//! The implementation of `LogFiles` on a real directory.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -7,14 +7,14 @@ use std::path::{Path, PathBuf};
 
 use super::{LogFile, LogFiles};
 
-/// The files of one directory, without those of its subdirectories.
+/// The files of one real directory, excluding its subdirectories.
 #[derive(Debug)]
 pub struct RealFiles {
     directory: PathBuf,
 }
 
 impl RealFiles {
-    /// The files of `directory`, which is created (durably) if there is none.
+    /// Opens `directory`, creating it durably if it does not exist.
     pub fn new(directory: impl AsRef<Path>) -> io::Result<Self> {
         let directory = std::path::absolute(directory)?;
         let missing: Vec<_> = directory.ancestors().take_while(|ancestor| !ancestor.is_dir()).collect();
@@ -27,7 +27,7 @@ impl RealFiles {
         Ok(Self { directory })
     }
 
-    /// The files of a directory that must exist. Changes nothing.
+    /// Opens a directory that must already exist, without modifying anything.
     #[must_use]
     pub fn existing(directory: impl AsRef<Path>) -> Self {
         Self { directory: directory.as_ref().to_owned() }
@@ -72,6 +72,7 @@ impl LogFiles for RealFiles {
     }
 }
 
+/// An open file on the real file system.
 #[derive(Debug)]
 struct RealFile(File);
 

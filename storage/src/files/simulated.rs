@@ -1,8 +1,8 @@
-//! A directory in memory that forgets like a disk.
+//! An in-memory directory that simulates the loss of unsynced data, for tests.
 //!
-//! Every file has the bytes that the process sees, and the bytes that are durable, sector by sector. The directory has
-//! the names that the process sees, and those that are durable. [`SimulatedFiles::crash_machine`] keeps what is
-//! durable, plus whatever it pleases of the rest.
+//! Every file has the bytes that the process sees and, tracked by sector, the bytes that are durable. Likewise, the
+//! directory has visible names and durable names. [`SimulatedFiles::crash_machine`] keeps everything durable, plus a
+//! random part of the rest.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -14,21 +14,22 @@ use rand::{Rng, SeedableRng};
 
 use super::{LogFile, LogFiles, SECTOR_BYTES};
 
-/// A directory in memory. Clones share it.
+/// A simulated directory in memory. Clones share the same files.
 #[derive(Clone, Debug, Default)]
 pub struct SimulatedFiles(Arc<Mutex<Disk>>);
 
 type Inode = u64;
 
+/// The shared state of a simulated directory.
 #[derive(Debug, Default)]
 struct Disk {
-    /// Handles of an earlier life of the process are dead.
+    /// The number of process crashes so far. Handles opened before the last crash are invalid.
     life: u64,
     next: Inode,
     contents: BTreeMap<Inode, Content>,
     names: BTreeMap<String, Inode>,
     names_durable: BTreeMap<String, Inode>,
-    /// Changes of names since the directory was last synced, in order.
+    /// The directory changes since the last directory sync, in order.
     names_pending: Vec<Change>,
     fail_sync_after: Option<u64>,
     fail_write_after: Option<u64>,
@@ -36,6 +37,7 @@ struct Disk {
     writes: u64,
 }
 
+/// A change to the names in the directory.
 #[derive(Clone, Debug)]
 enum Change {
     Link(String, Inode),
@@ -43,6 +45,7 @@ enum Change {
     Rename(String, String),
 }
 
+/// The visible and the durable bytes of one simulated file.
 #[derive(Debug, Default)]
 struct Content {
     bytes: Vec<u8>,
@@ -67,7 +70,8 @@ fn apply(names: &mut BTreeMap<String, Inode>, change: &Change) {
     }
 }
 
-/// Writes as into a file, which grows. Only a hole is zeroed: in the tests' build `resize` goes byte by byte.
+/// Writes `bytes` at `offset`, growing `file` as needed. Only a hole is zero-filled, because `resize` is slow in
+/// unoptimised test builds.
 fn put(file: &mut Vec<u8>, offset: usize, bytes: &[u8]) {
     file.resize(file.len().max(offset), 0);
     let (over, beyond) = bytes.split_at(bytes.len().min(file.len() - offset));
@@ -82,7 +86,7 @@ impl Content {
         self.dirty.extend(offset / SECTOR_BYTES..end.div_ceil(SECTOR_BYTES));
     }
 
-    /// Copies one sector to the durable side, as far as the file has it.
+    /// Makes one sector durable, up to the end of the file.
     fn settle(&mut self, sector: usize) {
         let start = sector * SECTOR_BYTES;
         let end = (start + SECTOR_BYTES).min(self.bytes.len());
@@ -100,7 +104,8 @@ impl Disk {
         self.names_pending.push(change);
     }
 
-    /// Whether the countdown has reached its end; it then stays there, as broken disks do.
+    /// Decrements a failure countdown, and returns whether it had reached zero. It then stays at zero, like a broken
+    /// disk.
     fn fails(countdown: &mut Option<u64>) -> bool {
         match countdown {
             Some(0) => true,
@@ -112,8 +117,8 @@ impl Disk {
         }
     }
 
-    /// Forgets contents that no name leads to, nor may lead to after a loss of power. Only after a crash, when there are no
-    /// handles.
+    /// Frees the files that have no name and cannot get one back after a power failure. Call it only after a crash,
+    /// when no handles are open.
     fn collect(&mut self) {
         let pending = self.names_pending.iter().filter_map(|change| match change {
             Change::Link(_, inode) => Some(inode),
@@ -126,13 +131,13 @@ impl Disk {
 }
 
 impl SimulatedFiles {
-    /// An empty directory.
+    /// Creates an empty directory.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// The process dies: what it had written stays, its handles are dead, and the disk is whole again.
+    /// Simulates a process crash: written data is kept, open handles become invalid, and injected failures end.
     pub fn crash_process(&self) {
         let disk = &mut *self.0.lock();
         disk.life += 1;
@@ -141,8 +146,8 @@ impl SimulatedFiles {
         disk.collect();
     }
 
-    /// The machine dies: of what was not synced any sectors may survive, and any first part of the changes of names.
-    /// `seed` decides which.
+    /// Simulates a machine crash: a random subset of the unsynced sectors survives, and a random prefix of the unsynced
+    /// directory changes. `seed` determines which.
     pub fn crash_machine(&self, seed: u64) {
         {
             let disk = &mut *self.0.lock();
@@ -165,7 +170,7 @@ impl SimulatedFiles {
         self.crash_process();
     }
 
-    /// The machine dies and nothing at all survives that was not synced.
+    /// Simulates a machine crash in which all unsynced data is lost.
     pub fn crash_machine_hard(&self) {
         {
             let disk = &mut *self.0.lock();
@@ -179,33 +184,34 @@ impl SimulatedFiles {
         self.crash_process();
     }
 
-    /// After `count` more syncs (of files or of the directory) every sync fails, until the process dies. As on Linux, the
-    /// failed one forgets what was to be written: later syncs would not write it either, though it can still be read.
+    /// Makes every sync of a file or the directory fail after `count` more syncs, until the next crash. As on Linux, a
+    /// failed sync discards the dirty state: the data can still be read, but later syncs do not write it.
     pub fn fail_sync_after(&self, count: u64) {
         self.0.lock().fail_sync_after = Some(count);
     }
 
-    /// After `count` more writes every write fails, until the process dies. The failed one leaves its first half.
+    /// Makes every write fail after `count` more writes, until the next crash. A failed write stores the first half of
+    /// its bytes.
     pub fn fail_write_after(&self, count: u64) {
         self.0.lock().fail_write_after = Some(count);
     }
 
-    /// Ends what [`Self::fail_sync_after`] and [`Self::fail_write_after`] began, without a crash.
+    /// Ends the failures injected by [`Self::fail_sync_after`] and [`Self::fail_write_after`], without a crash.
     pub fn heal(&self) {
         let disk = &mut *self.0.lock();
         disk.fail_sync_after = None;
         disk.fail_write_after = None;
     }
 
-    /// Inverts stored bytes, as a disk does that rots.
+    /// Inverts stored bytes, to simulate disk corruption.
     ///
     /// # Panics
     ///
-    /// If the file has no such bytes.
+    /// If the file does not exist or the range is outside it.
     pub fn damage(&self, name: &str, offset: usize, bytes: usize) {
         let disk = &mut *self.0.lock();
         let inode = disk.inode(name).expect("the file to damage exists");
-        let content = disk.contents.get_mut(&inode).expect("every name has a content");
+        let content = disk.contents.get_mut(&inode).expect("every name refers to a file");
         for side in [&mut content.bytes, &mut content.durable] {
             for byte in &mut side[offset..offset + bytes] {
                 *byte = !*byte;
@@ -213,7 +219,7 @@ impl SimulatedFiles {
         }
     }
 
-    /// How many writes and syncs there have been.
+    /// Returns the number of writes and the number of syncs so far.
     #[must_use]
     pub fn counts(&self) -> (u64, u64) {
         let disk = self.0.lock();
@@ -275,6 +281,7 @@ impl LogFiles for SimulatedFiles {
     }
 }
 
+/// An open handle of a simulated file.
 #[derive(Debug)]
 struct SimulatedFile {
     files: SimulatedFiles,
@@ -283,13 +290,13 @@ struct SimulatedFile {
 }
 
 impl SimulatedFile {
-    /// Runs `action` on the disk and this file's content, unless the process that opened it has died.
+    /// Runs `action` on the disk and this file's content. Fails if the process has crashed since the file was opened.
     fn with<T>(&self, action: impl FnOnce(&mut Disk, &mut Content) -> io::Result<T>) -> io::Result<T> {
         let disk = &mut *self.files.0.lock();
         if disk.life != self.life {
             return Err(io::Error::new(io::ErrorKind::BrokenPipe, "this handle belongs to a process that has died"));
         }
-        let mut content = disk.contents.remove(&self.inode).expect("contents outlive their handles");
+        let mut content = disk.contents.remove(&self.inode).expect("a file exists as long as it has a valid handle");
         let result = action(disk, &mut content);
         disk.contents.insert(self.inode, content);
         result
@@ -345,7 +352,7 @@ impl LogFile for SimulatedFile {
 mod tests {
     use super::*;
 
-    /// The simulation of a cluster fell over it: what is removed comes back if the directory was not synced.
+    /// A removed file reappears if the directory was not synced. The cluster simulation depends on this.
     #[test]
     fn a_removed_file_comes_back_whole_after_a_kill_and_a_loss_of_power() {
         let files = SimulatedFiles::new();

@@ -1,8 +1,9 @@
-//! Room on the disk of a dnode, and how the dnode goes on without.
+//! Monitors free disk space, and keeps the dnode working when the disk is full.
 //!
-//! A disk is filled by rows, or by files of others. Some room is kept aside in a file of its own, `reserve`. When there is hardly
-//! any left, [`Space::look`] gives it up: with it DROP, votes and flushes go on, while rows are refused. When there is room again,
-//! it is taken back and rows are welcome. What the log cannot write meanwhile [waits](Patient): nothing of it has failed.
+//! Some space is reserved in a file named `reserve`. When the disk is nearly full, [`Space::look`] deletes that file.
+//! Writes of rows are then rejected, while DROP, votes and flushes use the freed space. Once there is enough space
+//! again, the file is recreated and writes resume. Log writes that find no space [wait and retry](Patient) instead of
+//! failing.
 
 use std::fs::File;
 use std::io::{self, ErrorKind};
@@ -16,33 +17,36 @@ use rustix::fs::{FallocateFlags, fallocate, statvfs};
 use super::{LogFile, LogFiles};
 use crate::halt::Halt;
 
-/// The file that keeps room.
+/// The name of the file that reserves disk space.
 const RESERVE: &str = "reserve";
-/// Its least size, or the part of a small disk.
+/// The minimum size of the reserve. On a small disk it is the disk size divided by `RESERVE_PART` instead.
 const RESERVE_BYTES: u64 = 32 << 20;
 const RESERVE_PART: u64 = 32;
-/// It grows in such steps with the rows in memory: a DROP frees nothing before they are flushed.
+/// The reserve grows with the unflushed rows in steps of this size, because a DROP frees no space until they are
+/// flushed.
 const RESERVE_STEP: u64 = 8 << 20;
-/// Rows are refused when less than this is free beside the reserve, or a part of a small disk.
+/// Writes are rejected when less than this is free, not counting the reserve. On a small disk the limit is the disk
+/// size divided by `FREE_PART` instead.
 const FREE_BYTES: u64 = 8 << 20;
 const FREE_PART: u64 = 64;
-/// Rows in memory take so much less on disk, about.
+/// The estimated ratio between the size of rows in memory and their size on disk.
 const SMALLER: u64 = 4;
-/// Between two tries to write where there was no room.
+/// The delay before retrying a write that failed because the disk was full.
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// The room on the disk of one data directory.
+/// Tracks the free space on the disk of one data directory, and manages its reserve file.
 #[derive(Debug, Default)]
 pub struct Space {
-    /// None: there is always room.
+    /// The data directory. `None` means that space is unlimited.
     directory: Option<PathBuf>,
     full: AtomicBool,
-    /// Whether the log waits for room.
+    /// Whether log writes wait and retry when the disk is full.
     patient: AtomicBool,
 }
 
 impl Space {
-    /// Of a data directory that exists. A disk that is full gives up its reserve at once, so that a start has room.
+    /// Starts tracking an existing data directory. If the disk is full, the reserve is released at once, so that the
+    /// dnode can start.
     #[must_use]
     pub fn of(directory: &Path) -> Arc<Self> {
         let space = Self { directory: Some(directory.to_owned()), ..Self::default() };
@@ -50,8 +54,8 @@ impl Space {
         Arc::new(space)
     }
 
-    /// Looks how much is free, and gives up the reserve or takes it back. `unwritten` are bytes in memory that are to go to
-    /// disk. Whether rows have become, or ceased to be, unwelcome.
+    /// Checks the free space, and releases or restores the reserve accordingly. `unwritten` is the size of the rows in
+    /// memory that still have to be flushed. Returns whether [`Space::is_full`] changed.
     pub fn look(&self, unwritten: u64) -> bool {
         let Some((directory, (free, total))) = self.directory.as_ref().and_then(|of| Some((of, free(of)?))) else {
             return false;
@@ -64,7 +68,7 @@ impl Space {
                 if let Err(fault) = std::fs::remove_file(kept)
                     && fault.kind() != ErrorKind::NotFound
                 {
-                    tracing::warn!(%fault, "the room that is kept aside cannot be used");
+                    tracing::warn!(%fault, "could not release the reserved disk space");
                 }
             }
             return !self.full.swap(true, Ordering::AcqRel);
@@ -76,29 +80,29 @@ impl Space {
             Err(_) => return false,
         };
         if let Err(fault) = kept {
-            tracing::debug!(%fault, "no room is kept aside on this disk");
+            tracing::debug!(%fault, "could not reserve disk space");
         }
         self.full.swap(false, Ordering::AcqRel)
     }
 
-    /// Whether rows are refused.
+    /// Returns whether the disk is so full that writes of rows are rejected.
     #[must_use]
     pub fn is_full(&self) -> bool {
         self.full.load(Ordering::Acquire)
     }
 
-    /// Bytes that are free; None where that is never a question.
+    /// Returns the free bytes on the disk, or `None` if space is unlimited or unknown.
     #[must_use]
     pub fn free(&self) -> Option<u64> {
         free(self.directory.as_ref()?).map(|(free, _)| free)
     }
 
-    /// Whether the log waits for room from now on, or fails without.
+    /// Sets whether log writes on a full disk wait and retry (`true`) or fail (`false`).
     pub fn wait(&self, patient: bool) {
         self.patient.store(patient, Ordering::Release);
     }
 
-    /// Refuses to write so many bytes of memory to disk where that has no prospect.
+    /// Fails if the disk is unlikely to have enough space for flushing `bytes` of in-memory rows.
     pub(crate) fn has_room_for(&self, bytes: u64) -> Result<(), Halt> {
         match self.free() {
             Some(free) if free < bytes / SMALLER => {
@@ -109,33 +113,34 @@ impl Space {
     }
 }
 
-/// Free and all bytes of the disk.
+/// Returns the free and the total bytes of the disk that holds `directory`.
 fn free(directory: &Path) -> Option<(u64, u64)> {
     let disk = statvfs(directory).ok()?;
     Some((disk.f_bavail.saturating_mul(disk.f_frsize), disk.f_blocks.saturating_mul(disk.f_frsize)))
 }
 
-/// A file that has its blocks, and nothing in them. It has its name only with them: a process that dies before must not leave
-/// one that keeps nothing.
+/// Creates an empty file with `bytes` of allocated blocks. The file gets its final name only after the allocation, so
+/// that a crash cannot leave a reserve without blocks.
 fn keep(path: &Path, bytes: u64) -> io::Result<()> {
     let unfinished = path.with_extension("new");
     File::create(&unfinished)?;
     match resize(&unfinished, bytes) {
         Err(fault) if fault.kind() == ErrorKind::StorageFull => std::fs::remove_file(unfinished).and(Err(fault)),
-        // A file system that cannot allocate ahead leaves the file empty.
+        // If the file system does not support preallocation, the file stays empty.
         kept => std::fs::rename(unfinished, path).and(kept),
     }
 }
 
-/// Gives a file the blocks for so many bytes, and no more.
+/// Allocates exactly `bytes` for an existing file.
 fn resize(path: &Path, bytes: u64) -> io::Result<()> {
     let file = File::options().write(true).open(path)?;
     fallocate(&file, FallocateFlags::empty(), 0, bytes)?;
     file.set_len(bytes)
 }
 
-/// Files whose writes wait for room while [`Space::wait`] says so. Nobody has been told of such a write, and the same bytes go to
-/// the same place: unlike after a failed sync, it is known what is on disk.
+/// A [`LogFiles`] wrapper that retries writes while the disk is full, if [`Space::wait`] has enabled that. Retrying is
+/// safe because the write has not been acknowledged and repeats the same bytes at the same offset. Unlike after a
+/// failed sync, the disk contents are known.
 #[derive(Debug)]
 pub struct Patient {
     files: Arc<dyn LogFiles>,
@@ -143,7 +148,7 @@ pub struct Patient {
 }
 
 impl Patient {
-    /// These files on this disk.
+    /// Wraps `files`, which are on the disk that `space` tracks.
     #[must_use]
     pub fn new(files: Arc<dyn LogFiles>, space: Arc<Space>) -> Self {
         Self { files, space }
@@ -154,14 +159,14 @@ impl Patient {
     }
 }
 
-/// Does it until it does not fail for want of room, or nobody wants to wait any more.
+/// Repeats `work` until it no longer fails with a full disk, or waiting is disabled.
 fn patiently<T>(space: &Space, mut work: impl FnMut() -> io::Result<T>) -> io::Result<T> {
     let mut told = false;
     loop {
         match work() {
             Err(fault) if fault.kind() == ErrorKind::StorageFull && space.patient.load(Ordering::Acquire) => {
                 if !std::mem::replace(&mut told, true) {
-                    tracing::warn!("the log waits for room on the disk");
+                    tracing::warn!("disk is full: the write-ahead log is waiting for free space");
                 }
                 std::thread::park_timeout(PAUSE);
             }
@@ -196,6 +201,7 @@ impl LogFiles for Patient {
     }
 }
 
+/// An open file whose writes are retried while the disk is full.
 #[derive(Debug)]
 struct PatientFile {
     file: Box<dyn LogFile>,
@@ -238,19 +244,19 @@ mod tests {
             assert!(!space.look(steps * RESERVE_STEP * SMALLER));
             assert_eq!(reserve.metadata().expect("it is kept").len(), kept + steps * RESERVE_STEP);
         }
-        // More is to be written than any disk takes.
+        // Claim more unflushed data than any disk can hold.
         assert!(space.look(u64::MAX) && space.is_full() && !reserve.exists());
         assert!(!space.look(u64::MAX), "that is known");
         assert!(space.has_room_for(u64::MAX).is_err());
         assert!(space.look(0) && !space.is_full() && reserve.exists());
-        // What a process has left that died while it took room.
+        // Simulate the file left by a process that crashed while creating the reserve.
         let unfinished = reserve.with_extension("new");
         std::fs::write(&unfinished, "part").expect("a file");
         assert!(space.look(u64::MAX) && !reserve.exists() && !unfinished.exists());
         assert!(!Space::default().look(u64::MAX) && Space::default().has_room_for(u64::MAX).is_ok());
     }
 
-    /// A file that has no room at first.
+    /// A file whose first few writes fail with a full disk.
     #[derive(Debug)]
     struct Tight(AtomicU32);
 

@@ -1,4 +1,5 @@
-//! Small files that all the rest of a data directory hangs on. There are two of each, and one that rots does no harm.
+//! Mirrored files. The small files that the rest of a data directory depends on are stored twice, so that damage to one
+//! copy is harmless.
 
 use super::{LogFiles, read_small, write_durably};
 use crate::halt::Halt;
@@ -7,14 +8,14 @@ fn copy_of(name: &str) -> String {
     format!("{name}.copy")
 }
 
-/// Replaces the file `name`, then its copy, each as [`write_durably`] does.
+/// Replaces the file `name` and then its copy, each with [`write_durably`].
 pub fn write_twice(files: &dyn LogFiles, name: &str, bytes: &[u8]) -> std::io::Result<()> {
     write_durably(files, name, bytes)?;
     write_durably(files, &copy_of(name), bytes)
 }
 
-/// What `read` makes of the file `name`, or of its copy if that one is damaged or gone; `None` if there is neither. Afterwards they
-/// are the same again.
+/// Parses the file `name` with `read`, falling back to its copy if the file is damaged or missing. Returns `None` if
+/// neither exists. If the two differ, the bad one is repaired.
 pub fn read_twice<T>(
     files: &dyn LogFiles,
     name: &str,
@@ -27,13 +28,13 @@ pub fn read_twice<T>(
     let copy = copy_of(name);
     let (wrong, bytes, said) = match (look(name), look(&copy)) {
         (Ok(None), Ok(None)) => return Ok(None),
-        // Not damage: the other one may only be older.
+        // A newer format is not damage. Do not fall back to the other file, which may be outdated.
         (Err(newer @ Halt::Newer { .. }), _) | (_, Err(newer @ Halt::Newer { .. })) => return Err(newer),
         (Ok(Some((bytes, said))), Ok(Some((other, _)))) if bytes == other => return Ok(Some(said)),
         (Ok(Some((bytes, said))), _) => (copy.as_str(), bytes, said),
         (found, Ok(Some((bytes, said)))) => {
-            let why = found.err().map_or("it is gone".to_owned(), |halt| halt.to_string());
-            tracing::warn!(name, why, "a file is made anew from its copy");
+            let why = found.err().map_or("the file is missing".to_owned(), |halt| halt.to_string());
+            tracing::warn!(name, why, "restoring a file from its copy");
             (name, bytes, said)
         }
         (Err(halt), _) | (_, Err(halt)) => return Err(halt),

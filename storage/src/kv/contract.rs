@@ -1,4 +1,4 @@
-//! What every [`BlockStore`] promises, run on each of them.
+//! Tests the contract of [`BlockStore`] on every implementation.
 
 use std::path::Path;
 use std::sync::Arc;

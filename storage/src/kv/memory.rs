@@ -1,4 +1,4 @@
-//! Blocks in memory, for tests and the simulator. Survives as long as its [`MemoryStores`].
+//! An in-memory block store, for tests and the simulator. Its contents last as long as its [`MemoryStores`].
 
 use std::collections::{BTreeMap, HashMap};
 use std::fs;
@@ -15,85 +15,86 @@ use crate::kv::{BlockStore, FileWriter, Finished, Linked, MetaBatch, Stored, Vis
 
 type Map = BTreeMap<Vec<u8>, Arc<[u8]>>;
 
-/// The stores of many vnodes, by directory: what a disk would be.
+/// A simulated disk that holds the in-memory stores of many vnodes, by directory.
 #[derive(Clone, Default)]
 pub struct MemoryStores {
     stores: Arc<Mutex<HashMap<PathBuf, Arc<Mutex<Content>>>>>,
-    /// Changes until the disk fails, if it shall; then all changes fail until it is healed.
+    /// The number of changes left before an injected disk failure. After that, all changes fail until `heal` is called.
     fuse: Arc<Mutex<Option<u32>>>,
-    /// There is no room for another file.
+    /// Whether the simulated disk is too full for another file.
     full: Arc<AtomicBool>,
-    /// Whether the directories are also in the file system.
+    /// Whether each store also has a directory in the real file system.
     in_directories: bool,
 }
 
-/// The file of a checkpoint that is in the file system.
+/// The name of the file that holds a checkpoint in the real file system.
 const CHECKPOINT: &str = "checkpoint";
 
+/// The contents of one in-memory store.
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct Content {
-    /// Files that are part of data: name and keys.
+    /// The ingested files, by name.
     files: BTreeMap<String, Arc<Map>>,
-    /// Files that are finished but not part of data.
+    /// The finished files that have not been ingested.
     pending: BTreeMap<String, Arc<Map>>,
-    /// All keys of all files.
+    /// The keys and values of all ingested files.
     data: Map,
     meta: Map,
 }
 
-/// What the metas of some stores were at one time.
+/// A copy of the metadata of all in-memory stores at one point in time.
 #[derive(Clone, Default)]
 pub struct Metas(HashMap<PathBuf, Map>);
 
-/// One vnode's blocks in memory.
+/// The in-memory block store of one vnode.
 pub struct MemoryStore {
     content: Arc<Mutex<Content>>,
     stores: MemoryStores,
 }
 
 impl MemoryStores {
-    /// Stores whose directories are also in the file system, empty: so a store is gone when its directory is, and a
-    /// checkpoint is a file that can be sent to other stores.
+    /// Creates stores that each have an empty directory in the real file system. Deleting the directory then deletes
+    /// the store, and a checkpoint is a real file that can be sent to other stores.
     #[must_use]
     pub fn in_directories() -> Self {
         Self { in_directories: true, ..Self::default() }
     }
 
-    /// The store of a directory, empty if it is new.
+    /// Opens the store of a directory, creating an empty one if there is none.
     ///
     /// # Errors
     ///
-    /// If the directory cannot be made.
+    /// If the directory cannot be created.
     pub fn open(&self, dir: &Path) -> Result<Arc<dyn BlockStore>, Halt> {
         if self.in_directories && !dir.exists() {
             self.stores.lock().remove(dir);
-            fs::create_dir_all(dir).map_err(Halt::disk_at(format!("make {}", dir.display())))?;
+            fs::create_dir_all(dir).map_err(Halt::disk_at(format!("create {}", dir.display())))?;
         }
         let content = Arc::clone(self.stores.lock().entry(dir.to_path_buf()).or_default());
         content.lock().pending.clear();
         Ok(Arc::new(MemoryStore { content, stores: self.clone() }))
     }
 
-    /// After `changes` more changes every change fails, as after the death of the process.
+    /// Makes every change fail after `changes` more changes, as if the process had died.
     pub fn fail_after(&self, changes: u32) {
         *self.fuse.lock() = Some(changes);
     }
 
-    /// Changes succeed again.
+    /// Ends the injected failure, so that changes succeed again.
     pub fn heal(&self) {
         *self.fuse.lock() = None;
     }
 
-    /// Whether there is room for another file; everything else goes on without.
+    /// Sets whether the simulated disk is full. A full disk rejects new data files, and other operations still succeed.
     pub fn fill(&self, full: bool) {
         self.full.store(full, Ordering::Release);
     }
 
-    /// Counts a change.
+    /// Counts a change, and fails if an injected failure is due.
     fn change(&self) -> Result<(), Halt> {
         match &mut *self.fuse.lock() {
             None => Ok(()),
-            Some(0) => Err(Halt::disk("change a store in memory", std::io::Error::other("the disk is gone"))),
+            Some(0) => Err(Halt::disk("modify an in-memory store", std::io::Error::other("simulated disk failure"))),
             Some(left) => {
                 *left -= 1;
                 Ok(())
@@ -101,14 +102,15 @@ impl MemoryStores {
         }
     }
 
-    /// The metas of all stores, as they are now.
+    /// Returns a copy of the current metadata of all stores.
     #[must_use]
     pub fn metas(&self) -> Metas {
         let stores = self.stores.lock();
         Metas(stores.iter().map(|(dir, content)| (dir.clone(), content.lock().meta.clone())).collect())
     }
 
-    /// Gives a store back the meta that it had then, as a disk does that has lost what it had synced. Whether it had any.
+    /// Resets the metadata of the store in `dir` to the copy in `then`, simulating a disk that lost synced data.
+    /// Returns whether the store existed at both times.
     #[must_use]
     pub fn forget(&self, dir: &Path, then: &Metas) -> bool {
         let stores = self.stores.lock();
@@ -117,11 +119,11 @@ impl MemoryStores {
         true
     }
 
-    /// Puts the store of `from` in the place of the store of `to`.
+    /// Replaces the store in `to` with the store in `from`.
     ///
     /// # Errors
     ///
-    /// If there is none in `from`.
+    /// If `from` has no store.
     pub fn install(&self, from: &Path, to: &Path) -> Result<(), Halt> {
         let missing = || Halt::corrupt(format!("no store in {}", from.display()));
         let content = if self.in_directories {
@@ -137,6 +139,7 @@ impl MemoryStores {
     }
 }
 
+/// Collects the keys of one data file of a [`MemoryStore`].
 struct MemoryWriter<'a> {
     store: &'a MemoryStore,
     name: String,
@@ -146,7 +149,7 @@ struct MemoryWriter<'a> {
 impl FileWriter for MemoryWriter<'_> {
     fn put(&mut self, key: &[u8], value: &[u8]) -> Result<(), Halt> {
         if self.keys.last_key_value().is_some_and(|(last, _)| last.as_slice() >= key) {
-            return Err(Halt::corrupt(format!("keys of {} do not ascend", self.name)));
+            return Err(Halt::corrupt(format!("keys of file {} are not in ascending order", self.name)));
         }
         self.keys.insert(key.to_vec(), Arc::from(value));
         Ok(())
@@ -154,7 +157,7 @@ impl FileWriter for MemoryWriter<'_> {
 
     fn finish(self: Box<Self>) -> Result<Finished, Halt> {
         if self.store.stores.full.load(Ordering::Acquire) {
-            return Err(Halt::disk("write a store in memory", std::io::ErrorKind::StorageFull.into()));
+            return Err(Halt::disk("write to an in-memory store", std::io::ErrorKind::StorageFull.into()));
         }
         self.store.stores.change()?;
         let bytes = self.keys.iter().map(|(key, value)| (key.len() + value.len()) as u64).sum();
@@ -215,7 +218,7 @@ impl BlockStore for MemoryStore {
         if from >= to {
             return Ok(());
         }
-        // One key at a time, so that `visit` may come back to this store.
+        // Release the lock for each key, so that `visit` can call this store.
         let mut bound = Bound::Included(from.to_vec());
         loop {
             let next = {
@@ -257,7 +260,7 @@ impl BlockStore for MemoryStore {
         let mut copy = self.content.lock().clone();
         copy.pending.clear();
         if self.stores.in_directories {
-            let bytes = postcard::to_stdvec(&copy).expect("maps of known length can be written");
+            let bytes = postcard::to_stdvec(&copy).expect("a map of bytes is always serializable");
             let written = fs::create_dir_all(dir).and_then(|()| fs::write(dir.join(CHECKPOINT), bytes));
             return written.map_err(Halt::disk_at(format!("write {}", dir.display())));
         }
@@ -269,7 +272,7 @@ impl BlockStore for MemoryStore {
         let mut linked = Vec::new();
         for (name, keys) in &self.content.lock().files {
             let Some(key) = keys.keys().next().filter(|key| wanted(key)) else { continue };
-            let (path, bytes) = (dir.join(name), postcard::to_stdvec(keys).expect("its length is known"));
+            let (path, bytes) = (dir.join(name), postcard::to_stdvec(keys).expect("a map of bytes is always serializable"));
             fs::write(&path, bytes).map_err(Halt::disk_at(format!("write {}", path.display())))?;
             linked.push(Linked { key: key.clone(), path, origin: None });
         }

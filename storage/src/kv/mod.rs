@@ -1,8 +1,8 @@
-//! Where a vnode keeps its blocks: the only code that knows RocksDB.
+//! The key-value store for a vnode's blocks and metadata. This is the only module that uses RocksDB.
 //!
-//! Start reading at [`BlockStore`]. It has two spaces: *data*, which is only ever written as whole files of ascending
-//! keys and only ever removed file by file, and *meta*, which is written in atomic, durable batches. There are two
-//! implementations, on RocksDB and in memory, and one contract test for both.
+//! Start reading at [`BlockStore`]. It has two key spaces. *Data* is written only as whole files of ascending keys, and
+//! removed only file by file. *Meta* is written in atomic, durable batches. There is one implementation on RocksDB and
+//! one in memory, and a contract test runs on both.
 
 #[cfg(test)]
 mod contract;
@@ -18,105 +18,106 @@ use crate::halt::Halt;
 pub use memory::{MemoryStore, MemoryStores, Metas};
 pub use rocks::{RocksShared, RocksStore};
 
-/// Given a key and its value, says whether to go on.
+/// A callback that receives a key and its value, and returns whether to continue.
 pub type Visit<'a> = dyn FnMut(&[u8], &[u8]) -> Result<bool, Halt> + 'a;
 
-/// Blocks and metadata of one vnode.
+/// Stores the blocks (the data space) and the metadata (the meta space) of one vnode.
 pub trait BlockStore: Send + Sync {
-    /// Starts a file. `name` is unique in the vnode; what a crash left of a file of that name is replaced.
+    /// Starts writing a data file. `name` must be unique in the vnode. A file of that name left by a crash is replaced.
     ///
     /// # Errors
     ///
     /// If the disk fails.
     fn create(&self, name: &str) -> Result<Box<dyn FileWriter + '_>, Halt>;
 
-    /// Makes finished files part of data, all or none, durably. Their key ranges overlap nothing that is there.
+    /// Adds finished files to the data space, atomically and durably. Their key ranges must not overlap existing data.
     ///
     /// # Errors
     ///
-    /// If the disk fails; then it is unknown whether the files are part of data.
+    /// If the disk fails. It is then unknown whether the files were added.
     fn ingest(&self, files: &[Finished]) -> Result<(), Halt>;
 
-    /// Removes finished files that are not to be part of data, as far as that goes.
+    /// Deletes finished files that will not be ingested. This is best effort.
     fn discard(&self, files: &[Finished]);
 
-    /// Removes the files whose keys all lie in `from..to`. No file may lie there only partly.
+    /// Removes the data files whose keys all lie in `from..to`. No file may overlap that range only partly.
     ///
     /// # Errors
     ///
-    /// If the disk fails; then some of them may be left.
+    /// If the disk fails. Some of the files may then remain.
     fn remove(&self, from: &[u8], to: &[u8]) -> Result<(), Halt>;
 
-    /// The value of a key in data.
+    /// Returns the value of a key in the data space.
     ///
     /// # Errors
     ///
     /// If the disk fails or the file is damaged.
     fn get(&self, key: &[u8]) -> Result<Option<Stored<'_>>, Halt>;
 
-    /// Visits keys of data in `from..to`, ascending, until told to stop.
+    /// Calls `visit` for the data keys in `from..to` in ascending order, until it returns false.
     ///
     /// # Errors
     ///
-    /// If the disk fails or a file is damaged, and what `visit` fails with.
+    /// If the disk fails, a file is damaged, or `visit` fails.
     fn visit(&self, from: &[u8], to: &[u8], visit: &mut Visit<'_>) -> Result<(), Halt>;
 
-    /// Visits all of meta, ascending.
+    /// Calls `visit` for all metadata keys in ascending order, until it returns false.
     ///
     /// # Errors
     ///
-    /// As [`BlockStore::visit`].
+    /// The same as for [`BlockStore::visit`].
     fn visit_meta(&self, visit: &mut Visit<'_>) -> Result<(), Halt>;
 
-    /// Changes meta: atomic, and durable when it returns.
+    /// Applies a batch of metadata changes atomically. They are durable when this returns.
     ///
     /// # Errors
     ///
-    /// If the disk fails; then it is unknown whether the changes were made.
+    /// If the disk fails. It is then unknown whether the changes were applied.
     fn write_meta(&self, batch: MetaBatch) -> Result<(), Halt>;
 
-    /// Writes all of data and meta into the new directory `dir`.
+    /// Writes a copy of all data and metadata into the new directory `dir`.
     ///
     /// # Errors
     ///
     /// If the disk fails.
     fn checkpoint(&self, dir: &Path) -> Result<(), Halt>;
 
-    /// Puts the files of data whose least keys are `wanted` into the directory `dir`, as hard links. Nobody may remove these
-    /// meanwhile.
+    /// Hard-links into the directory `dir` the data files whose first key satisfies `wanted`. The caller must ensure
+    /// that these files are not removed meanwhile.
     ///
     /// # Errors
     ///
     /// If the disk fails.
     fn link(&self, dir: &Path, wanted: &dyn Fn(&[u8]) -> bool) -> Result<Vec<Linked>, Halt>;
 
-    /// Takes a file that [`BlockStore::link`] gave, of any store, as a finished one. It leaves where it was.
+    /// Moves a file that [`BlockStore::link`] produced, for this or another store, into this store as a finished file
+    /// named `name`.
     ///
     /// # Errors
     ///
     /// If the disk fails.
     fn take(&self, path: &Path, name: &str) -> Result<Finished, Halt>;
 
-    /// Bytes on disk.
+    /// Returns the size of the store on disk in bytes.
     fn bytes(&self) -> u64;
 }
 
-/// How the newest changes of meta were left.
+/// The expected state of the end of the metadata log when a store is opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum End {
-    /// All of them can be read: whatever cannot is damage.
+    /// The log is complete. An unreadable record is treated as damage.
     Whole,
-    /// The last of them cannot, and somebody else has what they said.
+    /// The last records are unreadable and may be dropped, because their changes can be recovered from elsewhere.
     Torn,
 }
 
-/// A value where the store has it: it is not copied, and may hold a part of the cache until it is dropped.
+/// A value borrowed from the store without copying. It may pin a part of the block cache until it is dropped.
 pub enum Stored<'a> {
-    /// In RocksDB's cache.
+    /// A value pinned in RocksDB's block cache.
     Pinned(rocksdb::DBPinnableSlice<'a>),
-    /// In memory.
+    /// A value of the in-memory store.
     Shared(Arc<[u8]>),
-    /// Read before, with others.
+    /// A value that was read ahead together with others.
     Copied(&'a [u8]),
 }
 
@@ -132,16 +133,16 @@ impl Deref for Stored<'_> {
     }
 }
 
-/// Writes one file of data.
+/// Writes one data file of a [`BlockStore`].
 pub trait FileWriter {
-    /// Adds a key, greater than all before.
+    /// Adds a key and its value. The key must be greater than all previous keys.
     ///
     /// # Errors
     ///
     /// If the disk fails.
     fn put(&mut self, key: &[u8], value: &[u8]) -> Result<(), Halt>;
 
-    /// Ends the file, which has at least one key.
+    /// Finishes the file, which must have at least one key.
     ///
     /// # Errors
     ///
@@ -149,30 +150,31 @@ pub trait FileWriter {
     fn finish(self: Box<Self>) -> Result<Finished, Halt>;
 }
 
-/// A finished file that is not part of data yet.
+/// A completely written data file that has not been ingested yet.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Finished {
-    /// Its name.
+    /// The name of the file.
     pub name: String,
-    /// Its size.
+    /// The size of the file in bytes.
     pub bytes: u64,
 }
 
-/// A file of data outside of its store.
+/// A data file that was hard-linked outside its store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Linked {
-    /// Its least key.
+    /// The smallest key in the file.
     pub key: Vec<u8>,
-    /// Where it is.
+    /// The path of the link.
     pub path: PathBuf,
-    /// The same each time that this file is linked, and of no other. Names would not do: they are given again.
+    /// An identifier that is the same each time this file is linked, and differs for every other file. File names
+    /// cannot serve for this, because they are reused.
     pub origin: Option<String>,
 }
 
-/// Changes of meta.
+/// A batch of metadata changes that is applied atomically.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MetaBatch {
-    /// Keys with their new values; None removes.
+    /// The keys with their new values. `None` deletes the key.
     pub changes: Vec<(Vec<u8>, Option<Vec<u8>>)>,
 }
 

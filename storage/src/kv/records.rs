@@ -1,11 +1,12 @@
-//! Whether the logs of a RocksDB, that of meta and its MANIFEST, can be read to their end.
+//! Checks whether RocksDB's logs (the write-ahead log for metadata, and the MANIFEST) can be read to their end.
 //!
-//! RocksDB passes over an end that it cannot read, because a crash in the middle of a write leaves one, and removes the file.
-//! One flipped bit can make the same of a record that was synced. So whoever must not lose it looks before RocksDB does.
+//! RocksDB ignores an unreadable tail and then removes the file, because a crash during a write leaves such a tail. But
+//! one flipped bit can make a synced record look the same. A caller that must not lose synced records therefore runs
+//! this check before opening RocksDB.
 //!
 //! ```text
 //! log    = block of 32 KiB …
-//! block  = record … | fewer than 7 zeros, where no header has room
+//! block  = record … | fewer than 7 zeros, if no header fits
 //! record = masked CRC-32C of the rest u32 | length u16 | kind u8 (1 whole, 2 first, 3 middle, 4 last part) | bytes
 //! ```
 
@@ -18,11 +19,12 @@ use crc32c::{crc32c, crc32c_append};
 const BLOCK_BYTES: u64 = 32 << 10;
 const HEADER_BYTES: usize = 7;
 
-/// The first log of the RocksDB in `db` that does not consist of whole records to its end. A RocksDB that is not there has none.
+/// Returns the first log of the RocksDB in `db` that has an incomplete or damaged record. Returns `None` if there is no
+/// such log, or no RocksDB.
 pub(super) fn torn(db: &Path) -> io::Result<Option<PathBuf>> {
     let manifest = match std::fs::read_to_string(db.join("CURRENT")) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        // RocksDB says what is wrong with it.
+        // If CURRENT is unreadable, RocksDB reports that when it is opened.
         read => read.unwrap_or_default().trim_end().to_owned(),
     };
     let mut logs = Vec::new();
@@ -60,8 +62,8 @@ fn is_whole(log: &Path) -> io::Result<bool> {
     }
 }
 
-/// What is behind the last whole record of a block, too short for another one; None if one is not whole. `continues` says whether
-/// the last one has more parts.
+/// Verifies the records of a block, and returns the trailing bytes that are too few for another record. Returns `None`
+/// if a record is incomplete or damaged. Sets `continues` to whether the last record has further parts.
 fn rest_of<'a>(mut block: &'a [u8], continues: &mut bool) -> Option<&'a [u8]> {
     while let Some((header, behind)) = block.split_first_chunk::<HEADER_BYTES>() {
         let [a, b, c, d, low, high, kind] = *header;

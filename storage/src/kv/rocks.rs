@@ -1,7 +1,9 @@
-//! Blocks on RocksDB: a checksummed, cached store of files, not a sorter.
+//! The block store on RocksDB. RocksDB serves as a checksummed, cached store of sorted files, and does not sort or
+//! compact rows.
 //!
 //! Data files are written by `SstFileWriter`, ingested into the last level, and dropped by `delete_file_in_range`.
-//! Automatic compactions are off for data, whose files never overlap. Meta is small and left to RocksDB.
+//! Automatic compaction is off for data, whose files never overlap. The metadata is small, and RocksDB manages it as
+//! usual.
 
 use std::collections::HashSet;
 use std::os::unix::fs::MetadataExt;
@@ -20,24 +22,25 @@ use crate::halt::Halt;
 use crate::kv::{BlockStore, End, FileWriter, Finished, Linked, MetaBatch, Stored, Visit, records};
 
 const META: &str = "meta";
-/// Most bytes of all memtables of the meta column families of a dnode; a quarter of the cache, where that is less.
+/// The memory limit for all metadata memtables of a dnode. It is lowered to a quarter of the block cache if that is
+/// less.
 const META_BUFFER_BYTES: usize = 64 << 20;
-/// Most bytes of one memtable of meta; an eighth of all of them, where that is less.
+/// The size limit of one metadata memtable. It is lowered to an eighth of the limit for all of them if that is less.
 const META_WRITE_BUFFER_BYTES: usize = 8 << 20;
-/// And at least this many of both.
+/// The lower bound for both metadata memtable limits.
 const META_BUFFER_BYTES_MIN: usize = 1 << 20;
-/// What a store takes of the disk ahead of writing its own log and its list of files, which have some KB: by default 13 MB for each
-/// vnode, which a start on a full disk does not find.
+/// The disk space that RocksDB preallocates for its write-ahead log and its MANIFEST, which hold only a few KB. The
+/// default takes 13 MB per vnode, which prevents a start on a full disk.
 const AHEAD_BYTES: usize = 1 << 20;
 /// The number of files that one vnode may keep open, whatever the limit of the process.
 const OPEN_FILES_MIN: u64 = 256;
 /// With a high limit, a vnode may keep this fraction of it open, so that reads of old buckets need not reopen their files.
 const OPEN_FILES_DIVISOR: u64 = 256;
 
-/// How long an open waits until a store that was dropped just now is really closed.
+/// How long opening a store waits for its previous instance to finish closing.
 const CLOSING_WAIT: Duration = Duration::from_secs(10);
 
-/// What the RocksDBs of a dnode share.
+/// The block cache, write buffer budget and background threads shared by all RocksDB instances of a dnode.
 pub struct RocksShared {
     cache: Cache,
     buffers: WriteBufferManager,
@@ -46,27 +49,27 @@ pub struct RocksShared {
     open: Arc<OpenDirs>,
 }
 
-/// Directories of open stores: a store is closed when the last scan of it ends, perhaps on another thread.
+/// The directories of the open stores. A store closes only when its last scan ends, which may happen on another thread.
 #[derive(Default)]
 struct OpenDirs {
     dirs: Mutex<HashSet<PathBuf>>,
     closed: Condvar,
 }
 
-/// Holds a directory until the store in it is closed.
+/// Marks a directory as in use until its store is closed.
 struct DirGuard {
     dir: PathBuf,
     open: Arc<OpenDirs>,
 }
 
 impl OpenDirs {
-    /// Waits until nobody has the store of a directory open. Gives the directories, locked.
+    /// Waits until the store in `dir` is closed, and returns the locked set of open directories.
     fn wait_closed(&self, dir: &Path) -> Result<MutexGuard<'_, HashSet<PathBuf>>, Halt> {
         let mut dirs = self.dirs.lock();
         let deadline = Instant::now() + CLOSING_WAIT;
         while dirs.contains(dir) {
             if self.closed.wait_until(&mut dirs, deadline).timed_out() && dirs.contains(dir) {
-                let busy = std::io::Error::new(std::io::ErrorKind::ResourceBusy, "it is open already");
+                let busy = std::io::Error::new(std::io::ErrorKind::ResourceBusy, "the vnode's store is still open");
                 return Err(Halt::disk(format!("open {}", dir.display()), busy));
             }
         }
@@ -82,7 +85,8 @@ impl Drop for DirGuard {
 }
 
 impl RocksShared {
-    /// With a block cache of `cache_bytes`, which write buffers of meta, indices and filters are part of.
+    /// Creates the shared resources with a block cache of `cache_bytes`. Metadata write buffers, indexes and filters
+    /// are charged to that cache.
     ///
     /// # Errors
     ///
@@ -92,21 +96,21 @@ impl RocksShared {
         let all = META_BUFFER_BYTES.min(cache_bytes / 4).max(META_BUFFER_BYTES_MIN);
         let write_buffer = META_WRITE_BUFFER_BYTES.min(all / 8).max(META_BUFFER_BYTES_MIN);
         let buffers = WriteBufferManager::new_write_buffer_manager_with_cache(all, false, cache.clone());
-        let env = Env::new().map_err(|error| halt("RocksDB's environment", &error))?;
+        let env = Env::new().map_err(|error| halt("create the RocksDB environment", &error))?;
         Ok(Self { cache, buffers, write_buffer, env, open: Arc::default() })
     }
 
-    /// Bytes in the block cache.
+    /// Returns the current size of the block cache in bytes.
     #[must_use]
     pub fn cache_bytes(&self) -> u64 {
         self.cache.get_usage() as u64
     }
 
-    /// Waits until nobody has the store of a directory open.
+    /// Waits until the store in `dir` is closed.
     ///
     /// # Errors
     ///
-    /// If it stays open.
+    /// If it is still open after a timeout.
     pub fn wait_closed(&self, dir: &Path) -> Result<(), Halt> {
         self.open.wait_closed(dir).map(drop)
     }
@@ -132,7 +136,7 @@ impl RocksShared {
         options.set_keep_log_file_num(2);
         options.set_stats_dump_period_sec(0);
         options.set_paranoid_checks(true);
-        // Else it would open with what was before the damage, and drop what is behind it.
+        // Otherwise RocksDB would open with the state before a damaged record, and silently drop everything after it.
         options.set_wal_recovery_mode(DBRecoveryMode::TolerateCorruptedTailRecords);
         let mut blocks = BlockBasedOptions::default();
         blocks.set_block_cache(&self.cache);
@@ -158,21 +162,21 @@ impl RocksShared {
     }
 }
 
-/// One vnode's blocks on RocksDB.
+/// The RocksDB block store of one vnode.
 pub struct RocksStore {
     db: DB,
     dir: PathBuf,
     incoming: PathBuf,
     options: Options,
-    /// How single keys are read.
+    /// The options for point reads.
     reading: ReadOptions,
-    /// Behind `db`, so that it is dropped when that is closed.
+    /// Declared after `db`, so that the directory is released only after the database is closed.
     _guard: DirGuard,
 }
 
 impl RocksStore {
-    /// Opens the store in `dir`, or makes a new one. `End::Torn` has it forget all of meta from the first record on that cannot be
-    /// read.
+    /// Opens the store in `dir`, creating it if necessary. With `End::Torn`, all metadata changes from the first
+    /// unreadable record onwards are dropped.
     ///
     /// # Errors
     ///
@@ -187,7 +191,7 @@ impl RocksStore {
             std::fs::remove_dir_all(&incoming).map_err(disk)?;
         }
         std::fs::create_dir_all(&incoming).map_err(disk)?;
-        // The log may be purged once this store has its entries, so its name must be as durable as they are.
+        // The log may be purged once this store holds its entries, so the directory entry must be durable too.
         for path in [Some(dir), dir.parent()].into_iter().flatten().filter(|path| !path.as_os_str().is_empty()) {
             std::fs::File::open(path).and_then(|file| file.sync_all()).map_err(disk)?;
         }
@@ -205,17 +209,18 @@ impl RocksStore {
         Ok(Self::of(db, dir, shared, guard))
     }
 
-    /// The file of the store in `dir` that says what changed last, if its end cannot be read: after a power cut in the middle of a
-    /// write, or because it is damaged. Opening the store removes it.
+    /// Returns the RocksDB log in `dir` whose end cannot be read, if there is one. The cause is a power failure during
+    /// a write, or damage. Opening the store removes that file.
     ///
     /// # Errors
     ///
     /// If the disk fails.
     pub fn torn(dir: &Path) -> Result<Option<PathBuf>, Halt> {
-        records::torn(&dir.join("db")).map_err(Halt::disk_at(format!("look into {}", dir.display())))
+        records::torn(&dir.join("db")).map_err(Halt::disk_at(format!("check the RocksDB logs in {}", dir.display())))
     }
 
-    /// Opens the store in `dir` to look into it, as far as it can be read: nothing is changed, and nothing may be written.
+    /// Opens the store in `dir` for inspection, with as much as can be read. Nothing is modified, and writes are not
+    /// allowed.
     ///
     /// # Errors
     ///
@@ -247,7 +252,7 @@ impl RocksStore {
     }
 
     fn meta(&self) -> &rocksdb::ColumnFamily {
-        self.db.cf_handle(META).expect("opened with this family")
+        self.db.cf_handle(META).expect("the store was opened with the meta column family")
     }
 
     fn halt(&self, doing: &str, error: &rocksdb::Error) -> Halt {
@@ -255,7 +260,7 @@ impl RocksStore {
     }
 }
 
-/// Refuses a store that has files and nothing that says which: RocksDB would begin a new one and remove them.
+/// Fails if the store has data files but no CURRENT file. RocksDB would create a new database and delete them.
 fn check_beginning(db: &Path) -> Result<(), Halt> {
     let current = db.join("CURRENT");
     let has_data = |entry: &std::fs::DirEntry| {
@@ -269,7 +274,7 @@ fn check_beginning(db: &Path) -> Result<(), Halt> {
     Err(Halt::corrupt(format!("{} is missing", current.display())))
 }
 
-/// Why a store cannot be opened. A file that is missing or cannot be read is as good as a damaged one: no second try helps.
+/// Converts an error from opening a store. A missing or unreadable file counts as damage, because retrying cannot help.
 fn unopened(dir: &Path, error: &rocksdb::Error) -> Halt {
     let place = format!("open {}", dir.display());
     let lost = ["No such file or directory", "Input/output error"];
@@ -279,11 +284,11 @@ fn unopened(dir: &Path, error: &rocksdb::Error) -> Halt {
     halt(&place, error)
 }
 
-/// What RocksDB said, as what it means for the vnode.
+/// Converts a RocksDB error into a [`Halt`].
 fn halt(place: &str, error: &rocksdb::Error) -> Halt {
     match error.kind() {
         rocksdb::ErrorKind::Corruption => Halt::corrupt(format!("{place}: {error}")),
-        // RocksDB says so in its text only.
+        // RocksDB reports a full disk only in the message text.
         _ if error.as_ref().contains("No space left on device") => {
             Halt::disk(place, std::io::Error::new(std::io::ErrorKind::StorageFull, error.to_string()))
         }
@@ -291,6 +296,7 @@ fn halt(place: &str, error: &rocksdb::Error) -> Halt {
     }
 }
 
+/// Writes one SST file, and deletes it if it is dropped unfinished.
 struct RocksWriter<'a> {
     writer: SstFileWriter<'a>,
     store: &'a RocksStore,
@@ -299,11 +305,11 @@ struct RocksWriter<'a> {
 }
 
 impl RocksStore {
-    /// A run that was broken off must not hold its place on the disk until the next start.
+    /// Deletes a file that will not be ingested, so that it does not occupy disk space until the next start.
     fn forget(&self, name: &str) {
         let path = self.incoming.join(name);
         if let Err(error) = std::fs::remove_file(&path) {
-            tracing::warn!(path = %path.display(), %error, "a file that is not wanted is still there");
+            tracing::warn!(path = %path.display(), %error, "could not remove an unused run file");
         }
     }
 }
@@ -354,7 +360,7 @@ impl BlockStore for RocksStore {
     }
 
     fn remove(&self, from: &[u8], to: &[u8]) -> Result<(), Halt> {
-        // RocksDB takes `to` as inclusive here; no key is ever exactly a bound, since keys are longer than prefixes.
+        // RocksDB treats `to` as inclusive here. That is harmless: the bounds are prefixes, and all keys are longer.
         self.db.delete_file_in_range(from, to).map_err(|error| self.halt("drop runs of", &error))?;
         let mut left = false;
         self.visit(from, to, &mut |_, _| {
@@ -362,7 +368,8 @@ impl BlockStore for RocksStore {
             Ok(false)
         })?;
         if left {
-            // Never seen: a file outside the last level. Tombstones hide it until it is compacted away.
+            // A file is outside the last level, which has never been observed. Hide it with a range tombstone until it
+            // is compacted away.
             let mut batch = WriteBatch::default();
             batch.delete_range(from, to);
             self.db.write(batch).map_err(|error| self.halt("drop runs of", &error))?;
@@ -410,10 +417,10 @@ impl BlockStore for RocksStore {
                 None => rocks.delete_cf(meta, key),
             }
         }
-        // RocksDB's own log is synced, so that the batch is durable before it is flushed.
+        // Sync RocksDB's write-ahead log, so that the batch is durable before its memtable is flushed.
         let mut options = WriteOptions::default();
         options.set_sync(true);
-        self.db.write_opt(rocks, &options).map_err(|error| self.halt("write the meta of", &error))
+        self.db.write_opt(rocks, &options).map_err(|error| self.halt("write the metadata of", &error))
     }
 
     fn checkpoint(&self, dir: &Path) -> Result<(), Halt> {

@@ -1,5 +1,5 @@
-//! The suids in the runs of a restored vnode. Its relations have got new ones, since the old database may be beside it; blocks
-//! keep the old ones until a merge rewrites them.
+//! Maps relation ids (suids) to the ids stored in the runs of a restored vnode. A restore assigns new suids, because
+//! the original database may still exist. Blocks keep the old suids until a compaction rewrites them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -7,20 +7,23 @@ use std::sync::Arc;
 use model::Suid;
 use serde::{Deserialize, Serialize};
 
-/// What each relation is called in the blocks of a run. Rows under any other suid are of relations that were dropped.
+/// Maps the current suid of each relation to its suid in the blocks of a run. Rows with any other suid belong to
+/// dropped relations.
 pub(crate) type Stored = Arc<BTreeMap<Suid, Suid>>;
 
-/// One entry for each restore that runs are left of, by the number of the first run that was written after it.
+/// The suid mappings of a vnode, one for each restore whose runs still exist. Each is keyed by the number of the first
+/// run written after that restore.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Aliases(BTreeMap<u32, Stored>);
 
 impl Aliases {
-    /// Those of a run; None if it has today's suids.
+    /// Returns the suid mapping of a run, or `None` if the run uses the current suids.
     pub(crate) fn of(&self, run: u32) -> Option<&Stored> {
         self.0.range(run.saturating_add(1)..).next().map(|(_, stored)| stored)
     }
 
-    /// After one more restore, which gives relations new `suids`. It finds these `runs`, all below the number `next`.
+    /// Returns the mappings after another restore, which gives the relations the new `suids`. `runs` are the numbers of
+    /// the existing runs, all below `next`.
     pub(crate) fn renamed(&self, suids: &BTreeMap<Suid, Suid>, runs: impl Iterator<Item = u32>, next: u32) -> Self {
         let mut renamed = BTreeMap::new();
         for run in runs {
@@ -32,7 +35,7 @@ impl Aliases {
         Self(renamed)
     }
 
-    /// No new run may have a number below this.
+    /// Returns the smallest number that a new run may have.
     pub(crate) fn end(&self) -> u32 {
         self.0.keys().next_back().copied().unwrap_or(0)
     }

@@ -1,5 +1,6 @@
-//! Where others stand in a vnode's log, and where it stands in theirs. It is part of the state, so all replicas keep the same
-//! entries for a reader, and no crash parts a foreign entry from its position.
+//! Bookmarks: the positions of the readers of a vnode's log, and the vnode's own positions in the logs that it replays.
+//! They are part of the replicated state, so all replicas retain the same entries for a reader, and a replayed entry is
+//! stored atomically with its source position.
 
 use std::collections::BTreeMap;
 
@@ -7,23 +8,24 @@ use model::VgroupId;
 use model::command::{Arrived, Entry, Heard, Operation, Reader};
 use serde::{Deserialize, Serialize};
 
-/// The last word of each reader and each source.
+/// The latest position of each reader of this log, and of each source log that is replayed here.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Bookmarks {
-    /// Who reads this log.
+    /// The position that each reader of this log has acknowledged.
     pub heard: BTreeMap<Reader, Heard>,
-    /// Whose logs are brought here.
+    /// The position up to which each source log has been applied here.
     pub arrived: BTreeMap<(Reader, VgroupId), Arrived>,
 }
 
 impl Bookmarks {
-    /// The last entry that all readers have.
+    /// Returns the index of the last entry that all readers have acknowledged.
     #[must_use]
     pub fn floor(&self) -> u64 {
         self.heard.values().map(|heard| heard.index).min().unwrap_or(Heard::ALL)
     }
 
-    /// Whether it is an entry's turn. A standby's must follow without a hole: a change of leaders may have lost the one before.
+    /// Returns whether a replayed entry is in sequence and may be applied. A standby's entries must follow without a
+    /// gap, because a leader change may have lost the previous one.
     pub(super) fn admit(&self, entry: &Entry) -> bool {
         let Some(Operation::Arrived(new)) = entry.operations.last() else { return true };
         self.arrived.get(&(new.source, new.vgroup)).is_none_or(|known| match new.source {
@@ -32,7 +34,7 @@ impl Bookmarks {
         })
     }
 
-    /// Takes up what an operation says, if it is a bookmark.
+    /// Updates the bookmarks from `operation`. Other kinds of operations are ignored.
     pub fn note(&mut self, operation: &Operation) {
         match operation {
             Operation::Heard(Heard { reader, index: Heard::ALL, .. }) => drop(self.heard.remove(reader)),

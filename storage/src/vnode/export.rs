@@ -1,5 +1,5 @@
-//! What a vnode has on disk, as files that outlive it: its runs, and meta in one file. Of these a vnode can be made again, with
-//! runs that are missing left out.
+//! Exports a vnode's on-disk state as standalone files: its runs, and one file with its metadata. A vnode can be
+//! rebuilt from these files, even if some runs are missing.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -17,50 +17,51 @@ use crate::vnode::runs::run::Run;
 use crate::vnode::{Bookmarks, StorageEnv, Vnode, VnodeOptions, meta, options};
 use crate::wal::Position;
 
-/// Changes of meta in one batch.
+/// The number of metadata keys that an import writes in one batch.
 const BATCH: usize = 65_536;
 
-/// What a vnode had on disk.
+/// The files that hold the exported state of a vnode.
 #[derive(Clone, Debug)]
 pub struct Export {
-    /// The last entry in it.
+    /// The last log entry included in the export.
     pub position: Option<Position>,
-    /// Tables, tags and deletes.
+    /// The file with the metadata: tables, tags and tombstones.
     pub meta: PathBuf,
-    /// Rows.
+    /// The runs, which hold the rows.
     pub runs: Vec<ExportedRun>,
 }
 
-/// A run of an [`Export`].
+/// One run of an [`Export`].
 #[derive(Clone, Debug)]
 pub struct ExportedRun {
-    /// Its file.
+    /// The hard link to the run's file.
     pub file: Linked,
-    /// How many rows it has.
+    /// The number of rows in the run.
     pub rows: u64,
-    /// Of which times, in ticks; None of plain tables.
+    /// The time range of the rows, in ticks. `None` for plain tables.
     pub times: Option<TimeRange>,
 }
 
-/// How a vnode comes to be of another database.
+/// The new relation ids and bookmarks for a vnode that is restored into another database.
 #[derive(Clone, Debug, Default)]
 pub struct Adoption {
-    /// The relations that stay, with their new suids. None: all stays as it is, so that the old log can go on.
+    /// Maps the suid of each relation to keep to its new suid. `None` keeps all relations and suids, so that replay of
+    /// the old log can continue.
     pub suids: Option<BTreeMap<Suid, Suid>>,
-    /// In the place of those that it has.
+    /// The bookmarks that replace the existing ones.
     pub bookmarks: Bookmarks,
 }
 
 impl Vnode {
-    /// Brings all that is applied to disk, and puts it into the empty folder `dir`: runs as hard links, which cost no room while
-    /// the vnode has them too. Writers go on. Blocks.
+    /// Flushes the vnode and exports it into the empty directory `dir`. Runs are hard-linked, so they take no extra
+    /// space while the vnode still has them. Writes continue meanwhile. Blocks.
     ///
     /// # Errors
     ///
     /// If the disk fails.
     pub fn export(&self, dir: &Path) -> Result<Export, Halt> {
         self.flush()?;
-        // Only a flush writes meta. A merge may go on: it removes no run that somebody holds.
+        // Only a flush writes metadata. A compaction may continue, because it removes no run that is still referenced.
         let _paused = self.flushing.lock();
         self.check()?;
         let named = |run: &Arc<Run>| ((run.bucket, run.number), Arc::clone(run));
@@ -74,14 +75,14 @@ impl Vnode {
         let runs: Vec<_> =
             self.store.link(dir, &|key| run_of(key).is_some())?.into_iter().filter_map(exported).collect();
         if runs.len() != held.len() {
-            return Err(Halt::corrupt(format!("{}: {} runs have {} files", self.place(), held.len(), runs.len())));
+            return Err(Halt::corrupt(format!("{}: expected a file for each of {} runs, but found {} files", self.place(), held.len(), runs.len())));
         }
         let meta = dir.join("meta");
         write_meta(&*self.store, &meta)?;
         Ok(Export { position: self.durable(), meta, runs })
     }
 
-    /// Makes a vnode of exported files, in the new folder `dir`; the runs leave where they were. Blocks.
+    /// Creates a vnode in the new directory `dir` from exported files. The run files are moved, not copied. Blocks.
     ///
     /// # Errors
     ///
@@ -102,11 +103,11 @@ impl Vnode {
         store.write_meta(batch)
     }
 
-    /// Makes the vnode in `dir`, which nobody has open, one of the database of `options`. No block is rewritten. Blocks.
+    /// Reassigns the closed vnode in `dir` to the database of `options`. No block is rewritten. Blocks.
     ///
     /// # Errors
     ///
-    /// If the disk fails; nothing there is of use then.
+    /// If the disk fails. The contents of `dir` are then unusable.
     pub fn adopt(dir: &Path, options: &VnodeOptions, adoption: &Adoption, env: &StorageEnv) -> Result<(), Halt> {
         let (store, place) = (env.open_store(dir, End::Whole)?, options::place(dir));
         let runs = |aliases: &Aliases| Run::find_all(&store, env.headers(), (0, aliases), &place);
@@ -117,14 +118,14 @@ impl Vnode {
     }
 }
 
-/// Meta as pairs of key and value, each behind its length in four bytes.
+/// Writes all metadata to the file `path` as keys and values, each preceded by its four-byte length.
 fn write_meta(store: &dyn BlockStore, path: &Path) -> Result<(), Halt> {
     let disk = || Halt::disk_at(format!("write {}", path.display()));
     let mut file = BufWriter::new(File::create(path).map_err(disk())?);
     store.visit_meta(&mut |key, value| {
         for bytes in [key, value] {
             let length =
-                u32::try_from(bytes.len()).map_err(|_| Halt::corrupt("a value of meta has more than 4 GiB"))?;
+                u32::try_from(bytes.len()).map_err(|_| Halt::corrupt("a metadata value is larger than 4 GiB"))?;
             file.write_all(&length.to_le_bytes()).and_then(|()| file.write_all(bytes)).map_err(disk())?;
         }
         Ok(true)
@@ -142,7 +143,7 @@ fn read_meta(store: &dyn BlockStore, path: &Path) -> Result<(), Halt> {
         file.read_exact(&mut length).map_err(disk())?;
         let length = u32::from_le_bytes(length);
         let rest = left.checked_sub(4 + u64::from(length));
-        *left = rest.ok_or_else(|| Halt::corrupt(format!("{} ends too early", path.display())))?;
+        *left = rest.ok_or_else(|| Halt::corrupt(format!("unexpected end of file {}", path.display())))?;
         let mut bytes = vec![0; length as usize];
         file.read_exact(&mut bytes).map_err(disk())?;
         Ok::<_, Halt>(bytes)

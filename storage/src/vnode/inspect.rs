@@ -1,6 +1,8 @@
-//! Prints a vnode and its runs for people: `marigraph inspect vnode PATH` and `inspect run PATH`. Changes nothing.
+//! Implements `marigraph inspect vnode PATH` and `inspect run PATH`, which print a vnode and its runs without modifying
+//! them.
 //!
-//! Damage is printed where it is found and said at the end by the return value; what can still be read is.
+//! Damage is printed where it is found and reported by the return value. Everything that is still readable is printed
+//! too.
 
 use std::io::{self, Write};
 use std::path::Path;
@@ -16,40 +18,41 @@ use crate::vnode::runs::header_cache::HeaderCache;
 use crate::vnode::runs::run::Run;
 use crate::vnode::state::State;
 
-/// Bytes of RocksDB's cache, and of block headers, while something is printed.
+/// The size of RocksDB's block cache, and of the header cache, during an inspection.
 const CACHE_BYTES: usize = 16 << 20;
 
-/// Prints what a vnode knows, and its runs. True if something is damaged.
+/// Prints the metadata of a vnode and a summary of its runs. Returns whether damage was found.
 ///
 /// # Errors
 ///
-/// What cannot be opened or written.
+/// If the vnode cannot be opened, or the output cannot be written.
 pub fn inspect(path: &Path, out: &mut dyn Write) -> io::Result<bool> {
     inspect_store(&open(path)?, out)
 }
 
-/// Prints the blocks of a vnode's runs, of one bucket or of one number where these are given. True if something is damaged.
+/// Prints the blocks of a vnode's runs, optionally only those of one bucket or one run number. Returns whether damage
+/// was found.
 ///
 /// # Errors
 ///
-/// What cannot be opened or written, and if there is no such run.
+/// If the vnode cannot be opened, the output cannot be written, or there is no such run.
 pub fn inspect_runs(path: &Path, bucket: Option<i32>, run: Option<u32>, out: &mut dyn Write) -> io::Result<bool> {
     inspect_store_runs(&open(path)?, bucket, run, out)
 }
 
-/// Opens the store in a vnode's folder, or in the `db` inside it.
+/// Opens a store read-only. `path` is either a vnode's directory or the `db` directory inside it.
 fn open(path: &Path) -> io::Result<Arc<dyn BlockStore>> {
     let inside = path.file_name().is_some_and(|name| name == "db") && !path.join("db").exists();
     let folder = if inside { path.parent().unwrap_or(path) } else { path };
     if !folder.join("db").join("CURRENT").exists() {
-        let what = format!("{} is no vnode: it has no RocksDB in db", folder.display());
+        let what = format!("{} is not a vnode directory: it has no RocksDB in its subdirectory \"db\"", folder.display());
         return Err(io::Error::new(io::ErrorKind::NotFound, what));
     }
     let shared = RocksShared::new(CACHE_BYTES).map_err(io::Error::other)?;
     Ok(Arc::new(RocksStore::open_read_only(folder, &shared).map_err(io::Error::other)?))
 }
 
-/// [`inspect`] of a store that is open.
+/// Runs [`inspect`] on an open store.
 pub(crate) fn inspect_store(store: &Arc<dyn BlockStore>, out: &mut dyn Write) -> io::Result<bool> {
     let mut damaged = false;
     let precision = match meta::read(&**store, "the vnode") {
@@ -70,7 +73,7 @@ pub(crate) fn inspect_store(store: &Arc<dyn BlockStore>, out: &mut dyn Write) ->
             return Ok(true);
         }
     };
-    writeln!(out, "runs {}, {} bytes on disk in all", runs.len(), store.bytes())?;
+    writeln!(out, "runs {}, {} bytes on disk in total", runs.len(), store.bytes())?;
     for run in &runs {
         writeln!(out, "  {}", summary(run, precision))?;
     }
@@ -98,13 +101,13 @@ fn print_state(identity: Option<&Identity>, state: &State, out: &mut dyn Write) 
     let members = state.membership.as_ref().map(|(at, _)| *at);
     writeln!(
         out,
-        "membership of {}, hash range epoch {}, next sid {}",
+        "membership applied at {}, hash range epoch {}, next sid {}",
         position(members),
         state.epoch,
         state.next_sid
     )?;
     if state.inherited > 0 {
-        writeln!(out, "made by a split or a restore: runs below {} are of the log of another vnode", state.inherited)?;
+        writeln!(out, "created by a split or a restore: runs numbered below {} come from the log of another vnode", state.inherited)?;
     }
     writeln!(out, "series {}", state.tables())?;
     for suid in state.relations() {
@@ -153,16 +156,16 @@ fn summary(run: &Run, precision: Precision) -> String {
         of.version_max,
     );
     if of.folded > 0 {
-        text.push_str(&format!(", deletes up to {} carried out", of.folded));
+        text.push_str(&format!(", deletes applied up to version {}", of.folded));
     }
     if !of.replaces.is_empty() {
         let replaced = of.replaces.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ");
-        text.push_str(&format!(", in place of {replaced}"));
+        text.push_str(&format!(", replaces runs {replaced}"));
     }
     text
 }
 
-/// [`inspect_runs`] of a store that is open.
+/// Runs [`inspect_runs`] on an open store.
 pub(crate) fn inspect_store_runs(
     store: &Arc<dyn BlockStore>,
     bucket: Option<i32>,
@@ -174,7 +177,7 @@ pub(crate) fn inspect_store_runs(
     let mut found = runs(store).map_err(io::Error::other)?;
     found.retain(|run| bucket.is_none_or(|of| of == run.bucket) && number.is_none_or(|of| of == run.number));
     if found.is_empty() && (bucket.is_some() || number.is_some()) {
-        return Err(io::Error::new(io::ErrorKind::NotFound, "there is no such run: `inspect vnode` lists them"));
+        return Err(io::Error::new(io::ErrorKind::NotFound, "no such run: use `inspect vnode` to list the runs"));
     }
     let mut damaged = false;
     for run in &found {
@@ -183,7 +186,7 @@ pub(crate) fn inspect_store_runs(
         let from = keys::kind_prefix(run.bucket, run.number, keys::KIND_HEADER);
         let to = keys::kind_prefix(run.bucket, run.number, keys::KIND_RUN);
         let read = store.visit(&from, &to, &mut |key, value| {
-            let id = keys::parse_block(key).ok_or_else(|| Halt::corrupt("the key of a block"))?;
+            let id = keys::parse_block(key).ok_or_else(|| Halt::corrupt("invalid block key"))?;
             blocks.push((id, value.to_vec()));
             Ok(true)
         });
@@ -192,7 +195,7 @@ pub(crate) fn inspect_store_runs(
                 Ok(text) => text.lines().try_for_each(|line| writeln!(out, "  {line}"))?,
                 Err(fault) => {
                     damaged = true;
-                    writeln!(out, "  DAMAGED: the block of {} up to s{} at {}: {fault}", id.suid, id.sid, id.key)?;
+                    writeln!(out, "  DAMAGED: block of {} ending at series s{}, key {}: {fault}", id.suid, id.sid, id.key)?;
                 }
             }
         }
@@ -204,7 +207,7 @@ pub(crate) fn inspect_store_runs(
     Ok(damaged)
 }
 
-/// A block for people, each chunk of it read.
+/// Reads all chunks of a block, and returns a human-readable dump of it.
 fn block(store: &dyn BlockStore, run: &Run, id: keys::BlockId, header: &[u8]) -> Result<String, String> {
     let chunks = crate::block::Header::decode(header).map_err(|corrupt| corrupt.to_string())?.chunks;
     let chunk = |number| {

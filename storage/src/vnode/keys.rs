@@ -1,21 +1,22 @@
-//! Keys of data and meta: big-endian, so that bytes sort as values do.
+//! The keys of the data and meta spaces. Numbers are big-endian, so that keys sort as their values do.
 //!
 //! ```text
 //! data = bucket i32 | run u32 | kind u8 | suid u32 | sid u32 | last key i64 | chunk u16
-//!   kind 0 chunk, 1 block header, 2 run header, 3 series of the run (the last two without the rest)
+//!   kind 0 chunk, 1 block header, 2 run header, 3 series of the run (keys of the last two end after the kind)
 //! meta = letter | rest
 //!   F format   A counters   S series (sid)   D dropped relation (suid)   P row ids of a plain table (suid)
 //!   G relation with dropped tables (suid)   K inherited runs   L bookmarks   N aliases
-//!   T tombstones (suid)   R outcome (writer, seq)   W floor of a writer (writer)
-//!   V history of a table (name)   Y pairing
+//!   T tombstones (suid)   R outcome (writer, seq)   W low watermark of a writer (writer)
+//!   V history of a table (name)   Y active-active replication state
 //! ```
 //!
-//! Signed numbers have their sign bit flipped. A block is keyed by its last row, so that one seek lands on the first
-//! block that can hold a row.
+//! Signed numbers have their sign bit flipped. A block is keyed by its last row, so that one seek finds the first block
+//! that can hold a given row.
 
 use model::{Suid, TimeRange};
 
-/// The bucket of plain tables' rows, below every time: KEEP never drops it.
+/// The bucket that holds the rows of plain tables. It sorts before all time buckets, and retention (KEEP) never drops
+/// it.
 pub(crate) const PLAIN_BUCKET: i32 = i32::MIN;
 
 pub(crate) const KIND_CHUNK: u8 = 0;
@@ -23,10 +24,10 @@ pub(crate) const KIND_HEADER: u8 = 1;
 pub(crate) const KIND_RUN: u8 = 2;
 pub(crate) const KIND_SERIES: u8 = 3;
 
-/// Bytes of bucket, run and kind.
+/// The length of the key prefix that holds bucket, run and kind.
 const PREFIX: usize = 9;
 
-/// The last row of a block.
+/// Identifies a block within a run by the relation, series and key of its last row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct BlockId {
     pub(crate) suid: Suid,
@@ -38,10 +39,12 @@ impl BlockId {
     pub(crate) const MIN: Self = Self::first_of(Suid(0));
     pub(crate) const MAX: Self = Self::last_of(Suid(u32::MAX));
 
+    /// Returns the smallest possible id of a relation's blocks.
     pub(crate) const fn first_of(suid: Suid) -> Self {
         Self { suid, sid: 0, key: i64::MIN }
     }
 
+    /// Returns the largest possible id of a relation's blocks.
     pub(crate) const fn last_of(suid: Suid) -> Self {
         Self { suid, sid: u32::MAX, key: i64::MAX }
     }
@@ -55,13 +58,13 @@ impl BlockId {
     }
 }
 
-/// The bucket of a time.
+/// Returns the bucket that contains the timestamp `tick`.
 pub(crate) fn bucket_of(tick: i64, duration_ticks: i64) -> i32 {
     let bucket = tick.div_euclid(duration_ticks);
     bucket.clamp(i64::from(PLAIN_BUCKET) + 1, i64::from(i32::MAX)) as i32
 }
 
-/// The times of a bucket.
+/// Returns the time range that a bucket covers.
 pub(crate) fn bucket_range(bucket: i32, duration_ticks: i64) -> TimeRange {
     let start = i128::from(bucket) * i128::from(duration_ticks);
     let end = start + i128::from(duration_ticks) - 1;
@@ -76,7 +79,7 @@ fn flip(bucket: i32) -> [u8; 4] {
     ((bucket as u32) ^ (1 << 31)).to_be_bytes()
 }
 
-/// All keys of a run start with it.
+/// Returns the prefix shared by all keys of a run.
 pub(crate) fn run_prefix(bucket: i32, run: u32) -> Vec<u8> {
     let mut key = Vec::with_capacity(32);
     key.extend_from_slice(&flip(bucket));
@@ -84,7 +87,7 @@ pub(crate) fn run_prefix(bucket: i32, run: u32) -> Vec<u8> {
     key
 }
 
-/// Just behind all keys of a run.
+/// Returns the exclusive upper bound of a run's keys.
 pub(crate) fn run_end(bucket: i32, run: u32) -> Vec<u8> {
     match run.checked_add(1) {
         Some(next) => run_prefix(bucket, next),
@@ -92,14 +95,14 @@ pub(crate) fn run_end(bucket: i32, run: u32) -> Vec<u8> {
     }
 }
 
-/// All keys of one kind of a run start with it.
+/// Returns the prefix shared by a run's keys of one kind.
 pub(crate) fn kind_prefix(bucket: i32, run: u32, kind: u8) -> Vec<u8> {
     let mut key = run_prefix(bucket, run);
     key.push(kind);
     key
 }
 
-/// The key of a run header.
+/// Returns the key of a run header.
 pub(crate) fn run_key(bucket: i32, run: u32) -> Vec<u8> {
     kind_prefix(bucket, run, KIND_RUN)
 }
@@ -112,12 +115,12 @@ fn block_key(bucket: i32, run: u32, kind: u8, block: BlockId) -> Vec<u8> {
     key
 }
 
-/// The key of a block header.
+/// Returns the key of a block header.
 pub(crate) fn header_key(bucket: i32, run: u32, block: BlockId) -> Vec<u8> {
     block_key(bucket, run, KIND_HEADER, block)
 }
 
-/// The key of a chunk of a block.
+/// Returns the key of one chunk of a block.
 pub(crate) fn chunk_key(bucket: i32, run: u32, block: BlockId, chunk: u16) -> Vec<u8> {
     let mut key = block_key(bucket, run, KIND_CHUNK, block);
     key.extend_from_slice(&chunk.to_be_bytes());
@@ -128,20 +131,20 @@ fn be32(bytes: &[u8]) -> Option<u32> {
     Some(u32::from_be_bytes(bytes.get(..4)?.try_into().ok()?))
 }
 
-/// Bucket and run of a data key.
+/// Extracts the bucket and the run number from a data key.
 pub(crate) fn parse_run(key: &[u8]) -> Option<(i32, u32)> {
     let bucket = be32(key)? ^ (1 << 31);
     Some((bucket as i32, be32(key.get(4..)?)?))
 }
 
-/// Which block the key of a header or of a chunk is of.
+/// Extracts the block id from the key of a block header or a chunk.
 pub(crate) fn parse_block(key: &[u8]) -> Option<BlockId> {
     let rest = key.get(PREFIX..)?;
     let last = u64::from_be_bytes(rest.get(8..16)?.try_into().ok()?) ^ (1 << 63);
     Some(BlockId { suid: Suid(be32(rest)?), sid: be32(rest.get(4..)?)?, key: last as i64 })
 }
 
-/// A meta key: a letter and numbers behind it.
+/// Returns the metadata key that consists of `letter` followed by `rest`.
 pub(crate) fn meta(letter: u8, rest: &[u8]) -> Vec<u8> {
     let mut key = Vec::with_capacity(1 + rest.len());
     key.push(letter);

@@ -1,4 +1,5 @@
-//! The state as it is stored: what changed since the last flush goes into one batch, with the watermark.
+//! Persists a vnode's metadata. Each flush writes the changes since the previous flush in one batch, together with the
+//! applied log position (the watermark).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,19 +21,19 @@ use crate::vnode::write::retry::{Floor, Outcome, RetryChanges};
 use crate::vnode::{Adoption, Bookmarks, Pairing, VnodeOptions};
 use crate::wal::Position;
 
-/// The newest format of meta: that of paired vnodes (`Y`, `V`).
+/// The newest metadata format version, used by vnodes with active-active replication (keys `Y` and `V`).
 const FORMAT: u32 = 4;
 
-/// That of vnodes with bookmarks (`L`), and of restored ones (`N`).
+/// The format version of vnodes with bookmarks (key `L`), and of restored vnodes (key `N`).
 const BOOKMARKED: u32 = 3;
 
-/// That of vnodes which were made by a split, and say so under `K`.
+/// The format version of vnodes that were created by a split (key `K`).
 const SPLIT: u32 = 2;
 
-/// The format of all others, so that older versions read them.
+/// The format version of all other vnodes, which older releases can still read.
 const PLAIN: u32 = 1;
 
-/// What a vnode is made for; opening it as something else is refused.
+/// The fixed properties that a vnode was created with. Opening it with different ones fails.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Identity {
     pub(crate) vgroup: VgroupId,
@@ -42,7 +43,7 @@ pub(crate) struct Identity {
 }
 
 impl Identity {
-    /// What these options make.
+    /// Returns the identity of a vnode with these options.
     pub(crate) fn of(options: &VnodeOptions) -> Self {
         Self {
             vgroup: options.vgroup,
@@ -59,7 +60,7 @@ impl Identity {
     }
 }
 
-/// Numbers that change with every flush.
+/// The positions and counters that are rewritten by every flush.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct Counters {
     applied: Option<Position>,
@@ -70,16 +71,16 @@ struct Counters {
 }
 
 fn encode<T: Serialize>(value: &T) -> Vec<u8> {
-    postcard::to_stdvec(value).expect("plain data can always be encoded")
+    postcard::to_stdvec(value).expect("vnode metadata is always serializable")
 }
 
 fn decode<T: DeserializeOwned>(place: &str, key: &[u8], bytes: &[u8]) -> Result<T, Halt> {
     postcard::from_bytes(bytes)
-        .map_err(|error| Halt::corrupt(format!("{place}: meta {}: {error}", String::from_utf8_lossy(&key[..1]))))
+        .map_err(|error| Halt::corrupt(format!("{place}: could not decode metadata record {}: {error}", String::from_utf8_lossy(&key[..1]))))
 }
 
-/// What changed since the last flush. Taking it is cheap, for it happens while nobody can write; [`Changes::encode`] is
-/// for later.
+/// The metadata changes since the last flush. Collecting them must be cheap, because writes are blocked meanwhile.
+/// [`Changes::encode`] does the expensive work later.
 pub(crate) struct Changes {
     series: Vec<(u32, Option<Arc<Series>>)>,
     tombstones: Vec<(Suid, Option<Arc<Tombstones>>)>,
@@ -88,13 +89,14 @@ pub(crate) struct Changes {
     gaps: BTreeSet<Suid>,
     retries: RetryChanges,
     bookmarks: Option<Bookmarks>,
-    /// Whether the pairing has changed, and what it is.
+    /// Whether the replication state has changed, and its current value.
     pairing: (bool, Option<Pairing>),
     histories: Vec<(Arc<str>, Option<History>)>,
     counters: Counters,
 }
 
-/// What changed since the last call, to be written when the rows of the same entries are on disk.
+/// Takes the metadata changes since the previous call. They must be written only after the rows of the same entries are
+/// on disk.
 pub(crate) fn take_changes(state: &mut State) -> Changes {
     let dirty = std::mem::take(&mut state.dirty);
     Changes {
@@ -112,7 +114,7 @@ pub(crate) fn take_changes(state: &mut State) -> Changes {
 }
 
 impl Changes {
-    /// As one batch, with the watermark, and the runs that the same flush has written.
+    /// Encodes the changes as one batch, which includes the watermark and the `runs` that the same flush wrote.
     pub(crate) fn encode(self, options: &VnodeOptions, runs: &[(i32, u32)]) -> MetaBatch {
         let mut batch = MetaBatch::default();
         for (sid, series) in self.series {
@@ -144,18 +146,19 @@ impl Changes {
         for (name, history) in self.histories {
             set(&mut batch, b'V', name.as_bytes(), history.as_ref());
         }
-        // Behind the counters: who does not know of them still reads these.
+        // The runs follow the counters, so that older releases can still read the counters.
         batch.put(keys::meta(b'A', &[]), [encode(&self.counters), encode(&runs)].concat());
         batch
     }
 }
 
-/// Says whose the store is, in a format that has bookmarks, and all else that it needs.
+/// Adds the vnode's identity to `batch`, with a format version that supports bookmarks and, if `paired`, active-active
+/// replication.
 pub(crate) fn mark(batch: &mut MetaBatch, options: &VnodeOptions, paired: bool) {
     batch.put(keys::meta(b'F', &[]), Identity::of(options).record(if paired { FORMAT } else { BOOKMARKED }));
 }
 
-/// Whether a store is that of a paired vnode.
+/// Returns whether the store belongs to a vnode with active-active replication.
 pub(crate) fn is_paired(store: &dyn BlockStore) -> Result<bool, Halt> {
     let mut paired = false;
     store.visit_meta(&mut |key, _| {
@@ -165,7 +168,7 @@ pub(crate) fn is_paired(store: &dyn BlockStore) -> Result<bool, Halt> {
     Ok(paired)
 }
 
-/// Sets a key, or removes it.
+/// Sets a metadata key, or deletes it if `value` is `None`.
 fn set<T: Serialize>(batch: &mut MetaBatch, letter: u8, rest: &[u8], value: Option<&T>) {
     let key = keys::meta(letter, rest);
     match value {
@@ -195,7 +198,7 @@ fn counters(state: &State) -> Counters {
     }
 }
 
-/// Reads the state of a store, and whose it is; None of a new store.
+/// Reads the identity and the state of a vnode from its store. The identity is `None` for a new store.
 pub(crate) fn read(store: &dyn BlockStore, place: &str) -> Result<(Option<Identity>, State), Halt> {
     let mut state = State::default();
     let mut identity = None;
@@ -203,7 +206,7 @@ pub(crate) fn read(store: &dyn BlockStore, place: &str) -> Result<(Option<Identi
         match key.first() {
             Some(b'F') => identity = Some(read_identity(place, value)?),
             Some(_) => take_up(&mut state, place, key, value)?,
-            None => return Err(Halt::corrupt(format!("{place}: an empty meta key"))),
+            None => return Err(Halt::corrupt(format!("{place}: empty metadata key"))),
         }
         Ok(true)
     })?;
@@ -211,7 +214,8 @@ pub(crate) fn read(store: &dyn BlockStore, place: &str) -> Result<(Option<Identi
     Ok((identity, state))
 }
 
-/// Marks a new store as this vnode's; `found` says whose it is, and must be this one if there is any.
+/// Writes the identity of `options` to a new store. If the store already has the identity `found`, fails unless the two
+/// are equal.
 pub(crate) fn claim(
     store: &dyn BlockStore,
     found: Option<&Identity>,
@@ -226,14 +230,15 @@ pub(crate) fn claim(
             store.write_meta(batch)
         }
         Some(found) if *found != identity => {
-            Err(Halt::corrupt(format!("{place} is of {found:?}, not of {identity:?}")))
+            Err(Halt::corrupt(format!("{place} belongs to {found:?}, but was opened as {identity:?}")))
         }
         Some(_) => Ok(()),
     }
 }
 
-/// What has to change in a store of another vnode to make it that of `options`, which has a part of its tables, and has applied
-/// `begin` and nothing behind it. Runs below the number `inherited` are the other one's.
+/// Returns the batch that turns a copy of another vnode's store into the split-off vnode that `options` describes. That
+/// vnode keeps only the tables in its hash range, and has applied only the given membership entry. Runs numbered below
+/// `inherited` come from the original vnode.
 pub(crate) fn part(
     store: &dyn BlockStore,
     options: &VnodeOptions,
@@ -244,7 +249,7 @@ pub(crate) fn part(
     let own = Identity::of(options);
     let (mut batch, mut found, mut gaps) = (MetaBatch::default(), None, BTreeSet::new());
     let mut format = SPLIT;
-    // A state of all tables would take long to make, and writers wait.
+    // Edit the records directly. Loading the state of all tables would be slow, and writers are waiting.
     store.visit_meta(&mut |key, value| {
         match key.first() {
             Some(b'F') => found = Some(read_identity(place, value)?),
@@ -254,7 +259,7 @@ pub(crate) fn part(
                 set(&mut batch, b'A', &[], Some(&Counters { applied: Some(position), membership, ..counters }));
             }
             Some(b'L') => {
-                // Readers go on with the new log, from its beginning.
+                // Readers continue from the start of the new log.
                 let mut bookmarks: Bookmarks = decode(place, key, value)?;
                 bookmarks.heard.values_mut().for_each(|heard| heard.index = position.index);
                 set(&mut batch, b'L', &[], Some(&bookmarks));
@@ -274,7 +279,7 @@ pub(crate) fn part(
     })?;
     let is_part = |of: &Identity| Identity { vgroup: own.vgroup, ..of.clone() } == own;
     if !found.as_ref().is_some_and(is_part) {
-        return Err(Halt::corrupt(format!("{place} is of {found:?}, which {own:?} cannot be a part of")));
+        return Err(Halt::corrupt(format!("{place} belongs to {found:?}, so {own:?} cannot be split from it")));
     }
     for suid in gaps {
         batch.put(keys::meta(b'G', &suid.0.to_be_bytes()), Vec::new());
@@ -284,7 +289,8 @@ pub(crate) fn part(
     Ok(batch)
 }
 
-/// What has to change in a store to make it a vnode of another database. Its runs have these numbers.
+/// Returns the batch that reassigns a store to another database, and the resulting suid mappings. `runs` are the
+/// numbers of the store's runs.
 pub(crate) fn adopted(
     store: &dyn BlockStore,
     options: &VnodeOptions,
@@ -304,14 +310,15 @@ pub(crate) fn adopted(
     Ok((batch, aliases))
 }
 
-/// Gives relations new `suids`, and forgets all others and the requests of the old database. Gives the aliases so far.
+/// Gives relations their new `suids`, and deletes all other relations and the old database's outcomes for retries.
+/// Returns the previous suid mappings.
 fn rename(
     store: &dyn BlockStore,
     suids: &BTreeMap<Suid, Suid>,
     batch: &mut MetaBatch,
     place: &str,
 ) -> Result<Aliases, Halt> {
-    // Behind all deletes: one's new key may be another's old one.
+    // Write the moved keys after all deletes, because one relation's new key may be another's old key.
     let (mut moved, mut aliases) = (MetaBatch::default(), Aliases::default());
     store.visit_meta(&mut |key, value| {
         match key.split_first() {
@@ -337,7 +344,7 @@ fn rename(
 
 fn read_identity(place: &str, bytes: &[u8]) -> Result<Identity, Halt> {
     let Some((format, rest)) = bytes.split_first_chunk::<4>() else {
-        return Err(Halt::corrupt(format!("{place}: meta F")));
+        return Err(Halt::corrupt(format!("{place}: metadata record F is too short")));
     };
     let format = u32::from_le_bytes(*format);
     if format > FORMAT {
@@ -347,7 +354,7 @@ fn read_identity(place: &str, bytes: &[u8]) -> Result<Identity, Halt> {
 }
 
 fn number<const N: usize>(place: &str, bytes: &[u8]) -> Result<[u8; N], Halt> {
-    bytes.try_into().map_err(|_| Halt::corrupt(format!("{place}: a meta key of {} bytes", bytes.len())))
+    bytes.try_into().map_err(|_| Halt::corrupt(format!("{place}: metadata key has an invalid length of {} bytes", bytes.len())))
 }
 
 fn take_up(state: &mut State, place: &str, key: &[u8], value: &[u8]) -> Result<(), Halt> {
@@ -355,7 +362,7 @@ fn take_up(state: &mut State, place: &str, key: &[u8], value: &[u8]) -> Result<(
     let suid = || Ok::<_, Halt>(Suid(u32::from_be_bytes(number(place, rest)?)));
     match key[0] {
         b'A' => {
-            let failed = |error| Halt::corrupt(format!("{place}: meta A: {error}"));
+            let failed = |error| Halt::corrupt(format!("{place}: could not decode metadata record A: {error}"));
             let (counters, runs): (Counters, &[u8]) = postcard::take_from_bytes(value).map_err(failed)?;
             if !runs.is_empty() {
                 state.flushed = decode(place, key, runs)?;
@@ -397,7 +404,7 @@ fn take_up(state: &mut State, place: &str, key: &[u8], value: &[u8]) -> Result<(
             let floor: Floor = decode(place, key, value)?;
             state.retries.load_floor(u128::from_be_bytes(number(place, rest)?), floor);
         }
-        other => return Err(Halt::corrupt(format!("{place}: a meta key of kind {other}"))),
+        other => return Err(Halt::corrupt(format!("{place}: metadata key has the unknown kind {other}"))),
     }
     Ok(())
 }

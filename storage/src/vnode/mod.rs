@@ -1,9 +1,10 @@
-//! A vnode: one replica of one vgroup's tables and rows, a deterministic function of its log.
+//! A vnode: one replica of the tables and rows of one vgroup. Its state is a deterministic function of its log.
 //!
-//! Start reading at [`Vnode`]. It is opened in `opening.rs`, which also says what is refused. Writes come in by [`Vnode::apply`] ([`write`]), wait in the memtable,
-//! and go to disk by [`Vnode::flush`] as runs of columnar blocks, which are merged later ([`runs`]). Reads merge memtables and
-//! runs, newest version first ([`Vnode::scan`]: [`read`]). What is no row (tables, tags, tombstones, outcomes for retries) is in `state.rs` and stored by
-//! `meta.rs`. [`pair`] is what two active clusters add to all this.
+//! Start reading at [`Vnode`]. Writes enter through [`Vnode::apply`] and collect in the memtable (see [`write`]).
+//! [`Vnode::flush`] writes them to disk as runs of columnar blocks, which are compacted later (see [`runs`]).
+//! [`Vnode::scan`] merges memtables and runs, and the newest version wins (see [`read`]). Everything other than rows
+//! (tables, tags, tombstones, outcomes for retries) is kept in [`state`] and persisted by [`meta`]. [`pair`] adds
+//! active-active replication with another cluster.
 
 mod aliases;
 mod bookmarks;
@@ -70,24 +71,25 @@ use parking_lot::{Condvar, Mutex, RwLock};
 pub use snapshot::{REPLACED, exists};
 use tokio::sync::watch;
 
-/// Who a table is.
+/// The identifiers of a table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TableId {
-    /// Its relation.
+    /// The relation that the table belongs to.
     pub suid: Suid,
-    /// What it is called everywhere.
+    /// The cluster-wide id of the table.
     pub uid: u64,
-    /// What it is called in this vnode.
+    /// The series id of the table within this vnode.
     pub sid: Sid,
 }
 
-/// Batches of a scan. Dropping it ends the scan.
+/// The batches that a scan returns. Dropping the iterator ends the scan.
 pub type Batches = Box<dyn Iterator<Item = Result<RecordBatch, Halt>> + Send>;
 
-/// Most rows in a batch of a scan.
+/// The maximum number of rows in a batch of a scan.
 pub const BATCH_ROWS_MAX: usize = 8192;
 
-/// Places where a test may kill the process: `FAILPOINTS="flush.ingested=return"` aborts there.
+/// The failpoints at which a test can kill the process. For example, `FAILPOINTS="flush.ingested=return"` aborts at
+/// that point.
 pub const FAILPOINTS: &[&str] = &[
     "flush.start",
     "flush.sst_written",
@@ -99,28 +101,28 @@ pub const FAILPOINTS: &[&str] = &[
     "drop.relation",
 ];
 
-/// One replica of one vgroup's tables and rows.
+/// One replica of the tables and rows of one vgroup.
 ///
-/// `apply*` must be called by one task at a time, in log order. Everything else may be called from any thread; it
-/// blocks on the disk, so not from an async one.
+/// The `apply*` methods must be called by one task at a time, in log order. All other methods may be called from any
+/// thread, but they block on the disk, so do not call them from async tasks.
 pub struct Vnode {
     dir: PathBuf,
     options: VnodeOptions,
     env: Arc<StorageEnv>,
     store: Arc<dyn BlockStore>,
     inner: RwLock<Inner>,
-    /// What the memtables hold of the dnode's budget.
+    /// The part of the dnode's memtable budget that this vnode uses.
     share: Share,
-    /// One flush at a time, with what the last one had no room for; a checkpoint holds it too.
+    /// Serializes flushes and checkpoints. Holds the frozen data of a flush that failed because the disk was full.
     flushing: Mutex<Option<Frozen>>,
-    /// One merge at a time.
+    /// Serializes compactions.
     merging: Mutex<()>,
-    /// Flushes that wait for a merge.
+    /// The number of flushes that are waiting for a compaction.
     awaited: AtomicUsize,
-    /// Runs in the fullest bucket, in percent of what it may have.
+    /// The number of runs in the fullest bucket, as a percentage of the limit.
     crowded: AtomicUsize,
     report: Report,
-    /// Wakes an apply that waits for room in the memtable.
+    /// Wakes an apply that is stalled because the memtable is full.
     room: Condvar,
     halted: Mutex<Option<Halt>>,
     durable: watch::Sender<Option<Position>>,
@@ -128,106 +130,110 @@ pub struct Vnode {
     me: Weak<Self>,
 }
 
-/// What changes while a vnode is open.
+/// The mutable state of an open vnode.
 struct Inner {
     state: State,
-    /// Takes rows.
+    /// The memtable that receives new rows.
     active: Memtable,
-    /// On its way to disk.
+    /// The memtable that is being flushed.
     frozen: Option<Arc<Memtable>>,
-    /// Tables that were dropped before the freeze, whose drop is not on disk yet.
+    /// The tables that were dropped before the memtable was frozen, and whose drop is not on disk yet.
     frozen_gone: BTreeMap<u32, Suid>,
-    /// By bucket, from oldest to newest.
+    /// The runs of each bucket, from oldest to newest.
     runs: BTreeMap<i32, Vec<Arc<Run>>>,
-    /// The runs of each relation that was read since `runs` changed.
+    /// A cache of the run index of each relation. It is cleared whenever `runs` changes.
     run_indexes: Mutex<HashMap<Suid, Arc<RunIndex>>>,
-    /// Replaced runs that a scan may still read.
+    /// The runs that a compaction replaced, but that a scan may still be reading.
     retired: Vec<Arc<Run>>,
     next_run: u32,
-    /// The bucket of which runs are being merged.
+    /// The bucket whose runs are being compacted.
     merging: Option<i32>,
-    /// How often [`Vnode::tend`] was called, and at which of them a bucket got rows last.
+    /// The number of calls of [`Vnode::tend`]. `touched` records the round in which each bucket last received rows.
     rounds: u64,
     touched: BTreeMap<i32, u64>,
-    /// Version of the last entry that is on disk.
+    /// The version of the last entry that is on disk.
     durable_clock: u64,
-    /// The horizon that is on disk: all that is not has greater versions.
+    /// The horizon as of the last flush. Everything that is not on disk has a greater version.
     durable_horizon: u64,
-    /// The membership that is on disk.
+    /// The Raft membership as of the last flush.
     durable_membership: Option<(Position, Bytes)>,
 }
 
-/// What is known of a table by name.
+/// The description of a table, as returned by a lookup by name.
 #[derive(Clone, Debug, PartialEq)]
 pub struct SeriesInfo {
-    /// Its relation.
+    /// The relation that the table belongs to.
     pub suid: Suid,
-    /// Unique in the cluster.
+    /// The cluster-wide id of the table.
     pub uid: u64,
-    /// Its place in this vnode.
+    /// The series id of the table within this vnode.
     pub sid: Sid,
-    /// Its name.
+    /// The name of the table.
     pub name: String,
     /// Tags that are not NULL, by ascending id.
     pub tags: Vec<(ColumnId, Value)>,
-    /// Milliseconds since the epoch, from the stamp of the creating entry.
+    /// The creation time in milliseconds since the Unix epoch, from the stamp of the entry that created the table.
     pub created_ms: i64,
 }
 
 impl Vnode {
-    /// The last entry that was applied.
+    /// Returns the position of the last applied entry.
     #[must_use]
     pub fn applied(&self) -> Option<Position> {
         self.inner.read().state.applied
     }
 
-    /// The version of the last entry that was applied, which is its stamp or a little more. 0: there was none.
+    /// Returns the version of the last applied entry, which is its HLC timestamp or slightly more. Returns 0 if no
+    /// entry was applied.
     #[must_use]
     pub fn clock(&self) -> u64 {
         self.inner.read().state.clock
     }
 
-    /// The newest hash range epoch: entries of older ones are refused.
+    /// Returns the newest hash range epoch. Entries of older epochs are rejected.
     #[must_use]
     pub fn epoch(&self) -> u64 {
         self.inner.read().state.epoch
     }
 
-    /// Where readers stand in its log, and where it stands in other ones.
+    /// Returns the positions of the readers of this vnode's log, and this vnode's positions in the logs that it
+    /// replays.
     #[must_use]
     pub fn bookmarks(&self) -> Bookmarks {
         self.inner.read().state.bookmarks.clone()
     }
 
-    /// Where it stands with the other cluster, if it is paired.
+    /// Returns the state of active-active replication with the partner cluster, if there is one.
     #[must_use]
     pub fn pairing(&self) -> Option<Pairing> {
         self.inner.read().state.pairing.clone()
     }
 
-    /// The membership that was applied last, as the caller encoded it, and where.
+    /// Returns the last applied Raft membership, as the caller encoded it, and its log position.
     #[must_use]
     pub fn membership(&self) -> Option<(Position, Bytes)> {
         self.inner.read().state.membership.clone()
     }
 
-    /// The last entry whose effect is on disk: the log up to it is not needed any more by this vnode.
+    /// Returns the position of the last entry whose effects are on disk. This vnode no longer needs the log up to that
+    /// entry.
     #[must_use]
     pub fn durable(&self) -> Option<Position> {
         *self.durable.borrow()
     }
 
-    /// Tells of each change of [`Vnode::durable`].
+    /// Returns a receiver that is notified whenever [`Vnode::durable`] changes.
     #[must_use]
     pub fn watch_durable(&self) -> tokio::sync::watch::Receiver<Option<Position>> {
         self.durable.subscribe()
     }
 
-    /// Applies an entry: all of it or, if it is rejected, nothing. An entry at or below [`Vnode::applied`] is passed over.
+    /// Applies an entry atomically. A rejected entry changes no table or row. An entry at or below [`Vnode::applied`]
+    /// is skipped.
     ///
     /// # Errors
     ///
-    /// If this replica cannot go on, also because of an earlier failure in the background.
+    /// If this replica cannot continue, including after an earlier failure in the background.
     pub fn apply(&self, position: Position, entry: &Entry) -> Result<Applied, Halt> {
         self.wait_for_room()?;
         let verdict = {
@@ -242,7 +248,7 @@ impl Vnode {
             inner.state.bookmarks.note(bookmark);
             inner.state.dirty.bookmarks = true;
         }
-        // The clock stays: a standby, whose bookmarks are others, must give the same versions.
+        // Do not advance the clock: a standby has different bookmarks, but must assign the same versions.
         let Some(verdict) = verdict.filter(|_| !entry.is_bookkeeping()) else {
             inner.state.applied = Some(position);
             return Ok(Applied::Done(model::write::Effect::default()));
@@ -250,8 +256,8 @@ impl Vnode {
         let version = apply::next_version(&inner.state, entry);
         let (applied, remember) = match verdict {
             Verdict::Answer(applied) => (applied, false),
-            // It leaves no trace: whoever splits a vnode has nothing change in it by a new epoch, and each replica may
-            // take its time to copy it.
+            // Record nothing but the position. A split uses a new epoch to freeze the vnode's state, so that each
+            // replica can copy it at its own pace.
             Verdict::Misled => {
                 inner.state.applied = Some(position);
                 return Ok(Applied::Rejected(Rejection::WrongVgroup));
@@ -277,11 +283,11 @@ impl Vnode {
         Ok(applied)
     }
 
-    /// Applies a change of membership, which means nothing here.
+    /// Applies a Raft membership change. The vnode stores the membership without interpreting it.
     ///
     /// # Errors
     ///
-    /// As [`Vnode::apply`].
+    /// The same as for [`Vnode::apply`].
     pub fn apply_membership(&self, position: Position, membership: Bytes) -> Result<(), Halt> {
         self.check()?;
         let state = &mut self.inner.write().state;
@@ -292,11 +298,11 @@ impl Vnode {
         Ok(())
     }
 
-    /// Applies an entry that says nothing.
+    /// Applies an empty entry, which only advances the applied position.
     ///
     /// # Errors
     ///
-    /// As [`Vnode::apply`].
+    /// The same as for [`Vnode::apply`].
     pub fn apply_blank(&self, position: Position) -> Result<(), Halt> {
         self.check()?;
         let state = &mut self.inner.write().state;
@@ -306,16 +312,17 @@ impl Vnode {
         Ok(())
     }
 
-    /// Brings everything applied so far to disk and gives the new [`Vnode::durable`]. Blocks.
+    /// Writes everything applied so far to disk, and returns the new [`Vnode::durable`] position. Blocks.
     ///
     /// # Errors
     ///
-    /// If the disk fails; the vnode must be reopened then.
+    /// If the disk fails. The vnode must then be reopened.
     pub fn flush(&self) -> Result<Option<Position>, Halt> {
         self.flush_now()
     }
 
-    /// Merges runs where there are too many, and frees what no scan reads any more. Blocks. Gives how many merges ran.
+    /// Compacts the buckets that have too many runs, and deletes replaced runs that no scan reads any more. Returns the
+    /// number of compactions. Blocks.
     ///
     /// # Errors
     ///
@@ -324,39 +331,41 @@ impl Vnode {
         self.merge_now(false)
     }
 
-    /// Flushes, then merges every bucket into one run, which frees the space of deleted rows. Blocks.
+    /// Flushes, then compacts every bucket into one run, which frees the space of deleted rows. Blocks.
     ///
     /// # Errors
     ///
-    /// As [`Vnode::merge`].
+    /// The same as for [`Vnode::merge`].
     pub fn compact(&self) -> Result<(), Halt> {
         self.flush_now()?;
         self.merge_now(true).map(drop)
     }
 
-    /// [`Vnode::compact`] of the buckets that overlap the range of `compaction`, which tells how far it is and can be
-    /// stopped. Plain tables, which have no times, belong to the range of all times only. Keeps to the pace of merges. Blocks.
+    /// Runs [`Vnode::compact`] on the buckets that overlap the time range of `compaction`, which reports progress and
+    /// allows cancellation. Plain tables have no times, so they are included only if the range is unbounded. Obeys the
+    /// compaction rate limit. Blocks.
     ///
     /// # Errors
     ///
-    /// As [`Vnode::merge`]; [`Halt::Closed`] when it was stopped.
+    /// The same as for [`Vnode::merge`], or [`Halt::Closed`] if the compaction was cancelled.
     pub fn compact_watched(&self, compaction: &Arc<Compaction>) -> Result<(), Halt> {
         self.compact_now(compaction)
     }
 
-    /// To be called about once a second: merges in the background what has become due with time alone, such as the last
-    /// merge of a bucket that got no rows for [`VnodeOptions::cold_rounds`] calls.
+    /// Schedules background compactions that become due as time passes, such as the final compaction of a bucket that
+    /// received no rows for [`VnodeOptions::cold_rounds`] calls. Call it about once a second.
     pub fn tend(&self) {
         self.tend_now();
     }
 
-    /// What was written since the vnode was opened.
+    /// Returns statistics of the flushes and compactions since the vnode was opened.
     #[must_use]
     pub fn written(&self) -> Written {
         self.report.written()
     }
 
-    /// Whether a drop or delete was applied that is not on disk yet: until then its rows keep their place there.
+    /// Returns whether a drop or delete was applied but not flushed yet. The disk space of its rows cannot be freed
+    /// before that flush.
     #[must_use]
     pub fn holds_deletes(&self) -> bool {
         let inner = self.inner.read();
@@ -365,14 +374,15 @@ impl Vnode {
         deletes && inner.state.applied != self.durable()
     }
 
-    /// The deletes that buckets wait for which lie below tick `floor` as a whole. They belong into the log: all replicas
-    /// lose the same, whatever their clocks say. Plain tables know no time.
+    /// Returns the delete operations for the buckets that lie entirely before the retention cutoff `floor`, in ticks.
+    /// The caller must propose them through the log, so that all replicas delete the same rows regardless of their
+    /// clocks. Plain tables never expire.
     #[must_use]
     pub fn expired(&self, floor: i64) -> Vec<Operation> {
         self.expired_now(floor)
     }
 
-    /// The names of the tables whose TTL has ended at `now_ms`. It looks at every table.
+    /// Returns the names of the tables whose TTL has expired at `now_ms`. This visits every table.
     #[must_use]
     pub fn ended(&self, now_ms: i64) -> Vec<String> {
         let mut names = Vec::new();
@@ -385,24 +395,25 @@ impl Vnode {
         names
     }
 
-    /// Reads a consistent state: everything applied before the call and nothing after it.
+    /// Starts a scan of a consistent snapshot, which includes everything applied before the call and nothing after it.
     ///
     /// # Errors
     ///
-    /// If the disk fails or a run is damaged; the iterator ends after its first error.
+    /// If the disk fails or a run is damaged. The iterator ends after its first error.
     pub fn scan(&self, request: ScanRequest) -> Result<Batches, Halt> {
         self.check()?;
         self.scan_now(request)
     }
 
-    /// What each name means here; None for one that is no table.
+    /// Returns the description of the table with each name, or `None` for a name that does not exist.
     #[must_use]
     pub fn lookup(&self, names: &[String]) -> Vec<Option<SeriesInfo>> {
         let inner = self.inner.read();
         names.iter().map(|name| inner.state.by_name(name).map(|series| series.info())).collect()
     }
 
-    /// Which table each name is; None for one that is none. Costs less than [`Vnode::lookup`]: no tag is copied.
+    /// Returns the ids of the table with each name, or `None` for a name that does not exist. This is cheaper than
+    /// [`Vnode::lookup`], because no tags are copied.
     #[must_use]
     pub fn find(&self, names: &[Name]) -> Vec<Option<TableId>> {
         let inner = self.inner.read();
@@ -412,44 +423,46 @@ impl Vnode {
         found
     }
 
-    /// What a snapshot taken now would hold.
+    /// Returns the log position and membership that a checkpoint taken now would have.
     #[must_use]
     pub fn on_disk(&self) -> Snapshot {
         let inner = self.inner.read();
         Snapshot { position: self.durable(), membership: inner.durable_membership.clone() }
     }
 
-    /// Writes all that is on disk into the new directory `dir`, mostly as hard links, and gives its position and
-    /// membership. Blocks flushes for that long.
+    /// Copies the on-disk state into the new directory `dir`, mostly as hard links, and returns its log position and
+    /// membership. Flushes are blocked meanwhile.
     ///
     /// # Errors
     ///
     /// If the disk fails.
     pub fn checkpoint(&self, dir: &Path) -> Result<Snapshot, Halt> {
-        // A merge may go on: whoever opens the copy finds its run, and drops those that it replaces.
+        // A compaction may continue: opening the copy finds its output run and drops the runs that it replaces.
         let _paused = self.flushing.lock();
         self.check()?;
         self.store.checkpoint(dir)?;
         Ok(self.on_disk())
     }
 
-    /// Puts the checkpoint in `from` in the place of the vnode directory `to`, which must not be open: syncs the
-    /// files, moves the old directory aside, renames, and removes the old one. Open `to` afterwards.
+    /// Replaces the vnode directory `to`, which must not be open, with the checkpoint in `from`. Syncs the files, moves
+    /// the old directory aside, renames the new one, and removes the old one. Open `to` afterwards.
     ///
     /// # Errors
     ///
-    /// If the disk fails; then either the old or the new state is in `to`.
+    /// If the disk fails. `to` then holds either the old or the new state.
     pub fn install(from: &Path, to: &Path, env: &StorageEnv) -> Result<(), Halt> {
         env.install_store(from, to)
     }
 
-    /// Makes a vnode in `to` of the checkpoint `from` of another one of the same database: it has the tables whose names are in
-    /// the hash range of `options`, remembers the same requests, and has applied `begin`, the position of a membership in a log of
-    /// its own, and nothing behind it. What is at `to` is replaced. After a failure nothing there is of use.
+    /// Creates a vnode in `to` from the checkpoint `from` of another vnode of the same database, replacing anything in
+    /// `to`.
+    ///
+    /// The new vnode keeps the tables whose names are in the hash range of `options`, and all outcomes remembered for
+    /// retries. It starts a new log, in which it has applied only `begin`: a membership and its position.
     ///
     /// # Errors
     ///
-    /// If the disk fails or the checkpoint is damaged.
+    /// If the disk fails or the checkpoint is damaged. The contents of `to` are then unusable.
     pub fn split_off(
         from: &Path,
         to: &Path,
@@ -461,50 +474,52 @@ impl Vnode {
         split::take_part(to, options, begin, env)
     }
 
-    /// Stops: waits for a flush or merge under way, and refuses everything from now on. The files are free when the
-    /// last reference to the vnode and the last scan of it are gone. What is not flushed must come from the log again.
+    /// Stops the vnode: waits for a running flush or compaction, and rejects all further operations. The files are
+    /// released when the last reference to the vnode and its last scan are dropped. Unflushed entries must be replayed
+    /// from the log.
     pub fn close(&self) {
         self.leave();
         drop((self.flushing.lock(), self.merging.lock()));
     }
 
-    /// As [`Vnode::close`], without waiting: a merge is broken off, a flush comes to its end.
+    /// Stops the vnode like [`Vnode::close`], but does not wait. A running compaction is aborted, and a running flush
+    /// completes.
     pub fn leave(&self) {
         self.halted.lock().get_or_insert(Halt::Closed);
         self.room.notify_all();
     }
 
-    /// Bytes on disk.
+    /// Returns the size of the vnode on disk in bytes.
     #[must_use]
     pub fn disk_bytes(&self) -> u64 {
         self.store.bytes()
     }
 
-    /// Rows that are not on disk yet.
+    /// Returns the number of rows that have not been flushed.
     #[must_use]
     pub fn memtable_rows(&self) -> u64 {
         self.inner.read().memtable_size().0 as u64
     }
 
-    /// Bytes of rows that are not on disk yet.
+    /// Returns the size in bytes of the rows that have not been flushed.
     #[must_use]
     pub fn memtable_bytes(&self) -> u64 {
         self.inner.read().memtable_size().1 as u64
     }
 
-    /// Tables that exist.
+    /// Returns the number of tables in this vnode.
     #[must_use]
     pub fn tables(&self) -> u64 {
         self.inner.read().state.tables() as u64
     }
 
-    /// Relations that have tables here, in ascending order.
+    /// Returns the relations that have tables in this vnode, in ascending order.
     #[must_use]
     pub fn relations(&self) -> Vec<Suid> {
         self.inner.read().state.relations()
     }
 
-    /// Its directory.
+    /// Returns the directory of the vnode.
     #[must_use]
     pub fn dir(&self) -> &Path {
         &self.dir
@@ -516,18 +531,18 @@ impl Vnode {
         options::place(&self.dir)
     }
 
-    /// Fails if the vnode has stopped, with the reason.
+    /// Fails if the vnode has stopped.
     ///
     /// # Errors
     ///
-    /// What failed in the background, most often the disk.
+    /// The failure that stopped the vnode, most often a disk error in the background.
     pub fn check(&self) -> Result<(), Halt> {
         self.halted.lock().as_ref().map_or(Ok(()), |halt| Err(halt.clone()))
     }
 
-    /// After a failed flush it is unknown what is on disk: nothing is done any more.
+    /// Stops the vnode permanently, because after a failed flush the state on disk is unknown.
     fn halt(&self, halt: &Halt) {
-        tracing::error!(vnode = %self.place(), %halt, "the vnode stops");
+        tracing::error!(vnode = %self.place(), %halt, "vnode stopped after a storage failure");
         self.halted.lock().get_or_insert_with(|| halt.clone());
         self.room.notify_all();
     }
@@ -541,7 +556,7 @@ impl Vnode {
 impl Work for Vnode {
     fn flush_due(&self) {
         let full = self.is_full(&self.inner.read().active) || self.is_overfull();
-        // What fails has stopped the vnode and said why.
+        // A failure has already stopped the vnode and been logged.
         let _ = full.then(|| self.flush_now());
     }
 
@@ -582,13 +597,13 @@ impl Inner {
         Arc::clone(self.run_indexes.lock().entry(suid).or_insert_with(build))
     }
 
-    /// Rows and bytes that are not on disk.
+    /// Returns the number of unflushed rows and their size in bytes.
     fn memtable_size(&self) -> (usize, usize) {
         let frozen = self.frozen.as_ref().map_or((0, 0), |frozen| (frozen.rows, frozen.bytes));
         (self.active.rows + frozen.0, self.active.bytes + frozen.1)
     }
 
-    /// What an entry that was applied before gave, as far as it is known.
+    /// Returns the outcome of an already applied entry, or an empty success if it is no longer remembered.
     fn outcome_of(&self, entry: &Entry) -> Applied {
         match self.state.retries.find((entry.stamp.writer, entry.stamp.seq)) {
             Known::Outcome(applied) => applied,
@@ -596,14 +611,15 @@ impl Inner {
         }
     }
 
-    /// Where versions of a bucket may be that a merge of these runs does not see, or a flush, which has none.
+    /// Returns the version ranges in which a bucket may have rows outside the `merged` runs. For a flush, `merged` is
+    /// empty.
     fn gaps(&self, bucket: i32, merged: &[Arc<Run>], horizon: u64) -> Gaps {
         let runs = self.runs.get(&bucket).into_iter().flatten();
         let others = runs.filter(|run| !merged.iter().any(|own| Arc::ptr_eq(own, run)));
         Gaps::above(horizon).and(others.map(|run| (run.header.version_min, run.header.version_max)))
     }
 
-    /// Forgets deletes that no row waits for any more, and no other cluster.
+    /// Drops the tombstones that no longer affect any run and that replication no longer needs.
     fn drop_spent_tombstones(&mut self) {
         let horizon = self.durable_horizon;
         let spent: Vec<(Suid, tombstones::Tombstones)> = self
@@ -622,7 +638,7 @@ impl Inner {
         }
     }
 
-    /// Whether a run may hold rows that are deleted or belong to dropped tables.
+    /// Returns whether a run may hold rows that are deleted or belong to dropped tables.
     fn has_dead_rows(&self, run: &Run) -> bool {
         let deleted = || {
             let mut tombstones = self.state.all_tombstones().filter(|(suid, _)| run.has(*suid));
@@ -634,18 +650,18 @@ impl Inner {
         run.header.folded < self.durable_clock && (gaps() || deleted())
     }
 
-    /// Tables whose drop is not on disk yet: their rows must not leave the disk before it.
+    /// Returns the tables of a relation whose drop is not on disk yet. Their rows must stay on disk until it is.
     fn undurable_gone(&self, suid: Suid) -> BTreeSet<u32> {
         let gone = self.frozen_gone.iter().chain(&self.state.dirty.gone);
         gone.filter(|(_, of)| **of == suid).map(|(sid, _)| *sid).collect()
     }
 }
 
-/// What a checkpoint holds.
+/// The log position and Raft membership of a checkpoint.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Snapshot {
-    /// The last entry in it; None of a vnode that never flushed.
+    /// The last entry included in the checkpoint. `None` if the vnode has never flushed.
     pub position: Option<Position>,
-    /// The membership in it, and where it was applied.
+    /// The membership in the checkpoint, and the position at which it was applied.
     pub membership: Option<(Position, Bytes)>,
 }

@@ -1,8 +1,9 @@
-//! Opens a vnode. What a crash left half done is undone; what is damaged is refused, and nothing of it removed.
+//! Opens a vnode. Work that a crash left half done is rolled back. A damaged vnode is rejected, and none of its files
+//! are removed.
 //!
-//! A crash leaves a vnode that lacks its last flush at most, and the log still has the entries of that. Meta that is older comes of
-//! a disk that has lost what it had synced, or of a copy that was made while the vnode was written to. By such a watermark sound
-//! runs would be taken for leftovers, so [`Found::check`] comes before anything is written.
+//! After a crash, a vnode lacks at most its last flush, whose entries are still in the log. Older metadata means that
+//! the disk lost synced data, or that the directory was copied while in use. With such a stale watermark, valid runs
+//! would be mistaken for orphans and deleted, so [`Found::check`] runs before anything is written.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -24,7 +25,7 @@ use crate::vnode::write::budget::Share;
 use crate::vnode::{Inner, StorageEnv, Vnode, VnodeOptions, meta, options, snapshot};
 use crate::wal::{GroupState, Position};
 
-/// What lies in a store.
+/// The identity, state and runs found in a store when it is opened.
 struct Found {
     identity: Option<Identity>,
     state: State,
@@ -38,56 +39,61 @@ impl Found {
         Ok(Self { identity, state, runs })
     }
 
-    /// Whether the vnode's `log` has all that is missing here: else something was lost that was durable.
+    /// Fails if durable data was lost: the metadata must be at most one flush behind the runs, and `log` must hold all
+    /// entries that the store lacks.
     fn check(&self, log: Option<&GroupState>, place: &str) -> Result<(), Halt> {
         let watermark = self.state.applied;
         let newest = self.runs.iter().filter_map(|run| run.header.position).max();
         if let Some(gap) = log.and_then(|log| log.gap(watermark).or_else(|| log.gap(watermark.or(newest)))) {
             return Err(Halt::corrupt(format!("{place}: {gap}")));
         }
-        // Runs of one flush, at most: the next one would have waited for its meta, and so would a merge.
+        // Only the runs of one flush can be newer than the watermark, because the next flush or compaction waits for
+        // its metadata.
         let mut behind = self.runs.iter().filter(|run| run.header.position > watermark).peekable();
         let flush = behind.peek().map(|run| run.number);
         let mut lost = behind.filter(|run| Some(run.number) != flush || !run.header.replaces.is_empty());
         if let Some(run) = lost.next() {
             let (bucket, number) = (run.bucket, run.number);
-            return Err(Halt::corrupt(format!("{place}: its meta is older than run {number} of bucket {bucket}")));
+            return Err(Halt::corrupt(format!("{place}: the vnode's metadata is older than run {number} of bucket {bucket}")));
         }
         if self.identity.is_none() && (watermark.is_some() || !self.runs.is_empty()) {
-            return Err(Halt::corrupt(format!("{place}: its meta does not say whose it is")));
+            return Err(Halt::corrupt(format!("{place}: the vnode's metadata lacks its identity record")));
         }
         Ok(())
     }
 
-    /// Whether the runs of the last flush are there, or later ones that took their place. Of a vnode that was left in order they may
-    /// have expired.
+    /// Fails unless the runs of the last flush exist, or later runs that replaced them. This check does not suit a
+    /// cleanly closed vnode, whose runs may have expired.
     fn check_last_flush(&self, place: &str) -> Result<(), Halt> {
         let is_there =
             |(bucket, number): &&(i32, u32)| self.runs.iter().any(|run| run.bucket == *bucket && run.number >= *number);
         match self.state.flushed.iter().find(|run| !is_there(run)) {
-            Some((bucket, number)) => Err(Halt::corrupt(format!("{place}: run {number} of bucket {bucket} is gone"))),
+            Some((bucket, number)) => Err(Halt::corrupt(format!("{place}: run {number} of bucket {bucket} is missing"))),
             None => Ok(()),
         }
     }
 }
 
-/// Opens the store of a vnode. One whose newest changes cannot be read is opened without them if a crash may have left it so.
+/// Opens the store of a vnode. If its newest metadata changes are unreadable, it is opened without them, provided that
+/// a crash can explain their loss.
 fn open_store(dir: &Path, options: &VnodeOptions, env: &StorageEnv, place: &str) -> Result<Arc<dyn BlockStore>, Halt> {
     let Some(Torn { log, store }) = env.torn_store(dir)? else { return env.open_store(dir, End::Whole) };
     let found = Found::read(&store, env, place)?;
     let whole = found.check(options.log.as_ref(), place).and_then(|()| found.check_last_flush(place));
     whole.map_err(|halt| Halt::corrupt(format!("{} cannot be read to its end, and {halt}", log.display())))?;
     drop((found, store));
-    tracing::warn!(log = %log.display(), "the end of this file cannot be read, as after a power cut: the vnode's log has what it said");
+    tracing::warn!(log = %log.display(), "the end of a RocksDB log is unreadable, probably after a power failure: the lost changes will be \
+         replayed from the vnode's log");
     env.open_store(dir, End::Torn)
 }
 
 impl Vnode {
-    /// Opens the vnode in `dir`, or makes a new one there. What a crash left half done is undone.
+    /// Opens the vnode in `dir`, creating it if necessary. Work that a crash left half done is rolled back.
     ///
     /// # Errors
     ///
-    /// If the disk fails, what is stored is damaged or of a newer format, or belongs to another vgroup. Then nothing was removed.
+    /// If the disk fails, or the stored data is damaged, has a newer format, or belongs to another vgroup. Nothing has
+    /// been removed in that case.
     pub fn open(dir: &Path, options: VnodeOptions, env: Arc<StorageEnv>) -> Result<Arc<Self>, Halt> {
         options.check();
         snapshot::recover(dir)?;
@@ -127,12 +133,13 @@ impl Vnode {
         Ok(vnode)
     }
 
-    /// Removes what a crash left: runs that no watermark covers, and runs that a merge has replaced.
+    /// Removes the runs that a crash left behind: those newer than the watermark, and those that a compaction replaced.
+    /// Returns the remaining runs.
     fn sort_out_runs(&self, runs: Vec<Arc<Run>>, watermark: Option<Position>) -> Result<Vec<Arc<Run>>, Halt> {
         let uncovered = |run: &Run| run.header.position > watermark;
         let (gone, mut runs): (Vec<_>, Vec<_>) = runs.into_iter().partition(|run| uncovered(run));
         for run in &gone {
-            tracing::info!(vnode = %self.place(), bucket = run.bucket, run = run.number, "removing a run that a crash left");
+            tracing::info!(vnode = %self.place(), bucket = run.bucket, run = run.number, "removing an orphaned run left by a crash");
             run.remove()?;
         }
         let replaces = |run: &Arc<Run>| run.header.replaces.iter().map(|of| (run.bucket, *of)).collect::<Vec<_>>();
@@ -145,7 +152,7 @@ impl Vnode {
     }
 }
 
-/// The next free run number.
+/// Returns the next unused run number.
 pub(super) fn next_run(runs: &[Arc<Run>]) -> u32 {
     runs.iter().map(|run| run.number + 1).max().unwrap_or(1)
 }

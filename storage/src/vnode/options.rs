@@ -1,4 +1,4 @@
-//! How a vnode is set up, and what all vnodes of a dnode share.
+//! The configuration of a vnode, and the resources that all vnodes of a dnode share.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -17,58 +17,61 @@ use crate::vnode::runs::scheduler::Scheduler;
 use crate::vnode::write::budget::MemtableBudget;
 use crate::wal::GroupState;
 
-/// How one vnode is set up. The first six fields are written into a new vnode; opening it with others is refused.
+/// The configuration of one vnode. The vgroup, database, precision and bucket duration are stored when the vnode is
+/// created, and opening it with different values fails.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct VnodeOptions {
-    /// Its Raft group.
+    /// The vgroup (Raft group) that the vnode is a replica of.
     pub vgroup: VgroupId,
-    /// Its database: entries of another one are rejected.
+    /// The database of the vnode. Entries for another database are rejected.
     pub database: DatabaseId,
-    /// Length of a tick.
+    /// The unit of timestamps (ticks).
     pub precision: Precision,
-    /// Ticks in one bucket. At least 1.
+    /// The duration of one bucket in ticks. At least 1.
     pub duration_ticks: i64,
-    /// First hash of a table name that belongs here.
+    /// The smallest table name hash that belongs to this vnode.
     pub hash_begin: u32,
-    /// Last hash of a table name that belongs here.
+    /// The largest table name hash that belongs to this vnode.
     pub hash_end: u32,
-    /// Most rows in a block: an upper hint, at most [`crate::block::ROWS_MAX`] are used.
+    /// The maximum number of rows in a block. It is capped at [`crate::block::ROWS_MAX`].
     pub maxrows: usize,
-    /// Rows in the memtable that make it flush.
+    /// The number of rows in the memtable that triggers a flush.
     pub flush_rows_max: usize,
-    /// Bytes in the memtable that make it flush.
+    /// The size of the memtable in bytes that triggers a flush.
     pub flush_bytes_max: usize,
-    /// Runs of similar size in one bucket that make them merge. At least 2.
+    /// The number of similarly sized runs in one bucket that triggers a compaction. At least 2.
     pub merge_trigger: usize,
-    /// Outcomes that are kept for retries.
+    /// The maximum number of outcomes that are kept to answer retries.
     pub retries_max: usize,
-    /// Milliseconds of stamped time that an outcome is kept for retries.
+    /// How long an outcome is kept to answer retries, in milliseconds as measured by the stamps of entries.
     pub retry_window_ms: i64,
-    /// COMP of the database: 0 nothing is compressed, 1 columns are encoded, 2 cold ones also by a general codec.
+    /// The database's COMP option: 0 disables compression, 1 uses lightweight encodings, and 2 adds general-purpose
+    /// compression for cold buckets.
     pub comp: u8,
-    /// What single columns ask for.
+    /// The compression options of individual columns.
     pub columns: ColumnOptions,
-    /// What the vnode's log holds, where there is one: by it a vnode that has lost something is known.
+    /// The state of the vnode's log, if it has one. It is used to detect lost data when the vnode is opened.
     pub log: Option<GroupState>,
-    /// Calls of [`super::Vnode::tend`] without rows for a bucket before it is merged for the last time.
+    /// The number of [`super::Vnode::tend`] calls without new rows after which a bucket gets its final compaction.
     pub cold_rounds: u64,
 }
 
-/// `ENCODE`, `COMPRESS` and `LEVEL` of the columns that have any, which may change while a vnode is open. Clones are the
-/// same.
+/// The `ENCODE`, `COMPRESS` and `LEVEL` options of the columns that have any. They can change while a vnode is open,
+/// and clones share the same values.
 #[derive(Clone, Debug, Default)]
 pub struct ColumnOptions(Arc<RwLock<Columns>>);
 
 type Columns = Arc<BTreeMap<(Suid, ColumnId), Compression>>;
 
 impl ColumnOptions {
-    /// From now on.
+    /// Replaces the options. They apply to blocks that are written from now on.
     pub fn set(&self, columns: BTreeMap<(Suid, ColumnId), Compression>) {
         if **self.0.read() != columns {
             *self.0.write() = Arc::new(columns);
         }
     }
 
+    /// Returns the current options.
     pub(crate) fn now(&self) -> Columns {
         Arc::clone(&self.0.read())
     }
@@ -83,31 +86,33 @@ impl PartialEq for ColumnOptions {
 impl Eq for ColumnOptions {}
 
 impl VnodeOptions {
-    /// Whether a table of this name belongs here.
+    /// Returns whether a table of this name belongs to this vnode.
     #[must_use]
     pub fn owns(&self, name: &str) -> bool {
         self.hashes().has(name)
     }
 
-    /// The hashes of the names that do.
+    /// Returns the range of table name hashes that belong to this vnode.
     #[must_use]
     pub const fn hashes(&self) -> model::pair::Hashes {
         model::pair::Hashes { first: self.hash_begin, last: self.hash_end }
     }
 
-    /// Whether a last merge encodes more thoroughly than others.
+    /// Returns whether the final compaction of a bucket uses stronger compression than earlier ones.
     pub(crate) fn recodes(&self) -> bool {
         self.comp >= 2
     }
 
+    /// Asserts that the options are valid.
+    ///
     /// # Panics
     ///
-    /// If a bucket has no length.
+    /// If the bucket duration is not positive.
     pub(crate) fn check(&self) {
         assert!(self.duration_ticks > 0, "a bucket is at least one tick long");
     }
 
-    /// With every limit at its default, all of the hash space, and ten days to a bucket.
+    /// Creates options with default limits, the whole hash range, and buckets of ten days.
     #[must_use]
     pub fn new(vgroup: VgroupId, database: DatabaseId, precision: Precision) -> Self {
         Self {
@@ -131,37 +136,39 @@ impl VnodeOptions {
     }
 }
 
-/// What all vnodes of a dnode share: RocksDB's block cache and threads, and the workers that flush and merge.
+/// The resources that all vnodes of a dnode share: RocksDB's block cache and threads, and the flush and compaction
+/// workers.
 pub struct StorageEnv {
     stores: Stores,
     scheduler: Scheduler,
     pace: Pace,
     headers: Arc<HeaderCache>,
     memtables: Arc<MemtableBudget>,
-    /// The disk; none: it always has room.
+    /// The free space tracker of the disk. If it is unset, space is unlimited.
     space: OnceLock<Arc<Space>>,
 }
 
+/// The backend of the block stores: RocksDB, or memory for tests.
 enum Stores {
     Rocks(RocksShared),
     Memory(MemoryStores),
 }
 
-/// How [`StorageEnv`] is set up.
+/// The configuration of a [`StorageEnv`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EnvOptions {
-    /// Bytes of RocksDB's block cache.
+    /// The size of RocksDB's block cache in bytes.
     pub block_cache_bytes: usize,
-    /// Bytes of block headers kept in memory.
+    /// The size of the block header cache in bytes.
     pub header_bytes_max: usize,
-    /// Bytes that all memtables should hold together.
+    /// The memory budget for all memtables together, in bytes.
     pub memtable_bytes_max: u64,
-    /// Threads that flush. With 0 nothing happens in the background: the caller flushes and merges.
+    /// The number of flush threads. With 0, nothing runs in the background, and the caller must flush and compact.
     pub workers: usize,
-    /// Threads that merge, which is also the most merges at a time.
+    /// The number of compaction threads, which is also the maximum number of concurrent compactions.
     pub merge_workers: usize,
-    /// Bytes of blocks that all merges together read in a second while rows are ingested; fewer while a memtable is
-    /// flushed, more while nothing is ingested or runs pile up. 0 is no limit.
+    /// The rate at which all compactions together may read blocks during ingestion, in bytes per second. The rate is
+    /// lower during a flush, and higher while nothing is ingested or runs pile up. 0 means unlimited.
     pub merge_bytes_per_second: u64,
 }
 
@@ -178,16 +185,16 @@ impl Default for EnvOptions {
     }
 }
 
-/// A store whose newest changes cannot all be read.
+/// A store whose newest metadata changes are unreadable.
 pub(crate) struct Torn {
-    /// The file that they stand in.
+    /// The RocksDB log with the unreadable tail.
     pub(crate) log: PathBuf,
-    /// Without them, and not to be written to.
+    /// The store, opened read-only without those changes.
     pub(crate) store: Arc<dyn BlockStore>,
 }
 
 impl StorageEnv {
-    /// Vnodes on disk.
+    /// Creates an environment for vnodes on disk.
     ///
     /// # Errors
     ///
@@ -203,14 +210,14 @@ impl StorageEnv {
         }))
     }
 
-    /// Vnodes in memory, which live as long as this does and come back when they are opened again. Nothing happens in
-    /// the background. For tests and the simulator.
+    /// Creates an environment for in-memory vnodes, for tests and the simulator. Their data lasts as long as the
+    /// environment, so they can be reopened. Nothing runs in the background.
     #[must_use]
     pub fn in_memory() -> Arc<Self> {
         Self::over(MemoryStores::default())
     }
 
-    /// The same over stores that outlive it, as a disk outlives a process.
+    /// Creates an in-memory environment on existing `stores`, which can outlive it as a disk outlives a process.
     #[must_use]
     pub fn over(stores: MemoryStores) -> Arc<Self> {
         Arc::new(Self {
@@ -223,7 +230,7 @@ impl StorageEnv {
         })
     }
 
-    /// The stores of vnodes in memory; None of an environment on disk.
+    /// Returns the in-memory stores, or `None` for an environment on disk.
     #[must_use]
     pub fn memory(&self) -> Option<&MemoryStores> {
         match &self.stores {
@@ -232,11 +239,13 @@ impl StorageEnv {
         }
     }
 
-    /// Stops the workers and waits for what they are doing. Vnodes can still be flushed and merged by hand.
+    /// Stops the background workers and waits for their current work. Vnodes can still be flushed and compacted
+    /// explicitly.
     pub fn stop(&self) {
         self.scheduler.stop();
     }
 
+    /// Opens the block store in `dir`, creating it if necessary.
     pub(crate) fn open_store(&self, dir: &Path, end: End) -> Result<Arc<dyn BlockStore>, Halt> {
         match &self.stores {
             Stores::Rocks(shared) => Ok(Arc::new(RocksStore::open(dir, shared, end)?)),
@@ -244,14 +253,15 @@ impl StorageEnv {
         }
     }
 
-    /// Opens a store to look into it if its newest changes cannot all be read. None of one that is whole.
+    /// Opens the store in `dir` read-only if its newest metadata changes are unreadable. Returns `None` if they are
+    /// intact.
     pub(crate) fn torn_store(&self, dir: &Path) -> Result<Option<Torn>, Halt> {
         let Stores::Rocks(shared) = &self.stores else { return Ok(None) };
         let Some(log) = RocksStore::torn(dir)? else { return Ok(None) };
         Ok(Some(Torn { log, store: Arc::new(RocksStore::open_read_only(dir, shared)?) }))
     }
 
-    /// Puts the store that a checkpoint wrote into `from` in the place of `to`.
+    /// Replaces the store in `to` with the checkpoint in `from`.
     pub(crate) fn install_store(&self, from: &Path, to: &Path) -> Result<(), Halt> {
         match &self.stores {
             Stores::Rocks(shared) => {
@@ -262,40 +272,43 @@ impl StorageEnv {
         }
     }
 
-    /// Says on which disk the vnodes are. Once, before the first is opened.
+    /// Sets the free space tracker of the disk that holds the vnodes. Call it once, before the first vnode is opened.
     pub fn lie_on(&self, space: Arc<Space>) {
         let _ = self.space.set(space);
     }
 
-    /// Whether the disk takes no more rows.
+    /// Returns whether the disk is too full to accept more rows.
     pub(crate) fn is_full(&self) -> bool {
         self.space.get().is_some_and(|space| space.is_full())
     }
 
-    /// Refuses to bring so many bytes of memory to a disk that has no room for them.
+    /// Fails if the disk is unlikely to have enough space for flushing `bytes` of in-memory rows.
     pub(crate) fn has_room_for(&self, bytes: u64) -> Result<(), Halt> {
         self.space.get().map_or(Ok(()), |space| space.has_room_for(bytes))
     }
 
+    /// Returns the scheduler of background flushes and compactions.
     pub(crate) fn scheduler(&self) -> &Scheduler {
         &self.scheduler
     }
 
+    /// Returns the rate limiter of compactions.
     pub(crate) fn pace(&self) -> &Pace {
         &self.pace
     }
 
+    /// Returns the block header cache.
     pub(crate) fn headers(&self) -> &Arc<HeaderCache> {
         &self.headers
     }
 
-    /// What all memtables hold together.
+    /// Returns the memory budget that all memtables share.
     #[must_use]
     pub fn memtables(&self) -> &Arc<MemtableBudget> {
         &self.memtables
     }
 
-    /// Bytes that the block cache holds, with RocksDB's write buffers and indices.
+    /// Returns the bytes in use in the block cache, including RocksDB's write buffers and indexes.
     #[must_use]
     pub fn block_cache_bytes(&self) -> u64 {
         match &self.stores {
@@ -304,14 +317,14 @@ impl StorageEnv {
         }
     }
 
-    /// Bytes of block headers in memory.
+    /// Returns the bytes in use in the block header cache.
     #[must_use]
     pub fn header_bytes(&self) -> u64 {
         self.headers.bytes() as u64
     }
 }
 
-/// A directory of a vnode, for messages.
+/// Formats the directory of a vnode for use in messages.
 pub(crate) fn place(dir: &Path) -> String {
     PathBuf::from(dir).display().to_string()
 }

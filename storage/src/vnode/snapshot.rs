@@ -1,4 +1,4 @@
-//! Puts a received checkpoint in the place of a vnode.
+//! Replaces a vnode's directory with a received checkpoint, in a way that survives a crash.
 
 use std::fs;
 use std::path::Path;
@@ -26,10 +26,11 @@ fn sync_dir(path: &Path) -> Result<(), Halt> {
     fs::File::open(path).and_then(|dir| dir.sync_all()).map_err(disk("sync", path))
 }
 
-/// What the name of a vnode's directory ends in while a snapshot takes its place: after a crash it may be the only copy.
+/// The extension of a vnode's old directory while a snapshot replaces it. After a crash, that directory may be the only
+/// copy.
 pub const REPLACED: &str = "replaced";
 
-/// Where the directory that is replaced waits for its removal.
+/// Returns the path to which the directory `to` is moved before it is replaced.
 fn aside(to: &Path) -> std::path::PathBuf {
     let mut name = to.file_name().unwrap_or_default().to_os_string();
     name.push(".");
@@ -37,13 +38,15 @@ fn aside(to: &Path) -> std::path::PathBuf {
     to.with_file_name(name)
 }
 
-/// Whether there is a vnode in `dir`, or was when a crash came into [`crate::vnode::Vnode::install`].
+/// Returns whether `dir` holds a vnode, including one that was moved away by an interrupted
+/// [`crate::vnode::Vnode::install`].
 #[must_use]
 pub fn exists(dir: &Path) -> bool {
     dir.exists() || aside(dir).exists()
 }
 
-/// Moves the directory `from` to `to`. A crash leaves the old one, the new one, or the old one aside: see [`recover`].
+/// Moves the directory `from` to `to`. A crash leaves the old directory, the new one, or the old one under a temporary
+/// name; see [`recover`].
 pub(crate) fn install_files(from: &Path, to: &Path) -> Result<(), Halt> {
     sync_all(from)?;
     let old = aside(to);
@@ -66,7 +69,8 @@ pub(crate) fn install_files(from: &Path, to: &Path) -> Result<(), Halt> {
     Ok(())
 }
 
-/// Takes up what a crash in the middle of [`install_files`] left: the old directory, unless the new one is there.
+/// Cleans up after a crash during [`install_files`]. Restores the old directory, unless the new one is already in
+/// place.
 pub(crate) fn recover(dir: &Path) -> Result<(), Halt> {
     let old = aside(dir);
     if !old.exists() {

@@ -1,7 +1,7 @@
-//! Makes of a copy of a vnode another one, which has a part of its tables and begins a log of its own.
+//! Turns a copy of a vnode into a split-off vnode, which has a subset of the tables and starts its own log.
 //!
-//! Only meta changes. Blocks stay as they are and hold rows of tables that are elsewhere now; merges leave these out, as they
-//! do with those of dropped tables.
+//! Only the metadata changes. The blocks still hold rows of tables that now belong elsewhere. Compactions drop these
+//! rows, as they do for dropped tables.
 
 use std::path::Path;
 
@@ -14,7 +14,8 @@ use crate::vnode::runs::run::Run;
 use crate::vnode::{StorageEnv, VnodeOptions, meta, opening, options};
 use crate::wal::Position;
 
-/// Turns the vnode in `dir`, which nobody has open, into that of `options`. See [`crate::vnode::Vnode::split_off`].
+/// Turns the closed vnode in `dir` into the split-off vnode that `options` describes. See
+/// [`crate::vnode::Vnode::split_off`].
 pub(super) fn take_part(
     dir: &Path,
     options: &VnodeOptions,

@@ -1,4 +1,4 @@
-//! What a vnode knows beside rows: tables, deletes, outcomes, and where it stands in its log.
+//! The in-memory metadata of a vnode: its tables, tombstones, outcomes for retries, and log position.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -20,49 +20,50 @@ use crate::wal::Position;
 /// The row id of a plain table's first row.
 pub(crate) const FIRST_ROW_ID: i64 = 1;
 
-/// Everything but rows.
+/// The replicated state of a vnode, apart from its rows.
 #[derive(Default)]
 pub(crate) struct State {
     /// The last entry that was applied.
     pub(crate) applied: Option<Position>,
-    /// The last membership, and where it was applied.
+    /// The last Raft membership, and the position at which it was applied.
     pub(crate) membership: Option<(Position, Bytes)>,
     /// The newest hash range epoch seen.
     pub(crate) epoch: u64,
-    /// Version of the last entry that was applied: grows with each.
+    /// The version of the last applied entry. It increases with every entry.
     pub(crate) clock: u64,
-    /// Runs below this number came from the vnode that this one was split off.
+    /// Runs numbered below this come from the vnode that this one was split from.
     pub(crate) inherited: u32,
     pub(crate) aliases: Aliases,
     pub(crate) bookmarks: Bookmarks,
     pub(crate) pairing: Option<Pairing>,
     pub(crate) histories: Histories,
     pub(crate) skipped_marks: SkippedMarks,
-    /// Bucket and number of the runs that the last flush before the vnode was opened has written.
+    /// The bucket and number of each run written by the last flush before the vnode was opened.
     pub(crate) flushed: Vec<(i32, u32)>,
     /// The sid of the next table.
     pub(crate) next_sid: u32,
-    /// Relations that were dropped: late writes are refused.
+    /// The dropped relations. Late writes to them are rejected.
     pub(crate) dropped: BTreeSet<Suid>,
     /// Plain tables, with their next row id.
     pub(crate) row_ids: BTreeMap<Suid, i64>,
     pub(crate) retries: Retries,
-    /// What changed since the last freeze.
+    /// The parts of the state that changed since the memtable was last frozen.
     pub(crate) dirty: Dirty,
     tables: Tables,
     relations: HashMap<Suid, SeriesList>,
     tombstones: HashMap<Suid, Arc<Tombstones>>,
-    /// Relations of which some table was dropped.
+    /// The relations from which at least one table was dropped.
     gaps: BTreeSet<Suid>,
-    /// How often rows of a relation were deleted since the vnode was opened.
+    /// The number of deletes in each relation since the vnode was opened.
     deletes: HashMap<Suid, u64>,
 }
 
-/// Parts of the state that changed. The retry table and the histories keep their own changes.
+/// Tracks the parts of the state that the next flush must write. The retry table and the table histories track their
+/// own changes.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Dirty {
     pub(crate) sids: BTreeSet<u32>,
-    /// Sids of `sids` that are gone, with their relation.
+    /// The members of `sids` that were dropped, each with its relation.
     pub(crate) gone: BTreeMap<u32, Suid>,
     pub(crate) dropped: BTreeSet<Suid>,
     pub(crate) tombstones: BTreeSet<Suid>,
@@ -73,25 +74,27 @@ pub(crate) struct Dirty {
 }
 
 impl State {
+    /// Returns the table with this name.
     pub(crate) fn by_name(&self, name: &str) -> Option<&Arc<Series>> {
         self.tables.by_name(name)
     }
 
+    /// Returns the table with this series id.
     pub(crate) fn by_sid(&self, sid: u32) -> Option<&Arc<Series>> {
         self.tables.by_sid(sid)
     }
 
-    /// What each of these names is, quicker than one by one.
+    /// Looks up many names at once, which is faster than one at a time. Calls `found` for each name in order.
     pub(crate) fn find_all<'a>(&'a self, names: &[Name], found: impl FnMut(Option<&'a Series>)) {
         self.tables.find_all(names, found);
     }
 
-    /// The tables of a relation.
+    /// Returns the tables of a relation.
     pub(crate) fn relation(&self, suid: Suid) -> SeriesList {
         self.relations.get(&suid).cloned().unwrap_or_default()
     }
 
-    /// Relations that have tables, in ascending order.
+    /// Returns the relations that have tables, in ascending order.
     pub(crate) fn relations(&self) -> Vec<Suid> {
         let mut suids: Vec<Suid> =
             self.relations.iter().filter(|(_, list)| list.iter().next().is_some()).map(|(suid, _)| *suid).collect();
@@ -99,38 +102,38 @@ impl State {
         suids
     }
 
-    /// How many tables there are.
+    /// Returns the number of tables.
     pub(crate) fn tables(&self) -> usize {
         self.tables.len()
     }
 
-    /// Whether some table of the relation was ever dropped, so that stored rows may be nobody's.
+    /// Returns whether any table of the relation was ever dropped, in which case stored rows may belong to no table.
     pub(crate) fn has_gaps(&self, suid: Suid) -> bool {
         self.gaps.contains(&suid)
     }
 
-    /// How often rows of this relation were deleted since the vnode was opened.
+    /// Returns the number of deletes in this relation since the vnode was opened.
     pub(crate) fn deletes(&self, suid: Suid) -> u64 {
         self.deletes.get(&suid).copied().unwrap_or(0)
     }
 
-    /// Counts a delete of rows of a relation.
+    /// Increments the number of deletes in a relation.
     pub(crate) fn count_delete(&mut self, suid: Suid) {
         *self.deletes.entry(suid).or_default() += 1;
     }
 
-    /// Takes up that some table of the relation was dropped.
+    /// Restores from stored metadata that a table of the relation was dropped.
     pub(crate) fn load_gap(&mut self, suid: Suid) {
         self.gaps.insert(suid);
     }
 
-    /// Adds a table or replaces the one of its sid.
+    /// Adds a table, or replaces the table with the same sid, and marks it for the next flush.
     pub(crate) fn put_series(&mut self, series: Series) {
         self.dirty.sids.insert(series.sid);
         self.load_series(series);
     }
 
-    /// Takes up a stored table.
+    /// Adds a table from stored metadata, without marking it for the next flush.
     pub(crate) fn load_series(&mut self, series: Series) {
         let series = Arc::new(series);
         self.next_sid = self.next_sid.max(series.sid + 1);
@@ -138,6 +141,7 @@ impl State {
         self.tables.put(series);
     }
 
+    /// Removes the table with this sid, if it exists, and marks the drop for the next flush.
     pub(crate) fn remove_series(&mut self, sid: u32) {
         let Some(series) = self.tables.remove(sid) else { return };
         if let Some(list) = self.relations.get_mut(&series.suid) {
@@ -154,7 +158,7 @@ impl State {
         }
     }
 
-    /// Drops all tables of a relation and refuses it from now on. Gives how many there were.
+    /// Drops all tables of a relation and rejects further writes to it. Returns the number of dropped tables.
     pub(crate) fn drop_relation(&mut self, suid: Suid) -> u64 {
         let sids: Vec<u32> = self.relation(suid).iter().map(|series| series.sid).collect();
         sids.iter().for_each(|sid| self.remove_series(*sid));
@@ -173,16 +177,17 @@ impl State {
         sids.len() as u64
     }
 
-    /// The deletes of a relation, if there are any.
+    /// Returns the tombstones of a relation, if it has any.
     pub(crate) fn tombstones(&self, suid: Suid) -> Option<Arc<Tombstones>> {
         self.tombstones.get(&suid).cloned()
     }
 
+    /// Returns the tombstones of every relation that has any, in no particular order.
     pub(crate) fn all_tombstones(&self) -> impl Iterator<Item = (Suid, &Arc<Tombstones>)> {
         self.tombstones.iter().map(|(suid, tombstones)| (*suid, tombstones))
     }
 
-    /// Changes the deletes of a relation.
+    /// Modifies the tombstones of a relation, and marks them for the next flush.
     pub(crate) fn change_tombstones(&mut self, suid: Suid, change: impl FnOnce(&mut Tombstones)) {
         let tombstones = Arc::make_mut(self.tombstones.entry(suid).or_default());
         change(tombstones);
@@ -192,18 +197,20 @@ impl State {
         self.dirty.tombstones.insert(suid);
     }
 
+    /// Restores the tombstones of a relation from stored metadata.
     pub(crate) fn load_tombstones(&mut self, suid: Suid, tombstones: Tombstones) {
         self.tombstones.insert(suid, Arc::new(tombstones));
     }
 
+    /// Adds a tombstone for `range` in the given series, or in all series of the relation for `None`.
     pub(crate) fn delete_range(&mut self, suid: Suid, sids: Option<&[u32]>, range: TimeRange, version: u64) {
-        // One that stays here does not stand for those that the other cluster has yet to get.
+        // A delete that is not replicated must not replace tombstones that the partner cluster has yet to receive.
         let replaces =
             self.pairing.as_ref().filter(|_| !self.shares(version)).map_or(version, |pairing| pairing.horizon);
         self.change_tombstones(suid, |tombstones| tombstones.delete_range(sids, range, version, replaces));
     }
 
-    /// Gives out `rows` row ids of a plain table; the first one.
+    /// Allocates `rows` consecutive row ids of a plain table, and returns the first.
     pub(crate) fn assign_row_ids(&mut self, suid: Suid, rows: usize) -> i64 {
         let next = self.row_ids.entry(suid).or_insert(FIRST_ROW_ID);
         let first = *next;

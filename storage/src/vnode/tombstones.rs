@@ -1,38 +1,40 @@
-//! Deletes that older rows still wait for.
+//! Tombstones: deletes that are kept until compaction has removed the older rows that they hide.
 
 use std::collections::BTreeMap;
 
 use model::TimeRange;
 use serde::{Deserialize, Serialize};
 
-/// The deletes of one relation. A delete hides rows of an older version than its own.
+/// The tombstones of one relation. A tombstone hides the rows whose version is older than its own.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Tombstones {
-    /// Of every series.
+    /// Range deletes that apply to all series, each with its version.
     all: Vec<(TimeRange, u64)>,
-    /// Of one series.
+    /// Range deletes of a single series, by sid.
     series: BTreeMap<u32, Vec<(TimeRange, u64)>>,
-    /// Of single rows.
+    /// Deletes of single rows, by sid and key.
     keys: BTreeMap<(u32, i64), u64>,
 }
 
 impl Tombstones {
+    /// Returns whether there are no tombstones.
     pub(crate) fn is_empty(&self) -> bool {
         self.all.is_empty() && self.series.is_empty() && self.keys.is_empty()
     }
 
-    /// How many deletes there are.
+    /// Returns the number of tombstones.
     pub(crate) fn len(&self) -> usize {
         self.all.len() + self.series.values().map(Vec::len).sum::<usize>() + self.keys.len()
     }
 
-    /// Counts the deletes above a version.
+    /// Returns the number of tombstones that are newer than `version`.
     pub(crate) fn count_above(&self, version: u64) -> usize {
         let ranges = self.all.iter().chain(self.series.values().flatten()).map(|(_, at)| at);
         ranges.chain(self.keys.values()).filter(|at| **at > version).count()
     }
 
-    /// It takes the place of the deletes inside its range whose versions are at most `replaces`.
+    /// Adds a range tombstone for `sids`, or for all series. It replaces the range tombstones of the same series that
+    /// lie inside `range` and have a version of at most `replaces`.
     pub(crate) fn delete_range(&mut self, sids: Option<&[u32]>, range: TimeRange, version: u64, replaces: u64) {
         let add = |list: &mut Vec<(TimeRange, u64)>| {
             list.retain(|(old, at)| old.min < range.min || old.max > range.max || *at > replaces);
@@ -44,11 +46,12 @@ impl Tombstones {
         }
     }
 
+    /// Adds a tombstone for a single row.
     pub(crate) fn delete_key(&mut self, sid: u32, key: i64, version: u64) {
         self.keys.entry((sid, key)).and_modify(|at| *at = version.max(*at)).or_insert(version);
     }
 
-    /// Whether a row of this version is deleted.
+    /// Returns whether a tombstone hides this version of a row.
     pub(crate) fn hides(&self, sid: u32, key: i64, version: u64) -> bool {
         let hit = |list: &[(TimeRange, u64)]| list.iter().any(|(range, at)| version < *at && range.contains(key));
         hit(&self.all)
@@ -56,7 +59,8 @@ impl Tombstones {
             || self.keys.get(&(sid, key)).is_some_and(|at| version < *at)
     }
 
-    /// Whether a row in `range` of a sid in `first..=last` and of a version from `version` may be deleted.
+    /// Returns whether a tombstone may hide any row in `range` of the sids `first..=last`, given that no row is older
+    /// than `version`.
     pub(crate) fn touch(&self, (first, last): (u32, u32), range: TimeRange, version: u64) -> bool {
         let hit = |list: &[(TimeRange, u64)]| list.iter().any(|(old, at)| version < *at && range.overlaps(*old));
         hit(&self.all)
@@ -67,8 +71,8 @@ impl Tombstones {
                 .any(|((_, key), at)| version < *at && range.contains(*key))
     }
 
-    /// Whether one delete of a version up to `until` hides all rows in `range` of the sids `first..=last` of versions up to
-    /// `version`.
+    /// Returns whether a single tombstone with a version of at most `until` hides all rows in `range` of the sids
+    /// `first..=last`, given that no row is newer than `version`.
     pub(crate) fn cover(&self, (first, last): (u32, u32), range: TimeRange, version: u64, until: u64) -> bool {
         let whole = |list: &[(TimeRange, u64)]| {
             let inside = |old: &TimeRange| old.min <= range.min && range.max <= old.max;
@@ -77,7 +81,7 @@ impl Tombstones {
         whole(&self.all) || (first == last && self.series.get(&first).is_some_and(|list| whole(list)))
     }
 
-    /// Keeps what `keep` says of (sids, range, version).
+    /// Keeps only the tombstones for which `keep(sids, range, version)` returns true.
     pub(crate) fn retain(&mut self, mut keep: impl FnMut((u32, u32), TimeRange, u64) -> bool) {
         self.all.retain(|(range, at)| keep((0, u32::MAX), *range, *at));
         self.series.retain(|sid, list| {
@@ -87,7 +91,7 @@ impl Tombstones {
         self.keys.retain(|(sid, key), at| keep((*sid, *sid), TimeRange { min: *key, max: *key }, *at));
     }
 
-    /// Every delete: the series, all if None, the times, and the version below which rows are hidden.
+    /// Returns every tombstone as its sid (`None` for all series), its time range, and its version.
     pub(crate) fn list(&self) -> Vec<(Option<u32>, TimeRange, u64)> {
         let all = self.all.iter().map(|(range, at)| (None, *range, *at));
         let series =
@@ -96,7 +100,7 @@ impl Tombstones {
         all.chain(series).chain(keys).collect()
     }
 
-    /// Only the deletes of versions up to `clock`.
+    /// Returns a copy with only the tombstones whose version is at most `clock`.
     pub(crate) fn until(&self, clock: u64) -> Self {
         let mut copy = self.clone();
         copy.retain(|_, _, at| at <= clock);

@@ -1,4 +1,4 @@
-//! Single values as arrays, and back.
+//! Converts between individual values and Arrow arrays.
 
 use std::sync::Arc;
 
@@ -12,8 +12,8 @@ use model::{DataType, Precision, text_types};
 
 use crate::codec::natives;
 
-/// An array of a column's type. A value of another kind, or one that does not fit, is a defect of whoever checked it
-/// before the log; it comes as null.
+/// Builds an array of a column's type from `values`. A value that has the wrong kind or is out of range becomes null.
+/// That indicates a bug, because values are validated before they enter the log.
 pub(crate) fn array_of<'a>(
     data_type: DataType,
     precision: Precision,
@@ -46,7 +46,7 @@ pub(crate) fn array_of<'a>(
     }
 }
 
-/// A cell of a column.
+/// Returns the value in one row of an array.
 pub(crate) fn value_at(cells: &ArrayRef, row: usize, data_type: DataType) -> Value {
     fn native<T: ArrowNativeType>(cells: &ArrayRef, row: usize) -> T {
         natives::<T>(cells)[row]
@@ -76,7 +76,7 @@ fn narrow<A, B: TryFrom<A>>(value: Option<A>) -> Option<B> {
     B::try_from(value?).ok()
 }
 
-/// A whole number that fits.
+/// Returns the value as an `i64`, if it is an integer that fits.
 pub(crate) fn int(value: &Value) -> Option<i64> {
     match value {
         Value::Int(x) => Some(*x),
@@ -100,7 +100,7 @@ fn boolean(value: &Value) -> Option<bool> {
     }
 }
 
-/// A float.
+/// Returns the value as an `f64`, if it is a float.
 pub(crate) fn float(value: &Value) -> Option<f64> {
     match value {
         Value::Float(x) => Some(*x),

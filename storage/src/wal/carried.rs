@@ -1,7 +1,8 @@
-//! What the writer knows of each group as of the last record that it has put into a batch.
+//! The writer's view of each group, as of the last record that it has added to a batch.
 //!
-//! This lags behind [`super::group::Core`] by what is queued. It is what a new segment's opening carries forward, and
-//! it decides which segments are still needed: a queued purge that was never written must not cost a segment.
+//! This lags behind [`super::group::Core`] by the queued operations. The opening of each new segment stores this state.
+//! It also determines which segments are still needed, because a purge must not release a segment before it has been
+//! written.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -10,19 +11,19 @@ use model::VgroupId;
 use super::format::{Batch, Kind, RecordHeader, SEGMENT_HEADER_BYTES, State, put_record};
 use super::types::Position;
 
-/// One group, as written.
+/// The state of one group as it has been written to the log.
 #[derive(Debug, Default)]
 pub(crate) struct Carried {
-    /// Of the last record written.
+    /// The serial number of the last written record.
     pub(crate) serial: u64,
     pub(crate) state: State,
-    /// Where the group's live entries are: one span per segment, oldest first.
+    /// The location of the group's live entries: one span per segment, oldest first.
     pub(crate) spans: VecDeque<Span>,
-    /// The oldest segment that the group needs whatever its entries say, because it is damaged.
+    /// For a damaged group, the oldest segment that must be kept regardless of its entries.
     pub(crate) pinned: Option<u64>,
 }
 
-/// Entries of one group in one segment.
+/// The range of one group's entries within one segment.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Span {
     pub(crate) sequence: u64,
@@ -31,6 +32,7 @@ pub(crate) struct Span {
 }
 
 impl Carried {
+    /// Records that entry `index` was written to segment `sequence`.
     pub(crate) fn entry(&mut self, sequence: u64, index: u64) {
         match self.spans.back_mut() {
             Some(span) if span.sequence == sequence => span.last = index,
@@ -38,6 +40,7 @@ impl Carried {
         }
     }
 
+    /// Removes the entries after `index`, or all entries for `None`.
     pub(crate) fn truncate_after(&mut self, index: Option<u64>) {
         let end = index.map_or(0, |index| index + 1);
         while self.spans.back().is_some_and(|span| span.first >= end) {
@@ -48,6 +51,7 @@ impl Carried {
         }
     }
 
+    /// Removes the entries up to and including `position`.
     pub(crate) fn purge(&mut self, position: Position) {
         if self.state.purged.is_some_and(|purged| purged.index >= position.index) {
             return;
@@ -58,14 +62,15 @@ impl Carried {
         }
     }
 
-    /// The oldest segment that the group still needs.
+    /// Returns the oldest segment that the group still needs.
     pub(crate) fn needs(&self) -> Option<u64> {
         let entries = self.spans.front().map(|span| span.sequence);
         [entries, self.pinned].into_iter().flatten().min()
     }
 }
 
-/// The records of an opening. They name all groups twice, so that none can vanish where one of them is damaged.
+/// Encodes the opening of a segment, which stores the state of every group. Each group is listed twice, so that one
+/// damaged record cannot make a group disappear.
 pub(crate) fn opening(groups: &BTreeMap<VgroupId, Carried>, seed: u32) -> Vec<u8> {
     let mut states = Vec::new();
     for (id, carried) in groups {

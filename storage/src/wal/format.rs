@@ -1,17 +1,19 @@
-//! The bytes of a segment file.
+//! The on-disk format of a log segment.
 //!
 //! ```text
-//! | segment header, twice in one sector | opening | batch | batch | … | what was there before |
-//! opening = | Batch record that names all groups | a State record per group |
+//! | segment header, twice in one sector | opening | batch | batch | … | old contents of the file |
+//! opening = | Batch record that lists all groups | a State record per group |
 //! batch   = | Batch record | records of any groups |           written with one write
 //! record  = | header, 56 bytes | payload | zeros to a multiple of 8 |
 //! ```
 //!
-//! All numbers are little-endian. Both checksums of a record are seeded with the segment's sequence and a random
-//! salt, so that neither what a reused file held before nor a copy of a log inside a payload passes for a record.
+//! All numbers are little-endian. Both checksums of a record are seeded with the segment's sequence number and a random
+//! salt. Therefore neither the old contents of a reused file nor a copy of a log inside a payload can be mistaken for a
+//! record.
 //!
-//! A segment is only made when everything before it is synced, and its header says where its predecessor ended. So
-//! only the last segment can have an unsynced tail, and a `Batch` record says up to where that was synced when it was written.
+//! A segment is created only after everything before it is synced, and its header records where its predecessor ended.
+//! Only the last segment can therefore have an unsynced tail. Each `Batch` record states how far the segment was synced
+//! when the batch was written.
 
 use crc32c::{crc32c, crc32c_append};
 use model::VgroupId;
@@ -20,41 +22,45 @@ use super::types::{Position, RECORD_PAYLOAD_BYTES_MAX};
 use crate::files::SECTOR_BYTES;
 use crate::halt::Halt;
 
-/// The format written here; older ones can be read, newer ones are refused.
+/// The format version that is written. Older versions can be read, and newer ones are rejected.
 pub(crate) const FORMAT: u32 = 1;
-/// Bytes of a segment's header.
+/// The size of a segment header in bytes.
 pub(crate) const SEGMENT_HEADER_BYTES: usize = SECTOR_BYTES;
-/// Bytes of a record's header.
+/// The size of a record header in bytes.
 pub(crate) const RECORD_HEADER_BYTES: usize = 56;
-/// Where in a record's header its kind is; never 0.
+/// The offset of the kind byte in a record header. That byte is never 0.
 pub(crate) const KIND_AT: usize = 12;
-/// The most groups that the `Batch` record of a batch names; beyond it names none, which is always allowed.
+/// The maximum number of groups that a `Batch` record lists. A batch with more groups lists none, which is always
+/// valid.
 pub(crate) const BATCH_GROUPS_MAX: usize = 1024;
 
 const MAGIC: [u8; 8] = *b"marilog\n";
-/// Where the header stands again: all of the log hangs on it. Version 0.1.0 has zeros there.
+/// The offset of the second copy of the segment header, which the whole log depends on. Release 0.1.0 wrote zeros
+/// there.
 const COPY_AT: usize = SEGMENT_HEADER_BYTES / 2;
-/// In place of a group that a `Batch` record had room for.
+/// Fills an unused group slot in a `Batch` record.
 const NO_GROUP: u32 = u32::MAX;
 
-/// What a segment says of itself.
+/// The header at the start of a segment file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct SegmentHeader {
     pub(crate) sequence: u64,
     pub(crate) salt: u32,
-    /// Where the segment before this one ended; 0 for the first.
+    /// The offset at which the previous segment ended, or 0 for the first segment.
     pub(crate) previous_end: u64,
-    /// Where the opening ends and batches begin.
+    /// The offset at which the opening ends and the batches start.
     pub(crate) opening_end: u64,
-    /// How many groups the opening carries forward.
+    /// The number of groups whose state is stored in the opening.
     pub(crate) groups: u32,
 }
 
 impl SegmentHeader {
+    /// Returns the seed for the checksums of this segment's records.
     pub(crate) fn seed(&self) -> u32 {
         crc32c_append(self.salt, &self.sequence.to_le_bytes())
     }
 
+    /// Encodes the header as one sector that contains two copies of it.
     pub(crate) fn encode(&self) -> [u8; SEGMENT_HEADER_BYTES] {
         let mut bytes = [0; SEGMENT_HEADER_BYTES];
         bytes[..8].copy_from_slice(&MAGIC);
@@ -70,7 +76,7 @@ impl SegmentHeader {
         bytes
     }
 
-    /// The header of the segment file `name`, from its first sector.
+    /// Decodes the header from the first sector of the segment file `name`, falling back to its second copy.
     pub(crate) fn decode(name: &str, bytes: &[u8]) -> Result<Self, Halt> {
         if bytes.len() < SEGMENT_HEADER_BYTES {
             return Err(Halt::corrupt(format!("header of segment {name}")));
@@ -101,34 +107,34 @@ impl SegmentHeader {
     }
 }
 
-/// The file that holds a segment.
+/// Returns the file name of a segment.
 pub(crate) fn segment_name(sequence: u64) -> String {
     format!("{sequence:016x}.wal")
 }
 
-/// The sequence of a segment file, if `name` is one.
+/// Returns the sequence number in a segment's file name, or `None` if `name` is not a segment.
 pub(crate) fn segment_sequence(name: &str) -> Option<u64> {
     let digits = name.strip_suffix(".wal").filter(|digits| digits.len() == 16)?;
     u64::from_str_radix(digits, 16).ok()
 }
 
-/// What a record does.
+/// The type of a log record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub(crate) enum Kind {
-    /// Begins a batch: see [`Batch`].
+    /// Starts a batch; see [`Batch`].
     Batch = 1,
-    /// In an opening: everything of a group but its entries. See [`State`].
+    /// A group's state apart from its entries, stored in an opening; see [`State`].
     State = 2,
-    /// An entry at `position`; `tag` and payload are the caller's.
+    /// A log entry at `position`. The caller defines `tag` and the payload.
     Entry = 3,
     /// The payload is the vote.
     Vote = 4,
-    /// Entries up to `position` are gone.
+    /// Removes the entries up to `position`.
     Purge = 5,
-    /// Entries after `position.index` are gone; all of them where `tag` is 1.
+    /// Removes the entries after `position.index`, or all entries if `tag` is 1.
     Truncate = 6,
-    /// The group is gone.
+    /// Removes the group.
     Drop = 7,
 }
 
@@ -146,6 +152,7 @@ impl Kind {
         })
     }
 
+    /// Returns the name that `marigraph inspect` prints for this kind.
     pub(crate) const fn name(self) -> &'static str {
         match self {
             Self::Batch => "batch",
@@ -159,19 +166,19 @@ impl Kind {
     }
 }
 
-/// What a record says of itself.
+/// The header of a log record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct RecordHeader {
     pub(crate) kind: Kind,
     pub(crate) tag: u8,
     pub(crate) group: VgroupId,
-    /// Counts the records of a group, so that a missing one is noticed; not reused where a group is dropped and comes
-    /// back. Of a `State`: that of the last record before.
+    /// The number of the record within its group, so that a missing record is detected. Numbers are not reused if a
+    /// group is dropped and recreated. A `State` record repeats the number of the group's previous record.
     pub(crate) serial: u64,
-    /// The first record of the group, or after it was dropped.
+    /// Whether this is the first record of the group since it was created or recreated.
     pub(crate) first: bool,
     pub(crate) position: Position,
-    /// Bytes of payload.
+    /// The size of the payload in bytes.
     pub(crate) length: usize,
     payload_crc: u32,
 }
@@ -179,29 +186,33 @@ pub(crate) struct RecordHeader {
 const NOWHERE: Position = Position { term: 0, node: 0, index: 0 };
 
 impl RecordHeader {
+    /// Creates a header with a zero position and tag.
     pub(crate) fn new(kind: Kind, group: VgroupId, serial: u64) -> Self {
         Self { kind, tag: 0, group, serial, first: false, position: NOWHERE, length: 0, payload_crc: 0 }
     }
 
+    /// Sets the log position.
     pub(crate) fn at(mut self, position: Position) -> Self {
         self.position = position;
         self
     }
 
+    /// Sets the tag.
     pub(crate) fn tagged(mut self, tag: u8) -> Self {
         self.tag = tag;
         self
     }
 
+    /// Sets whether this is the first record of its group.
     pub(crate) fn first(mut self, first: bool) -> Self {
         self.first = first;
         self
     }
 
-    /// The header in the first bytes of `bytes`, if there is a whole one.
+    /// Decodes the header at the start of `bytes`. Returns `None` if it is incomplete or invalid.
     pub(crate) fn decode(seed: u32, bytes: &[u8]) -> Option<Self> {
         let bytes = bytes.get(..RECORD_HEADER_BYTES)?;
-        // Cheap tests first: a search for the next record comes here for every eighth byte.
+        // Do the cheap checks first, because a search for the next record calls this at every eighth byte.
         let kind = Kind::from_byte(bytes[KIND_AT])?;
         let length = u32_at(bytes, 8) as usize;
         if bytes[14] > 1 || bytes[15] != 0 || bytes[20..24] != [0; 4] || length > payload_bytes_max() {
@@ -223,23 +234,23 @@ impl RecordHeader {
         })
     }
 
-    /// Whether `payload` is what was written with this header.
+    /// Returns whether `payload` matches the length and checksum in this header.
     pub(crate) fn matches(&self, seed: u32, payload: &[u8]) -> bool {
         payload.len() == self.length && crc32c_append(seed, payload) == self.payload_crc
     }
 
-    /// Bytes of the whole record.
+    /// Returns the size of the whole record, including header and padding.
     pub(crate) fn record_bytes(&self) -> usize {
         record_bytes(self.length)
     }
 }
 
-/// The largest payload on disk: an entry's, or a state's, which wraps a vote.
+/// Returns the maximum payload size on disk. It allows for a `State` record, which wraps a vote.
 const fn payload_bytes_max() -> usize {
     RECORD_PAYLOAD_BYTES_MAX + 4096
 }
 
-/// Bytes of a record with a payload of `length` bytes.
+/// Returns the size of a record with a payload of `length` bytes, including header and padding.
 pub(crate) const fn record_bytes(length: usize) -> usize {
     (RECORD_HEADER_BYTES + length).next_multiple_of(8)
 }
@@ -269,21 +280,21 @@ pub(crate) fn put_record(buffer: &mut Vec<u8>, seed: u32, header: RecordHeader, 
 /// The first record of every batch, and of the opening.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Batch {
-    /// The segment was synced up to here before this was written.
+    /// The offset up to which the segment was synced before this batch was written.
     pub(crate) synced: u64,
-    /// Bytes of the batch, this record included.
+    /// The size of the batch in bytes, including this record.
     pub(crate) bytes: u64,
-    /// Whose records follow; `None` if there are too many to name.
+    /// The groups that have records in the batch, or `None` if there are too many to list.
     pub(crate) groups: Option<Vec<VgroupId>>,
 }
 
 impl Batch {
-    /// Bytes of the record that names up to `groups` groups.
+    /// Returns the size of a `Batch` record with slots for `groups` groups.
     pub(crate) fn record_bytes(groups: usize) -> usize {
         record_bytes(16 + 4 * groups)
     }
 
-    /// The record as bytes, padded to name `room` groups.
+    /// Encodes the record, padded to `room` group slots.
     pub(crate) fn encode(&self, seed: u32, room: usize) -> Vec<u8> {
         let mut payload = Vec::with_capacity(16 + 4 * room);
         payload.extend_from_slice(&self.synced.to_le_bytes());
@@ -299,6 +310,7 @@ impl Batch {
         buffer
     }
 
+    /// Decodes a `Batch` record. Returns `None` if the payload is too short.
     pub(crate) fn decode(header: &RecordHeader, payload: &[u8]) -> Option<Self> {
         if payload.len() < 16 {
             return None;
@@ -309,20 +321,22 @@ impl Batch {
     }
 }
 
-/// Everything of a group but its entries, as an opening carries it forward.
+/// The state of a group apart from its entries, as stored in the opening of each segment.
 #[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub(crate) struct State {
     pub(crate) vote: Option<Vec<u8>>,
     pub(crate) purged: Option<Position>,
-    /// Where the group was found damaged.
+    /// The location of the damage, if the group's log was found damaged.
     pub(crate) damaged: Option<String>,
 }
 
 impl State {
+    /// Encodes the payload of a `State` record.
     pub(crate) fn encode(&self) -> Vec<u8> {
-        postcard::to_stdvec(self).expect("a state can always be written")
+        postcard::to_stdvec(self).expect("a group state is always serializable")
     }
 
+    /// Decodes the payload of a `State` record. Returns `None` if it is invalid.
     pub(crate) fn decode(payload: &[u8]) -> Option<Self> {
         postcard::from_bytes(payload).ok()
     }

@@ -1,7 +1,7 @@
-//! One group's log in memory: where every entry is, and how far it is written and synced.
+//! The in-memory state of one group's log: the location of every entry, and how far the log is written and synced.
 //!
-//! Callers change it first and queue the change for the writer while they hold its lock, so that the writer sees the
-//! changes of a group in the order in which they were made. The writer comes back with places and progress.
+//! Callers modify this state and queue the change for the writer while holding the group's lock, so the writer sees a
+//! group's changes in order. The writer then reports back the locations of entries and its progress.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -13,46 +13,46 @@ use parking_lot::Mutex;
 use super::types::{GroupState, Position, Record};
 use crate::halt::Halt;
 
-/// One group: shared by its handles and the writer.
+/// One group's log, shared by its handles and the writer.
 #[derive(Debug)]
 pub(crate) struct Group {
     pub(crate) id: VgroupId,
     pub(crate) core: Mutex<Core>,
 }
 
-/// What is known of a group's log, including what is queued.
+/// The in-memory state of a group's log, including queued changes.
 #[derive(Debug, Default)]
 pub(crate) struct Core {
-    /// Of the last record, queued or written; of a new group, what its first one comes after.
+    /// The serial number of the last record, queued or written. For a new group, its first record gets the next number.
     serial: u64,
-    /// There has been a record.
+    /// Whether the group has ever had a record.
     pub(crate) used: bool,
     pub(crate) vote: Option<Bytes>,
     pub(crate) purged: Option<Position>,
-    /// Entries by index, without gaps.
+    /// The entries in index order, without gaps.
     pub(crate) slots: VecDeque<Slot>,
-    /// The index after the last one that is written.
+    /// The index after the last written entry.
     written_end: u64,
-    /// The index after the last one that is synced.
+    /// The index after the last synced entry.
     synced_end: u64,
-    /// Why the group cannot be used.
+    /// The error that makes the group unusable, if there is one.
     pub(crate) halted: Option<Halt>,
 }
 
-/// One entry.
+/// The in-memory metadata of one log entry.
 #[derive(Clone, Debug)]
 pub(crate) struct Slot {
     pub(crate) serial: u64,
     pub(crate) position: Position,
     pub(crate) kind: u8,
     pub(crate) length: u32,
-    /// In memory until the writer's cache drops it; always while `place` is unknown.
+    /// The payload, until it is evicted from the writer's cache. It is always present while `place` is `None`.
     pub(crate) payload: Option<Bytes>,
-    /// Where it was written.
+    /// The location on disk, once the entry is written.
     pub(crate) place: Option<Place>,
 }
 
-/// Where a record is.
+/// The location of a record: its segment and its offset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Place {
     pub(crate) sequence: u64,
@@ -60,42 +60,44 @@ pub(crate) struct Place {
 }
 
 impl Core {
-    /// A group without a record yet.
+    /// Creates an empty group whose first record gets the serial number after `serial`.
     pub(crate) fn new(serial: u64) -> Self {
         Self { serial, ..Self::default() }
     }
 
-    /// As recovery found it: everything in `slots` is written and synced.
+    /// Creates the state of a recovered group. All entries in `slots` count as written and synced.
     pub(crate) fn recovered(serial: u64, vote: Option<Bytes>, purged: Option<Position>, slots: VecDeque<Slot>) -> Self {
         let end = slots.back().map_or(0, |slot| slot.position.index + 1);
         Self { serial, used: true, vote, purged, slots, written_end: end, synced_end: end, halted: None }
     }
 
+    /// Allocates the serial number of the next record.
     pub(crate) fn next_serial(&mut self) -> u64 {
         self.used = true;
         self.serial += 1;
         self.serial
     }
 
+    /// Returns the vote and the bounds of the log.
     pub(crate) fn state(&self) -> GroupState {
         GroupState { vote: self.vote.clone(), last: self.last(), purged: self.purged }
     }
 
-    /// The last entry, or the purged one.
+    /// Returns the position of the last entry, or of the last purged one if there are no entries.
     pub(crate) fn last(&self) -> Option<Position> {
         self.slots.back().map(|slot| slot.position).or(self.purged)
     }
 
-    /// Takes `records` and gives the serial of the first; the others follow.
+    /// Appends `records` and returns the serial number of the first. The others get consecutive numbers.
     ///
     /// # Panics
     ///
-    /// If they do not follow what is there.
+    /// If the records do not directly follow the existing entries.
     pub(crate) fn append(&mut self, records: &[Record]) -> u64 {
         let mut expected = self.last().map(|last| last.index + 1);
         for record in records {
             let index = record.position.index;
-            assert_eq!(index, expected.unwrap_or(index), "log entries must follow one another");
+            assert_eq!(index, expected.unwrap_or(index), "log entries must have consecutive indices");
             expected = Some(index + 1);
         }
         let first = self.serial + 1;
@@ -113,6 +115,7 @@ impl Core {
         first
     }
 
+    /// Removes the entries after `index`, or all entries for `None`.
     pub(crate) fn truncate_after(&mut self, index: Option<u64>) {
         let end = index.map_or(0, |index| index + 1);
         while self.slots.back().is_some_and(|slot| slot.position.index >= end) {
@@ -122,6 +125,7 @@ impl Core {
         self.synced_end = self.synced_end.min(end);
     }
 
+    /// Removes the entries up to and including `position`.
     pub(crate) fn purge(&mut self, position: Position) {
         if self.purged.is_some_and(|purged| purged.index >= position.index) {
             return;
@@ -132,24 +136,24 @@ impl Core {
         self.purged = Some(position);
     }
 
-    /// The first entry that there is behind `index`.
+    /// Returns the first entry after `index`.
     pub(crate) fn slot_behind(&self, index: u64) -> Option<&Slot> {
         self.slots.get(self.slots.partition_point(|slot| slot.position.index <= index))
     }
 
-    /// What stands at `index`, or stood there if it is the last that was purged.
+    /// Returns the position of the entry at `index`, if that entry exists or is the last purged one.
     pub(crate) fn position_at(&self, index: u64) -> Option<Position> {
         self.before(index.saturating_add(1)).filter(|position| position.index == index)
     }
 
-    /// The slot at `index`, if it is still the one that was written with `serial`.
+    /// Returns the entry at `index`, unless it was removed or replaced since it got `serial`.
     fn slot_mut(&mut self, index: u64, serial: u64) -> Option<&mut Slot> {
         let first = self.slots.front()?.position.index;
         let at = usize::try_from(index.checked_sub(first)?).ok()?;
         self.slots.get_mut(at).filter(|slot| slot.serial == serial)
     }
 
-    /// The writer has written an entry. `false` if it is gone by now.
+    /// Records where the writer has written an entry. Returns false if the entry was removed meanwhile.
     pub(crate) fn written_at(&mut self, index: u64, serial: u64, place: Place) -> bool {
         let Some(slot) = self.slot_mut(index, serial) else { return false };
         slot.place = Some(place);
@@ -157,12 +161,12 @@ impl Core {
         true
     }
 
-    /// The writer has synced everything that it has written.
+    /// Marks all written entries as synced.
     pub(crate) fn all_written_is_synced(&mut self) {
         self.synced_end = self.written_end;
     }
 
-    /// The writer's cache has no room for this payload any more.
+    /// Evicts the payload of a written entry from memory.
     pub(crate) fn forget_payload(&mut self, index: u64, serial: u64) {
         if let Some(slot) = self.slot_mut(index, serial)
             && slot.place.is_some()
@@ -171,15 +175,17 @@ impl Core {
         }
     }
 
+    /// Returns the position of the last written entry, or else of the last purged one.
     pub(crate) fn written(&self) -> Option<Position> {
         self.before(self.written_end)
     }
 
+    /// Returns the position of the last synced entry, or else of the last purged one.
     pub(crate) fn synced(&self) -> Option<Position> {
         self.before(self.synced_end)
     }
 
-    /// The last entry below index `end`, or the purged one.
+    /// Returns the position of the entry just before index `end`, or else of the last purged one.
     fn before(&self, end: u64) -> Option<Position> {
         let index = end.checked_sub(1);
         let found = index.and_then(|index| {
@@ -189,7 +195,7 @@ impl Core {
         found.map(|slot| slot.position).or(self.purged)
     }
 
-    /// The entries of `range` that there are, up to `bytes_max` of payload but at least one.
+    /// Returns the existing entries in `range`, up to `bytes_max` of payload but at least one.
     pub(crate) fn slots_in(&self, range: &Range<u64>, bytes_max: usize) -> Vec<Slot> {
         let Some(first) = self.slots.front().map(|slot| slot.position.index) else { return Vec::new() };
         let start = usize::try_from(range.start.saturating_sub(first)).unwrap_or(usize::MAX).min(self.slots.len());

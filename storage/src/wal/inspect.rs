@@ -1,4 +1,4 @@
-//! Prints a log for people: `marigraph inspect wal PATH`. Changes nothing.
+//! Implements `marigraph inspect wal PATH`, which prints a log without modifying it.
 
 use std::io::{self, Write};
 use std::path::Path;
@@ -11,12 +11,12 @@ use super::scan::{Found, Scan, marks};
 use crate::files::{LogFiles, RealFiles};
 use crate::halt::Halt;
 
-/// Prints every record of the log in the directory `path`, or of the one segment file `path`. True if something is
-/// damaged: a torn tail and files that wait to be used again are not.
+/// Prints every record of the log in the directory `path`, or of the single segment file `path`. Returns whether damage
+/// was found. A torn tail and free segment files do not count as damage.
 ///
 /// # Errors
 ///
-/// What could not be read or written; damage is printed, not an error.
+/// If a file cannot be read or the output cannot be written. Damage is printed and is not an error.
 pub fn inspect(path: &Path, out: &mut dyn Write) -> io::Result<bool> {
     if path.is_dir() {
         return inspect_files(&RealFiles::existing(path), out);
@@ -28,16 +28,16 @@ pub fn inspect(path: &Path, out: &mut dyn Write) -> io::Result<bool> {
         free(&files, name, out)?;
         return Ok(false);
     }
-    // Where it ends stands in the next one.
+    // The end of a segment is recorded in the header of the next one.
     let next = segment_sequence(name).and_then(|sequence| header(&files, &segment_name(sequence + 1)).ok());
     segment(&files, name, next.map(|next| next.previous_end), out)
 }
 
-/// Prints every record of the log in `files`.
+/// Prints every record of the log in `files`. Returns whether damage was found.
 ///
 /// # Errors
 ///
-/// As [`inspect`].
+/// The same as for [`inspect`].
 pub fn inspect_files(files: &dyn LogFiles, out: &mut dyn Write) -> io::Result<bool> {
     let all = files.list()?;
     let names: Vec<&String> = all.iter().filter(|name| segment_sequence(name).is_some()).collect();
@@ -52,9 +52,9 @@ pub fn inspect_files(files: &dyn LogFiles, out: &mut dyn Write) -> io::Result<bo
     Ok(damaged)
 }
 
-/// A file that holds nothing, whatever it held before.
+/// Prints a free segment file, whose old contents are ignored.
 fn free(files: &dyn LogFiles, name: &str, out: &mut dyn Write) -> io::Result<()> {
-    writeln!(out, "free {name}: {} bytes wait to be used again", files.open(name)?.length()?)
+    writeln!(out, "free {name}: {} bytes, kept for reuse", files.open(name)?.length()?)
 }
 
 fn header(files: &dyn LogFiles, name: &str) -> Result<SegmentHeader, Halt> {
@@ -66,7 +66,7 @@ fn header(files: &dyn LogFiles, name: &str) -> Result<SegmentHeader, Halt> {
     SegmentHeader::decode(name, &bytes)
 }
 
-/// Prints a segment; true if something is damaged.
+/// Prints a segment, and returns whether damage was found.
 fn segment(files: &dyn LogFiles, name: &str, end: Option<u64>, out: &mut dyn Write) -> io::Result<bool> {
     let header = match header(files, name) {
         Ok(header) => header,
@@ -84,7 +84,7 @@ fn segment(files: &dyn LogFiles, name: &str, end: Option<u64>, out: &mut dyn Wri
     let synced = end.unwrap_or_else(|| marks(&bytes, header.seed(), header.opening_end).0);
     writeln!(
         out,
-        "segment {name}: {} bytes, {} synced up to {synced}, the one before ends at {}",
+        "segment {name}: {} bytes, {} synced up to {synced}, previous segment ends at {}",
         bytes.len(),
         end.map_or("open,".to_owned(), |end| format!("ends at {end},")),
         header.previous_end
@@ -117,14 +117,14 @@ fn verdict(offset: u64, synced: u64) -> &'static str {
     if offset < synced { "DAMAGED" } else { "torn" }
 }
 
-/// One record in one line.
+/// Formats a record as one line.
 fn record(header: &RecordHeader, payload: &[u8]) -> String {
     let first = if header.first { "first " } else { "" };
     let serial = header.serial & ((1 << RUN_SHIFT) - 1);
     let start = format!("{first}{} {} #{serial}", header.kind.name(), header.group);
     match header.kind {
         Kind::Batch => match Batch::decode(header, payload) {
-            Some(batch) => format!("batch of {} bytes, synced up to {} before it", batch.bytes, batch.synced),
+            Some(batch) => format!("batch of {} bytes, previously synced up to {}", batch.bytes, batch.synced),
             None => "batch".to_owned(),
         },
         Kind::State => {

@@ -1,20 +1,21 @@
-//! The log of a dnode: one [`Wal`] for all vgroups and the mnode group.
+//! The write-ahead log of a dnode. A single [`Wal`] serves all vgroups and the mnode group.
 //!
-//! One writer takes what all groups have queued, writes it with one write, and syncs once where anything of it asks
-//! for that. A group sees its own log only, through a [`GroupLog`].
+//! One writer takes the records that all groups have queued, writes them with one write, and syncs once if any of them
+//! requires it (group commit). Each group sees only its own log, through a [`GroupLog`].
 //!
-//! The life of an append: [`GroupLog::append`] waits for room in the queue (`queue`), puts the entries into the
-//! group's memory (`group`) and queues them; the writer (`writer`) puts everything queued into one batch (`format`),
-//! writes it to the last segment (`segment`), syncs it if asked, and calls what waits. A start reads all segments
-//! (`recovery`, `scan`), and always begins a new one. [`inspect`] prints a log for people.
+//! [`GroupLog::append`] waits for space in the queue, adds the entries to the group's in-memory state, and queues them.
+//! The writer encodes everything queued as one batch, writes it to the last segment, syncs if required, and invokes the
+//! callbacks. On startup, recovery reads all segments, and a new segment is always started. [`inspect`] prints a log in
+//! human-readable form.
 //!
-//! What holds:
-//! - An append under [`FsyncPolicy::Always`], and every vote, survives the machine once acknowledged; under the other
-//!   policies it survives the process, and the machine from the next sync on, whoever asked for that.
-//! - After a failed write or sync nothing works any more until the log is opened anew; nothing is retried.
-//! - A group never sees entries that it did not append, nor a gap.
-//! - Segments are reused oldest first, when no group has an entry in them; everything else of a group is carried
-//!   forward by the opening of each new segment.
+//! Guarantees:
+//!
+//! - Once acknowledged, every vote and every append under [`FsyncPolicy::Always`] survives a machine crash. Under the
+//!   other policies, an append survives a process crash, and also a machine crash after the next sync by any group.
+//! - After a failed write or sync, every operation fails until the log is reopened. Nothing is retried.
+//! - A group never sees entries that it did not append, and never sees a gap.
+//! - Segments are reused oldest first, once no group has an entry in them. All other state of a group is copied into
+//!   the opening records of each new segment.
 
 mod carried;
 mod format;
@@ -52,11 +53,12 @@ use queue::{Op, Shared};
 use segment::Pool;
 use writer::Writer;
 
-/// The log of a dnode. Cheap to clone. When the last clone goes, what is queued is still written, but not synced, and
-/// the thread is waited for; see [`Wal::close`] for an orderly end.
+/// The write-ahead log of a dnode. It is cheap to clone. Dropping the last clone writes the queued records without
+/// syncing them, and joins the writer thread. Use [`Wal::close`] for a clean shutdown.
 #[derive(Clone, Debug)]
 pub struct Wal(Arc<Owner>);
 
+/// Owns the writer thread, and stops it when the last [`Wal`] clone is dropped.
 #[derive(Debug)]
 struct Owner {
     shared: Arc<Shared>,
@@ -65,7 +67,7 @@ struct Owner {
 
 impl Drop for Owner {
     fn drop(&mut self) {
-        // Refused if the log has halted, which is as good.
+        // This fails if the log has halted, in which case the writer has already stopped.
         let _ = self.shared.push(Op::Stop { done: None });
         self.join();
     }
@@ -77,12 +79,12 @@ impl Owner {
             && thread.thread().id() != std::thread::current().id()
             && thread.join().is_err()
         {
-            tracing::error!("the writer of the log has panicked");
+            tracing::error!("the write-ahead log writer thread panicked");
         }
     }
 }
 
-/// The log of one group. Cheap to clone.
+/// The handle of one group's log within the shared [`Wal`]. It is cheap to clone.
 #[derive(Clone, Debug)]
 pub struct GroupLog {
     group: Arc<Group>,
@@ -90,37 +92,40 @@ pub struct GroupLog {
 }
 
 impl Wal {
-    /// Reads what is there, starts a new segment and starts the writer thread.
+    /// Recovers the existing segments, starts a new segment, and starts the writer thread.
     ///
     /// # Errors
     ///
-    /// [`Halt::Corrupt`] if the damage cannot be confined to groups (a segment is missing, its header is damaged, or so
-    /// much of the oldest one's opening that nothing says which groups there are),
-    /// [`Halt::Newer`] if a newer program wrote it, [`Halt::Disk`].
+    /// - [`Halt::Corrupt`] if damage cannot be attributed to individual groups: a segment is missing, a segment header
+    ///   is damaged, or the opening of the oldest segment no longer shows which groups exist.
+    /// - [`Halt::Newer`] if a newer program wrote the log.
+    /// - [`Halt::Disk`] if the disk fails.
     pub fn open(files: Arc<dyn LogFiles>, settings: WalSettings) -> Result<(Self, Recovery), Halt> {
         let (shared, writer, recovery) = start(files, settings, true)?;
         let thread = std::thread::Builder::new()
             .name("wal-writer".into())
             .spawn(move || writer::run(writer))
-            .map_err(Halt::disk_at("start the log's writer thread"))?;
+            .map_err(Halt::disk_at("start the write-ahead log writer thread"))?;
         Ok((Self(Arc::new(Owner { shared, thread: Mutex::new(Some(thread)) })), recovery))
     }
 
-    /// The same without a thread: nothing is written unless the [`Stepper`] is turned. For simulations and tests.
+    /// Opens the log without a writer thread, for simulations and tests. Nothing is written until the returned
+    /// [`Stepper`] is run.
     ///
     /// # Errors
     ///
-    /// As [`Wal::open`].
+    /// The same as for [`Wal::open`].
     pub fn open_stepped(files: Arc<dyn LogFiles>, settings: WalSettings) -> Result<(Self, Recovery, Stepper), Halt> {
         let (shared, writer, recovery) = start(files, settings, false)?;
         Ok((Self(Arc::new(Owner { shared, thread: Mutex::default() })), recovery, Stepper(writer)))
     }
 
-    /// The log of one group, empty if nothing was ever written to it.
+    /// Returns the log of one group, which is empty if nothing was ever written to it.
     ///
     /// # Errors
     ///
-    /// [`Halt::Corrupt`] if the start found it damaged; [`Wal::drop_group`] makes room for a new one.
+    /// [`Halt::Corrupt`] if recovery found the group's log damaged. After [`Wal::drop_group`], a new log can be
+    /// created.
     pub fn group(&self, id: VgroupId) -> Result<GroupLog, Halt> {
         let mut groups = self.0.shared.groups.lock();
         let group = groups
@@ -132,7 +137,7 @@ impl Wal {
         Ok(GroupLog { group: Arc::clone(group), shared: Arc::clone(&self.0.shared) })
     }
 
-    /// Forgets everything of one group; `done` when that is durable. Its [`GroupLog`]s are closed.
+    /// Deletes the log of one group and closes its [`GroupLog`]s. `done` is called once the deletion is durable.
     pub fn drop_group(&self, id: VgroupId, done: Done) {
         let shared = &self.0.shared;
         let mut groups = shared.groups.lock();
@@ -152,15 +157,15 @@ impl Wal {
         refuse(pushed);
     }
 
-    /// Groups of which the log holds something, also damaged ones.
+    /// Returns the groups that have records in the log, including damaged groups.
     #[must_use]
     pub fn groups(&self) -> Vec<VgroupId> {
         let groups = self.0.shared.groups.lock();
         groups.iter().filter(|(_, group)| group.core.lock().used).map(|(id, _)| *id).collect()
     }
 
-    /// Which groups keep old segments from being reused, and how many; the worst first. Flush and purge these. A
-    /// damaged group counts too, until it is dropped.
+    /// Returns the groups that prevent old segments from being reused, each with the number of such segments, largest
+    /// first. The caller should flush and purge these groups. A damaged group is included until it is dropped.
     #[must_use]
     pub fn pinning(&self) -> Vec<(VgroupId, u64)> {
         let (oldest, active) = {
@@ -181,38 +186,39 @@ impl Wal {
         pinning
     }
 
-    /// Bytes of payload in memory: what waits for the writer, and the newest of what it has written.
+    /// Returns the payload bytes in memory: those queued for the writer, and the recently written ones in the cache.
     #[must_use]
     pub fn memory_bytes(&self) -> u64 {
         self.0.shared.memory() as u64
     }
 
-    /// Bytes of all segment files in use.
+    /// Returns the total size of the segment files in use.
     #[must_use]
     pub fn disk_bytes(&self) -> u64 {
         self.0.shared.segments.lock().values().map(|segment| segment.length).sum()
     }
 
-    /// Why the log has halted, if it has.
+    /// Returns the error that halted the log, if there was one.
     #[must_use]
     pub fn halted(&self) -> Option<Halt> {
         self.0.shared.halted()
     }
 
-    /// Returns when everything that was queued before is synced.
+    /// Waits until everything queued before this call is synced.
     ///
     /// # Errors
     ///
-    /// Why the log has halted.
+    /// The error that halted the log.
     pub async fn sync(&self) -> Result<(), Halt> {
         self.ask(|done| Op::Sync { done }).await
     }
 
-    /// Writes and syncs what is queued, then stops. Later calls fail with [`Halt::Closed`].
+    /// Writes and syncs all queued records, then stops the writer. Later calls fail with [`Halt::Closed`].
     ///
     /// # Errors
     ///
-    /// Why the log has halted: then nothing may be assumed to be synced, and no clean-shutdown mark may be left.
+    /// The error that halted the log. The caller must then assume that data is unsynced, and must not write the clean
+    /// shutdown marker.
     pub async fn close(&self) -> Result<(), Halt> {
         let closed = self.ask(|done| Op::Stop { done: Some(done) }).await;
         self.0.join();
@@ -222,7 +228,7 @@ impl Wal {
     async fn ask(&self, op: impl FnOnce(Done) -> Op) -> Result<(), Halt> {
         let (sender, receiver) = oneshot::channel();
         self.queue(op(Box::new(move |result| {
-            // Whoever asked may have gone.
+            // The caller may have stopped waiting.
             let _ = sender.send(result);
         })));
         receiver.await.unwrap_or(Err(Halt::Closed))
@@ -233,7 +239,7 @@ impl Wal {
     }
 }
 
-/// Tells whoever waits that the log did not take the operation. Never called with a lock held.
+/// Fails the callback of an operation that could not be queued. Must not be called with a lock held.
 fn refuse(pushed: Result<(), (Op, Halt)>) {
     if let Err((op, halt)) = pushed {
         op.fail(&halt);
@@ -259,19 +265,19 @@ fn start(
 }
 
 impl GroupLog {
-    /// Whose log it is.
+    /// Returns the id of the group.
     #[must_use]
     pub fn id(&self) -> VgroupId {
         self.group.id
     }
 
-    /// What the log holds, including what is queued.
+    /// Returns the vote and the bounds of the log, including queued changes.
     #[must_use]
     pub fn state(&self) -> GroupState {
         self.group.core.lock().state()
     }
 
-    /// Saves the vote; `done` when it is synced, whatever the policy of the group.
+    /// Saves the Raft vote. `done` is called once it is synced, regardless of the group's sync policy.
     pub fn save_vote(&self, vote: Bytes, done: Done) {
         let group = Arc::clone(&self.group);
         let pushed = {
@@ -287,20 +293,21 @@ impl GroupLog {
         refuse(pushed);
     }
 
-    /// Appends `records`. They can be read when this returns; `done` is called when `policy` lets them be acknowledged.
+    /// Appends `records`. They are readable as soon as this returns, and `done` is called when `policy` allows them to
+    /// be acknowledged.
     ///
-    /// Waits, without blocking the thread, while [`WalSettings::queue_bytes_max`] is used up. A call that is dropped
-    /// while it waits appends nothing and drops `done`.
+    /// Waits asynchronously while [`WalSettings::queue_bytes_max`] is exhausted. If the future is dropped while
+    /// waiting, nothing is appended and `done` is dropped.
     ///
     /// # Panics
     ///
-    /// If the first record does not follow the last one stored: the caller has lost the log. If a payload is larger
-    /// than [`RECORD_PAYLOAD_BYTES_MAX`]: the caller should have refused it.
+    /// If the first record does not directly follow the last stored one, or a payload exceeds
+    /// [`RECORD_PAYLOAD_BYTES_MAX`]. Both are bugs in the caller.
     pub async fn append(&self, records: Vec<Record>, policy: FsyncPolicy, done: Done) {
         let mut bytes = 0_usize;
         for record in &records {
             let length = record.payload.len();
-            assert!(length <= RECORD_PAYLOAD_BYTES_MAX, "a log entry of {length} bytes");
+            assert!(length <= RECORD_PAYLOAD_BYTES_MAX, "log entry is too large: {length} bytes");
             bytes += format::record_bytes(length);
         }
         let permits = self.shared.permits(bytes);
@@ -333,22 +340,22 @@ impl GroupLog {
         }
     }
 
-    /// Removes all entries after `index`; all there are with `None`. At once for readers; on disk in order with all
-    /// other changes of the group.
+    /// Removes all entries after `index`, or all entries for `None`. Readers see the change at once, and it reaches the
+    /// disk in order with the group's other changes.
     ///
     /// # Errors
     ///
-    /// Why the log has halted.
+    /// The error that halted the log.
     pub fn truncate_after(&self, index: Option<u64>) -> Result<(), Halt> {
         self.mark(|core| core.truncate_after(index), |group, serial| Op::Truncate { group, serial, index })
     }
 
-    /// Removes all entries up to and including `position`, which may lie beyond the last one. At once for readers; on
-    /// disk in order with all other changes of the group.
+    /// Removes all entries up to and including `position`, which may be beyond the last entry. Readers see the change
+    /// at once, and it reaches the disk in order with the group's other changes.
     ///
     /// # Errors
     ///
-    /// Why the log has halted.
+    /// The error that halted the log.
     pub fn purge(&self, position: Position) -> Result<(), Halt> {
         fail::fail_point!("purge", |_| std::process::abort());
         self.mark(|core| core.purge(position), |group, serial| Op::Purge { group, serial, position })
@@ -364,12 +371,12 @@ impl GroupLog {
         self.shared.push(op(Arc::clone(&self.group), serial)).map_err(|(_, halt)| halt)
     }
 
-    /// The entries of `range` that there are, in order; stops early when `bytes_max` of payload is reached, but gives at
-    /// least one. Reads the disk, blocking, where the payload is no longer in memory.
+    /// Returns the existing entries in `range`, in order. Stops early at `bytes_max` of payload, but returns at least
+    /// one entry if there is any. Blocks on the disk for payloads that are no longer in memory.
     ///
     /// # Errors
     ///
-    /// Why the log has halted, [`Halt::Corrupt`] if what was written cannot be read back, [`Halt::Disk`].
+    /// The error that halted the log, [`Halt::Corrupt`] if a record is damaged, or [`Halt::Disk`] if the disk fails.
     pub fn read(&self, range: Range<u64>, bytes_max: usize) -> Result<Vec<Record>, Halt> {
         'again: loop {
             if let Some(halt) = self.shared.halted() {
@@ -388,7 +395,7 @@ impl GroupLog {
                     Some(payload) => payload.clone(),
                     None => match self.read_stored(&slot)? {
                         Some(payload) => payload,
-                        // Purged in the meantime.
+                        // The entry was purged in the meantime.
                         None => continue 'again,
                     },
                 };
@@ -398,8 +405,8 @@ impl GroupLog {
         }
     }
 
-    /// The payload of an entry that is no longer in memory; `None` if its segment is no longer there, which means that
-    /// the entry is not either.
+    /// Reads the payload of an entry from disk. Returns `None` if its segment has been released, which means that the
+    /// entry was removed.
     fn read_stored(&self, slot: &Slot) -> Result<Option<Bytes>, Halt> {
         let place = slot.place.expect("a payload is only dropped after it was written");
         let Some(segment) = self.shared.segments.lock().get(&place.sequence).cloned() else { return Ok(None) };
@@ -414,13 +421,13 @@ impl GroupLog {
         Ok(Some(payload))
     }
 
-    /// What stands at `index`, or stood there if it is the last that was purged.
+    /// Returns the position of the entry at `index`, if that entry exists or is the last purged one.
     #[must_use]
     pub fn position_at(&self, index: u64) -> Option<Position> {
         self.group.core.lock().position_at(index)
     }
 
-    /// What it costs to keep the entries behind `index`.
+    /// Returns the cost of retaining the entries after `index`.
     #[must_use]
     pub fn backlog(&self, index: u64) -> Backlog {
         let (entries, place) = {
@@ -434,13 +441,13 @@ impl GroupLog {
         Backlog { entries, segments, bytes }
     }
 
-    /// The last entry that is synced (or purged).
+    /// Returns the position of the last synced entry, or else of the last purged one.
     #[must_use]
     pub fn synced(&self) -> Option<Position> {
         self.group.core.lock().synced()
     }
 
-    /// The last entry that is written (or purged), synced or not.
+    /// Returns the position of the last written entry, synced or not, or else of the last purged one.
     #[must_use]
     pub fn written(&self) -> Option<Position> {
         self.group.core.lock().written()

@@ -1,4 +1,4 @@
-//! Between the callers and the writer: what is queued, how much of it may be, and what both sides share.
+//! The bounded queue between the log's callers and its writer, and the state that both share.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -15,15 +15,15 @@ use super::segment::Segment;
 use super::types::{Done, Position, Record, WalSettings};
 use crate::halt::Halt;
 
-/// One change of one group, or a wish of the log's owner.
+/// An operation queued for the writer: a change to one group, or a request to sync or stop.
 pub(crate) enum Op {
     Append {
         group: Arc<Group>,
-        /// Serial of the first record.
+        /// The serial number of the first record.
         serial: u64,
         records: Vec<Record>,
         policy: FsyncPolicy,
-        /// Permits of [`Shared::room`] to give back.
+        /// The permits of [`Shared::room`] to release once the records are written.
         permits: u32,
         done: Done,
     },
@@ -48,18 +48,18 @@ pub(crate) enum Op {
         serial: u64,
         done: Done,
     },
-    /// Sync everything before.
+    /// Syncs everything that was queued earlier.
     Sync {
         done: Done,
     },
-    /// Stop after everything before; synced if there is someone to tell.
+    /// Stops the writer after everything that was queued earlier. It syncs first if `done` is set.
     Stop {
         done: Option<Done>,
     },
 }
 
 impl Op {
-    /// Tells whoever waits for it that it failed.
+    /// Calls the operation's callback, if it has one, with the error `halt`.
     pub(crate) fn fail(self, halt: &Halt) {
         match self {
             Self::Append { done, .. }
@@ -71,7 +71,7 @@ impl Op {
         }
     }
 
-    /// The group it belongs to, if it writes a record.
+    /// Returns the group of the operation, if it writes a record.
     pub(crate) fn group(&self) -> Option<VgroupId> {
         match self {
             Self::Append { group, .. }
@@ -84,30 +84,32 @@ impl Op {
     }
 }
 
-/// A serial's upper bits say in which run the group was made.
+/// The bits of a serial number above this shift identify the run of the process in which the group was created.
 pub(crate) const RUN_SHIFT: u32 = 32;
 
+/// The queued operations, and the error that halted the log.
 #[derive(Default)]
 struct Queue {
     ops: VecDeque<Op>,
     halted: Option<Halt>,
 }
 
-/// What callers and the writer share.
+/// The state shared by the log's callers and its writer.
 pub(crate) struct Shared {
     pub(crate) settings: WalSettings,
     queue: Mutex<Queue>,
     filled: Condvar,
     pub(crate) filled_async: Notify,
-    /// One permit per byte that may be queued.
+    /// Limits the size of the queue, with one permit per byte.
     pub(crate) room: Semaphore,
     pub(crate) groups: Mutex<BTreeMap<VgroupId, Arc<Group>>>,
     pub(crate) segments: Mutex<BTreeMap<u64, Arc<Segment>>>,
-    /// What the serials of groups that are made in this run come after: more than any that an earlier run gave.
+    /// The base for the serial numbers of groups created in this run of the process. It exceeds all numbers of earlier
+    /// runs.
     serial_base: u64,
-    /// The last serials of groups that were dropped in this run.
+    /// The last serial number of each group that was dropped in this run.
     pub(crate) dropped: Mutex<BTreeMap<VgroupId, u64>>,
-    /// Bytes of payload in memory that are written already.
+    /// The payload bytes that are already written but still cached in memory.
     pub(crate) cached: AtomicUsize,
 }
 
@@ -118,7 +120,7 @@ impl std::fmt::Debug for Shared {
 }
 
 impl Shared {
-    /// `sequence` is that of the run's first segment.
+    /// Creates the shared state. `sequence` is the number of the first segment of this run.
     pub(crate) fn new(settings: WalSettings, sequence: u64) -> Self {
         let room = u32::try_from(settings.queue_bytes_max).unwrap_or(u32::MAX) as usize;
         Self {
@@ -135,25 +137,25 @@ impl Shared {
         }
     }
 
-    /// What the serials of a group that is made now come after.
+    /// Returns the serial number after which a newly created group starts counting.
     pub(crate) fn serial_before(&self, id: VgroupId) -> u64 {
         self.dropped.lock().get(&id).copied().unwrap_or_default().max(self.serial_base)
     }
 
-    /// Permits that an append of so many bytes needs: never more than there are.
+    /// Returns the permits that an append of `bytes` needs, capped at the capacity of the queue.
     pub(crate) fn permits(&self, bytes: usize) -> u32 {
         let most = u32::try_from(self.settings.queue_bytes_max).unwrap_or(u32::MAX);
         u32::try_from(bytes).unwrap_or(u32::MAX).min(most)
     }
 
-    /// Bytes of payload in memory: those that wait and those that stay.
+    /// Returns the payload bytes in memory, both queued and cached.
     pub(crate) fn memory(&self) -> usize {
         let room = u32::try_from(self.settings.queue_bytes_max).unwrap_or(u32::MAX) as usize;
         let waiting = room.min(Semaphore::MAX_PERMITS).saturating_sub(self.room.available_permits());
         waiting + self.cached.load(Ordering::Relaxed)
     }
 
-    /// Queues `op` for the writer; gives it back, with the reason, if the log has halted.
+    /// Queues `op` for the writer. If the log has halted, returns `op` with the error.
     pub(crate) fn push(&self, op: Op) -> Result<(), (Op, Halt)> {
         {
             let mut queue = self.queue.lock();
@@ -167,12 +169,12 @@ impl Shared {
         Ok(())
     }
 
-    /// Everything queued, without waiting.
+    /// Takes all queued operations without waiting.
     pub(crate) fn take(&self) -> VecDeque<Op> {
         std::mem::take(&mut self.queue.lock().ops)
     }
 
-    /// Waits until something is queued or `until` has come.
+    /// Blocks until an operation is queued or the time `until` is reached.
     pub(crate) fn wait(&self, until: Option<Instant>) {
         let mut queue = self.queue.lock();
         while queue.ops.is_empty() {
@@ -187,7 +189,8 @@ impl Shared {
         }
     }
 
-    /// From now on everything fails with `halt`; gives what was queued. The first reason stays.
+    /// Makes all further operations fail with `halt`, and returns the queued ones. If the log has already halted, the
+    /// first error is kept.
     pub(crate) fn halt(&self, halt: Halt) -> VecDeque<Op> {
         let ops = {
             let mut queue = self.queue.lock();
@@ -198,7 +201,7 @@ impl Shared {
         ops
     }
 
-    /// Why the log has halted, if it has.
+    /// Returns the error that halted the log, if there was one.
     pub(crate) fn halted(&self) -> Option<Halt> {
         self.queue.lock().halted.clone()
     }

@@ -1,10 +1,11 @@
-//! What a start makes of the segments that are there. Start reading at [`recover`].
+//! Recovers the log from its segments on startup. Start reading at [`recover`].
 //!
-//! The segments are replayed in order. Bytes that are no record are a torn tail if they lie beyond what is known to
-//! have been synced: the log ends there, even if whole records follow, unless the machine has been up all the time. Else they
-//! are damage, and the question is
-//! whose: a record whose header can be read says so itself, the others are found by the serials that each group counts
-//! its records with. A group that may have lost a record, and has no later one that proves the opposite, is damaged.
+//! The segments are replayed in order. Invalid bytes beyond the part that is known to be synced are a torn tail. The
+//! log ends there, even if valid records follow, unless the machine has stayed up the whole time.
+//!
+//! Any other invalid bytes are damage, which is attributed to groups. A record with a readable header identifies its
+//! group. Other losses show up as gaps in the serial numbers of a group's records. A group counts as damaged if it may
+//! have lost a record and no later record proves otherwise.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -24,27 +25,27 @@ use super::types::{GroupRecovery, Recovery};
 use crate::files::{LogFile, LogFiles};
 use crate::halt::Halt;
 
-/// Everything that a start found.
+/// The segments and group states that recovery has rebuilt.
 pub(crate) struct Recovered {
     pub(crate) recovery: Recovery,
     pub(crate) segments: BTreeMap<u64, Arc<Segment>>,
     pub(crate) groups: BTreeMap<VgroupId, (Core, Carried)>,
-    /// Sequence and end of the last segment; zeros if there is none.
+    /// The sequence number and end offset of the last segment, or zeros if there is none.
     pub(crate) last: (u64, u64),
 }
 
-/// One group while the segments are replayed.
+/// The state of one group during replay.
 #[derive(Default)]
 struct Replayed {
-    /// Of the last record seen.
+    /// The serial number of the last record seen.
     serial: u64,
     state: State,
     slots: VecDeque<Slot>,
-    /// The oldest segment that says something of it.
+    /// The oldest segment that refers to the group.
     oldest: u64,
-    /// It may have lost a record here.
+    /// The location at which the group may have lost a record.
     doubt: Option<String>,
-    /// There was a record of it; otherwise there should have been.
+    /// Whether a record of the group was seen. If not, the group is only known from a batch that listed it.
     known: bool,
 }
 
@@ -54,7 +55,8 @@ impl Replayed {
         self.state.damaged.get_or_insert_with(place);
     }
 
-    /// There is a whole record of this group, with the serial `found`; it should be `expected`.
+    /// Checks the serial number `found` of a valid record against `expected`. A match proves that no record was lost,
+    /// and a mismatch marks the group as damaged.
     fn proves(&mut self, expected: Option<u64>, found: u64, place: impl FnOnce() -> String) {
         if expected == Some(found) {
             self.doubt = None;
@@ -73,7 +75,7 @@ impl Replayed {
                 if last.is_some_and(|last| header.position.index != last + 1)
                     || last.is_none() && purged.is_some_and(|purged| header.position.index <= purged)
                 {
-                    return Err("an entry does not follow the one before");
+                    return Err("an entry's index does not follow the previous entry");
                 }
                 self.slots.push_back(Slot {
                     serial: header.serial,
@@ -104,7 +106,7 @@ impl Replayed {
         Ok(())
     }
 
-    /// The group as it starts, after the last segment.
+    /// Builds the group's final state after the last segment was replayed.
     fn finish(mut self) -> (Core, Carried) {
         if let Some(place) = self.doubt.take() {
             self.damage(|| place);
@@ -129,20 +131,21 @@ impl Replayed {
     }
 }
 
-/// One segment being replayed.
+/// The segment that is being replayed.
 struct Current<'a> {
     name: &'a str,
     header: SegmentHeader,
-    /// Whether it is the oldest that is left, so that groups may have a past that is gone.
+    /// Whether this is the oldest remaining segment, so that groups may have earlier records that were released.
     oldest: bool,
-    /// Up to here bad bytes are damage, beyond it a torn tail.
+    /// Invalid bytes before this offset are damage, and after it they are a torn tail.
     certain: u64,
-    /// How many groups the opening was seen to carry forward, or is known to.
+    /// The number of groups that are accounted for in the opening so far.
     opened: u32,
-    /// The batch being read: its bytes, and whose records they are.
+    /// The byte range of the current batch, and the groups that it lists.
     batch: Option<(Range<u64>, Vec<VgroupId>)>,
 }
 
+/// The state of a replay across all segments.
 #[derive(Default)]
 struct Replay {
     groups: BTreeMap<VgroupId, Replayed>,
@@ -150,7 +153,7 @@ struct Replay {
 }
 
 impl Replay {
-    /// Replays one segment, and gives where it ends: before its torn tail, if it has one.
+    /// Replays one segment, and returns the offset at which it ends, excluding any torn tail.
     fn segment(&mut self, current: &mut Current<'_>, bytes: &[u8], end: Option<u64>) -> u64 {
         let mut valid_end = SEGMENT_HEADER_BYTES as u64;
         let mut scan = Scan::new(bytes, current.header.seed(), end);
@@ -199,7 +202,7 @@ impl Replay {
                 };
                 current.opened += 1;
                 if let Some(group) = self.groups.get_mut(&header.group).filter(|group| group.known) {
-                    group.proves(Some(group.serial), header.serial, || format!("records before {}", place()));
+                    group.proves(Some(group.serial), header.serial, || format!("records are missing before {}", place()));
                     if let Some(damaged) = state.damaged {
                         group.damage(|| damaged);
                     }
@@ -208,7 +211,7 @@ impl Replay {
                     let group = self.groups.entry(header.group).or_default();
                     *group = Replayed { serial, state, oldest: sequence, known: true, ..Replayed::default() };
                     if !current.oldest {
-                        group.damage(|| format!("records before {}", place()));
+                        group.damage(|| format!("records are missing before {}", place()));
                     }
                 }
                 return;
@@ -221,11 +224,11 @@ impl Replay {
         let expected = match (known, header.first) {
             (false, true) => Some(header.serial),
             (true, false) => Some(group.serial + 1),
-            // Its beginning is missing, or the end of the one before.
+            // Either the group's first record is missing, or the drop of its predecessor is.
             (false, false) | (true, true) => None,
         };
         group.known = true;
-        group.proves(expected, header.serial, || format!("records before {}", place()));
+        group.proves(expected, header.serial, || format!("records are missing before {}", place()));
         if header.kind == Kind::Drop {
             self.groups.remove(&header.group);
         } else if let Err(what) = group.apply(header, payload, Place { sequence, offset }) {
@@ -233,12 +236,12 @@ impl Replay {
         }
     }
 
-    /// A record whose header can be read and whose payload cannot.
+    /// Handles a record whose header is valid but whose payload is damaged.
     fn lost(&mut self, current: &mut Current<'_>, header: &RecordHeader, place: &str) {
         current.opened += u32::from(header.kind == Kind::State);
         match header.kind {
             Kind::Batch => self.recovery.elsewhere.push(place.to_owned()),
-            // What it carries forward is known from the segments before it, if they are there.
+            // Nothing is lost if the same state is known from the earlier segments.
             Kind::State if self.groups.get(&header.group).is_some_and(|group| group.serial == header.serial) => {
                 self.recovery.elsewhere.push(place.to_owned());
             }
@@ -254,7 +257,7 @@ impl Replay {
         }
     }
 
-    /// Synced bytes that are no record.
+    /// Handles synced bytes that are not a valid record.
     fn damaged(&mut self, current: &mut Current<'_>, range: &Range<u64>, header: Option<&RecordHeader>) {
         let place = format!("{} at {}..{}", current.name, range.start, range.end);
         if let Some(header) = header {
@@ -269,7 +272,7 @@ impl Replay {
         if named {
             current.batch = batch;
         } else {
-            // It reaches beyond the batch, or the batch does not say: it may have been anybody's.
+            // The damage extends beyond the batch, or the batch lists no groups, so any group may be affected.
             doubted.extend(self.groups.keys());
             self.recovery.elsewhere.push(place.clone());
         }
@@ -283,8 +286,8 @@ impl Replay {
     }
 }
 
-/// Reads every segment there is. The tail of the last one, as far as it is whole, is synced when this returns. `same_boot` is as in
-/// [`WalSettings`](super::WalSettings).
+/// Reads and replays all segments. The valid part of the last segment is synced when this returns. `same_boot` has the
+/// same meaning as in [`WalSettings`](super::WalSettings).
 pub(crate) fn recover(files: &dyn LogFiles, same_boot: bool) -> Result<Recovered, Halt> {
     let mut open = open_segments(files)?;
     let mut replay = Replay::default();
@@ -294,7 +297,7 @@ pub(crate) fn recover(files: &dyn LogFiles, same_boot: bool) -> Result<Recovered
         open.iter().skip(1).map(|(header, ..)| Some(header.previous_end)).chain([None]).collect();
     for (place, ((header, file, length), end)) in open.drain(..).zip(ends).enumerate() {
         let name = segment_name(header.sequence);
-        let mut bytes = vec![0; usize::try_from(length).map_err(|_| Halt::corrupt(format!("length of {name}")))?];
+        let mut bytes = vec![0; usize::try_from(length).map_err(|_| Halt::corrupt(format!("segment {name} is too large")))?];
         file.read_at(0, &mut bytes).map_err(Halt::disk_at(format!("read {name}")))?;
         let seed = header.seed();
         let (synced, written) = end.map_or_else(|| marks(&bytes, seed, header.opening_end), |end| (end, end));
@@ -302,7 +305,7 @@ pub(crate) fn recover(files: &dyn LogFiles, same_boot: bool) -> Result<Recovered
         let mut current = Current { name: &name, header, oldest: place == 0, certain, opened: 0, batch: None };
         let valid_end = replay.segment(&mut current, &bytes, end);
         if place == 0 && current.opened < header.groups {
-            return Err(Halt::corrupt(format!("opening of segment {name}")));
+            return Err(Halt::corrupt(format!("group states at the start of segment {name}")));
         }
         if end.is_none() {
             settle_tail(&*file, &name, &bytes, synced, valid_end)?;
@@ -325,10 +328,10 @@ pub(crate) fn recover(files: &dyn LogFiles, same_boot: bool) -> Result<Recovered
 
 type Opened = (SegmentHeader, Box<dyn LogFile>, u64);
 
-/// All segments, oldest first; their headers are whole and none is missing between them.
+/// Opens all segments, oldest first. Fails if a header is damaged or a segment in between is missing.
 fn open_segments(files: &dyn LogFiles) -> Result<Vec<Opened>, Halt> {
     let mut open: Vec<Opened> = Vec::new();
-    for name in files.list().map_err(Halt::disk_at("list the log's files"))? {
+    for name in files.list().map_err(Halt::disk_at("list the log directory"))? {
         let Some(sequence) = segment_sequence(&name) else { continue };
         let disk = || Halt::disk_at(format!("open {name}"));
         let file = files.open(&name).map_err(disk())?;
@@ -346,10 +349,10 @@ fn open_segments(files: &dyn LogFiles) -> Result<Vec<Opened>, Halt> {
     Ok(open)
 }
 
-/// Makes the tail that is about to be trusted durable. It is written again first: after a sync that failed the system
-/// may still show bytes that it no longer intends to write.
+/// Makes the recovered tail durable. The tail is rewritten first, because after a failed sync the page cache may show
+/// bytes that the kernel will no longer write.
 fn settle_tail(file: &dyn LogFile, name: &str, bytes: &[u8], synced: u64, end: u64) -> Result<(), Halt> {
-    let disk = || Halt::disk_at(format!("settle the tail of {name}"));
+    let disk = || Halt::disk_at(format!("sync the recovered tail of {name}"));
     if synced < end {
         let range = usize::try_from(synced).unwrap_or(0)..usize::try_from(end).unwrap_or(bytes.len());
         file.write_at(synced, &bytes[range]).map_err(disk())?;

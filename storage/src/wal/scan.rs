@@ -1,28 +1,28 @@
-//! Reads the records of one segment's bytes, and finds its way past bad ones.
+//! Iterates over the records in a segment's bytes, and resynchronises after invalid bytes.
 
 use std::ops::Range;
 
 use super::format::{Batch, KIND_AT, Kind, RECORD_HEADER_BYTES, RecordHeader, SEGMENT_HEADER_BYTES};
 
-/// What stands at one place of a segment.
+/// One item found in a segment: a valid record, or a range of invalid bytes.
 #[derive(Debug)]
 pub(crate) enum Found<'a> {
-    /// A whole record.
+    /// A valid record.
     Record {
-        /// Where it starts.
+        /// The offset of the record in the segment.
         offset: u64,
         header: RecordHeader,
         payload: &'a [u8],
     },
-    /// Bytes that are no record, up to the next one or the end.
+    /// Invalid bytes, up to the next record or the end.
     Bad {
         range: Range<u64>,
-        /// What they should have been, where that can still be read.
+        /// The header of the damaged record, if it is still readable.
         header: Option<RecordHeader>,
     },
 }
 
-/// Iterates over everything between the segment's header and `end`.
+/// An iterator over the records and invalid ranges of a segment, starting after its header.
 #[derive(Debug)]
 pub(crate) struct Scan<'a> {
     bytes: &'a [u8],
@@ -31,7 +31,7 @@ pub(crate) struct Scan<'a> {
 }
 
 impl<'a> Scan<'a> {
-    /// Over the segment whose whole content is `bytes`, cut at `end` where its end is known.
+    /// Creates a scan of the segment contents `bytes`. It stops at `end` if the end of the segment is known.
     pub(crate) fn new(bytes: &'a [u8], seed: u32, end: Option<u64>) -> Self {
         let end = end.and_then(|end| usize::try_from(end).ok()).map_or(bytes.len(), |end| end.min(bytes.len()));
         Self { bytes: &bytes[..end], seed, at: SEGMENT_HEADER_BYTES }
@@ -42,11 +42,11 @@ impl<'a> Scan<'a> {
         (header.record_bytes() <= self.bytes.len() - at).then_some(header)
     }
 
-    /// The next place at which a record's header can be read.
+    /// Returns the next offset that has a valid record header, or the end.
     fn resynchronise(&self) -> usize {
         let mut at = self.at + 8;
         while at + RECORD_HEADER_BYTES <= self.bytes.len() {
-            // Most of what is searched is zeros: the kind alone tells that they are no header.
+            // Most of the searched bytes are zeros, which the kind byte alone rules out.
             if self.bytes[at + KIND_AT] != 0 && self.header(at).is_some() {
                 return at;
             }
@@ -79,8 +79,8 @@ impl<'a> Iterator for Scan<'a> {
     }
 }
 
-/// How far the last segment is known to have been synced, as its opening and any `Batch` record in it say, and where its last whole
-/// record ends.
+/// Returns the offset up to which the last segment is known to be synced, according to its opening and its `Batch`
+/// records. Also returns the end of its last valid record.
 pub(crate) fn marks(bytes: &[u8], seed: u32, opening_end: u64) -> (u64, u64) {
     let (mut synced, mut written) = (opening_end, opening_end);
     for found in Scan::new(bytes, seed, None) {

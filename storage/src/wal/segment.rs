@@ -1,9 +1,11 @@
 //! Segment files, and the pool of free ones.
 //!
-//! A sync is much cheaper where the file system has nothing to allocate. So files are used again and again, and where a
-//! log syncs, the writer keeps some zeros ahead of its end; a log that hardly syncs is spared writing everything twice,
-//! and a new file is nothing but its length. A free file is called `*.free`; it becomes a segment by a rename, after its
-//! header and opening are synced, so that a `*.wal` always begins with a whole header.
+//! A sync is much cheaper if the file system has no blocks to allocate. Segment files are therefore reused, and a log
+//! that syncs writes some zeros ahead of its end. New files are sparse, so that a log that rarely syncs does not write
+//! everything twice.
+//!
+//! A free file is named `*.free`. It is renamed to a segment only after its header and opening are synced, so a `*.wal`
+//! file always starts with a complete header.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -20,27 +22,28 @@ pub(crate) struct Segment {
     pub(crate) sequence: u64,
     pub(crate) seed: u32,
     pub(crate) file: Box<dyn LogFile>,
-    /// Bytes of the file.
+    /// The size of the file in bytes.
     pub(crate) length: u64,
 }
 
 impl Segment {
+    /// Returns the file name of the segment.
     pub(crate) fn name(&self) -> String {
         segment_name(self.sequence)
     }
 }
 
-/// A file that waits to become a segment.
+/// A free file that is ready to become a segment.
 #[derive(Debug)]
 pub(crate) struct Free {
     pub(crate) name: String,
     pub(crate) file: Box<dyn LogFile>,
     pub(crate) length: u64,
-    /// Up to where it is known to have its blocks.
+    /// The offset up to which the file's blocks are known to be allocated.
     pub(crate) allocated: u64,
 }
 
-/// Free segment files.
+/// The pool of free segment files.
 #[derive(Debug)]
 pub(crate) struct Pool {
     files: Arc<dyn LogFiles>,
@@ -52,7 +55,8 @@ pub(crate) struct Pool {
 }
 
 impl Pool {
-    /// Takes over the free files that an earlier run left; removes those of another size and those beyond the maximum.
+    /// Opens the pool with the free files left by an earlier run. Files of a different size, and those beyond the
+    /// maximum number, are removed.
     pub(crate) fn open(files: Arc<dyn LogFiles>, segment_bytes: u64, free_max: usize) -> Result<Self, Halt> {
         let pool = Self {
             files,
@@ -63,7 +67,7 @@ impl Pool {
             preparing: AtomicBool::new(false),
         };
         let disk = |name: &str| Halt::disk_at(format!("open {name}"));
-        for name in pool.files.list().map_err(Halt::disk_at("list the log's files"))? {
+        for name in pool.files.list().map_err(Halt::disk_at("list the log directory"))? {
             let Some(stem) = name.strip_suffix(".free") else { continue };
             if let Some(number) = stem.strip_prefix('p').and_then(|digits| u64::from_str_radix(digits, 16).ok()) {
                 pool.next.fetch_max(number + 1, Ordering::Relaxed);
@@ -75,7 +79,7 @@ impl Pool {
         Ok(pool)
     }
 
-    /// A file of the usual size that was there already.
+    /// Takes a free file of the standard size from the pool, if there is one.
     pub(crate) fn take(&self) -> Option<Free> {
         self.free.lock().pop()
     }
@@ -92,12 +96,12 @@ impl Pool {
         self.files.remove(&file.name).map_err(Halt::disk_at(format!("remove {}", file.name)))
     }
 
-    /// Files that are free now.
+    /// Returns the number of free files.
     pub(crate) fn len(&self) -> usize {
         self.free.lock().len()
     }
 
-    /// A new file of `length` bytes, all zero, synced.
+    /// Creates and syncs a free file of `length` zero bytes.
     pub(crate) fn create(&self, length: u64) -> Result<Free, Halt> {
         let number = self.next.fetch_add(1, Ordering::Relaxed);
         let name = format!("p{number:016x}.free");
@@ -110,8 +114,8 @@ impl Pool {
         Ok(Free { name, file, length, allocated: 0 })
     }
 
-    /// Has a thread prepare a file if none is free, so that the writer need not wait for it when its segment is full.
-    /// A failure is only logged: the writer will meet it itself.
+    /// Creates a free file on a background thread if the pool is empty, so that the writer need not wait when its
+    /// segment is full. A failure is only logged, because the writer will run into it too.
     pub(crate) fn prepare_ahead(self: &Arc<Self>) {
         if self.len() > 0 || self.free_max == 0 || self.preparing.swap(true, Ordering::AcqRel) {
             return;
@@ -119,12 +123,12 @@ impl Pool {
         let pool = Arc::clone(self);
         let prepare = move || {
             if let Err(halt) = pool.create(pool.segment_bytes).and_then(|file| pool.give_back(file)) {
-                tracing::warn!(%halt, "could not prepare a segment of the log ahead of time");
+                tracing::warn!(%halt, "could not create a write-ahead log segment in advance");
             }
             pool.preparing.store(false, Ordering::Release);
         };
         if let Err(error) = std::thread::Builder::new().name("wal-prepare".into()).spawn(prepare) {
-            tracing::warn!(%error, "could not start the thread that prepares segments of the log");
+            tracing::warn!(%error, "could not start the thread that creates write-ahead log segments in advance");
             self.preparing.store(false, Ordering::Release);
         }
     }

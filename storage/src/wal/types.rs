@@ -1,4 +1,4 @@
-//! What callers of the log see: positions, records, settings, and what a start found.
+//! The public types of the write-ahead log: positions, records, settings and recovery results.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -9,78 +9,78 @@ pub use model::command::Position;
 
 use crate::halt::Halt;
 
-/// The largest payload of one record. A Raft entry is at most 8 MiB; the rest is room for what wraps it.
+/// The maximum payload of one record. A Raft entry is at most 8 MiB, and the rest is headroom for its envelope.
 pub const RECORD_PAYLOAD_BYTES_MAX: usize = 16 << 20;
 
-/// What it costs to keep the end of a group's log.
+/// The resources needed to retain the tail of a group's log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Backlog {
-    /// Each takes about 100 bytes of memory.
+    /// The number of entries. Each takes about 100 bytes of memory.
     pub entries: u64,
-    /// Full segments that cannot be reused, whatever else is in them.
+    /// The number of full segments that cannot be reused, regardless of their other contents.
     pub segments: u64,
-    /// Their size.
+    /// The size of those segments in bytes.
     pub bytes: u64,
 }
 
 /// One entry of a group's log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {
-    /// Where it stands.
+    /// The position of the entry in the log.
     pub position: Position,
-    /// The caller's own tag; the log only keeps it.
+    /// A tag defined by the caller. The log stores it without interpreting it.
     pub kind: u8,
-    /// The caller's bytes: at most [`RECORD_PAYLOAD_BYTES_MAX`]. Kept in memory for a while, so it should not be a
-    /// slice of something much larger.
+    /// The caller's data, at most [`RECORD_PAYLOAD_BYTES_MAX`] bytes. It is cached in memory for a while, so it should
+    /// not be a slice of a much larger buffer.
     pub payload: Bytes,
 }
 
-/// What a group's log holds.
+/// The vote and the bounds of a group's log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GroupState {
-    /// The vote last saved.
+    /// The last saved vote.
     pub vote: Option<Bytes>,
     /// The last entry, or `purged` if there is none.
     pub last: Option<Position>,
-    /// The last entry that was purged; with it all before.
+    /// The last purged entry. All earlier entries are purged too.
     pub purged: Option<Position>,
 }
 
 impl GroupState {
-    /// What is missing between a state that has applied entries up to `applied` and this log. A crash leaves nothing missing: then one
-    /// of them has lost something, or is an old copy.
+    /// Describes the gap, if there is one, between this log and a state that has applied entries up to `applied`. A
+    /// crash never leaves a gap, so a gap means that the state or the log has lost data or is an old copy.
     #[must_use]
     pub fn gap(&self, applied: Option<Position>) -> Option<String> {
-        let has = applied.map_or("no entry".to_owned(), |applied| format!("entries up to {applied}"));
+        let has = applied.map_or("no entries".to_owned(), |applied| format!("entries up to {applied}"));
         match self.purged {
             Some(purged) if applied.is_none_or(|applied| applied.index < purged.index) => {
-                Some(format!("it has {has}, and the log up to {purged} is not kept"))
+                Some(format!("the stored state has {has}, but the log entries up to {purged} are not kept any more"))
             }
-            // A group votes before it has an entry.
-            None if applied.is_some() && *self == Self::default() => Some(format!("it has {has}, and the log is gone")),
+            // A group votes before it has entries, so an empty state means that the log was lost.
+            None if applied.is_some() && *self == Self::default() => Some(format!("the stored state has {has}, but its log is missing")),
             _ => None,
         }
     }
 }
 
-/// Called exactly once, from the writer: when what it was given with may be acknowledged, or with why it never will.
-/// Must not block.
+/// A completion callback, which the writer calls exactly once: with success when the operation may be acknowledged, or
+/// with the error that prevents this. It must not block.
 pub type Done = Box<dyn FnOnce(Result<(), Halt>) + Send>;
 
-/// How the log uses its disk and its memory. Plain data.
+/// The disk and memory settings of the write-ahead log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WalSettings {
-    /// Bytes of a segment file. A larger one is made where a single record needs it.
+    /// The size of a segment file in bytes. A larger file is created if a single record needs it.
     pub segment_bytes: u64,
-    /// Free segment files that are kept for reuse; further ones are removed.
+    /// The maximum number of free segment files that are kept for reuse. Additional ones are removed.
     pub pool_segments_max: usize,
-    /// Bytes of payload waiting for the writer, of all groups. An append beyond it waits for room.
+    /// The maximum payload bytes queued for the writer, across all groups. An append beyond this limit waits.
     pub queue_bytes_max: usize,
-    /// Bytes of payload that stay in memory after they were written, of all groups: the newest ones.
+    /// The maximum payload bytes that stay cached after they were written, across all groups. The newest ones are kept.
     pub cache_bytes_max: usize,
-    /// Bytes that one write to the disk takes at most, unless a single record is larger.
+    /// The maximum size of one write to the disk, unless a single record is larger.
     pub batch_bytes_max: usize,
-    /// The machine has not gone down since the log was written: of what was not synced only the last write can be torn.
+    /// Whether the machine has stayed up since the log was written. If so, only the last unsynced write can be torn.
     pub same_boot: bool,
 }
 
@@ -98,7 +98,8 @@ impl Default for WalSettings {
 }
 
 impl WalSettings {
-    /// With about so many bytes of memory, half for what waits and half for what stays. Never too few for one record.
+    /// Returns settings that use about `memory` bytes, half for the queue and half for the cache. The queue always has
+    /// space for the largest record.
     #[must_use]
     pub fn within(memory: u64) -> Self {
         let half = usize::try_from(memory / 2).unwrap_or(usize::MAX);
@@ -106,35 +107,34 @@ impl WalSettings {
     }
 }
 
-/// What a start found.
+/// The result of recovering the log on startup.
 #[derive(Clone, Debug, Default)]
 pub struct Recovery {
-    /// Every group of which something was found.
+    /// The result for every group that was found.
     pub groups: BTreeMap<VgroupId, GroupRecovery>,
-    /// Records that were read, of all groups.
+    /// The number of records read, across all groups.
     pub records: u64,
-    /// Bytes that were read, of all segments.
+    /// The number of bytes read, across all segments.
     pub bytes: u64,
-    /// The unsynced tail that was cut off because it is torn, if there was one: segment file and bytes in it.
-    /// Normal after a power loss.
+    /// The segment file and byte range of the torn, unsynced tail that was discarded, if there was one. This is normal
+    /// after a power failure.
     pub torn: Option<(String, Range<u64>)>,
-    /// Damage of which no group can be named: of a mark of the log's own, or of so much that any group may have lost
-    /// something. Groups that cannot be shown to have lost nothing are damaged then.
+    /// The locations of damage that cannot be attributed to one group: in the log's own records, or so extensive that
+    /// any group may be affected. Every group that may have lost a record is then reported as damaged.
     pub elsewhere: Vec<String>,
 }
 
-/// What a start found of one group.
+/// The result of recovering one group's log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum GroupRecovery {
-    /// Everything that was synced is there.
+    /// All synced records are intact.
     Ok {
-        /// The last entry, or the purged one.
+        /// The last entry, or the last purged one if there are no entries.
         last: Option<Position>,
     },
-    /// Something that was synced is not what was written. The group cannot be opened; it can be dropped, and rebuilt
-    /// from its peers.
+    /// Synced data is damaged. The group cannot be opened, but it can be dropped and rebuilt from its peers.
     Damaged {
-        /// Where, for the operator.
+        /// The location of the damage, for the error message.
         place: String,
     },
 }

@@ -1,8 +1,9 @@
-//! The writer: takes what is queued, writes it in batches, syncs where asked, and gives segments back to the pool.
+//! The log writer. It takes the queued operations, writes them in batches, syncs when required, and returns unused
+//! segments to the pool.
 //!
-//! It is a state machine without a thread or a clock of its own: whoever owns it calls [`Writer::turn`] with the time
-//! when there is work or when a sync is due. In production that is [`run`] on its own thread, in a simulation a
-//! [`Stepper`]. Start reading at [`Writer::work`].
+//! It is a state machine without its own thread or clock. Its owner calls [`Writer::turn`] with the current time
+//! whenever there is work or a sync is due. The owner is [`run`] on a dedicated thread in production, and a [`Stepper`]
+//! in simulations. Start reading at [`Writer::work`].
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -24,28 +25,28 @@ use super::types::{Done, Record};
 use crate::files::LogFiles;
 use crate::halt::Halt;
 
-/// When an acknowledgement may be given.
+/// The event after which an operation may be acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum After {
     Write,
     Sync,
 }
 
-/// One entry of the batch being put together.
+/// An entry in the batch that is being built.
 struct Note {
     group: Arc<Group>,
     index: u64,
     serial: u64,
     length: usize,
-    /// Where in the batch.
+    /// The offset of the entry within the batch.
     at: usize,
 }
 
-/// The batch being put together.
+/// The batch that is being built.
 #[derive(Default)]
 struct Chunk {
     bytes: Vec<u8>,
-    /// Names that its first record has room for.
+    /// The number of group slots in the batch's first record.
     groups_room: usize,
     groups: BTreeSet<VgroupId>,
     notes: Vec<Note>,
@@ -53,21 +54,21 @@ struct Chunk {
     permits: u32,
 }
 
-/// Bytes of zeros that a sync writes ahead of the end, once the ones before are used up.
+/// The number of zero bytes that a sync writes ahead of the end, once the previous ones are used up.
 const ZEROS_AHEAD: usize = 1 << 20;
 
 /// The segment being written.
 struct Active {
     segment: Arc<Segment>,
-    /// Where the next batch goes.
+    /// The offset of the next batch.
     end: u64,
-    /// Up to where it is synced.
+    /// The offset up to which the segment is synced.
     synced: u64,
-    /// Up to where the file is known to have its blocks.
+    /// The offset up to which the file's blocks are known to be allocated.
     allocated: u64,
 }
 
-/// A payload in memory that may be dropped when newer ones need the room.
+/// A cached payload, which is evicted when newer ones need the memory.
 struct Cached {
     group: Arc<Group>,
     index: u64,
@@ -75,23 +76,23 @@ struct Cached {
     length: usize,
 }
 
-/// See the module.
+/// The state machine that writes queued operations to the active segment, syncs it, and rotates segments.
 pub(crate) struct Writer {
     shared: Arc<Shared>,
     files: Arc<dyn LogFiles>,
     pool: Arc<Pool>,
-    /// Whether a thread may prepare files ahead of time.
+    /// Whether segment files may be created in advance on a background thread.
     threads: bool,
     groups: BTreeMap<VgroupId, Carried>,
     active: Active,
     ops: VecDeque<Op>,
     chunk: Chunk,
-    /// Whose records are written but not synced.
+    /// The groups that have written but unsynced records.
     unsynced: BTreeMap<VgroupId, Arc<Group>>,
-    /// To be called after the next sync.
+    /// The callbacks to invoke after the next sync.
     awaiting: Vec<Done>,
     sync_wanted: bool,
-    /// When the shortest period that has something unsynced ends.
+    /// The earliest time at which a periodic sync is due for unsynced records.
     sync_due_ms: Option<u64>,
     release_wanted: bool,
     stopped: bool,
@@ -100,7 +101,8 @@ pub(crate) struct Writer {
 }
 
 impl Writer {
-    /// A writer that goes on after `previous`: the sequence and end of the last segment that is there, synced.
+    /// Creates a writer with a new segment. `previous` holds the sequence number and end offset of the last existing
+    /// segment, which must be synced.
     pub(crate) fn start(
         shared: Arc<Shared>,
         files: Arc<dyn LogFiles>,
@@ -134,18 +136,18 @@ impl Writer {
         Ok(writer)
     }
 
-    /// Does all that is queued and due at `now_ms`, a clock that never goes back; gives the time of the next sync that
-    /// will be due. After a failure everything waiting is told of it, and the log is halted.
+    /// Processes all queued operations and due syncs, and returns the time of the next due sync. `now_ms` must come
+    /// from a monotonic clock. On an error, the log halts and all waiting callbacks fail.
     pub(crate) fn turn(&mut self, now_ms: u64) -> Option<u64> {
         self.ops.append(&mut self.shared.take());
         if let Err(halt) = self.work(now_ms) {
-            tracing::error!(%halt, "the log has halted: every vnode of this dnode must be reopened");
+            tracing::error!(%halt, "write-ahead log halted: every vnode of this dnode must be reopened");
             self.fail(&halt);
         }
         self.sync_due_ms
     }
 
-    /// Whether nothing more will ever be done.
+    /// Returns whether the writer has stopped permanently.
     pub(crate) fn stopped(&self) -> bool {
         self.stopped
     }
@@ -228,7 +230,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Puts one record that is no entry into the batch; `done` is called after it is synced.
+    /// Adds a record other than an entry to the batch. `done` is called after it is synced.
     fn encode_mark(
         &mut self,
         group: &Arc<Group>,
@@ -255,8 +257,8 @@ impl Writer {
         Ok(carried)
     }
 
-    /// Makes sure that a record of `group`, `bytes` long, fits behind what is in the batch: in the segment being
-    /// written, or else in a new one.
+    /// Ensures that a record of `group` with `bytes` bytes fits into the current batch. Writes the batch and starts a
+    /// new segment if necessary.
     fn make_room(&mut self, group: VgroupId, bytes: usize) -> Result<(), Halt> {
         if !self.chunk.bytes.is_empty() {
             let batch = self.chunk.bytes.len() + bytes;
@@ -276,14 +278,14 @@ impl Writer {
         Ok(())
     }
 
-    /// How many groups a batch that begins now may have to name: `group` and those of what is queued.
+    /// Returns how many groups a new batch may have to list: `group` and the groups of the queued operations.
     fn groups_ahead(&self, group: VgroupId) -> usize {
         let mut ahead: BTreeSet<VgroupId> = self.ops.iter().filter_map(Op::group).take(BATCH_GROUPS_MAX - 1).collect();
         ahead.insert(group);
         ahead.len()
     }
 
-    /// Writes the batch, and acknowledges what need not wait for a sync.
+    /// Writes the batch, and acknowledges the operations that need no sync.
     fn flush(&mut self) -> Result<(), Halt> {
         if !self.chunk.bytes.is_empty() {
             self.write_chunk()?;
@@ -315,13 +317,14 @@ impl Writer {
         let start = self.active.end;
         self.active.end += self.chunk.bytes.len() as u64;
         self.chunk.bytes.clear();
-        // The buffer of one huge record is not kept for ever.
+        // Do not keep the buffer of a huge record forever.
         self.chunk.bytes.shrink_to(2 * self.shared.settings.batch_bytes_max);
         self.settle(start, segment.sequence);
         Ok(())
     }
 
-    /// Tells the groups where their entries are now, and lets the cache drop what is too much.
+    /// Records the disk locations of the written entries in their groups, and evicts payloads that exceed the cache
+    /// limit.
     fn settle(&mut self, start: u64, sequence: u64) {
         let notes = std::mem::take(&mut self.chunk.notes);
         for same in notes.chunk_by(|a, b| Arc::ptr_eq(&a.group, &b.group)) {
@@ -346,7 +349,7 @@ impl Writer {
         self.shared.cached.store(self.cache_bytes, Ordering::Relaxed);
     }
 
-    /// Makes everything written durable, and acknowledges what waited for it.
+    /// Syncs everything written, and acknowledges the operations that waited for it.
     fn sync(&mut self) -> Result<(), Halt> {
         if self.active.synced < self.active.end {
             self.allocate_ahead()?;
@@ -367,7 +370,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Writes zeros ahead of the end if this sync has blocks to allocate anyway: so that the next ones have none.
+    /// Writes zeros ahead of the end if this sync must allocate blocks anyway, so that the following syncs need not.
     fn allocate_ahead(&mut self) -> Result<(), Halt> {
         let Active { segment, end, allocated, .. } = &mut self.active;
         let ahead = ZEROS_AHEAD.min(usize::try_from(segment.length.saturating_sub(*end)).unwrap_or(ZEROS_AHEAD));
@@ -379,8 +382,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Starts a new segment with room for `bytes` after its opening. What was written before is synced first, whatever
-    /// the policies say, so that only the last segment can be torn.
+    /// Starts a new segment with space for `bytes` after its opening. The old segment is synced first, regardless of
+    /// the sync policies, so that only the last segment can be torn.
     fn rotate(&mut self, bytes: usize) -> Result<(), Halt> {
         self.sync()?;
         fail::fail_point!("wal_rotate");
@@ -399,19 +402,19 @@ impl Writer {
         }
     }
 
-    /// Gives the oldest segments back to the pool, as far as no group needs them.
+    /// Returns the oldest segments to the pool, up to the first one that a group still needs.
     fn release(&mut self) -> Result<(), Halt> {
         self.release_wanted = false;
         let active = self.active.segment.sequence;
         let needed = self.groups.values().filter_map(Carried::needs).fold(active, u64::min);
         let old: Vec<u64> = self.shared.segments.lock().range(..needed).map(|(sequence, _)| *sequence).collect();
         if !old.is_empty() {
-            // The marks that made them useless must not be lost after them.
+            // The records that made these segments obsolete must be durable before the segments are removed.
             self.sync()?;
         }
         for sequence in old {
             fail::fail_point!("wal_release");
-            let segment = self.shared.segments.lock().remove(&sequence).expect("it was listed");
+            let segment = self.shared.segments.lock().remove(&sequence).expect("the segment was just listed");
             let name = segment.name();
             let disk = || Halt::disk_at(format!("release {name}"));
             match Arc::try_unwrap(segment) {
@@ -421,10 +424,10 @@ impl Writer {
                     let Segment { file, length, .. } = segment;
                     self.pool.give_back(Free { name: free, file, length, allocated: length })?;
                 }
-                // Someone is reading it: the handle stays good, the file is not used again.
+                // A reader still uses the segment. Its handle stays valid, but the file must not be reused.
                 Err(_) => self.files.remove(&name).map_err(disk())?,
             }
-            // One after the other, so that no gap can ever be seen among those that are left.
+            // Sync after each segment, so that a crash cannot leave a gap among the remaining ones.
             self.files.sync_directory().map_err(disk())?;
             metrics::counter!("wal_segments_released").increment(1);
         }
@@ -432,7 +435,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Stops for good: synced if there is someone to tell, else as a process does that dies.
+    /// Stops the writer permanently. It syncs first if `done` is set. Otherwise it stops without a sync, like a process
+    /// that dies.
     fn stop(&mut self, done: Option<Done>) -> Result<(), Halt> {
         let synced = self.flush().and_then(|()| if done.is_some() { self.sync() } else { Ok(()) });
         if synced.is_ok() {
@@ -444,7 +448,7 @@ impl Writer {
         synced
     }
 
-    /// Tells everything that waits that it failed, and does nothing more.
+    /// Fails all waiting operations with `halt`, and stops the writer.
     fn fail(&mut self, halt: &Halt) {
         let queued = self.shared.halt(halt.clone());
         for (_, done) in std::mem::take(&mut self.chunk).dones {
@@ -464,16 +468,16 @@ impl Writer {
 }
 
 impl Drop for Writer {
-    /// A defect that ends the writer must not leave anyone waiting for it.
+    /// Fails all waiting operations if the writer panics, so that no caller waits forever.
     fn drop(&mut self) {
         if std::thread::panicking() {
-            self.fail(&Halt::disk("the log's writer", std::io::Error::other("it has panicked")));
+            self.fail(&Halt::disk("write to the write-ahead log", std::io::Error::other("the writer thread panicked")));
         }
     }
 }
 
-/// Makes the segment after `previous` (sequence and end of the one before), durably, with its opening and room for
-/// `bytes` more.
+/// Durably creates the next segment, with its opening and space for `bytes` more. `previous` holds the sequence number
+/// and end offset of its predecessor.
 fn new_segment(
     files: &dyn LogFiles,
     pool: &Pool,
@@ -504,7 +508,7 @@ fn new_segment(
         }
     };
     let name = segment_name(sequence);
-    let disk = || Halt::disk_at(format!("start {name}"));
+    let disk = || Halt::disk_at(format!("create {name}"));
     free.file.write_at(0, &start).map_err(disk())?;
     free.file.sync().map_err(disk())?;
     files.rename(&free.name, &name).map_err(disk())?;
@@ -514,7 +518,7 @@ fn new_segment(
     Ok(Active { segment: Arc::new(segment), end, synced: end, allocated: free.allocated })
 }
 
-/// Turns `writer` until it has stopped: the body of the writer's thread.
+/// Runs `writer` until it stops. This is the body of the writer thread.
 pub(crate) fn run(mut writer: Writer) {
     let started = Instant::now();
     let now_ms = || u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
@@ -528,7 +532,7 @@ pub(crate) fn run(mut writer: Writer) {
     }
 }
 
-/// Turns the writer by hand, for simulations and tests: nothing is written unless [`Stepper::turn`] is called.
+/// Drives the log writer manually, for simulations and tests. Nothing is written unless [`Stepper::turn`] is called.
 pub struct Stepper(pub(crate) Writer);
 
 impl std::fmt::Debug for Stepper {
@@ -538,13 +542,13 @@ impl std::fmt::Debug for Stepper {
 }
 
 impl Stepper {
-    /// Does all that is queued, and the syncs that are due at `now_ms` (any clock that never goes back). Gives the time
+    /// Processes all queued operations, and the syncs that are due at `now_ms` on any monotonic clock. Returns the time
     /// at which the next sync is due.
     pub fn turn(&mut self, now_ms: u64) -> Option<u64> {
         self.0.turn(now_ms)
     }
 
-    /// Returns when something may have been queued since the last turn.
+    /// Waits until an operation may have been queued since the last call of [`Stepper::turn`].
     pub async fn filled(&mut self) {
         self.0.shared.filled_async.notified().await;
     }

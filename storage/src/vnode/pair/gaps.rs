@@ -1,24 +1,26 @@
-//! Detects that a source has lost changes which its sink has, as after a snapshot of a running machine was put back.
+//! Detects that a source has lost changes which its sink already has, for example after a snapshot of a running machine
+//! was restored.
 //!
-//! Each mark of a sink was once the latest version of its source. A source that is put back goes from the latest version of the snapshot
-//! straight to that of its first new write, and so skips the sink's mark.
+//! Every replication position of a sink was once the latest version of its source. A restored source jumps from the
+//! latest version in the snapshot straight to the version of its first new write, and so skips the sink's position.
 
 use std::ops::Range;
 
 use model::pair::SITE_BITS;
 
-/// The number of gaps that are remembered. That of a snapshot spans the lost time and the restart, so it is among the widest.
+/// The number of gaps that are remembered. The gap of a restored snapshot spans the lost time and the restart, so it is
+/// among the widest.
 const GAPS_MAX: usize = 16;
 
-/// The widest ranges of marks that a vnode has skipped since it was opened.
+/// The widest ranges of replication positions that a vnode has skipped since it was opened.
 #[derive(Default)]
 pub(crate) struct SkippedMarks {
-    /// The widest first.
+    /// The skipped ranges, widest first.
     gaps: Vec<Range<u64>>,
 }
 
 impl SkippedMarks {
-    /// Notes that the latest version went from one value to another.
+    /// Records that the latest version jumped from `from` to `to`.
     pub(super) fn advance(&mut self, from: u64, to: u64) {
         let gap = (from | SITE_BITS) + 1..to | SITE_BITS;
         let place = self.gaps.partition_point(|known| known.end - known.start >= gap.end.saturating_sub(gap.start));
@@ -33,6 +35,7 @@ impl SkippedMarks {
         self.gaps.retain(|gap| gap.end > version);
     }
 
+    /// Returns whether `version` lies in one of the remembered gaps.
     pub(super) fn contains(&self, version: u64) -> bool {
         self.gaps.iter().any(|gap| gap.contains(&version))
     }

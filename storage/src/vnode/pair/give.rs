@@ -1,7 +1,9 @@
-//! Finds what the sink lacks: the changes of this cluster's clients with versions above its mark, and at first all that is older.
+//! Exports the changes that a sink lacks: those made by this cluster's clients after the sink's replication position. A
+//! new sink first receives an initial copy of all older data.
 //!
-//! A round goes through tables, rows and deletes, page by page. Nothing is held in between, and any replica can go on at a [`Cursor`]:
-//! what changes meanwhile has a greater version than the round is to reach. Start reading at [`Vnode::give`].
+//! A round goes through tables, rows and deletes, one page at a time. No state is kept between pages, and any replica
+//! can continue from a [`Cursor`], because changes made meanwhile have versions beyond the end of the round. Start
+//! reading at [`Vnode::give`].
 
 use std::sync::Arc;
 
@@ -28,82 +30,84 @@ use crate::vnode::write::memtable::some_set;
 use crate::vnode::write::registry::Series;
 use crate::vnode::{BATCH_ROWS_MAX, Vnode};
 
-/// Bytes after which a page ends, about. The sink cuts one that is too long for an entry of its log.
+/// The approximate size of a page. The sink splits a page that is too large for one entry of its log.
 const PAGE_BYTES: usize = if cfg!(test) { 600 } else { 2 << 20 };
 
-/// What a row or a table counts that is looked at and passed over: a page takes a bounded time, however little is found.
+/// The size charged for a row or table that is examined and skipped. This bounds the time spent on a page, however few
+/// changes are found.
 const PASSED_BYTES: usize = 1;
 
-/// Rows that are taken at a time where each may bring a table with its tags.
+/// The number of rows read at a time when each may have to include its table and tags.
 const DESCRIBED_ROWS_MAX: usize = 256;
 
-/// What a sink asks for.
+/// A sink's request for the next page of changes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Wish {
-    /// Over which link.
+    /// The id of the replication link.
     pub link: u64,
-    /// Of which tables.
+    /// The hash range of the requested tables.
     pub hashes: Hashes,
-    /// How far it has them; None: it wants a first copy.
+    /// The sink's replication position for these tables. `None` requests an initial copy.
     pub after: Option<Mark>,
-    /// The floor of the link there.
+    /// The floor of the link at the sink.
     pub floor: u64,
-    /// Where the round goes on; None: one begins.
+    /// The position from which to continue the round. `None` starts a new round.
     pub cursor: Option<Cursor>,
-    /// Rows are to come with their tables, some of which it lacks.
+    /// Whether rows must come with the descriptions of their tables, because the sink lacks some of them.
     pub described: bool,
-    /// What has replaced a change of this round is to come at once, and not with the next: a writer waits for the mark.
+    /// Whether to also send newer changes that superseded those of this round, instead of leaving them for the next
+    /// round. It is set when a writer is waiting for the sink's position.
     pub eager: bool,
 }
 
-/// A place in a round.
+/// A position within a replication round, from which the next page continues.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cursor {
-    /// The mark that the round is to reach.
+    /// The replication position that the sink reaches at the end of the round.
     end: Mark,
     next: Next,
 }
 
-/// What comes next; each has the last place that is done, or the first that is not.
+/// The next phase of a round, with the position at which to resume it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 enum Next {
-    /// Of a first copy all tables, from this sid on.
+    /// All tables from this sid on. This phase occurs only in an initial copy.
     Tables(u32),
-    /// The tables that have changed.
+    /// The changed tables after this position.
     Histories(Age),
-    /// The rows of this relation behind a place, then those of the following ones.
+    /// The rows of this relation after the given sid and key, and then the rows of the following relations.
     Rows(Suid, Option<(u32, i64)>),
     Deletes(Option<DeletePlace>),
     Nothing,
 }
 
-/// Relation, series, first and last key, and version.
+/// The sort key of a tombstone: relation, series, first key, last key and version.
 type DeletePlace = (Suid, Option<u32>, i64, i64, u64);
 
-/// A page as the source has it, with its own ids.
+/// A page of changes exported by the source, which still uses the source's ids.
 #[derive(Clone, Debug)]
 pub struct Given {
-    /// All but the rows.
+    /// The changes other than rows.
     pub page: Page,
-    /// The rows.
+    /// The changed rows.
     pub rows: Vec<Chunk>,
-    /// Where the round goes on, unless this is its last page.
+    /// The position from which the round continues, or `None` if this is its last page.
     pub cursor: Option<Cursor>,
 }
 
-/// Which versions a round brings.
+/// Selects the versions that a replication round exports.
 #[derive(Clone, Copy)]
 struct Sieve {
     site: Site,
-    /// Those of this cluster above this one…
+    /// Changes made in this cluster are exported if their version is above this one.
     after: u64,
-    /// …and up to this one.
+    /// The greatest version to export.
     until: u64,
-    /// Whether all rows up to `after` come too, whole.
+    /// Whether this is an initial copy, which also exports all rows up to version `after` as whole rows.
     first: bool,
-    /// But for those of this version: they were copied from the sink.
+    /// The initial copy skips rows of this version, because they were copied from the sink.
     copied: Option<u64>,
-    /// And but for those up to this version: all of them came from the sink.
+    /// The initial copy skips rows up to this version, because all of them came from the sink.
     returned: u64,
 }
 
@@ -115,13 +119,13 @@ impl Sieve {
         }
     }
 
-    /// Whether something of versions up to this one can pass.
+    /// Returns whether any version up to `version_max` can pass the filter.
     const fn may_pass(self, version_max: u64) -> bool {
         version_max > self.after || (self.first && version_max > self.returned)
     }
 }
 
-/// A page that is being filled.
+/// Builds one page of exported changes.
 struct Filling<'a> {
     vnode: &'a Vnode,
     wish: &'a Wish,
@@ -129,22 +133,24 @@ struct Filling<'a> {
     sieve: Sieve,
     given: Given,
     bytes: usize,
-    /// The sids of the tables that it mentions.
+    /// The sids of the tables that the page refers to.
     sids: Vec<u32>,
 }
 
 impl Vnode {
-    /// The next page of a round; None if the link is not this vnode's. `database` names the columns that whole rows must have. Blocks.
+    /// Returns the next page of changes for a sink, or `None` if the requested link is not this vnode's outbound link.
+    /// `database` supplies the columns that whole rows must have. Blocks.
     ///
     /// # Errors
     ///
-    /// As [`Vnode::scan`].
+    /// The same as for [`Vnode::scan`].
     pub fn give(&self, wish: &Wish, database: &Database) -> Result<Option<Given>, Halt> {
         loop {
             self.check()?;
             let horizon = self.inner.read().state.horizon();
             let Some((given, sids)) = self.fill_page(wish, database)? else { return Ok(None) };
-            // A page names one incarnation of each table. It is read again if a DROP came in between, or may have been forgotten.
+            // A page must refer to only one incarnation of each table. Read it again if a DROP happened meanwhile, or
+            // if one may already have been forgotten.
             let state = &self.inner.read().state;
             if sids.iter().all(|sid| state.by_sid(*sid).is_some()) && state.horizon() < horizon.saturating_add(MARGIN) {
                 return Ok(Some(given));
@@ -152,7 +158,7 @@ impl Vnode {
         }
     }
 
-    /// Reads a page while writes go on, and also returns the sids of the tables that it mentions.
+    /// Reads a page while writes continue. Also returns the sids of the tables that the page refers to.
     fn fill_page(&self, wish: &Wish, database: &Database) -> Result<Option<(Given, Vec<u32>)>, Halt> {
         let (pairing, applied) = {
             let state = &self.inner.read().state;
@@ -162,7 +168,8 @@ impl Vnode {
         let Some(flow) = pairing.outbound.as_ref().filter(|flow| flow.link == wish.link) else { return Ok(None) };
         let after = wish.after.map_or(flow.floor.max(wish.floor), |mark| mark.version);
         let first = wish.after.is_none();
-        // A sink whose floor is above all that came from it was paired again since, and may have lost what it once gave.
+        // If the sink's floor is above everything received from it, the sink was paired again and may have lost rows
+        // that it once sent.
         let taken = pairing.inbound.as_ref().map(|flow| (flow.copied(), flow.mark(wish.hashes)));
         let taken = taken.filter(|(_, mark)| mark.is_none_or(|mark| mark.version >= wish.floor));
         let copied = taken.map(|(copied, _)| copied);
@@ -211,7 +218,7 @@ impl Filling<'_> {
         self.given.page.tables.push(table);
     }
 
-    /// A DROP from before the link is nothing to the sink.
+    /// Returns the state of a table for the sink. A local DROP from before the link was created is left out.
     fn describe(&mut self, state: &State, name: &str) -> TableState {
         self.sids.extend(state.by_name(name).map(|series| series.sid));
         let table = state.table_state(name);
@@ -219,7 +226,7 @@ impl Filling<'_> {
         TableState { dropped: if is_old { 0 } else { table.dropped }, ..table }
     }
 
-    /// Says which incarnation of a table the rows or deletes that follow belong to.
+    /// Adds to the page which incarnation of a table the following rows or deletes belong to.
     fn name_incarnation(&mut self, state: &State, series: &Series) {
         if self.wish.described || state.histories.dropped(&series.name) > 0 {
             let table = self.describe(state, &series.name);
@@ -273,7 +280,7 @@ impl Filling<'_> {
                 }
                 let last = picks.sids().pop().zip(picks.keys().pop());
                 self.add_rows(suid, picks, &columns, done);
-                // What lies before the cursor is no progress: the next page would pass over it again.
+                // Rows before the cursor do not count as progress, because the next page would have to skip them again.
                 if last > done {
                     done = last;
                     if !self.has_room() {
@@ -285,7 +292,8 @@ impl Filling<'_> {
         Ok(Next::Deletes(None))
     }
 
-    /// The rows of a relation that may pass, from about a place on, with each version above the mark by itself; and their columns.
+    /// Starts a merge over the rows of a relation that may pass the filter, from approximately the position `done`.
+    /// Versions above the sink's position are kept separate. Also returns the columns of the rows.
     fn merge(&self, mut view: View, done: Option<(u32, i64)>) -> Result<(SeriesMerge, Vec<WantedColumn>), Halt> {
         let sieve = self.sieve;
         let mut runs: Vec<_> = view.runs.iter().filter(|run| sieve.may_pass(run.header.version_max)).collect();
@@ -334,7 +342,8 @@ impl Filling<'_> {
             start = rows.end;
             let mut passing =
                 rows.filter(|row| Some((sid, keys[*row])) > done && self.sieve.passes(versions[*row])).peekable();
-            // As it is now, not in the view: rows of a table that was dropped since must not come with the news of that DROP.
+            // Use the current state rather than the view: rows of a table that was dropped since must not be sent
+            // together with that DROP.
             let series = passing.peek().and_then(|_| inner.state.by_sid(sid));
             let Some(series) = series.filter(|series| self.wish.hashes.has(&series.name)) else { continue };
             for row in passing {
@@ -363,7 +372,8 @@ impl Filling<'_> {
         }
     }
 
-    /// The columns of some rows, and their versions. What is absent in a whole row is NULL.
+    /// Builds the columns of the selected rows, plus a column with their versions. In whole rows of an initial copy,
+    /// absent cells become NULL.
     fn cells(&self, picks: &Picks, wanted: &[WantedColumn]) -> Vec<WriteColumn> {
         let versions = picks.versions();
         let partial: BooleanBuffer = versions.iter().map(|version| *version > self.sieve.after).collect();
@@ -379,7 +389,8 @@ impl Filling<'_> {
         columns
     }
 
-    /// They come last: a row that was not found because it has been deleted meanwhile leaves no older one in its place.
+    /// Adds deletes to the page. They come last in a round, so that the sink keeps no older version of a row that was
+    /// skipped because it had been deleted meanwhile.
     fn deletes(&mut self, done: Option<DeletePlace>) -> Next {
         let (vnode, sieve) = (self.vnode, Sieve { first: false, ..self.sieve });
         let all: Vec<_> = {
@@ -413,7 +424,8 @@ impl Filling<'_> {
 }
 
 impl Vnode {
-    /// The relations from one on that have rows in a chunk or a run whose greatest version `matters`, ascending.
+    /// Returns the relations from `from` on, in ascending order, that have rows in a memtable chunk or run whose
+    /// greatest version satisfies `matters`.
     fn relations_with_rows(&self, from: Suid, matters: impl Fn(u64) -> bool) -> std::collections::BTreeSet<Suid> {
         let inner = self.inner.read();
         let held = inner.frozen.as_deref().into_iter().chain([&inner.active]).flat_map(|of| &of.relations);

@@ -1,4 +1,5 @@
-//! The versions of tables and their tags, for as long as a change of the other cluster may have to be compared with them.
+//! Table histories: the versions at which tables were created, dropped and retagged. They are kept as long as a change
+//! from the partner cluster may have to be compared with them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -12,19 +13,20 @@ use serde::{Deserialize, Serialize};
 use crate::vnode::state::State;
 use crate::vnode::write::registry::Series;
 
-/// How far behind the horizon a history is forgotten: a page that was read before a DROP arrived there may still be on its way.
+/// How long a history is kept after the horizon has passed it (one minute). A page that the partner read before it
+/// received a DROP may still be in flight.
 pub(super) const MARGIN: u64 = 60_000 << COUNTER_BITS;
 
-/// What has lately become of one name.
+/// The versions of the recent changes to one table name.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct History {
-    /// The version of its table's creation; 0: the table's time says it well enough.
+    /// The version at which the table was created. 0 means that the table's creation time is precise enough.
     pub(super) created: u64,
-    /// That of the last DROP; 0: there was none.
+    /// The version of the last DROP, or 0 if there was none.
     pub(super) dropped: u64,
-    /// Those of the tags that were set since the creation.
+    /// The versions of the tags that were set after the creation.
     pub(super) set: BTreeMap<ColumnId, u64>,
-    /// That of the last change by a client of this cluster.
+    /// The version of the last change made by a client of this cluster.
     pub(super) written: u64,
 }
 
@@ -34,28 +36,30 @@ impl History {
     }
 }
 
-/// A history's place in the order of their last changes.
+/// The sort key of a history: the version of its last change, and the table name.
 pub(super) type Age = (u64, String);
 
-/// All of them.
+/// The histories of a vnode's tables, indexed by name and by last change.
 #[derive(Default)]
 pub(crate) struct Histories {
     by_name: BTreeMap<Arc<str>, History>,
     by_age: BTreeSet<(u64, Arc<str>)>,
-    /// What has changed since the last freeze.
+    /// The names whose history changed since the memtable was last frozen.
     dirty: BTreeSet<Arc<str>>,
 }
 
 impl Histories {
+    /// Returns the history of a table name, which is empty if none is kept.
     pub(super) fn of(&self, name: &str) -> History {
         self.by_name.get(name).cloned().unwrap_or_default()
     }
 
+    /// Returns the version of the last DROP of a table name, or 0 if none is remembered.
     pub(super) fn dropped(&self, name: &str) -> u64 {
         self.by_name.get(name).map_or(0, |history| history.dropped)
     }
 
-    /// Takes up a stored one.
+    /// Inserts a history without marking it for the next flush.
     pub(crate) fn load(&mut self, name: Arc<str>, history: History) {
         let last = history.last();
         if let Some(before) = self.by_name.insert(Arc::clone(&name), history) {
@@ -64,7 +68,7 @@ impl Histories {
         self.by_age.insert((last, name));
     }
 
-    /// Keeps one, unless all of it lies behind the horizon.
+    /// Stores a history. A new one is discarded if all its changes are at or below `horizon`.
     pub(super) fn put(&mut self, name: &str, history: History, horizon: u64) {
         if history.last() > horizon || self.by_name.contains_key(name) {
             let name: Arc<str> = name.into();
@@ -73,21 +77,23 @@ impl Histories {
         }
     }
 
-    /// Those behind a place, in the order of their last changes.
+    /// Returns the histories after the given sort key, in the order of their last changes.
     pub(super) fn behind(&self, (version, name): &Age) -> impl Iterator<Item = (u64, &str, &History)> {
         let from = Bound::Excluded((*version, Arc::from(name.as_str())));
         self.by_age.range((from, Bound::Unbounded)).map(|(last, name)| (*last, &**name, &self.by_name[name]))
     }
 
-    /// Counts the drops above a version.
+    /// Returns the number of drops that are newer than `version`.
     pub(super) fn drops_above(&self, version: u64) -> usize {
         self.behind(&(version, String::new())).filter(|(_, _, history)| history.dropped > version).count()
     }
 
+    /// Returns the number of histories.
     pub(super) fn len(&self) -> usize {
         self.by_name.len()
     }
 
+    /// Removes the histories whose last change is at least [`MARGIN`] older than `horizon`.
     pub(super) fn forget_before(&mut self, horizon: u64) {
         while self.by_age.first().is_some_and(|(last, _)| last.saturating_add(MARGIN) <= horizon)
             && let Some((_, name)) = self.by_age.pop_first()
@@ -97,14 +103,14 @@ impl Histories {
         }
     }
 
-    /// What has changed since the last call; None is one that was forgotten.
+    /// Takes the histories that changed since the previous call. `None` stands for a history that was removed.
     pub(crate) fn take_changes(&mut self) -> Vec<(Arc<str>, Option<History>)> {
         let with_history = |name: Arc<str>| (Arc::clone(&name), self.by_name.get(&name).cloned());
         std::mem::take(&mut self.dirty).into_iter().map(with_history).collect()
     }
 }
 
-/// What a client does to a table.
+/// A change that a client makes to a table.
 pub(crate) enum Event<'a> {
     Created,
     Dropped,
@@ -112,7 +118,7 @@ pub(crate) enum Event<'a> {
 }
 
 impl State {
-    /// Notes what happens to a table here, if the other cluster is to hear of it.
+    /// Records a local change in a table's history, if the change is replicated to the partner cluster.
     pub(crate) fn note_table(&mut self, name: &str, event: Event<'_>, version: u64) {
         if !self.shares(version) {
             return;
@@ -126,14 +132,14 @@ impl State {
         self.histories.put(name, history, self.horizon());
     }
 
-    /// A table with the versions of its tags.
+    /// Returns the description of an existing table, with the versions of its creation and its tags.
     pub(super) fn living(&self, series: &Series) -> Living {
         let History { created, set, .. } = self.histories.of(&series.name);
         let created = if created > 0 { created } else { series.created_ms.unsigned_abs() << COUNTER_BITS };
         Living { suid: series.suid, uid: 0, created, tags: series.tags.clone(), set: set.into_iter().collect() }
     }
 
-    /// All that is known of a name.
+    /// Returns the replicated state of a table name: its last DROP, and the table if it exists.
     pub(super) fn table_state(&self, name: &str) -> TableState {
         let living = self.by_name(name).map(|series| self.living(series));
         TableState { name: name.to_owned(), dropped: self.histories.dropped(name), living }

@@ -1,9 +1,10 @@
-//! A vnode whose database is paired with one of another cluster ([`model::pair`]), so that versions arrive out of order.
+//! Active-active replication in a vnode. The database is paired with a database in a partner cluster (see
+//! [`model::pair`]), so versions can arrive out of order.
 //!
-//! Start reading at [`Pairing::horizon`]. Above it every version of a cell and every delete is kept by itself: the other cluster may
-//! bring one that lies in between, or may not have it yet. So `give.rs` finds what the sink lacks by comparing versions, however long it
-//! was away, and `take.rs` applies that in any order. `histories.rs` keeps the versions of tables and tags; `sift.rs` decides between
-//! rows that both had before. `gaps.rs` notices that the source has lost what the sink has.
+//! Start reading at [`Pairing::horizon`]. Above the horizon, every version of a cell and every tombstone is kept
+//! separately, because the partner may still send a version in between, or may not have received it yet. The source
+//! therefore finds what the sink lacks by comparing versions, however long the sink was unreachable, and the sink can
+//! apply those changes in any order.
 
 pub(super) mod gaps;
 mod give;
@@ -20,55 +21,57 @@ use crate::vnode::Vnode;
 use crate::vnode::state::State;
 pub use give::{Cursor, Given, Wish};
 
-/// Where a paired vnode stands.
+/// The active-active replication state of a vnode.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Pairing {
-    /// Which of the two this cluster is.
+    /// Identifies this cluster within the pair.
     pub site: Site,
-    /// Versions above this one say whose they are.
+    /// The version at which the vnode was paired. Greater versions encode the cluster that created them.
     pub born: u64,
-    /// Up to this version nothing can arrive any more, and the other cluster has everything. It never goes back.
+    /// The version up to which both clusters have all changes, so that no more can arrive. It never decreases.
     pub horizon: u64,
-    /// The greatest version that either cluster is known to have given to a change.
+    /// The greatest version that either cluster is known to have assigned to a change.
     pub latest: u64,
-    /// That of the last change by a client of this cluster.
+    /// The version of the last change made by a client of this cluster.
     pub written: u64,
-    /// That of the last delete among these.
+    /// The version of the last delete made by a client of this cluster.
     deleted: u64,
-    /// What it takes.
+    /// The link over which this vnode receives changes.
     pub inbound: Option<Flow>,
-    /// What it gives.
+    /// The link over which this vnode sends changes.
     pub outbound: Option<Flow>,
 }
 
-/// One link as a vnode knows it.
+/// A vnode's state for one replication link.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Flow {
-    /// Its name.
+    /// The id of the link.
     pub link: u64,
-    /// The horizon when it began. What lies below travels as whole rows, in the first copy.
+    /// The horizon when the link was created. Older data is transferred as whole rows, in the initial copy.
     pub floor: u64,
-    /// Rows that came over it.
+    /// The number of rows received over the link.
     pub rows: u64,
-    /// How far the sink is with the hashes from each of these to the next.
+    /// The sink's replication position for each hash range. A range starts at its key and ends before the next key.
     marks: BTreeMap<u32, Option<Mark>>,
 }
 
 impl Flow {
-    /// How far the sink is with all of these tables; None until it has a first copy of them.
+    /// Returns the sink's lowest replication position for the tables in `hashes`, or `None` until their initial copy is
+    /// complete.
     #[must_use]
     pub fn mark(&self, hashes: Hashes) -> Option<Mark> {
         let first = self.marks.range(..=hashes.first).next_back();
         first.into_iter().chain(self.marks.range(hashes.first..=hashes.last)).map(|(_, mark)| *mark).min().flatten()
     }
 
-    /// The version up to which it needs nothing more of them.
+    /// Returns the version up to which the sink needs no more changes to the tables in `hashes`.
     #[must_use]
     pub fn reached(&self, hashes: Hashes) -> u64 {
         self.mark(hashes).map_or(self.floor, |mark| mark.version)
     }
 
-    /// The version that rows of a first copy get at the sink: above all that it has settled, below all that it has not.
+    /// Returns the version that rows of the initial copy get at the sink. It is just above the link's floor, and so
+    /// below every later change.
     const fn copied(&self) -> u64 {
         self.floor + 1
     }
@@ -82,7 +85,7 @@ impl Flow {
 }
 
 impl Pairing {
-    /// The link of a direction.
+    /// Returns the link in the given direction, if there is one.
     #[must_use]
     pub const fn flow(&self, direction: Direction) -> Option<&Flow> {
         match direction {
@@ -91,7 +94,8 @@ impl Pairing {
         }
     }
 
-    /// Whether the floor of the inbound link may still be raised: the pairing is as old as the link, and nothing has arrived.
+    /// Returns whether the floor of the inbound link may still be raised. That requires that the link is as old as the
+    /// pairing, and that nothing has arrived over it.
     #[must_use]
     pub fn may_raise_floor(&self) -> bool {
         let is_new =
@@ -99,38 +103,42 @@ impl Pairing {
         self.inbound.as_ref().is_some_and(is_new)
     }
 
-    /// Whether every row here came from the other cluster: the vnode was new when it was paired, and no client has written to it.
+    /// Returns whether every row came from the partner cluster: the vnode was empty when it was paired, and no client
+    /// has written to it.
     const fn is_mere_copy(&self) -> bool {
         self.born == SITE_BITS && self.written == 0
     }
 
-    /// Whether the other cluster's value wins over another one here of the same version, which only changes from before the pairing
-    /// can have. The first source wins; if both are sources at once, the higher site.
+    /// Returns whether the partner's value wins over a local value of the same version. Such ties occur only for
+    /// changes from before the pairing. The cluster that was a source first wins. If both are sources, the higher site
+    /// wins.
     fn yields(&self) -> bool {
         self.outbound.is_none() || self.site == Site::Lower
     }
 }
 
 impl State {
-    /// Up to this version the vnode has all changes that it will ever have, and nobody needs them one by one.
+    /// Returns the version up to which no more changes can arrive, and individual versions need not be kept. Without
+    /// replication, that is the current clock.
     pub(crate) fn horizon(&self) -> u64 {
         self.pairing.as_ref().map_or(self.clock, |pairing| pairing.horizon)
     }
 
-    /// The version of an entry that is stamped `hlc`: greater than all before, so that a client's write wins over all that it may have
-    /// seen. Only what a client has asked for is `shared` with the other cluster.
+    /// Returns the version for an entry with the HLC timestamp `hlc`. It is greater than all earlier versions, so that
+    /// a client's write wins over everything the client may have seen. `shared` is true for changes requested by a
+    /// client, which are the only ones that are replicated.
     pub(crate) fn next_version(&self, hlc: u64, shared: bool) -> u64 {
         let Some(pairing) = &self.pairing else { return hlc.max(self.clock + 1) };
         let step = hlc.max((self.clock | SITE_BITS) + 1).next_multiple_of(SITE_BITS + 1);
         step | if shared { pairing.site as u64 } else { SITE_BITS }
     }
 
-    /// Whether the change of this version is to reach the other cluster.
+    /// Returns whether the change with this version must be replicated to the partner cluster.
     pub(crate) fn shares(&self, version: u64) -> bool {
         self.pairing.as_ref().is_some_and(|pairing| pairing.site.made(version))
     }
 
-    /// Notes a change of this vnode's own, which `deletes` rows or does not.
+    /// Records a local change in the replication state. `deletes` is true if the change deletes rows.
     pub(crate) fn note_change(&mut self, version: u64, deletes: bool) {
         let Some(pairing) = &mut self.pairing else { return };
         self.skipped_marks.advance(std::mem::replace(&mut pairing.latest, version), version);
@@ -141,7 +149,8 @@ impl State {
         self.dirty.pairing = true;
     }
 
-    /// Begins, ends or confirms a link. `own` are the hashes of this vnode.
+    /// Applies a control operation that starts, ends or confirms a replication link. `own` is the hash range of this
+    /// vnode.
     pub(crate) fn pair(&mut self, change: &Pair, own: Hashes) {
         match *change {
             Pair::Begin { direction, link, site } => self.begin(direction, link, site),
@@ -188,7 +197,7 @@ impl State {
         self.observe(copied);
     }
 
-    /// The other cluster has come as far as this version.
+    /// Advances the clock past a version that the partner cluster has reached.
     fn observe(&mut self, version: u64) {
         self.clock = self.clock.max(version | SITE_BITS);
         if let Some(pairing) = self.pairing.as_mut().filter(|pairing| pairing.latest < version) {
@@ -196,7 +205,7 @@ impl State {
         }
     }
 
-    /// Moves the horizon as far as the links allow.
+    /// Advances the horizon as far as the links allow. Ends the pairing if no link is left.
     fn settle(&mut self, own: Hashes) {
         let Some(pairing) = &mut self.pairing else { return };
         self.dirty.pairing = true;
@@ -214,7 +223,8 @@ impl State {
 }
 
 impl Vnode {
-    /// Whether it is certain that this vnode, as it is now, has never given a mark to its sink.
+    /// Returns whether this vnode, in its current state, certainly never sent the replication position `mark` to its
+    /// sink. A sink with such a position has changes that the source has lost.
     #[must_use]
     pub fn has_never_given(&self, mark: Mark) -> bool {
         let state = &self.inner.read().state;
@@ -222,13 +232,14 @@ impl Vnode {
         state.pairing.as_ref().is_some_and(is_ahead) || state.skipped_marks.contains(mark.version)
     }
 
-    /// Whether more than `limit` deletes and drops are kept in memory only because the other cluster has not caught up.
+    /// Returns whether more than `limit` deletes and drops are kept in memory only because the partner cluster has not
+    /// caught up.
     #[must_use]
     pub fn backlog_exceeds(&self, limit: usize) -> bool {
         let state = &self.inner.read().state;
         let Some(horizon) = state.pairing.as_ref().map(|pairing| pairing.horizon) else { return false };
         let tombstones = || state.all_tombstones().map(|(_, tombstones)| tombstones);
-        // The first sum is cheap, and nearly always decides.
+        // The first sum is a cheap upper bound, and is nearly always enough to decide.
         tombstones().map(|of| of.len()).sum::<usize>() + state.histories.len() > limit
             && tombstones().map(|of| of.count_above(horizon)).sum::<usize>() + state.histories.drops_above(horizon)
                 > limit

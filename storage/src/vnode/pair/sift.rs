@@ -1,7 +1,9 @@
-//! Rows that both clusters had before they were paired: the one that was written last stays, as a whole.
+//! The initial merge of rows that both clusters had before they were paired. The row that was written last wins as a
+//! whole.
 //!
-//! Below its horizon a vnode has merged the versions of cells and carried out deletes, and each replica at other moments. So rows of
-//! a first copy are stored above it, and the leader leaves out those that must not win.
+//! Below its horizon, a vnode has already merged cell versions and applied deletes, and each replica has done so at
+//! different times. Rows of an initial copy are therefore stored above the horizon, and the leader filters out those
+//! that must not win.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -17,11 +19,12 @@ use crate::vnode::read::merge::Source;
 use crate::vnode::read::segment::{SeriesFilter, Wanted};
 
 impl Vnode {
-    /// The rows of a page's chunk that are to be taken, if some are not.
+    /// Returns the indices of the rows in a received chunk that win over the local rows, or `None` if all rows are to
+    /// be applied.
     ///
     /// # Errors
     ///
-    /// As [`Vnode::scan`].
+    /// The same as for [`Vnode::scan`].
     pub fn sift(&self, chunk: &Chunk) -> Result<Option<Vec<u32>>, Halt> {
         let (Some(pairing), Keys::Given(keys), Some(versions)) = (self.pairing(), &chunk.keys, versions(chunk)) else {
             return Ok(None);
@@ -46,7 +49,8 @@ impl Vnode {
         for mut source in view.sources(&wanted)? {
             note_versions(&mut *source, floor, &mut own)?;
         }
-        // Of equal versions that say whose they are, the source has all that is here, and perhaps older cells of its own.
+        // If equal versions identify their cluster, the source's row has all local cells, and perhaps older cells of
+        // its own.
         let wins = |row: &usize| {
             let (theirs, own) = (versions[*row], place(*row).map_or(0, |place| own[&place]));
             theirs > own || (theirs == own && (own > pairing.born || pairing.yields()))
@@ -56,7 +60,7 @@ impl Vnode {
     }
 }
 
-/// Raises the version of each of some places to the greatest that a source has of it, up to `floor`.
+/// Raises the version of each row in `places` to the greatest version, up to `floor`, that `source` has for it.
 fn note_versions(source: &mut dyn Source, floor: u64, places: &mut HashMap<(u32, i64), u64>) -> Result<(), Halt> {
     while source.bound().is_some() {
         let Some(segment) = source.next()? else { continue };

@@ -1,8 +1,9 @@
-//! Applies a page of the other cluster's changes. Of each tag, cell and delete the greater version counts, so a page that comes twice
-//! changes nothing.
+//! Applies a page of changes from the partner cluster. For each tag, cell and delete the greater version wins, so
+//! applying a page twice changes nothing.
 //!
-//! A DROP takes a child table with all that was done to it without knowing of that DROP. So every item of a page belongs to one
-//! *incarnation* of its table, which the last DROP that the source knew identifies: see [`State::outlives`].
+//! A DROP removes a child table together with all changes that were made to it without knowledge of that DROP. Every
+//! item of a page therefore belongs to one *incarnation* of its table, identified by the last DROP that the source
+//! knew. See [`State::outlives`].
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,19 +22,20 @@ use crate::vnode::write::memtable::{MemChunk, as_type};
 use crate::vnode::write::registry::Series;
 use crate::vnode::{Inner, VnodeOptions};
 
-/// A page in the sink's log.
+/// A page of changes from the source, as it is applied from the sink's log.
 pub(crate) struct Incoming {
     page: Box<Page>,
-    /// Whether the rules of [`Pair::TakeChecked`] apply. An entry of an older version is applied as that version does it.
+    /// Whether the rules of [`Pair::TakeChecked`] apply. An entry written by an older release is applied by that
+    /// release's rules.
     checked: bool,
     /// The relations that are normal or plain tables, ascending.
     standalone: Vec<Suid>,
-    /// The last DROP that the source knew of each name that the page describes.
+    /// For each table name in the page, the version of the last DROP that the source knew.
     dropped: BTreeMap<String, u64>,
 }
 
 impl Incoming {
-    /// Returns the page that a change carries, if it carries one.
+    /// Returns the page contained in `change`, if there is one.
     pub(crate) fn of(change: &Pair) -> Option<Self> {
         let (page, checked, standalone) = match change {
             Pair::Take(page) => (page, false, Vec::new()),
@@ -49,19 +51,19 @@ impl Incoming {
         self.standalone.binary_search(&suid).is_ok()
     }
 
-    /// Whether the vnode may have forgotten a DROP that the source did not know when it read the page.
+    /// Returns whether the page is so old that this vnode may have forgotten a DROP which the source did not know yet.
     fn is_outdated(&self, pairing: &Pairing) -> bool {
         self.checked && pairing.outbound.is_some() && self.page.seen.saturating_add(MARGIN) < pairing.horizon
     }
 }
 
-/// The versions of a page's rows; None if they lack them.
+/// Returns the versions of a received chunk's rows, or `None` if it has no version column.
 pub(super) fn versions(chunk: &Chunk) -> Option<Vec<u64>> {
     let column = chunk.columns.iter().find(|column| column.id == VERSIONS)?;
     Some(as_type(&column.values, &Arrow::UInt64).as_primitive::<UInt64Type>().values().to_vec())
 }
 
-/// The names of the tables that a page's rows go to.
+/// Returns the names of the target tables of a received chunk.
 pub(super) fn names(chunk: &Chunk) -> impl Iterator<Item = &str> {
     chunk.targets.iter().map(|target| match target {
         Target::Create(table) => table.name.as_str(),
@@ -69,7 +71,7 @@ pub(super) fn names(chunk: &Chunk) -> impl Iterator<Item = &str> {
     })
 }
 
-/// The rows of a page, if it is the turn of that page and all of it can be applied.
+/// Checks that a page is next in sequence and can be applied completely, and returns its rows.
 pub(crate) fn check(
     state: &State,
     options: &VnodeOptions,
@@ -100,18 +102,19 @@ pub(crate) fn check(
         }
         _ => Err(Rejection::Stale),
     };
-    // A standby's copy of the entry says where that stood.
+    // A standby's copy of the entry also has a bookmark with the entry's original position.
     rows.iter().filter(|operation| !operation.is_bookmark()).map(chunk).collect()
 }
 
 impl State {
-    /// Whether the source says that it has dropped a table, and that is news.
+    /// Returns whether the page reports a DROP of `table` that has not been applied here yet.
     fn drops(&self, page: &Page, table: &TableState) -> bool {
         let reached = self.pairing.iter().flat_map(|pairing| &pairing.inbound).map(|flow| flow.reached(page.hashes));
         table.dropped > reached.fold(self.histories.dropped(&table.name), u64::max) && !self.shares(table.dropped)
     }
 
-    /// Whether a DROP here had not reached the source when it read the page. The page then speaks of an earlier incarnation of the table.
+    /// Returns whether the table was dropped here, and the source did not know that when it read the page. The page
+    /// then refers to an earlier incarnation of the table.
     fn outlives(&self, incoming: &Incoming, suid: Suid, name: &str) -> bool {
         let own = self.histories.dropped(name);
         let known = || incoming.dropped.get(name).copied().unwrap_or(0).max(incoming.page.seen);
@@ -119,7 +122,7 @@ impl State {
         self.shares(own) && !incoming.is_standalone(suid) && outbound.is_some_and(|flow| own > known().max(flow.floor))
     }
 
-    /// Returns the sid of the table that rows or a delete of a page are for, unless it was dropped here.
+    /// Returns the sid of the table that a page's rows or delete apply to, or `None` if it was dropped here.
     fn target(&self, incoming: &Incoming, suid: Suid, name: &str) -> Option<u32> {
         let series = self.by_name(name).filter(|series| series.suid == suid)?;
         (!self.outlives(incoming, suid, name)).then_some(series.sid)
@@ -165,7 +168,8 @@ impl State {
             Some(name) if incoming.checked => Some(self.target(incoming, suid, name).into_iter().collect()),
             Some(name) => Some(self.by_name(name).filter(|of| of.suid == suid).map(|of| of.sid).into_iter().collect()),
             None if page.hashes.covers(options.hashes()) => None,
-            // The source's other vgroups have deletes of their own, with other versions.
+            // Limit the delete to the page's hash range. The source's other vgroups send their own deletes, with
+            // different versions.
             None => Some(self.relation(suid).iter().filter(|of| page.hashes.has(&of.name)).map(|of| of.sid).collect()),
         };
         self.count_delete(suid);
@@ -176,7 +180,7 @@ impl State {
     }
 }
 
-/// One table of what two clusters have: each tag as it was set last.
+/// Merges the two clusters' descriptions of a table. Each tag gets the value that was set last.
 fn join(own: &Living, theirs: &Living, yields: bool) -> Living {
     let version = |of: &Living, id: ColumnId| {
         of.set.iter().find(|(tag, _)| *tag == id).map_or(of.created, |(_, version)| of.created.max(*version))
@@ -189,7 +193,7 @@ fn join(own: &Living, theirs: &Living, yields: bool) -> Living {
 }
 
 impl Inner {
-    /// Applies what [`check`] has let pass.
+    /// Applies a page that [`check`] has accepted.
     pub(crate) fn take(&mut self, incoming: &Incoming, rows: Vec<Chunk>, options: &VnodeOptions) {
         let (state, page) = (&mut self.state, &incoming.page);
         page.tables.iter().for_each(|table| state.take_table(incoming, table));
@@ -197,7 +201,7 @@ impl Inner {
         for chunk in rows {
             let Some(rows) = state.rows_of(incoming, &chunk) else { continue };
             if page.plain.contains(&chunk.suid) {
-                // It may be written to when the link has ended.
+                // Advance the next row id, because clients may write to the table after the link has ended.
                 let next = state.row_ids.get(&chunk.suid).copied().unwrap_or(FIRST_ROW_ID);
                 let more = rows.key_range.max.saturating_add(1).saturating_sub(next);
                 state.assign_row_ids(chunk.suid, usize::try_from(more).unwrap_or(0));
@@ -220,7 +224,7 @@ impl Inner {
 }
 
 impl State {
-    /// The rows of a chunk whose tables are here.
+    /// Converts a received chunk to a memtable chunk, leaving out the rows of tables that do not exist here.
     fn rows_of(&self, incoming: &Incoming, chunk: &Chunk) -> Option<MemChunk> {
         const NOBODY: u32 = u32::MAX;
         let (Keys::Given(keys), least) = (&chunk.keys, self.pairing.as_ref()?.inbound.as_ref()?.copied()) else {

@@ -1,4 +1,5 @@
-//! Chunks of blocks, read in one pass over a run: to look each up would take longer than to decode it.
+//! Readahead for small blocks. Their chunks are read in one sequential pass over a run, because looking up each chunk
+//! would take longer than decoding it.
 
 use std::ops::Range;
 
@@ -7,29 +8,31 @@ use crate::kv::Stored;
 use crate::vnode::keys::BlockId;
 use crate::vnode::runs::run::{Block, Run};
 
-/// Blocks that one pass reads.
+/// The maximum number of blocks that one pass reads.
 const BLOCKS_MAX: usize = if cfg!(test) { 3 } else { 64 };
-/// Fewer are looked up.
+/// The minimum number of blocks for a pass. Fewer blocks are looked up individually.
 const BLOCKS_MIN: usize = if cfg!(test) { 2 } else { 4 };
-/// Bytes after which a pass ends.
+/// A pass ends after reading this many bytes.
 const BYTES_MAX: usize = 256 << 10;
-/// Chunks of other blocks that a pass may meet. Where they are more, what is wanted lies too far apart.
+/// The number of unwanted chunks that a pass may skip. If there are more, the wanted blocks are too far apart for
+/// readahead.
 const OTHERS_MAX: usize = BLOCKS_MAX.div_ceil(4);
 
-/// What the last pass has read.
+/// A readahead buffer with the chunks that the last pass has read.
 #[derive(Default)]
 pub(crate) struct Ahead {
-    /// Bucket and number of the run.
+    /// The bucket and number of the run that was read.
     run: (i32, u32),
-    /// Ascending, each with its place in `bytes`.
+    /// The blocks that were read, in ascending order, each with its range in `bytes`.
     blocks: Vec<(BlockId, Range<usize>)>,
     bytes: Vec<u8>,
-    /// Looking up is cheaper.
+    /// Whether readahead is disabled, because individual lookups turned out to be cheaper.
     off: bool,
 }
 
 impl Ahead {
-    /// Makes ready to read `block`, and those that will be read `next`, as far as they are small and ascend.
+    /// Reads ahead the chunks of `block` and of the `next` blocks, for as long as these are small and in ascending
+    /// order.
     pub(crate) fn prepare<'a>(
         &mut self,
         run: &Run,
@@ -56,7 +59,7 @@ impl Ahead {
         let mut left = &wanted[..];
         run.visit_chunks(block.id, &mut |id, chunk| {
             while left.first().is_some_and(|first| *first < id) {
-                // Missing: whoever looks it up will say so.
+                // The chunk is missing. The later lookup reports the error.
                 left = &left[1..];
             }
             if left.first() == Some(&id) {
@@ -81,7 +84,7 @@ impl Ahead {
         Some(&self.bytes[self.blocks[at].1.clone()])
     }
 
-    /// A chunk of a block: as it was read, or else looked up.
+    /// Returns a chunk of a block, from the readahead buffer if possible, and otherwise from the store.
     pub(crate) fn chunk<'a>(&'a self, run: &'a Run, block: &Block, chunk: u16) -> Result<Stored<'a>, Halt> {
         match self.find(run, block) {
             Some(bytes) if chunk == 0 => Ok(Stored::Copied(bytes)),
@@ -90,7 +93,7 @@ impl Ahead {
     }
 }
 
-/// Whether a block has one chunk, and so not much in it.
+/// Returns whether a block is small enough to have only one chunk.
 const fn is_small(block: &Block) -> bool {
     block.header.chunks == 1
 }

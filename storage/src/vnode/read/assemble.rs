@@ -1,4 +1,4 @@
-//! Copies picked rows into arrays.
+//! Copies the rows that a merge has selected into Arrow arrays.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -11,11 +11,11 @@ use crate::vnode::read::merge::{Item, Picks};
 use crate::vnode::read::segment::{Cells, Segment, WantedColumn};
 use crate::vnode::write::memtable::{as_type, some_set};
 
-/// Shorter spans than this, on average, are copied row by row.
+/// If spans are shorter than this on average, rows are copied one by one instead of as slices.
 const SPAN_ROWS_MIN: usize = 8;
 
 impl Picks {
-    /// Visits the newest version of each row, as stretches of a segment.
+    /// Calls `visit` for each range of consecutive rows in a segment. Only the newest version of each row is visited.
     fn each_stretch(&self, mut visit: impl FnMut(&Segment, Range<usize>)) {
         for item in &self.items {
             match *item {
@@ -30,26 +30,29 @@ impl Picks {
         }
     }
 
+    /// Returns the series id of each row.
     pub(crate) fn sids(&self) -> Vec<u32> {
         let mut sids = Vec::with_capacity(self.rows);
         self.each_stretch(|segment, rows| sids.extend_from_slice(&segment.sids[rows]));
         sids
     }
 
+    /// Returns the key of each row.
     pub(crate) fn keys(&self) -> Vec<i64> {
         let mut keys = Vec::with_capacity(self.rows);
         self.each_stretch(|segment, rows| keys.extend_from_slice(&segment.keys[rows]));
         keys
     }
 
-    /// The newest version of each row.
+    /// Returns the newest version of each row.
     pub(crate) fn versions(&self) -> Vec<u64> {
         let mut versions = Vec::with_capacity(self.rows);
         self.each_stretch(|segment, rows| versions.extend(rows.map(|row| segment.versions.get(row))));
         versions
     }
 
-    /// The cells of column `at` of the wanted ones: null where absent, and where they are absent.
+    /// Builds the requested column with index `at`. Absent cells are null in the values, and marked in the absence
+    /// bitmap.
     pub(crate) fn column(&self, at: usize, wanted: &WantedColumn) -> Cells {
         if let [Item::Span { segment, start, len }] = self.items[..] {
             let segment = &self.segments[segment as usize];
@@ -69,7 +72,7 @@ impl Picks {
         }
         if let Some(parts) = self.parts(at, wanted) {
             let parts: Vec<&dyn Array> = parts.iter().map(|part| &**part).collect();
-            let values = arrow::compute::concat(&parts).expect("all segments have the wanted type");
+            let values = arrow::compute::concat(&parts).expect("all segments have the requested type");
             return Cells { values, absent: None };
         }
         if self.segments.iter().all(|segment| segment.complete) {
@@ -88,7 +91,7 @@ impl Picks {
         Cells { values, absent: some_set(absent) }
     }
 
-    /// The cells of a column as slices of segments, if they are few and none of them is absent.
+    /// Returns a column as slices of the segments, or `None` if the slices would be too short or a cell is absent.
     fn parts(&self, at: usize, wanted: &WantedColumn) -> Option<Vec<ArrayRef>> {
         if self.items.len() * SPAN_ROWS_MIN > self.rows {
             return None;
@@ -102,7 +105,8 @@ impl Picks {
         self.items.iter().map(part).collect()
     }
 
-    /// Where the cell of each row is: a segment and a place in its column, or behind the segments where it is absent.
+    /// Returns the segment and the position of each row's cell. An absent cell gets the segment index one past the last
+    /// segment.
     fn cells(&self, columns: &[Option<&Cells>]) -> Vec<(usize, usize)> {
         let find = |segment: u32, row: usize| {
             let cells = columns[segment as usize]?;
@@ -129,7 +133,8 @@ impl Picks {
     }
 }
 
-/// Copies the cells at (array, position) and converts them to `wanted`. The arrays may be integers of different widths.
+/// Gathers the cells at the given (array, position) pairs, and converts them to `wanted`. The arrays may be integers of
+/// different widths.
 fn interleave_as(arrays: &[&dyn Array], indices: &[(usize, usize)], wanted: &Arrow) -> ArrayRef {
     let is_like_first = |array: &&dyn Array| array.data_type() == arrays[0].data_type();
     if arrays.iter().all(is_like_first) {
@@ -157,7 +162,8 @@ fn all_absent(wanted: &WantedColumn, rows: usize) -> Cells {
     Cells { values: new_null_array(&wanted.arrow, rows), absent: Some(BooleanBuffer::new_set(rows)) }
 }
 
-/// One value per run of equal sids, repeated for each row of it.
+/// Builds a column with one value per series. `values` is called with one sid for each run of equal sids, and its
+/// results are repeated for every row of the run.
 pub(crate) fn per_series(sids: &[u32], values: impl FnOnce(&[u32]) -> ArrayRef) -> ArrayRef {
     let runs = || sids.chunk_by(|a, b| a == b);
     let distinct: Vec<u32> = runs().map(|run| run[0]).collect();
@@ -175,10 +181,11 @@ pub(crate) fn per_series(sids: &[u32], values: impl FnOnce(&[u32]) -> ArrayRef) 
         indices.extend(std::iter::repeat_n(at as u32, run.len()));
     }
     let indices = arrow::array::UInt32Array::from(indices);
-    arrow::compute::take(&values, &indices, None).expect("indices count the distinct sids")
+    arrow::compute::take(&values, &indices, None).expect("every index refers to a distinct sid")
 }
 
-/// Each text as often as its count says, `rows` in all. None if some text is NULL, or they are too long for one array.
+/// Repeats each text as often as its count says, giving `rows` values in total. Returns `None` if a text is NULL, or
+/// the result is too large for one array.
 fn repeat(texts: &StringArray, counts: impl Iterator<Item = usize> + Clone, rows: usize) -> Option<StringArray> {
     if texts.null_count() > 0 {
         return None;
@@ -193,7 +200,7 @@ fn repeat(texts: &StringArray, counts: impl Iterator<Item = usize> + Clone, rows
         let end = start + text.len() * count;
         offsets.extend((1..=count).map(|times| (start + text.len() * times) as i32));
         all.extend_from_slice(if count > 0 { text } else { &[] });
-        // What is there is copied, twice as much each time.
+        // Fill by copying the bytes written so far, doubling the length each time.
         while all.len() < end {
             all.extend_from_within(start..start + (all.len() - start).min(end - all.len()));
         }

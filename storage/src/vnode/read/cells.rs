@@ -1,7 +1,7 @@
-//! The cells of a block's columns while its rows are reduced or picked: numbers in buffers that the next block uses again, other
-//! types as arrays.
+//! Holds a block's decoded columns while its rows are aggregated or filtered. Numbers are kept in buffers that the next
+//! block reuses, and other types in Arrow arrays.
 //!
-//! Start reading at [`Column`], what others look at, and [`Cells::read`].
+//! Start reading at [`Cells::read`] and [`Column`].
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use crate::vnode::read::segment::WantedColumn;
 use crate::vnode::values::value_at;
 use crate::vnode::write::memtable::as_type;
 
-/// The cells of one column that were read last.
+/// A reusable buffer with the most recently decoded cells of one column.
 #[derive(Default)]
 pub(crate) struct Cells {
     kind: Kind,
@@ -29,9 +29,10 @@ pub(crate) struct Cells {
     doubles: Numbers<f64>,
 }
 
+/// Indicates where a [`Cells`] buffer currently holds its values.
 #[derive(Default)]
 enum Kind {
-    /// All NULL.
+    /// All cells are NULL.
     #[default]
     Nothing,
     Longs,
@@ -40,12 +41,12 @@ enum Kind {
     Array(ArrayRef),
 }
 
-/// The cells of one column; where a cell has no value, the number there means nothing.
+/// A borrowed view of the cells of one column. The number in a cell without a value is arbitrary.
 #[derive(Clone, Copy)]
 pub(crate) enum Column<'a> {
-    /// All NULL.
+    /// All cells are NULL.
     Nothing,
-    /// Whole numbers that fit, times, dates; which have a value (None: all).
+    /// Integers that fit in an `i64`, timestamps or dates, with their validity bitmap (`None` if all are valid).
     Longs(&'a [i64], Option<&'a BooleanBuffer>),
     Singles(&'a [f32], Option<&'a BooleanBuffer>),
     Doubles(&'a [f64], Option<&'a BooleanBuffer>),
@@ -53,12 +54,12 @@ pub(crate) enum Column<'a> {
 }
 
 impl Cells {
-    /// Says that the block lacks the column.
+    /// Marks all cells as NULL, for a block that lacks the column.
     pub(crate) fn clear(&mut self) {
         self.kind = Kind::Nothing;
     }
 
-    /// Reads `rows` of a stored column from the bytes of its chunk.
+    /// Decodes `rows` of a stored column from the bytes of its chunk.
     pub(crate) fn read(
         &mut self,
         header: &Header,
@@ -68,7 +69,7 @@ impl Cells {
         rows: Range<usize>,
     ) -> Result<(), Corrupt> {
         let (stored, now) = (column.data_type, wanted.data_type);
-        // A whole number may have become wider since.
+        // The column may have been altered to a wider integer type since the block was written.
         if <i64 as Number>::holds(now) && (stored == now || <i64 as Number>::holds(stored) && now.is_whole()) {
             header.decode_numbers(column, chunk, rows, &mut self.longs)?;
             self.kind = Kind::Longs;
@@ -85,6 +86,7 @@ impl Cells {
         Ok(())
     }
 
+    /// Returns a view of the decoded cells.
     pub(crate) fn column(&self) -> Column<'_> {
         match &self.kind {
             Kind::Nothing => Column::Nothing,
@@ -96,13 +98,14 @@ impl Cells {
     }
 }
 
-/// The cells of an array in the type that [`Column::of`] knows as numbers.
+/// Widens integers, timestamps and dates to `Int64`, so that [`Column::of`] treats them as numbers. Other arrays are
+/// returned unchanged.
 pub(crate) fn wide(values: &ArrayRef, data_type: DataType) -> ArrayRef {
     if <i64 as Number>::holds(data_type) { as_type(values, &Arrow::Int64) } else { Arc::clone(values) }
 }
 
 impl<'a> Column<'a> {
-    /// The cells of an array: as numbers where it has them as they are decoded, with 64 bits or as floats.
+    /// Returns a view of an array. `Int64` and float arrays are exposed as slices of numbers.
     pub(crate) fn of(array: &'a ArrayRef) -> Self {
         let valid = array.nulls().filter(|nulls| nulls.null_count() > 0).map(NullBuffer::inner);
         match array.data_type() {
@@ -113,7 +116,8 @@ impl<'a> Column<'a> {
         }
     }
 
-    /// Which cells have a value; None: all. Of [`Column::Nothing`] it does not say that none has.
+    /// Returns the validity bitmap, or `None` if all cells have a value. It also returns `None` for
+    /// [`Column::Nothing`], which the caller must handle separately.
     pub(crate) fn valid(self) -> Option<&'a BooleanBuffer> {
         match self {
             Self::Nothing => None,
@@ -122,12 +126,12 @@ impl<'a> Column<'a> {
         }
     }
 
-    /// Whether a cell has a value.
+    /// Returns whether the cell in `row` has a value.
     pub(crate) fn has(self, row: usize) -> bool {
         !matches!(self, Self::Nothing) && self.valid().is_none_or(|valid| valid.value(row))
     }
 
-    /// Which cells satisfy a condition; None: none of them.
+    /// Returns a bitmap of the cells that satisfy a condition, or `None` if the whole column is NULL.
     pub(crate) fn mask(self, condition: &ColumnFilter, data_type: DataType) -> Option<BooleanBuffer> {
         let found = match self {
             Self::Nothing => return None,
@@ -142,7 +146,7 @@ impl<'a> Column<'a> {
         })
     }
 
-    /// A cell of a column of this type.
+    /// Returns the cell in `row` as a value of `data_type`.
     pub(crate) fn value(self, row: usize, data_type: DataType) -> Value {
         if !self.has(row) {
             return Value::Null;
@@ -157,7 +161,7 @@ impl<'a> Column<'a> {
     }
 }
 
-/// A whole number as a value of its type.
+/// Converts a decoded integer to a signed or unsigned value, as `data_type` requires.
 pub(crate) fn whole(value: i64, data_type: DataType) -> Value {
     match data_type {
         DataType::UTinyInt | DataType::USmallInt | DataType::UInt => Value::UInt(value as u64),

@@ -1,9 +1,11 @@
-//! Conditions of a scan of rows, decided before rows are put together.
+//! Predicate pushdown: evaluates the conditions of a row scan before the rows are assembled.
 //!
-//! A block that is *alone* (no other run, memtable row or delete touches its rows) is decided while it is read: by its
-//! header if that says enough, else by the columns of the conditions, and of the others only those vectors are decoded in
-//! which some row is left. What is left of neighbouring blocks is handed on together. Start reading at [`Decider::take`]. Rows
-//! that have to be merged first are decided behind the merge.
+//! A block is *disjoint* if no other run, memtable row or tombstone overlaps its rows. Such a block is filtered while
+//! it is read: by the statistics in its header if they suffice, and otherwise by decoding the columns of the
+//! conditions. Of the other columns, only the vectors with matching rows are decoded. The matches of consecutive blocks
+//! are returned together. Rows that must be merged first are filtered after the merge.
+//!
+//! Start reading at [`Decider::take`].
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -25,20 +27,21 @@ use crate::vnode::read::segment::{self, ChunkCache, Segment, Wanted, WantedColum
 use crate::vnode::runs::run::{Block, Run};
 use crate::vnode::write::memtable::Versions;
 
-/// Blocks that a source looks at before it hands on what it found so far, if anything.
+/// The maximum number of blocks that a source examines before it returns the rows found so far, if any.
 const BLOCKS_AT_ONCE: usize = if cfg!(test) { 2 } else { 16 };
-/// Rows that a source hands on without a look at more blocks.
+/// A source stops examining blocks once it has this many matching rows.
 const ROWS_ENOUGH: usize = if cfg!(test) { 20 } else { 2048 };
 
-/// Conditions, all of which a row must satisfy.
+/// The conditions of a scan. A row must satisfy all of them.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Conditions {
-    /// Each with its column's place among the wanted ones.
+    /// Each condition, with the index of its column among the requested columns.
     list: Vec<(usize, ColumnFilter)>,
 }
 
 impl Conditions {
-    /// Those of a request. Columns that they need are added to `columns`; one that the relation lacks is NULL everywhere.
+    /// Collects the conditions of a request, and adds the columns that they need to `columns`. A column that the
+    /// relation lacks is NULL in every row.
     pub(crate) fn new(request: &RowsRequest, columns: &mut Vec<WantedColumn>) -> Self {
         let mut place = |filter: &ColumnFilter| {
             columns.iter().position(|column| column.id == filter.column).unwrap_or_else(|| {
@@ -51,16 +54,18 @@ impl Conditions {
         Self { list: request.conditions.iter().map(|filter| (place(filter), filter.clone())).collect() }
     }
 
+    /// Returns whether there are no conditions.
     pub(crate) fn is_empty(&self) -> bool {
         self.list.is_empty()
     }
 
-    /// Whether the header of a block that is alone says that none of its rows is left.
+    /// Returns whether the header of a disjoint block proves that none of its rows match.
     pub(crate) fn exclude(&self, header: &Header) -> bool {
         self.list.iter().any(|(_, filter)| verdict(header, filter) == Verdict::None)
     }
 
-    /// Which of `rows` rows satisfy them; `cells` gives the cells of a wanted column.
+    /// Returns a bitmap of the rows that satisfy all conditions. `cells` returns the values of the requested column
+    /// with a given index.
     pub(crate) fn mask(&self, wanted: &Wanted, rows: usize, cells: impl Fn(usize) -> ArrayRef) -> BooleanBuffer {
         let mut mask = BooleanBuffer::new_set(rows);
         for (at, filter) in &self.list {
@@ -74,7 +79,7 @@ fn verdict(header: &Header, filter: &ColumnFilter) -> Verdict {
     filter::verdict(filter, header.column(filter.column).map(|column| &column.statistics), header.rows)
 }
 
-/// The blocks of one run that a reader wants, one after the other, and whether each is alone.
+/// A source that reads the blocks of one run in order, and applies the conditions to the disjoint ones.
 pub(crate) struct DecidingSource {
     run: Arc<Run>,
     blocks: std::vec::IntoIter<(Arc<Block>, bool)>,
@@ -82,6 +87,7 @@ pub(crate) struct DecidingSource {
 }
 
 impl DecidingSource {
+    /// Creates a source over `blocks`, each paired with whether it is disjoint.
     pub(crate) fn new(
         run: Arc<Run>,
         blocks: Vec<(Arc<Block>, bool)>,
@@ -98,7 +104,7 @@ impl Source for DecidingSource {
         Some((sid, key.max(self.decider.wanted.range.min)))
     }
 
-    /// Blocks that are alone come together until there are enough rows.
+    /// Returns the next segment. The matches of consecutive disjoint blocks are combined until there are enough rows.
     fn next(&mut self) -> Result<Option<Arc<Segment>>, Halt> {
         for _ in 0..BLOCKS_AT_ONCE {
             let Some((block, alone)) = self.blocks.as_slice().first().cloned() else { break };
@@ -122,7 +128,8 @@ impl Source for DecidingSource {
     }
 }
 
-/// The wanted rows of a block; of one that is alone those that satisfy the conditions.
+/// Reads the requested rows of a block. If the block is disjoint (`alone`), only the rows that satisfy the conditions
+/// are returned.
 pub(crate) fn read(
     run: &Run,
     block: &Block,
@@ -138,14 +145,14 @@ pub(crate) fn read(
     Ok(decider.finish())
 }
 
-/// Reads blocks that are alone, and keeps of each the rows that satisfy the conditions.
+/// Reads disjoint blocks, and accumulates their rows that satisfy the conditions.
 struct Decider {
     wanted: Arc<Wanted>,
     conditions: Arc<Conditions>,
     ahead: Ahead,
-    /// Cells of the wanted columns of the block at hand, in memory that the next block uses again.
+    /// The decoded columns of the current block, in buffers that the next block reuses.
     cells: Vec<Cells>,
-    /// What is kept: rows, and cells by wanted column.
+    /// The series ids of the accumulated rows. The following fields hold their keys, version and cells.
     sids: Vec<u32>,
     keys: Vec<i64>,
     version: u64,
@@ -166,7 +173,8 @@ impl Decider {
         }
     }
 
-    /// Keeps rows of a block that comes behind those before. The `next` blocks are those that will be taken, as a rule.
+    /// Adds the matching rows of a block, which must follow the previous blocks. `next` lists the blocks that will
+    /// probably follow, for readahead.
     fn take<'a>(&mut self, run: &Run, block: &Block, next: impl Iterator<Item = &'a Block>) -> Result<(), Halt> {
         let header = &block.header;
         let verdicts: Vec<Verdict> = self.conditions.list.iter().map(|(_, filter)| verdict(header, filter)).collect();
@@ -218,12 +226,12 @@ impl Decider {
         Ok(())
     }
 
-    /// Bytes of the texts that are kept.
+    /// Returns the size of the accumulated non-numeric values in bytes.
     fn bytes(&self) -> usize {
         self.columns.iter().map(Picked::bytes).sum()
     }
 
-    /// Notes whose rows are kept, and their keys.
+    /// Appends the series ids and keys of the matching rows.
     fn note(&mut self, header: &Header, parts: &[Part], keys: &Keys) {
         if self.keys.is_empty() {
             self.version = header.version_min;
@@ -237,7 +245,7 @@ impl Decider {
         }
     }
 
-    /// What was kept, which is forgotten. None if that is nothing.
+    /// Takes the accumulated rows as a segment. Returns `None` if there are none.
     fn finish(&mut self) -> Option<Arc<Segment>> {
         if self.keys.is_empty() {
             return None;
@@ -245,13 +253,14 @@ impl Decider {
         let column = |picked: &mut Picked| Some(segment::Cells { values: picked.finish(), absent: None });
         let columns = self.columns.iter_mut().map(column).collect();
         let (sids, keys) = (std::mem::take(&mut self.sids), std::mem::take(&mut self.keys));
-        // Versions are compared only between rows of one place, and nothing else has these.
+        // One version suffices: versions are compared only between rows with the same sid and key, and no other source
+        // has these rows.
         let segment = Segment::of(sids, keys, Versions::One(self.version), None, columns)?;
         Some(Arc::new(segment.decided()))
     }
 }
 
-/// A block that is being read.
+/// Reads the keys and columns of one block, caching its chunks.
 struct Reading<'a> {
     run: &'a Run,
     block: &'a Block,
@@ -265,18 +274,18 @@ impl Reading<'_> {
         self.chunks.get(chunk, &mut |chunk| ahead.chunk(run, block, chunk))
     }
 
-    /// The keys of the block in the wanted range, at least.
+    /// Decodes the keys of the block, or at least those in `range`.
     fn keys(&mut self, range: TimeRange) -> Result<Keys, Halt> {
         let (run, block) = (self.run, self.block);
         let keys = block.header.keys(self.chunk(KEYS_CHUNK)?, range);
         keys.map_err(|corrupt| run.corrupt(block.id, &corrupt))
     }
 
-    /// Reads some rows of a column into `cells`.
+    /// Decodes `rows` of a column into `cells`.
     fn cells(&mut self, want: &WantedColumn, rows: Range<usize>, cells: &mut Cells) -> Result<(), Halt> {
         let (run, block) = (self.run, self.block);
         let Some(column) = block.header.column(want.id) else {
-            // Nothing older is below: what is absent is NULL.
+            // A disjoint block has no older rows beneath it, so an absent cell is NULL.
             cells.clear();
             return Ok(());
         };
@@ -285,7 +294,8 @@ impl Reading<'_> {
     }
 }
 
-/// Which rows of `span` lie in one of `ranges`, which ascend from its start to its end.
+/// Returns a bitmap of the rows of `span` that lie in one of `ranges`. The ranges must ascend from the start of `span`
+/// to its end.
 fn bits_of(ranges: &[Range<usize>], span: &Range<usize>) -> BooleanBuffer {
     if ranges.len() == 1 {
         return BooleanBuffer::new_set(span.len());
@@ -298,7 +308,7 @@ fn bits_of(ranges: &[Range<usize>], span: &Range<usize>) -> BooleanBuffer {
     bits.finish()
 }
 
-/// The vectors of `span` in which `mask` leaves a row; neighbours are one part.
+/// Returns the vectors of `span` in which `mask` selects a row. Adjacent vectors are joined into one part.
 fn parts_of(mask: &BooleanBuffer, span: &Range<usize>) -> Vec<Part> {
     let bits = |rows: &Range<usize>| mask.slice(rows.start - span.start, rows.len());
     let mut parts: Vec<Range<usize>> = Vec::new();

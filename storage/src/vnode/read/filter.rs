@@ -1,4 +1,4 @@
-//! One condition on values, decided exactly: for a whole block by what its header says, else row by row.
+//! Evaluates one range condition on a column exactly: for a whole block from its statistics, or otherwise row by row.
 
 use std::ops::Range;
 
@@ -11,7 +11,8 @@ use crate::block::Statistics;
 use crate::codec::natives;
 use crate::vnode::read::view::less;
 
-/// How many rows of a block satisfy a condition.
+/// Whether none, some or all rows of a block satisfy a condition. `Some` means that the rows must be checked
+/// individually.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
     None,
@@ -19,7 +20,7 @@ pub(crate) enum Verdict {
     All,
 }
 
-/// What a block's header says of a condition; `statistics` is None where every cell is NULL.
+/// Evaluates a condition against a block's statistics. `statistics` is `None` if every cell is NULL.
 pub(crate) fn verdict(filter: &ColumnFilter, statistics: Option<&Statistics>, rows: usize) -> Verdict {
     let Some(statistics) = statistics else { return Verdict::None };
     if !statistics.usable() || statistics.nan {
@@ -47,7 +48,7 @@ fn same_kind(a: &Value, b: &Value) -> bool {
     std::mem::discriminant(a) == std::mem::discriminant(b)
 }
 
-/// Which cells satisfy a condition. NULL never does; NaN is greater than every number.
+/// Returns a bitmap of the cells that satisfy a condition. NULL never does, and NaN is greater than every number.
 pub(crate) fn mask(filter: &ColumnFilter, cells: &ArrayRef, data_type: DataType) -> BooleanBuffer {
     let found = match data_type {
         DataType::TinyInt => longs(filter, &natives::<i8>(cells)),
@@ -67,11 +68,11 @@ pub(crate) fn mask(filter: &ColumnFilter, cells: &ArrayRef, data_type: DataType)
     }
 }
 
-/// [`mask`] of whole numbers, all of which count.
+/// Returns a bitmap of the integers that satisfy a condition. Unlike [`mask`], it does not handle NULLs.
 pub(crate) fn longs<T: Copy + Into<i64>>(filter: &ColumnFilter, all: &[T]) -> BooleanBuffer {
     let bound = |bound: &Option<Value>, open: i64| match bound {
         Some(Value::Int(bound)) => *bound,
-        // A bound of an unsigned type of 32 bits at most: what does not fit is beyond all its values.
+        // The column is an unsigned type of at most 32 bits, so a bound that exceeds `i64` is above all its values.
         Some(Value::UInt(bound)) => i64::try_from(*bound).unwrap_or(i64::MAX),
         _ => open,
     };
@@ -88,7 +89,7 @@ fn counts(filter: &ColumnFilter, all: &[u64]) -> BooleanBuffer {
     BooleanBuffer::collect_bool(all.len(), |row| (min..=max).contains(&all[row]))
 }
 
-/// [`mask`] of floats, all of which count.
+/// Returns a bitmap of the floats that satisfy a condition. Unlike [`mask`], it does not handle NULLs.
 pub(crate) fn floats<T: Copy + Into<f64>>(filter: &ColumnFilter, all: &[T]) -> BooleanBuffer {
     let bound = |bound: &Option<Value>, open: f64| match bound {
         Some(Value::Float(bound)) => *bound,
@@ -102,7 +103,8 @@ pub(crate) fn floats<T: Copy + Into<f64>>(filter: &ColumnFilter, all: &[T]) -> B
     })
 }
 
-/// The parts of rows of series that are set in `mask`, whose first bit is of row `offset`.
+/// Narrows the row ranges of each series to the rows that are set in `mask`. The first bit of `mask` is for row
+/// `offset`.
 pub(crate) fn keep(rows: Vec<(u32, Range<usize>)>, mask: &BooleanBuffer, offset: usize) -> Vec<(u32, Range<usize>)> {
     let parts = |(sid, rows): (u32, Range<usize>)| {
         let slices: Vec<(usize, usize)> = mask.slice(rows.start - offset, rows.len()).set_slices().collect();

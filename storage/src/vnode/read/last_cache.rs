@@ -1,9 +1,10 @@
-//! The newest rows and values of all tables of a relation, kept in memory for a database with CACHEMODEL.
+//! The last-value cache: the newest row and the newest values of every table of a relation, for databases with
+//! CACHEMODEL.
 //!
-//! Writes know nothing of it: what a query asks for is kept as of the view that it was made on, and the next query looks
-//! only at rows that are newer than that view. A table whose newer rows are all behind its newest one is brought up to
-//! date from these rows; one that was written further back is looked at as a whole; after a delete everything is. So it
-//! is exact, and it is empty after a restart. What there is no memory for is read each time. Start reading at
+//! Writes do not update the cache. It holds the results as of the view of the last query, and the next query reads only
+//! the rows written since. If all new rows of a table come after its newest cached row, the cache is updated from them.
+//! If older times were written, the table is read again, and after a delete the whole relation is. The cache is
+//! therefore exact. It is empty after a restart, and results that do not fit in memory are not cached. Start reading at
 //! [`Vnode::kept_last`].
 
 use std::collections::{BTreeMap, HashMap};
@@ -28,17 +29,17 @@ use crate::vnode::read::view::View;
 use crate::vnode::runs::header_cache::Reservation;
 use crate::vnode::write::memtable::as_type;
 
-/// Whether a table has rows in a range, and where its newest one is.
+/// The aggregate that finds the key of a table's newest row. It is always cached.
 const NEWEST: Aggregate = Aggregate { function: Function::LastRow, column: ColumnId::KEY };
-/// No cell.
+/// The array index that marks a table without a cached cell.
 const NOWHERE: u32 = u32::MAX;
-/// Arrays of one column that are held before their cells are copied into one.
+/// The number of arrays that a cached column may hold before they are compacted into one.
 const ARRAYS_MAX: usize = if cfg!(test) { 3 } else { 256 };
 
-/// Cells of these arrays beside two for each table.
+/// The arrays of a column are also compacted once they hold this many cells, plus two for each table.
 const LOOSE_ROWS_MAX: usize = 65_536;
 
-/// What is kept of each relation.
+/// The last-value cache of a vnode, with one entry for each relation.
 #[derive(Default)]
 pub(crate) struct LastCache {
     relations: Mutex<HashMap<Suid, Arc<Mutex<Option<Kept>>>>>,
@@ -49,33 +50,33 @@ impl LastCache {
         Arc::clone(self.relations.lock().entry(suid).or_default())
     }
 
-    /// Forgets a relation.
+    /// Removes the entry of a relation.
     fn forget(&self, suid: Suid) {
         self.relations.lock().remove(&suid);
     }
 
-    /// Forgets relations that are gone.
+    /// Removes the entries of the relations for which `keep` returns false.
     fn retain(&self, keep: impl Fn(Suid) -> bool) {
         self.relations.lock().retain(|suid, _| keep(*suid));
     }
 }
 
-/// Newest rows and values of one relation, as of one view.
+/// The cached newest rows and values of one relation, as of one view.
 struct Kept {
     clock: u64,
     horizon: u64,
     deletes: u64,
-    /// The first is [`NEWEST`].
+    /// The cached aggregates. The first is [`NEWEST`].
     columns: Vec<Column>,
     memory: Reservation,
 }
 
-/// One aggregate by sid.
+/// The cached results of one aggregate, indexed by sid.
 struct Column {
     of: Aggregate,
-    /// The key of the row; means nothing where there is no cell.
+    /// The key of each table's row. It is meaningless for a table without a cell.
     keys: Vec<i64>,
-    /// Array and row of the cell.
+    /// The array index and row of each table's cell.
     places: Vec<(u32, u32)>,
     arrays: Vec<ArrayRef>,
 }
@@ -85,7 +86,7 @@ impl Column {
         Self { of, keys: Vec::new(), places: Vec::new(), arrays: Vec::new() }
     }
 
-    /// Whether the relation still has the column, with the type that it had.
+    /// Returns whether the relation still has this column, with the same type.
     fn is_current(&self, rows: &RowsRequest) -> bool {
         let column = rows.relation.columns.iter().find(|column| column.id == self.of.column);
         let same = |column: &model::schema::Column| {
@@ -95,13 +96,13 @@ impl Column {
         column.map_or(self.of.column == ColumnId::KEY, same)
     }
 
-    /// The key of a table's row.
+    /// Returns the key of a table's cached row, if it has one.
     fn key(&self, sid: u32) -> Option<i64> {
         let place = self.places.get(sid as usize)?;
         (place.0 != NOWHERE).then(|| self.keys[sid as usize])
     }
 
-    /// Takes a newer row of each table, if it has one.
+    /// Updates the cell of each table for which the given row is newer than the cached one.
     fn take(&mut self, sids: &[u32], keys: &Int64Array, cells: &ArrayRef) {
         let array = self.arrays.len() as u32;
         for (row, sid) in sids.iter().enumerate().filter(|(row, _)| keys.is_valid(*row)) {
@@ -138,12 +139,13 @@ impl Column {
         }
     }
 
-    /// The table whose row is the newest.
+    /// Returns the table among `sids` that has the newest row.
     fn newest(&self, sids: &[u32]) -> Option<u32> {
         sids.iter().copied().filter(|sid| self.key(*sid).is_some()).max_by_key(|sid| self.key(*sid))
     }
 
-    /// The cells of some tables; NULL where there is none, or where it is older than `min`. At least one array is known.
+    /// Returns the cached cells of the given tables. A cell is NULL if it is missing or its key is before `min`. The
+    /// column must hold at least one array.
     fn cells(&self, sids: &[u32], min: i64) -> ArrayRef {
         let null = new_null_array(self.arrays[0].data_type(), 1);
         let mut arrays: Vec<&dyn Array> = self.arrays.iter().map(|array| &**array).collect();
@@ -160,7 +162,8 @@ impl Column {
     }
 }
 
-/// Whether the answer is made of newest rows and values only, of the kind that is kept.
+/// Returns whether the cache can answer a request, which must ask only for the newest rows or values that its
+/// CACHEMODEL covers.
 fn qualifies(request: &AggregateRequest) -> bool {
     let rows = &request.rows;
     let known = |one: &Aggregate| match (one.function, rows.cachemodel) {
@@ -177,7 +180,8 @@ fn qualifies(request: &AggregateRequest) -> bool {
 }
 
 impl Vnode {
-    /// The answer from what is kept, brought up to date; None if that cannot answer.
+    /// Answers an aggregate request from the last-value cache, after bringing the cache up to date. Returns `None` if
+    /// the cache cannot answer it.
     pub(crate) fn kept_last(
         &self,
         prepared: &Prepared,
@@ -187,7 +191,7 @@ impl Vnode {
         if request.rows.cachemodel == CacheModel::None {
             self.last_cache.forget(view.suid);
         }
-        // Of a few tables the rows are found sooner than all others are brought up to date.
+        // For a few tables, reading their rows is faster than updating the cache for all tables.
         let few = prepared.series.few().is_some() && !cfg!(test);
         if few || !qualifies(request) {
             return Ok(None);
@@ -215,13 +219,13 @@ impl Vnode {
 }
 
 impl Kept {
-    /// Whether it has all that is asked for, and every column is still there with its type.
+    /// Returns whether all requested aggregates are cached, and every cached column still exists with the same type.
     fn knows(&self, request: &AggregateRequest) -> bool {
         let has = |one: &Aggregate| self.columns.iter().any(|column| column.of == *one);
         self.columns.iter().all(|column| column.is_current(&request.rows)) && request.aggregates.iter().all(has)
     }
 
-    /// Reads everything: what is asked for, and what was kept so far.
+    /// Builds the entry from a full read, for the requested aggregates and those that were cached before.
     fn build(
         view: &View,
         request: &AggregateRequest,
@@ -241,7 +245,7 @@ impl Kept {
         Ok(kept)
     }
 
-    /// Takes the newest rows of some tables in a range.
+    /// Reads the newest rows of `series` within `range` into the cache.
     fn read(
         &mut self,
         view: &View,
@@ -266,7 +270,8 @@ impl Kept {
         Ok(())
     }
 
-    /// Takes in what was written between the view that was known and this one. Nothing was deleted in between.
+    /// Updates the cache with the rows written between its previous view and `view`. No delete may have happened in
+    /// between.
     fn catch_up(&mut self, view: &View, request: &AggregateRequest) -> Result<(), Halt> {
         let mut changed = Changed::default();
         for chunk in view.chunks.iter().filter(|chunk| chunk.version_max > self.horizon) {
@@ -309,7 +314,8 @@ impl Kept {
         Ok(())
     }
 
-    /// One row per table; None if some newest row lies behind the range, so that older ones count.
+    /// Builds the result from the cache. Returns `None` if a table's newest row is after the requested range, because
+    /// older rows are needed then.
     fn answer(&self, prepared: &Prepared, request: &AggregateRequest) -> Option<RecordBatch> {
         let TimeRange { min, max } = request.rows.range;
         let newest = &self.columns[0];
@@ -343,21 +349,22 @@ impl Kept {
             let key = |sid: &u32| column.key(*sid).filter(|key| *key >= min);
             columns.push(Arc::new(sids.iter().map(key).collect::<Int64Array>()));
             let wanted = schema.field(columns.len()).data_type();
-            // Its type may have become wider since.
+            // The column may have been altered to a wider type since it was cached.
             columns.push(as_type(&column.cells(sids, min), wanted));
         }
         Some(batch(&schema, columns, rows))
     }
 }
 
-/// Tables that were written to, each with its newest key that is known if all that is new lies behind it.
+/// The tables written since the cache was updated. A table maps to its newest cached key if all its new rows come after
+/// that key, and to `None` otherwise.
 #[derive(Default)]
 struct Changed {
     tables: BTreeMap<u32, Option<i64>>,
 }
 
 impl Changed {
-    /// A row with this key, or none before it.
+    /// Records new rows of a table, none of which is before `key`. `newest` is the table's newest cached key.
     fn note(&mut self, sid: u32, newest: Option<i64>, key: i64) {
         let append = newest.filter(|newest| key > *newest);
         let known = self.tables.entry(sid).or_insert(append);

@@ -1,13 +1,14 @@
-//! Versions of a row that must not be made one.
+//! Keeps versions of a row separate when merging them would be wrong.
 //!
-//! A merged row has the version of its newest cell. Of a@10 and b@20 that makes a@20, which would win over an a@15 that is elsewhere or
-//! comes late. So versions with a [gap](Gaps) between them stay rows of their own, *layers*, as they are in a memtable. Where versions
-//! arrive in order there are no such gaps.
+//! A merged row gets the version of its newest cell. Merging cell a at version 10 with cell b at version 20 would raise
+//! a to version 20, so it would wrongly win over a version 15 of a that is stored elsewhere or arrives late. Versions
+//! with such a [gap](Gaps) between them therefore remain separate rows, called *layers*, as they are in a memtable.
+//! There are no gaps if versions arrive in order.
 
 use crate::block::ROWS_MAX;
 use crate::vnode::read::merge::{Picks, Version};
 
-/// Stretches of versions, from least to greatest, of which a merge does not see all.
+/// The version ranges in which rows may exist that a merge does not see.
 #[derive(Clone, Debug)]
 pub(crate) struct Gaps {
     horizon: u64,
@@ -15,18 +16,18 @@ pub(crate) struct Gaps {
 }
 
 impl Gaps {
-    /// All that lies above a horizon.
+    /// Creates gaps that cover all versions above `horizon`.
     pub(crate) fn above(horizon: u64) -> Self {
         Self { horizon, others: Vec::new() }
     }
 
-    /// These, and more.
+    /// Adds more version ranges, each given as its smallest and greatest version.
     pub(crate) fn and(mut self, more: impl IntoIterator<Item = (u64, u64)>) -> Self {
         self.others.extend(more);
         self
     }
 
-    /// Whether a version that is not seen may lie between two.
+    /// Returns whether a version that the merge does not see may lie between `older` and `newer`.
     pub(crate) fn between(&self, older: u64, newer: u64) -> bool {
         let reaches_in = |(least, greatest): &(u64, u64)| *least < newer && older < *greatest;
         older < newer && (self.horizon < newer || self.others.iter().any(reaches_in))
@@ -38,7 +39,7 @@ impl Version {
         self.segment.versions.get(self.row)
     }
 
-    /// Whether it has a cell that is still `open`, which it is no longer then.
+    /// Clears `open` for the columns in which this version has a cell. Returns whether any of them was still open.
     fn fills(&self, open: &mut [bool]) -> bool {
         let (cell, mut any) = (self.segment.cell(self.row), false);
         for (open, cells) in open.iter_mut().zip(&self.segment.columns) {
@@ -51,7 +52,7 @@ impl Version {
 }
 
 impl Picks {
-    /// Adds one row, given all its versions: in as few layers as the gaps allow, the oldest first.
+    /// Adds one row, given all its versions. They are merged into as few layers as the gaps allow, oldest first.
     pub(crate) fn layers(&mut self, versions: &mut Vec<Version>, gaps: &Gaps) {
         let numbers = versions.iter().map(Version::number);
         let (oldest, newest) = (numbers.clone().min().unwrap_or(0), numbers.max().unwrap_or(0));
@@ -59,15 +60,16 @@ impl Picks {
             return self.row(versions);
         }
         versions.sort_unstable_by_key(|version| std::cmp::Reverse(version.age()));
-        // What newer versions cover does not show again: a delete that hides these hides it too. But the last one below the
-        // horizon stays: in a first copy it stands for the whole row, also for the cells that it lacks.
+        // Drop versions whose cells are all overwritten: a delete that hides the newer versions hides them too. But
+        // keep the newest version below the horizon, because in an initial copy it represents the whole row, including
+        // the cells that it lacks.
         let (mut open, mut first, mut settled) = (vec![true; versions[0].segment.columns.len()], true, true);
         versions.retain(|version| {
             let is_base = version.number() <= gaps.horizon && std::mem::take(&mut settled);
             version.fills(&mut open) | std::mem::take(&mut first) | is_base
         });
         let edges = (1..versions.len()).filter(|at| gaps.between(versions[*at].number(), versions[at - 1].number()));
-        // They must fit into one block.
+        // All layers of a row must fit into one block.
         let edges: Vec<usize> = [0].into_iter().chain(edges).take(ROWS_MAX).chain([versions.len()]).collect();
         edges.windows(2).rev().for_each(|layer| self.row(&mut versions[layer[0]..layer[1]]));
     }

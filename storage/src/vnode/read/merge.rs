@@ -1,7 +1,8 @@
-//! Merges sources of rows into one order: newest version wins, cell by cell.
+//! Merges sorted sources of rows. For each cell, the newest version wins.
 //!
-//! A [`Source`] gives [`Segment`]s that ascend by (sid, key). [`SeriesMerge`] keeps that order; `time_merge.rs` orders
-//! by key over all series. Both give [`Picks`]: which rows of which segments, not yet copied.
+//! A [`Source`] yields [`Segment`]s in ascending order of (sid, key). [`SeriesMerge`] keeps that order, while the
+//! `time_merge` module orders by key across all series. Both return [`Picks`], which refer to rows of the segments
+//! without copying them.
 
 use std::cell::OnceCell;
 use std::cmp::Reverse;
@@ -14,23 +15,25 @@ use crate::halt::Halt;
 use crate::vnode::read::layers::Gaps;
 use crate::vnode::read::segment::Segment;
 
-/// Bytes of a batch, about: one of wide rows has fewer of them, at least one.
+/// The approximate size of a batch in bytes. A batch of wide rows has fewer rows, but at least one.
 pub(crate) const BATCH_BYTES: usize = 1 << 20;
-/// A span of at least this many rows makes a batch of its own.
+/// A span of at least this many rows becomes a batch of its own.
 const SLICE_ROWS_MIN: usize = 1024;
-/// Reads that give nothing before a merge pauses, so that whoever waits can give up.
+/// The number of empty reads after which a merge pauses, so that the caller can cancel the scan.
 const IDLE_MAX: usize = if cfg!(test) { 3 } else { 16 };
 
-/// Gives segments that ascend by (sid, key), each behind the one before.
+/// A sorted input of a merge. It yields segments in ascending order of (sid, key).
 pub(crate) trait Source: Send {
-    /// A place at or before the first row of the next segment; None at the end. Costs nothing.
+    /// Returns a lower bound for the (sid, key) of the next segment's first row, or `None` at the end. This does no
+    /// I/O.
     fn bound(&self) -> Option<(u32, i64)>;
 
-    /// The next segment. None: nothing in what was looked at; [`Source::bound`] says whether there is more.
+    /// Reads the next segment. `None` means that the data examined had no matching rows; [`Source::bound`] shows
+    /// whether more follows.
     fn next(&mut self) -> Result<Option<Arc<Segment>>, Halt>;
 }
 
-/// A source of one segment.
+/// A source that yields a single segment.
 pub(crate) struct Once(pub(crate) Option<Arc<Segment>>);
 
 impl Source for Once {
@@ -43,47 +46,47 @@ impl Source for Once {
     }
 }
 
-/// Rows in their order, as places in segments.
+/// The output of a merge: an ordered list of rows, given as references into segments.
 #[derive(Default)]
 pub(crate) struct Picks {
     pub(crate) segments: Vec<Arc<Segment>>,
     pub(crate) items: Vec<Item>,
-    /// Rows of merged items, newest first.
+    /// The segment and row of each version of the merged items, newest first.
     pub(crate) merged: Vec<(u32, u32)>,
     pub(crate) rows: usize,
-    /// Bytes of their cells, about.
+    /// The approximate size of the rows' cells in bytes.
     pub(crate) bytes: usize,
-    /// Much was looked at and little found: these are not the last rows, even if there are none.
+    /// The merge paused after many empty reads. More rows may follow, even if this result is empty.
     pub(crate) paused: bool,
-    /// For each cursor the address and number of the segment that it gave last.
+    /// For each cursor, the address and the index of the segment that it supplied last.
     slots: Vec<(usize, u32)>,
     /// The segment and the cell of each row. All columns share it if no cell is absent.
     pub(super) complete_cells: OnceCell<Vec<(usize, usize)>>,
 }
 
-/// One or more rows.
+/// An entry of [`Picks`], which stands for one or more rows.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Item {
     /// Consecutive rows of a segment.
     Span {
-        /// Which segment.
+        /// The index of the segment.
         segment: u32,
-        /// Its first row.
+        /// The first row of the span.
         start: u32,
-        /// How many.
+        /// The number of rows.
         len: u32,
     },
-    /// One row made of several versions: each cell is the newest one that is not absent.
+    /// One row merged from several versions. Each cell comes from the newest version in which it is not absent.
     Merged {
-        /// The first of its versions in [`Picks::merged`].
+        /// The index of the row's first version in [`Picks::merged`].
         start: u32,
-        /// How many.
+        /// The number of versions.
         len: u32,
     },
 }
 
 impl Picks {
-    /// The number in this batch of the segment that is under cursor `slot` now.
+    /// Returns the index in this batch of the current segment of cursor `slot`, adding the segment if it is new.
     fn number(&mut self, slot: usize, segment: &Arc<Segment>) -> u32 {
         let address = Arc::as_ptr(segment) as usize;
         if slot >= self.slots.len() {
@@ -91,7 +94,7 @@ impl Picks {
         }
         let (known, number) = &mut self.slots[slot];
         if *known != address {
-            // The batch keeps its segments, so that no address comes twice.
+            // The batch keeps its segments alive, so an address cannot be reused by another segment.
             (*known, *number) = (address, self.segments.len() as u32);
             self.segments.push(Arc::clone(segment));
         }
@@ -113,12 +116,12 @@ impl Picks {
         self.items.push(Item::Span { segment: number, start, len });
     }
 
-    /// Whether there is room for another row, among at most `rows` and about `bytes`.
+    /// Returns whether another row fits within the limits of `rows` rows and about `bytes` bytes.
     pub(crate) fn has_room(&self, rows: usize, bytes: usize) -> bool {
         self.rows < rows && self.bytes < bytes
     }
 
-    /// Leaves out the rows that are not set in `mask`.
+    /// Removes the rows that are not set in `mask`.
     pub(crate) fn retain(&mut self, mask: &BooleanBuffer) {
         let mut at = 0;
         let mut items = Vec::with_capacity(self.items.len());
@@ -168,40 +171,43 @@ impl Picks {
 pub(crate) struct Version {
     pub(crate) segment: Arc<Segment>,
     pub(crate) row: usize,
-    /// Among equal versions the later source is newer.
+    /// The index of the source. If versions are equal, the later source counts as newer.
     pub(crate) source: usize,
-    /// The cursor that stands on it.
+    /// The index of the cursor that supplied this version.
     pub(crate) slot: usize,
 }
 
 impl Version {
+    /// Returns a key that sorts the versions of a row from oldest to newest.
     pub(super) fn age(&self) -> (u64, usize, usize) {
         (self.segment.versions.get(self.row), self.source, self.row)
     }
 }
 
+/// The read position of a merge in one source.
 struct Cursor {
     source: Box<dyn Source>,
-    /// Read when its bound is due, so that few are in memory at a time.
+    /// The current segment. It is read only when the merge reaches its bound, so that few segments are in memory at a
+    /// time.
     segment: Option<Arc<Segment>>,
     row: usize,
 }
 
-/// Merges sources by (sid, key).
+/// Merges sources in ascending order of (sid, key).
 pub(crate) struct SeriesMerge {
     cursors: Vec<Cursor>,
     /// The next row of each cursor, or the bound of a segment that is not read yet.
     heads: BinaryHeap<Reverse<((u32, i64), usize)>>,
-    /// Reads since the last pause that gave nothing, of sources that have more.
+    /// The number of empty reads since the last pause, counting only sources that are not exhausted.
     idle: usize,
-    /// Bytes after which [`SeriesMerge::next`] gives no more rows.
+    /// The size in bytes at which [`SeriesMerge::next`] ends a batch.
     bytes_max: usize,
-    /// Versions of a row are not merged across these.
+    /// Versions of a row are not merged across these gaps.
     gaps: Option<Gaps>,
 }
 
 impl SeriesMerge {
-    /// Of sources from oldest to newest.
+    /// Creates a merge of `sources`, which must be ordered from oldest to newest.
     pub(crate) fn new(sources: Vec<Box<dyn Source>>) -> Self {
         let mut merge = Self {
             cursors: Vec::with_capacity(sources.len()),
@@ -217,18 +223,18 @@ impl SeriesMerge {
         merge
     }
 
-    /// The same merge in pieces of about so many bytes, not [`BATCH_BYTES`].
+    /// Sets the approximate batch size in bytes, which defaults to [`BATCH_BYTES`].
     pub(crate) fn in_pieces_of(self, bytes_max: usize) -> Self {
         Self { bytes_max: bytes_max.max(1), ..self }
     }
 
-    /// The same merge, which gives a row in layers where its versions have gaps between them. No piece ends inside a row, so
-    /// it may have some more than are asked for.
+    /// Makes the merge return a row as separate layers if its versions have gaps between them. A batch never ends
+    /// between the layers of a row, so it may have more rows than requested.
     pub(crate) fn in_layers(self, gaps: Gaps) -> Self {
         Self { gaps: Some(gaps), ..self }
     }
 
-    /// The next rows: at most `rows`, none at the end or in a pause.
+    /// Returns the next rows, at most `rows` of them. An empty result means the end, unless it is marked as paused.
     pub(crate) fn next(&mut self, rows: usize) -> Result<Picks, Halt> {
         let mut picks = Picks::default();
         let mut versions = Vec::new();
@@ -255,7 +261,7 @@ impl SeriesMerge {
                 versions.clear();
             } else {
                 self.take_span(at, next, rows - picks.rows, &mut picks);
-                // One long span is handed on as a slice, without a copy.
+                // A single long span can be returned as a slice, without copying.
                 if picks.items.len() == 1 && picks.rows >= SLICE_ROWS_MIN {
                     break;
                 }
@@ -289,21 +295,21 @@ impl SeriesMerge {
         Ok(())
     }
 
-    /// The segment and row of a cursor.
+    /// Returns the current segment and row of a cursor.
     fn here(&self, at: usize) -> (Arc<Segment>, usize) {
         let cursor = &self.cursors[at];
-        let segment = cursor.segment.as_ref().expect("a cursor that gives rows has a segment");
+        let segment = cursor.segment.as_ref().expect("a cursor that supplies rows has a segment");
         (Arc::clone(segment), cursor.row)
     }
 
-    /// Whether the head of a cursor has the same place as the row behind it.
+    /// Returns whether a cursor's current row has the same sid and key as its next row.
     fn repeats(&self, at: usize) -> bool {
         let cursor = &self.cursors[at];
         let repeats = cursor.segment.as_ref().map_or(&[][..], |segment| &segment.repeats);
         !repeats.is_empty() && repeats.binary_search(&(cursor.row as u32)).is_ok()
     }
 
-    /// All versions of the row at `place`, which is at the head of cursor `at` and perhaps of others.
+    /// Collects all versions of the row at `place`, from cursor `at` and from any other cursor that is at the same row.
     fn take_row(&mut self, place: (u32, i64), at: usize, versions: &mut Vec<Version>) -> Result<(), Halt> {
         let mut at = at;
         loop {
@@ -322,7 +328,7 @@ impl SeriesMerge {
         }
     }
 
-    /// Rows of one cursor up to the next head of another one.
+    /// Adds the rows of cursor `at` that come before `next`, the head of the next cursor.
     fn take_span(&mut self, at: usize, next: Option<(u32, i64)>, rows: usize, picks: &mut Picks) {
         let (segment, start) = self.here(at);
         let rows = rows.min((self.bytes_max - picks.bytes).div_ceil(segment.width.max(1)));
@@ -352,7 +358,7 @@ impl SeriesMerge {
     }
 }
 
-/// The first of `low..high` for which `before` does not hold, near `low` as a rule.
+/// Returns the first index in `low..high` for which `before` is false. The search is fastest if that is near `low`.
 fn gallop(low: usize, high: usize, before: impl Fn(usize) -> bool) -> usize {
     let (mut low, mut step) = (low, 1);
     let mut end = high;

@@ -1,4 +1,4 @@
-//! Reads: memtables and runs merged, newest version first. Start reading at [`scan`].
+//! The read path. It merges memtables and runs so that the newest version of each cell wins. Start reading at [`scan`].
 
 pub(crate) mod aggregate;
 pub(crate) mod ahead;

@@ -1,4 +1,5 @@
-//! What a transaction holds and its own scans must see: newer than anything stored.
+//! Makes a transaction's uncommitted changes (its overlay) visible to its own scans, as if they were newer than all
+//! stored data.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -12,17 +13,17 @@ use crate::vnode::tombstones::Tombstones;
 use crate::vnode::write::memtable::MemChunk;
 use crate::vnode::write::registry::Series;
 
-/// An overlay as a view's next writes.
+/// A transaction's uncommitted changes, converted to memtable chunks and tombstones on top of a view.
 #[derive(Clone, Default)]
 pub(crate) struct Overlaid {
-    /// Oldest first.
+    /// The uncommitted rows, oldest first.
     pub(crate) chunks: Vec<Arc<MemChunk>>,
     pub(crate) tombstones: Tombstones,
-    /// Tables that do not exist yet; their sids are borrowed from the future.
+    /// The tables that the transaction will create. They get temporary sids that no existing table uses.
     pub(crate) tables: Vec<Arc<Series>>,
 }
 
-/// The names that an overlay speaks of.
+/// Returns the names of the tables of relation `suid` that an overlay refers to.
 pub(crate) fn names(overlay: &Overlay, suid: model::Suid) -> Vec<&str> {
     let mut names = Vec::new();
     for change in overlay {
@@ -42,17 +43,18 @@ pub(crate) fn names(overlay: &Overlay, suid: model::Suid) -> Vec<&str> {
     names
 }
 
+/// Converts the changes of an overlay one by one.
 struct Builder<'a> {
     view: &'a View,
-    /// Whether a table of this name would live here: an overlay goes to every vgroup of the relation.
+    /// Returns whether a table of this name belongs to this vnode. An overlay is sent to every vgroup of the relation.
     is_ours: &'a dyn Fn(&str) -> bool,
     sids: HashMap<&'a str, u32>,
     next_row_id: i64,
     out: Overlaid,
 }
 
-/// Turns an overlay into chunks and deletes. `named` is what its [`names`] mean; tables that do not exist yet count
-/// where `is_ours` says that they will live.
+/// Converts an overlay into chunks and tombstones. `named` holds the existing table for each of its [`names`]. A table
+/// that does not exist yet is included only if `is_ours` accepts its name.
 pub(crate) fn build(
     view: &View,
     overlay: &Overlay,

@@ -1,5 +1,5 @@
-//! The cells of one column that a scan keeps, of block after block: numbers are copied once, from the buffer that they were
-//! decoded to into the array that is handed on.
+//! Accumulates the cells of one column that a scan selects from consecutive blocks. Numbers are copied only once, from
+//! the decoding buffer into the output array.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -12,20 +12,20 @@ use model::scan::column_bytes;
 
 use crate::vnode::read::cells::Column;
 
-/// Neighbouring rows of a block, and which of them are kept.
+/// A range of rows in a block, and the selected rows within it.
 pub(crate) struct Part {
     pub(crate) rows: Range<usize>,
-    /// Rows of the block, ascending; None: all.
+    /// The selected rows as ascending row numbers of the block, or `None` if all are selected.
     pub(crate) kept: Option<Vec<u32>>,
 }
 
 impl Part {
-    /// How many rows are kept.
+    /// Returns the number of selected rows.
     pub(crate) fn count(&self) -> usize {
         self.kept.as_ref().map_or(self.rows.len(), Vec::len)
     }
 
-    /// Appends the values of the kept rows to `picked`. The first of `values` is of row `offset`.
+    /// Appends the values of the selected rows to `picked`. `values` starts at row `offset`.
     pub(crate) fn pick<T: Copy>(&self, values: &[T], offset: usize, picked: &mut Vec<T>) {
         let values = &values[self.rows.start - offset..self.rows.end - offset];
         match &self.kept {
@@ -35,12 +35,12 @@ impl Part {
     }
 }
 
-/// The kept cells of one column so far.
+/// Builds the output array of one column from the cells selected so far.
 pub(crate) struct Picked {
     wanted: Arrow,
-    /// Those before the numbers below, as arrays of the wanted type.
+    /// The finished arrays of the output type. They precede the pending numbers below.
     before: Vec<ArrayRef>,
-    /// Only one of these has any: the type of the column says which.
+    /// The pending numbers. Only one of the three vectors is used, depending on the column's type.
     longs: Vec<i64>,
     singles: Vec<f32>,
     doubles: Vec<f64>,
@@ -48,13 +48,13 @@ pub(crate) struct Picked {
 }
 
 impl Picked {
-    /// Of a column that is to come as this type.
+    /// Creates a builder for a column with the output type `wanted`.
     pub(crate) fn new(wanted: Arrow) -> Self {
         let (longs, singles, doubles) = (Vec::new(), Vec::new(), Vec::new());
         Self { wanted, before: Vec::new(), longs, singles, doubles, nulls: NullBufferBuilder::new(0) }
     }
 
-    /// Takes the kept rows of a part. The first of `cells` is of row `offset`.
+    /// Appends the selected rows of `part`. `cells` starts at row `offset`.
     pub(crate) fn take(&mut self, cells: Column<'_>, offset: usize, part: &Part) {
         match cells {
             Column::Longs(longs, _) => part.pick(longs, offset, &mut self.longs),
@@ -66,7 +66,7 @@ impl Picked {
                     None => array.slice(part.rows.start - offset, part.rows.len()),
                     Some(kept) => {
                         let places = UInt32Array::from_iter_values(kept.iter().map(|row| row - offset as u32));
-                        take(array, &places, None).expect("kept rows are among those that were read")
+                        take(array, &places, None).expect("the selected rows are among those that were read")
                     }
                 });
                 return;
@@ -83,12 +83,12 @@ impl Picked {
         }
     }
 
-    /// Bytes of what is an array already, as texts are.
+    /// Returns the size in bytes of the finished arrays, which hold text and other non-numeric values.
     pub(crate) fn bytes(&self) -> usize {
         self.before.iter().map(column_bytes).sum()
     }
 
-    /// Makes an array of the numbers.
+    /// Converts the pending numbers into a finished array.
     fn close(&mut self) {
         let nulls = self.nulls.finish();
         let rows = self.longs.len() + self.singles.len() + self.doubles.len();
@@ -104,7 +104,7 @@ impl Picked {
         });
     }
 
-    /// All cells that were taken, which are forgotten.
+    /// Returns all appended cells as one array, and resets the builder.
     pub(crate) fn finish(&mut self) -> ArrayRef {
         self.close();
         let parts = std::mem::take(&mut self.before);
@@ -113,7 +113,7 @@ impl Picked {
             [one] => Arc::clone(one),
             _ => {
                 let parts: Vec<&dyn Array> = parts.iter().map(|part| &**part).collect();
-                concat(&parts).expect("all are of the wanted type")
+                concat(&parts).expect("all parts have the output type")
             }
         }
     }
@@ -126,7 +126,8 @@ fn append(nulls: &mut NullBufferBuilder, valid: &BooleanBuffer, offset: usize, p
     }
 }
 
-/// An array of whole numbers, times or dates. They fit: what was stored is of this type or a narrower one.
+/// Builds an integer, timestamp or date array of type `wanted`. The values must fit, which holds if they were stored
+/// with this type or a narrower one.
 pub(crate) fn whole_numbers(longs: Vec<i64>, nulls: Option<NullBuffer>, wanted: Arrow) -> ArrayRef {
     let rows = longs.len();
     let buffer = match wanted.primitive_width() {
@@ -138,7 +139,7 @@ pub(crate) fn whole_numbers(longs: Vec<i64>, nulls: Option<NullBuffer>, wanted: 
     array(wanted, rows, buffer, nulls)
 }
 
-/// An array of FLOAT, if that is where the numbers are from, or of DOUBLE.
+/// Builds a FLOAT or DOUBLE array, according to `wanted`. For FLOAT, the values must have come from a FLOAT column.
 pub(crate) fn floats(doubles: Vec<f64>, nulls: Option<NullBuffer>, wanted: Arrow) -> ArrayRef {
     let rows = doubles.len();
     let buffer = match wanted {

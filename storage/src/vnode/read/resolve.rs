@@ -1,4 +1,4 @@
-//! What the leader asks before it writes changes of stored rows into the log: which of these rows there are.
+//! Finds out which stored rows a delete or update affects. The leader does this before it writes the change to the log.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -18,35 +18,37 @@ use crate::vnode::read::steps::ScanSteps;
 use crate::vnode::read::view::View;
 use crate::vnode::{BATCH_ROWS_MAX, Vnode};
 
-/// A delete of time ranges as the log wants it.
+/// A time range delete with its table names resolved to series ids, ready for the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ResolvedRange {
-    /// Which series; None is every series of the relation.
+    /// The affected series, or `None` for all series of the relation.
     pub sids: Option<Vec<Sid>>,
-    /// Rows that exist there.
+    /// The number of existing rows that the delete removes.
     pub counted: u64,
 }
 
-/// A delete of single rows as the log wants it. Rows of tables that are not there are left out.
+/// A delete of single rows with its table names resolved to series ids, ready for the log. Rows of tables that do not
+/// exist are left out.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ResolvedKeys {
-    /// Series of each row.
+    /// The series id of each row.
     pub sids: Vec<Sid>,
-    /// Key of each row.
+    /// The key of each row.
     pub keys: Vec<i64>,
-    /// Rows that exist there.
+    /// The number of existing rows that the delete removes.
     pub counted: u64,
 }
 
-/// Where a row is: its series and its key.
+/// The series id and key that identify a row.
 type Place = (u32, i64);
 
 impl Vnode {
-    /// What a DELETE of time ranges means now. Names that are no table of the relation are passed over.
+    /// Resolves the tables of a time range DELETE, and counts the rows that it would remove now. Names that are not
+    /// tables of the relation are ignored.
     ///
     /// # Errors
     ///
-    /// As [`Vnode::scan`].
+    /// The same as for [`Vnode::scan`].
     pub fn resolve_range(&self, suid: Suid, tables: &Tables, range: TimeRange) -> Result<ResolvedRange, Halt> {
         let sids = match tables {
             Tables::All => None,
@@ -60,11 +62,12 @@ impl Vnode {
         Ok(ResolvedRange { sids: sids.map(|sids| sids.into_iter().map(Sid).collect()), counted })
     }
 
-    /// What a DELETE of single rows means now: `ordinals[i]` is the table of `keys[i]`, as an index into `names`.
+    /// Resolves the tables of a DELETE of single rows, and counts the rows that exist now. `ordinals[i]` is the table
+    /// of `keys[i]`, as an index into `names`.
     ///
     /// # Errors
     ///
-    /// As [`Vnode::scan`].
+    /// The same as for [`Vnode::scan`].
     pub fn resolve_keys(
         &self,
         suid: Suid,
@@ -91,32 +94,33 @@ impl Vnode {
         Ok(ResolvedKeys { sids, keys, counted })
     }
 
-    /// Whether the rows of a relation have ids that apply gives out, and never twice: those of a plain table do.
+    /// Returns whether the vnode assigns the row ids of this relation, as it does for a plain table. Such ids are never
+    /// reused.
     #[must_use]
     pub fn gives_row_ids(&self, suid: Suid) -> bool {
         self.inner.read().state.row_ids.contains_key(&suid)
     }
 
-    /// Which of these rows of one table exist.
+    /// Returns for each key whether the table has a row with that key.
     ///
     /// # Errors
     ///
-    /// As [`Vnode::scan`].
+    /// The same as for [`Vnode::scan`].
     pub fn existing(&self, suid: Suid, sid: Sid, keys: &[i64]) -> Result<Vec<bool>, Halt> {
         let mut rows: Vec<Place> = keys.iter().map(|key| (sid.0, *key)).collect();
         rows.sort_unstable();
         rows.dedup();
         let found = self.view(suid).find(&rows)?;
-        let at = |key: &i64| rows.binary_search(&(sid.0, *key)).expect("every key is among them");
+        let at = |key: &i64| rows.binary_search(&(sid.0, *key)).expect("every key was looked up");
         Ok(keys.iter().map(|key| found[at(key)]).collect())
     }
 
-    /// Rows of a plain table without a value in a column that cannot be NULL. No statement writes such a row: what is left
-    /// of one is the new cells of an UPDATE that came behind its DELETE.
+    /// Returns the ids of the rows of a plain table that have no value in a NOT NULL column. No statement writes such a
+    /// row: it is the remnant of an UPDATE that was applied after the row's DELETE.
     ///
     /// # Errors
     ///
-    /// As [`Vnode::scan`].
+    /// The same as for [`Vnode::scan`].
     pub fn torn_rows(&self, relation: &Relation) -> Result<Vec<i64>, Halt> {
         let view = self.view(relation.suid);
         let mut lacking = Vec::new();
@@ -140,7 +144,7 @@ impl Vnode {
         Ok(torn)
     }
 
-    /// The sids of the named tables of a relation, ascending; names that are none are left out.
+    /// Returns the sids of the named tables of a relation in ascending order. Unknown names are ignored.
     fn sids_of(&self, suid: Suid, names: &[String]) -> Vec<u32> {
         let inner = self.inner.read();
         let find = |name: &String| inner.state.by_name(name).filter(|series| series.suid == suid);
@@ -150,7 +154,7 @@ impl Vnode {
 }
 
 impl View {
-    /// Shows all rows in a range, some at a time.
+    /// Calls `see` with all rows of `series` in `range`, one batch at a time.
     fn each_row(
         &self,
         columns: Vec<WantedColumn>,
@@ -181,7 +185,8 @@ impl View {
         Ok(())
     }
 
-    /// Which of some rows exist. `places` are ascending, each once. A block without any of them is not read.
+    /// Returns for each of `places` whether that row exists. `places` must be sorted and distinct. Blocks that contain
+    /// none of them are not read.
     fn find(&self, places: &[Place]) -> Result<Vec<bool>, Halt> {
         let mut found = vec![false; places.len()];
         let mut sids: Vec<u32> = places.iter().map(|(sid, _)| *sid).collect();
@@ -206,7 +211,7 @@ impl View {
         Ok(found)
     }
 
-    /// Sets `found` for the places at which a run has a wanted row.
+    /// Sets `found` for each of `places` that has a visible row in a run.
     fn find_in_runs(&self, places: &[Place], wanted: &Wanted, found: &mut [bool]) -> Result<(), Halt> {
         for (run, blocks) in self.blocks(wanted)? {
             for block in blocks {
@@ -231,7 +236,8 @@ impl View {
         Ok(())
     }
 
-    /// Between which keys some source lacks a value of a column; None if none does.
+    /// Returns a key range that covers all chunks and blocks in which a row has no value in column `id`, or `None` if
+    /// there are none.
     fn lacks(&self, id: model::ColumnId) -> Result<Option<TimeRange>, Halt> {
         let mut lacking: Vec<TimeRange> = Vec::new();
         for chunk in &self.chunks {
@@ -252,7 +258,7 @@ impl View {
     }
 }
 
-/// The places in `first..=last`.
+/// Returns the index range of the sorted `places` that lie in `first..=last`.
 fn among(places: &[Place], first: Place, last: Place) -> Range<usize> {
     places.partition_point(|place| *place < first)..places.partition_point(|place| *place <= last)
 }

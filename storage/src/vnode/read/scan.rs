@@ -1,4 +1,4 @@
-//! Answers scan requests.
+//! Executes scan requests for rows, tags and statistics, and dispatches aggregate requests.
 
 use std::sync::Arc;
 
@@ -25,16 +25,18 @@ use crate::vnode::values::array_of;
 use crate::vnode::write::registry::{self, Known, Part, SeriesList};
 use crate::vnode::{BATCH_ROWS_MAX, Batches, Vnode};
 
-/// Rows of a batch, however wide their tags are.
+/// The minimum row limit of a batch, however wide its rows and tags are.
 const BATCH_ROWS_MIN: usize = 64;
-/// Rows that are looked at for a batch of those that satisfy the conditions: between batches a scan can be stopped.
+/// The maximum number of rows examined for one batch. A scan can be cancelled only between batches, so it must yield
+/// even if no row matches.
 const LOOK_ROWS: usize = if cfg!(test) { 50 } else { 1 << 18 };
-/// Blocks that a scan by time reads in vain before it can be stopped.
+/// The number of blocks without a match after which a time-ordered scan yields, so that it can be cancelled.
 const LOOK_BLOCKS: usize = if cfg!(test) { 3 } else { 256 };
-/// Rows of the first batch, before it is known how wide they are with their tags.
+/// The row limit of the first batch, before the width of rows and their tags is known.
 const FIRST_BATCH_ROWS: usize = 1024;
 
 impl Vnode {
+    /// Starts the scan for a request. The returned iterator keeps the vnode alive.
     pub(crate) fn scan_now(&self, request: ScanRequest) -> Result<Batches, Halt> {
         let batches: Batches = match request {
             ScanRequest::Rows(request) => {
@@ -48,7 +50,7 @@ impl Vnode {
         Ok(Box::new(Held { batches, _vnode: self.me.upgrade() }))
     }
 
-    /// Takes a view for a request, with its overlay and the series that it asks for.
+    /// Takes a view for a request, applies its overlay, and resolves the requested series.
     pub(crate) fn prepare(&self, request: &RowsRequest) -> Prepared {
         let suid = request.relation.suid;
         let mut names = overlay::names(&request.overlay, suid);
@@ -118,7 +120,7 @@ impl Vnode {
         })
     }
 
-    /// Counts what is stored.
+    /// Returns the number of tables, the estimated number of rows, and the stored bytes of a relation.
     fn statistics(&self, request: &StatisticsRequest) -> RecordBatch {
         let view = self.view(request.relation.suid);
         let rows =
@@ -128,10 +130,10 @@ impl Vnode {
     }
 }
 
-/// A scan keeps its vnode, so that whoever waits for the last reference to it waits for the scan too.
+/// A scan that holds a reference to its vnode, so that waiting for the vnode's last reference also waits for the scan.
 struct Held {
     batches: Batches,
-    /// Behind the batches, so that it is dropped after them.
+    /// Declared after the batches, so that it is dropped after them.
     _vnode: Option<Arc<Vnode>>,
 }
 
@@ -143,7 +145,7 @@ impl Iterator for Held {
     }
 }
 
-/// A request with its view.
+/// The inputs of a scan: a view, the transaction's uncommitted changes, and the requested series.
 #[derive(Clone)]
 pub(crate) struct Prepared {
     pub(crate) view: View,
@@ -152,6 +154,7 @@ pub(crate) struct Prepared {
 }
 
 impl Prepared {
+    /// Returns the number of series that a filter selects.
     pub(crate) fn count_series(&self, series: &SeriesFilter) -> usize {
         match series {
             SeriesFilter::All => self.view.list.len() + self.overlaid.tables.len(),
@@ -159,7 +162,7 @@ impl Prepared {
         }
     }
 
-    /// All deletes that hide rows: those that are stored and those that a transaction holds.
+    /// Returns all tombstones, both stored and uncommitted.
     pub(crate) fn tombstones(&self) -> Vec<Arc<Tombstones>> {
         let mut tombstones = self.view.tombstones.clone();
         if !self.overlaid.tombstones.is_empty() {
@@ -168,12 +171,12 @@ impl Prepared {
         tombstones
     }
 
-    /// All tables that rows may belong to.
+    /// Returns all tables that rows may belong to, including uncommitted ones.
     pub(crate) fn tables(&self) -> Tables {
         Tables { stored: self.view.list.clone(), held: self.overlaid.tables.clone() }
     }
 
-    /// The series that are asked for, ascending.
+    /// Returns the sids of the requested series in ascending order.
     pub(crate) fn sids(&self) -> Vec<u32> {
         self.list_series(&self.series)
     }
@@ -191,7 +194,7 @@ impl Prepared {
     }
 }
 
-/// A scan of rows under way.
+/// A running scan that returns rows in batches.
 pub(crate) struct RowsScan {
     prepared: Prepared,
     steps: ScanSteps,
@@ -207,27 +210,28 @@ pub(crate) struct RowsScan {
     relation: Arc<model::schema::Relation>,
     precision: Precision,
     left: usize,
-    /// Most rows of the next batch.
+    /// The row limit of the next batch.
     step: usize,
-    /// Most rows of a batch, if they are narrow.
+    /// The row limit of a batch of narrow rows.
     pub(crate) step_max: usize,
     /// The number of batches so far.
     batches: usize,
     failed: bool,
 }
 
-/// Rows of a scan: none where much was looked at in vain.
+/// One batch of a row scan, with the sid of each row. It is empty if many rows were examined and none matched.
 pub(crate) struct Rows {
     pub(crate) batch: RecordBatch,
     pub(crate) sids: Vec<u32>,
 }
 
+/// The merge of a scan step, ordered either by series or by time.
 enum Merge {
     Series(SeriesMerge),
     Time(TimeMerge),
 }
 
-/// Whose rows they are.
+/// Looks up the names and tags of the tables in a scan, both stored and uncommitted.
 pub(crate) struct Tables {
     stored: SeriesList,
     held: Vec<Arc<registry::Series>>,
@@ -238,17 +242,17 @@ impl Tables {
         self.stored.get(sid).or_else(|| self.held.iter().find(|series| series.sid == sid))
     }
 
-    /// A tag of the table of each row.
+    /// Returns the value of tag `id` for each row, given the rows' sids.
     pub(crate) fn tags(&self, sids: &[u32], id: ColumnId, relation: &Relation, precision: Precision) -> ArrayRef {
         per_series(sids, |distinct| {
-            let tag = relation.tags.iter().find(|tag| tag.id == id).expect("the schema has checked it");
+            let tag = relation.tags.iter().find(|tag| tag.id == id).expect("the tag was checked when the schema was built");
             let null = model::Value::Null;
             let value = |sid: &u32| self.get(*sid).map_or(&null, |series| series.tag(id));
             array_of(tag.data_type, precision, distinct.iter().map(value))
         })
     }
 
-    /// The name of the table of each row.
+    /// Returns the table name for each row, given the rows' sids.
     pub(crate) fn names(&self, sids: &[u32]) -> ArrayRef {
         per_series(sids, |distinct| {
             let name = |sid: &u32| self.get(*sid).map_or("", |series| &*series.name);
@@ -258,6 +262,7 @@ impl Tables {
 }
 
 impl RowsScan {
+    /// Creates a scan for `request` over a prepared view. Nothing is read until the first batch is requested.
     pub(crate) fn new(prepared: Prepared, request: RowsRequest) -> Self {
         let mut columns: Vec<WantedColumn> = Vec::new();
         for output in &request.output {
@@ -272,7 +277,7 @@ impl RowsScan {
         let conditions = Arc::new(Conditions::new(&request, &mut columns));
         let (series, tombstones) = (prepared.series.clone(), prepared.tombstones());
         let wanted = Arc::new(Wanted { columns, series, range: request.range, tombstones });
-        // A limit counts rows before filters, so blocks may not be left out by them.
+        // A limit counts rows before the filters are applied, so filters must not skip blocks.
         let filters = if request.limit.is_some() { Vec::new() } else { request.filters.clone() };
         Self {
             steps: ScanSteps::new(prepared.series.clone(), request.range, request.order),
@@ -322,7 +327,8 @@ impl RowsScan {
         };
         self.left -= picks.rows;
         self.batches += 1;
-        // A cursor may now stay open for hours. Releasing takes time for each run that is kept, so it is done ever less often.
+        // A cursor may now stay open for hours, so release the runs that were already read. That takes time for each
+        // remaining run, so do it at doubling intervals.
         if self.left > 0 && self.batches.is_power_of_two() {
             self.prepared.view.restrict_to(self.steps.pending_range());
         }
@@ -334,7 +340,7 @@ impl RowsScan {
         Ok(Some(rows))
     }
 
-    /// Leaves out the rows that fail a condition, unless that was done where they were read.
+    /// Removes the rows that fail a condition, unless they were already filtered when their blocks were read.
     fn decide(&self, picks: &mut Picks) {
         if self.conditions.is_empty() || picks.segments.iter().all(|segment| segment.decided) {
             return;
@@ -387,7 +393,7 @@ fn start_merge(
     let more = &prepared.overlaid.chunks;
     let by_series = match order {
         Order::Any | Order::SeriesTime => true,
-        // Of one series both orders are the same.
+        // For a single series, ordering by series and ordering by time are the same.
         Order::TimeAscending => wanted.series.single().is_some(),
         Order::TimeDescending => false,
     };
@@ -401,7 +407,7 @@ fn start_merge(
     Ok(Merge::Time(TimeMerge::new(pieces, descending).pausing(pause)))
 }
 
-/// Keys as the relation's first column has them, or as row ids.
+/// Converts keys to an array: timestamps if the relation has a key column, and row ids otherwise.
 fn key_array(keys: Vec<i64>, relation: &model::schema::Relation, precision: Precision) -> ArrayRef {
     let keys = PrimitiveArray::<Int64Type>::from(keys);
     match relation.columns.iter().find(|column| column.id == ColumnId::KEY) {
@@ -411,22 +417,23 @@ fn key_array(keys: Vec<i64>, relation: &model::schema::Relation, precision: Prec
     }
 }
 
-/// A batch that may have no columns.
+/// Builds a record batch with an explicit row count, so that it may have no columns.
 pub(crate) fn batch(schema: &SchemaRef, columns: Vec<ArrayRef>, rows: usize) -> RecordBatch {
     let options = RecordBatchOptions::new().with_row_count(Some(rows));
-    RecordBatch::try_new_with_options(Arc::clone(schema), columns, &options).expect("columns are made for the schema")
+    RecordBatch::try_new_with_options(Arc::clone(schema), columns, &options).expect("the columns match the schema")
 }
 
-/// Tables that make one batch of a read of tags.
+/// The tables that form one batch of a tag scan.
 enum TagsPiece {
     Whole(Arc<Part>),
-    /// Those at some places.
+    /// The tables at the given indices of a part.
     Some(Arc<Part>, UInt32Array),
     Few(Vec<Arc<registry::Series>>),
 }
 
 impl TagsPiece {
-    /// The tables at some places of a part, by its columns unless they are few: these may have to be made first.
+    /// Selects the tables at `places` in a part. Uses the part's cached columns unless only a few tables are selected,
+    /// because those columns may have to be built first.
     fn some(part: &Arc<Part>, places: Vec<u32>) -> Self {
         if places.len() == part.sids().len() {
             Self::Whole(Arc::clone(part))
@@ -449,7 +456,7 @@ impl TagsPiece {
         match self {
             Self::Whole(part) => part.column(known),
             Self::Some(part, places) => {
-                arrow::compute::take(&part.column(known), places, None).expect("places are inside the part")
+                arrow::compute::take(&part.column(known), places, None).expect("the indices are inside the part")
             }
             Self::Few(tables) => known.column(tables),
         }

@@ -1,4 +1,4 @@
-//! Rows in hand: a memtable chunk or a block, narrowed to what a reader wants, sorted by (sid, key).
+//! Segments: the rows of one memtable chunk or block that a scan requested, held in memory and sorted by (sid, key).
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -17,23 +17,23 @@ use crate::kv::Stored;
 use crate::vnode::tombstones::Tombstones;
 use crate::vnode::write::memtable::{MemChunk, Versions, as_type, some_set};
 
-/// Series up to this many are looked up one by one; for more, all rows are looked at.
+/// Up to this many series are looked up individually. For more, all rows are examined.
 const FEW_SERIES: usize = 16;
 
-/// Where fewer than one of so many rows of a chunk are wanted, they are copied out of it.
+/// If fewer than one in this many rows of a chunk are requested, they are copied out of the chunk.
 const FEW_ROWS_PART: usize = 8;
 
-/// What a reader wants of each source.
+/// The columns, series and time range that a scan requests from each source, and the tombstones to apply.
 #[derive(Clone, Debug)]
 pub(crate) struct Wanted {
     pub(crate) columns: Vec<WantedColumn>,
     pub(crate) series: SeriesFilter,
     pub(crate) range: TimeRange,
-    /// Deletes that hide rows.
+    /// The tombstones that hide rows.
     pub(crate) tombstones: Vec<Arc<Tombstones>>,
 }
 
-/// A column as it shall come.
+/// A requested column, with the type in which it must be returned.
 #[derive(Clone, Debug)]
 pub(crate) struct WantedColumn {
     pub(crate) id: ColumnId,
@@ -42,11 +42,12 @@ pub(crate) struct WantedColumn {
 }
 
 impl WantedColumn {
+    /// Describes a column whose output type is the Arrow type of `data_type`.
     pub(crate) fn new(id: ColumnId, data_type: DataType, precision: Precision) -> Self {
         Self { id, data_type, arrow: data_type.arrow(precision) }
     }
 
-    /// Each of these columns once; of several types of one the last.
+    /// Returns each of `columns` once, ordered by id. If a column appears with several types, the last one is used.
     pub(crate) fn all(columns: impl IntoIterator<Item = (ColumnId, DataType)>, precision: Precision) -> Vec<Self> {
         let mut types = BTreeMap::new();
         types.extend(columns);
@@ -54,20 +55,21 @@ impl WantedColumn {
     }
 }
 
-/// Which series.
+/// The set of series that a scan reads.
 #[derive(Clone, Debug)]
 pub(crate) enum SeriesFilter {
     All,
-    /// Ascending, each once.
+    /// The listed sids, which are sorted and distinct.
     Set(Arc<[u32]>),
 }
 
 impl SeriesFilter {
+    /// Returns whether the filter selects this series.
     pub(crate) fn contains(&self, sid: u32) -> bool {
         self.overlaps(sid, sid)
     }
 
-    /// Returns a range that contains all its sids.
+    /// Returns an inclusive range that contains all selected sids.
     pub(crate) fn bounds(&self) -> (u32, u32) {
         match self {
             Self::All => (0, u32::MAX),
@@ -75,7 +77,7 @@ impl SeriesFilter {
         }
     }
 
-    /// Whether some sid in `first..=last` is inside.
+    /// Returns whether the filter selects any sid in `first..=last`.
     pub(crate) fn overlaps(&self, first: u32, last: u32) -> bool {
         let (least, greatest) = self.bounds();
         match self {
@@ -85,7 +87,7 @@ impl SeriesFilter {
         }
     }
 
-    /// The sids, if they are few.
+    /// Returns the selected sids if there are few enough to look up individually.
     pub(crate) fn few(&self) -> Option<&[u32]> {
         match self {
             Self::Set(sids) if sids.len() <= FEW_SERIES => Some(sids),
@@ -93,7 +95,7 @@ impl SeriesFilter {
         }
     }
 
-    /// The one sid, if it is one.
+    /// Returns the selected sid if there is exactly one.
     pub(crate) fn single(&self) -> Option<u32> {
         match self {
             Self::Set(sids) if sids.len() == 1 => Some(sids[0]),
@@ -103,75 +105,80 @@ impl SeriesFilter {
 }
 
 impl Wanted {
-    /// Whether a source of these bounds can hold wanted rows.
+    /// Returns whether a source with these sid and key ranges can hold requested rows.
     pub(crate) fn overlaps(&self, sids: (u32, u32), keys: TimeRange) -> bool {
         self.range.overlaps(keys) && self.series.overlaps(sids.0, sids.1)
     }
 
-    /// Whether a row of this version is deleted.
+    /// Returns whether a tombstone hides this version of a row.
     pub(crate) fn hides(&self, sid: u32, key: i64, version: u64) -> bool {
         self.tombstones.iter().any(|tombstones| tombstones.hides(sid, key, version))
     }
 
-    /// Whether a delete hides every row of a source of these bounds and of versions up to `version_max`.
+    /// Returns whether a single tombstone hides every row of a source with these ranges, whose newest version is
+    /// `version_max`.
     pub(crate) fn erases(&self, sids: (u32, u32), keys: TimeRange, version_max: u64) -> bool {
         self.tombstones.iter().any(|tombstones| tombstones.cover(sids, keys, version_max, u64::MAX))
     }
 
-    /// The deletes that may touch a source of these bounds.
+    /// Returns whether a tombstone may hide any row of a source with these ranges, whose oldest version is
+    /// `version_min`.
     pub(crate) fn touched(&self, sids: (u32, u32), keys: TimeRange, version_min: u64) -> bool {
         self.tombstones.iter().any(|tombstones| tombstones.touch(sids, keys, version_min))
     }
 }
 
-/// The cells of one column.
+/// The values of one column, with a bitmap of its absent cells.
 #[derive(Clone, Debug)]
 pub(crate) struct Cells {
     pub(crate) values: ArrayRef,
     pub(crate) absent: Option<BooleanBuffer>,
 }
 
-/// Rows sorted by (sid, key); of rows with the same place the oldest is first.
+/// Rows in memory, sorted by (sid, key). Versions of the same row are adjacent, oldest first.
 #[derive(Debug)]
 pub(crate) struct Segment {
     pub(crate) sids: Vec<u32>,
     pub(crate) keys: Vec<i64>,
     pub(crate) versions: Versions,
-    /// For each row its cells' place in `columns`; None: the same.
+    /// The position of each row's cells in `columns`. `None` if the cells are in row order.
     index: Option<Vec<u32>>,
-    /// In the order of [`Wanted::columns`]; None where absent in every row. Integers of a memtable keep their narrow type: to widen
-    /// all chunks at once would take up to eight times the memory of the memtable.
+    /// The columns, in the order of [`Wanted::columns`]. A column is `None` if it is absent in every row. Integers from
+    /// a memtable keep their narrow type, because widening all chunks at once would take up to eight times the
+    /// memtable's memory.
     pub(crate) columns: Vec<Option<Cells>>,
-    /// Rows that have the same place as the row behind them.
+    /// The rows that have the same sid and key as the next row.
     pub(crate) repeats: Vec<u32>,
-    /// Bytes of the cells of a row, on average.
+    /// The average size of a row's cells in bytes.
     pub(crate) width: usize,
     /// Whether no cell is absent.
     pub(crate) complete: bool,
-    /// Whether the conditions of the scan are decided: rows that fail are not here.
+    /// Whether the scan's conditions have been applied, so that all rows match.
     pub(crate) decided: bool,
 }
 
 impl Segment {
+    /// Returns the number of rows.
     pub(crate) fn rows(&self) -> usize {
         self.keys.len()
     }
 
+    /// Returns the sid and key of a row.
     pub(crate) fn place(&self, row: usize) -> (u32, i64) {
         (self.sids[row], self.keys[row])
     }
 
-    /// Where the cells of a row are.
+    /// Returns the position of a row's cells in the columns.
     pub(crate) fn cell(&self, row: usize) -> usize {
         self.index.as_ref().map_or(row, |index| index[row] as usize)
     }
 
-    /// Whether cells are in the order of rows.
+    /// Returns whether the cells are stored in row order.
     pub(crate) fn is_direct(&self) -> bool {
         self.index.is_none()
     }
 
-    /// The wanted rows of a chunk.
+    /// Builds a segment from the requested rows of a memtable chunk. Returns `None` if there are none.
     pub(crate) fn of_chunk(chunk: &MemChunk, wanted: &Wanted) -> Option<Self> {
         if !wanted.overlaps(chunk.sid_range, chunk.key_range) {
             return None;
@@ -181,7 +188,7 @@ impl Segment {
             return None;
         }
         let order = chunk.order();
-        // Where few rows are wanted no more of a column is copied than these.
+        // If only a few rows are requested, copy just those rows of each column.
         let few = rows.len() * FEW_ROWS_PART < chunk.rows();
         let direct = few || (rows.len() == chunk.rows() && order.is_none());
         let cells = |column: &WriteColumn, want: &WantedColumn| {
@@ -215,7 +222,7 @@ impl Segment {
         Some(Self { width, ..Self::of(sids, keys, versions, (!direct).then_some(rows), columns)? })
     }
 
-    /// Rows in their order; None if there are none.
+    /// Builds a segment from sorted rows. Returns `None` if there are no rows.
     pub(crate) fn of(
         sids: Vec<u32>,
         keys: Vec<i64>,
@@ -236,12 +243,13 @@ impl Segment {
         Some(Self { sids, keys, versions, index, columns, repeats, width, complete, decided: false })
     }
 
-    /// The same, of rows that are what a scan's conditions leave.
+    /// Marks the segment as already filtered by the scan's conditions.
     pub(crate) fn decided(self) -> Self {
         Self { decided: true, ..self }
     }
 
-    /// The wanted rows of a block, whose chunks `read` gives.
+    /// Decodes the requested rows of a block, fetching its chunks with `read`. Returns `None` if there are no such
+    /// rows.
     pub(crate) fn of_block<'a>(
         header: &Header,
         wanted: &Wanted,
@@ -297,17 +305,18 @@ impl Segment {
     }
 }
 
-/// Bytes of a cell, on average.
+/// Returns the average size of a cell in bytes.
 fn width(values: &ArrayRef) -> usize {
     let fixed = values.data_type().primitive_width();
     fixed.unwrap_or_else(|| column_bytes(values).checked_div(values.len()).unwrap_or(0))
 }
 
-/// Chunks of one block that were read.
+/// Caches the chunks of one block that have been read.
 #[derive(Default)]
 pub(crate) struct ChunkCache<'a>(Vec<(u16, Stored<'a>)>);
 
 impl<'a> ChunkCache<'a> {
+    /// Returns the bytes of a chunk, calling `read` if it is not cached yet.
     pub(crate) fn get(
         &mut self,
         chunk: u16,
@@ -325,7 +334,7 @@ impl<'a> ChunkCache<'a> {
     }
 }
 
-/// The wanted rows of a chunk in order.
+/// Returns the indices of the requested rows of a memtable chunk, sorted by (sid, key).
 fn chunk_rows(chunk: &MemChunk, wanted: &Wanted) -> Vec<u32> {
     let order = chunk.order();
     let row_at = |at: usize| order.map_or(at as u32, |order| order[at]);
@@ -357,7 +366,7 @@ fn chunk_rows(chunk: &MemChunk, wanted: &Wanted) -> Vec<u32> {
     (find((first, i64::MIN), false)..find((last, i64::MAX), true)).map(row_at).filter(is_wanted).collect()
 }
 
-/// The first of `0..len` for which `before` does not hold.
+/// Returns the first index in `0..len` for which `before` is false.
 fn partition(len: usize, before: impl Fn(usize) -> bool) -> usize {
     let (mut low, mut high) = (0, len);
     while low < high {
@@ -367,7 +376,8 @@ fn partition(len: usize, before: impl Fn(usize) -> bool) -> usize {
     low
 }
 
-/// The wanted rows of a block, by series. `keys` may be None if all keys lie in the wanted range.
+/// Returns the range of requested rows for each series in a block. `keys` may be `None` if all keys lie in the
+/// requested range.
 pub(crate) fn wanted_series<'a>(
     header: &'a Header,
     keys: Option<&'a Keys>,
@@ -385,7 +395,7 @@ pub(crate) fn wanted_series<'a>(
     })
 }
 
-/// [`wanted_series`] without saying whose they are.
+/// Returns the row ranges of [`wanted_series`] without their sids, joining adjacent ranges.
 pub(crate) fn wanted_ranges(header: &Header, keys: Option<&Keys>, wanted: &Wanted) -> Vec<Range<usize>> {
     let mut ranges: Vec<Range<usize>> = Vec::new();
     for (_, range) in wanted_series(header, keys, wanted) {
@@ -397,7 +407,7 @@ pub(crate) fn wanted_ranges(header: &Header, keys: Option<&Keys>, wanted: &Wante
     ranges
 }
 
-/// Ascending rows as ranges.
+/// Groups ascending row numbers into ranges of consecutive rows.
 fn runs_of(rows: impl Iterator<Item = usize>) -> Vec<Range<usize>> {
     let mut ranges: Vec<Range<usize>> = Vec::new();
     for row in rows {

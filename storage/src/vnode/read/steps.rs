@@ -1,5 +1,5 @@
-//! Divides a scan into steps, each a range of time and some series. A scan holds the block headers of one step at a time, and reads
-//! nothing of the steps that it does not reach.
+//! Divides a scan into steps, each covering a time range and a set of series. A scan holds the block headers of only
+//! one step at a time, and reads nothing for steps that it does not reach.
 
 use std::sync::Arc;
 
@@ -10,20 +10,20 @@ use crate::halt::Halt;
 use crate::vnode::read::scan::Prepared;
 use crate::vnode::read::segment::{SeriesFilter, Wanted};
 
-/// The most time slices in a step.
+/// The maximum number of time slices in a step.
 const STEP_SLICES: usize = if cfg!(test) { 2 } else { 16 };
-/// The number of rows that a step aims at.
+/// The target number of rows in a step.
 const STEP_ROWS: u64 = if cfg!(test) { 40 } else { 1 << 21 };
 
-/// The steps that a scan has yet to take. Together they cover each wanted row once.
+/// The remaining steps of a scan. Together they cover each requested row exactly once.
 pub(crate) struct ScanSteps {
     order: Order,
-    /// The next one is last.
+    /// The remaining steps, with the next one last.
     pending: Vec<(SeriesFilter, TimeRange)>,
 }
 
 impl ScanSteps {
-    /// Rows come in `order` if each step returns its rows in that order.
+    /// Plans the steps of a scan. The scan returns rows in `order` if each step returns its rows in that order.
     pub(crate) fn new(series: SeriesFilter, range: TimeRange, order: Order) -> Self {
         let is_empty = range.is_empty() || matches!(&series, SeriesFilter::Set(sids) if sids.is_empty());
         Self { order, pending: if is_empty { Vec::new() } else { vec![(series, range)] } }

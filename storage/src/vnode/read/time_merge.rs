@@ -1,4 +1,5 @@
-//! Merges blocks and chunks by key over all series, up or down. A block is read when its first key is due.
+//! Merges blocks and memtable chunks by key across all series, in ascending or descending order. A block is read only
+//! when the merge reaches its first key.
 
 use std::collections::BinaryHeap;
 use std::sync::Arc;
@@ -7,30 +8,32 @@ use crate::halt::Halt;
 use crate::vnode::read::merge::{BATCH_BYTES, Picks, Version};
 use crate::vnode::read::segment::Segment;
 
-/// Reads a segment when it is due.
+/// A callback that reads a segment when the merge reaches it.
 pub(crate) type Load = Box<dyn FnOnce() -> Result<Option<Arc<Segment>>, Halt> + Send>;
 
-/// A segment that is not read yet.
+/// A segment that has not been read yet, with bounds on its first row.
 pub(crate) struct Piece {
-    /// A bound of its keys: none is before it in the order of the merge.
+    /// A bound on the segment's keys. None of them comes before it in the merge order.
     pub(crate) due: i64,
-    /// Its least sid. Devices often report at the same times, and a LIMIT must not load a block of each of them.
+    /// The segment's smallest sid. Devices often report at the same times, and a LIMIT must not load a block for each
+    /// of them.
     pub(crate) first_sid: u32,
-    /// Among equal versions the later source is newer.
+    /// The index of the source. If versions are equal, the later source counts as newer.
     pub(crate) source: usize,
     pub(crate) load: Load,
 }
 
+/// The read position of the merge in one loaded segment.
 struct Cursor {
     segment: Arc<Segment>,
-    /// Rows in the order of the merge; None: rows of one series, which ascend.
+    /// The rows in merge order. `None` if the segment has a single series, whose rows are already sorted by key.
     order: Option<Vec<u32>>,
     at: usize,
     source: usize,
 }
 
 impl Cursor {
-    /// The row at the cursor.
+    /// Returns the segment row that the cursor is at.
     fn row(&self, descending: bool) -> usize {
         match &self.order {
             Some(order) => order[self.at] as usize,
@@ -40,38 +43,40 @@ impl Cursor {
     }
 }
 
-/// Merges pieces by (key, sid).
+/// Merges lazily loaded segments in the order of (key, sid).
 pub(crate) struct TimeMerge {
-    /// The next one last.
+    /// The segments that are not loaded yet, with the next one last.
     pieces: Vec<Piece>,
     cursors: Vec<Option<Cursor>>,
     free: Vec<usize>,
-    /// Next row of each cursor: the greatest comes first.
+    /// The next row of each cursor, in a max-heap.
     heads: BinaryHeap<(i64, u32, usize)>,
     descending: bool,
-    /// Reads that give nothing before the merge pauses; 0: it never does.
+    /// The number of empty reads after which the merge pauses. With 0, it never pauses.
     idle_max: usize,
     idle: usize,
 }
 
-/// A key as it sorts: the greatest comes first.
+/// Maps a key to its rank in the max-heap, so that the next key in merge order is the greatest.
 fn rank(key: i64, descending: bool) -> i64 {
     if descending { key } else { !key }
 }
 
 impl TimeMerge {
+    /// Creates a merge of `pieces` in ascending or descending key order.
     pub(crate) fn new(mut pieces: Vec<Piece>, descending: bool) -> Self {
         pieces.sort_by_key(|piece| (rank(piece.due, descending), !piece.first_sid));
         let (cursors, free, heads) = (Vec::new(), Vec::new(), BinaryHeap::new());
         Self { pieces, cursors, free, heads, descending, idle_max: 0, idle: 0 }
     }
 
-    /// The same merge with a pause after so many pieces in which nothing was found.
+    /// Makes the merge pause after `idle_max` segments without matching rows, so that the scan can be cancelled.
     pub(crate) fn pausing(self, idle_max: usize) -> Self {
         Self { idle_max, ..self }
     }
 
-    /// The next rows: at most `rows` and about [`BATCH_BYTES`], none at the end or in a pause.
+    /// Returns the next rows, at most `rows` of them and about [`BATCH_BYTES`]. An empty result means the end, unless
+    /// it is marked as paused.
     pub(crate) fn next(&mut self, rows: usize) -> Result<Picks, Halt> {
         let mut picks = Picks::default();
         let mut versions = Vec::new();
@@ -95,7 +100,7 @@ impl TimeMerge {
         Ok(picks)
     }
 
-    /// Reads every piece that may hold the next row; false for a pause before that is done.
+    /// Loads every segment that may hold the next row. Returns false if the merge pauses before that is done.
     fn load_due(&mut self) -> Result<bool, Halt> {
         while let Some(piece) = self.pieces.last() {
             let due = rank(piece.due, self.descending);
@@ -136,11 +141,11 @@ impl TimeMerge {
             return;
         }
         let (sid, key) = cursor.segment.place(cursor.row(self.descending));
-        // Of equal keys the lower sid comes first, in both directions.
+        // For equal keys, the lower sid comes first in both directions.
         self.heads.push((rank(key, self.descending), !sid, at));
     }
 
-    /// Takes all rows of a cursor that have the place of its head.
+    /// Collects all versions of the current row of cursor `at`.
     fn take(&mut self, at: usize, versions: &mut Vec<Version>) {
         let descending = self.descending;
         let Some(cursor) = &mut self.cursors[at] else { return };

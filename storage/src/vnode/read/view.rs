@@ -1,4 +1,4 @@
-//! A consistent view of one relation: what a scan reads while writes go on.
+//! A consistent snapshot of one relation, which a scan reads while writes continue.
 
 use std::sync::Arc;
 
@@ -20,35 +20,35 @@ use crate::vnode::tombstones::Tombstones;
 use crate::vnode::write::memtable::MemChunk;
 use crate::vnode::write::registry::{Series, SeriesList};
 
-/// One relation at one moment.
+/// A snapshot of one relation's tables, tombstones, memtable chunks and runs.
 #[derive(Clone)]
 pub(crate) struct View {
     pub(crate) suid: Suid,
     pub(crate) list: SeriesList,
     pub(crate) tombstones: Vec<Arc<Tombstones>>,
-    /// Oldest first.
+    /// The memtable chunks, oldest first.
     pub(crate) chunks: Vec<Arc<MemChunk>>,
     pub(crate) runs: Arc<RunIndex>,
     headers: Arc<HeaderReader>,
-    /// Sids from here on belong to no table yet.
+    /// The first sid that no table has been assigned yet.
     pub(crate) next_sid: u32,
-    /// Version of the last entry that was applied.
+    /// The version of the last applied entry.
     pub(crate) clock: u64,
-    /// Rows that come later have greater versions than this.
+    /// All rows that are written after this view have a greater version.
     pub(crate) horizon: u64,
-    /// How often rows of this relation were deleted.
+    /// The number of deletes in this relation since the vnode was opened.
     pub(crate) deletes: u64,
     /// Whether stored rows may belong to dropped tables.
     gaps: bool,
 }
 
 impl Vnode {
-    /// The relation as it is now.
+    /// Takes a snapshot of a relation.
     pub(crate) fn view(&self, suid: Suid) -> View {
         self.view_and(suid, &[]).0
     }
 
-    /// The relation as it is now, and what some names mean at the same moment.
+    /// Takes a snapshot of a relation, and looks up the tables with the given `names` at the same instant.
     pub(crate) fn view_and(&self, suid: Suid, names: &[&str]) -> (View, Vec<Option<Arc<Series>>>) {
         let inner = self.inner.read();
         let frozen = inner.frozen.iter().flat_map(|frozen| frozen.chunks(suid));
@@ -72,27 +72,29 @@ impl Vnode {
     }
 }
 
-/// The blocks of a run that a reader wants, and whether conditions may be decided on each by itself.
+/// The blocks that a scan reads from a run, each with whether it is disjoint and can be filtered without a merge.
 type MarkedBlocks = (Arc<Run>, Vec<(Arc<Block>, bool)>);
 
-/// The blocks of a run that a reader wants.
+/// The blocks that a scan reads from a run.
 pub(crate) type RunBlocks = (Arc<Run>, Vec<Arc<Block>>);
 
 impl View {
-    /// Every table of the relation.
+    /// Returns a filter that selects every existing table of the relation.
     pub(crate) fn all_series(&self) -> SeriesFilter {
         if self.gaps { SeriesFilter::Set(self.list.sids().into()) } else { SeriesFilter::All }
     }
 
+    /// Estimates the number of rows that the runs hold in `range`.
     pub(crate) fn estimate_stored_rows(&self, range: TimeRange) -> u64 {
         self.runs.slices(range).iter().map(|slice| slice.estimate_rows(range)).sum()
     }
 
+    /// Removes the runs for which `keep` returns false from this view.
     pub(crate) fn retain_runs(&mut self, keep: impl Fn(&Run) -> bool) {
         self.runs = Arc::new(RunIndex::new(self.suid, self.runs.iter().filter(|run| keep(run))));
     }
 
-    /// Releases the runs and memtable chunks outside a range, so that flushes and merges can free them.
+    /// Releases the runs and memtable chunks outside `range`, so that flushes and compactions can free them.
     pub(crate) fn restrict_to(&mut self, range: TimeRange) {
         self.chunks.retain(|chunk| chunk.key_range.overlaps(range));
         if let Some(runs) = self.runs.restrict_to(self.suid, range) {
@@ -100,7 +102,8 @@ impl View {
         }
     }
 
-    /// Removes the runs whose rows are all in the wanted range, visible, and stored nowhere else. Returns the number of those rows.
+    /// Removes from this view the runs whose rows are all in the requested range, visible, and stored nowhere else.
+    /// Returns the number of those rows.
     pub(crate) fn remove_whole_runs(&mut self, wanted: &Wanted, more: &[Arc<MemChunk>]) -> u64 {
         let is_whole = |slice: &&TimeSlice| {
             let [run] = self.runs.runs_of(slice) else { return false };
@@ -115,12 +118,13 @@ impl View {
         rows
     }
 
-    /// Returns the sources of the wanted rows, each sorted by (sid, key). Of two that overlap, the older comes first.
+    /// Returns the sources of the requested rows, each sorted by (sid, key). If two sources overlap, the older comes
+    /// first.
     pub(crate) fn sources(&self, wanted: &Arc<Wanted>) -> Result<Vec<Box<dyn Source>>, Halt> {
         Ok(self.sources_of(self.blocks(wanted)?, wanted, &[]))
     }
 
-    /// Returns the sources for some blocks, the memtable and some more chunks.
+    /// Returns the sources for the given blocks, the memtable, and the additional chunks `more`.
     pub(crate) fn sources_of(
         &self,
         blocks: Vec<RunBlocks>,
@@ -137,7 +141,7 @@ impl View {
         sources
     }
 
-    /// What [`View::sources`] gives, with conditions decided where that needs no merge.
+    /// Returns sources like [`View::sources`] does, but applies the conditions to disjoint blocks while they are read.
     pub(crate) fn deciding_sources(
         &self,
         wanted: &Arc<Wanted>,
@@ -154,8 +158,8 @@ impl View {
         Ok(sources)
     }
 
-    /// The blocks that can hold wanted rows. One that is alone is left out if its header says that no row satisfies the
-    /// conditions.
+    /// Returns the blocks that can hold requested rows. A disjoint block is skipped if its statistics prove that no row
+    /// matches.
     fn marked(
         &self,
         wanted: &Wanted,
@@ -178,7 +182,8 @@ impl View {
         Ok(all)
     }
 
-    /// What the view gives by key, and some more chunks; conditions are decided where that needs no merge.
+    /// Returns the blocks and chunks of this view, plus the chunks `more`, as unread segments for a merge by time. The
+    /// conditions are applied to disjoint blocks while they are read.
     pub(crate) fn pieces(
         &self,
         wanted: &Arc<Wanted>,
@@ -212,7 +217,7 @@ impl View {
         Ok(pieces)
     }
 
-    /// The blocks that can hold wanted rows.
+    /// Returns the blocks that can hold requested rows.
     pub(crate) fn blocks(&self, wanted: &Wanted) -> Result<Vec<RunBlocks>, Halt> {
         let mut all = Vec::new();
         for slice in self.runs.slices(wanted.range) {
@@ -221,7 +226,7 @@ impl View {
         Ok(all)
     }
 
-    /// Returns the blocks that can hold wanted rows, and whether each is alone and untouched by deletes.
+    /// Returns the blocks that can hold requested rows, each with whether it is disjoint and unaffected by tombstones.
     pub(crate) fn marked_blocks(
         &self,
         wanted: &Wanted,
@@ -247,7 +252,8 @@ impl View {
         Ok(marked)
     }
 
-    /// The headers describe at least the wanted columns and those of `filters`.
+    /// Returns the blocks of one time slice that can hold requested rows. Their headers describe at least the requested
+    /// columns and those of `filters`.
     fn slice_blocks(
         &self,
         slice: &TimeSlice,
@@ -272,14 +278,15 @@ impl View {
     }
 }
 
-/// Tells blocks that are *alone*: no other source has rows among theirs, and none of their own is in layers. Only then statistics speak for their rows, and
-/// nothing needs to be merged with them. The blocks of a run are asked about in their order.
+/// Determines which blocks are *disjoint*: no other source has rows that overlap theirs, and none of their own rows is
+/// in layers. Only such a block can be answered from its statistics or read without a merge. The blocks of a run must
+/// be checked in order.
 struct Neighbours<'a> {
     all: &'a [RunBlocks],
     chunks: Vec<&'a Arc<MemChunk>>,
-    /// The run of the last question.
+    /// The run of the block that was checked last.
     run: usize,
-    /// Of every run the first block that does not end before the one that was asked about.
+    /// For each run, the first block that does not end before the block that was checked last.
     next: Vec<usize>,
 }
 
@@ -288,7 +295,7 @@ impl<'a> Neighbours<'a> {
         Self { all, chunks: chunks.collect(), run: 0, next: vec![0; all.len()] }
     }
 
-    /// Whether a block of run `at` is alone.
+    /// Returns whether a block of run `at` is disjoint.
     fn is_alone(&mut self, at: usize, block: &Block) -> bool {
         let run = &self.all[at].0.header;
         if run.layered && block.header.version_min < block.header.version_max {
@@ -302,7 +309,7 @@ impl<'a> Neighbours<'a> {
         let others = self.all.iter().zip(&mut self.next).enumerate().filter(|(other, _)| *other != at);
         for (_, ((_, blocks), next)) in others {
             let ends_before = |other: &Arc<Block>| other.last() < first;
-            // As a rule the next block is the one, and no search is needed.
+            // Usually the next block is the right one, so no search is needed.
             if blocks.get(*next).is_some_and(ends_before) {
                 *next += 1;
                 if blocks.get(*next).is_some_and(ends_before) {
@@ -318,10 +325,11 @@ impl<'a> Neighbours<'a> {
     }
 }
 
-/// Whether no value of the block can satisfy the filter.
+/// Returns whether the block's statistics prove that none of its values satisfies the filter.
 fn fails(block: &Block, wanted: &Wanted, filter: &ColumnFilter) -> bool {
     let Some(column) = block.header.column(filter.column) else {
-        // Absent everywhere: NULL satisfies nothing. Of the key the range speaks.
+        // The column is absent in all rows, and NULL satisfies no filter. The key is not a stored column; the time
+        // range covers it.
         return filter.column != model::ColumnId::KEY;
     };
     let now = wanted.columns.iter().find(|want| want.id == filter.column);
@@ -341,7 +349,7 @@ fn fails(block: &Block, wanted: &Wanted, filter: &ColumnFilter) -> bool {
     below(&filter.min, &statistics.max) || below(&statistics.min, &filter.max)
 }
 
-/// Whether `a < b` for certain.
+/// Returns whether `a < b`. Values of different kinds give false.
 pub(crate) fn less(a: &Value, b: &Value) -> bool {
     match (a, b) {
         (Value::Bool(a), Value::Bool(b)) => a < b,

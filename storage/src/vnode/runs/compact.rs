@@ -1,6 +1,8 @@
-//! Makes fewer and smaller runs: merges neighbours of one bucket, leaves out what is deleted, removes what nobody reads.
+//! Compaction: merges adjacent runs of a bucket into one, drops deleted rows, and removes replaced runs once no scan
+//! reads them.
 //!
-//! Start reading at [`Task`]. Which runs are merged says `policy.rs`, how fast `pace.rs`, on which threads `scheduler.rs`.
+//! Start reading at [`Task`]. The `policy` module chooses the runs, `pace` limits the rate, and `scheduler` provides
+//! the threads.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -25,46 +27,47 @@ use crate::vnode::runs::run_writer::RunWriter;
 use crate::vnode::tombstones::Tombstones;
 use crate::vnode::{Inner, Vnode, VnodeOptions};
 
-/// Deletes of one relation that wait in memory; for more, the runs that they wait for are merged.
+/// The maximum number of tombstones that a relation keeps in memory. Beyond that, the runs that they apply to are
+/// compacted.
 const TOMBSTONES_MAX: usize = 1024;
-/// A merge that waits for its turn looks so often whether it shall stop or hurry.
+/// How often a rate-limited compaction checks whether it should stop or speed up.
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// Why runs are merged.
+/// The reason for a compaction.
 #[derive(Clone, Copy)]
 enum Task<'a> {
-    /// The policy says so.
+    /// The compaction policy requires it.
     Due,
-    /// A flush waits, because a bucket has all the runs that it may have.
+    /// A flush is waiting, because a bucket has the maximum number of runs.
     Room,
-    /// Somebody asked for one run in each bucket, and no deleted row in it.
+    /// A user requested one run per bucket, without deleted rows, within a time range.
     All(TimeRange, Option<&'a Arc<Compaction>>),
 }
 
-/// Runs to be merged.
+/// The runs of one bucket that were chosen for a compaction.
 struct Choice {
     bucket: i32,
     range: Range<usize>,
     tier: u8,
-    /// The bucket gets no more rows: they are encoded as small as can be.
+    /// Whether this is the final compaction of a bucket that receives no more rows. It uses the strongest compression.
     last: bool,
 }
 
-/// Runs to be merged, and what of the state is on disk.
+/// The inputs of one compaction: its runs, and the durable state that determines which rows it may drop.
 struct Job {
     bucket: i32,
-    /// Adjacent in age, oldest first.
+    /// The input runs, which are adjacent in age, oldest first.
     runs: Vec<Arc<Run>>,
-    /// Their bytes, less those that are known to be deleted.
+    /// The size of the input runs, excluding the rows that are known to be deleted.
     live_bytes: u64,
-    /// Where versions may be that are not in them.
+    /// The version ranges in which the bucket may have rows outside these runs.
     gaps: Gaps,
     number: u32,
     tier: u8,
     last: bool,
     clock: u64,
     horizon: u64,
-    /// Runs of the bucket that were replaced before and may still be there.
+    /// The runs of the bucket that earlier compactions replaced, and that may still be on disk.
     retired: Vec<u32>,
     relations: BTreeMap<Suid, (SeriesFilter, Vec<Arc<Tombstones>>)>,
 }
@@ -75,11 +78,11 @@ impl Job {
     }
 }
 
-/// What a merge pays for each block that it reads: time, so that it keeps its pace.
+/// Applies the rate limit to one compaction, by making it wait for each block that it reads.
 struct Throttle {
     vnode: Arc<Vnode>,
     compaction: Option<Arc<Compaction>>,
-    /// Nobody waits for it, so that it ends when the dnode stops.
+    /// Whether the compaction runs in the background, in which case it is aborted when the dnode stops.
     background: bool,
 }
 
@@ -112,13 +115,14 @@ impl Throttle {
 }
 
 impl Vnode {
-    /// Merges until nothing is due; `all`: until there is one run in each bucket and no deleted row in it.
+    /// Compacts until nothing is due, and returns the number of compactions. With `all`, compacts every bucket into one
+    /// run without deleted rows.
     pub(crate) fn merge_now(&self, all: bool) -> Result<usize, Halt> {
         let task = if all { Task::All(TimeRange::ALL, None) } else { Task::Due };
         self.merge_while(task, false)
     }
 
-    /// Merges what is due, unless somebody does.
+    /// Runs the compactions that are due, unless another thread is already compacting this vnode.
     pub(crate) fn merge_in_background(&self) -> Result<usize, Halt> {
         if self.merging.try_lock().is_none() {
             return self.check().map(|()| 0);
@@ -126,7 +130,7 @@ impl Vnode {
         self.merge_while(Task::Due, true)
     }
 
-    /// COMPACT of some buckets, which can be watched and stopped.
+    /// Executes a COMPACT command on the buckets in its time range, reporting progress and obeying cancellation.
     pub(crate) fn compact_now(&self, compaction: &Arc<Compaction>) -> Result<(), Halt> {
         self.flush_now()?;
         {
@@ -138,7 +142,8 @@ impl Vnode {
         self.merge_while(Task::All(compaction.range(), Some(compaction)), true).map(drop)
     }
 
-    /// One merge after the other: in between, others may merge too.
+    /// Runs compactions for `task` until none is left. The locks are released in between, so that other compactions can
+    /// run.
     fn merge_while(&self, task: Task<'_>, background: bool) -> Result<usize, Halt> {
         let scheduler = self.env.scheduler();
         let compaction = match task {
@@ -167,7 +172,7 @@ impl Vnode {
         }
     }
 
-    /// Merges, because a bucket has all the runs that it may have and a flush is to add one.
+    /// Compacts until no bucket has the maximum number of runs, so that a flush can add one.
     pub(crate) fn make_room(&self) -> Result<(), Halt> {
         while self.crowded.load(Ordering::Relaxed) >= 100 {
             self.awaited.fetch_add(1, Ordering::AcqRel);
@@ -188,7 +193,8 @@ impl Vnode {
         self.merge_next(Task::Room, &mut BTreeSet::new(), &throttle)
     }
 
-    /// Whether there was something to merge. What earlier merges have replaced goes first: this one may need its room.
+    /// Runs the next compaction, and returns whether there was one. Replaced runs are removed first, because the
+    /// compaction may need their disk space.
     fn merge_next(&self, task: Task<'_>, done: &mut BTreeSet<i32>, throttle: &Arc<Throttle>) -> Result<bool, Halt> {
         self.or_halt(self.sweep())?;
         let Some(job) = self.next_merge(task, done) else { return Ok(false) };
@@ -203,14 +209,15 @@ impl Vnode {
         self.inner.write().merging = None;
         self.report.merge_ends(made.as_ref().ok().copied(), started.elapsed().as_secs_f64());
         if let (Ok(_), Some(compaction)) = (&made, &throttle.compaction) {
-            // Blocks of deleted rows were not read.
+            // Count the blocks of deleted rows as done, although they were not read.
             let read = compaction.progress().done.saturating_sub(read);
             compaction.finish(job.bytes().saturating_sub(read));
         }
         self.halting(made).map(drop)
     }
 
-    /// What fails stops the vnode; what was stopped does not, nor what had no room for its run and has changed nothing.
+    /// Stops the vnode if `result` is an error. Cancellation and a full disk do not stop it, because they have changed
+    /// nothing.
     fn halting<T>(&self, result: Result<T, Halt>) -> Result<T, Halt> {
         match &result {
             Err(halt) if matches!(halt, Halt::Closed) || halt.is_full() => result,
@@ -218,7 +225,7 @@ impl Vnode {
         }
     }
 
-    /// What fails stops the vnode.
+    /// Stops the vnode if `result` is an error, and returns `result`.
     pub(crate) fn or_halt<T>(&self, result: Result<T, Halt>) -> Result<T, Halt> {
         result.inspect_err(|halt| self.halt(halt))
     }
@@ -227,7 +234,7 @@ impl Vnode {
         let mut inner = self.inner.write();
         let inner = &mut *inner;
         let choice = match task {
-            // The last room is for merges that make more of it.
+            // Use the remaining disk space only for compactions that free space.
             Task::Due if self.env.is_full() => inner.mostly_dead(),
             Task::Due => inner.due(&self.options),
             Task::Room => inner.crowded(&self.options),
@@ -271,7 +278,7 @@ impl Vnode {
         })
     }
 
-    /// Gives the rows and bytes of the new run.
+    /// Executes a compaction job. Returns the rows and bytes of the new run.
     fn merge_runs(&self, job: &Job, throttle: &Arc<Throttle>) -> Result<(u64, u64), Halt> {
         fail::fail_point!("merge.start", |_| std::process::abort());
         self.env.has_room_for(job.live_bytes)?;
@@ -288,7 +295,7 @@ impl Vnode {
                     |of: &Arc<Tombstones>| of.cover((0, u32::MAX), header.key_range, header.version_max, job.clock);
                 tombstones.iter().any(covers)
             };
-            // Of what is gone as a whole, such as all that KEEP has left behind, not even headers are read.
+            // Skip a relation whose rows are all deleted, for example by retention, without even reading its headers.
             if matches!(series, SeriesFilter::Set(sids) if sids.is_empty())
                 || job.runs.iter().filter(|run| run.has(*suid)).all(erased)
             {
@@ -323,7 +330,7 @@ impl Vnode {
         Ok(made)
     }
 
-    /// Puts a merged run in the place of what it was made of.
+    /// Replaces the input runs of a compaction with its output run.
     fn replace(&self, job: &Job, run: Option<Arc<Run>>) {
         let mut inner = self.inner.write();
         let inner = &mut *inner;
@@ -342,7 +349,8 @@ impl Vnode {
         self.count_runs(inner);
     }
 
-    /// All columns of a relation in some runs, oldest first; of several types of a column the newest.
+    /// Returns all columns of a relation in `runs`, which are ordered oldest first. If a column has several types, the
+    /// newest is used.
     fn columns_of(&self, runs: &[Arc<Run>], suid: Suid) -> Result<Vec<WantedColumn>, Halt> {
         let mut columns: BTreeMap<ColumnId, DataType> = BTreeMap::new();
         for run in runs {
@@ -370,6 +378,8 @@ impl Vnode {
         Ok(())
     }
 
+    /// Returns, for each relation, a delete of the buckets that end before the retention cutoff `floor` and still have
+    /// undeleted rows.
     pub(crate) fn expired_now(&self, floor: i64) -> Vec<Operation> {
         let inner = self.inner.read();
         let duration = self.options.duration_ticks;
@@ -391,7 +401,7 @@ impl Vnode {
         last.into_iter().map(delete).collect()
     }
 
-    /// Notes how many runs there are, for whoever paces merges and for people.
+    /// Updates the run counts that the compaction rate limit and the metrics use.
     pub(in crate::vnode) fn count_runs(&self, inner: &Inner) {
         let all = inner.runs.values().map(Vec::len).sum();
         let fullest = inner.runs.values().map(Vec::len).max().unwrap_or(0);
@@ -399,8 +409,8 @@ impl Vnode {
         self.crowded.store(fullest * 100 / policy::runs_max(self.options.merge_trigger), Ordering::Relaxed);
     }
 
-    /// One look whether something has become due with time: a bucket that gets no more rows, a run that nobody reads any
-    /// more. To be called about once a second.
+    /// Requests a background compaction if one has become due, for example because a bucket went cold or a replaced run
+    /// can be removed. Call it about once a second.
     pub(crate) fn tend_now(&self) {
         let wanted = {
             let mut inner = self.inner.write();
@@ -419,14 +429,15 @@ impl Inner {
         runs.iter().map(size).collect()
     }
 
-    /// What the policy wants merged: where deletes have left little, where runs are many, where deletes wait in memory,
-    /// where no more rows come.
+    /// Chooses the next compaction. In order of priority: a run with many deleted rows, a bucket with many runs, a
+    /// bucket that keeps many tombstones in memory, and a cold bucket.
     fn due(&self, options: &VnodeOptions) -> Option<Choice> {
         self.mostly_dead().or_else(|| self.crowd(options)).or_else(|| self.burdened()).or_else(|| self.cold(options))
     }
 
-    /// A run of which at least a quarter are deleted rows, as far as its header tells: what is written anew is three times
-    /// what is freed at most. Of these the one that needs the least room, and so makes some for the others.
+    /// Chooses a run in which, according to its header, at least a quarter of the bytes are deleted. Rewriting it then
+    /// writes at most three times the bytes that it frees. The run that needs the least disk space goes first, which
+    /// frees space for the others.
     fn mostly_dead(&self) -> Option<Choice> {
         if self.state.dropped.is_empty() && self.state.all_tombstones().next().is_none() {
             return None;
@@ -439,7 +450,8 @@ impl Inner {
         Some(Choice { bucket, range: at..at + 1, tier: run.header.level, last: run.header.last })
     }
 
-    /// Bytes of a run without the relations that were dropped, or of which a delete on disk covers the whole run.
+    /// Returns the size of a run, excluding dropped relations and relations whose rows in the run are all covered by
+    /// one durable tombstone.
     fn live_bytes(&self, run: &Run) -> u64 {
         let header = &run.header;
         let dead = |suid: Suid| {
@@ -451,14 +463,14 @@ impl Inner {
         header.relations.iter().filter(|(suid, ..)| !dead(*suid)).map(|(.., bytes)| bytes).sum()
     }
 
-    /// Whether one delete of a version up to `until` covers all rows of a run that are of this relation.
+    /// Returns whether a single tombstone with a version of at most `until` covers all rows of a relation in a run.
     fn is_erased(&self, run: &Run, suid: Suid, until: u64) -> bool {
         let header = &run.header;
         let covers = |of: Arc<Tombstones>| of.cover((0, u32::MAX), header.key_range, header.version_max, until);
         self.state.tombstones(suid).is_some_and(covers)
     }
 
-    /// Of the bucket with the most runs that has neighbours to merge.
+    /// Chooses runs by the tier policy, from the fullest bucket in which a compaction is due.
     fn crowd(&self, options: &VnodeOptions) -> Option<Choice> {
         let fullest = self.runs.iter().filter(|(_, runs)| runs.len() > 1);
         let due = fullest.filter_map(|(bucket, runs)| {
@@ -468,13 +480,13 @@ impl Inner {
         due.max_by_key(|(runs, choice)| (*runs, std::cmp::Reverse(choice.bucket))).map(|(_, choice)| choice)
     }
 
-    /// As [`Inner::crowd`], only of a bucket that takes no more runs.
+    /// Chooses runs like [`Inner::crowd`], but only from a bucket that has the maximum number of runs.
     fn crowded(&self, options: &VnodeOptions) -> Option<Choice> {
         let most = policy::runs_max(options.merge_trigger);
         self.crowd(options).filter(|choice| self.runs[&choice.bucket].len() >= most)
     }
 
-    /// A bucket whose runs keep too many deletes in memory.
+    /// Chooses a bucket whose runs keep too many tombstones in memory.
     fn burdened(&self) -> Option<Choice> {
         let crowded: Vec<Suid> = self
             .state
@@ -488,7 +500,7 @@ impl Inner {
         Some(Choice { last: false, ..self.whole(bucket) })
     }
 
-    /// A bucket that got no rows for long, if a last merge makes it smaller.
+    /// Chooses a bucket that has received no rows for a long time, if its final compaction is worthwhile.
     fn cold(&self, options: &VnodeOptions) -> Option<Choice> {
         let mut unmerged = self.runs.iter().filter(|(_, runs)| runs.iter().any(|run| !run.header.last));
         let bucket = unmerged.find_map(|(bucket, runs)| {
@@ -499,7 +511,7 @@ impl Inner {
         Some(self.whole(bucket))
     }
 
-    /// Buckets of these times that are not one run without deleted rows, encoded as small as can be.
+    /// Returns the buckets in `range` that are not yet a single, fully compressed run without deleted rows.
     fn compactable(&self, range: TimeRange, options: &VnodeOptions) -> Vec<i32> {
         let inside = |bucket: i32| {
             bucket == PLAIN_BUCKET && range == TimeRange::ALL
@@ -514,7 +526,7 @@ impl Inner {
         due.map(|(bucket, _)| *bucket).collect()
     }
 
-    /// All runs of a bucket, into one.
+    /// Chooses all runs of a bucket for its final compaction.
     fn whole(&self, bucket: i32) -> Choice {
         let runs = &self.runs[&bucket];
         let tier = runs.iter().map(|run| run.header.level).max().unwrap_or(0);

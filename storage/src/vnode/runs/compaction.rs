@@ -1,10 +1,10 @@
-//! A COMPACT under way: what it has to do, how far it is, and whether it shall stop.
+//! Tracks a running COMPACT command: its time range, its progress, and whether it was cancelled.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use model::TimeRange;
 
-/// One COMPACT of one vnode, shared by who runs it, who watches it and who stops it.
+/// The handle of one COMPACT command on one vnode. It is shared by the threads that run, monitor and cancel it.
 #[derive(Debug)]
 pub struct Compaction {
     range: TimeRange,
@@ -15,21 +15,21 @@ pub struct Compaction {
     done: AtomicU64,
 }
 
-/// How far a [`Compaction`] is.
+/// The progress of a [`Compaction`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Progress {
-    /// Buckets that have to be merged.
+    /// The total number of buckets to compact.
     pub buckets: u64,
-    /// Buckets that are merged.
+    /// The number of buckets compacted so far.
     pub finished: u64,
-    /// Bytes that have to be read.
+    /// The total number of bytes to read.
     pub bytes: u64,
-    /// Bytes that were read.
+    /// The number of bytes read so far.
     pub done: u64,
 }
 
 impl Progress {
-    /// Percent of the bytes that were read; 100 when there is nothing to do.
+    /// Returns the percentage of bytes read so far, or 100 if there is nothing to do.
     #[must_use]
     pub fn percent(&self) -> u64 {
         (self.done.saturating_mul(100)).checked_div(self.bytes).map_or(100, |percent| percent.min(100))
@@ -37,7 +37,7 @@ impl Progress {
 }
 
 impl Compaction {
-    /// Of the buckets that overlap `range`.
+    /// Creates the handle for compacting the buckets that overlap `range`.
     #[must_use]
     pub fn new(range: TimeRange) -> Self {
         Self {
@@ -50,24 +50,24 @@ impl Compaction {
         }
     }
 
-    /// Which times are compacted.
+    /// Returns the time range that is compacted.
     #[must_use]
     pub const fn range(&self) -> TimeRange {
         self.range
     }
 
-    /// Makes it stop soon. What is merged by then stays merged.
+    /// Requests cancellation. Buckets that are already compacted stay compacted.
     pub fn stop(&self) {
         self.stopped.store(true, Ordering::Release);
     }
 
-    /// Whether somebody stopped it.
+    /// Returns whether cancellation was requested.
     #[must_use]
     pub fn is_stopped(&self) -> bool {
         self.stopped.load(Ordering::Acquire)
     }
 
-    /// How far it is.
+    /// Returns the current progress.
     #[must_use]
     pub fn progress(&self) -> Progress {
         let of = |number: &AtomicU64| number.load(Ordering::Relaxed);
@@ -79,18 +79,18 @@ impl Compaction {
         }
     }
 
-    /// What there is to do.
+    /// Sets the total number of buckets and bytes to compact.
     pub(crate) fn plan(&self, buckets: u64, bytes: u64) {
         self.buckets.store(buckets, Ordering::Relaxed);
         self.bytes.store(bytes, Ordering::Relaxed);
     }
 
-    /// Bytes were read.
+    /// Records that `bytes` more bytes were read.
     pub(crate) fn read(&self, bytes: u64) {
         self.done.fetch_add(bytes, Ordering::Relaxed);
     }
 
-    /// A bucket is merged; of its bytes `rest` needed not to be read.
+    /// Records that a bucket is finished. `rest` is the number of its bytes that did not have to be read.
     pub(crate) fn finish(&self, rest: u64) {
         self.read(rest);
         self.finished.fetch_add(1, Ordering::Relaxed);

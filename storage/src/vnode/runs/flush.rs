@@ -1,8 +1,11 @@
-//! Brings the memtable to disk: freeze, write one run per bucket, ingest, then one batch of meta with the watermark.
+//! Flushes the memtable to disk: freezes it, writes one run per bucket, ingests the runs, and then writes one metadata
+//! batch with the watermark.
 //!
-//! Meta is never ahead of data: a crash in between leaves runs that no watermark covers, and opening removes them.
+//! The metadata is never ahead of the data. A crash in between leaves runs that are newer than the watermark, and
+//! opening the vnode removes them.
 //!
-//! A disk without room stops nothing: what was frozen is read from memory until a later flush finds room for it.
+//! A full disk does not stop the vnode. The frozen memtable stays readable in memory until a later flush finds space
+//! for it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,7 +27,7 @@ use crate::vnode::write::memtable::{MemChunk, Memtable};
 use crate::vnode::{Vnode, meta};
 use crate::wal::Position;
 
-/// A memtable on its way to disk, and the state at its freeze.
+/// A memtable that is being flushed, together with the vnode's state at the time it was frozen.
 pub(crate) struct Frozen {
     memtable: Arc<Memtable>,
     changes: meta::Changes,
@@ -32,11 +35,12 @@ pub(crate) struct Frozen {
     membership: Option<(Position, Bytes)>,
     clock: u64,
     horizon: u64,
-    /// The number of its runs.
+    /// The run number for all runs of this flush.
     number: u32,
     relations: BTreeMap<Suid, FrozenRelation>,
 }
 
+/// The state of one relation at the time of the freeze, which determines the rows that are flushed.
 struct FrozenRelation {
     plain: bool,
     series: SeriesFilter,
@@ -44,10 +48,11 @@ struct FrozenRelation {
 }
 
 impl Vnode {
+    /// Flushes the memtable and returns the new durable position. Any error except a full disk stops the vnode.
     pub(crate) fn flush_now(&self) -> Result<Option<Position>, Halt> {
         let mut stalled = self.flushing.lock();
-        // Behind the lock: after a flush that failed, its rows are only in the log. A flush that follows it would move the
-        // watermark past them, and they would be lost.
+        // Check only after taking the lock. After a failed flush, its rows exist only in the log, and another flush
+        // would move the watermark past them and lose them.
         self.check()?;
         let result = self.flush_locked(&mut stalled);
         if let Err(halt) = &result
@@ -71,7 +76,7 @@ impl Vnode {
         }
     }
 
-    /// Writes what is frozen; without room for it, it is `stalled`.
+    /// Writes a frozen memtable to disk. If its runs cannot be written, it is kept in `stalled` for the next attempt.
     fn bring_to_disk(&self, frozen: Frozen, stalled: &mut Option<Frozen>) -> Result<Option<Position>, Halt> {
         let started = Instant::now();
         fail::fail_point!("flush.start", |_| std::process::abort());
@@ -82,7 +87,7 @@ impl Vnode {
             return Err(halt);
         }
         fail::fail_point!("flush.sst_written", |_| std::process::abort());
-        // From here on what fails leaves the store in doubt, whatever the reason.
+        // From here on, any failure leaves the store in an unknown state.
         self.or_halt(self.store.ingest(&files))?;
         fail::fail_point!("flush.ingested", |_| std::process::abort());
         self.or_halt(runs.iter().try_for_each(|run| preload_headers(run)))?;
@@ -106,14 +111,14 @@ impl Vnode {
             inner.drop_spent_tombstones();
             self.share.note(inner.memtable_size().1);
             self.count_runs(inner);
-            // Whoever reads both finds them of one flush.
+            // Publish this under the lock, so that readers see the position and the membership of the same flush.
             self.durable.send_replace(frozen.position);
         }
         self.env.scheduler().request_merge(self.work_handle());
         Ok(frozen.position)
     }
 
-    /// Makes the memtable read-only and starts a new one. None if there is nothing to bring to disk.
+    /// Makes the memtable read-only and starts a new one. Returns `None` if there is nothing to flush.
     fn freeze(&self) -> Option<Frozen> {
         let mut inner = self.inner.write();
         if inner.state.applied == self.durable() {
@@ -140,7 +145,7 @@ impl Vnode {
         Some(Frozen { memtable, changes, position, membership, clock, horizon: state.horizon(), number, relations })
     }
 
-    /// Which relations have rows in which bucket.
+    /// Returns the relations that have rows in each bucket.
     fn buckets(&self, frozen: &Frozen) -> BTreeMap<i32, Vec<Suid>> {
         let duration = self.options.duration_ticks;
         let mut buckets: BTreeMap<i32, Vec<Suid>> = BTreeMap::new();
@@ -202,7 +207,7 @@ impl Vnode {
 }
 
 impl RunHeader {
-    /// What is known of a run before its rows.
+    /// Creates the header of a run that has no rows yet.
     pub(crate) fn start(position: Option<Position>, folded: u64, level: u8, replaces: Vec<u32>) -> Self {
         let key_range = model::TimeRange::NONE;
         Self {
@@ -221,13 +226,13 @@ impl RunHeader {
     }
 }
 
-/// All columns of some chunks; of several types of a column the newest.
+/// Returns all columns of `chunks`. If a column has several types, the newest is used.
 fn columns_of(chunks: &[Arc<MemChunk>], precision: model::Precision) -> Vec<WantedColumn> {
     let columns = chunks.iter().flat_map(|chunk| &chunk.columns);
     WantedColumn::all(columns.map(|column| (column.id, column.data_type)), precision)
 }
 
-/// Chunks as sources, oldest first.
+/// Returns a merge source for each chunk that has requested rows, oldest first.
 pub(crate) fn chunk_sources(chunks: &[Arc<MemChunk>], wanted: &Wanted) -> Vec<Box<dyn Source>> {
     let source = |chunk: &Arc<MemChunk>| {
         let segment = Segment::of_chunk(chunk, wanted)?;

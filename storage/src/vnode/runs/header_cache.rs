@@ -1,7 +1,7 @@
-//! The dnode's cache of decoded block headers, in pages of neighbouring blocks.
+//! The dnode's cache of decoded block headers, organised in pages of adjacent blocks.
 //!
-//! A page is a range of block ids and all blocks in that range. Pages have no fixed boundaries, so a look-up of one device loads only
-//! that device's headers. Eviction uses the clock algorithm.
+//! A page holds all blocks in a range of block ids. Pages have no fixed boundaries, so a lookup of one device loads
+//! only that device's headers. Eviction uses the clock algorithm.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,15 +12,15 @@ use parking_lot::Mutex;
 use crate::vnode::keys::BlockId;
 use crate::vnode::runs::run::Block;
 
-/// Bytes of a page without its blocks, including its entry in the map.
+/// The memory of a page apart from its blocks, including its entry in the map.
 const PAGE_OVERHEAD: usize = 192;
 
-/// All blocks of a run whose ids are in `first..=last`, ascending.
+/// A page of the header cache: all blocks of a run whose ids are in `first..=last`, in ascending order.
 pub(crate) struct HeaderPage {
     pub(crate) first: BlockId,
     pub(crate) last: BlockId,
     pub(crate) blocks: Vec<Arc<Block>>,
-    /// The memory of the blocks.
+    /// The memory used by the blocks, in bytes.
     pub(crate) bytes: usize,
 }
 
@@ -28,47 +28,54 @@ pub(crate) struct HeaderPage {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct CacheId(u64);
 
-/// A run and the end of one of its pages.
+/// The key of a page: its run and its last block id.
 type PageKey = (CacheId, BlockId);
 
-/// Holds pages within a budget. [`Reservation`]s may take up to half of the budget.
+/// A cache of block header pages with a memory budget. [`Reservation`]s may take up to half of the budget.
 pub(crate) struct HeaderCache {
     capacity: usize,
     next_id: AtomicU64,
     contents: Mutex<Contents>,
 }
 
+/// The cached pages and their memory accounting.
 #[derive(Default)]
 struct Contents {
     pages: BTreeMap<PageKey, CachedPage>,
     page_bytes: usize,
     reserved_bytes: usize,
-    /// The page that was evicted last.
+    /// The clock hand, which points to the page that was evicted last.
     hand: Option<PageKey>,
 }
 
+/// A page with its reference bit for the clock algorithm.
 struct CachedPage {
     page: Arc<HeaderPage>,
     is_recent: bool,
 }
 
 impl HeaderCache {
+    /// Creates a cache with a budget of `capacity` bytes.
     pub(crate) fn new(capacity: usize) -> Self {
         Self { capacity, next_id: AtomicU64::new(0), contents: Mutex::default() }
     }
 
+    /// Returns the memory budget in bytes.
     pub(crate) const fn capacity(&self) -> usize {
         self.capacity
     }
 
+    /// Returns the bytes in use by pages and reservations.
     pub(crate) fn bytes(&self) -> usize {
         self.contents.lock().bytes()
     }
 
+    /// Allocates the cache id for a newly opened run.
     pub(crate) fn register_run(&self) -> CacheId {
         CacheId(self.next_id.fetch_add(1, Ordering::Relaxed))
     }
 
+    /// Removes all pages of a run.
     pub(crate) fn remove_run(&self, run: CacheId) {
         self.contents.lock().remove_within(run, BlockId::MIN, BlockId::MAX);
     }
@@ -85,7 +92,7 @@ impl HeaderCache {
         Some(Arc::clone(&cached.page))
     }
 
-    /// Adds a page in place of those that it contains. Returns the bytes that were evicted for it.
+    /// Adds a page, replacing the pages that it contains. Returns the bytes that were evicted to make space for it.
     pub(crate) fn insert(&self, run: CacheId, page: Arc<HeaderPage>) -> usize {
         let mut contents = self.contents.lock();
         contents.remove_within(run, page.first, page.last);
@@ -114,7 +121,7 @@ impl Contents {
         }
     }
 
-    /// Returns the bytes that were freed.
+    /// Evicts pages until the cache fits in `capacity`. Returns the bytes that were freed.
     fn evict(&mut self, capacity: usize) -> usize {
         let before = self.page_bytes;
         while self.bytes() > capacity && !self.pages.is_empty() {
@@ -128,18 +135,20 @@ impl Contents {
     }
 }
 
-/// A part of the cache's budget that is used for something else until this is dropped.
+/// A part of the header cache's budget that is lent to other data until this is dropped.
 pub(crate) struct Reservation {
     cache: Arc<HeaderCache>,
     bytes: usize,
 }
 
 impl Reservation {
+    /// Creates an empty reservation.
     pub(crate) fn new(cache: &Arc<HeaderCache>) -> Self {
         Self { cache: Arc::clone(cache), bytes: 0 }
     }
 
-    /// Returns false, and changes nothing, if all reservations would exceed half of the budget.
+    /// Changes the reservation to `bytes`. Returns false, and changes nothing, if all reservations together would
+    /// exceed half of the budget.
     pub(crate) fn resize(&mut self, bytes: usize) -> bool {
         let mut contents = self.cache.contents.lock();
         let reserved = contents.reserved_bytes - self.bytes + bytes;

@@ -1,4 +1,4 @@
-//! Finds the blocks of a run: for queries through the header cache, and for merges and replication as a stream.
+//! Finds the blocks of a run. Queries use the header cache, while compaction and replication stream the headers.
 
 use std::collections::VecDeque;
 use std::ops::RangeInclusive;
@@ -14,9 +14,9 @@ use crate::vnode::read::segment::{Segment, SeriesFilter, Wanted};
 use crate::vnode::runs::header_cache::HeaderPage;
 use crate::vnode::runs::run::{Block, Run};
 
-/// The most blocks in a page of headers.
+/// The maximum number of blocks in a page of headers.
 const PAGE_BLOCKS: usize = if cfg!(test) { 3 } else { 64 };
-/// One query may evict the cache's capacity divided by this.
+/// One query may evict at most the cache's capacity divided by this.
 const EVICTION_DIVISOR: usize = 16;
 /// Series are looked up one by one if their sids are this far apart on average.
 const SPARSE_SID_DISTANCE: usize = 16;
@@ -31,7 +31,8 @@ pub(crate) struct HeaderReader {
 }
 
 impl HeaderReader {
-    /// Returns the blocks of a relation that can hold wanted rows, ascending. Their headers may lack all but `columns`.
+    /// Returns the blocks of a relation that can hold requested rows, in ascending order. Their headers may describe
+    /// only `columns`.
     pub(crate) fn find_blocks(
         &self,
         run: &Run,
@@ -95,7 +96,7 @@ pub(crate) fn preload_headers(run: &Run) -> Result<(), Halt> {
     Ok(())
 }
 
-/// Returns ascending ranges that cover the wanted series of a run.
+/// Returns ascending sid ranges that cover the requested series of a run.
 fn sid_ranges(run: &Run, series: &SeriesFilter) -> Result<Vec<(u32, u32)>, Halt> {
     let (first, last) = series.bounds();
     match series {
@@ -127,7 +128,8 @@ fn read_page(
         page.blocks.push(Arc::new(block));
         !is_last
     })?;
-    // No other block ends among the rows of the first one, so the page also serves look-ups of its earlier rows.
+    // No other block ends among the rows of the first block, so the page also serves lookups of that block's earlier
+    // rows.
     if let Some(block) = page.blocks.first() {
         let (sid, key) = if block.header.is_single_series() { block.first() } else { (block.sids().0 + 1, i64::MIN) };
         page.first = first.min(BlockId { sid, key, ..first });
@@ -135,10 +137,11 @@ fn read_page(
     Ok(page)
 }
 
-/// Decides whether a [`BlockStream`] reads a block.
+/// A callback that decides whether a [`BlockStream`] reads a block.
 pub(crate) type BlockFilter = Box<dyn Fn(&Run, &Block) -> Result<bool, Halt> + Send>;
 
-/// The rows of one relation in one run. It holds one page of headers at a time and bypasses the cache.
+/// A merge source that streams the rows of one relation in one run. It holds one page of headers at a time and bypasses
+/// the cache.
 pub(crate) struct BlockStream {
     run: Arc<Run>,
     wanted: Arc<Wanted>,
@@ -151,7 +154,7 @@ pub(crate) struct BlockStream {
 }
 
 impl BlockStream {
-    /// Skips the blocks that end before `key` of the first wanted series.
+    /// Creates a stream that skips the blocks ending before `key` of the first requested series.
     pub(crate) fn new(run: &Arc<Run>, suid: Suid, wanted: &Arc<Wanted>, key: i64, filter: BlockFilter) -> Self {
         let next = run.stored_suid(suid).map(|suid| BlockId { suid, sid: wanted.series.bounds().0, key });
         Self { run: Arc::clone(run), wanted: Arc::clone(wanted), filter, blocks: VecDeque::new(), next, page_blocks: 2 }

@@ -1,4 +1,4 @@
-//! The runs of one relation, ordered by time, so that a query finds those of its range by binary search.
+//! Indexes the runs of one relation by time, so that a query finds the runs of its time range by binary search.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -9,16 +9,17 @@ use crate::halt::Halt;
 use crate::vnode::read::segment::SeriesFilter;
 use crate::vnode::runs::run::Run;
 
-/// Runs whose keys overlap each other's and no other run's: a bucket, or a part of one. It holds all stored versions of its rows.
+/// A group of runs whose key ranges overlap each other but no other run. It covers a bucket or part of one, and holds
+/// all stored versions of its rows.
 pub(crate) struct TimeSlice {
     pub(crate) keys: TimeRange,
-    /// The rows of the relation, including overwritten and deleted ones.
+    /// The number of the relation's rows, including overwritten and deleted ones.
     pub(crate) rows: u64,
     runs: Range<usize>,
 }
 
 impl TimeSlice {
-    /// Assumes that the rows are spread evenly over the keys.
+    /// Estimates the number of rows in `range`, assuming that rows are spread evenly over the keys.
     pub(crate) fn estimate_rows(&self, range: TimeRange) -> u64 {
         let length = |range: TimeRange| range.max as f64 - range.min as f64 + 1.0;
         let common = self.keys.intersect(range);
@@ -26,16 +27,17 @@ impl TimeSlice {
     }
 }
 
-/// An immutable list of runs in time slices. Views share it until a flush or merge changes the runs.
+/// An immutable list of runs, grouped into time slices. Views share it until a flush or compaction changes the runs.
 pub(crate) struct RunIndex {
     runs: Vec<Arc<Run>>,
     slices: Vec<TimeSlice>,
-    /// The bytes of the relation on disk.
+    /// The size of the relation on disk in bytes.
     pub(crate) bytes: u64,
 }
 
 impl RunIndex {
-    /// Of overlapping runs with the same newest version, the later one is the newer.
+    /// Builds the index of the `runs` that hold relation `suid`. If overlapping runs have the same newest version, the
+    /// later one counts as newer.
     pub(crate) fn new<'a>(suid: Suid, runs: impl Iterator<Item = &'a Arc<Run>>) -> Self {
         let mut runs: Vec<(usize, &Arc<Run>)> = runs.filter(|run| run.has(suid)).enumerate().collect();
         runs.sort_by_key(|(_, run)| run.header.key_range.min);
@@ -63,13 +65,13 @@ impl RunIndex {
         self.runs.iter()
     }
 
-    /// Returns the part that overlaps a range, unless that is all of it.
+    /// Returns an index of only the slices that overlap `range`, or `None` if all slices do.
     pub(crate) fn restrict_to(&self, suid: Suid, range: TimeRange) -> Option<Self> {
         let slices = self.slices(range);
         (slices.len() < self.slices.len()).then(|| Self::new(suid, slices.iter().flat_map(|slice| self.runs_of(slice))))
     }
 
-    /// Returns the slices that overlap a range, ascending.
+    /// Returns the slices that overlap `range`, in ascending order.
     pub(crate) fn slices(&self, range: TimeRange) -> &[TimeSlice] {
         let slices = &self.slices[self.slices.partition_point(|slice| slice.keys.max < range.min)..];
         &slices[..slices.partition_point(|slice| slice.keys.overlaps(range))]
@@ -80,6 +82,7 @@ impl RunIndex {
         &self.runs[slice.runs.clone()]
     }
 
+    /// Returns whether any run of a slice may have rows of `series`.
     pub(crate) fn may_have_series(&self, slice: &TimeSlice, series: &SeriesFilter) -> Result<bool, Halt> {
         for run in self.runs_of(slice) {
             if run.may_have_series(series)? {

@@ -1,4 +1,5 @@
-//! Runs on disk: rows of one bucket each, written by flushes and merges. Start reading at [`run`], then [`flush`] and [`compact`].
+//! Runs: immutable sorted files that each hold rows of one time bucket. Flushes and compactions write them. Start
+//! reading at [`run`], then [`flush`] and [`compact`].
 
 pub(crate) mod compact;
 pub(crate) mod compaction;

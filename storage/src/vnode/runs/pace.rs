@@ -1,42 +1,44 @@
-//! How fast merges may go: so many bytes a second for all vnodes of a dnode, fewer while flushes are under way, more while
-//! nothing is ingested or runs pile up.
+//! The compaction rate limit, in bytes per second for all vnodes of a dnode. The rate is lower during flushes, and
+//! higher while nothing is ingested or runs pile up.
 
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-/// What a merge may take at once after a pause.
+/// How far a compaction may run ahead of the rate limit without waiting.
 const BURST: Duration = Duration::from_millis(50);
 
-/// What else goes on, as far as a merge has to care.
+/// The current activity of the dnode, which determines the compaction rate.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Load {
-    /// Flushes are under way or waiting for a thread.
+    /// Flushes are running or waiting for a thread.
     pub(crate) flushing: bool,
     /// No memtable was flushed for a while.
     pub(crate) idle: bool,
-    /// Somebody waits for this very merge.
+    /// A flush is waiting for this compaction.
     pub(crate) awaited: bool,
-    /// Runs in the fullest bucket, in percent of what it may have.
+    /// The number of runs in the fullest bucket, as a percentage of the limit.
     pub(crate) crowded: usize,
 }
 
-/// The rate of all merges of a dnode.
+/// The rate limiter shared by all compactions of a dnode.
 pub(crate) struct Pace {
-    /// Of blocks that are read to be merged; 0 is no limit.
+    /// The base rate at which compactions may read blocks. 0 means unlimited.
     bytes_per_second: u64,
-    /// When all that was granted so far has been merged, if merges keep to the rate.
+    /// The time at which all bytes granted so far will have been processed at the permitted rate.
     paid: Mutex<Option<Instant>>,
 }
 
 impl Pace {
+    /// Creates a rate limiter. A rate of 0 means unlimited.
     pub(crate) fn new(bytes_per_second: u64) -> Self {
         Self { bytes_per_second, paid: Mutex::new(None) }
     }
 
-    /// Bytes a second under this load; None is no limit.
+    /// Returns the permitted bytes per second under `load`, or `None` if there is no limit.
     fn rate(&self, load: Load) -> Option<u64> {
-        // Late enough to be kind to writers, early enough that no flush ever has to wait for a merge.
+        // The threshold is high enough to spare writers, and low enough that a flush should never wait for a
+        // compaction.
         if self.bytes_per_second == 0 || load.awaited || load.crowded >= 75 {
             return None;
         }
@@ -49,7 +51,7 @@ impl Pace {
         Some(rate.saturating_mul(hurry).max(1))
     }
 
-    /// Grants `bytes` and says how long to wait before they are merged.
+    /// Grants `bytes`, and returns how long the caller must wait before compacting them.
     pub(crate) fn take(&self, bytes: u64, load: Load, now: Instant) -> Duration {
         let mut paid = self.paid.lock();
         let Some(rate) = self.rate(load) else {
@@ -69,7 +71,7 @@ mod tests {
 
     const MIB: u64 = 1 << 20;
 
-    /// Seconds that 100 MiB take, a block of 32 KiB at a time, on a clock that only waiting moves.
+    /// Returns the seconds needed for 100 MiB in blocks of 32 KiB, on a clock that advances only while waiting.
     fn seconds(pace: &Pace, load: Load) -> f64 {
         let start = Instant::now();
         let mut now = start;
@@ -99,7 +101,7 @@ mod tests {
         let first = pace.take(10 * MIB, Load::default(), start);
         let second = pace.take(10 * MIB, Load::default(), start);
         assert!(second >= first + Duration::from_millis(990), "{first:?}, {second:?}");
-        // Whoever comes after a pause owes nothing.
+        // After a long pause, a small request does not wait.
         assert_eq!(pace.take(MIB / 4, Load::default(), start + Duration::from_secs(60)), Duration::ZERO);
     }
 }

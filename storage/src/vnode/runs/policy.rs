@@ -1,27 +1,29 @@
-//! Which runs of a bucket to merge: arithmetic over their sizes alone, so that its bounds are tested without a disk.
+//! The tiered compaction policy. It depends only on the sizes of a bucket's runs, so its bounds can be tested without a
+//! disk.
 //!
-//! Every run has a *tier*. A flush puts its run into the tier of its size, and as many neighbours of one tier as the
-//! trigger says are merged, with whatever smaller lies between them, into a run of the next. A row is therefore rewritten at
-//! most once per tier, and tiers grow with the logarithm of what was ingested: that is the bound on write amplification.
-//! When a bucket gets [`runs_max`] runs in spite of that, fewer neighbours are enough: reads never meet more runs.
+//! Every run has a *tier*. A flush assigns its run the tier of its size. Once the trigger number of adjacent runs have
+//! the same tier, they are merged, together with any smaller runs between them, into a run of the next tier. A row is
+//! therefore rewritten at most once per tier, and the number of tiers grows logarithmically with the ingested data,
+//! which bounds write amplification. If a bucket still approaches [`runs_max`] runs, fewer adjacent runs trigger a
+//! compaction, so that reads never face more runs than that.
 
 use std::ops::Range;
 
-/// Most runs in one merge.
+/// The maximum number of runs in one compaction.
 pub(crate) const MERGE_RUNS_MAX: usize = 32;
-/// Runs up to this size are of tier 0.
+/// Runs up to this size are in tier 0.
 const TIER_BYTES: u64 = 1 << 20;
 
-/// What the policy knows of a run.
+/// The properties of a run that the compaction policy uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct RunSize {
     pub(crate) tier: u8,
     pub(crate) bytes: u64,
-    /// A last merge made it.
+    /// Whether the run was written by a final compaction.
     pub(crate) last: bool,
 }
 
-/// The tier of a run of `bytes` that a flush made.
+/// Returns the tier of a flushed run of `bytes`.
 pub(crate) fn tier_of(bytes: u64, trigger: usize) -> u8 {
     let (mut tier, mut most) = (0, TIER_BYTES);
     while bytes > most && tier < u8::MAX / 2 {
@@ -31,12 +33,13 @@ pub(crate) fn tier_of(bytes: u64, trigger: usize) -> u8 {
     tier
 }
 
-/// Most runs in a bucket: a flush first merges some where there are so many.
+/// Returns the maximum number of runs in a bucket. A flush first compacts any bucket that has this many.
 pub(crate) fn runs_max(trigger: usize) -> usize {
     (8 * trigger).clamp(32, 128)
 }
 
-/// Which neighbours to merge, of runs from oldest to newest, and the tier of what they become.
+/// Returns the adjacent runs to compact and the tier of the result, or `None` if no compaction is due. `runs` are
+/// ordered from oldest to newest.
 pub(crate) fn due(runs: &[RunSize], trigger: usize) -> Option<(Range<usize>, u8)> {
     let trigger = trigger.max(2);
     if let Some(found) = equals(runs, trigger) {
@@ -47,7 +50,8 @@ pub(crate) fn due(runs: &[RunSize], trigger: usize) -> Option<(Range<usize>, u8)
         return None;
     }
     (2..trigger).rev().find_map(|fewer| equals(runs, fewer)).or_else(|| {
-        // Sizes that rise and fall, so that no two of one tier meet: the cheapest neighbours, whatever they are.
+        // The sizes alternate, so that no two runs of one tier are adjacent. Take the cheapest adjacent runs regardless
+        // of tier.
         let starts = 0..=runs.len().checked_sub(trigger)?;
         let window = |start: usize| start..start + trigger;
         let bytes = |start: &usize| runs[window(*start)].iter().map(|run| run.bytes).sum::<u64>();
@@ -56,7 +60,8 @@ pub(crate) fn due(runs: &[RunSize], trigger: usize) -> Option<(Range<usize>, u8)
     })
 }
 
-/// `trigger` or more neighbours of one tier, the lowest tier and the newest first, with what is lower between them.
+/// Finds `trigger` or more runs of one tier that are separated only by runs of lower tiers. The lowest tier and the
+/// newest runs are preferred.
 fn equals(runs: &[RunSize], trigger: usize) -> Option<(Range<usize>, u8)> {
     for tier in 0..=highest(runs) {
         let mut end = runs.len();
@@ -79,8 +84,8 @@ fn highest(runs: &[RunSize]) -> u8 {
     runs.iter().map(|run| run.tier).max().unwrap_or(0)
 }
 
-/// Whether a bucket that gets no more rows shall be merged into one last run. Rows that came after a last merge must be as
-/// many bytes as it wrote, so that nothing is rewritten again and again for a few late rows.
+/// Returns whether a cold bucket should get a final compaction into one run. The runs added since a previous final
+/// compaction must be at least as large as its output, so that a few late rows do not cause repeated rewrites.
 pub(crate) fn last_is_due(runs: &[RunSize], recode: bool) -> bool {
     let bytes = |last: bool| runs.iter().filter(|run| run.last == last).map(|run| run.bytes).sum::<u64>();
     let fresh = bytes(false);
@@ -91,7 +96,7 @@ pub(crate) fn last_is_due(runs: &[RunSize], recode: bool) -> bool {
 mod tests {
     use super::*;
 
-    /// Buckets of sizes, with what was flushed and merged.
+    /// Simulates buckets by their run sizes, and counts the flushed and compacted bytes.
     struct Bench {
         trigger: usize,
         buckets: Vec<Vec<RunSize>>,
@@ -123,7 +128,7 @@ mod tests {
             }
         }
 
-        /// The last merges, when no more rows come.
+        /// Runs the final compactions, as if no more rows arrived.
         fn settle(&mut self) {
             for runs in &mut self.buckets {
                 if last_is_due(runs, true) {
@@ -145,7 +150,7 @@ mod tests {
         *seed >> 33
     }
 
-    /// 20,000 flushes of 16 MiB over 40 buckets, of which `late` percent of the bytes go anywhere in the past.
+    /// Simulates 20,000 flushes of about 16 MiB over 40 buckets. `late` percent of the bytes go to random past buckets.
     fn ingest(trigger: usize, late: u64) -> Bench {
         let (flushes, buckets) = (20_000, 40);
         let mut bench = Bench::new(trigger, buckets);
@@ -169,7 +174,7 @@ mod tests {
         for trigger in [2, 3, 4, 8, 16] {
             for late in [0, 30] {
                 let bench = ingest(trigger, late);
-                // 500 flushes to a bucket, and four small ones for each of them if rows are late.
+                // Each bucket gets 500 flushes. With late rows, each flush adds four small runs.
                 let flushes: f64 = if late == 0 { 500.0 } else { 5.0 * 20_000.0 };
                 let bound = flushes.log(trigger as f64).ceil() + 2.0;
                 let amplification = bench.amplification();
@@ -178,7 +183,7 @@ mod tests {
                 assert!(bench.buckets.iter().all(|runs| runs.len() <= runs_max(trigger)));
             }
         }
-        // What the default costs: the flush, three to four tiers, the last merge.
+        // The default trigger costs the flush, three to four tiers, and the final compaction.
         assert!(ingest(4, 0).amplification() < 6.5, "{}", ingest(4, 0).amplification());
         assert!(ingest(4, 30).amplification() < 8.0, "{}", ingest(4, 30).amplification());
     }
@@ -188,7 +193,7 @@ mod tests {
         let mut bench = Bench::new(4, 1);
         let mut seed = 7;
         for flush in 0_u32..50_000 {
-            // The ruler sequence: no two neighbours of one tier.
+            // The ruler sequence, in which no two adjacent runs have the same tier.
             let high = flush.trailing_ones().min(9);
             bench.flush(0, (1 << (2 * high)) << 20);
             if random(&mut seed).is_multiple_of(64) {

@@ -1,37 +1,39 @@
-//! What a vnode tells of its flushes and merges: numbers for [`crate::vnode::Vnode::written`], and metrics of its vgroup.
+//! Statistics of a vnode's flushes and compactions, for [`crate::vnode::Vnode::written`] and for the metrics of its
+//! vgroup.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use metrics::{Counter, Gauge, Histogram, counter, gauge, histogram};
 use model::VgroupId;
 
-/// What a vnode has written since it was opened.
+/// The totals of a vnode's flushes and compactions since it was opened.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Written {
-    /// Bytes of rows that came to disk, as they were in memory.
+    /// The in-memory size of the flushed rows, in bytes.
     pub ingested_bytes: u64,
-    /// Rows that came to disk.
+    /// The number of flushed rows.
     pub ingested_rows: u64,
-    /// Bytes of runs that flushes wrote.
+    /// The bytes written by flushes.
     pub flushed_bytes: u64,
-    /// Bytes of runs that merges wrote.
+    /// The bytes written by compactions.
     pub merged_bytes: u64,
-    /// Rows that merges wrote.
+    /// The rows written by compactions.
     pub merged_rows: u64,
-    /// Merges that are done.
+    /// The number of completed compactions.
     pub merges: u64,
-    /// Merges under way: 0 or 1.
+    /// The number of running compactions: 0 or 1.
     pub merging: u64,
 }
 
 impl Written {
-    /// Bytes that were written for one byte of rows: below 1 as long as compression saves more than merges cost.
+    /// Returns the bytes written to disk per byte of ingested rows. It is below 1 as long as compression saves more
+    /// than compaction costs.
     #[must_use]
     pub fn amplification(&self) -> f64 {
         ratio(self.flushed_bytes + self.merged_bytes, self.ingested_bytes)
     }
 
-    /// How often a stored byte was written: 1 without merges.
+    /// Returns how many times each stored byte was written on average. It is 1 without compactions.
     #[must_use]
     pub fn rewrites(&self) -> f64 {
         ratio(self.flushed_bytes + self.merged_bytes, self.flushed_bytes)
@@ -42,7 +44,7 @@ fn ratio(part: u64, whole: u64) -> f64 {
     if whole == 0 { 0.0 } else { part as f64 / whole as f64 }
 }
 
-/// The counters of one vnode.
+/// The flush and compaction counters and metrics of one vnode.
 pub(crate) struct Report {
     numbers: [AtomicU64; 7],
     ingested_bytes: Counter,
@@ -62,6 +64,7 @@ pub(crate) struct Report {
 }
 
 impl Report {
+    /// Registers the metrics of a vgroup, and starts all counters at zero.
     pub(crate) fn new(vgroup: VgroupId) -> Self {
         let vgroup = vgroup.0.to_string();
         let of = |name: &'static str| counter!(name, "vgroup" => vgroup.clone());
@@ -89,6 +92,7 @@ impl Report {
         self.numbers[at].fetch_add(count, Ordering::Relaxed);
     }
 
+    /// Returns the current totals.
     pub(crate) fn written(&self) -> Written {
         let of = |at: usize| self.numbers[at].load(Ordering::Relaxed);
         Written {
@@ -102,6 +106,7 @@ impl Report {
         }
     }
 
+    /// Records a finished flush. `memory` is the size of its rows in memory, and `bytes` their size on disk.
     pub(crate) fn flushed(&self, memory: u64, rows: u64, bytes: u64, seconds: f64) {
         self.add(0, memory);
         self.add(1, rows);
@@ -114,12 +119,14 @@ impl Report {
         self.ratios();
     }
 
+    /// Records the start of a compaction.
     pub(crate) fn merge_begins(&self) {
         self.add(6, 1);
         self.merging.increment(1.0);
     }
 
-    /// A merge ends that [`Report::merge_begins`] announced; None if it was broken off.
+    /// Records the end of a compaction that [`Report::merge_begins`] announced. `made` holds the rows and bytes
+    /// written, or `None` if it failed or was cancelled.
     pub(crate) fn merge_ends(&self, made: Option<(u64, u64)>, seconds: f64) {
         self.numbers[6].fetch_sub(1, Ordering::Relaxed);
         self.merging.decrement(1.0);
@@ -134,7 +141,7 @@ impl Report {
         self.ratios();
     }
 
-    /// How many runs there are, and in the bucket with the most.
+    /// Sets the gauges for the total number of runs, and the number in the fullest bucket.
     pub(crate) fn runs(&self, all: usize, fullest: usize) {
         self.runs.set(all as f64);
         self.fullest.set(fullest as f64);

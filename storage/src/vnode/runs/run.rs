@@ -1,4 +1,4 @@
-//! A run: the immutable rows of one bucket that one flush or merge wrote.
+//! A run: an immutable sorted file with rows of one bucket, written by one flush or compaction.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -18,41 +18,44 @@ use crate::vnode::runs::header_cache::{CacheId, HeaderCache, Reservation};
 use crate::vnode::runs::series_set::SeriesSet;
 use crate::wal::Position;
 
-/// What a run header says.
+/// The stored metadata of a run.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct RunHeader {
-    /// The last entry whose rows may be in it.
+    /// The last log entry whose rows may be in the run.
     pub(crate) position: Option<Position>,
-    /// Deletes up to this version were carried out in it, and no more of these can come.
+    /// All deletes up to this version have been applied to the run, and no more of them can arrive.
     pub(crate) folded: u64,
-    /// Its tier: see `policy.rs`.
+    /// The run's tier in the compaction policy.
     pub(crate) level: u8,
     pub(crate) rows: u64,
     pub(crate) key_range: TimeRange,
     pub(crate) version_min: u64,
     pub(crate) version_max: u64,
-    /// Rows and bytes of each relation, ascending.
+    /// The rows and bytes of each relation, in ascending order of suid.
     pub(crate) relations: Vec<(Suid, u64, u64)>,
-    /// Runs of the same bucket that it takes the place of.
+    /// The numbers of the runs in the same bucket that this run replaces.
     pub(crate) replaces: Vec<u32>,
-    /// Whether a last merge made it, when its bucket got no more rows. Since format 2, behind the others.
+    /// Whether the run was written by the final compaction of a cold bucket. Since format 2, this is stored after the
+    /// other fields.
     #[serde(skip)]
     pub(crate) last: bool,
-    /// Whether some row stands in it in several layers. Only then it has format 3.
+    /// Whether some row is stored as several layers. Only such a run uses format 3.
     #[serde(skip)]
     pub(crate) layered: bool,
 }
 
-/// The newest format of run headers: that of runs with layers, which older versions would count as rows.
+/// The newest format version of run headers. It marks runs with layers, which older releases would count as separate
+/// rows.
 const FORMAT: u32 = 3;
 
-/// That of all others.
+/// The format version of all other runs.
 const PLAIN: u32 = 2;
 
 impl RunHeader {
+    /// Encodes the header in the oldest format version that can represent it.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut bytes = if self.layered { FORMAT } else { PLAIN }.to_le_bytes().to_vec();
-        bytes.extend(postcard::to_stdvec(self).expect("plain data can always be encoded"));
+        bytes.extend(postcard::to_stdvec(self).expect("a run header is always serializable"));
         bytes.push(u8::from(self.last));
         bytes
     }
@@ -70,12 +73,12 @@ impl RunHeader {
         match (format, rest) {
             (1, []) => Ok(header),
             (PLAIN | FORMAT, [last @ 0..=1]) => Ok(Self { last: *last == 1, layered: format == FORMAT, ..header }),
-            _ => Err(Halt::corrupt(format!("{place}: {} bytes after its end", rest.len()))),
+            _ => Err(Halt::corrupt(format!("{place}: invalid trailer of {} bytes", rest.len()))),
         }
     }
 }
 
-/// A block of a run.
+/// A block of a run: its id and its decoded header.
 #[derive(Debug)]
 pub(crate) struct Block {
     pub(crate) id: BlockId,
@@ -83,26 +86,28 @@ pub(crate) struct Block {
 }
 
 impl Block {
+    /// Returns the smallest and the largest sid in the block.
     pub(crate) fn sids(&self) -> (u32, u32) {
         (self.header.sid_min().0, self.header.sid_max().0)
     }
 
+    /// Returns the range of keys in the block.
     pub(crate) fn keys(&self) -> TimeRange {
         TimeRange { min: self.header.key_min, max: self.header.key_max }
     }
 
-    /// Returns whether it can hold a wanted row that is not deleted.
+    /// Returns whether the block can hold a requested row that is not deleted.
     pub(crate) fn may_have(&self, wanted: &Wanted) -> bool {
         wanted.overlaps(self.sids(), self.keys()) && !wanted.erases(self.sids(), self.keys(), self.header.version_max)
     }
 
-    /// A bound of the place of the first row.
+    /// Returns a lower bound for the sid and key of the first row.
     pub(crate) fn first(&self) -> (u32, i64) {
         let single = self.header.is_single_series();
         (self.header.sid_min().0, if single { self.header.key_min } else { i64::MIN })
     }
 
-    /// The place of the last row.
+    /// Returns the sid and key of the last row.
     pub(crate) fn last(&self) -> (u32, i64) {
         (self.id.sid, self.id.key)
     }
@@ -113,15 +118,15 @@ pub(crate) struct Run {
     pub(crate) bucket: i32,
     pub(crate) number: u32,
     pub(crate) header: RunHeader,
-    /// What its blocks call relations, if it was restored. The header has the suids of today.
+    /// The suids that the run's blocks use, if it was restored. The header has the current suids.
     stored: Option<aliases::Stored>,
     store: Arc<dyn BlockStore>,
     pub(super) cache: Arc<HeaderCache>,
     pub(super) cache_id: CacheId,
     place: String,
-    /// Loaded at first use. `None` if the cache has no room for it.
+    /// The series in the run, loaded at first use. `None` if the cache has no space for them.
     series: OnceLock<Option<(SeriesSet, Reservation)>>,
-    /// The last result of [`Run::columns`]. Replication asks again for each page.
+    /// The last result of [`Run::columns`], which replication requests for every page.
     columns: Mutex<Option<(Suid, BTreeMap<ColumnId, DataType>)>>,
 }
 
@@ -132,6 +137,7 @@ impl Drop for Run {
 }
 
 impl Run {
+    /// Creates the handle of a run that is in `store`. `place` names the vnode in error messages.
     pub(crate) fn new(
         (bucket, number): (i32, u32),
         header: RunHeader,
@@ -145,8 +151,8 @@ impl Run {
         Arc::new(Self { bucket, number, header, stored: None, store, cache, cache_id, place, series, columns })
     }
 
-    /// Finds all runs of a store, without their blocks. Those below the number `inherited` are of another vnode's log: no
-    /// position of this one is theirs.
+    /// Opens all runs of a store, without reading their blocks. Runs numbered below `inherited` come from another
+    /// vnode's log, so their log positions are cleared.
     pub(crate) fn find_all(
         store: &Arc<dyn BlockStore>,
         cache: &Arc<HeaderCache>,
@@ -158,7 +164,7 @@ impl Run {
         loop {
             let mut found = None;
             store.visit(&from, &[0xff; 9], &mut |key, _| {
-                found = Some(keys::parse_run(key).ok_or_else(|| Halt::corrupt(format!("{place}: a data key")))?);
+                found = Some(keys::parse_run(key).ok_or_else(|| Halt::corrupt(format!("{place}: invalid data key")))?);
                 Ok(false)
             })?;
             let Some((bucket, number)) = found else { return Ok(runs) };
@@ -166,12 +172,12 @@ impl Run {
             let bytes = store.get(&keys::run_key(bucket, number))?.ok_or_else(|| Halt::corrupt(&what))?;
             let mut header = RunHeader::decode(&bytes, &what)?;
             if number < inherited {
-                // Rows of tables that are elsewhere now go with one more last merge.
+                // Allow another final compaction, which drops the rows of tables that now belong elsewhere.
                 (header.position, header.last) = (None, false);
             }
             let mut run = Self::new((bucket, number), header, store, cache, place);
             if let Some(stored) = aliases.of(number) {
-                Arc::get_mut(&mut run).expect("it is new").rename(stored);
+                Arc::get_mut(&mut run).expect("a new run is not shared yet").rename(stored);
             }
             runs.push(run);
             from = keys::run_end(bucket, number);
@@ -188,44 +194,44 @@ impl Run {
         self.stored = Some(Arc::clone(stored));
     }
 
-    /// Whether it may hold rows in `range` that a delete of version `at` hides.
+    /// Returns whether the run may hold rows in `range` that a tombstone of version `at` hides.
     pub(crate) fn awaits(&self, range: TimeRange, at: u64) -> bool {
         self.header.version_min < at && self.header.folded < at && self.header.key_range.overlaps(range)
     }
 
-    /// Bytes of its blocks.
+    /// Returns the total size of the run's blocks in bytes.
     pub(crate) fn bytes(&self) -> u64 {
         self.header.relations.iter().map(|(.., bytes)| bytes).sum()
     }
 
-    /// Bytes of one of its blocks, about: all blocks of a run together have [`Run::bytes`].
+    /// Estimates the size of one block from its share of the rows. The estimates add up to about [`Run::bytes`].
     pub(crate) fn bytes_of(&self, block: &Block) -> u64 {
         (self.bytes() as u128 * block.header.rows as u128 / u128::from(self.header.rows.max(1))) as u64
     }
 
-    /// Removes its file.
+    /// Deletes the run's file.
     pub(crate) fn remove(&self) -> Result<(), Halt> {
         self.store.remove(&keys::run_prefix(self.bucket, self.number), &keys::run_end(self.bucket, self.number))
     }
 
-    /// Whether the run has rows of a relation.
+    /// Returns whether the run has rows of a relation.
     pub(crate) fn has(&self, suid: Suid) -> bool {
         self.relation_size(suid).is_some()
     }
 
-    /// Returns the rows and bytes of a relation, if it has any.
+    /// Returns the rows and bytes of a relation, if the run has any.
     pub(crate) fn relation_size(&self, suid: Suid) -> Option<(u64, u64)> {
         let relations = &self.header.relations;
         let (_, rows, bytes) = relations[relations.binary_search_by_key(&suid, |(suid, ..)| *suid).ok()?];
         Some((rows, bytes))
     }
 
-    /// Returns the id under which its blocks store a relation. A restore gives relations new ids.
+    /// Returns the id under which the run's blocks store a relation. A restore gives relations new ids.
     pub(super) fn stored_suid(&self, suid: Suid) -> Option<Suid> {
         self.stored.as_ref().map_or(Some(suid), |stored| stored.get(&suid).copied()).filter(|_| self.has(suid))
     }
 
-    /// Returns false only if it has no row of these series.
+    /// Returns whether the run may have rows of `series`. A false result is certain.
     pub(crate) fn may_have_series(&self, series: &SeriesFilter) -> Result<bool, Halt> {
         let SeriesFilter::Set(sids) = series else { return Ok(true) };
         let stored = match self.series.get() {
@@ -241,9 +247,9 @@ impl Run {
     fn read_series(&self) -> Result<SeriesSet, Halt> {
         if let Some(bytes) = self.store.get(&keys::kind_prefix(self.bucket, self.number, keys::KIND_SERIES))? {
             return SeriesSet::decode(&bytes)
-                .ok_or_else(|| Halt::corrupt(format!("{}: its list of series", self.place)));
+                .ok_or_else(|| Halt::corrupt(format!("{}: could not decode the list of series", self.place)));
         }
-        // Versions up to 0.2.0 did not store the list.
+        // Releases up to 0.2.0 did not store the list.
         let mut sids = Vec::new();
         self.read_headers(BlockId::MIN..=BlockId::MAX, Some(&[]), &mut |block, _| {
             sids.extend(block.header.directory.iter().map(|rows| rows.sid.0));
@@ -252,7 +258,7 @@ impl Run {
         Ok(SeriesSet::new(sids))
     }
 
-    /// Returns the columns that it stores of a relation.
+    /// Returns the columns that the run stores for a relation, with their types.
     pub(crate) fn columns(&self, suid: Suid) -> Result<BTreeMap<ColumnId, DataType>, Halt> {
         let mut last = self.columns.lock();
         if let Some((_, columns)) = last.as_ref().filter(|(of, _)| *of == suid) {
@@ -266,7 +272,8 @@ impl Run {
         Ok(columns)
     }
 
-    /// Visits the blocks of a relation, ascending, without the cache. `columns` is as for [`Header::decode_columns`].
+    /// Visits the blocks of a relation in ascending order, bypassing the cache. `columns` has the same meaning as in
+    /// [`Header::decode_columns`].
     pub(crate) fn visit_blocks(
         &self,
         suid: Suid,
@@ -287,7 +294,7 @@ impl Run {
         Ok(blocks)
     }
 
-    /// Visits blocks, each with the bytes that it takes in memory, until `visit` returns false.
+    /// Calls `visit` with each block in `ids` and its size in memory, until it returns false.
     pub(super) fn read_headers(
         &self,
         ids: RangeInclusive<BlockId>,
@@ -297,27 +304,29 @@ impl Run {
         let [from, mut to] = [ids.start(), ids.end()].map(|id| keys::header_key(self.bucket, self.number, *id));
         to.push(0);
         self.store.visit(&from, &to, &mut |key, value| {
-            let id = keys::parse_block(key).ok_or_else(|| Halt::corrupt(format!("{}: a block's key", self.place)))?;
+            let id = keys::parse_block(key).ok_or_else(|| Halt::corrupt(format!("{}: invalid block key", self.place)))?;
             let header = Header::decode_columns(value, columns).map_err(|corrupt| self.corrupt(id, &corrupt))?;
-            // Texts of its statistics take as much in memory as they do here, at most.
+            // The encoded size is an upper bound for the memory of the text values in the statistics.
             let bytes = header.memory() + value.len();
             Ok(visit(Block { id, header }, bytes))
         })
     }
 
+    /// Returns the error for a damaged block, naming the run and the block.
     pub(crate) fn corrupt(&self, id: BlockId, corrupt: &crate::Corrupt) -> Halt {
-        Halt::corrupt(format!("{}: the block of {} up to s{} at {}: {corrupt}", self.place, id.suid, id.sid, id.key))
+        Halt::corrupt(format!("{}: block of {} ending at series s{}, key {}: {corrupt}", self.place, id.suid, id.sid, id.key))
     }
 
     /// Reads a chunk of a block.
     pub(crate) fn chunk(&self, block: &Block, chunk: u16) -> Result<Stored<'_>, Halt> {
         let key = keys::chunk_key(self.bucket, self.number, block.id, chunk);
         let missing =
-            || Halt::corrupt(format!("{}: chunk {chunk} of s{} at {}", self.place, block.id.sid, block.id.key));
+            || Halt::corrupt(format!("{}: chunk {chunk} of the block ending at series s{}, key {} is missing", self.place, block.id.sid, block.id.key));
         self.store.get(&key)?.ok_or_else(missing)
     }
 
-    /// Visits the chunks of `first` and of all blocks behind it, ascending, until told to stop.
+    /// Calls `visit` with the chunks of block `first` and of all later blocks in ascending order, until it returns
+    /// false.
     pub(crate) fn visit_chunks(
         &self,
         first: BlockId,
@@ -326,12 +335,12 @@ impl Run {
         let from = keys::chunk_key(self.bucket, self.number, first, 0);
         let to = keys::kind_prefix(self.bucket, self.number, keys::KIND_HEADER);
         self.store.visit(&from, &to, &mut |key, chunk| {
-            let id = keys::parse_block(key).ok_or_else(|| Halt::corrupt(format!("{}: a chunk's key", self.place)))?;
+            let id = keys::parse_block(key).ok_or_else(|| Halt::corrupt(format!("{}: invalid chunk key", self.place)))?;
             Ok(visit(id, chunk))
         })
     }
 
-    /// Reads the wanted rows of a block.
+    /// Reads the requested rows of a block. Returns `None` if it has none.
     pub(crate) fn read(&self, block: &Block, wanted: &Wanted) -> Result<Option<Arc<Segment>>, Halt> {
         let read = |chunk: u16| self.chunk(block, chunk);
         let segment = Segment::of_block(&block.header, wanted, read, |corrupt| self.corrupt(block.id, &corrupt))?;
@@ -339,7 +348,7 @@ impl Run {
     }
 }
 
-/// The blocks of one run that a reader wants, one after the other.
+/// A merge source that reads a given list of blocks from one run.
 pub(crate) struct RunSource {
     pub(crate) run: Arc<Run>,
     pub(crate) blocks: std::vec::IntoIter<Arc<Block>>,

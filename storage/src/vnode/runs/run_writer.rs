@@ -1,4 +1,4 @@
-//! Writes one run: cuts merged rows into blocks, encodes them, and puts them into one file.
+//! Writes one run: splits merged rows into blocks, encodes them, and stores them in one file.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,36 +23,36 @@ use crate::vnode::runs::series_set::SeriesSet;
 use crate::vnode::write::budget::MemtableBudget;
 use crate::vnode::write::memtable::some_set;
 
-/// A series with fewer rows shares a block with others.
+/// A series with fewer rows than this shares a block with other series.
 const OWN_BLOCK_ROWS_MIN: usize = 128;
-/// Most rows that are merged before they are cut.
+/// The maximum number of rows that are merged in one step, before they are split into blocks.
 const STEP_ROWS: usize = 32_768;
-/// Rows of the first step, before it is known how wide they are.
+/// The number of rows in the first step, before their width is known.
 const FIRST_STEP_ROWS: usize = 1024;
-/// Bytes of a step at most, about. A step and what it is made of are in memory a few times.
+/// The approximate size limit of a step. A step and its inputs are held in memory several times over.
 const STEP_BYTES_MAX: usize = 32 << 20;
 
-/// Writes one run.
+/// Writes the blocks, block headers and run header of one run into a data file.
 pub(crate) struct RunWriter<'a> {
     store: &'a dyn BlockStore,
     file: Option<Box<dyn FileWriter + 'a>>,
     bucket: i32,
     number: u32,
     options: &'a VnodeOptions,
-    /// What single columns ask for.
+    /// The compression options of individual columns.
     wishes: Arc<BTreeMap<(Suid, ColumnId), Compression>>,
     maxrows: usize,
-    /// They come behind all chunks, so they wait here.
+    /// The block headers. They sort after all chunks in the file, so they are buffered until the end.
     headers: Vec<(BlockId, Vec<u8>)>,
     /// The series of each block.
     sids: Vec<u32>,
     header: RunHeader,
-    /// Where versions of the bucket may be that it is not given.
+    /// The version ranges in which the bucket may have rows that this writer does not see.
     gaps: Gaps,
     step_bytes: usize,
 }
 
-/// Rows that are not written yet.
+/// Merged rows that have not been written to a block yet.
 struct Pending {
     sids: Vec<u32>,
     keys: Vec<i64>,
@@ -61,7 +61,7 @@ struct Pending {
 }
 
 impl<'a> RunWriter<'a> {
-    /// `header` says what is known before the rows are.
+    /// Creates a writer for a new run. `header` supplies the fields that do not depend on the rows.
     pub(crate) fn new(
         store: &'a dyn BlockStore,
         (bucket, number): (i32, u32),
@@ -96,12 +96,12 @@ impl<'a> RunWriter<'a> {
         }
     }
 
-    /// Takes smaller steps under a small budget: a sixteenth of what all memtables may hold.
+    /// Limits the size of a step to a sixteenth of the memtable budget, for dnodes with little memory.
     pub(crate) fn within(&mut self, memtables: &MemtableBudget) {
         self.step_bytes = usize::try_from(memtables.limit() / 16).unwrap_or(usize::MAX).min(STEP_BYTES_MAX);
     }
 
-    /// Adds the rows of a relation. Relations come in ascending order.
+    /// Writes the rows of a relation. Relations must be added in ascending order.
     pub(crate) fn relation(&mut self, suid: Suid, columns: &[WantedColumn], rows: SeriesMerge) -> Result<(), Halt> {
         let mut rows = rows.in_pieces_of(self.step_bytes).in_layers(self.gaps.clone());
         let mut pending: Option<Pending> = None;
@@ -123,7 +123,7 @@ impl<'a> RunWriter<'a> {
                 });
             }
             let Some(rows) = pending.take() else { return Ok(()) };
-            // Rows so wide that a full block of them would be far more than a step do not wait for others.
+            // Do not wait for a full block if the rows are so wide that it would far exceed a step.
             let closed = last || rows.bytes() >= 2 * self.step_bytes;
             let (cuts, end) = cuts(&rows.sids, self.maxrows, closed);
             for (low, high) in cuts {
@@ -166,7 +166,7 @@ impl<'a> RunWriter<'a> {
         low: usize,
         high: usize,
     ) -> Result<(), Halt> {
-        // Where nothing older is in the bucket, and nothing can come, what is absent is NULL.
+        // If the bucket has no older versions and none can arrive, absent cells are stored as NULL.
         let settle = !self.gaps.between(0, rows.versions[low..high].iter().copied().max().unwrap_or(0));
         self.header.layered |= !settle && (low + 1..high).any(|row| rows.repeats(row));
         let present = columns.iter().zip(&rows.columns).filter_map(|(want, cells)| {
@@ -238,7 +238,7 @@ impl<'a> RunWriter<'a> {
         file.put(key, value)
     }
 
-    /// Ends the file; None if there was no row.
+    /// Finishes the file, and returns it with the run's header. Returns `None` if no row was written.
     pub(crate) fn finish(mut self) -> Result<Option<(Finished, RunHeader)>, Halt> {
         if self.file.is_none() {
             return Ok(None);
@@ -263,14 +263,15 @@ impl<'a> RunWriter<'a> {
 }
 
 impl Pending {
-    /// Whether a row is a further layer of the one before it. A block is found by its last row, so none ends in between.
+    /// Returns whether a row is a further layer of the previous row. A block must not end between layers, because it is
+    /// looked up by its last row.
     fn repeats(&self, row: usize) -> bool {
         (1..self.keys.len()).contains(&row)
             && self.keys[row - 1] == self.keys[row]
             && self.sids[row - 1] == self.sids[row]
     }
 
-    /// The first place from `row` on at which a block may end.
+    /// Returns the first position from `row` on at which a block may end.
     fn edge_from(&self, row: usize) -> usize {
         (row..self.keys.len()).find(|row| !self.repeats(*row)).unwrap_or(self.keys.len())
     }
@@ -286,7 +287,7 @@ impl Pending {
         self.versions.extend(more.versions);
         let pair = |(old, new): (Cells, Cells)| {
             let parts: [&dyn Array; 2] = [&*old.values, &*new.values];
-            let values = arrow::compute::concat(&parts).expect("both have the wanted type");
+            let values = arrow::compute::concat(&parts).expect("both parts have the requested type");
             let absent = (old.absent.is_some() || new.absent.is_some()).then(|| {
                 let mut bits = BooleanBufferBuilder::new(before + after);
                 append(&mut bits, old.absent.as_ref(), before);
@@ -320,13 +321,14 @@ fn append(bits: &mut BooleanBufferBuilder, absent: Option<&BooleanBuffer>, rows:
     }
 }
 
-/// Where to cut sorted rows into blocks: a series with enough rows gets blocks of its own, others share. Unless these
-/// are the `last` rows, what may still grow is left: the rows from the returned place on.
+/// Splits sorted rows into block ranges. A series with enough rows gets its own blocks, and smaller series share one.
+/// Also returns the position of the first row that is not assigned yet: unless these are the `last` rows, a block that
+/// may still grow is held back.
 fn cuts(sids: &[u32], maxrows: usize, last: bool) -> (Vec<(usize, usize)>, usize) {
     let mut cuts = Vec::new();
-    // What a series has behind a full block are at least so many rows: a few of them would cost nearly as much.
+    // Leave at least this many rows of a series for its last block, because a tiny block costs nearly as much.
     let least = maxrows / 4;
-    // Rows of small series from `shared` to `row` wait for a block.
+    // The rows of small series in `shared..row` are waiting for a block.
     let (mut shared, mut row) = (0, 0);
     while row < sids.len() {
         let end = row + sids[row..].partition_point(|sid| *sid == sids[row]);

@@ -1,5 +1,5 @@
-//! The threads that flush and merge the vnodes of a dnode. Merges have threads of their own, of low priority, so that a
-//! flush never waits for one.
+//! The background threads that flush and compact the vnodes of a dnode. Compactions have their own low-priority
+//! threads, so that they never occupy the thread of a flush.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Weak};
@@ -8,24 +8,25 @@ use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex};
 
-/// Without a flush for so long nothing is being ingested.
+/// The dnode counts as idle after this long without a flush.
 const IDLE: Duration = Duration::from_secs(5);
 
-/// Something that has work to do in the background.
+/// The background work of a vnode, as the scheduler sees it.
 pub(crate) trait Work: Send + Sync {
-    /// Flushes, if that is due. Reports failures itself.
+    /// Flushes if that is due. The implementation reports its own failures.
     fn flush_due(&self);
 
-    /// Merges all that is due. Reports failures itself.
+    /// Runs all compactions that are due. The implementation reports its own failures.
     fn merge_due(&self);
 }
 
-/// Bounded parallelism for the background work of all vnodes. Each vnode is in each queue once at most.
+/// Runs the background work of all vnodes on a bounded number of threads. Each vnode is in each queue at most once.
 pub(crate) struct Scheduler {
     shared: Arc<Shared>,
     threads: Mutex<Vec<JoinHandle<()>>>,
 }
 
+/// The state that the scheduler shares with its threads.
 #[derive(Default)]
 struct Shared {
     queue: Mutex<Queue>,
@@ -34,22 +35,23 @@ struct Shared {
     slot: Condvar,
 }
 
+/// The queued requests, and the counts of running flushes and compactions.
 #[derive(Default)]
 struct Queue {
     flushes: VecDeque<Weak<dyn Work>>,
     merges: VecDeque<Weak<dyn Work>>,
-    /// Flushes under way.
+    /// The number of running flushes.
     flushing: usize,
     flushed: Option<Instant>,
-    /// Merges under way, by whomever.
+    /// The number of running compactions, on any thread.
     merging: usize,
-    /// Most merges at a time.
+    /// The maximum number of concurrent compactions.
     merging_max: usize,
     active: bool,
     stopped: bool,
 }
 
-/// The right to merge, until it is dropped.
+/// A permit to run one compaction. Dropping it releases the permit.
 pub(crate) struct MergeSlot<'a>(&'a Shared);
 
 impl Drop for MergeSlot<'_> {
@@ -60,7 +62,7 @@ impl Drop for MergeSlot<'_> {
 }
 
 impl Scheduler {
-    /// With so many threads that flush and that merge; without any that flush, requests are passed over.
+    /// Starts the flush and compaction threads. With no flush threads, no threads are started and requests are ignored.
     pub(crate) fn start(flushers: usize, mergers: usize) -> Self {
         let shared = Arc::new(Shared::default());
         let mut threads = Vec::new();
@@ -68,7 +70,7 @@ impl Scheduler {
             let shared = Arc::clone(&shared);
             match std::thread::Builder::new().name(name).spawn(move || run(&shared)) {
                 Ok(thread) => threads.push(thread),
-                Err(error) => tracing::error!(%error, "a background worker cannot start"),
+                Err(error) => tracing::error!(%error, "could not start a background flush or compaction thread"),
             }
         };
         let mergers = if flushers == 0 { 0 } else { mergers.max(1) };
@@ -82,20 +84,21 @@ impl Scheduler {
         Self { shared, threads: Mutex::new(threads) }
     }
 
-    /// Whether requests are served.
+    /// Returns whether background threads are running and serving requests.
     pub(crate) fn is_active(&self) -> bool {
         let queue = self.shared.queue.lock();
         queue.active && !queue.stopped
     }
 
-    /// Whether everything under way shall come to an end.
+    /// Returns whether the scheduler was stopped, so that running work should end.
     pub(crate) fn is_stopped(&self) -> bool {
         self.shared.queue.lock().stopped
     }
 
-    /// Waits for the right to merge: only so many do at a time. None if `gives_up` says so before.
+    /// Waits for a compaction permit, since only a limited number may run at once. Returns `None` if `gives_up` returns
+    /// true first.
     pub(crate) fn merge_slot(&self, gives_up: impl Fn() -> bool) -> Option<MergeSlot<'_>> {
-        // Asked without the lock, which the answer may need.
+        // Call `gives_up` without the lock, because it may need the lock itself.
         while !gives_up() {
             let mut queue = self.shared.queue.lock();
             if queue.merging < queue.merging_max {
@@ -107,20 +110,20 @@ impl Scheduler {
         None
     }
 
-    /// Whether a flush is under way or waits for a thread, and whether there has been none for a while.
+    /// Returns whether a flush is running or queued, and whether the dnode has been without a flush for a while.
     pub(crate) fn load(&self) -> (bool, bool) {
         let queue = self.shared.queue.lock();
         let flushing = queue.flushing > 0 || !queue.flushes.is_empty();
         (flushing, !flushing && queue.flushed.is_none_or(|flushed| flushed.elapsed() > IDLE))
     }
 
-    /// A flush begins, whoever asked for it; it lasts until the answer is dropped.
+    /// Registers a running flush, in the background or not, until the returned guard is dropped.
     pub(crate) fn flushing(&self) -> Flushing<'_> {
         self.shared.queue.lock().flushing += 1;
         Flushing(&self.shared)
     }
 
-    /// Asks for a flush soon.
+    /// Queues a background flush, unless one is already queued for this vnode.
     pub(crate) fn request_flush(&self, work: Weak<dyn Work>) {
         let mut queue = self.shared.queue.lock();
         if queue.active && !queue.stopped && !queue.flushes.iter().any(|other| other.ptr_eq(&work)) {
@@ -129,7 +132,7 @@ impl Scheduler {
         }
     }
 
-    /// Asks for merges soon.
+    /// Queues background compaction, unless it is already queued for this vnode.
     pub(crate) fn request_merge(&self, work: Weak<dyn Work>) {
         let mut queue = self.shared.queue.lock();
         if queue.active && !queue.stopped && !queue.merges.iter().any(|other| other.ptr_eq(&work)) {
@@ -138,7 +141,7 @@ impl Scheduler {
         }
     }
 
-    /// Ends the threads: after the flush that one is in, in the middle of a merge.
+    /// Stops and joins the threads. A running flush completes, and a running compaction is aborted.
     pub(crate) fn stop(&self) {
         {
             let mut queue = self.shared.queue.lock();
@@ -150,15 +153,15 @@ impl Scheduler {
         self.shared.merge.notify_all();
         let this = std::thread::current().id();
         for thread in self.threads.lock().drain(..) {
-            // The last reference may go on a worker itself, which cannot wait for its own end.
+            // The last reference may be dropped on a worker thread, which cannot join itself.
             if thread.thread().id() != this && thread.join().is_err() {
-                tracing::error!("a background worker panicked");
+                tracing::error!("a background flush or compaction thread panicked");
             }
         }
     }
 }
 
-/// A flush under way.
+/// A guard that counts a flush as running until it is dropped.
 pub(crate) struct Flushing<'a>(&'a Shared);
 
 impl Drop for Flushing<'_> {
@@ -192,7 +195,7 @@ fn merge(shared: &Shared) {
     }
 }
 
-/// The next work; None at the end.
+/// Waits for the next queued work. Returns `None` once the scheduler is stopped.
 fn next(
     shared: &Shared,
     wake: &Condvar,
@@ -210,9 +213,9 @@ fn next(
     }
 }
 
-/// The priority of threads, which the standard library does not know.
+/// Thread priorities, which the standard library does not support.
 mod priority {
-    /// Lets all others go first on a busy processor.
+    /// Lowers the priority of the calling thread, so that other threads run first when the processor is busy.
     #[cfg(target_os = "linux")]
     #[expect(unsafe_code, reason = "a system call that takes three numbers")]
     pub(crate) fn lower() {
@@ -221,12 +224,13 @@ mod priority {
         unsafe extern "C" {
             safe fn setpriority(which: i32, who: u32, nice: i32) -> i32;
         }
-        // On Linux a priority is a thread's, and 0 the calling one.
+        // On Linux the priority applies to a single thread, and 0 means the calling thread.
         if setpriority(PRIO_PROCESS, 0, NICE) != 0 {
-            tracing::debug!("a thread that merges keeps its priority");
+            tracing::debug!("could not lower the priority of a compaction thread");
         }
     }
 
+    /// Does nothing, because thread priorities are supported only on Linux.
     #[cfg(not(target_os = "linux"))]
     pub(crate) fn lower() {}
 }
@@ -243,7 +247,7 @@ mod tests {
         let first = scheduler.merge_slot(|| scheduler.is_stopped()).expect("free");
         let _second = scheduler.merge_slot(|| scheduler.is_stopped()).expect("free");
         let asked = AtomicUsize::new(0);
-        // Whoever gives up may look at the scheduler for it.
+        // The cancellation check may itself use the scheduler.
         let third = scheduler.merge_slot(|| scheduler.is_stopped() || asked.fetch_add(1, Ordering::Relaxed) > 1);
         assert!(third.is_none());
         let waits = AtomicBool::new(false);

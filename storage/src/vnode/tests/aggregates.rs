@@ -1,4 +1,5 @@
-//! What groups come to, twice: merged from the states that a vnode gives, and made of its rows as text.
+//! Checks aggregates by computing them twice: by merging the partial states that a vnode returns, and directly from its
+//! rows.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -14,7 +15,7 @@ use model::{ColumnId, Value};
 use crate::vnode::StorageEnv;
 use crate::vnode::tests::{Bench, Cell, chunk, creation, relation, request};
 
-/// Of two blocks with equal keys different rows are read, and a condition leaves the row at the same place of both.
+/// Different rows are read from two blocks with equal keys, and a condition selects the row at the same index in both.
 #[test]
 fn equal_places_of_different_rows_are_told_apart() {
     const TABLES: u32 = 256;
@@ -44,7 +45,7 @@ const fn of(function: Function, column: ColumnId) -> Aggregate {
     Aggregate { function, column }
 }
 
-/// Every function of every column that takes it.
+/// Every aggregate function, on every column that supports it.
 pub(super) const ALL: [Aggregate; 22] = [
     of(Function::Rows, ColumnId::KEY),
     of(Function::Count, ColumnId::KEY),
@@ -72,7 +73,7 @@ pub(super) const ALL: [Aggregate; 22] = [
 
 const NULL: &str = "-";
 
-/// Only what the newest rows say: older ones need not be looked at.
+/// Aggregates that need only the newest rows.
 pub(super) const NEWEST: [Aggregate; 5] = [
     of(Function::Last, A),
     of(Function::LastRow, B),
@@ -81,15 +82,15 @@ pub(super) const NEWEST: [Aggregate; 5] = [
     of(Function::LastRow, ColumnId::KEY),
 ];
 
-/// These are searched for from both ends of the time range.
+/// Aggregates that are searched from both ends of the time range.
 pub(super) const BOTH_ENDS: [Aggregate; 4] =
     [of(Function::Min, ColumnId::KEY), of(Function::First, C), of(Function::Max, ColumnId::KEY), of(Function::Last, A)];
 
-/// Run headers can answer this.
+/// An aggregate that run headers can answer.
 pub(super) const COUNT: [Aggregate; 1] = [of(Function::Rows, ColumnId::KEY)];
 
-/// What the rows of a group (name, key, a, b, c, tag) come to. Of several tables the oldest row may be of any of them:
-/// of rows with one key the set of candidates is told.
+/// Computes the expected aggregates of a group's rows (name, key, a, b, c, tag). If several tables have a first or last
+/// row with the same key, all candidates are listed.
 pub(super) fn expected(aggregates: &[Aggregate], lines: &[&Vec<String>]) -> Vec<String> {
     aggregates.iter().map(|one| expected_of(*one, lines)).collect()
 }
@@ -127,7 +128,7 @@ fn expected_of(one: Aggregate, lines: &[&Vec<String>]) -> String {
     }
 }
 
-/// The states of each group put together, and then against `expected`: a picked row may be any of its candidates.
+/// Merges the states of each group and compares them with `expected`. A first or last row may be any of its candidates.
 pub(super) fn check(
     batches: &[RecordBatch],
     request: &AggregateRequest,
@@ -145,7 +146,7 @@ pub(super) fn check(
             let text = |column: usize| {
                 let array = batch.column(column);
                 if matches!(array.data_type(), arrow::datatypes::DataType::Timestamp(..)) {
-                    // Without the database of zones Arrow shows no timestamp that has one.
+                    // Without the time zone database, Arrow cannot display a timestamp that has a zone.
                     let ticks = arrow::compute::cast(array, &arrow::datatypes::DataType::Int64).expect("ticks");
                     return shown(&ticks, row);
                 }

@@ -1,4 +1,4 @@
-//! Memtables of several vnodes under one budget; newest values that are kept under that of headers.
+//! Tests the memtable budget that several vnodes share, and the last-value cache's use of the header cache budget.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use crate::vnode::{EnvOptions, StorageEnv, Vnode, VnodeOptions};
 
 const LIMIT: u64 = 400_000;
 
-/// A thousand rows of one table.
+/// Builds a write of a thousand rows to one table.
 fn rows(number: u64) -> Vec<Operation> {
     let keys: Vec<i64> = (0..1000).map(|row| (number * 1000 + row) as i64).collect();
     let cells: Vec<[Cell; 3]> = keys.iter().map(|key| [Cell::Int(*key as i32), Cell::Absent, Cell::Absent]).collect();
@@ -27,7 +27,7 @@ fn what_is_agreed_waits_for_a_flush_when_all_memtables_are_overfull() {
     let root = tempfile::tempdir().expect("a temporary directory");
     let options_of_env = EnvOptions { workers: 2, memtable_bytes_max: LIMIT, ..EnvOptions::default() };
     let env = StorageEnv::new(&options_of_env).expect("environment");
-    // No vnode is full by itself: only all of them are.
+    // No single vnode reaches its own limit, only all of them together.
     let open = |name: &str| {
         Vnode::open(&root.path().join(name), VnodeOptions { duration_ticks: 1_000_000, ..options() }, Arc::clone(&env))
     };
@@ -61,7 +61,7 @@ fn what_is_agreed_waits_for_a_flush_when_all_memtables_are_overfull() {
 #[test]
 fn newest_values_are_kept_where_there_is_memory_for_them() {
     let root = tempfile::tempdir().expect("a temporary directory");
-    // One table is one row of each column, and some hundred bytes with their arrays.
+    // One table takes one cell per column, which is a few hundred bytes including the arrays.
     for (header_bytes_max, kept) in [(1 << 20, true), (64, false)] {
         let options_of_env = EnvOptions { workers: 0, header_bytes_max, ..EnvOptions::default() };
         let env = StorageEnv::new(&options_of_env).expect("environment");

@@ -1,4 +1,4 @@
-//! Scans, flushes and merges at the same time as writes.
+//! Tests scans, flushes and compactions that run concurrently with writes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,8 +26,8 @@ pub(super) fn position(number: u64) -> Position {
     Position { term: 1, node: 1, index: number }
 }
 
-/// Entry `number` writes one row to each table: key `number`, and again key `number - 1` with a new value. Every
-/// fiftieth deletes the first ten keys instead.
+/// Returns the operations of entry `number`. It writes key `number` to each table, and overwrites key `number - 1` with
+/// a new value. Every fiftieth entry deletes the first ten keys instead.
 pub(super) fn history(number: u64) -> Vec<Operation> {
     if number.is_multiple_of(50) {
         let range = TimeRange { min: 0, max: 9 };
@@ -44,7 +44,7 @@ pub(super) fn history(number: u64) -> Vec<Operation> {
     vec![chunk(SUID, targets, ordinals, keys, &rows)]
 }
 
-/// What a table holds after `number` entries: key and value.
+/// Returns the keys and values that each table holds after `number` entries.
 fn expected(number: u64) -> BTreeMap<i64, String> {
     let mut rows = BTreeMap::new();
     for entry in 1..=number {
@@ -58,7 +58,7 @@ fn expected(number: u64) -> BTreeMap<i64, String> {
     rows
 }
 
-/// A scan between the entries `before` and `after` must answer as after one of them.
+/// Checks that a scan sees the state after one of the entries that were applied while it started.
 pub(super) fn check(vnode: &Vnode, applied: &AtomicU64, order: Order) {
     let relation = relation(SUID, RelationKind::Super);
     let before = applied.load(Ordering::SeqCst);
@@ -105,7 +105,7 @@ fn busy(env: &Arc<StorageEnv>, dir: &std::path::Path) {
     let relation = relation(SUID, RelationKind::Super);
     assert!(vnode.scan(ScanRequest::Rows(request(&relation, Order::Any))).is_err());
     drop(vnode);
-    // A worker may be looking whether there is work, and lets go of the vnode then.
+    // A worker may briefly hold the vnode while it checks for work.
     let began = std::time::Instant::now();
     while weak.strong_count() > 0 && began.elapsed() < std::time::Duration::from_secs(10) {
         std::thread::park_timeout(std::time::Duration::from_millis(1));
@@ -191,8 +191,8 @@ fn what_belongs_to_another_vnode_or_a_newer_version_is_not_opened() {
     assert!(matches!(newer, Err(crate::Halt::Newer { found: 99, .. })));
 }
 
-/// Once a flush that had waited for a failed one went on: it froze newer rows and moved the watermark past those of the
-/// failed one, which were lost at the next start.
+/// Regression test: a flush that waited for a failed flush must fail too. Otherwise it would move the watermark past
+/// the failed flush's rows, which would be lost at the next start.
 #[test]
 fn a_flush_does_not_follow_one_that_failed() {
     let vnode = Vnode::open(std::path::Path::new("/memory/vnode"), options(), StorageEnv::in_memory()).expect("open");
@@ -200,7 +200,7 @@ fn a_flush_does_not_follow_one_that_failed() {
     let held = vnode.flushing.lock();
     let waiting = std::thread::scope(|scope| {
         let follower = scope.spawn(|| vnode.flush());
-        // Long enough for the follower to be at the lock; if it is not there yet, it must fail all the same.
+        // Give the second flush time to reach the lock. It must fail even if it has not reached it yet.
         std::thread::park_timeout(std::time::Duration::from_millis(100));
         vnode.halt(&crate::halt::Halt::disk("write a run", std::io::Error::from(std::io::ErrorKind::StorageFull)));
         drop(held);
@@ -223,7 +223,7 @@ fn a_disk_without_room_stops_nothing_and_loses_nothing() {
     vnode.flush().expect("flush");
     write(61..=90);
     stores.fill(true);
-    // What is frozen by the first of them is not passed over by the second.
+    // The second flush must not skip the memtable that the first one froze.
     for last in [91, 92] {
         assert!(vnode.flush().is_err_and(|halt| halt.is_full()));
         assert!(vnode.compact().is_err_and(|halt| halt.is_full()));

@@ -1,4 +1,4 @@
-//! Kills a process at every failpoint and starts again: `cargo test -p storage --features failpoints`.
+//! Kills a process at every failpoint and restarts it. Run with `cargo test -p storage --features failpoints`.
 
 use std::os::unix::process::ExitStatusExt as _;
 use std::path::Path;
@@ -16,7 +16,7 @@ use crate::vnode::{EnvOptions, FAILPOINTS, StorageEnv, Vnode, VnodeOptions};
 
 const DIRECTORY: &str = "STORAGE_CRASH_DIR";
 const ENTRIES: u64 = 130;
-/// The signal of an abort.
+/// The signal that `abort` raises.
 const SIGABRT: i32 = 6;
 
 fn open(dir: &Path) -> Arc<Vnode> {
@@ -24,7 +24,7 @@ fn open(dir: &Path) -> Arc<Vnode> {
     Vnode::open(dir, VnodeOptions { merge_trigger: 2, ..options() }, env).expect("open")
 }
 
-/// Applies the rest of the history, with a flush and merges now and then.
+/// Applies the rest of the history, with periodic flushes and compactions.
 fn live(vnode: &Vnode) {
     let from = vnode.applied().map_or(0, |position| position.index);
     for number in from + 1..=ENTRIES {
@@ -40,7 +40,7 @@ fn live(vnode: &Vnode) {
     }
 }
 
-/// The process that is killed; does nothing when it is run as a test of its own.
+/// The body of the process that is killed. It does nothing when it is run as an ordinary test.
 #[test]
 fn child() {
     let Some(dir) = std::env::var_os(DIRECTORY) else { return };
@@ -52,7 +52,7 @@ fn child() {
 #[test]
 fn a_crash_anywhere_loses_nothing_that_the_log_has() {
     for failpoint in FAILPOINTS {
-        // Not at the first time, so that there is something to lose.
+        // Also crash at a later hit of the failpoint, when there is data to lose.
         for after in [0, 2] {
             let root = tempfile::tempdir().expect("a temporary directory");
             let dir = root.path().join("vnode");

@@ -1,4 +1,5 @@
-//! The work of a query must not grow with history that it does not need. It is measured by the block headers that the query loads.
+//! Tests that the work of a query does not grow with history that it does not need. Work is measured by the block
+//! headers that the query loads.
 
 use std::path::Path;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! What merges cost, and what they give back: counters and bytes of the disk, never time.
+//! Tests the cost of compaction and the space that it frees. The tests use counters and disk sizes, never timing.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use crate::vnode::{Compaction, EnvOptions, StorageEnv, Vnode, VnodeOptions, Writ
 
 const SUID: u32 = 7;
 
-/// A vnode that is written to, entry by entry.
+/// A test vnode that is written entry by entry.
 struct Bench {
     vnode: Arc<Vnode>,
     number: u64,
@@ -37,7 +37,7 @@ impl Bench {
         self.vnode.apply(position(self.number), &entry(self.number, vec![operation])).expect("apply");
     }
 
-    /// One row for each key in each of `tables` tables, which hardly compresses.
+    /// Writes one row of incompressible values for each key in each of `tables` tables.
     fn write(&mut self, suid: u32, tables: u32, keys: &[i64]) {
         let targets: Vec<Target> =
             (0..tables).map(|table| Target::Create(creation(&format!("s{suid}t{table}"), 0).into())).collect();
@@ -65,7 +65,7 @@ impl Bench {
     }
 }
 
-/// 300 flushes of 100 rows each over ten buckets; of `late` percent of the rows the key is anywhere in the past.
+/// Runs 300 flushes of 100 rows each over ten buckets. `late` percent of the rows have a random key in the past.
 fn ingest(late: i64, by_hand: bool) -> Written {
     let options = VnodeOptions { duration_ticks: 1000, merge_trigger: 4, ..options() };
     let mut bench = Bench::open(&StorageEnv::in_memory(), Path::new("/memory/vnode"), options);
@@ -90,7 +90,8 @@ fn write_amplification_is_bounded() {
     for late in [0, 30] {
         let written = ingest(late, true);
         let rewrites = written.merged_rows as f64 / written.ingested_rows as f64;
-        // Tiers of a bucket's flushes: 300 / 10 of them in order, all 300 if rows are late.
+        // The bound is the number of tiers. A bucket gets 300 / 10 flushes if rows arrive in order, and all 300 if rows
+        // are late.
         let bound = if late == 0 { 3.0 } else { 5.0 };
         assert!(rewrites <= bound, "{late} % late: rows were rewritten {rewrites:.2} times");
         assert!(written.merges > 20 && written.merging == 0);
@@ -101,7 +102,7 @@ fn write_amplification_is_bounded() {
     }
 }
 
-/// Nobody merges: flushes make room for themselves.
+/// Without background compaction, flushes compact full buckets themselves.
 #[test]
 fn runs_never_pile_up() {
     let written = ingest(30, false);
@@ -138,7 +139,7 @@ fn a_bucket_that_gets_no_more_rows_is_merged_for_the_last_time() {
     assert_eq!((tend(&bench), tend(&bench)), (0, 1));
     assert_eq!(runs(&bench), [(0, 1, true), (1, 1, true)]);
     assert_eq!(bench.rows(SUID), rows + 2);
-    // A late row does not rewrite the bucket, and a start does not forget that it was written.
+    // A late row does not cause the bucket to be rewritten, not even after a restart.
     bench.write(SUID, 1, &[3]);
     bench.flush();
     assert_eq!((0..9).map(|_| tend(&bench)).sum::<usize>(), 0);
@@ -150,7 +151,7 @@ fn a_bucket_that_gets_no_more_rows_is_merged_for_the_last_time() {
     assert_eq!(bench.rows(SUID), rows + 2);
 }
 
-/// Bytes of all files below a directory.
+/// Returns the total size of all files under a directory.
 fn bytes(dir: &Path) -> u64 {
     let entries = std::fs::read_dir(dir).expect("a directory").map(|entry| entry.expect("an entry"));
     entries
@@ -180,7 +181,7 @@ fn deletes_drops_and_expiry_free_the_disk() {
     let full = bytes(&dir);
     assert!(full > 900_000, "{full} bytes");
 
-    // A delete of half of one super table, which COMPACT carries out; a reader holds on to what it reads.
+    // Delete half of one super table and COMPACT it. A running scan keeps the runs that it reads.
     let range = TimeRange { min: 0, max: 1999 };
     bench.apply(Operation::DeleteRange { suid: Suid(SUID), sids: None, range, counted: 8000 });
     let rest = everything(&bench);
@@ -195,7 +196,7 @@ fn deletes_drops_and_expiry_free_the_disk() {
     let deleted = bytes(&dir);
     assert!(deleted < full * 8 / 10, "{deleted} of {full} bytes");
 
-    // A super table that was dropped goes without being asked.
+    // The space of a dropped super table is freed without COMPACT.
     bench.apply(Operation::DropRelation { suid: Suid(8) });
     bench.vnode.merge().expect("not yet: the drop is not on disk");
     assert!(bytes(&dir) > deleted * 9 / 10 && bench.vnode.holds_deletes());
@@ -206,7 +207,7 @@ fn deletes_drops_and_expiry_free_the_disk() {
     assert!(dropped < full * 4 / 10, "{dropped} of {full} bytes");
     assert_eq!(everything(&bench), rest);
 
-    // A bucket that KEEP has left behind, and a start that finds nothing else.
+    // Expire a bucket by retention, and check that it stays deleted after a restart.
     let expired = bench.vnode.expired(3000);
     assert!(matches!(expired[..], [Operation::DeleteRange { range: TimeRange { max: 2999, .. }, .. }]), "{expired:?}");
     expired.into_iter().for_each(|delete| bench.apply(delete));
@@ -221,7 +222,7 @@ fn deletes_drops_and_expiry_free_the_disk() {
     assert_eq!(everything(&bench), rest);
     assert!(bytes(&dir) < full * 3 / 10, "{} of {full} bytes after a start", bytes(&dir));
 
-    // A delete of everything needs no COMPACT either.
+    // Deleting all rows frees their space without COMPACT too.
     bench.apply(Operation::DeleteRange { suid: Suid(SUID), sids: None, range: TimeRange::ALL, counted: 4000 });
     bench.flush();
     assert!(bench.vnode.merge().expect("merge") > 0);
@@ -265,7 +266,7 @@ fn a_compaction_can_be_watched_and_stopped() {
     assert_eq!((again.progress().buckets, again.progress().percent()), (0, 100));
 }
 
-/// A merge that is broken off in the middle leaves its runs as they were, and no file behind.
+/// A cancelled compaction leaves its input runs unchanged, and no temporary file.
 #[test]
 fn a_merge_that_is_broken_off_leaves_nothing() {
     let root = tempfile::tempdir().expect("a temporary directory");
@@ -277,7 +278,7 @@ fn a_merge_that_is_broken_off_leaves_nothing() {
         bench.flush();
     }
     let rest = everything(&bench);
-    // Blocks that were read make it stop, as somebody who looks at its progress would.
+    // Cancel the compaction as soon as its progress shows that blocks were read.
     let compaction = Arc::new(Compaction::new(TimeRange::ALL));
     let result = std::thread::scope(|scope| {
         scope.spawn(|| {
@@ -288,7 +289,7 @@ fn a_merge_that_is_broken_off_leaves_nothing() {
         });
         bench.vnode.compact_watched(&compaction)
     });
-    // It may have been quicker than the thread that stops it.
+    // The compaction may finish before it is cancelled.
     assert!(result.is_ok() || compaction.is_stopped(), "{result:?}");
     assert_eq!(std::fs::read_dir(dir.join("incoming")).expect("a directory").count(), 0);
     bench.vnode.check().expect("the vnode goes on");
@@ -322,7 +323,7 @@ fn small_series_share_blocks() {
     let run = inner.runs.values().flatten().next().expect("a run");
     assert_eq!(run.header.rows, u64::from(SERIES) * 3);
     let blocks = run.blocks(Suid(SUID)).expect("blocks").len();
-    // Whole series only: a block may lack what the next one would have filled.
+    // A block holds only whole series, so it may be a few rows short of full.
     assert!(blocks <= SERIES as usize * 3 / 4093 + 1, "{blocks} blocks");
     let per_row = run.bytes() as f64 / run.header.rows as f64;
     assert!(per_row < 6.0, "{per_row:.2} bytes a row");
@@ -347,7 +348,7 @@ fn columns_are_written_as_they_ask() {
             inner.runs.values().flatten().map(|run| run.bytes()).sum()
         })
         .collect();
-    // 8 + 4 + 8 bytes a row; a few hundred in all; 4 bytes a row.
+    // The expected sizes are 8 + 4 + 8 bytes per row, a few hundred bytes in total, and 4 bytes per row.
     assert!((81_920..83_000).contains(&sizes[0]), "{sizes:?}");
     assert!(sizes[1] < 600, "{sizes:?}");
     assert!((16_384..17_500).contains(&sizes[2]), "{sizes:?}");

@@ -1,5 +1,5 @@
-//! Tests of the vnode as a whole: random histories against a model (`random.rs`), told ones
-//! (`script.rs`), many threads at once (`busy.rs`), deaths (`crash.rs`), and what merges cost (`merging.rs`).
+//! Tests of the whole vnode, and their shared helpers. They include random histories checked against a model, golden
+//! scripts, concurrent threads, crashes, and the cost of compaction.
 
 mod aggregates;
 mod budget;
@@ -31,7 +31,7 @@ use model::{ColumnId, DataType, DatabaseId, Precision, Suid, TimeRange, VgroupId
 use crate::vnode::{StorageEnv, Vnode, VnodeOptions};
 use crate::wal::Position;
 
-/// A cell as a test writes it.
+/// The value of a cell in test input.
 #[derive(Clone, Debug, PartialEq)]
 enum Cell {
     Absent,
@@ -41,7 +41,7 @@ enum Cell {
     Text(String),
 }
 
-/// `a INT`, `b VARCHAR(20)`, `c DOUBLE` and the tag `g INT`; of a plain table without the tag.
+/// Builds a relation with the columns `a INT`, `b VARCHAR(20)` and `c DOUBLE`. A super table also has the tag `g INT`.
 fn relation(suid: u32, kind: RelationKind) -> Arc<Relation> {
     let mut columns = vec![
         Column::new(ColumnId(1), "a", DataType::Int),
@@ -84,7 +84,7 @@ fn creation(name: &str, tag: i64) -> Creation {
     Creation { name: name.to_owned(), uid, tags: vec![(ColumnId(9), Value::Int(tag))] }
 }
 
-/// Columns `a`, `b`, `c` of rows; one that is absent everywhere is left out.
+/// Builds the columns `a`, `b` and `c` of `rows`. A column that is absent in every row is left out.
 fn columns(rows: &[[Cell; 3]]) -> Vec<WriteColumn> {
     let types = [DataType::Int, DataType::Varchar(20), DataType::Double];
     let column = |at: usize| {
@@ -122,7 +122,7 @@ fn chunk(suid: u32, targets: Vec<Target>, ordinals: Vec<u32>, keys: Vec<i64>, ro
     })
 }
 
-/// A vnode and the log that made it.
+/// A test vnode, and the log entries that were applied to it.
 struct Bench {
     env: Arc<StorageEnv>,
     dir: std::path::PathBuf,
@@ -152,7 +152,7 @@ impl Bench {
         self.apply_entry(entry)
     }
 
-    /// Applies an entry by way of its bytes, as the log gives it.
+    /// Applies an entry after encoding and decoding it, as if it came from the log.
     fn apply_entry(&mut self, entry: Entry) -> Applied {
         let entry = crate::entry::decode(crate::entry::encode(&entry)).expect("an entry");
         let position = Position { term: 1, node: 1, index: self.log.len() as u64 + 1 };
@@ -161,7 +161,7 @@ impl Bench {
         applied
     }
 
-    /// Closes and opens the vnode and applies again what it has not on disk.
+    /// Reopens the vnode and replays the entries that were not flushed.
     fn reopen(&mut self) {
         self.vnode = None;
         let vnode = Vnode::open(&self.dir, options(), Arc::clone(&self.env)).expect("open");
@@ -173,7 +173,7 @@ impl Bench {
         self.vnode = Some(vnode);
     }
 
-    /// Goes on with a snapshot of the vnode, installed in a directory of its own.
+    /// Replaces the vnode with a snapshot of it, installed in a new directory.
     fn move_to_snapshot(&mut self) {
         self.copies += 1;
         let parent = self.dir.parent().expect("a parent").to_path_buf();
@@ -195,7 +195,7 @@ impl Bench {
     }
 }
 
-/// `tbname, ts, a, b, c, g` of everything.
+/// Builds a request for `tbname, ts, a, b, c, g` of all rows.
 fn request(relation: &Arc<Relation>, order: Order) -> RowsRequest {
     let mut output = vec![Output::TableName];
     output.push(Output::Column(ColumnId::KEY));
@@ -216,7 +216,7 @@ fn request(relation: &Arc<Relation>, order: Order) -> RowsRequest {
     }
 }
 
-/// A batch as text.
+/// Formats each cell of a batch as text.
 fn lines(batch: &RecordBatch) -> Vec<Vec<String>> {
     (0..batch.num_rows()).map(|row| batch.columns().iter().map(|column| text(column, row)).collect()).collect()
 }

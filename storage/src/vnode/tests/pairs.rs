@@ -1,5 +1,6 @@
-//! Two paired vnodes take each other's changes page by page, at random moments between writes, flushes, merges and crashes. Both must end
-//! with what the versions say, and so must a replica that has applied the same log and merged nothing.
+//! Tests active-active replication. Two paired vnodes pull each other's changes page by page, at random points between
+//! writes, flushes, compactions and crashes. Both must converge to the state that the versions imply, and so must a
+//! replica that applied the same log without compacting.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -22,14 +23,15 @@ use crate::vnode::{Cursor, Given, StorageEnv, Wish};
 const SUID: u32 = 7;
 const TAG: ColumnId = ColumnId(9);
 
-/// Each side is asked in two parts, as by a cluster with more vgroups.
+/// Each side is pulled in two hash ranges, as by a cluster with more vgroups.
 const PARTS: [Hashes; 2] =
     [Hashes { first: 0, last: u32::MAX / 2 }, Hashes { first: u32::MAX / 2 + 1, last: u32::MAX }];
 
-/// The name of a table, and the version of the last DROP of that name which was known where it was created.
+/// The name of a table, and the version of the last DROP of that name that was known when the table was created.
 type Incarnation = (String, u64);
 
-/// What must be there at the end: of each cell and tag the greatest version that no delete hides, in the last incarnation of each table.
+/// The expected final state: for each cell and tag, the greatest version that no delete hides, in the last incarnation
+/// of each table.
 #[derive(Default)]
 struct Ledger {
     rows: BTreeMap<(Incarnation, i64), BTreeMap<u64, [Cell; 3]>>,
@@ -81,17 +83,18 @@ impl Ledger {
     }
 }
 
-/// One cluster.
+/// One of the two clusters.
 struct Side {
     bench: Bench,
-    /// Of each part the round that it takes now.
+    /// The cursor of the current round for each hash range.
     rounds: [Option<Cursor>; 2],
-    /// Of each part a page that was read and has not arrived.
+    /// For each hash range, a page that was read but has not arrived yet.
     delayed: [Option<(Wish, Given)>; 2],
-    /// The drops that it has heard of.
+    /// The drops that this side knows of.
     drops: Drops,
 }
 
+/// Two paired clusters, and the expected result of their changes.
 struct Two {
     sides: [Side; 2],
     random: StdRng,
@@ -99,7 +102,7 @@ struct Two {
     ledger: Ledger,
 }
 
-/// The link by which a side takes changes.
+/// Returns the id of the link over which a side receives changes.
 const fn link(sink: usize) -> u64 {
     100 + sink as u64
 }
@@ -116,14 +119,14 @@ impl Two {
         Self { sides: [side(), side()], random, now_ms: 1_000_000, ledger }
     }
 
-    /// Clocks stand still, jump, and differ. `writer` 0 is no client.
+    /// Returns a stamp from clocks that stall, jump and differ. `writer` 0 marks an internal entry.
     fn stamp(&mut self, at: usize, writer: u128) -> Stamp {
         self.now_ms += [0, 0, 1, 1, 3, 40_000][self.random.random_range(0..6)];
         let hlc = (self.now_ms + self.random.random_range(0..3)) << 16;
         Stamp { hlc, origin: 0, writer, seq: self.sides[at].bench.log.len() as u64 + 1 }
     }
 
-    /// Gives the version of the entry, unless it was refused.
+    /// Applies an operation, and returns its version unless it was rejected.
     fn apply(&mut self, at: usize, writer: u128, operation: Operation) -> Option<u64> {
         let entry =
             Entry { stamp: self.stamp(at, writer), database: DatabaseId(1), epoch: 0, operations: vec![operation] };
@@ -131,7 +134,7 @@ impl Two {
         matches!(bench.apply_entry(entry), Applied::Done(_)).then(|| bench.vnode().clock())
     }
 
-    /// Begins the link into a side.
+    /// Starts the link towards the side `sink`.
     fn begin(&mut self, sink: usize) {
         for (at, direction) in [(1 - sink, Direction::Out), (sink, Direction::In)] {
             let site = [Site::Lower, Site::Higher][at];
@@ -170,7 +173,7 @@ impl Two {
         }
     }
 
-    /// Something that a client does to a table which exists.
+    /// Makes a random client change to an existing table: a delete, a tag update or a drop.
     fn change(&mut self, at: usize, drops: bool) {
         let (name, suid) = (format!("t{}", self.random.random_range(0..5)), Suid(SUID));
         let Some(table) = self.sides[at].bench.vnode().lookup(std::slice::from_ref(&name)).remove(0) else { return };
@@ -202,14 +205,14 @@ impl Two {
         }
     }
 
-    /// Has the source of a side read a page.
+    /// Reads a page from the source of the side `sink`.
     fn read(&self, sink: usize, wish: &Wish) -> Given {
         let mut given = self.sides[1 - sink].bench.vnode().give(wish, &database()).expect("read").expect("linked");
         given.page.seen = given.page.seen.max(self.sides[sink].bench.vnode().pairing().expect("paired").horizon);
         given
     }
 
-    /// Asks for the next page of a part, unless one is on its way.
+    /// Requests the next page of a hash range, unless one is in flight.
     fn request(&mut self, sink: usize, part: usize) {
         let (link, hashes) = (link(sink), PARTS[part]);
         let own = self.sides[sink].bench.vnode().pairing().expect("paired");
@@ -224,7 +227,7 @@ impl Two {
         self.sides[sink].delayed[part] = Some((wish, given));
     }
 
-    /// One page into a side, as the two leaders handle it. Whether it has brought the side on.
+    /// Transfers one page to a side, as the two leaders would. Returns whether that made progress.
     fn pull(&mut self, sink: usize, part: usize) -> bool {
         let was_delayed = self.sides[sink].delayed[part].is_some();
         self.request(sink, part);
@@ -262,7 +265,7 @@ impl Two {
         is_news || was_delayed
     }
 
-    /// What happens to a disk. After a crash rounds begin again, if they may.
+    /// Runs a random flush, compaction, snapshot or crash. With `repeats`, rounds restart after a snapshot or crash.
     fn disturb(&mut self, at: usize, repeats: bool) {
         let (side, what) = (&mut self.sides[at], self.random.random_range(0..10));
         match what {
@@ -277,7 +280,7 @@ impl Two {
         }
     }
 
-    /// Random steps. For a while one direction is much slower than the other, or both are cut.
+    /// Runs random steps. At times one direction is much slower than the other, or both are partitioned.
     fn run(&mut self, steps: usize, drops: bool, repeats: bool) {
         let mut pace = [0.0; 2];
         for step in 0..steps {
@@ -292,7 +295,7 @@ impl Two {
                 _ if self.sides[at].bench.vnode().pairing().is_some() && self.random.random_bool(pace[at]) => {
                     let part = self.random.random_range(0..2);
                     (0..self.random.random_range(1..8)).for_each(|_| _ = self.pull(at, part));
-                    // This page arrives at the next turn of its part, which may be much later.
+                    // This page arrives at the next pull of its hash range, which may be much later.
                     if self.random.random_bool(0.5) {
                         self.request(at, part);
                     }
@@ -305,7 +308,7 @@ impl Two {
         }
     }
 
-    /// Takes pages until nothing is new, which must come, and gives the rows that both have then.
+    /// Pulls pages until both sides have converged, which must happen, and returns their rows.
     fn settle(&mut self) -> Vec<Vec<String>> {
         let mut round = || (0..4).map(|of| self.pull(of / 2, of % 2)).fold(false, |any, one| any | one);
         assert!((0..5_000).any(|_| !round() && !round()), "changes go back and forth for ever");
@@ -333,7 +336,8 @@ fn database() -> Database {
     Database { id: DatabaseId(1), name, options, created_ms: 0, relations, views, vgroups }
 }
 
-/// The rows of a vnode, which are those of a standby that has all in memory, however they are asked for.
+/// Checks that every kind of scan returns the same rows as a standby that has everything in memory, and returns those
+/// rows.
 fn check_replica(bench: &Bench) -> Vec<Vec<String>> {
     let mut replica = Bench::new(StorageEnv::in_memory(), Path::new("/memory/replica"));
     for (position, entry) in &bench.log {
@@ -342,7 +346,7 @@ fn check_replica(bench: &Bench) -> Vec<Vec<String>> {
         replica.apply_entry(Entry { operations, ..*entry });
     }
     let mut all = replica.scan(ScanRequest::Rows(request(&relation(SUID, RelationKind::Super), Order::SeriesTime)));
-    // Before and after: a scan without CACHEMODEL empties the cache.
+    // Check the cache both before and after, because a scan without CACHEMODEL empties it.
     random::check_kept(bench, TimeRange::ALL);
     random::check_scans(bench, &all, (TimeRange { min: 97, max: 120 }, 7));
     random::check_kept(bench, TimeRange::ALL);
@@ -350,7 +354,7 @@ fn check_replica(bench: &Bench) -> Vec<Vec<String>> {
     all
 }
 
-/// Tells which history it was that fails. `PAIRS=200` asks for more.
+/// Runs `history` for each seed, and reports the seed that fails. Set `PAIRS=200` to run more seeds.
 fn histories(seeds: std::ops::Range<u64>, history: impl Fn(Two) + std::panic::RefUnwindSafe) {
     let seeds = std::env::var("PAIRS").ok().and_then(|all| all.parse().ok()).map_or(seeds, |all| 0..all);
     for seed in seeds {
@@ -416,7 +420,7 @@ fn a_row_travels_once_and_what_no_client_has_asked_for_stays() {
         two.sides.each_ref().map(|side| side.bench.vnode().pairing().and_then(|of| of.inbound).map(|of| of.rows));
     assert_eq!(taken, [Some(0), Some(50)]);
 
-    // KEEP takes more than a client has deleted just before.
+    // Retention deletes more rows than a client has just deleted.
     let delete =
         |max| Operation::DeleteRange { suid: Suid(SUID), sids: None, range: TimeRange { min: 0, max }, counted: 0 };
     two.apply(0, 7, delete(9));
@@ -464,7 +468,7 @@ fn of_rows_that_both_had_before_the_later_one_stays_whole() {
         let cells = [[Cell::Int(1), Cell::Absent, Cell::Absent], [Cell::Absent, Cell::Absent, Cell::Float(2.0)]];
         put(&mut two, at, key, cells[at].clone());
     }
-    // So that both lie below the floors.
+    // Write another row, so that the rows above are below the floors of the links.
     (0..2).for_each(|at| put(&mut two, at, 3, [Cell::Null, Cell::Null, Cell::Null]));
     two.begin(0);
     two.begin(1);
@@ -473,7 +477,8 @@ fn of_rows_that_both_had_before_the_later_one_stays_whole() {
 
 const ROW: [Cell; 3] = [Cell::Int(1), Cell::Null, Cell::Null];
 
-/// Both sides had `t0`. Side 0 has dropped it, and written row 2 to a new one. Side 1 has not heard of that.
+/// Sets up two sides that both had `t0`. Side 0 has dropped it and written row 2 to a new `t0`, which side 1 does not
+/// know yet.
 fn with_unknown_drop() -> Two {
     let mut two = Two::new(1);
     two.begin(0);
@@ -510,7 +515,8 @@ fn a_page_is_refused_when_the_drop_that_outlives_it_is_forgotten() {
 
 #[test]
 fn the_second_link_does_not_return_what_the_first_has_brought() {
-    // Rows from before the first link stay even if the sink has written since; later ones if it has not.
+    // Rows from before the first link are never sent back. Later rows are not sent back unless the sink has written
+    // since.
     for sink_writes in [false, true] {
         let mut two = Two::new(1);
         put(&mut two, 0, 1, ROW);

@@ -1,4 +1,4 @@
-//! Random histories: after every few steps the vnode must answer as a sorted map does.
+//! Runs random histories, and checks every few steps that the vnode returns the same results as a sorted map.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,6 +22,7 @@ const SUID: u32 = 7;
 
 type Row = (usize, i64, [Cell; 3]);
 
+/// One step of a random history.
 #[derive(Clone, Debug)]
 enum Step {
     Write(Vec<Row>),
@@ -36,11 +37,11 @@ enum Step {
     Compact,
     Reopen,
     Snapshot,
-    /// The process dies after this many changes of the disk, in the middle of flushes and merges.
+    /// The process dies after this many disk changes, in the middle of a flush or compaction.
     Crash(u32),
 }
 
-/// What must be there: rows by table and key, and tags.
+/// The expected state: the rows by table and key, and the tags.
 #[derive(Default)]
 struct Model {
     rows: BTreeMap<(String, i64), [Cell; 3]>,
@@ -128,7 +129,7 @@ fn rows() -> impl Strategy<Value = Vec<Row>> {
     let one = (0..TABLES, -120..320i64, cells());
     prop_oneof![
         4 => prop::collection::vec(one, 1..12),
-        // A stretch of one series, long enough for a block of its own.
+        // Consecutive rows of one series, enough for a block of their own.
         1 => (0..TABLES, -100..0i64, 100..400usize, cells()).prop_map(|(table, from, count, cells)| {
             (0..count as i64).map(|at| (table, from + at, cells.clone())).collect()
         }),
@@ -156,7 +157,7 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// The write operation of rows, as a leader makes it: tables that it knows by sid, others by name.
+/// Builds a write operation as a leader does: existing tables are referenced by sid, and new ones by name.
 fn operation(bench: &Bench, rows: &[Row], fresh: bool) -> Operation {
     let mut targets = Vec::new();
     let mut seen: Vec<usize> = Vec::new();
@@ -244,7 +245,7 @@ fn run(bench: &mut Bench, model: &mut Model, step: &Step) {
     }
 }
 
-/// Lets the disk fail in the middle of a flush or a merge, and starts again. What had been applied is there again.
+/// Makes the disk fail during a flush or compaction, then reopens the vnode and replays its log.
 pub(super) fn crash(bench: &mut Bench, changes: u32) {
     let env = Arc::clone(&bench.env);
     let Some(stores) = env.memory() else { return bench.reopen() };
@@ -256,7 +257,7 @@ pub(super) fn crash(bench: &mut Bench, changes: u32) {
     bench.reopen();
 }
 
-/// Compares every kind of scan with `all` rows, by series.
+/// Checks every kind of scan against `all`, the expected rows in series order.
 pub(super) fn check_scans(bench: &Bench, all: &[Vec<String>], probe: (TimeRange, usize)) {
     let relation = relation(SUID, RelationKind::Super);
     let rows = |request| bench.scan(ScanRequest::Rows(request));
@@ -306,7 +307,8 @@ pub(super) fn check_scans(bench: &Bench, all: &[Vec<String>], probe: (TimeRange,
     check_groups(bench, all, &relation, range, &aggregates::COUNT);
 }
 
-/// Rows that satisfy conditions, and no others: in every order, with and without a limit, of columns that are shown or not.
+/// Checks that conditions select exactly the matching rows: in every order, with and without a limit, and whether or
+/// not their columns are returned.
 fn check_conditions(
     bench: &Bench,
     all: &[Vec<String>],
@@ -364,7 +366,7 @@ fn check_conditions(
     }
 }
 
-/// Whether a row as a scan shows it has a number within the bounds of each condition.
+/// Returns whether a formatted row has a number within the bounds of each condition.
 fn satisfies(filters: &[ColumnFilter], line: &[String]) -> bool {
     let bound = |value: &Option<Value>, open: f64| match value {
         Some(Value::Int(value)) => *value as f64,
@@ -377,7 +379,7 @@ fn satisfies(filters: &[ColumnFilter], line: &[String]) -> bool {
     })
 }
 
-/// What groups must be, made of rows as a scan shows them: name, key, `a`, `b`, `c`, tag.
+/// Checks aggregates against groups computed from formatted rows (name, key, `a`, `b`, `c`, tag).
 fn check_groups(
     bench: &Bench,
     all: &[Vec<String>],
@@ -464,7 +466,7 @@ fn check_last(bench: &Bench, all: &[Vec<String>], relation: &Arc<model::schema::
     }
 }
 
-/// Newest rows and values that are kept in memory must be those that are read.
+/// Checks that the last-value cache returns the same results as reading the rows.
 pub(super) fn check_kept(bench: &Bench, range: TimeRange) {
     let relation = relation(SUID, RelationKind::Super);
     let of = |function: Function, column: u16| Aggregate { function, column: ColumnId(column) };
@@ -486,7 +488,8 @@ pub(super) fn check_kept(bench: &Bench, range: TimeRange) {
     }
 }
 
-/// For each group the key and the cell of every aggregate; of several tables with the same key only the key is compared.
+/// Returns the key and cell of every aggregate for each group. Without grouping, only the key is returned, because
+/// several tables may share it.
 fn newest_of(bench: &Bench, request: AggregateRequest) -> BTreeMap<Vec<String>, Vec<Option<(i64, String)>>> {
     let (groups, aggregates) = (request.series.len(), request.aggregates.len());
     let mut found: BTreeMap<Vec<String>, Vec<Option<(i64, String)>>> = BTreeMap::new();
@@ -503,7 +506,7 @@ fn newest_of(bench: &Bench, request: AggregateRequest) -> BTreeMap<Vec<String>, 
     found
 }
 
-/// A scan with an overlay must answer as if the overlay had been written.
+/// Checks that a scan with an overlay returns the same rows as if the overlay had been written.
 fn check_overlay(bench: &Bench, model: &mut Model, held: &[Row], range: TimeRange) {
     let relation = relation(SUID, RelationKind::Super);
     let mut changes = vec![Arc::new(Change::DeleteRange { suid: Suid(SUID), tables: Tables::All, range })];
@@ -611,6 +614,6 @@ fn kept_rows_expire() {
     let expired = bench.vnode().expired(200);
     assert_eq!(expired.len(), 1);
     bench.apply(expired);
-    // Without a floor, as after KEEP was made longer: what is gone does not come back.
+    // Query without a retention cutoff, as after KEEP was increased. Expired rows must not reappear.
     check_kept(&bench, range);
 }

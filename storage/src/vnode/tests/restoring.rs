@@ -1,4 +1,4 @@
-//! A vnode is exported and becomes one of another database; and what it keeps for readers of its log.
+//! Tests exporting a vnode and restoring it into another database, and the bookmarks of its log's readers.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use crate::vnode::tests::options;
 use crate::vnode::tests::splitting::{SUID, all_of, rows};
 use crate::vnode::{Adoption, EnvOptions, StorageEnv, Vnode};
 
-/// A copy in which one relation is left, under a new suid.
+/// Returns a restored copy that keeps only one relation, under a new suid.
 fn restored(vnode: &Vnode, dir: &Path, (old, new): (u32, u32), env: &Arc<StorageEnv>) -> Arc<Vnode> {
     std::fs::create_dir(dir).expect("made");
     let export = vnode.export(dir).expect("exported");

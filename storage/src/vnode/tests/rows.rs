@@ -1,4 +1,4 @@
-//! Rows of plain tables by their ids: which of them there are, and which an UPDATE has torn.
+//! Tests finding the rows of plain tables by id, and finding the incomplete rows that an UPDATE after a DELETE leaves.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -27,7 +27,7 @@ fn insert(bench: &mut Bench, rows: i32) {
     bench.apply(vec![Operation::Write(chunk)]);
 }
 
-/// New values of `c`.
+/// Writes a new value of `c` to the rows with these keys.
 fn update(bench: &mut Bench, keys: &[i64]) {
     let rows = vec![[Cell::Absent, Cell::Absent, Cell::Float(2.0)]; keys.len()];
     bench.apply(vec![chunk(SUID, to_table(), Vec::new(), keys.to_vec(), &rows)]);
@@ -82,14 +82,15 @@ fn an_update_behind_a_delete_leaves_a_torn_row() {
     assert_eq!(torn(&bench), [4, 499]);
     bench.vnode().flush().expect("flushed");
     assert_eq!(torn(&bench), [4, 499]);
-    // Now it is a NULL, and no longer nothing.
+    // Compaction turns the absent cell into a NULL.
     bench.vnode().compact().expect("merged");
     assert_eq!(torn(&bench), [4, 499]);
     delete(&mut bench, &[4, 499]);
     assert!(torn(&bench).is_empty());
 }
 
-/// There may be as many as the table has rows, and each row that is read asks for its own.
+/// Uncommitted deletes must be indexed by row, because there may be one for every row, and each scanned row is checked
+/// against them.
 #[test]
 fn deletes_that_a_transaction_holds_are_found_by_their_rows() {
     let mut bench = Bench::new(StorageEnv::in_memory(), Path::new("/memory/vnode"));

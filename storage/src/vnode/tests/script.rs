@@ -1,13 +1,13 @@
-//! Runs the scripts under `storage/testscripts/vnode/`. Below each `---` is recorded, not typed:
-//! `UPDATE_GOLDENFILES=1 cargo test -p storage vnode` records anew.
+//! Runs the golden scripts under `storage/testscripts/vnode/`. The output below each `---` is generated. Regenerate it
+//! with `UPDATE_GOLDENFILES=1 cargo test -p storage vnode`.
 //!
 //! ```text
 //! create NAME... [st=7] [tag=N] [if_not_exists=yes]        drop NAME... [st=7]        drop_relation [st=7]
-//! write NAME@KEY... [a=N] [b=TEXT] [c=N] [st=7] [by=sid]   a cell: `null`, or left out: stays as it is
+//! write NAME@KEY... [a=N] [b=TEXT] [c=N] [st=7] [by=sid]   a cell may be `null`; an omitted cell is unchanged
 //! insert N [a=N] [b=TEXT] [c=N] [st=8]                     N new rows of the plain table `p`
 //! delete NAME|all A..B [st=7]        delete_keys NAME@KEY... [st=7]        settag NAME N
-//! begin | commit            the operations in between make one entry
-//! retry N                   entry N again, at a new position
+//! begin | commit            the operations in between form one entry
+//! retry N                   applies entry N again, at a new position
 //! flush | merge | compact | expire FLOOR | reopen | snapshot
 //! scan [st=7] [order=any|series|up|down] [range=A..B] [series=NAME,...] [limit=N] [min_a=N]
 //! last | newest [st=7]      newest row; newest value of each column
@@ -32,12 +32,13 @@ use crate::vnode::tests::{Bench, Cell, chunk, columns, creation, relation, reque
 
 type Answer = Result<String, Box<dyn Error>>;
 
-/// Relations from this one on are plain.
+/// Relations with this suid or a higher one are plain tables.
 const PLAIN: u32 = 8;
 
+/// Executes script commands against an in-memory vnode.
 struct Runner {
     bench: Bench,
-    /// Operations since `begin`.
+    /// The operations collected since `begin`.
     held: Option<Vec<Operation>>,
 }
 
@@ -214,14 +215,14 @@ impl Runner {
         };
         let mut lines = self.bench.scan(request);
         if name == "stats" {
-            // Bytes depend on the codec, which has tests of its own.
+            // Omit the size in bytes, because it depends on the codec, which has its own tests.
             lines.iter_mut().for_each(|line| line.truncate(2));
         }
         args.reject_next().map_err(|error| format!("{suid}: {error}"))?;
         Ok(table(lines))
     }
 
-    /// What `marigraph inspect` prints: of the vnode, or of its runs.
+    /// Returns the output of `marigraph inspect` for the vnode or its runs.
     fn inspect(&self, args: &mut ArgumentConsumer<'_>) -> Answer {
         let store = &self.bench.vnode().store;
         let runs = args.next_pos().is_some();

@@ -1,4 +1,4 @@
-//! One vnode becomes two, each with its part of the tables and a log of its own.
+//! Tests splitting a vnode into two, each with a part of the tables and its own log.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -16,10 +16,10 @@ use crate::wal::Position;
 
 pub(super) const SUID: u32 = 7;
 const TABLES: u32 = 12;
-/// Where the logs of the parts begin. Runs of the whole have greater positions.
+/// The position at which the logs of the new vnodes start. The runs of the original have greater positions.
 const BEGIN: Position = Position { term: 0, node: 0, index: 1 };
 
-/// A row of each table: key and value are `number`.
+/// Builds a write of one row to each table, with `number` as both key and value.
 pub(super) fn rows(number: u64) -> Vec<Operation> {
     let targets =
         (0..TABLES).map(|table| Target::Create(creation(&format!("t{table}"), i64::from(table)).into())).collect();
@@ -71,7 +71,7 @@ fn split(env: &Arc<StorageEnv>, root: &Path) {
         let expected: Vec<Vec<String>> = expected.iter().filter(own).cloned().collect();
         assert!(!expected.is_empty());
         assert_eq!(all(&vnode), expected);
-        // What the whole was asked for is known here, and what is merged and flushed is there after a crash.
+        // The new vnode remembers the original's requests, and its flushed and compacted data survives a crash.
         let next = |index| Position { term: 1, node: 9, index };
         let known = vnode.apply(next(2), &Entry { epoch: 1, ..entry(5, Vec::new()) }).expect("apply");
         assert!(matches!(known, Applied::Done(of) if of.written == u64::from(TABLES)));

@@ -1,4 +1,5 @@
-//! Applies an entry: first a plan, which may be refused and changes nothing, then the change, which cannot fail.
+//! Applies a log entry in two phases. Planning validates the entry and may reject it, but changes nothing. Executing
+//! the plan cannot fail.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -17,13 +18,14 @@ use crate::vnode::write::registry::Series;
 use crate::vnode::write::retry::Known;
 use crate::vnode::{Inner, VnodeOptions};
 
-/// What an entry does, checked.
+/// The validated changes that an entry will make.
 pub(crate) struct Plan {
     version: u64,
     steps: Vec<Step>,
     effect: Effect,
 }
 
+/// One validated change within a [`Plan`].
 enum Step {
     Create(Series),
     Rows { suid: Suid, chunk: MemChunk },
@@ -37,7 +39,7 @@ enum Step {
     Take(Incoming, Vec<Chunk>),
 }
 
-/// The state as it will be after the steps planned so far.
+/// Validates the operations of an entry against the state as it will be after the steps planned so far.
 struct Planner<'a> {
     state: &'a State,
     options: &'a VnodeOptions,
@@ -52,7 +54,7 @@ struct Planner<'a> {
     effect: Effect,
 }
 
-/// A table as the planner sees it.
+/// The ids of a table that exists or is planned to be created.
 #[derive(Clone, Copy)]
 struct Table {
     sid: u32,
@@ -60,20 +62,20 @@ struct Table {
     uid: u64,
 }
 
-/// What to do with an entry.
+/// The decision about a log entry.
 pub(crate) enum Verdict {
-    /// It was applied before, or cannot be told.
+    /// The entry is a retry. This is its original outcome, or a rejection if that is no longer known.
     Answer(Applied),
-    /// It was meant for another vnode, or for this one before its hash range changed.
+    /// The entry was meant for another vnode, or for this one before its hash range changed.
     Misled,
-    /// It is refused; this is remembered.
+    /// The entry is rejected, and this outcome is remembered for retries.
     Refused(Applied),
     Go(Plan),
 }
 
-/// Decides what an entry does, without doing it.
+/// Validates an entry and decides what it does, without changing the state.
 pub(crate) fn plan(state: &State, options: &VnodeOptions, entry: &Entry) -> Verdict {
-    // Writer 0 is nobody: such an entry is not retried.
+    // Writer 0 marks an internal entry, which is never retried.
     if entry.stamp.writer != 0 {
         match state.retries.find((entry.stamp.writer, entry.stamp.seq)) {
             Known::Outcome(applied) => return Verdict::Answer(applied),
@@ -116,8 +118,8 @@ pub(crate) fn plan(state: &State, options: &VnodeOptions, entry: &Entry) -> Verd
     Verdict::Go(Plan { version, steps: planner.steps, effect: planner.effect })
 }
 
-/// The version of an entry: its clock, and always greater than the one before, so that the order of versions is the
-/// order of the log.
+/// Returns the version of an entry. It is based on the entry's HLC timestamp, but always exceeds the previous version,
+/// so that versions follow the order of the log.
 pub(crate) fn next_version(state: &State, entry: &Entry) -> u64 {
     state.next_version(entry.stamp.hlc, entry.stamp.writer != 0)
 }
@@ -126,7 +128,7 @@ impl Planner<'_> {
     fn operation(&mut self, operation: &Operation) -> Result<(), Rejection> {
         match operation {
             Operation::Write(chunk) => self.write(chunk),
-            // They count whatever becomes of the rest.
+            // Bookmarks are applied separately, even if the rest of the entry is rejected.
             Operation::Heard(_) | Operation::Arrived(_) => Ok(()),
             Operation::Pair(change) => {
                 self.steps.push(Step::Pair(change.clone()));
@@ -171,7 +173,7 @@ impl Planner<'_> {
         }
     }
 
-    /// Refuses what was dropped.
+    /// Rejects an operation on a dropped relation.
     fn usable(&self, suid: Suid) -> Result<(), Rejection> {
         let dropped = self.state.dropped.contains(&suid) || self.dropped.contains(&suid);
         if dropped { Err(Rejection::Stale) } else { Ok(()) }
@@ -192,14 +194,14 @@ impl Planner<'_> {
         (!self.dropped_sids.contains(&sid)).then_some(known)
     }
 
-    /// The table of a relation, or `NoTable`.
+    /// Returns the named table of a relation, or the rejection `NoTable`.
     fn table_of(&self, suid: Suid, name: &str) -> Result<Table, Rejection> {
         self.usable(suid)?;
         let table = self.by_name(name).filter(|table| table.suid == suid);
         table.ok_or_else(|| Rejection::NoTable(name.to_owned()))
     }
 
-    /// Checks that every sid is a table of the relation. Gives them ascending if they were.
+    /// Checks that every sid is a table of the relation, and returns the sids in the same order.
     fn live_sids(&self, suid: Suid, sids: &[Sid]) -> Result<Vec<u32>, Rejection> {
         let live = |sid: &Sid| match self.by_sid(sid.0) {
             Some(known) if known.suid == suid => Ok(sid.0),
@@ -265,7 +267,7 @@ impl Planner<'_> {
         self.steps.push(Step::DropRelation(suid));
     }
 
-    /// A delete hides older versions only; rows of the same entry are taken out of the plan.
+    /// Removes deleted rows of the same entry from the plan, because a tombstone hides only older versions.
     fn forget_rows(&mut self, suid: Suid, hit: impl Fn(u32, i64) -> bool) {
         for step in &mut self.steps {
             if let Step::Rows { suid: of, chunk } = step
@@ -328,7 +330,7 @@ impl Planner<'_> {
 }
 
 impl Inner {
-    /// Does what was planned.
+    /// Executes a plan, and returns the outcome of its entry.
     pub(crate) fn carry_out(&mut self, plan: Plan, options: &VnodeOptions) -> Applied {
         let version = plan.version;
         for step in plan.steps {

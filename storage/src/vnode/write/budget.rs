@@ -1,15 +1,15 @@
-//! How much all memtables of a dnode hold together, and who is told when that is too much.
+//! The memory budget that all memtables of a dnode share.
 //!
-//! Each vnode notes what it holds ([`Share`]). Above half of the limit [`MemtableBudget::crowded`] wakes whoever flushes
-//! the largest vnodes; well above the limit even what is agreed already waits ([`MemtableBudget::is_overfull`]). Before
-//! that, whoever lets writers in has to hold them back.
+//! Each vnode reports its usage through a [`Share`]. Above half of the limit, [`MemtableBudget::crowded`] wakes the
+//! task that flushes the largest vnodes. Well above the limit, even committed entries must wait
+//! ([`MemtableBudget::is_overfull`]). The caller must apply backpressure to writers before that point.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use tokio::sync::Notify;
 
-/// The memory of all memtables of a dnode.
+/// Tracks the memory of all memtables of a dnode against a limit.
 #[derive(Debug)]
 pub struct MemtableBudget {
     limit: u64,
@@ -18,45 +18,47 @@ pub struct MemtableBudget {
 }
 
 impl MemtableBudget {
+    /// Creates a budget of `limit` bytes.
     pub(crate) fn new(limit: u64) -> Arc<Self> {
         Arc::new(Self { limit, held: AtomicU64::new(0), crowded: Notify::new() })
     }
 
-    /// Bytes in all memtables, those that are on their way to disk too.
+    /// Returns the bytes in all memtables, including those that are being flushed.
     #[must_use]
     pub fn held(&self) -> u64 {
         self.held.load(Ordering::Relaxed)
     }
 
-    /// Most bytes that they should hold.
+    /// Returns the limit for all memtables together, in bytes.
     #[must_use]
     pub fn limit(&self) -> u64 {
         self.limit
     }
 
-    /// What they are flushed down to, largest first, once they hold more.
+    /// Returns the flush threshold. Above it, the largest memtables are flushed until the total is back under it.
     #[must_use]
     pub fn mark(&self) -> u64 {
         self.limit / 2
     }
 
-    /// Returns when they hold more than [`Self::mark`], or soon after they did.
+    /// Waits until a flush is requested, which happens when the memtables grow beyond [`Self::mark`]. The total may
+    /// have dropped again by then.
     pub async fn crowded(&self) {
         self.crowded.notified().await;
     }
 
-    /// Asks for the largest ones to be flushed.
+    /// Requests a flush of the largest memtables.
     pub fn flush_largest(&self) {
         self.crowded.notify_one();
     }
 
-    /// Whether entries that are agreed already have to wait: more than a quarter above the limit.
+    /// Returns whether usage is more than a quarter above the limit, so that even committed entries must wait.
     pub(crate) fn is_overfull(&self) -> bool {
         self.held() > self.limit.saturating_add(self.limit / 4)
     }
 }
 
-/// What one vnode holds of the budget; gives it back when the vnode goes.
+/// The part of the memtable budget that one vnode uses. It is released when this is dropped.
 #[derive(Debug)]
 pub(crate) struct Share {
     budget: Arc<MemtableBudget>,
@@ -64,11 +66,12 @@ pub(crate) struct Share {
 }
 
 impl Share {
+    /// Creates an empty share of `budget`.
     pub(crate) fn new(budget: &Arc<MemtableBudget>) -> Self {
         Self { budget: Arc::clone(budget), bytes: AtomicU64::new(0) }
     }
 
-    /// Notes that the vnode now holds `bytes`. Callers must hold the lock of what they speak of.
+    /// Sets the vnode's usage to `bytes`. The caller must hold the lock on the vnode's memtables.
     pub(crate) fn note(&self, bytes: usize) {
         let now = bytes as u64;
         let before = self.bytes.swap(now, Ordering::Relaxed);
@@ -82,6 +85,7 @@ impl Share {
         }
     }
 
+    /// Returns the budget that this share belongs to.
     pub(crate) fn budget(&self) -> &MemtableBudget {
         &self.budget
     }
@@ -106,7 +110,7 @@ mod tests {
         a.note(200);
         assert_eq!((budget.held(), budget.is_overfull()), (350, false));
         b.note(400);
-        // Both the crossing and what was told before it are one wake-up.
+        // Crossing the threshold has left a pending wake-up.
         budget.crowded().await;
         b.note(1051);
         assert!(budget.is_overfull());

@@ -1,4 +1,5 @@
-//! Rows that are not on disk yet: the chunks of log entries as they came, sorted when somebody asks.
+//! The memtable, which holds the rows that have not been flushed. It keeps the chunks of log entries in arrival order,
+//! and sorts a chunk only when it is first read.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -12,33 +13,34 @@ use model::scan::column_bytes;
 use model::write::WriteColumn;
 use model::{ColumnId, Precision, Suid, TimeRange};
 
-/// Chunks of one level that are put together into one of the next: single-row inserts would make millions of chunks.
+/// The number of small chunks of one level that are concatenated into a chunk of the next level. Otherwise single-row
+/// inserts would create millions of chunks.
 const FAN_IN: usize = 32;
-/// Chunks of at least this many rows stay as they are.
+/// Chunks with at least this many rows are not concatenated.
 const CHUNK_ROWS_MAX: usize = 16_384;
 
-/// And chunks of at least this many bytes: what is put together is there twice for a moment.
+/// Chunks with at least this many bytes are not concatenated either, because that briefly doubles their memory.
 const CHUNK_BYTES_MAX: usize = 512 << 10;
 
 /// A range is narrow if the keys of a chunk span at least this many times its length.
 const NARROW_RANGE_RATIO: u64 = if cfg!(test) { 2 } else { 16 };
 
-/// Rows of one relation in the order of their arrival.
+/// An immutable batch of rows of one relation, in arrival order.
 #[derive(Debug)]
 pub(crate) struct MemChunk {
-    /// Series of each row.
+    /// The series id of each row.
     pub(crate) sids: Vec<u32>,
-    /// Key of each row.
+    /// The key of each row.
     pub(crate) keys: Vec<i64>,
-    /// Version of each row, or of all of them.
+    /// The versions of the rows.
     pub(crate) versions: Versions,
-    /// The greatest of them.
+    /// The greatest version of any row.
     pub(crate) version_max: u64,
-    /// Columns without the key. One that is not here is absent in every row.
+    /// The columns, excluding the key. A column that is not listed is absent in every row.
     pub(crate) columns: Vec<WriteColumn>,
-    /// Least and greatest sid.
+    /// The smallest and the largest sid.
     pub(crate) sid_range: (u32, u32),
-    /// Least and greatest key.
+    /// The smallest and the largest key.
     pub(crate) key_range: TimeRange,
     bytes: usize,
     level: u8,
@@ -47,16 +49,17 @@ pub(crate) struct MemChunk {
     ranks_by_key: OnceLock<Vec<u32>>,
 }
 
-/// Versions of rows.
+/// The versions of a batch of rows.
 #[derive(Clone, Debug)]
 pub(crate) enum Versions {
-    /// One for all.
+    /// All rows have this version.
     One(u64),
-    /// One each.
+    /// Each row has its own version.
     Each(Vec<u64>),
 }
 
 impl Versions {
+    /// Returns the version of a row.
     pub(crate) fn get(&self, row: usize) -> u64 {
         match self {
             Self::One(version) => *version,
@@ -64,7 +67,7 @@ impl Versions {
         }
     }
 
-    /// Every version that some row has.
+    /// Iterates over the versions that occur. A version shared by all rows is returned only once.
     pub(crate) fn iter(&self) -> std::slice::Iter<'_, u64> {
         match self {
             Self::One(version) => std::slice::from_ref(version).iter(),
@@ -74,12 +77,12 @@ impl Versions {
 }
 
 impl MemChunk {
-    /// Rows that all have one version. At least one row.
+    /// Creates a chunk whose rows all have the same version. There must be at least one row.
     pub(crate) fn new(sids: Vec<u32>, keys: Vec<i64>, version: u64, columns: Vec<WriteColumn>) -> Self {
         Self::with(sids, keys, Versions::One(version), columns, 0)
     }
 
-    /// Rows with a version each.
+    /// Creates a chunk whose rows each have their own version.
     pub(crate) fn of_versions(sids: Vec<u32>, keys: Vec<i64>, versions: Vec<u64>, columns: Vec<WriteColumn>) -> Self {
         Self::with(sids, keys, Versions::Each(versions), columns, 0)
     }
@@ -105,11 +108,12 @@ impl MemChunk {
         }
     }
 
+    /// Returns the number of rows.
     pub(crate) fn rows(&self) -> usize {
         self.keys.len()
     }
 
-    /// Bytes in memory.
+    /// Returns the estimated memory of the chunk in bytes.
     pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
@@ -118,7 +122,7 @@ impl MemChunk {
         self.rows() < CHUNK_ROWS_MAX && self.bytes() < CHUNK_BYTES_MAX
     }
 
-    /// The rows by (sid, key, age), oldest first; None if that is how they came.
+    /// Returns the row indices sorted by sid, key and arrival, or `None` if the rows arrived in that order.
     pub(crate) fn order(&self) -> Option<&[u32]> {
         let sorted = self.order.get_or_init(|| {
             let place = |row: u32| (self.sids[row as usize], self.keys[row as usize]);
@@ -152,17 +156,17 @@ impl MemChunk {
         Some(ranks)
     }
 
-    /// Whether some row lies in `first..=last`.
+    /// Returns whether the sid and key of any row lie in `first..=last`.
     pub(crate) fn has_between(&self, first: (u32, i64), last: (u32, i64)) -> bool {
         self.rows_from(first).next().is_some_and(|row| self.place(row) <= last)
     }
 
-    /// The versions of one row, oldest first.
+    /// Returns the indices of all versions of the row with this sid and key, oldest first.
     pub(crate) fn rows_at(&self, place: (u32, i64)) -> impl Iterator<Item = usize> {
         self.rows_from(place).take_while(move |row| self.place(*row) == place)
     }
 
-    /// The rows at a place and behind it, in order.
+    /// Returns the indices of the rows at or after `place`, in sorted order.
     fn rows_from(&self, place: (u32, i64)) -> impl Iterator<Item = usize> {
         let order = self.order();
         let row_at = move |at: usize| order.map_or(at, |order| order[at] as usize);
@@ -178,7 +182,7 @@ impl MemChunk {
         (self.sids[row], self.keys[row])
     }
 
-    /// The rows for which `keep` says so; None if none is left.
+    /// Returns a copy with only the rows for which `keep(sid, key)` is true, or `None` if no row is left.
     pub(crate) fn retain(&self, keep: impl Fn(u32, i64) -> bool) -> Option<Self> {
         let rows: Vec<u32> =
             (0..self.rows() as u32).filter(|row| keep(self.sids[*row as usize], self.keys[*row as usize])).collect();
@@ -199,7 +203,7 @@ impl MemChunk {
         Some(Self::with(sids, keys, versions, columns, self.level))
     }
 
-    /// Several chunks as one, oldest first.
+    /// Concatenates chunks, which are ordered oldest first.
     fn concat(chunks: &[Arc<Self>], precision: Precision) -> Self {
         let mut ids: BTreeMap<ColumnId, model::DataType> = BTreeMap::new();
         for column in chunks.iter().flat_map(|chunk| &chunk.columns) {
@@ -220,7 +224,8 @@ impl MemChunk {
     }
 }
 
-/// Rows by (sid, key, age). Sids are dense, so that counting them sorts by them; of one series rows mostly come by time.
+/// Returns the row indices sorted by sid, key and arrival. It uses a counting sort, because sids are dense and the rows
+/// of one series mostly arrive in time order.
 fn sorted_rows(sids: &[u32], keys: &[i64], (least, greatest): (u32, u32)) -> Vec<u32> {
     let rows = sids.len() as u32;
     let span = (greatest - least) as usize + 1;
@@ -229,7 +234,7 @@ fn sorted_rows(sids: &[u32], keys: &[i64], (least, greatest): (u32, u32)) -> Vec
         order.sort_by_key(|row| (sids[*row as usize], keys[*row as usize]));
         return order;
     }
-    // Where the next row of each series goes.
+    // The output position of each series' next row.
     let mut next = vec![0_u32; span + 1];
     for sid in sids {
         next[(sid - least) as usize + 1] += 1;
@@ -284,8 +289,8 @@ fn concat_column(
     WriteColumn { id, data_type, values, absent: some_set(absent.finish()) }
 }
 
-/// The widest type that a column has in some chunks, if all have it as whole numbers with or without a sign: their values
-/// are in as few bytes as they need. None if nothing but the column's own type will do.
+/// Returns the widest integer type that a column has in `chunks`, which store integers in as few bytes as they need.
+/// Returns `None` if the types are not compatible, in which case the column's declared type must be used.
 fn common_type(chunks: &[Arc<MemChunk>], id: ColumnId) -> Option<arrow::datatypes::DataType> {
     let columns = chunks.iter().flat_map(|chunk| chunk.columns.iter().filter(|column| column.id == id));
     let mut types = columns.map(|column| column.values.data_type());
@@ -302,12 +307,12 @@ fn common_type(chunks: &[Arc<MemChunk>], id: ColumnId) -> Option<arrow::datatype
         .cloned()
 }
 
-/// The bits, unless none is set.
+/// Returns `bits` if any bit is set, and `None` otherwise.
 pub(crate) fn some_set(bits: BooleanBuffer) -> Option<BooleanBuffer> {
     (bits.count_set_bits() > 0).then_some(bits)
 }
 
-/// An array of a column whose type was changed since. Types only ever become wider, so that nothing is lost.
+/// Converts an array to the current type of its column. Types only ever become wider, so no value is lost.
 pub(crate) fn as_type(values: &ArrayRef, wanted: &arrow::datatypes::DataType) -> ArrayRef {
     if values.data_type() == wanted {
         return Arc::clone(values);
@@ -317,12 +322,12 @@ pub(crate) fn as_type(values: &ArrayRef, wanted: &arrow::datatypes::DataType) ->
     }
     let options = arrow::compute::CastOptions { safe: false, ..Default::default() };
     arrow::compute::cast_with_options(values, wanted, &options).unwrap_or_else(|error| {
-        tracing::error!(%error, from = %values.data_type(), to = %wanted, "a column changed to a type that its values do not fit");
+        tracing::error!(%error, from = %values.data_type(), to = %wanted, "could not convert stored values to the new type of their column: reading them as NULL");
         new_null_array(wanted, values.len())
     })
 }
 
-/// Whole numbers in more bytes, without a look at each whether it fits. None for any other pair of types.
+/// Converts integers to a wider integer type without range checks. Returns `None` for any other pair of types.
 fn widened(values: &ArrayRef, wanted: &arrow::datatypes::DataType) -> Option<ArrayRef> {
     macro_rules! from_to {
         ($($from:ident => $($to:ident),+;)+) => {
@@ -344,7 +349,7 @@ fn widened(values: &ArrayRef, wanted: &arrow::datatypes::DataType) -> Option<Arr
     })
 }
 
-/// Chunks by relation, oldest first.
+/// The unflushed rows of a vnode: a list of chunks for each relation, oldest first.
 #[derive(Debug, Default)]
 pub(crate) struct Memtable {
     pub(crate) relations: BTreeMap<Suid, Vec<Arc<MemChunk>>>,
@@ -353,6 +358,7 @@ pub(crate) struct Memtable {
 }
 
 impl Memtable {
+    /// Adds a chunk to a relation, and concatenates small chunks once enough of them have accumulated.
     pub(crate) fn push(&mut self, suid: Suid, chunk: MemChunk, precision: Precision) {
         self.rows += chunk.rows();
         self.bytes += chunk.bytes();
@@ -374,11 +380,12 @@ impl Memtable {
         }
     }
 
+    /// Returns the chunks of a relation, oldest first.
     pub(crate) fn chunks(&self, suid: Suid) -> &[Arc<MemChunk>] {
         self.relations.get(&suid).map_or(&[], Vec::as_slice)
     }
 
-    /// Forgets the rows of a relation.
+    /// Removes all rows of a relation.
     pub(crate) fn drop_relation(&mut self, suid: Suid) {
         for chunk in self.relations.remove(&suid).unwrap_or_default() {
             self.rows -= chunk.rows();

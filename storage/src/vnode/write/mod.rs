@@ -1,4 +1,4 @@
-//! Writes: what an entry does to the tables and the rows in memory. Start reading at [`apply`].
+//! The write path: applies log entries to the tables and to the memtable. Start reading at [`apply`].
 
 pub(crate) mod apply;
 pub(crate) mod budget;

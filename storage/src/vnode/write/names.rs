@@ -1,8 +1,8 @@
-//! Which table has which name, and which one has which sid: every row that is written passes here.
+//! Finds tables by name and by sid. Every written row needs such a lookup.
 //!
-//! Of a million tables hardly anything is in the processor's caches, so what is looked at is small and near together (8
-//! bytes of a name, 8 of a sid), and many names are looked up in steps that do not wait for one another
-//! ([`Tables::find_all`]): the processor then fetches many of them at a time.
+//! With a million tables, most lookups miss the processor's caches. The index is therefore compact (8 bytes per name
+//! and 8 per sid), and [`Tables::find_all`] looks up many names in independent steps, so that the processor can overlap
+//! the memory accesses.
 
 use std::hash::BuildHasher;
 use std::sync::Arc;
@@ -12,37 +12,42 @@ use model::quick::QuickState;
 
 use crate::vnode::write::registry::Series;
 
-/// Sids in a page.
+/// The number of sids in a page.
 const PAGE: usize = 1024;
-/// Names that are looked up in step: what one step fetched is still near in the next.
+/// The number of names that are looked up together. It is small enough that the data fetched in one step is still
+/// cached in the next.
 const ABREAST: usize = 128;
-/// No table has this sid: a vnode does not get that far.
+/// A sid that no table has, because a vnode never creates that many tables.
 const NOBODY: u32 = u32::MAX;
 
-/// All tables of a vnode.
+/// All tables of a vnode, indexed by name and by sid.
 #[derive(Default)]
 pub(crate) struct Tables {
     names: Names,
-    /// By sid. A page without tables takes no room: sids are never given out again.
+    /// The tables by sid. Empty pages are freed, because sids are never reused.
     pages: Vec<Option<Page>>,
     len: usize,
 }
 
+/// The tables of one range of consecutive sids.
 struct Page {
     series: Box<[Option<Arc<Series>>]>,
     len: usize,
 }
 
 impl Tables {
+    /// Returns the number of tables.
     pub(crate) fn len(&self) -> usize {
         self.len
     }
 
+    /// Returns the table with this sid.
     pub(crate) fn by_sid(&self, sid: u32) -> Option<&Arc<Series>> {
         let page = self.pages.get(sid as usize / PAGE)?.as_ref()?;
         page.series[sid as usize % PAGE].as_ref()
     }
 
+    /// Returns the table with this name.
     pub(crate) fn by_name(&self, name: &str) -> Option<&Arc<Series>> {
         self.find(self.names.hash(name), name)
     }
@@ -51,11 +56,12 @@ impl Tables {
         self.names.all(hash).find_map(|sid| self.by_sid(sid).filter(|series| &*series.name == name))
     }
 
-    /// What each of these names is.
+    /// Looks up many names, and calls `found` with the result for each name in order.
     pub(crate) fn find_all<'a>(&'a self, mut names: &[Name], mut found: impl FnMut(Option<&'a Series>)) {
         let mut next = NOBODY;
         while !names.is_empty() {
-            // Batches often name tables in the order in which they were made: what is known of them lies in that order too.
+            // Batches often list tables in creation order, so try the next sid first. Those tables are also adjacent in
+            // memory.
             while let Some((name, rest)) = names.split_first()
                 && let Some(series) = self.by_sid(next).filter(|series| *series.name == **name)
             {
@@ -71,14 +77,14 @@ impl Tables {
         }
     }
 
-    /// The same of at most [`ABREAST`] names in any order.
+    /// Looks up at most [`ABREAST`] names in any order, overlapping their memory accesses.
     fn find_abreast<'a>(&'a self, names: &[Name], mut found: impl FnMut(Option<&'a Series>)) {
         let mut hashes = [0; ABREAST];
         let mut slots = [Slot::EMPTY; ABREAST];
         let mut series: [Option<&Series>; ABREAST] = [None; ABREAST];
         let hashes = &mut hashes[..names.len()];
         hashes.iter_mut().zip(names).for_each(|(hash, name)| *hash = self.names.hash(name));
-        // Each of these steps fetches what the next one looks at; none branches on what it has fetched itself.
+        // Each step fetches the data for the next one, and no step branches on the data that it fetches itself.
         slots.iter_mut().zip(&*hashes).for_each(|(slot, hash)| *slot = self.names.home(*hash));
         for ((series, slot), hash) in series.iter_mut().zip(&slots).zip(&*hashes) {
             let sid = if slot.hash == *hash { slot.sid } else { self.names.all(*hash).next().unwrap_or(NOBODY) };
@@ -90,7 +96,7 @@ impl Tables {
         }
     }
 
-    /// Adds a table, or replaces the one of its sid, which has the same name.
+    /// Adds a table, or replaces the table with the same sid, which must have the same name.
     pub(crate) fn put(&mut self, series: Arc<Series>) {
         let (page, at) = (series.sid as usize / PAGE, series.sid as usize % PAGE);
         if page >= self.pages.len() {
@@ -107,6 +113,7 @@ impl Tables {
         }
     }
 
+    /// Removes and returns the table with this sid.
     pub(crate) fn remove(&mut self, sid: u32) -> Option<Arc<Series>> {
         let place = self.pages.get_mut(sid as usize / PAGE)?;
         let page = place.as_mut()?;
@@ -128,15 +135,17 @@ impl Page {
     }
 }
 
-/// Sids by the hash of a name: whoever asks compares the names. Linear probing, at most half full.
+/// A hash table from the hash of a name to sids. The caller must compare the names. It uses linear probing and is at
+/// most half full.
 #[derive(Default)]
 struct Names {
-    /// As many as a power of two, or none.
+    /// The slots. Their number is zero or a power of two.
     slots: Vec<Slot>,
     len: usize,
     state: QuickState,
 }
 
+/// A slot of the hash table, with the hash of a table's name and its sid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Slot {
     hash: u32,
@@ -152,13 +161,13 @@ impl Names {
         (self.state.hash_one(name) >> 32) as u32
     }
 
-    /// The slot that a hash is looked for in first.
+    /// Returns the first slot that is probed for a hash.
     fn home(&self, hash: u32) -> Slot {
         let mask = self.slots.len().wrapping_sub(1);
         self.slots.get(hash as usize & mask).copied().unwrap_or(Slot::EMPTY)
     }
 
-    /// All sids with this hash.
+    /// Returns all sids with this hash.
     fn all(&self, hash: u32) -> impl Iterator<Item = u32> {
         let mask = self.slots.len().wrapping_sub(1);
         let probed = (0..self.slots.len()).map(move |step| self.slots[(hash as usize).wrapping_add(step) & mask]);
@@ -185,7 +194,7 @@ impl Names {
         self.slots[at] = slot;
     }
 
-    /// Takes a sid out. What stands behind it and was pushed aside by it moves up, so that no search ends too early.
+    /// Removes a sid. Later entries that it displaced are shifted back, so that no search ends too early.
     fn remove(&mut self, hash: u32, sid: u32) {
         if self.slots.is_empty() {
             return;
@@ -206,7 +215,7 @@ impl Names {
             if slot.sid == NOBODY {
                 break;
             }
-            // It may move to the hole unless its search begins behind that.
+            // An entry may move into the hole unless its home slot is after the hole.
             let home = slot.hash as usize & mask;
             if at.wrapping_sub(home) & mask >= at.wrapping_sub(hole) & mask {
                 self.slots[hole] = slot;
@@ -238,7 +247,7 @@ mod tests {
         for sid in 0..6000_u32 {
             seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
             let name = format!("t{}", (seed >> 33) % 900);
-            // A name that is taken is dropped first, as apply does it, and then belongs to another sid.
+            // As in apply, an existing name is dropped first and then gets a new sid.
             if let Some(old) = by_name.remove(&name) {
                 assert_eq!(tables.remove(old).map(|series| series.sid), Some(old));
             }
@@ -267,7 +276,7 @@ mod tests {
     }
 
     proptest! {
-        /// Hashes that collide and wrap around the end: every sid stays findable, and none that was removed is.
+        /// With hashes that collide and wrap around, every inserted sid is found and no removed sid is.
         #[test]
         fn colliding_hashes(steps in prop::collection::vec((any::<bool>(), 0..24_u32), 1..200)) {
             let hash = |sid: u32| [0, 1, 2, 3, u32::MAX, u32::MAX - 1][sid as usize % 6] ^ (sid / 12) << 20;

@@ -1,4 +1,4 @@
-//! The tables of a vnode: who has which sid. Cheap to take a snapshot of.
+//! The list of each relation's tables, ordered by sid. Taking a snapshot of it is cheap.
 
 use std::sync::Arc;
 
@@ -11,10 +11,11 @@ use serde::{Deserialize, Serialize};
 use crate::vnode::SeriesInfo;
 use crate::vnode::values::array_of;
 
-/// Series in one part of a [`SeriesList`]: what a change copies while a scan holds the list, and whose columns it drops.
+/// The maximum number of series in one part of a [`SeriesList`]. A change drops the cached columns of one part, and
+/// copies that part if a scan is holding the list.
 const PART_MAX: usize = if cfg!(test) { 64 } else { 4096 };
 
-/// One table.
+/// The metadata of one table: its ids, name, tags and creation time.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Series {
     pub(crate) sid: u32,
@@ -27,7 +28,7 @@ pub(crate) struct Series {
 }
 
 impl Series {
-    /// The value of a tag.
+    /// Returns the value of a tag, which is NULL if it is not set.
     pub(crate) fn tag(&self, id: ColumnId) -> &Value {
         match self.tags.binary_search_by_key(&id, |(tag, _)| *tag) {
             Ok(at) => &self.tags[at].1,
@@ -45,6 +46,7 @@ impl Series {
         }
     }
 
+    /// Returns a copy of the table's metadata for callers outside this crate.
     pub(crate) fn info(&self) -> SeriesInfo {
         SeriesInfo {
             suid: self.suid,
@@ -57,52 +59,55 @@ impl Series {
     }
 }
 
-/// The tables of one relation by ascending sid. A clone shares everything, a change copies one part.
+/// The tables of one relation in ascending order of sid. A clone shares all parts, and a change copies only the
+/// affected part.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct SeriesList {
     parts: Vec<Arc<Part>>,
     len: usize,
 }
 
-/// Neighbouring tables, and columns of what is known of them, which are made when somebody asks: a predicate on tags is
-/// decided column by column, and looking a million tables up one by one takes a tenth of a second.
+/// A group of tables with adjacent sids, and lazily built Arrow columns of their metadata. Tag predicates are evaluated
+/// on these columns, because visiting a million tables one by one takes a tenth of a second.
 #[derive(Debug, Default)]
 pub(crate) struct Part {
-    /// Ascending.
+    /// The sids, in ascending order.
     sids: Vec<u32>,
-    /// As long as `sids`.
+    /// The table for each of `sids`.
     series: Vec<Arc<Series>>,
     columns: Mutex<Vec<(Known, ArrayRef)>>,
 }
 
-/// What is known of tables.
+/// An attribute of tables that can be read as a column.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Known {
     Sid,
     Name,
     Uid,
     Created,
-    /// A tag, as a type with ticks of a length.
+    /// A tag, with the type and timestamp precision in which it is returned.
     Tag(ColumnId, DataType, Precision),
 }
 
 impl Clone for Part {
-    /// Without the columns: whoever copies is about to change something.
+    /// Copies the part without its cached columns, because the copy is about to be modified.
     fn clone(&self) -> Self {
         Self { sids: self.sids.clone(), series: self.series.clone(), columns: Mutex::default() }
     }
 }
 
 impl Part {
+    /// Returns the sids of the part in ascending order.
     pub(crate) fn sids(&self) -> &[u32] {
         &self.sids
     }
 
+    /// Returns the tables of the part in ascending order of sid.
     pub(crate) fn series(&self) -> &[Arc<Series>] {
         &self.series
     }
 
-    /// A column of all its tables.
+    /// Returns one attribute of all tables in the part, building and caching the column at first use.
     pub(crate) fn column(&self, of: &Known) -> ArrayRef {
         if let Some((_, column)) = self.columns.lock().iter().find(|(known, _)| known == of) {
             return Arc::clone(column);
@@ -122,7 +127,7 @@ impl Part {
 }
 
 impl Known {
-    /// What is known of each of these tables.
+    /// Builds an array with this attribute of each of `tables`.
     pub(crate) fn column(&self, tables: &[Arc<Series>]) -> ArrayRef {
         match self {
             Self::Sid => Arc::new(UInt32Array::from_iter_values(tables.iter().map(|series| series.sid))),
@@ -137,26 +142,29 @@ impl Known {
 }
 
 impl SeriesList {
+    /// Returns the number of tables.
     pub(crate) fn len(&self) -> usize {
         self.len
     }
 
+    /// Iterates over the tables in ascending order of sid.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Arc<Series>> {
         self.parts.iter().flat_map(|part| part.series.iter())
     }
 
+    /// Returns the parts in ascending order of sid.
     pub(crate) fn parts(&self) -> &[Arc<Part>] {
         &self.parts
     }
 
-    /// Every sid, ascending.
+    /// Returns all sids in ascending order.
     pub(crate) fn sids(&self) -> Vec<u32> {
         let mut sids = Vec::with_capacity(self.len);
         self.parts.iter().for_each(|part| sids.extend_from_slice(&part.sids));
         sids
     }
 
-    /// For each part that has some of these ascending sids, their places in it.
+    /// Returns each part that contains some of the sorted sids `wanted`, with their indices in that part.
     pub(crate) fn places<'a>(&'a self, wanted: &'a [Sid]) -> impl Iterator<Item = (&'a Arc<Part>, Vec<u32>)> {
         let mut rest = wanted;
         self.parts.iter().filter_map(move |part| {
@@ -166,7 +174,7 @@ impl SeriesList {
             rest = after;
             let mut at = 0;
             let place = |sid: &Sid| {
-                // Sids are given out in order: the next one is at the next place, if none is missing.
+                // Sids are assigned in order, so the next sid is usually at the next index.
                 if part.sids.get(at) != Some(&sid.0) {
                     at += part.sids[at..].partition_point(|other| *other < sid.0);
                 }
@@ -179,6 +187,7 @@ impl SeriesList {
         })
     }
 
+    /// Returns the table with this sid.
     pub(crate) fn get(&self, sid: u32) -> Option<&Arc<Series>> {
         let (part, at) = self.find(sid)?;
         Some(&self.parts[part].series[at])
@@ -191,7 +200,7 @@ impl SeriesList {
         Some((part, at))
     }
 
-    /// Adds a series, or replaces the one of its sid. A new sid is greater than all others.
+    /// Adds a series, or replaces the one with the same sid. A new sid must be greater than all others.
     pub(crate) fn put(&mut self, series: Arc<Series>) {
         if let Some((part, at)) = self.find(series.sid) {
             Arc::make_mut(&mut self.parts[part]).change().1[at] = series;
@@ -211,6 +220,7 @@ impl SeriesList {
         }
     }
 
+    /// Removes the table with this sid, if it exists.
     pub(crate) fn remove(&mut self, sid: u32) {
         if let Some((part, at)) = self.find(sid) {
             self.len -= 1;

@@ -1,57 +1,59 @@
-//! Outcomes of the last requests, so that a retry is answered and not applied again.
+//! Remembers the outcomes of recent requests, so that a retry gets the original outcome instead of being applied again.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use model::command::{Applied, Stamp};
 use serde::{Deserialize, Serialize};
 
-/// Writers whose floor is remembered; the ones that were quiet for longest are forgotten first.
+/// The maximum number of writers whose low watermark is remembered. The writers that have been idle longest are evicted
+/// first.
 const WRITERS_MAX: usize = 4096;
 
-/// A request: writer and its number.
+/// The id of a request: its writer and its sequence number.
 pub(crate) type Request = (u128, u64);
 
-/// What became of a request.
+/// The remembered outcome of a request.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Outcome {
-    /// When it was applied.
+    /// The version at which the request was applied.
     pub(crate) hlc: u64,
-    /// What it gave.
+    /// The result that the request returned.
     pub(crate) applied: Applied,
 }
 
-/// The highest number of a writer whose outcome was forgotten, and when that request was applied.
+/// The low watermark of a writer: its highest sequence number whose outcome was evicted, and when that request was
+/// applied.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Floor {
     pub(crate) seq: u64,
     pub(crate) hlc: u64,
 }
 
-/// What is known of a request.
+/// The result of looking up a request in the retry table.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Known {
-    /// Never seen.
+    /// The request has not been applied.
     New,
-    /// Applied before.
+    /// The request was applied before, with this outcome.
     Outcome(Applied),
-    /// Perhaps applied before.
+    /// The request may have been applied, but its outcome is no longer known.
     Forgotten,
 }
 
-/// The retry table: part of the state that is replicated.
+/// The retry table, which deduplicates requests. It is part of the replicated state.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Retries {
     outcomes: HashMap<Request, Outcome>,
     by_time: BTreeSet<(u64, Request)>,
     floors: BTreeMap<u128, Floor>,
-    /// What came since the last flush.
+    /// The outcomes that were added since the last flush.
     dirty: BTreeSet<Request>,
-    /// What was forgotten since the last flush, of what is stored.
+    /// The stored outcomes that were evicted since the last flush.
     gone: BTreeSet<Request>,
     dirty_floors: BTreeSet<u128>,
 }
 
-/// The rows of the retry table that changed: None is gone.
+/// The changes to the retry table that a flush must write. `None` stands for a removed entry.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct RetryChanges {
     pub(crate) outcomes: Vec<(Request, Option<Outcome>)>,
@@ -59,6 +61,7 @@ pub(crate) struct RetryChanges {
 }
 
 impl Retries {
+    /// Looks up whether a request was applied before, and with which outcome.
     pub(crate) fn find(&self, request: Request) -> Known {
         match self.outcomes.get(&request) {
             Some(outcome) => Known::Outcome(outcome.applied.clone()),
@@ -67,7 +70,8 @@ impl Retries {
         }
     }
 
-    /// Remembers an outcome, and forgets those that are older than `window_ms` by the stamps or beyond `outcomes_max`.
+    /// Records an outcome. Evicts the outcomes that are more than `window_ms` older, and the oldest ones beyond
+    /// `outcomes_max`.
     pub(crate) fn put(&mut self, stamp: Stamp, hlc: u64, applied: Applied, outcomes_max: usize, window_ms: i64) {
         let request = (stamp.writer, stamp.seq);
         self.load(request, Outcome { hlc, applied });
@@ -95,18 +99,18 @@ impl Retries {
         }
     }
 
-    /// Takes up a stored outcome.
+    /// Inserts an outcome without marking it for the next flush.
     pub(crate) fn load(&mut self, request: Request, outcome: Outcome) {
         self.by_time.insert((outcome.hlc, request));
         self.outcomes.insert(request, outcome);
     }
 
-    /// Takes up a stored floor.
+    /// Restores a writer's low watermark from stored metadata.
     pub(crate) fn load_floor(&mut self, writer: u128, floor: Floor) {
         self.floors.insert(writer, floor);
     }
 
-    /// What changed since the last call.
+    /// Takes the changes since the previous call.
     pub(crate) fn take_changes(&mut self) -> RetryChanges {
         let gone = std::mem::take(&mut self.gone).into_iter().map(|request| (request, None));
         let outcome = |request: Request| (request, self.outcomes.get(&request).cloned());

@@ -1,4 +1,5 @@
-//! Room in the memtables: when a vnode is to be flushed, and when even what is agreed has to wait for it.
+//! Write stalls: decides when a vnode's memtable must be flushed, and when even committed entries must wait for that
+//! flush.
 
 use std::time::Duration;
 
@@ -6,28 +7,30 @@ use crate::halt::Halt;
 use crate::vnode::Vnode;
 use crate::vnode::write::memtable::Memtable;
 
-/// The memtable may grow to this many times its limit while a flush is under way; then apply waits.
+/// While a flush is running, the memtable may grow to this multiple of its limit. Beyond that, apply waits.
 const MEMTABLE_EXCESS: usize = 3;
 
 impl Vnode {
+    /// Returns whether `memtable` has reached the row or byte limit that triggers a flush.
     pub(crate) fn is_full(&self, memtable: &Memtable) -> bool {
         memtable.rows >= self.options.flush_rows_max || memtable.bytes >= self.options.flush_bytes_max
     }
 
-    /// Whether all memtables of the dnode hold far too much, and this one has a part in it.
+    /// Returns whether the dnode's memtables are far over their budget, and this vnode has rows that it could flush.
     pub(crate) fn is_overfull(&self) -> bool {
         self.share.budget().is_overfull() && self.inner.read().active.rows > 0
     }
 
-    /// Whether [`Vnode::apply`] would not wait: it does while the memtable is far over its limit, or all of the dnode's
-    /// are, and somebody works on it, which this asks for. Whoever must not block waits for it before.
+    /// Returns whether [`Vnode::apply`] can proceed without waiting. It must wait while this memtable, or the dnode's
+    /// memtables together, are far over their limit and background flushes are enabled. In that case this requests a
+    /// flush. A caller that must not block should poll this before applying.
     ///
     /// # Errors
     ///
-    /// As [`Vnode::apply`].
+    /// The same as for [`Vnode::apply`].
     pub fn has_room(&self) -> Result<bool, Halt> {
         self.check()?;
-        // Who has nothing to flush need not wait: no other vnode depends on it.
+        // A vnode with nothing to flush does not wait for the flushes of other vnodes.
         let overfull = self.is_overfull();
         let crowded = overfull || {
             let inner = self.inner.read();
@@ -44,11 +47,12 @@ impl Vnode {
         Ok(false)
     }
 
+    /// Blocks until the memtables have space for another entry.
     pub(crate) fn wait_for_room(&self) -> Result<(), Halt> {
         while !self.has_room()? {
             let mut halted = self.halted.lock();
             if halted.is_none() {
-                // A bound on the wait, so that a missed wake-up costs little.
+                // The timeout limits the cost of a missed wake-up.
                 self.room.wait_for(&mut halted, Duration::from_millis(20));
             }
         }

@@ -1,5 +1,5 @@
-//! Tests of the log: scripts under `testscripts/wal/` (`script`), random histories against a model (`property`), and the
-//! log with its thread on real files (`threaded`).
+//! Tests of the write-ahead log: golden scripts, random histories checked against a model, and the threaded log on real
+//! files.
 
 mod property;
 mod script;

@@ -1,8 +1,8 @@
-//! Random histories with crashes, against a model that knows what was queued and what was acknowledged.
+//! Runs random histories with crashes against a model that tracks what was queued and what was acknowledged.
 //!
-//! The model of a group is the list of all states that it has been in. After a crash the group must be in one of them, not
-//! older than what was acknowledged to survive that kind of crash. Since there is one order of all records, all groups
-//! must also fit together: if a group has kept a change, every group has kept all changes queued before it.
+//! The model of a group is the list of all its past states. After a crash, the group must be in one of these states,
+//! and no older than the last acknowledgement that covers that kind of crash. All records have a single order, so the
+//! groups must also be consistent: if one group kept a change, every group kept all changes queued before it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,6 +19,7 @@ use crate::halt::Halt;
 use crate::wal::format::SEGMENT_HEADER_BYTES;
 use crate::wal::{Done, GroupRecovery, GroupState, Position, Record, Stepper, Wal, WalSettings};
 
+/// One step of a random history.
 #[derive(Clone, Debug)]
 enum Step {
     Append { group: u32, sizes: Vec<usize>, policy: FsyncPolicy, term: u64 },
@@ -69,18 +70,19 @@ impl Model {
     }
 }
 
-/// How far the history is known to survive: the number of changes.
+/// The number of changes that are guaranteed to survive a process crash (`written`) and a machine crash (`synced`).
 #[derive(Debug, Default)]
 struct Promise {
     written: usize,
     synced: usize,
 }
 
+/// A log on simulated files, and the model of its history.
 struct World {
     files: SimulatedFiles,
     settings: WalSettings,
     log: Option<(Wal, Stepper)>,
-    /// All groups after each change, of any group, in the order of queueing.
+    /// The state of all groups after each change, in queue order.
     history: Vec<BTreeMap<u32, Model>>,
     promise: Arc<Mutex<Promise>>,
     now_ms: u64,
@@ -115,7 +117,7 @@ impl World {
         &self.log.as_ref().expect("the log is open").0
     }
 
-    /// What the log holds now.
+    /// Reads the current contents of all groups from the log.
     fn seen(&self) -> BTreeMap<u32, Model> {
         let wal = self.wal();
         let of = |id: VgroupId| {
@@ -129,7 +131,7 @@ impl World {
         wal.groups().into_iter().map(of).collect()
     }
 
-    /// Records a change, and gives what to call when it is acknowledged.
+    /// Records a change in the model, and returns the callback for its acknowledgement.
     fn change(&mut self, synced: bool, change: impl FnOnce(&mut BTreeMap<u32, Model>)) -> Done {
         let mut now = self.history.last().expect("there is a beginning").clone();
         change(&mut now);
@@ -157,7 +159,8 @@ impl World {
         };
         let records: Vec<_> = (first..).zip(sizes).map(record).collect();
         let log = self.wal().group(VgroupId(id)).expect("no group is damaged");
-        // A crash may leave the first ones of them, so each is a change of its own; the last one is acknowledged.
+        // A crash may keep only a prefix of the records, so model each as a separate change. Only the last one is
+        // acknowledged.
         let mut done: Done = Box::new(|_| ());
         for record in records.clone() {
             done = self.change(policy == FsyncPolicy::Always, |now| now.entry(id).or_default().entries.push(record));
@@ -165,13 +168,13 @@ impl World {
         assert!(log.append(records, policy, done).now_or_never().is_some(), "there is room in the queue");
     }
 
-    /// After a crash: what is there now is one of the states the history went through, and no promise is broken.
+    /// Checks after a crash that the recovered log equals a past state that includes the first `kept` changes.
     fn check(&mut self, kept: usize) {
         self.open();
         let seen = self.seen();
         let found = self.history.iter().skip(kept).any(|state| {
             let mut state = state.clone();
-            // A group that never wrote anything is not seen.
+            // A group that never wrote anything is not recovered.
             state.retain(|_, model| *model != Model::default());
             let mut seen = seen.clone();
             seen.retain(|_, model| *model != Model::default());
@@ -202,8 +205,8 @@ impl World {
         let (wal, stepper) = self.log.as_mut().expect("the log is open");
         stepper.turn(now_ms);
         if wal.halted().is_some() {
-            // A failed sync: the process reopens its log. What was acknowledged as written may be gone from the
-            // machine, but not from the process.
+            // A sync failed, so the process reopens its log. Entries acknowledged as written may not be on disk, but
+            // must still be visible to the process.
             self.files.heal();
             self.crash(None);
         }
@@ -277,7 +280,7 @@ impl World {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 400, failure_persistence: None, ..ProptestConfig::default() })]
 
-    /// See the module.
+    /// After any crash, the log is in a past state that includes all acknowledged changes.
     #[test]
     fn a_recovered_log_is_one_that_was(steps in prop::collection::vec(step(), 1..60)) {
         let mut world = World::new();
@@ -285,7 +288,7 @@ proptest! {
             world.step(step);
             prop_assert_eq!(&world.seen(), &{
                 let mut now = world.history.last().expect("there is a beginning").clone();
-                // A group that has only been looked at has no record.
+                // A group that was only opened has no record.
                 now.retain(|id, model| *model != Model::default() || world.seen().contains_key(id));
                 now
             });
@@ -294,7 +297,7 @@ proptest! {
     }
 }
 
-/// A range of bytes that rots: which segment, where in it, how much.
+/// Generates a range of damaged bytes: the segment, the offset and the length.
 fn rot() -> impl Strategy<Value = (prop::sample::Index, prop::sample::Index, usize)> {
     (any::<prop::sample::Index>(), any::<prop::sample::Index>(), prop_oneof![Just(1), 1..64_usize, 64..1500_usize])
 }
@@ -302,8 +305,8 @@ fn rot() -> impl Strategy<Value = (prop::sample::Index, prop::sample::Index, usi
 proptest! {
     #![proptest_config(ProptestConfig { cases: 400, failure_persistence: None, ..ProptestConfig::default() })]
 
-    /// Whatever rots behind the segments' headers: every group is as it was, or said to be damaged; or the log cannot be
-    /// opened at all. Damage that was found is found again by the next start.
+    /// After any damage beyond the segment headers, every group is either intact or reported as damaged, or the log
+    /// cannot be opened at all. The next start finds the same damage.
     #[test]
     fn damage_is_never_silent(steps in prop::collection::vec(step(), 20..60), rot in rot()) {
         let mut world = World::new();
@@ -330,9 +333,9 @@ proptest! {
         for _ in 0..2 {
             let opened = Wal::open_stepped(Arc::new(world.files.clone()), world.settings.clone());
             if let Err(Halt::Corrupt { place }) = &opened {
-                // Not even the names of all groups are left: both the record that lists them and one of their own are gone, which
-                // takes two bytes where they meet.
-                prop_assert!(place.starts_with("opening of segment") && bytes > 1, "{}", place);
+                // The list of groups is lost. That requires damage to both the record that lists them and an adjacent
+                // state record, so at least two bytes.
+                prop_assert!(place.starts_with("group states at the start of segment") && bytes > 1, "{}", place);
                 return Ok(());
             }
             let (wal, recovery, _stepper) = opened.expect("no header is damaged");

@@ -1,20 +1,20 @@
-//! Runs the scripts under `storage/testscripts/wal/`. Below each `---` is recorded, not typed:
-//! `UPDATE_GOLDENFILES=1 cargo test -p storage wal` records anew.
+//! Runs the golden scripts under `storage/testscripts/wal/`. The output below each `---` is generated. Regenerate it
+//! with `UPDATE_GOLDENFILES=1 cargo test -p storage wal`.
 //!
 //! ```text
-//! open [segment=BYTES] [pool=N] [cache=BYTES] [same_boot=true]    the log; a group is opened by its first use
+//! open [segment=BYTES] [pool=N] [cache=BYTES] [same_boot=true]    opens the log; groups open at first use
 //! append N [group=1] [policy=always|never] [period=MS] [bytes=10]
 //! vote TEXT | truncate INDEX|all | purge INDEX [term=1] | drop        [group=1]
-//! hold | turn                                        let the writer wait | let it work once
-//! wait MS                                            move the clock
+//! hold | turn                                        pauses the writer | resumes it
+//! wait MS                                            advances the clock
 //! sync | close
 //! state | read A..B [bytes=N] | pinning | segments | counts | inspect
-//! crash process | machine [seed=N] | hard            the log is gone; what was queued too
+//! crash process | machine [seed=N] | hard            closes the log and loses queued operations
 //! damage FILE OFFSET BYTES | fail sync|write N | heal
 //! ```
 //!
-//! Each command lets the writer work, unless it is held, and prints what came of it: acknowledgements, and how far
-//! the groups are written and synced where that changed.
+//! After each command the writer runs, unless it is paused. The output lists the acknowledgements, and any change in
+//! how far each group is written and synced.
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -34,6 +34,7 @@ use crate::wal::{Done, GroupLog, GroupRecovery, Position, Record, Stepper, Wal, 
 
 type Answer = Result<String, Box<dyn Error>>;
 
+/// Executes script commands against a log on simulated files.
 #[derive(Default)]
 struct Runner {
     files: SimulatedFiles,
@@ -80,7 +81,7 @@ impl Runner {
         })
     }
 
-    /// Lets the writer work once and says what came of it.
+    /// Runs the writer once, and returns the acknowledgements and the progress of the groups.
     fn turn(&mut self) -> String {
         let mut out = String::new();
         if let Some((_, stepper)) = &mut self.log {

@@ -1,4 +1,4 @@
-//! The log with its own thread, on real files.
+//! Tests the log with its writer thread on real files.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -27,8 +27,8 @@ async fn append(log: &GroupLog, record: Record, policy: FsyncPolicy) -> Result<(
     receiver.await.unwrap()
 }
 
-/// Eight groups write and purge at the same time, with more than the queue and the cache hold; after a close and a
-/// reopen each has exactly what it should, and the disk holds a few segments only.
+/// Eight groups write and purge concurrently, with more data than the queue and the cache hold. After reopening, each
+/// group has exactly its entries, and only a few segments are on disk.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn groups_share_the_log_and_its_segments() {
     let directory = tempfile::tempdir().unwrap();
@@ -73,7 +73,7 @@ async fn groups_share_the_log_and_its_segments() {
     }
 }
 
-/// An entry that is larger than a segment gets one of its own, and it goes when it is purged.
+/// An entry that is larger than a segment gets its own segment, which is released when the entry is purged.
 #[tokio::test]
 async fn an_entry_may_be_larger_than_a_segment() {
     let directory = tempfile::tempdir().unwrap();
@@ -94,7 +94,7 @@ async fn an_entry_may_be_larger_than_a_segment() {
 }
 
 #[tokio::test]
-#[should_panic(expected = "must follow one another")]
+#[should_panic(expected = "must have consecutive indices")]
 async fn a_gap_is_the_callers_defect() {
     let directory = tempfile::tempdir().unwrap();
     let (wal, _) = Wal::open(Arc::new(RealFiles::new(directory.path()).unwrap()), settings()).unwrap();
@@ -103,7 +103,7 @@ async fn a_gap_is_the_callers_defect() {
     append(&log, record(7, 1), FsyncPolicy::Never).await.unwrap();
 }
 
-/// Whoever waits for a writer that dies of a defect is told.
+/// If the writer thread panics, waiting callers get an error.
 #[tokio::test]
 async fn nobody_waits_for_a_dead_writer() {
     let directory = tempfile::tempdir().unwrap();

@@ -9,11 +9,12 @@ use crate::vnode::read::scan::Prepared;
 use crate::vnode::read::segment::SeriesFilter;
 use crate::vnode::read::steps::{ScanSteps, split_range};
 
-/// A search from one end, in rounds that grow. A request may need one from each end: to take a row twice does not change such aggregates.
+/// A search from one end of the time range, in rounds of growing size. A request may need a search from each end. That
+/// is correct, because reading a row twice does not change a first or last value.
 pub(super) struct EndSearch {
     end: End,
     by_series: bool,
-    /// The series that still lacked a value when this round began.
+    /// The series that still lacked a value when this round started.
     series: SeriesFilter,
     /// The range that is left after this round.
     unread: Option<TimeRange>,

@@ -1,4 +1,4 @@
-//! Which group a row belongs to.
+//! Assigns rows to groups by series and time window.
 
 use std::collections::HashMap;
 use std::ops::Range;
@@ -7,7 +7,7 @@ use model::aggregate::Windows;
 
 use crate::block::Keys;
 
-/// Consecutive rows of one group, and of one series where that matters.
+/// Consecutive rows that belong to one group and one series.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Stretch {
     pub(super) group: u32,
@@ -16,46 +16,49 @@ pub(super) struct Stretch {
 }
 
 impl Stretch {
+    /// Returns the rows as a range.
     pub(super) fn rows(self) -> Range<usize> {
         self.start as usize..self.end as usize
     }
 }
 
-/// The groups so far, each once. Rows come in the order of their series or windows as a rule, so that most groups are found
-/// without a search.
+/// The distinct groups found so far. Rows usually arrive in series or window order, so most groups are found without a
+/// hash lookup.
 pub(super) struct Groups {
     by_series: bool,
     windows: Option<Windows>,
-    /// Whose rows each group has, if groups are of one series.
+    /// The series of each group. It is meaningful only when grouping by series.
     pub(super) sids: Vec<u32>,
-    /// Where the window of each group starts, if there are windows.
+    /// The start of each group's window, if there are windows.
     pub(super) starts: Vec<i64>,
-    /// The group of each place, as far as it was needed.
+    /// Maps series and window start to the group. It is filled only when a lookup needs it.
     known: HashMap<(u32, i64), u32>,
-    /// The greatest place so far.
+    /// The greatest pair of series and window start so far.
     greatest: Option<(u32, i64)>,
-    /// The group found last.
+    /// The group that was found last.
     last: usize,
-    /// The keys and rows that were cut last, and from where on rows were read, where another series with the same is cut the
-    /// same way.
+    /// The keys, rows and row offset of the last split. Another series with the same values can reuse its result.
     cut: Option<(Keys, Range<usize>, usize)>,
 }
 
 impl Groups {
+    /// Creates an empty set of groups.
     pub(super) fn new(by_series: bool, windows: Option<Windows>) -> Self {
         let (sids, starts) = (Vec::new(), Vec::new());
         Self { by_series, windows, sids, starts, known: HashMap::new(), greatest: None, last: 0, cut: None }
     }
 
+    /// Returns the number of groups.
     pub(super) fn len(&self) -> usize {
         self.sids.len()
     }
 
+    /// Returns whether rows are grouped by time windows.
     pub(super) fn has_windows(&self) -> bool {
         self.windows.is_some()
     }
 
-    /// How many windows there are.
+    /// Returns the number of distinct windows among the groups.
     pub(super) fn count_windows(&self) -> usize {
         if !self.by_series {
             return self.starts.len();
@@ -66,6 +69,7 @@ impl Groups {
         starts.len()
     }
 
+    /// Removes all groups.
     pub(super) fn clear(&mut self) {
         self.sids.clear();
         self.starts.clear();
@@ -75,21 +79,22 @@ impl Groups {
         self.cut = None;
     }
 
-    /// The group of all rows of a series whose keys lie in `first..=last`; None if they are in several.
+    /// Returns the group of a series' rows with keys in `first..=last`, or `None` if they span several groups.
     pub(super) fn of_range(&mut self, sid: u32, first: i64, last: i64) -> Option<u32> {
         let Some(windows) = &self.windows else { return Some(self.group(sid, 0)) };
         let (start, end) = windows.around(first);
         (last <= end).then(|| self.group(sid, start))
     }
 
-    /// The group found last, if rows of this series may be in it.
+    /// Returns the group that was found last, if rows of this series can belong to it.
     pub(super) fn last_of(&self, sid: u32) -> Option<usize> {
         let known = self.sids.get(self.last)?;
         (!self.by_series || *known == sid).then_some(self.last)
     }
 
-    /// Whether these rows, each of one series, come to the same stretches of what was read from row `offset` on as those that
-    /// were asked about before. Devices that are asked at the same times have the same keys.
+    /// Returns whether these rows split into the same spans as those of the previous call, so that the spans can be
+    /// reused. `offset` is the first decoded row. This is common, because devices that are polled together have the
+    /// same keys.
     pub(super) fn repeat(&mut self, rows: &[(u32, Range<usize>)], keys: &Keys, offset: usize) -> bool {
         let cut = match (rows, keys) {
             ([(_, rows)], Keys::Even { .. }) if !self.by_series => Some((keys.clone(), rows.clone(), offset)),
@@ -100,17 +105,18 @@ impl Groups {
         same
     }
 
-    /// Cuts `rows` of one series, whose keys ascend, into stretches. Without windows no key is looked at.
+    /// Splits `rows` of one series, whose keys ascend, into one span for each group. Without windows, the keys are not
+    /// read.
     pub(super) fn cut(&mut self, sid: u32, rows: Range<usize>, keys: &Keys, stretches: &mut Vec<Stretch>) {
         let mut at = rows.start;
-        // How many rows every window has that begins and ends among them.
+        // The number of rows in each complete window, if that is constant.
         let usual = match (&self.windows, keys) {
             (Some(Windows::Fixed { step: window, .. }), Keys::Even { step, .. }) => {
                 window.checked_rem(*step).filter(|rest| *rest == 0).and_then(|_| usize::try_from(window / step).ok())
             }
             _ => None,
         };
-        // The last tick of the window before.
+        // The last tick of the previous window.
         let mut before: Option<i64> = None;
         while at < rows.end {
             let (start, end) = match (&self.windows, before, usual) {
@@ -122,7 +128,7 @@ impl Groups {
                 (Some(windows), ..) => {
                     let key = keys.at(at);
                     let (start, last) = match (windows, before) {
-                        // The next row is in the next window as a rule, which is found without a division.
+                        // The next row is usually in the next window, which can be found without a division.
                         (Windows::Fixed { step, .. }, Some(before)) if key <= before.saturating_add(*step) => {
                             (before + 1, before.saturating_add(*step))
                         }
@@ -138,14 +144,14 @@ impl Groups {
         }
     }
 
-    /// What tells a group from others: series, if they count, and window.
+    /// Returns the identity of a group: its series (0 unless grouping by series) and its window start.
     fn place(&self, group: usize) -> Option<(u32, i64)> {
         Some((if self.by_series { *self.sids.get(group)? } else { 0 }, *self.starts.get(group)?))
     }
 
     fn group(&mut self, sid: u32, start: i64) -> u32 {
         let place = (if self.by_series { sid } else { 0 }, start);
-        // What comes again comes in the same order.
+        // Groups usually recur in the same order, so try the last group and its successor first.
         for guess in [self.last, self.last + 1] {
             if self.place(guess) == Some(place) {
                 self.last = guess;
@@ -181,7 +187,8 @@ mod tests {
         stretches.iter().map(|s| (groups.starts[s.group as usize], s.rows())).collect()
     }
 
-    /// Windows that are counted are those that are looked for, whatever the steps of keys and windows.
+    /// Computing the windows of evenly spaced keys gives the same result as searching, for any key step and window
+    /// size.
     #[test]
     fn even_keys_are_cut_like_any() {
         for (step, offset) in [(1, 0), (7, 3), (10, -4), (60, 0), (1000, 1), (i64::MAX, 0)] {
@@ -202,7 +209,7 @@ mod tests {
         }
     }
 
-    /// A series with the same keys is not cut again, until anything is another.
+    /// A split is reused for a series with the same keys and rows, but not when anything differs.
     #[test]
     fn equal_rows_are_cut_once() {
         let even = |first| Keys::Even { first, step: 10, rows: 100 };
@@ -229,7 +236,7 @@ mod tests {
             let mut groups = Groups::new(by_series, Some(Windows::Fixed { step: 10, offset: 0 }));
             let mut stretches = Vec::new();
             let keys = Keys::Even { first: 0, step: 5, rows: 8 };
-            // The first rows of all series, then others before, between and behind them.
+            // First some rows of two series, then rows that fall before, between and after them.
             for (sid, rows) in [(2, 2..4), (4, 2..4), (4, 0..8), (2, 0..8), (1, 4..8), (3, 2..4), (4, 6..8)] {
                 groups.cut(sid, rows, &keys, &mut stretches);
             }

@@ -1,5 +1,5 @@
-//! One cell for each group: the least or greatest one, or that of its oldest or newest row. Numbers are kept as numbers, for
-//! there may be a hundred thousand groups.
+//! Stores one value per group: its minimum or maximum, or the value in its oldest or newest row. Numbers are stored
+//! unboxed, because there may be a hundred thousand groups.
 
 use arrow::array::ArrayRef;
 use arrow::buffer::{BooleanBuffer, NullBuffer};
@@ -10,17 +10,18 @@ use crate::vnode::read::cells::Column;
 use crate::vnode::read::picked;
 use crate::vnode::values::{array_of, float, int};
 
-/// The cells of all groups; None and NULL where there is none.
+/// One value for each group. A group without a value holds `None` or NULL.
 pub(super) enum Kept {
-    /// Whole numbers that fit, times, dates.
+    /// Integers that fit in an `i64`, timestamps and dates.
     Longs(Vec<Option<i64>>),
     /// Floats.
     Doubles(Vec<Option<f64>>),
-    /// All other types, BIGINT UNSIGNED among them.
+    /// All other types, including BIGINT UNSIGNED.
     Values(Vec<Value>),
 }
 
 impl Kept {
+    /// Creates empty storage for values of `data_type`.
     pub(super) fn new(data_type: DataType) -> Self {
         if data_type.is_float() {
             Self::Doubles(Vec::new())
@@ -31,6 +32,7 @@ impl Kept {
         }
     }
 
+    /// Sets the number of groups. New groups have no value.
     pub(super) fn resize(&mut self, groups: usize) {
         match self {
             Self::Longs(longs) => longs.resize(groups, None),
@@ -39,7 +41,7 @@ impl Kept {
         }
     }
 
-    /// Puts a cell of a column in place of what there is.
+    /// Replaces the value of a group with the cell in `row`.
     pub(super) fn put(&mut self, group: usize, cells: Column<'_>, row: usize, data_type: DataType) {
         match (self, cells) {
             (Self::Longs(kept), Column::Longs(longs, _)) => kept[group] = cells.has(row).then(|| longs[row]),
@@ -48,7 +50,7 @@ impl Kept {
         }
     }
 
-    /// Puts a value of the column's type in place of what there is.
+    /// Replaces the value of a group with `value`, which must have the column's type.
     pub(super) fn put_value(&mut self, group: usize, value: &Value) {
         match self {
             Self::Longs(longs) => longs[group] = int(value),
@@ -57,7 +59,7 @@ impl Kept {
         }
     }
 
-    /// Takes a number of the column's type if it is less, or greater, than what there is.
+    /// Updates the minimum of a group with a number of the column's type, or its maximum if `max` is true.
     pub(super) fn improve(&mut self, group: usize, value: &Value, max: bool) {
         match (self, value) {
             (Self::Longs(longs), _) => int(value).into_iter().for_each(|long| improve(&mut longs[group], long, max)),
@@ -77,7 +79,7 @@ impl Kept {
         }
     }
 
-    /// All cells as an array of the column's type, which are forgotten.
+    /// Returns all values as an array of the column's type, and clears the storage.
     pub(super) fn finish(&mut self, data_type: DataType, precision: Precision) -> ArrayRef {
         fn parts<T: Copy + Default>(kept: &mut Vec<Option<T>>) -> (Vec<T>, Option<NullBuffer>) {
             let kept = std::mem::take(kept);
@@ -98,7 +100,7 @@ impl Kept {
     }
 }
 
-/// Numbers of which one is the least. NaN is greater than every other.
+/// Numbers with a minimum and a maximum operation, in which NaN is greater than every other value.
 pub(super) trait Ordered: Copy {
     fn least(self, other: Self) -> Self;
     fn greatest(self, other: Self) -> Self;
@@ -122,7 +124,7 @@ impl Ordered for f64 {
     }
 }
 
-/// Puts the better of two numbers into `best`.
+/// Updates `best` to the minimum of itself and `found`, or to the maximum if `max` is true.
 #[inline]
 pub(super) fn improve<T: Ordered>(best: &mut Option<T>, found: T, max: bool) {
     *best = Some(match *best {

@@ -1,8 +1,9 @@
-//! Answers aggregate requests: rows are reduced here, and most are never looked at.
+//! Executes aggregate requests inside the vnode, often without decoding the rows.
 //!
-//! Start reading at [`Aggregation::step`]. In each of the [`ScanSteps`], blocks come first that are *alone*: no other run, memtable row or delete touches
-//! theirs. Of these a header answers if all rows are in one group, it decides the conditions and its statistics know
-//! enough; otherwise the block is decoded, and only the columns that are asked for. What is left goes through the merge that every scan uses.
+//! Start reading at [`Aggregation::step`]. Each of the [`ScanSteps`] first processes the *disjoint* blocks, whose rows
+//! overlap no other run, memtable row or tombstone. Such a block is answered from its header if all its rows are in one
+//! group and its statistics suffice for the conditions and the aggregates. Otherwise only its requested columns are
+//! decoded. All remaining rows go through the same merge as in a row scan.
 
 mod ends;
 mod groups;
@@ -35,16 +36,17 @@ use crate::vnode::read::steps::{ScanSteps, split_range};
 use crate::vnode::runs::run::{Block, Run};
 use crate::vnode::{BATCH_ROWS_MAX, Batches, Vnode};
 
-/// Groups that are held before their states are handed on.
+/// The number of groups after which their partial states are emitted.
 const GROUPS_MAX: usize = if cfg!(test) { 7 } else { 65_536 };
-/// Rows that are looked at in one step: between steps a scan can be stopped.
+/// The number of rows examined in one step. A scan can be cancelled between steps.
 const STEP_ROWS: usize = 1 << 20;
 /// The work of reading a block header, counted in rows.
 const HEADER_COST: usize = 16;
-/// How much further back is looked when too few of the newest windows have rows.
+/// The factor by which the search range grows when too few of the newest windows have rows.
 const WIDEN: i64 = 8;
 
 impl Vnode {
+    /// Starts an aggregate scan, or answers it from the last-value cache.
     pub(super) fn aggregate(&self, request: AggregateRequest) -> Result<Batches, Halt> {
         let prepared = self.prepare(&request.rows);
         if let Some(kept) = self.kept_last(&prepared, &request)? {
@@ -54,7 +56,7 @@ impl Vnode {
     }
 }
 
-/// An aggregate request under way.
+/// A running aggregate request. It yields batches of partial aggregate states.
 pub(super) struct Aggregation {
     request: AggregateRequest,
     prepared: Prepared,
@@ -66,32 +68,32 @@ pub(super) struct Aggregation {
     wanted: Arc<Wanted>,
     groups: Groups,
     states: Vec<States>,
-    /// For each aggregate its column in `wanted`; None: the key, or nothing.
+    /// For each aggregate, the index of its column in `wanted`. `None` if it reads the key or no column.
     columns: Vec<Option<usize>>,
-    /// For each condition its column in `wanted`.
+    /// For each condition, the index of its column in `wanted`.
     filters: Vec<usize>,
-    /// Whether single keys count, and not only windows of them.
+    /// Whether an aggregate needs the individual keys, and not only their windows.
     looks_at_keys: bool,
-    /// Whether only the newest rows of a series count.
+    /// Whether all aggregates need only the newest rows of each series.
     newest_only: bool,
-    /// Cells of the wanted columns of the block at hand, and its stretches: in memory that every block uses again.
+    /// The decoded columns of the current block, in buffers that every block reuses. `stretches` is reused likewise.
     cells: Vec<Cells>,
     stretches: Vec<Stretch>,
     alone: std::vec::IntoIter<(Arc<Run>, Arc<Block>)>,
     ahead: Ahead,
     merge: SeriesMerge,
-    /// How many of the newest windows this pass may find.
+    /// The current pass, if only the newest windows are requested.
     newest: Option<Newest>,
     done: bool,
     failed: bool,
 }
 
-/// A pass over the newest windows.
+/// A pass over the newest time windows, for a request that needs only a limited number of them.
 #[derive(Clone, Copy)]
 struct Newest {
-    /// How many are needed.
+    /// The number of windows that are needed.
     wanted: usize,
-    /// Where the next pass, further back, may begin.
+    /// The oldest stored key, beyond which no further pass needs to search.
     oldest: i64,
     /// The first key of the pass.
     start: i64,
@@ -99,19 +101,20 @@ struct Newest {
     windows: i64,
 }
 
-/// Tables, and the states of all aggregates of each: arrays as long.
+/// The sids of some tables, and the state arrays of all aggregates, with one row for each table.
 pub(super) type TableStates = (Vec<u32>, Vec<ArrayRef>);
 
-/// How far a step came.
+/// The result of advancing an aggregation.
 enum Advance {
-    /// There are groups to hand on, perhaps none of them.
+    /// The groups collected so far are ready to be emitted. There may be none.
     Groups,
-    /// Much was looked at, and there is more.
+    /// Many rows were examined and more remain, but nothing is ready yet.
     Nothing,
     End,
 }
 
 impl Aggregation {
+    /// Starts the aggregation of `request` over a prepared view.
     pub(super) fn start(prepared: Prepared, request: AggregateRequest) -> Result<Self, Halt> {
         let mut columns: Vec<WantedColumn> = Vec::new();
         let mut place = |id: ColumnId, data_type: DataType| {
@@ -161,7 +164,7 @@ impl Aggregation {
         Ok(aggregation)
     }
 
-    /// Finds the sources, of the newest windows only if that is enough.
+    /// Plans the steps of the scan, limited to the newest windows or the ends of the range if that is enough.
     fn begin(&mut self) -> Result<(), Halt> {
         let nothing = matches!(&self.wanted.series, SeriesFilter::Set(sids) if sids.is_empty());
         if self.request.rows.range.is_empty() || nothing {
@@ -181,7 +184,8 @@ impl Aggregation {
         Ok(())
     }
 
-    /// Answers a plain `count(*)` from the headers of the runs that nothing else touches, and removes those from the view.
+    /// Answers a plain `count(*)` from the headers of the runs that overlap nothing else, and removes those runs from
+    /// the view.
     fn count_whole_runs(&mut self) {
         let (request, wanted) = (&self.request, &self.wanted);
         let counts_all = request.aggregates.iter().all(|one| one.function == Function::Rows)
@@ -220,7 +224,7 @@ impl Aggregation {
             ScanSteps::new(self.prepared.series.clone(), TimeRange { min, ..self.request.rows.range }, Order::Any);
     }
 
-    /// The pass over the newest windows, if there are more.
+    /// Starts a pass over the `wanted` newest windows. Returns `None` if these cover all stored rows anyway.
     fn look_back(&mut self, wanted: usize, step: i64) -> Result<Option<Newest>, Halt> {
         let view = &self.prepared.view;
         let mut stored: Option<TimeRange> = None;
@@ -230,7 +234,8 @@ impl Aggregation {
                 stored = Some(stored.map_or(range, |known| known.hull(range)));
             }
         };
-        // If the wanted rows end earlier than their newest slice, the pass finds too little and the next one begins earlier.
+        // If the requested rows end before their newest slice does, the pass finds too few windows and the next one
+        // starts earlier.
         let (newest, _) = split_range(&self.prepared, &self.wanted.series, self.wanted.range, 1, true)?;
         for range in [self.wanted.range, newest] {
             view.runs.slices(range).iter().take(1).for_each(|slice| note(slice.keys));
@@ -247,7 +252,7 @@ impl Aggregation {
         Ok(Some(Newest { wanted, oldest: stored.min, start, windows: count }))
     }
 
-    /// Looks further back if the pass that has ended found too little. Whether it does.
+    /// Restarts with a longer range if the finished pass found too few windows. Returns whether it restarted.
     fn widen(&mut self) -> Result<bool, Halt> {
         let Some(newest) = self.newest else { return Ok(false) };
         let Some(Windows::Fixed { step, .. }) = self.request.windows else { return Ok(false) };
@@ -288,10 +293,10 @@ impl Aggregation {
         }
         let by_series = !self.request.series.is_empty();
         if self.newest_only {
-            // Where the newest one is known older ones say nothing.
+            // Read the newest blocks first, so that older ones can be skipped once the newest value is known.
             alone.sort_by_key(|(_, block)| (if by_series { block.first().0 } else { 0 }, Reverse(block.keys().max)));
         } else if by_series {
-            // So that groups of one series come one after another.
+            // Sort the blocks so that the groups of each series are consecutive.
             alone.sort_by_key(|(_, block)| block.first());
         }
         self.alone = alone.into_iter();
@@ -299,7 +304,7 @@ impl Aggregation {
         Ok(())
     }
 
-    /// Some groups, or none yet, or None at the end.
+    /// Returns the next batch of groups, which may be empty, or `None` at the end.
     fn step(&mut self) -> Result<Option<arrow::array::RecordBatch>, Halt> {
         Ok(match self.advance()? {
             Advance::End => None,
@@ -308,7 +313,7 @@ impl Aggregation {
         })
     }
 
-    /// For each of some groups its table, and the states of all aggregates; None at the end. Groups are by table here.
+    /// Returns the sids and aggregate states of the next groups, or `None` at the end. The request must group by table.
     pub(super) fn next_states(&mut self) -> Result<Option<TableStates>, Halt> {
         loop {
             match self.advance()? {
@@ -324,13 +329,13 @@ impl Aggregation {
         }
     }
 
-    /// Takes rows in, until there are groups to hand on or much was looked at.
+    /// Aggregates rows until groups are ready to be emitted, or the row limit of a step is reached.
     fn advance(&mut self) -> Result<Advance, Halt> {
         if self.done {
             return Ok(Advance::End);
         }
         let mut rows = 0;
-        // A pass that may have to be repeated hands on nothing.
+        // A pass that may have to be repeated must not emit groups early.
         while rows < STEP_ROWS && (self.groups.len() < GROUPS_MAX || self.newest.is_some()) {
             if let Some((run, block)) = self.alone.next() {
                 let mut ahead = std::mem::take(&mut self.ahead);
@@ -356,7 +361,7 @@ impl Aggregation {
         Ok(if many { Advance::Groups } else { Advance::Nothing })
     }
 
-    /// Takes a block in that is alone. How many of its rows were looked at.
+    /// Aggregates a disjoint block. Returns the number of rows that were examined.
     fn take_block(&mut self, run: &Arc<Run>, block: &Block, ahead: &mut Ahead) -> Result<usize, Halt> {
         let header = &block.header;
         if self.newest_only && self.is_outdated(block) {
@@ -393,7 +398,7 @@ impl Aggregation {
         let rows: Vec<(u32, Range<usize>)> = wanted_series(header, Some(&keys), &self.wanted).collect();
         let (Some((_, first)), Some((_, last))) = (rows.first(), rows.last()) else { return Ok(1) };
         let span = first.start..last.end;
-        // For the next block; a scan that fails has none.
+        // The buffers are put back for the next block. After an error there is no next block.
         let mut cells = std::mem::take(&mut self.cells);
         for (want, cells) in self.wanted.columns.iter().zip(&mut cells) {
             let Some(column) = header.column(want.id) else {
@@ -420,20 +425,20 @@ impl Aggregation {
         Ok(span.len())
     }
 
-    /// Whether newer values are known of the series that the block is of.
+    /// Returns whether the block can be skipped, because all aggregates already have newer values for its group.
     fn is_outdated(&self, block: &Block) -> bool {
         let Some(group) = self.groups.last_of(block.header.sid_min().0) else { return false };
         let of_one = self.request.series.is_empty() || block.header.is_single_series();
         of_one && self.states.iter().all(|states| states.chosen_key(group) > Some(block.keys().max))
     }
 
-    /// What a header says of a condition on the wanted column `at`.
+    /// Evaluates a condition on the requested column `at` against the block's statistics.
     fn verdict(&self, block: &Block, at: usize, filter: &ColumnFilter) -> Verdict {
         let column = block.header.column(self.wanted.columns[at].id);
         filter::verdict(filter, column.map(|column| &column.statistics), block.header.rows)
     }
 
-    /// The rows that satisfy every condition; `cells` begin at row `offset`.
+    /// Returns the rows that satisfy every condition. `cells` start at row `offset`.
     fn filtered(
         &self,
         mut rows: Vec<(u32, Range<usize>)>,
@@ -447,7 +452,7 @@ impl Aggregation {
         rows
     }
 
-    /// Takes a block in by what its header says, if that is enough.
+    /// Aggregates a block from its header alone, if that is possible. Returns whether it did.
     fn summarize(&mut self, block: &Block) -> bool {
         let header = &block.header;
         let keys = block.keys();
@@ -467,7 +472,7 @@ impl Aggregation {
                 Some(column) => header.column(wanted.columns[column].id).map(|column| &column.statistics),
                 None => key.as_ref(),
             };
-            // Whose first or last key it is, is not known of several series.
+            // For a block with several series, the header does not say which series has the first or last key.
             (!of_key || single || aggregates[at].function == Function::Rows).then_some(Summary {
                 rows: header.rows,
                 ends,
@@ -488,7 +493,7 @@ impl Aggregation {
         true
     }
 
-    /// Takes merged rows in.
+    /// Aggregates rows that came from the merge.
     fn take_picks(&mut self, picks: &Picks) {
         let cells = |(at, want): (usize, &WantedColumn)| wide(&picks.column(at, want).values, want.data_type);
         let cells: Vec<ArrayRef> = self.wanted.columns.iter().enumerate().map(cells).collect();
@@ -510,7 +515,7 @@ impl Aggregation {
         self.take(&stretches, &keys.of(keys.rows()), &cells);
     }
 
-    /// Takes rows in; `keys` may be empty if none is looked at.
+    /// Adds rows to the states of all aggregates. `keys` may be empty if no aggregate needs them.
     fn take(&mut self, stretches: &[Stretch], keys: &[i64], cells: &[Column<'_>]) {
         for (at, states) in self.states.iter_mut().enumerate() {
             states.resize(self.groups.len());
@@ -524,7 +529,7 @@ impl Aggregation {
         }
     }
 
-    /// The states of all groups, which are forgotten.
+    /// Returns the states of all groups as a batch, and clears the groups.
     fn emit(&mut self) -> arrow::array::RecordBatch {
         let precision = self.request.rows.precision;
         let relation = &self.request.rows.relation;
@@ -576,7 +581,7 @@ impl Iterator for Aggregation {
     }
 }
 
-/// What the keys of one series would say as a column.
+/// Returns the statistics that the keys of a single-series block would have as a column.
 fn key_statistics(rows: usize, keys: TimeRange) -> crate::block::Statistics {
     let (min, max) = (Some(Value::Int(keys.min)), Some(Value::Int(keys.max)));
     crate::block::Statistics {

@@ -1,6 +1,6 @@
-//! What is known of each group: one [`States`] for each aggregate, with one state for each group.
+//! The partial states of aggregates. Each aggregate has one [`States`], which holds a state for every group.
 //!
-//! Rows come as [`Stretch`]es of one group, so that a loop over values has nothing to look up.
+//! Rows arrive in [`Stretch`]es that belong to one group, so the loops over values need no group lookup.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use crate::vnode::read::aggregate::groups::Stretch;
 use crate::vnode::read::aggregate::kept::{Kept, Ordered, improve};
 use crate::vnode::read::cells::Column;
 
-/// Sums that run side by side: an addition need not wait for the one before.
+/// The number of independent partial sums, which lets the processor overlap the additions.
 const LANES: usize = 8;
 
 /// An end of a time range.
@@ -25,7 +25,7 @@ pub(super) enum End {
     Newest,
 }
 
-/// One aggregate of all groups.
+/// The partial states of one aggregate for all groups.
 pub(super) struct States {
     function: Function,
     column: ColumnId,
@@ -33,24 +33,26 @@ pub(super) struct States {
     state: State,
 }
 
+/// The per-group accumulators, in the form that the aggregate function needs.
 enum State {
     Count(Vec<i64>),
     Whole(Vec<Option<i128>>),
     Float(Vec<Option<CompensatedSum>>),
-    /// Least or greatest.
+    /// The minimum or maximum of each group.
     Best(Kept),
     Pick(Picks),
 }
 
-/// The chosen row of each group.
+/// The first or last row found so far in each group.
 struct Picks {
-    /// None: there is none yet.
+    /// The key of each group's row, or `None` if there is no row yet.
     keys: Vec<Option<i64>>,
     cells: Kept,
 }
 
 impl Picks {
-    /// Takes the key of a row if it is older, or newer, than the one that is known; its cell is to follow then.
+    /// Records `key` if it is older (for `First`) or newer (otherwise) than the group's current key. Returns whether it
+    /// did, in which case the caller must store the row's cell.
     fn prefer(&mut self, group: usize, function: Function, key: i64) -> bool {
         let better = self.keys[group].is_none_or(|known| match function {
             Function::First => key < known,
@@ -63,25 +65,26 @@ impl Picks {
     }
 }
 
-/// Rows that are to be taken in.
+/// The input rows for one aggregate, divided into groups.
 pub(super) struct Rows<'a> {
     pub(super) stretches: &'a [Stretch],
-    /// Key of each row; may be empty if no function asks for the oldest or newest.
+    /// The key of each row. It may be empty if no aggregate needs the oldest or newest row.
     pub(super) keys: &'a [i64],
     /// The cells of the aggregate's column.
     pub(super) cells: Column<'a>,
 }
 
-/// What a block's header says of all its rows, as one column of one group.
+/// The header data of a block whose rows all belong to one group, for one column.
 pub(super) struct Summary<'a> {
     pub(super) rows: usize,
-    /// Keys of the first and the last row; None if they are of several series.
+    /// The keys of the first and the last row, or `None` if the block has several series.
     pub(super) ends: Option<(i64, i64)>,
-    /// None: every cell is NULL.
+    /// The statistics of the column, or `None` if every cell is NULL.
     pub(super) statistics: Option<&'a Statistics>,
 }
 
 impl States {
+    /// Creates the empty states of an aggregate over a column of `data_type`.
     pub(super) fn new(Aggregate { function, column }: Aggregate, data_type: DataType) -> Self {
         let state = match function {
             Function::Rows | Function::Count => State::Count(Vec::new()),
@@ -95,12 +98,12 @@ impl States {
         Self { function, column, data_type, state }
     }
 
-    /// Whether it must be known which row is the oldest or newest.
+    /// Returns whether the aggregate needs the keys of rows, to find the oldest or newest one.
     pub(super) fn needs_keys(&self) -> bool {
         matches!(self.state, State::Pick(_))
     }
 
-    /// Returns the end of the time range that the result comes from, or `None` if every row counts.
+    /// Returns the end of the time range that the result comes from, or `None` if every row contributes.
     pub(super) fn end(&self) -> Option<End> {
         match (self.function, self.column) {
             (Function::First, _) | (Function::Min, ColumnId::KEY) => Some(End::Oldest),
@@ -109,7 +112,7 @@ impl States {
         }
     }
 
-    /// Returns the key of the row that a group's result is from so far.
+    /// Returns the key of the row that currently supplies a group's result.
     pub(super) fn chosen_key(&self, group: usize) -> Option<i64> {
         match &self.state {
             State::Pick(picks) => *picks.keys.get(group)?,
@@ -118,6 +121,7 @@ impl States {
         }
     }
 
+    /// Sets the number of groups. New groups start with an empty state.
     pub(super) fn resize(&mut self, groups: usize) {
         match &mut self.state {
             State::Count(counts) => counts.resize(groups, 0),
@@ -131,7 +135,7 @@ impl States {
         }
     }
 
-    /// Takes rows in.
+    /// Adds rows to the states of their groups.
     pub(super) fn take(&mut self, rows: &Rows<'_>) {
         let (function, data_type) = (self.function, self.data_type);
         match &mut self.state {
@@ -144,7 +148,7 @@ impl States {
         }
     }
 
-    /// Whether [`States::summarize`] can take the rows of this block in.
+    /// Returns whether [`States::summarize`] can aggregate this block from its header.
     pub(super) fn can_summarize(&self, summary: &Summary<'_>) -> bool {
         let statistics = match (self.function, summary.statistics) {
             (Function::Rows, _) => return true,
@@ -173,7 +177,7 @@ impl States {
             }
     }
 
-    /// Whether a value has the kind that the column has now: its type may have changed since the block was written.
+    /// Returns whether a value matches the column's current type, which may have changed since the block was written.
     fn fits(&self, value: &Value) -> bool {
         match self.data_type {
             DataType::Bool => matches!(value, Value::Bool(_)),
@@ -188,7 +192,7 @@ impl States {
         }
     }
 
-    /// Takes all rows of a block in without looking at them.
+    /// Adds all rows of a block to a group, using only the block's header.
     pub(super) fn summarize(&mut self, group: u32, summary: &Summary<'_>) {
         let group = group as usize;
         let function = self.function;
@@ -230,13 +234,13 @@ impl States {
         }
     }
 
-    /// The states of all groups, which are forgotten.
+    /// Returns the states of all groups as arrays, and clears them.
     pub(super) fn emit(&mut self, precision: Precision) -> Vec<ArrayRef> {
         match &mut self.state {
             State::Count(counts) => vec![Arc::new(Int64Array::from(std::mem::take(counts)))],
             State::Whole(sums) => {
                 let sums: Decimal128Array = std::mem::take(sums).into_iter().collect();
-                let sums = sums.with_precision_and_scale(SUM_DIGITS, 0).expect("38 digits are what there is");
+                let sums = sums.with_precision_and_scale(SUM_DIGITS, 0).expect("38 digits is a valid decimal precision");
                 vec![Arc::new(sums)]
             }
             State::Float(sums) => {
@@ -255,7 +259,7 @@ impl States {
     }
 }
 
-/// A cell that statistics keep, unless it is NULL.
+/// Returns a cell from the statistics, unless it is missing or NULL.
 fn cell(value: &Option<Value>) -> Option<&Value> {
     value.as_ref().filter(|value| **value != Value::Null)
 }
@@ -296,13 +300,13 @@ fn sum_whole_of<T: Total>(sums: &mut [Option<i128>], all: &[T], valid: Option<&B
     }
 }
 
-/// Values that can be summed without loss in 128 bits.
+/// Integers that can be summed exactly in 128 bits.
 trait Total: Sized {
     fn total(values: &[Self]) -> i128;
 }
 
-/// Both halves are summed by themselves, as distances from the least value: additions of 64 bits without a sign can be done
-/// several at once.
+/// Sums the high and low halves separately, as offsets from `i64::MIN`, because unsigned 64-bit additions can be
+/// vectorised.
 impl Total for i64 {
     fn total(values: &[Self]) -> i128 {
         let (mut high, mut low) = (0_u64, 0_u64);
@@ -348,7 +352,8 @@ fn sum_floats_of<T: Copy + Into<f64>>(
     }
 }
 
-/// Neumaier's sum in several lanes, without a branch (Knuth's two-sum keeps what is lost whichever term is larger).
+/// Computes a compensated sum in several lanes. Knuth's two-sum needs no branch, because it captures the rounding error
+/// whichever term is larger.
 fn float_total<T: Copy + Into<f64>>(values: &[T]) -> CompensatedSum {
     let mut total = CompensatedSum::default();
     let (whole, rest) = values.as_chunks::<LANES>();
@@ -371,7 +376,7 @@ fn float_total<T: Copy + Into<f64>>(values: &[T]) -> CompensatedSum {
     if total.sum.is_finite() && total.compensation.is_finite() {
         return total;
     }
-    // Infinities and NaN: one by one.
+    // Infinities and NaN break the lanes, so add the values one by one.
     let mut total = CompensatedSum::default();
     values.iter().for_each(|value| total.add((*value).into()));
     total
@@ -417,9 +422,9 @@ fn choose_of<T: Extreme>(
     }
 }
 
-/// Numbers of which one is the least.
+/// Numbers whose minimum or maximum can be computed over a slice.
 trait Extreme: Copy + Into<Self::Wide> {
-    /// As it is kept.
+    /// The type in which the result is stored.
     type Wide: Ordered;
     fn extreme(values: &[Self], max: bool) -> Option<Self>;
 }
@@ -437,7 +442,7 @@ macro_rules! float_extreme {
             type Wide = f64;
             fn extreme(values: &[Self], max: bool) -> Option<Self> {
                 values.first()?;
-                // `max` and `min` pass over NaN, which is greater than every number.
+                // `max` and `min` ignore NaN, but SQL treats it as greater than every number.
                 let nan = values.iter().fold(false, |nan, value| nan | value.is_nan());
                 let found = if max {
                     values.iter().copied().fold(<$float>::NAN, <$float>::max)
