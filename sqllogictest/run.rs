@@ -1,5 +1,5 @@
-//! Runs every script under `cases/` against one server, and those under `cases/tdengine/` against three dnodes too (`…@3`).
-//! `BLESS=1` writes what the server answers into the scripts.
+//! Runs every script under `cases/` against one server. Those under `cases/tdengine/` also run against three dnodes
+//! (`…@3`). `BLESS=1` writes the server's results into the scripts.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
@@ -65,7 +65,7 @@ fn scripts(folder: &Path) -> Vec<PathBuf> {
 async fn run(server: &Arc<Server>, script: &Path, name: &str, replicas: u8) -> Result<(), Failed> {
     let database = format!("slt_{}", name.replace(['/', '-', '.'], "_"));
     let admin = server.connect("postgres").await;
-    // Old dates are wanted in the scripts, so KEEP is long.
+    // The scripts use old dates, so KEEP must be long.
     let create = format!(
         "DROP DATABASE IF EXISTS {database}; CREATE DATABASE {database} KEEP 36500 VGROUPS 2 REPLICA {replicas}"
     );

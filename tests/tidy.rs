@@ -1,4 +1,5 @@
-//! The architecture as a test: one home per foreign library, arrows that point down, files and functions of a readable size.
+//! Tests the architecture: each third-party library has its owning crates, dependencies follow the layers, and files
+//! and functions have a readable size.
 //!
 //! The limits are ratchets: they only get tighter.
 
@@ -6,16 +7,16 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-// Dependencies that are there only for their features: see `Cargo.toml`.
+// These dependencies exist only to enable features: see `Cargo.toml`.
 use goldenscript as _;
 use proptest as _;
 
-/// Most lines of a source file.
+/// The maximum number of lines in a source file.
 const FILE_LINES_MAX: usize = 700;
-/// Most lines of a function, from `fn` to its closing brace.
+/// The maximum number of lines in a function, from `fn` to its closing brace.
 const FUNCTION_LINES_MAX: usize = 70;
 
-/// Which rooms may name which rooms.
+/// The workspace crates that each crate may depend on.
 const ARROWS: [(&str, &[&str]); 10] = [
     ("model", &[]),
     ("storage", &["model"]),
@@ -29,7 +30,7 @@ const ARROWS: [(&str, &[&str]); 10] = [
     ("benches", &["tests"]),
 ];
 
-/// The floors of the language, from below: a room names only those that stand before it.
+/// The module layers of the SQL crates, from the lowest up. A module may depend only on those listed before it.
 const FLOORS: [(&str, &[&str]); 2] = [
     (
         "sql/syntax/src",
@@ -70,7 +71,7 @@ const FLOORS: [(&str, &[&str]); 2] = [
     ),
 ];
 
-/// Foreign libraries that only these rooms name.
+/// Third-party libraries, each with the only crates that may depend on it.
 const HOMES: [(&str, &[&str]); 12] = [
     ("object_store", &["archive"]),
     ("pgwire", &["marigraph"]),
@@ -108,7 +109,7 @@ fn read(path: &Path) -> String {
     fs::read_to_string(path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
 }
 
-/// The names under `[dependencies]`, and under `[dev-dependencies]` if `tests_too`.
+/// Returns the names under `[dependencies]`, and also those under `[dev-dependencies]` if `tests_too` is true.
 fn dependencies(manifest: &toml_edit::DocumentMut, tests_too: bool) -> Vec<String> {
     let sections = if tests_too { &["dependencies", "dev-dependencies"][..] } else { &["dependencies"] };
     let tables = sections.iter().filter_map(|section| manifest.get(section)?.as_table_like());
@@ -122,19 +123,19 @@ fn arrows_point_down() {
         let (_, allowed) = ARROWS
             .iter()
             .find(|(known, _)| *known == room)
-            .unwrap_or_else(|| panic!("{room} is a new room: say what it may name"));
+            .unwrap_or_else(|| panic!("{room} is a new crate: list its allowed dependencies in tests/tidy.rs"));
         let of_product = dependencies(&manifest, false);
         for dependency in dependencies(&manifest, true) {
             // The tests of any crate may use the helpers in `tests`.
             let is_test_helper = dependency == "tests" && !of_product.contains(&dependency);
             if rooms.contains(&dependency.as_str()) && !is_test_helper {
-                assert!(allowed.contains(&dependency.as_str()), "{room} must not name {dependency}");
+                assert!(allowed.contains(&dependency.as_str()), "{room} must not depend on {dependency}");
             }
         }
     }
 }
 
-/// The rooms that a source names: what stands behind `crate::`, outside comments.
+/// Returns the top-level modules that a source file refers to with `crate::`, ignoring comments.
 fn named_rooms(text: &str) -> Vec<&str> {
     let code = text.lines().filter(|line| !line.trim_start().starts_with("//"));
     let rest = code.flat_map(|line| line.split("crate::").skip(1));
@@ -154,11 +155,11 @@ fn floors_of_the_language_stand_on_each_other() {
             if is_test || parts == ["lib"] {
                 continue;
             }
-            let own = floor(parts[0]).unwrap_or_else(|| panic!("{} is a new room: give it a floor", parts[0]));
+            let own = floor(parts[0]).unwrap_or_else(|| panic!("{} is a new module: assign it a layer in tests/tidy.rs", parts[0]));
             let text = read(&path);
             let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
             let above = named_rooms(code).into_iter().filter(|room| floor(room).is_some_and(|floor| floor > own));
-            wrong.extend(above.map(|room| format!("{}: {} must not name {room}", path.display(), parts[0])));
+            wrong.extend(above.map(|room| format!("{}: {} must not depend on {room}, which is in a higher layer", path.display(), parts[0])));
         }
     }
     assert!(wrong.is_empty(), "\n{}", wrong.join("\n"));
@@ -177,13 +178,13 @@ fn foreign_libraries_stay_at_home() {
     for (room, manifest) in manifests() {
         for dependency in dependencies(&manifest, false) {
             if let Some((_, home)) = HOMES.iter().find(|(library, _)| *library == dependency) {
-                assert!(home.contains(&room.as_str()), "{dependency} is named in {room}: its home is {home:?}");
+                assert!(home.contains(&room.as_str()), "{room} depends on {dependency}, but only its owning crates may: {home:?}");
             }
         }
     }
 }
 
-/// A dependency costs every build; one that nobody names costs it for nothing.
+/// Every dependency slows down the build, so none may be unused.
 #[test]
 fn every_dependency_is_named_in_the_sources() {
     let workspace: toml_edit::DocumentMut = read(&root().join("Cargo.toml")).parse().expect("it is TOML");
@@ -197,7 +198,7 @@ fn every_dependency_is_named_in_the_sources() {
             let name = dependency.replace('-', "_");
             let forms = [format!("{name}::"), format!("{name}!"), format!("use {name};"), format!("use {name} as _;")];
             if !texts.iter().any(|text| forms.iter().any(|form| text.contains(form))) {
-                wrong.push(format!("{}: nothing names {dependency}", folder.display()));
+                wrong.push(format!("{}: dependency {dependency} is unused", folder.display()));
             }
             wanted.push(dependency);
         }
@@ -207,7 +208,7 @@ fn every_dependency_is_named_in_the_sources() {
         offered
             .iter()
             .filter(|(name, _)| !wanted.iter().any(|dependency| dependency == name))
-            .map(|(name, _)| format!("Cargo.toml: no member wants {name}")),
+            .map(|(name, _)| format!("Cargo.toml: no workspace member depends on {name}")),
     );
     assert!(wrong.is_empty(), "\n{}", wrong.join("\n"));
 }
@@ -216,7 +217,7 @@ fn sources() -> Vec<PathBuf> {
     sources_of(&root())
 }
 
-/// The sources of a folder, without those of a member that lies inside it.
+/// Returns the Rust sources under a directory, excluding those of nested workspace members.
 fn sources_of(top: &Path) -> Vec<PathBuf> {
     let mut found = Vec::new();
     let mut folders = vec![top.to_owned()];
@@ -244,18 +245,18 @@ fn files_are_short_and_say_what_they_are_for() {
         let text = read(&path);
         let lines = text.lines().count();
         if lines > FILE_LINES_MAX {
-            wrong.push(format!("{}: {lines} lines, {FILE_LINES_MAX} at most", path.display()));
+            wrong.push(format!("{}: has {lines} lines, the limit is {FILE_LINES_MAX}", path.display()));
         }
         if !text.starts_with("//!") {
-            wrong.push(format!("{}: does not open by saying what it is for", path.display()));
+            wrong.push(format!("{}: does not start with a module comment", path.display()));
         }
     }
     assert!(wrong.is_empty(), "\n{}", wrong.join("\n"));
 }
 
-/// Functions of a file that are too long, as (line, name, lines).
+/// Returns the functions of a file that are too long, as (line, name, length).
 ///
-/// The sources are formatted, so a function ends at the first line that is its own indentation and a closing brace.
+/// The sources are formatted, so a function ends at the first closing brace with its own indentation.
 fn long_functions(text: &str) -> Vec<(usize, String, usize)> {
     let lines: Vec<&str> = text.lines().collect();
     let mut long = Vec::new();
@@ -281,7 +282,7 @@ fn functions_are_short() {
     let mut wrong = Vec::new();
     for path in sources() {
         for (line, name, lines) in long_functions(&read(&path)) {
-            wrong.push(format!("{}:{line}: fn {name} has {lines} lines, {FUNCTION_LINES_MAX} at most", path.display()));
+            wrong.push(format!("{}:{line}: fn {name} has {lines} lines, the limit is {FUNCTION_LINES_MAX}", path.display()));
         }
     }
     assert!(wrong.is_empty(), "\n{}", wrong.join("\n"));
@@ -294,7 +295,7 @@ fn the_check_for_long_functions_bites() {
     assert!(long_functions("fn short() {\n    x();\n}\n").is_empty());
 }
 
-/// What follows `make ` where a page shows a command: in code, or at the start of a line of it.
+/// Returns the make targets that a page mentions in inline code or at the start of a line.
 fn make_commands(page: &str) -> Vec<String> {
     let word = |rest: &str| rest.chars().take_while(|letter| letter.is_ascii_lowercase() || *letter == '-').collect();
     let shown = page.match_indices("make ").filter(|(at, _)| matches!(page[..*at].chars().last(), Some('`' | '\n')));
@@ -314,7 +315,7 @@ fn commands_of_the_manual_are_rules_of_the_makefile() {
     let mut found = 0;
     for page in pages.chain(["README.md", "ARCHITECTURE.md"].map(|page| root().join(page))) {
         for name in make_commands(&read(&page)) {
-            assert!(rule(&name), "{}: `make {name}` is no rule of the Makefile", page.display());
+            assert!(rule(&name), "{}: `make {name}` is not a rule of the Makefile", page.display());
             found += 1;
         }
     }

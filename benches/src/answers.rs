@@ -1,19 +1,21 @@
-//! What engines answer, and whether two of them answer alike, value by value.
+//! Query results, and their value-by-value comparison between engines.
 //!
-//! Times have no zone, since all are in UTC; numbers may differ in the last digits, where engines add up in another order.
+//! Timestamps are compared without a zone, since all are in UTC. Numbers may differ in their last digits, because
+//! engines sum in different orders.
 
 use tokio_postgres::SimpleQueryMessage;
 
-/// Largest difference of two numbers in relation to the larger one.
+/// The largest allowed difference between two numbers, relative to the larger one.
 const TOLERANCE: f64 = 1e-9;
 
-/// The rows of an answer: values as text with tabs between them, `NULL` for NULL.
+/// The rows of a query result. Each row is text with tabs between the values, and `NULL` for NULL.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Answer {
     rows: Vec<String>,
 }
 
 impl Answer {
+    /// Collects the rows of a simple query's response.
     pub(crate) fn of(messages: &[SimpleQueryMessage]) -> Self {
         let mut rows = Vec::new();
         for message in messages {
@@ -25,29 +27,31 @@ impl Answer {
         Self { rows }
     }
 
-    /// Of rows as they came.
+    /// Builds a result from rows of text values.
     pub(crate) fn of_rows<'a>(rows: impl Iterator<Item = Vec<Option<&'a str>>>) -> Self {
         let line = |row: Vec<Option<&str>>| row.iter().map(|value| plain(value.unwrap_or("NULL"))).collect::<Vec<_>>();
         Self { rows: rows.map(|row| line(row).join("\t")).collect() }
     }
 
-    /// Of lines as an engine wrote them.
+    /// Builds a result from an engine's tab-separated output lines.
     pub(crate) fn of_lines<'a>(lines: impl Iterator<Item = &'a str>) -> Self {
         let rows = lines.map(|line| line.split('\t').map(plain).collect::<Vec<_>>().join("\t"));
         Self { rows: rows.collect() }
     }
 
+    /// Returns the number of rows.
     pub(crate) fn len(&self) -> usize {
         self.rows.len()
     }
 
-    /// The first difference, in words; none if both say the same. Rows are sorted first unless the query orders them.
+    /// Describes the first difference, or returns `None` if the results are equal. Unless `ordered` is true, the rows
+    /// are sorted first.
     pub(crate) fn difference(&self, other: &Self, ordered: bool) -> Option<String> {
         if self.len() != other.len() {
-            return Some(format!("{} rows and {}", self.len(), other.len()));
+            return Some(format!("{} rows versus {}", self.len(), other.len()));
         }
         let (own, others) = (self.in_order(ordered), other.in_order(ordered));
-        own.into_iter().zip(others).find(|(a, b)| !same_row(a, b)).map(|(a, b)| format!("({a}) and ({b})"))
+        own.into_iter().zip(others).find(|(a, b)| !same_row(a, b)).map(|(a, b)| format!("({a}) versus ({b})"))
     }
 
     fn in_order(&self, ordered: bool) -> Vec<&String> {
@@ -59,7 +63,7 @@ impl Answer {
     }
 }
 
-/// A row without its fractions, which engines may print otherwise, and then the row.
+/// Returns a sort key that first ignores fractional numbers, which engines may print differently.
 fn sort_key(row: &str) -> (String, String) {
     let exact = row.split('\t').filter(|value| value.parse::<f64>().is_err() || value.parse::<i64>().is_ok());
     (exact.collect::<Vec<_>>().join("\t"), row.to_owned())
@@ -81,13 +85,13 @@ fn same_value(a: &str, b: &str) -> bool {
     }
 }
 
-/// A value as every engine would print it.
+/// Normalizes a value to a form that is the same for all engines.
 fn plain(value: &str) -> String {
     let zoneless = match value.strip_suffix("+00") {
         Some(time) if time.len() >= 19 && time.as_bytes()[4] == b'-' => time,
         _ => value,
     };
-    // Milliseconds that are none.
+    // Drop a fraction of zero milliseconds.
     let whole = zoneless.strip_suffix(".000").filter(|time| time.len() == 19 && time.as_bytes()[4] == b'-');
     match whole.unwrap_or(zoneless) {
         "true" | "True" => "t".to_owned(),
@@ -97,7 +101,7 @@ fn plain(value: &str) -> String {
     }
 }
 
-/// Whether a query says in which order its rows come.
+/// Returns whether a query specifies the order of its result.
 pub(crate) fn is_ordered(sql: &str) -> bool {
     sql.rsplit(')').next().is_some_and(|end| end.contains("ORDER BY"))
 }

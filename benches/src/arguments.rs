@@ -1,11 +1,11 @@
-//! The command line: what is measured, and on how much data.
+//! The command line, which selects the benchmark mode and the amount of data.
 
 use std::path::PathBuf;
 
 use crate::data::Form;
 use crate::shapes::Shape;
 
-/// What can be measured, and how [`HELP`] says it.
+/// A benchmark mode. [`HELP`] describes each of them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Mode {
     Suite,
@@ -58,30 +58,30 @@ bench [MODE] [OPTIONS]
 
   suite         loads a shape in each form, then runs its queries, next to the peers (the default)
   ingest        forms × clients × WAL policies, the policies in turns in one run, next to PostgreSQL
-  archive       ingest without an archive of the log, with one, and with an encrypted one, in turns
+  archive       ingest without a WAL archive, with one, and with an encrypted one, in turns
   disorder      the same rows with 0, 5 and 30 % of them late, in turns
   cardinality   the same number of rows over 1,000, 100,000 and 1,000,000 series, in turns
   recovery      kill -9 after a load without a flush: time until ready, log replayed per second
-  flat          the same one-hour queries while 1 h, 12 h and 168 h of data are there
+  flat          the same one-hour queries with 1 h, 12 h and 168 h of data stored
   history       last values, short ranges and whole scans while more and more days are stored
-  latest        each spelling of the latest row of each device, next to last_row
+  latest        each way to query the latest row of each device, next to last_row
   year          a billion rows with 2 GiB: load, restart after kill -9, queries next to DuckDB, backup and restore
   size          bytes per row after a flush, after compaction, next to PostgreSQL
-  answers       shuffled load with updates and deletes; answers value by value, in every state and with every setting
+  answers       shuffled load with updates and deletes; compares results value by value, in every state and with every setting
   scan          rows per second that one core aggregates, and the time of one series-hour, next to the peers
-  points        queries of one host per second and per second of CPU, by each protocol, and the time of their planning
-  latency       times of a batch of 1000 rows while merges run, without and with COMPACT DATABASE, and what is written per byte
+  points        single-host queries per second and per CPU second, with each protocol, and their planning time
+  latency       latency of 1000-row batches during compaction, without and with COMPACT DATABASE, and write amplification
   idle          CPU of --vgroups idle vgroups with one and three replicas; a write and a failover after a pause of --seconds
-  dnodes        queries over three dnodes with a part of the data each, next to one with all: answers, and bytes between them
-  memory        what the process holds beside queries over many times its memory, with 256 and 512 MiB
-  plain         ranges of time of a plain table that was filled in order of time, next to a series with the same rows
-  walks         windows of rows, DIFF and joins by time on one core with 256 MiB, next to DuckDB
+  dnodes        queries over three dnodes that share the data, next to one dnode with all of it: results and network bytes
+  memory        peak memory of the process during queries over much more data than fits, with 256 and 512 MiB
+  plain         time range queries on a plain table that was filled in time order, next to a series with the same rows
+  walks         window functions, DIFF and joins by time on one core with 256 MiB, next to DuckDB
 
   --shape S        cpu, devops, iot or meters (cpu)
   --hosts N        hosts, trucks or meters that report (4000; flat and answers 100)
   --hours N        hours of data, a row of each every ten seconds (1; scan 3, latency 2, memory and walks 12)
   --days N         year: days of data, a row of each host every two minutes (365)
-  --clients N,…    connections that load or ask at once (1; ingest 1,4,50; points 1,8; latency 4; year 2)
+  --clients N,…    concurrent connections that load or query (1; ingest 1,4,50; points 1,8; latency 4; year 2)
   --batch N        rows of an INSERT, of a COPY, or between two Syncs (INSERT and prepared 1000, COPY 10000; year 40000)
   --form F,…       insert, prepared, csv, binary: only these; queries of the suite need binary (all; latency insert,binary)
   --vgroups N      vgroups of the database (2)
@@ -89,19 +89,19 @@ bench [MODE] [OPTIONS]
   --options TEXT   more options of the database (answers CACHEMODEL 'both', else none)
   --set KEY=VALUE  a setting of our server; may be repeated
   --series N,…     cardinality: how many series (1000,100000,1000000)
-  --rows N         cardinality, plain: rows of each (4000000)
-  --late N,…       disorder: per cent of the rows (0,5,30)
+  --rows N         cardinality, plain: rows per run (4000000)
+  --late N,…       disorder: percentage of late rows (0,5,30)
   --steps N,…      flat: hours of data; history and latest: days (1,12,168)
-  --instances N    instances of each query, with hosts and times of their own (10)
-  --seconds N      scan and points: how long each query is asked (2)
+  --instances N    instances of each query, each with different hosts and times (10)
+  --seconds N      scan and points: how long each query is repeated (2)
   --against FILE   suite and points: next to this other build of the server instead of PostgreSQL
   --no-peer        without PostgreSQL
   --embedded       suite, scan, walks, year and answers on DuckDB, suite and scan on ClickHouse (chdb) too, where Python has them
   --debian         suite on VictoriaMetrics and InfluxDB too, as scripts/bench-peers fetches them
-  --report FILE    appends what is said to this file
+  --report FILE    appends the report to this file
   --wait           suite: leave the server running at the end, to look at it";
 
-/// What was asked for.
+/// The parsed command line.
 #[derive(Debug)]
 pub(crate) struct Arguments {
     pub(crate) mode: Mode,
@@ -150,12 +150,12 @@ impl Arguments {
                 Mode::Year => vec![2],
                 _ => vec![1],
             },
-            // As many that the slowest hundredth is some.
+            // Small batches, so that the slowest one percent is more than a few of them.
             batch: (mode == Mode::Latency).then_some(1_000),
             forms: if mode == Mode::Latency { vec![Form::Insert, Form::CopyBinary] } else { Form::ALL.to_vec() },
             vgroups: 2,
             wal: "WAL_LEVEL 1".to_owned(),
-            // Newest values in memory are to be compared too.
+            // Also compare results that come from the cache of newest values.
             options: if mode == Mode::Answers { "CACHEMODEL 'both'".to_owned() } else { String::new() },
             settings: Vec::new(),
             series: vec![1_000, 100_000, 1_000_000],
@@ -173,9 +173,11 @@ impl Arguments {
         }
     }
 
+    /// Parses the command line.
+    ///
     /// # Errors
     ///
-    /// What is wrong, and what could be said.
+    /// A message that describes the problem, followed by the help text.
     pub(crate) fn parse(given: impl Iterator<Item = String>) -> Result<Self, String> {
         let mut given = given.peekable();
         let mode = match given.next_if(|word| !word.starts_with('-')) {
@@ -226,23 +228,23 @@ impl Arguments {
         Ok(())
     }
 
-    /// Rows of one statement in a form.
+    /// Returns the number of rows per statement for `form`.
     pub(crate) fn batch_rows(&self, form: Form) -> usize {
         self.batch.unwrap_or(form.batch_rows())
     }
 
-    /// Times that each series reports at.
+    /// Returns the number of timestamps at which each series reports.
     pub(crate) fn ticks(&self) -> usize {
         self.hours as usize * 360
     }
 
-    /// Options of our database, where one WAL policy is measured.
+    /// Returns the options of our database, for modes that measure a single WAL policy.
     pub(crate) fn database(&self) -> String {
         format!("{} {}", self.wal, self.options)
     }
 }
 
-/// The file of a program. It is run from anywhere.
+/// Returns the absolute path of a program, so that it can be run from any directory.
 fn binary(word: &str) -> Result<PathBuf, String> {
     std::fs::canonicalize(word).map_err(|error| format!("{word}: {error}"))
 }
@@ -254,15 +256,15 @@ fn one_of<T: Copy>(choices: &[(&str, T)], word: &str) -> Result<T, String> {
     let found = choices.iter().find(|(name, _)| *name == word).map(|(_, choice)| *choice);
     found.ok_or_else(|| {
         let names: Vec<&str> = choices.iter().map(|(name, _)| *name).collect();
-        format!("{word}: one of {} is needed", names.join(", "))
+        format!("{word}: expected one of {}", names.join(", "))
     })
 }
 
-/// A number above 0.
+/// Parses a number above 0.
 fn number(word: &str) -> Result<usize, String> {
     match word.replace('_', "").parse() {
         Ok(number) if number > 0 => Ok(number),
-        _ => Err(format!("{word} is no number above 0")),
+        _ => Err(format!("{word} is not a number above 0")),
     }
 }
 
@@ -273,7 +275,7 @@ fn percent(word: &str) -> Result<usize, String> {
     }
 }
 
-/// Longer periods are measured by the modes `history` and `year`.
+/// Parses a number of hours, up to 28 days. The modes `history` and `year` measure longer periods.
 fn hours(word: &str) -> Result<i64, String> {
     match word.parse() {
         Ok(hours) if (1..=24 * 28).contains(&hours) => Ok(hours),

@@ -1,9 +1,9 @@
-//! CPU time of a server: its process and, for PostgreSQL, the processes that it made.
+//! Measures a server's CPU time and disk usage. CPU time includes child processes, which PostgreSQL uses.
 
 /// Clock ticks in a second, as Linux counts CPU time for user space.
 const TICKS_PER_SECOND: f64 = 100.0;
 
-/// Seconds of CPU that the process and its living and waited-for children have used, in user and kernel mode.
+/// Returns the CPU seconds, in user and kernel mode, used by a process and its running or reaped children.
 pub(crate) fn seconds(pid: u32) -> f64 {
     let processes = std::fs::read_dir("/proc").expect("Linux has /proc").flatten();
     let own_and_children = processes.filter_map(|entry| {
@@ -19,7 +19,7 @@ pub(crate) fn seconds(pid: u32) -> f64 {
     own_and_children.sum::<f64>() / TICKS_PER_SECOND
 }
 
-/// Bytes of all files of a folder.
+/// Returns the total size of all files in a directory, recursively.
 pub(crate) fn folder_bytes(folder: &std::path::Path) -> u64 {
     let entries = std::fs::read_dir(folder).into_iter().flatten().flatten();
     entries

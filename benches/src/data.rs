@@ -1,7 +1,7 @@
-//! Tables of time series and their rows, whatever their shape, and the forms in which rows travel: COPY binary and csv,
-//! INSERT, batches of a prepared INSERT, line protocol.
+//! Time-series tables and their rows, independent of the data shape, and the forms in which rows are sent: binary and
+//! CSV COPY, INSERT, batches of a prepared INSERT, and line protocol.
 //!
-//! A [`Source`] makes [`Rows`]; [`Table`] says their columns. Start reading at [`Table::batches`].
+//! A [`Source`] generates [`Rows`], and [`Table`] defines their columns. Start reading at [`Table::batches`].
 
 mod encode;
 
@@ -14,12 +14,12 @@ pub(crate) use encode::{Batch, Form, csv, line_protocol, time_text, write_csv};
 pub(crate) const START_MS: i64 = 1_451_606_400_000;
 /// Milliseconds between two rows of a series.
 pub(crate) const STEP_MS: i64 = 10_000;
-/// Milliseconds of an hour.
+/// One hour in milliseconds.
 pub(crate) const HOUR_MS: i64 = 3_600_000;
-/// Most rows that are made, and then sent, at once.
+/// The most rows that are generated and sent in one step.
 pub(crate) const STEP_ROWS: usize = 240_000;
 
-/// Who is asked.
+/// The SQL dialect of the engine under test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Dialect {
     Ours,
@@ -29,7 +29,7 @@ pub(crate) enum Dialect {
     Influx,
 }
 
-/// Types of columns and tags.
+/// The type of a column or tag.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
     Bigint,
@@ -53,7 +53,7 @@ impl Kind {
     }
 }
 
-/// A name and its type.
+/// A column's name and type.
 pub(crate) type Column = (&'static str, Kind);
 
 /// A value of a row.
@@ -64,32 +64,32 @@ pub(crate) enum Cell {
     Number(f64),
 }
 
-/// One time series: a child table of ours, a value of the key column elsewhere.
+/// One time series: a child table in Marigraph, and a value of the key column in peers.
 #[derive(Clone, Debug)]
 pub(crate) struct Series {
     pub(crate) name: String,
     pub(crate) tags: Vec<String>,
 }
 
-/// A super table of ours, and what it is elsewhere.
+/// The definition of a super table in Marigraph, and of the equivalent table in peers.
 #[derive(Debug)]
 pub(crate) struct Table {
     pub(crate) name: &'static str,
-    /// What the names of child tables begin with.
+    /// The prefix of child table names.
     pub(crate) prefix: &'static str,
-    /// Peers' column with the name of the series.
+    /// The column in which peers store the name of the series.
     pub(crate) key: &'static str,
     pub(crate) columns: Vec<Column>,
     pub(crate) tags: Vec<Column>,
     pub(crate) series: Vec<Series>,
-    /// Whether peers have the tags, in a table `tags`.
+    /// Whether peers store the tags, in a separate table `tags`.
     pub(crate) tags_apart: bool,
 }
 
-/// Rows of one table, in the order of sending.
+/// Rows of one table, in the order in which they are sent.
 #[derive(Clone, Debug)]
 pub(crate) struct Rows {
-    /// Which of the source's tables.
+    /// The index of the table among the source's tables.
     pub(crate) table: usize,
     width: usize,
     series: Vec<u32>,
@@ -97,30 +97,33 @@ pub(crate) struct Rows {
     cells: Vec<Cell>,
 }
 
-/// What makes rows, the same ones whenever it is made anew.
+/// A deterministic row generator. Every new instance generates the same rows.
 pub(crate) trait Source {
     fn tables(&self) -> &[Table];
 
-    /// The rows of the next `ticks` times, for each table that has some.
+    /// Generates the rows of the next `ticks` timestamps, for each table that has any.
     fn next(&mut self, ticks: usize) -> Vec<Rows>;
 
-    /// Rows that were held back to come late, after the last `next`.
+    /// Returns the rows that were held back to arrive late. Call it after the last `next`.
     fn rest(&mut self) -> Vec<Rows> {
         Vec::new()
     }
 }
 
-/// Times to make at once, so that a step has at most so many rows and an hour is a number of steps.
+/// Returns how many timestamps to generate per step, so that a step has at most `most` rows and an hour is a whole
+/// number of steps.
 pub(crate) fn step_ticks(source: &dyn Source, most: usize) -> usize {
     let rows: usize = source.tables().iter().map(|table| table.series.len()).sum();
     (1..=360).rev().find(|ticks| 360 % ticks == 0 && ticks * rows <= most).unwrap_or(1)
 }
 
 impl Rows {
+    /// Creates an empty set of rows with `width` columns.
     pub(crate) fn new(table: usize, width: usize) -> Self {
         Self { table, width, series: Vec::new(), times: Vec::new(), cells: Vec::new() }
     }
 
+    /// Appends a row of `series` at time `ms`.
     pub(crate) fn push(&mut self, series: usize, ms: i64, cells: &[Cell]) {
         debug_assert_eq!(cells.len(), self.width, "a row has all columns");
         self.series.push(series as u32);
@@ -128,20 +131,22 @@ impl Rows {
         self.cells.extend_from_slice(cells);
     }
 
+    /// Returns the number of rows.
     pub(crate) fn len(&self) -> usize {
         self.times.len()
     }
 
-    /// (series, time in ms, values).
+    /// Returns row `at` as (series, time in ms, values).
     pub(crate) fn row(&self, at: usize) -> (usize, i64, &[Cell]) {
         (self.series[at] as usize, self.times[at], &self.cells[at * self.width..(at + 1) * self.width])
     }
 
+    /// Iterates over the rows as (series, time in ms, values).
     pub(crate) fn each(&self) -> impl Iterator<Item = (usize, i64, &[Cell])> {
         (0..self.len()).map(|at| self.row(at))
     }
 
-    /// These rows, in this order.
+    /// Returns the rows at the given indexes, in that order.
     pub(crate) fn pick(&self, wanted: &[usize]) -> Self {
         let mut picked = Self::new(self.table, self.width);
         for at in wanted {
@@ -151,7 +156,7 @@ impl Rows {
         picked
     }
 
-    /// The same rows with the first columns only.
+    /// Returns a copy with only the first `width` columns.
     pub(crate) fn narrowed(&self, width: usize) -> Self {
         let mut narrow = Self::new(self.table, width);
         for (series, ms, cells) in self.each() {
@@ -160,7 +165,7 @@ impl Rows {
         narrow
     }
 
-    /// A part for each client; the rows of a series stay with one.
+    /// Splits the rows among clients. All rows of a series go to the same client.
     pub(crate) fn shares(self, clients: usize) -> Vec<Self> {
         if clients == 1 {
             return vec![self];
@@ -174,18 +179,18 @@ impl Rows {
 }
 
 impl Table {
-    /// Peers' name of a series, or the child table's.
+    /// Returns the name of a series: the child table's name in Marigraph, or the key value in peers.
     pub(crate) fn series_name(&self, series: usize, dialect: Dialect) -> String {
         let name = &self.series[series].name;
         if dialect == Dialect::Ours { format!("{}{name}", self.prefix) } else { name.clone() }
     }
 
-    /// The column that names the series.
+    /// Returns the column that identifies the series.
     pub(crate) const fn key(&self, dialect: Dialect) -> &'static str {
         if matches!(dialect, Dialect::Ours) { "tbname" } else { self.key }
     }
 
-    /// `key, ts, columns…`
+    /// Returns the column list: `key, ts, columns…`.
     pub(crate) fn list(&self, dialect: Dialect) -> String {
         let columns = self.columns.iter().map(|(name, _)| *name);
         [self.key(dialect), "ts"].into_iter().chain(columns).collect::<Vec<_>>().join(", ")
@@ -196,7 +201,8 @@ impl Table {
         all.collect::<Vec<_>>().join(", ")
     }
 
-    /// Statements that make the table; ours, those that make the children are apart ([`Table::children`]).
+    /// Returns the statements that create the table. Marigraph's child tables are created separately
+    /// ([`Table::children`]).
     pub(crate) fn schema(&self, dialect: Dialect) -> Vec<String> {
         let (name, columns) = (self.name, Self::definitions(&self.columns, dialect));
         if dialect == Dialect::Ours {
@@ -218,7 +224,7 @@ impl Table {
         statements
     }
 
-    /// Statements that make our child tables, many in each.
+    /// Returns the statements that create Marigraph's child tables, many per statement.
     pub(crate) fn children(&self) -> impl Iterator<Item = String> {
         (0..self.series.len()).step_by(500).map(|first| {
             let mut create = String::from("CREATE TABLE");
@@ -240,7 +246,7 @@ impl Table {
     }
 }
 
-/// Of the standard normal distribution (Box and Muller).
+/// Samples the standard normal distribution with the Box-Muller transform.
 pub(crate) fn normal(random: &mut StdRng) -> f64 {
     let (a, b): (f64, f64) = (random.random::<f64>().max(f64::MIN_POSITIVE), random.random());
     (-2.0 * a.ln()).sqrt() * (std::f64::consts::TAU * b).cos()

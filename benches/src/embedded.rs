@@ -1,7 +1,8 @@
-//! Engines that live inside a Python process: DuckDB and ClickHouse (chdb), over the same rows, one thread each.
+//! Runs the engines that are embedded in a Python process, DuckDB and ClickHouse (chdb), on the same rows with one
+//! thread each.
 //!
-//! `peers.py` loads a file, runs queries, says how long each took and writes answers down; where Python lacks an engine
-//! it is left out, and the report says so.
+//! `peers.py` loads a file, runs the queries, prints their times and writes their results to files. An engine that is
+//! not installed is skipped, with a note in the report.
 
 use std::collections::HashMap;
 use std::io::{BufWriter, Write};
@@ -16,7 +17,7 @@ use crate::queries::{Line, Run};
 use crate::report::{Report, count};
 use crate::suites::{Extent, Question};
 
-/// Adds what each engine took to the lines; the names of those that ran.
+/// Adds each embedded engine's timings to `lines`. Returns the names of the engines that ran.
 pub(crate) async fn run(
     lines: &mut [Line],
     questions: &[Question],
@@ -39,8 +40,8 @@ pub(crate) async fn run(
     ran
 }
 
-/// What each engine took for the queries that `texts` gives in its dialect, by their names; the first instance of each
-/// warms up. Engines that are not there are left out.
+/// Times the queries that `texts` returns for each engine's dialect, keyed by query name. The first instance of each
+/// query is a warm-up. Engines that are not installed are skipped.
 pub(crate) async fn times<'a>(
     texts: impl Fn(Dialect) -> Vec<(&'a str, Vec<String>)>,
     arguments: &Arguments,
@@ -65,7 +66,7 @@ pub(crate) async fn times<'a>(
     ran
 }
 
-/// Answers of DuckDB to all instances, after these statements have been run; none if it is not there.
+/// Runs `statements` in DuckDB and returns its results for all query instances, or `None` if DuckDB is not installed.
 pub(crate) async fn duckdb_answers<'a>(
     statements: &[String],
     texts: impl Iterator<Item = (&'a str, Vec<String>)>,
@@ -124,7 +125,7 @@ fn write_queries<'a>(list: &Path, texts: impl Iterator<Item = (&'a str, Vec<Stri
     out.flush()
 }
 
-/// A process that ends with whoever waits for it.
+/// A child process that is killed on drop.
 struct Running(Child);
 
 impl Drop for Running {
@@ -134,12 +135,12 @@ impl Drop for Running {
     }
 }
 
-/// What `peers.py` says, or why it says nothing.
+/// Runs `peers.py` and returns its output. On failure, reports the reason and returns `None`.
 async fn python(name: &str, given: &[&Path], report: &mut Report) -> Option<String> {
     match ended(name, given).await {
         Ok((true, said, _)) => Some(said),
         Ok((false, _, complaint)) => {
-            let why = complaint.trim().lines().last().unwrap_or("no word").to_owned();
+            let why = complaint.trim().lines().last().unwrap_or("no error output").to_owned();
             report.line(&format!("{name} did not run ({why}): `pip install duckdb chdb numpy` into target/venv.\n"));
             None
         }
@@ -150,8 +151,10 @@ async fn python(name: &str, given: &[&Path], report: &mut Report) -> Option<Stri
     }
 }
 
-/// Runs `peers.py` to its end: whether it was a good one, what it said, and what it complained of. It is asked again and
-/// again whether it has ended, so that a signal can end it, and its temporary files are in the folder that goes with us.
+/// Runs `peers.py` to completion, and returns whether it succeeded, its stdout and its stderr.
+///
+/// Polls for the exit so that a signal can interrupt it. Its temporary files go into our directory, which is deleted on
+/// exit.
 async fn ended(name: &str, given: &[&Path]) -> std::io::Result<(bool, String, String)> {
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("peers.py");
     let ours = Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/venv/bin/python3");
@@ -194,7 +197,7 @@ async fn engine(name: &str, given: &[&Path], rows: usize, report: &mut Report) -
     Some(runs)
 }
 
-/// As `peers.py` wrote it down.
+/// Reads a query result that `peers.py` wrote to a file.
 fn answer(folder: &Path, engine: &str, query: &str, instance: usize) -> Answer {
     let file = folder.join(format!("{engine}.{query}.{instance}"));
     let text = std::fs::read_to_string(&file).unwrap_or_else(|fault| panic!("{}: {fault}", file.display()));

@@ -1,25 +1,26 @@
-//! As much of HTTP/1.1 as VictoriaMetrics and InfluxDB need: requests over one connection, answers with a length or in
-//! chunks.
+//! A minimal HTTP/1.1 client for VictoriaMetrics and InfluxDB: one connection, and responses with a content length or
+//! in chunks.
 
 use bytes::{Buf, BytesMut};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-/// A connection to a server of this machine.
+/// An HTTP connection to a local server.
 pub(crate) struct Http {
     stream: TcpStream,
     read: BytesMut,
 }
 
 impl Http {
-    /// Tries once.
+    /// Connects to `port`, without retrying.
     pub(crate) async fn connect(port: u16) -> std::io::Result<Self> {
         let stream = TcpStream::connect(("127.0.0.1", port)).await?;
         stream.set_nodelay(true)?;
         Ok(Self { stream, read: BytesMut::with_capacity(64 << 10) })
     }
 
-    /// Sends a request and gives the body of the answer, or the status and the body if it is no success.
+    /// Sends a request and returns the response body. If the status is not a success, the error holds the status and
+    /// the body.
     pub(crate) async fn ask(&mut self, method: &str, target: &str, body: &[u8]) -> Result<Vec<u8>, String> {
         self.exchange(method, target, body).await.map_err(|fault| format!("{target}: {fault}"))?
     }
@@ -53,7 +54,7 @@ impl Http {
         Ok(Err(format!("{status} {}", String::from_utf8_lossy(&answer))))
     }
 
-    /// Status and fields.
+    /// Reads the status line and the headers.
     async fn head(&mut self) -> std::io::Result<String> {
         loop {
             if let Some(end) = self.read.windows(4).position(|four| four == b"\r\n\r\n") {
@@ -100,7 +101,7 @@ impl Http {
     }
 }
 
-/// Text as it stands in the query of an address.
+/// Percent-encodes text for the query string of a URL.
 pub(crate) fn escape(text: &str) -> String {
     let of = |byte: u8| match byte {
         b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'-' | b'_' | b'.' => char::from(byte).to_string(),

@@ -1,5 +1,5 @@
-//! Peers that take line protocol over HTTP, as Debian packages them: VictoriaMetrics and InfluxDB 1. Both are loaded with
-//! the same rows; InfluxDB is asked the questions of cpu too, in InfluxQL.
+//! Peers that accept line protocol over HTTP, in their Debian builds: VictoriaMetrics and InfluxDB 1. Both are loaded
+//! with the same rows. InfluxDB also runs the queries of the cpu shape, in InfluxQL.
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -17,12 +17,12 @@ use crate::queries::{Line, Run};
 use crate::report::{Report, count};
 use crate::suites::{Extent, Question};
 
-/// Lines of one request.
+/// The number of lines per request.
 const BATCH: usize = 10_000;
-/// Longest time that a start may take.
+/// The longest time that a peer may take to start.
 const START_MAX: Duration = Duration::from_secs(60);
 
-/// A server of another's, stopped on every way out.
+/// A running peer server, which is killed on drop.
 struct Peer {
     name: &'static str,
     child: Child,
@@ -37,7 +37,7 @@ impl Drop for Peer {
     }
 }
 
-/// Loads both and adds what InfluxDB took to the lines; the names of those that answer queries.
+/// Loads both peers and adds InfluxDB's query timings to `lines`. Returns the names of the peers that ran queries.
 pub(crate) async fn run(
     lines: &mut [Line],
     questions: &[Question],
@@ -65,7 +65,7 @@ pub(crate) async fn run(
                 None => None,
             };
             let line = lines.iter_mut().find(|line| line.name == question.name);
-            line.expect("every question was asked of ours").peers.push(run);
+            line.expect("Marigraph ran every query").peers.push(run);
         }
         names.push(peer.name.to_owned());
     }
@@ -80,7 +80,7 @@ fn row(peer: &Peer, load: &Load) -> Vec<String> {
     vec![peer.name.to_owned(), count(load.rate()), count(load.cpu_rate()), format!("{bytes:.1}")]
 }
 
-/// A peer that came up, or a word on why it did not.
+/// Returns the peer if it started, and otherwise reports why it did not.
 fn started(peer: Result<Peer, String>, package: &str, report: &mut Report) -> Option<Peer> {
     peer.map_err(|why| {
         report.line(&format!("{package} is not measured: {why} (`scripts/bench-peers` fetches {package}).\n"))
@@ -88,12 +88,12 @@ fn started(peer: Result<Peer, String>, package: &str, report: &mut Report) -> Op
     .ok()
 }
 
-/// A program of the PATH, or as `scripts/bench-peers` unpacks it.
+/// Finds a program on the PATH, or where `scripts/bench-peers` unpacks it.
 fn program(name: &str) -> Result<PathBuf, String> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let folders = std::env::split_paths(&path).chain([::tests::root().join("target/peers/usr/bin")]);
     let found = folders.map(|folder| folder.join(name)).find(|file| file.is_file());
-    found.ok_or_else(|| format!("{name} is not there"))
+    found.ok_or_else(|| format!("{name} was not found"))
 }
 
 impl Peer {
@@ -139,12 +139,12 @@ impl Peer {
                 return Ok(Self { name, child, folder, http });
             }
             if let Ok(Some(status)) = child.try_wait() {
-                return Err(format!("{name} ended with {status}"));
+                return Err(format!("{name} exited with {status}"));
             }
             if begun.elapsed() > START_MAX {
                 let _ = child.kill();
                 let _ = child.wait();
-                return Err(format!("{name} does not come up"));
+                return Err(format!("{name} did not start in time"));
             }
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
@@ -154,7 +154,7 @@ impl Peer {
         self.http.ask(method, target, body).await.unwrap_or_else(|why| panic!("{}: {why}", self.name))
     }
 
-    /// All rows, in requests of some thousand lines. Making the lines is not counted.
+    /// Loads all rows, in requests of several thousand lines. The time to generate the lines is not counted.
     async fn load(&mut self, arguments: &Arguments) -> Load {
         let mut source = arguments.shape.source(arguments.hosts);
         let (step, mut left, mut load) = (step_ticks(&*source, STEP_ROWS), arguments.ticks(), Load::default());
@@ -188,7 +188,7 @@ impl Peer {
         load.cpu_seconds += cpu::seconds(self.child.id()) - cpu;
     }
 
-    /// Values of the first field of the first table that VictoriaMetrics has, by its own word.
+    /// Queries VictoriaMetrics for the number of values that it stores for the first field of the first table.
     async fn counted(&mut self, arguments: &Arguments) -> String {
         let source = arguments.shape.source(1);
         let table = &source.tables()[0];
@@ -201,7 +201,7 @@ impl Peer {
         text.rsplit('"').nth(1).unwrap_or("no").to_owned()
     }
 
-    /// Times of a question of cpu, in InfluxQL.
+    /// Times the instances of one cpu query, in InfluxQL.
     async fn ask(&mut self, name: &str, texts: &[String]) -> Run {
         let mut times = Vec::new();
         let (mut rows, mut sum, mut first) = (0, 0.0, Answer::default());
@@ -227,8 +227,7 @@ impl Peer {
     }
 }
 
-/// Lines of InfluxDB's csv (`name,tags,time,values…`) as the other engines have them: time and host where they stand
-/// there, in their order.
+/// Rearranges InfluxDB's CSV lines (`name,tags,time,values…`) into the column and row order of the other engines.
 fn arranged(question: &str, text: &str) -> Vec<String> {
     let mut lines = Vec::new();
     for line in text.lines().filter(|line| line.starts_with("cpu,")) {
@@ -249,7 +248,7 @@ fn arranged(question: &str, text: &str) -> Vec<String> {
     lines
 }
 
-/// Everything inside one folder, nothing sent home, no limits.
+/// Returns an InfluxDB configuration that keeps all files in one directory, and disables telemetry and limits.
 fn influx_config(folder: &Path, port: u16, rpc: u16) -> String {
     let at = folder.display();
     format!(

@@ -1,7 +1,7 @@
-//! Loads: rows per second of wall time, and per second of the server's CPU.
+//! Loads data and measures rows per second, of wall time and of the server's CPU time.
 //!
-//! [`race`] loads several servers in turns, a step of each, so that the noise of the machine hits all alike. Making the data
-//! is not counted.
+//! [`race`] loads several servers in turns, one step each, so that machine noise affects all equally. Generating the
+//! data is not counted.
 
 use std::time::{Duration, Instant};
 
@@ -17,44 +17,45 @@ use crate::servers::Subject;
 use crate::shapes::Shape;
 use crate::wire::Wire;
 
-/// Times of a load so far.
+/// The rows loaded so far and the time that they took.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Load {
     pub(crate) rows: usize,
     pub(crate) seconds: f64,
-    /// CPU of the server.
+    /// The CPU time of the server.
     pub(crate) cpu_seconds: f64,
 }
 
 impl Load {
+    /// Returns rows per second of wall time.
     pub(crate) fn rate(&self) -> f64 {
         self.rows as f64 / self.seconds.max(1e-6)
     }
 
-    /// Rows per second of CPU.
+    /// Returns rows per second of the server's CPU time.
     pub(crate) fn cpu_rate(&self) -> f64 {
         self.rows as f64 / self.cpu_seconds.max(0.01)
     }
 }
 
-/// One server that is loaded, and how.
+/// Loads the rows of one source into one server, step by step.
 pub(crate) struct Lane<'a> {
     subject: &'a Subject,
     source: Box<dyn Source>,
     form: Form,
-    /// Rows of a statement, or between two Syncs.
+    /// The number of rows per statement, or between two Syncs.
     batch: usize,
     ticks: usize,
-    /// Times that are still to be loaded.
+    /// The number of timestamps that remain to be loaded.
     left: usize,
     wires: Vec<Wire>,
     pub(crate) load: Load,
-    /// Of each batch, in milliseconds.
+    /// The duration of each batch, in milliseconds.
     pub(crate) times: Vec<f64>,
 }
 
 impl<'a> Lane<'a> {
-    /// Makes the tables; loads nothing yet. `ticks` is how many times there are in all.
+    /// Creates the tables, but loads nothing yet. `ticks` is the total number of timestamps.
     pub(crate) async fn new(
         subject: &'a Subject,
         source: Box<dyn Source>,
@@ -69,13 +70,13 @@ impl<'a> Lane<'a> {
                 wires.push(Wire::connect(subject.port, subject.database()).await);
             }
         }
-        // Short turns, but a whole statement for each client.
+        // Keep the steps short, but long enough for one whole statement per client.
         let rows = (batch * subject.connections.len()).clamp(STEP_ROWS / 4, STEP_ROWS);
         let step = step_ticks(&*source, rows).min(ticks.max(1));
         Self { subject, source, form, batch, ticks: step, left: ticks, wires, load: Load::default(), times: Vec::new() }
     }
 
-    /// Loads the next step; false if there was none.
+    /// Loads the next step. Returns false if no rows were left.
     pub(crate) async fn step(&mut self) -> bool {
         let rows = if self.left > 0 {
             let ticks = self.ticks.min(self.left);
@@ -123,7 +124,7 @@ impl<'a> Lane<'a> {
     }
 }
 
-/// Loads the cpu shape into one server, in the last form asked for, to be queried.
+/// Loads the cpu shape into one server, in the last of the selected forms, and prepares it for queries.
 pub(crate) async fn load_cpu(arguments: &Arguments, subject: &Subject) {
     let form = *arguments.forms.last().expect("there is a form");
     let source = Shape::Cpu.source(arguments.hosts);
@@ -132,7 +133,8 @@ pub(crate) async fn load_cpu(arguments: &Arguments, subject: &Subject) {
     subject.settle().await;
 }
 
-/// Loads all lanes in turns; who begins changes from step to step. Two seconds of work in the background are counted.
+/// Loads all lanes in turns, rotating which one goes first. Two seconds of background work after the load are counted
+/// too.
 pub(crate) async fn race(lanes: &mut [Lane<'_>]) {
     let mut first = 0;
     loop {
@@ -146,7 +148,7 @@ pub(crate) async fn race(lanes: &mut [Lane<'_>]) {
             break;
         }
     }
-    // What is still to be done in the background belongs to the load.
+    // Remaining background work counts as part of the load.
     let before: Vec<f64> = lanes.iter().map(|lane| cpu::seconds(lane.subject.pid)).collect();
     tokio::time::sleep(Duration::from_secs(2)).await;
     for (lane, before) in lanes.iter_mut().zip(before) {
@@ -154,7 +156,7 @@ pub(crate) async fn race(lanes: &mut [Lane<'_>]) {
     }
 }
 
-/// Sends one statement and waits for its answer; every row arrives.
+/// Sends one batch, waits for the result, and checks that all rows were accepted.
 pub(crate) async fn deliver(client: &Client, form: Form, statement: &str, batch: Batch) {
     if form == Form::Insert {
         let sql = std::str::from_utf8(&batch.pieces[0]).expect("SQL is text");
@@ -175,7 +177,7 @@ async fn copy(client: &Client, sql: &str, pieces: Vec<Bytes>) -> u64 {
     sink.as_mut().finish().await.unwrap_or_else(|error| panic!("{sql}: {error:?}"))
 }
 
-/// Milliseconds of each batch.
+/// Sends batches of prepared statements and returns the duration of each in milliseconds.
 async fn execute(wire: &mut Wire, batches: Vec<Batch>) -> Vec<f64> {
     let mut times = Vec::with_capacity(batches.len());
     for batch in batches {

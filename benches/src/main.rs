@@ -1,8 +1,9 @@
-//! `make bench` and `make bench-peers`: what the field measures, ours next to its peers in one run on one machine.
+//! The benchmarks behind `make bench` and `make bench-peers`. They run standard time-series workloads on Marigraph and
+//! its peers, in one run on one machine.
 //!
-//! Every figure is printed beside a peer's or another of ours and as a ratio, because machines are noisy and only ratios of
-//! the same run mean anything. `--help` lists the modes and their options, README.md says how to read them. Start reading
-//! at [`measure`].
+//! Every figure is printed next to a peer's or to another of ours, and as a ratio, because machines are noisy and only
+//! ratios within one run are meaningful. `--help` lists the modes and their options, and README.md explains how to read
+//! the results. Start reading at [`measure`].
 
 mod answers;
 mod arguments;
@@ -35,28 +36,28 @@ async fn main() -> ExitCode {
         }
     };
     let mut report = Report::new(arguments.report.clone(), title(&arguments));
-    // What was begun ends with its future: servers, their folders, and the processes of peers.
+    // Dropping the future cleans up everything that it started: servers, their directories and peer processes.
     let alike = tokio::select! {
         biased;
         alike = measure(&arguments, &mut report) => Some(alike),
         name = signal() => {
-            eprintln!("ended by {name}");
+            eprintln!("interrupted by {name}");
             None
         }
     };
     let Some(alike) = alike else { return ExitCode::from(130) };
     if let Err(fault) = report.finish() {
-        eprintln!("the report cannot be written: {fault}");
+        eprintln!("could not write the report: {fault}");
         return ExitCode::FAILURE;
     }
     if alike { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-/// Waits until somebody wants the program to end, and says by which signal.
+/// Waits for a termination signal and returns its name.
 async fn signal() -> &'static str {
     use tokio::signal::unix::{SignalKind, signal};
-    let mut terminate = signal(SignalKind::terminate()).expect("a signal can be waited for");
-    let mut hangup = signal(SignalKind::hangup()).expect("a signal can be waited for");
+    let mut terminate = signal(SignalKind::terminate()).expect("a signal handler can be installed");
+    let mut hangup = signal(SignalKind::hangup()).expect("a signal handler can be installed");
     tokio::select! {
         _ = tokio::signal::ctrl_c() => "SIGINT",
         _ = terminate.recv() => "SIGTERM",
@@ -68,8 +69,8 @@ const fn title(arguments: &Arguments) -> &'static str {
     match arguments.mode {
         Mode::Suite => "Loads and queries",
         Mode::Ingest => "Ingest: forms, clients, WAL policies",
-        Mode::Archive => "Ingest with an archive of the log",
-        Mode::Disorder => "Rows that come late",
+        Mode::Archive => "Ingest with a WAL archive",
+        Mode::Disorder => "Late rows",
         Mode::Cardinality => "Many series",
         Mode::Recovery => "Recovery",
         Mode::Flat => "Flat cost",
@@ -78,18 +79,18 @@ const fn title(arguments: &Arguments) -> &'static str {
         Mode::Year => "A year on one dnode",
         Mode::Size => "Size",
         Mode::Answers => "Answers after updates and deletes",
-        Mode::Scan => "Scans of one core",
+        Mode::Scan => "Scans on one core",
         Mode::Points => "Queries of one host",
-        Mode::Latency => "Times of a batch while merges run",
+        Mode::Latency => "Batch latency during compaction",
         Mode::Idle => "Idle vgroups",
         Mode::Dnodes => "Queries over three dnodes",
-        Mode::Memory => "Memory beside large queries",
-        Mode::Walks => "Walks and joins by time",
+        Mode::Memory => "Memory use with large queries",
+        Mode::Walks => "Streaming window functions and joins by time",
         Mode::Plain => "Plain tables by time",
     }
 }
 
-/// False if answers differ that should not, or a bound was exceeded.
+/// Runs the selected mode. Returns false if results differ that should be equal, or if a limit was exceeded.
 async fn measure(arguments: &Arguments, report: &mut Report) -> bool {
     match arguments.mode {
         Mode::Suite => return modes::suite::run(arguments, report).await,

@@ -1,4 +1,4 @@
-//! What can be measured, one module for each mode of the command line.
+//! The benchmark modes, one module for each mode of the command line.
 
 pub(crate) mod answers;
 pub(crate) mod archive;
@@ -24,12 +24,12 @@ pub(crate) mod year;
 use crate::load::Load;
 use crate::report::count;
 
-/// Rows per second and per second of CPU, as cells of a table.
+/// Formats rows per second and rows per CPU second as table cells.
 fn rates(load: &Load) -> [String; 2] {
     [count(load.rate()), count(load.cpu_rate())]
 }
 
-/// A rate as a share of another.
+/// Formats one rate as a percentage of another.
 fn share(of: f64, whole: f64) -> String {
     format!("{:.0} %", 100.0 * of / whole)
 }

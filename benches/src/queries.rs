@@ -1,6 +1,8 @@
-//! Times of queries: the median of several instances, each with hosts and times of its own, after one that warms up.
+//! Times queries. The result is the median of several instances, each with different hosts and times, after one warm-up
+//! instance.
 //!
-//! The answer of the one that warms up is kept and compared value by value; of the others, rows and the sum of all numbers.
+//! The warm-up result is compared value by value. The others are compared by their row count and the sum of all their
+//! numbers.
 
 use std::time::Instant;
 
@@ -10,18 +12,19 @@ use crate::servers::Subject;
 use crate::suites::{Extent, Question};
 use crate::wire::Wire;
 
-/// Times of one query in milliseconds, and what it answered.
+/// The timings of one query in milliseconds, and a summary of its results.
 pub(crate) struct Run {
     pub(crate) least: f64,
     pub(crate) median: f64,
-    /// Rows of all instances but the first, and the sum of all numbers in them.
+    /// The row count of all instances but the first. `sum` is the sum of all numbers in those rows.
     pub(crate) rows: usize,
     pub(crate) sum: f64,
-    /// Of the first instance.
+    /// The result of the first instance.
     pub(crate) first: Answer,
 }
 
-/// One row of the table: the query, ours, and each peer's; none where a peer has no words for it.
+/// One row of the report: a query with our timings and each peer's. A peer has `None` if its dialect cannot express the
+/// query.
 pub(crate) struct Line {
     pub(crate) name: &'static str,
     pub(crate) ordered: bool,
@@ -30,14 +33,14 @@ pub(crate) struct Line {
 }
 
 impl Run {
-    /// Of the times of all instances but the first.
+    /// Summarizes the timings of all instances but the first.
     pub(crate) fn new(mut times: Vec<f64>, rows: usize, sum: f64, first: Answer) -> Self {
         times.sort_by(f64::total_cmp);
         Self { least: times[0], median: times[times.len() / 2], rows, sum, first }
     }
 }
 
-/// Runs all questions on the servers that speak PostgreSQL's protocol, which take turns with the instances of each.
+/// Runs all queries on the servers that speak PostgreSQL's protocol. The servers take turns with each instance.
 pub(crate) async fn run(
     questions: &[Question],
     ours: &Subject,
@@ -48,7 +51,7 @@ pub(crate) async fn run(
     let mut lines = Vec::new();
     for question in questions {
         let texts = |subject: &Subject| question.instances(many + 1, extent, subject.dialect);
-        let own = texts(ours).unwrap_or_else(|| panic!("{} can be said in our SQL", question.name));
+        let own = texts(ours).unwrap_or_else(|| panic!("{} can be expressed in our SQL", question.name));
         let ordered = is_ordered(&own[0]);
         let mut run = Asked::begin(ours).await;
         let mut peer = None;
@@ -58,7 +61,7 @@ pub(crate) async fn run(
             peer = Some((Asked::begin(theirs).await, texts));
         }
         for (instance, sql) in own.iter().enumerate() {
-            // Whoever is asked second finds a processor that is awake.
+            // Alternate the order, because the second server finds the processor already awake.
             let second = instance % 2 == 1;
             if !second {
                 run.ask(sql).await;
@@ -76,12 +79,12 @@ pub(crate) async fn run(
     lines
 }
 
-/// Runs the instances of one query, the first of which warms up.
+/// Runs the instances of one query. The first is a warm-up.
 pub(crate) async fn one(subject: &Subject, texts: &[String]) -> Run {
     one_after(subject, "", texts).await
 }
 
-/// The same in a session that has run another statement before.
+/// Runs the instances of one query in a session that first runs the statement `first_of_all`.
 pub(crate) async fn one_after(subject: &Subject, first_of_all: &str, texts: &[String]) -> Run {
     let mut asked = Asked::begin(subject).await;
     if !first_of_all.is_empty() {
@@ -93,7 +96,8 @@ pub(crate) async fn one_after(subject: &Subject, first_of_all: &str, texts: &[St
     asked.end()
 }
 
-/// Has the servers take turns with one query, so that a change in the machine's speed affects all of them. Returns the median turn of each.
+/// Runs one query on the servers in turns, so that a change in the machine's speed affects all of them. Returns the
+/// median turn of each.
 pub(crate) async fn run_in_turns(subjects: &[Subject], sql: &str, instances: usize, turns: usize) -> Vec<Run> {
     let texts = vec![sql.to_owned(); instances + 1];
     let mut all: Vec<Vec<Run>> = subjects.iter().map(|_| Vec::new()).collect();
@@ -110,7 +114,7 @@ pub(crate) async fn run_in_turns(subjects: &[Subject], sql: &str, instances: usi
     all.into_iter().map(summarize).collect()
 }
 
-/// The instances of one query that a server has answered so far.
+/// Collects the timings and results of one query's instances on one server.
 struct Asked {
     wire: Wire,
     times: Vec<f64>,
@@ -145,10 +149,10 @@ impl Asked {
     }
 }
 
-/// How much slower a query may be than in another build.
+/// The factor by which a query may be slower than in the other build.
 const SLOWER: f64 = 1.05;
 
-/// Names the queries that take longer than the same in another build.
+/// Reports the queries that are slower than in the other build.
 pub(crate) fn slower(report: &mut Report, lines: &[Line]) {
     let ratio = |line: &Line| line.peers.first()?.as_ref().map(|other| line.ours.median / other.median);
     let slower =
@@ -156,13 +160,13 @@ pub(crate) fn slower(report: &mut Report, lines: &[Line]) {
     let slower: Vec<String> = slower.map(|(name, ratio)| format!("{name} {ratio:.2}")).collect();
     report.line(&match slower.as_slice() {
         [] => format!("No query takes more than {SLOWER} times as long.\n"),
-        _ => format!("Take longer than {SLOWER} times: {}.\n", slower.join(", ")),
+        _ => format!("Queries that take more than {SLOWER} times as long: {}.\n", slower.join(", ")),
     });
 }
 
-/// The table, and every difference between answers. True if there was none.
+/// Prints the table of timings and every difference between results. Returns true if there was no difference.
 pub(crate) fn print(report: &mut Report, lines: &[Line], names: &[String]) -> bool {
-    let mut head = vec!["query, median ms (least)".to_owned(), "ours".to_owned(), "rows".to_owned()];
+    let mut head = vec!["query, median ms (min)".to_owned(), "ours".to_owned(), "rows".to_owned()];
     for name in names {
         head.push(name.clone());
         head.push("ratio".to_owned());
@@ -180,7 +184,7 @@ pub(crate) fn print(report: &mut Report, lines: &[Line], names: &[String]) -> bo
             row.push(format!("{:.2} ({:.2})", peer.median, peer.least));
             row.push(format!("{:.1}", peer.median / line.ours.median));
             differences
-                .extend(difference(line, peer).map(|what| format!("{}: {name} answers otherwise: {what}", line.name)));
+                .extend(difference(line, peer).map(|what| format!("{}: {name} returns a different result: {what}", line.name)));
         }
         rows.push(row);
     }
@@ -204,5 +208,5 @@ fn difference(line: &Line, peer: &Run) -> Option<String> {
     let near = (line.ours.sum - peer.sum).abs() <= 1e-9 * line.ours.sum.abs().max(1.0);
     let same = near && line.ours.rows == peer.rows;
     (!same)
-        .then(|| format!("{} rows with the sum {} and {} with {}", line.ours.rows, line.ours.sum, peer.rows, peer.sum))
+        .then(|| format!("{} rows with sum {} versus {} rows with sum {}", line.ours.rows, line.ours.sum, peer.rows, peer.sum))
 }

@@ -1,4 +1,5 @@
-//! What a run says: Markdown, as it comes on stdout, and at the end of a file if one was named.
+//! The report of a run, in Markdown. It is printed to stdout as it is produced, and appended to a file if one was
+//! given.
 
 use std::fmt::Write as _;
 use std::io::Write as _;
@@ -6,7 +7,7 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::time::Instant;
 
-/// The text of one run.
+/// The Markdown report of one run.
 pub(crate) struct Report {
     file: Option<PathBuf>,
     text: String,
@@ -14,7 +15,7 @@ pub(crate) struct Report {
 }
 
 impl Report {
-    /// Begins with what was called, on which machine and which sources.
+    /// Starts a report with the command line, the machine and the commit.
     pub(crate) fn new(file: Option<PathBuf>, title: &str) -> Self {
         let mut report = Self { file, text: String::new(), begun: Instant::now() };
         let call: Vec<String> = std::env::args().skip(1).map(|word| quoted(&word)).collect();
@@ -23,14 +24,14 @@ impl Report {
         report
     }
 
-    /// A line, or a paragraph if it ends with a line's end.
+    /// Adds a line, or a paragraph if `text` ends with a newline.
     pub(crate) fn line(&mut self, text: &str) {
         println!("{text}");
         self.text.push_str(text);
         self.text.push('\n');
     }
 
-    /// A table; what stands in the first column is text, the rest are numbers.
+    /// Adds a table. The first column is left-aligned text, and the others are right-aligned numbers.
     pub(crate) fn table(&mut self, head: &[&str], rows: &[Vec<String>]) {
         let width = |column: usize| {
             let cells = rows.iter().filter_map(|row| row.get(column)).map(String::len);
@@ -56,11 +57,11 @@ impl Report {
         self.line(&text);
     }
 
-    /// Says how long it took, and appends everything to the file.
+    /// Adds the total duration and appends the report to its file.
     ///
     /// # Errors
     ///
-    /// What the file system says.
+    /// An I/O error on the file.
     pub(crate) fn finish(mut self) -> std::io::Result<()> {
         self.line(&format!("It took {:.0} s.", self.begun.elapsed().as_secs_f64()));
         let Some(path) = self.file else { return Ok(()) };
@@ -75,7 +76,7 @@ impl Report {
     }
 }
 
-/// A rate or a count, with commas between thousands.
+/// Formats a rate or a count with commas between thousands.
 pub(crate) fn count(value: f64) -> String {
     let digits = format!("{value:.0}");
     let (sign, digits) = digits.strip_prefix('-').map_or(("", digits.as_str()), |digits| ("-", digits));
@@ -88,7 +89,7 @@ fn quoted(word: &str) -> String {
     if word.contains(' ') { format!("'{word}'") } else { word.to_owned() }
 }
 
-/// Cores, memory, how busy others keep it, and what was measured.
+/// Describes the commit, the time, and the machine's cores, memory and load.
 fn machine() -> String {
     let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
     let cores = std::thread::available_parallelism().map_or(0, usize::from);

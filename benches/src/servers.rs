@@ -1,4 +1,5 @@
-//! The servers under test that speak PostgreSQL's protocol: ours and PostgreSQL 15, each over a folder of its own.
+//! The servers under test that speak PostgreSQL's protocol: Marigraph and PostgreSQL 15, each with its own data
+//! directory.
 
 use tempfile::TempDir;
 use tests::postgres::Postgres;
@@ -9,10 +10,10 @@ use crate::arguments::Arguments;
 use crate::cpu;
 use crate::data::{Dialect, Source};
 
-/// Our database.
+/// The name of the benchmark database in Marigraph.
 pub(crate) const DATABASE: &str = "bench";
 
-/// A server of ours and its data directory.
+/// A Marigraph server and its data directory.
 pub(crate) struct Ours {
     pub(crate) server: Server,
     folder: TempDir,
@@ -20,12 +21,13 @@ pub(crate) struct Ours {
 }
 
 impl Ours {
-    /// Starts a server with the settings that were asked for, and makes the database; data of 2016 needs its KEEP.
+    /// Starts a server with the settings from the command line and creates the database. It needs a long KEEP, because
+    /// the data is from 2016.
     pub(crate) async fn start(arguments: &Arguments, database_options: &str) -> Self {
         Self::start_with(arguments, database_options, &[]).await
     }
 
-    /// The same with more `--set`; what the command line says comes last.
+    /// Starts a server with additional settings. Settings from the command line override them.
     pub(crate) async fn start_with(arguments: &Arguments, database_options: &str, settings: &[String]) -> Self {
         Self::start_as(Options::default(), arguments, database_options, settings).await
     }
@@ -53,13 +55,14 @@ impl Ours {
         admin.batch_execute(&create).await.unwrap_or_else(|error| panic!("{create}: {error:?}"));
     }
 
-    /// Throws the database away and makes an empty one.
+    /// Drops the database and creates an empty one.
     pub(crate) async fn anew(&self, arguments: &Arguments, database_options: &str) {
         let admin = self.server.connect("postgres").await;
-        admin.batch_execute(&format!("DROP DATABASE {DATABASE}")).await.expect("it is there");
+        admin.batch_execute(&format!("DROP DATABASE {DATABASE}")).await.expect("the database exists");
         self.create(arguments, database_options).await;
     }
 
+    /// Opens `clients` connections and returns them as a benchmark subject.
     pub(crate) async fn subject(&self, name: &str, clients: usize) -> Subject {
         let mut connections = Vec::new();
         for _ in 0..clients {
@@ -69,25 +72,25 @@ impl Ours {
         Subject { name: name.to_owned(), dialect: Dialect::Ours, connections, port, pid }
     }
 
-    /// Bytes of runs and what belongs to them, without the log.
+    /// Returns the size of the vnodes' data on disk, excluding the WAL.
     pub(crate) fn data_bytes(&self) -> u64 {
         cpu::folder_bytes(&self.folder.path().join("vnode"))
     }
 
-    /// Starts it again over the same folder, after [`Server::stop`] or [`Server::kill`].
+    /// Restarts the server on the same directory, after [`Server::stop`] or [`Server::kill`].
     pub(crate) async fn restart(&mut self) {
         self.server = Server::start(self.folder.path(), &self.options).await;
     }
 }
 
-/// What stands next to ours: PostgreSQL, or another build of our server.
+/// The server that Marigraph is compared with: PostgreSQL, or another build of Marigraph.
 pub(crate) enum Peer {
     Postgres(Postgres),
     Build(Ours),
 }
 
 impl Peer {
-    /// The one that was asked for.
+    /// Starts the peer that the command line selects, if any.
     pub(crate) async fn start(arguments: &Arguments, database_options: &str) -> Option<Self> {
         if let Some(binary) = &arguments.against {
             let options = Options { binary: Some(binary.clone()), ..Options::default() };
@@ -96,6 +99,7 @@ impl Peer {
         if arguments.peer { Some(Self::Postgres(Postgres::start().await)) } else { None }
     }
 
+    /// Opens `clients` connections to the peer and returns them as a benchmark subject.
     pub(crate) async fn subject(&self, clients: usize) -> Subject {
         match self {
             Self::Postgres(postgres) => postgres_subject(postgres, "PostgreSQL 15", clients).await,
@@ -103,7 +107,7 @@ impl Peer {
         }
     }
 
-    /// Throws away what was loaded, where loading again does not.
+    /// Discards the loaded data of another Marigraph build. PostgreSQL's tables are replaced by the next load anyway.
     pub(crate) async fn anew(&self, arguments: &Arguments, database_options: &str) {
         if let Self::Build(other) = self {
             other.anew(arguments, database_options).await;
@@ -111,7 +115,7 @@ impl Peer {
     }
 }
 
-/// PostgreSQL as it is installed, with a connection for each client.
+/// Opens `clients` connections to PostgreSQL and returns them as a benchmark subject.
 pub(crate) async fn postgres_subject(postgres: &Postgres, name: &str, clients: usize) -> Subject {
     let mut connections = Vec::new();
     for _ in 0..clients {
@@ -121,36 +125,39 @@ pub(crate) async fn postgres_subject(postgres: &Postgres, name: &str, clients: u
     Subject { name: name.to_owned(), dialect: Dialect::Postgres, connections, port, pid }
 }
 
-/// A server as a load or a query sees it.
+/// A server under test, with its client connections and process id.
 pub(crate) struct Subject {
     pub(crate) name: String,
     pub(crate) dialect: Dialect,
-    /// One for each client; queries take the first.
+    /// One connection for each client. Queries use the first.
     pub(crate) connections: Vec<Client>,
     pub(crate) port: u16,
     pub(crate) pid: u32,
 }
 
 impl Subject {
-    /// The heads of its columns beside ours: two rates, and ours by its.
+    /// Returns the report's column headings for this peer: two rates, and the ratio of ours to its.
     pub(crate) fn head(&self) -> [String; 3] {
         [format!("{} /s", self.name), format!("{} /CPU s", self.name), "ratio of CPU".to_owned()]
     }
 
+    /// Returns the first connection.
     pub(crate) fn client(&self) -> &Client {
         &self.connections[0]
     }
 
+    /// Returns the name of the database that holds the benchmark's tables.
     pub(crate) const fn database(&self) -> &'static str {
         if matches!(self.dialect, Dialect::Ours) { DATABASE } else { "postgres" }
     }
 
+    /// Runs a statement, and panics if it fails.
     pub(crate) async fn run(&self, sql: &str) {
         let shown: String = sql.chars().take(300).collect();
         self.client().batch_execute(sql).await.unwrap_or_else(|error| panic!("{}: {shown}: {error:?}", self.name));
     }
 
-    /// Makes the tables of a source, in place of those of the same name.
+    /// Creates the tables of a source. In PostgreSQL, existing tables of the same name are dropped first.
     pub(crate) async fn make_tables(&self, source: &dyn Source) {
         for table in source.tables() {
             if self.dialect == Dialect::Postgres {
@@ -172,7 +179,7 @@ impl Subject {
         }
     }
 
-    /// Everything to disk, and merged, before queries are timed.
+    /// Flushes and compacts all data before queries are timed.
     pub(crate) async fn settle(&self) {
         if self.dialect == Dialect::Ours {
             self.run(&format!("FLUSH DATABASE {DATABASE}")).await;
@@ -182,12 +189,12 @@ impl Subject {
         }
     }
 
-    /// A single number that a query gives.
+    /// Runs a query that returns a single number.
     pub(crate) async fn number(&self, sql: &str) -> f64 {
         let values = tests::column(self.client(), sql).await;
         values
             .first()
             .and_then(|value| value.parse().ok())
-            .unwrap_or_else(|| panic!("{}: {sql} gives no number", self.name))
+            .unwrap_or_else(|| panic!("{}: {sql} did not return a number", self.name))
     }
 }

@@ -1,5 +1,5 @@
-//! The shapes of data that the field measures with. Distribution, order and cardinality are those of the suites; the
-//! numbers themselves come from our own generator, the same ones in every run.
+//! The data shapes of the standard benchmarks. Distribution, order and cardinality follow those suites. The values come
+//! from our own generator and are the same in every run.
 //!
 //! [`Shape`] lists them.
 
@@ -17,16 +17,16 @@ pub(crate) use year::{RotatingDay, TICKS_PER_DAY};
 
 use crate::data::Source;
 
-/// What can be generated.
+/// A data shape that can be generated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Shape {
     /// TSBS: ten gauges of each host every ten seconds.
     Cpu,
     /// TSBS: nine measurements of each host, 101 values.
     Devops,
-    /// TSBS: trucks that report where they are and how they are, with gaps and disorder.
+    /// TSBS: trucks that report their position and diagnostics, with gaps and late rows.
     Iot,
-    /// TDengine's: current, voltage and phase of each meter.
+    /// TDengine's benchmark: current, voltage and phase of each meter.
     Meters,
 }
 
@@ -34,11 +34,12 @@ impl Shape {
     pub(crate) const ALL: [(&str, Self); 4] =
         [("cpu", Self::Cpu), ("devops", Self::Devops), ("iot", Self::Iot), ("meters", Self::Meters)];
 
+    /// Returns the shape's name on the command line.
     pub(crate) fn name(self) -> &'static str {
         Self::ALL.iter().find(|(_, shape)| *shape == self).expect("all are listed").0
     }
 
-    /// A generator of so many hosts, trucks or meters, at its start.
+    /// Creates a new generator for `series` hosts, trucks or meters.
     pub(crate) fn source(self, series: usize) -> Box<dyn Source> {
         match self {
             Self::Cpu => Box::new(Hosts::cpu_only(series)),

@@ -1,6 +1,6 @@
-//! The queries that the field measures with, in the SQL of each engine.
+//! The queries of the standard benchmarks, in the SQL of each engine.
 //!
-//! A [`Question`] has a text for each dialect; the same state of the generator gives the same question in each.
+//! A [`Question`] has a text for each dialect. The same random seed gives equivalent queries in all of them.
 
 mod devops;
 mod iot;
@@ -11,26 +11,27 @@ use rand::rngs::StdRng;
 use crate::data::{Dialect, HOUR_MS, START_MS, time_text};
 use crate::shapes::Shape;
 
-/// A query of a suite: its name, and its text of one instance in a dialect, if it can be said there.
+/// A named query of a suite, which can generate instances for each dialect that can express it.
 pub(crate) struct Question {
     pub(crate) name: &'static str,
     text: Text,
 }
 
+/// The suite that a query belongs to, with its definition there.
 enum Text {
     Devops(devops::Query),
     Iot(iot::Query),
 }
 
-/// How much data there is to ask for.
+/// The amount of data that queries can select from.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Extent {
-    /// Hosts or trucks.
+    /// The number of hosts or trucks.
     pub(crate) series: usize,
     pub(crate) hours: i64,
 }
 
-/// The queries of a shape; shapes without any have none.
+/// Returns the queries of a shape, which may be none.
 pub(crate) fn questions(shape: Shape) -> Vec<Question> {
     match shape {
         Shape::Cpu | Shape::Devops => {
@@ -42,7 +43,8 @@ pub(crate) fn questions(shape: Shape) -> Vec<Question> {
 }
 
 impl Question {
-    /// The texts of so many instances, each with hosts and times of its own; none if the dialect has no words for it.
+    /// Returns the texts of `many` instances, each with different hosts and times, or `None` if the dialect cannot
+    /// express the query.
     pub(crate) fn instances(&self, many: usize, extent: Extent, dialect: Dialect) -> Option<Vec<String>> {
         let mut random = StdRng::seed_from_u64(7);
         (0..many)
@@ -54,7 +56,7 @@ impl Question {
     }
 }
 
-/// A time as a literal. Peers without zones are told UTC.
+/// Formats a time as a literal in `dialect`. Peers without time zones get UTC.
 fn time(ms: i64, dialect: Dialect) -> String {
     let text = time_text(ms);
     match dialect {
@@ -64,7 +66,7 @@ fn time(ms: i64, dialect: Dialect) -> String {
     }
 }
 
-/// A stretch of at most `wanted` milliseconds somewhere in the data: from, to.
+/// Picks a random time range of at most `wanted` milliseconds within the data, as (from, to).
 fn stretch(random: &mut StdRng, wanted: i64, hours: i64) -> (i64, i64) {
     use rand::Rng;
     let length = wanted.min(hours * HOUR_MS);
@@ -73,13 +75,13 @@ fn stretch(random: &mut StdRng, wanted: i64, hours: i64) -> (i64, i64) {
     (from, from + length)
 }
 
-/// The stretch as a condition.
+/// Formats a time range as a condition.
 fn during((from, to): (i64, i64), dialect: Dialect) -> String {
     let column = if dialect == Dialect::Influx { "time" } else { "ts" };
     format!("{column} >= '{}' AND {column} < '{}'", time(from, dialect), time(to, dialect))
 }
 
-/// So many different numbers below `all`, or all.
+/// Picks `wanted` distinct numbers below `all`, or all of them if there are fewer.
 fn chosen(random: &mut StdRng, all: usize, wanted: usize) -> Vec<usize> {
     use rand::Rng;
     let mut picked: Vec<usize> = Vec::new();

@@ -1,26 +1,29 @@
-//! A connection whose messages are written and read by hand. Drivers put a Sync behind every Execute, and batches of prepared
-//! statements are what we measure; and they make objects of rows, which takes longer than a large answer takes the server.
+//! A raw connection that writes and reads protocol messages itself.
+//!
+//! Drivers would distort the measurements. They send a Sync after every Execute, which prevents batches of prepared
+//! statements. They also convert rows into objects, which takes longer than the server needs for a large result.
 
 use bytes::{Buf, BytesMut};
 use tests::raw;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-/// A connection as root.
+/// A raw protocol connection, logged in as root.
 pub(crate) struct Wire {
     stream: TcpStream,
     read: BytesMut,
-    /// Of [`Wire::query`], in memory that the next answer uses again.
+    /// The response buffer of [`Wire::query`], which is reused between queries.
     answer: Vec<u8>,
 }
 
-/// The messages of an answer as they came.
+/// The raw messages of one response.
 pub(crate) struct Messages<'a>(&'a [u8]);
 
-/// What is read at once, if it is there.
+/// The buffer space for one read from the socket.
 const READ_BYTES: usize = 256 << 10;
 
 impl Wire {
+    /// Connects to `database` as root and waits until the server is ready.
     pub(crate) async fn connect(port: u16, database: &str) -> Self {
         let stream = TcpStream::connect(("127.0.0.1", port)).await.expect("the server listens");
         stream.set_nodelay(true).expect("an option can be set");
@@ -35,12 +38,12 @@ impl Wire {
         wire
     }
 
-    /// Parses a statement under no name.
+    /// Parses `sql` as the unnamed statement.
     pub(crate) async fn prepare(&mut self, sql: &str) {
         self.ask(&[raw::parse("", sql, &[]), raw::sync()].concat()).await;
     }
 
-    /// Sends messages that end with Sync; how many statements were completed.
+    /// Sends messages that end with Sync, and returns how many statements completed.
     pub(crate) async fn ask(&mut self, messages: &[u8]) -> usize {
         self.stream.write_all(messages).await.expect("the server reads");
         let mut completed = 0;
@@ -53,11 +56,11 @@ impl Wire {
                     _ => {}
                 }
             }
-            assert!(self.stream.read_buf(&mut self.read).await.expect("the server answers") > 0, "it hung up");
+            assert!(self.stream.read_buf(&mut self.read).await.expect("the server answers") > 0, "the server closed the connection");
         }
     }
 
-    /// Runs a query to its end: all messages are in memory and told apart, none is looked into.
+    /// Runs a query to completion and returns its messages without decoding them.
     pub(crate) async fn query(&mut self, sql: &str) -> Messages<'_> {
         self.stream.write_all(&raw::query(sql)).await.expect("the server reads");
         self.answer.clear();
@@ -71,7 +74,7 @@ impl Wire {
                 }
             }
             self.answer.reserve(READ_BYTES);
-            assert!(self.stream.read_buf(&mut self.answer).await.expect("the server answers") > 0, "it hung up");
+            assert!(self.stream.read_buf(&mut self.answer).await.expect("the server answers") > 0, "the server closed the connection");
         }
     }
 
@@ -84,10 +87,10 @@ impl Wire {
     }
 }
 
-/// Kind and length of a message.
+/// The size of a message header: its type and length.
 const HEAD: usize = 5;
 
-/// The first of some messages, if all of it is there.
+/// Returns the type and body of the first message, if it is complete.
 fn first_message(bytes: &[u8]) -> Option<(u8, &[u8])> {
     let (head, rest) = bytes.split_first_chunk::<HEAD>()?;
     let length = u32::from_be_bytes([head[1], head[2], head[3], head[4]]) as usize;
@@ -95,7 +98,7 @@ fn first_message(bytes: &[u8]) -> Option<(u8, &[u8])> {
 }
 
 impl<'a> Messages<'a> {
-    /// The values of each row as text; None for NULL.
+    /// Iterates over the rows, with each value as text or `None` for NULL.
     pub(crate) fn rows(&self) -> impl Iterator<Item = Vec<Option<&'a str>>> {
         let mut rest = self.0;
         let messages = std::iter::from_fn(move || {

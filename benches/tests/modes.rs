@@ -1,11 +1,12 @@
-//! Every mode of `bench` on very little data: it runs to its end, engines answer alike, and what it says is written down.
+//! Runs every mode of `bench` on very little data, and checks that it finishes, that the engines agree and that the
+//! report is written.
 //!
-//! Figures mean nothing at this size; that they are there does.
+//! The figures are meaningless at this size, so only their presence is checked.
 
 use std::path::Path;
 use std::process::Command;
 
-/// Runs `bench` with these words and gives what it wrote to the report.
+/// Runs `bench` with these arguments and returns its report.
 fn bench(words: &str) -> String {
     let folder = tempfile::tempdir().expect("a temporary folder can be made");
     let report = folder.path().join("report.md");
@@ -48,7 +49,7 @@ fn answers_stay_right_after_a_shuffled_load_with_updates_and_deletes() {
     assert!(report.contains("killed and restarted"), "{report}");
 }
 
-/// Runs `bench` with each of these words; its report has what stands beside them.
+/// Runs `bench` with each set of arguments, and checks that the report contains the paired text.
 fn all_end(modes: &[(&str, &str)]) {
     for (words, expected) in modes {
         let report = bench(words);
@@ -59,10 +60,10 @@ fn all_end(modes: &[(&str, &str)]) {
 #[test]
 fn modes_that_load_run_to_their_end() {
     all_end(&[
-        ("ingest --hosts 4 --clients 1,3 --form prepared,csv --no-peer", "3000 ms of level 1"),
+        ("ingest --hosts 4 --clients 1,3 --form prepared,csv --no-peer", "3000 ms vs. level 1"),
         ("archive --hosts 4 --form binary", "encrypted"),
         ("disorder --hosts 4 --form binary", "30 %"),
-        ("cardinality --series 4,40 --rows 400 --form csv", "tables made/s"),
+        ("cardinality --series 4,40 --rows 400 --form csv", "tables created/s"),
         ("recovery --hosts 4 --form binary", "s per GiB"),
         ("flat --hosts 50 --steps 1,2 --instances 1 --form binary", "growth"),
         ("history --hosts 3 --steps 1,40 --instances 1", "silent device"),
@@ -77,7 +78,7 @@ fn modes_that_load_run_to_their_end() {
 fn modes_that_ask_run_to_their_end() {
     all_end(&[
         ("scan --hosts 4 --hours 1 --seconds 1 --form binary", "series-hour, rows"),
-        ("points --hosts 4 --seconds 1 --clients 1,3 --form binary", "with a plan that was kept"),
+        ("points --hosts 4 --seconds 1 --clients 1,3 --form binary", "with a cached plan"),
         ("latency --hosts 40 --form insert,binary --batch 100", "in a loop"),
         ("idle --vgroups 3 --seconds 1", "kill -9 to write"),
         ("dnodes --hosts 30 --instances 1", "All engines gave the same answers"),
@@ -98,7 +99,7 @@ fn another_build_stands_where_postgresql_does() {
     }
 }
 
-/// The processes whose command line has this in it.
+/// Returns the command lines of the processes that contain `of`.
 fn processes(of: &str) -> Vec<String> {
     let all = std::fs::read_dir("/proc").expect("Linux has /proc").flatten();
     let lines = all.filter_map(|entry| std::fs::read_to_string(entry.path().join("cmdline")).ok());

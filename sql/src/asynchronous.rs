@@ -1,9 +1,11 @@
-//! The async methods of DataFusion's traits, without `#[async_trait]`.
+//! Implements the async methods of DataFusion's traits without `#[async_trait]`, to save compile time.
 //!
-//! That attribute gives a method bounds between its lifetimes. Under such bounds the compiler keeps no proof that `Expr` or
-//! `LogicalPlan` is `Sync`, and makes it anew: five seconds a method, which was three quarters of checking this crate.
+//! That attribute adds bounds between a method's lifetimes. Under such bounds the compiler does not cache the proof
+//! that `Expr` or `LogicalPlan` is `Sync`. Repeating the proof takes five seconds per method, which was three quarters
+//! of the time to check this crate.
 
-/// In the `impl` of a trait: its async method of this name is the type's own `async fn` of the same name.
+/// Implements an async trait method by forwarding to the type's inherent `async fn` of the same name. Use it inside the
+/// trait's `impl`.
 macro_rules! asynchronous {
     (scan) => {
         $crate::asynchronous::asynchronous!(scan<'s, 't, 'u, 'v>(
@@ -23,7 +25,8 @@ macro_rules! asynchronous {
             context: &'a PhysicalPlanningContext
         ) -> Option<Arc<dyn ExecutionPlan>>);
     };
-    // `$lent` are the trait's lifetimes, one for each reference. The empty bounds make them count as there.
+    // `$lent` are the trait's lifetimes, one for each reference. The empty bounds make them early-bound, as they are in
+    // the trait.
     ($method:ident<$($lent:lifetime),+>($($name:ident: $type:ty),+) -> $output:ty) => {
         fn $method<$($lent,)+ 'a>(
             &'a self,

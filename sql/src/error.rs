@@ -1,6 +1,6 @@
-//! DataFusion's errors as a client is told of them: one SQLSTATE each, PostgreSQL's words where there are some.
+//! Converts DataFusion's errors into client errors with a SQLSTATE, using PostgreSQL's wording where it exists.
 //!
-//! Our own errors travel inside DataFusion's as [`DataFusionError::External`] and come out unchanged. Start reading at
+//! Our own errors pass through DataFusion as [`DataFusionError::External`] and come out unchanged. Start reading at
 //! [`from_datafusion`].
 
 use std::fmt;
@@ -10,19 +10,19 @@ use datafusion::common::{Column, SchemaError};
 use datafusion::error::DataFusionError;
 use model::{Error, SqlState, error};
 
-/// Wraps one of our errors so that DataFusion carries it.
+/// Wraps one of our errors so that it can pass through DataFusion.
 #[must_use]
 pub fn to_datafusion(error: Error) -> DataFusionError {
     DataFusionError::External(Box::new(error))
 }
 
-/// The error that a client sees.
+/// Converts a DataFusion error into the error that is reported to the client.
 #[must_use]
 pub fn from_datafusion(error: DataFusionError) -> Error {
     match &error {
         DataFusionError::Context(_, inner) | DataFusionError::Diagnostic(_, inner) => clone_of(inner),
         DataFusionError::Shared(inner) => clone_of(inner),
-        DataFusionError::Collection(errors) => errors.first().map_or_else(|| Error::internal("no error"), clone_of),
+        DataFusionError::Collection(errors) => errors.first().map_or_else(|| Error::internal("DataFusion returned an empty list of errors"), clone_of),
         other => clone_of(other),
     }
 }
@@ -31,7 +31,7 @@ fn clone_of(error: &DataFusionError) -> Error {
     match error {
         DataFusionError::Context(_, inner) | DataFusionError::Diagnostic(_, inner) => clone_of(inner),
         DataFusionError::Shared(inner) => clone_of(inner),
-        DataFusionError::Collection(errors) => errors.first().map_or_else(|| Error::internal("no error"), clone_of),
+        DataFusionError::Collection(errors) => errors.first().map_or_else(|| Error::internal("DataFusion returned an empty list of errors"), clone_of),
         DataFusionError::External(inner) => of_boxed(inner.as_ref()),
         DataFusionError::ArrowError(arrow, _) => of_arrow(arrow),
         DataFusionError::SchemaError(schema, _) => of_schema(schema),
@@ -49,48 +49,49 @@ fn clone_of(error: &DataFusionError) -> Error {
     }
 }
 
-/// 53200, with who wanted how much.
+/// Returns error 53200. Its detail says which operator requested how much memory.
 fn out_of_memory(message: &str) -> Error {
-    error!(OutOfMemory, "the query needs more memory than it may have").with_detail(tidy(message)).with_hint(
+    error!(OutOfMemory, "the query exceeded its memory limit").with_detail(tidy(message)).with_hint(
         "Narrow the time range, select fewer columns, or give the server more memory (setting memory, or query_memory_bytes)",
     )
 }
 
-/// What a temporary file says.
+/// Converts an I/O error on a temporary file.
 fn of_io(io: &std::io::Error) -> Error {
     let text = io.to_string();
     if text.contains("used disk space during the spilling process") {
-        return error!(ConfigurationLimitExceeded, "the query needs more temporary files than it may have")
+        return error!(ConfigurationLimitExceeded, "the query exceeded the size limit for temporary files")
             .with_detail(tidy(text.split(". Please").next().unwrap_or(&text)))
             .with_hint(
-                "Narrow the time range, select fewer columns, or let temporary files take more (setting temp_bytes)",
+                "Narrow the time range, select fewer columns, or raise the limit for temporary files \
+                     (setting temp_bytes)",
             );
     }
     if io.kind() == std::io::ErrorKind::StorageFull || text.contains("No space left on device") {
-        return error!(DiskFull, "a temporary file cannot be written: {text}")
+        return error!(DiskFull, "could not write to a temporary file: {text}")
             .with_hint("Free space on the data directory's disk");
     }
     Error::new(SqlState::IoError, text)
 }
 
-/// What DataFusion cannot do, in words for people.
+/// Converts DataFusion's "not implemented" error into a readable message.
 fn not_there(message: &str) -> Error {
     let has = |words: &str| message.contains(words);
     if has("OuterReferenceColumn") || has("InSubquery") || has("Exists(") || has("ScalarSubquery") {
         return unsupported_subquery();
     }
-    // The rest of it is the parser's tree.
+    // The rest of the message is a dump of the syntax tree.
     if let Some(tree) = message.strip_prefix("Unsupported ast node in sqltorel: ") {
         let kind = tree.split(|letter: char| !letter.is_alphanumeric()).next().unwrap_or(tree);
-        return error!(FeatureNotSupported, "an expression of the kind {kind} is not supported");
+        return error!(FeatureNotSupported, "expressions of type {kind} are not supported");
     }
     Error::new(SqlState::FeatureNotSupported, tidy(message))
 }
 
-/// 0A000 for a subquery that no plan can be made of.
+/// Returns error 0A000 for a correlated subquery that cannot be planned.
 #[must_use]
 pub fn unsupported_subquery() -> Error {
-    error!(FeatureNotSupported, "a subquery that refers to the outer query in this way is not supported")
+    error!(FeatureNotSupported, "this form of correlated subquery is not supported")
         .with_hint("Write it as a join.")
 }
 
@@ -141,7 +142,7 @@ fn of_cast(message: &str) -> Error {
         return Error::new(SqlState::NumericValueOutOfRange, tidy(message));
     }
     let state = if time { SqlState::InvalidDatetimeFormat } else { SqlState::InvalidTextRepresentation };
-    // "Cannot cast string 'x' to value of Int32 type" is what arrow says.
+    // Arrow's message is "Cannot cast string 'x' to value of Int32 type".
     if let Some((text, kind)) = quoted_and_type(message) {
         return Error::new(state, format!("invalid input syntax for type {kind}: \"{text}\""));
     }
@@ -164,7 +165,7 @@ fn quoted_and_type(message: &str) -> Option<(&str, &'static str)> {
     Some((text, kind))
 }
 
-/// `column "x" does not exist`, with the qualifier where one was written.
+/// Returns the error `column "x" does not exist`, including the qualifier if the query has one.
 #[must_use]
 pub fn undefined_column(column: &Column) -> Error {
     let name = shown(&column.name);
@@ -200,7 +201,7 @@ fn of_schema(error: &SchemaError) -> Error {
 
 fn of_plan(message: &str) -> Error {
     let has = |words: &str| message.contains(words);
-    // What one of our functions says of its arguments' types comes wrapped in words.
+    // DataFusion wraps the argument type errors of our own functions in more text.
     if let Some((_, own)) = message.split_once("External error: ") {
         let own = own.split_once(". No function matches").map_or(own, |(own, _)| own);
         return Error::new(SqlState::UndefinedFunction, tidy(own));
@@ -238,7 +239,7 @@ fn of_plan(message: &str) -> Error {
     Error::new(state, plan_words(message))
 }
 
-/// What DataFusion's planner says of clauses, in PostgreSQL's words.
+/// Translates DataFusion's errors about clauses into PostgreSQL's wording. Returns `None` for other messages.
 fn of_clause(message: &str) -> Option<Error> {
     let has = |words: &str| message.contains(words);
     Some(match () {
@@ -283,7 +284,7 @@ fn bad_regex(message: &str) -> Error {
     error!(InvalidRegularExpression, "invalid regular expression: {}", tidy(reason))
 }
 
-/// PostgreSQL's name of an Arrow type as DataFusion prints it.
+/// Returns PostgreSQL's name for an Arrow type, given the name that DataFusion prints.
 fn sql_type(arrow: &str) -> String {
     let arrow = arrow.trim().trim_end_matches('.');
     let name = arrow.split(['(', ' ']).next().unwrap_or(arrow);
@@ -308,7 +309,7 @@ fn sql_type(arrow: &str) -> String {
     .to_owned()
 }
 
-/// PostgreSQL's words for the plan errors that people meet most.
+/// Translates the most common planning errors into PostgreSQL's wording.
 fn plan_words(message: &str) -> String {
     if let Some(rest) = message.strip_prefix("Invalid function '")
         && let Some((name, _)) = rest.split_once('\'')
@@ -318,7 +319,8 @@ fn plan_words(message: &str) -> String {
     tidy(message)
 }
 
-/// "Column in SELECT must be in GROUP BY or an aggregate function: …: Column "t.v" must appear …".
+/// Translates the message "Column in SELECT must be in GROUP BY or an aggregate function: …: Column "t.v" must appear
+/// …".
 fn grouping(message: &str) -> String {
     let column = message.split('"').nth(1).map(shown);
     match column {
@@ -352,27 +354,27 @@ fn of_execution(message: &str) -> Error {
     Error::new(state, tidy(message))
 }
 
-/// A name without what lowering added to keep it apart from its twins.
+/// Returns `name` without the suffix that lowering adds to distinguish columns of the same name.
 #[must_use]
 pub fn shown(name: &str) -> &str {
     name.split('\u{1}').next().unwrap_or(name)
 }
 
-/// One line, without the marks that lowering puts into names.
+/// Joins a message into one line and removes the marker characters that lowering puts into names.
 fn tidy(message: &str) -> String {
     let line = message.lines().map(str::trim).filter(|line| !line.is_empty()).collect::<Vec<_>>().join(" ");
     line.chars().filter(|c| *c != '\u{1}').collect::<String>().trim_end_matches('.').to_owned()
 }
 
-/// An error about one of several expressions that must agree.
+/// An error located at one of several expressions whose types must agree, such as the branches of a CASE.
 #[derive(Debug)]
 pub(super) struct Spotted {
     error: Error,
-    /// `CASE`, `COALESCE`, `UNION`, …
+    /// The SQL construct that holds the expressions: `CASE`, `COALESCE`, `UNION`, …
     pub(crate) construct: String,
-    /// Which of them; of a set operation which SELECT, of VALUES which row.
+    /// The index of the expression. For a set operation it is the index of the SELECT, and for VALUES that of the row.
     pub(crate) at: usize,
-    /// Which column, of a set operation and VALUES.
+    /// The index of the column, for a set operation or VALUES.
     pub(crate) column: usize,
 }
 
@@ -389,18 +391,18 @@ impl std::error::Error for Spotted {
 }
 
 impl Spotted {
-    /// The error without its place.
+    /// Returns the error without its location.
     pub(super) fn error(&self) -> &Error {
         &self.error
     }
 }
 
-/// An error about one of several expressions, for DataFusion to carry.
+/// Wraps `error` as a DataFusion error that is located at expression `at` of `construct`.
 pub(super) fn spotted(error: Error, construct: &str, at: usize, column: usize) -> DataFusionError {
     DataFusionError::External(Box::new(Spotted { error, construct: construct.to_owned(), at, column }))
 }
 
-/// The same error about another column.
+/// Changes the column of a located error to `to`. Returns other errors unchanged.
 pub(super) fn moved(fault: DataFusionError, to: usize) -> DataFusionError {
     match fault {
         DataFusionError::External(inner) => match inner.downcast::<Spotted>() {

@@ -1,11 +1,12 @@
-//! The language: what a statement means, and how it runs over a [`model::DataPlane`].
+//! The SQL engine: plans and executes statements over a [`model::DataPlane`].
 //!
-//! A statement's life: [`syntax`] makes a [`syntax::statement::Statement`] of the text; [`lower`] turns TDengine's SELECT into
-//! plain SQL; [`plan`] makes a DataFusion plan whose leaves scan vgroups; [`session`] runs it. The hot way of INSERT
-//! and COPY goes from text to typed columns without an AST ([`syntax::insert`], [`copy`]).
+//! A statement passes through four stages. [`syntax`] parses the text into a [`syntax::statement::Statement`].
+//! [`lower`] rewrites TDengine's SELECT clauses as plain SQL. [`plan`] builds a DataFusion plan whose leaves scan
+//! vgroups. [`session`] runs it. INSERT and COPY have a fast path from text to typed columns that builds no AST
+//! ([`syntax::insert`], [`copy`]).
 //!
-//! This room never names the cluster, the disk or the wire. Only here is DataFusion known. Its rooms stand on floors: see
-//! `FLOORS` in `tests/tidy.rs`. Start reading at [`session::Session`].
+//! This crate does not depend on the cluster, the disk or the wire protocol, and it is the only crate that uses
+//! DataFusion. Its modules are layered: see `FLOORS` in `tests/tidy.rs`. Start reading at [`session::Session`].
 
 mod asynchronous;
 pub mod catalogs;

@@ -1,7 +1,7 @@
-//! The settings of a session: what each is now, and what it will be when the transaction ends or is rolled back.
+//! Session settings: their current values, and the values that apply once the transaction ends or rolls back.
 //!
-//! Unknown names are refused as PostgreSQL does; names with a dot are custom and take any text.
-//! Start reading at [`Settings::set`]; [`known`] lists the settings, [`check`] reads their values.
+//! Unknown names are rejected, as in PostgreSQL. Names with a dot are custom settings and accept any text. Start
+//! reading at [`Settings::set`]. [`known`] lists the settings, and [`check`] validates their values.
 
 mod check;
 mod derived;
@@ -23,44 +23,46 @@ use known::find;
 use syntax::pgvalue::{DateOrder, DateStyle, TimeZone, ValueSettings, parse_date_style};
 use syntax::statement::ParserOptions;
 
-/// The characteristics of a transaction: set for one transaction, begun with the value of `default_…`.
+/// The transaction characteristics, each paired with the `default_…` setting that gives its initial value. They last
+/// for one transaction.
 const CHARACTERISTICS: [(&str, &str); 3] = [
     ("transaction_isolation", "default_transaction_isolation"),
     ("transaction_read_only", "default_transaction_read_only"),
     ("transaction_deferrable", "default_transaction_deferrable"),
 ];
 
-/// The values of one session.
+/// The setting values of one session.
 #[derive(Clone)]
 pub struct Settings {
-    /// What SET made of them, until the session ends.
+    /// Values assigned by SET. They last until the session ends.
     session: BTreeMap<String, String>,
-    /// What SET LOCAL made of them, and the transaction's own characteristics: until it ends.
+    /// Values assigned by SET LOCAL, and the transaction characteristics. They last until the transaction ends.
     local: BTreeMap<String, String>,
-    /// What RESET goes back to, where startup parameters differ from the defaults.
+    /// Startup parameters that override the defaults. RESET returns to these.
     startup: BTreeMap<String, String>,
-    /// The client said at its start in which order day, month and year come; most only say `ISO`.
+    /// Whether the client's startup parameters specified the order of day, month and year. Most clients only send
+    /// `ISO`.
     orders_dates: bool,
     derived: Derived,
     stage: Stage,
     restraint: Option<Restraint>,
 }
 
-/// Why a session only reads, whatever it sets.
+/// The reason why a session is read-only regardless of its settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Restraint {
-    /// The cluster follows another one.
+    /// The cluster is a standby of another cluster.
     Standby,
-    /// The metadata have had no leader since it began.
+    /// The mnode group has had no leader since the session started.
     Leaderless,
 }
 
-/// How far a transaction has come: some of its characteristics cannot be changed later.
+/// The progress of a transaction, which decides whether its characteristics can still be changed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Stage {
     /// A statement that reads or writes has run.
     queried: bool,
-    /// Behind a savepoint.
+    /// The transaction has an open savepoint.
     nested: bool,
 }
 
@@ -90,7 +92,8 @@ impl fmt::Debug for Settings {
 }
 
 impl Settings {
-    /// The value of a setting in the unit that it is kept in, if there is one of this name, in any case.
+    /// Returns the value of a setting in its base unit, or `None` if there is no such setting. The name is
+    /// case-insensitive.
     #[must_use]
     pub fn get(&self, name: &str) -> Option<&str> {
         let key = known::lowercase(name);
@@ -112,19 +115,19 @@ impl Settings {
         }
     }
 
-    /// The value of a setting as SHOW prints it.
+    /// Returns the value of a setting as SHOW prints it.
     #[must_use]
     pub fn shown(&self, name: &str) -> Option<String> {
         let value = self.get(name)?;
         Some(find(name).map_or_else(|| value.to_owned(), |setting| check::shown(setting, value)))
     }
 
-    /// The value of a setting that is known to exist.
+    /// Returns the value of a setting that is known to exist.
     fn value(&self, name: &str) -> &str {
         self.get(name).unwrap_or_default()
     }
 
-    /// Every setting with its value as SHOW prints it and its description, by name.
+    /// Returns the name, value (as SHOW prints it) and description of every setting, sorted by name.
     #[must_use]
     pub fn all(&self) -> Vec<(String, String, String)> {
         let known = SETTINGS.iter().map(|setting| {
@@ -138,106 +141,106 @@ impl Settings {
         all
     }
 
-    /// The session's time zone.
+    /// Returns the session's time zone.
     #[must_use]
     pub fn zone(&self) -> TimeZone {
         self.derived.values.time_zone
     }
 
-    /// How statements are read.
+    /// Returns the options for parsing the session's statements.
     #[must_use]
     pub fn parser_options(&self) -> ParserOptions {
         self.derived.parser_options
     }
 
-    /// Whether integers divide as TDengine does.
+    /// Returns whether integer division yields a double, as in TDengine.
     #[must_use]
     pub fn double_division(&self) -> bool {
         self.derived.double_division
     }
 
-    /// Whether a function that both languages have means what it does in TDengine.
+    /// Returns whether functions that exist in both PostgreSQL and TDengine have TDengine's meaning.
     #[must_use]
     pub fn tdengine_functions(&self) -> bool {
         self.derived.tdengine_functions
     }
 
-    /// Whether a query that both languages have gives the rows that it does in TDengine.
+    /// Returns whether queries that are valid in both PostgreSQL and TDengine return TDengine's results.
     #[must_use]
     pub fn tdengine_results(&self) -> bool {
         self.derived.tdengine_results
     }
 
-    /// Whether plans are used for more than one statement.
+    /// Returns whether plans are cached and reused across statements.
     #[must_use]
     pub fn keeps_plans(&self) -> bool {
         self.derived.keeps_plans
     }
 
-    /// Whether the commonest queries are planned without DataFusion's planner.
+    /// Returns whether the most common queries are planned without DataFusion's planner.
     #[must_use]
     pub fn plans_directly(&self) -> bool {
         self.derived.pushdown.optimizer && self.value("direct_plans") == "on"
     }
 
-    /// What of a query vgroups may do.
+    /// Returns the settings that control which parts of a query are pushed down to vgroups.
     #[must_use]
     pub fn pushdown(&self) -> Pushdown {
         self.derived.pushdown
     }
 
-    /// Whether the transaction refuses to write.
+    /// Returns whether the transaction is read-only.
     #[must_use]
     pub fn is_read_only(&self) -> bool {
         self.value("transaction_read_only") == "on"
     }
 
-    /// Longest run of a statement, if bounded.
+    /// Returns the statement timeout, or `None` if it is disabled.
     #[must_use]
     pub fn statement_timeout(&self) -> Option<Duration> {
         self.derived.statement_timeout
     }
 
-    /// How old writes may be that a query lacks, if it may lack any.
+    /// Returns how stale the data that a query reads may be, or `None` if it must see all acknowledged writes.
     #[must_use]
     pub fn max_staleness(&self) -> Option<Duration> {
         self.derived.max_staleness
     }
 
-    /// Longest idling of a client, in a transaction block or outside of one, if bounded.
+    /// Returns the timeout for an idle client, inside or outside a transaction block, or `None` if it is disabled.
     #[must_use]
     pub fn idle_timeout(&self, in_block: bool) -> Option<Duration> {
         if in_block { self.derived.idle_in_block_timeout } else { self.derived.idle_timeout }
     }
 
-    /// Whether `client_min_messages` lets messages of this severity pass.
+    /// Returns whether `client_min_messages` allows messages of this severity to be sent.
     #[must_use]
     pub fn passes(&self, severity: &str) -> bool {
         let rank = |word: &str| known::MESSAGES.iter().position(|level| level.eq_ignore_ascii_case(word));
-        // INFO is between log and notice, and always sent by itself.
+        // INFO is not one of the levels, so it is always sent.
         let least = rank(self.value("client_min_messages")).unwrap_or(5);
         rank(severity).is_none_or(|rank| rank >= least)
     }
 
-    /// How values are printed and read.
+    /// Returns the settings for formatting and parsing values.
     #[must_use]
     pub fn values(&self) -> ValueSettings {
         self.derived.values.clone()
     }
 
-    /// The order of day, month and year that somebody said; None if nobody did.
+    /// Returns the order of day, month and year if it was set explicitly, and `None` otherwise.
     #[must_use]
     pub fn date_order(&self) -> Option<DateOrder> {
         let set = [&self.local, &self.session].iter().any(|layer| layer.contains_key("datestyle"));
         (set || self.orders_dates).then_some(self.derived.values.date_order)
     }
 
-    /// Sets `name` for the session, or for the transaction only.
+    /// Sets `name` for the session, or only for the transaction if `local` is true.
     ///
     /// # Errors
     ///
-    /// `UndefinedObject` for an unknown name, `InvalidParameterValue` for a bad value, `CantChangeRuntimeParam` for one
-    /// that is fixed, `ActiveSqlTransaction` for a characteristic that the transaction has used already.
+    /// `UndefinedObject` for an unknown name, `InvalidParameterValue` for an invalid value, `CantChangeRuntimeParam`
+    /// for a read-only setting, `ActiveSqlTransaction` for a characteristic that the transaction has already used.
     pub fn set(&mut self, name: &str, value: &str, local: bool) -> Result<()> {
         let key = name.to_ascii_lowercase();
         let value = match find(&key) {
@@ -252,7 +255,7 @@ impl Settings {
         }
         self.check_stage(&key, &value)?;
         if let Some((own, _)) = CHARACTERISTICS.iter().find(|(_, default)| *default == key) {
-            // The transaction that runs keeps what it began with.
+            // The current transaction keeps the value that it started with.
             let now = self.value(own).to_owned();
             self.local.entry((*own).to_owned()).or_insert(now);
         }
@@ -267,7 +270,7 @@ impl Settings {
         Ok(())
     }
 
-    /// Sets what SET gave: one value, or several of a setting that is a list; None for its default.
+    /// Applies the values of a SET statement: one value, several for a list setting, or `None` for the default.
     ///
     /// # Errors
     ///
@@ -285,7 +288,7 @@ impl Settings {
         }
     }
 
-    /// Sets a startup parameter: RESET comes back to it.
+    /// Sets a startup parameter, which becomes the value that RESET returns to.
     ///
     /// # Errors
     ///
@@ -305,7 +308,8 @@ impl Settings {
         Ok(())
     }
 
-    /// Sets the startup parameters of one source, over those of the sources before. Its dialect does not undo what it says by name.
+    /// Applies the startup parameters of one source, overriding those of earlier sources. If the source sets `dialect`,
+    /// that does not override the individual settings of the same source.
     ///
     /// # Errors
     ///
@@ -320,30 +324,30 @@ impl Settings {
         source.try_for_each(|(name, value)| self.set_at_startup(name, value))
     }
 
-    /// What SET gave, as one value that sessions can begin with.
+    /// Validates the values of a SET clause and joins them into one value that can be stored as a session default.
     ///
     /// # Errors
     ///
     /// As [`Settings::set`].
     pub(crate) fn preset(name: &str, values: &[String]) -> Result<String> {
         if let Some((_, default)) = CHARACTERISTICS.iter().find(|(own, _)| *own == name) {
-            return Err(error!(CantChangeRuntimeParam, "parameter \"{name}\" is of one transaction")
-                .with_hint(format!("Set {default}.")));
+            return Err(error!(CantChangeRuntimeParam, "parameter \"{name}\" applies only to a single transaction")
+                .with_hint(format!("Set {default} instead.")));
         }
         let value = check::joined(name, find(name), values)?;
         Self::default().set_at_startup(name, &value).map(|()| value)
     }
 
-    /// Says what a setting is that nobody can change, where it is not the same everywhere. Its name is in small letters.
+    /// Sets the value of a read-only setting that differs between sessions or servers. `name` must be in lowercase.
     pub(super) fn state(&mut self, name: &str, value: &str) {
         self.startup.insert(name.to_owned(), value.to_owned());
     }
 
-    /// Puts `name` back to what it was at the start of the session.
+    /// Resets `name` to its value at the start of the session.
     ///
     /// # Errors
     ///
-    /// `UndefinedObject` for an unknown name, `CantChangeRuntimeParam` for one that is fixed.
+    /// `UndefinedObject` for an unknown name, `CantChangeRuntimeParam` for a read-only setting.
     pub fn reset(&mut self, name: &str) -> Result<()> {
         let key = dialect::key(name);
         match find(&key) {
@@ -364,7 +368,7 @@ impl Settings {
         Ok(())
     }
 
-    /// Puts everything back but the characteristics of the transaction that runs.
+    /// Resets all settings except the characteristics of the current transaction.
     pub fn reset_all(&mut self) {
         self.session.retain(|name, value| {
             value.clear();
@@ -374,14 +378,14 @@ impl Settings {
         self.settle();
     }
 
-    /// What clients are told of.
+    /// Returns the names and values of the settings that are reported to clients.
     #[must_use]
     pub fn reported(&self) -> Vec<(String, String)> {
         let reported = SETTINGS.iter().filter(|setting| setting.reported);
         reported.map(|setting| (setting.name.to_owned(), self.value(setting.name).to_owned())).collect()
     }
 
-    /// A characteristic that a transaction has used cannot be changed any more.
+    /// Rejects a change to a characteristic that the transaction has already used.
     fn check_stage(&self, key: &str, value: &str) -> Result<()> {
         let Stage { queried, nested } = self.stage;
         if self.value(key) == value {
@@ -410,12 +414,12 @@ impl Settings {
         }
     }
 
-    /// What is derived from the values.
+    /// Recomputes the cached values that are derived from the settings.
     fn settle(&mut self) {
         self.derived = Derived::of(self);
     }
 
-    /// The transaction is over, or none has begun.
+    /// Discards the transaction-local values. Also called when no transaction has started.
     fn end_transaction(&mut self) {
         self.stage = Stage::default();
         if !std::mem::take(&mut self.local).is_empty() {
@@ -424,7 +428,7 @@ impl Settings {
     }
 }
 
-/// A custom name is two or more identifiers with dots between them.
+/// Checks that a custom name consists of two or more identifiers separated by dots.
 fn check_custom(name: &str) -> Result<()> {
     if !name.contains('.') {
         return Err(unknown(name));
@@ -439,28 +443,29 @@ fn check_custom(name: &str) -> Result<()> {
         .with_detail("Custom parameter names must be two or more simple identifiers separated by dots."))
 }
 
-/// The error for a name that no setting has.
+/// Returns the error for an unknown setting name.
 pub(crate) fn unknown(name: &str) -> model::Error {
     error!(UndefinedObject, "unrecognized configuration parameter \"{name}\"")
         .with_hint("SHOW ALL lists the settings; a name with a dot, such as my.setting, may hold anything.")
 }
 
-/// The settings of a session, which its own queries read and change too (`current_setting`, `set_config`).
+/// A shared handle to a session's settings, so that its queries can also read and change them (`current_setting`,
+/// `set_config`).
 #[derive(Clone, Default)]
 pub struct LiveSettings(Arc<Mutex<Arc<Settings>>>);
 
 impl LiveSettings {
-    /// As they are now.
+    /// Returns a snapshot of the current settings.
     #[must_use]
     pub fn now(&self) -> Arc<Settings> {
         self.0.lock().clone()
     }
 
-    /// Changes them; after an error they are as before.
+    /// Changes the settings atomically. If `change` fails, they stay as they were.
     ///
     /// # Errors
     ///
-    /// What `change` gives.
+    /// The error that `change` returns.
     pub fn change<T>(&self, change: impl FnOnce(&mut Settings) -> Result<T>) -> Result<T> {
         let mut now = self.0.lock();
         let mut next = Settings::clone(&now);
@@ -469,12 +474,12 @@ impl LiveSettings {
         Ok(done)
     }
 
-    /// Why the session only reads.
+    /// Returns the reason why the session is forced to be read-only, if it is.
     pub(super) fn restraint(&self) -> Option<Restraint> {
         self.0.lock().restraint
     }
 
-    /// From now on.
+    /// Sets or clears the reason why the session is forced to be read-only.
     pub(super) fn restrain(&self, restraint: Option<Restraint>) {
         let mut now = self.0.lock();
         if now.restraint != restraint {
@@ -482,17 +487,17 @@ impl LiveSettings {
         }
     }
 
-    /// A copy that stays as it is.
+    /// Returns an independent copy that does not follow later changes.
     pub(crate) fn detached(&self) -> Self {
         Self(Arc::new(Mutex::new(self.now())))
     }
 
-    /// Puts back what [`LiveSettings::now`] gave before.
+    /// Restores a snapshot that [`LiveSettings::now`] returned earlier.
     pub(super) fn restore(&self, before: Arc<Settings>) {
         *self.0.lock() = before;
     }
 
-    /// The end of a transaction takes SET LOCAL back.
+    /// Reverts SET LOCAL at the end of a transaction.
     pub(super) fn end_transaction(&self) {
         let mut now = self.0.lock();
         if !now.local.is_empty() || now.stage != Stage::default() {
@@ -500,7 +505,7 @@ impl LiveSettings {
         }
     }
 
-    /// A statement that reads or writes has run in the transaction.
+    /// Records that a statement that reads or writes has run in the transaction.
     pub(super) fn queried(&self) {
         let mut now = self.0.lock();
         if !now.stage.queried {
@@ -508,7 +513,8 @@ impl LiveSettings {
         }
     }
 
-    /// Whether the transaction is behind a savepoint. What was said of writing behind it ends with it.
+    /// Records whether the transaction has an open savepoint. If `read_only` is given, restores that mode, because a
+    /// change of mode ends with the savepoint that it was made under.
     pub(super) fn nested(&self, nested: bool, read_only: Option<bool>) {
         let mut now = self.0.lock();
         let now = Arc::make_mut(&mut now);
@@ -526,24 +532,24 @@ impl fmt::Debug for LiveSettings {
     }
 }
 
-/// What vgroups may do of a query, as a session says.
+/// The session settings that control which parts of a query are pushed down to vgroups.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Pushdown {
-    /// `push_aggregates`: whether vgroups reduce their rows.
+    /// `push_aggregates`: whether vgroups aggregate their own rows.
     pub aggregates: bool,
-    /// `block_statistics`: whether what is known of whole blocks may stand for their rows.
+    /// `block_statistics`: whether block statistics may be used instead of reading the rows.
     pub statistics: bool,
-    /// `push_conditions`: whether vgroups decide conditions on numbers.
+    /// `push_conditions`: whether vgroups evaluate numeric predicates.
     pub conditions: bool,
-    /// `distributed`: whether vgroups give only the first rows where no others are wanted.
+    /// `distributed`: whether LIMIT is pushed down, so that vgroups return only their first rows.
     pub limits: bool,
-    /// `last_cache`: whether newest values that vgroups keep in memory may answer.
+    /// `last_cache`: whether queries may be answered from the vgroups' cache of newest values.
     pub last_cache: bool,
-    /// `push_joins`: whether vgroups leave out tables and times without a partner on the other side of a join.
+    /// `push_joins`: whether vgroups skip tables and time ranges that have no match on the other side of a join.
     pub joins: bool,
     /// `enable_hashjoin`: whether joins may hold one side in memory.
     pub hash_joins: bool,
-    /// `optimizer`: whether the planner applies the rules that a query can run without.
+    /// `optimizer`: whether the planner applies its optional rules.
     pub optimizer: bool,
 }
 

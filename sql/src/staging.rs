@@ -1,9 +1,10 @@
-//! Rows of a statement that has not come to its end: in memory while they are few, in a temporary file beyond that.
+//! Buffers the rows of a statement until all have arrived: in memory while they are few, and in a temporary file beyond
+//! that.
 //!
-//! COPY FROM, INSERT … SELECT, CREATE TABLE AS and UPDATE gather their rows in a [`Staged`], which keeps to its share of
-//! the memory. At the end it is a [`Whole`], from which rows are read again, in the order in which they came, in groups of
-//! a bounded size. Temporary files go with it, on every way out; what a killed process leaves is removed at the start of
-//! the next one.
+//! COPY FROM, INSERT … SELECT, CREATE TABLE AS and UPDATE collect their rows in a [`Staged`], which stays within its
+//! share of memory. After the last row it becomes a [`Whole`], which returns the rows in their original order, in
+//! groups of bounded size. Temporary files are deleted on drop. Those left by a killed process are removed at the next
+//! start.
 
 mod order;
 
@@ -27,21 +28,21 @@ use crate::error::from_datafusion;
 use crate::memory::Memory;
 use syntax::insert::Batch;
 
-/// Most bytes that one statement holds in memory; a quarter of what all may hold, where that is less.
+/// The most bytes that one statement holds in memory. Capped at a quarter of the staging memory.
 const HELD_BYTES_MAX: usize = 32 << 20;
-/// Most bytes of rows that are read again, and written, at once; an eighth of what all may hold, where that is less.
+/// The most bytes of rows that are read back and written at once. Capped at an eighth of the staging memory.
 const GROUP_BYTES_MAX: usize = 16 << 20;
-/// Bytes of rows that are worth a visit to the file, at most and at least.
+/// The lower and upper bound on the bytes of rows that a caller collects before pushing them.
 const CHUNK_BYTES: (usize, usize) = (64 << 10, 8 << 20);
 
-/// Rows that gather.
+/// A buffer that collects the rows of one statement and spills them to temporary files when they outgrow memory.
 pub(crate) struct Staged {
     memory: Memory,
-    /// The statement, for errors.
+    /// The name of the statement, for error messages.
     what: &'static str,
-    /// For what is held here, and the names of tables in files.
+    /// Memory reserved for the batches held here, and for the table names of spilled rows.
     reserved: MemoryReservation,
-    /// For what the caller holds and has not handed over yet.
+    /// Memory reserved for rows that the caller holds and has not pushed yet.
     ahead: MemoryReservation,
     held: Vec<Batch>,
     spills: Vec<Spill>,
@@ -49,18 +50,18 @@ pub(crate) struct Staged {
     order: Order,
 }
 
-/// All rows of a statement, to be read any number of times.
+/// The complete rows of a statement. They can be read any number of times.
 pub(crate) struct Whole {
     held: Vec<Batch>,
     files: Vec<Arc<Source>>,
     rows: u64,
     ordered: bool,
     group_bytes: usize,
-    /// Given back when the rows go.
+    /// Released when the rows are dropped.
     _reserved: MemoryReservation,
 }
 
-/// What batches that share a file have in common.
+/// The layout that all batches in one temporary file share.
 #[derive(Clone, Debug, PartialEq)]
 struct Shape {
     database: DatabaseId,
@@ -70,27 +71,28 @@ struct Shape {
     columns: Vec<ShapeColumn>,
 }
 
+/// One column of a [`Shape`].
 #[derive(Clone, Debug, PartialEq)]
 struct ShapeColumn {
     id: ColumnId,
     data_type: DataType,
     arrow: Arrow,
-    /// Whether some rows do not name it.
+    /// Whether some rows give no value for this column.
     partial: bool,
 }
 
-/// A file that takes batches.
+/// A temporary file that is being written.
 struct Spill {
     shape: Shape,
     schema: SchemaRef,
-    /// Tables of all batches, and their places.
+    /// The tables of all batches in the file. `places` maps their names to indexes in this list.
     tables: Vec<TableRef>,
     places: HashMap<Name, u32>,
     file: Arc<dyn SpillFile>,
     writer: StreamWriter<Box<dyn SpillWriter>>,
 }
 
-/// A file that is complete.
+/// A temporary file that has been written completely.
 struct Source {
     shape: Shape,
     tables: Vec<TableRef>,
@@ -98,7 +100,7 @@ struct Source {
 }
 
 impl Staged {
-    /// Nothing yet, of the statement `what`.
+    /// Creates an empty buffer. `what` names the statement in error messages.
     pub(crate) fn new(memory: &Memory, what: &'static str) -> Self {
         Self {
             what,
@@ -112,19 +114,19 @@ impl Staged {
         }
     }
 
-    /// Whether a caller that holds so many bytes of rows has to hand them over.
+    /// Returns whether a caller that holds `bytes` bytes of rows must push them now.
     pub(crate) fn is_enough(&self, bytes: usize) -> bool {
         let (least, most) = CHUNK_BYTES;
         let chunk = (self.memory.staging_max() / 16).clamp(least, most);
         bytes >= chunk || (self.ahead.try_resize(bytes).is_err() && bytes >= least)
     }
 
-    /// Takes rows.
+    /// Adds a batch of rows, spilling to a temporary file if necessary.
     ///
     /// # Errors
     ///
-    /// What the disk says; 53400 if temporary files would take too much of it; 53200 if the names of tables alone are too
-    /// much for the memory.
+    /// A disk error; 53400 if temporary files would exceed their limit; 53200 if the table names alone do not fit in
+    /// memory.
     pub(crate) async fn push(&mut self, batch: Batch) -> Result<()> {
         self.rows += batch.rows.rows() as u64;
         self.order.add(&batch.rows);
@@ -153,16 +155,16 @@ impl Staged {
             self.reserved.free();
         }
         self.reserved.try_grow(grown).map_err(|fault| {
-            let error = error!(OutOfMemory, "{} names more tables than there is memory for", self.what);
+            let error = error!(OutOfMemory, "{} writes to too many tables for the available memory", self.what);
             error.with_detail(fault.strip_backtrace()).with_hint("Write to fewer tables at once")
         })
     }
 
-    /// All rows, after the last batch.
+    /// Closes the temporary files after the last batch and returns all rows.
     ///
     /// # Errors
     ///
-    /// What the disk says.
+    /// A disk error.
     pub(crate) async fn finish(self) -> Result<Whole> {
         let (what, spills) = (self.what, self.spills);
         let files = if spills.is_empty() {
@@ -177,14 +179,14 @@ impl Staged {
     }
 }
 
-/// Writes a batch to the last file if it has its shape, else to a new one. Gives the bytes that the names of new tables
-/// take.
+/// Writes a batch to the last file if the shapes match, and to a new file otherwise. Returns the memory in bytes needed
+/// for the names of new tables.
 fn append(memory: &Memory, what: &'static str, spills: &mut Vec<Spill>, batch: Batch) -> Result<usize> {
     let shape = Shape::of(&batch);
     if spills.last().is_none_or(|spill| spill.shape != shape) {
         spills.push(Spill::create(memory, what, shape)?);
     }
-    let Some(spill) = spills.last_mut() else { return Err(Error::internal("a file that was just made is gone")) };
+    let Some(spill) = spills.last_mut() else { return Err(Error::internal("the temporary file that was just created is missing")) };
     spill.append(what, batch.rows)
 }
 
@@ -206,7 +208,8 @@ impl Shape {
         }
     }
 
-    /// The file's columns: the table of each row, its key, then each column with a mark of the rows that do not name it.
+    /// Returns the file's schema: each row's table, its key, and then each column. A partial column is followed by a
+    /// flag for the rows that omit it.
     fn schema(&self) -> SchemaRef {
         let mut fields = vec![Field::new("table", Arrow::UInt32, false)];
         if self.keyed {
@@ -231,7 +234,7 @@ impl Spill {
         Ok(Self { shape, schema, tables: Vec::new(), places: HashMap::new(), file, writer })
     }
 
-    /// Gives the bytes that the names of new tables take.
+    /// Writes `rows` to the file. Returns the memory in bytes needed for the names of new tables.
     fn append(&mut self, what: &'static str, rows: RowBatch) -> Result<usize> {
         let count = rows.rows();
         let mut grown = 0;
@@ -254,7 +257,7 @@ impl Spill {
             [] => places.first().map(|place| vec![*place; count]),
             ordinals => ordinals.iter().map(place).collect(),
         };
-        let of_rows = of_rows.ok_or_else(|| Error::internal("a row of a table that its batch does not name"))?;
+        let of_rows = of_rows.ok_or_else(|| Error::internal("a row refers to a table that is not in its batch"))?;
         let mut columns: Vec<ArrayRef> = vec![Arc::new(UInt32Array::from(of_rows))];
         if let Keys::Given(keys) = rows.keys {
             columns.push(Arc::new(Int64Array::from(keys)));
@@ -274,7 +277,7 @@ impl Spill {
     }
 }
 
-/// What became of a temporary file.
+/// Returns a function that converts an Arrow error on a temporary file of the statement `what`.
 fn failed(what: &'static str) -> impl Fn(datafusion::arrow::error::ArrowError) -> Error {
     move |fault| {
         let error = from_datafusion(fault.into());
@@ -284,77 +287,78 @@ fn failed(what: &'static str) -> impl Fn(datafusion::arrow::error::ArrowError) -
 }
 
 impl Whole {
-    /// How many rows.
+    /// Returns the number of rows.
     pub(crate) fn rows(&self) -> u64 {
         self.rows
     }
 
-    /// The relations that they are of, some of them more than once.
+    /// Returns the relations that the rows belong to, possibly with duplicates.
     pub(crate) fn relations(&self) -> impl Iterator<Item = Suid> {
         let held = self.held.iter().map(|batch| batch.rows.suid);
         held.chain(self.files.iter().map(|source| source.shape.suid))
     }
 
-    /// Whether no two of them can have the same key in a time series, see [`Order`].
+    /// Returns whether the rows are known to have no duplicate keys within a time series. See [`Order`].
     pub(crate) fn is_ordered(&self) -> bool {
         self.ordered
     }
 
-    /// All are of this relation, which was not there when they came.
+    /// Assigns all rows to a relation that did not exist yet when they were staged.
     ///
     /// # Errors
     ///
-    /// `InternalError` while they are being read.
+    /// `InternalError` if the rows are being read.
     pub(crate) fn settle(&mut self, suid: Suid, version: u32) -> Result<()> {
         for batch in &mut self.held {
             (batch.rows.suid, batch.rows.version) = (suid, version);
         }
         for source in &mut self.files {
-            let source = Arc::get_mut(source).ok_or_else(|| Error::internal("rows without a table are being read"))?;
+            let source = Arc::get_mut(source).ok_or_else(|| Error::internal("cannot assign staged rows to a table while they are being read"))?;
             (source.shape.suid, source.shape.version) = (suid, version);
         }
         Ok(())
     }
 
-    /// Whether all of them are in memory.
+    /// Returns whether all rows are in memory.
     pub(crate) fn is_held(&self) -> bool {
         self.files.is_empty()
     }
 
-    /// All rows, if they are in memory; see [`Self::is_held`].
+    /// Returns the batches that are in memory. These are all the rows if [`Self::is_held`] is true.
     pub(crate) fn held(&self) -> &[Batch] {
         &self.held
     }
 
-    /// The same, to keep.
+    /// Removes and returns the batches that are in memory.
     pub(crate) fn take_held(&mut self) -> Vec<Batch> {
         std::mem::take(&mut self.held)
     }
 
-    /// Reads the rows in files from the beginning.
+    /// Returns a reader over the spilled rows, from the beginning.
     pub(crate) fn read(&self) -> Reader {
         Reader { files: self.files.iter().cloned().collect(), open: None, group_bytes: self.group_bytes }
     }
 }
 
-/// Gives rows in groups.
+/// Reads spilled rows back in groups of bounded size.
 pub(crate) struct Reader {
     files: VecDeque<Arc<Source>>,
     open: Option<Open>,
     group_bytes: usize,
 }
 
+/// A temporary file that is being read.
 struct Open {
     source: Arc<Source>,
     batches: StreamReader<BufReader<File>>,
 }
 
 impl Reader {
-    /// The next rows, in their order; None at the end.
+    /// Returns the next group of rows in their original order, or `None` at the end.
     ///
     /// # Errors
     ///
-    /// What the disk says.
+    /// A disk error.
     pub(crate) async fn next(&mut self) -> Result<Option<Vec<Batch>>> {
         let (mut files, mut open) = (std::mem::take(&mut self.files), self.open.take());
         let most = self.group_bytes;
@@ -386,9 +390,9 @@ impl Reader {
 
 impl Source {
     fn open(self: Arc<Self>) -> Result<Open> {
-        let path = self.file.path().ok_or_else(|| Error::internal("a temporary file without a path"))?;
+        let path = self.file.path().ok_or_else(|| Error::internal("a temporary file has no path"))?;
         let file = File::open(path).map_err(|fault| from_datafusion(fault.into()))?;
-        let batches = StreamReader::try_new_buffered(file, None).map_err(failed("rows that are read again"))?;
+        let batches = StreamReader::try_new_buffered(file, None).map_err(failed("staged rows"))?;
         Ok(Open { source: self, batches })
     }
 }
@@ -396,10 +400,10 @@ impl Source {
 impl Open {
     fn next(&mut self) -> Result<Option<Batch>> {
         let Some(batch) = self.batches.next() else { return Ok(None) };
-        let batch = batch.map_err(failed("rows that are read again"))?;
+        let batch = batch.map_err(failed("staged rows"))?;
         let shape = &self.source.shape;
         let mut columns = batch.columns().iter();
-        let mut next = || columns.next().ok_or_else(|| Error::internal("a temporary file lacks a column"));
+        let mut next = || columns.next().ok_or_else(|| Error::internal("a temporary file is missing a column"));
         let (tables, ordinals) = self.source.tables_of(next()?.as_primitive::<UInt32Type>().values())?;
         let keys = match shape.keyed {
             true => Keys::Given(next()?.as_primitive::<Int64Type>().values().to_vec()),
@@ -418,7 +422,7 @@ impl Open {
 }
 
 impl Source {
-    /// The tables of some rows, and each row's place among them.
+    /// Maps the file-wide table indexes of some rows to a list of their tables and each row's index in that list.
     fn tables_of(&self, of_rows: &[u32]) -> Result<(Vec<TableRef>, Vec<u32>)> {
         let mut places: HashMap<u32, u32> = HashMap::new();
         let (mut tables, mut ordinals) = (Vec::new(), Vec::with_capacity(of_rows.len()));
@@ -434,7 +438,7 @@ impl Source {
                 Some(place) => *place,
                 None => {
                     let named = self.tables.get(*table as usize);
-                    let named = named.ok_or_else(|| Error::internal("a temporary file names an unknown table"))?;
+                    let named = named.ok_or_else(|| Error::internal("a temporary file refers to an unknown table"))?;
                     let place = tables.len() as u32;
                     places.insert(*table, place);
                     tables.push(named.clone());

@@ -1,7 +1,7 @@
-//! A [`DataPlane`] in memory, so that the language is tested without a cluster. Compiled for tests only.
+//! An in-memory [`DataPlane`] for testing the SQL engine without a cluster. Compiled for tests only.
 //!
-//! Start reading at [`FakePlane`]: rows go in by [`DataPlane::write`] or [`FakePlane::insert`], and come out by scans that
-//! keep to the letter of [`model::scan`].
+//! Start reading at [`FakePlane`]. Rows are added by [`DataPlane::write`] or [`FakePlane::insert`], and are read by
+//! scans that follow the contract of [`model::scan`] exactly.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -23,22 +23,24 @@ use model::write::{Change, Effect, Keys, NewTable, Outcome, RowBatch, Share, Tab
 use model::{ColumnId, DataPlane, DataType, DatabaseId, Precision, Result, Sid, Suid, Value, VgroupId, fail};
 use parking_lot::Mutex;
 
-/// A cluster of one, without log, disk or time.
+/// An in-memory data plane without a log, a disk or a clock.
 #[derive(Default)]
 pub struct FakePlane {
     inner: Mutex<Inner>,
 }
 
+/// The catalog and the data of a [`FakePlane`].
 #[derive(Default)]
 struct Inner {
     catalog: Arc<Catalog>,
     series: BTreeMap<(Suid, String), SeriesOf>,
     next_sid: u32,
     next_row: i64,
-    /// No vgroup has a leader: nobody says what a name is.
+    /// Simulates vgroups without a leader, so that name lookups never return.
     leaderless: bool,
 }
 
+/// The tags and rows of one series.
 #[derive(Clone, Default)]
 struct SeriesOf {
     sid: u32,
@@ -47,7 +49,7 @@ struct SeriesOf {
 }
 
 impl FakePlane {
-    /// An empty one with a database of this precision and number of vgroups.
+    /// Creates a plane with one empty database of this precision and number of vgroups.
     #[must_use]
     pub fn with_database(name: &str, precision: Precision, vgroups: u32) -> Arc<Self> {
         let plane = Arc::new(Self::default());
@@ -81,12 +83,12 @@ impl FakePlane {
         });
     }
 
-    /// Takes the leaders of all vgroups away, or gives them back.
+    /// Sets whether the vgroups behave as if they had no leader.
     pub fn without_leaders(&self, leaderless: bool) {
         self.inner.lock().leaderless = leaderless;
     }
 
-    /// Changes the catalog by hand.
+    /// Modifies the catalog directly.
     pub fn change(&self, change: impl FnOnce(&mut Catalog)) {
         let mut inner = self.inner.lock();
         let mut catalog = inner.catalog.as_ref().clone();
@@ -95,7 +97,7 @@ impl FakePlane {
         inner.catalog = Arc::new(catalog);
     }
 
-    /// Makes a relation. The key of a time series is the first column.
+    /// Creates a relation. The key of a time series is its first column.
     pub fn relation(
         &self,
         database: &str,
@@ -140,7 +142,7 @@ impl FakePlane {
         made
     }
 
-    /// Makes a child table, or the one series of a normal or plain table.
+    /// Creates a child table, or the single series of a normal or plain table.
     pub fn child(&self, suid: Suid, name: &str, tags: &[Value]) {
         let mut inner = self.inner.lock();
         let relation = Arc::clone(inner.catalog.relation(suid).expect("the relation was made first").1);
@@ -150,7 +152,7 @@ impl FakePlane {
         inner.series.insert((suid, name.to_owned()), SeriesOf { sid, tags, rows: BTreeMap::new() });
     }
 
-    /// Puts a row: the key first for a time series, then the other columns in order.
+    /// Inserts a row. For a time series the key comes first, followed by the other columns in order.
     pub fn insert(&self, suid: Suid, table: &str, row: &[ScalarValue]) {
         let mut inner = self.inner.lock();
         let relation = Arc::clone(inner.catalog.relation(suid).expect("the relation was made first").1);
@@ -299,7 +301,7 @@ impl Inner {
         effect
     }
 
-    /// The tables of one vgroup that a request means, in the order of their sids.
+    /// Returns the tables of one vgroup that a request selects, ordered by sid.
     fn chosen(&self, vgroup: VgroupId, suid: Suid, series: &Series) -> Vec<(String, SeriesOf)> {
         let meant = |name: &String, of: &SeriesOf| match series {
             Series::All => true,
@@ -338,7 +340,7 @@ fn array_of(values: Vec<ScalarValue>, data_type: &datafusion::arrow::datatypes::
     ScalarValue::iter_to_array(values).expect("values of one type")
 }
 
-/// Whether a cell is outside the bounds of a condition on numbers.
+/// Returns whether a cell is outside the bounds of a numeric predicate.
 fn fails(cell: Option<&ScalarValue>, condition: &ColumnFilter) -> bool {
     let number = |value: &Value| match value {
         Value::Int(value) => *value as f64,

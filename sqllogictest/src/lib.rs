@@ -1,7 +1,7 @@
-//! The SQL contract as scripts: `cases/**.slt`, run over the wire by [`Connection`].
+//! The SQL contract as scripts: `cases/**.slt`, run over the wire protocol by [`Connection`].
 //!
-//! Values come as text, exactly as the server prints them: NULL is `NULL`, an empty string `(empty)`. Each file has a
-//! database of its own. `statement error (42P01)` asserts an SQLSTATE.
+//! Values are compared as text, exactly as the server prints them. NULL is `NULL`, and an empty string is `(empty)`.
+//! Each file has its own database. `statement error (42P01)` asserts an SQLSTATE.
 
 use std::time::Duration;
 
@@ -9,20 +9,20 @@ use async_trait::async_trait;
 use sqllogictest::{AsyncDB, DBOutput, DefaultColumnType};
 use tokio_postgres::{Client, SimpleQueryMessage};
 
-/// One client.
+/// A client connection that runs the statements of a script.
 pub struct Connection {
     client: Option<Client>,
 }
 
 impl Connection {
-    /// Over a connection that is there.
+    /// Wraps an open connection.
     #[must_use]
     pub fn new(client: Client) -> Self {
         Self { client: Some(client) }
     }
 }
 
-/// What the server answered, in words that a case can match.
+/// A server error, formatted so that a script can match it.
 #[derive(Debug)]
 pub struct Failure {
     state: Option<String>,

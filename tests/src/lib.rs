@@ -1,4 +1,4 @@
-//! A real server for whole-system tests: started on free ports over a data directory of its own, stopped on every way out.
+//! Runs a real server for system tests. Each server gets free ports and its own data directory, and is killed on drop.
 //!
 //! Start reading at [`Server::start`].
 
@@ -17,52 +17,53 @@ pub use ports::free_port;
 use tokio_postgres::{Client, NoTls};
 pub use watch::Watch;
 
-/// Longest time that a start may take before the test fails.
+/// The longest time that a server may take to start before the test fails.
 const START_MAX: Duration = Duration::from_secs(60);
 
-/// Longest time that [`until`] waits.
+/// The longest time that [`until`] waits.
 const UNTIL_MAX: Duration = Duration::from_secs(60);
 
 /// A failed test shows this much of the end of each server's log.
 const LOG_SHOWN_BYTES_MAX: usize = 16 << 10;
 
-/// A server process.
+/// A running server process, which is killed on drop.
 pub struct Server {
     child: Child,
-    /// Port of the PostgreSQL wire on 127.0.0.1.
+    /// The PostgreSQL protocol port on 127.0.0.1.
     pub port: u16,
-    /// Port of HTTP on 127.0.0.1.
+    /// The HTTP port on 127.0.0.1.
     pub http_port: u16,
-    /// Its data directory.
+    /// The data directory.
     pub data: PathBuf,
-    /// What the server wrote to stderr so far.
+    /// The server's stderr output so far.
     log: std::sync::Arc<std::sync::Mutex<String>>,
 }
 
-/// How a server is started.
+/// The options for starting a server.
 #[derive(Clone, Debug, Default)]
 pub struct Options {
-    /// `--set key=value`.
+    /// Settings, each passed as `--set key=value`.
     pub settings: Vec<String>,
-    /// Environment, such as `FAILPOINTS`.
+    /// Environment variables, such as `FAILPOINTS`.
     pub environment: Vec<(String, String)>,
-    /// The port for other dnodes, which must stay the same over restarts in a cluster; None: any.
+    /// The port for other dnodes, which must stay the same across restarts in a cluster. `None` picks a free one.
     pub rpc_port: Option<u16>,
-    /// Nobody reads what it writes: stdout and stderr are pipes without a reader.
+    /// Whether stdout and stderr are broken pipes, without a reader.
     pub unheard: bool,
-    /// Another build of the server; None: the one beside the test's own binary.
+    /// Another build of the server. `None` uses the one next to the test binary.
     pub binary: Option<PathBuf>,
 }
 
 impl Options {
-    /// With one more `--set`.
+    /// Adds a `--set` option.
     #[must_use]
     pub fn set(mut self, setting: &str) -> Self {
         self.settings.push(setting.to_owned());
         self
     }
 
-    /// As a dnode with this port for others, which joins the one at `first`; none: it founds the cluster.
+    /// Makes the server a dnode that listens on `rpc_port` and joins the dnode at port `first`. Without `first`, it
+    /// founds the cluster.
     #[must_use]
     pub fn dnode(mut self, rpc_port: u16, first: Option<u16>) -> Self {
         self.rpc_port = Some(rpc_port);
@@ -72,7 +73,7 @@ impl Options {
         }
     }
 
-    /// With one more environment variable.
+    /// Adds an environment variable.
     #[must_use]
     pub fn env(mut self, name: &str, value: &str) -> Self {
         self.environment.push((name.to_owned(), value.to_owned()));
@@ -80,21 +81,22 @@ impl Options {
     }
 }
 
-/// The folder of the project.
+/// Returns the root directory of the workspace.
 ///
 /// # Panics
 ///
-/// Never: this crate lies in it.
+/// Never, because this crate is inside the workspace.
 #[must_use]
 pub fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("tests lies in the workspace").to_owned()
 }
 
-/// Returns the server's binary: the one beside the test's own, unless `SERVER_BINARY` names another build.
+/// Returns the server binary: the one next to the test binary, unless `SERVER_BINARY` selects another build.
 ///
 /// # Panics
 ///
-/// If it was not built, or something was changed since: `make test` builds it first, `cargo test --test cases` does not.
+/// If it has not been built, or is older than the sources. `make test` builds it first, but `cargo test --test cases`
+/// does not.
 #[must_use]
 pub fn binary() -> PathBuf {
     if let Some(other) = std::env::var_os("SERVER_BINARY") {
@@ -103,7 +105,7 @@ pub fn binary() -> PathBuf {
     let own = std::env::current_exe().expect("a test has a path");
     let profile = own.ancestors().find(|folder| folder.join("deps").is_dir()).expect("tests lie in the target folder");
     let binary = profile.join("marigraph");
-    assert!(binary.exists(), "{} is not there: run `make test`, or build the server first", binary.display());
+    assert!(binary.exists(), "{} does not exist: run `make test`, or build the server first", binary.display());
     let built = std::fs::metadata(&binary).and_then(|binary| binary.modified()).expect("it has a time");
     for room in
         ["archive/src", "server/src", "sql/src", "sql/syntax/src", "cluster/src", "storage/src", "storage/model/src"]
@@ -115,7 +117,8 @@ pub fn binary() -> PathBuf {
     binary
 }
 
-/// A source file that was changed after `built`, if there is one. Tests are no part of the binary.
+/// Returns a source file that was modified after `built`, if there is one. Test files are ignored, because they are not
+/// part of the binary.
 fn changed_since(folder: &Path, built: SystemTime) -> Option<PathBuf> {
     std::fs::read_dir(folder).ok()?.flatten().find_map(|entry| {
         let path = entry.path();
@@ -130,11 +133,11 @@ fn changed_since(folder: &Path, built: SystemTime) -> Option<PathBuf> {
 }
 
 impl Server {
-    /// Starts a server over `data` and waits until it takes connections.
+    /// Starts a server on the directory `data` and waits until it accepts connections.
     ///
     /// # Panics
     ///
-    /// If it does not come up: the message holds its log.
+    /// If it does not start. The message includes its log.
     pub async fn start(data: &Path, options: &Options) -> Self {
         let mut server = Self::spawn(data, options);
         let start = Instant::now();
@@ -150,11 +153,11 @@ impl Server {
         }
     }
 
-    /// Starts a server over `data` without waiting.
+    /// Starts a server on the directory `data` without waiting for it.
     ///
     /// # Panics
     ///
-    /// If the process cannot be made.
+    /// If the process cannot be spawned.
     #[must_use]
     pub fn spawn(data: &Path, options: &Options) -> Self {
         let (port, http_port) = (free_port(), free_port());
@@ -171,11 +174,11 @@ impl Server {
         Self::run(command, data, (port, http_port), options.unheard)
     }
 
-    /// Starts an arbitrator that dnodes reach at `port`, without waiting. It takes no clients.
+    /// Starts an arbitrator that dnodes reach at `port`, without waiting for it. It accepts no clients.
     ///
     /// # Panics
     ///
-    /// If the process cannot be made.
+    /// If the process cannot be spawned.
     #[must_use]
     pub fn arbitrator(data: &Path, port: u16) -> Self {
         let mut command = Command::new(binary());
@@ -187,7 +190,7 @@ impl Server {
     ///
     /// # Panics
     ///
-    /// If it does not come up: the message holds its log.
+    /// If it does not start. The message includes its log.
     pub async fn proxy(flags: &[&str]) -> Self {
         let (port, mut command, start) = (free_port(), Command::new(binary()), Instant::now());
         command.args(["proxy", "--listen", &format!("127.0.0.1:{port}")]).args(flags).env_remove("PGPASSFILE");
@@ -220,7 +223,7 @@ impl Server {
         Self { child, port, http_port, data: data.to_owned(), log }
     }
 
-    /// What the server wrote to stderr so far.
+    /// Returns the server's stderr output so far.
     ///
     /// # Panics
     ///
@@ -230,35 +233,35 @@ impl Server {
         self.log.lock().expect("nobody panics with the log").clone()
     }
 
-    /// A connection as root.
+    /// Connects to `database` as root.
     ///
     /// # Errors
     ///
-    /// What the server or the socket says.
+    /// The server's error, or a socket error.
     pub async fn try_connect(&self, database: &str) -> Result<Client, tokio_postgres::Error> {
         let config = format!("host=127.0.0.1 port={} user=root dbname={database}", self.port);
         let (client, connection) = tokio_postgres::connect(&config, NoTls).await?;
-        // It ends with the client, or with the server.
+        // The task ends when the client or the server closes the connection.
         tokio::spawn(connection);
         Ok(client)
     }
 
-    /// A connection as root.
+    /// Connects to `database` as root.
     ///
     /// # Panics
     ///
-    /// If the server does not take it.
+    /// If the server refuses the connection.
     pub async fn connect(&self, database: &str) -> Client {
         self.try_connect(database).await.unwrap_or_else(|error| panic!("{error:?}\n{}", self.log()))
     }
 
-    /// The process id.
+    /// Returns the process id.
     #[must_use]
     pub fn pid(&self) -> u32 {
         self.child.id()
     }
 
-    /// kill -9.
+    /// Kills the server with SIGKILL and waits for it to exit.
     ///
     /// # Panics
     ///
@@ -278,11 +281,11 @@ impl Server {
         assert!(status.expect("kill can be run").success());
     }
 
-    /// Waits for the process to end by itself.
+    /// Waits for the process to exit on its own.
     ///
     /// # Panics
     ///
-    /// If it does not within `longest`.
+    /// If it does not exit within `longest`.
     pub async fn wait(&mut self, longest: Duration) -> ExitStatus {
         let start = Instant::now();
         loop {
@@ -294,32 +297,32 @@ impl Server {
         }
     }
 
-    /// SIGTERM, and the exit status.
+    /// Sends SIGTERM and returns the exit status.
     ///
     /// # Panics
     ///
-    /// If the process does not end within 15 s.
+    /// If the process does not exit within 15 s.
     pub async fn stop(&mut self) -> ExitStatus {
         self.signal("TERM");
         self.wait(Duration::from_secs(15)).await
     }
 
-    /// Resident memory in bytes.
+    /// Returns the resident memory in bytes.
     ///
     /// # Panics
     ///
-    /// If the process is gone.
+    /// If the process has exited.
     #[must_use]
     pub fn memory(&self) -> u64 {
         watch::status(self.pid(), "VmRSS:").expect("the server runs")
     }
 }
 
-/// A pipe that breaks at the first write.
+/// Returns a pipe without a reader, so that the first write to it fails.
 ///
 /// # Panics
 ///
-/// If the system has none.
+/// If no pipe can be created.
 #[must_use]
 pub fn without_reader() -> Stdio {
     let (_, writer) = std::io::pipe().expect("a pipe can be made");
@@ -338,7 +341,7 @@ impl Drop for Server {
     }
 }
 
-/// The first column of every row of a query, as text.
+/// Runs a query and returns the first column of every row, as text.
 ///
 /// # Panics
 ///
@@ -354,11 +357,11 @@ pub async fn column(client: &Client, sql: &str) -> Vec<String> {
         .collect()
 }
 
-/// Waits until a query gives one value.
+/// Polls a query until it returns the single value `wanted`.
 ///
 /// # Panics
 ///
-/// If it fails, or still gives another one after a minute.
+/// If the query fails, or still returns something else after a minute.
 pub async fn until(client: &Client, sql: &str, wanted: impl ToString) {
     let (start, wanted) = (Instant::now(), [wanted.to_string()]);
     loop {
@@ -371,11 +374,11 @@ pub async fn until(client: &Client, sql: &str, wanted: impl ToString) {
     }
 }
 
-/// The SQLSTATE that a statement fails with.
+/// Runs a statement that must fail, and returns its SQLSTATE.
 ///
 /// # Panics
 ///
-/// If it does not fail, or not by the server's word.
+/// If it succeeds, or fails without an error from the server.
 pub async fn sqlstate(client: &Client, sql: &str) -> String {
     let error = client.simple_query(sql).await.map(|_| ()).expect_err(sql);
     error.code().unwrap_or_else(|| panic!("{sql}: {error:?}")).code().to_owned()

@@ -1,7 +1,8 @@
-//! Ports for servers that are started later, or again: nobody else is given them meanwhile, in this process or in another.
+//! Allocates ports for servers that start later or restart. No other test gets the same port, in this process or in
+//! another.
 //!
-//! A process claims a block of ports by binding the first one for UDP, which no server here speaks, and which the system gives
-//! back however the process ends. `scripts/three_dnodes.py` claims the same blocks the same way.
+//! A process claims a block of ports by binding its first port for UDP. No server here uses UDP, and the system
+//! releases the port however the process ends. `scripts/three_dnodes.py` claims the same blocks in the same way.
 
 use std::net::{Ipv4Addr, UdpSocket};
 use std::ops::Range;
@@ -9,26 +10,28 @@ use std::sync::Mutex;
 
 use tokio::net::TcpSocket;
 
-/// Ports that nobody is given who asks for any: connections and listeners on port 0 get higher ones.
+/// The range to allocate from. It is below the ephemeral ports that the system assigns to connections and to listeners
+/// on port 0.
 const PORTS: Range<u16> = 10_000..32_000;
 
-/// Ports that are claimed at a time.
+/// The number of ports that are claimed at a time.
 const BLOCK: u16 = 100;
 
-/// A port that is free, and that no other caller gets.
+/// Returns a free port that no other caller will get.
 ///
 /// # Panics
 ///
-/// If the machine has none.
+/// If the machine has no free port.
 #[must_use]
 pub fn free_port() -> u16 {
     static OWN: Mutex<Ports> = Mutex::new(Ports::new());
     OWN.lock().expect("nobody panics with the ports").next().expect("there is a free port")
 }
 
+/// An iterator over free ports, which claims further blocks as needed.
 struct Ports {
     claims: Vec<UdpSocket>,
-    /// What is left of the newest block.
+    /// The unused ports of the newest block.
     left: Range<u16>,
 }
 
@@ -54,7 +57,8 @@ impl Iterator for Ports {
     }
 }
 
-/// Tried without listening: a child that another thread starts has the socket for a moment, and would be in the server's way.
+/// Returns whether a port can be bound. It does not listen, because a child process forked by another thread inherits
+/// the socket briefly and would block the server.
 fn is_free(port: u16) -> bool {
     let bound = TcpSocket::new_v4().and_then(|socket| {
         socket.set_reuseaddr(true)?;

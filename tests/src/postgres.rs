@@ -1,4 +1,4 @@
-//! PostgreSQL 15 as the oracle: a cluster of its own in a temporary folder, stopped on every way out.
+//! Runs PostgreSQL 15 as the test oracle, in a temporary directory. It is stopped on drop.
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -8,15 +8,15 @@ use tokio_postgres::{Client, NoTls};
 
 use crate::free_port;
 
-/// A PostgreSQL server.
+/// A running PostgreSQL server, which is stopped and deleted on drop.
 pub struct Postgres {
     child: Child,
-    /// Port on 127.0.0.1; user `root`, no password.
+    /// The port on 127.0.0.1. The user `root` needs no password.
     pub port: u16,
     folder: PathBuf,
 }
 
-/// Where `initdb` and `postgres` are: Debian keeps them off the PATH.
+/// Finds `initdb` or `postgres`, which Debian does not put on the PATH.
 fn program(name: &str) -> PathBuf {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let debian = ["/usr/lib/postgresql/15/bin"].map(PathBuf::from);
@@ -24,7 +24,7 @@ fn program(name: &str) -> PathBuf {
     found.unwrap_or_else(|| panic!("{name} of PostgreSQL 15 is not installed: `make test` installs it"))
 }
 
-/// A command as the user `postgres` where we are root, whom PostgreSQL refuses.
+/// Creates a command that runs as the user `postgres` if we are root, because PostgreSQL refuses to run as root.
 fn as_postgres(program: &Path) -> Command {
     let root = std::env::var("USER").is_ok_and(|user| user == "root") || is_root();
     if !root {
@@ -41,11 +41,11 @@ fn is_root() -> bool {
 }
 
 impl Postgres {
-    /// Starts one and waits until it takes connections.
+    /// Starts a server and waits until it accepts connections.
     ///
     /// # Panics
     ///
-    /// If PostgreSQL is not there or does not come up.
+    /// If PostgreSQL is not installed or does not start.
     pub async fn start() -> Self {
         let folder = std::env::temp_dir().join(format!("marigraph-oracle-{}-{}", std::process::id(), free_port()));
         std::fs::create_dir(&folder).expect("a temporary folder can be made");
@@ -85,22 +85,22 @@ impl Postgres {
     async fn try_connect(&self) -> Result<Client, tokio_postgres::Error> {
         let config = format!("host=127.0.0.1 port={} user=root dbname=postgres", self.port);
         let (client, connection) = tokio_postgres::connect(&config, NoTls).await?;
-        // It ends with the client, or with the server.
+        // The task ends when the client or the server closes the connection.
         tokio::spawn(connection);
         Ok(client)
     }
 
-    /// The process id of the postmaster.
+    /// Returns the process id of the postmaster.
     #[must_use]
     pub fn pid(&self) -> u32 {
         self.child.id()
     }
 
-    /// A connection.
+    /// Connects as root.
     ///
     /// # Panics
     ///
-    /// If the server does not take it.
+    /// If the server refuses the connection.
     pub async fn connect(&self) -> Client {
         self.try_connect().await.expect("PostgreSQL takes connections")
     }

@@ -1,4 +1,5 @@
-//! The protocol without a driver: messages as they are sent, answers as one line each, for tests of what drivers hide.
+//! A raw PostgreSQL protocol client, for testing what drivers hide. It sends hand-built messages and returns each
+//! response as one line of text.
 //!
 //! Start reading at [`Raw::query`].
 
@@ -6,15 +7,15 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
-/// A connection whose messages are written by hand.
+/// A connection that sends hand-built protocol messages.
 pub struct Raw {
     stream: TcpStream,
 }
 
-/// Longest wait for an answer.
+/// The longest time to wait for a response.
 const ANSWER_MAX: Duration = Duration::from_secs(30);
 
-/// One message of the protocol.
+/// Builds a protocol message from its type and body.
 #[must_use]
 pub fn message(kind: u8, body: &[u8]) -> Vec<u8> {
     let mut bytes = vec![kind];
@@ -27,13 +28,13 @@ fn text(text: &str) -> Vec<u8> {
     [text.as_bytes(), &[0]].concat()
 }
 
-/// Query.
+/// Builds a Query message.
 #[must_use]
 pub fn query(sql: &str) -> Vec<u8> {
     message(b'Q', &text(sql))
 }
 
-/// Parse with the types of its parameters.
+/// Builds a Parse message with these parameter types.
 #[must_use]
 pub fn parse(name: &str, sql: &str, types: &[u32]) -> Vec<u8> {
     let mut body = [text(name), text(sql)].concat();
@@ -42,7 +43,7 @@ pub fn parse(name: &str, sql: &str, types: &[u32]) -> Vec<u8> {
     message(b'P', &body)
 }
 
-/// Bind with parameters in text.
+/// Builds a Bind message with text parameters.
 #[must_use]
 pub fn bind(portal: &str, statement: &str, values: &[&str]) -> Vec<u8> {
     let mut body = [text(portal), text(statement), vec![0, 0]].concat();
@@ -55,31 +56,31 @@ pub fn bind(portal: &str, statement: &str, values: &[&str]) -> Vec<u8> {
     message(b'B', &body)
 }
 
-/// Describe of a statement (`S`) or portal (`P`).
+/// Builds a Describe message for a statement (`S`) or portal (`P`).
 #[must_use]
 pub fn describe(kind: u8, name: &str) -> Vec<u8> {
     message(b'D', &[vec![kind], text(name)].concat())
 }
 
-/// Execute; 0 is no limit.
+/// Builds an Execute message. A `limit` of 0 means no limit.
 #[must_use]
 pub fn execute(portal: &str, limit: u32) -> Vec<u8> {
     message(b'E', &[text(portal), limit.to_be_bytes().to_vec()].concat())
 }
 
-/// Close of a statement (`S`) or portal (`P`).
+/// Builds a Close message for a statement (`S`) or portal (`P`).
 #[must_use]
 pub fn close(kind: u8, name: &str) -> Vec<u8> {
     message(b'C', &[vec![kind], text(name)].concat())
 }
 
-/// Parse, Bind and Execute of a statement without parameters, under no name.
+/// Builds Parse, Bind and Execute for an unnamed statement without parameters.
 #[must_use]
 pub fn statement(sql: &str) -> Vec<u8> {
     [parse("", sql, &[]), bind("", "", &[]), execute("", 0)].concat()
 }
 
-/// Sync.
+/// Builds a Sync message.
 #[must_use]
 pub fn sync() -> Vec<u8> {
     message(b'S', &[])
@@ -90,17 +91,17 @@ impl Raw {
     ///
     /// # Panics
     ///
-    /// If the server does not take it.
+    /// If the server refuses the connection.
     #[must_use]
     pub fn connect(port: u16, database: &str) -> Self {
         Self::connect_as(port, "root", database)
     }
 
-    /// Logs in without a password.
+    /// Logs in as `user` without a password.
     ///
     /// # Panics
     ///
-    /// If the server does not take it.
+    /// If the server refuses the connection.
     #[must_use]
     pub fn connect_as(port: u16, user: &str, database: &str) -> Self {
         let stream = TcpStream::connect(("127.0.0.1", port)).expect("the server listens");
@@ -122,22 +123,22 @@ impl Raw {
         self.stream.write_all(bytes).expect("the server reads");
     }
 
-    /// Sends bytes and gives the answers up to ReadyForQuery, or to the end of the connection.
+    /// Sends bytes and returns the responses up to ReadyForQuery, or up to the end of the connection.
     pub fn ask(&mut self, bytes: &[u8]) -> Vec<String> {
         self.send(bytes);
         self.until_ready()
     }
 
-    /// The simple protocol.
+    /// Runs a query with the simple protocol and returns the responses.
     pub fn query(&mut self, sql: &str) -> Vec<String> {
         self.ask(&query(sql))
     }
 
-    /// The answers up to ReadyForQuery; `end` at the end of the connection.
+    /// Returns the responses up to ReadyForQuery. If the connection closes first, the last one is `end`.
     ///
     /// # Panics
     ///
-    /// If nothing comes for long.
+    /// If no response arrives in time.
     pub fn until_ready(&mut self) -> Vec<String> {
         let mut answers = Vec::new();
         loop {
@@ -153,11 +154,11 @@ impl Raw {
         }
     }
 
-    /// Returns the next answer; None at the end of the connection.
+    /// Returns the next response, or `None` at the end of the connection.
     ///
     /// # Panics
     ///
-    /// If nothing comes for long.
+    /// If no response arrives in time.
     pub fn next_answer(&mut self) -> Option<String> {
         self.answer().and_then(|(kind, body)| shown(kind, &body))
     }
@@ -178,7 +179,7 @@ impl Raw {
     }
 }
 
-/// Texts that end in NUL.
+/// Splits a message body into its NUL-terminated strings.
 fn texts(body: &[u8]) -> Vec<String> {
     body.split(|byte| *byte == 0).map(|text| String::from_utf8_lossy(text).into_owned()).collect()
 }
@@ -187,7 +188,7 @@ fn number(bytes: &[u8]) -> usize {
     bytes.iter().fold(0, |number, byte| number << 8 | usize::from(*byte))
 }
 
-/// An answer as one line. What differs between any two servers is left out.
+/// Formats a response as one line, omitting what differs between any two servers.
 fn shown(kind: u8, body: &[u8]) -> Option<String> {
     Some(match kind {
         b'T' => format!("columns {}", columns(body)),

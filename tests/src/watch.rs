@@ -1,17 +1,18 @@
-//! What a process holds in memory at most while something else happens.
+//! Measures the peak memory of a process.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Watches the memory of a server until it is dropped: what is no part of a file, as the code of the program is.
+/// Samples the anonymous resident memory of a process until it is dropped. File-backed memory, such as the program's
+/// code, is not counted.
 #[derive(Debug)]
 pub struct Watch {
     peak: Arc<AtomicU64>,
     stop: Arc<AtomicBool>,
 }
 
-/// Bytes that the kernel tells of a process under a name such as `VmRSS:`; None if it is gone.
+/// Returns a field of the process's /proc status, such as `VmRSS:`, in bytes. Returns `None` if the process has exited.
 pub(crate) fn status(pid: u32, name: &str) -> Option<u64> {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
     let line = status.lines().find(|line| line.starts_with(name))?;
@@ -19,7 +20,7 @@ pub(crate) fn status(pid: u32, name: &str) -> Option<u64> {
 }
 
 impl Watch {
-    /// Watches a process from now on.
+    /// Starts sampling a process.
     #[must_use]
     pub fn start(pid: u32) -> Self {
         let (peak, stop) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicBool::new(false)));
@@ -33,7 +34,7 @@ impl Watch {
         watch
     }
 
-    /// The most bytes since the last call.
+    /// Returns the peak memory in bytes since the last call.
     #[must_use]
     pub fn peak(&self) -> u64 {
         self.peak.swap(0, Ordering::Relaxed)

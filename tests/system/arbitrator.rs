@@ -1,24 +1,26 @@
-//! Two dnodes and an arbitrator, each a process of its own: what a client sees when they fail.
+//! Tests what a client sees when the members of a cluster of two dnodes and an arbitrator fail. Each is a separate
+//! process.
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use tests::{Options, Server, column, free_port, until};
 
-/// Longest time that anything here may take.
+/// The timeout for every step of these tests.
 const LONGEST: Duration = Duration::from_secs(60);
 
-/// What the vnodes of the database are when either of them can take over.
+/// Returns the roles of the database's vnodes, which show whether either of them can take over.
 const IN_SYNC: &str =
     "SELECT string_agg(status, ' ' ORDER BY status) FROM information_schema.ins_vnodes WHERE db_name = 'd'";
 
+/// A cluster of two dnodes and an arbitrator.
 struct Trio {
     dnodes: Vec<Server>,
     options: Vec<Options>,
     arbitrator: Server,
     port: u16,
     data: tempfile::TempDir,
-    /// Rows that were acknowledged.
+    /// The number of acknowledged rows.
     rows: usize,
 }
 
@@ -28,7 +30,7 @@ impl Trio {
         let (port, first) = (free_port(), free_port());
         let named = Options::default().set(&format!("arbitrator=127.0.0.1:{port}")).set("leader_wait_ms=3000");
         let options = vec![named.clone().dnode(first, None), named.dnode(free_port(), Some(first))];
-        // It need not be the last, nor know the others.
+        // The arbitrator need not start last, and needs no addresses of the others.
         let arbitrator = Server::arbitrator(&data.path().join("arbitrator"), port);
         let mut trio = Self { dnodes: Vec::new(), options, arbitrator, port, data, rows: 0 };
         for at in 0..2 {
@@ -54,7 +56,7 @@ impl Trio {
         Server::start(&self.directory(&at.to_string()), &self.options[at]).await
     }
 
-    /// Inserts one row through a dnode until it is acknowledged; how long that took.
+    /// Inserts one row through a dnode, retrying until it is acknowledged. Returns how long that took.
     async fn insert(&mut self, at: usize) -> Duration {
         let (client, begin) = (self.dnodes[at].connect("d").await, Instant::now());
         let insert = format!("INSERT INTO t VALUES ({}, {})", 1_700_000_000_000 + self.rows, self.rows);
@@ -67,7 +69,7 @@ impl Trio {
         begin.elapsed()
     }
 
-    /// All acknowledged rows are there.
+    /// Asserts that all acknowledged rows are visible through a dnode.
     async fn whole(&self, at: usize) {
         let client = self.dnodes[at].connect("d").await;
         assert_eq!(column(&client, "SELECT count(*) FROM t").await, [self.rows.to_string()]);
@@ -77,7 +79,7 @@ impl Trio {
         until(&self.dnodes[at].connect("d").await, IN_SYNC, "arb follower leader").await;
     }
 
-    /// Which dnode leads the database's vgroup.
+    /// Returns the index of the dnode that leads the database's vgroup.
     async fn leader(&self) -> usize {
         let client = self.dnodes[0].connect("d").await;
         let leads = "SELECT dnode_id FROM information_schema.ins_vnodes WHERE db_name = 'd' AND status = 'leader'";
@@ -112,7 +114,7 @@ async fn two_replicas_and_an_arbitrator_outlive_each_of_them() {
         until(&client, &format!("SELECT sum(is_sync) - count(assigned_dnode) {pair}"), 1).await;
     }
 
-    // Both fail, and the first that returns has everything.
+    // Both dnodes fail. The first one to return has all rows.
     trio.dnodes[0].kill();
     trio.dnodes[1].kill();
     trio.dnodes[1] = trio.run(1).await;
@@ -121,7 +123,8 @@ async fn two_replicas_and_an_arbitrator_outlive_each_of_them() {
     trio.dnodes[0] = trio.run(0).await;
     trio.in_sync(1).await;
 
-    // One fails, a row is written, and the one that has it fails before the first has got it: that one waits.
+    // One dnode fails and a row is written. The other fails before the first has caught up, so the first must wait for
+    // it.
     trio.dnodes[0].kill();
     trio.insert(1).await;
     trio.dnodes[1].kill();
@@ -138,12 +141,12 @@ async fn two_replicas_and_an_arbitrator_outlive_each_of_them() {
     trio.whole(0).await;
     trio.whole(1).await;
 
-    // Without what it has voted an arbitrator is refused, and says why.
+    // An arbitrator that has lost its votes is refused, and logs the reason.
     trio.arbitrator.kill();
     std::fs::remove_dir_all(trio.directory("arbitrator")).expect("wiped");
     trio.arbitrator = Server::arbitrator(&trio.directory("arbitrator"), trio.port);
     assert_eq!(trio.arbitrator.wait(LONGEST).await.code(), Some(2));
-    // Its last words may come after its end.
+    // Its last log lines may arrive after it has exited.
     let begin = Instant::now();
     while !trio.arbitrator.log().contains("with other data") {
         assert!(begin.elapsed() < LONGEST, "{}", trio.arbitrator.log());

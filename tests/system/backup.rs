@@ -1,5 +1,6 @@
-//! Databases are saved while they are written to, and come back as they were: beside the old ones, in another cluster, at any
-//! time, on a standby. What is damaged in the store is named, and the rest can be had.
+//! Tests backup and restore. Databases are backed up during writes and restored exactly: next to the original, in
+//! another cluster, to a point in time, or on a standby. Corruption in the object store is reported, and the rest can
+//! still be restored.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -18,7 +19,7 @@ const SCHEMA: &str = "
     ALTER TABLE m ADD COLUMN late INT;
     ALTER TABLE m DROP COLUMN b";
 
-/// Every row, every tag and every table, as text.
+/// Queries that return every row, every tag and every table.
 pub(crate) const ALL: [&str; 7] = [
     "SELECT tbname, ts, i, f, t, n, u, d, x, late, site, kind FROM m ORDER BY 1, 2",
     "SELECT ts, v FROM normal ORDER BY 1",
@@ -29,7 +30,7 @@ pub(crate) const ALL: [&str; 7] = [
     "SELECT column_name, data_type, is_nullable, column_default FROM information_schema.columns WHERE table_catalog = current_database() AND table_name IN ('m', 'plain', 'normal') ORDER BY table_name, ordinal_position",
 ];
 
-/// The rows of a statement, with bars between their cells.
+/// Returns the rows of a statement, with `|` between their values.
 pub(crate) async fn lines(client: &Client, sql: &str) -> Vec<String> {
     let line = |message: &SimpleQueryMessage| {
         let SimpleQueryMessage::Row(row) = message else { return None };
@@ -38,10 +39,12 @@ pub(crate) async fn lines(client: &Client, sql: &str) -> Vec<String> {
     client.simple_query(sql).await.unwrap_or_else(|error| panic!("{sql}: {error:?}")).iter().filter_map(line).collect()
 }
 
+/// Returns the results of all queries in [`ALL`].
 pub(crate) async fn state(client: &Client) -> Vec<String> {
     lines(client, &ALL.join(";")).await
 }
 
+/// Inserts 300 rows into each time series, starting at row number `from`, and 500 into the plain table.
 pub(crate) async fn fill(client: &Client, from: u32) {
     for table in 0..8 {
         let row = |n: u32| {
@@ -74,6 +77,7 @@ pub(crate) async fn fill(client: &Client, from: u32) {
         .expect("written");
 }
 
+/// Creates and fills the database `d`, with flushed and unflushed rows and with deletes. Returns a connection to it.
 pub(crate) async fn filled(server: &Server) -> Client {
     server.connect("postgres").await.batch_execute("CREATE DATABASE d VGROUPS 3 KEEP 36500").await.expect("made");
     let client = server.connect("d").await;
@@ -94,7 +98,7 @@ pub(crate) async fn filled(server: &Server) -> Client {
     client
 }
 
-/// A folder with the data of some servers, and their store.
+/// A temporary directory for the data of some servers and their object store.
 pub(crate) struct Site(tempfile::TempDir);
 
 impl Site {
@@ -110,7 +114,7 @@ impl Site {
         format!("file://{}", self.path("store").display())
     }
 
-    /// The setting for a key.
+    /// Writes an encryption key and returns the setting that refers to it.
     pub(crate) fn key(&self) -> String {
         std::fs::write(self.path("key"), [7; 32]).expect("written");
         format!("backup_key_file={}", self.path("key").display())
@@ -121,7 +125,7 @@ impl Site {
         Server::start(&self.path(name), &settings.iter().fold(options, |options, of| options.set(of))).await
     }
 
-    /// Has the log of `d` archived, and waits for its base.
+    /// Enables the WAL archive of `d` and waits for its base backup.
     async fn archive(&self, client: &Client) {
         run(client, &format!("ALTER DATABASE d WAL_ARCHIVE '{}' ARCHIVE_INTERVAL 1", self.url())).await;
         shows(client, "SHOW WAL ARCHIVE", "|archiving|").await;
@@ -132,7 +136,7 @@ pub(crate) async fn run(client: &Client, sql: &str) {
     client.batch_execute(sql).await.unwrap_or_else(|error| panic!("{sql}: {error:?}"));
 }
 
-/// Waits until a statement gives a row with this in it.
+/// Waits until a statement returns a row that contains `wanted`.
 pub(crate) async fn shows(client: &Client, sql: &str, wanted: &str) {
     let begun = Instant::now();
     while let rows = lines(client, sql).await
@@ -143,7 +147,7 @@ pub(crate) async fn shows(client: &Client, sql: &str, wanted: &str) {
     }
 }
 
-/// A time between what was done and what will be.
+/// Returns a time that is strictly after all earlier statements and before all later ones.
 pub(crate) async fn now(client: &Client) -> String {
     tokio::time::sleep(Duration::from_millis(3)).await;
     let now = column(client, "SELECT now()").await.remove(0);
@@ -151,7 +155,7 @@ pub(crate) async fn now(client: &Client) -> String {
     now
 }
 
-/// Runs the command line against a server: it ends with this code, and says this.
+/// Runs the command line tool against a server, and asserts its exit code and that its output contains `says`.
 pub(crate) fn command(server: &Server, words: &str, code: i32, says: &str) {
     let url = format!("postgresql://root@127.0.0.1:{}", server.port);
     let output =
@@ -160,7 +164,7 @@ pub(crate) fn command(server: &Server, words: &str, code: i32, says: &str) {
     assert!(output.status.code() == Some(code) && said.contains(says), "{words}: {}: {said}", output.status);
 }
 
-/// Flips a bit of the largest file below a folder.
+/// Flips one bit in the largest file under a directory.
 pub(crate) fn damage(folder: &Path) {
     let (mut files, mut folders) = (Vec::new(), vec![folder.to_owned()]);
     while let Some(folder) = folders.pop() {
@@ -368,7 +372,7 @@ async fn a_store_that_is_away_costs_no_write_and_at_worst_a_gap() {
     let server = site.start("one", &["archive_log_bytes=1"]).await;
     let client = filled(&server).await;
     site.archive(&client).await;
-    // A file stands where the store was.
+    // Replace the object store's directory by a file.
     drop(server);
     std::fs::rename(site.path("store"), site.path("away"))
         .and_then(|()| std::fs::write(site.path("store"), ""))
@@ -422,7 +426,8 @@ async fn a_copy_of_a_cluster_is_kept_out_of_its_archive() {
     assert_eq!(state(&server.connect("f").await).await, state(&client).await);
 }
 
-/// Manifests and cuts hold the catalog's own types: whoever changes those must go on reading these.
+/// Manifests and archive segments contain the catalog's own types. Any change to those types must keep this object
+/// store readable.
 #[tokio::test]
 async fn a_store_of_the_first_format_is_restored() {
     let site = Site::new();

@@ -1,4 +1,4 @@
-//! Bad days of a machine: a full disk, few open files.
+//! Tests resource exhaustion: a full disk, and the limit on open files.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -7,13 +7,13 @@ use std::time::{Duration, Instant};
 use tests::raw::Raw;
 use tests::{Options, Server, column, sqlstate, until};
 
-/// A file system of its own, unmounted on every way out.
+/// A small tmpfs file system, which is unmounted on drop.
 struct SmallDisk {
     path: PathBuf,
 }
 
 impl SmallDisk {
-    /// None where this process may not mount one.
+    /// Mounts the file system. Returns `None` if this process is not allowed to.
     fn mount(path: &Path, megabytes: u32) -> Option<Self> {
         std::fs::create_dir_all(path).expect("a folder can be made");
         let size = format!("size={megabytes}m");
@@ -21,7 +21,7 @@ impl SmallDisk {
         mounted.is_ok_and(|done| done.status.success()).then(|| Self { path: path.to_owned() })
     }
 
-    /// Fills it up to the last `kilobytes`.
+    /// Fills the file system until only `kilobytes` are free. Returns the filler file.
     fn fill(&self, kilobytes: u64) -> PathBuf {
         let ballast = self.path.join(format!("ballast-{kilobytes}"));
         let free = Command::new("df").args(["--output=avail", "-k"]).arg(&self.path).output().expect("df can be run");
@@ -40,7 +40,7 @@ impl SmallDisk {
     }
 }
 
-/// Text that nothing compresses well.
+/// Returns pseudo-random text that compresses poorly.
 fn noise(seed: u64) -> String {
     let mut state = seed ^ 0x9e37_79b9_7f4a_7c15;
     let mut word = || {
@@ -58,7 +58,7 @@ impl Drop for SmallDisk {
     }
 }
 
-/// Waits until the server has said this.
+/// Waits until the server's log contains `words`.
 async fn logged(server: &Server, words: &str) {
     let began = Instant::now();
     while !server.log().contains(words) {
@@ -88,7 +88,8 @@ async fn a_full_disk_is_reported_and_loses_nothing() {
         let rows = (from..from + 100).map(|n| format!("({}, {n}, '{}')", time(n), noise(n)));
         format!("INSERT INTO {table} VALUES {}", rows.collect::<Vec<_>>().join(" "))
     };
-    // Three runs, each with 7 MiB to drop and 7 to keep. The reserve has 12: enough to write one of them anew, not two.
+    // Three runs, each with 7 MiB to drop and 7 to keep. The 12 MiB reserve is enough to rewrite one of them, but not
+    // two.
     for from in (8000..20_000).step_by(100) {
         for table in ["o", "k"] {
             client.batch_execute(&insert(table, from)).await.expect("there is room");
@@ -116,7 +117,7 @@ async fn a_full_disk_is_reported_and_loses_nothing() {
         assert!(began.elapsed() < Duration::from_secs(60), "no room is kept aside:\n{}", server.log());
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
-    // While the server is away others take the last byte.
+    // While the server is down, other programs use up the last free byte.
     drop(client);
     server.kill();
     let _all = disk.fill(0);
@@ -127,7 +128,7 @@ async fn a_full_disk_is_reported_and_loses_nothing() {
     client.batch_execute("DROP TABLE o").await.expect("that makes room");
     let began = Instant::now();
     while let Err(error) = client.batch_execute(&insert("n", acknowledged)).await {
-        // Merges make that room, and their threads yield to all others on the machine.
+        // Compaction frees that space, and its threads have the lowest priority on the machine.
         assert!(began.elapsed() < Duration::from_secs(300), "{error:?}\n{}", server.log());
         tokio::time::sleep(Duration::from_millis(100)).await;
     }

@@ -1,4 +1,5 @@
-//! S3 servers that lack features, make demands, hang, or stand behind a broken proxy. A small one in this process plays them all.
+//! Tests backups against S3 servers that lack features, have extra requirements, hang, or are behind a broken proxy. A
+//! small mock server in this process simulates all of them.
 
 use std::collections::BTreeMap;
 use std::process::{Child, Command};
@@ -23,18 +24,19 @@ const BACKUP: &str = "BACKUP DATABASE d TO 's3://bucket/a'";
 enum Treatment {
     Serve,
     Refuse(u16, &'static str),
-    /// The request waits for the next rule.
+    /// The request waits until the rule changes.
     Hold,
 }
 
 /// Chooses a treatment by the request line and the headers, which are in lower case.
 type Rule = fn(&str) -> Treatment;
 
+/// A mock S3 server whose behaviour is set by a [`Rule`].
 struct S3Server {
     endpoint: String,
     objects: Mutex<BTreeMap<String, Vec<u8>>>,
     rule: watch::Sender<Rule>,
-    /// Requests that have been held.
+    /// The number of requests that have been held.
     held: AtomicUsize,
 }
 

@@ -1,4 +1,4 @@
-//! Real drivers: tokio-postgres with typed parameters and portals, psql, and psycopg where a Python with it is there.
+//! Tests real clients: tokio-postgres with typed parameters and portals, psql, and psycopg.
 
 use std::process::Command;
 
@@ -58,7 +58,7 @@ async fn tokio_postgres_binds_and_reads_typed_values() {
     transaction.commit().await.expect("committed");
 }
 
-/// What psql prints for these commands.
+/// Runs psql with these commands and returns its output.
 fn psql(server: &Server, database: &str, commands: &[&str]) -> String {
     let mut command = Command::new("psql");
     command.args(["-X", "-h", "127.0.0.1", "-U", "root", "-d", database, "-p", &server.port.to_string()]);

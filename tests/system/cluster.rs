@@ -1,5 +1,5 @@
-//! Three processes that are one database: acknowledged rows survive each of them dying and hanging, and any of them
-//! answers for all.
+//! Tests clusters of several processes. Acknowledged rows survive the crash or hang of any dnode, and any dnode can
+//! serve any statement.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -14,10 +14,10 @@ use tokio_postgres::{Client, NoTls};
 const BATCH: u64 = 20;
 /// First timestamp, in milliseconds.
 const START_MS: u64 = 1_700_000_000_000;
-/// Longest time that anything here may take.
+/// The timeout for every step of these tests.
 const LONGEST: Duration = Duration::from_secs(60);
 
-/// Servers of one cluster, each on ports of its own.
+/// The servers of one cluster, each on its own ports.
 struct Cluster {
     servers: Vec<Server>,
     options: Vec<Options>,
@@ -61,8 +61,8 @@ struct Written {
     stall_ms: AtomicU64,
 }
 
-/// Writes rows 0, 1, 2, … into table `w{writer}` through the server at `port`, each batch until it is acknowledged. A batch
-/// whose outcome is not known is written again: its rows have keys of their own, so nothing comes twice.
+/// Writes rows 0, 1, 2, … into table `w{writer}` through the server at `port`, retrying each batch until it is
+/// acknowledged. Retrying a batch with an unknown outcome is safe, because each row has its own key.
 fn writer(port: Arc<AtomicU64>, writer: usize, stop: Arc<AtomicBool>) -> (Arc<Written>, JoinHandle<()>) {
     let written = Arc::new(Written::default());
     let told = written.clone();
@@ -91,7 +91,7 @@ fn writer(port: Arc<AtomicU64>, writer: usize, stop: Arc<AtomicBool>) -> (Arc<Wr
                     told.stall_ms.fetch_max(stall, Ordering::Relaxed);
                     last = Instant::now();
                 }
-                // The server has died, is stopping, has no majority, or does not know: the same rows again.
+                // The server has died, is stopping, has no quorum, or does not know the outcome. Retry the same rows.
                 Err(error) => {
                     let state = error.code().map(|code| code.code().to_owned());
                     let expected = state.as_deref().is_none_or(|code| matches!(code, "57P01" | "57P03" | "40003"));
@@ -106,10 +106,10 @@ fn writer(port: Arc<AtomicU64>, writer: usize, stop: Arc<AtomicBool>) -> (Arc<Wr
     (written, task)
 }
 
-/// What ends the writers, the port that each of them writes to, and the writers.
+/// The stop flag, the port that each writer uses, and the writers.
 type Writers = (Arc<AtomicBool>, Vec<Arc<AtomicU64>>, Vec<(Arc<Written>, JoinHandle<()>)>);
 
-/// Begins to write into the database `demo` through each of three dnodes.
+/// Starts one writer for each of three dnodes, writing into the database `demo`.
 async fn write_everywhere(cluster: &Cluster, client: &Client) -> Writers {
     let super_table = "CREATE STABLE demo.writers (ts TIMESTAMP, serial BIGINT) TAGS (writer INT)";
     client.batch_execute(super_table).await.expect("created");
@@ -160,7 +160,7 @@ async fn acknowledged_rows_survive_each_dnode_dying_and_hanging() {
     for server in &cluster.servers {
         let client = server.connect("demo").await;
         for (writer, (rows, _)) in acknowledged.iter().enumerate() {
-            // What was sent last may be there without an acknowledgement.
+            // The last batch may have been stored without an acknowledgement.
             let found: u64 =
                 column(&client, &format!("SELECT count(*) FROM w{writer}")).await[0].parse().expect("a count");
             assert!((*rows..=rows + BATCH).contains(&found), "writer {writer}: {found} rows, {rows} acknowledged");
@@ -195,12 +195,12 @@ async fn any_dnode_takes_any_statement() {
         assert_eq!(column(client, spread).await, ["2"], "both carry vgroups");
         assert_eq!(column(client, sum).await, ["40 200 20"]);
         assert_eq!(column(client, top).await, ["t19 19.5"]);
-        // Rows that a transaction holds travel with its scans.
+        // A transaction's buffered rows are sent along with its scans.
         client.batch_execute("BEGIN; INSERT INTO t0 VALUES (now + 1h, 1000)").await.expect("held");
         assert_eq!(column(client, "SELECT sum(v) FROM s").await, ["1200"]);
         client.batch_execute("ROLLBACK").await.expect("undone");
     }
-    // Neither of two dnodes gives a number that the other one has given, nor one that is in the table.
+    // Neither dnode allocates a number that the other has allocated, or that is already in the table.
     other
         .batch_execute("CREATE TABLE numbered (id SERIAL, v INT); INSERT INTO numbered VALUES (50, 0)")
         .await
@@ -213,7 +213,7 @@ async fn any_dnode_takes_any_statement() {
     assert_eq!(column(&one, numbers).await, ["101 101 50"]);
     assert_eq!(sqlstate(&other, "CREATE MNODE ON DNODE 9").await, "42704");
     assert_eq!(sqlstate(&other, "CREATE DNODE 'no where'").await, "22023");
-    // Authorised, and never there: it is shown, and carries nothing.
+    // A dnode that is registered but never joins is listed, and hosts no vnodes.
     other.batch_execute("CREATE DNODE '127.0.0.1:1'").await.expect("authorised");
     let states = "SELECT status || ' ' || vnodes FROM information_schema.ins_dnodes WHERE id = 3";
     assert_eq!(column(&one, states).await, ["offline 0"]);
@@ -243,7 +243,7 @@ async fn statements_and_sessions_are_seen_and_ended_from_any_dnode() {
     assert_eq!(running.await.expect("answered"), "57014");
     assert_eq!(sqlstate(&one, &format!("KILL QUERY '{query}'")).await, "42704", "it has ended");
 
-    // The session goes on, until it is ended too.
+    // The session continues until it is killed too.
     assert_eq!(column(&victim, "SELECT 1").await, ["1"]);
     let backend = &column(&victim, "SELECT pg_backend_pid()").await[0];
     let shown = format!("SELECT conn_id FROM performance_schema.perf_connections WHERE pid = {backend}");
@@ -253,10 +253,10 @@ async fn statements_and_sessions_are_seen_and_ended_from_any_dnode() {
     assert!(victim.simple_query("SELECT 1").await.is_err(), "the session is over");
 }
 
-/// How many transactions are under way.
+/// Counts the running cluster transactions.
 const UNDER_WAY: &str = "SELECT count(*) FROM information_schema.ins_transactions";
 
-/// Has a vgroup of `demo` split, while queries of all its rows never fail and never see fewer of them.
+/// Splits a vgroup of `demo`, and checks that concurrent queries never fail and never see fewer rows.
 async fn split(cluster: &Cluster, client: &Client) {
     let vgroups = "SELECT vgroup_id FROM information_schema.ins_vgroups WHERE db_name = 'demo' ORDER BY 1";
     let before = column(client, vgroups).await;
@@ -292,7 +292,7 @@ async fn replicas_move_while_rows_are_written_and_a_source_dies() {
     split(&cluster, &client).await;
     println!("SPLIT VGROUP: longest stall {:?} ms", stalls());
 
-    // A fourth joins and is given its part, while one of those that give dies.
+    // A fourth dnode joins and receives its replicas, while one of the source dnodes crashes.
     let (port, first) = (free_port(), cluster.options[0].rpc_port.expect("a dnode"));
     cluster.options.push(Options::default().dnode(port, Some(first)));
     let server = cluster.run(3).await;
@@ -314,7 +314,7 @@ async fn replicas_move_while_rows_are_written_and_a_source_dies() {
         stalls()
     );
 
-    // The first, which founded the cluster, goes; its writer goes on elsewhere.
+    // The founding dnode is dropped, and its writer continues on another.
     ports[0].store(u64::from(cluster.servers[3].port), Ordering::Relaxed);
     let start = Instant::now();
     client.batch_execute("DROP DNODE 1").await.expect("begun");

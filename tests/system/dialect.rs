@@ -1,4 +1,5 @@
-//! What a script of one session cannot show of TDengine's dialect: logins, rights, names of columns, and what drivers are told.
+//! Tests the parts of TDengine's dialect that a single-session script cannot cover: logins, privileges, column names
+//! and the parameters reported to drivers.
 
 use tests::{Options, Server, column, sqlstate};
 use tokio_postgres::{Client, NoTls, SimpleQueryMessage};
@@ -6,7 +7,7 @@ use tokio_postgres::{Client, NoTls, SimpleQueryMessage};
 async fn log_in(server: &Server, user: &str, options: &str) -> Client {
     let config = format!("host=127.0.0.1 port={} user={user} dbname=farm options='{options}'", server.port);
     let (client, connection) = tokio_postgres::connect(&config, NoTls).await.expect("logs in");
-    // Drivers that put values into the text double backslashes by this.
+    // Drivers that interpolate values into the text use this parameter to decide whether to double backslashes.
     let told = connection.parameter("standard_conforming_strings").map(str::to_owned);
     tokio::spawn(connection);
     let doubled = column(&client, r"SELECT '\\'").await == [r"\"];

@@ -1,5 +1,5 @@
-//! What is not for everybody: the rights of a user who is gone, statements and passwords of others, the session of the client
-//! before, and places that clients hold who say nothing.
+//! Tests access control: dropped users, other users' statements and passwords, session reuse by a pool, and silent
+//! clients that occupy connection slots.
 
 use std::io::Read;
 use std::net::TcpStream;
@@ -22,7 +22,7 @@ async fn users_have_what_is_theirs() {
         let (mut ann, mut bob) = (Raw::connect_as(port, "ann", "postgres"), Raw::connect_as(port, "bob", "postgres"));
         root.query("ALTER USER root PASSWORD 'hunter2'; ALTER USER root PASSWORD NULL");
         ann.query("SELECT 'of ann'");
-        // Each sees that the other is there; only root and ann see what ann does. Nobody sees a password.
+        // Each user sees the other's session, but only root and ann see ann's statement. Nobody sees a password.
         let activity = "SELECT query FROM pg_stat_activity WHERE usename = 'ann'";
         assert!(bob.query(activity).contains(&"row <insufficient privilege>".to_owned()));
         assert!(root.query(activity).contains(&"row SELECT 'of ann'".to_owned()));
@@ -32,7 +32,7 @@ async fn users_have_what_is_theirs() {
                 .iter()
                 .any(|row| row.contains("perf_queries"))
         );
-        // A user who is gone can do nothing, also if another one has the name.
+        // A dropped user can do nothing, even if a new user has the same name.
         assert!(root.query("DROP USER ann").contains(&"complete DROP ROLE".to_owned()));
         let gone = "error 28000 role \"ann\" does not exist";
         for sql in ["CREATE USER eve SUPERUSER", "SELECT 1", "DROP DATABASE postgres"] {
@@ -75,13 +75,13 @@ async fn clients_that_say_nothing_keep_nobody_out() {
     let folder = tempfile::tempdir().expect("a temporary folder can be made");
     let server = Server::start(folder.path(), &Options::default()).await;
     let address = ("127.0.0.1", server.port);
-    // Twice as many as there are places for those who have not logged in.
+    // Open twice as many connections as the pre-authentication pool holds.
     let mut silent: Vec<TcpStream> = (0..512).map(|_| TcpStream::connect(address).expect("it listens")).collect();
     let began = Instant::now();
     let client = server.connect("postgres").await;
     assert_eq!(column(&client, "SELECT 1").await, ["1"]);
     assert!(began.elapsed() < Duration::from_secs(10), "{:?}", began.elapsed());
-    // The first of them had to go, and was told why.
+    // The oldest connection was evicted, and received the reason.
     let mut told = Vec::new();
     silent[0].set_read_timeout(Some(Duration::from_secs(10))).expect("a time can be set");
     silent[0].read_to_end(&mut told).expect("it ends");

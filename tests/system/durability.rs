@@ -1,7 +1,8 @@
-//! kill -9 under concurrent inserts: after a restart every acknowledged row is there, and nothing that was never sent.
+//! Tests kill -9 during concurrent inserts. After a restart, every acknowledged row must exist, and no row that was
+//! never sent.
 //!
-//! The kills come from outside at any moment, and from failpoints inside flush, merge, drop and purge, with a memtable of
-//! 1,000 rows so that all of these happen all the time.
+//! The server is killed from outside at arbitrary moments, and by failpoints inside flush, compaction, drop and purge.
+//! A memtable of 1,000 rows makes all of these run constantly.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -12,7 +13,7 @@ use std::time::Duration;
 use tests::{Options, Server, column};
 use tokio_postgres::Client;
 
-/// Clients that write at once.
+/// The number of concurrent writers.
 const WRITERS: u64 = 4;
 /// Rows in one INSERT.
 const BATCH: u64 = 50;
@@ -29,14 +30,15 @@ fn small_memtable() -> Options {
     Options::default().set("flush_rows=1000")
 }
 
-/// What one writer knows: rows that were acknowledged, and the batch whose outcome it never heard.
+/// A writer's progress: the rows that were acknowledged, and the rows that were sent, including a batch with an unknown
+/// outcome.
 #[derive(Default)]
 struct Heard {
     acknowledged: u64,
     sent: u64,
 }
 
-/// Inserts rows 0, 1, 2, … of writer `writer` until the connection breaks. Row n of a writer has a time of its own.
+/// Inserts consecutive rows for `writer` until the connection breaks. Each row of a writer has its own timestamp.
 async fn write_until_broken(client: Client, writer: u64, first: u64, stop: Arc<AtomicBool>) -> Heard {
     let mut heard = Heard { acknowledged: first, sent: first };
     while !stop.load(Ordering::Relaxed) {
@@ -56,7 +58,7 @@ async fn write_until_broken(client: Client, writer: u64, first: u64, stop: Arc<A
     heard
 }
 
-/// Every acknowledged row is there, and no row that was never sent.
+/// Asserts that every acknowledged row exists, and no row that was never sent.
 async fn check(server: &Server, writer: u64, heard: &Heard) {
     let client = server.connect("crash").await;
     let values = column(&client, &format!("SELECT n FROM writers WHERE id = {writer} ORDER BY ts")).await;
@@ -83,7 +85,7 @@ async fn create(server: &Server, policy: &str) {
         .expect("the super table can be created");
 }
 
-/// Runs writers from where they were until `end` has ended the server.
+/// Resumes the writers and runs them until `end` has stopped the server.
 async fn load<F: AsyncFnOnce(&mut Server)>(server: &mut Server, heard: &mut [Heard], end: F) {
     let stop = Arc::new(AtomicBool::new(false));
     let mut writers = Vec::new();
@@ -95,7 +97,7 @@ async fn load<F: AsyncFnOnce(&mut Server)>(server: &mut Server, heard: &mut [Hea
     stop.store(true, Ordering::Relaxed);
     for (heard, writer) in heard.iter_mut().zip(writers) {
         let now = writer.await.expect("a writer does not panic");
-        // A batch whose answer was lost may be there; the writer sends it again, which updates the same rows.
+        // A batch whose response was lost may have been stored. Sending it again just updates the same rows.
         *heard = Heard { acknowledged: now.acknowledged, sent: now.sent.max(heard.sent) };
     }
 }
@@ -130,7 +132,7 @@ async fn every_acknowledged_row_survives_kills_under_each_policy() {
     }
 }
 
-/// Failpoints where the server kills itself, and what makes it come by.
+/// The failpoints at which the server kills itself.
 const FAILPOINTS: [&str; 8] = [
     "flush.start",
     "flush.sst_written",
@@ -152,7 +154,7 @@ async fn every_acknowledged_row_survives_a_death_at_each_failpoint() {
 
 async fn die_at(failpoint: &str, data: &Path) {
     let mut heard: Vec<Heard> = (0..WRITERS).map(|_| Heard::default()).collect();
-    // The first few visits pass, so that there is something to lose.
+    // The first few hits are skipped, so that there is data to lose.
     let armed = small_memtable().env("FAILPOINTS", &format!("{failpoint}=3*off->return"));
     let mut server = Server::start(data, &armed).await;
     create(&server, "WAL_LEVEL 1").await;
@@ -174,7 +176,7 @@ async fn die_at(failpoint: &str, data: &Path) {
     );
 }
 
-/// Makes and drops a super table with rows, so that the drop of a relation comes by.
+/// Repeatedly creates and drops a super table with rows, to reach the failpoint in the drop of a relation.
 async fn drop_and_create(client: Client) {
     for n in 0_u64.. {
         let sql = [
@@ -207,7 +209,8 @@ async fn a_clean_stop_and_start_keeps_everything() {
     assert_eq!(column(&client, "SELECT n FROM writers WHERE id = 7 ORDER BY ts").await, ["1", "2"]);
 }
 
-/// The keys of such a block fill a chunk of their own, and the versions lie in the next one; that was read as damage.
+/// Regression test. The keys of such a block fill a whole chunk and the versions are in the next one, which was once
+/// misread as corruption.
 #[tokio::test]
 async fn blocks_whose_keys_do_not_pack_are_read_back() {
     let folder = tempfile::tempdir().expect("a temporary folder can be made");

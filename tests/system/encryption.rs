@@ -1,4 +1,5 @@
-//! Certificates made as the documents say, dnodes that speak with nobody who has none, and psql with and without TLS.
+//! Tests TLS: certificates created as the manual describes, dnodes that refuse peers without one, and psql with and
+//! without TLS.
 
 use std::path::Path;
 use std::process::Command;
@@ -6,10 +7,10 @@ use std::time::{Duration, Instant};
 
 use tests::{Options, Server, binary, column, free_port};
 
-/// Longest time that anything here may take.
+/// The timeout for every step of these tests.
 const LONGEST: Duration = Duration::from_secs(60);
 
-/// What `marigraph cert …` prints, or its complaint.
+/// Runs `marigraph cert …` and returns its output, or its error message.
 fn cert(folder: &Path, words: &str) -> Result<String, String> {
     let output = Command::new(binary()).current_dir(folder).arg("cert").args(words.split(' ')).output();
     let output = output.expect("the server's binary can be run");
@@ -17,7 +18,7 @@ fn cert(folder: &Path, words: &str) -> Result<String, String> {
     if output.status.success() { Ok(told(&output.stdout)) } else { Err(told(&output.stderr)) }
 }
 
-/// What psql answers to a query, or its complaint.
+/// Runs a query with psql and returns its output, or its error message.
 fn psql(server: &Server, how: &str, query: &str) -> Result<String, String> {
     let to = format!("port={} dbname=postgres {how}", server.port);
     let output = Command::new("psql").env("PGPASSWORD", "Long-secret1").args(["-XAt", "-d", &to, "-c", query]).output();
@@ -71,7 +72,7 @@ async fn psql_connects_as_it_is_told_to() {
 
     server.stop().await;
     options = options.set("pg_tls=required");
-    // The test's own connections are not encrypted, so that it cannot wait for them.
+    // The test's own connections are not encrypted, so poll with psql instead.
     let server = Server::spawn(&top.join("data"), &options);
     let start = Instant::now();
     while psql(&server, "host=127.0.0.1 user=root sslmode=require", encrypted).is_err() {
@@ -102,7 +103,7 @@ async fn dnodes_speak_with_certificates_only() {
     let dnodes = column(&one.connect("d").await, "SELECT count(*) FROM information_schema.ins_dnodes").await;
     assert_eq!(dnodes, ["2"]);
 
-    // Each side says why it does not speak with the other.
+    // Each side logs why it refuses the other.
     let stranger = Server::spawn(&top.join("3"), &dnode(3, free_port()));
     let plain = Options::default().dnode(free_port(), Some(first)).set("join_token=t");
     let plain = Server::spawn(&top.join("4"), &plain);

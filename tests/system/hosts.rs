@@ -1,11 +1,12 @@
-//! Links and the command line as clients: lists with a host that hangs, `sslmode`, and ports that are not PostgreSQL's.
+//! Tests replication links and the command line as clients: host lists with a hanging host, `sslmode`, and ports that
+//! do not speak PostgreSQL's protocol.
 
 use std::path::Path;
 use std::process::Command;
 
 use tests::{Options, Server, binary, free_port, until};
 
-/// Runs `marigraph`, and returns its output or its complaint.
+/// Runs `marigraph` and returns its output, or its error message.
 fn marigraph(words: &[&str]) -> Result<String, String> {
     let output = Command::new(binary()).args(words).output().expect("the binary can be run");
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
@@ -16,7 +17,8 @@ fn status(server: &str) -> Result<String, String> {
     marigraph(&["replica", "status", "-t", server])
 }
 
-/// Makes the authorities `ca` and `other` in `folder`, and returns the options of a server with a certificate of `ca` for 127.0.0.1.
+/// Creates the certificate authorities `ca` and `other` in `folder`, and returns the options of a server with a
+/// certificate from `ca` for 127.0.0.1.
 pub(crate) fn with_certificate(folder: &Path) -> Options {
     let path = |name: &str| folder.join(name).display().to_string();
     marigraph(&["cert", "ca", "--out", &path("ca")]).expect("an authority");

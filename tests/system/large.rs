@@ -1,5 +1,5 @@
-//! Statements as programs make them: long lists, long chains, queries inside each other. They run, or are refused at once with
-//! the limit; and whoever plans one holds up nobody else.
+//! Tests machine-generated statements: long lists, long chains and deeply nested queries. They either run or fail
+//! immediately with a limit error, and planning one does not block other clients.
 
 use std::time::Duration;
 
@@ -27,7 +27,7 @@ fn inside(count: usize, before: &str, text: &str, after: &str) -> String {
     format!("{}{text}{}", before.repeat(count), after.repeat(count))
 }
 
-/// A statement of some length.
+/// A generator of a statement of a given size.
 type Shape = fn(usize) -> String;
 
 #[tokio::test]
@@ -90,7 +90,7 @@ async fn what_is_long_or_deep_runs_or_is_refused_with_the_limit() {
     }
 }
 
-/// A statement that takes minutes to plan.
+/// Returns a statement that takes minutes to plan.
 fn endless() -> String {
     let tables = joined(1000, ", ", |i| format!("t a{i}"));
     let conditions = joined(999, " AND ", |i| format!("a{i}.id = a{}.n", i + 1));
@@ -105,7 +105,7 @@ async fn planning_holds_up_nobody_and_ends_in_time() {
         client.batch_execute("SET statement_timeout = '2s'").await.expect("a setting");
         sqlstate(&client, &endless()).await
     };
-    // More than there are threads that serve clients.
+    // Use more clients than there are threads that serve clients.
     let clients = 8 * std::thread::available_parallelism().map_or(2, usize::from);
     let all = futures::future::join_all((0..clients).map(|_| planned(&server)));
     let others = async {
@@ -128,7 +128,7 @@ async fn thousands_of_statements_come_in_one_message() {
         rows.iter().filter(|message| matches!(message, tokio_postgres::SimpleQueryMessage::Row(_))).count(),
         500
     );
-    // An error says where in the message it is.
+    // An error reports its position in the whole message.
     let sql = format!("{}SELECT nosuch", "SELECT 1;".repeat(200));
     let error = client.simple_query(&sql).await.map(|_| ()).expect_err("there is no such column");
     let position = error.as_db_error().and_then(|error| error.position().cloned());

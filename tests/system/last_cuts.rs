@@ -1,4 +1,4 @@
-//! An orderly stop and DROP DATABASE archive every acknowledged row first, or say that they could not.
+//! Tests that a clean shutdown and DROP DATABASE first archive every acknowledged row, or report that they could not.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
@@ -12,7 +12,7 @@ use crate::backup::{Site, lines, run, shows};
 
 pub(crate) const TABLE: &str = "CREATE STABLE d.m (ts TIMESTAMP, v BIGINT) TAGS (n INT)";
 
-/// Waits for a condition that no query can tell.
+/// Waits for a condition that cannot be checked with a query.
 pub(crate) async fn eventually(what: &str, holds: impl Fn() -> bool) {
     let begun = Instant::now();
     while !holds() {
@@ -21,7 +21,7 @@ pub(crate) async fn eventually(what: &str, holds: impl Fn() -> bool) {
     }
 }
 
-/// Clients that write row after row into tables of their own below `d.m`, each until its first error.
+/// Clients that each insert rows into their own child table of `d.m` until their first error.
 #[derive(Default)]
 pub(crate) struct Writers {
     acknowledged: Arc<Mutex<BTreeSet<String>>>,
@@ -30,7 +30,7 @@ pub(crate) struct Writers {
 }
 
 impl Writers {
-    /// Starts some more on a server, and waits until each has written.
+    /// Starts `count` more writers on a server, and waits until each has written.
     pub(crate) async fn start(&mut self, server: &Server, count: usize) {
         for _ in 0..count {
             self.started += 1;
@@ -61,7 +61,7 @@ impl Writers {
         eventually("writers go on", || self.rows().len() > before + 10).await;
     }
 
-    /// Waits for the end of all writers, and checks that a table has every row that was acknowledged to them.
+    /// Waits for all writers to finish, and asserts that `table` has every acknowledged row.
     pub(crate) async fn assert_all_in(&mut self, client: &Client, table: &str) {
         for writer in self.running.drain(..) {
             writer.await.expect("a writer ends");
@@ -72,7 +72,8 @@ impl Writers {
     }
 }
 
-/// Starts three dnodes, and creates `d` with these options and an archive that makes no cut by itself.
+/// Starts three dnodes and creates `d` with these options. Its archive interval is so long that no segment is written
+/// on schedule.
 async fn three_dnodes(site: &Site, options: &str) -> (Vec<Server>, Vec<Options>) {
     let (ports, mut servers) = ([free_port(), free_port(), free_port()], Vec::new());
     let shared = Options::default().set(&format!("backup_dir={}", site.path("store").display()));
@@ -109,7 +110,8 @@ async fn dnodes_that_stop_together_archive_every_row() {
     restore_elsewhere(&site, &mut writers).await;
 }
 
-/// Each vgroup has one replica, so no ordinary cut is possible after the first stop, and the metadata have no leader after the second.
+/// Each vgroup has one replica, so no regular archive segment is possible after the first stop. After the second, the
+/// mnode group has no leader.
 #[tokio::test]
 async fn dnodes_that_stop_one_after_another_archive_what_the_others_still_take() {
     let (site, mut writers) = (Site::new(), Writers::default());
@@ -125,7 +127,7 @@ async fn dnodes_that_stop_one_after_another_archive_what_the_others_still_take()
     shows(&restored.connect("d").await, "SHOW CREATE DATABASE d", "COMMENT 'late'").await;
     drop(restored);
 
-    // The cluster recognises the three stop cuts as its own.
+    // The cluster recognizes the three final segments as its own.
     let _others = [1, 2].map(|at| Server::spawn(&servers[at].data, &options[at]));
     let first = Server::start(&servers[0].data, &options[0]).await;
     let client = first.connect("postgres").await;

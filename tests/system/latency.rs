@@ -1,5 +1,5 @@
-//! Tests that bound how long a client waits beside others. They depend on the load of the machine, so `make test` runs them
-//! one at a time, after all other tests.
+//! Tests that bound how long a client waits while others load the server. They depend on the machine's load, so `make
+//! test` runs them one at a time, after all other tests.
 
 use std::time::{Duration, Instant};
 
@@ -7,13 +7,13 @@ use tests::raw::{Raw, query};
 use tests::{Options, Server, column};
 use tokio_postgres::{Client, NoTls};
 
-/// A join that no index helps and that gives a row at its end only: it does not yield for a long time.
+/// A join that no index can help and that returns its only row at the end, so it does not yield for a long time.
 const JOIN: &str = "SELECT count(*) FROM generate_series(1, 300000) a (x) JOIN generate_series(1, 300000) b (y)
                     ON a.x * b.y % 1000003 = 7 AND a.x + b.y < 0";
-/// Between a cancel request and the answer.
+/// The longest allowed time between a cancel request and the response.
 const CANCEL_MAX: Duration = Duration::from_secs(1);
 
-/// How long `SELECT 1` takes.
+/// Measures how long `SELECT 1` takes.
 async fn answer_time(client: &Client) -> Duration {
     let began = Instant::now();
     assert_eq!(column(client, "SELECT 1").await, ["1"]);
@@ -56,7 +56,7 @@ async fn clients_that_never_answer_hold_up_nobody() {
     let folder = tempfile::tempdir().expect("a temporary folder can be made");
     let mut server = Server::start(folder.path(), &Options::default()).await;
     let port = server.port;
-    // One says nothing at all, one stops in the middle of a message, some never read what they asked for.
+    // One client sends nothing, one stops in the middle of a message, and several never read their results.
     let silent = std::net::TcpStream::connect(("127.0.0.1", port)).expect("the server listens");
     let mut halfway = Raw::connect(port, "postgres");
     halfway.send(&query("SELECT 1")[..7]);

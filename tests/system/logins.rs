@@ -1,4 +1,5 @@
-//! Logins: disabled users, wrong passwords, the sessions reserved for superusers, and the port for dnodes.
+//! Tests logins: disabled users, wrong passwords, the connection slots reserved for superusers, and access to the port
+//! for dnodes.
 
 use std::os::unix::fs::MetadataExt;
 use std::os::unix::process::CommandExt;
@@ -119,7 +120,7 @@ async fn a_user_is_no_superuser_and_may_kill_only_its_own_statements() {
     assert_eq!(running.await.expect("the statement fails"), "57014");
 }
 
-/// Returns whether the port for dnodes greets a process of the operating-system user `uid`.
+/// Returns whether the port for dnodes responds to a process of the operating-system user `uid`.
 fn is_served(port: u16, uid: u32) -> bool {
     let script = format!("exec 3<>/dev/tcp/127.0.0.1/{port} && head -c 1 <&3");
     let output = Command::new("bash").args(["-c", &script]).current_dir("/").uid(uid).output();

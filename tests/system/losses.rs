@@ -1,5 +1,6 @@
-//! Two of three machines never come back. An operator looks by what the third one knows, has the metadata and the vgroups go on with
-//! what it has, and drops the others: the drill of docs/operations.md.
+//! Tests forced quorum recovery after two of three machines are lost permanently, following the procedure in
+//! docs/operations.md. The operator inspects the surviving dnode, recovers the metadata and the vgroups from it, and
+//! drops the other dnodes.
 
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -7,10 +8,10 @@ use std::time::{Duration, Instant};
 use tests::{Options, Server, binary, column, free_port, until};
 use tokio_postgres::NoTls;
 
-/// Longest time that anything here may take.
+/// The timeout for every step of this test.
 const LONGEST: Duration = Duration::from_secs(60);
 
-/// Returns when `/health` answers 503 and says this.
+/// Waits until `/health` returns 503 with all of `says` in its body.
 async fn unwell(server: &Server, says: &[&str]) {
     let address = format!("http://127.0.0.1:{}/health", server.http_port);
     let start = Instant::now();
@@ -25,7 +26,7 @@ async fn unwell(server: &Server, says: &[&str]) {
     }
 }
 
-/// The SQLSTATE with which a login is refused.
+/// Returns the SQLSTATE with which a login is refused, or `None` if it succeeds.
 async fn refused(server: &Server, user: &str) -> Option<String> {
     let config = format!("host=127.0.0.1 port={} user={user} password=secret dbname=d", server.port);
     let error = tokio_postgres::connect(&config, NoTls).await.err()?;
@@ -51,13 +52,13 @@ async fn one_of_three_dnodes_goes_on_when_the_others_are_gone_for_good() {
     let create = "CREATE USER reader PASSWORD 'secret'; CREATE DATABASE d REPLICA 3 VGROUPS 1";
     client.batch_execute(create).await.expect("made");
     until(&client, &voting("ins_vnodes", "status"), 6).await;
-    // Without the second one, nothing is acknowledged that the third one lacks.
+    // With the second dnode stopped, every acknowledged write must be on the third.
     assert_eq!(servers[1].stop().await.code(), Some(0), "{}", servers[1].log());
     let write = "CREATE TABLE d.t (ts TIMESTAMP, n INT); INSERT INTO d.t VALUES (now, 1) (now + 1s, 2) (now + 2s, 3)";
     client.batch_execute(write).await.expect("written");
     drop(client);
 
-    // Whoever may do everything may look; others are sent to the next host.
+    // Superusers may still log in to inspect. Other users are refused, so that they try the next host.
     servers[0].kill();
     let last = &mut servers[2];
     unwell(last, &["no leader", &format!("dnode 1 (127.0.0.1:{})", ports[0])]).await;
@@ -69,7 +70,7 @@ async fn one_of_three_dnodes_goes_on_when_the_others_are_gone_for_good() {
     assert_eq!(tests::column(&client, "SHOW default_transaction_read_only").await, ["on"]);
     drop(client);
 
-    // Started again, it waits for them, and can be stopped.
+    // After a restart the dnode waits for the others, and can still be stopped.
     assert_eq!(last.stop().await.code(), Some(0), "{}", last.log());
     *last = Server::spawn(&data[2], &options[2]);
     unwell(last, &["starting", &format!("dnode 2 (127.0.0.1:{})", ports[1])]).await;

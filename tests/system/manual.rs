@@ -1,11 +1,11 @@
-//! Every example of the manual: what stands in a fence `sql` runs, and answers what stands in the fence `text` behind it.
+//! Tests every example in the manual. Each `sql` code block must run, and must print the `text` block that follows it.
 
 use std::io::Write;
 use std::process::{Command, Stdio};
 
 use tests::{Options, Server, root};
 
-/// The fences of a page: their word and what is in them.
+/// Returns the code blocks of a page, as (language, content).
 fn fences(page: &str) -> Vec<(String, String)> {
     let mut fences = Vec::new();
     let mut lines = page.lines();
@@ -18,12 +18,12 @@ fn fences(page: &str) -> Vec<(String, String)> {
     fences
 }
 
-/// An answer without the spaces at the ends of its lines, which Markdown does not keep.
+/// Removes trailing spaces from each line, because Markdown does not keep them.
 fn trimmed(answer: &str) -> String {
     answer.trim_matches('\n').lines().map(str::trim_end).collect::<Vec<_>>().join("\n")
 }
 
-/// What psql says of each example, in one session.
+/// Runs the examples in one psql session and returns the output of each.
 fn answers(port: u16, examples: &[&str]) -> Vec<String> {
     let mut script = "\\set ON_ERROR_STOP on\n".to_owned();
     for example in examples {

@@ -1,5 +1,5 @@
-//! One budget for the process: what needs more than its share of it spills, or fails with 53200 in its statement; the
-//! session goes on, and the server lives.
+//! Tests the memory budget of the process. A statement that needs more than its share spills or fails with 53200, and
+//! the session and the server continue.
 
 use std::io::Cursor;
 use std::path::Path;
@@ -10,9 +10,9 @@ use futures::{SinkExt, StreamExt};
 use tests::{Options, Server, Watch, column};
 use tokio_postgres::Client;
 
-/// What the server is given.
+/// The server's `memory` setting.
 const BUDGET: u64 = 256 << 20;
-/// Rows of the table, of more than a kilobyte each: twice what queries may hold, seven times what statements may.
+/// The number of rows, each over a kilobyte. That is twice the query memory and seven times the staging memory.
 const ROWS: u64 = 100_000;
 pub(crate) const PAD: usize = 1_100;
 /// First timestamp, in milliseconds.
@@ -25,13 +25,13 @@ pub(crate) fn mixed(seed: u64) -> u64 {
     x ^ (x >> 31)
 }
 
-/// The text of row `n`: another one for each, in no order.
+/// Returns the text of row `n`, which is unique and in no particular order.
 fn pad(n: u64) -> String {
     let word = format!("{:016x}", mixed(n));
     word.repeat(PAD.div_ceil(16))
 }
 
-/// Lines of COPY data for these rows.
+/// Returns the COPY lines for these rows.
 fn lines(rows: std::ops::Range<u64>) -> Vec<u8> {
     let mut data = Vec::new();
     for n in rows {
@@ -40,7 +40,7 @@ fn lines(rows: std::ops::Range<u64>) -> Vec<u8> {
     data
 }
 
-/// Sends rows by COPY; how many the server says it took, or its error.
+/// Sends rows by COPY, and returns the server's row count or its error.
 pub(crate) async fn copy_in(
     client: &Client,
     table: &str,
@@ -58,7 +58,7 @@ pub(crate) async fn copy_in(
     sink.finish().await
 }
 
-/// A query whose answer is one row of text: what it must say, and whether it may fail for memory instead.
+/// Runs a query that must return the single value `answer`. If `may_fail` is true, it may run out of memory instead.
 async fn ask(client: &Client, sql: &str, answer: &str, may_fail: bool) -> &'static str {
     match client.simple_query(sql).await {
         Ok(messages) => {
@@ -76,7 +76,7 @@ async fn ask(client: &Client, sql: &str, answer: &str, may_fail: bool) -> &'stat
     }
 }
 
-/// An error that says that there is not enough memory, what wanted it, and the way out.
+/// Asserts that `error` is an out-of-memory error with a detail and a hint.
 pub(crate) fn refused(error: &tokio_postgres::Error, what: &str) -> &'static str {
     let db = error.as_db_error().unwrap_or_else(|| panic!("{what}: {error:?}"));
     assert_eq!(db.code().code(), "53200", "{what}: {error:?}");
@@ -85,7 +85,7 @@ pub(crate) fn refused(error: &tokio_postgres::Error, what: &str) -> &'static str
     "53200"
 }
 
-/// The value of a line of /metrics.
+/// Returns the value of a metric from /metrics.
 pub(crate) fn metric(server: &Server, name: &str) -> f64 {
     let address = format!("http://127.0.0.1:{}/metrics", server.http_port);
     let page = Command::new("curl").args(["-sS", "--max-time", "10", &address]).output().expect("curl can be run");
@@ -94,7 +94,7 @@ pub(crate) fn metric(server: &Server, name: &str) -> f64 {
     line.rsplit(' ').next().and_then(|value| value.parse().ok()).expect("a number")
 }
 
-/// Files below a folder.
+/// Counts the files under a directory.
 pub(crate) fn files(folder: &Path) -> usize {
     let Ok(entries) = std::fs::read_dir(folder) else { return 0 };
     entries.flatten().map(|entry| if entry.path().is_dir() { files(&entry.path()) } else { 1 }).sum()
@@ -109,7 +109,7 @@ pub(crate) async fn prepared(server: &Server) -> Client {
     client
 }
 
-/// A sort of all rows by their texts.
+/// Sorts all rows by their text and checks the order.
 async fn sorted(client: &Client) -> &'static str {
     let mut order: Vec<u64> = (0..ROWS).collect();
     order.sort_unstable_by_key(|n| format!("{:016x}", mixed(*n)));
@@ -126,7 +126,7 @@ async fn sorted(client: &Client) -> &'static str {
     }
 }
 
-/// What may be resident at most.
+/// Returns the resident memory that is allowed for a budget.
 pub(crate) fn rss_limit(budget: u64) -> u64 {
     budget / 5 * 6
 }
@@ -202,7 +202,7 @@ async fn a_copy_that_dies_leaves_neither_rows_nor_files() {
     let mut server = Server::start(folder.path(), &options).await;
     let client = prepared(&server).await;
     let temp = folder.path().join("temp");
-    // A bad line behind many good ones: nothing is kept.
+    // An invalid line after many valid ones discards all rows.
     let sink = client.copy_in::<_, Cursor<Vec<u8>>>("COPY s (tbname, ts, v, pad, id) FROM STDIN").await.expect("COPY");
     let mut sink = std::pin::pin!(sink);
     for start in (0..20_000).step_by(1000) {
@@ -217,7 +217,7 @@ async fn a_copy_that_dies_leaves_neither_rows_nor_files() {
     assert!(db.where_().is_some_and(|place| place.contains("line 20001")), "{db:?}");
     assert_eq!((files(&temp), metric(&server, "marigraph_temp_bytes")), (0, 0.0));
     assert_eq!(column(&client, "SELECT count(*) FROM s").await, ["0"]);
-    // A client that goes away in the middle.
+    // A client disconnects in the middle of a COPY.
     let other = server.connect("m").await;
     {
         let sink =
@@ -233,7 +233,7 @@ async fn a_copy_that_dies_leaves_neither_rows_nor_files() {
         assert!(began.elapsed() < Duration::from_secs(10), "files stay behind a client that left");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    // The machine kills the server in the middle.
+    // The server is killed in the middle of a COPY.
     let sink = client.copy_in::<_, Cursor<Vec<u8>>>("COPY s (tbname, ts, v, pad, id) FROM STDIN").await.expect("COPY");
     let mut sink = std::pin::pin!(sink);
     for start in (0..20_000).step_by(1000) {

@@ -1,14 +1,15 @@
-//! Transactions that change rows which they have added, beside another session that adds rows: as PostgreSQL 15 does.
+//! Tests transactions that change rows that they inserted themselves, while another session inserts rows. The results
+//! must match PostgreSQL 15.
 
 use tests::postgres::Postgres;
 use tests::{Options, Server};
 use tokio_postgres::{Client, SimpleQueryMessage};
 
-/// Histories, and statements in the transaction of each.
+/// The number of random histories, and of statements in each one's transaction.
 const HISTORIES: u64 = 30;
 const STATEMENTS: usize = 14;
 
-/// Numbers of a linear congruential generator (Knuth's MMIX): the same history for the same seed.
+/// A linear congruential generator (Knuth's MMIX), so that a seed always gives the same history.
 struct Random(u64);
 
 impl Random {
@@ -18,13 +19,13 @@ impl Random {
     }
 }
 
-/// A session that owns a transaction and one that adds rows beside it.
+/// The session that runs the transaction, and one that inserts rows concurrently.
 struct Pair {
     own: Client,
     other: Client,
 }
 
-/// One statement of the transaction. Rows of the other session have `a` from 1,000 on.
+/// Generates one statement of the transaction. The other session's rows have `a` of 1,000 or more.
 fn statement(random: &mut Random, savepoints: &mut u64) -> String {
     let (a, n) = (random.below(6), random.below(100));
     match random.below(12) {

@@ -1,5 +1,5 @@
-//! Parameters: PostgreSQL 15 finds the same types where nobody says them, and stores the same values where the client says
-//! another type than the column's.
+//! Compares parameter handling with PostgreSQL 15: the types inferred for undeclared parameters, and the values stored
+//! when the declared type differs from the column's.
 
 use tests::column;
 use tests::postgres::Postgres;
@@ -8,7 +8,7 @@ use tests::{Options, Server};
 use tokio_postgres::types::{ToSql, Type};
 use tokio_postgres::{Client, SimpleQueryMessage};
 
-/// Statements with a value for `$1`; the session's zone is Asia/Kolkata.
+/// Statements, each with a value for `$1`. The session's time zone is Asia/Kolkata.
 const STATEMENTS: [(&str, &str); 22] = [
     ("SELECT count(*) FROM d1 x WHERE x.ts::date = $1", "2024-04-02"),
     ("SELECT count(*) FROM d1 x JOIN d2 y ON x.id = y.id WHERE x.ts::date = $1", "2024-04-02"),
@@ -40,7 +40,7 @@ const STATEMENTS: [(&str, &str); 22] = [
     ("SELECT $1::uuid", "A0EEBC99-9C0B-4EF8-BB6D-6BB9BD380A11"),
 ];
 
-/// The types of the parameters, and the rows with a value.
+/// Returns a statement's parameter types and the rows that it returns for the value.
 async fn answers(client: &Client, (sql, value): (&str, &str)) -> String {
     let types = match client.prepare(sql).await {
         Ok(statement) => format!("{:?}", statement.params()),
@@ -58,7 +58,7 @@ async fn answers(client: &Client, (sql, value): (&str, &str)) -> String {
     format!("{types} {:?}", rows.collect::<Vec<_>>())
 }
 
-/// A DELETE and what it leaves.
+/// Runs a DELETE with a parameter and returns the remaining ids.
 async fn deleted(client: &Client, table: &str) -> String {
     let run = format!("PREPARE q AS DELETE FROM {table} WHERE ts::date = $1; EXECUTE q('2024-04-02'); DEALLOCATE q");
     client.simple_query(&run).await.expect("rows go");
@@ -92,7 +92,7 @@ async fn types_beside_casts_are_those_of_the_casts() {
     assert_eq!(deleted(&ours, "d1").await, deleted(&theirs, "d1").await);
 }
 
-/// Columns of the table `w`, and their types here and there.
+/// The columns of the table `w`, with their types in Marigraph and in PostgreSQL.
 const COLUMNS: [(&str, &str, &str); 8] = [
     ("d", "DOUBLE", "FLOAT8"),
     ("f", "FLOAT", "REAL"),
@@ -104,7 +104,7 @@ const COLUMNS: [(&str, &str, &str); 8] = [
     ("b", "BOOL", "BOOL"),
 ];
 
-/// Parameters as text with their types' oids.
+/// Text parameters, each with the oid of its type.
 const TEXTS: [(u32, &str); 15] = [
     (701, "2.5"),
     (701, "-3.5"),
@@ -136,12 +136,12 @@ async fn tables() -> (tempfile::TempDir, Server, Postgres) {
     (folder, server, postgres)
 }
 
-/// What a column holds after an INSERT, or how that was refused; the table is empty again.
+/// Returns a column's value after an INSERT, or the INSERT's error. Empties the table afterwards.
 async fn stored(client: &Client, table: &str, name: &str, refused: Option<String>) -> String {
     let rows = column(client, &format!("SELECT {name} FROM {table}")).await;
     client.batch_execute(&format!("DELETE FROM {table}")).await.expect("rows go");
     match refused {
-        // What PostgreSQL refuses by the types is here refused by the value.
+        // PostgreSQL rejects these because of the type, and Marigraph because of the value.
         Some(state) if ["22P02", "42804"].contains(&state.as_str()) => "refused".to_owned(),
         refused => refused.unwrap_or_else(|| rows.join(" ")),
     }

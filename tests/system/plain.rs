@@ -1,5 +1,5 @@
-//! Plain tables beside several writers: nothing is lost, nothing comes back, and no key is there twice. And what new rows
-//! get where nobody gave a value.
+//! Tests plain tables with concurrent writers: no update is lost, no deleted row reappears, and no key is duplicated.
+//! Also tests the defaults of new rows.
 
 use std::io::Cursor;
 
@@ -9,7 +9,7 @@ use tests::raw::Raw;
 use tests::{Options, Server, column};
 use tokio_postgres::Client;
 
-/// Sessions that write at once.
+/// The number of concurrent sessions.
 const WRITERS: usize = 6;
 
 async fn started() -> (tempfile::TempDir, Server, Client) {
@@ -19,7 +19,7 @@ async fn started() -> (tempfile::TempDir, Server, Client) {
     (folder, server, client)
 }
 
-/// Runs the statements of each session beside those of the others. Gives for each the rows that it tells, or its SQLSTATE.
+/// Runs the statements of all sessions concurrently. Returns each statement's row count or SQLSTATE.
 async fn together(server: &Server, sessions: Vec<Vec<String>>) -> Vec<Result<u64, String>> {
     let sessions = sessions.into_iter().map(|statements| async move {
         let client = server.connect("postgres").await;
@@ -53,7 +53,7 @@ async fn increments_of_one_row_all_count() {
     client.batch_execute("INSERT INTO c SELECT g, 0 FROM generate_series(1, 4) g").await.expect("filled");
     let session = |of: usize| {
         let one = |n: usize| format!("UPDATE c SET n = n + 1 WHERE id = {}", 1 + (of + n) % 2);
-        // Some change all rows, and which ones an UPDATE is for changes too.
+        // Some statements update all rows, and some select rows that other statements change.
         let sql = |n: usize| match n % 10 {
             4 => "UPDATE c SET n = n + 1".to_owned(),
             9 => "UPDATE c SET n = n + 1 WHERE n = (SELECT max(n) FROM c)".to_owned(),
@@ -111,7 +111,7 @@ async fn rows_that_are_deleted_beside_updates_stay_away() {
     }
 }
 
-/// What a condition makes once is made of the rows as they are when its DELETE reads them again.
+/// When a DELETE retries its read, subqueries that are computed once must be computed again from the current rows.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_delete_that_reads_again_plans_again() {
     const DELETE_IF_EVEN: &str = "DELETE FROM c WHERE 0 = \
@@ -141,7 +141,7 @@ async fn a_delete_that_reads_again_plans_again() {
     }
 }
 
-/// COPY fills columns that its data lacks as INSERT does.
+/// COPY fills omitted columns with their defaults, as INSERT does.
 #[tokio::test]
 async fn copied_rows_have_their_defaults() {
     let (_folder, _server, client) = started().await;
@@ -156,7 +156,7 @@ async fn copied_rows_have_their_defaults() {
     assert_eq!(column(&client, "SELECT count(DISTINCT c) FROM t").await, ["3"]);
 }
 
-/// The check of a key holds a few bytes for each new row, not the row.
+/// The primary key check keeps a few bytes for each new row, not the whole row.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn many_rows_with_a_key_come_at_once() {
     let folder = tempfile::tempdir().expect("a temporary folder can be made");
@@ -177,7 +177,7 @@ async fn a_table_that_rounds_times_says_so() {
         answers.into_iter().find(|answer| answer.starts_with("warning"))
     };
     let notice = told("postgres").expect("it is told");
-    assert!(notice.contains("\"at\" keeps milliseconds"), "{notice}");
+    assert!(notice.contains("\"at\" stores milliseconds"), "{notice}");
     assert_eq!(told("fine"), None);
 }
 
@@ -189,7 +189,7 @@ async fn a_time_series_says_what_it_replaces() {
         let answers = raw.query(statement).into_iter();
         answers.filter(|answer| answer.starts_with("notice")).collect::<Vec<_>>().join("; ")
     };
-    // Every time, not the first one only.
+    // The notice is sent every time, not only the first.
     for name in ["one", "two"] {
         let notice = told(&format!("CREATE TABLE {name} (ts TIMESTAMP, v INT)"));
         assert!(notice.contains("is a time series") && notice.contains("kind = 'plain'"), "{notice}");
@@ -215,7 +215,7 @@ async fn copy_names_what_is_wrong_with_a_file() {
     for (table, data, expected) in [
         ("s", "tbname,ts,v,g\nc,now,1,1\n\n", "of relation \"s\""),
         ("p", "a,b\n1,x\n\n", "The line is empty"),
-        ("p", "a,b\n219.0,x\n", "no decimal point"),
+        ("p", "a,b\n219.0,x\n", "does not accept a decimal point"),
         ("p", "\"B\",a\nx,1\n", "COPY p (b, a) FROM"),
     ] {
         let sink = client.copy_in(&format!("COPY {table} FROM STDIN CSV HEADER")).await.expect("begun");

@@ -1,13 +1,14 @@
-//! Plans are kept for statements that come again: prepared ones, and texts that differ in their literals. Whatever happens
-//! between two runs of a statement, it must say what a session says that plans each as a whole and has not seen it before.
+//! Tests the plan cache, for prepared statements and for texts that differ only in their literals. Whatever happens
+//! between two runs, a statement must return the same as in a session that plans every statement from scratch.
 
 use tests::raw::{Raw, bind, describe, execute, parse, sync};
 use tests::{Options, Server, column};
 
-/// Has every query planned by itself, and the whole way.
+/// The settings that make every query go through the full planner.
 const WHOLE: &str = "SET plan_cache = off; SET direct_plans = off";
 
-/// Queries with places for literals: `{a}` and `{z}` are times, `{n}` is a name, `{s}` a value of a tag, `{k}` a number.
+/// Queries with placeholders for literals: `{a}` and `{z}` are times, `{n}` is a table name, `{s}` a tag value and
+/// `{k}` a number.
 const QUERIES: [&str; 40] = [
     "SELECT _wstart, max(i), min(f) FROM m WHERE tbname = '{n}' AND ts >= '{a}' AND ts < '{z}' INTERVAL(1m) ORDER BY 1",
     "SELECT date_trunc('minute', ts) t, max(i) FROM m WHERE site = '{s}' AND ts >= '{a}' AND ts < '{z}' GROUP BY t ORDER BY t",
@@ -51,7 +52,8 @@ const QUERIES: [&str; 40] = [
     "SELECT _wstart, count(*) FROM m WHERE i <> -0 AND f <> -0.0 AND f < {k}.75 INTERVAL(1m) ORDER BY 1 DESC LIMIT {k}",
 ];
 
-/// Literals: two times, a name, a tag, a number. The last ones are no times, or such that no row can have.
+/// Sets of literals: two times, a table name, a tag value and a number. The later sets have invalid times, or values
+/// that no row can have.
 const LITERALS: [[&str; 5]; 9] = [
     ["2024-01-01 00:00:00", "2024-01-01 00:05:00", "m1", "north", "3"],
     ["2024-01-01 00:02:30", "2024-01-01 00:09:00+00", "m2", "south", "2"],
@@ -64,7 +66,7 @@ const LITERALS: [[&str; 5]; 9] = [
     ["2024-01-01 00:00:00", "2024-01-01 00:05:00", "it''s", "o''clock", "0"],
 ];
 
-/// Prepared statements: their types and texts, and what is bound.
+/// Prepared statements: name, parameter types and text.
 const PREPARED: [(&str, &[u32], &str); 9] = [
     ("window", &[], "SELECT _wstart, max(i) FROM m WHERE tbname = $1 AND ts >= $2 AND ts < $3 INTERVAL(1m) ORDER BY 1"),
     ("tag", &[25, 1184, 1184], "SELECT count(*), sum(i) FROM m WHERE site = $1 AND ts >= $2 AND ts < $3"),
@@ -95,14 +97,16 @@ const BOUND: [[&str; 3]; 4] = [
 const NUMBER: (&str, &[u32], &str) =
     ("number", &[20], "SELECT count(*), max(i), min(i) FROM m WHERE i > $1 AND ts > '2024-01-01'");
 
-/// What a number is compared with. A vgroup decides conditions on most numbers, not on the last ones.
+/// The values for the numeric parameter. Predicates on most numbers are pushed down to vgroups, but not on the extreme
+/// ones.
 const NUMBERS: [&str; 6] = ["3", "0", "9223372036854775807", "-9223372036854775808", "2147483647", "7"];
 
 fn with(query: &str, [a, z, n, s, k]: [&str; 5]) -> String {
     query.replace("{a}", a).replace("{z}", z).replace("{n}", n).replace("{s}", s).replace("{k}", k)
 }
 
-/// What happens between the runs: what another session does, and what the sessions that are compared do.
+/// Returns the events between the runs: a name, the statements of another session, and the statements of the compared
+/// sessions.
 fn history() -> Vec<(&'static str, &'static str, &'static str)> {
     vec![
         ("as it was made", "", ""),
@@ -172,8 +176,8 @@ fn rows(child: &str, tags: &str) -> String {
     format!("INSERT INTO {child} USING m TAGS ({tags}) VALUES {rows};")
 }
 
-/// What one round of statements gives, by each. Every round has a third of the literals, and of these every statement takes
-/// half: the next three rounds have the others.
+/// Runs one round of queries and returns each result. A round uses a third of the literal sets, and each query half of
+/// those. The next three rounds cover the rest.
 fn round(raw: &mut Raw, number: usize, again: usize) -> Vec<String> {
     let mut answers = Vec::new();
     for (at, text) in QUERIES.into_iter().enumerate() {
@@ -188,7 +192,7 @@ fn round(raw: &mut Raw, number: usize, again: usize) -> Vec<String> {
     answers
 }
 
-/// The statements that are prepared, the last one with a number.
+/// Returns the statements to prepare. The last one has a numeric parameter.
 fn prepared() -> impl Iterator<Item = (&'static str, &'static [u32], &'static str)> {
     PREPARED.into_iter().chain([NUMBER])
 }
@@ -199,7 +203,8 @@ fn prepare(raw: &mut Raw) {
     }
 }
 
-/// What prepared statements give, with half of their values each round. One whose result has other columns than it had must be prepared again.
+/// Executes the prepared statements with half of their values and returns the results. A statement whose result columns
+/// have changed is prepared again.
 fn executed(raw: &mut Raw, round: usize) -> Vec<String> {
     let mut answers = Vec::new();
     for (name, types, text) in prepared() {
@@ -221,7 +226,7 @@ fn executed(raw: &mut Raw, round: usize) -> Vec<String> {
     answers
 }
 
-/// The same statements with a Parse each time, and by PREPARE and EXECUTE.
+/// Runs the same statements with a new Parse each time, and with SQL's EXECUTE.
 fn unnamed(raw: &mut Raw, round: usize) -> Vec<String> {
     let mut answers = Vec::new();
     for (name, types, text) in PREPARED {
@@ -240,7 +245,7 @@ fn unnamed(raw: &mut Raw, round: usize) -> Vec<String> {
     answers
 }
 
-/// What [`unnamed`] runs by EXECUTE.
+/// Prepares the statements that [`unnamed`] runs with EXECUTE.
 fn prepare_by_sql(raw: &mut Raw) {
     for (name, types, text) in prepared() {
         let types: Vec<&str> = types
@@ -266,7 +271,7 @@ fn hits(server_port: u16) -> u64 {
     line.and_then(|line| line.split(' ').next_back()?.parse().ok()).expect("it counts")
 }
 
-/// Two databases with tables of the same names.
+/// Creates two databases with tables of the same names.
 fn make_databases(port: u16) {
     let mut admin = Raw::connect(port, "postgres");
     for database in ["plans", "others"] {
@@ -307,7 +312,7 @@ fn compare(server: &Server) {
             plain.query(WHOLE);
         }
         let in_block = own.starts_with("BEGIN");
-        // An error would end the transaction that is looked at.
+        // Run only valid queries here, because an error would abort the transaction under test.
         if in_block {
             for text in [
                 "SELECT count(*), sum(i) FROM m WHERE ts >= '2024-01-01'",
@@ -333,7 +338,7 @@ fn compare(server: &Server) {
         replay(&mut fresh, what);
         prepare(&mut fresh);
         for (ours, theirs) in ours.into_iter().zip(executed(&mut fresh, number)) {
-            // What cannot be prepared any more says so when it is run.
+            // A statement that can no longer be prepared must fail when it is run.
             let refused = theirs.contains("error 26000");
             if refused && !ours.contains("error") || !refused && ours != theirs {
                 wrong.push(format!("{what}:\n  {ours}\n  {theirs}"));
@@ -344,7 +349,7 @@ fn compare(server: &Server) {
     assert!(wrong.is_empty(), "{} differ\n{}", wrong.len(), wrong.join("\n"));
 }
 
-/// What the compared sessions have set by now.
+/// Replays the settings that the compared sessions have changed up to the event `until`.
 fn replay(fresh: &mut Raw, until: &str) {
     for (what, _, own) in history() {
         let in_block = own.starts_with("BEGIN") || own.starts_with("ROLLBACK");
@@ -374,7 +379,7 @@ async fn keep_hides_rows_from_plans_too() {
     let client = server.connect("short").await;
     let made = "CREATE STABLE m (ts TIMESTAMP, i INT) TAGS (k INT); CREATE TABLE c USING m TAGS (1)";
     client.batch_execute(made).await.expect("a table");
-    // A row that KEEP is about to hide.
+    // Insert a row that is about to fall behind the retention cutoff.
     client.batch_execute("INSERT INTO c VALUES (now - 1d + 5s, 1)").await.expect("a row");
     let count = async || column(&client, "SELECT count(*) FROM m WHERE ts > '2000-01-01'").await;
     for _ in 0..4 {
@@ -420,7 +425,8 @@ async fn errors_keep_their_places() {
     }
 }
 
-/// Statements that differ in numbers, that Parse each time, or that EXECUTE runs, are not planned each time.
+/// The plan cache also serves statements that differ in numbers, that send Parse each time, or that run through
+/// EXECUTE.
 #[tokio::test(flavor = "multi_thread")]
 async fn numbers_tags_and_texts_that_come_again_use_plans() {
     let folder = tempfile::tempdir().expect("a temporary folder can be made");

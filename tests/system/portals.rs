@@ -1,11 +1,11 @@
-//! What drivers rely on beside rows: portals that SQL names, and the fields of errors. PostgreSQL 15 says the same.
+//! Compares with PostgreSQL 15 what drivers rely on besides rows: portals used from SQL, and the fields of errors.
 
 use tests::postgres::Postgres;
 use tests::raw::{Raw, bind, close, execute, parse, sync};
 use tests::{Options, Server};
 use tokio_postgres::Client;
 
-/// A portal of Bind that is moved, read and closed by its name, before its first Execute and between two.
+/// Moves, fetches and closes a portal from SQL by its name, before its first Execute and between two.
 fn moved(port: u16) -> Vec<String> {
     let mut raw = Raw::connect(port, "postgres");
     let mut answers = raw.query("BEGIN");
@@ -70,7 +70,7 @@ async fn compare_with_postgres(script: fn(u16) -> Vec<String>) {
     assert_eq!(ours, theirs);
 }
 
-/// What an error says of its kind and its subject.
+/// Returns the SQLSTATE and the object fields of a statement's error.
 async fn refused(client: &Client, sql: &str) -> [Option<String>; 6] {
     let error = client.batch_execute(sql).await.expect_err("it is refused");
     let error = error.as_db_error().expect("the server refuses it");

@@ -1,4 +1,5 @@
-//! PostgreSQL 15 as the oracle: the tour's figures to 12 significant digits, and psql's `\d` to the letter.
+//! Compares with PostgreSQL 15 as the oracle: the tour's figures to 12 significant digits, and the exact output of
+//! psql's `\d`.
 
 use std::process::Command;
 
@@ -6,7 +7,7 @@ use tests::postgres::Postgres;
 use tests::{Options, Server, root};
 use tokio_postgres::{Client, SimpleQueryMessage};
 
-/// Figures that both compute: what it is, our SQL, PostgreSQL's.
+/// The figures that both servers compute: a description, our SQL and PostgreSQL's SQL.
 const FIGURES: [(&str, &str, &str); 7] = [
     (
         "totals",
@@ -68,7 +69,7 @@ async fn texts(client: &Client, sql: &str) -> Vec<Vec<String>> {
     rows.collect()
 }
 
-/// Equal as text, or as numbers to 12 significant digits.
+/// Returns whether two values are equal as text, or as numbers to 12 significant digits.
 fn agree(ours: &str, theirs: &str) -> bool {
     if ours == theirs {
         return true;
@@ -146,7 +147,7 @@ async fn the_tours_figures_are_postgresqls() {
     let server = Server::start(folder.path(), &Options::default()).await;
     let ours = server.connect("power").await;
     compare(&ours, &theirs, "after kill -9 and a restart").await;
-    // The tour itself runs, twice: it says IF NOT EXISTS, and loading again updates the same rows.
+    // Run the tour itself twice. It uses IF NOT EXISTS, and loading again updates the same rows.
     drop(ours);
     server.connect("postgres").await.batch_execute("DROP DATABASE power").await.expect("dropped");
     for _ in 0..2 {
@@ -162,7 +163,7 @@ async fn the_tours_figures_are_postgresqls() {
     }
 }
 
-/// What psql prints, without the connection's noise.
+/// Runs one psql command and returns its standard output.
 fn psql(port: u16, user: &str, database: &str, text: &str) -> String {
     let output = Command::new("psql")
         .args(["-X", "-h", "127.0.0.1", "-P", "pager=off", "-v", "ON_ERROR_STOP=1"])

@@ -1,5 +1,5 @@
-//! All machines have lost their power, and one of them hangs when it comes back. The marks that a start would leave then are
-//! written by the test: no process can be told that its machine was off.
+//! Tests a power loss of all machines, after which one of them hangs. The test writes the unsynced markers itself,
+//! because it cannot simulate a real power loss for a process.
 
 use std::net::TcpListener;
 use std::path::Path;
@@ -7,10 +7,10 @@ use std::time::{Duration, Instant};
 
 use tests::{Options, Server, column, free_port, sqlstate};
 
-/// Longest time that anything here may take.
+/// The timeout for every step of this test.
 const LONGEST: Duration = Duration::from_secs(60);
 
-/// Waits until a query gives one value; it may fail before.
+/// Waits until a query returns the single value `wanted`, tolerating errors until then.
 async fn comes(server: &Server, database: &str, sql: &str, wanted: &str) {
     let start = Instant::now();
     loop {
@@ -25,7 +25,7 @@ async fn comes(server: &Server, database: &str, sql: &str, wanted: &str) {
     }
 }
 
-/// Marks the vnodes of a dnode that is not running: they may have lost what they acknowledged.
+/// Writes unsynced markers for the vnodes of a stopped dnode, as if they may have lost acknowledged entries.
 fn doubt(data: &Path) {
     let boot = data.join("boot");
     let replicas = std::fs::read_to_string(boot.join("replicas")).expect("it has vnodes");
@@ -59,7 +59,7 @@ async fn a_dnode_that_hangs_after_a_power_cut_of_all_is_waited_for_until_its_row
     servers.clear();
     data.iter().for_each(|data| doubt(data));
 
-    // Two are back. In place of the third somebody takes connections and never says a word.
+    // Two dnodes are back. The third one's port accepts connections but never responds.
     let hangs = TcpListener::bind(("127.0.0.1", ports[2])).expect("its port is free");
     let mut servers: Vec<Server> = (0..2).map(|at| Server::spawn(&data[at], &options[at])).collect();
     let unsynced = "SELECT count(*) FROM information_schema.ins_vnodes WHERE db_name = 'd' AND status = 'unsynced'";
@@ -72,7 +72,7 @@ async fn a_dnode_that_hangs_after_a_power_cut_of_all_is_waited_for_until_its_row
     comes(&servers[0], "d", "SELECT count(*) FROM t", "3").await;
     client.batch_execute("INSERT INTO t VALUES (now + 3s, 4)").await.expect("it goes on");
 
-    // The third comes back after all, and learns what it lacks.
+    // The third dnode returns after all, and catches up.
     drop(hangs);
     servers.push(Server::start(&data[2], &options[2]).await);
     comes(&servers[2], "postgres", unsynced, "0").await;

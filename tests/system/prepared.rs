@@ -1,4 +1,5 @@
-//! Prepared INSERTs: executions of one transaction are one write, and nobody can tell but by the clock.
+//! Tests prepared INSERTs. The executions of one transaction are merged into one write, which must be observable only
+//! by its speed.
 
 use tests::raw::{Raw, bind, execute, parse, query, statement, sync};
 use tests::{Options, Server, column};
@@ -18,12 +19,12 @@ async fn started() -> (tempfile::TempDir, Server) {
     (folder, server)
 }
 
-/// One execution of the statement of this name.
+/// Builds the messages for one execution of the named statement.
 fn run(name: &str, values: &[&str]) -> Vec<u8> {
     [bind("", name, values), execute("", 0)].concat()
 }
 
-/// Sends these as one pipeline; gives what is not routine.
+/// Sends the messages as one pipeline and returns the responses, without routine acknowledgements.
 fn pipeline(raw: &mut Raw, messages: &[Vec<u8>]) -> Vec<String> {
     let mut answers = raw.ask(&[messages.concat(), sync()].concat());
     answers.retain(|answer| !matches!(answer.as_str(), "bound" | "parsed" | "no data"));
@@ -41,7 +42,7 @@ async fn a_pipeline_of_executions_is_one_transaction() {
         let mut raw = Raw::connect(port, "d");
         let both = [parse("one", ONE, &[]), parse("n", "INSERT INTO n VALUES ($1, $2)", &[]), sync()].concat();
         assert_eq!(raw.ask(&both), ["parsed", "parsed", "ready I"]);
-        // Two statements by turns; the row of the same time that comes later wins, column by column.
+        // Two statements alternate. For equal timestamps the later row wins, column by column.
         let b = "INSERT INTO d1 (ts, b) VALUES ($1, $2), (3000, 'three')";
         let answers = pipeline(
             &mut raw,
@@ -57,7 +58,7 @@ async fn a_pipeline_of_executions_is_one_transaction() {
         );
         let done = "complete INSERT 0 1";
         assert_eq!(answers, [done, done, done, done, "complete INSERT 0 2", done, "ready I"]);
-        // A query among them sees what stands before it, and nothing is written if one of them fails.
+        // A query in the pipeline sees the earlier inserts, and nothing is written if one of them fails.
         let answers = pipeline(
             &mut raw,
             &[
@@ -97,7 +98,7 @@ async fn savepoints_divide_the_executions_of_a_block() {
         assert_eq!(failed.last().map(String::as_str), Some("ready E"), "{failed:?}");
         raw.ask(&query("ROLLBACK TO s"));
         pipeline(&mut raw, &[run("one", &["d1", "5", "5"])]);
-        // DELETE comes between them.
+        // A DELETE runs between two executions.
         raw.ask(&query("DELETE FROM d1 WHERE ts = 2"));
         pipeline(&mut raw, &[run("one", &["d1", "6", "6"])]);
         assert_eq!(raw.ask(&query("COMMIT")), ["complete COMMIT", "ready I"]);
@@ -105,7 +106,7 @@ async fn savepoints_divide_the_executions_of_a_block() {
         pipeline(&mut raw, &[run("one", &["d1", "7", "7"])]);
         raw.ask(&query("ROLLBACK"));
         pipeline(&mut raw, &[run("one", &["d1", "8", "8"])]);
-        // What is said of a transaction on the way holds for the next execution.
+        // A change of the transaction's mode applies to the next execution.
         raw.ask(&query("BEGIN"));
         pipeline(&mut raw, &[run("one", &["d2", "1", "1"]), run("one", &["d2", "2", "2"])]);
         raw.ask(&query("SAVEPOINT s; SET TRANSACTION READ ONLY"));
@@ -129,7 +130,7 @@ async fn parameters_come_in_any_format_and_type() {
     for (name, a, b) in [("d1", Some(7_i32), Some("x")), ("d2", None, None)] {
         assert_eq!(client.execute(&insert, &[&name, &time, &a, &b]).await.expect("a row"), 1);
     }
-    // A type that is not the column's, and a table that changes between executions.
+    // Use a parameter type that differs from the column's, and alter the table between executions.
     use tokio_postgres::types::Type;
     let typed = client.prepare_typed(ONE, &[Type::TEXT, Type::TIMESTAMPTZ, Type::INT8]).await.expect("prepares");
     assert_eq!(client.execute(&typed, &[&"d3", &time, &5_i64]).await.expect("a row"), 1);

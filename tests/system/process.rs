@@ -1,4 +1,5 @@
-//! Starting and stopping: one process per data directory, clear errors with exit code 2, a clean end on SIGTERM.
+//! Tests starting and stopping: one process per data directory, clear errors with exit code 2, and a clean shutdown on
+//! SIGTERM.
 
 use std::net::TcpListener;
 use std::process::{Command, Stdio};
@@ -6,7 +7,7 @@ use std::time::Duration;
 
 use tests::{Options, Server, binary, free_port, sqlstate, without_reader};
 
-/// Exit code and stderr of a server that is expected to refuse to start.
+/// Runs a server that is expected to fail at startup, and returns its exit code and stderr.
 fn refused(arguments: &[&str]) -> (Option<i32>, String) {
     let output = Command::new(binary())
         .arg("serve")

@@ -1,7 +1,8 @@
-//! `marigraph proxy` at the level of messages: what it relays, what it restores, and which error each kind of failure gets.
+//! Tests `marigraph proxy` at the message level: what it relays, what it restores after a failover, and which error
+//! each kind of failure gets.
 //!
-//! The two sites here are independent servers. Each has a table `site` with its name, and with the seconds that a slow statement takes
-//! there: long at the primary, so that the test can fail it meanwhile, and none at the secondary.
+//! The two sites here are independent servers. Each has a table `site` with its name and the duration of a slow
+//! statement. That is long at the primary, so that the test can kill it in the meantime, and zero at the secondary.
 
 use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
@@ -18,6 +19,7 @@ const SLOW_READ: &str = "SELECT name FROM site WHERE pg_sleep(seconds) IS NULL O
 const SLOW_WRITE: &str = "INSERT INTO t SELECT 7 FROM site WHERE pg_sleep(seconds) IS NULL OR seconds >= 0";
 const LARGE_READ: &str = "SELECT repeat('x', 1000) FROM generate_series(1, 200000)";
 
+/// A primary, a secondary and a proxy in front of them.
 struct Sites {
     primary: Server,
     secondary: Server,
@@ -46,7 +48,7 @@ impl Sites {
         Raw::connect(self.proxy.port, "d")
     }
 
-    /// Waits until the primary runs so many slow statements.
+    /// Waits until the primary is running `count` slow statements.
     async fn until_slow(&self, count: usize) {
         let running = "SELECT count(*) FROM pg_stat_activity \
             WHERE state = 'active' AND query LIKE '%pg_sleep%' AND pid <> pg_backend_pid()";
@@ -54,7 +56,7 @@ impl Sites {
     }
 }
 
-/// Waits until the proxy has seen servers come back so many times.
+/// Waits until the proxy has logged `count` times that a server is reachable again.
 pub(crate) async fn until_returned(proxy: &Server, count: usize) {
     let start = Instant::now();
     while proxy.log().matches("answers again").count() < count {
@@ -63,7 +65,7 @@ pub(crate) async fn until_returned(proxy: &Server, count: usize) {
     }
 }
 
-/// Joins answers, without descriptions of columns and the messages of errors.
+/// Joins responses into one line, omitting column descriptions and error messages.
 fn brief(answers: Vec<String>) -> String {
     let shorten = |answer: String| match answer.split(' ').collect::<Vec<_>>()[..] {
         ["columns", ..] => None,
@@ -224,7 +226,7 @@ async fn an_open_transaction_fails_until_it_is_ended() {
         raw.query("BEGIN; SET TimeZone = 'Asia/Tokyo'; INSERT INTO t VALUES (1); SAVEPOINT s");
         raw
     });
-    // An orderly stop sends 57P01, which the clients must not see.
+    // A clean shutdown sends 57P01, which the clients must not see.
     assert!(sites.primary.stop().await.success());
     for (sql, expected) in [
         ("INSERT INTO t VALUES (2)", "error 40001, ready E"),
@@ -267,7 +269,7 @@ async fn a_hung_server_is_left_and_a_long_statement_is_not() {
         until_returned(&sites.proxy, returns).await;
     }
 
-    // Sessions return to the primary only when the operator says so, and not in the middle of a transaction.
+    // Sessions return to the primary only on the operator's signal, and not in the middle of a transaction.
     let other = sites.proxy.connect("d").await;
     assert_eq!(column(&other, site).await, ["secondary"]);
     run(&client, "BEGIN").await;
@@ -356,7 +358,7 @@ async fn clients_are_checked_by_the_password_file_and_servers_by_their_certifica
         proxy.connect(&format!("postgres {login}")).await;
     }
 
-    // Clients that never log in give their places to those that do.
+    // Clients that never log in lose their connection slots to those that do.
     let silent: Vec<_> =
         (0..300).map(|_| std::net::TcpStream::connect(("127.0.0.1", proxy.port)).expect("accepted")).collect();
     proxy.connect("postgres").await;

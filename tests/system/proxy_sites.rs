@@ -1,4 +1,4 @@
-//! `marigraph proxy` in front of a pair, a cluster and a standby, while a server is killed.
+//! Tests `marigraph proxy` in front of an active-active pair, a cluster and a standby, while a server is killed.
 
 use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
@@ -9,8 +9,8 @@ use crate::backup::{Site, run};
 use crate::hosts::{host_list, three_dnodes};
 use crate::proxy::until_returned;
 
-/// A driver that writes and reads on one connection until it has seen the second site for a while. It prints `started` once the first
-/// site has acknowledged some rows, and at last the values of all acknowledged rows.
+/// A driver process that writes and reads on one connection until it has been served by the second site for a while. It
+/// prints `started` once the first site has acknowledged some rows, and finally the values of all acknowledged rows.
 struct Driver {
     process: Child,
     lines: std::io::Lines<BufReader<std::process::ChildStdout>>,
@@ -106,7 +106,7 @@ async fn a_session_moves_to_another_dnode_and_leaves_a_cluster_without_a_majorit
     client.execute(&insert, &[&2]).await.expect("written");
     assert_eq!(column(&dnodes[2].connect("d").await, "SELECT v FROM t ORDER BY v").await, ["1", "2"]);
 
-    // The session's dnode still answers probes, but no longer any query.
+    // The session's dnode still responds to probes, but can no longer serve queries.
     dnodes[2].kill();
     until(&client, "SELECT count(*) FROM t", 0).await;
 }

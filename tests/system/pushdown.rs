@@ -1,11 +1,11 @@
-//! Queries have several ways to their answer: every row through the planner's operators, conditions decided inside the
-//! vgroups, rows reduced there, rows without a partner left there, statistics of blocks in place of rows, and newest values
-//! that are kept in memory. Whatever happened to the data, all must say the same.
+//! Tests that all execution strategies return the same results, whatever has happened to the data. The strategies are:
+//! no pushdown, predicate pushdown, aggregate pushdown, join filter pushdown, block statistics, and the cache of newest
+//! values.
 
 use tests::{Options, Server};
 use tokio_postgres::{Client, SimpleQueryMessage};
 
-/// The ways, as settings of the session.
+/// The execution strategies, as session settings.
 const WAYS: [(&str, &str); 5] = [
     ("rows", "SET push_aggregates = off; SET push_conditions = off; SET last_cache = off"),
     ("conditions", "SET push_aggregates = off; SET push_conditions = on"),
@@ -14,7 +14,7 @@ const WAYS: [(&str, &str); 5] = [
     ("kept", "SET last_cache = on"),
 ];
 
-/// Ways of joins.
+/// The execution strategies for joins.
 const PARTNERS: [(&str, &str); 2] =
     [("all rows", "SET push_joins = off"), ("rows with a partner", "SET push_joins = on")];
 
@@ -70,7 +70,7 @@ const QUERIES: [&str; 49] = [
     "SELECT v, w FROM p WHERE w > 0.25 AND v < 3.5 ORDER BY 1, 2",
 ];
 
-/// They are asked with and without [`PARTNERS`].
+/// Join queries, which run with each strategy in [`PARTNERS`].
 const JOINS: [&str; 18] = [
     "SELECT count(*), sum(m.i) FROM m JOIN q ON m.site = q.site WHERE q.id = 1",
     "SELECT q.id, count(*), max(m.f) FROM m JOIN q ON m.kind = q.id GROUP BY q.id ORDER BY 1",
@@ -114,7 +114,7 @@ async fn aggregates_agree_on_every_way() {
     client.batch_execute("ROLLBACK").await.expect("rolled back");
 }
 
-/// What happens to the data, step by step.
+/// Returns the steps that change the data, each with a description.
 fn history() -> Vec<(&'static str, String)> {
     let mut seed = 88_172_645_463_325_252_u64;
     let mut random = move |below: u64| {
@@ -177,7 +177,8 @@ fn history() -> Vec<(&'static str, String)> {
     ]
 }
 
-/// Asks every second query, the others at the next step: steps build on each other, so that each query sees all of them.
+/// Compares all strategies on every second query. The other queries run at the next step, which builds on this one, so
+/// each query sees the effects of all steps.
 async fn compare(client: &Client, when: &str, step: usize) {
     let queries = QUERIES.iter().map(|sql| (sql, &WAYS[..])).chain(JOINS.iter().map(|sql| (sql, &PARTNERS[..])));
     for (sql, ways) in queries.skip(step % 2).step_by(2) {
@@ -192,7 +193,7 @@ async fn compare(client: &Client, when: &str, step: usize) {
     }
 }
 
-/// Rows as text, numbers to 12 digits; or the error.
+/// Returns a query's rows as text, with numbers rounded to 12 digits, or else its error code.
 async fn answer(client: &Client, sql: &str) -> Vec<String> {
     let messages = match client.simple_query(sql).await {
         Ok(messages) => messages,

@@ -1,4 +1,4 @@
-//! `max_staleness` over three processes: which statements near replicas answer, and which never.
+//! Tests `max_staleness` on three dnodes: which statements use follower reads, and which never do.
 
 use std::io::{Read, Write};
 use std::time::{Duration, Instant};
@@ -6,10 +6,10 @@ use std::time::{Duration, Instant};
 use tests::{Options, Server, column, free_port, sqlstate, until};
 use tokio_postgres::Client;
 
-/// Longest time that anything here may take.
+/// The timeout for every step of this test.
 const LONGEST: Duration = Duration::from_secs(60);
 
-/// Scans of a server's sessions that near replicas have answered.
+/// Returns how many scans of a server's sessions were served by follower reads.
 fn near_scans(server: &Server) -> u64 {
     let mut http = std::net::TcpStream::connect(("127.0.0.1", server.http_port)).expect("HTTP is served");
     http.write_all(b"GET /metrics HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").expect("it reads");
@@ -18,7 +18,8 @@ fn near_scans(server: &Server) -> u64 {
     page.lines().find_map(|line| line.strip_prefix("marigraph_near_scans_total ")?.parse().ok()).expect("it counts")
 }
 
-/// Runs a query often enough for its plan to be kept: with `max_staleness` and without, and so again.
+/// Checks that a query uses follower reads exactly when `max_staleness` is set. Runs it often enough to be cached, and
+/// switches the setting twice.
 async fn obeys(server: &Server, client: &Client, what: &str, run: impl AsyncFn()) {
     for _ in 0..2 {
         client.batch_execute("RESET max_staleness").await.expect("reset");
@@ -28,7 +29,7 @@ async fn obeys(server: &Server, client: &Client, what: &str, run: impl AsyncFn()
         }
         assert_eq!(near_scans(server), before, "{what}");
         client.batch_execute("SET max_staleness = '1h'").await.expect("set");
-        // On a busy machine the leader answers now and then.
+        // On a busy machine the leader occasionally serves the read instead.
         let (begun, mut near) = (Instant::now(), 0);
         while near < 4 {
             assert!(begun.elapsed() < LONGEST, "no near replica answers {what}");

@@ -1,8 +1,9 @@
-//! Data of released versions: every later one opens their directories, and answers what they answered.
+//! Tests compatibility with released versions. Every later version must open their data directories and return the same
+//! results.
 //!
-//! `tests/data/released/VERSION` holds a directory that was stopped in order, one whose server was killed, and `answers.txt`: questions
-//! (`-- database: statement`), each with what psql printed. `store.tar.zst`, where there is one, holds a backup of databases `a` and
-//! `b` (`full`) and the archived log of database `b` (`log`).
+//! `tests/data/released/VERSION` holds a directory after a clean shutdown, one after a kill, and `answers.txt` with
+//! queries (`-- database: statement`) and psql's output for each. `store.tar.zst`, where present, holds a backup of the
+//! databases `a` and `b` (`full`) and the WAL archive of database `b` (`log`).
 
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
@@ -11,7 +12,7 @@ use std::process::Command;
 
 use tests::{Options, Server, root};
 
-/// What psql prints for a question, as it did when the answers were written.
+/// Runs a query with the psql options that the recorded results were made with.
 fn ask(server: &Server, database: &str, question: &str) -> String {
     let output = Command::new("psql")
         .args(["-X", "-A", "-t", "-h", "127.0.0.1", "-U", "root", "-p", &server.port.to_string(), "-d", database])
@@ -23,7 +24,7 @@ fn ask(server: &Server, database: &str, question: &str) -> String {
     said
 }
 
-/// Asks the questions of the selected databases. Returns every answer that differs from the recorded one.
+/// Runs the queries of the selected databases, and returns every result that differs from the recorded one.
 fn differences(server: &Server, answers: &str, is_selected: impl Fn(&str) -> bool) -> Vec<String> {
     let questions = answers.split("-- ").filter(|part| !part.is_empty());
     questions
@@ -36,7 +37,8 @@ fn differences(server: &Server, answers: &str, is_selected: impl Fn(&str) -> boo
         .collect()
 }
 
-/// Twice: what the first start has rewritten must hold as well.
+/// Checks the results of a released directory after two starts, because what the first start rewrites must be readable
+/// too.
 async fn opens_whole(version: &str, archive: &str) {
     let released = root().join("tests/data/released").join(version);
     let answers = std::fs::read_to_string(released.join("answers.txt")).expect("the answers are there");
@@ -58,7 +60,7 @@ pub(crate) fn unpack(archive: &Path, folder: &Path) {
     assert!(status.expect("tar can be run").success(), "{} cannot be unpacked", archive.display());
 }
 
-/// What other users of the machine may read, write or enter.
+/// Lists the files that other users of the machine may read, write or enter.
 fn open_to_others(folder: &Path) -> String {
     let output = Command::new("find").arg(folder).args(["-perm", "/077"]).output().expect("find can be run");
     String::from_utf8_lossy(&output.stdout).into_owned()
@@ -86,7 +88,8 @@ async fn a_directory_of_the_second_release_whose_server_was_killed_opens_whole()
 
 const ANSWERS: &str = include_str!("../data/released/7503629/answers.txt");
 
-/// Runs `restore` on a new cluster, with `URL` standing for the URL of the released store, and compares the answers of `databases`.
+/// Runs `restore` on a new cluster, with `URL` replaced by the URL of the released object store, and compares the
+/// results of `databases`.
 async fn restores_whole(restore: &str, answers: &str, databases: &[&str]) {
     let released = root().join("tests/data/released/7503629");
     let (store, data) = (tempfile::tempdir().expect("a folder"), tempfile::tempdir().expect("a folder"));

@@ -1,5 +1,5 @@
-//! A server whose log is remote burns, and another one has all that it acknowledged. Whoever cannot reach the store, or has lost it
-//! to another, acknowledges nothing.
+//! Tests the remote WAL. When a server is lost, a new one recovers everything that it acknowledged. A server that
+//! cannot reach the object store, or has been fenced by another, acknowledges nothing.
 
 use std::path::Path;
 use std::process::Command;
@@ -22,7 +22,7 @@ impl Site {
         format!("recover_from={}", self.url())
     }
 
-    /// A server with one row in a database whose log is remote.
+    /// Starts a server with one row in a database that has a remote WAL.
     async fn owner(&self, settings: &[&str]) -> (Server, Client) {
         let server = self.start("one", settings).await;
         let client = server.connect("postgres").await;
@@ -31,7 +31,7 @@ impl Site {
         (server, client)
     }
 
-    /// A server that does not start says this.
+    /// Asserts that a server fails to start, and that its log contains `says`.
     async fn refused(&self, name: &str, settings: &[&str], says: &str) {
         let options = Options::default().set(&format!("backup_dir={}", self.path("store").display()));
         let mut server = Server::spawn(&self.path(name), &settings.iter().fold(options, |all, one| all.set(one)));
@@ -44,7 +44,7 @@ impl Site {
         assert!(tokio::time::timeout(Duration::from_secs(10), said).await.is_ok(), "{says}: {}", server.log());
     }
 
-    /// What a new server has.
+    /// Recovers a new server from the remote WAL and returns its rows.
     async fn recovered(&self, name: &str) -> Vec<String> {
         let server = self.start(name, &[&self.recover_from()]).await;
         column(&server.connect("d").await, VALUES).await
@@ -107,7 +107,8 @@ async fn the_old_owner_acknowledges_nothing_however_it_comes_back() {
     assert_eq!(sqlstate(&stale, &insert(4)).await, "55006");
     shows(&stale, "SHOW ALERTS", "has taken over the remote log").await;
 
-    // With its data it starts as ever, whatever it is told to recover from. Nor does a new timeline help it.
+    // With its own data, the old owner starts normally and ignores `recover_from`. It stays fenced, even on a new
+    // timeline.
     old.kill();
     let old = site.start("one", &[&from]).await;
     let stale = old.connect("postgres").await;
@@ -134,7 +135,7 @@ async fn nothing_is_acknowledged_while_the_store_is_away() {
     let first = sqlstate(&client, &insert(2)).await;
     assert!(["40003", "58030"].contains(&first.as_str()), "{first}");
     assert_eq!(sqlstate(&client, &insert(3)).await, "58030");
-    // These may repeat one that heard 40003.
+    // Each of these may be a retry of a statement that failed with 40003.
     let repeated = [
         "CREATE TABLE IF NOT EXISTS d.t (ts TIMESTAMP, v INT)",
         "DROP TABLE IF EXISTS d.gone",
@@ -173,7 +174,7 @@ async fn a_recovery_that_was_cut_off_serves_nothing_and_goes_on() {
     site.refused("three", &[&from], "is damaged").await;
     std::fs::remove_dir_all(&pieces).and_then(|()| std::fs::rename(&sound, &pieces)).expect("mended");
 
-    // The directory remembers what it is for.
+    // The data directory remembers the unfinished recovery.
     let server = site.start("three", &[]).await;
     run(&server.connect("d").await, &insert(2)).await;
     site.refused("two", &[&from], "has taken over").await;

@@ -1,4 +1,5 @@
-//! Two active clusters end with the same contents or say why not, and `marigraph replica verify` tells which.
+//! Tests that the clusters of an active-active pair converge to the same contents or report why not, and that
+//! `marigraph replica verify` finds differences.
 
 use tests::{Options, column, sqlstate, until};
 use tokio_postgres::Client;
@@ -9,7 +10,7 @@ use crate::replicas::{Two, agreed, level, run};
 const METERS: &str = "CREATE STABLE m (ts TIMESTAMP, v INT) TAGS (x INT)";
 const COUNTS: &str = "SELECT tbname, count(*) FROM m GROUP BY tbname ORDER BY 1";
 
-/// Returns an INSERT of one row for each of the first milliseconds of 1970, into so many children.
+/// Returns an INSERT of `rows` rows, one per millisecond from the start of 1970, spread over `children` child tables.
 fn insert(children: u32, rows: u32) -> String {
     format!(
         "INSERT INTO m (tbname, x, ts, v) SELECT 'c' || g % {children}, 1, g::timestamp, g FROM generate_series(1, {rows}) g"
@@ -24,7 +25,7 @@ fn verify(two: &Two, options: &str) -> (i32, Vec<String>) {
     (code, findings.map(|cells| cells[2..5].join(": ")).collect())
 }
 
-/// Returns sessions in `d`, which only the second cluster takes.
+/// Creates `d` with a one-way link into the second cluster, and returns a session on each.
 async fn one_way(two: &Two, schema: &str) -> [Client; 2] {
     run(&two.servers[0].connect("postgres").await, "CREATE DATABASE d VGROUPS 2 KEEP 36500").await;
     let source = two.servers[0].connect("d").await;

@@ -1,4 +1,5 @@
-//! Two clusters take each other's changes: rows, deletes, tags, schema and users; what they refuse, and what `sync` promises.
+//! Tests replication between two clusters: rows, deletes, tags, schema and users, the errors of invalid links, and the
+//! guarantees of `sync` mode.
 
 mod partners;
 mod restarts;
@@ -14,7 +15,7 @@ use crate::backup::{ALL, filled, lines};
 const STATUS: &str =
     "SELECT status FROM information_schema.ins_replicas WHERE db_name = 'd' AND status <> 'subscribed'";
 
-/// Two clusters of one dnode each.
+/// Two clusters with one dnode each.
 pub(crate) struct Two {
     pub(crate) servers: [Server; 2],
     folder: tempfile::TempDir,
@@ -35,7 +36,7 @@ impl Two {
         format!("127.0.0.1:{}", self.servers[at].port)
     }
 
-    /// The exit code of `marigraph replica` for one of them, and what it says.
+    /// Runs `marigraph replica` against the cluster `sink`, and returns its exit code and output.
     pub(crate) fn command(&self, sink: usize, words: &str) -> (i32, String) {
         let mut command = Command::new(tests::binary());
         let output =
@@ -46,18 +47,20 @@ impl Two {
         )
     }
 
+    /// Runs `marigraph replica`, asserts that it succeeds, and returns its output.
     pub(crate) fn says(&self, sink: usize, words: &str) -> String {
         let (code, said) = self.command(sink, words);
         assert_eq!(code, 0, "{words}: {said}");
         said
     }
 
-    /// Has one take the other's changes.
+    /// Creates a replication link into the cluster `sink` from the other one.
     pub(crate) fn link(&self, sink: usize, words: &str) -> String {
         self.says(sink, format!("start -f {} {words}", self.host(1 - sink)).trim_end())
     }
 
-    /// Sessions in `d`, which both have with other vgroups and take of each other, with these tables.
+    /// Creates `d` on both clusters with different numbers of vgroups, applies `schema`, links them in both directions,
+    /// and returns a session on each.
     pub(crate) async fn active(&self, schema: &str) -> [Client; 2] {
         for (server, vgroups) in self.servers.iter().zip([2, 3]) {
             run(&server.connect("postgres").await, &format!("CREATE DATABASE d VGROUPS {vgroups} KEEP 36500")).await;
@@ -70,6 +73,7 @@ impl Two {
         both
     }
 
+    /// Runs a `marigraph replica` command against both clusters.
     pub(crate) fn both(&self, words: &str) {
         (0..2).for_each(|sink| _ = self.says(sink, words));
     }
@@ -79,14 +83,14 @@ pub(crate) async fn run(client: &Client, sql: &str) {
     client.batch_execute(sql).await.unwrap_or_else(|error| panic!("{sql}: {error:?}"));
 }
 
-/// Waits until each has all rows of the other.
+/// Waits until each cluster has caught up with its source.
 pub(crate) async fn level(all: &[Client]) {
     for client in all {
         until(client, "SELECT bool_and(coalesce(diff, 1) = 0) FROM information_schema.ins_replica_vgroups", "t").await;
     }
 }
 
-/// What both answer, once they are level.
+/// Waits until both clusters have caught up, asserts that they return the same result, and returns it.
 pub(crate) async fn agreed(both: &[Client; 2], sql: &str) -> Vec<String> {
     level(both).await;
     let answer = lines(&both[0], sql).await;
@@ -148,7 +152,7 @@ async fn a_new_sink_gets_all_that_there_is_and_all_that_comes() {
     assert!(status.contains(&row) && status.contains("| replica | task | source "), "{status}");
     assert!(two.says(1, "diff a d").lines().skip(3).take(3).all(|line| line.contains("| 0    | 0  ")));
 
-    // What is stopped is removed, and its plain tables are this cluster's then.
+    // Only a stopped link can be removed. Its plain tables then become writable on this cluster.
     assert_eq!(two.command(1, "remove a").0, 2);
     two.says(1, "stop a d");
     assert_eq!(column(&sink[0], STATUS).await, ["stopped"]);
@@ -199,7 +203,7 @@ async fn of_what_both_did_apart_the_last_counts() {
     );
     until(&both[0], "SELECT count(*) FROM information_schema.views WHERE view_definition LIKE '%2 AS v%'", 1).await;
 
-    // Nothing comes back: neither a row, nor a name that was changed twice, nor a table that did not live long.
+    // Nothing echoes back: not a row, not a name that was changed twice, and not a short-lived table.
     let taken = "SELECT sum(rows) FROM (SELECT DISTINCT sink_vgroup_id, rows_taken AS rows FROM information_schema.ins_replica_vgroups)";
     let before = column(&both[0], taken).await;
     run(&both[0], "ALTER STABLE m RENAME TAG x x2; INSERT INTO one (ts, a) VALUES (9, 9); CREATE TABLE brief (ts TIMESTAMP, v INT)").await;
@@ -212,7 +216,7 @@ async fn of_what_both_did_apart_the_last_counts() {
     assert_eq!(column(&both[0], taken).await, before);
 }
 
-// The next five are what TDengine's two active clusters do without.
+// The next five tests cover features that TDengine's active-active mode lacks.
 
 const COUNT: &str = "SELECT count(*) FROM m";
 
@@ -274,7 +278,7 @@ async fn any_client_fails_over_by_its_list_of_hosts() {
     until(&both[1], STATUS, "interrupted").await;
     until(&both[1], "SELECT count(*) FROM information_schema.ins_alerts WHERE name = 'replica'", 1).await;
 
-    // It comes back at another address, and each has all of the other.
+    // The source returns at another address, and both clusters converge.
     two.servers[0] = Server::start(&two.folder.path().join("a"), &Options::default()).await;
     two.says(1, &format!("update a -f {}", two.host(0)));
     let [_, second] = both;
@@ -304,7 +308,7 @@ async fn with_sync_what_is_acknowledged_is_on_both_sides() {
     until(&both[0], alerts, 0).await;
     assert_eq!(agreed(&both, "SELECT count(*) FROM m").await, ["22"]);
 
-    // A source that has given its subscriber up waits for nobody, and the subscriber is told.
+    // A source that has dropped its subscriber no longer waits for it, and the subscriber reports that.
     two.says(1, "update a --mode sync");
     run(&both[0], &format!("DROP SUBSCRIBER OF DATABASE d; {}", insert(23))).await;
     until(
@@ -350,7 +354,7 @@ async fn what_cannot_be_joined_is_refused_or_named() {
     let garbage = sink.query("SUBSCRIBE $1", &[&&b"\x01\xff\xff"[..]]).await.expect_err("no question");
     assert_eq!(garbage.code().map(|code| code.code()), Some("0A000"));
 
-    // What comes about later stops the link, and passes over nothing.
+    // A schema conflict that arises later interrupts the link, and no change is skipped.
     two.both("stop");
     let statements = [
         "ALTER STABLE m ADD COLUMN w INT; INSERT INTO t USING m TAGS (1) VALUES (1, 2, 3)",

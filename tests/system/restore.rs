@@ -1,5 +1,5 @@
-//! A restore brings what the operator means: from the right cluster, onto dnodes that are alive, to the moment before a mistake, as
-//! a whole database or as one table. A checked copy takes the place of the original.
+//! Tests that a restore does what the operator intends: it uses the right cluster's backup and live dnodes, and
+//! restores a database or one table to the point before a mistake. A verified copy can then replace the original.
 
 use tests::{Options, Server, column, free_port, sqlstate, until};
 use tokio_postgres::Client;
@@ -11,14 +11,14 @@ use crate::switchover::notices;
 const ROWS: &str = "CREATE TABLE d.t (ts TIMESTAMP, v INT);
     INSERT INTO d.t SELECT now() - g * interval '1 second', g FROM generate_series(1, 100) g";
 
-/// Runs statements one by one. In one message, its writes would wait for its end.
+/// Runs statements one by one. In a single message, their writes would be buffered until its end.
 pub(crate) async fn run(client: &Client, statements: &str) {
     for statement in statements.split(';') {
         crate::backup::run(client, statement).await;
     }
 }
 
-/// Starts three dnodes that share a store, and waits until all of them vote.
+/// Starts three dnodes that share an object store, and waits until all of them vote.
 pub(crate) async fn three_dnodes(site: &Site) -> Vec<Server> {
     let (first, mut servers) = (free_port(), Vec::new());
     for number in 1..=3 {
@@ -49,7 +49,7 @@ async fn a_restore_uses_the_dnodes_that_are_alive() {
     let mut servers = three_dnodes(&site).await;
     let client = servers[0].connect("postgres").await;
     run(&client, &format!("CREATE DATABASE d VGROUPS 3; {ROWS}; BACKUP DATABASE d TO ''")).await;
-    // The cluster notices the death only after the first restore has placed a vgroup there.
+    // The cluster detects the failure only after the first restore has placed a vgroup on that dnode.
     servers[2].kill();
     run(&client, "SET statement_timeout = '60s'; RESTORE DATABASE d FROM '' AS meanwhile").await;
     run(&client, "RESTORE DATABASE d FROM '' AS afterwards; CREATE DATABASE new VGROUPS 3").await;
@@ -63,7 +63,7 @@ async fn a_restore_uses_the_dnodes_that_are_alive() {
 async fn a_restore_that_waits_for_a_dnode_names_it() {
     let (site, first) = (Site::new(), free_port());
     let options = Options::default().set(&format!("backup_dir={}", site.path("store").display())).set("balance=0");
-    // The only dnode with room for the restore is the one that dies.
+    // The only dnode with capacity for the restore is the one that is killed.
     let small = Server::start(&site.path("small"), &options.clone().set("support_vnodes=2").dnode(first, None)).await;
     let client = small.connect("postgres").await;
     run(&client, &format!("CREATE DATABASE d VGROUPS 1; {ROWS}; BACKUP DATABASE d TO ''")).await;
@@ -104,7 +104,7 @@ async fn views_follow_their_database_to_another_name() {
     };
     assert_eq!(counts("\"Odd One\"").await, ["100"; 4]);
     run(&client, "CREATE VIEW outside AS SELECT * FROM d.t").await;
-    assert!(notices(&server, "ALTER DATABASE d RENAME TO \"select\"").contains("\"outside\" still reads"));
+    assert!(notices(&server, "ALTER DATABASE d RENAME TO \"select\"").contains("\"outside\" still refers to"));
     assert_eq!(counts("\"select\"").await, ["10"; 4]);
 }
 
@@ -175,7 +175,7 @@ async fn archived_ddl_leads_to_the_moment_before_each_mistake() {
     for (table, statement) in mistakes {
         run(&client, &format!("INSERT INTO {table} (ts) VALUES (now)")).await;
         let before = count(&client, table).await.parse::<u32>().expect("a number");
-        // Nothing lies between the last write and the mistake.
+        // The mistake follows the last write immediately.
         run(&client, &format!("INSERT INTO {table} (ts) VALUES (now + 1h); {statement}")).await;
         let then = moment_before(&client, statement).await;
         run(&client, &format!("RESTORE TABLE {table} FROM '' AS postgres.{table} TO TIMESTAMP '{then}'")).await;
@@ -237,7 +237,7 @@ async fn each_kind_of_table_is_restored_by_itself() {
     assert_eq!(lines(&client, ALL[4]).await, tables);
     assert_eq!(column(&client, "SHOW STABLES").await, ["copy", "m"]);
 
-    // What a dnode leaves behind that dies during a restore.
+    // Simulate what a dnode leaves behind if it crashes during a restore.
     run(&client, "ALTER STABLE copy RENAME TO restoring_1").await;
     let error = client.batch_execute("RESTORE TABLE m FROM '' AS copy").await.expect_err("its children exist");
     assert!(format!("{error:?}").contains("DROP STABLE restoring_1"), "{error:?}");

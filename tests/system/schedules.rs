@@ -1,4 +1,5 @@
-//! A backup schedule makes backups and deletes old ones, whichever dnode leads, and says when it fails.
+//! Tests that a backup schedule makes backups and deletes old ones, whichever dnode is the leader, and reports its
+//! failures.
 
 use std::time::{Duration, Instant};
 
@@ -9,7 +10,7 @@ use crate::backup::{Site, lines, shows};
 use crate::memory::metric;
 use crate::restore::{run, three_dnodes};
 
-/// Waits until the store has exactly `kept` backups of `d`, all newer than those that it has now.
+/// Waits until the object store has exactly `kept` backups of `d`, all newer than the current ones.
 async fn await_turnover(client: &Client, kept: usize) {
     let (before, begun) = (column(client, "SHOW BACKUPS").await, Instant::now());
     let of_d = |rows: Vec<String>| rows.into_iter().filter(|row| row.contains("|d|")).collect::<Vec<_>>();

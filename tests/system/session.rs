@@ -1,14 +1,14 @@
-//! Sessions, settings and transactions, message by message as PostgreSQL 15 answers them.
+//! Compares sessions, settings and transactions with PostgreSQL 15, message by message.
 //!
-//! Each script is sent to both servers, and every answer must be the same line. The scripts under `tests/data/session`
-//! are simple queries: `-- what` begins one, over a connection of its own and a fresh table `t (a int)`; each line is a
-//! message. Pipelines are written here.
+//! Each script is sent to both servers, and all responses must be identical. The scripts under `tests/data/session` are
+//! simple queries. A line `-- what` starts a script, with its own connection and a fresh table `t (a int)`, and each
+//! further line is one message. Pipelines are defined in this file.
 
 use tests::postgres::Postgres;
 use tests::raw::{Raw, bind, close, describe, execute, message, parse, query, statement, sync};
 use tests::{Options, Server, root};
 
-/// Messages in the order in which they are sent; each is answered up to ReadyForQuery.
+/// A sequence of messages. The responses to each are read up to ReadyForQuery.
 struct Script {
     what: String,
     messages: Vec<Vec<u8>>,
@@ -18,7 +18,7 @@ fn script(what: &str, messages: Vec<Vec<u8>>) -> Script {
     Script { what: what.to_owned(), messages }
 }
 
-/// The scripts of a file.
+/// Reads the scripts of a file.
 fn scripts(name: &str) -> Vec<Script> {
     let text = std::fs::read_to_string(root().join("tests/data/session").join(name)).expect("the scripts are there");
     let mut scripts: Vec<Script> = Vec::new();
@@ -31,7 +31,7 @@ fn scripts(name: &str) -> Vec<Script> {
     scripts
 }
 
-/// Sends the scripts to both.
+/// Sends the scripts to both servers and asserts that the responses are equal.
 async fn compare(scripts: Vec<Script>) {
     let folder = tempfile::tempdir().expect("a temporary folder can be made");
     let server = Server::start(folder.path(), &Options::default()).await;
@@ -114,7 +114,7 @@ async fn encodings() {
     compare(scripts.into_iter().chain([script("SQL_ASCII", ascii)]).collect()).await;
 }
 
-/// One after another in a pipeline.
+/// Builds a pipeline of these statements, ending with Sync.
 fn pipeline(texts: &[&str]) -> Vec<u8> {
     let statements: Vec<u8> = texts.iter().flat_map(|text| statement(text)).collect();
     [statements, sync()].concat()
@@ -221,7 +221,7 @@ async fn names_are_shared_by_sql_and_protocol() {
     .await;
 }
 
-/// Statements, and the types that PostgreSQL gives their parameters.
+/// Statements whose inferred parameter types are compared with PostgreSQL's.
 const PARAMETERS: &[&str] = &[
     "SELECT $1",
     "SELECT $1::int + 1",

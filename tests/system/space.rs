@@ -1,5 +1,5 @@
-//! What is deleted, dropped or older than KEEP gives its place on the disk back: measured in bytes of the data directory,
-//! while others read, and after a restart. And a COMPACT that takes long can be watched and ended.
+//! Tests that deleted, dropped and expired data frees disk space, during concurrent reads and after a restart. Also
+//! tests that a long COMPACT can be monitored and killed.
 
 use std::path::Path;
 use std::time::Duration;
@@ -8,11 +8,12 @@ use futures::StreamExt as _;
 use tests::{Options, Server, column, sqlstate};
 use tokio_postgres::Client;
 
-/// Bytes of all files that hold rows or metadata, of all vnodes. RocksDB's own logs and options are left out: they stay.
+/// Returns the size of all vnodes' files with rows or metadata. RocksDB's own log and option files are excluded,
+/// because they never shrink.
 fn bytes(folder: &Path) -> u64 {
     let Ok(entries) = std::fs::read_dir(folder) else { return 0 };
     let size = |entry: std::io::Result<std::fs::DirEntry>| {
-        // Files come and go while this looks.
+        // Files may be created and deleted during the scan.
         let Ok(entry) = entry else { return 0 };
         let path = entry.path();
         match path.extension() {
@@ -28,7 +29,7 @@ async fn run(client: &Client, sql: &str) {
     client.batch_execute(sql).await.unwrap_or_else(|error| panic!("{sql}: {error:?}"));
 }
 
-/// 60,000 rows of about 16 random bytes each, over 60 days.
+/// Returns statements that create a child table with 60,000 rows of about 16 random bytes each, over 60 days.
 fn fill(table: &str, stable: &str) -> String {
     format!(
         "CREATE TABLE {table} USING {stable} TAGS (1); INSERT INTO {table} SELECT '2026-01-01'::timestamptz + \
@@ -48,7 +49,7 @@ async fn create(server: &Server, options: &str) -> Client {
     client
 }
 
-/// Waits until there are fewer bytes than that.
+/// Waits until the vnodes' files are smaller than `below` bytes.
 async fn shrinks(vnodes: &Path, below: u64, why: &str) {
     for _ in 0..600 {
         if bytes(vnodes) < below {
@@ -68,7 +69,7 @@ async fn deletes_drops_and_expiry_free_the_disk() {
     let full = bytes(&vnodes);
     assert!(full > 1_500_000, "{full} bytes of two million random ones");
 
-    // A reader that is in the middle of it keeps its rows, not the place for ever.
+    // A running query keeps seeing its rows, and their space is freed after it ends.
     let reader = server.connect("space").await;
     let mut rows = Box::pin(reader.query_raw("SELECT ts, x FROM a", Vec::<String>::new()).await.expect("a query"));
     rows.next().await.expect("a row").expect("a row");
@@ -83,7 +84,7 @@ async fn deletes_drops_and_expiry_free_the_disk() {
     assert_eq!(column(&client, "SELECT count(*) FROM a").await, ["15000"]);
     shrinks(&vnodes, full * 7 / 10, "COMPACT after DELETE").await;
 
-    // Nobody asks for it.
+    // The space is freed without a COMPACT.
     run(&client, "DROP STABLE b").await;
     shrinks(&vnodes, full * 3 / 10, "DROP STABLE").await;
 
@@ -126,7 +127,7 @@ async fn a_compact_is_watched_and_ended() {
     let rows = details.iter().filter(|message| matches!(message, tokio_postgres::SimpleQueryMessage::Row(_))).count();
     assert_eq!(rows, 2, "one for each vnode");
     assert_eq!(sqlstate(&client, "COMPACT DATABASE space").await, "55006");
-    // Whoever reads and writes is not in its way.
+    // Reads and writes continue during the compaction.
     assert_eq!(column(&client, "SELECT count(*) FROM a").await, ["60000"]);
     run(&client, "INSERT INTO a1 VALUES ('2026-11-01', 1, 2)").await;
     run(&client, &format!("KILL COMPACT {id}")).await;
@@ -136,7 +137,7 @@ async fn a_compact_is_watched_and_ended() {
     assert_eq!(sqlstate(&client, &format!("KILL COMPACT {id}")).await, "42704");
     assert_eq!(column(&client, "SELECT count(*) FROM a").await, ["60001"]);
 
-    // A client that goes away ends its COMPACT, and a database is dropped in the middle of one.
+    // Cancelling the statement stops its COMPACT, and so does dropping the database.
     let cancelled = server.connect("space").await;
     let token = cancelled.cancel_token();
     let compact = tokio::spawn(async move { cancelled.batch_execute("COMPACT DATABASE space").await });

@@ -1,8 +1,8 @@
-//! Queries over data many times their share of the memory: they end by spilling, with the right answer, or with 53200 and
-//! a way out; the process stays within a bound of its memory, and leaves no temporary file behind.
+//! Tests queries over many times their share of memory. They either spill and return the right result, or fail with
+//! 53200 and a hint. The process stays within a bound of its budget and leaves no temporary files.
 //!
-//! What is bounded is `RssAnon`: memory that is no part of a file. The code of a debug binary is hundreds of MiB and is
-//! mapped, not held.
+//! The bound applies to `RssAnon`, the memory that is not backed by a file. The code of a debug binary takes hundreds
+//! of MiB, but is file-backed.
 
 use std::io::Cursor;
 use std::time::{Duration, Instant};
@@ -13,23 +13,23 @@ use tokio_postgres::{Client, SimpleQueryMessage};
 
 use crate::memory::{PAD, START_MS, copy_in, files, metric, mixed, prepared, refused, rss_limit};
 
-/// Rows of more than a kilobyte each: six times what queries may hold, and sorts hold half of that.
+/// The number of rows, each over a kilobyte. That is six times the query memory, of which sorts get half.
 const ROWS: u64 = 130_000;
-/// What all queries may hold.
+/// The memory limit of all queries.
 const QUERIES: u64 = 24 << 20;
 
-/// What must become of a query.
+/// The expected outcome of a query.
 #[derive(Clone, Copy, PartialEq)]
 enum End {
-    /// It spills and answers.
+    /// The query spills and succeeds.
     Spills,
-    /// It cannot spill.
+    /// The query cannot spill, and fails.
     Refused,
-    /// It sorts both of its sides at once: there may be too little for a merge.
+    /// Either outcome is allowed: the query sorts both of its sides at once, which may leave too little for a merge.
     Either,
 }
 
-/// The first column of all rows, or the error.
+/// Returns the first column of all rows, or the error.
 async fn values(client: &Client, sql: &str) -> Result<Vec<String>, tokio_postgres::Error> {
     let rows = client.simple_query(sql).await?;
     let value = |message: &SimpleQueryMessage| match message {
@@ -39,14 +39,14 @@ async fn values(client: &Client, sql: &str) -> Result<Vec<String>, tokio_postgre
     Ok(rows.iter().filter_map(value).collect())
 }
 
-/// `v` of all rows in the order of their texts.
+/// Returns the `v` of all rows, in the order of their texts.
 fn sorted() -> Vec<u64> {
     let mut order: Vec<u64> = (0..ROWS).collect();
     order.sort_unstable_by_key(|n| format!("{:016x}", mixed(*n)));
     order
 }
 
-/// Waits until a server's queries have given back what they had.
+/// Waits until a server's queries have released all their memory and temporary files.
 async fn settled(server: &Server, what: &str) {
     let temp = server.data.join("temp");
     let began = Instant::now();
@@ -61,7 +61,7 @@ async fn settled(server: &Server, what: &str) {
 }
 
 const JOIN: &str = "SELECT count(*) FROM s a JOIN s b ON a.pad = b.pad AND a.v = b.v";
-/// Each row finds the one before it in its table, of which there are twenty.
+/// An ASOF join that matches each row with the previous row of its table. There are twenty tables.
 const NEAREST: &str = "SELECT count(b.pad) FROM s a ASOF JOIN s b ON a.id = b.id AND a.ts > b.ts WHERE a.v = b.v + 20";
 
 const SPILLED: &str = "marigraph_spilled_bytes_total";
@@ -181,7 +181,7 @@ async fn what_is_stopped_while_it_spills_leaves_no_files() {
     assert_eq!(column(&client, "SELECT count(*) FROM s").await, [ROWS.to_string()]);
 }
 
-/// Writers and queries at once, each query larger than its share.
+/// Runs writers and queries concurrently, with each query larger than its share of memory.
 async fn crowd(budget: u64) {
     const PARTS: u64 = 12;
     let part = 2_500;
@@ -241,7 +241,7 @@ async fn crowd(budget: u64) {
     assert_eq!(column(&client, "SELECT count(*) FROM s").await, [(first + 2 * PARTS * part).to_string()]);
 }
 
-/// Bytes of each text.
+/// The length of each row's text, in bytes.
 const PAD_LENGTH: u64 = PAD.div_ceil(16) as u64 * 16;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -259,7 +259,7 @@ async fn a_large_query_that_nobody_reads_holds_up_no_other() {
     client.batch_execute("BEGIN; DECLARE c CURSOR FOR SELECT v, pad FROM s ORDER BY pad").await.expect("a cursor");
     let order = sorted();
     assert_eq!(values(&client, "FETCH 1 FROM c").await.expect("a row"), [order[0].to_string()]);
-    // It has all rows sorted and waits for its reader. Another query comes in its place, or is stopped in time.
+    // The cursor has sorted all rows and waits for its client. Another query can still run, or time out.
     let other = server.connect("m").await;
     other.batch_execute("SET statement_timeout = '50ms'").await.expect("a setting");
     let error = values(&other, "SELECT v FROM s ORDER BY pad").await.expect_err("its time is up");
@@ -286,7 +286,7 @@ async fn a_message_that_there_is_no_memory_for_is_refused_and_the_session_goes_o
     }
     let text = format!("SELECT length('{}')", "x".repeat(2 << 20));
     assert_eq!(column(&client, &text).await, [(2 << 20).to_string()]);
-    // COPY data in one piece.
+    // Send the COPY data in a single message.
     client.batch_execute("CREATE TABLE c (ts TIMESTAMP, v VARCHAR(100))").await.expect("a table");
     let sink = client.copy_in::<_, Cursor<Vec<u8>>>("COPY c FROM STDIN").await.expect("COPY");
     let mut sink = std::pin::pin!(sink);

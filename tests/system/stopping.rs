@@ -1,4 +1,4 @@
-//! Statements and sessions that are ended from outside, by an idle timeout or by another session. Other sessions go on.
+//! Tests statements and sessions that are ended by an idle timeout or by another session. Other sessions must continue.
 
 use std::time::{Duration, Instant};
 
@@ -6,7 +6,7 @@ use tests::postgres::Postgres;
 use tests::raw::Raw;
 use tests::{Options, Server};
 
-/// Lets time pass that a test is about.
+/// Sleeps, for tests that are about elapsed time.
 #[expect(clippy::disallowed_methods, reason = "the raw clients run on threads that may block")]
 fn pause(length: Duration) {
     std::thread::sleep(length);
@@ -40,7 +40,7 @@ async fn clients_that_idle_for_too_long_are_sent_away() {
             assert_eq!(heard[0], heard[1], "{texts:?}");
             assert_eq!(heard[0].1.last().map(String::as_str), Some("end"), "{texts:?}");
         }
-        // Not while a statement runs, and not outside of what it is for.
+        // The idle timeout does not apply while a statement runs, or inside a transaction block.
         let mut raw = Raw::connect(server.port, "postgres");
         raw.query("SET idle_session_timeout = '300ms'; SET idle_in_transaction_session_timeout = 0");
         let slept = raw.query("SELECT pg_sleep(0.6)");
@@ -70,7 +70,7 @@ async fn a_session_cancels_and_ends_another() {
         assert!(other.query(&format!("SELECT pg_cancel_backend({pid})")).contains(&"row t".to_owned()));
         let heard = one.until_ready();
         assert!(heard.contains(&"error 57014 canceling statement due to user request".to_owned()), "{heard:?}");
-        // A request that comes while nothing runs does nothing.
+        // A cancel request has no effect while no statement is running.
         assert!(other.query(&format!("SELECT pg_cancel_backend({pid})")).contains(&"row t".to_owned()));
         pause(Duration::from_millis(100));
         assert!(one.query("SELECT 1").contains(&"row 1".to_owned()));
@@ -79,7 +79,7 @@ async fn a_session_cancels_and_ends_another() {
         assert_eq!(heard, ["fatal 57P01 terminating connection due to administrator command", "end"]);
         // The session is unregistered just after its socket closes.
         wait_for_answer(&mut other, &format!("SELECT pg_terminate_backend({pid})"), "row f");
-        // Users may do so to their own sessions only.
+        // Ordinary users may terminate only their own sessions.
         other.query("CREATE USER guest");
         let own = other.query("SELECT pg_backend_pid()");
         let own = own.iter().find_map(|answer| answer.strip_prefix("row ")).expect("a process id").to_owned();

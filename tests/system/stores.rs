@@ -1,5 +1,5 @@
-//! A store of backups through the accidents of operations: it is unmounted or emptied, its key is forgotten, an older data directory
-//! is put back, and old backups are deleted.
+//! Tests an object store of backups through operational accidents: it is unmounted or emptied, its key is missing, an
+//! older data directory is put back, and old backups are deleted.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -21,7 +21,7 @@ pub(crate) async fn write(client: &Client, first: u32, last: u32) {
     run(client, &format!("INSERT INTO d.t {rows}")).await;
 }
 
-/// Restores `d` beside itself with these clauses, and returns the number of its rows.
+/// Restores `d` as `e` with these clauses, and returns its number of rows.
 async fn restored_rows(client: &Client, clauses: &str) -> String {
     run(client, &format!("DROP DATABASE IF EXISTS e; RESTORE DATABASE d FROM '' AS e {clauses}")).await;
     column(client, "SELECT count(*) FROM e.t").await.remove(0)
@@ -33,7 +33,7 @@ async fn start(site: &Site, settings: &[&str]) -> (Server, Client) {
     (server, client)
 }
 
-/// Starts a server with ten rows in `d`, whose options may name the store as `URL`.
+/// Starts a server with ten rows in `d`. In `options`, `URL` stands for the object store.
 async fn begin(site: &Site, settings: &[&str], options: &str) -> (Server, Client) {
     let (server, client) = start(site, settings).await;
     run(&client, &format!("CREATE DATABASE d VGROUPS 1 {}", options.replace("URL", &site.url()))).await;
@@ -49,7 +49,7 @@ async fn set_archive_again(site: &Site, client: &Client) {
     shows(client, "SHOW WAL ARCHIVE", "|archiving|").await;
 }
 
-/// Returns all files below a folder.
+/// Returns all files under a directory.
 fn files(folder: &Path) -> BTreeSet<PathBuf> {
     let paths = std::fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path());
     paths.flat_map(|path| if path.is_dir() { files(&path) } else { [path].into() }).collect()
@@ -146,7 +146,7 @@ async fn the_last_backup_is_the_newest_after_an_older_data_directory_was_put_bac
     rename(&site, "one", "discarded");
     rename(&site, "copy", "one");
 
-    // The archived log behind the copy is another history, and is not replayed on top of this backup.
+    // The WAL archived after the copy belongs to another history, and is not replayed on top of this backup.
     let (server, client) = start(&site, &[]).await;
     write(&client, 11, 50).await;
     run(&client, BACKUP).await;

@@ -1,4 +1,5 @@
-//! One archive setting covers every database, a standby tells when it cannot follow, and a planned switchover loses nothing.
+//! Tests that the cluster's archive setting covers every database, that a standby reports when it cannot follow, and
+//! that a planned switchover loses nothing.
 
 use std::process::Command;
 
@@ -30,7 +31,7 @@ async fn archives(site: &Site, client: &Client) -> Vec<String> {
     rows.iter().map(|row| row.split('|').take(2).collect::<Vec<_>>().join("|").replace(&site.url(), "")).collect()
 }
 
-/// Sets up a standby as the manual says.
+/// Sets up a standby as the manual describes.
 async fn standby(site: &Site, name: &str) -> (Server, Client) {
     let server = site.start(name, &[&site.key()]).await;
     let client = server.connect("postgres").await;
@@ -138,7 +139,7 @@ async fn a_standby_knows_its_lag_and_says_why_it_gets_nothing() {
     run(&client, "RESTORE CLUSTER FROM '' FOLLOW").await;
     assert_eq!(sqlstate(&client, "CREATE USER u").await, "25006");
     run(&client, "ALTER USER root SYSINFO 1").await;
-    // The lag falls again and again while the source is idle, and not only with the last cut.
+    // The lag keeps dropping back while the source is idle, not only when an archive segment arrives.
     let lag = || metric(&server, "marigraph_standby_lag_seconds{database=\"d\"}").expect("it is exported");
     for _ in 0..4 {
         let last = std::cell::Cell::new(lag());
@@ -152,7 +153,7 @@ async fn a_standby_knows_its_lag_and_says_why_it_gets_nothing() {
     shows(&client, "SHOW WAL ARCHIVE", "|failing|").await;
     assert_eq!(column(&client, "SELECT v FROM d.m").await, ["1"]);
 
-    // Another cluster goes on with the database in the same store.
+    // Another cluster continues the database in the same object store.
     let other = site.start("three", &[&key]).await;
     run(&other.connect("postgres").await, &format!("RESTORE CLUSTER FROM ''; {ROW} (now, 2); BACKUP CLUSTER TO ''"))
         .await;

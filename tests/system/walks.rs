@@ -1,15 +1,17 @@
-//! Windows of rows, DIFF and its kin, INTERP and joins by time over random rows, next to PostgreSQL 15 asked in plain SQL.
+//! Tests row windows, streaming window functions such as DIFF, INTERP and joins by time on random rows, against
+//! equivalent plain SQL in PostgreSQL 15.
 
 use tests::postgres::Postgres;
 use tests::{Options, Server, column};
 use tokio_postgres::{Client, SimpleQueryMessage};
 
-/// Tables, their sites and how many rows they have: the first one has more than a batch.
+/// The child tables, with their sites and row counts. The first has more rows than fit in one batch.
 const TABLES: [(&str, &str, u64); 5] =
     [("t0", "'a'", 9000), ("t1", "'b'", 2500), ("t2", "'b'", 300), ("t3", "NULL", 40), ("t4", "'c'", 1)];
-/// Milliseconds in which they lie, from 2024-01-01 on.
+/// The time span of the rows in milliseconds, starting at 2024-01-01.
 const SPAN: u64 = 900_000;
 
+/// Connections to Marigraph and PostgreSQL, both loaded with the same rows.
 struct Both {
     ours: Client,
     theirs: Client,
@@ -17,7 +19,8 @@ struct Both {
 }
 
 impl Both {
-    /// No two rows of `m` have one time. `n` has a part of these times, at other sites.
+    /// Starts and loads both servers. All rows of `m` have distinct timestamps. `n` has some of these timestamps, with
+    /// other sites.
     async fn start() -> Self {
         let folder = tempfile::tempdir().expect("a temporary folder can be made");
         let (server, postgres) = (Server::start(folder.path(), &Options::default()).await, Postgres::start().await);
@@ -67,7 +70,7 @@ impl Both {
     }
 }
 
-/// Sorted, numbers with five decimals.
+/// Returns a query's rows, sorted, with numbers rounded to five decimals.
 async fn rows(client: &Client, sql: &str) -> Vec<Vec<String>> {
     let messages = client.simple_query(sql).await.unwrap_or_else(|error| panic!("{sql}: {error:?}"));
     let shown =
@@ -85,7 +88,7 @@ async fn rows(client: &Client, sql: &str) -> Vec<Vec<String>> {
     rows
 }
 
-/// Table by table, sorted, and as one time line: the key and the clause.
+/// The partitionings to test, as (key, clause): by table, by a tag that requires sorting, and none.
 const PARTITIONS: [(&str, &str); 3] = [("tbname", "PARTITION BY tbname"), ("site", "PARTITION BY site"), ("0 + 0", "")];
 
 #[tokio::test]
@@ -195,7 +198,7 @@ async fn joins_find_the_rows_that_subqueries_find() {
     let ours = "SELECT a.ts, count(b.*), sum(b.v) FROM t3 a LEFT WINDOW JOIN m b WINDOW_OFFSET(-13m, 0s)";
     let theirs = "SELECT a.ts, count(*), sum(b.v) FROM m a JOIN m b ON a.ts - b.ts BETWEEN '0' AND '13 min' WHERE a.tbname = 't3' GROUP BY 1";
     both.agree(ours, theirs).await;
-    // Two tables come sorted, and of the second only what the minute needs.
+    // Two child tables need no sort, and the second is read only in the time range that the condition requires.
     let plan =
         column(&both.ours, &format!("EXPLAIN SELECT * FROM t1 a ASOF JOIN t0 b WHERE {minute}")).await.join("\n");
     assert!(

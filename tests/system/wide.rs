@@ -1,4 +1,5 @@
-//! Values that take much memory each: what would make them is refused before it does, and rows of them pass a few at a time.
+//! Tests very large values. An expression that would create one fails before allocating it, and wide rows are processed
+//! in small batches.
 
 use std::io::Cursor;
 
@@ -8,11 +9,11 @@ use tests::{Options, Server, Watch, column, sqlstate};
 
 use crate::memory::{mixed, rss_limit};
 
-/// What the server is given.
+/// The server's `memory` setting.
 const BUDGET: u64 = 256 << 20;
-/// Rows of the table: three times what queries may hold.
+/// The number of rows, which together take three times the query memory.
 const ROWS: u64 = 3_000;
-/// Bytes of each, nearly as many as a VARCHAR may have.
+/// The size of each row in bytes, close to the limit of a VARCHAR.
 const WIDTH: usize = 60_000;
 
 async fn server(folder: &std::path::Path) -> Server {
@@ -36,7 +37,7 @@ async fn long_texts_are_refused_before_they_are_made() {
     ] {
         assert_eq!(sqlstate(&client, sql).await, state, "{sql}");
     }
-    // As many in one batch as there are rows in others would be 8 GB.
+    // A batch of the usual number of these rows would take 8 GB.
     let sum = "SELECT sum(length(repeat('x', 100000 + a))) FROM generate_series(1, 2000) AS g(a)";
     assert_eq!(column(&client, sum).await, ["202001000"]);
     let peak = watch.peak();
@@ -63,7 +64,7 @@ async fn wide_rows_pass_a_few_at_a_time() {
     for connection in &mut unread {
         connection.send(&raw::query("SELECT * FROM w"));
     }
-    // Others are served meanwhile.
+    // Other clients are served in the meantime.
     assert_eq!(column(&client, "SELECT count(v) FROM w").await, [ROWS.to_string()]);
     let peak = watch.peak();
     assert!(peak <= rss_limit(BUDGET), "{} MiB", peak >> 20);

@@ -1,4 +1,5 @@
-//! What clients and enemies send: bad input gets a clear error, the session goes on, and nothing is half-written.
+//! Tests valid and invalid client input. Invalid input gets a clear error, the session continues, and nothing is
+//! partially written.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -73,7 +74,7 @@ async fn deep_nesting_is_refused() {
         assert_eq!(sqlstate(&client, &sql).await, "54001", "{depth}");
     }
     let chain = format!("SELECT 1{}", " + 1".repeat(5_000));
-    // A long chain is deep too; it may be answered or refused, but the session goes on.
+    // A long chain is a deep expression too. It may succeed or fail, but the session must continue.
     let _ = client.simple_query(&chain).await;
     assert_eq!(column(&client, "SELECT 1").await, ["1"]);
 }

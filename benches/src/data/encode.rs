@@ -1,4 +1,4 @@
-//! Rows as bytes of COPY, text of INSERT, messages of the extended protocol, and line protocol.
+//! Encodes rows as COPY data, INSERT text, extended protocol messages or line protocol.
 
 use std::fmt::Write;
 
@@ -9,22 +9,23 @@ use super::{Cell, Dialect, Kind, Rows, Table};
 
 /// Microseconds from the Unix epoch to PostgreSQL's, 2000-01-01.
 const POSTGRES_EPOCH_US: i64 = 946_684_800_000_000;
-/// Bytes of COPY data in one message.
+/// The size of one COPY data message.
 const PIECE_BYTES: usize = 64 << 10;
 
-/// How rows travel.
+/// The form in which rows are sent to the server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Form {
     CopyBinary,
     CopyCsv,
     Insert,
-    /// Bind and Execute of a prepared INSERT of one row, many before each Sync.
+    /// Bind and Execute of a prepared single-row INSERT, repeated many times before each Sync.
     Prepared,
 }
 
 impl Form {
     pub(crate) const ALL: [Self; 4] = [Self::Insert, Self::Prepared, Self::CopyCsv, Self::CopyBinary];
 
+    /// Returns the form's name in reports.
     pub(crate) const fn name(self) -> &'static str {
         match self {
             Self::CopyBinary => "COPY binary",
@@ -34,7 +35,7 @@ impl Form {
         }
     }
 
-    /// Rows of one statement, or between two Syncs, where nothing else is asked for.
+    /// Returns the default number of rows per statement, or between two Syncs.
     pub(crate) const fn batch_rows(self) -> usize {
         match self {
             Self::CopyBinary | Self::CopyCsv => 10_000,
@@ -43,15 +44,16 @@ impl Form {
     }
 }
 
-/// What is sent before an answer is waited for.
+/// The rows that are sent before waiting for a response.
 pub(crate) struct Batch {
     pub(crate) rows: usize,
-    /// Data of COPY cut into messages, the text of an INSERT, or messages of the extended protocol.
+    /// COPY data split into messages, the text of an INSERT, or extended protocol messages.
     pub(crate) pieces: Vec<Bytes>,
 }
 
 impl Table {
-    /// The COPY or INSERT that batches of this form belong to; an INSERT of text has none.
+    /// Returns the COPY or prepared INSERT statement for batches of this form. It is empty for [`Form::Insert`], whose
+    /// batches are complete statements.
     pub(crate) fn statement(&self, form: Form, dialect: Dialect) -> String {
         let (name, list) = (self.name, self.list(dialect));
         match form {
@@ -65,7 +67,7 @@ impl Table {
         }
     }
 
-    /// Rows cut into batches of at most `size`.
+    /// Encodes rows as batches of at most `size` rows.
     pub(crate) fn batches(&self, rows: &Rows, form: Form, dialect: Dialect, size: usize) -> Vec<Batch> {
         let names: Vec<String> = (0..self.series.len()).map(|series| self.series_name(series, dialect)).collect();
         let firsts = (0..rows.len()).step_by(size);
@@ -110,7 +112,7 @@ impl Table {
         pieces
     }
 
-    /// One INSERT of some rows.
+    /// Returns one INSERT statement for the rows.
     pub(crate) fn insert<'a>(
         &self,
         rows: impl Iterator<Item = (&'a str, i64, &'a [Cell])>,
@@ -151,7 +153,7 @@ fn put_binary(out: &mut Vec<u8>, cell: Cell, kind: Kind) {
     }
 }
 
-/// `name,ts,values…` as COPY and other engines read it.
+/// Encodes rows as `name,ts,values…` lines, for COPY and for other engines.
 pub(crate) fn csv<'a>(rows: impl Iterator<Item = (&'a str, i64, &'a [Cell])>) -> Bytes {
     let mut out = String::with_capacity(1 << 20);
     for (name, ms, cells) in rows {
@@ -168,7 +170,7 @@ pub(crate) fn csv<'a>(rows: impl Iterator<Item = (&'a str, i64, &'a [Cell])>) ->
     Bytes::from(out)
 }
 
-/// Bind and Execute for each row, then Sync. The statement, without a name, is parsed before.
+/// Encodes Bind and Execute for each row, followed by Sync. The unnamed statement must have been parsed already.
 fn prepared<'a>(rows: impl Iterator<Item = (&'a str, i64, &'a [Cell])>) -> Bytes {
     let mut out = Vec::with_capacity(1 << 18);
     let execute = raw::execute("", 0);
@@ -180,7 +182,7 @@ fn prepared<'a>(rows: impl Iterator<Item = (&'a str, i64, &'a [Cell])>) -> Bytes
     Bytes::from(out)
 }
 
-/// Bind of the statement without a name, all parameters in text.
+/// Appends a Bind message for the unnamed statement, with all parameters as text.
 fn bind(out: &mut Vec<u8>, name: &str, ms: i64, cells: &[Cell]) {
     let mut body = vec![0, 0, 0, 0];
     body.extend((cells.len() as u16 + 2).to_be_bytes());
@@ -201,7 +203,7 @@ fn bind(out: &mut Vec<u8>, name: &str, ms: i64, cells: &[Cell]) {
     out.extend(raw::message(b'B', &body));
 }
 
-/// Lines of InfluxDB's protocol, times in milliseconds, integers marked as such. A row without values has no line.
+/// Encodes rows in InfluxDB's line protocol, with times in milliseconds. A row without values gets no line.
 pub(crate) fn line_protocol(table: &Table, rows: &Rows) -> Bytes {
     let heads: Vec<String> = (0..table.series.len()).map(|series| head(table, series)).collect();
     let mut out = String::with_capacity(rows.len() * 350);
@@ -227,7 +229,7 @@ pub(crate) fn line_protocol(table: &Table, rows: &Rows) -> Bytes {
     Bytes::from(out)
 }
 
-/// `measurement,tag=value,…`; the key is a tag, once.
+/// Returns the `measurement,tag=value,…` prefix of a series. The key appears as a tag exactly once.
 fn head(table: &Table, series: usize) -> String {
     let series = &table.series[series];
     let mut head = format!("{},{}={}", table.name, table.key, series.name);
@@ -241,13 +243,13 @@ fn cut(data: &Bytes) -> Vec<Bytes> {
     (0..data.len()).step_by(PIECE_BYTES).map(|at| data.slice(at..data.len().min(at + PIECE_BYTES))).collect()
 }
 
-/// `2016-01-01 00:00:00+00`, with milliseconds where there are some.
+/// Formats a time as `2016-01-01 00:00:00+00`, with milliseconds if they are not zero.
 pub(crate) fn time_text(ms: i64) -> String {
     let time = chrono::DateTime::from_timestamp_millis(ms).expect("the time is in range");
     format!("{}+00", time.naive_utc())
 }
 
-/// Rows as csv with the peers' names of the series, appended to a file.
+/// Writes rows as CSV, using the peers' series names.
 pub(crate) fn write_csv(table: &Table, rows: &Rows, out: &mut impl std::io::Write) -> std::io::Result<()> {
     let named = rows.each().map(|(series, ms, cells)| (table.series[series].name.as_str(), ms, cells));
     out.write_all(&csv(named))

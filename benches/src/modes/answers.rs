@@ -1,9 +1,10 @@
-//! Whether answers stay right when data comes as it should not: shuffled, with 5 % of the rows sent again with other values,
-//! some of them with one column only, and deletes in between. PostgreSQL, and DuckDB if it is there, do the same with
-//! `ON CONFLICT DO UPDATE`; every answer is compared value by value, in each state of our server and with each setting
-//! off that exists to compare.
+//! Checks that results stay correct when data arrives out of order. The rows are shuffled, 5 % are sent again with
+//! other values, some are sent with only one column, and deletes are mixed in.
 //!
-//! [`script`] makes what happens, [`run`] lets it happen everywhere.
+//! PostgreSQL, and DuckDB if it is installed, apply the same changes with `ON CONFLICT DO UPDATE`. Every result is
+//! compared value by value, in each state of our server and with each comparison setting turned off.
+//!
+//! [`script`] generates the changes, and [`run`] applies them to every engine.
 
 use std::collections::HashSet;
 use std::time::Instant;
@@ -24,20 +25,21 @@ use crate::servers::{Ours, Subject, postgres_subject};
 use crate::shapes::Shape;
 use crate::suites::{Extent, Question, questions};
 
-/// Rows that are written at once.
+/// The number of rows that are written at once.
 const BATCH: usize = 1_000;
-/// How settings of a session that exist to compare say so in their description.
+/// The phrase in a setting's description that marks it as a comparison setting.
 const TO_COMPARE: &str = "off to compare";
 
-/// Something that happens.
+/// One change to the data.
 enum Step {
-    /// Rows, no two with the same key, of all columns or of the first only.
+    /// Writes rows with distinct keys, with either all columns or only the first.
     Put { rows: Rows, first_column_only: bool },
-    /// Of a table: a series (or all), from, to, and a bound above which the first column is (or none).
+    /// Deletes a time range of one series, or of all. If `above` is set, deletes only rows whose first column exceeds
+    /// it.
     Delete { table: usize, series: Option<usize>, from: i64, to: i64, above: Option<i64> },
 }
 
-/// False if any answer differs.
+/// Runs the mode. Returns false if any result differs.
 pub(crate) async fn run(arguments: &Arguments, report: &mut Report) -> bool {
     let asked = questions(arguments.shape);
     if asked.is_empty() {
@@ -58,7 +60,7 @@ pub(crate) async fn run(arguments: &Arguments, report: &mut Report) -> bool {
     let mut duckdb = duckdb_tables(&*source);
     let (mut rows, mut deletes) = (0, 0);
     for (n, step) in steps.iter().enumerate() {
-        // Updates and deletes are to find some rows in runs and some in memory.
+        // Flush halfway, so that updates and deletes find some rows in runs and some in the memtable.
         if n == steps.len() / 2 {
             subject.run("FLUSH DATABASE bench").await;
         }
@@ -90,7 +92,7 @@ pub(crate) async fn run(arguments: &Arguments, report: &mut Report) -> bool {
     differences.is_empty()
 }
 
-/// The states in which everything is asked, one after the other.
+/// The server states in which all queries are run, in order.
 const STATES: [&str; 5] = ["loaded", "flushed", "compacted", "restarted", "killed and restarted"];
 
 async fn reach(state: &str, ours: &mut Ours) -> Subject {
@@ -110,7 +112,7 @@ async fn reach(state: &str, ours: &mut Ours) -> Subject {
     ours.subject("ours", 1).await
 }
 
-/// One answer that is expected: query and instance, our text, whether it is ordered, PostgreSQL's answer.
+/// One query instance with the result that PostgreSQL returned for it.
 struct Expected {
     name: &'static str,
     instance: usize,
@@ -141,7 +143,7 @@ async fn answer(subject: &Subject, sql: &str) -> Answer {
     Answer::of(&messages.unwrap_or_else(|error| panic!("{}: {sql}: {error:?}", subject.name)))
 }
 
-/// Asks everything in one state: as it is, with each setting off, with all off.
+/// Runs all queries in one server state: with the defaults, with each comparison setting off, and with all of them off.
 async fn check(state: &str, expected: &[Expected], subject: &Subject, table: &mut Vec<Vec<String>>) -> Vec<String> {
     let settings = settings(subject).await;
     let mut sets: Vec<Vec<&String>> = vec![Vec::new()];
@@ -157,8 +159,8 @@ async fn check(state: &str, expected: &[Expected], subject: &Subject, table: &mu
         let off = set.iter().map(|setting| setting.as_str()).collect::<Vec<_>>().join(", ");
         let (before, start) = (differences.len(), Instant::now());
         for one in expected {
-            // Twice, so that what is remembered from the first time is compared too.
-            for turn in ["", ", asked again"] {
+            // Run each query twice, so that cached plans and values are compared too.
+            for turn in ["", ", second run"] {
                 if let Some(what) = answer(subject, &one.sql).await.difference(&one.answer, one.ordered) {
                     differences
                         .push(format!("{state}, off: {off}{turn}: {} {}: {what}: {}", one.name, one.instance, one.sql));
@@ -176,7 +178,7 @@ async fn check(state: &str, expected: &[Expected], subject: &Subject, table: &mu
     differences
 }
 
-/// The settings that exist to compare.
+/// Returns the names of the comparison settings.
 async fn settings(subject: &Subject) -> Vec<String> {
     let messages = subject.client().simple_query("SHOW ALL").await.expect("settings are shown");
     let rows = messages.iter().filter_map(|message| match message {
@@ -185,11 +187,11 @@ async fn settings(subject: &Subject) -> Vec<String> {
     });
     let found: Vec<String> =
         rows.filter(|(_, text)| text.contains(TO_COMPARE)).map(|(name, _)| name.to_owned()).collect();
-    assert!(!found.is_empty(), "no setting says that it exists to compare");
+    assert!(!found.is_empty(), "no setting is described as a comparison setting");
     found
 }
 
-/// What happens, the same in every run.
+/// Generates the changes, which are the same in every run.
 fn script(arguments: &Arguments) -> Vec<Step> {
     let mut random = StdRng::seed_from_u64(5);
     let mut source = arguments.shape.source(arguments.hosts);
@@ -199,7 +201,8 @@ fn script(arguments: &Arguments) -> Vec<Step> {
             continue;
         }
         let table = rows.table;
-        // Each row at some time; 5 % again later with another row's values, 1 % again later with one of them.
+        // Each row is sent at a random time. 5 % are sent again later with another row's values, and 1 % with only one
+        // column.
         let mut order: Vec<(f64, usize, Option<usize>)> =
             (0..rows.len()).map(|at| (random.random(), at, None)).collect();
         let again: Vec<(f64, usize, Option<usize>)> = (0..rows.len() / 20)
@@ -244,7 +247,8 @@ fn all_rows(source: &mut dyn Source, ticks: usize) -> Vec<Rows> {
     all
 }
 
-/// Cuts rows in this order into steps; a key comes once in each, as one statement of PostgreSQL's wants it.
+/// Splits rows in this order into steps. A key occurs at most once per step, as PostgreSQL requires within one
+/// statement.
 fn puts(rows: &Rows, order: &[(f64, usize, Option<usize>)], steps: &mut Vec<(f64, Step)>) {
     let mut batch = rows.pick(&[]);
     let mut keys = HashSet::new();
@@ -261,7 +265,8 @@ fn puts(rows: &Rows, order: &[(f64, usize, Option<usize>)], steps: &mut Vec<(f64
     steps.push((1.0, Step::Put { rows: batch, first_column_only: false }));
 }
 
-/// Half an hour of some series, a minute of all, one series altogether, and rows by a value.
+/// Generates deletes: half an hour of some series, a minute of all series, one whole series, and rows selected by
+/// value.
 fn deletes(random: &mut StdRng, arguments: &Arguments, table: usize) -> Vec<Step> {
     let end = START_MS + arguments.hours * HOUR_MS;
     let mut deletes = Vec::new();
@@ -281,7 +286,7 @@ fn deletes(random: &mut StdRng, arguments: &Arguments, table: usize) -> Vec<Step
     deletes
 }
 
-/// Lets a step happen in our server and PostgreSQL, and writes it down for DuckDB.
+/// Applies a step to our server and to PostgreSQL, and records it for DuckDB.
 async fn happen(n: usize, step: &Step, tables: &[Table], ours: &Subject, theirs: &Subject, duckdb: &mut Vec<String>) {
     match step {
         Step::Delete { table, series, from, to, above } => {
@@ -315,7 +320,7 @@ async fn happen(n: usize, step: &Step, tables: &[Table], ours: &Subject, theirs:
     }
 }
 
-/// In one of the forms, by turns.
+/// Writes rows to our server, rotating through the forms.
 async fn put_ours(n: usize, table: &Table, rows: &Rows, ours: &Subject) {
     let form = [Form::Insert, Form::CopyCsv, Form::CopyBinary][n % 3];
     let statement = table.statement(form, Dialect::Ours);
@@ -325,7 +330,7 @@ async fn put_ours(n: usize, table: &Table, rows: &Rows, ours: &Subject) {
     }
 }
 
-/// PostgreSQL's and DuckDB's word for a row that may be there.
+/// Returns the upsert statement for PostgreSQL and DuckDB.
 fn upsert(table: &Table, rows: &Rows) -> String {
     let narrowed = rows.narrowed(table.columns.len());
     let named = narrowed.each().map(|(series, ms, cells)| (table.series[series].name.as_str(), ms, cells));
@@ -367,6 +372,6 @@ async fn compare_duckdb(
             differences.push(format!("DuckDB and PostgreSQL differ: {} {}: {what}", one.name, one.instance));
         }
     }
-    report.line(&format!("DuckDB gave {} answers, {} unlike PostgreSQL's.\n", answers.len(), differences.len()));
+    report.line(&format!("DuckDB returned {} results, of which {} differ from PostgreSQL's.\n", answers.len(), differences.len()));
     differences
 }

@@ -1,5 +1,5 @@
-//! What an archive of the log costs. It works between the turns of its server too, so all CPU counts: from the first row until the
-//! store has the last, and all are flushed.
+//! Measures the cost of a WAL archive. The archiver also works between its server's turns, so all CPU time is counted,
+//! from the first row until the last is in the object store and everything is flushed.
 
 use crate::arguments::Arguments;
 use crate::cpu;
@@ -7,6 +7,7 @@ use crate::load::{Lane, race};
 use crate::report::Report;
 use crate::servers::Ours;
 
+/// Runs the mode and prints its table.
 pub(crate) async fn run(arguments: &Arguments, report: &mut Report) {
     let mut rows = Vec::new();
     for form in &arguments.forms {
@@ -37,5 +38,5 @@ pub(crate) async fn run(arguments: &Arguments, report: &mut Report) {
             rows.push([form.name().to_owned(), subject.name.clone()].into_iter().chain(figures).collect());
         }
     }
-    report.table(&["form", "archive", "rows/CPU s", "of the first", "bytes/row in the store"], &rows);
+    report.table(&["form", "archive", "rows/CPU s", "relative to the first", "bytes/row in the store"], &rows);
 }

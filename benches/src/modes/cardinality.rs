@@ -1,5 +1,5 @@
-//! The same number of rows over few and over many series: TDengine's meters, one server for each number, loaded in turns.
-//! Making the child tables is timed apart.
+//! Measures the same number of rows over few and over many series, using TDengine's meters. There is one server for
+//! each series count, and they are loaded in turns. Creating the child tables is timed separately.
 
 use std::time::Instant;
 
@@ -10,6 +10,7 @@ use crate::report::{Report, count};
 use crate::servers::Ours;
 use crate::shapes::Shape;
 
+/// Runs the mode and prints its table.
 pub(crate) async fn run(arguments: &Arguments, report: &mut Report) {
     let (form, clients) = (*arguments.forms.last().expect("there is a form"), arguments.clients[0]);
     let (mut servers, mut subjects) = (Vec::new(), Vec::new());
@@ -25,7 +26,7 @@ pub(crate) async fn run(arguments: &Arguments, report: &mut Report) {
         let ticks = (arguments.rows / series).max(1);
         lanes.push(Lane::new(subject, source, form, arguments.batch_rows(form), ticks).await);
         made.push(*series as f64 / start.elapsed().as_secs_f64());
-        println!("{} series are there", subject.name);
+        println!("{} series created", subject.name);
     }
     race(&mut lanes).await;
     let (base, base_cpu) = (lanes[0].load.rate(), lanes[0].load.cpu_rate());
@@ -48,12 +49,12 @@ pub(crate) async fn run(arguments: &Arguments, report: &mut Report) {
     report.line(&format!("{}, {clients} clients, {} rows at a time.\n", form.name(), arguments.batch_rows(form)));
     let head = [
         "series",
-        "tables made/s",
+        "tables created/s",
         "rows",
         "rows/s",
         "rows/CPU s",
-        "of the first",
-        "of its CPU",
+        "rate vs. first",
+        "CPU rate vs. first",
         "MiB of memory",
         "s of flush and compaction",
         "bytes/row",

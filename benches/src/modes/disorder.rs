@@ -1,5 +1,5 @@
-//! The same rows, some of them late: 0, 5 and 30 per cent come up to an hour after their time, at random places. One server
-//! for each share, loaded in turns. What merging costs later is counted too, as the CPU of a flush and a compaction.
+//! Measures the cost of late rows: 0, 5 or 30 percent of the rows arrive at random, up to an hour late. There is one
+//! server for each share, and they are loaded in turns. The CPU time of a final flush and compaction is counted too.
 
 use super::rates;
 use crate::arguments::Arguments;
@@ -9,6 +9,7 @@ use crate::report::Report;
 use crate::servers::Ours;
 use crate::shapes::Disorder;
 
+/// Runs the mode and prints its table.
 pub(crate) async fn run(arguments: &Arguments, report: &mut Report) {
     let (form, clients) = (*arguments.forms.last().expect("there is a form"), arguments.clients[0]);
     let (mut servers, mut subjects) = (Vec::new(), Vec::new());

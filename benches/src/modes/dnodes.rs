@@ -1,5 +1,5 @@
-//! One database whose shards are on three dnodes, each on one of them, next to a dnode that has everything: the same answers, what
-//! travels between dnodes, and what is gained by having each do the work of its own rows.
+//! Compares a database whose vgroups are spread over three dnodes with a single dnode that has all the data. Checks
+//! that the results are equal, and measures the network traffic and the benefit of pushing work down to each dnode.
 
 use tempfile::TempDir;
 use tests::{Options, Server, column, free_port};
@@ -15,16 +15,17 @@ use crate::suites::{Extent, questions};
 
 const DNODES: usize = 3;
 
-/// What a line of EXPLAIN ANALYZE says of all bytes that came from other dnodes.
+/// The prefix of the EXPLAIN ANALYZE line that gives the bytes received from other dnodes.
 const RECEIVED: &str = "Received From Other Dnodes: ";
 
-/// Several dnodes on this machine.
+/// A cluster of several dnodes on this machine.
 pub(super) struct Cluster {
     pub(super) servers: Vec<Server>,
     _folder: TempDir,
 }
 
 impl Cluster {
+    /// Starts `dnodes` dnodes and waits until all are ready.
     pub(super) async fn start(arguments: &Arguments, dnodes: usize, options: impl Fn() -> Options) -> Self {
         let folder = tempfile::tempdir().expect("a temporary folder can be made");
         let ports: Vec<u16> = (0..dnodes).map(|_| free_port()).collect();
@@ -42,12 +43,14 @@ impl Cluster {
         Self { servers, _folder: folder }
     }
 
+    /// Creates the benchmark database with the given number of replicas and vgroups.
     pub(super) async fn create_database(&self, arguments: &Arguments, replicas: usize, vgroups: usize) {
         let (admin, options) = (self.servers[0].connect("postgres").await, arguments.database());
         let create = format!("CREATE DATABASE {DATABASE} KEEP 36500 REPLICA {replicas} VGROUPS {vgroups} {options}");
         admin.batch_execute(&create).await.unwrap_or_else(|error| panic!("{create}: {error:?}"));
     }
 
+    /// Connects to the first dnode and returns it as a benchmark subject.
     pub(super) async fn subject(&self) -> Subject {
         let first = &self.servers[0];
         let connections = vec![first.connect(DATABASE).await];
@@ -56,7 +59,7 @@ impl Cluster {
     }
 }
 
-/// False if the dnodes answered differently together.
+/// Runs the mode. Returns false if the cluster's results differ from the single dnode's.
 pub(crate) async fn run(arguments: &Arguments, report: &mut Report) -> bool {
     let alone = Ours::start(arguments, &arguments.database()).await;
     let cluster = Cluster::start(arguments, DNODES, Options::default).await;
@@ -86,17 +89,17 @@ pub(crate) async fn run(arguments: &Arguments, report: &mut Report) -> bool {
     let names = [format!("{DNODES} dnodes"), "distributed = off".to_owned()];
     let alike = queries::print(report, &lines, &names);
     report.line(&format!(
-        "Bytes that came to the dnode that was asked from the other {}, as EXPLAIN ANALYZE counts them:\n",
+        "Bytes that the queried dnode received from the other {}, as EXPLAIN ANALYZE counts them:\n",
         DNODES - 1
     ));
     report.table(&["query", "distributed = on", "off", "share"], &travelled);
     alike
 }
 
-/// Bytes that a query has other dnodes send.
+/// Returns the bytes that other dnodes send for a query.
 async fn received(subject: &Subject, distributed: &str, sql: &str) -> u64 {
     subject.run(&format!("SET distributed = {distributed}")).await;
     let lines = column(subject.client(), &format!("EXPLAIN ANALYZE {sql}")).await;
     let bytes = lines.iter().find_map(|line| line.strip_prefix(RECEIVED)?.strip_suffix(" bytes")?.parse().ok());
-    bytes.unwrap_or_else(|| panic!("EXPLAIN ANALYZE does not say what came from other dnodes:\n{}", lines.join("\n")))
+    bytes.unwrap_or_else(|| panic!("EXPLAIN ANALYZE does not report the bytes from other dnodes:\n{}", lines.join("\n")))
 }

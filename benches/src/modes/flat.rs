@@ -1,5 +1,5 @@
-//! Whether the cost of a query depends on what it does not ask for: the same questions about the first hour, asked in turns
-//! of servers that have more and more data behind it.
+//! Checks that the cost of a query does not depend on data outside its range. The same queries about the first hour run
+//! in turns on servers that store increasing amounts of later data.
 
 use crate::arguments::Arguments;
 use crate::data::{HOUR_MS, START_MS, time_text};
@@ -8,8 +8,8 @@ use crate::queries::{Run, run_in_turns};
 use crate::report::{Report, count};
 use crate::servers::{Ours, Subject};
 
-/// Queries of the middle of the hour that begins at `from`, with hosts that stay the same. An hour that is all there is would
-/// be answered from statistics of whole blocks.
+/// Returns queries on the middle of the hour that starts at `from`, with fixed hosts. A query on the whole hour would
+/// be answered from block statistics if that hour were all the data.
 fn questions(from: i64) -> Vec<(String, String)> {
     let edge = HOUR_MS / 12;
     let when = format!("ts >= '{}' AND ts < '{}'", time_text(from + edge), time_text(from + HOUR_MS - edge));
@@ -39,10 +39,10 @@ fn questions(from: i64) -> Vec<(String, String)> {
     .to_vec()
 }
 
-/// How often the servers take turns. The speed of a machine may change by half from one minute to the next.
+/// The number of turns that each server takes. A machine's speed can change by half from one minute to the next.
 const TURNS: usize = 10;
 
-/// False if answers about the first hour differ where more data lies behind it.
+/// Runs the mode. Returns false if results for the first hour depend on the amount of later data.
 pub(crate) async fn run(arguments: &Arguments, report: &mut Report) -> bool {
     let form = *arguments.forms.last().expect("there is a form");
     let mut steps = arguments.steps.clone();
@@ -60,7 +60,7 @@ pub(crate) async fn run(arguments: &Arguments, report: &mut Report) -> bool {
         while lane.step().await {}
         subject.run("FLUSH DATABASE bench").await;
         rows = lane.load.rows;
-        println!("{rows} rows are there, {:.1} bytes each", ours.data_bytes() as f64 / rows as f64);
+        println!("{rows} rows loaded, {:.1} bytes each", ours.data_bytes() as f64 / rows as f64);
     }
     let mut columns = ask(&subjects, arguments.instances).await;
     let most = &subjects[subjects.len() - 1..];
@@ -71,7 +71,7 @@ pub(crate) async fn run(arguments: &Arguments, report: &mut Report) -> bool {
     alike
 }
 
-/// Each question so many times in each turn, after one that warms up: of each server the median of its turns.
+/// Runs each query `instances` times per turn, after a warm-up. Returns the median turn for each server and query.
 async fn ask(subjects: &[Subject], instances: usize) -> Vec<Vec<Run>> {
     let mut columns: Vec<Vec<Run>> = subjects.iter().map(|_| Vec::new()).collect();
     for (_, sql) in questions(START_MS) {
@@ -84,7 +84,7 @@ async fn ask(subjects: &[Subject], instances: usize) -> Vec<Vec<Run>> {
 
 fn print(report: &mut Report, arguments: &Arguments, steps: &[i64], columns: &[Vec<Run>]) -> bool {
     let names: Vec<String> = questions(START_MS).into_iter().map(|(name, _)| name).collect();
-    let mut head = vec!["50 minutes of the first hour, median ms (least)".to_owned()];
+    let mut head = vec!["50 minutes of the first hour, median ms (min)".to_owned()];
     head.extend(steps.iter().map(|hours| format!("{hours} h")));
     head.extend(["compacted".to_owned(), "growth".to_owned()]);
     let mut rows = Vec::new();
@@ -104,7 +104,7 @@ fn print(report: &mut Report, arguments: &Arguments, steps: &[i64], columns: &[V
     ));
     report.table(&head.iter().map(String::as_str).collect::<Vec<_>>(), &rows);
     if !alike {
-        report.line("- answers about the first hour differ where more data lies behind it");
+        report.line("- results for the first hour differ between servers with different amounts of later data");
     }
     alike
 }

@@ -1,5 +1,6 @@
-//! Forms × clients × WAL policies. The policies are servers of their own, loaded in turns in one run; then
-//! PostgreSQL with `synchronous_commit` off and on, which promise what periods above and of 0 ms do.
+//! Measures ingest for each combination of form, client count and WAL policy. Each policy has its own server, and they
+//! are loaded in turns. PostgreSQL follows with `synchronous_commit` off and on, which match an fsync period above 0 ms
+//! and of 0 ms.
 
 use tests::postgres::Postgres;
 
@@ -16,9 +17,10 @@ const POLICIES: [(&str, &str); 3] = [
     ("level 2, 0 ms", "WAL_LEVEL 2 WAL_FSYNC_PERIOD 0"),
 ];
 
-/// What PostgreSQL promises for each of ours, if it has a word for it.
+/// The values of `synchronous_commit` that PostgreSQL is measured with, and their names in the report.
 const COMMITS: [(&str, &str); 2] = [("PostgreSQL, off", "off"), ("PostgreSQL, on", "on")];
 
+/// Runs the mode and prints its table.
 pub(crate) async fn run(arguments: &Arguments, report: &mut Report) {
     let mut servers = Vec::new();
     for (_, wal) in POLICIES {
@@ -45,11 +47,11 @@ pub(crate) async fn run(arguments: &Arguments, report: &mut Report) {
     for name in POLICIES.iter().map(|(name, _)| *name).chain(peers) {
         head.extend([format!("{name}, rows/s"), "rows/CPU s".to_owned()]);
     }
-    head.extend(["3000 ms of level 1", "the same of CPU", "0 ms of 3000 ms"].map(str::to_owned));
+    head.extend(["3000 ms vs. level 1", "3000 ms vs. level 1, CPU", "0 ms vs. 3000 ms"].map(str::to_owned));
     report.table(&head.iter().map(String::as_str).collect::<Vec<_>>(), &rows);
 }
 
-/// One form and number of clients under all policies.
+/// Measures one form and client count under all WAL policies.
 async fn cell(
     arguments: &Arguments,
     servers: &[Ours],
@@ -63,7 +65,7 @@ async fn cell(
         subjects.push(server.subject(name, clients).await);
     }
     let mut loads = Vec::new();
-    // PostgreSQL's two share a server, so they come after ours and one after the other.
+    // PostgreSQL's two configurations share a server, so they run one after the other, after ours.
     {
         let mut lanes = Vec::new();
         for subject in &subjects {
@@ -74,7 +76,7 @@ async fn cell(
     }
     if let Some(postgres) = postgres {
         for (name, commit) in COMMITS {
-            // Sessions that begin after it keep to it.
+            // The setting applies to sessions that start afterwards.
             let admin = postgres_subject(postgres, name, 1).await;
             admin.run(&format!("ALTER ROLE root SET synchronous_commit = {commit}")).await;
             let subject = postgres_subject(postgres, name, clients).await;

@@ -1,5 +1,5 @@
-//! How long a batch takes while runs are flushed and merged behind it, without and with COMPACT DATABASE in a loop, and how
-//! many bytes are written for those that are flushed.
+//! Measures batch latency while flushes and compactions run in the background, without and with COMPACT DATABASE in a
+//! loop. Also measures the write amplification of compaction.
 
 use crate::arguments::Arguments;
 use crate::data::Form;
@@ -9,11 +9,12 @@ use crate::report::{Report, count};
 use crate::servers::{Ours, Subject};
 use crate::shapes::Disorder;
 
-/// Rows that come late, so that merges have something to do.
+/// The share of rows that arrive late, so that compaction has work to do.
 const LATE: f64 = 0.05;
 
+/// Runs the mode and prints its table.
 pub(crate) async fn run(arguments: &Arguments, report: &mut Report) {
-    // Some dozen flushes of each vgroup in a run, whatever its size.
+    // Aim for about two dozen flushes per vgroup, regardless of the amount of data.
     let per_flush = (arguments.hosts * arguments.ticks() / arguments.vgroups / 24).max(1_000);
     let settings = [format!("flush_rows={per_flush}")];
     let mut rows = Vec::new();
@@ -49,10 +50,10 @@ pub(crate) async fn run(arguments: &Arguments, report: &mut Report) {
         "written ×",
     ];
     report.table(&head, &rows);
-    report.line("`written ×`: bytes that flushes and merges wrote for one that flushes wrote.\n");
+    report.line("`written ×`: bytes written by flushes and compactions, per byte written by flushes.\n");
 }
 
-/// One load, with COMPACT DATABASE behind it again and again or not.
+/// Runs one load, optionally with COMPACT DATABASE running in a loop, and returns its table row.
 async fn phase(arguments: &Arguments, ours: &Ours, subject: &Subject, form: Form, compacts: bool) -> Vec<String> {
     let source = Box::new(Disorder::new(arguments.shape.source(arguments.hosts), LATE));
     let mut lane = Lane::new(subject, source, form, arguments.batch_rows(form), arguments.ticks()).await;
@@ -66,7 +67,7 @@ async fn phase(arguments: &Arguments, ours: &Ours, subject: &Subject, form: Form
         loop {
             admin.run("COMPACT DATABASE bench").await;
             compactions += 1;
-            // One that finds nothing to do comes back at once.
+            // A compaction with nothing to do returns immediately.
             tokio::time::sleep(std::time::Duration::from_millis(20)).await;
         }
     };
@@ -78,7 +79,7 @@ async fn phase(arguments: &Arguments, ours: &Ours, subject: &Subject, form: Form
     for name in ["flushes", "merges", "flushed_bytes", "merged_bytes"] {
         figures.push(metric(ours, &format!("storage_{name}_total")).await);
     }
-    let [flushes, merges, flushed, merged] = figures[..] else { unreachable!("four were asked for") };
+    let [flushes, merges, flushed, merged] = figures[..] else { unreachable!("four metrics were requested") };
     let log = metric(ours, "wal_written_bytes").await;
     let mut times = std::mem::take(&mut lane.times);
     times.sort_by(f64::total_cmp);

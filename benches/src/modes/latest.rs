@@ -1,4 +1,4 @@
-//! Compares each spelling of "the latest row of each device" with `last_row`.
+//! Compares each way of writing the query "the latest row of each device" with `last_row`.
 
 use super::history::load_history;
 use crate::arguments::Arguments;
@@ -9,7 +9,7 @@ use crate::servers::{Ours, Subject};
 /// The queries take this many turns, so that a change in the machine's speed affects all of them.
 const TURNS: usize = 5;
 
-/// All of them return the same rows as the first.
+/// The equivalent queries. All of them return the same rows as the first.
 const SPELLINGS: [(&str, &str); 11] = [
     ("last_row", "SELECT device, last_row(ts), last_row(v0) FROM readings PARTITION BY tbname, device"),
     ("DISTINCT ON", "SELECT DISTINCT ON (device) device, ts, v0 FROM readings ORDER BY device, ts DESC"),
@@ -56,7 +56,7 @@ const SPELLINGS: [(&str, &str); 11] = [
     ),
 ];
 
-/// Returns false if a spelling gives other rows than `last_row`.
+/// Runs the mode. Returns false if a query returns different rows than `last_row`.
 pub(crate) async fn run(arguments: &Arguments, report: &mut Report) -> bool {
     let mut agrees = true;
     for days in &arguments.steps {

@@ -1,4 +1,5 @@
-//! What the process holds while a query works on many times its memory: with little memory, and with twice as much.
+//! Measures the process's peak memory while queries work on many times that amount of data, with a small memory budget
+//! and with twice as much.
 
 use std::time::Instant;
 
@@ -10,12 +11,12 @@ use crate::load::load_cpu;
 use crate::report::Report;
 use crate::servers::Ours;
 
-/// `memory` of the servers, MiB.
+/// The `memory` settings of the servers, in MiB.
 const BUDGETS: [u64; 2] = [256, 512];
-/// What the process may hold of it.
+/// The factor by which the process may exceed its memory setting.
 const MOST: f64 = 1.2;
 
-/// False if a server held more than it may.
+/// Runs the mode. Returns false if a server exceeded its memory limit.
 pub(crate) async fn run(arguments: &Arguments, report: &mut Report) -> bool {
     let mut rows = Vec::new();
     let mut within = true;
@@ -32,7 +33,7 @@ pub(crate) async fn run(arguments: &Arguments, report: &mut Report) -> bool {
         };
         let began = Instant::now();
         load_cpu(arguments, &subject).await;
-        said("load, with making its rows", began.elapsed().as_secs_f64(), watch.peak());
+        said("load, including row generation", began.elapsed().as_secs_f64(), watch.peak());
         let last = subject.number("SELECT count(*) FROM cpu").await - 1.0;
         for (what, sql) in [
             ("sort of all columns", format!("SELECT * FROM cpu ORDER BY usage_user, usage_idle, ts OFFSET {last} LIMIT 1")),
@@ -54,6 +55,6 @@ pub(crate) async fn run(arguments: &Arguments, report: &mut Report) -> bool {
         }
     }
     report.line(&format!("{} series, {} h; {}.\n", arguments.hosts, arguments.hours, arguments.database()));
-    report.table(&["memory, MiB", "what", "s", "most that the process held, MiB", "of its memory"], &rows);
+    report.table(&["memory, MiB", "what", "s", "peak memory, MiB", "share of the budget"], &rows);
     within
 }

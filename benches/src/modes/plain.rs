@@ -1,5 +1,5 @@
-//! Ranges of time of a plain table that was filled in order of time, next to a series with the same rows and to PostgreSQL
-//! with an index.
+//! Measures time range queries on a plain table that was filled in time order. Compares them with a time series of the
+//! same rows, and with PostgreSQL using an index.
 
 use tests::postgres::Postgres;
 
@@ -8,13 +8,13 @@ use crate::queries::{Run, one};
 use crate::report::{Report, count};
 use crate::servers::{Ours, Subject, postgres_subject};
 
-/// The first time; a row a second follows.
+/// The first timestamp. There is one row per second after it.
 const FIRST: &str = "2016-01-01 00:00:00+00";
 
-/// What is asked: its name, and how many seconds it spans.
+/// The queried ranges: a name and a length in seconds.
 const RANGES: [(&str, usize); 4] = [("a minute", 60), ("an hour", 3_600), ("a day", 86_400), ("a week", 604_800)];
 
-/// False if the tables answer differently.
+/// Runs the mode. Returns false if the tables return different results.
 pub(crate) async fn run(arguments: &Arguments, report: &mut Report) -> bool {
     let ours = Ours::start(arguments, &arguments.database()).await;
     let subject = ours.subject("ours", 1).await;
@@ -22,7 +22,7 @@ pub(crate) async fn run(arguments: &Arguments, report: &mut Report) -> bool {
     fill(&subject, "plain", "ts TIMESTAMPTZ, host INT, usage DOUBLE PRECISION", arguments.rows).await;
     subject.settle().await;
     let mut columns = vec![ask(&subject, "series", arguments).await, ask(&subject, "plain", arguments).await];
-    let mut head = vec!["what is asked, median ms (least)", "series", "plain table", "plain / series"];
+    let mut head = vec!["range, median ms (min)", "series", "plain table", "plain / series"];
     if arguments.peer {
         let postgres = Postgres::start().await;
         let theirs = postgres_subject(&postgres, "PostgreSQL 15", 1).await;
@@ -48,7 +48,7 @@ pub(crate) async fn run(arguments: &Arguments, report: &mut Report) -> bool {
     ));
     report.table(&head, &rows);
     if !alike {
-        report.line("- the tables answer differently");
+        report.line("- the tables return different results");
     }
     alike
 }
@@ -64,13 +64,13 @@ async fn fill(subject: &Subject, table: &str, columns: &str, rows: usize) {
         .await;
 }
 
-/// Every range, each time at another place.
+/// Times every range length, with each instance at a different offset.
 async fn ask(subject: &Subject, table: &str, arguments: &Arguments) -> Vec<Run> {
     let mut runs = Vec::new();
     for (_, seconds) in RANGES {
         let places = arguments.rows.saturating_sub(seconds).max(1);
         let text = |instance: usize| {
-            // A prime step: no range begins where a block does.
+            // A prime step, so that ranges do not start on block boundaries.
             let from = (instance + 1) * 7_368_787 % places;
             let moment = |second: usize| format!("timestamptz '{FIRST}' + interval '{second} seconds'");
             format!(

@@ -1,5 +1,5 @@
-//! Queries of one host: how many there are in a second and in a second of the server's CPU, by each protocol and with few
-//! and many connections, next to PostgreSQL; and what their planning takes by itself and with a plan that was kept.
+//! Measures single-host queries per second and per second of server CPU, with each protocol and with few and many
+//! connections, compared with PostgreSQL. Also measures their planning time with and without the plan cache.
 
 use std::time::{Duration, Instant};
 
@@ -18,14 +18,14 @@ use crate::report::{Report, count};
 use crate::servers::{Ours, Peer, Subject};
 use crate::wire::Wire;
 
-/// Different hosts and times that are asked for in turns.
+/// The number of different query instances, which are run in rotation.
 const INSTANCES: usize = 512;
-/// Instances whose answers are compared.
+/// The number of instances whose results are compared.
 const COMPARED: usize = 5;
-/// Queries whose planning is timed.
+/// The number of queries whose planning is timed.
 const PLANNED: usize = 200;
 
-/// What is asked.
+/// A single-host query.
 #[derive(Clone, Copy)]
 enum Point {
     /// The greatest value of each minute of an hour: single-groupby-1-1-1.
@@ -37,13 +37,13 @@ enum Point {
 const POINTS: [(&str, Point); 2] =
     [("single-groupby-1-1-1", Point::Minutes), ("last hour of one host", Point::LastHour)];
 
-/// How it is asked.
+/// The protocol with which a query is sent.
 #[derive(Clone, Copy, PartialEq)]
 enum Protocol {
     Simple,
     /// Parse once, then Bind and Execute.
     Prepared,
-    /// Parse, Bind and Execute each time, as drivers do that keep no statements.
+    /// Parse, Bind and Execute every time, as drivers without a statement cache do.
     Unnamed,
 }
 
@@ -51,7 +51,7 @@ const PROTOCOLS: [(&str, Protocol); 3] =
     [("simple", Protocol::Simple), ("prepared", Protocol::Prepared), ("Parse each time", Protocol::Unnamed)];
 
 impl Point {
-    /// The text with these in the place of host, start and end.
+    /// Returns the query's text with the given host, start and end.
     fn text(self, dialect: Dialect, [host, from, to]: [&str; 3]) -> String {
         let key = if dialect == Dialect::Ours { "tbname" } else { "hostname" };
         match (self, dialect) {
@@ -70,7 +70,7 @@ impl Point {
         }
     }
 
-    /// Host, start and end of one instance.
+    /// Picks the host, start and end of one instance.
     fn values(self, random: &mut StdRng, arguments: &Arguments) -> [String; 3] {
         let host = format!("host_{}", random.random_range(0..arguments.hosts));
         let end = START_MS + arguments.hours * HOUR_MS;
@@ -91,7 +91,7 @@ impl Point {
         self.text(dialect, quoted.each_ref().map(String::as_str))
     }
 
-    /// The messages of each instance, and those that come before all.
+    /// Returns the setup messages, and the messages of each instance.
     fn messages(self, protocol: Protocol, subject: &Subject, instances: &[[String; 3]]) -> (Vec<u8>, Vec<Vec<u8>>) {
         let parameters = self.text(subject.dialect, ["$1", "$2", "$3"]);
         let parse = |name: &str| raw::parse(name, &parameters, &[25, 1184, 1184]);
@@ -112,14 +112,14 @@ impl Point {
     }
 }
 
-/// Queries in a second, and in a second of CPU.
+/// Queries per second of wall time and per second of CPU time.
 #[derive(Clone, Copy)]
 struct Rate {
     wall: f64,
     cpu: f64,
 }
 
-/// False if the peer answers otherwise.
+/// Runs the mode. Returns false if the peer returns different results.
 pub(crate) async fn run(arguments: &Arguments, report: &mut Report) -> bool {
     let ours = Ours::start(arguments, &arguments.database()).await;
     let own = ours.subject("ours", 1).await;
@@ -172,14 +172,14 @@ async fn compare(arguments: &Arguments, own: &Subject, theirs: &Subject) -> Vec<
                 let answer = subject.client().simple_query(&sql).await;
                 answers.push(Answer::of(&answer.unwrap_or_else(|error| panic!("{}: {sql}: {error:?}", subject.name))));
             }
-            assert!(answers[0].len() > 0, "{name}: there are rows to ask for");
+            assert!(answers[0].len() > 0, "{name}: the query returns rows");
             differences.extend(answers[0].difference(&answers[1], true).map(|what| format!("- {name}: {what}")));
         }
     }
     differences
 }
 
-/// Connections that ask one behind the other for as long as was said, each for hosts and times of its own.
+/// Measures the query rate of `clients` connections that each send one query after another for `--seconds`.
 async fn asked(arguments: &Arguments, subject: &Subject, point: Point, protocol: Protocol, clients: usize) -> Rate {
     let (before, messages) = point.messages(protocol, subject, &point.instances(arguments));
     let mut wires = Vec::new();
@@ -188,7 +188,7 @@ async fn asked(arguments: &Arguments, subject: &Subject, point: Point, protocol:
         if !before.is_empty() {
             wire.ask(&before).await;
         }
-        // So often that whatever is kept is kept.
+        // Warm up enough for all caches to be filled.
         for message in messages.iter().take(8) {
             wire.ask(message).await;
         }
@@ -213,8 +213,7 @@ async fn asked(arguments: &Arguments, subject: &Subject, point: Point, protocol:
     Rate { wall: done / seconds, cpu: done / cpu.max(0.01) }
 }
 
-/// From the arrival of a text until its plan runs: of statements that are planned by themselves, and of those that have come
-/// before with other literals.
+/// Reports the time from the arrival of a query until its plan runs, without and with the plan cache.
 async fn planning(arguments: &Arguments, report: &mut Report, ours: &Ours, own: &Subject) {
     let mut rows = Vec::new();
     for (name, point) in POINTS {
@@ -234,11 +233,11 @@ async fn planning(arguments: &Arguments, report: &mut Report, ours: &Ours, own: 
         }
         rows.push(row);
     }
-    report.line("Parse and plan, mean of the server's own clock, which counts waiting for a core too:\n");
-    report.table(&["query", "ms planned by itself", "ms with a plan that was kept"], &rows);
+    report.line("Mean time to parse and plan, measured by the server, including time spent waiting for a core:\n");
+    report.table(&["query", "ms without the plan cache", "ms with a cached plan"], &rows);
 }
 
-/// Microseconds of planning, and statements, that used a plan that was kept (`hits`), or did not (`misses`).
+/// Returns the total planning microseconds and the number of statements, for plan cache `hits` or `misses`.
 async fn planned(ours: &Ours, kind: &str) -> (f64, f64) {
     let name = |of: &str| format!("marigraph_plan_cache_{kind}{of}");
     (metric(ours, &name("_microseconds_total")).await, metric(ours, &name("_total")).await)

@@ -1,5 +1,5 @@
-//! How long a start takes that must replay the log: a load that nothing flushes, kill -9, and the time until the server
-//! takes connections and has answered a count of all rows.
+//! Measures crash recovery. Loads data without flushing, kills the server with kill -9, and times the WAL replay until
+//! the server accepts connections and has counted all rows.
 
 use std::time::Instant;
 
@@ -10,9 +10,10 @@ use crate::load::Lane;
 use crate::report::{Report, count};
 use crate::servers::{Ours, Subject};
 
-/// Nothing but a log that is too long makes the server flush.
+/// Settings under which the server flushes only if the WAL grows too long.
 const SETTINGS: [&str; 3] = ["memtable_bytes=2147483648", "flush_rows=1000000000000", "flush_interval_ms=86400000"];
 
+/// Runs the mode and prints its table.
 pub(crate) async fn run(arguments: &Arguments, report: &mut Report) {
     let settings = SETTINGS.map(str::to_owned);
     let options = format!("{} BUFFER 16384", arguments.database());
@@ -52,7 +53,7 @@ pub(crate) async fn run(arguments: &Arguments, report: &mut Report) {
             count(loaded as f64 / answered),
         ]);
     }
-    report.line("Of a log of which a part was flushed before the kill, only the rest is replayed.\n");
+    report.line("If part of the WAL was flushed before the kill, only the rest is replayed.\n");
     let head = [
         "form",
         "rows",
@@ -75,10 +76,10 @@ async fn counted(subject: &Subject, tables: &[&str]) -> usize {
     all
 }
 
-/// A figure of /metrics, summed over its labels; 0 if it was never counted.
+/// Returns a metric from /metrics, summed over its labels, or 0 if it is absent.
 pub(crate) async fn metric(ours: &Ours, name: &str) -> f64 {
     let mut http = Http::connect(ours.server.http_port).await.expect("the server answers HTTP");
-    let body = http.ask("GET", "/metrics", b"").await.expect("the server tells its metrics");
+    let body = http.ask("GET", "/metrics", b"").await.expect("the server serves /metrics");
     let text = String::from_utf8_lossy(&body).into_owned();
     let of = |line: &str| {
         let (head, value) = line.rsplit_once(' ')?;

@@ -1,5 +1,5 @@
-//! What one core scans: an aggregate of one column without statistics, by minutes, from statistics, and one series-hour.
-//! Our server is held to one core, and PostgreSQL, DuckDB and ClickHouse are given one thread each.
+//! Measures scan speed on one core: an aggregate of one column without statistics, by minutes and from statistics, and
+//! one hour of one series. Our server is pinned to one core, and PostgreSQL, DuckDB and ClickHouse get one thread each.
 
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -15,19 +15,19 @@ use crate::load::load_cpu;
 use crate::report::{Report, count};
 use crate::servers::{Ours, Subject, postgres_subject};
 
-/// Runs of one query at most.
+/// The maximum number of runs of one query.
 const RUNS_MAX: usize = 20_000;
 
-/// What is asked.
+/// One scan query.
 struct Scan {
     name: &'static str,
-    /// It reads one hour of one series, not all rows.
+    /// Whether the query reads one hour of one series rather than all rows.
     hour: bool,
-    /// The setting that is off while it is asked; peers have none.
+    /// The Marigraph setting that is turned off for this query, if any.
     off: Option<&'static str>,
-    /// What comes before FROM: ours, and a peer's.
+    /// The select list, for Marigraph and for peers.
     columns: [&'static str; 2],
-    /// What comes behind it.
+    /// The clauses after FROM and WHERE, for Marigraph and for peers.
     tail: [&'static str; 2],
 }
 
@@ -77,22 +77,22 @@ impl Scan {
         format!("SELECT {columns} FROM cpu WHERE {key} = 'host_1' AND ts >= '{from}' AND ts < '{to}' {tail}")
     }
 
-    /// Rows that it is about.
+    /// Returns the number of rows that the query covers.
     fn rows(&self, arguments: &Arguments) -> usize {
         if self.hour { 360 } else { arguments.hosts * arguments.ticks() }
     }
 }
 
-/// What one engine took for a query.
+/// The timing and result of one query on one engine.
 struct Taken {
     /// Median, in milliseconds.
     median: f64,
-    /// Milliseconds of the server's CPU of one run; none where it is not told.
+    /// The server's CPU time per run in milliseconds, if it is known.
     cpu: Option<f64>,
     answer: Answer,
 }
 
-/// False if PostgreSQL answers otherwise.
+/// Runs the mode. Returns false if PostgreSQL returns different results.
 pub(crate) async fn run(arguments: &Arguments, report: &mut Report) -> bool {
     let ours = Ours::start(arguments, &arguments.database()).await;
     let subject = ours.subject("ours", 1).await;
@@ -111,7 +111,7 @@ pub(crate) async fn run(arguments: &Arguments, report: &mut Report) -> bool {
         theirs.run("SET max_parallel_workers_per_gather = 0").await;
         for (scan, taken) in SCANS.iter().zip(&mut taken) {
             let run = ask(arguments, &theirs, scan).await;
-            let own = taken[0].as_ref().expect("ours was asked first");
+            let own = taken[0].as_ref().expect("Marigraph was measured first");
             differences.extend(own.answer.difference(&run.answer, true).map(|what| format!("- {}: {what}", scan.name)));
             taken.push(Some(run));
         }
@@ -127,7 +127,7 @@ pub(crate) async fn run(arguments: &Arguments, report: &mut Report) -> bool {
             }
         }
     }
-    let cores = if pinned { "one core" } else { "all cores, since `taskset` is not there," };
+    let cores = if pinned { "one core" } else { "all cores, since `taskset` is not available," };
     let rows = count((arguments.hosts * arguments.ticks()) as f64);
     report.line(&format!("{rows} rows; our server on {cores}, peers with one thread.\n"));
     print(report, arguments, &names, &taken);
@@ -137,13 +137,13 @@ pub(crate) async fn run(arguments: &Arguments, report: &mut Report) -> bool {
     differences.is_empty()
 }
 
-/// Holds a process and all its threads to one core.
+/// Pins a process and all its threads to one core. Returns whether that succeeded.
 pub(super) fn pin(pid: u32) -> bool {
     let done = Command::new("taskset").args(["-a", "-c", "-p", "0", &pid.to_string()]).output();
     done.is_ok_and(|done| done.status.success())
 }
 
-/// Asks again and again for as long as was said, after once to warm up and thrice so that a plan is kept.
+/// Repeats a query for `--seconds`, after one warm-up run and three more that fill the plan cache.
 async fn ask(arguments: &Arguments, subject: &Subject, scan: &Scan) -> Taken {
     let own = subject.dialect == Dialect::Ours;
     if let Some(setting) = scan.off.filter(|_| own) {
@@ -181,7 +181,7 @@ fn print(report: &mut Report, arguments: &Arguments, names: &[&str], taken: &[Ve
     }
     let mut rows = Vec::new();
     for (scan, taken) in SCANS.iter().zip(taken) {
-        let own = taken[0].as_ref().expect("ours was asked");
+        let own = taken[0].as_ref().expect("Marigraph was measured");
         let cpu = own.cpu.unwrap_or(f64::NAN);
         let rate = |ms: f64| count(scan.rows(arguments) as f64 * 1e3 / ms.max(1e-3));
         let mut row = vec![scan.name.to_owned(), format!("{:.3}", own.median), format!("{cpu:.3}")];

@@ -1,4 +1,5 @@
-//! Bytes per row: after a flush, after a compaction, and PostgreSQL's with its indexes. The log is not counted.
+//! Measures bytes per row after a flush and after a compaction, compared with PostgreSQL and its indexes. The WAL is
+//! not counted.
 
 use tests::postgres::Postgres;
 
@@ -9,6 +10,7 @@ use crate::modes::recovery::metric;
 use crate::report::{Report, count};
 use crate::servers::{Ours, Subject, postgres_subject};
 
+/// Runs the mode and prints its table.
 pub(crate) async fn run(arguments: &Arguments, report: &mut Report) {
     let ours = Ours::start(arguments, &arguments.database()).await;
     let subject = ours.subject("ours", arguments.clients[0]).await;
@@ -41,7 +43,7 @@ pub(crate) async fn run(arguments: &Arguments, report: &mut Report) {
     }
     report.line(&format!("{}: {} rows of {} series.\n", arguments.shape.name(), count(rows as f64), arguments.hosts));
     report.table(&["", "bytes/row", "written by flushes and merges so far, bytes/row"], &table);
-    report.line(&format!("Before compaction {:.2} × of what is left after it.\n", flushed / compacted.max(1.0)));
+    report.line(&format!("Before compaction, the data is {:.2} times its compacted size.\n", flushed / compacted.max(1.0)));
 }
 
 async fn load(arguments: &Arguments, subject: &Subject) -> usize {

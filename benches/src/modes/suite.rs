@@ -1,4 +1,5 @@
-//! One shape: loaded in each form, then its queries, next to PostgreSQL and the other peers on the same data.
+//! Loads one data shape in each form and then runs its queries, compared with PostgreSQL and the other peers on the
+//! same data.
 
 use super::rates;
 use crate::arguments::Arguments;
@@ -10,10 +11,10 @@ use crate::shapes::Shape;
 use crate::suites::{Extent, questions};
 use crate::{embedded, lines, queries};
 
-/// Rows of one COPY: all that are made at once, as one who loads a file would.
+/// The number of rows per COPY. It covers all rows of a step, as when loading a file.
 const COPY_ROWS: usize = 1_000_000;
 
-/// False if engines answered differently.
+/// Runs the mode. Returns false if the engines return different results.
 pub(crate) async fn run(arguments: &Arguments, report: &mut Report) -> bool {
     let ours = Ours::start(arguments, &arguments.database()).await;
     let peer = Peer::start(arguments, &arguments.database()).await;
@@ -40,7 +41,7 @@ pub(crate) async fn run(arguments: &Arguments, report: &mut Report) -> bool {
     if arguments.embedded && matches!(arguments.shape, Shape::Cpu) {
         names.extend(embedded::run(&mut answers, &asked, arguments, report).await);
     } else if arguments.embedded {
-        report.line("DuckDB and ClickHouse are measured with cpu only: their SQL for other shapes is not written.\n");
+        report.line("DuckDB and ClickHouse are measured only with the cpu shape: the other shapes have no queries for them.\n");
     }
     if arguments.debian {
         names.extend(lines::run(&mut answers, &asked, arguments, report).await);
@@ -56,7 +57,7 @@ pub(crate) async fn run(arguments: &Arguments, report: &mut Report) -> bool {
     alike
 }
 
-/// Loads the shape in each form, in a database of its own; the last one stays. How many rows it has.
+/// Loads the shape in each form, into a fresh database each time, and keeps the last one. Returns its number of rows.
 async fn load_forms(
     arguments: &Arguments,
     report: &mut Report,
@@ -126,7 +127,7 @@ async fn sizes(report: &mut Report, ours: &Ours, theirs: Option<(&Peer, &Subject
     report.line(&format!("{text}.\n"));
 }
 
-/// Bytes of all tables with their indexes.
+/// Returns the size of all PostgreSQL tables with their indexes, in bytes.
 pub(crate) async fn postgres_bytes(theirs: &Subject) -> f64 {
     theirs.number("SELECT sum(pg_total_relation_size(relid)) FROM pg_stat_user_tables").await
 }

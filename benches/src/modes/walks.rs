@@ -1,5 +1,5 @@
-//! Windows of rows, DIFF and its kin, and joins by time over many times the server's memory. It is held to one core; DuckDB has
-//! one thread, and all the memory that it wants.
+//! Measures row windows, streaming window functions such as DIFF, and joins by time, on many times the server's memory.
+//! Our server is pinned to one core. DuckDB has one thread and unlimited memory.
 
 use tests::Watch;
 
@@ -11,11 +11,11 @@ use crate::report::{Report, count};
 use crate::servers::Ours;
 use crate::{embedded, queries};
 
-/// Runs of each query, the first of which warms up.
+/// The number of runs of each query. The first is a warm-up.
 const RUNS: usize = 2;
 const BY_HOST: &str = "WINDOW w AS (PARTITION BY hostname ORDER BY ts ROWS UNBOUNDED PRECEDING)";
 
-/// Names, and rows with a number `x` in our SQL and in DuckDB's.
+/// Returns each query's name and its text in our SQL and in DuckDB's. Every query returns rows with a number `x`.
 fn questions() -> Vec<(&'static str, [String; 2])> {
     let windows = |clause: &str, numbered: String| {
         [
@@ -38,7 +38,7 @@ fn questions() -> Vec<(&'static str, [String; 2])> {
     let join = |join: &str, key: &str, more: &str| {
         format!("SELECT a.usage_user - b.usage_system AS x FROM cpu a {join} cpu b ON a.{key} = b.{key} {more}")
     };
-    // A join by ranges would compare all rows of a host with each other.
+    // A range join would compare all rows of a host with each other.
     let frame = "SELECT usage_user - unnest(near) AS x FROM (SELECT usage_user, list(usage_system) OVER (PARTITION BY hostname \
                  ORDER BY ts RANGE BETWEEN INTERVAL 10 SECONDS PRECEDING AND INTERVAL 10 SECONDS FOLLOWING) AS near FROM cpu)";
     vec![
@@ -63,7 +63,7 @@ fn summed(rows: &str) -> Vec<String> {
     vec![format!("SELECT count(*), sum(x) FROM ({rows}) q"); RUNS]
 }
 
-/// False if DuckDB answers otherwise.
+/// Runs the mode. Returns false if DuckDB returns different results.
 pub(crate) async fn run(arguments: &Arguments, report: &mut Report) -> bool {
     let ours = Ours::start_with(arguments, &arguments.database(), &["memory=256MiB".to_owned()]).await;
     let subject = ours.subject("ours", 1).await;
@@ -80,7 +80,7 @@ pub(crate) async fn run(arguments: &Arguments, report: &mut Report) -> bool {
         let own = queries::one(&subject, &summed(&sql[0])).await;
         let peer = peers.first().and_then(|(_, runs)| runs.get(*name));
         if let Some(what) = peer.and_then(|peer| own.first.difference(&peer.first, true)) {
-            report.line(&format!("- {name}: DuckDB answers otherwise: {what}"));
+            report.line(&format!("- {name}: DuckDB returns a different result: {what}"));
             same = false;
         }
         let beside = peer.map(|peer| [count(all * 1e3 / peer.median), format!("{:.1}", peer.median / own.median)]);
@@ -89,6 +89,6 @@ pub(crate) async fn run(arguments: &Arguments, report: &mut Report) -> bool {
         rows.push(row);
     }
     report.line(&format!("{} rows; our server on {cores} with 256 MiB.\n", count(all)));
-    report.table(&["rows per second", "ours", "held, MiB", "DuckDB", "ratio"], &rows);
+    report.table(&["rows per second", "ours", "peak memory, MiB", "DuckDB", "ratio"], &rows);
     same
 }

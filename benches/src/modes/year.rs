@@ -1,4 +1,5 @@
-//! A year of rows on one dnode with 2 GiB: the load, a restart after kill -9, TSBS' queries beside DuckDB, a backup and a restore.
+//! Measures a year of rows on one dnode with 2 GiB: the load, a restart after kill -9, the TSBS queries compared with
+//! DuckDB, a backup and a restore.
 
 use std::cell::Cell;
 use std::ops::Range;
@@ -20,10 +21,10 @@ use crate::{cpu, embedded, queries};
 /// The load rate is reported for this many equal parts of the rows.
 const LOAD_PARTS: usize = 10;
 const COPY_ROWS: usize = 40_000;
-/// A query that no block statistics answer. It must give the same number after the restore.
+/// A query that block statistics cannot answer. It must return the same number after the restore.
 const CHECKSUM: &str = "SELECT sum(usage_user) FROM cpu WHERE usage_system < 50";
 
-/// Returns false if rows are lost or answers differ.
+/// Runs the mode. Returns false if rows are lost or results differ.
 pub(crate) async fn run(arguments: &Arguments, report: &mut Report) -> bool {
     let store = tempfile::tempdir().expect("a temporary folder can be made");
     let settings = ["memory=2GiB".to_owned(), format!("backup_dir={}", store.path().display())];
@@ -83,7 +84,7 @@ impl Phases {
     }
 }
 
-/// Returns the number of rows. Rows per second include the time in which they are generated.
+/// Loads all rows and returns their number. The reported rates include the time to generate the rows.
 async fn load_rows(arguments: &Arguments, subject: &Subject, report: &mut Report) -> usize {
     let (source, ticks) = (RotatingDay::new(arguments.hosts), arguments.days * TICKS_PER_DAY);
     subject.make_tables(&source.hosts).await;

@@ -1,12 +1,13 @@
-//! The Time Series Benchmark Suite's devops shape, hosts that report nine measurements every ten seconds, and cpu-only,
-//! the first of them: clamped random walks and counters, all hosts at one time, then the next time, no disorder.
+//! The devops shape of the Time Series Benchmark Suite, in which hosts report nine measurements every ten seconds, and
+//! cpu-only, which has only the first. Values are clamped random walks and counters. Rows arrive in time order, with
+//! all hosts for each timestamp.
 
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
 use crate::data::{Cell, Column, Kind, Rows, START_MS, STEP_MS, Series, Source, Table, normal};
 
-/// The gauges of cpu, which the fifteen queries ask for.
+/// The fields of the cpu measurement, which the fifteen queries read.
 pub(crate) const GAUGES: [&str; 10] = [
     "usage_user",
     "usage_system",
@@ -45,20 +46,20 @@ const REGIONS: [(&str, &str); 9] = [
     ("sa-east-1", "abc"),
 ];
 
-/// How a value moves from one time to the next.
+/// The way in which a value changes from one timestamp to the next.
 #[derive(Clone, Copy)]
 enum Walk {
-    /// A step of the standard normal distribution times this, inside these bounds.
+    /// A random walk with normally distributed steps: (standard deviation, minimum, maximum).
     Clamped(f64, f64, f64),
-    /// Grows by steps around this mean.
+    /// A counter that grows by steps around this mean.
     Counter(f64),
-    /// Stays as it is drawn, up to this.
+    /// A constant, drawn at random up to this maximum.
     Constant(f64),
 }
 
 use Walk::{Clamped, Constant, Counter};
 
-/// A measurement: name, tags of its own, fields. A field is an integer, or a double where it says so.
+/// A measurement: its name, its additional tags and its fields. Each field is an integer or a double.
 struct Measurement {
     name: &'static str,
     tags: &'static [&'static str],
@@ -83,7 +84,7 @@ const fn fixed(name: &'static str, most: f64) -> (&'static str, Kind, Walk) {
 
 const GIB: f64 = 1_073_741_824.0;
 
-/// cpu is the first; `postgresl` is the suite's own spelling.
+/// The nine measurements, starting with cpu. `postgresl` is the suite's own spelling.
 const MEASUREMENTS: [Measurement; 9] = [
     Measurement {
         name: "cpu",
@@ -242,21 +243,22 @@ const MEASUREMENTS: [Measurement; 9] = [
     },
 ];
 
-/// Hosts with their tags, and where their values stand.
+/// A generator of hosts, with their tags and the current values of their fields.
 pub(crate) struct Hosts {
     tables: Vec<Table>,
-    /// For each table: the values of its hosts, one after the other.
+    /// For each table, the current field values of all hosts, host by host.
     values: Vec<Vec<f64>>,
     random: StdRng,
     next_ms: i64,
 }
 
 impl Hosts {
-    /// Hosts that report cpu alone. Their child tables have the hosts' names.
+    /// Creates hosts that report only cpu. Their child tables are named after the hosts.
     pub(crate) fn cpu_only(hosts: usize) -> Self {
         Self::new(hosts, &MEASUREMENTS[..1])
     }
 
+    /// Creates hosts that report all nine measurements.
     pub(crate) fn devops(hosts: usize) -> Self {
         Self::new(hosts, &MEASUREMENTS)
     }
@@ -319,7 +321,7 @@ fn table(random: &mut StdRng, measurement: &Measurement, hosts: &[Series]) -> Ta
     }
 }
 
-/// `mem_` of `mem`: a host has a child table of each measurement.
+/// Returns the prefix of a measurement's child tables, such as `mem_`. Each host has one child table per measurement.
 fn prefix(measurement: &str) -> &'static str {
     match measurement {
         "diskio" => "diskio_",

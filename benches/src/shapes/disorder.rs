@@ -1,26 +1,26 @@
-//! Any source with disorder: a share of its rows is held back and comes up to an hour late, at a random place.
+//! Adds disorder to any source: a share of its rows is held back and arrives up to an hour late, at a random position.
 
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
 use crate::data::{HOUR_MS, Rows, Source, Table};
 
-/// A source whose rows come late.
+/// A source that delays some rows of another source.
 pub(crate) struct Disorder {
     inner: Box<dyn Source>,
     share: f64,
     random: StdRng,
-    /// Rows held back, with the time of the data at which they come.
+    /// The delayed rows, each group with the data time at which it is due.
     held: Vec<(i64, Rows)>,
 }
 
 impl Disorder {
-    /// `share` of the rows come late, 0 to 1.
+    /// Wraps `inner` so that `share` of its rows, from 0 to 1, arrive late.
     pub(crate) fn new(inner: Box<dyn Source>, share: f64) -> Self {
         Self { inner, share, random: StdRng::seed_from_u64(31), held: Vec::new() }
     }
 
-    /// Some of the rows, with those that were held back until now at random places among them.
+    /// Holds back some of `rows`, and inserts the delayed rows that are now due at random positions.
     fn mix(&mut self, rows: &Rows) -> Rows {
         let now = (0..rows.len()).map(|at| rows.row(at).1).max().unwrap_or(i64::MAX);
         let (mut order, mut late): (Vec<(f64, usize)>, Vec<usize>) = (Vec::with_capacity(rows.len()), Vec::new());
@@ -31,7 +31,7 @@ impl Disorder {
                 order.push((at as f64, at));
             }
         }
-        // Rows of this step that are late, in groups that come back together: one group for each of sixty delays.
+        // Split this step's late rows into sixty groups, each with its own delay.
         let groups: Vec<Vec<usize>> = (0..60).map(|n| late.iter().skip(n).step_by(60).copied().collect()).collect();
         for (n, group) in groups.iter().enumerate().filter(|(_, group)| !group.is_empty()) {
             let delay = HOUR_MS * (n as i64 + 1) / 60;
@@ -63,7 +63,7 @@ impl Source for Disorder {
         self.inner.next(ticks).iter().map(|rows| self.mix(rows)).collect()
     }
 
-    /// What is still held back, in the order in which it is due: as many rows at a time as before, not each group apart.
+    /// Returns the remaining delayed rows in the order in which they are due, merged into one batch per table.
     fn rest(&mut self) -> Vec<Rows> {
         let mut held = std::mem::take(&mut self.held);
         held.sort_by_key(|(due, _)| *due);

@@ -1,27 +1,27 @@
-//! The Time Series Benchmark Suite's IoT shape: trucks that report where they are (`readings`) and how they are
-//! (`diagnostics`) every ten seconds, and lose, delay and cut what they report.
+//! The IoT shape of the Time Series Benchmark Suite. Trucks report their position (`readings`) and their state
+//! (`diagnostics`) every ten seconds, and some reports are lost, delayed or incomplete.
 //!
-//! Entries travel in batches of ten. A batch is lost with 1 %, delayed with 5 %; an entry is lost with 10 %, delayed with
-//! 30 %, without one of its values with 10 %. What is delayed comes after the next one with 50 %, else later. The suite
-//! also loses tags, which here belong to the truck and not to the row.
+//! Entries are sent in batches of ten. A batch is lost with a probability of 1 % and delayed with 5 %. An entry is lost
+//! with 10 %, delayed with 30 %, and lacks one value with 10 %. A delayed item follows the next one with 50 %, and
+//! otherwise arrives later. The suite also drops tags, but here they belong to the truck and not to the row.
 
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
 use crate::data::{Cell, Kind, Rows, START_MS, STEP_MS, Series, Source, Table};
 
-/// Entries of a batch.
+/// The number of entries in a batch.
 const BATCH: usize = 10;
-/// Model, load and fuel capacity, nominal consumption.
+/// The truck models: name, load capacity, fuel capacity and nominal consumption.
 const MODELS: [(&str, i64, i64, i64); 3] =
     [("F-150", 2_000, 200, 15), ("G-2000", 5_000, 300, 19), ("H-2", 1_500, 150, 12)];
-/// The fleets.
+/// The names of the fleets.
 pub(crate) const FLEETS: [&str; 4] = ["East", "West", "North", "South"];
 
-/// An entry on its way: table, truck, time, values.
+/// A report that has not been delivered yet: table, truck, time and values.
 type Entry = (usize, usize, i64, Vec<Cell>);
 
-/// Where a truck is and how it is.
+/// The current position and state of a truck.
 struct Truck {
     latitude: f64,
     longitude: f64,
@@ -35,7 +35,7 @@ struct Truck {
     status: f64,
 }
 
-/// Trucks, and what of theirs is under way.
+/// A generator of trucks, with their undelivered reports.
 pub(crate) struct Trucks {
     tables: Vec<Table>,
     trucks: Vec<Truck>,
@@ -47,6 +47,7 @@ pub(crate) struct Trucks {
 }
 
 impl Trucks {
+    /// Creates a generator for this many trucks.
     pub(crate) fn new(trucks: usize) -> Self {
         let mut random = StdRng::seed_from_u64(123);
         let series: Vec<Series> = (0..trucks).map(|truck| tags(&mut random, truck)).collect();
@@ -88,7 +89,7 @@ impl Trucks {
         }
     }
 
-    /// What one truck reports at one time.
+    /// Advances one truck and returns its two reports for time `ms`.
     fn report(&mut self, truck: usize, ms: i64) -> [Entry; 2] {
         self.trucks[truck].drive(&mut self.random);
         let now = &self.trucks[truck];
@@ -112,7 +113,7 @@ impl Trucks {
         [(0, truck, ms, readings), (1, truck, ms, diagnostics)]
     }
 
-    /// One more entry for the batch, or not, and late ones with it.
+    /// Drops, delays or batches an entry, and delivers the batch once it is full.
     fn send(&mut self, entry: Entry, out: &mut [Rows]) {
         if !self.random.random_bool(0.1) {
             if self.random.random_bool(0.3) {

@@ -1,5 +1,5 @@
-//! TDengine's smart meters: `meters` with current, voltage and phase, tagged with a group and a location; every meter has
-//! a row for each time, all meters at one time, then the next time.
+//! TDengine's smart meter shape: the super table `meters` with current, voltage and phase, tagged with a group and a
+//! location. Rows arrive in time order, with all meters for each timestamp.
 
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -19,7 +19,7 @@ const LOCATIONS: [&str; 10] = [
     "California.Cupertino",
 ];
 
-/// Some meters.
+/// A generator of smart meter readings.
 pub(crate) struct Meters {
     tables: Vec<Table>,
     random: StdRng,
@@ -27,6 +27,7 @@ pub(crate) struct Meters {
 }
 
 impl Meters {
+    /// Creates a generator for this many meters.
     pub(crate) fn new(meters: usize) -> Self {
         let mut random = StdRng::seed_from_u64(123);
         let series = (0..meters).map(|meter| {
@@ -56,7 +57,7 @@ impl Source for Meters {
         let mut rows = Rows::new(0, 3);
         for _ in 0..ticks {
             for meter in 0..self.tables[0].series.len() {
-                // As a meter says it: hundredths of an ampere, volts, thousandths.
+                // Use a real meter's resolution: hundredths of an ampere, whole volts, and thousandths for the phase.
                 let current = f64::from(self.random.random_range(900..1_100)) / 100.0;
                 let voltage = self.random.random_range(215..=225);
                 let phase = f64::from(self.random.random_range(300..400)) / 1_000.0;

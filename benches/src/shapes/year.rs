@@ -11,7 +11,7 @@ use crate::data::{Cell, Dialect, HOUR_MS, Rows, START_MS, Source, Table, csv};
 /// A host reports every two minutes, so 4,000 hosts send 1,051 million rows in a year.
 pub(crate) const TICKS_PER_DAY: usize = 720;
 const TICK_MS: i64 = 24 * HOUR_MS / TICKS_PER_DAY as i64;
-/// The values move on by this many hosts each day. It is a prime, so that they visit every host.
+/// The values shift by this many hosts each day. It is a prime, so that they visit every host.
 const DAILY_SHIFT: usize = 997;
 
 /// Generates the rows of any tick.
@@ -21,12 +21,14 @@ pub(crate) struct RotatingDay {
 }
 
 impl RotatingDay {
+    /// Generates one day of values for this many hosts.
     pub(crate) fn new(hosts: usize) -> Self {
         let mut hosts = Hosts::cpu_only(hosts);
         let day = hosts.next(TICKS_PER_DAY).remove(0);
         Self { hosts, day }
     }
 
+    /// Returns the definition of the cpu table.
     pub(crate) fn table(&self) -> &Table {
         &self.hosts.tables()[0]
     }

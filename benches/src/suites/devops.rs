@@ -1,4 +1,4 @@
-//! The fifteen queries of the devops suite, all of which ask for cpu.
+//! The fifteen queries of the devops suite, all of which read the cpu table.
 
 use rand::Rng;
 use rand::rngs::StdRng;
@@ -10,20 +10,20 @@ use crate::shapes::GAUGES;
 /// A query of the suite.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Query {
-    /// Gauges, hosts, hours: the greatest value of each minute.
+    /// The maximum per minute: (number of gauges, number of hosts, hours).
     SingleGroupBy(usize, usize, i64),
-    /// Hosts: the greatest value of all gauges in each of eight hours.
+    /// The hourly maximum of all gauges over eight hours, for this many hosts.
     MaxAll(usize),
-    /// Gauges: the average of each host and hour.
+    /// The average per host and hour, for this many gauges.
     DoubleGroupBy(usize),
-    /// Rows with much load in twelve hours, of one host or of all.
+    /// The rows with high CPU usage in twelve hours, for all hosts (true) or for one.
     HighCpu(bool),
     LastPoint,
-    /// The greatest value of each of the last five minutes before a time.
+    /// The maximum in each of the last five minutes before a random time.
     OrderByLimit,
 }
 
-/// All fifteen, named as the suite names them.
+/// All fifteen queries, under the suite's names.
 pub(super) const QUERIES: [(&str, Query); 15] = [
     ("single-groupby-1-1-1", Query::SingleGroupBy(1, 1, 1)),
     ("single-groupby-1-1-12", Query::SingleGroupBy(1, 1, 12)),
@@ -42,12 +42,13 @@ pub(super) const QUERIES: [(&str, Query); 15] = [
     ("groupby-orderby-limit", Query::OrderByLimit),
 ];
 
-/// What a host is called in a query.
+/// Returns the column that identifies a host.
 const fn host(dialect: Dialect) -> &'static str {
     if matches!(dialect, Dialect::Ours) { "tbname" } else { "hostname" }
 }
 
-/// The start of the minute or hour of a row, and the clause that groups by it. InfluxQL gives the start unasked.
+/// Returns the select item for the start of a row's minute or hour, and the clause that groups by it. InfluxQL returns
+/// the start implicitly.
 fn windows(unit: &str, dialect: Dialect) -> (String, String) {
     let by = "GROUP BY 1".to_owned();
     let initial = &unit[..1];
@@ -59,12 +60,12 @@ fn windows(unit: &str, dialect: Dialect) -> (String, String) {
     }
 }
 
-/// `function(gauge), …`
+/// Returns `function(gauge), …` for the first `gauges` gauges.
 fn each(function: &str, gauges: usize) -> String {
     GAUGES[..gauges].iter().map(|gauge| format!("{function}({gauge})")).collect::<Vec<_>>().join(", ")
 }
 
-/// One of these hosts.
+/// Returns a condition that selects `many` random hosts.
 fn hosts(random: &mut StdRng, extent: Extent, many: usize, dialect: Dialect) -> String {
     let names = chosen(random, extent.series, many).into_iter().map(|host| format!("'host_{host}'"));
     if dialect == Dialect::Influx {
@@ -75,7 +76,8 @@ fn hosts(random: &mut StdRng, extent: Extent, many: usize, dialect: Dialect) -> 
 }
 
 impl Query {
-    /// One instance: hosts and times are drawn from `random`, the same for each dialect with the same state.
+    /// Returns one instance of the query. Hosts and times are drawn from `random`, so the same state gives the same
+    /// instance in every dialect.
     pub(super) fn sql(self, random: &mut StdRng, extent: Extent, dialect: Dialect) -> String {
         let influx = dialect == Dialect::Influx;
         let order = if influx { "fill(none)" } else { "ORDER BY 1" };
@@ -130,7 +132,7 @@ impl Query {
     }
 }
 
-/// The newest row of each host, in the way that suits each engine best.
+/// Returns the query for the newest row of each host, in the form that suits each engine best.
 fn last_point(dialect: Dialect) -> String {
     let newest = |function: &str| GAUGES.map(|gauge| format!("{function}({gauge}, ts)")).join(", ");
     let gauges = GAUGES.join(", ");

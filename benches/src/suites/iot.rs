@@ -1,7 +1,7 @@
-//! The thirteen queries of the IoT suite in TDengine's SQL and in PostgreSQL's, where the tags are a table to be joined.
+//! The thirteen queries of the IoT suite, in TDengine's SQL and in PostgreSQL's, where the tags are a separate table.
 //!
-//! Two are not word for word the suite's: its breakdown-frequency counts rows where it means those with status 0, and
-//! daily-activity divides integers; both are asked for as they are meant.
+//! Two deviate from the suite's text to do what it intends. Its breakdown-frequency counts all rows instead of those
+//! with status 0, and its daily-activity uses integer division.
 
 use rand::Rng;
 use rand::rngs::StdRng;
@@ -18,7 +18,8 @@ pub(super) enum Query {
     LowFuel,
     HighLoad,
     Stationary,
-    /// More ten-minute stretches on the road than so many hours with so many minutes of rest in each have.
+    /// Trucks that drove too long: (hours, required minutes of rest per hour). Driving time is counted in ten-minute
+    /// intervals.
     LongSessions(i64, i64),
     AverageVersusProjected,
     DailyDuration,
@@ -28,7 +29,7 @@ pub(super) enum Query {
     Breakdowns,
 }
 
-/// All thirteen, named as the suite names them.
+/// All thirteen queries, under the suite's names.
 pub(super) const QUERIES: [(&str, Query); 13] = [
     ("single-last-loc", Query::SingleLastLocation),
     ("last-loc", Query::LastLocation),
@@ -45,11 +46,11 @@ pub(super) const QUERIES: [(&str, Query); 13] = [
     ("breakdown-frequency", Query::Breakdowns),
 ];
 
-/// Start of the ten minutes of a row, PostgreSQL's.
+/// PostgreSQL's expression for the start of a row's ten-minute interval.
 const TEN: &str = "date_bin('10 minutes', r.ts, '2016-01-01 00:00:00+00')";
 
 impl Query {
-    /// One instance; none in a dialect but ours and PostgreSQL's.
+    /// Returns one instance of the query, or `None` for dialects other than ours and PostgreSQL's.
     pub(super) fn sql(self, random: &mut StdRng, extent: Extent, dialect: Dialect) -> Option<String> {
         let fleet = FLEETS[random.random_range(0..FLEETS.len())];
         let truck = chosen(random, extent.series, 1)[0];
@@ -184,7 +185,8 @@ impl Query {
     }
 }
 
-/// Seconds that a truck drives without a stop, on average for each day, from (name, w, driving) of each ten minutes.
+/// Returns the query for each truck's average driving time without a stop, per day. `status` must return (name, w,
+/// driving) for each ten minutes.
 fn session(status: &str) -> String {
     format!(
         "WITH status AS ({status}), changes AS (SELECT name, w, driving, \
@@ -195,7 +197,8 @@ fn session(status: &str) -> String {
     )
 }
 
-/// Part of each day that the trucks of a fleet and model were in service, from (w, fleet, model, n, s).
+/// Returns the query for the part of each day that the trucks of a fleet and model were in service. `tens` must return
+/// (w, fleet, model, n, s).
 fn activity(tens: &str) -> String {
     format!(
         "SELECT fleet, model, date_trunc('day', w), sum(n) / 144.0 FROM ({tens}) x WHERE s < 1 \
@@ -203,7 +206,8 @@ fn activity(tens: &str) -> String {
     )
 }
 
-/// How often trucks of a model broke down, from (w, name, model, down) of each ten minutes.
+/// Returns the query for how often the trucks of each model broke down. `tens` must return (w, name, model, down) for
+/// each ten minutes.
 fn breakdowns(tens: &str) -> String {
     format!(
         "SELECT model, count(*) FROM (SELECT model, down, lead(down) OVER (PARTITION BY name ORDER BY w) AS later \

@@ -1,4 +1,4 @@
-//! SHOW BACKUPS and SHOW WAL ARCHIVE: which times can be restored.
+//! SHOW BACKUPS and SHOW WAL ARCHIVE, which report the points in time that can be restored.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,19 +13,19 @@ use model::recovery::{Archiving, Health, Standby};
 use model::{DataPlane, DataType, Error, Precision, Result};
 use tokio::time::{Instant, timeout_at};
 
-/// The longest time for which SHOW WAL ARCHIVE waits for stores. It is needed most when one of them hangs.
+/// The longest time that SHOW WAL ARCHIVE waits for object stores. The statement is needed most when one of them hangs.
 const STORE_PATIENCE: Duration = Duration::from_secs(2);
 
-const BASE_LOST: &str = "its bases are gone from the store; a new one will be made";
+const BASE_LOST: &str = "the base backups are missing from the object store; a new one will be made";
 
 async fn list(plane: &dyn DataPlane, url: &str) -> Result<Vec<BackupStatus>> {
     match plane.admin(Command::Recovery(Order::List(url.to_owned()))).await? {
         Reply::Backups(all) => Ok(all),
-        other => Err(Error::internal(format!("a question for backups was answered by {other:?}"))),
+        other => Err(Error::internal(format!("unexpected reply to a request to list backups: {other:?}"))),
     }
 }
 
-/// One row for each backup in a store.
+/// Returns the result of SHOW BACKUPS: one row for each backup in the object store at `url`.
 pub(crate) async fn stored(plane: &dyn DataPlane, url: &str) -> Result<RecordBatch> {
     let all = list(plane, url).await?;
     batch([
@@ -41,7 +41,7 @@ pub(crate) async fn stored(plane: &dyn DataPlane, url: &str) -> Result<RecordBat
     ])
 }
 
-/// A stretch of time of one database.
+/// One row of SHOW WAL ARCHIVE: a time range of one database.
 #[derive(Clone, Copy, Default)]
 struct Span<'a> {
     database: &'a str,
@@ -53,13 +53,15 @@ struct Span<'a> {
     reason: &'a str,
 }
 
-/// One row for each gap, and one for what can be restored since; of a standby, one for each database that it follows.
+/// Returns the result of SHOW WAL ARCHIVE. An archived database has one row for each gap and one for the range that can
+/// be restored since. A standby has one row for each database that it follows.
 pub(crate) async fn archives(plane: &dyn DataPlane, now_ms: i64) -> Result<RecordBatch> {
     let (catalog, mut stores, mut all) = (plane.catalog(), BTreeMap::new(), Vec::new());
     let deadline = Instant::now() + STORE_PATIENCE;
     for (name, database) in &catalog.databases {
         let Some(own) = catalog.recovery.archives.get(&database.id) else { continue };
-        // Only the store knows which bases were deleted. If it cannot be asked, only the newest is certain to be there.
+        // Only the object store knows which base backups were deleted. If it is unreachable, only the newest is certain
+        // to exist.
         if !stores.contains_key(&own.url) && !matches!(own.health, Health::Failing(_)) {
             let listed = timeout_at(deadline, list(plane, &own.url)).await;
             stores.insert(&own.url, listed.ok().and_then(Result::ok));
@@ -70,13 +72,13 @@ pub(crate) async fn archives(plane: &dyn DataPlane, now_ms: i64) -> Result<Recor
             kept().filter_map(|backup| backup.time_ms).filter(|ms| *ms >= first).min().unwrap_or(newest)
         };
         all.extend(archived(name, own, own.bases_ms.map(oldest), now_ms));
-        // The server notices this too, within a minute, and makes a new base.
+        // The server also detects this within a minute, and makes a new base backup.
         let has_lost_base = listed.is_some() && kept().next().is_none();
         if let Some(last) = all.last_mut().filter(|last| has_lost_base && last.state == "archiving") {
             *last = Span { state: "failing", since_ms: None, until_ms: None, reason: BASE_LOST, ..*last };
         }
         if let Some(last) = all.last_mut().filter(|_| catalog.remote_logs.contains_key(&database.id)) {
-            // Nothing is acknowledged that the store lacks.
+            // With a remote WAL, every acknowledged write is already in the object store.
             last.lag_ms = Some(0);
             if last.state == "archiving" {
                 (last.state, last.until_ms) = ("remote", Some(now_ms));
@@ -84,7 +86,7 @@ pub(crate) async fn archives(plane: &dyn DataPlane, now_ms: i64) -> Result<Recor
         }
     }
     all.extend(catalog.recovery.standby.iter().flat_map(|standby| followed(standby, now_ms)));
-    // The catalog cannot record that it has no leader.
+    // The mnode group cannot record in the catalog that it has no leader.
     let leaderless = plane.leaderless().map(|why| why.to_string());
     if let Some(why) = &leaderless {
         all.iter_mut().filter(|of| of.state != "gap").for_each(|of| (of.state, of.reason) = ("failing", why));
@@ -113,7 +115,7 @@ fn archived<'a>(database: &'a str, own: &'a Archiving, since_ms: Option<i64>, no
     });
     let (state, reason) = match (&own.health, since_ms) {
         (Health::Failing(why), _) => ("failing", why.as_str()),
-        (_, None) => ("no base yet", "SHOW TRANSACTIONS tells how far it is"),
+        (_, None) => ("no base yet", "see SHOW TRANSACTIONS for the progress of the first base backup"),
         _ => ("archiving", ""),
     };
     let until_ms = own.bases_ms.map(|(_, newest_ms)| newest_ms.max(now_ms - own.lag_ms(now_ms)));
@@ -133,19 +135,23 @@ fn followed(standby: &Standby, now_ms: i64) -> impl Iterator<Item = Span<'_>> {
     databases.chain((standby.databases.is_empty() && standby.trouble.is_some()).then_some(span))
 }
 
+/// Builds a text column with one value for each of `rows`.
 pub(super) fn texts<T>(rows: &[T], of: impl Fn(&T) -> String) -> ArrayRef {
     Arc::new(StringArray::from_iter_values(rows.iter().map(of)))
 }
 
+/// Builds a nullable bigint column with one value for each of `rows`.
 pub(super) fn numbers<T>(rows: &[T], of: impl Fn(&T) -> Option<u64>) -> ArrayRef {
     Arc::new(rows.iter().map(|row| i64::try_from(of(row)?).ok()).collect::<Int64Array>())
 }
 
+/// Builds a nullable timestamp column, in milliseconds, with one value for each of `rows`.
 pub(super) fn times<T>(rows: &[T], of: impl Fn(&T) -> Option<i64>) -> ArrayRef {
     let times: TimestampMillisecondArray = rows.iter().map(of).collect();
     Arc::new(times.with_data_type(DataType::Timestamp.arrow(Precision::Milli)))
 }
 
+/// Builds a record batch from named, nullable columns.
 pub(super) fn batch<const N: usize>(columns: [(&str, ArrayRef); N]) -> Result<RecordBatch> {
     RecordBatch::try_from_iter_with_nullable(columns.map(|(name, values)| (name, values, true)))
         .map_err(Error::internal)

@@ -1,7 +1,7 @@
-//! Rows of `ins_tables` and `ins_tags`.
+//! Generates the rows of `ins_tables` and `ins_tags`.
 //!
-//! The children are read from their vgroups, one vgroup after another, so that memory stays flat. Conditions on `db_name`,
-//! `stable_name` and `table_name` keep the vgroups that cannot match from being asked.
+//! Child tables are read from one vgroup at a time, so that memory use stays constant. Conditions on `db_name`,
+//! `stable_name` and `table_name` are used to skip vgroups that cannot match.
 
 use std::sync::Arc;
 
@@ -22,7 +22,8 @@ use super::rows::{Cell, Rows, moment};
 use super::tdengine::{every_relation, system_tables, type_name};
 use super::{CatalogContext, newest};
 
-/// `ins_tables` and `ins_tags`: relations of the catalog first, then each vgroup's children of each super table.
+/// Streams the rows of `ins_tables` or `ins_tags`: first the relations in the catalog, then the child tables of each
+/// super table, by vgroup.
 pub(super) fn list_children(
     relation: &'static SystemRelation,
     context: Arc<CatalogContext>,
@@ -70,7 +71,7 @@ pub(super) fn list_children(
     futures::stream::once(async { own.finish() }).chain(scans).boxed()
 }
 
-/// The vgroups that may hold children that are asked for: one if the name is given, otherwise all.
+/// Returns the vgroups that may hold the requested child tables: one if the table name is given, otherwise all.
 fn vgroups_asked(context: &CatalogContext, database: &Arc<Database>, wanted: &Wanted) -> std::vec::IntoIter<VgroupId> {
     let (catalog, database) = newest(context.plane.as_ref(), &context.catalog, database);
     let vgroups = match wanted.value("table_name") {
@@ -133,7 +134,8 @@ fn table_rows(rows: &mut Rows, database: &Database, relation: &Relation, vgroup:
     }
 }
 
-/// One row of `ins_tables`: the child with this name and comment, or the relation itself.
+/// Returns one row of `ins_tables`. It describes `child` (a name and a comment) if given, and otherwise the relation
+/// itself.
 fn table_cells(
     database: &Database,
     relation: &Relation,

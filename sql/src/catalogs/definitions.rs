@@ -1,4 +1,5 @@
-//! SHOW CREATE: the statement that makes a table, a view or a database again in the session that asks.
+//! SHOW CREATE: generates the statement that recreates a table, view or database, in the dialect of the current
+//! session.
 
 use std::fmt::Write as _;
 use std::sync::Arc;
@@ -16,17 +17,18 @@ use super::tdengine::format_minutes;
 use syntax::parser::{quoted, spell_for_reader};
 use syntax::statement::ParserOptions;
 
-/// Writes definitions for one session.
+/// Generates CREATE statements in the dialect of one session.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct DefinitionWriter {
     /// The session's rules for quotes and backslashes.
     pub(crate) reader: ParserOptions,
-    /// Whether names, tags and durations are spelled as TDengine prints them.
+    /// Whether names, tags and durations are formatted as TDengine prints them.
     pub(crate) tdengine_results: bool,
 }
 
 impl DefinitionWriter {
-    /// SHOW CREATE TABLE: one row of `Table` and `Create Table`. `lifetime` is that of its relation.
+    /// Returns the result of SHOW CREATE TABLE: one row with the columns `Table` and `Create Table`. `lifetime` is the
+    /// TTL or KEEP of the table's relation.
     pub(crate) fn show_table(self, table: &Table, lifetime: Option<Lifetime>) -> Result<RecordBatch> {
         let (name, text) = match table {
             Table::Relation(relation) => (&relation.name, self.create_relation(relation)?),
@@ -55,7 +57,7 @@ impl DefinitionWriter {
         pair("Table", "Create Table", name, text)
     }
 
-    /// SHOW CREATE DATABASE: one row of `Database` and `Create Database`.
+    /// Returns the result of SHOW CREATE DATABASE: one row with the columns `Database` and `Create Database`.
     pub(crate) fn show_database(self, database: &Database, catalog: &model::Catalog) -> Result<RecordBatch> {
         let of = &database.options;
         let keep = of.keep_minutes.map(|minutes| format_minutes(minutes, self.tdengine_results)).join(",");
@@ -98,12 +100,12 @@ impl DefinitionWriter {
         pair("Database", "Create Database", &database.name, text)
     }
 
-    /// SHOW CREATE DATABASE of a system database, which has no options.
+    /// Returns the result of SHOW CREATE DATABASE for a system database, which has no options.
     pub(crate) fn show_system_database(self, name: &str) -> Result<RecordBatch> {
         pair("Database", "Create Database", name, format!("CREATE DATABASE {}", self.quote_name(name)))
     }
 
-    /// SHOW CREATE VIEW: one row of `View` and `Create View`.
+    /// Returns the result of SHOW CREATE VIEW: one row with the columns `View` and `Create View`.
     pub(crate) fn show_view(self, view: &View) -> Result<RecordBatch> {
         pair(
             "View",
@@ -178,7 +180,7 @@ fn pair(first: &str, second: &str, name: &str, text: String) -> Result<RecordBat
     RecordBatch::try_new(Arc::new(Schema::new(fields.to_vec())), arrays).map_err(Error::internal)
 }
 
-/// A tag's value as TAGS takes it.
+/// Formats a tag value as a literal for a TAGS clause.
 fn literal(of: DataType, value: &Value) -> String {
     match value {
         Value::Null => "NULL".into(),

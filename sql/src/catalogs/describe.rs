@@ -9,11 +9,12 @@ use model::{DataType, Error, Result};
 
 use syntax::pgtype::OutputColumn;
 
-/// `field, type, length, note, encode, compress, level`, one row per column and tag. The tags of a child are its parent's.
+/// Returns the result of DESCRIBE: one row of `field, type, length, note, encode, compress, level` for each column and
+/// tag. A child table shows the tags of its super table.
 ///
 /// # Errors
 ///
-/// None that a caller can cause.
+/// Internal errors only.
 pub fn describe(table: &Table) -> Result<RecordBatch> {
     let relation = match table {
         Table::Relation(relation) => relation,
@@ -66,7 +67,7 @@ fn note(relation: &Relation, column: &Column) -> &'static str {
     if relation.primary_key.contains(&column.id) { "PRIMARY KEY" } else { "" }
 }
 
-/// The encoding that TDengine shows for a column that asks for none.
+/// Returns the encoding that TDengine shows for a column without an ENCODE clause.
 fn default_encode(of: DataType) -> &'static str {
     match of {
         DataType::Timestamp | DataType::BigInt | DataType::UBigInt => "delta-i",
@@ -78,7 +79,7 @@ fn default_encode(of: DataType) -> &'static str {
     }
 }
 
-/// Text as an SQL literal.
+/// Quotes text as an SQL string literal.
 #[must_use]
 pub fn quote_literal(text: &str) -> String {
     let quoted = text.replace('\'', "''");

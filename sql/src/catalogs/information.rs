@@ -1,4 +1,4 @@
-//! Rows of `information_schema`, as the SQL standard has it, with PostgreSQL's names of types.
+//! Generates the rows of the SQL standard's `information_schema`, with PostgreSQL's type names.
 
 use super::names::{self, column_type};
 use super::pg::{SCHEMAS, key_columns, relations_of, system_relations, view_columns};
@@ -6,7 +6,7 @@ use super::rows::{Cell, Rows};
 use super::{CatalogContext, relations};
 use syntax::pgtype::PgType;
 
-/// Adds the rows of `rows`' relation.
+/// Adds the rows of the `information_schema` view that `rows` belongs to.
 pub(super) fn fill(context: &CatalogContext, rows: &mut Rows) {
     match rows.relation().name {
         "schemata" => schemata(context, rows),
@@ -55,7 +55,7 @@ fn tables(context: &CatalogContext, rows: &mut Rows) {
     }
 }
 
-/// What `columns` says of a type: `data_type` and its precision.
+/// Adds one row to `information_schema.columns`, including the column's `data_type` and precision.
 fn column(context: &CatalogContext, rows: &mut Rows, table: (&str, &str), number: i16, name: &str, of: Described) {
     let typmod = (of.typmod >= 0).then_some(of.typmod);
     let text = matches!(of.pg_type, PgType::TEXT | PgType::VARCHAR | PgType::BPCHAR);
@@ -104,7 +104,7 @@ fn column(context: &CatalogContext, rows: &mut Rows, table: (&str, &str), number
     ]);
 }
 
-/// A column as the catalogs know it.
+/// The attributes of a column that `information_schema.columns` shows.
 struct Described<'a> {
     pg_type: PgType,
     typmod: i32,

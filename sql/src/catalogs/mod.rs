@@ -1,9 +1,11 @@
-//! The catalogs that clients read: `pg_catalog`, `information_schema` with TDengine's `ins_*`, `performance_schema`.
+//! The system catalogs: `pg_catalog`, `information_schema` with TDengine's `ins_*` tables, and `performance_schema`.
 //!
-//! Rows are made from [`model::Catalog`] when a query runs, for the current database only, as in PostgreSQL. Children of
-//! super tables are not in `pg_class`: a client that lists tables must not meet a million of them. `ins_tables` and
-//! `ins_tags` have them, read from the vgroups.
-//! Start reading at [`table`]. [`relations`] has the columns, [`pg`] and its neighbours the rows, [`names`] the oids.
+//! Rows are generated from [`model::Catalog`] when a query runs. As in PostgreSQL, they cover only the current
+//! database. Child tables are not in `pg_class`, because a client that lists tables should not receive a million of
+//! them. They appear in `ins_tables` and `ins_tags`, which read them from the vgroups.
+//!
+//! Start reading at [`table`]. [`relations`] defines the columns, [`pg`] and its sibling modules generate the rows, and
+//! [`names`] assigns the oids.
 
 pub(crate) mod backups;
 mod children;
@@ -43,24 +45,24 @@ use model::{Catalog, DataPlane, Suid};
 use crate::settings::LiveSettings;
 use syntax::pgtype::OutputColumn;
 
-/// The columns of each view of a database; none of a view whose query fails.
+/// The columns of each view of a database. A view whose query fails has none.
 pub type ViewColumns = HashMap<Suid, Arc<[OutputColumn]>>;
 
-/// How a process is set up: names and values.
+/// The configuration of a server process, as names and values.
 pub type Variables = Arc<[(&'static str, String)]>;
 
-/// All that catalog tables and session functions depend on. Built once per statement.
+/// The inputs of catalog tables and session functions. Built once per statement.
 #[derive(Clone)]
 pub struct CatalogContext {
-    /// The metadata that the statement is planned on.
+    /// The catalog that the statement is planned against.
     pub catalog: Arc<Catalog>,
-    /// Where child tables are read from.
+    /// The data plane that child tables are read from.
     pub plane: Arc<dyn DataPlane>,
     /// `current_database()`.
     pub database: String,
     /// `current_user`.
     pub user: String,
-    /// `search_path` as it stands; `pg_catalog` is meant anyway.
+    /// The current `search_path`. `pg_catalog` is always searched, whether or not it is listed.
     pub search_path: Vec<String>,
     /// The settings of the session, which its functions read and change.
     pub settings: LiveSettings,
@@ -68,21 +70,21 @@ pub struct CatalogContext {
     pub backend: i32,
     /// The client's address, empty if unknown.
     pub address: String,
-    /// Microseconds since the epoch: `now()`.
+    /// The value of `now()`, in microseconds since the epoch.
     pub now_us: i64,
-    /// Milliseconds since the epoch of the server's start.
+    /// The server's start time, in milliseconds since the epoch.
     pub started_ms: i64,
-    /// What the server knows of itself beyond the catalog.
+    /// The source of server state that is not in the catalog.
     pub observer: Option<Arc<dyn Observer>>,
-    /// Those of this one.
+    /// The configuration of this server process.
     pub variables: Option<Variables>,
-    /// The columns of the current database's views, where the statement reads them.
+    /// The columns of the current database's views. Filled in only if the statement reads them.
     pub views: Arc<ViewColumns>,
     /// The cursors and prepared statements of the session.
     pub objects: Option<Arc<session_objects::SessionObjects>>,
 }
 
-/// What only the server knows: its sessions. Every answer may be empty.
+/// Provides state that only the server has, namely its sessions. Any result may be empty.
 pub trait Observer: Connections {}
 
 impl fmt::Debug for CatalogContext {
@@ -92,7 +94,7 @@ impl fmt::Debug for CatalogContext {
 }
 
 impl CatalogContext {
-    /// A context with PostgreSQL's defaults.
+    /// Creates a context with PostgreSQL's defaults.
     #[must_use]
     pub fn new(
         catalog: Arc<Catalog>,
@@ -119,41 +121,42 @@ impl CatalogContext {
         }
     }
 
-    /// The current database, if it exists.
+    /// Returns the current database, if it exists.
     #[must_use]
     pub fn current(&self) -> Option<&Arc<Database>> {
         self.catalog.database(&self.database)
     }
 
-    /// The value of a setting in the unit that it is kept in: the session's, or the default.
+    /// Returns the session's value of a setting, or else its default, in the setting's base unit.
     #[must_use]
     pub fn setting(&self, name: &str) -> Option<String> {
         let own = self.settings.now().get(name).map(str::to_owned);
         own.or_else(|| statics::default_setting(name).map(str::to_owned))
     }
 
-    /// The value of a setting as SHOW prints it.
+    /// Returns the value of a setting as SHOW prints it.
     #[must_use]
     pub fn shown_setting(&self, name: &str) -> Option<String> {
         let own = self.settings.now().shown(name);
         own.or_else(|| statics::default_setting(name).map(str::to_owned))
     }
 
-    /// As an extension of DataFusion's `ConfigOptions`, where the functions of [`crate::functions::pg`] look for it.
+    /// Wraps the context as an extension of DataFusion's `ConfigOptions`, where the functions of
+    /// [`crate::functions::pg`] look for it.
     #[must_use]
     pub fn extension(self: &Arc<Self>) -> SessionExtension {
         SessionExtension(Some(Arc::clone(self)))
     }
 }
 
-/// The table provider of a system relation, or None if there is none of that name.
+/// Returns the table provider of a system relation, or `None` if there is no relation of that name.
 #[must_use]
 pub fn table(schema: &str, name: &str, context: &Arc<CatalogContext>) -> Option<Arc<dyn TableProvider>> {
     let relation = relations::find(schema, name)?;
     Some(Arc::new(provider::SystemTable::new(relation, Arc::clone(context))))
 }
 
-/// Whether `schema` is one of the system schemas.
+/// Returns whether `schema` is one of the system schemas.
 #[must_use]
 pub fn is_system_schema(schema: &str) -> bool {
     matches!(schema, "pg_catalog" | "information_schema" | "performance_schema")
@@ -181,7 +184,7 @@ impl ExtensionOptions for SessionExtension {
     }
 
     fn set(&mut self, key: &str, _value: &str) -> datafusion::common::Result<()> {
-        datafusion::common::config_err!("{key} is not set through DataFusion's options")
+        datafusion::common::config_err!("{key} cannot be set through DataFusion's options")
     }
 
     fn entries(&self) -> Vec<ConfigEntry> {
@@ -189,8 +192,8 @@ impl ExtensionOptions for SessionExtension {
     }
 }
 
-/// A database with its catalog as they are now: a vgroup may have been split since the statement was planned. As they were if the
-/// database is gone.
+/// Returns the newest catalog and its version of `database`, because a vgroup may have been split since the statement
+/// was planned. If the database has been dropped, returns the given versions.
 pub(crate) fn newest(
     plane: &dyn DataPlane,
     catalog: &Arc<Catalog>,

@@ -1,6 +1,6 @@
-//! Oids of what the catalog has, and names of what an oid means.
+//! Maps catalog objects to oids, and oids back to names.
 //!
-//! Oids follow from the ids of the catalog, so that every dnode and every restart gives the same ones.
+//! Oids are derived from catalog ids, so they are the same on every dnode and after every restart.
 
 use model::catalog::{Database, User};
 use model::schema::{Column, Relation};
@@ -10,7 +10,7 @@ use super::{CatalogContext, relations, statics};
 use syntax::pgtype::PgType;
 use syntax::pgvalue::OidNames;
 
-/// The first oid that is not PostgreSQL's own.
+/// The first oid that PostgreSQL does not reserve for built-in objects.
 pub const FIRST_OID: u32 = 16_384;
 /// Oid of the schema `public`.
 pub const PUBLIC: u32 = 2200;
@@ -22,34 +22,34 @@ pub const HEAP: u32 = 2;
 pub const BTREE: u32 = 403;
 /// Oid of the role `pg_database_owner`, which owns the schema `public`.
 pub const DATABASE_OWNER: u32 = 6171;
-/// Added to a relation's oid: its primary key's index, and the constraint.
+/// The offset added to a relation's oid to get the oid of its primary key index and constraint.
 const INDEX: u32 = 0x4000_0000;
 
-/// The oid of a relation or view.
+/// Returns the oid of a relation or view.
 #[must_use]
 pub const fn relation_oid(suid: Suid) -> u32 {
     FIRST_OID + suid.0
 }
 
-/// The oid of the index of a relation's primary key.
+/// Returns the oid of a relation's primary key index.
 #[must_use]
 pub const fn index_oid(suid: Suid) -> u32 {
     relation_oid(suid) + INDEX
 }
 
-/// The oid of a database.
+/// Returns the oid of a database.
 #[must_use]
 pub const fn database_oid(id: DatabaseId) -> u32 {
     FIRST_OID + id.0
 }
 
-/// The oid of a user: 10 for `root`, otherwise one that its name gives.
+/// Returns the oid of a user: 10 for `root`, otherwise a hash of the name.
 #[must_use]
 pub fn user_oid(name: &str) -> u32 {
     if name == "root" { statics::OWNER } else { 0x2000_0000 | (model::hash::table_hash(name) >> 4) }
 }
 
-/// The user of this oid.
+/// Returns the name of the user with this oid.
 #[must_use]
 pub fn user_of(context: &CatalogContext, oid: u32) -> Option<String> {
     if oid == DATABASE_OWNER {
@@ -59,12 +59,13 @@ pub fn user_of(context: &CatalogContext, oid: u32) -> Option<String> {
     named.map(|user| user.name.clone()).or_else(|| (oid == statics::OWNER).then(|| "root".to_owned()))
 }
 
-/// Columns and then tags, in the order of `SELECT *`; the number of a column is its place here, from 1.
+/// Returns the columns and then the tags, in the order of `SELECT *`, each with its attribute number. Numbers start
+/// at 1.
 pub fn columns(relation: &Relation) -> impl Iterator<Item = (i16, &Column)> {
     relation.columns.iter().chain(&relation.tags).zip(1..).map(|(column, number)| (number, column))
 }
 
-/// The PostgreSQL type and type modifier of a column's type.
+/// Returns the PostgreSQL type and type modifier for a column type.
 #[must_use]
 pub fn column_type(of: DataType) -> (PgType, i32) {
     match of {
@@ -88,7 +89,8 @@ pub fn column_type(of: DataType) -> (PgType, i32) {
     }
 }
 
-/// The name of a type as `format_type` gives it. `typmod` -1 is none given; None is a call with NULL.
+/// Returns the name of a type as PostgreSQL's `format_type` does. A `typmod` of -1 means no modifier, and `None` stands
+/// for a NULL argument.
 #[must_use]
 pub fn format_type(oid: u32, typmod: Option<i32>) -> String {
     let Some(of) = PgType::from_oid(oid) else {
@@ -130,14 +132,14 @@ fn numeric_modifier(typmod: i32) -> String {
     format!("{precision},{scale}")
 }
 
-/// Precision and scale in the type modifier of a numeric.
+/// Decodes the precision and scale from the type modifier of a numeric.
 #[must_use]
 pub const fn numeric(typmod: i32) -> (i32, i32) {
     let digits = typmod - 4;
     (digits >> 16, ((digits & 0x7ff) ^ 1024) - 1024)
 }
 
-/// The type that a name means, as `format_type` and SQL spell it.
+/// Looks up a type by the name that SQL and `format_type` use for it.
 #[must_use]
 pub fn type_of_name(text: &str) -> Option<PgType> {
     let text = text.trim();
@@ -170,7 +172,7 @@ pub fn type_of_name(text: &str) -> Option<PgType> {
     })
 }
 
-/// Types that no column here can have.
+/// Pseudo-types, which no column can have.
 const PSEUDO_TYPES: [(&str, u32); 12] = [
     ("trigger", 2279),
     ("event_trigger", 3838),
@@ -186,14 +188,14 @@ const PSEUDO_TYPES: [(&str, u32); 12] = [
     ("internal", 2281),
 ];
 
-/// The oid of a type by its name, also of those that no column here can have.
+/// Returns the oid of the type with this name, including pseudo-types.
 #[must_use]
 pub fn type_oid(name: &str) -> Option<u32> {
     let other = || PSEUDO_TYPES.iter().find(|(of, _)| *of == name.trim().trim_matches('"')).map(|(_, oid)| *oid);
     type_of_name(name).map(|of| of.oid).or_else(other)
 }
 
-/// An identifier as PostgreSQL prints it: quoted if it would not read back otherwise.
+/// Formats an identifier as PostgreSQL does, quoting it only if necessary.
 #[must_use]
 pub fn quote_ident(name: &str) -> String {
     let plain = |c: char| c.is_ascii_lowercase() || c == '_';
@@ -201,13 +203,13 @@ pub fn quote_ident(name: &str) -> String {
     if safe && !is_reserved(name) { name.to_owned() } else { format!("\"{}\"", name.replace('"', "\"\"")) }
 }
 
-/// Whether PostgreSQL 15 keeps a word for itself, so that it must be quoted as an identifier.
+/// Returns whether PostgreSQL 15 reserves `word`, so that it must be quoted as an identifier.
 #[must_use]
 pub fn is_reserved(word: &str) -> bool {
     RESERVED.binary_search(&word).is_ok()
 }
 
-/// The words that PostgreSQL 15 keeps for itself, in order.
+/// The reserved words of PostgreSQL 15, sorted.
 #[rustfmt::skip]
 pub const RESERVED: &[&str] = &[
     "all", "analyse", "analyze", "and", "any", "array", "as", "asc", "asymmetric", "authorization", "between",
@@ -227,7 +229,8 @@ pub const RESERVED: &[&str] = &[
     "xmlpi", "xmlroot", "xmlserialize", "xmltable",
 ];
 
-/// Splits a name such as `a."B".c` into its parts, folded; None if it is not a name.
+/// Splits a name such as `a."B".c` into its parts, and lowercases the unquoted ones. Returns `None` if it is not a
+/// valid name.
 #[must_use]
 pub fn parse_ident(text: &str) -> Option<Vec<String>> {
     let mut parts = Vec::new();
@@ -267,7 +270,7 @@ pub fn parse_ident(text: &str) -> Option<Vec<String>> {
     }
 }
 
-/// The oid of a relation, view, index or system relation that a name means in this session.
+/// Resolves a name in this session to the oid of a relation, view, index or system relation.
 #[must_use]
 pub fn relation_of_name(context: &CatalogContext, text: &str) -> Option<u32> {
     let mut parts = parse_ident(text)?;
@@ -290,13 +293,13 @@ pub fn relation_of_name(context: &CatalogContext, text: &str) -> Option<u32> {
     }
 }
 
-/// What PostgreSQL would call the index of a relation's primary key; None without one.
+/// Returns the name that PostgreSQL would give to a relation's primary key index, or `None` if it has no such index.
 #[must_use]
 pub fn index_name(relation: &Relation) -> Option<String> {
     (!relation.primary_key.is_empty() && !relation.is_time_series()).then(|| format!("{}_pkey", relation.name))
 }
 
-/// The name of a relation by its oid, with its schema when the search path would not find it.
+/// Returns the name of the relation with this oid, qualified by its schema if the search path would not find it.
 #[must_use]
 pub fn name_of_relation(context: &CatalogContext, oid: u32) -> Option<String> {
     if let Some(system) = relations::all().iter().find(|of| of.oid == oid) {
@@ -311,7 +314,7 @@ pub fn name_of_relation(context: &CatalogContext, oid: u32) -> Option<String> {
     Some(if context.search_path.iter().any(|schema| schema == "public") { name } else { format!("public.{name}") })
 }
 
-/// The name of a schema by its oid.
+/// Returns the name of the schema with this oid.
 #[must_use]
 pub fn schema_name(oid: u32) -> Option<&'static str> {
     match oid {
@@ -322,7 +325,7 @@ pub fn schema_name(oid: u32) -> Option<&'static str> {
     }
 }
 
-/// The oid of a schema by its name.
+/// Returns the oid of the schema with this name.
 #[must_use]
 pub fn schema_oid(name: &str) -> Option<u32> {
     [statics::PG_CATALOG, PUBLIC, INFORMATION_SCHEMA].into_iter().find(|oid| schema_name(*oid) == Some(name))
@@ -351,7 +354,7 @@ impl OidNames for CatalogContext {
             PgType::REGTYPE => (type_oid(name), error!(UndefinedObject, "type \"{name}\" does not exist")),
             PgType::REGNAMESPACE => (schema_oid(name), error!(InvalidSchemaName, "schema \"{name}\" does not exist")),
             _ => {
-                // `regprocedure` has the types of arguments behind it.
+                // A `regprocedure` name is followed by the argument types.
                 let bare = name.strip_prefix("pg_catalog.").unwrap_or(name);
                 let bare = bare.split_once('(').map_or(bare, |(bare, _)| bare.trim_end());
                 let absent = error!(UndefinedFunction, "function \"{name}\" does not exist");

@@ -1,6 +1,8 @@
-//! Rows of `pg_catalog` that follow from the cluster's catalog: databases, users, relations, columns, indexes.
+//! Generates the rows of `pg_catalog` that derive from the cluster's catalog: databases, users, relations, columns and
+//! indexes.
 //!
-//! A relation that has no arm in [`fill`] and no list in [`super::statics`] is empty: this server has no such thing.
+//! A system relation that has neither a case in [`fill`] nor a list in [`super::statics`] is empty, because this server
+//! has no such objects.
 
 use std::sync::Arc;
 
@@ -16,7 +18,7 @@ use super::statics::{OWNER, PG_CATALOG};
 use syntax::kill;
 use syntax::pgtype::{OutputColumn, PgType};
 
-/// Adds the rows of `rows`' relation.
+/// Adds the rows of the `pg_catalog` relation that `rows` belongs to.
 pub(super) fn fill(context: &CatalogContext, rows: &mut Rows) {
     match rows.relation().name {
         "pg_class" => classes(context, rows),
@@ -47,12 +49,12 @@ pub(super) fn fill(context: &CatalogContext, rows: &mut Rows) {
     }
 }
 
-/// The relations of the current database, by name.
+/// Returns the relations of the current database, sorted by name.
 pub(super) fn relations_of(context: &CatalogContext) -> impl Iterator<Item = &Arc<Relation>> {
     context.current().into_iter().flat_map(|database| database.relations.values())
 }
 
-/// The views of the current database, by name.
+/// Returns the views of the current database, sorted by name.
 fn views_of(context: &CatalogContext) -> impl Iterator<Item = &Arc<View>> {
     context.current().into_iter().flat_map(|database| database.views.values())
 }
@@ -61,7 +63,8 @@ fn views_of(context: &CatalogContext) -> impl Iterator<Item = &Arc<View>> {
 pub(super) const SCHEMAS: [(&str, u32); 3] =
     [("information_schema", INFORMATION_SCHEMA), ("pg_catalog", PG_CATALOG), ("public", PUBLIC)];
 
-/// System relations that clients see: those of `performance_schema` have no schema that PostgreSQL knows.
+/// Returns the system relations that the catalogs list, each with the oid of its schema. `performance_schema` is left
+/// out because PostgreSQL has no such schema.
 pub(super) fn system_relations() -> impl Iterator<Item = (&'static SystemRelation, u32)> {
     relations::all().iter().filter_map(|of| Some((of, names::schema_oid(of.schema)?)))
 }
@@ -108,12 +111,12 @@ fn classes(context: &CatalogContext, rows: &mut Rows) {
     }
 }
 
-/// The columns of a view; none if its query can no longer be planned.
+/// Returns the columns of a view, or none if its query can no longer be planned.
 pub(super) fn view_columns<'a>(context: &'a CatalogContext, view: &View) -> &'a [OutputColumn] {
     context.views.get(&view.suid).map_or(&[], |columns| columns)
 }
 
-/// `attalign` and `attstorage` of a type.
+/// Returns `attalign` and `attstorage` for a type.
 fn layout(of: PgType) -> (&'static str, &'static str) {
     let align = match of.len {
         1 => "c",
@@ -131,12 +134,12 @@ fn layout(of: PgType) -> (&'static str, &'static str) {
     (align, storage)
 }
 
-/// `attbyval` of a type.
+/// Returns `attbyval` for a type.
 fn by_value(of: PgType) -> bool {
     matches!(of.len, 1 | 2 | 4 | 8)
 }
 
-/// The collation of a type: text has the default one, names have `C`.
+/// Returns the oid of a type's collation: the default collation for text, and `C` for `name`.
 pub(super) fn collation(of: PgType) -> u32 {
     let element = PgType::from_oid(of.element).unwrap_or(of);
     match element {
@@ -197,7 +200,7 @@ fn attributes(context: &CatalogContext, rows: &mut Rows) {
     }
 }
 
-/// The columns of a relation's primary key, in its order.
+/// Returns the columns of a relation's primary key in key order, each with its attribute number.
 pub(crate) fn key_columns(relation: &Relation) -> impl Iterator<Item = (i16, &model::schema::Column)> {
     relation.primary_key.iter().filter_map(|id| names::columns(relation).find(|(_, column)| column.id == *id))
 }
@@ -309,7 +312,7 @@ fn constraints(context: &CatalogContext, rows: &mut Rows) {
     }
 }
 
-/// What makes a view of a relation: PostgreSQL's clients take a relation without this rule for no view.
+/// Adds the `_RETURN` rule of each view. PostgreSQL clients do not treat a relation as a view without it.
 fn rules(context: &CatalogContext, rows: &mut Rows) {
     for view in views_of(context) {
         rows.add([
@@ -325,7 +328,8 @@ fn rules(context: &CatalogContext, rows: &mut Rows) {
     }
 }
 
-/// Keys belong to their columns, their indexes to them, and rules to their views.
+/// Adds the rows of `pg_depend`: a key constraint depends on its columns, an index on its constraint, and a rule on its
+/// view.
 fn dependencies(context: &CatalogContext, rows: &mut Rows) {
     const CLASS: u32 = 1259;
     const CONSTRAINT: u32 = 2606;
@@ -429,7 +433,7 @@ fn views(context: &CatalogContext, rows: &mut Rows) {
     }
 }
 
-/// `CREATE UNIQUE INDEX …`, as `pg_get_indexdef` and `pg_indexes` give it.
+/// Returns the `CREATE UNIQUE INDEX …` text that `pg_get_indexdef` and `pg_indexes` show for a relation's primary key.
 pub(crate) fn index_definition(relation: &Relation) -> Option<String> {
     let name = names::index_name(relation)?;
     let keys: Vec<_> = key_columns(relation).map(|(_, column)| names::quote_ident(&column.name)).collect();
@@ -465,7 +469,7 @@ fn database_statistics(context: &CatalogContext, rows: &mut Rows) {
     }
 }
 
-/// Every session that the server knows of, or at least the one that asks.
+/// Returns all sessions of this server, or only the current one if that list is not available.
 pub(super) fn connections(context: &CatalogContext) -> Vec<Connection> {
     let known = context.observer.as_ref().map(|observer| observer.connections()).unwrap_or_default();
     if !known.is_empty() {

@@ -1,11 +1,12 @@
-//! The settings of users and databases where PostgreSQL has them, and psql's `\drds` looks.
+//! Exposes the default settings of users and databases in the catalogs where PostgreSQL has them, which psql's `\drds`
+//! reads.
 
 use model::presets::Values;
 
 use super::rows::{Cell, Rows};
 use super::{CatalogContext, names};
 
-/// `pg_db_role_setting`.
+/// Adds the rows of `pg_db_role_setting`.
 pub(super) fn fill(context: &CatalogContext, rows: &mut Rows) {
     let presets = &context.catalog.presets;
     let users = presets.users.iter().map(|(name, values)| (0, names::user_oid(name), values));
@@ -15,7 +16,7 @@ pub(super) fn fill(context: &CatalogContext, rows: &mut Rows) {
     }
 }
 
-/// `rolconfig`.
+/// Returns the `rolconfig` value of a user.
 pub(super) fn of_user(context: &CatalogContext, name: &str) -> Cell {
     context.catalog.presets.users.get(name).map_or(Cell::Null, config)
 }

@@ -1,4 +1,4 @@
-//! A system relation as DataFusion's table: rows are made when the scan runs, not when it is planned.
+//! Exposes a system relation as a DataFusion table. Rows are generated when the scan runs, not when it is planned.
 
 use std::fmt;
 use std::sync::Arc;
@@ -21,17 +21,17 @@ use super::{CatalogContext, information, pg, statics, tdengine};
 use crate::asynchronous::asynchronous;
 use crate::error::to_datafusion;
 
-/// Conditions `column = 'text'` of a query: all of them hold for every row that is asked for.
+/// The `column = 'text'` conditions of a query. Every row that the query needs satisfies all of them.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Wanted(Vec<(String, String)>);
 
 impl Wanted {
-    /// Whether a row whose `column` is `value` may be asked for.
+    /// Returns whether a row whose `column` is `value` can satisfy the conditions.
     pub(super) fn allows(&self, column: &str, value: &str) -> bool {
         self.0.iter().all(|(name, wanted)| name != column || wanted == value)
     }
 
-    /// The value that `column` must have, if one is given.
+    /// Returns the value that `column` must have, if a condition specifies one.
     pub(super) fn value(&self, column: &str) -> Option<&str> {
         self.0.iter().find(|(name, _)| name == column).map(|(_, value)| value.as_str())
     }
@@ -41,7 +41,7 @@ impl Wanted {
     }
 }
 
-/// `column = 'text'` in either order.
+/// Extracts the column and the text from `column = 'text'` or `'text' = column`.
 fn equality(filter: &Expr) -> Option<(String, String)> {
     let Expr::BinaryExpr(BinaryExpr { left, op: Operator::Eq, right }) = filter else { return None };
     let text = |expr: &Expr| match expr {
@@ -57,7 +57,7 @@ fn equality(filter: &Expr) -> Option<(String, String)> {
     }
 }
 
-/// The provider of one system relation.
+/// The DataFusion table provider for one system relation.
 pub(super) struct SystemTable {
     relation: &'static SystemRelation,
     context: Arc<CatalogContext>,
@@ -134,7 +134,7 @@ impl PartitionStream for SystemScan {
     }
 }
 
-/// The rows of `relation`, in batches.
+/// Streams the rows of `relation` in batches.
 fn batches(
     relation: &'static SystemRelation,
     context: Arc<CatalogContext>,

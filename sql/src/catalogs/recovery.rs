@@ -9,15 +9,15 @@ use model::{Catalog, DataPlane, Error, Result};
 
 use super::backups::{batch, numbers, texts, times};
 
-/// Reads the archived DDL from the stores.
+/// Returns the result of SHOW ARCHIVED DDL, which is read from the object stores.
 pub(crate) async fn archived_ddl(plane: &dyn DataPlane, filter: DdlFilter) -> Result<RecordBatch> {
     match plane.admin(Command::Recovery(Order::ListDdl(filter))).await? {
         Reply::ArchivedDdl(rows) => ddl_batch(&rows),
-        other => Err(Error::internal(format!("SHOW ARCHIVED DDL was answered by {other:?}"))),
+        other => Err(Error::internal(format!("unexpected reply to SHOW ARCHIVED DDL: {other:?}"))),
     }
 }
 
-/// One row for each statement.
+/// Builds a batch with one row for each archived DDL statement.
 pub(crate) fn ddl_batch(rows: &[ArchivedDdl]) -> Result<RecordBatch> {
     batch([
         ("time", times(rows, |of| Some(of.time_ms))),
@@ -28,7 +28,7 @@ pub(crate) fn ddl_batch(rows: &[ArchivedDdl]) -> Result<RecordBatch> {
     ])
 }
 
-/// One row for each schedule.
+/// Returns the result of SHOW BACKUP SCHEDULES: one row for each schedule.
 pub(crate) fn schedules(catalog: &Catalog, now_ms: i64) -> Result<RecordBatch> {
     let (names, all): (Vec<&String>, Vec<&Schedule>) = catalog.backup_schedules.iter().unzip();
     let state = |schedule: &Schedule| match (&schedule.status.failure, schedule.status.transaction) {

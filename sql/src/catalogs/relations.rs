@@ -1,8 +1,8 @@
-//! The system relations: their names, oids and columns, read once from the lists in `data/`.
+//! The names, oids and columns of the system relations, parsed once from the lists in `data/`.
 //!
-//! `relations.txt` has one line per relation of PostgreSQL 15, so that `SELECT *` gives the columns that clients know;
-//! `tdengine.txt` has TDengine's `ins_*` and `perf_*`. `!` after a column says that it is never null: a row that does
-//! not give it gets the zero of its type.
+//! `relations.txt` has one line for each relation of PostgreSQL 15, so that `SELECT *` returns the columns that clients
+//! expect. `tdengine.txt` has TDengine's `ins_*` and `perf_*` tables. A `!` after a column marks it as not null: a row
+//! that omits the column gets the zero value of its type.
 
 use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
@@ -14,56 +14,56 @@ use syntax::pgtype::{PG_OID, PgType};
 /// One column of a system relation.
 #[derive(Debug)]
 pub struct SystemColumn {
-    /// Its name.
+    /// The column name.
     pub name: &'static str,
-    /// Its type on the wire.
+    /// The type that clients see.
     pub pg_type: PgType,
-    /// Never null.
+    /// Whether the column is never null.
     pub required: bool,
 }
 
 /// One system table or view.
 #[derive(Debug)]
 pub struct SystemRelation {
-    /// As in PostgreSQL; TDengine's are numbered from [`TDENGINE_OID`].
+    /// The same oid as in PostgreSQL. TDengine's tables are numbered from [`TDENGINE_OID`].
     pub oid: u32,
-    /// `pg_catalog`, `information_schema` or `performance_schema`.
+    /// The schema: `pg_catalog`, `information_schema` or `performance_schema`.
     pub schema: &'static str,
-    /// Its name.
+    /// The relation name.
     pub name: &'static str,
-    /// `r` or `v`.
+    /// The `relkind`: `r` for a table or `v` for a view.
     pub kind: &'static str,
-    /// In order.
+    /// The columns, in order.
     pub columns: Vec<SystemColumn>,
-    /// What batches of it look like.
+    /// The Arrow schema of the relation's batches.
     pub arrow: SchemaRef,
 }
 
-/// The oid of the first of TDengine's system tables; the others follow.
+/// The oid of the first of TDengine's system tables. The others are numbered consecutively.
 pub const TDENGINE_OID: u32 = 13_900;
 
 const POSTGRES: &str = include_str!("data/relations.txt");
 const TDENGINE: &str = include_str!("data/tdengine.txt");
 
-/// Every system relation, in the order of the lists.
+/// Returns all system relations, in the order of the lists.
 pub fn all() -> &'static [SystemRelation] {
     static ALL: OnceLock<Vec<SystemRelation>> = OnceLock::new();
     ALL.get_or_init(|| {
         let postgres = POSTGRES.lines().map(|line| {
-            let (oid, rest) = line.split_once(' ').expect("a line starts with an oid");
-            let (name, rest) = rest.split_once(' ').expect("then comes the name");
-            let (kind, columns) = rest.split_once(' ').expect("then comes the kind");
+            let (oid, rest) = line.split_once(' ').expect("each line of relations.txt starts with an oid");
+            let (name, rest) = rest.split_once(' ').expect("in relations.txt, a name follows the oid");
+            let (kind, columns) = rest.split_once(' ').expect("in relations.txt, a kind follows the name");
             relation(oid.parse().expect("oids are numbers"), name, kind, columns)
         });
         let tdengine = TDENGINE.lines().zip(TDENGINE_OID..).map(|(line, oid)| {
-            let (name, columns) = line.split_once(' ').expect("a line starts with the name");
+            let (name, columns) = line.split_once(' ').expect("each line of tdengine.txt starts with a name");
             relation(oid, name, "v", columns)
         });
         postgres.chain(tdengine).collect()
     })
 }
 
-/// The system relation of this schema and name.
+/// Looks up a system relation by schema and name.
 pub fn find(schema: &str, name: &str) -> Option<&'static SystemRelation> {
     static BY_NAME: OnceLock<HashMap<(&str, &str), &SystemRelation>> = OnceLock::new();
     let by_name = BY_NAME.get_or_init(|| all().iter().map(|of| ((of.schema, of.name), of)).collect());
@@ -80,18 +80,18 @@ fn relation(oid: u32, name: &'static str, kind: &'static str, columns: &'static 
 fn column(text: &'static str) -> SystemColumn {
     let (name, of) = text.split_once(':').expect("a column has a type");
     let (of, required) = of.strip_suffix('!').map_or((of, false), |of| (of, true));
-    let pg_type = type_named(of).unwrap_or_else(|| panic!("no type {of} of column {name}"));
+    let pg_type = type_named(of).unwrap_or_else(|| panic!("unknown type {of} for system column {name}"));
     SystemColumn { name, pg_type, required }
 }
 
-/// The type with this `typname`: a scalar, or an array with `_` before it.
+/// Looks up a type by its `typname`. An array type has the name of its element with a leading `_`.
 #[must_use]
 pub fn type_named(name: &str) -> Option<PgType> {
     let scalar = |name: &str| PgType::SCALARS.iter().find(|of| of.name == name).copied();
     scalar(name).or_else(|| scalar(name.strip_prefix('_')?)?.array_of())
 }
 
-/// An Arrow field that says which PostgreSQL type it is.
+/// Creates an Arrow field whose metadata records its PostgreSQL type.
 #[must_use]
 pub fn field(name: &str, pg_type: PgType, nullable: bool) -> Field {
     let oid = [(PG_OID.to_owned(), pg_type.oid.to_string())];

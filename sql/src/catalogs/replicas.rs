@@ -1,4 +1,5 @@
-//! What this cluster takes from others and gives to them: `ins_replicas` and `ins_replica_vgroups`.
+//! Generates the rows of `ins_replicas` and `ins_replica_vgroups`, which show this cluster's inbound and outbound
+//! replication links.
 
 use model::Result;
 use model::plane::{Command, Reply};
@@ -7,9 +8,10 @@ use model::replication::{Mode, Replica};
 use super::CatalogContext;
 use super::rows::{Cell, Rows};
 
-const ABANDONED: &str = "abandoned: more than replica_deletes_max deletes were kept for it. See SHOW ALERTS";
+const ABANDONED: &str = "abandoned: the link had more than replica_deletes_max pending deletes. See SHOW ALERTS";
 
-/// One row for each database that is taken, one for each that has a subscriber, and one for a replica without any.
+/// Adds the rows of `ins_replicas`: one for each database that is replicated into this cluster, one for each database
+/// that has a subscriber, and one for a link without any database.
 pub(super) fn links(context: &CatalogContext, rows: &mut Rows) {
     let catalog = &context.catalog;
     for (name, replica) in &catalog.replication.replicas {
@@ -60,7 +62,8 @@ fn taken(name: &str, replica: &Replica, stopped: bool, note: Option<&String>) ->
     ]
 }
 
-/// One row for each vgroup here and vgroup of a source that have tables in common.
+/// Adds the rows of `ins_replica_vgroups`: one for each pair of a local vgroup and a source vgroup that have tables in
+/// common.
 pub(super) async fn vgroups(context: &CatalogContext, rows: &mut Rows) -> Result<()> {
     let catalog = &context.catalog;
     if catalog.replication.replicas.is_empty() {

@@ -1,4 +1,4 @@
-//! Rows of system tables on their way to Arrow: a few at a time, given by column name.
+//! Collects the rows of system tables, with values given by column name, and converts them to Arrow.
 
 use std::sync::Arc;
 
@@ -17,13 +17,13 @@ use super::relations::SystemRelation;
 pub enum Cell {
     /// NULL.
     Null,
-    /// bool.
+    /// A boolean.
     Bool(bool),
     /// Any integer, oid, timestamp (microseconds since the epoch) or interval (microseconds).
     Int(i64),
-    /// float4, float8.
+    /// A float4 or float8.
     Float(f64),
-    /// Any text.
+    /// A value of any text type.
     Text(String),
     /// An array or vector of integers.
     Ints(Vec<i64>),
@@ -76,13 +76,13 @@ impl<T: Into<Self>> From<Option<T>> for Cell {
     }
 }
 
-/// A moment in milliseconds since the epoch.
+/// Converts milliseconds since the epoch to a timestamp cell.
 #[must_use]
 pub fn moment(ms: i64) -> Cell {
     Cell::Int(ms.saturating_mul(1000))
 }
 
-/// Rows of one system relation.
+/// A builder for the rows of one system relation.
 pub struct Rows {
     relation: &'static SystemRelation,
     columns: Vec<Vec<Cell>>,
@@ -90,29 +90,29 @@ pub struct Rows {
 }
 
 impl Rows {
-    /// None yet.
+    /// Creates an empty builder for `relation`.
     #[must_use]
     pub fn of(relation: &'static SystemRelation) -> Self {
         Self { relation, columns: relation.columns.iter().map(|_| Vec::new()).collect(), count: 0 }
     }
 
-    /// The relation that these are rows of.
+    /// Returns the relation that the rows belong to.
     #[must_use]
     pub fn relation(&self) -> &'static SystemRelation {
         self.relation
     }
 
-    /// How many there are.
+    /// Returns the number of rows.
     #[must_use]
     pub fn count(&self) -> usize {
         self.count
     }
 
-    /// Adds one row. Columns that are not named get NULL, or the zero of their type if they are never null.
+    /// Adds one row. Omitted columns get NULL, or the zero value of their type if they are not nullable.
     ///
     /// # Panics
     ///
-    /// If the relation has no column of a name: the caller wrote it.
+    /// If a name is not a column of the relation, which is a bug in the caller.
     pub fn add<'a>(&mut self, cells: impl IntoIterator<Item = (&'a str, Cell)>) {
         for (name, cell) in cells {
             let at = self.relation.columns.iter().position(|of| of.name == name);
@@ -128,7 +128,7 @@ impl Rows {
         }
     }
 
-    /// Adds a row whose cells stand in the order of the columns.
+    /// Adds a row whose cells are in column order.
     pub fn push(&mut self, cells: Vec<Cell>) {
         debug_assert_eq!(cells.len(), self.columns.len(), "{}", self.relation.name);
         for (column, cell) in self.columns.iter_mut().zip(cells) {
@@ -137,11 +137,11 @@ impl Rows {
         self.count += 1;
     }
 
-    /// All rows as one batch.
+    /// Converts all rows into one batch.
     ///
     /// # Errors
     ///
-    /// A cell that is not of its column's type: a defect.
+    /// An internal error if a cell does not match its column's type.
     pub fn finish(self) -> Result<RecordBatch> {
         let fields = self.relation.arrow.fields();
         let arrays: Result<Vec<_>> = fields.iter().zip(&self.columns).map(|(of, cells)| array(of, cells)).collect();
@@ -161,7 +161,7 @@ fn zero(of: &DataType) -> Cell {
     }
 }
 
-/// The Arrow array of `cells`.
+/// Converts `cells` into an Arrow array of the type of `field`.
 pub(crate) fn array(field: &FieldRef, cells: &[Cell]) -> Result<ArrayRef> {
     macro_rules! build {
         ($builder:expr, $($pattern:pat => $value:expr),+) => {{

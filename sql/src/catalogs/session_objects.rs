@@ -1,6 +1,7 @@
-//! `pg_cursors` and `pg_prepared_statements`: the cursors, portals and prepared statements of the session that asks.
+//! `pg_cursors` and `pg_prepared_statements`: the cursors, portals and prepared statements of the current session.
 //!
-//! Each of these objects owns its description, and the lists here refer to it weakly. So a row goes when its object does.
+//! Each of these objects owns its description, and the lists here hold weak references. A row therefore disappears when
+//! its object is dropped.
 
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, Weak};
@@ -39,12 +40,12 @@ impl StatementInfo {
     }
 }
 
-/// The objects of one session.
+/// The cursors and prepared statements of one session.
 #[derive(Default)]
 pub struct SessionObjects {
     /// Cursors and named portals.
     pub cursors: WeakList<CursorInfo>,
-    /// Statements of PREPARE, and named ones of Parse.
+    /// Statements created by PREPARE, and named statements created by Parse messages.
     pub statements: WeakList<StatementInfo>,
 }
 

@@ -1,4 +1,4 @@
-//! SHOW of TDengine's things, as the SELECT over the system tables that it means.
+//! Translates TDengine's SHOW statements into SELECTs over the system tables.
 
 use model::{Result, error, fail};
 
@@ -6,13 +6,13 @@ use super::CatalogContext;
 use super::describe::quote_literal;
 use syntax::statement::{Show, TableName};
 
-/// The SELECT that a SHOW means.
+/// Returns the SELECT that is equivalent to a SHOW statement.
 ///
-/// SHOW CREATE is not a SELECT: `definitions.rs` has it, and None is given.
+/// Returns `None` for statements that have no such SELECT, such as SHOW CREATE (see `definitions.rs`).
 ///
 /// # Errors
 ///
-/// `InvalidCatalogName` without a current database, `FeatureNotSupported` for a thing that is not shown.
+/// `InvalidCatalogName` if there is no current database, `FeatureNotSupported` for an unsupported kind of SHOW.
 pub fn show(show: &Show, context: &CatalogContext) -> Result<Option<String>> {
     let database = |given: &Option<String>| match given.as_ref().unwrap_or(&context.database) {
         name if super::is_system_schema(name) => Ok(name.clone()),
@@ -101,7 +101,7 @@ fn tables(context: &CatalogContext, kind: &str, database: &str, like: Option<&st
 
 fn of_dnode(context: &CatalogContext, table: &str, id: i64) -> Result<String> {
     if !context.catalog.dnodes.keys().any(|dnode| i64::from(dnode.0) == id) {
-        return Err(error!(UndefinedObject, "dnode {id} does not exist").with_hint("SHOW DNODES lists them"));
+        return Err(error!(UndefinedObject, "dnode {id} does not exist").with_hint("SHOW DNODES lists the dnodes"));
     }
     Ok(format!("SELECT * FROM information_schema.{table} WHERE dnode_id = {id}"))
 }
@@ -121,7 +121,7 @@ fn known(context: &CatalogContext, name: &str) -> Result<String> {
     }
 }
 
-/// The database and the name of a table.
+/// Resolves a table name to its database and its unqualified name.
 fn home(context: &CatalogContext, table: &TableName) -> Result<(String, String)> {
     let database = match table.qualifier.first() {
         Some(first) if first != "public" => known(context, first)?,

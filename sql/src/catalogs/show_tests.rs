@@ -1,4 +1,4 @@
-//! SHOW, DESCRIBE and the `ins_*` tables over the fixture, against `testdata/show.golden`.
+//! Tests SHOW, DESCRIBE and the `ins_*` tables on the fixture against `testdata/show.golden`.
 
 use std::fmt::Write as _;
 

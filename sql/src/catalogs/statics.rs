@@ -1,4 +1,5 @@
-//! Catalog rows that never change: types, their functions, operators, collations, settings. From the lists in `data/`.
+//! The catalog rows that never change: types, functions, operators, collations and settings. They come from the lists
+//! in `data/`.
 
 use std::sync::OnceLock;
 
@@ -23,10 +24,10 @@ const SETTINGS: &str = include_str!("data/pg_settings.tsv");
 
 /// Oid of the schema `pg_catalog`.
 pub const PG_CATALOG: u32 = 11;
-/// Oid of the first superuser, who owns what the system has.
+/// Oid of the first superuser, who owns all system objects.
 pub const OWNER: u32 = 10;
 
-/// The columns that say in which schema and whose an object is, of each list.
+/// Returns the schema and owner columns of a relation, with the values that all its rows have.
 fn home(relation: &str) -> &'static [(&'static str, u32)] {
     match relation {
         "pg_collation" => &[("collnamespace", PG_CATALOG), ("collowner", OWNER)],
@@ -38,7 +39,7 @@ fn home(relation: &str) -> &'static [(&'static str, u32)] {
     }
 }
 
-/// Adds the rows that `rows`' relation always has.
+/// Adds the static rows of the relation that `rows` belongs to, if it has any.
 pub(super) fn fill(context: &CatalogContext, rows: &mut Rows) -> Result<()> {
     let relation = rows.relation();
     if relation.name == "pg_settings" {
@@ -65,14 +66,14 @@ pub(super) fn fill(context: &CatalogContext, rows: &mut Rows) -> Result<()> {
     Ok(())
 }
 
-/// Reads one value of a list in the text format of COPY.
+/// Parses one value of a list, which is in COPY's text format.
 fn cell(relation: &SystemRelation, name: &str, text: &str) -> Result<Cell> {
     if text == "\\N" {
         return Ok(Cell::Null);
     }
     let column = relation.columns.iter().find(|of| of.name == name);
     let column = column.ok_or_else(|| Error::internal(format!("{} has no column {name}", relation.name)))?;
-    let bad = |_| Error::internal(format!("{text} in the list of {}", relation.name));
+    let bad = |_| Error::internal(format!("invalid value {text} in the static rows of {}", relation.name));
     Ok(match column.pg_type.arrow() {
         DataType::Boolean => Cell::Bool(text == "t"),
         DataType::Int16 | DataType::Int32 | DataType::Int64 => Cell::Int(text.parse().map_err(bad)?),
@@ -89,7 +90,7 @@ fn cell(relation: &SystemRelation, name: &str, text: &str) -> Result<Cell> {
     })
 }
 
-/// Name and default of every setting that clients ask for.
+/// Returns the name and default value of every setting in `pg_settings`.
 fn defaults() -> &'static [(&'static str, &'static str)] {
     static ALL: OnceLock<Vec<(&str, &str)>> = OnceLock::new();
     ALL.get_or_init(|| {
@@ -101,13 +102,13 @@ fn defaults() -> &'static [(&'static str, &'static str)] {
     })
 }
 
-/// The default of a setting, by its name in any case.
+/// Returns the default value of a setting. The name is case-insensitive.
 #[must_use]
 pub fn default_setting(name: &str) -> Option<&'static str> {
     defaults().iter().find(|(key, _)| key.eq_ignore_ascii_case(name)).map(|(_, value)| *value)
 }
 
-/// `pg_settings`: the list, with the session's values.
+/// Adds the rows of `pg_settings`, with the session's current values.
 fn settings(context: &CatalogContext, rows: &mut Rows) -> Result<()> {
     let mut lines = SETTINGS.lines();
     let header: Vec<&str> = lines.next().unwrap_or_default().split('\t').collect();
@@ -127,11 +128,11 @@ fn settings(context: &CatalogContext, rows: &mut Rows) -> Result<()> {
     Ok(())
 }
 
-/// A function as `pg_proc` has it.
+/// A function in `pg_proc`.
 #[derive(Debug)]
 pub struct Function {
     oid: u32,
-    /// Its name.
+    /// The function name.
     pub name: &'static str,
     returns: u32,
     returns_set: bool,
@@ -140,13 +141,13 @@ pub struct Function {
 }
 
 impl Function {
-    /// What it returns, as `\df` shows it.
+    /// Formats the result type as `\df` shows it.
     #[must_use]
     pub fn result(&self) -> String {
         format!("{}{}", if self.returns_set { "SETOF " } else { "" }, format_type(self.returns, None))
     }
 
-    /// What it takes, as `\df` shows it.
+    /// Formats the argument types as `\df` shows them.
     #[must_use]
     pub fn arguments(&self) -> String {
         let last = self.takes.len();
@@ -157,7 +158,7 @@ impl Function {
     }
 }
 
-/// Every function in `pg_proc`.
+/// Returns all functions in `pg_proc`.
 fn functions() -> &'static [Function] {
     static ALL: OnceLock<Vec<Function>> = OnceLock::new();
     ALL.get_or_init(|| {
@@ -180,13 +181,13 @@ fn functions() -> &'static [Function] {
     })
 }
 
-/// The function of this oid.
+/// Looks up a function by oid.
 #[must_use]
 pub fn function(oid: u32) -> Option<&'static Function> {
     functions().iter().find(|of| of.oid == oid)
 }
 
-/// The oid of a function by its name.
+/// Returns the oid of the function with this name.
 #[must_use]
 pub fn function_oid(name: &str) -> Option<u32> {
     functions().iter().find(|of| of.name == name).map(|of| of.oid)

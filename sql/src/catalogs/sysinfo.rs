@@ -1,16 +1,16 @@
-//! What a user with SYSINFO 0 does not see: the cluster's dnodes, replicas, setup and users.
+//! Hides the cluster's dnodes, replicas, configuration and users from a user with SYSINFO 0.
 
 use model::{Result, error};
 
 use super::CatalogContext;
 use super::relations::SystemRelation;
 
-/// Refuses to read these columns of a system table, all if None.
+/// Checks that the user may read these columns of a system table. `None` means all columns.
 pub(super) fn check(context: &CatalogContext, relation: &SystemRelation, columns: Option<&Vec<usize>>) -> Result<()> {
     if context.catalog.users.get(&context.user).is_none_or(|user| user.sysinfo || user.superuser) {
         return Ok(());
     }
-    // Pools check connections by SERVER_STATUS() and SHOW ALIVE, which read no more than this.
+    // Connection pools test connections with SERVER_STATUS() and SHOW ALIVE, which read only these columns.
     let tells_health = |at: &usize| matches!(&**relation.arrow.field(*at).name(), "status" | "vgroup_id" | "db_name");
     let hidden = match relation.name {
         "ins_dnodes" | "ins_vnodes" | "ins_vgroups" => !columns.is_some_and(|columns| columns.iter().all(tells_health)),
@@ -21,7 +21,7 @@ pub(super) fn check(context: &CatalogContext, relation: &SystemRelation, columns
     };
     if hidden {
         return Err(error!(InsufficientPrivilege, "permission denied for {}", relation.name)
-            .with_hint("A superuser allows it by ALTER USER … SYSINFO 1."));
+            .with_hint("A superuser can grant access with ALTER USER … SYSINFO 1."));
     }
     Ok(())
 }

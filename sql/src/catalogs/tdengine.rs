@@ -1,4 +1,4 @@
-//! Rows of TDengine's system tables: `information_schema.ins_*` and `performance_schema.perf_*`.
+//! Generates the rows of TDengine's system tables: `information_schema.ins_*` and `performance_schema.perf_*`.
 
 use std::sync::Arc;
 
@@ -13,10 +13,10 @@ use super::rows::{Cell, Rows, moment};
 use super::{CatalogContext, pg};
 use syntax::kill;
 
-/// A cluster has no more mnodes.
+/// The maximum number of mnodes in a cluster.
 const MNODES_MAX: usize = 3;
 
-/// Adds the rows of `rows`' relation.
+/// Adds the rows of the TDengine system table that `rows` belongs to.
 pub(super) async fn fill(context: &CatalogContext, rows: &mut Rows) -> Result<()> {
     match rows.relation().name {
         "ins_databases" => databases(context, rows).await?,
@@ -51,11 +51,11 @@ pub(super) async fn fill(context: &CatalogContext, rows: &mut Rows) -> Result<()
     Ok(())
 }
 
-/// The state of vnodes, mnodes and dnodes.
+/// Fetches the status of all vnodes, mnodes and dnodes.
 pub(crate) async fn status(plane: &dyn DataPlane) -> Result<Status> {
     match plane.admin(Command::Status).await? {
         Reply::Status(status) => Ok(status),
-        other => Err(Error::internal(format!("a request for the cluster's status was answered by {other:?}"))),
+        other => Err(Error::internal(format!("unexpected reply to a request for the cluster status: {other:?}"))),
     }
 }
 
@@ -123,12 +123,13 @@ fn count(n: u64) -> Cell {
     Cell::Int(i64::try_from(n).unwrap_or(i64::MAX))
 }
 
-/// Tables in the leader's replica of a vgroup, or in the fullest one known.
+/// Returns the number of tables in a vgroup, as reported by its leader, or else by the replica that has the most.
 fn tables_in(status: &Status, vgroup: VgroupId) -> u64 {
     let of = status.vnodes.iter().filter(|of| of.vgroup == vgroup);
     of.max_by_key(|of| (of.role == "leader", of.tables)).map_or(0, |of| of.tables)
 }
 
+/// Returns every relation of every database, each with its database.
 pub(super) fn every_relation(context: &CatalogContext) -> impl Iterator<Item = (&Arc<Database>, &Arc<Relation>)> {
     let databases = context.catalog.databases.values();
     databases.flat_map(|database| database.relations.values().map(move |relation| (database, relation)))
@@ -149,7 +150,7 @@ fn stables(context: &CatalogContext, rows: &mut Rows) {
     }
 }
 
-/// The type of a column or tag as TDengine's system tables print it: `VARCHAR(16)`.
+/// Formats the type of a column or tag as TDengine's system tables print it, such as `VARCHAR(16)`.
 pub(super) fn type_name(of: DataType) -> String {
     match of {
         DataType::Varchar(_)
@@ -238,7 +239,7 @@ async fn vgroups(context: &CatalogContext, rows: &mut Rows) -> Result<()> {
             ("tsma", 0.into()),
         ];
         for (replica, (dnode, role)) in vgroup.replicas.iter().zip(REPLICAS) {
-            // While replicas move a dnode may have a vnode and the witness.
+            // While replicas are moving, a dnode may host both a vnode and the witness.
             let here = status.vnodes.iter().filter(|of| of.vgroup == vgroup.id && of.dnode == replica.dnode);
             let of = here.max_by_key(|of| (of.role == "arb") == replica.is_witness());
             cells.push((dnode, replica.dnode.0.into()));
@@ -306,7 +307,8 @@ async fn mnodes(context: &CatalogContext, rows: &mut Rows) -> Result<()> {
     Ok(())
 }
 
-/// While there could be more mnodes: the dnodes that follow the metadata without a vote, and which of them DROP MNODE has exempted.
+/// Adds the dnodes that replicate the catalog without voting, and marks those that DROP MNODE has exempted. They are
+/// shown while the cluster has fewer mnodes than the maximum.
 fn without_vote(context: &CatalogContext, status: &Status, rows: &mut Rows) {
     let catalog = &context.catalog;
     for of in status.mnodes.iter().filter(|of| !catalog.mnodes.contains_key(&of.dnode)) {
@@ -327,7 +329,7 @@ fn cluster(context: &CatalogContext, rows: &mut Rows) {
     let id = context.catalog.cluster_id;
     let uptime_s = (context.now_us / 1000 - context.started_ms).max(0) / 1000;
     rows.add([
-        // The id is 64 random bits, the column is signed: the bits are kept.
+        // The id is 64 random bits and the column is signed, so reinterpret the bits.
         ("id", Cell::Int(i64::from_ne_bytes(id.to_ne_bytes()))),
         ("name", format!("{id:016x}").into()),
         ("uptime", uptime_s.into()),
@@ -348,7 +350,7 @@ async fn disk_usage(context: &CatalogContext, rows: &mut Rows) -> Result<()> {
     Ok(())
 }
 
-/// One row for each COMPACT DATABASE under way.
+/// Adds one row for each running COMPACT DATABASE.
 async fn compacts(context: &CatalogContext, rows: &mut Rows) -> Result<()> {
     let mut all = status(context.plane.as_ref()).await?.compacts;
     all.sort_by_key(|of| of.id);
@@ -360,7 +362,7 @@ async fn compacts(context: &CatalogContext, rows: &mut Rows) -> Result<()> {
     Ok(())
 }
 
-/// One row for each vnode of each COMPACT DATABASE under way. A bucket of time is a file set.
+/// Adds one row for each vnode of each running COMPACT DATABASE. TDengine's file sets correspond to time buckets.
 async fn compact_details(context: &CatalogContext, rows: &mut Rows) -> Result<()> {
     for of in status(context.plane.as_ref()).await?.compacts {
         let percent = of.done.saturating_mul(100).checked_div(of.bytes).unwrap_or(if of.started { 100 } else { 0 });
@@ -383,7 +385,7 @@ async fn compact_details(context: &CatalogContext, rows: &mut Rows) -> Result<()
     Ok(())
 }
 
-/// Those of the process that is asked, and the settings of the session.
+/// Adds the configuration of this server process and the settings of the session.
 fn variables(context: &CatalogContext, rows: &mut Rows) {
     for (name, value) in context.variables.as_deref().unwrap_or_default() {
         rows.add([("name", (*name).into()), ("value", value.into())]);
@@ -393,7 +395,7 @@ fn variables(context: &CatalogContext, rows: &mut Rows) {
     }
 }
 
-/// What the catalog knows of each dnode. The settings of the session stand with the first one.
+/// Adds the settings that the catalog records for each dnode. The session's settings are listed under the first dnode.
 fn dnode_variables(context: &CatalogContext, rows: &mut Rows) {
     let mut add = |dnode: u32, name: &str, value: &str, scope: &str| {
         rows.add([("dnode_id", dnode.into()), ("name", name.into()), ("value", value.into()), ("scope", scope.into())]);
@@ -408,7 +410,7 @@ fn dnode_variables(context: &CatalogContext, rows: &mut Rows) {
     context.settings.now().all().iter().for_each(|(name, value, _)| add(first, name, value, "session"));
 }
 
-/// The vgroups of two replicas. A leader is "assigned" while it goes on without the other one.
+/// Adds the vgroups that have two replicas. The leader is "assigned" while it runs without the other replica.
 async fn arbgroups(context: &CatalogContext, rows: &mut Rows) -> Result<()> {
     let status = status(context.plane.as_ref()).await?;
     for vgroup in context.catalog.vgroups.values() {
@@ -427,7 +429,7 @@ async fn arbgroups(context: &CatalogContext, rows: &mut Rows) -> Result<()> {
     Ok(())
 }
 
-/// The sessions of all dnodes, or at least the one that asks.
+/// Returns the sessions of all dnodes, or at least the current session.
 async fn sessions(context: &CatalogContext) -> Result<Vec<Connection>> {
     match context.plane.admin(Command::Connections).await? {
         Reply::Connections(all) if !all.is_empty() => Ok(all),
@@ -450,7 +452,7 @@ async fn connections(context: &CatalogContext, rows: &mut Rows) -> Result<()> {
     Ok(())
 }
 
-/// The reserved words, as `pg_get_keywords()` gives them.
+/// Adds the reserved words, as `pg_get_keywords()` returns them.
 fn keywords(rows: &mut Rows) {
     for word in super::names::RESERVED {
         rows.add([("word", (*word).into()), ("catcode", "R".into()), ("catdesc", "reserved".into())]);

@@ -1,4 +1,4 @@
-//! A small catalog, a plane over it, and a way to run SQL on the system relations.
+//! Test fixtures: a small catalog, a data plane over it, and a function that runs SQL on the system relations.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -104,7 +104,7 @@ fn power() -> Database {
     }
 }
 
-/// The catalog of the tests: databases `postgres` and `power`, users `root` and `reader`.
+/// Returns the test catalog, with the databases `postgres` and `power` and the users `root` and `reader`.
 pub(crate) fn catalog() -> Catalog {
     let user = |name: &str, superuser| User {
         name: name.into(),
@@ -149,7 +149,7 @@ pub(crate) fn catalog() -> Catalog {
     }
 }
 
-/// A plane whose children of `meters` are `d1001` and `d1002`, wherever their names belong.
+/// A data plane in which `meters` has the child tables `d1001` and `d1002`, each in the vgroup of its name.
 struct Plane(Arc<Catalog>);
 
 #[async_trait]
@@ -232,7 +232,7 @@ impl DataPlane for Plane {
     }
 }
 
-/// A session of `root` in the database `power`.
+/// Returns the context of a session of `root` in the database `power`.
 pub(crate) fn context() -> Arc<CatalogContext> {
     let catalog = Arc::new(catalog());
     let mut context = CatalogContext::new(catalog.clone(), Arc::new(Plane(catalog)), "power", "root");
@@ -245,7 +245,8 @@ pub(crate) fn context() -> Arc<CatalogContext> {
     Arc::new(context)
 }
 
-/// A schema of the system relations; `public` has the fixture's tables, empty, and finds `pg_catalog`'s too.
+/// A schema provider for the system relations. `public` has the fixture's tables, without rows, and also resolves those
+/// of `pg_catalog`.
 #[derive(Debug)]
 struct Schema(&'static str, Arc<CatalogContext>);
 
@@ -284,7 +285,7 @@ impl SchemaProvider for Schema {
 ///
 /// # Errors
 ///
-/// What DataFusion says.
+/// DataFusion's error message.
 pub(crate) async fn run(
     sql: &str,
     context: &Arc<CatalogContext>,
@@ -318,7 +319,7 @@ pub(crate) async fn run(
     frame.collect().await.map_err(|error| format!("run: {error}"))
 }
 
-/// Rows as `psql -A -t` prints them: values apart by `|`, NULL as nothing.
+/// Formats rows as `psql -A -t` does: values separated by `|`, and NULL as an empty string.
 ///
 /// # Panics
 ///

@@ -1,4 +1,4 @@
-//! What is under way in the cluster and what an operator should know: `ins_transactions`, `ins_alerts` and
+//! Generates the system tables that operators use to watch the cluster: `ins_transactions`, `ins_alerts` and
 //! `ins_versions`.
 
 use model::Result;
@@ -9,7 +9,8 @@ use model::plane::{Command, Reply, Status};
 use super::CatalogContext;
 use super::rows::{Cell, Rows, moment};
 
-/// One row for each transaction. A move that is done counts whole, one under way as far as its bytes are there.
+/// Adds one row for each cluster transaction. For its progress, a finished move counts fully and a running move counts
+/// by the bytes transferred.
 pub(super) async fn transactions(context: &CatalogContext, rows: &mut Rows, status: &Status) -> Result<()> {
     let (work, transfers) = (&context.catalog.work, transfers(context).await?);
     for (id, own) in &work.transactions {
@@ -19,7 +20,7 @@ pub(super) async fn transactions(context: &CatalogContext, rows: &mut Rows, stat
         for vgroup in &open {
             let Some(of) = status.moves.iter().find(|of| of.vgroup == *vgroup) else { continue };
             let part = of.done.min(of.bytes).saturating_mul(100).checked_div(of.bytes);
-            // Voters that change are the last step, which is short.
+            // Changing the voters is the last step, and it is short.
             share += part.unwrap_or(0).min(99).max(if of.stage == "vote" || of.stage == "remove" { 99 } else { 0 });
             bytes += of.bytes;
             done += of.done.min(of.bytes);
@@ -28,7 +29,7 @@ pub(super) async fn transactions(context: &CatalogContext, rows: &mut Rows, stat
         let mut failures = 0;
         for of in transfers.iter().filter(|of| of.transaction == *id) {
             (bytes, done, failures) = (bytes + of.bytes, done + of.done, failures + of.failures);
-            stages.extend(of.failure.iter().map(|why| format!("tried again after: {why}")));
+            stages.extend(of.failure.iter().map(|why| format!("retried after: {why}")));
         }
         if let Purpose::Restore(restore) = &own.purpose {
             stages.extend(context.catalog.restore_obstacle(&restore.slice).map(|why| format!("stalled: {why}")));
@@ -53,7 +54,8 @@ pub(super) async fn transactions(context: &CatalogContext, rows: &mut Rows, stat
     Ok(())
 }
 
-/// How far backups and restores are. Without any nobody is asked: older dnodes do not know the question.
+/// Fetches the progress of backups and restores. Sends no request if there are none, because older dnodes do not
+/// support it.
 async fn transfers(context: &CatalogContext) -> Result<Vec<Progress>> {
     let mut all = context.catalog.work.transactions.values();
     if all.any(|own| matches!(own.purpose, Purpose::Backup(_) | Purpose::Restore(_)))
@@ -102,8 +104,8 @@ fn subject(own: &Transaction, stages: &[String]) -> String {
     parts.join("; ")
 }
 
-/// One row for each alert, the oldest first: what the catalog has of the past, and what is wrong now. Then one for each vnode
-/// that does not serve as it should now.
+/// Adds one row for each alert, oldest first. These are the past alerts in the catalog and the currently active ones.
+/// Then adds one row for each vnode that is faulty or offline.
 pub(super) async fn alerts(context: &CatalogContext, rows: &mut Rows, status: &Status) -> Result<()> {
     let mut alerts = context.catalog.work.alerts.clone();
     if let Reply::Alerts(now) = context.plane.admin(Command::Alerts).await? {
@@ -122,7 +124,7 @@ pub(super) async fn alerts(context: &CatalogContext, rows: &mut Rows, status: &S
         let what = match &vnode.fault {
             Some(fault) => fault.clone(),
             None if vnode.role == "offline" => {
-                format!("it is not open; SHOW ALERTS on dnode {} says why", vnode.dnode.0)
+                format!("the vnode is not open; run SHOW ALERTS on dnode {} for the reason", vnode.dnode.0)
             }
             None => continue,
         };
@@ -136,7 +138,8 @@ pub(super) async fn alerts(context: &CatalogContext, rows: &mut Rows, status: &S
     Ok(())
 }
 
-/// One row for each dnode, of which an older one may keep the cluster's level down.
+/// Adds one row for each dnode with its version and feature level. An older dnode may hold back the cluster's feature
+/// level.
 pub(super) async fn versions(context: &CatalogContext, rows: &mut Rows) -> Result<()> {
     let Reply::Versions(known) = context.plane.admin(Command::Versions).await? else { return Ok(()) };
     for dnode in context.catalog.dnodes.values() {

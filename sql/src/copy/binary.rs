@@ -1,4 +1,4 @@
-//! PostgreSQL's binary COPY format: a signature, rows of lengths and bytes, a trailer.
+//! Parses PostgreSQL's binary COPY format: a signature, rows of length-prefixed values, and a trailer.
 
 use model::{Result, error};
 
@@ -7,13 +7,14 @@ use syntax::literal::Literal;
 
 const SIGNATURE: &[u8; 11] = b"PGCOPY\n\xff\r\n\0";
 
-/// Flags that a reader must know: only the row oids of old, which are refused.
+/// The header flags that a reader must understand. The only one defined is for row oids, which are obsolete and
+/// rejected.
 const CRITICAL_FLAGS: u32 = 0xffff_0000;
 
-/// Longest header extension.
+/// The maximum length of the header extension.
 const EXTENSION_BYTES_MAX: usize = 1 << 20;
 
-/// Takes the whole rows of `data`; gives how many bytes were used.
+/// Parses the complete rows in `data`. Returns the number of bytes used.
 pub(super) fn consume(rows: &mut CopyRows, framing: &mut Framing, data: &[u8]) -> Result<usize> {
     let mut at = 0;
     if !framing.started {
@@ -69,14 +70,14 @@ pub(super) fn consume(rows: &mut CopyRows, framing: &mut Framing, data: &[u8]) -
     Ok(at)
 }
 
-/// The columns of numbers at the end of each row. In most rows all of them have a value, and then they are taken column by
-/// column once all rows of a piece were looked through.
+/// The numeric columns at the end of each row. In most rows none of them is NULL, so they are copied column by column
+/// after all rows of a chunk have been scanned.
 struct Numbers {
-    /// Bytes of each column's values.
+    /// The width of each column's values, in bytes.
     widths: Vec<usize>,
-    /// Bytes of all of them in one row, with their lengths.
+    /// The size of all these columns in one row, including the length prefixes.
     bytes: usize,
-    /// Where they begin in each row that they were not taken from yet.
+    /// The offset of these columns in each row that has not been copied yet.
     starts: Vec<usize>,
 }
 
@@ -89,7 +90,7 @@ impl Numbers {
         Self { widths, bytes, starts: Vec::new() }
     }
 
-    /// Whether a row has a value in each of them, from byte `start` on.
+    /// Returns whether the bytes at `start` hold a non-null value for each of these columns.
     fn begin_at(&self, data: &[u8], start: usize) -> bool {
         let Some(mut rest) = data.get(start..start + self.bytes).filter(|rest| !rest.is_empty()) else { return false };
         self.widths.iter().all(|width| {
@@ -118,7 +119,7 @@ fn word<const N: usize>(data: &[u8], at: usize) -> Option<[u8; N]> {
     data.get(at..at + N)?.try_into().ok()
 }
 
-/// The length of the header, once it is whole.
+/// Validates the header and returns its length, or `None` if it is incomplete.
 fn header(data: &[u8]) -> Result<Option<usize>> {
     let compared = data.len().min(SIGNATURE.len());
     if data[..compared] != SIGNATURE[..compared] {
@@ -135,7 +136,8 @@ fn header(data: &[u8]) -> Result<Option<usize>> {
     Ok(Some(19 + extension).filter(|length| *length <= data.len()))
 }
 
-/// Past the values that start at `at`; None if they are not all there; the length if one is malformed.
+/// Returns the offset after the `columns` values that start at `at`, or `None` if they are incomplete. The error is an
+/// invalid field length.
 fn row_end(data: &[u8], mut at: usize, columns: usize) -> std::result::Result<Option<usize>, i32> {
     for _ in 0..columns {
         let Some(length) = word(data, at).map(i32::from_be_bytes) else { return Ok(None) };
@@ -149,7 +151,7 @@ fn row_end(data: &[u8], mut at: usize, columns: usize) -> std::result::Result<Op
     Ok((at <= data.len()).then_some(at))
 }
 
-/// Takes a row, and the values of its first columns.
+/// Adds a row and stores the values of its first `columns` columns.
 fn row(rows: &mut CopyRows, data: &[u8], columns: usize) -> Result<()> {
     rows.begin();
     let mut at = 0;

@@ -1,11 +1,11 @@
-//! CSV as PostgreSQL reads it: quoted fields may hold delimiters and line feeds; an unquoted field equal to NULL's
-//! spelling is NULL.
+//! Parses CSV as PostgreSQL does. Quoted fields may contain delimiters and line feeds. An unquoted field that equals
+//! the NULL string is NULL.
 
 use model::{Result, error};
 
 use super::{CopyRows, Framing, LineEnd};
 
-/// The options of the format.
+/// The options of the CSV format.
 pub(super) struct Shape<'a> {
     pub(super) delimiter: u8,
     pub(super) null: &'a [u8],
@@ -14,7 +14,8 @@ pub(super) struct Shape<'a> {
     pub(super) escape: u8,
 }
 
-/// Takes whole records; at the end the last one may lack its line end. Gives how many bytes were used.
+/// Parses the complete records in `data`. If `last` is true, the final record need not have a line ending. Returns the
+/// number of bytes used.
 pub(super) fn consume(
     rows: &mut CopyRows,
     framing: &mut Framing,
@@ -70,13 +71,13 @@ pub(super) fn consume(
     Ok(at)
 }
 
-/// The line feed that ends the first record, if that has no quotes.
+/// Returns the position of the line feed that ends the first record, if that record has no quotes.
 fn plain_end(data: &[u8], shape: &Shape<'_>) -> Option<usize> {
     let end = memchr::memchr(b'\n', data)?;
     memchr::memchr2(shape.quote, shape.escape, &data[..end]).is_none().then_some(end)
 }
 
-/// A record without quotes, with its line feed: short numbers go into their columns as they are read.
+/// Parses a record without quotes, including its line feed. Short numbers are parsed directly into their columns.
 fn plain_row(rows: &mut CopyRows, shape: &Shape<'_>, text: &str) -> Result<()> {
     let record = &text[..text.len() - 1];
     rows.begin();
@@ -100,7 +101,7 @@ fn plain_row(rows: &mut CopyRows, shape: &Shape<'_>, text: &str) -> Result<()> {
     }
 }
 
-/// Where the first record ends, and whether the data ends inside quotes.
+/// Returns where the first record ends, and whether the data ends inside quotes.
 fn record_end(data: &[u8], shape: &Shape<'_>, line_end: LineEnd) -> (Option<usize>, bool) {
     let line_end = line_end as u8;
     let mut in_quotes = false;
@@ -111,7 +112,7 @@ fn record_end(data: &[u8], shape: &Shape<'_>, line_end: LineEnd) -> (Option<usiz
         from = at + 1;
         let byte = data[at];
         if in_quotes && byte == shape.escape && shape.escape != shape.quote {
-            // It hides a quote or itself, and is nothing else in front of other bytes.
+            // The escape character applies only to a quote or to itself. Before any other byte it is literal.
             let hides = data.get(at + 1).is_some_and(|next| *next == shape.quote || *next == shape.escape);
             from += usize::from(hides);
         } else if byte == shape.quote {
@@ -148,7 +149,7 @@ fn row(rows: &mut CopyRows, shape: &Shape<'_>, record: &[u8], scratch: &mut Vec<
     }
 }
 
-/// Reads a field that has quotes somewhere; gives the delimiter behind it.
+/// Reads a field that contains quotes into `out`. Returns the position of the delimiter after it.
 fn quoted(shape: &Shape<'_>, record: &[u8], mut at: usize, out: &mut Vec<u8>) -> Option<usize> {
     let mut in_quotes = false;
     while let Some(byte) = record.get(at).copied() {

@@ -1,4 +1,4 @@
-//! Hints that name the likely cause when COPY refuses a line of text or CSV.
+//! Hints that give the likely cause when COPY rejects a line of text or CSV.
 
 use std::collections::HashMap;
 
@@ -9,7 +9,8 @@ use crate::catalogs::names::quote_ident;
 use syntax::insert::stage::Slot;
 
 impl CopyRows {
-    /// Notes whether the header line has the table's columns in other places. As in PostgreSQL, it does not decide where values go.
+    /// Records whether the header line lists the table's columns in a different order. As in PostgreSQL, the header
+    /// does not affect which column a value goes to.
     pub(super) fn read_header(&mut self, line: &[u8]) -> Result<()> {
         self.checked(line)?;
         let relation = self.stage.relation(&self.target);
@@ -28,17 +29,19 @@ impl CopyRows {
         Ok(())
     }
 
+    /// Returns advice to list the columns explicitly, if the header has them in a different order.
     pub(super) fn advise_on_header(&self) -> Option<String> {
         let (table, columns) = (quote_ident(&self.name), self.reordered_header.as_ref()?);
         Some(format!(
-            "The header has the columns in another order, and HEADER only skips that line. List them: COPY {table} ({columns}) FROM …"
+            "The header lists the columns in a different order, and HEADER only skips that line. List them \
+                 explicitly: COPY {table} ({columns}) FROM …"
         ))
     }
 
-    /// Adds a hint if the line is empty, or if the header shows that it has another order.
+    /// Adds a hint if the line is empty, or if the header lists the columns in a different order.
     pub(super) fn explain_line(&self, error: Error, line: &[u8]) -> Error {
         if line.iter().all(|byte| *byte == self.delimiter || *byte == b' ') {
-            return error.with_hint("The line is empty: leave it out.");
+            return error.with_hint("The line is empty: remove it.");
         }
         match self.advise_on_header() {
             Some(advice) => error.with_hint(advice),
@@ -53,13 +56,15 @@ impl CopyRows {
             && value.trim().parse::<f64>().is_ok_and(f64::is_finite)
         {
             return error.with_hint(
-                "COPY takes no decimal point or exponent in an integer column. Save the column as whole numbers, or make it a DOUBLE.",
+                "COPY does not accept a decimal point or an exponent in an integer column. Save the column \
+                     as whole numbers, or make it a DOUBLE.",
             );
         }
         error
     }
 
-    /// Says that the file may have another delimiter, if one stands in `text`, which is from the start of a line.
+    /// Adds a hint that the file may use a different delimiter, if `text` contains one. `text` must come from the start
+    /// of a line.
     pub(super) fn about_delimiter(&self, error: Error, at: usize, text: &str) -> Error {
         let columns = self.target.slots.len();
         let other = [(';', "';'"), ('\t', "E'\\t'"), (',', "','"), ('|', "'|'")]
@@ -67,7 +72,7 @@ impl CopyRows {
             .find(|(other, _)| *other as u32 != u32::from(self.delimiter) && text.contains(*other));
         match other {
             Some((_, quoted)) if at == 0 && columns > 1 => error.with_hint(format!(
-                "The values seem to be parted by {quoted}: COPY … WITH (FORMAT csv, DELIMITER {quoted})."
+                "The values seem to be separated by {quoted}: COPY … WITH (FORMAT csv, DELIMITER {quoted})."
             )),
             _ => error,
         }

@@ -1,4 +1,4 @@
-//! COPY: its options, and the data of COPY FROM turned into typed columns, which gather in a [`Staged`].
+//! Parses the data of COPY FROM into typed columns, which are collected in a [`Staged`].
 
 mod binary;
 mod csv;
@@ -17,63 +17,64 @@ use syntax::literal::{Literal, Reading};
 use syntax::pgvalue::CopyFormat;
 use syntax::statement::{ColumnName, TableName};
 
-/// Most bytes of one line: what is no line by then is hardly data.
+/// The maximum length of a line. Anything longer is almost certainly malformed data.
 const LINE_BYTES_MAX: usize = 64 << 20;
-/// Bytes of a record, as a rule.
+/// The typical size of a record, in bytes.
 const RECORD_BYTES: usize = 1 << 10;
-/// Bytes of data between two looks at the memory.
+/// The number of input bytes to parse between two checks of memory use.
 const PIECE_BYTES: usize = 1 << 20;
 
-/// A COPY FROM that takes data: feed it bytes, in pieces of any size, then finish.
+/// A COPY FROM in progress. Feed it bytes in chunks of any size, and then finish it.
 ///
-/// Rows gather in columns, and go to a temporary file when they are many. A bad line fails the whole COPY: drop it then,
-/// and nothing is kept.
+/// Rows are collected in columns, and spill to a temporary file when there are many. An invalid line fails the whole
+/// COPY: drop this value then, and nothing is written.
 pub struct CopyIn {
     rows: CopyRows,
     staged: Staged,
     format: CopyFormat,
     encoding: Option<&'static str>,
-    /// Bytes of a record that is not whole yet.
+    /// The bytes of an incomplete record.
     buffer: Vec<u8>,
     framing: Framing,
 }
 
-/// Where a COPY's rows go.
+/// The destination of a COPY's rows, and the context needed for error messages.
 struct CopyRows {
-    /// The table's name in errors.
+    /// The table name to use in error messages.
     name: String,
     stage: Stage,
     target: Target,
-    /// Lines read so far; of binary data, rows.
+    /// The number of lines read so far, or of rows for binary data.
     line: u64,
-    /// What parts the values of a line.
+    /// The byte that separates the values of a line.
     delimiter: u8,
-    /// The columns that the header line names, if it has them in other places than the statement.
+    /// The columns of the header line, if their order differs from the statement's.
     reordered_header: Option<String>,
 }
 
-/// How far the form of the data was read.
+/// The parser's position in the overall structure of the input: header, rows or trailer.
 #[derive(Default)]
 struct Framing {
-    /// What the first line ended with. None: it is not whole yet.
+    /// The line ending of the first line, or `None` while that line is incomplete.
     line_end: Option<LineEnd>,
-    /// The header line was passed over, or the binary signature was read.
+    /// The header line has been skipped, or the binary signature has been read.
     started: bool,
-    /// `\.` or the binary trailer came.
+    /// `\.` or the binary trailer has been read.
     ended: bool,
 }
 
-/// What ends lines. A carriage return in front of a line feed belongs to it.
+/// A line ending. A carriage return before a line feed counts as part of the line feed.
 #[derive(Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 enum LineEnd {
     LineFeed = b'\n',
-    /// Alone, as old programs for the Macintosh write it.
+    /// A carriage return alone, as old Macintosh programs write it.
     CarriageReturn = b'\r',
 }
 
 impl LineEnd {
-    /// The one of the first line; `find` gives where a line ends that ends so. None: the line is not whole yet.
+    /// Detects the line ending of the first line, or returns `None` if that line is incomplete. `find` returns the
+    /// position where the line would end with a given ending.
     fn of_first_line(data: &[u8], last: bool, find: impl Fn(Self) -> Option<usize>) -> Option<Self> {
         match (find(Self::CarriageReturn), find(Self::LineFeed)) {
             (Some(carriage), feed) if feed.is_none_or(|feed| carriage + 1 < feed) => {
@@ -85,12 +86,13 @@ impl LineEnd {
 }
 
 impl CopyIn {
-    /// A COPY into `table`, whose columns are `columns` in this order; None for all of them (of a super table that is
-    /// `tbname`, the columns and the tags). `name` is the table's name in errors; rows gather in `staged`.
+    /// Starts a COPY into `table`. `columns` lists the input columns in order, or is `None` for all of them (for a
+    /// super table: `tbname`, the columns and the tags). `name` is the table name for error messages. Rows are
+    /// collected in `staged`.
     ///
     /// # Errors
     ///
-    /// 42703 for a column that is not there, 42701 for one named twice, 42809 for a super table without `tbname`.
+    /// 42703 for an unknown column, 42701 for a duplicate column, 42809 for a super table without `tbname`.
     pub(crate) fn new(
         name: &str,
         table: &Resolved,
@@ -112,24 +114,25 @@ impl CopyIn {
         Ok(Self { rows, staged, format, encoding: None, buffer: Vec::new(), framing: Framing::default() })
     }
 
-    /// With what the statement says of the encoding of its data.
+    /// Sets the encoding that the statement specifies for its data.
     pub(crate) fn encoded(self, encoding: Option<&'static str>) -> Self {
         Self { encoding, ..self }
     }
 
-    /// What the data is encoded in, where that is not the client's encoding. It is to be fed as UTF-8.
+    /// Returns the encoding of the data if the statement overrides the client's encoding. The caller must convert the
+    /// data to UTF-8 before feeding it.
     #[must_use]
     pub fn encoding(&self) -> Option<&'static str> {
         self.encoding
     }
 
-    /// How many columns the data has.
+    /// Returns the number of columns in the data.
     #[must_use]
     pub fn columns(&self) -> usize {
         self.rows.target.slots.len()
     }
 
-    /// Whether the data lacks a column that has a default: what it gives is to be filled.
+    /// Returns whether the data omits a column that has a default, so that defaults must be filled in afterwards.
     pub(crate) fn lacks_defaults(&self) -> bool {
         let relation = self.rows.stage.relation(&self.rows.target);
         let lacks = |at: usize| !self.rows.target.slots.contains(&Slot::Column(at));
@@ -141,18 +144,18 @@ impl CopyIn {
         self.rows.advise_on_header().map(|advice| format!("values may be in the wrong columns. {advice}"))
     }
 
-    /// Whether the data is binary.
+    /// Returns whether the data is in binary format.
     #[must_use]
     pub fn is_binary(&self) -> bool {
         self.format == CopyFormat::Binary
     }
 
-    /// Takes some more data.
+    /// Parses the next chunk of data.
     ///
     /// # Errors
     ///
-    /// A bad line, with its number in the context; nothing of the COPY may be kept then. 54000 for a line without end, and
-    /// what a temporary file gives.
+    /// An error for an invalid line, with the line number in its context; the whole COPY must then be discarded. 54000
+    /// for a line that is too long, and any error from a temporary file.
     pub async fn feed(&mut self, data: &[u8]) -> Result<()> {
         for piece in data.chunks(PIECE_BYTES) {
             self.take(piece)?;
@@ -172,15 +175,16 @@ impl CopyIn {
         }
         if self.buffer.len() > LINE_BYTES_MAX {
             return Err(error!(StatementTooComplex, "a line of COPY data has more than {LINE_BYTES_MAX} bytes")
-                .with_hint("A quote that is not closed makes one line of all that follows")
+                .with_hint("An unterminated quote turns all following lines into one line")
                 .with_context(format!("COPY {}, line {}", self.rows.name, self.rows.line + 1)));
         }
         Ok(())
     }
 
-    /// Ends the record that began in the piece before, with as little of this one as it takes: the rest need not be copied.
-    /// Gives how much of it was used. If that is all, the record may still have no end. A long one grows by as much as there is
-    /// of it, so that it is not looked through at every step.
+    /// Completes the record that started in the previous chunk, copying as little of `data` as possible. Returns the
+    /// number of bytes used. If all were used, the record may still be incomplete.
+    ///
+    /// The buffer doubles at each step, so that a long record is not rescanned many times.
     fn end_record(&mut self, data: &[u8]) -> Result<usize> {
         let mut taken = 0;
         while !self.buffer.is_empty() && taken < data.len() {
@@ -206,7 +210,7 @@ impl CopyIn {
         Ok(())
     }
 
-    /// All rows, after the last piece.
+    /// Parses the remaining input after the last chunk and returns all rows.
     ///
     /// # Errors
     ///
@@ -225,10 +229,11 @@ impl CopyIn {
         self.staged.finish().await
     }
 
-    /// Takes the whole records of `data`, and at the end what is left too; gives how many bytes were used.
+    /// Parses the complete records in `data`, and also the remainder if `last` is true. Returns the number of bytes
+    /// used.
     fn consume(&mut self, data: &[u8], last: bool) -> Result<usize> {
         if self.framing.ended && self.format != CopyFormat::Binary {
-            // PostgreSQL passes over what follows `\.`.
+            // PostgreSQL ignores everything after `\.`.
             return Ok(data.len());
         }
         match &self.format {
@@ -251,7 +256,7 @@ impl CopyIn {
     }
 }
 
-/// The columns of a super table as COPY has them without a list; None for other tables.
+/// Returns the columns that COPY uses for a super table when there is no column list, or `None` for other tables.
 fn every_column(table: &Resolved) -> Option<Vec<ColumnName>> {
     let Table::Relation(relation) = &table.table else { return None };
     if relation.kind != RelationKind::Super {
@@ -267,20 +272,22 @@ impl CopyRows {
         self.stage.begin_row(&self.target);
     }
 
-    /// Whether numbers may be taken by [`Self::number`]: not where one could be a delimiter or NULL.
+    /// Returns whether [`Self::number`] may be used. It may not if the delimiter or the NULL string could be mistaken
+    /// for part of a number.
     fn takes_numbers(&self, delimiter: u8, null: &[u8]) -> bool {
         let numeric = |byte: &u8| byte.is_ascii_digit() || matches!(byte, b'-' | b'+' | b'.' | b'e' | b'E');
         !numeric(&delimiter) && !null.first().is_some_and(numeric)
     }
 
-    /// A line with its line feed as text, if it is that, no end mark, and without a carriage return.
+    /// Returns `line`, including its line feed, if it is valid UTF-8, is not the end marker and does not end with a
+    /// carriage return.
     fn plain_line<'a>(&self, line: &'a [u8]) -> Option<&'a str> {
         let plain = line != b"\\.\n" && !line.ends_with(b"\r\n");
         std::str::from_utf8(line).ok().filter(|_| plain)
     }
 
-    /// Takes a short number for the column at this place of the line, if one stands at the start of `rest` up to the
-    /// delimiter or the line feed. Gives its length.
+    /// Parses a short number at the start of `rest` into the column at position `at`, if it extends to the delimiter or
+    /// the line feed. Returns its length.
     fn number(&mut self, at: usize, rest: &[u8], delimiter: u8) -> Option<usize> {
         let slot = self.target.slots.get(at).copied().filter(|slot| *slot != Slot::Key)?;
         match rest.first() {
@@ -289,7 +296,8 @@ impl CopyRows {
         }
     }
 
-    /// Takes the value of the column at this place of the line; None is NULL. `line` is shown where there is no column.
+    /// Stores the value for the column at position `at`, where `None` is NULL. `line` is shown in the error if there is
+    /// no such column.
     fn field(&mut self, at: usize, value: Option<&[u8]>, line: &[u8]) -> Result<()> {
         match value.map(std::str::from_utf8).transpose() {
             Ok(value) => self.text(at, value, line),
@@ -298,19 +306,20 @@ impl CopyRows {
         }
     }
 
-    /// Refuses what is not UTF-8. A header is looked at too: of a file in UTF-16 some clients send nothing else.
+    /// Rejects bytes that are not UTF-8. The header is checked too, because some clients send only the header of a
+    /// UTF-16 file.
     fn checked(&self, bytes: &[u8]) -> Result<()> {
         let Err(fault) = std::str::from_utf8(bytes) else { return Ok(()) };
         let byte = bytes[fault.valid_up_to()];
         let error = error!(CharacterNotInRepertoire, "invalid byte sequence for encoding \"UTF8\": 0x{byte:02x}");
         let hint = match byte {
             0xfe | 0xff => "The file seems to be UTF-16: save it as UTF-8.",
-            _ => "Say what the file is encoded in: COPY … WITH (ENCODING 'WIN1252').",
+            _ => "Specify the encoding of the file: COPY … WITH (ENCODING 'WIN1252').",
         };
         Err(self.in_line(error.with_hint(hint), b""))
     }
 
-    /// As [`Self::field`], for a value that is text.
+    /// Like [`Self::field`], for a value that is known to be valid UTF-8.
     fn text(&mut self, at: usize, value: Option<&str>, line: &[u8]) -> Result<()> {
         let Some(slot) = self.target.slots.get(at).copied() else {
             let error = self.in_line(error!(BadCopyFileFormat, "extra data after last expected column"), line);

@@ -1,4 +1,4 @@
-//! COPY in every format, in pieces of any size.
+//! Tests COPY FROM in every format, with input chunks of any size.
 
 use model::Precision;
 use proptest::prelude::*;
@@ -31,7 +31,7 @@ fn names(columns: &str) -> Vec<ColumnName> {
     columns.split(' ').map(|name| ColumnName { name: name.to_owned(), position: 0 }).collect()
 }
 
-/// What a COPY of `data` in these pieces gives: rows or the error.
+/// Runs a COPY on these chunks of input, and returns the rows or the error as text.
 fn copy(table: &str, columns: Option<&str>, format: CopyFormat, pieces: &[&[u8]]) -> String {
     let tables = Tables::new(Precision::Milli);
     let columns = columns.map(names);
@@ -111,7 +111,7 @@ fn what_is_no_utf8_is_refused_in_the_header_too() {
 #[test]
 fn a_line_without_values_is_told_of() {
     let error = whole("d1", Some("ts b"), csv(false), "1,x\n,\n");
-    assert!(error.starts_with("Error: 23502") && error.contains("leave it out"), "{error}");
+    assert!(error.starts_with("Error: 23502") && error.contains("remove it"), "{error}");
 }
 
 #[test]
@@ -182,7 +182,7 @@ fn a_bad_line_says_where() {
     assert!(old.contains("KEEP") && old.contains("line 1, column ts"), "{old}");
 }
 
-/// Rows of (timestamp, int) in binary; None is NULL.
+/// Encodes rows of (timestamp, int) in binary COPY format. `None` is NULL.
 fn binary(rows: &[(i64, Option<i32>)]) -> Vec<u8> {
     let row = |(ts, a): &(i64, Option<i32>)| vec![Some(ts.to_be_bytes().to_vec()), a.map(|a| a.to_be_bytes().to_vec())];
     binary_of(&rows.iter().map(row).collect::<Vec<_>>())
@@ -217,7 +217,7 @@ fn binary_is_read_and_its_damage_refused() {
     assert!(run(&wrong).contains("row field count is 3, expected 2"));
 }
 
-/// Fields without anything that CSV or the text format would have to hide.
+/// Field values that need no quoting in CSV and no escaping in the text format.
 const FIELDS: &[&str] = &[
     "1",
     "-5",
@@ -247,7 +247,7 @@ const FIELDS: &[&str] = &[
 ];
 
 proptest! {
-    /// Lines of plain numbers are read in a way of their own: quoted, and as text format, they say the same.
+    /// Unquoted numbers take a fast path. It must give the same rows as quoted CSV and as the text format.
     #[test]
     fn plain_lines_and_quoted_ones_agree(
         columns in prop::sample::select(&["tbname ts a c", "ts c a tbname", "a ts tbname c"][..]),
@@ -263,13 +263,13 @@ proptest! {
         prop_assert_eq!(&whole("st", Some(columns), text(false), &join("\t", "", end)), &quoted);
     }
 
-    /// Numbers at the end of binary rows are taken column by column where a row has all of them: rows are what they are as CSV.
+    /// Trailing numbers of binary rows are copied column by column if none is NULL. The rows must equal those from CSV.
     #[test]
     fn binary_rows_are_those_of_csv(
         rows in prop::collection::vec((any::<u8>(), prop::option::weighted(0.9, any::<i32>()), prop::option::weighted(0.9, any::<i8>())), 0..30),
         numbers_last in any::<bool>(), cuts in prop::collection::vec(0..1000_usize, 0..4),
     ) {
-        // PostgreSQL counts microseconds from 2000 on.
+        // PostgreSQL counts microseconds since 2000-01-01.
         let key = |ts: u8| (i64::from(ts) * 1000).to_be_bytes().to_vec();
         let text = |ts: u8| i64::from(ts) + 946_684_800_000;
         let bytes = |(ts, a, c): &(u8, Option<i32>, Option<i8>)| {
@@ -291,7 +291,7 @@ proptest! {
         prop_assert_eq!(copy("st", Some(columns), CopyFormat::Binary, &pieces), whole("st", Some(columns), csv(false), &lines));
     }
 
-    /// However the data is cut, rows and errors are the same.
+    /// The rows and errors are the same however the input is split into chunks.
     #[test]
     fn pieces_do_not_matter(which in 0..4_usize, cuts in prop::collection::vec(0..200_usize, 0..8)) {
         let (format, data) = match which {
@@ -310,13 +310,13 @@ proptest! {
     }
 }
 
-/// What of some batches does not depend on how they are cut: their rows.
+/// Returns the rows of `batches` as text, independent of the batch boundaries.
 fn rows_of(batches: &[Batch]) -> Vec<String> {
     let text = print(batches);
     text.lines().filter(|line| line.starts_with("  ") && !line.starts_with("  create")).map(str::to_owned).collect()
 }
 
-/// Lines for many children, some with NULLs, some with long texts.
+/// Returns CSV lines for many child tables, some with NULLs and some with long texts.
 fn many_lines(count: usize) -> String {
     let line = |n: usize| match n % 7 {
         0 => format!("n{},here,{n},,\"a,{}\"\n", n % 90, n % 9),
@@ -351,7 +351,7 @@ async fn rows_that_do_not_fit_come_back_from_a_file_in_their_order() {
     let whole = copy.finish().await.expect("good lines");
     assert!(!whole.is_held() && whole.held().is_empty() && whole.rows() == 60_000);
     assert!(small.used().spilled > 1 << 20 && small.used().files == 1, "{:?}", small.used());
-    // As often as one likes, in groups of a bounded size, each with no more tables than it has rows of.
+    // The rows can be read repeatedly, in groups of bounded size that list only their own tables.
     for _ in 0..2 {
         let (mut reader, mut found, mut groups) = (whole.read(), Vec::new(), 0);
         while let Some(batches) = reader.next().await.expect("readable") {
@@ -367,7 +367,7 @@ async fn rows_that_do_not_fit_come_back_from_a_file_in_their_order() {
     }
     drop(whole);
     assert_eq!((small.used().files, small.used().spilled, small.used().staging), (0, 0, 0));
-    // A bad line at the end: its number, and nothing is left.
+    // An invalid last line is reported with its number, and leaves no file behind.
     let mut copy = start(&small);
     let bad = format!("{data}n1,here,soon,1,x\n");
     let error = copy.feed(bad.as_bytes()).await.expect_err("a bad line");

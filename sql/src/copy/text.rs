@@ -1,17 +1,18 @@
-//! PostgreSQL's text format: one line per row, a delimiter between values, escapes with a backslash.
+//! Parses PostgreSQL's text COPY format: one line per row, a delimiter between values, and backslash escapes.
 
 use model::{Result, error};
 
 use super::{CopyRows, Framing, LineEnd};
 
-/// The options of the format.
+/// The options of the text format.
 pub(super) struct Shape<'a> {
     pub(super) delimiter: u8,
     pub(super) null: &'a [u8],
     pub(super) header: bool,
 }
 
-/// Takes whole lines; at the end the last one may lack its line end. Gives how many bytes were used.
+/// Parses the complete lines in `data`. If `last` is true, the final line need not have a line ending. Returns the
+/// number of bytes used.
 pub(super) fn consume(
     rows: &mut CopyRows,
     framing: &mut Framing,
@@ -52,7 +53,7 @@ pub(super) fn consume(
     Ok(at)
 }
 
-/// Where the first line ends: no backslash hides that.
+/// Returns the position of the first line ending that is not escaped by a backslash.
 fn end_of_line(data: &[u8], line_end: LineEnd) -> Option<usize> {
     let line_end = line_end as u8;
     let mut from = 0;
@@ -65,7 +66,7 @@ fn end_of_line(data: &[u8], line_end: LineEnd) -> Option<usize> {
     }
 }
 
-/// Reads one line, without what ends it; `numbers` as in [`CopyRows::takes_numbers`].
+/// Parses one line, without its line ending. `numbers` is the result of [`CopyRows::takes_numbers`].
 fn row(rows: &mut CopyRows, shape: &Shape<'_>, line: &[u8], numbers: bool, scratch: &mut Vec<u8>) -> Result<()> {
     rows.begin();
     let plain = memchr::memchr(b'\\', line).is_none();
@@ -73,7 +74,7 @@ fn row(rows: &mut CopyRows, shape: &Shape<'_>, line: &[u8], numbers: bool, scrat
     loop {
         if let Some(length) = numbers.then(|| rows.number(count, &line[from..], shape.delimiter)).flatten() {
             count += 1;
-            // A delimiter follows: behind the last number of a line nothing does that could be seen here.
+            // A delimiter follows. The last number of a line never matches here, because `line` has no line ending.
             from += length + 1;
             continue;
         }
@@ -110,7 +111,7 @@ fn field_end(line: &[u8], mut from: usize, delimiter: u8) -> Option<usize> {
     }
 }
 
-/// The bytes that a field's escapes stand for.
+/// Appends `field` to `out` with its backslash escapes decoded.
 fn unescape(field: &[u8], out: &mut Vec<u8>) -> Result<()> {
     let mut at = 0;
     while at < field.len() {

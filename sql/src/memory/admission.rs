@@ -1,10 +1,12 @@
-//! How much memory each query may reserve, and how many may run at once that need much of it.
+//! Admission control for queries: how much memory each may reserve, and how many large ones may run at once.
 //!
-//! Operators of DataFusion reserve what they hold in a pool: sorts and aggregates spill when they are refused more, others
-//! fail with 53200. Here each query has a pool of its own. It begins small; a query that comes to need more than its
-//! [`SMALL`] part is large, and needs one of a few slots. Every slot has the same fixed part of the memory, so that no query
-//! depends on what others have taken. One that finds no slot free gives everything back, waits, and starts over
-//! ([`crate::plan::running`]): small queries never wait for large ones. Start reading at [`QueryPool::try_grow`].
+//! DataFusion's operators reserve memory from a pool. When a request is denied, sorts and aggregates spill, and other
+//! operators fail with 53200. Here each query has its own pool. A query starts out small. If it needs more than the
+//! fraction given by [`SMALL`], it becomes large and needs one of a few slots. Every slot has the same fixed quota, so
+//! that no query depends on what others have reserved.
+//!
+//! A query that finds no free slot releases all its memory, waits and restarts ([`crate::plan::running`]). Small
+//! queries therefore never wait for large ones. Start reading at [`QueryPool::try_grow`].
 
 use std::fmt;
 use std::sync::Arc;
@@ -15,19 +17,19 @@ use datafusion::execution::memory_pool::{MemoryConsumer, MemoryLimit, MemoryPool
 use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
-/// Parts of the memory of all queries that one may have without a slot.
+/// A query without a slot may use 1/`SMALL` of the query memory.
 const SMALL: usize = 16;
-/// Parts of it that those without a slot may have together. The slots share the rest.
+/// All queries without a slot together may use 1/`SMALL_ALL` of the query memory. The slots share the rest.
 const SMALL_ALL: usize = 4;
-/// How many slots there are at most, and the memory of all queries that is worth each.
+/// The maximum number of slots. There is one slot for every `SLOT_BYTES` of query memory.
 const SLOTS_MAX: usize = 2;
 const SLOT_BYTES: usize = 96 << 20;
-/// Room for a batch of a scan and its copy.
+/// Enough memory for one scanned batch and a copy of it.
 const LEAST_BYTES: usize = 4 << 20;
-/// Parts of a query's memory that channels between its threads may have, whatever its other operators hold.
+/// The channels between a query's threads may use 1/`CHANNELS` of its quota, regardless of its other operators.
 const CHANNELS: usize = 4;
 
-/// The memory of all queries.
+/// Admission control for queries. Tracks the memory of all queries and hands out slots to large ones.
 #[derive(Debug)]
 pub(crate) struct Admission {
     size: usize,
@@ -35,50 +37,51 @@ pub(crate) struct Admission {
     quota: usize,
     slots: Arc<Semaphore>,
     slots_all: usize,
-    /// What all queries have reserved.
+    /// Bytes reserved by all queries.
     held: AtomicUsize,
-    /// The part of those that are small.
+    /// Bytes reserved by small queries.
     small: AtomicUsize,
     waiting: AtomicUsize,
-    /// How often somebody was told that there is no more.
+    /// The number of memory requests that have been denied.
     refusals: AtomicU64,
 }
 
-/// A query's slot, once it has one, and what else it keeps when it starts over.
+/// A query's slot, once it has one, and the other state that survives a restart of the query.
 #[derive(Debug, Default)]
 pub(crate) struct Slot {
     permit: Mutex<Option<OwnedSemaphorePermit>>,
-    /// Nobody waits for its rows any more.
+    /// Whether the query has ended, so that its rows are no longer needed.
     ended: AtomicBool,
-    /// Rows that its batches may have, if they are wide; else 0.
+    /// The reduced batch size in rows if the rows are wide, otherwise 0.
     batch_rows: AtomicUsize,
-    /// It takes one if there is one, but does not wait.
+    /// Whether the query takes a slot only if one is free, instead of waiting.
     in_haste: bool,
 }
 
 impl Slot {
-    /// For a query that must not start over.
+    /// Creates the slot of a query that must not restart, and therefore never waits.
     pub(crate) fn in_haste() -> Self {
         Self { in_haste: true, ..Self::default() }
     }
 
-    /// Leaves the slot to others, although the query has not ended.
+    /// Releases the slot before the query has ended.
     pub(crate) fn leave(&self) {
         self.permit.lock().take();
     }
 
-    /// Tells the work that is under way that nobody wants it any more.
+    /// Signals to the query's running work that its results are no longer needed.
     pub(crate) fn end(&self) {
         self.ended.store(true, Ordering::Relaxed);
     }
 
-    /// Rows that batches may have, if that is fewer than usual.
+    /// Returns the batch size in rows, if it has been reduced.
     pub(crate) fn batch_rows(&self) -> Option<usize> {
         Some(self.batch_rows.load(Ordering::Relaxed)).filter(|rows| *rows > 0)
     }
 }
 
 impl Admission {
+    /// Creates the admission control for `size` bytes of query memory.
     pub(crate) fn new(size: usize) -> Arc<Self> {
         let slots_all = (size / SLOT_BYTES).clamp(1, SLOTS_MAX);
         Arc::new(Self {
@@ -93,39 +96,40 @@ impl Admission {
         })
     }
 
-    /// The pool of a query that begins now.
+    /// Creates the pool for a new query.
     #[cfg(test)]
     pub(crate) fn pool(self: &Arc<Self>) -> Arc<dyn MemoryPool> {
         Arc::new(QueryPool::new(self, &Arc::default()))
     }
 
-    /// Bytes that a query may reserve without a slot.
+    /// Returns the bytes that a query may reserve without a slot.
     pub(crate) fn small(&self) -> usize {
         self.size / SMALL
     }
 
-    /// Bytes that a query with a slot may reserve.
+    /// Returns the bytes that a query with a slot may reserve.
     pub(crate) fn quota(&self) -> usize {
         self.quota
     }
 
-    /// Bytes that all queries have reserved.
+    /// Returns the bytes that all queries have reserved.
     pub(crate) fn held(&self) -> usize {
         self.held.load(Ordering::Relaxed)
     }
 
+    /// Returns the number of memory requests that have been denied so far.
     pub(crate) fn refusals(&self) -> u64 {
         self.refusals.load(Ordering::Relaxed)
     }
 
-    /// How many queries have a slot, and how many wait for one.
+    /// Returns how many queries hold a slot, and how many are waiting for one.
     pub(crate) fn large(&self) -> (usize, usize) {
         (self.slots_all - self.slots.available_permits().min(self.slots_all), self.waiting.load(Ordering::Relaxed))
     }
 
-    /// Waits until a slot is free; those who came first have it first.
+    /// Waits for a free slot and stores it in `slot`. Waiting queries are served in arrival order.
     pub(crate) async fn wait(&self, slot: &Slot) {
-        /// Also when the query is cancelled.
+        /// Decrements the count of waiting queries on drop, even if the query is cancelled.
         struct Waiting<'a>(&'a AtomicUsize);
         impl Drop for Waiting<'_> {
             fn drop(&mut self) {
@@ -134,54 +138,55 @@ impl Admission {
         }
         self.waiting.fetch_add(1, Ordering::Relaxed);
         let _waiting = Waiting(&self.waiting);
-        // Nobody closes the slots.
+        // The semaphore is never closed.
         let permit = Arc::clone(&self.slots).acquire_owned().await.ok();
         *slot.permit.lock() = permit;
     }
 
-    /// Takes so much of the memory of all, if there is as much.
+    /// Reserves `bytes` from the memory of all queries. Returns false if there is not enough.
     fn take(&self, bytes: usize) -> bool {
         let more = |held: usize| held.checked_add(bytes).filter(|all| *all <= self.size);
         self.held.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more).is_ok()
     }
 }
 
-/// What one query may reserve.
+/// The memory pool of one query.
 #[derive(Debug)]
 pub(crate) struct QueryPool {
     all: Arc<Admission>,
     slot: Arc<Slot>,
     held: Mutex<Held>,
-    /// Told when the query has to wait.
+    /// Notified when the query has to stop and restart.
     stopped: Notify,
 }
 
-/// What a query has reserved.
+/// The reservations and admission state of one query.
 #[derive(Debug)]
 struct Held {
     standing: Standing,
-    /// Somebody has seen a row.
+    /// Whether the query has returned a row.
     begun: bool,
-    /// It was stopped because there is no slot for it.
+    /// Whether the query was stopped because no slot was free.
     waits: bool,
     bytes: usize,
-    /// The part of operators that can spill.
+    /// Bytes reserved by operators that can spill.
     spillable: usize,
     spillers: usize,
     merges: usize,
-    /// The part of channels.
+    /// Bytes reserved by channels.
     channelled: usize,
 }
 
+/// The admission state of a query.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Standing {
-    /// It has not needed much yet, and can start over.
+    /// The query has needed little memory so far, and can restart.
     Small,
-    /// The same, but it cannot start over.
+    /// The query has needed little memory so far, but can no longer restart.
     Begun,
-    /// It may have its part of the memory.
+    /// The query may use the full quota.
     Large,
-    /// It has to give back everything and wait.
+    /// The query must release all its memory and wait.
     Stopped,
 }
 
@@ -191,18 +196,19 @@ impl Standing {
     }
 }
 
-/// Whether it only hands rows from thread to thread. It holds a batch or two, and spills beyond its part.
+/// Returns whether `consumer` only passes rows between threads. Such a channel holds a batch or two, and spills beyond
+/// its share.
 fn is_channel(consumer: &MemoryConsumer) -> bool {
     consumer.name().starts_with("RepartitionExec")
 }
 
-/// Whether it merges what a sort has spilled: as many files at once as it is given memory for.
+/// Returns whether `consumer` merges the spilled files of a sort. It reads as many files at once as it gets memory for.
 fn is_merge(consumer: &MemoryConsumer) -> bool {
     consumer.name().starts_with("ExternalSorterMerge")
 }
 
 impl QueryPool {
-    /// For a query that begins now, with a slot or without.
+    /// Creates the pool for a query that is starting, whether or not it already holds a slot.
     pub(crate) fn new(all: &Arc<Admission>, slot: &Arc<Slot>) -> Self {
         let standing = match *slot.permit.lock() {
             Some(_) => Standing::Large,
@@ -212,7 +218,7 @@ impl QueryPool {
         Self::with(all, slot, standing)
     }
 
-    /// For somebody who has begun and cannot wait: it takes what there is, without a slot.
+    /// Creates a pool for a consumer that cannot wait or restart. It uses whatever memory is free, without a slot.
     pub(crate) fn apart(all: &Arc<Admission>) -> Self {
         Self::with(all, &Arc::default(), Standing::Large)
     }
@@ -223,12 +229,13 @@ impl QueryPool {
         Self { all: Arc::clone(all), slot: Arc::clone(slot), held: Mutex::new(held), stopped: Notify::new() }
     }
 
-    /// Waits until the query has to start over.
+    /// Waits until the query has to restart.
     pub(crate) async fn stopped(&self) {
         self.stopped.notified().await;
     }
 
-    /// From here on the query cannot start over; false if it has to.
+    /// Marks the query as having returned rows, so that it can no longer restart. Returns false if it already has to
+    /// restart.
     pub(crate) fn begin(&self) -> bool {
         let mut held = self.held.lock();
         if held.standing == Standing::Small {
@@ -238,7 +245,7 @@ impl QueryPool {
         held.standing != Standing::Stopped
     }
 
-    /// Has the query start over with so many rows in a batch; false if it cannot any more.
+    /// Makes the query restart with `batch_rows` rows per batch. Returns false if it can no longer restart.
     pub(crate) fn start_over(&self, batch_rows: usize) -> bool {
         let mut held = self.held.lock();
         if held.begun {
@@ -255,33 +262,33 @@ impl QueryPool {
         true
     }
 
-    /// Rows that its batches may have, if that is fewer than usual.
+    /// Returns the query's batch size in rows, if it has been reduced.
     pub(crate) fn batch_rows(&self) -> Option<usize> {
         self.slot.batch_rows()
     }
 
-    /// Whether the query was stopped to wait for a slot.
+    /// Returns whether the query was stopped to wait for a slot.
     pub(crate) fn waits(&self) -> bool {
         self.held.lock().waits
     }
 
-    /// Whether nobody waits for the query's rows any more.
+    /// Returns whether the query has ended, so that its rows are no longer needed.
     pub(crate) fn is_ended(&self) -> bool {
         self.slot.ended.load(Ordering::Relaxed)
     }
 
-    /// Bytes that the query may reserve with a slot.
+    /// Returns the bytes that the query may reserve once it has a slot.
     pub(crate) fn quota(&self) -> usize {
         self.all.quota
     }
 
-    /// Whether a small query stays small with more.
+    /// Returns whether a small query is still small after reserving `more` bytes.
     fn stays_small(&self, held: &Held, more: usize) -> bool {
         let all = self.all.small.load(Ordering::Relaxed);
         held.bytes.saturating_add(more) <= self.all.small() && all.saturating_add(more) <= self.all.size / SMALL_ALL
     }
 
-    /// Makes a small query large, or has it wait.
+    /// Promotes a small query to a large one, or stops it to wait for a slot.
     fn enlarge(&self, held: &mut Held) {
         self.all.small.fetch_sub(held.bytes, Ordering::Relaxed);
         let free = Arc::clone(&self.all.slots).try_acquire_owned().ok();
@@ -290,7 +297,7 @@ impl QueryPool {
             self.stopped.notify_one();
             return;
         }
-        // Who cannot wait makes do with what is left.
+        // A query that cannot wait continues without a slot, using whatever memory is left.
         held.standing = Standing::Large;
         *self.slot.permit.lock() = free;
     }
@@ -298,7 +305,7 @@ impl QueryPool {
     fn refuse(&self, reservation: &MemoryReservation, additional: usize, held: &Held) -> DataFusionError {
         self.all.refusals.fetch_add(1, Ordering::Relaxed);
         DataFusionError::ResourcesExhausted(format!(
-            "{} wanted {} more; it holds {}, its query {} of {}, and all queries {} of {}",
+            "{} requested {} more and holds {}; its query uses {} of {}, and all queries use {} of {}",
             reservation.consumer().name(),
             mib(additional),
             mib(reservation.size()),
@@ -311,11 +318,12 @@ impl QueryPool {
 }
 
 impl Held {
-    /// Whether an operator that holds `size` may have more, of a query that may hold `quota`.
+    /// Returns whether an operator that holds `size` bytes may reserve `more`, in a query whose limit is `quota`.
     ///
-    /// Those who can spill share two fifths evenly and leave the rest to those who cannot: a sort of texts has as much
-    /// again in its merge. While a quarter is left, there is room for a batch. Merges leave half of it to others, but for an
-    /// even part of that half.
+    /// Operators that can spill share two fifths of the quota evenly and leave the rest to those that cannot, because a
+    /// sort of text needs as much memory again for its merge. While a quarter of the quota is free, they may always
+    /// reserve enough for a batch. A merge may use an even share of half the quota, and more only while the other half
+    /// stays free.
     fn fits(&self, consumer: &MemoryConsumer, size: usize, more: usize, quota: usize) -> bool {
         let (all, wanted) = (self.bytes.saturating_add(more), size.saturating_add(more));
         if is_channel(consumer) {
@@ -428,7 +436,7 @@ fn mib(bytes: usize) -> String {
 mod tests {
     use super::*;
 
-    /// A query's pool, and a way to register with it.
+    /// Returns a query's pool and a function that registers consumers with it.
     fn query(all: &Arc<Admission>) -> (Arc<QueryPool>, impl Fn(&str, bool) -> MemoryReservation) {
         let pool = Arc::new(QueryPool::new(all, &Arc::default()));
         let registered = Arc::clone(&pool) as Arc<dyn MemoryPool>;
@@ -451,7 +459,7 @@ mod tests {
         let merge = register("a merge", false);
         merge.try_grow(300).expect("what they have left");
         let error = merge.try_grow(1).expect_err("and no more").to_string();
-        assert!(error.contains("a merge wanted 0.0 MiB more; it holds"), "{error}");
+        assert!(error.contains("a merge requested 0.0 MiB more and holds"), "{error}");
         drop((channel, b, merge));
         a.try_grow(80).expect("alone it has two fifths");
         a.try_grow(1).expect_err("and no more");

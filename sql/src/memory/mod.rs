@@ -1,6 +1,6 @@
-//! The memory that queries and statements under way may have, and the temporary files that take what does not fit.
+//! Memory limits for running queries and statements, and the temporary files that take what does not fit.
 //!
-//! Who of the queries may have how much is said in [`admission`].
+//! [`admission`] decides how much memory each query gets.
 
 pub(crate) mod admission;
 pub(crate) mod work;
@@ -18,27 +18,28 @@ use tokio::runtime::Handle;
 
 use admission::{Admission, QueryPool};
 
-/// Bytes that a temporary file takes while it is read, beside the batches that a merge reserves: pieces of it on their way.
+/// The buffer memory needed to read one temporary file, in addition to the batches that a merge reserves.
 const READER_BYTES: usize = 384 << 10;
-/// Merges of a query at once in each partition: a join sorts both sides.
+/// The number of merges that a query may run at once in each partition. A join sorts both of its sides.
 const MERGES: usize = 2;
-/// Fewer files in a merge mean that everything is written again and again.
+/// The minimum fan-in of a merge. With fewer files, the data would be rewritten too many times.
 const LEAST_FILES: usize = 8;
 
 /// Settings of query execution.
 #[derive(Clone, Debug)]
 pub struct PlannerSettings {
-    /// Parallelism of one query: partitions of repartitioned data.
+    /// The parallelism of one query, as the number of partitions that data is repartitioned into.
     pub target_partitions: usize,
-    /// Rows in a batch.
+    /// The number of rows in a batch.
     pub batch_rows: usize,
-    /// Bytes that all running queries may hold together; sorts and aggregates spill beyond it, others fail with 53200.
+    /// The memory limit of all running queries together, in bytes. Beyond it, sorts and aggregates spill and other
+    /// operators fail with 53200.
     pub memory_bytes: usize,
-    /// Bytes that rows of statements under way and open transactions may take together.
+    /// The memory limit for the staged rows of all running statements and open transactions, in bytes.
     pub staging_bytes: usize,
-    /// Where what does not fit goes; None: the system's temporary folder.
+    /// The location and limit of temporary files. `None` means the system's temporary directory.
     pub temp: Option<TempFiles>,
-    /// Whose threads the work of queries holds, which may not yield for long; None: those of the caller.
+    /// The runtime that executes queries, which may not yield for a long time. `None` means the caller's runtime.
     pub threads: Option<Handle>,
 }
 
@@ -56,40 +57,40 @@ impl Default for PlannerSettings {
     }
 }
 
-/// Where temporary files go, and how much of the disk they may take.
+/// The location of temporary files, and how much disk space they may use.
 #[derive(Clone, Debug)]
 pub struct TempFiles {
-    /// An empty folder, for nobody else.
+    /// An empty directory that nothing else uses.
     pub folder: PathBuf,
-    /// Bytes of all files in it.
+    /// The limit on the total size of the files, in bytes.
     pub bytes_max: u64,
 }
 
-/// What queries and statements under way hold.
+/// The current memory and temporary file usage of queries and running statements.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct QueryMemory {
     /// Bytes that running queries have reserved.
     pub queries: u64,
-    /// Queries that run and need much memory.
+    /// The number of running queries that hold a slot for large queries.
     pub large: u64,
-    /// Those that wait until they may.
+    /// The number of queries that are waiting for a slot.
     pub waiting: u64,
-    /// Bytes of rows of statements under way, and of open transactions.
+    /// Bytes of staged rows of running statements and open transactions.
     pub staging: u64,
     /// Bytes of temporary files.
     pub spilled: u64,
-    /// And the most there may be.
+    /// The limit on the bytes of temporary files.
     pub spilled_max: u64,
-    /// How many there are.
+    /// The number of temporary files.
     pub files: u64,
     /// Bytes that queries have written to temporary files since the start.
     pub spilled_total: u64,
 }
 
-/// The part of a process's memory that the language works with. Cheap to clone.
+/// The SQL engine's share of the process's memory. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Memory {
-    /// For queries; it has the temporary files.
+    /// DataFusion's runtime for queries, which also manages the temporary files.
     runtime: Arc<RuntimeEnv>,
     staging: Arc<dyn MemoryPool>,
     staging_max: usize,
@@ -97,7 +98,7 @@ pub struct Memory {
     spilled: Arc<AtomicU64>,
 }
 
-/// Counts what a query has written to temporary files, at its end.
+/// A guard that, when dropped, adds the bytes that a query spilled to the total.
 pub(crate) struct Spilling {
     plan: Arc<dyn ExecutionPlan>,
     admission: Arc<Admission>,
@@ -107,14 +108,15 @@ pub(crate) struct Spilling {
 
 impl Drop for Spilling {
     fn drop(&mut self) {
-        // Whoever spills was refused before.
+        // A query only spills after a memory request has been denied.
         if self.admission.refusals() != self.refusals {
             self.total.fetch_add(spilled(&self.plan), Ordering::Relaxed);
         }
     }
 }
 
-/// How many temporary files one merge may read at once, so that readers hold no more than the query may reserve.
+/// Returns how many temporary files one merge may read at once, so that the readers' buffers stay within the query's
+/// quota.
 fn merged_files(settings: &PlannerSettings, quota: usize) -> usize {
     (quota / (MERGES * settings.target_partitions.max(1) * READER_BYTES)).max(LEAST_FILES)
 }
@@ -125,6 +127,7 @@ fn spilled(plan: &Arc<dyn ExecutionPlan>) -> u64 {
 }
 
 impl Memory {
+    /// Creates the memory pools and the manager of temporary files.
     pub(crate) fn new(settings: &PlannerSettings) -> Result<Self> {
         let admission = Admission::new(settings.memory_bytes);
         work::carry();
@@ -133,7 +136,7 @@ impl Memory {
             disk = disk.with_mode(DiskManagerMode::Directories(vec![temp.folder.clone()]));
             disk = disk.with_max_temp_directory_size(temp.bytes_max);
         }
-        // Each query that runs has a pool of its own.
+        // Each running query gets its own pool.
         let planning = Arc::new(QueryPool::apart(&admission));
         let runtime = RuntimeEnvBuilder::new().with_memory_pool(planning).with_disk_manager_builder(disk);
         let staging_max = settings.staging_bytes;
@@ -141,53 +144,54 @@ impl Memory {
         Ok(Self { runtime: runtime.build_arc()?, staging, staging_max, admission, spilled: Arc::default() })
     }
 
-    /// Counts what a query that begins now writes to temporary files, when what is given is dropped.
+    /// Returns a guard for a query that is starting. Dropping the guard counts the bytes that the query spilled.
     pub(crate) fn spilling(&self, plan: &Arc<dyn ExecutionPlan>) -> Spilling {
         let (admission, total) = (Arc::clone(&self.admission), Arc::clone(&self.spilled));
         Spilling { plan: Arc::clone(plan), refusals: admission.refusals(), admission, total }
     }
 
-    /// Who may run, and hold how much.
+    /// Returns the admission control, which decides which queries may run and how much memory they get.
     pub(crate) fn admission(&self) -> &Arc<Admission> {
         &self.admission
     }
 
-    /// Where queries run.
+    /// Returns DataFusion's runtime environment for queries.
     pub(crate) fn runtime(&self) -> &Arc<RuntimeEnv> {
         &self.runtime
     }
 
-    /// Registers somebody who holds rows of a statement under way.
+    /// Creates a reservation in the staging pool, for the rows of a running statement. `who` names the consumer in
+    /// errors.
     pub(crate) fn stage(&self, who: &'static str) -> MemoryReservation {
         MemoryConsumer::new(who).register(&self.staging)
     }
 
-    /// Registers somebody who holds what a query gave and cannot put it elsewhere.
+    /// Creates a reservation in query memory, for a consumer that holds query results and cannot spill them.
     pub(crate) fn query(&self, who: &'static str) -> MemoryReservation {
         MemoryConsumer::new(who).register(&(Arc::new(QueryPool::apart(&self.admission)) as _))
     }
 
-    /// Sets memory aside for a message of a client, until what is given is dropped.
+    /// Reserves memory for a client message until the returned guard is dropped.
     ///
     /// # Errors
     ///
-    /// `OutOfMemory` (53200) if there is none.
+    /// `OutOfMemory` (53200) if there is not enough.
     pub fn message(&self, bytes: usize) -> model::Result<Box<dyn Send>> {
-        let room = self.stage("a message");
+        let room = self.stage("a client message");
         room.try_grow(bytes).map_err(|fault| {
-            model::error!(OutOfMemory, "there is no memory for a message of so many bytes")
+            model::error!(OutOfMemory, "not enough memory for a client message of this size")
                 .with_detail(fault.strip_backtrace())
                 .with_hint("Send fewer rows in one statement, or give the server more memory (setting memory)")
         })?;
         Ok(Box::new(room))
     }
 
-    /// Bytes that all statements under way may hold together.
+    /// Returns the memory limit for the staged rows of all running statements, in bytes.
     pub(crate) fn staging_max(&self) -> usize {
         self.staging_max
     }
 
-    /// What is held now.
+    /// Returns the current usage.
     #[must_use]
     pub fn used(&self) -> QueryMemory {
         let disk = &self.runtime.disk_manager;

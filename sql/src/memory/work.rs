@@ -1,7 +1,7 @@
-//! What a query's own work knows of it: what it may hold, whether somebody still wants it, and how many rows a batch has.
+//! Gives the code that runs inside a query access to the query's memory pool, cancellation state and batch size.
 //!
-//! DataFusion tells functions nothing of the kind, so it goes with the task that runs them: [`Scoped`] sets it for the stream
-//! of a query, [`Carrier`] for the tasks that operators begin. Start reading at [`room`].
+//! DataFusion passes none of this to functions, so it is kept in a task-local variable. [`Scoped`] sets it for a
+//! query's stream, and [`Carrier`] for the tasks that operators spawn. Start reading at [`room`].
 
 use std::any::Any;
 use std::pin::Pin;
@@ -21,18 +21,18 @@ use model::error;
 use super::admission::QueryPool;
 use crate::error::to_datafusion;
 
-/// Bytes of a batch beyond which a query rather has fewer rows in each.
+/// The batch size in bytes above which a query restarts with fewer rows per batch.
 const BATCH_BYTES_MAX: usize = 16 << 20;
-/// What a batch has then, about.
+/// The approximate batch size in bytes after such a restart.
 const BATCH_BYTES: usize = 4 << 20;
-/// Bytes of a constant that is made when a query is planned. Each row of a batch may have a copy of it.
+/// The maximum size of a constant that is computed during planning. Each row of a batch may hold a copy of it.
 pub(crate) const CONSTANT_BYTES_MAX: usize = 4 << 10;
 
 tokio::task_local! {
     static QUERY: Arc<QueryPool>;
 }
 
-/// Fails if the query that this is done for has ended: what takes long asks now and then.
+/// Fails if the current query has ended. Long-running functions call this periodically.
 ///
 /// # Errors
 ///
@@ -44,12 +44,12 @@ pub(crate) fn check_wanted() -> Result<()> {
     }
 }
 
-/// Room for `bytes` that are about to be made for `rows` rows, until what is given is dropped. Where the query can start over
-/// with fewer rows in a batch instead, it does.
+/// Reserves `bytes` that are about to be allocated for `rows` rows, until the returned reservation is dropped. If the
+/// batch is too large and the query can still restart, it restarts with fewer rows per batch instead.
 ///
 /// # Errors
 ///
-/// 53200 if there is no room, or if the query starts over.
+/// 53200 if there is not enough memory, or if the query restarts.
 pub(crate) fn room(who: &str, bytes: usize, rows: usize) -> Result<Option<MemoryReservation>> {
     check_wanted()?;
     let reserved = QUERY.try_with(|query| {
@@ -60,43 +60,44 @@ pub(crate) fn room(who: &str, bytes: usize, rows: usize) -> Result<Option<Memory
     });
     match reserved {
         Ok(reserved) => reserved,
-        Err(_) if bytes > CONSTANT_BYTES_MAX => resources_err!("{who} would make {bytes} bytes outside of a query"),
+        Err(_) if bytes > CONSTANT_BYTES_MAX => resources_err!("{who} would allocate {bytes} bytes, which is too much outside of a running query"),
         Err(_) => Ok(None),
     }
 }
 
-/// Looks at rows of a scan: where as many as a batch may have would be too wide, the query starts over if it can.
+/// Checks the width of scanned rows. If a full batch of them would be too large, restarts the query with smaller
+/// batches if possible.
 ///
 /// # Errors
 ///
-/// 53200 if it does.
+/// 53200 if the query restarts.
 pub(crate) fn look_at(bytes: usize, rows: usize, batch_rows: usize) -> Result<()> {
     let whole = bytes.checked_div(rows).unwrap_or(0).saturating_mul(batch_rows);
     QUERY.try_with(|query| query.fit_batches(whole, batch_rows)).unwrap_or(Ok(()))
 }
 
 impl QueryPool {
-    /// Has a query whose `rows` rows would take so many bytes start over with fewer in a batch, if there are too many.
+    /// Restarts the query with fewer rows per batch if `rows` rows, taking `bytes` bytes, are too large for one batch.
     fn fit_batches(&self, bytes: usize, rows: usize) -> Result<()> {
         let most = BATCH_BYTES_MAX.min(self.quota() / 2);
-        // Whoever gives more rows than it was told to would do so again.
+        // An operator that ignored the reduced batch size would ignore it again after another restart.
         let told = self.batch_rows().unwrap_or(usize::MAX);
         if rows <= 1 || bytes <= most || rows > told {
             return Ok(());
         }
         let fewer = (rows as u128 * BATCH_BYTES.min(most / 2) as u128 / bytes as u128).max(1) as usize;
-        if self.start_over(fewer) { resources_err!("the query starts over with smaller batches") } else { Ok(()) }
+        if self.start_over(fewer) { resources_err!("the query is restarting with smaller batches") } else { Ok(()) }
     }
 }
 
-/// A stream whose work knows of its query.
+/// A stream that sets the task-local query context whenever it is polled.
 pub(crate) struct Scoped {
     pub(crate) query: Arc<QueryPool>,
     pub(crate) rows: SendableRecordBatchStream,
 }
 
 impl Scoped {
-    /// Begins a query, whose operators may have tasks of their own from the beginning.
+    /// Starts a query inside its context, because operators may spawn tasks as soon as they start.
     pub(crate) fn begin(
         query: &Arc<QueryPool>,
         begin: impl FnOnce() -> Result<SendableRecordBatchStream>,
@@ -121,7 +122,7 @@ impl RecordBatchStream for Scoped {
     }
 }
 
-/// Tells the tasks of a query's operators what the query's own knows.
+/// Propagates the query context to the tasks that a query's operators spawn.
 struct Carrier;
 
 impl JoinSetTracer for Carrier {
@@ -143,9 +144,9 @@ impl JoinSetTracer for Carrier {
     }
 }
 
-/// Has the tasks of all queries of this process know of theirs.
+/// Installs the process-wide hook that propagates each query's context to its tasks.
 pub(crate) fn carry() {
-    // The second planner of a process finds it done.
+    // This fails harmlessly if another planner in the process has already installed the hook.
     let _: std::result::Result<(), _> = set_join_set_tracer(&Carrier);
 }
 

@@ -1,4 +1,4 @@
-//! BACKUP, RESTORE and WAL_ARCHIVE: the cluster does the work, the session says what came of it.
+//! BACKUP, RESTORE and WAL_ARCHIVE. The cluster does the work, and the session reports the outcome.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +10,7 @@ use model::{Precision, Result, error};
 use super::{Session, resolve};
 use syntax::statement::{BackupSchedule, DatabaseOption, TimeBound};
 
-/// The WAL_ARCHIVE and the ARCHIVE_INTERVAL that were given last.
+/// Returns the last WAL_ARCHIVE and the last ARCHIVE_INTERVAL among the options.
 pub(super) fn archive_of(given: &[DatabaseOption]) -> (Option<String>, Option<u32>) {
     given.iter().fold((None, None), |(url, interval), option| match option {
         DatabaseOption::WalArchive(url) => (Some(url.clone()), interval),
@@ -20,11 +20,12 @@ pub(super) fn archive_of(given: &[DatabaseOption]) -> (Option<String>, Option<u3
 }
 
 impl Session {
+    /// Sends a backup or recovery command to the cluster and returns `tag` as the command tag.
     pub(super) async fn order(&mut self, order: Order, tag: &str) -> Result<String> {
         self.command(Command::Recovery(order), tag).await
     }
 
-    /// Has the cluster do something, and passes on what it says of that.
+    /// Sends an admin command to the cluster, forwards its notes to the client as notices, and returns `tag`.
     pub(super) async fn command(&mut self, command: Command, tag: &str) -> Result<String> {
         if let Reply::Notes(notes) = self.engine.plane.admin(command).await? {
             notes.into_iter().for_each(|note| self.notice("00000", note));
@@ -32,7 +33,7 @@ impl Session {
         Ok(tag.to_owned())
     }
 
-    /// Saves databases, or all where none is named.
+    /// Runs BACKUP for the named databases, or for all databases if `names` is empty.
     pub(super) async fn back_up(
         &mut self,
         names: &[String],
@@ -49,6 +50,7 @@ impl Session {
         self.order(Order::BackUp { databases: databases.into_iter().collect(), options }, "BACKUP").await
     }
 
+    /// Runs RESTORE, to the point in time `time` if one is given.
     pub(super) async fn restore_databases(
         &mut self,
         mut order: RestoreOrder,
@@ -56,14 +58,14 @@ impl Session {
     ) -> Result<String> {
         order.time_ms = self.milliseconds(time.as_ref())?;
         order.view_rewriter = Some(ViewRewriter(syntax::parser::requalify));
-        // RESTORE TABLE leaves the names empty that mean the session's database.
+        // In RESTORE TABLE, an empty database name stands for the session's current database.
         if let Some((from, into)) = &mut order.database {
             [from, into].into_iter().filter(|name| name.is_empty()).for_each(|name| name.clone_from(&self.database));
         }
         self.order(Order::Restore(order), "RESTORE").await
     }
 
-    /// CREATE and DROP BACKUP SCHEDULE.
+    /// Runs CREATE BACKUP SCHEDULE or DROP BACKUP SCHEDULE.
     pub(super) async fn define_schedule(&mut self, mut statement: BackupSchedule) -> Result<String> {
         if let ScheduleChange::Create { schedule, .. } = &mut statement.change {
             schedule.at_ms = self.milliseconds(statement.at.as_ref())?.unwrap_or(self.now_us() / 1_000);
@@ -77,29 +79,31 @@ impl Session {
         self.order(Order::Schedule(statement.change), tag).await
     }
 
-    /// Reads a time in the session's time zone, as the millisecond since the epoch in which it lies.
+    /// Parses a time in the session's time zone into milliseconds since the epoch, rounding down.
     pub(super) fn milliseconds(&self, time: Option<&TimeBound>) -> Result<Option<i64>> {
         time.map(|time| Ok(self.tick(time, Precision::Micro)?.div_euclid(1_000))).transpose()
     }
 
-    /// Refuses options of an archive that cannot work, before anything else is done. The database is `archived` so far, or not.
+    /// Validates the WAL archive options before anything is changed. `archived` is whether the database already has an
+    /// archive.
     pub(super) async fn check_archive(&mut self, given: &[DatabaseOption], archived: bool) -> Result<()> {
         match archive_of(given) {
             (Some(url), _) if !url.is_empty() => self.order(Order::Probe(url), "").await.map(drop),
-            (None, Some(_)) if !archived => Err(error!(InvalidParameterValue, "ARCHIVE_INTERVAL needs an archive")
-                .with_hint("Say WAL_ARCHIVE 'url' too")),
+            (None, Some(_)) if !archived => Err(error!(InvalidParameterValue, "ARCHIVE_INTERVAL requires a WAL archive")
+                .with_hint("Specify WAL_ARCHIVE 'url' as well")),
             _ => Ok(()),
         }
     }
 
-    /// ALTER CLUSTER WAL_ARCHIVE.
+    /// Runs ALTER CLUSTER WAL_ARCHIVE.
     pub(super) async fn archive_cluster(&mut self, given: &[DatabaseOption]) -> Result<String> {
         self.check_archive(given, self.plane().catalog().archival.cluster.is_some()).await?;
         let (url, interval_s) = archive_of(given);
         self.order(Order::ArchiveCluster { url, interval_s }, "ALTER CLUSTER").await
     }
 
-    /// Waits for the first base of a new database that has the cluster's archive, because its options name no other.
+    /// Waits for the first base backup of a new database that uses the cluster's WAL archive because its options
+    /// specify no other.
     pub(super) async fn begin_cluster_archive(&mut self, name: &str, given: &[DatabaseOption]) -> Result<()> {
         let catalog = self.plane().catalog();
         let archived = catalog.database(name).map(|own| own.id).filter(|id| catalog.recovery.archives.contains_key(id));
@@ -111,7 +115,7 @@ impl Session {
         Ok(())
     }
 
-    /// WAL_ARCHIVE and ARCHIVE_INTERVAL, if they were given.
+    /// Applies the WAL_ARCHIVE and ARCHIVE_INTERVAL options, if they were given.
     pub(super) async fn set_archive(&mut self, name: &str, given: &[DatabaseOption]) -> Result<()> {
         let (url, interval_s) = archive_of(given);
         if url.is_some() || interval_s.is_some() {

@@ -1,10 +1,12 @@
-//! Rows and keys that statements of this process are about to write, so that none of them passes another one unseen.
+//! Process-local locks on the rows and keys that statements are about to write, so that concurrent statements do not
+//! miss each other's changes.
 //!
-//! There are no locks in the cluster: what a statement has read may be old when it writes. Here statements that run beside
-//! each other are told apart from those that write the same. UPDATE and DELETE take a [`Turn`]: they claim the rows that they
-//! have read, and read again if somebody else has written one of them since. Whoever brings new primary keys claims them
-//! before it looks whether they are stored. A claim lasts for a write, never for a transaction. Nobody waits for ever: rows are
-//! claimed before keys, and of several relations the first ones first.
+//! The cluster has no locks, so what a statement has read may be stale by the time it writes. UPDATE and DELETE use a
+//! [`Turn`]: they lock the rows that they have read, and read again if another statement has written one of them in the
+//! meantime. A statement that adds primary keys locks them before it checks whether they are already stored.
+//!
+//! A lock lasts for one write, never for a transaction. Deadlocks are impossible, because rows are locked before keys,
+//! and relations are locked in order.
 
 use std::collections::{BTreeMap, HashMap};
 use std::hash::Hash;
@@ -14,37 +16,42 @@ use model::Suid;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-/// Keys of one claim that are remembered one by one once it is over; of a larger one it is its table.
+/// The most keys of a released lock that are remembered individually. A larger lock is remembered as a write to the
+/// whole table.
 const KEYS_MAX: usize = 4096;
-/// Keys that are remembered at most: statements that began before the last one forgotten read again.
+/// The most written keys that are remembered in total. When they are forgotten, statements that started earlier must
+/// read again.
 const REMEMBERED_MAX: usize = 1 << 18;
-/// How often a statement reads before it claims the whole table: others change which rows it is for.
+/// The number of reads after which a statement locks the whole table, because concurrent writes keep changing its set
+/// of rows.
 const READS_MAX: usize = 4;
 
-/// What is claimed of a relation: some keys, ascending, or all of them if None.
+/// The locked part of a relation: some keys in ascending order, or `None` for all keys.
 pub(super) type Which<K> = Option<Arc<Vec<K>>>;
 
-/// All claims to things that `K` names within a relation.
+/// A lock table for the rows or keys of relations. `K` identifies a row or key within a relation.
 pub(super) struct Claims<K>(Arc<Shared<K>>);
 
+/// The state that a lock table shares with its locks and readers.
 struct Shared<K> {
     state: Mutex<State<K>>,
     released: Notify,
 }
 
+/// The locks that are held, and the recent writes that readers must be checked against.
 struct State<K> {
-    /// Grows with each claim that ends.
+    /// A logical clock that advances whenever a lock is released.
     clock: u64,
     next: u64,
     held: BTreeMap<u64, (Suid, Which<K>)>,
-    /// When each reader began, and how many of them: for these is remembered what was written.
+    /// The number of active readers for each start time. Writes are remembered only while there are readers.
     readers: BTreeMap<u64, usize>,
     written: HashMap<(Suid, K), u64>,
     tables: HashMap<Suid, u64>,
     forgotten: u64,
 }
 
-/// Some keys that nobody else writes until this is dropped.
+/// A lock on some keys of a relation. No other statement of this process writes them until it is dropped.
 pub(super) struct Claim<K: Copy + Ord + Hash> {
     shared: Arc<Shared<K>>,
     number: u64,
@@ -52,13 +59,13 @@ pub(super) struct Claim<K: Copy + Ord + Hash> {
     keys: Which<K>,
 }
 
-/// Somebody who reads what it is going to write.
+/// A statement that is reading rows that it will write. Records when the read started.
 struct Reader<K: Copy + Ord + Hash> {
     shared: Arc<Shared<K>>,
     began: u64,
 }
 
-/// A statement that writes what it has read.
+/// The locking state of a statement that reads rows and then writes them.
 pub(super) struct Turn<'a, K: Copy + Ord + Hash> {
     claims: &'a Claims<K>,
     suid: Suid,
@@ -83,7 +90,7 @@ impl<K> Default for Claims<K> {
 }
 
 impl<K: Copy + Ord + Hash> Claims<K> {
-    /// Waits until nobody else writes one of `keys`, and claims them.
+    /// Waits until no other statement holds any of `keys`, and locks them.
     pub(super) async fn claim(&self, suid: Suid, keys: Which<K>) -> Claim<K> {
         loop {
             let mut released = std::pin::pin!(self.0.released.notified());
@@ -95,7 +102,7 @@ impl<K: Copy + Ord + Hash> Claims<K> {
         }
     }
 
-    /// For a statement that reads rows of a relation and writes them.
+    /// Creates the locking state for a statement that reads rows of a relation and then writes them.
     pub(super) fn turn(&self, suid: Suid) -> Turn<'_, K> {
         Turn { claims: self, suid, reads: 0, reader: None, claim: None }
     }
@@ -109,19 +116,20 @@ impl<K: Copy + Ord + Hash> Claims<K> {
 }
 
 impl<K: Copy + Ord + Hash> Turn<'_, K> {
-    /// To be called before the first row is read, each time.
+    /// Marks the start of a read. Call it before reading the first row, on every attempt.
     pub(super) fn read(&mut self) {
         self.reads += 1;
         self.reader = Some(self.claims.reader());
     }
 
-    /// Claims what was read, ascending, until the turn is over. False if it is to be read again.
+    /// Locks the keys that were read, which must be ascending, until `self` is dropped. Returns false if the caller
+    /// must read them again.
     pub(super) async fn take(&mut self, keys: Arc<Vec<K>>) -> bool {
         let reader = self.reader.take();
         if keys.is_empty() || self.claim.as_ref().is_some_and(|claim| keys.iter().all(|key| claim.has(key))) {
             return true;
         }
-        // Whoever waits holds nothing.
+        // Hold no lock while waiting, to avoid deadlocks.
         self.claim = None;
         let claim = self.claims.claim(self.suid, (self.reads < READS_MAX).then_some(keys)).await;
         let fresh = reader.is_some_and(|reader| reader.is_fresh(&claim));
@@ -140,7 +148,7 @@ impl<K: Copy + Ord + Hash> State<K> {
         Some(self.next)
     }
 
-    /// Notes what was written, for those who read meanwhile.
+    /// Releases a lock and records its keys as written, for statements that are currently reading.
     fn release(&mut self, number: u64) {
         let Some((suid, keys)) = self.held.remove(&number) else { return };
         self.clock += 1;
@@ -161,7 +169,7 @@ impl<K: Copy + Ord + Hash> State<K> {
     }
 }
 
-/// Whether two claims have something in common.
+/// Returns whether two locks have a key in common.
 fn meet<K: Ord>(one: &Which<K>, other: &Which<K>) -> bool {
     let (Some(one), Some(other)) = (one, other) else { return true };
     let (few, many) = if one.len() < other.len() { (one, other) } else { (other, one) };
@@ -182,7 +190,8 @@ impl<K: Copy + Ord + Hash> Drop for Claim<K> {
 }
 
 impl<K: Copy + Ord + Hash> Reader<K> {
-    /// Whether what was read of the claimed keys is still so: nobody else has written one of them since.
+    /// Returns whether the read is still valid, because no other statement has written one of the locked keys since it
+    /// started.
     fn is_fresh(&self, claim: &Claim<K>) -> bool {
         let state = self.shared.state.lock();
         let newer = |at: &u64| *at > self.began;

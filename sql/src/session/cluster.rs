@@ -1,5 +1,7 @@
-//! Statements about the cluster: dnodes and mnodes that leave, replicas that move. They return when what they began is
-//! written down; SHOW TRANSACTIONS tells how far it is, and it goes on whoever dies.
+//! Cluster management statements, such as dropping dnodes and mnodes or moving replicas.
+//!
+//! They return once the operation is recorded in the catalog. SHOW TRANSACTIONS shows its progress, and it continues
+//! even if a dnode fails.
 
 use std::sync::Arc;
 
@@ -14,6 +16,7 @@ use syntax::kill::{self, Target};
 use syntax::statement::{Cluster, DnodeName};
 
 impl Session {
+    /// Runs a cluster management statement and returns its command tag.
     pub(super) async fn change_cluster(&mut self, statement: &Cluster) -> Result<String> {
         let change = match statement {
             Cluster::DropDnode { dnode, force } => {
@@ -48,8 +51,8 @@ impl Session {
         Ok(statement.tag().to_owned())
     }
 
-    /// Has each of these vgroups go on without replicas that never come back, and says what may be lost. One that is refused does not
-    /// keep the others from it.
+    /// Forces quorum recovery for each of `vgroups`, giving up its permanently lost replicas, and reports what may have
+    /// been lost. An error for one vgroup does not stop the others.
     async fn restore(&mut self, vgroups: &[u32]) -> Result<()> {
         let plane = Arc::clone(&self.engine.plane);
         let changes = vgroups.iter().map(|vgroup| plane.define(CatalogChange::AcceptLoss(VgroupId(*vgroup))));
@@ -70,17 +73,17 @@ impl Session {
         let plane = &self.engine.plane;
         let all = match plane.admin(Command::Connections).await? {
             Reply::Connections(all) => all,
-            other => return Err(Error::internal(format!("a request for the connections was answered by {other:?}"))),
+            other => return Err(Error::internal(format!("unexpected reply to a request for the connections: {other:?}"))),
         };
         let Some(other) = all.iter().find(|of| (of.dnode, of.backend) == (dnode, backend)) else {
-            return Err(error!(UndefinedObject, "there is no such connection on a dnode that answers")
+            return Err(error!(UndefinedObject, "the connection does not exist on any reachable dnode")
                 .with_hint("See SHOW CONNECTIONS and SHOW DNODES"));
         };
         kill::check(&plane.catalog(), &self.login.user, &other.user, what)?;
         plane.admin(Command::Stop { dnode, backend, what }).await.map(drop)
     }
 
-    /// The dnode of this number or endpoint.
+    /// Resolves a dnode given by id or by endpoint.
     async fn dnode(&self, name: &DnodeName) -> Result<DnodeId> {
         let endpoint = match name {
             DnodeName::Id(id) => return Ok(DnodeId(*id)),
@@ -89,7 +92,7 @@ impl Session {
         let catalog = self.engine.plane.refresh().await?;
         let found = catalog.dnodes.values().find(|dnode| dnode.endpoint == *endpoint);
         found.map(|dnode| dnode.id).ok_or_else(|| {
-            error!(UndefinedObject, "dnode \"{endpoint}\" does not exist").with_hint("SHOW DNODES lists all of them")
+            error!(UndefinedObject, "dnode \"{endpoint}\" does not exist").with_hint("SHOW DNODES lists all dnodes")
         })
     }
 }

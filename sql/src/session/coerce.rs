@@ -1,4 +1,4 @@
-//! A query's values in a column's type: what INSERT … SELECT, UPDATE and tags need.
+//! Converts query results to the type of a column, for INSERT … SELECT, UPDATE and tag values.
 
 use datafusion::arrow::array::{Array, ArrayRef, AsArray, Decimal256Array, Int64Array, make_array};
 use datafusion::arrow::compute::{CastOptions, cast_with_options};
@@ -14,11 +14,12 @@ use syntax::insert::Cell;
 use syntax::literal::{self, Literal, Reading};
 use syntax::pgvalue::numeric::{self, Shape, Shown};
 
-/// `values` in the type of `column`: ranges and lengths are checked, nothing is cut off. Text is read as a literal would be.
+/// Converts `values` to the type of `column`. Ranges and lengths are checked, and nothing is truncated. Text is parsed
+/// like a literal.
 ///
 /// # Errors
 ///
-/// `NumericValueOutOfRange`, `StringDataRightTruncation`, `DatatypeMismatch`, and what reading text refuses.
+/// `NumericValueOutOfRange`, `StringDataRightTruncation`, `DatatypeMismatch`, or an error from parsing text.
 pub(super) fn coerce(values: &ArrayRef, column: &Column, precision: Precision, reading: &Reading) -> Result<ArrayRef> {
     let to = column.data_type.arrow(precision);
     if values.data_type() == &Arrow::Null {
@@ -56,10 +57,10 @@ pub(super) fn coerce(values: &ArrayRef, column: &Column, precision: Precision, r
     Ok(cast)
 }
 
-/// Floats and numerics become integers by rounding, as PostgreSQL assigns them.
+/// Rounds floats and numerics for an integer or numeric column, as PostgreSQL's assignment casts do.
 fn rounded(values: &ArrayRef, to: &Arrow) -> Result<ArrayRef> {
     if values.data_type().is_decimal() && to.is_integer() {
-        // Halves away from zero, as numerics round.
+        // Numerics round half away from zero.
         return datafusion::arrow::compute::cast(values, &Arrow::Decimal256(76, 0)).map_err(model::Error::internal);
     }
     if values.data_type().is_decimal() && to.is_floating() {
@@ -70,7 +71,7 @@ fn rounded(values: &ArrayRef, to: &Arrow) -> Result<ArrayRef> {
     }
     let wide = datafusion::arrow::compute::cast(values, &Arrow::Float64).map_err(model::Error::internal)?;
     if to.is_decimal() {
-        // As many digits as each type is sure of.
+        // Keep only as many digits as the float type represents reliably.
         let single = *values.data_type() != Arrow::Float64;
         let out_of_range = || error!(NumericValueOutOfRange, "numeric field overflow");
         let exact = |x: f64| numeric::of_float(x, single).ok_or_else(out_of_range);
@@ -82,7 +83,8 @@ fn rounded(values: &ArrayRef, to: &Arrow) -> Result<ArrayRef> {
     Ok(std::sync::Arc::new(wide.as_primitive::<Float64Type>().unary::<_, Float64Type>(f64::round_ties_even)))
 }
 
-/// Refuses numerics that would lose digits in a column without a length. Quotients are rounded already, and may be again.
+/// Rejects numerics that would lose digits in a NUMERIC column without a precision. Quotients are already rounded, so
+/// they may be rounded again.
 fn check_digits(values: &ArrayRef) -> Result<()> {
     let (Arrow::Decimal128(_, scale) | Arrow::Decimal256(_, scale)) = values.data_type() else { return Ok(()) };
     let DataType::Decimal(_, kept) = DataType::NUMERIC else { return Ok(()) };
@@ -99,12 +101,13 @@ fn check_digits(values: &ArrayRef) -> Result<()> {
     Ok(())
 }
 
-/// Whether a column takes any text.
+/// Returns whether a column of this type accepts arbitrary text.
 pub(super) fn is_plain_text(data_type: DataType) -> bool {
     matches!(data_type, DataType::Varchar(_) | DataType::NChar(_) | DataType::Text)
 }
 
-/// One number or truth value as PostgreSQL assigns it to a column of another type; None where its own form will do.
+/// Converts a number or boolean for a column of another type, as PostgreSQL's assignment casts do. Returns `None` if it
+/// needs no special conversion.
 ///
 /// # Errors
 ///
@@ -116,7 +119,7 @@ pub(super) fn assigned(value: &ScalarValue, column: &Column) -> Result<Option<Ce
     };
     let to = column.data_type.arrow(Precision::Milli);
     let text = |text: String| Ok(Some(Cell::Text(text.into_bytes())));
-    // What is rounded already: quotients, and floats, of which a numeric has as many digits as each type is sure of.
+    // For values that are already inexact: quotients, and floats, of which only the reliable digits are kept.
     let rounded = |value: i256, from: i8, to: i8| {
         let value = numeric::rescaled(value, from.unsigned_abs(), to.unsigned_abs()).and_then(i256::to_i128);
         Ok(Some(Cell::Value(Value::Decimal(value.ok_or_else(out_of_range)?))))
@@ -147,7 +150,7 @@ pub(super) fn assigned(value: &ScalarValue, column: &Column) -> Result<Option<Ce
         _ => None,
     };
     if let (Some((digits, from)), DataType::Decimal(_, scale)) = (digits, column.data_type) {
-        // What was computed has sixteen significant digits at least, as PostgreSQL's quotients do.
+        // A computed value has at least sixteen significant digits, like PostgreSQL's quotients.
         let enough = i16::from(numeric::digits_of(digits)) - i16::from(from - scale) >= 16;
         if from > scale && (enough || matches!(numeric::shown(&value.data_type()), Shown::Quotient(_))) {
             return rounded(digits, from, scale);
@@ -156,7 +159,7 @@ pub(super) fn assigned(value: &ScalarValue, column: &Column) -> Result<Option<Ce
     match value {
         ScalarValue::Boolean(Some(yes)) if is_plain_text(column.data_type) => text(yes.to_string()),
         ScalarValue::Decimal128(..) | ScalarValue::Decimal256(..) if to.is_integer() => {
-            // Halves away from zero, as numerics round.
+            // Numerics round half away from zero.
             let whole = value.cast_to(&Arrow::Decimal256(76, 0)).map_err(model::Error::internal)?;
             match whole {
                 ScalarValue::Decimal256(Some(whole), ..) => {
@@ -186,7 +189,7 @@ fn assignable(from: &Arrow, to: &Arrow) -> bool {
         || matches!((from, to), (Arrow::Date32, Arrow::Timestamp(..)) | (Arrow::Int64, Arrow::Timestamp(..)))
 }
 
-/// Ticks of one unit in another: half a tick rounds up.
+/// Converts timestamps from `unit` to `precision`, rounding half a tick up.
 fn rescaled(values: &ArrayRef, unit: TimeUnit, precision: Precision) -> Result<ArrayRef> {
     let from = match unit {
         TimeUnit::Second => 1_000_000_000_i128,
@@ -237,11 +240,11 @@ fn check_length(values: &ArrayRef, column: &Column) -> Result<()> {
     Ok(())
 }
 
-/// One value of an array in a column's type.
+/// Returns the value at `row` of an array that already has a column's type.
 ///
 /// # Errors
 ///
-/// `InternalError` for a type that no column has.
+/// `InternalError` if the array's type is not a column type.
 pub(super) fn value_at(values: &ArrayRef, row: usize) -> Result<Value> {
     if values.is_null(row) {
         return Ok(Value::Null);
@@ -273,6 +276,6 @@ pub(super) fn value_at(values: &ArrayRef, row: usize) -> Result<Value> {
             );
             Value::Int(ticks.as_primitive::<Int64Type>().value(row))
         }
-        other => fail!(InternalError, "no column has values of {other}"),
+        other => fail!(InternalError, "Arrow type {other} is not a column type"),
     })
 }

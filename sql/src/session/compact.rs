@@ -7,7 +7,8 @@ use super::Session;
 use syntax::statement::TimeBound;
 
 impl Session {
-    /// COMPACT DATABASE of all times, or of the buckets that overlap some. Answers when it is done.
+    /// Runs COMPACT DATABASE on all data, or on the buckets that overlap the given time range. Returns when the
+    /// compaction has finished.
     pub(super) async fn compact(
         &mut self,
         name: &str,
@@ -22,17 +23,19 @@ impl Session {
             max: end.map_or(Ok(all.max), |bound| self.tick(bound, precision))?,
         };
         if let (true, Some(end)) = (range.is_empty(), end) {
-            return Err(error!(InvalidParameterValue, "END WITH lies before START WITH").at(end.position));
+            return Err(error!(InvalidParameterValue, "END WITH is earlier than START WITH").at(end.position));
         }
         self.engine.plane.admin(Command::Compact { database: database.id, range }).await?;
         Ok("COMPACT DATABASE".to_owned())
     }
 
+    /// Runs KILL COMPACT.
     pub(super) async fn kill_compact(&mut self, id: u64) -> Result<String> {
         self.engine.plane.admin(Command::KillCompact(id)).await?;
         Ok("KILL COMPACT".to_owned())
     }
 
+    /// Parses a time bound into ticks of `precision`, using the session's time zone.
     pub(super) fn tick(&self, bound: &TimeBound, precision: Precision) -> Result<i64> {
         syntax::literal::timestamp(&bound.text, precision, &self.reading()).map_err(|error| error.at(bound.position))
     }

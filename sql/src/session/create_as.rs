@@ -1,4 +1,5 @@
-//! CREATE TABLE … AS: the query runs to its end before there is a table, so that one that fails leaves nothing behind.
+//! CREATE TABLE … AS. The query runs to completion before the table is created, so a failed query leaves nothing
+//! behind.
 
 use std::sync::Arc;
 
@@ -14,6 +15,7 @@ use syntax::pgvalue::numeric::Shown;
 use syntax::statement::{CreateTable, CreateTableAs, InsertSource, InsertTarget};
 
 impl Session {
+    /// Runs CREATE TABLE … AS and returns its command tag.
     pub(super) async fn create_table_as(&mut self, of: CreateTableAs) -> Result<String> {
         let CreateTableAs { mut create, names, query, empty } = of;
         let done = "CREATE TABLE AS".to_owned();
@@ -21,7 +23,7 @@ impl Session {
             return Ok(done);
         }
         if std::mem::take(&mut create.temporary) {
-            let message = format!("\"{}\" is not temporary: it stays until it is dropped", create.table.name);
+            let message = format!("table \"{}\" is not temporary: it will exist until it is dropped", create.table.name);
             self.notice("00000", message);
         }
         let planned = self.plan(&query, &[]).await?;
@@ -56,11 +58,11 @@ impl Session {
         Ok(format!("SELECT {count}"))
     }
 
-    /// The table as it will be, for its rows to gather.
+    /// Builds a description of the table before it exists, so that its rows can be staged.
     async fn coming(&self, create: &CreateTable) -> Result<Tables> {
         let kind = super::ddl::relation_kind(create)?;
         let database = resolve::database_of(self.plane(), &self.database, &create.table).await?;
-        // As the catalog numbers them.
+        // Number the columns as the catalog will.
         let mut id = if kind == RelationKind::Plain { ColumnId::KEY.next() } else { ColumnId::KEY };
         let mut columns = create.columns.clone();
         for column in &mut columns {
@@ -84,7 +86,7 @@ impl Session {
     }
 }
 
-/// The type of a column that holds values of a query's column.
+/// Returns the column type that stores the values of a query's output column.
 pub(super) fn column_of(pg_type: PgType, arrow: &Arrow) -> Result<DataType> {
     Ok(match pg_type {
         PgType::BOOL => DataType::Bool,
@@ -107,7 +109,8 @@ pub(super) fn column_of(pg_type: PgType, arrow: &Arrow) -> Result<DataType> {
     })
 }
 
-/// Numerics of one scale keep it, so that they are shown as they were; others get a column for any.
+/// Returns the column type for a numeric output. Values with a fixed scale keep it, so that they print the same. Others
+/// get an unconstrained NUMERIC.
 fn numeric_of(arrow: &Arrow) -> DataType {
     match arrow {
         Arrow::UInt64 => DataType::UBigInt,

@@ -1,7 +1,8 @@
-//! DECLARE, FETCH, MOVE, CLOSE, and PREPARE, EXECUTE, DEALLOCATE.
+//! Cursors (DECLARE, FETCH, MOVE, CLOSE) and prepared statements (PREPARE, EXECUTE, DEALLOCATE).
 //!
-//! A cursor is a query whose rows are taken piece by piece. It reads a consistent snapshot, so WITH HOLD has nothing to
-//! copy at COMMIT. Names of cursors are those of portals, and names of prepared statements those of the protocol's.
+//! A cursor is a query whose rows are fetched incrementally. It reads a consistent snapshot, so WITH HOLD needs no copy
+//! at COMMIT. Cursors share a namespace with the protocol's portals, and SQL prepared statements share one with the
+//! protocol's.
 
 use std::sync::Arc;
 
@@ -20,28 +21,28 @@ use crate::catalogs::session_objects::{CursorInfo, StatementInfo};
 use crate::error::from_datafusion;
 use syntax::pgtype::{OutputColumn, PgType};
 
-/// Most cursors, and most prepared statements by SQL, in one session.
+/// The maximum number of cursors in one session, and also of prepared statements.
 const NAMES_MAX: usize = 10_000;
 
-/// A query whose rows are taken piece by piece.
+/// An open query whose rows are fetched incrementally.
 pub(super) struct Cursor {
     pub(super) columns: Arc<[OutputColumn]>,
     schema: SchemaRef,
-    /// A session must be shareable, which a stream is not; there is never anyone to wait for.
+    /// The mutex only makes the session `Sync`, which a stream is not. It is never contended.
     stream: Mutex<RowStream>,
-    /// What is left of the batch that was read last.
+    /// The unfetched remainder of the last batch.
     rest: Option<RecordBatch>,
-    /// WITH HOLD: it outlives a transaction that commits.
+    /// WITH HOLD: the cursor stays open after its transaction commits.
     pub(super) hold: bool,
-    /// BINARY: FETCH gives its rows in binary format where nothing else is asked for.
+    /// BINARY: FETCH returns rows in binary format unless the client requests another.
     binary: bool,
-    /// In the order of their declaration.
+    /// The cursor's sequence number, in order of declaration.
     pub(super) number: u64,
-    /// Keeps it listed in `pg_cursors`.
+    /// Keeps the cursor listed in `pg_cursors`.
     _info: Option<Arc<CursorInfo>>,
 }
 
-/// DECLARE without its query.
+/// The name and options of a DECLARE statement.
 pub(super) struct Declare {
     pub(super) name: String,
     pub(super) hold: bool,
@@ -49,21 +50,22 @@ pub(super) struct Declare {
     pub(super) binary: bool,
 }
 
-/// A statement that PREPARE or Parse keeps.
+/// A named prepared statement, created by PREPARE or by a Parse message.
 #[derive(Clone, Debug)]
 pub struct Kept {
-    /// Its own text.
+    /// The text of the statement.
     pub text: String,
-    /// The types that were given of its parameters, 0 for none.
+    /// The declared oids of the parameter types, with 0 for an unspecified type.
     pub types: Vec<u32>,
-    /// No other statement of the session has it: a name may be given again.
+    /// A number that is unique within the session, unlike the name, which can be reused.
     pub number: u64,
-    /// Its row of `pg_prepared_statements`.
+    /// The statement's row in `pg_prepared_statements`.
     pub info: Arc<StatementInfo>,
 }
 
 impl Cursor {
-    /// The next rows, `count` at most, all if None, with their memory reserved in `keep`; without it they are passed over.
+    /// Fetches up to `count` rows, or all if `None`, and returns them with their number. Their memory is reserved in
+    /// `keep`. Without `keep`, the rows are skipped.
     async fn take(&mut self, count: Option<u64>, keep: Option<&MemoryReservation>) -> Result<(Vec<RecordBatch>, u64)> {
         let mut left = count.unwrap_or(u64::MAX);
         let (mut taken, mut rows) = (Vec::new(), 0);
@@ -92,6 +94,7 @@ impl Cursor {
 }
 
 impl Session {
+    /// Runs DECLARE, which starts `query` and opens a cursor on it.
     pub(super) async fn declare(&mut self, declare: Declare, query: &ast::Query, bound: &Bound<'_>) -> Result<String> {
         let Declare { name, hold, scroll, binary } = declare;
         if scroll {
@@ -131,11 +134,13 @@ impl Session {
         );
     }
 
-    /// Makes a cursor of the rows of a portal, which SQL names. It ends with its transaction.
+    /// Turns the rows of a portal into a cursor, so that SQL statements can refer to it by name. The cursor closes at
+    /// the end of the transaction.
     pub fn open_cursor(&mut self, name: &str, rows: Rows, info: Option<Arc<CursorInfo>>) {
         self.open(name.to_owned(), rows, false, info);
     }
 
+    /// Runs FETCH, or MOVE if `only_move` is true. A `count` of `None` means all remaining rows.
     pub(super) async fn fetch(&mut self, name: &str, count: Option<i64>, only_move: bool) -> Result<Outcome> {
         let cursor = self.cursors.get_mut(name).ok_or_else(|| undefined(name))?;
         let count = match count {
@@ -146,7 +151,7 @@ impl Session {
             None => None,
         };
         if !only_move && count.is_none() {
-            // The rest may be large: it streams, and the cursor is at its end.
+            // The remainder may be large, so stream it and leave the cursor at its end.
             let empty = futures::stream::empty().boxed();
             let stream = std::mem::replace(cursor.stream.get_mut(), empty);
             let first = cursor.rest.take().map(Ok);
@@ -166,7 +171,7 @@ impl Session {
         let reserved = self.engine.memory().query("FETCH");
         let (taken, _) = cursor.take(count, Some(&reserved)).await?;
         let taken = taken.into_iter().map(move |batch| {
-            // Given back with the last of them.
+            // The reservation is released when the stream is dropped.
             let _ = &reserved;
             Ok(batch)
         });
@@ -179,6 +184,7 @@ impl Session {
         }))
     }
 
+    /// Runs CLOSE for the named cursor, or for all cursors if `name` is `None`.
     pub(super) fn close(&mut self, name: Option<&str>) -> Result<String> {
         match name {
             None => {
@@ -192,32 +198,32 @@ impl Session {
         }
     }
 
-    /// The columns of a cursor and whether it is BINARY, for Describe of a portal of its name.
+    /// Returns the columns of a cursor and whether it is BINARY. Used when Describe refers to the cursor as a portal.
     #[must_use]
     pub fn cursor(&self, name: &str) -> Option<(Arc<[OutputColumn]>, bool)> {
         self.cursors.get(name).map(|cursor| (cursor.columns.clone(), cursor.binary))
     }
 
-    /// The next rows of a cursor, `count` at most, for Execute of a portal of its name.
+    /// Fetches up to `count` rows from a cursor. Used when Execute refers to the cursor as a portal.
     ///
     /// # Errors
     ///
-    /// `InvalidCursorName` if there is none, and what the query gives.
+    /// `InvalidCursorName` if there is no such cursor, or the query's error.
     pub async fn fetch_portal(&mut self, name: &str, count: Option<u64>) -> Result<Rows> {
         let count = count.map(|count| i64::try_from(count).unwrap_or(i64::MAX));
         match self.fetch(name, count, false).await? {
             Outcome::Rows(rows) => Ok(Rows { tag: "SELECT", ..rows }),
-            _ => fail!(InternalError, "FETCH gave no rows"),
+            _ => fail!(InternalError, "FETCH did not return a result set"),
         }
     }
 
-    /// Close of a portal of this name: nothing happens if there is none.
+    /// Closes the cursor of this name, if there is one, for the protocol's Close message.
     pub fn close_portal(&mut self, name: &str) {
         self.cursors.remove(name);
     }
 
-    /// Keeps a statement of the protocol's Parse by its name, and gives its number. `types` are those that the client stated,
-    /// `parameters` all that the statement takes.
+    /// Stores a named statement from a Parse message and returns its number. `types` are the parameter types that the
+    /// client declared, and `parameters` are the types of all parameters.
     ///
     /// # Errors
     ///
@@ -226,7 +232,7 @@ impl Session {
         self.keep_statement(name, text, types, parameters, None)
     }
 
-    /// `command` is the whole text of the PREPARE that made the statement, if one did.
+    /// Stores a prepared statement. `command` is the full text of the PREPARE statement, if it was created by one.
     fn keep_statement(
         &mut self,
         name: &str,
@@ -240,7 +246,7 @@ impl Session {
         }
         if self.prepared.len() >= NAMES_MAX {
             return Err(error!(ConfigurationLimitExceeded, "more than {NAMES_MAX} statements are prepared")
-                .with_hint("DEALLOCATE those that are no longer needed."));
+                .with_hint("DEALLOCATE the statements that are no longer needed."));
         }
         self.statements_kept += 1;
         let number = self.statements_kept;
@@ -256,23 +262,24 @@ impl Session {
         Ok(number)
     }
 
-    /// A prepared statement, by whichever way it was made.
+    /// Returns the prepared statement of this name, whether PREPARE or Parse created it.
     #[must_use]
     pub fn kept(&self, name: &str) -> Option<&Kept> {
         self.prepared.get(name)
     }
 
-    /// Forgets a prepared statement, if it is there.
+    /// Removes a prepared statement, if it exists.
     pub fn forget(&mut self, name: &str) {
         self.prepared.remove(name);
     }
 
+    /// Runs PREPARE.
     pub(super) async fn prepare_sql(&mut self, name: String, types: &[String], text: String) -> Result<String> {
         let types: Vec<u32> = types.iter().map(|name| type_oid(name)).collect::<Result<_>>()?;
         let command = Arc::clone(&self.text);
         let mut parameters: Vec<_> =
             types.iter().map(|oid| PgType::from_oid(*oid).unwrap_or(PgType::UNKNOWN)).collect();
-        // EXECUTE reports what is wrong with the statement: its tables need not exist before then.
+        // Errors in the statement are reported by EXECUTE, because its tables need not exist until then.
         if text.contains('$')
             && let Ok(parsed) = self.parse_one(&text)
             && let Ok(prepared) = Box::pin(self.prepare(parsed, &types)).await
@@ -283,6 +290,7 @@ impl Session {
         Ok("PREPARE".to_owned())
     }
 
+    /// Runs DEALLOCATE for the named statement, or for all statements if `name` is `None`.
     pub(super) fn deallocate(&mut self, name: Option<&str>) -> Result<String> {
         match name {
             None => {
@@ -301,12 +309,12 @@ fn undefined(name: &str) -> model::Error {
     error!(InvalidCursorName, "cursor \"{name}\" does not exist")
 }
 
-/// The error for a prepared statement that is not there.
+/// Returns the error for a prepared statement that does not exist.
 pub(super) fn undefined_statement(name: &str) -> model::Error {
     error!(InvalidSqlStatementName, "prepared statement \"{name}\" does not exist")
 }
 
-/// The oid of a type by one of its usual names, 0 for `unknown`.
+/// Returns the oid of a type by one of its common names, or 0 for `unknown`.
 fn type_oid(name: &str) -> Result<u32> {
     match PgType::of_name(name) {
         Some(PgType::UNKNOWN) => Ok(0),

@@ -1,4 +1,5 @@
-//! DDL: databases, tables and views. Each takes effect at once, also inside a transaction block, with a NOTICE.
+//! DDL for databases, tables and views. Each statement takes effect immediately. Inside a transaction block it also
+//! sends a NOTICE about that.
 
 mod views;
 
@@ -13,6 +14,7 @@ use super::{Notice, Session};
 use syntax::statement::{AlterTable, CreateChild, CreateTable, DatabaseOption, TableName, Using};
 
 impl Session {
+    /// Runs CREATE DATABASE, and then applies its leader zone, WAL archive and remote WAL options.
     pub(super) async fn create_database(
         &mut self,
         name: &str,
@@ -42,6 +44,7 @@ impl Session {
         Ok("CREATE DATABASE".to_owned())
     }
 
+    /// Runs ALTER DATABASE. Rejects options that are fixed at creation.
     pub(super) async fn alter_database(&mut self, name: &str, given: &[DatabaseOption]) -> Result<String> {
         let database = resolve::database(self.plane(), name).await?;
         for option in given {
@@ -74,7 +77,7 @@ impl Session {
         Ok("ALTER DATABASE".to_owned())
     }
 
-    /// Refuses a LEADER_ZONE in which no dnode is, before anything else is done.
+    /// Rejects a LEADER_ZONE that contains no dnode, before anything is changed.
     async fn check_zone(&self, given: &[DatabaseOption]) -> Result<()> {
         match leader_zone(given) {
             Some(zone) => self.engine.plane.refresh().await?.check_zone(zone),
@@ -82,7 +85,7 @@ impl Session {
         }
     }
 
-    /// LEADER_ZONE, if it was given.
+    /// Applies the LEADER_ZONE option, if it was given.
     async fn place_leaders(&self, name: &str, given: &[DatabaseOption]) -> Result<()> {
         let Some(zone) = leader_zone(given).cloned() else { return Ok(()) };
         let database = resolve::database(self.plane(), name).await?.id;
@@ -93,11 +96,12 @@ impl Session {
         for option in given {
             option.apply(options);
             if let DatabaseOption::Ignored(name) = option {
-                self.notice("00000", format!("option {name} is accepted without effect"));
+                self.notice("00000", format!("option {name} is accepted but has no effect"));
             }
         }
     }
 
+    /// Runs DROP DATABASE. The database `postgres` cannot be dropped.
     pub(super) async fn drop_database(&mut self, name: &str, if_exists: bool) -> Result<String> {
         let done = "DROP DATABASE".to_owned();
         if name == "postgres" {
@@ -115,7 +119,8 @@ impl Session {
         Ok(done)
     }
 
-    /// The types that a table of this kind can have here: those that the cluster does not know yet are what they were before.
+    /// Replaces the newer column types by their older equivalents, unless the table is a plain table and the cluster's
+    /// feature level supports them.
     fn known_types<'a>(&self, kind: RelationKind, columns: impl IntoIterator<Item = &'a mut Column>) {
         let all = kind == RelationKind::Plain && self.plane().catalog().level >= level::TEXTS;
         for column in columns.into_iter().filter(|_| !all) {
@@ -123,6 +128,7 @@ impl Session {
         }
     }
 
+    /// Runs CREATE TABLE or CREATE STABLE, for any table but a child table.
     pub(super) async fn create_table(&mut self, mut create: CreateTable) -> Result<String> {
         if create.temporary {
             return Err(error!(FeatureNotSupported, "temporary tables are not supported")
@@ -133,9 +139,10 @@ impl Session {
         self.refuse_composite_key(&create)?;
         let with_default = create.columns.iter().find(|column| column.default.is_some());
         if let (true, Some(column)) = (kind != RelationKind::Plain, with_default) {
-            return Err(error!(FeatureNotSupported, "DEFAULT of column \"{}\" in a time series", column.name)
+            return Err(error!(FeatureNotSupported, "DEFAULT is not supported for column \"{}\" of a time series", column.name)
                 .with_hint(
-                    "A column that an INSERT leaves out keeps its old value, or is NULL; plain tables have defaults.",
+                    "A column that an INSERT omits keeps its old value, or is NULL. Only plain tables have \
+                         defaults.",
                 )
                 .at(create.table.position));
         }
@@ -145,7 +152,7 @@ impl Session {
         }
         self.advise(kind, &create, database.options.precision);
         for option in &create.ignored {
-            self.notice("00000", format!("option {option} is accepted without effect"));
+            self.notice("00000", format!("option {option} is accepted but has no effect"));
         }
         self.known_types(kind, create.columns.iter_mut().chain(create.tags.iter_mut().flatten()));
         let name = create.table.name.clone();
@@ -167,7 +174,8 @@ impl Session {
                 let batch = WriteBatch { database: database.id, changes: vec![change] };
                 let written = self.engine.plane.write(batch).await.and_then(|outcome| outcome.total());
                 if let Err(error) = written {
-                    // The name belongs to a child by now: the relation must not stay behind without its series.
+                    // A child table has taken the name in the meantime. Do not leave the relation behind without its
+                    // series.
                     self.engine.plane.define(CatalogChange::DropRelation { suid }).await?;
                     return Err(error);
                 }
@@ -183,18 +191,19 @@ impl Session {
         Ok(tag.to_owned())
     }
 
-    /// A key on the second column is unique by itself in PostgreSQL, and together with the time in TDengine.
+    /// Rejects a primary key on the second column of a time series outside the PostgreSQL dialect. Such a key is unique
+    /// on its own in PostgreSQL, but only together with the timestamp in TDengine.
     fn refuse_composite_key(&self, create: &CreateTable) -> Result<()> {
         let composite = create.timed && create.primary_key == [1] && create.kind.is_none();
         if composite && self.settings.now().get("dialect") != Some("postgresql") {
             return Err(error!(FeatureNotSupported, "a composite primary key of a time series is not supported")
-                .with_hint("Make the second key a tag: each of its values gets a child table")
+                .with_hint("Make the second key column a tag, so that each of its values gets its own child table")
                 .at(create.table.position));
         }
         Ok(())
     }
 
-    /// Whether a table of this name is there and may be passed over.
+    /// Returns true if the table exists and IF NOT EXISTS allows skipping it. Fails if it exists otherwise.
     pub(super) async fn exists_already(&mut self, table: &TableName, if_not_exists: bool) -> Result<bool> {
         let found = resolve::tables(self.plane(), &self.database, std::slice::from_ref(table)).await?.pop().flatten();
         match found {
@@ -208,16 +217,17 @@ impl Session {
         }
     }
 
-    /// CREATE TABLE of a normal table says what that means, of a plain table what its times will lose.
+    /// Sends notices about behaviour that may surprise: a normal table replaces rows with equal timestamps, and a plain
+    /// table may round its timestamps.
     fn advise(&mut self, kind: RelationKind, create: &CreateTable, precision: Precision) {
         let time = create.columns.iter().find(|column| column.data_type == DataType::Timestamp);
         if let (RelationKind::Plain, Precision::Milli, Some(column)) = (kind, precision, time) {
-            // A dump hides notices, and would lose its microseconds unseen.
+            // Use a warning, because restoring a dump hides notices and the microseconds would be lost silently.
             self.warn(
                 "01000",
                 &format!(
-                    "column \"{}\" keeps milliseconds: microseconds are rounded, as everywhere in a database of PRECISION \
-                     'ms'; CREATE DATABASE … PRECISION 'us' keeps them",
+                    "column \"{}\" stores milliseconds and rounds microseconds, because the database has \
+                         PRECISION 'ms'; CREATE DATABASE … PRECISION 'us' keeps them",
                     column.name
                 ),
             );
@@ -234,6 +244,7 @@ impl Session {
         }
     }
 
+    /// Runs CREATE TABLE … USING for one or more child tables.
     pub(super) async fn create_children(&mut self, children: Vec<CreateChild>) -> Result<String> {
         let mut batches: Vec<WriteBatch> = Vec::new();
         for child in children {
@@ -264,8 +275,8 @@ impl Session {
         Ok("CREATE TABLE".to_owned())
     }
 
-    /// Child tables that held rows create are made at once, like all DDL inside a transaction, so that the transaction's
-    /// own reads find them by name and tags. The rows stay held.
+    /// Creates the child tables that buffered rows would create. Like all DDL in a transaction this happens
+    /// immediately, so that the transaction's own reads find the tables by name and tags. The rows stay buffered.
     pub(super) async fn create_held_children(&mut self, batch: &mut WriteBatch) -> Result<()> {
         let mut changes = Vec::new();
         for change in &mut batch.changes {
@@ -284,17 +295,17 @@ impl Session {
         if made.created > 0 && self.transaction.is_block() {
             self.notice(
                 "00000",
-                format!("{} child tables are created at once, whatever becomes of the transaction", made.created),
+                format!("{} child tables were created immediately and are not removed by ROLLBACK", made.created),
             );
         }
         Ok(())
     }
 
-    /// The super table of this name.
+    /// Resolves `name` to a super table.
     ///
     /// # Errors
     ///
-    /// `UndefinedTable`, or `WrongObjectType` for something else.
+    /// `UndefinedTable`, or `WrongObjectType` if it is not a super table.
     pub(super) async fn stable(&self, name: &TableName) -> Result<Resolved> {
         let found = resolve::table(self.plane(), &self.database, name).await?;
         match &found.object {
@@ -306,6 +317,7 @@ impl Session {
         }
     }
 
+    /// Runs ALTER TABLE or ALTER STABLE, applying `changes` one at a time.
     pub(super) async fn alter_table(
         &mut self,
         table: &TableName,
@@ -323,7 +335,7 @@ impl Session {
             return Err(resolve::undefined(table));
         };
         for change in changes {
-            // Every change sees what the one before it made of the relation.
+            // Resolve the table again, so that each change sees the result of the previous one.
             let found = resolve::table(self.plane(), &self.database, table).await.unwrap_or(found.clone());
             self.alter_one(&found, table, change, stable).await?;
         }
@@ -363,7 +375,7 @@ impl Session {
             AlterTable::Expiry(expiry) => self.lifetime_tag(expiry).into_iter().collect(),
             AlterTable::Comment(text) => vec![super::tags::comment_tag(&text)?],
             AlterTable::Ignored(name) => {
-                self.notice("00000", format!("{name} is accepted without effect"));
+                self.notice("00000", format!("{name} is accepted but has no effect"));
                 return Ok(());
             }
             _ => {
@@ -379,7 +391,7 @@ impl Session {
         self.engine.plane.write(WriteBatch { database: database.id, changes: vec![change] }).await?.total().map(drop)
     }
 
-    /// The replicated form of one change, None if the relation stays as it is.
+    /// Converts one ALTER TABLE action into a catalog change. Returns `None` if the relation stays as it is.
     fn relation_change(&mut self, relation: &Relation, change: AlterTable) -> Result<Option<RelationChange>> {
         let column = |name: &str| {
             relation.column(name).map(|column| column.id).ok_or_else(|| undefined_column(relation, "column", name))
@@ -432,16 +444,17 @@ impl Session {
                 ));
             }
             AlterTable::Ignored(name) => {
-                self.notice("00000", format!("{name} is accepted without effect"));
+                self.notice("00000", format!("{name} is accepted but has no effect"));
                 return Ok(None);
             }
         }))
     }
 
+    /// Runs DROP TABLE or DROP STABLE.
     pub(super) async fn drop_tables(&mut self, names: &[TableName], if_exists: bool, stable: bool) -> Result<String> {
         let tag = if stable { "DROP STABLE" } else { "DROP TABLE" };
         let found = resolve::tables(self.plane(), &self.database, names).await?;
-        // All names are looked at before the first one goes.
+        // Check all names before dropping the first table.
         for (name, found) in names.iter().zip(&found) {
             match found {
                 None if !if_exists => return Err(resolve::undefined(name)),
@@ -475,12 +488,13 @@ impl Session {
         Ok(tag.to_owned())
     }
 
+    /// Queues a NOTICE for the client.
     pub(super) fn notice(&mut self, code: &'static str, message: String) {
         self.notices.push(Notice { severity: "NOTICE", code, message });
     }
 }
 
-/// Tables of the same relation that follow one another are one change.
+/// Appends a change to the batch, merging it into the previous one if both create tables of the same relation.
 fn push_create(batch: &mut WriteBatch, change: Change) {
     if let (
         Some(Change::CreateTables { suid, tables, if_not_exists }),
@@ -495,7 +509,7 @@ fn push_create(batch: &mut WriteBatch, change: Change) {
     batch.changes.push(change);
 }
 
-/// `SET TAG a = 1, b = 2` is the tag list and values of a USING clause.
+/// Converts `SET TAG a = 1, b = 2` into the tag names and values of a USING clause.
 fn set_tags_as_using(
     stable: &Relation,
     table: &TableName,
@@ -519,14 +533,16 @@ fn undefined_column(relation: &Relation, what: &str, name: &str) -> model::Error
     error!(UndefinedColumn, "{what} \"{name}\" of relation \"{}\" does not exist", relation.name)
 }
 
-/// Which kind of table a CREATE asks for. Rows replace each other only where TDengine's words were used: PostgreSQL's
-/// programs write `timestamptz`, or what `timestamp` is in full, and expect to find every row again.
+/// Determines the kind of table that a CREATE statement requests.
+///
+/// Only TDengine's spelling creates a time series, in which rows replace each other. PostgreSQL programs write
+/// `timestamptz` or the full name of `timestamp`, and expect every row to be kept.
 pub(super) fn relation_kind(create: &CreateTable) -> Result<RelationKind> {
     if create.tags.is_some() {
         return Ok(RelationKind::Super);
     }
     if create.stable {
-        return Err(error!(SyntaxError, "CREATE STABLE needs TAGS (…)").at(create.table.position));
+        return Err(error!(SyntaxError, "CREATE STABLE requires a TAGS (…) clause").at(create.table.position));
     }
     let timed = create.columns.first().is_some_and(|column| column.data_type == model::DataType::Timestamp);
     match create.kind.as_deref() {
@@ -535,7 +551,7 @@ pub(super) fn relation_kind(create: &CreateTable) -> Result<RelationKind> {
         Some("series") => Err(error!(InvalidTableDefinition, "the first column of a time series must be a TIMESTAMP")),
         Some(other) => {
             Err(error!(InvalidParameterValue, "unknown kind of table '{other}'")
-                .with_hint("It is 'plain' or 'series'."))
+                .with_hint("The kind must be 'plain' or 'series'."))
         }
         None if create.timed && create.columns.len() > 1 && create.primary_key.is_empty() && !create.serial => {
             Ok(RelationKind::Normal)
@@ -544,7 +560,7 @@ pub(super) fn relation_kind(create: &CreateTable) -> Result<RelationKind> {
     }
 }
 
-/// The LEADER_ZONE that was given last.
+/// Returns the last LEADER_ZONE among the options.
 fn leader_zone(given: &[DatabaseOption]) -> Option<&String> {
     given.iter().rev().find_map(|option| match option {
         DatabaseOption::LeaderZone(zone) => Some(zone),
@@ -552,11 +568,11 @@ fn leader_zone(given: &[DatabaseOption]) -> Option<&String> {
     })
 }
 
-/// The rules that tie options to one another.
+/// Checks the constraints between database options.
 fn check_options(options: &DatabaseOptions) -> Result<()> {
     let [tier0, tier1, tier2] = options.keep_minutes;
     if tier0 > tier1 || tier1 > tier2 {
-        fail!(InvalidParameterValue, "KEEP must not fall from one tier to the next");
+        fail!(InvalidParameterValue, "KEEP must not decrease from one tier to the next");
     }
     if tier0 < options.duration_minutes.saturating_mul(3) {
         return Err(error!(
@@ -566,7 +582,7 @@ fn check_options(options: &DatabaseOptions) -> Result<()> {
         .with_hint("Lower DURATION or raise KEEP."));
     }
     if options.precision == model::Precision::Nano && u64::from(tier2) > 365 * 292 * 1440 {
-        fail!(InvalidParameterValue, "KEEP of a database in nanoseconds is at most 106580 days");
+        fail!(InvalidParameterValue, "KEEP must be at most 106580 days in a database with nanosecond precision");
     }
     if options.minrows > options.maxrows {
         fail!(InvalidParameterValue, "MINROWS must not be larger than MAXROWS");

@@ -1,6 +1,7 @@
-//! DELETE: what is to go is found first, then written as ranges or keys.
+//! DELETE. The rows to delete are determined first, and then written as time ranges or as keys.
 //!
-//! A DELETE whose condition speaks only of the time and of tags becomes time ranges; any other reads the keys of its rows.
+//! If the condition refers only to the timestamp and to tags, the DELETE becomes time ranges. Otherwise it reads the
+//! keys of the matching rows.
 
 use std::sync::Arc;
 
@@ -22,17 +23,18 @@ use crate::plan::Planned;
 use crate::tables::PlanContext;
 use syntax::statement::ChangedTable;
 
-/// Most rows that a DELETE by key touches at once.
+/// The maximum number of rows that one DELETE by key may delete.
 const KEYS_MAX: usize = 10_000_000;
-/// Bytes that one of them takes: its key and its table, again in the log entries, and once more to tell others.
+/// The memory per deleted row, in bytes: its key and table, a copy in the log entries, and another for the row locks.
 const DELETE_BYTES: usize = 32;
 
 impl Session {
+    /// Runs DELETE and returns its command tag.
     pub(super) async fn delete(&mut self, table: &ChangedTable, condition: Option<Expr>) -> Result<String> {
         let found = resolve::table(self.plane(), &self.database, &table.name).await?;
         let relation = found.relation()?.clone();
         let engine = Arc::clone(&self.engine);
-        // What the keys take, until they are written.
+        // Reserves memory for the keys until they are written.
         let reserved = engine.memory().query("the rows to delete");
         let mut turn = engine.rows.turn(relation.suid);
         let by_time = condition.is_none() || relation.is_time_series();
@@ -47,7 +49,7 @@ impl Session {
                 if self.transaction.holds() || relation.is_time_series() || turn.take(rows).await {
                     break change;
                 }
-                // What a plan makes once would be of rows as they were.
+                // Plan again, because the parts that a plan computes only once would be based on the old rows.
                 planned = self.rows_where(table, &relation, condition.clone()).await?;
             },
         };
@@ -57,7 +59,7 @@ impl Session {
             self.nothing_to_do(&table.name).await?;
             return Ok("DELETE 0".to_owned());
         }
-        // Held, a DELETE cannot say how many rows it will find; what it finds now is what it says.
+        // A buffered DELETE cannot know how many rows it will delete at COMMIT, so it reports how many match now.
         let counted = match &change {
             Change::DeleteKeys { keys, .. } => Some(keys.len() as u64),
             _ if self.transaction.holds() => Some(self.count_rows(table, &relation, &change).await?),
@@ -68,7 +70,7 @@ impl Session {
         Ok(format!("DELETE {}", counted.unwrap_or(effect.deleted)))
     }
 
-    /// The plan of what says which rows satisfy `condition`: their tables and times, or their row ids.
+    /// Plans a query that identifies the rows that satisfy `condition`: by table and timestamp, or by row id.
     async fn rows_where(&self, table: &ChangedTable, relation: &Relation, condition: Option<Expr>) -> Result<Planned> {
         let what = if relation.is_time_series() { "tbname, _c0" } else { "_rowid" };
         let mut select = self.internal_select(&format!("SELECT {what} FROM {}", self.changed_table(table)))?;
@@ -76,8 +78,8 @@ impl Session {
         self.engine.planner.plan_query(&syntax::build::query(select), self.plan_context(), &[]).await
     }
 
-    /// The rows that [`Session::rows_where`] finds now, and the same of a plain table by themselves, ascending; `reserved` is
-    /// for what they take.
+    /// Runs the plan from [`Session::rows_where`] and returns the change that deletes those rows. For a plain table it
+    /// also returns their row ids in ascending order. Their memory is reserved in `reserved`.
     async fn keys_to_delete(
         &self,
         relation: &Relation,
@@ -113,7 +115,7 @@ impl Session {
         Ok((Change::DeleteKeys { suid: relation.suid, ordinals, names, keys }, Arc::new(rows)))
     }
 
-    /// How many rows a range that is held will take away.
+    /// Counts the rows that a buffered range delete will remove.
     async fn count_rows(&self, table: &ChangedTable, relation: &Relation, change: &Change) -> Result<u64> {
         let Change::DeleteRange { tables, range, .. } = change else { return Ok(0) };
         if *tables == Tables::Named(Vec::new()) {
@@ -134,7 +136,7 @@ impl Session {
         Ok(rows as u64)
     }
 
-    /// Runs a query of our own and gives all of its rows, which are few.
+    /// Runs an internal query with a small result and returns all its rows.
     pub(super) async fn run_internal(
         &self,
         select: ast::Select,
@@ -143,7 +145,7 @@ impl Session {
         self.stream_internal(select, parameters).await?.try_collect().await
     }
 
-    /// The same for a query that may give many rows.
+    /// Runs an internal query and streams its rows.
     pub(super) async fn stream_internal(
         &self,
         select: ast::Select,
@@ -152,7 +154,7 @@ impl Session {
         self.stream_within(select, parameters, self.plan_context()).await
     }
 
-    /// The same of what this context sees.
+    /// Runs an internal query in the given planning context and streams its rows.
     pub(super) async fn stream_within(
         &self,
         select: ast::Select,
@@ -167,8 +169,9 @@ impl Session {
 
 fn check_count(rows: usize) -> Result<()> {
     if rows > KEYS_MAX {
-        return Err(error!(OutOfMemory, "more than {KEYS_MAX} rows in one statement")
-            .with_hint("Split the statement by time; a DELETE by time range and tags alone has no such bound."));
+        return Err(error!(OutOfMemory, "cannot delete more than {KEYS_MAX} rows by key in one statement")
+            .with_hint("Split the statement by time. A DELETE whose condition uses only a time range and tags has no \
+                 such limit."));
     }
     Ok(())
 }
@@ -177,17 +180,18 @@ fn text_literal(text: &str) -> Expr {
     Expr::Value(ast::Value::SingleQuotedString(text.to_owned()).with_empty_span())
 }
 
-/// `"db"."table"`, with quotes doubled.
+/// Formats a quoted, qualified table name: `"db"."table"`.
 pub(super) fn quoted(database: &str, table: &str) -> String {
     format!("\"{}\".\"{}\"", database.replace('"', "\"\""), table.replace('"', "\"\""))
 }
 
-/// Keys as ticks.
+/// Casts an array of timestamps or row ids to 64-bit integers.
 pub(super) fn ticks(array: &ArrayRef) -> Result<Int64Array> {
     let ticks = cast(array, &DataType::Int64).map_err(model::Error::internal)?;
     Ok(ticks.as_primitive::<Int64Type>().clone())
 }
 
+/// Casts an array to strings. NULL becomes an empty string.
 pub(super) fn texts(array: &ArrayRef) -> Result<Vec<String>> {
     let texts = cast(array, &DataType::Utf8).map_err(model::Error::internal)?;
     Ok(texts.as_string::<i32>().iter().map(|text| text.unwrap_or_default().to_owned()).collect())

@@ -1,4 +1,5 @@
-//! How a statement runs: [`Session::prepare`] says what it takes and gives, [`Session::execute`] does it.
+//! Statement execution. [`Session::prepare`] determines a statement's parameter types and result columns, and
+//! [`Session::execute`] runs it.
 
 mod tick_parameters;
 
@@ -24,20 +25,21 @@ use syntax::pgtype::{OutputColumn, PgType};
 use syntax::statement::{ChangedTable, Copy, Insert, InsertSource, Other, Parsed, Statement};
 use syntax::visit::visit_expressions;
 
-/// Vnodes that a dnode may carry until it has joined and says so itself.
+/// The number of vnodes that a new dnode may host until it has joined and reported its own limit.
 const SUPPORT_VNODES: u32 = 1024;
 
 impl Session {
-    /// Says what a statement takes and gives. `types` are the oids that the client said of its parameters, 0 for none.
+    /// Prepares a statement, determining its parameter types and result columns. `types` are the oids that the client
+    /// declared for the parameters, with 0 for an unspecified type.
     ///
     /// # Errors
     ///
-    /// What is wrong with the statement as far as its names and types go.
+    /// Errors in the statement's names and types.
     pub async fn prepare(&mut self, parsed: Parsed, types: &[u32]) -> Result<Prepared> {
         self.prepare_for(parsed, types, false).await
     }
 
-    /// The same; `once` if the statement runs once, and now.
+    /// Prepares a statement. `once` is true if it will run only once, immediately.
     async fn prepare_for(&mut self, parsed: Parsed, types: &[u32], once: bool) -> Result<Prepared> {
         self.check_role()?;
         self.refuse_in_failed(&parsed.statement)?;
@@ -77,7 +79,7 @@ impl Session {
         Ok(Prepared { parsed, parameters, columns, insert, plan: PlanCell::default() })
     }
 
-    /// Prepares a statement without parameters and runs it: a query is planned once for both.
+    /// Prepares and runs a statement without parameters. A query is planned only once for both steps.
     ///
     /// # Errors
     ///
@@ -86,9 +88,10 @@ impl Session {
         let Statement::Later(options) = parsed.statement else {
             return self.run_new(parsed).await;
         };
-        // As if it had come in a message of its own.
+        // Treat the statement as if it had arrived in its own message.
         self.rest().await;
-        // A statement before it may have changed how text is read, which holds from the next message on.
+        // An earlier statement may have changed the parser options, but such a change applies only from the next
+        // message on.
         let known = if options == self.parser_options() { self.recall(&parsed.text) } else { None };
         let again = match known {
             Some(known) => Some(known),
@@ -99,7 +102,7 @@ impl Session {
     }
 
     async fn run_new(&mut self, parsed: Parsed) -> Result<Outcome> {
-        // What is read of a transaction is decided when a query is planned.
+        // Flush pending rows first, because planning determines which of the transaction's writes a query sees.
         self.settle().await?;
         let prepared = self.prepare_for(parsed, &[], true).await;
         let repeating = self.repeating.take();
@@ -148,11 +151,12 @@ impl Session {
         }
     }
 
-    /// Runs a statement with these parameters.
+    /// Executes a prepared statement with these parameters.
     ///
     /// # Errors
     ///
-    /// What is wrong with the statement; the session goes on. The caller tells [`Session::fail`] once the client knows.
+    /// The statement's error. The session stays usable. The caller must call [`Session::fail`] once it has sent the
+    /// error to the client.
     pub async fn execute(&mut self, prepared: &Prepared, parameters: Vec<Parameter>) -> Result<Outcome> {
         self.began = Some(Instant::now());
         self.check_role()?;
@@ -161,16 +165,17 @@ impl Session {
         self.run_within(prepared, parameters, false).await
     }
 
-    /// As [`Session::execute`], for what needs nothing but its parameters: a prepared INSERT behind others in a transaction.
-    /// None: it is to be executed.
+    /// A synchronous fast path of [`Session::execute`] for a prepared INSERT that follows other such INSERTs in a
+    /// transaction. Returns `None` if it does not apply, and the caller must then execute the statement normally.
     pub fn execute_at_once(&mut self, prepared: &Prepared, parameters: &[Parameter]) -> Option<Result<Outcome>> {
-        // That rows wait for others means that one such statement was let in, and that nothing has happened since.
+        // Pending rows imply that such a statement has passed all checks, and that nothing has happened since.
         let template = prepared.insert.as_ref().filter(|_| parameters.len() == prepared.parameters.len())?;
         let inserted = self.insert_at_once(template, &Bound { values: parameters, types: &prepared.parameters })?;
         Some(inserted.map(Outcome::Command).map_err(|error| shift(error, prepared.parsed.offset)))
     }
 
-    /// Runs a statement until its time is up; `described` if it was by the same statement.
+    /// Runs a statement under the statement timeout. `described` is true if it was prepared as part of this same
+    /// execution.
     async fn run_within(
         &mut self,
         prepared: &Prepared,
@@ -261,7 +266,7 @@ impl Session {
         Ok(Outcome::Command(command))
     }
 
-    /// Statements that give a command tag and take no parameters.
+    /// Runs a statement that takes no parameters and returns only a command tag.
     async fn run_command(&mut self, statement: Statement) -> Result<String> {
         match statement {
             Statement::Begin { .. }
@@ -344,7 +349,7 @@ impl Session {
             Statement::KillCompact(id) => self.kill_compact(id).await,
             Statement::Cluster(statement) => self.change_cluster(&statement).await,
             Statement::Trim(name) => self.operate(&name, model::plane::Command::Trim, "TRIM DATABASE").await,
-            other => fail!(InternalError, "no way to run {other:?}"),
+            other => fail!(InternalError, "no handler for statement {other:?}"),
         }
     }
 
@@ -367,10 +372,12 @@ impl Session {
         Ok("USE".to_owned())
     }
 
+    /// Plans a query that sees the newest data and the transaction's own writes.
     pub(super) async fn plan(&self, query: &ast::Query, types: &[Option<PgType>]) -> Result<Planned> {
         self.engine.planner.plan_query(query, self.plan_context(), types).await
     }
 
+    /// Plans and runs a query that sees the newest data and the transaction's own writes.
     pub(super) async fn run_query(&self, query: &ast::Query, values: Vec<ScalarValue>) -> Result<Rows> {
         let planned = self.plan(query, &[]).await?;
         let (schema, stream) = self.engine.planner.execute(&planned, values).await?;
@@ -404,7 +411,7 @@ impl Session {
         let super::resolve::Object::Table(what) = found.object else {
             return Err(error!(WrongObjectType, "cannot copy to view \"{}\"", table.name).at(table.position));
         };
-        // The data of COPY are no literals of a dialect.
+        // COPY data is not subject to the dialect's rules for literals.
         let resolved = syntax::insert::Resolved { rules: Default::default(), ..self.resolved(&found.database, what) };
         let staged = self.stage("COPY");
         let copy = CopyIn::new(&table.name, &resolved, columns.as_deref(), format, self.reading(), staged)?;
@@ -412,11 +419,11 @@ impl Session {
         Ok(Outcome::CopyIn(Box::new(copy)))
     }
 
-    /// Ends a COPY FROM: writes its rows, see [`super::staged`], and gives the command tag.
+    /// Finishes a COPY FROM: writes its rows (see [`super::staged`]) and returns the command tag.
     ///
     /// # Errors
     ///
-    /// A bad last line, or what the write gives.
+    /// An invalid last line, or an error from the write.
     pub async fn finish_copy(&mut self, copy: CopyIn) -> Result<String> {
         let lacks = copy.lacks_defaults();
         let warning = copy.header_warning();
@@ -435,7 +442,7 @@ impl Session {
     async fn execute_kept(&mut self, name: &str, arguments: Vec<ast::Expr>) -> Result<Outcome> {
         let kept = self.kept_as(name)?;
         let (prepared, known) = Box::pin(self.prepare_kept(&kept)).await?;
-        // The time of this statement goes on.
+        // Keep timing the EXECUTE statement itself.
         prepared.plan.spent(Duration::ZERO);
         if arguments.len() != prepared.parameters.len() {
             return Err(error!(SyntaxError, "wrong number of parameters for prepared statement \"{name}\"")
@@ -455,9 +462,9 @@ impl Session {
         self.kept(name).cloned().ok_or_else(|| super::cursor::undefined_statement(name))
     }
 
-    /// The values of expressions without columns, as parameters in text.
+    /// Evaluates constant expressions and returns their values as text parameters.
     async fn evaluate_arguments(&self, arguments: Vec<ast::Expr>) -> Result<Vec<Parameter>> {
-        // Most are as plain as those of the protocol, and need no query to say what they are.
+        // Most arguments are simple literals, which need no query to evaluate.
         if let Some(plain) = arguments.iter().map(crate::session::plan_cache::recent::plain_argument).collect() {
             return Ok(plain);
         }
@@ -474,6 +481,7 @@ impl Session {
         values.collect()
     }
 
+    /// Parses a text that must contain exactly one statement.
     pub(super) fn parse_one(&self, text: &str) -> Result<Parsed> {
         let mut parsed = self.parse(text)?;
         match (parsed.pop(), parsed.is_empty()) {
@@ -482,7 +490,8 @@ impl Session {
         }
     }
 
-    /// The types of an INSERT's parameters: what the client said, else the columns' that they go to.
+    /// Returns the types of an INSERT's parameters: the declared type if there is one, otherwise the type of the target
+    /// column.
     async fn insert_parameters(&self, insert: &Insert, given: &[Option<PgType>]) -> Result<Vec<PgType>> {
         let mut types: Vec<Option<PgType>> = given.to_vec();
         for target in &insert.targets {
@@ -523,7 +532,8 @@ impl Session {
     }
 }
 
-/// Notes the types of the parameters in `expr`: the one of its place if it is a parameter itself, text deeper down.
+/// Infers types for the parameters in `expr` that have none yet. They get `place`, the type of the target column, or
+/// text if that is unknown.
 pub(super) fn note_types(expr: &ast::Expr, place: Option<PgType>, types: &mut Vec<Option<PgType>>) {
     let mut note = |name: &str, pg_type: PgType| {
         let Some(n) = name.strip_prefix('$').and_then(|n| n.parse::<usize>().ok()).filter(|n| *n > 0) else { return };
@@ -548,7 +558,7 @@ pub(super) fn note_types(expr: &ast::Expr, place: Option<PgType>, types: &mut Ve
     });
 }
 
-/// Notes the types of the parameters that a query gives as they are: those of the columns that they go to.
+/// Infers types for the parameters that a query returns directly. They get the types of their target columns.
 fn note_selected(body: &ast::SetExpr, place: &dyn Fn(usize) -> Option<PgType>, types: &mut Vec<Option<PgType>>) {
     let mut note = |at: usize, expr: &ast::Expr| {
         if matches!(expr, ast::Expr::Value(value) if matches!(value.value, ast::Value::Placeholder(_))) {
@@ -580,18 +590,18 @@ fn stated(given: &[Option<PgType>]) -> Vec<PgType> {
     given.iter().map(|known| known.unwrap_or(PgType::TEXT)).collect()
 }
 
-/// One text column of this name.
+/// Returns a result description with one text column of this name.
 pub(super) fn text_columns(name: &str) -> Arc<[OutputColumn]> {
     Arc::from([OutputColumn { name: name.to_owned(), pg_type: PgType::TEXT, typmod: -1, table_oid: 0, attnum: 0 }])
 }
 
-/// What EXPLAIN gives.
+/// Returns the result columns of EXPLAIN.
 fn explained_columns(json: bool) -> Arc<[OutputColumn]> {
     let pg_type = if json { PgType::JSON } else { PgType::TEXT };
     text_columns("QUERY PLAN").iter().map(|column| OutputColumn { pg_type, ..column.clone() }).collect()
 }
 
-/// Rows of text.
+/// Builds a result whose columns are all text.
 pub(super) fn text_rows(names: &[&str], rows: Vec<Vec<Option<String>>>, tag: &'static str) -> Result<Rows> {
     let schema =
         Arc::new(Schema::new(names.iter().map(|name| Field::new(*name, DataType::Utf8, true)).collect::<Vec<_>>()));

@@ -1,7 +1,7 @@
-//! What new rows of a plain table have in the columns that nobody gave a value: their DEFAULT, or a sequence's next number.
+//! Fills in the omitted columns of new rows of a plain table with their DEFAULT or the next value of their sequence.
 //!
-//! It is done here for every statement, on the columns of its rows: INSERT … VALUES, INSERT … SELECT, COPY. A row that names a
-//! column keeps what it gives, NULL too.
+//! This works on columns of rows, for INSERT … VALUES, INSERT … SELECT and COPY alike. A value that a row gives
+//! explicitly is kept, even if it is NULL.
 
 use std::sync::Arc;
 
@@ -20,7 +20,7 @@ use crate::staging::Whole;
 use syntax::insert::{self, Batch};
 
 impl Session {
-    /// The rows with all their defaults.
+    /// Returns the batch with all its defaults filled in.
     pub(super) async fn filled(&self, mut batch: Batch) -> Result<Batch> {
         let catalog = self.engine.plane.catalog();
         let Some((database, relation)) = catalog.relation(batch.rows.suid) else { return Ok(batch) };
@@ -46,7 +46,7 @@ impl Session {
         Ok(batch)
     }
 
-    /// The same of all rows of a statement that could not be filled on their way.
+    /// Fills in the defaults of all rows of a statement, if that could not be done while they were staged.
     pub(super) async fn fill_whole(&self, mut whole: Whole, what: &'static str) -> Result<Whole> {
         let mut staged = self.stage(what);
         for batch in whole.take_held() {
@@ -61,14 +61,15 @@ impl Session {
         staged.finish().await
     }
 
-    /// Whether rows of a relation may need [`Session::filled`].
+    /// Returns whether rows of a relation may need [`Session::filled`].
     pub(super) fn has_defaults(&self, suid: Suid) -> bool {
         let catalog = self.engine.plane.catalog();
         let plain = catalog.relation(suid).filter(|(_, relation)| relation.kind == RelationKind::Plain);
         plain.is_some_and(|(_, relation)| relation.columns.iter().any(|column| column.default.is_some()))
     }
 
-    /// The default of a column for so many rows: a constant once for all, anything else anew for each.
+    /// Evaluates a column's default for `rows` rows. A constant is evaluated once, and any other expression once per
+    /// row.
     async fn defaults(
         &self,
         database: &Database,
@@ -102,7 +103,7 @@ impl Session {
     }
 }
 
-/// `given` with the next default in each row where it is absent.
+/// Returns `given` with each absent value replaced by the next of `defaults`.
 fn merged(given: &ArrayRef, absent: &BooleanBuffer, defaults: &ArrayRef) -> Result<ArrayRef> {
     let mut next = 0..defaults.len();
     let cell = |(row, absent)| if absent { (1, next.next().unwrap_or(0)) } else { (0, row) };

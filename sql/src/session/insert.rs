@@ -1,7 +1,7 @@
-//! INSERT: the fast way from text, the general way from the AST, and from a query.
+//! INSERT: the fast path from text, the general path from the AST, and INSERT … SELECT.
 //!
-//! VALUES end in [`Session::write_rows`], queries in [`Session::write_whole`]. Nothing is written before every row was read
-//! and checked.
+//! VALUES are written by [`Session::write_rows`], and query results by [`Session::write_whole`]. Nothing is written
+//! until every row has been read and checked.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -22,12 +22,12 @@ use syntax::pgtype::PgType;
 use syntax::pgvalue;
 use syntax::statement::{Insert, InsertSource, InsertTarget, Statement, TableName};
 
-/// The tables that an INSERT names, as the session resolved them: by name, then by what stands in front of it.
+/// The resolved tables of an INSERT, indexed by name and then by qualifier.
 #[derive(Default)]
 pub(super) struct Tables(QuickMap<String, Vec<(Vec<String>, Resolved)>>);
 
 impl Tables {
-    /// One table.
+    /// Creates a set with one table.
     pub(super) fn of(name: &TableName, resolved: Resolved) -> Self {
         let mut tables = Self::default();
         tables.put(name, resolved);
@@ -53,15 +53,16 @@ impl Resolver for Tables {
     }
 }
 
-/// Parameters of an INSERT: what Bind brought, and what Parse said of their types.
+/// The bound parameters of a statement: the values from Bind and the types from Parse.
 pub(super) struct Bound<'a> {
     pub(super) values: &'a [Parameter],
     pub(super) types: &'a [PgType],
 }
 
 impl Session {
-    /// INSERT of a message that nobody has looked through: see [`syntax::message::unread_insert`]. What one pass does not
-    /// take is parsed as any other message, to say what is wrong with it or to run it the other way.
+    /// Runs an INSERT whose text has not been parsed yet (see [`syntax::message::unread_insert`]). If the single-pass
+    /// parser cannot handle it, it is parsed like any other message, either to report its error or to run it on a
+    /// slower path.
     pub(super) async fn insert_unread(&mut self, text: &str) -> Result<String> {
         if let Some(batches) = self.insert_straight(syntax::parser::without_end(text)).await {
             return self.write_rows(batches).await;
@@ -70,7 +71,7 @@ impl Session {
         let offset = parsed.offset;
         let prepared = Box::pin(self.prepare(parsed, &[])).await?;
         if !prepared.parameters.is_empty() {
-            return Err(model::Error::internal("an INSERT without a dollar has parameters"));
+            return Err(model::Error::internal("an INSERT without a dollar sign unexpectedly has parameters"));
         }
         let inserted = match &prepared.parsed.statement {
             Statement::InsertValues => self.insert_read(&prepared.parsed.text).await,
@@ -82,7 +83,7 @@ impl Session {
         inserted.map_err(|error| syntax::message::shift(error, offset))
     }
 
-    /// INSERT … VALUES that the fast path may take.
+    /// Runs an INSERT … VALUES that may qualify for the fast path.
     pub(super) async fn insert_text(&mut self, text: &str) -> Result<String> {
         match self.insert_straight(text).await {
             Some(batches) => self.write_rows(batches).await,
@@ -90,7 +91,7 @@ impl Session {
         }
     }
 
-    /// The rows of an INSERT … VALUES, read in one pass; None for anything that is wrong or unusual.
+    /// Parses the rows of an INSERT … VALUES in a single pass. Returns `None` if the statement is invalid or unusual.
     async fn insert_straight(&self, text: &str) -> Option<Vec<Batch>> {
         let mut straight = Straight::begin(text, &self.reading())?;
         let mut tables = self.insert_tables(&straight.tables()).await.ok()?;
@@ -101,7 +102,7 @@ impl Session {
         Some(straight.finish())
     }
 
-    /// INSERT … VALUES that the fast path may take, with its errors.
+    /// Runs an INSERT … VALUES from its text with full error reporting. Falls back to the general parser if necessary.
     async fn insert_read(&mut self, text: &str) -> Result<String> {
         if let Some(names) = insert::scan_tables(text) {
             let tables = self.insert_tables(&names).await?;
@@ -115,8 +116,9 @@ impl Session {
         self.insert(general, &Bound { values: &[], types: &[] }).await
     }
 
-    /// INSERT of parameters and literals. In a transaction its rows wait with those of other executions for
-    /// [`Session::settle`]. None: it is for the general way.
+    /// Runs a prepared INSERT whose values are only parameters and literals. In a transaction, its rows stay pending
+    /// with those of other executions until [`Session::settle`]. Returns `None` if the statement needs the general
+    /// path.
     pub(super) async fn insert_template(
         &mut self,
         template: &Arc<Template>,
@@ -132,7 +134,8 @@ impl Session {
             None => self.insert_tables(std::slice::from_ref(&template.table)).await.ok(),
         };
         let reading = self.reading();
-        // It comes back once its rows are in: what fails leaves nothing behind.
+        // The pending rows are put back only after the new rows have been added, so that a failure leaves nothing
+        // behind.
         let mut open = self.open.take().unwrap_or_else(|| Open::new(catalog, reading));
         let resolved = table.as_ref().and_then(|tables| tables.resolve(&template.table));
         let Some(at) = known.or_else(|| open.add(template, resolved?)) else {
@@ -152,8 +155,9 @@ impl Session {
         Ok(Some(template.tag()))
     }
 
-    /// As [`Session::insert_template`], if the rows wait with those of the execution before and nothing has to be waited for:
-    /// an execution of many pays for no more than its values. None: nothing was done.
+    /// A synchronous fast path of [`Session::insert_template`] that adds the rows to those pending from the previous
+    /// execution. Each execution in a long series then costs only the conversion of its values. Returns `None`, having
+    /// done nothing, if it does not apply.
     pub(super) fn insert_at_once(&mut self, template: &Arc<Template>, bound: &Bound<'_>) -> Option<Result<String>> {
         let mut open = self.open.take()?;
         let known = if self.transaction.holds() && !open.is_large() { open.find(template) } else { None };
@@ -167,7 +171,7 @@ impl Session {
         }))
     }
 
-    /// Takes the rows of one execution.
+    /// Adds the rows of one execution to the pending rows.
     fn put_parameters(&self, open: &mut Open, at: usize, bound: &Bound<'_>) -> Result<()> {
         let mut settings = None;
         open.put(at, &mut |n, column| {
@@ -175,7 +179,8 @@ impl Session {
         })
     }
 
-    /// Hands the rows of [`Session::insert_template`] on to the transaction: before anything else of it happens.
+    /// Moves the pending rows of [`Session::insert_template`] into the transaction. This must happen before the
+    /// transaction does anything else.
     ///
     /// # Errors
     ///
@@ -187,7 +192,7 @@ impl Session {
         }
     }
 
-    /// INSERT that the general parser read.
+    /// Runs an INSERT from its AST.
     pub(super) async fn insert(&mut self, mut insert: Insert, bound: &Bound<'_>) -> Result<String> {
         refuse_clauses(&insert)?;
         insert.targets.iter_mut().try_for_each(|target| self.as_select(target))?;
@@ -212,7 +217,7 @@ impl Session {
             Some(n) => bound.cell(n, column, &settings),
             None => match evaluated.get(&(std::ptr::from_ref(expr) as usize)) {
                 Some(value) => cell_of(value, column, &settings),
-                None => Err(error!(FeatureNotSupported, "\"{expr}\" cannot be inserted here")),
+                None => Err(error!(FeatureNotSupported, "expression \"{expr}\" is not supported at this position of an INSERT")),
             },
         };
         let reading = self.reading();
@@ -220,7 +225,7 @@ impl Session {
         self.write_rows(batches).await
     }
 
-    /// The only row of VALUES is a select list if a function in it gives many rows, as in PostgreSQL.
+    /// Rewrites a single VALUES row as a SELECT list if it contains a set-returning function, as PostgreSQL does.
     fn as_select(&self, target: &mut InsertTarget) -> Result<()> {
         let InsertSource::Values(rows) = &mut target.source else { return Ok(()) };
         if !rows.iter().flat_map(|row| &row.values).any(|expr| !is_literal(expr) && compat::gives_rows(expr)) {
@@ -242,7 +247,7 @@ impl Session {
         Ok(())
     }
 
-    /// Resolves the tables that an INSERT names. One that is nothing is left out: it may be created by USING.
+    /// Resolves the tables of an INSERT. A table that does not exist is left out, because USING may create it.
     pub(super) async fn insert_tables(&self, names: &[TableName]) -> Result<Tables> {
         let found = resolve::tables(self.plane(), &self.database, names).await?;
         let mut tables = Tables::default();
@@ -257,7 +262,7 @@ impl Session {
         Ok(tables)
     }
 
-    /// A table with what its database asks of rows.
+    /// Combines a table with the rules that its database imposes on rows, such as precision and retention cutoff.
     pub(super) fn resolved(&self, database: &model::catalog::Database, table: model::schema::Table) -> Resolved {
         let options = &database.options;
         let suid = match &table {
@@ -275,7 +280,7 @@ impl Session {
         LiteralRules { is_lenient: settings.tdengine_functions(), tdengine_results: settings.tdengine_results() }
     }
 
-    /// Writes the rows of one statement, or holds them, and gives the command tag.
+    /// Writes or buffers the rows of one statement, and returns the command tag.
     pub(super) async fn write_rows(&mut self, batches: Vec<Batch>) -> Result<String> {
         let rows: usize = batches.iter().map(|batch| batch.rows.rows()).sum();
         let replaced = Order::of(&batches).is_broken().then(|| self.replaced(&batches));
@@ -284,6 +289,7 @@ impl Session {
         Ok(format!("INSERT 0 {rows}"))
     }
 
+    /// Fills in defaults, checks constraints, and then writes or buffers the batches.
     pub(super) async fn write_batches(&mut self, mut batches: Vec<Batch>) -> Result<()> {
         if batches.iter().any(|batch| self.has_defaults(batch.rows.suid)) {
             let mut filled = Vec::with_capacity(batches.len());
@@ -296,7 +302,8 @@ impl Session {
         self.write_checked(batches).await.map(drop)
     }
 
-    /// Evaluates the cells that are neither literals nor parameters, by the address of their expression.
+    /// Evaluates the values that are neither literals nor parameters. The result is keyed by the address of each
+    /// expression.
     async fn evaluate_cells(&self, insert: &Insert, bound: &Bound<'_>) -> Result<HashMap<usize, ScalarValue>> {
         let mut cells: Vec<&Expr> = Vec::new();
         for target in &insert.targets {
@@ -308,7 +315,7 @@ impl Session {
             }
         }
         let mut values = HashMap::with_capacity(cells.len());
-        // DataFusion plans many columns slowly: a few hundred at a time.
+        // DataFusion is slow to plan many columns, so evaluate a few hundred at a time.
         for some in cells.chunks(256) {
             let mut select = self.internal_select("SELECT 1")?;
             let mut items = Vec::with_capacity(some.len());
@@ -319,7 +326,7 @@ impl Session {
             select.projection = items;
             let batches = self.run_internal(select, Vec::new()).await?;
             let Some(batch) = batches.iter().find(|batch| batch.num_rows() > 0) else {
-                return Err(model::Error::internal("a SELECT without FROM gave no row"));
+                return Err(model::Error::internal("a SELECT without FROM returned no row"));
             };
             for (expr, array) in some.iter().zip(batch.columns()) {
                 let value = ScalarValue::try_from_array(array, 0).map_err(model::Error::internal)?;
@@ -329,7 +336,7 @@ impl Session {
         Ok(values)
     }
 
-    /// The values of parameters as queries take them.
+    /// Decodes the bound parameters into values for a query.
     pub(super) fn parameter_values(&self, bound: &Bound<'_>) -> Result<Vec<ScalarValue>> {
         let settings = self.value_settings();
         (0..bound.values.len()).map_while(|at| bound.value(at, &settings)).map(|(_, value)| value).collect()
@@ -337,7 +344,8 @@ impl Session {
 }
 
 impl<'a> Bound<'a> {
-    /// The parameter at this place for this column, not copied if it came as the column wants it.
+    /// Returns the parameter at index `at` as a value for `column`. It is not copied if it already has the right
+    /// format.
     fn given(
         &self,
         at: usize,
@@ -357,7 +365,7 @@ impl<'a> Bound<'a> {
 }
 
 impl Bound<'_> {
-    /// The type and value of one parameter as queries take it.
+    /// Returns the type and the decoded value of the parameter at index `at`.
     pub(super) fn value(&self, at: usize, settings: &pgvalue::ValueSettings) -> Option<(PgType, Result<ScalarValue>)> {
         let (parameter, pg_type) = (self.values.get(at)?, *self.types.get(at)?);
         let value = match &parameter.value {
@@ -367,7 +375,7 @@ impl Bound<'_> {
         Some((pg_type, value))
     }
 
-    /// Parameter `$n` for this column.
+    /// Converts parameter `$n` into a value for `column`.
     fn cell(&self, n: usize, column: &model::schema::Column, settings: &Arc<pgvalue::ValueSettings>) -> Result<Cell> {
         let Some(parameter) = n.checked_sub(1).and_then(|n| self.values.get(n)) else {
             fail!(UndefinedParameter, "there is no parameter ${n}");
@@ -380,13 +388,13 @@ impl Bound<'_> {
         if given == column_type(column.data_type) {
             return Ok(Cell::Binary(bytes.to_vec()));
         }
-        // The client said another type than the column's: read it as that, and convert it.
+        // The declared type differs from the column's type, so decode the declared type and convert it.
         let value = pgvalue::decode(given, parameter.binary, bytes, settings)?;
         cell_of(&value, column, settings)
     }
 
-    /// Whether the text of the parameter at this place, of the type that the client said, is not what the column would
-    /// read: `2.5` rounds in an INT, `t` is `true` in a VARCHAR.
+    /// Returns whether the text of parameter `at` must be converted from its declared type instead of being parsed as
+    /// the column's type. For example, `2.5` is rounded for an INT, and `t` becomes `true` in a VARCHAR.
     fn is_converted(&self, at: usize, column: &model::schema::Column) -> bool {
         let Some(given) = self.types.get(at).copied() else { return false };
         let to = column_type(column.data_type);
@@ -403,7 +411,7 @@ impl Bound<'_> {
     }
 }
 
-/// The type that clients see of a column.
+/// Returns the PostgreSQL type that clients see for a column type.
 pub(super) fn column_type(data_type: DataType) -> PgType {
     match data_type {
         DataType::Varchar(_) | DataType::NChar(_) => PgType::VARCHAR,
@@ -414,7 +422,7 @@ pub(super) fn column_type(data_type: DataType) -> PgType {
     }
 }
 
-/// A value of a plan as a cell of a column.
+/// Converts a value computed by a query into a cell of `column`.
 pub(super) fn cell_of(
     value: &ScalarValue,
     column: &model::schema::Column,
@@ -455,7 +463,7 @@ pub(super) fn cell_of(
     })
 }
 
-/// A literal that [`insert::from_ast`] reads without help.
+/// Returns whether `expr` is a literal that [`insert::from_ast`] can read without evaluating a query.
 fn is_literal(expr: &Expr) -> bool {
     match expr {
         Expr::Value(_) => true,
@@ -465,7 +473,7 @@ fn is_literal(expr: &Expr) -> bool {
     }
 }
 
-/// The number of a parameter `$n`.
+/// Returns `n` if `expr` is the parameter `$n`.
 fn placeholder(expr: &Expr) -> Option<usize> {
     let Expr::Value(value) = expr else { return None };
     let ast::Value::Placeholder(name) = &value.value else { return None };
@@ -487,12 +495,12 @@ fn refuse_clauses(insert: &Insert) -> Result<()> {
     }
     if insert.on_conflict.is_some() {
         return Err(error!(FeatureNotSupported, "INSERT … ON CONFLICT is not supported")
-            .with_hint("In a time series a second row at the same time updates the first without it."));
+            .with_hint("In a time series, a row with an existing timestamp updates the old row without ON CONFLICT."));
     }
     for target in &insert.targets {
         if let InsertSource::File(_) = target.source {
-            return Err(error!(FeatureNotSupported, "INSERT … FILE reads a file of the server, which is not allowed")
-                .with_hint("Use COPY … FROM STDIN, in psql \\copy.")
+            return Err(error!(FeatureNotSupported, "INSERT … FILE is not allowed, because it would read a file on the server")
+                .with_hint("Use COPY … FROM STDIN, or \\copy in psql.")
                 .at(target.table.position));
         }
     }

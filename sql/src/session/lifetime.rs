@@ -1,4 +1,4 @@
-//! TTL of tables and KEEP of super tables, as statements set them. The cluster drops and deletes by them.
+//! Sets the TTL of tables and the KEEP of super tables. The cluster enforces them by dropping tables and deleting rows.
 
 use model::catalog::{CatalogChange, Database};
 use model::presets::{Lifetime, PresetChange, Ttl};
@@ -9,7 +9,7 @@ use super::Session;
 use syntax::statement::Expiry;
 
 impl Session {
-    /// Of a relation.
+    /// Sets the TTL or KEEP of a relation.
     pub(super) async fn set_lifetime(
         &mut self,
         database: &Database,
@@ -24,7 +24,7 @@ impl Session {
             Expiry::TtlDays(days) => self.ttl(days).map(Lifetime::Ttl),
             Expiry::KeepMinutes(minutes) => {
                 if minutes > database.options.keep_minutes[2] {
-                    self.notice("00000", format!("KEEP of database \"{}\" is shorter: rows go by that", database.name));
+                    self.notice("00000", format!("database \"{}\" has a shorter KEEP, which takes precedence", database.name));
                 }
                 (minutes > 0).then_some(Lifetime::KeepMinutes(minutes))
             }
@@ -32,7 +32,7 @@ impl Session {
         self.plane().define(CatalogChange::Preset(PresetChange::Lifetime(suid, lifetime))).await.map(drop)
     }
 
-    /// The hidden tag that says it of a child.
+    /// Returns the hidden tag that stores the TTL of a child table, or `None` if the option has no effect.
     pub(super) fn lifetime_tag(&mut self, expiry: Expiry) -> Option<(ColumnId, Value)> {
         match (self.takes(expiry, false), expiry) {
             (true, Expiry::TtlDays(days)) => Some((Ttl::TAG, self.ttl(days).map_or(Value::Null, Ttl::value))),
@@ -44,15 +44,16 @@ impl Session {
         Ttl::new(days, super::wall_us() / 1000 - self.plane().ahead_ms())
     }
 
-    /// Whether it has an effect. The first release accepted both on every table, so a NOTICE says why not.
+    /// Returns whether the option has an effect on this kind of table. If not, sends a NOTICE instead of failing,
+    /// because the first release accepted TTL and KEEP on every table.
     fn takes(&mut self, expiry: Expiry, stable: bool) -> bool {
         let why = match expiry {
-            Expiry::TtlDays(_) if stable => "TTL is accepted without effect: a super table takes KEEP",
+            Expiry::TtlDays(_) if stable => "TTL is accepted but has no effect on a super table: use KEEP",
             Expiry::KeepMinutes(_) if !stable => {
-                "KEEP is accepted without effect: it is for super tables and databases"
+                "KEEP is accepted but has no effect: it applies only to super tables and databases"
             }
             _ if self.plane().catalog().level >= level::PRESETS => return true,
-            _ => "TTL and KEEP are accepted without effect: say them again when all dnodes are upgraded",
+            _ => "TTL and KEEP are accepted but have no effect: set them again after all dnodes are upgraded",
         };
         self.notice("00000", why.to_owned());
         false

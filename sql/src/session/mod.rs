@@ -1,7 +1,7 @@
-//! One client's session: what it has set, the transaction that it is in, and how a statement of it runs.
+//! A client's session: its settings, its transaction and the execution of its statements.
 //!
-//! Start reading at [`Session::execute`]. The server drives it: [`Session::parse`], then for each statement
-//! [`Session::prepare`] and [`Session::execute`]. Nothing here knows of sockets or protocol messages.
+//! The server drives a session: it calls [`Session::parse`], and then [`Session::prepare`] and [`Session::execute`] for
+//! each statement. This module does not deal with sockets or protocol messages. Start reading at [`Session::execute`].
 
 mod backup;
 mod claims;
@@ -70,41 +70,43 @@ use syntax::pgtype::{OutputColumn, PgType};
 use syntax::pgvalue::ValueSettings;
 use syntax::statement::{Parsed, ParserOptions};
 
-/// Bytes of a message that take as long to read as many queries take to run.
+/// The message size from which parsing moves to a planner thread, because it takes as long as running many queries.
 const LONG_BYTES: usize = 32 << 10;
-/// Bytes of a message whose words take much memory while it is read: a hundred times as many.
+/// The message size from which concurrent parsing is limited, because the tokens take a hundred times as much memory as
+/// the text.
 const HUGE_BYTES: usize = 256 << 10;
-/// Two of these are read at a time.
+/// Allows at most two huge messages to be parsed at a time.
 static HUGE: Semaphore = Semaphore::const_new(2);
 
-/// All that sessions of one process share.
+/// The state that all sessions of one process share.
 pub struct Engine {
     plane: Arc<dyn DataPlane>,
     planner: Planner,
-    /// Makes the verifier of a password: the wire's business, so the wire brings it.
+    /// Computes a password's SCRAM verifier. The wire protocol layer supplies it, because authentication is implemented
+    /// there.
     scram: Scram,
-    /// Milliseconds since the epoch of the start.
+    /// The engine's start time, in milliseconds since the epoch.
     started_ms: i64,
-    /// The numbers that SERIAL columns give next.
+    /// The next values of SERIAL columns.
     serials: serial::Serials,
-    /// Rows of plain tables that sessions are about to change.
+    /// Locks on the rows of plain tables that sessions are about to change.
     rows: claims::Claims<i64>,
     keys: unique::PrimaryKeys,
-    /// Who knows of the other sessions.
+    /// The source of information about the other sessions.
     observer: OnceLock<Arc<dyn Observer>>,
-    /// Plans of texts that come again and again.
+    /// Cached plans for frequently repeated query texts.
     plans: plan_cache::PlanCache,
-    /// Settings that only the process knows.
+    /// The values of read-only settings that the server process supplies.
     stated: OnceLock<Vec<(&'static str, String)>>,
-    /// Its own, for SHOW VARIABLES.
+    /// The configuration of the server process, for SHOW VARIABLES.
     variables: OnceLock<Variables>,
 }
 
-/// Makes the verifier that is stored of a password.
+/// A function that computes the SCRAM verifier that is stored for a password.
 pub type Scram = fn(&str) -> Result<ScramVerifier>;
 
 impl Engine {
-    /// An engine over a cluster.
+    /// Creates an engine that runs statements over `plane`.
     #[must_use]
     pub fn new(plane: Arc<dyn DataPlane>, planner: Planner, scram: Scram) -> Arc<Self> {
         let (started_ms, serials) = (wall_us() / 1000, serial::Serials::default());
@@ -126,45 +128,48 @@ impl Engine {
         })
     }
 
-    /// Says what only the process knows of settings that nobody can set, for SHOW. Once, before the first session.
+    /// Sets the values of read-only settings that depend on the server process, for SHOW. Call it once, before the
+    /// first session.
     pub fn states(&self, settings: Vec<(&'static str, String)>) {
         let _ = self.stated.set(settings);
     }
 
-    /// Says how the process is set up, for SHOW VARIABLES. Once, before the first session.
+    /// Sets the process configuration that SHOW VARIABLES prints. Call it once, before the first session.
     pub fn configured(&self, variables: Variables) {
         let _ = self.variables.set(variables);
     }
 
-    /// Says who knows of the sessions, for `pg_stat_activity` and its kin. Once, before the first session.
+    /// Sets the source of the session list for `pg_stat_activity` and similar views. Call it once, before the first
+    /// session.
     pub fn observed_by(&self, observer: Arc<dyn Observer>) {
         let _ = self.observer.set(observer);
     }
 
-    /// Queries that ran since the start, by where their plans came from.
+    /// Returns the number of queries since the start, broken down by where their plans came from.
     #[must_use]
     pub fn plan_counts(&self) -> PlanCounts {
         self.plans.counts()
     }
 
-    /// The cluster.
+    /// Returns the data plane, which is the interface to the cluster.
     #[must_use]
     pub fn plane(&self) -> &Arc<dyn DataPlane> {
         &self.plane
     }
 
-    /// The memory of queries and of statements under way.
+    /// Returns the memory pools of queries and running statements.
     #[must_use]
     pub fn memory(&self) -> &Memory {
         self.planner.memory()
     }
 
-    /// Starts a session for a user who has been authenticated.
+    /// Starts a session for an authenticated user.
     ///
     /// # Errors
     ///
-    /// `InvalidCatalogName` if the database is not there, what a startup parameter refuses, and `CannotConnectNow` while the metadata
-    /// have no leader: clients try the next dnode then. Superusers may come in and look.
+    /// `InvalidCatalogName` if the database does not exist, or the error for an invalid startup parameter.
+    /// `CannotConnectNow` while the mnode group has no leader, so that clients try the next dnode; superusers get a
+    /// read-only session instead.
     pub async fn session(self: &Arc<Self>, login: Login) -> Result<Session> {
         let known = self.plane.catalog().users.get(&login.user).map(|user| (user.created_ms, user.superuser));
         let (role_created_ms, superuser) = known.ok_or_else(|| role::gone(&login.user))?;
@@ -178,7 +183,7 @@ impl Engine {
         let notices = leaderless.into_iter().map(|why| Notice {
             severity: "WARNING",
             code: "57P03",
-            message: format!("{why}; what you see of databases and users may be old, and this session is read only"),
+            message: format!("{why}; this session is read-only, and the databases and users that it shows may be out of date"),
         });
         let settings = LiveSettings::default();
         settings.change(|settings| {
@@ -216,7 +221,8 @@ impl Engine {
         })
     }
 
-    /// Where no database of the user's name is, `postgres` is meant.
+    /// Resolves the database that a login requests. If that is the user's name and no such database exists, falls back
+    /// to `postgres`.
     async fn database_at_login(&self, login: &Login) -> Result<String> {
         let asked = login.asked();
         match resolve::database(&*self.plane, asked).await {
@@ -228,7 +234,7 @@ impl Engine {
         }
     }
 
-    /// The same, as far as is known here.
+    /// Resolves the database of a login from the local copy of the catalog, without contacting the mnode leader.
     fn known_database(&self, login: &Login) -> Option<String> {
         let asked = login.asked();
         let known = self.plane.catalog().database(asked).map(|database| database.name.clone());
@@ -236,23 +242,23 @@ impl Engine {
     }
 }
 
-/// One client's session.
+/// One client's session: its settings, transaction, cursors and prepared statements.
 pub struct Session {
     engine: Arc<Engine>,
     login: Login,
-    /// When its user was made, which tells it from another of its name.
+    /// The creation time of the session's user. It distinguishes the user from a later one with the same name.
     role_created_ms: i64,
-    /// The database that it began in.
+    /// The database that the session started in.
     home: String,
     /// The current database.
     database: String,
     settings: LiveSettings,
-    /// The settings that the client was told of.
+    /// The settings as they were last reported to the client.
     told: Arc<Settings>,
-    /// The settings at the start of the transaction: ROLLBACK comes back to them.
+    /// The settings at the start of the transaction, which ROLLBACK restores.
     before: Arc<Settings>,
     transaction: transaction::Transaction,
-    /// Rows of the transaction that came by prepared INSERTs and are not held yet.
+    /// Rows from prepared INSERTs that have not been added to the transaction's buffered writes yet.
     open: Option<syntax::insert::template::Open>,
     cursors: HashMap<String, cursor::Cursor>,
     prepared: HashMap<String, Kept>,
@@ -265,55 +271,56 @@ pub struct Session {
     cursors_declared: u64,
     /// The number of the last prepared statement.
     statements_kept: u64,
-    /// `now()` of the transaction in progress.
+    /// The value of `now()` in the current transaction.
     now_us: Option<i64>,
-    /// The statement that runs, for positions.
+    /// The text of the running statement, for error positions.
     text: Arc<str>,
-    /// The text of the statement that runs, if a plan is to be kept of it for others.
+    /// The normalized text of the running statement, if its plan is to be cached for similar statements.
     repeating: Option<normalized::NormalizedText>,
-    /// The statement that was recalled and runs next.
+    /// The statement that matched the plan cache and runs next.
     recalled: Option<normalized::Repeated>,
-    /// What it has left to learn from the query that ran last.
+    /// The last query, if it is a candidate for the plan cache that has not been processed yet.
     candidate: Option<Box<normalized::Candidate>>,
-    /// Statements with parameters that came more than once.
+    /// Parameterized statements that were received more than once.
     recent: recent::Recent,
-    /// When the statement that runs began to be read.
+    /// The time when parsing of the running statement started.
     began: Option<Instant>,
 }
 
-/// A statement that is ready to run, any number of times.
+/// A prepared statement, which can be executed any number of times.
 #[derive(Clone, Debug)]
 pub struct Prepared {
-    /// What it says.
+    /// The parsed statement.
     pub parsed: Parsed,
     /// The types of `$1`, `$2`, … in order.
     pub parameters: Vec<PgType>,
-    /// The columns of its result, None if it gives no rows.
+    /// The result columns, or `None` if the statement returns no rows.
     pub columns: Option<Arc<[OutputColumn]>>,
-    /// An INSERT taken apart, so that it runs without its AST.
+    /// The template of an INSERT, which lets it run without its AST.
     pub(crate) insert: Option<Arc<syntax::insert::template::Template>>,
-    /// The plan that told these, if it is a query.
+    /// The plan that the parameter types and columns came from, if the statement is a query.
     plan: reuse::PlanCell,
 }
 
 impl Session {
-    /// Takes a message apart.
+    /// Parses the text of a message into statements.
     ///
     /// # Errors
     ///
-    /// `SyntaxError` and its like, with the position in the message.
+    /// `SyntaxError` and similar errors, with the position in the message.
     pub fn parse(&self, sql: &str) -> Result<Vec<Parsed>> {
         syntax::message::parse(sql, &self.parser_options())
     }
 
-    /// Takes a message apart whose statements are to run now, without parameters: the simple protocol's. As
-    /// [`Session::parse`], but an INSERT alone in its message is not looked through before it runs; its text may be taken.
+    /// Parses a message of the simple protocol, whose statements run immediately and have no parameters. Unlike
+    /// [`Session::parse`], it leaves an INSERT that is alone in its message unparsed until it runs, and may move the
+    /// text out of `sql`.
     ///
     /// # Errors
     ///
     /// As [`Session::parse`].
     pub async fn parse_to_run(&self, sql: &mut String) -> Result<Vec<Parsed>> {
-        // Where it would be refused before it is read, nobody would find its errors.
+        // If the INSERT were rejected before being parsed, its syntax errors would never be reported.
         let refused = self.status() == TransactionStatus::Failed || self.settings.now().is_read_only();
         if !refused && let Some(insert) = syntax::message::unread_insert(sql, self.parser_options()) {
             return Ok(vec![insert]);
@@ -321,7 +328,8 @@ impl Session {
         self.parsed(sql, syntax::message::parse_to_run).await
     }
 
-    /// What `parse` makes of a message. A long one is read where no client waits for another's.
+    /// Runs `parse` on a message. A long message is parsed on a planner thread, so that it does not delay other
+    /// clients.
     async fn parsed(&self, sql: &str, parse: fn(&str, &ParserOptions) -> Result<Vec<Parsed>>) -> Result<Vec<Parsed>> {
         let options = self.parser_options();
         if sql.len() < LONG_BYTES {
@@ -337,31 +345,31 @@ impl Session {
         parsed
     }
 
-    /// Where the session stands.
+    /// Returns the session's transaction status.
     #[must_use]
     pub fn status(&self) -> TransactionStatus {
         self.transaction.status()
     }
 
-    /// The settings, for formats and timeouts.
+    /// Returns the current settings, for formats and timeouts.
     #[must_use]
     pub fn settings(&self) -> Arc<Settings> {
         self.settings.now()
     }
 
-    /// The current database.
+    /// Returns the name of the current database.
     #[must_use]
     pub fn database(&self) -> &str {
         &self.database
     }
 
-    /// Who connected.
+    /// Returns the user and connection details of the session.
     #[must_use]
     pub fn login(&self) -> &Login {
         &self.login
     }
 
-    /// Messages for the client since the last call.
+    /// Removes and returns the pending notices that `client_min_messages` allows.
     pub fn take_notices(&mut self) -> Vec<Notice> {
         if self.notices.is_empty() {
             return Vec::new();
@@ -370,7 +378,7 @@ impl Session {
         std::mem::take(&mut self.notices).into_iter().filter(|notice| settings.passes(notice.severity)).collect()
     }
 
-    /// Settings that clients are told of and that changed since the last call.
+    /// Returns the reported settings that have changed since the last call, to be sent to the client.
     pub fn take_parameter_changes(&mut self) -> Vec<(String, String)> {
         self.end_statement();
         self.follow_restraint();
@@ -390,7 +398,7 @@ impl Session {
         self.settings.now().parser_options()
     }
 
-    /// Microseconds since the epoch: the start of the transaction, or of the statement.
+    /// Returns the start time of the transaction, or else of the statement, in microseconds since the epoch.
     fn now_us(&self) -> i64 {
         self.now_us.unwrap_or_else(wall_us)
     }
@@ -401,7 +409,7 @@ impl Session {
         Reading { timezone: settings.zone(), now_nanos, date_order: settings.date_order() }
     }
 
-    /// How values of this session are printed and read.
+    /// Returns the session's settings for formatting and parsing values.
     #[must_use]
     pub fn value_settings(&self) -> ValueSettings {
         let mut of = self.settings.now().values();
@@ -415,7 +423,7 @@ impl Session {
         Arc::new(context)
     }
 
-    /// The same for what others see: without what this transaction holds.
+    /// Returns a planning context that sees only stored data, without the buffered writes of this transaction.
     fn stored_context(&self) -> PlanContext {
         let catalog = self.engine.plane.catalog();
         let settings = self.settings.now();
@@ -436,7 +444,7 @@ impl Session {
         context
     }
 
-    /// Writes a batch, or holds it in a transaction. What is held has no effect to tell of yet.
+    /// Writes a batch, or buffers it if a transaction is open. A buffered batch returns an empty effect.
     async fn write(&mut self, mut batch: model::write::WriteBatch) -> Result<model::write::Effect> {
         if self.transaction.holds() {
             self.create_held_children(&mut batch).await?;
@@ -447,18 +455,18 @@ impl Session {
     }
 }
 
-/// Microseconds since the epoch.
+/// Returns the wall clock time in microseconds since the epoch.
 fn wall_us() -> i64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     i64::try_from(since.as_micros()).unwrap_or(i64::MAX)
 }
 
-/// Who connects, and with what.
+/// The user, database and connection details that a client logs in with.
 #[derive(Clone, Debug, Default)]
 pub struct Login {
     /// The user, already authenticated.
     pub user: String,
-    /// The database asked for.
+    /// The database that the client requested.
     pub database: String,
     /// Startup parameters that are settings: `application_name`, `TimeZone`, `DateStyle`, `client_encoding`, …
     pub parameters: Vec<(String, String)>,
@@ -471,47 +479,47 @@ pub struct Login {
 }
 
 impl Login {
-    /// libpq's default database is the user's name.
+    /// Returns the requested database. As in libpq, it defaults to the user's name.
     fn asked(&self) -> &str {
         if self.database.is_empty() { &self.user } else { &self.database }
     }
 }
 
-/// Where a session stands (the status byte of ReadyForQuery).
+/// The transaction status of a session, as sent in the status byte of ReadyForQuery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TransactionStatus {
-    /// `I`.
+    /// `I`: not in a transaction block.
     Idle,
-    /// `T`.
+    /// `T`: in a transaction block.
     InBlock,
-    /// `E`.
+    /// `E`: in a failed transaction block.
     Failed,
 }
 
-/// A parameter of Bind.
+/// A parameter value from a Bind message.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Parameter {
-    /// NULL, or the bytes as they came.
+    /// The raw bytes, or `None` for NULL.
     pub value: Option<bytes::Bytes>,
-    /// Binary format; otherwise text.
+    /// Whether the value is in binary format rather than text.
     pub binary: bool,
 }
 
-/// Rows on their way to the client.
+/// A stream of result rows for the client.
 pub struct Rows {
-    /// What they are made of.
+    /// The descriptions of the result columns.
     pub columns: Arc<[OutputColumn]>,
     /// The Arrow schema of the batches: as many fields as `columns`.
     pub schema: SchemaRef,
-    /// The batches. Dropping it cancels the work.
+    /// The batches of rows. Dropping the stream cancels the query.
     pub stream: RowStream,
     /// The first word of the command tag: `SELECT`, `FETCH`, `SHOW`, `EXPLAIN`.
     pub tag: &'static str,
-    /// Rows of a BINARY cursor: the simple protocol sends them in binary format.
+    /// Whether the rows come from a BINARY cursor. The simple protocol then sends them in binary format.
     pub binary: bool,
 }
 
-/// What a statement gave.
+/// The result of executing a statement.
 pub enum Outcome {
     /// The query text held no statement.
     Empty,
@@ -519,19 +527,19 @@ pub enum Outcome {
     Command(String),
     /// Rows; the tag is sent after the last one.
     Rows(Rows),
-    /// The client is to send data; feed it to [`crate::copy::CopyIn`].
+    /// The client will send COPY data, which the caller must feed to the [`crate::copy::CopyIn`].
     CopyIn(Box<crate::copy::CopyIn>),
     /// Rows to be sent as COPY data in this format, and in this encoding if it is not the client's.
     CopyOut(Rows, syntax::pgvalue::CopyFormat, Option<&'static str>),
 }
 
-/// A message beside the result.
+/// A notice or warning that is sent to the client in addition to the result.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Notice {
     /// `NOTICE` or `WARNING`.
     pub severity: &'static str,
-    /// Five characters.
+    /// The five-character SQLSTATE.
     pub code: &'static str,
-    /// One line.
+    /// The text, on one line.
     pub message: String,
 }

@@ -1,5 +1,7 @@
-//! Which statements `max_staleness` applies to: those whose rows go to the client, and no others. What a statement reads in
-//! order to write is planned by [`Session::plan_context`], which knows nothing of it.
+//! Follower reads. `max_staleness` applies only to queries whose rows go to the client.
+//!
+//! Reads that a statement makes in order to write are planned with [`Session::plan_context`], which ignores
+//! `max_staleness`.
 
 use std::sync::Arc;
 
@@ -13,22 +15,23 @@ use crate::tables::{Near, PlanContext};
 use syntax::pgtype::PgType;
 
 impl Session {
-    /// The context of a query whose rows go to the client.
+    /// Returns the planning context for a query whose rows go to the client. It allows follower reads if
+    /// `max_staleness` is set.
     pub(super) fn reading_context(&self) -> Arc<PlanContext> {
         let mut context = self.plan_context();
-        // What a transaction holds was decided by the newest rows, and is laid over these.
+        // A transaction's buffered writes were computed from the newest rows, so they must be overlaid on those.
         if let Some(staleness) = self.settings.now().max_staleness().filter(|_| !self.transaction.is_dirty()) {
             Arc::make_mut(&mut context).near = self.engine.plane.near(staleness).map(|plane| Near { staleness, plane });
         }
         context
     }
 
-    /// Plans such a query.
+    /// Plans a query whose rows go to the client.
     pub(super) async fn plan_reading(&self, query: &ast::Query, types: &[Option<PgType>]) -> Result<Planned> {
         self.engine.planner.plan_query(query, self.reading_context(), types).await
     }
 
-    /// Runs one whose parameters have these types.
+    /// Plans and runs a query whose rows go to the client. `types` are the types of its parameters.
     pub(super) async fn read(&self, query: &ast::Query, values: Vec<ScalarValue>, types: &[PgType]) -> Result<Rows> {
         let types: Vec<Option<PgType>> = types.iter().copied().map(Some).collect();
         self.run_planned(&self.plan_reading(query, &types).await?, values).await

@@ -1,8 +1,8 @@
-//! UPDATE and DELETE of rows that the same transaction has added to a plain table.
+//! UPDATE and DELETE of rows that the same transaction has inserted into a plain table.
 //!
-//! Such a row has no id yet: apply gives it one at COMMIT. Until then the transaction's reads see the n-th row that it
-//! adds to a relation under the id [`HELD_ROW_ID`] + n, and so its own changes name it. [`fold`] does these changes to
-//! the held rows themselves before they are proposed, so that what is proposed names stored rows only.
+//! Such a row has no id until it is applied at COMMIT. Until then, the n-th row that the transaction inserts into a
+//! relation has the temporary id [`HELD_ROW_ID`] + n, which its reads return and its changes refer to. [`fold`] applies
+//! those changes to the buffered rows before they are proposed, so that proposed changes refer only to stored rows.
 
 use std::collections::HashMap;
 
@@ -12,21 +12,22 @@ use datafusion::arrow::compute::{filter, interleave};
 use model::write::{Change, HELD_ROW_ID, Keys, RowBatch, WriteColumn};
 use model::{Result, Suid, error};
 
-/// Rows that the transaction adds, as one change of it.
+/// The rows that one change of the transaction inserts.
 struct Added {
-    /// Which change.
+    /// The index of the change.
     at: usize,
-    /// The id of the first one.
+    /// The temporary id of the first row.
     first: i64,
-    /// For each whether it is deleted again.
+    /// For each row, whether the transaction has deleted it again.
     deleted: Vec<bool>,
 }
 
-/// The rows that a transaction adds, by relation, in the order of their ids.
+/// The rows that a transaction inserts, by relation, in the order of their temporary ids.
 #[derive(Default)]
 struct Own(HashMap<Suid, Vec<Added>>);
 
-/// `changes` without any that name rows that others of them add. Their order stays.
+/// Applies updates and deletes of uncommitted rows to the changes that insert those rows, and removes them from
+/// `changes`. The order of the remaining changes is preserved.
 ///
 /// # Errors
 ///
@@ -69,7 +70,7 @@ pub(super) fn fold(changes: Vec<Change>) -> Result<Vec<Change>> {
     own.without_deleted(folded)
 }
 
-/// Whether a change names rows that the transaction has added.
+/// Returns whether a change refers to rows that the transaction has inserted.
 fn names_own(change: &Change) -> bool {
     match change {
         Change::Rows(RowBatch { keys: Keys::Given(keys), .. }) | Change::DeleteKeys { keys, .. } => {
@@ -82,12 +83,13 @@ fn names_own(change: &Change) -> bool {
 impl Own {
     fn add(&mut self, suid: Suid, at: usize, count: usize) {
         let of = self.0.entry(suid).or_default();
-        // The overlay of a scan counts in the same way: all rows that the transaction adds to the relation.
+        // A scan's overlay numbers rows in the same way: consecutively over all rows that the transaction inserts into
+        // the relation.
         let first = of.last().map_or(HELD_ROW_ID, |last| last.first + last.deleted.len() as i64);
         of.push(Added { at, first, deleted: vec![false; count] });
     }
 
-    /// Which change added the row, and which of its rows it is.
+    /// Finds the change that inserted the row with this temporary id, and the row's index within it.
     fn find(&mut self, suid: Suid, key: i64) -> Option<(&mut Added, usize)> {
         let of = self.0.get_mut(&suid)?;
         let at = of.partition_point(|added| added.first <= key).checked_sub(1)?;
@@ -101,7 +103,7 @@ impl Own {
         }
     }
 
-    /// Puts the cells of `new`, whose rows have these keys, into the rows that were added.
+    /// Copies the cells of `new`, whose rows have the ids `keys`, into the inserted rows.
     fn update(&mut self, new: &RowBatch, keys: &[i64], folded: &mut [Change]) -> Result<()> {
         let mut pairs: HashMap<usize, Vec<(usize, usize)>> = HashMap::new();
         for (from, key) in keys.iter().enumerate().filter(|(_, key)| **key >= HELD_ROW_ID) {
@@ -117,7 +119,7 @@ impl Own {
         Ok(())
     }
 
-    /// The changes without the added rows that were deleted.
+    /// Removes the inserted rows that were deleted again from the changes.
     fn without_deleted(&self, folded: Vec<Change>) -> Result<Vec<Change>> {
         let mut deleted: HashMap<usize, &[bool]> = HashMap::new();
         for added in self.0.values().flatten().filter(|added| added.deleted.contains(&true)) {
@@ -136,9 +138,10 @@ impl Own {
     }
 }
 
-/// Replaces cells of `rows` by those of `new`: row `to` by row `from` of each pair.
+/// Overwrites cells of `rows` with those of `new`. Each pair `(to, from)` copies row `from` of `new` to row `to` of
+/// `rows`.
 fn overwrite(rows: &mut RowBatch, new: &RowBatch, pairs: &[(usize, usize)]) -> Result<()> {
-    let altered = || error!(SerializationFailure, "the table was altered by another session in this transaction");
+    let altered = || error!(SerializationFailure, "the table was altered by another session during this transaction");
     if rows.version != new.version {
         return Err(altered());
     }
@@ -148,7 +151,7 @@ fn overwrite(rows: &mut RowBatch, new: &RowBatch, pairs: &[(usize, usize)]) -> R
         let at = rows.columns.iter().position(|old| old.id == column.id);
         let old = at.map(|at| &rows.columns[at]);
         let nothing = new_null_array(column.values.data_type(), 1);
-        // A column that no row has is absent in each.
+        // A column that the batch lacks counts as absent in every row.
         let (source, absent): (&ArrayRef, _) = match old {
             Some(old) if old.values.data_type() != column.values.data_type() => return Err(altered()),
             Some(old) => (&old.values, old.absent.as_ref()),
@@ -173,7 +176,7 @@ fn overwrite(rows: &mut RowBatch, new: &RowBatch, pairs: &[(usize, usize)]) -> R
     Ok(())
 }
 
-/// The rows for which `keep` says so; None if it is none of them.
+/// Returns the rows for which `keep` is true, or `None` if there are none.
 fn kept(rows: &RowBatch, keep: impl Fn(usize) -> bool) -> Result<Option<RowBatch>> {
     let mask: BooleanArray = (0..rows.rows()).map(|row| Some(keep(row))).collect();
     let count = mask.true_count();

@@ -1,4 +1,4 @@
-//! What plain tables ask of rows beside time series: NOT NULL and primary keys.
+//! Enforces the constraints that only plain tables have: NOT NULL and primary keys.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -19,15 +19,16 @@ use syntax::insert::Batch;
 use syntax::insert::stage::null_value;
 
 impl Session {
-    /// Checks rows of plain tables: NOT NULL, and no primary key twice. What it gives is to be kept until they are written.
+    /// Checks NOT NULL and primary key constraints for rows of plain tables. The caller must hold the returned locks
+    /// until the rows are written.
     pub(super) async fn check_batches(&self, batches: &[Batch]) -> Result<Claimed> {
         let mut checks = Checks::new(self, false);
         batches.iter().try_for_each(|batch| checks.add(&batch.rows))?;
         self.check_stored(checks.keys).await
     }
 
-    /// The same of all rows of a statement. `replaced`: they take the place of rows that exist, and columns that are not
-    /// named stay as they are.
+    /// Checks the constraints for all staged rows of a statement. If `replaced` is true, the rows update existing rows,
+    /// and omitted columns keep their values.
     pub(super) async fn check_whole(&self, whole: &Whole, replaced: bool) -> Result<Claimed> {
         let mut checks = Checks::new(self, replaced);
         if !whole.relations().any(|suid| checks.concerns(suid)) {
@@ -41,7 +42,7 @@ impl Session {
         self.check_stored(checks.keys).await
     }
 
-    /// An array in a column's type: ranges and lengths are checked, nothing is cut off.
+    /// Converts an array to the type of `column`. Ranges and lengths are checked, and nothing is truncated.
     pub(super) fn coerced(&self, values: &ArrayRef, column: &Column, precision: Precision) -> Result<ArrayRef> {
         super::coerce::coerce(values, column, precision, &self.reading())
     }
@@ -61,7 +62,7 @@ fn check_not_null(relation: &Relation, rows: &RowBatch, whole: bool) -> Result<(
     Ok(())
 }
 
-/// Checks of the rows that one statement writes to plain tables.
+/// The constraint checks for the rows that one statement writes to plain tables.
 struct Checks {
     catalog: Arc<Catalog>,
     memory: Memory,
@@ -77,7 +78,7 @@ impl Checks {
         Self { catalog, memory, hashing, replaced, keys: BTreeMap::new() }
     }
 
-    /// Whether rows of a relation are checked at all.
+    /// Returns whether rows of this relation need checking.
     fn concerns(&self, suid: Suid) -> bool {
         self.catalog.relation(suid).is_some_and(|(_, relation)| relation.kind == RelationKind::Plain)
     }
@@ -94,8 +95,8 @@ impl Checks {
             return Ok(());
         }
         if count < relation.primary_key.len() {
-            return Err(error!(FeatureNotSupported, "UPDATE of a part of the primary key of \"{}\"", relation.name)
-                .with_hint("Name every column of the primary key."));
+            return Err(error!(FeatureNotSupported, "cannot update only part of the primary key of \"{}\"", relation.name)
+                .with_hint("Set every column of the primary key."));
         }
         let keys = match self.keys.entry(rows.suid) {
             Entry::Occupied(known) => known.into_mut(),
@@ -111,7 +112,8 @@ impl Checks {
     }
 }
 
-/// `DEFAULT` as a column's new value is its expression, NULL if it has none; anything else is itself.
+/// Replaces the keyword `DEFAULT` by the column's default expression, or by NULL if it has none. Returns other
+/// expressions unchanged.
 pub(super) fn without_default_word(expr: ast::Expr, column: &Column) -> Result<ast::Expr> {
     let word = matches!(&expr, ast::Expr::Identifier(word) if word.quote_style.is_none() && word.value.eq_ignore_ascii_case("default"));
     match &column.default {

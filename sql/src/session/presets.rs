@@ -1,4 +1,4 @@
-//! ALTER USER … SET and ALTER DATABASE … SET: the settings that sessions begin with.
+//! ALTER USER … SET and ALTER DATABASE … SET, which store the settings that new sessions start with.
 
 use model::catalog::CatalogChange;
 use model::presets::{Owner, PresetChange};
@@ -7,23 +7,25 @@ use model::{Catalog, Result};
 use super::{Login, Session};
 use crate::settings::Settings;
 
-/// The connection has the last word, and the user's settings go before the database's.
+/// Applies the initial settings of a session. Startup parameters override the user's settings, which override the
+/// database's.
 pub(super) fn begin(settings: &mut Settings, catalog: &Catalog, login: &Login, database: &str) -> Result<()> {
     let of_database = catalog.database(database).and_then(|database| catalog.presets.databases.get(&database.id));
     for values in of_database.map(|own| &own.settings).into_iter().chain(catalog.presets.users.get(&login.user)) {
-        // What only another version knows must keep nobody out.
+        // Skip settings that only another server version understands, so that they cannot prevent logins.
         let known = |(name, value): &(&String, &String)| Settings::default().set_at_startup(name, value).is_ok();
         settings.start_with(values.iter().filter(known))?;
     }
     settings.start_with(login.parameters.iter().map(|(name, value)| (name, value)))
 }
 
-/// The command's name.
+/// Returns the command tag for changing the settings of `owner`.
 pub(super) fn tag(owner: Option<&Owner>) -> &'static str {
     if matches!(owner, Some(Owner::Database(_))) { "ALTER DATABASE" } else { "ALTER ROLE" }
 }
 
 impl Session {
+    /// Runs ALTER USER or ALTER DATABASE with SET or RESET. An `owner` of `None` means the current user.
     pub(super) async fn preset(
         &self,
         owner: Option<Owner>,

@@ -1,4 +1,4 @@
-//! Queries that the session itself makes: what DELETE, UPDATE and COPY TO read.
+//! Builds the internal queries with which DELETE, UPDATE and COPY TO read their rows.
 
 use model::schema::{RelationKind, Table};
 use model::{Result, fail};
@@ -11,7 +11,8 @@ use syntax::pgtype::PgType;
 use syntax::statement::{ChangedTable, ColumnName, Statement, TableName};
 use syntax::visit::visit_expressions_mut;
 
-/// A query that we have written or stored: it is in PostgreSQL's spelling, whatever the session's is.
+/// Parses a query that the server generated or stored. Such text is in the PostgreSQL dialect, regardless of the
+/// session's.
 pub(super) fn own_query(text: &str) -> Result<Box<ast::Query>> {
     match syntax::message::parse(text, &Default::default())?.remove(0).statement {
         Statement::Query(query) => Ok(query),
@@ -20,7 +21,7 @@ pub(super) fn own_query(text: &str) -> Result<Box<ast::Query>> {
 }
 
 impl Session {
-    /// A SELECT of our own, to be changed before it is run.
+    /// Parses an internal SELECT, which the caller can modify before running it.
     pub(super) fn internal_select(&self, text: &str) -> Result<ast::Select> {
         match *own_query(text)?.body {
             ast::SetExpr::Select(select) => Ok(*select),
@@ -28,20 +29,20 @@ impl Session {
         }
     }
 
-    /// A table's name as it stands in a query.
+    /// Formats a table name, quoted, for use in a query.
     pub(super) fn quoted_name(&self, table: &TableName) -> String {
         let parts = table.qualifier.iter().chain([&table.name]);
         parts.map(|part| format!("\"{}\"", part.replace('"', "\"\""))).collect::<Vec<_>>().join(".")
     }
 
-    /// The table of UPDATE or DELETE as it stands behind FROM.
+    /// Formats the target table of an UPDATE or DELETE, with its alias, for a FROM clause.
     pub(super) fn changed_table(&self, table: &ChangedTable) -> String {
         let alias = table.alias.as_ref().map(|alias| format!(" AS \"{}\"", alias.replace('"', "\"\"")));
         self.quoted_name(&table.name) + alias.as_deref().unwrap_or_default()
     }
 
-    /// `SELECT columns FROM table`, for COPY TO.
-    /// All columns of a super table begin with tbname, as COPY FROM takes them.
+    /// Builds `SELECT columns FROM table` for COPY TO. Without a column list, a super table's columns start with
+    /// tbname, as COPY FROM expects them.
     pub(super) async fn table_query(
         &self,
         table: &TableName,
@@ -62,7 +63,7 @@ impl Session {
         Ok(Box::new(syntax::build::query(select)))
     }
 
-    /// The types of the parameters of a condition on `table`, and of new values of its columns.
+    /// Infers the types of the parameters in a condition on `table` and in assignments to its columns.
     pub(super) async fn condition_parameters(
         &self,
         table: &ChangedTable,
@@ -89,14 +90,14 @@ impl Session {
         }
         let mut select = self.internal_select(&format!("SELECT 1 FROM {}", self.changed_table(table)))?;
         select.selection = condition.cloned();
-        // A value that is more than a parameter says by what stands in it, as a SELECT of it would.
+        // If a value is more than a bare parameter, infer its parameters from the expression, as a SELECT would.
         let expr = assignments.iter().map(|(_, expr)| ast::SelectItem::UnnamedExpr(expr.clone()));
         let default = |item: &ast::SelectItem| item.to_string().eq_ignore_ascii_case("default");
         select.projection.extend(expr.filter(|item| !default(item)));
         Ok(self.plan(&syntax::build::query(select), &given).await?.parameters)
     }
 
-    /// An expression with its parameters replaced by typed literals.
+    /// Returns `expr` with its parameters replaced by typed literals.
     pub(super) fn with_parameters(&self, expr: Option<Expr>, bound: &Bound<'_>) -> Result<Option<Expr>> {
         let Some(mut expr) = expr else { return Ok(None) };
         if bound.values.is_empty() {
@@ -121,7 +122,7 @@ impl Session {
     }
 }
 
-/// A parameter as a literal: `CAST('…' AS type)`.
+/// Converts parameter `$n` into a literal such as `CAST('…' AS type)`.
 fn literal_of(n: usize, bound: &Bound<'_>, settings: &std::sync::Arc<syntax::pgvalue::ValueSettings>) -> Result<Expr> {
     let Some((pg_type, value)) = n.checked_sub(1).and_then(|at| bound.value(at, settings)) else {
         fail!(UndefinedParameter, "there is no parameter ${n}");

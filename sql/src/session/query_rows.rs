@@ -1,4 +1,4 @@
-//! INSERT … SELECT and CREATE TABLE AS: a query's batches become rows of a table.
+//! Converts the batches of a query into rows of a table, for INSERT … SELECT and CREATE TABLE AS.
 
 use std::collections::HashMap;
 
@@ -14,7 +14,7 @@ use syntax::insert::stage::null_value;
 use syntax::insert::{Batch, Resolved, Resolver};
 use syntax::statement::InsertTarget;
 
-/// Where one column of a query goes.
+/// The destination of one output column of the query.
 enum Place<'a> {
     Column(&'a Column),
     Tag(&'a Column),
@@ -22,7 +22,7 @@ enum Place<'a> {
 }
 
 impl Session {
-    /// Rows of `batches` for the table of `target`.
+    /// Converts `batches` into rows for the table of `target`.
     pub(super) fn rows_of_query(
         &self,
         target: &InsertTarget,
@@ -33,7 +33,7 @@ impl Session {
         let places = places(target, resolved, relation)?;
         let mut all = Vec::new();
         for batch in batches.into_iter().filter(|batch| batch.num_rows() > 0) {
-            // Without a column list a plain table takes fewer values than it has columns, as VALUES may have.
+            // Without a column list, a plain table accepts fewer values than it has columns, as it does with VALUES.
             let first = target.columns.is_none() && relation.kind == RelationKind::Plain;
             if batch.num_columns() > places.len() || (batch.num_columns() < places.len() && !first) {
                 let what = if batch.num_columns() > places.len() { "more" } else { "fewer" };
@@ -78,7 +78,7 @@ impl Session {
                 (vec![TableRef { name: of.name.as_str().into(), create: None }], Vec::new())
             }
             (Table::Relation(_), Some(names)) => dictionary(&names, &tags)?,
-            (Table::Relation(_), None) => unreachable!("places() asks for tbname"),
+            (Table::Relation(_), None) => unreachable!("the target columns of a super table always include tbname"),
         };
         Ok(RowBatch { suid: relation.suid, version: relation.version, tables, ordinals, keys, columns })
     }
@@ -90,7 +90,7 @@ fn resolve_target<'t>(target: &InsertTarget, tables: &'t Tables) -> Result<(&'t 
     };
     if target.using.is_some() {
         return Err(error!(FeatureNotSupported, "INSERT … USING … SELECT is not supported")
-            .with_hint("Name the super table and its tbname and tags as columns.")
+            .with_hint("Insert into the super table, and list tbname and the tags as columns.")
             .at(target.table.position));
     }
     let relation = match &resolved.table {
@@ -147,7 +147,7 @@ fn places<'a>(target: &InsertTarget, resolved: &Resolved, relation: &'a Relation
 
 fn no_tbname(relation: &Relation) -> model::Error {
     error!(SyntaxError, "INSERT into super table \"{}\" needs the column tbname", relation.name)
-        .with_hint(format!("INSERT INTO {} (tbname, …) says which child table each row goes to.", relation.name))
+        .with_hint(format!("Use INSERT INTO {} (tbname, …) to specify the child table of each row.", relation.name))
 }
 
 fn checked_keys(values: &ArrayRef, column: &Column, resolved: &Resolved) -> Result<Vec<i64>> {
@@ -164,7 +164,7 @@ fn checked_keys(values: &ArrayRef, column: &Column, resolved: &Resolved) -> Resu
     if let Some(outside) = ticks.values().iter().find(|tick| !resolved.keep.contains(**tick)) {
         return Err(error!(DatetimeFieldOverflow, "timestamp {outside} is outside the range that the database keeps")
             .with_detail(format!(
-                "It keeps {} to {} ({}).",
+                "The allowed range is {} to {} ({}).",
                 resolved.keep.min,
                 resolved.keep.max,
                 resolved.precision.name()
@@ -174,7 +174,7 @@ fn checked_keys(values: &ArrayRef, column: &Column, resolved: &Resolved) -> Resu
     Ok(ticks.values().to_vec())
 }
 
-/// The tables that the rows name, with the tags of each one's first row, and each row's table.
+/// Returns the distinct tables of the rows, each with the tags of its first row, and the index of each row's table.
 fn dictionary(names: &ArrayRef, tags: &[(ColumnId, ArrayRef)]) -> Result<(Vec<TableRef>, Vec<u32>)> {
     let names = datafusion::arrow::compute::cast(names, &datafusion::arrow::datatypes::DataType::Utf8)
         .map_err(model::Error::internal)?;

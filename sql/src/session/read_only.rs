@@ -1,5 +1,5 @@
-//! Which statements a read-only transaction refuses, by the names that PostgreSQL gives them, and when all
-//! transactions of a session are.
+//! Decides which statements a read-only transaction rejects, using PostgreSQL's command names, and when a whole session
+//! is read-only.
 
 use std::ops::ControlFlow;
 
@@ -11,7 +11,8 @@ use crate::settings::Restraint;
 use syntax::statement::{Other, Statement};
 use syntax::visit::{Visit, Visitor};
 
-/// Why a session may only read now. One that began before the metadata lost their leader writes on: vgroups need none.
+/// Returns the reason why a session must be read-only now, if there is one. A session that started before the mnode
+/// group lost its leader may keep writing, because vgroups do not need that leader.
 pub(super) fn restraint(plane: &dyn DataPlane, began_leaderless: bool) -> Option<Restraint> {
     if plane.catalog().is_standby() {
         return Some(Restraint::Standby);
@@ -20,25 +21,27 @@ pub(super) fn restraint(plane: &dyn DataPlane, began_leaderless: bool) -> Option
 }
 
 impl Session {
-    /// Takes up that the cluster has become a standby, was promoted, or has a leader again.
+    /// Updates the session's read-only state after the cluster has become a standby, has been promoted, or has an mnode
+    /// leader again.
     pub(super) fn follow_restraint(&self) {
         self.settings.restrain(restraint(self.plane(), self.settings.restraint() == Some(Restraint::Leaderless)));
     }
 
-    /// Refuses to write in a transaction that only reads.
+    /// Rejects a statement that writes if the transaction is read-only.
     pub(super) fn check_read_only(&self, statement: &Statement) -> Result<()> {
         let Some(command) = writes(statement).filter(|_| self.settings.now().is_read_only()) else { return Ok(()) };
         let error = error!(ReadOnlySqlTransaction, "cannot execute {command} in a read-only transaction");
         match self.settings.restraint() {
             None => Err(error),
             Some(_) if administers(statement) => Ok(()),
-            Some(Restraint::Standby) => Err(error.with_hint("This cluster is a standby; PROMOTE STANDBY ends that")),
+            Some(Restraint::Standby) => Err(error.with_hint("This cluster is a standby; PROMOTE STANDBY makes it writable")),
             Some(Restraint::Leaderless) => Err(self.plane().leaderless().unwrap_or(error)),
         }
     }
 }
 
-/// The command that a read-only transaction refuses; None for a statement that changes nothing.
+/// Returns the command name if a read-only transaction must reject the statement, or `None` if the statement changes
+/// nothing.
 pub(super) fn writes(statement: &Statement) -> Option<&'static str> {
     Some(match statement {
         Statement::Query(query) => return locks(query),
@@ -74,21 +77,22 @@ pub(super) fn writes(statement: &Statement) -> Option<&'static str> {
         Statement::Promote { .. } => "PROMOTE STANDBY",
         Statement::VerifyReplica(request) if request.repair => "VERIFY REPLICA with REPAIR",
         Statement::Replica(order) => super::replica::tag(order),
-        // What only moves bytes is allowed, as VACUUM is.
+        // Commands that only reorganize storage are allowed, as VACUUM is in PostgreSQL.
         Statement::Other(Other::Accept(tag)) if !matches!(*tag, "VACUUM" | "ANALYZE" | "REINDEX" | "CLUSTER") => tag,
         _ => return None,
     })
 }
 
-/// Whether a statement is about the cluster's own dnodes or users: one that takes no writes must still be run by somebody.
+/// Returns whether a statement administers the cluster's dnodes or users. A read-only cluster must still allow these.
 fn administers(statement: &Statement) -> bool {
     use Statement::{AlterUser, ArchiveCluster, Cluster, CreateDnode, CreateMnode, CreateUser, DropUser, Promote};
     matches!(statement, CreateDnode { .. } | CreateMnode { .. } | Cluster(_) | ArchiveCluster(_) | Promote { .. })
         || matches!(statement, CreateUser { .. } | AlterUser { .. } | DropUser { .. })
 }
 
-/// FOR UPDATE and its kin at any depth.
+/// Returns the command name if the query has FOR UPDATE or FOR SHARE at any depth.
 fn locks(query: &Query) -> Option<&'static str> {
+    /// A visitor that stops at the first locking clause.
     struct Locks;
     impl Visitor for Locks {
         type Break = &'static str;

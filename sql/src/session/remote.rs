@@ -1,4 +1,5 @@
-//! WAL_REMOTE and LINGER: what cannot work is refused before anything is done, and what finds nothing to do waits too.
+//! The WAL_REMOTE and LINGER options. Invalid combinations are rejected before anything is changed, and statements that
+//! change nothing still wait for the remote WAL.
 
 use model::backup::Order;
 use model::options::DatabaseOptions;
@@ -10,7 +11,7 @@ use super::backup::archive_of;
 use super::{Session, resolve};
 use syntax::statement::{DatabaseOption, TableName};
 
-/// The WAL_REMOTE and the LINGER that were given last.
+/// Returns the last WAL_REMOTE and the last LINGER among the options.
 pub(super) fn remote_of(given: &[DatabaseOption]) -> (Option<String>, Option<u32>) {
     given.iter().fold((None, None), |(url, linger), option| match option {
         DatabaseOption::WalRemote(url) => (Some(url.clone()), linger),
@@ -19,13 +20,15 @@ pub(super) fn remote_of(given: &[DatabaseOption]) -> (Option<String>, Option<u32
     })
 }
 
-/// Whether nothing else was given. Such a statement must not wait for the store: it may be the one that ends it.
+/// Returns whether WAL_REMOTE and LINGER are the only options. Such a statement must not wait for the object store,
+/// because it may be the one that disables the remote WAL.
 pub(super) fn is_only_remote(given: &[DatabaseOption]) -> bool {
     given.iter().all(|option| matches!(option, DatabaseOption::WalRemote(_) | DatabaseOption::LingerMs(_)))
 }
 
 impl Session {
-    /// `options` are those that the `database`, or a new one, is going to have.
+    /// Validates the remote WAL options before anything is changed. `options` are the options that the database will
+    /// have, and `database` is `None` for a new one.
     pub(super) async fn check_remote(
         &mut self,
         given: &[DatabaseOption],
@@ -37,7 +40,7 @@ impl Session {
         let is_remote = url.as_ref().map_or(was_remote, |url| !url.is_empty());
         if linger_ms.is_some() && !is_remote {
             return Err(
-                error!(InvalidParameterValue, "LINGER needs a remote log").with_hint("Say WAL_REMOTE 'url' too")
+                error!(InvalidParameterValue, "LINGER requires a remote WAL").with_hint("Specify WAL_REMOTE 'url' as well")
             );
         }
         if !was_remote && !is_remote {
@@ -47,8 +50,8 @@ impl Session {
             return Err(one_replica());
         }
         if archive_of(given) != (None, None) {
-            return Err(error!(FeatureNotSupported, "WAL_ARCHIVE and ARCHIVE_INTERVAL do not go with WAL_REMOTE")
-                .with_hint("A remote log is an archive too: RESTORE and a standby read it. WAL_REMOTE '' ends it"));
+            return Err(error!(FeatureNotSupported, "WAL_ARCHIVE and ARCHIVE_INTERVAL cannot be combined with WAL_REMOTE")
+                .with_hint("A remote WAL also serves as an archive for RESTORE and standbys. WAL_REMOTE '' disables it"));
         }
         match url.filter(|_| is_remote) {
             Some(url) => self.order(Order::ProbeRemote(url), "").await.map(drop),
@@ -56,14 +59,14 @@ impl Session {
         }
     }
 
-    /// A statement has found nothing to do to a table. It may repeat one that heard 40003, so its answer waits for a remote log
-    /// as that one's did.
+    /// Waits for the remote WAL of the table's database after a statement that changed nothing. The statement may be a
+    /// retry of one that failed with 40003, so it must wait as the original did.
     pub(super) async fn nothing_to_do(&self, table: &TableName) -> Result<()> {
         let catalog = self.plane().catalog();
         if catalog.remote_logs.is_empty() || self.transaction.holds() {
             return Ok(());
         }
-        // Without its database there is no log either.
+        // If the database does not exist, there is no remote WAL to wait for.
         match resolve::database_of(self.plane(), &self.database, table).await {
             Ok(own) if catalog.remote_logs.contains_key(&own.id) => {
                 self.plane().write(WriteBatch { database: own.id, changes: Vec::new() }).await.map(drop)
@@ -72,7 +75,7 @@ impl Session {
         }
     }
 
-    /// WAL_REMOTE and LINGER, if they were given.
+    /// Applies the WAL_REMOTE and LINGER options, if they were given.
     pub(super) async fn set_remote(&mut self, name: &str, given: &[DatabaseOption]) -> Result<()> {
         let (url, linger_ms) = remote_of(given);
         if url.is_some() || linger_ms.is_some() {

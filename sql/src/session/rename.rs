@@ -1,4 +1,4 @@
-//! ALTER DATABASE … RENAME TO, as far as sessions and views are concerned. Both know a database by its name.
+//! ALTER DATABASE … RENAME TO, and its effect on sessions and views, which both refer to a database by name.
 
 use std::collections::BTreeMap;
 
@@ -11,6 +11,7 @@ use super::{Session, resolve};
 use syntax::parser::requalify;
 
 impl Session {
+    /// Renames a database, and updates the references in its views and in this session.
     pub(super) async fn rename_database(&mut self, old: &str, new: String) -> Result<String> {
         let catalog = self.plane().refresh().await?;
         let database = resolve::database(self.plane(), old).await?;
@@ -22,7 +23,7 @@ impl Session {
         let rename = DatabaseRename { database: database.id, name: new.clone(), views };
         let tag = self.order(Order::Rename(rename), "ALTER DATABASE").await?;
         for view in foreign_views(&catalog, old, &new) {
-            self.notice("00000", format!("view {view} still reads the database that is called \"{old}\""));
+            self.notice("00000", format!("view {view} still refers to the old database name \"{old}\""));
         }
         for name in [&mut self.database, &mut self.home].into_iter().filter(|name| *name == old) {
             name.clone_from(&new);
@@ -30,7 +31,8 @@ impl Session {
         Ok(tag)
     }
 
-    /// A transaction that went on would read one database and write to another, once the name is used again.
+    /// Fails if another session has a transaction open in the database. Once the old name is reused, such a transaction
+    /// would read from one database and write to another.
     async fn refuse_open_transactions(&self, name: &str) -> Result<()> {
         let Reply::Connections(all) = self.plane().admin(Command::Connections).await? else { return Ok(()) };
         match all.iter().find(|other| other.database == name && other.state == State::InTransaction) {
@@ -42,7 +44,7 @@ impl Session {
     }
 }
 
-/// Names the views of other databases that read the database `old`.
+/// Returns the names of the views in other databases that refer to the database `old`.
 fn foreign_views(catalog: &Catalog, old: &str, new: &str) -> Vec<String> {
     let others = catalog.databases.values().filter(|database| database.name != old);
     let views = others.flat_map(|database| database.views.values().map(move |view| (&database.name, view)));

@@ -1,4 +1,5 @@
-//! Rows of a statement that have the same key in a time series: the last one stays, and a NOTICE says how many did not.
+//! Detects rows of one statement that have the same key in a time series. The last such row is kept, and a NOTICE
+//! reports how many were replaced.
 
 use std::hash::{BuildHasher, RandomState};
 
@@ -8,24 +9,24 @@ use model::write::Keys;
 use super::Session;
 use syntax::insert::Batch;
 
-/// The keys of a statement whose rows do not come in the order of their times: a hash of each.
+/// Counts duplicate keys in a statement whose rows are not in time order, by storing a hash of each key.
 pub(super) struct Replaced {
     hashes: Vec<u64>,
     state: RandomState,
-    /// None: there was no memory for them, and nobody knows.
+    /// `None` if there was not enough memory for the hashes. Duplicates are then not reported.
     reserved: Option<MemoryReservation>,
 }
 
 impl Session {
-    /// Of these rows, and of those to come.
+    /// Creates a duplicate counter that starts with the rows of `batches`.
     pub(super) fn replaced(&self, batches: &[Batch]) -> Replaced {
-        let reserved = Some(self.engine.memory().query("the times of a statement's rows"));
+        let reserved = Some(self.engine.memory().query("the check for duplicate timestamps"));
         let mut replaced = Replaced { hashes: Vec::new(), state: RandomState::new(), reserved };
         replaced.add(batches);
         replaced
     }
 
-    /// To be called once the rows are written.
+    /// Sends a NOTICE if rows were replaced. Call it after the rows are written.
     pub(super) fn tell_replaced(&mut self, replaced: Option<Replaced>) {
         let rows = replaced.map_or(0, Replaced::count);
         if rows > 0 {
@@ -33,8 +34,8 @@ impl Session {
             self.notice(
                 "00000",
                 format!(
-                    "{rows} of this statement {were} replaced by others of it: a time series keeps one row for each time; \
-                     a table made WITH (kind = 'plain') keeps all"
+                    "{rows} of this statement {were} replaced by later rows with the same timestamp: a time \
+                         series keeps one row per timestamp; a table created WITH (kind = 'plain') keeps all rows"
                 ),
             );
         }
@@ -42,6 +43,7 @@ impl Session {
 }
 
 impl Replaced {
+    /// Adds the keys of more rows. Stops counting if memory runs out.
     pub(super) fn add(&mut self, batches: &[Batch]) {
         for rows in batches.iter().map(|batch| &batch.rows) {
             let Keys::Given(keys) = &rows.keys else { continue };

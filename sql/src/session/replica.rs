@@ -1,4 +1,5 @@
-//! Statements about replicas, and SUBSCRIBE, by which another cluster asks this one. The cluster does the work.
+//! Statements that manage replication links, and SUBSCRIBE, which the partner cluster uses to send requests to this
+//! one. The cluster does the work.
 
 use std::sync::Arc;
 
@@ -12,7 +13,7 @@ use super::{Parameter, Rows, Session};
 use syntax::pgtype::{OutputColumn, PgType};
 use syntax::statement::Statement;
 
-/// What the statement is called.
+/// Returns the command tag of a replication statement.
 pub(super) const fn tag(order: &Order) -> &'static str {
     match order {
         Order::Create { .. } => "CREATE REPLICA",
@@ -23,25 +24,27 @@ pub(super) const fn tag(order: &Order) -> &'static str {
     }
 }
 
-/// What SUBSCRIBE gives.
+/// Returns the result columns of SUBSCRIBE.
 pub(super) fn answer_columns() -> Arc<[OutputColumn]> {
     text_columns("answer").iter().map(|column| OutputColumn { pg_type: PgType::BYTEA, ..column.clone() }).collect()
 }
 
 impl Session {
+    /// Runs a statement that manages a replication link, and returns its command tag.
     pub(super) async fn replicate(&mut self, order: Order) -> Result<String> {
         let tag = tag(&order);
         self.command(Command::Replication(order), tag).await
     }
 
+    /// Runs SUBSCRIBE: passes the partner cluster's request to this cluster and returns the response as one bytea.
     pub(super) async fn subscribe(&self, parameters: &[Parameter]) -> Result<Rows> {
         self.check_privilege(&Statement::Subscribe)?;
         let [Parameter { value: Some(question), binary: true }] = parameters else {
-            fail!(InvalidParameterValue, "SUBSCRIBE takes one bytea, in binary format");
+            fail!(InvalidParameterValue, "SUBSCRIBE requires one bytea parameter in binary format");
         };
         let answer: ArrayRef = match self.plane().admin(Command::Subscribe(question.to_vec())).await? {
             Reply::Subscribed(answer) => Arc::new(BinaryArray::from_vec(vec![&answer])),
-            other => fail!(InternalError, "a subscriber was answered by {other:?}"),
+            other => fail!(InternalError, "unexpected reply to SUBSCRIBE: {other:?}"),
         };
         let batch = RecordBatch::try_from_iter([("answer", answer)]).map_err(Error::internal)?;
         let (schema, stream) = (batch.schema(), Box::pin(futures::stream::iter([Ok(batch)])));

@@ -1,4 +1,4 @@
-//! What a written table name means: which database, which relation, which child.
+//! Resolves table names to a database and a relation, child table or view.
 
 use std::sync::Arc;
 
@@ -8,19 +8,19 @@ use model::{DataPlane, Result, error, fail};
 
 use syntax::statement::TableName;
 
-/// Schemas that hold no tables of users.
+/// The system schemas, which hold no user tables.
 const SYSTEM_SCHEMAS: [&str; 3] = ["pg_catalog", "information_schema", "performance_schema"];
 
-/// A name that means something.
+/// The table or view that a name refers to.
 #[derive(Clone, Debug)]
 pub(crate) struct Resolved {
-    /// Where it is.
+    /// The database that contains the object.
     pub(crate) database: Arc<Database>,
-    /// What it is.
+    /// The table or view.
     pub(crate) object: Object,
 }
 
-/// What a name can mean.
+/// A table or a view.
 #[derive(Clone, Debug)]
 pub(crate) enum Object {
     Table(Table),
@@ -28,7 +28,7 @@ pub(crate) enum Object {
 }
 
 impl Resolved {
-    /// The relation whose rows this name stands for; a child's is its super table.
+    /// Returns the relation that holds the rows of this table. For a child table, that is its super table.
     ///
     /// # Errors
     ///
@@ -42,7 +42,7 @@ impl Resolved {
     }
 }
 
-/// The database that `name` is in, `current` if it does not say.
+/// Returns the database that contains `name`, which is `current` if the name is unqualified.
 ///
 /// # Errors
 ///
@@ -50,8 +50,8 @@ impl Resolved {
 pub(crate) async fn database_of(plane: &dyn DataPlane, current: &str, name: &TableName) -> Result<Arc<Database>> {
     let wanted = match name.qualifier.as_slice() {
         [] if SYSTEM_SCHEMAS.contains(&current) => {
-            return Err(error!(InsufficientPrivilege, "\"{current}\" has system tables only, which SELECT reads")
-                .with_hint("USE another database, or write its name before the table's")
+            return Err(error!(InsufficientPrivilege, "\"{current}\" contains only read-only system tables")
+                .with_hint("USE another database, or qualify the table name with a database name")
                 .at(name.position));
         }
         [] => current,
@@ -67,7 +67,7 @@ pub(crate) async fn database_of(plane: &dyn DataPlane, current: &str, name: &Tab
     database(plane, wanted).await.map_err(|error| if name.position > 0 { error.at(name.position) } else { error })
 }
 
-/// The database of this name; an unknown one costs one read of the newest catalog.
+/// Looks up a database by name. If it is unknown, refreshes the catalog once and tries again.
 ///
 /// # Errors
 ///
@@ -79,11 +79,12 @@ pub(crate) async fn database(plane: &dyn DataPlane, name: &str) -> Result<Arc<Da
     let newest = plane.refresh().await?;
     newest.database(name).cloned().ok_or_else(|| {
         error!(InvalidCatalogName, "database \"{name}\" does not exist")
-            .with_hint("SHOW DATABASES lists them; CREATE DATABASE makes one")
+            .with_hint("SHOW DATABASES lists the databases; CREATE DATABASE creates one")
     })
 }
 
-/// What `names` mean, in order; None for a name that is nothing. Unknown names cost one read of the newest catalog.
+/// Resolves `names` in order, with `None` for a name that does not exist. If any is unknown, refreshes the catalog once
+/// and tries again.
 ///
 /// # Errors
 ///
@@ -134,23 +135,23 @@ async fn look_up(
     Ok(())
 }
 
-/// What `name` means.
+/// Resolves one name to a table or view.
 ///
 /// # Errors
 ///
-/// `UndefinedTable` if it is nothing.
+/// `UndefinedTable` if it does not exist.
 pub(crate) async fn table(plane: &dyn DataPlane, current: &str, name: &TableName) -> Result<Resolved> {
     let found = tables(plane, current, std::slice::from_ref(name)).await?.pop().flatten();
     found.ok_or_else(|| undefined(name))
 }
 
-/// The error for a name that is nothing.
+/// Returns the error for a table that does not exist.
 pub(crate) fn undefined(name: &TableName) -> model::Error {
     let error = error!(UndefinedTable, "relation \"{}\" does not exist", written(name));
     if name.position > 0 { error.at(name.position) } else { error }
 }
 
-/// A name as it was written.
+/// Formats a table name with the qualifiers that the statement used.
 pub(crate) fn written(name: &TableName) -> String {
     name.qualifier.iter().chain([&name.name]).map(String::as_str).collect::<Vec<_>>().join(".")
 }

@@ -1,4 +1,4 @@
-//! Who a session is to the catalog, and what that lets it do.
+//! Looks up the session's user in the catalog and checks the user's privileges.
 
 use model::catalog::User;
 use model::presets::Owner;
@@ -8,7 +8,7 @@ use super::Session;
 use syntax::statement::{Cluster, Show, Statement, UserOptions};
 
 impl Session {
-    /// Its user, as the catalog has it now. One that was dropped is gone for good, also if another has its name by now.
+    /// Returns the session's user from `catalog`. A dropped user stays invalid even if a new user has taken the name.
     ///
     /// # Errors
     ///
@@ -20,12 +20,13 @@ impl Session {
         Ok(user)
     }
 
-    /// Nothing runs for a user who was dropped or disabled.
+    /// Fails if the session's user was dropped or disabled.
     pub(super) fn check_role(&self) -> Result<()> {
         self.role(&self.engine.plane.catalog()).map(drop)
     }
 
-    /// Databases and users are a superuser's; a user may change the own password and settings, and create databases where allowed.
+    /// Checks that the user may run the statement. Managing databases, users and the cluster requires a superuser.
+    /// Other users may change their own password and settings, and may create databases if they have CREATEDB.
     pub(super) fn check_privilege(&self, statement: &Statement) -> Result<()> {
         let catalog = self.engine.plane.catalog();
         let user = self.role(&catalog)?;
@@ -36,7 +37,7 @@ impl Session {
             Statement::CreateDatabase { options, .. }
                 if super::backup::archive_of(options).0.or(super::remote::remote_of(options).0).is_some() =>
             {
-                "for backups"
+                "to manage backups"
             }
             Statement::CreateDatabase { .. } if !user.createdb => "to create database",
             Statement::Preset { owner: Some(Owner::User(name)), .. } if *name != self.login.user => {
@@ -46,7 +47,7 @@ impl Session {
             | Statement::RenameDatabase(..)
             | Statement::Preset { owner: Some(Owner::Database(_)), .. }
             | Statement::DropDatabase { .. } => "to change or drop a database",
-            // The owner of the target is checked when it is known.
+            // The owner of the target connection is checked later, once it is known.
             Statement::Cluster(Cluster::Kill(_)) => return Ok(()),
             Statement::CreateDnode { .. } | Statement::CreateMnode { .. } | Statement::Cluster(_) => {
                 "to change the cluster"
@@ -57,8 +58,8 @@ impl Session {
             | Statement::Restore(..)
             | Statement::ArchiveCluster(_)
             | Statement::Promote { .. }
-            | Statement::Show(Show::Backups(_) | Show::WalArchive) => "for backups",
-            Statement::Replica(_) | Statement::Subscribe | Statement::VerifyReplica(_) => "for replicas",
+            | Statement::Show(Show::Backups(_) | Show::WalArchive) => "to manage backups",
+            Statement::Replica(_) | Statement::Subscribe | Statement::VerifyReplica(_) => "to manage replication",
             Statement::CreateUser { .. } | Statement::DropUser { .. } => "to create or drop users",
             Statement::AlterUser { name, options } => {
                 let own =
@@ -74,8 +75,8 @@ impl Session {
     }
 }
 
-/// The error for a user who was dropped after the login.
+/// Returns the error for a user who was dropped after logging in.
 pub(super) fn gone(user: &str) -> model::Error {
     error!(InvalidAuthorizationSpecification, "role \"{user}\" does not exist")
-        .with_hint("It was dropped after this session had begun: connect as another user.")
+        .with_hint("The role was dropped after this session started. Connect as another user.")
 }

@@ -1,9 +1,9 @@
-//! SERIAL columns: numbers that grow and that no two statements get, whichever dnode they came to.
+//! SERIAL columns: increasing numbers that are unique across all statements on all dnodes.
 //!
-//! The mnode group gives them out ([`CatalogChange::TakeSerials`]), some at a time, so that most statements find one
-//! in memory. The first ones that a process takes lie above the largest number in the table, also after the table has
-//! come back from another cluster. As with PostgreSQL's
-//! sequences, numbers that were taken and not used are left out.
+//! The mnode group allocates them in ranges ([`CatalogChange::TakeSerials`]), so that most statements find one in
+//! memory. The first range that a process gets starts above the largest number in the table. This also holds after
+//! ownership of the table has returned from the partner cluster. As with PostgreSQL's sequences, numbers that are
+//! allocated but not used leave gaps.
 
 use std::collections::HashMap;
 use std::ops::Range;
@@ -23,26 +23,27 @@ use super::insert::Tables;
 use syntax::insert::Resolver;
 use syntax::statement::{Insert, InsertSource};
 
-/// Numbers taken at once, if a statement needs fewer: what PostgreSQL writes ahead for a sequence.
+/// The minimum size of an allocated range. PostgreSQL logs the same number of values ahead for a sequence.
 const TAKEN_AHEAD: u32 = 32;
 
-/// Times that numbers are asked for again when nobody knows whether they were taken: the lost ones are left out.
+/// The maximum number of attempts to allocate a range when the outcome is unknown. A lost range leaves a gap.
 const ASKED_MAX: usize = 3;
 
-/// The numbers of each SERIAL column that this process has taken and not used.
+/// The numbers of each SERIAL column that this process has allocated but not used yet.
 #[derive(Default)]
 pub(super) struct Serials(Mutex<HashMap<(Suid, ColumnId), Unused>>);
 
-/// Numbers, with the term of the table's ownership in which they were taken. In a later term the other cluster may have used them.
+/// A range of unused numbers, with the term of the table's ownership in which it was allocated. In a later term, the
+/// partner cluster may have used them.
 type Unused = (Option<u64>, Range<i64>);
 
-/// Whether a column's default is a sequence's next number.
+/// Returns whether a column's default is `nextval(…)`.
 pub(super) fn is_serial(column: &Column) -> bool {
     column.default.as_deref().is_some_and(|default| default.trim_start().to_ascii_lowercase().starts_with("nextval("))
 }
 
 impl Session {
-    /// Gives every `nextval(…)` that a statement writes for a SERIAL column its number.
+    /// Replaces each `nextval(…)` that an INSERT gives for a SERIAL column by the next number.
     pub(super) async fn number_serials(&self, insert: &mut Insert, tables: &Tables) -> Result<()> {
         let catalog = self.engine.plane.catalog();
         for target in &mut insert.targets {
@@ -73,7 +74,7 @@ impl Session {
         Ok(())
     }
 
-    /// The first of `count` numbers that are now this statement's.
+    /// Allocates `count` consecutive numbers for this statement and returns the first.
     pub(super) async fn take_serials(
         &self,
         database: &str,
@@ -107,7 +108,7 @@ impl Session {
         Ok(left.start)
     }
 
-    /// Asks the mnode group for numbers that nobody else gets.
+    /// Requests a range of `count` numbers from the mnode group, starting at `floor` or above. Returns the first.
     async fn ask_serials(&self, (suid, column): (Suid, ColumnId), floor: i64, count: u32) -> Result<i64> {
         let mut asked = 0;
         loop {
@@ -115,19 +116,19 @@ impl Session {
             match self.engine.plane.define(CatalogChange::TakeSerials { suid, column, floor, count }).await {
                 Ok(Defined::Serial(first)) => return Ok(first),
                 Ok(other) => {
-                    return Err(error!(InternalError, "the numbers of a SERIAL column were answered {other:?}"));
+                    return Err(error!(InternalError, "unexpected reply to a request for SERIAL values: {other:?}"));
                 }
                 Err(error) if error.state() == SqlState::StatementCompletionUnknown && asked < ASKED_MAX => {}
-                // Numbers may be lost, and no row was written: that is known.
+                // Numbers may have been lost, but no row was written, so the statement's outcome is known.
                 Err(error) if error.state() == SqlState::StatementCompletionUnknown => {
-                    return Err(error!(CannotConnectNow, "no number for a SERIAL column: {error}"));
+                    return Err(error!(CannotConnectNow, "could not allocate a value for a SERIAL column: {error}"));
                 }
                 Err(error) => return Err(error),
             }
         }
     }
 
-    /// The largest number in the table, 0 if there is none.
+    /// Returns the largest value of `column` in the table, or 0 if there is none.
     async fn largest(&self, database: &str, relation: &Relation, column: &Column) -> Result<i64> {
         let table = super::delete::quoted(database, &relation.name);
         let name = column.name.replace('"', "\"\"");

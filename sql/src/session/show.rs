@@ -1,4 +1,4 @@
-//! SET, RESET, DISCARD, SHOW of settings, and SHOW and DESCRIBE of TDengine's things, which are queries on the catalogs.
+//! SET, RESET, DISCARD and SHOW for settings, and TDengine's SHOW and DESCRIBE statements, which query the catalogs.
 
 mod columns;
 
@@ -20,10 +20,11 @@ use syntax::pgtype::OutputColumn;
 use syntax::statement::{Show, Statement};
 
 impl Session {
+    /// Runs SET. Outside a transaction, SET LOCAL only validates the value and warns.
     pub(super) fn set(&mut self, name: &str, values: Option<&[String]>, local: bool) -> Result<String> {
         if local && !self.transaction.holds() {
             self.warn("25P01", "SET LOCAL can only be used in transaction blocks");
-            // What is wrong with it is said all the same.
+            // Report an invalid name or value anyway.
             self.settings.now().as_ref().clone().set_list(name, values, true)?;
             return Ok("SET".to_owned());
         }
@@ -31,8 +32,8 @@ impl Session {
         Ok("SET".to_owned())
     }
 
-    /// RESET ALL puts back what USE changed, too: poolers send it between two clients, and where PostgreSQL is behind them, that
-    /// is all that can have changed.
+    /// Runs RESET. RESET ALL also undoes USE, because connection poolers send it between two clients and expect it to
+    /// restore the whole session, as it does in PostgreSQL.
     pub(super) fn reset(&mut self, name: &str) -> Result<String> {
         if name.eq_ignore_ascii_case("all") {
             self.settings.change(|settings| {
@@ -46,6 +47,7 @@ impl Session {
         Ok("RESET".to_owned())
     }
 
+    /// Runs DISCARD. Only DISCARD ALL has an effect.
     pub(super) fn discard(&mut self, what: &str) -> Result<String> {
         match what.to_ascii_uppercase().as_str() {
             "ALL" => {
@@ -63,6 +65,7 @@ impl Session {
         }
     }
 
+    /// Returns the result columns of SHOW for a setting, or of SHOW ALL.
     pub(super) fn setting_columns(&self, name: &str) -> Arc<[OutputColumn]> {
         if name.eq_ignore_ascii_case("all") {
             ["name", "setting", "description"].iter().flat_map(|name| text_columns(name).to_vec()).collect()
@@ -71,6 +74,7 @@ impl Session {
         }
     }
 
+    /// Runs SHOW for a setting, or SHOW ALL.
     pub(super) fn show_setting(&self, name: &str) -> Result<Rows> {
         if name.eq_ignore_ascii_case("all") {
             let settings = self.settings.now();
@@ -81,13 +85,13 @@ impl Session {
         text_rows(&[spelling(name)], vec![vec![Some(value)]], "SHOW")
     }
 
-    /// The value of a setting as SHOW prints it: the session's, or what the server is known to be.
+    /// Returns the value of a setting as SHOW prints it: the session's value, or else the default from `pg_settings`.
     fn setting(&self, name: &str) -> Option<String> {
         let known = || catalogs::statics::default_setting(name).map(str::to_owned);
         self.settings.now().shown(name).or_else(known)
     }
 
-    /// The columns of a SHOW or DESCRIBE, which does not run for it.
+    /// Returns the result columns of a SHOW or DESCRIBE statement, without running its query.
     pub(super) async fn show_columns(&self, statement: &Statement) -> Result<Arc<[OutputColumn]>> {
         if let Statement::Show(Show::ArchivedDdl(_)) = statement {
             return Ok(columns_of(&recovery::ddl_batch(&[])?));
@@ -98,7 +102,7 @@ impl Session {
         }
     }
 
-    /// SHOW and DESCRIBE of TDengine's things.
+    /// Runs one of TDengine's SHOW or DESCRIBE statements.
     pub(super) async fn show(&self, statement: &Statement) -> Result<Rows> {
         match self.shown(statement).await? {
             Shown::Rows(batch) => Ok(Rows {
@@ -116,7 +120,7 @@ impl Session {
         let show = match statement {
             Statement::Describe(name) => return self.describe_columns(name).await.map(Shown::Rows),
             Statement::Show(show) => show,
-            other => fail!(InternalError, "{other:?} is no SHOW"),
+            other => fail!(InternalError, "{other:?} is not a SHOW statement"),
         };
         let writer = DefinitionWriter {
             reader: self.parser_options(),
@@ -180,7 +184,7 @@ impl Session {
         super::queries::own_query(&text).map(Shown::Query)
     }
 
-    /// What the catalogs are asked with.
+    /// Returns the context in which this session reads the system catalogs.
     pub(super) fn catalog_context(&self) -> CatalogContext {
         let plane = self.engine.plane.clone();
         let mut context = CatalogContext::new(plane.catalog(), plane, &self.database, &self.login.user);
@@ -196,11 +200,11 @@ impl Session {
     }
 }
 
-/// What a SHOW gives.
+/// The source of a SHOW statement's result.
 enum Shown {
-    /// These rows.
+    /// Rows that have already been computed.
     Rows(RecordBatch),
-    /// Those of a query on the catalogs.
+    /// A query on the system catalogs.
     Query(Box<ast::Query>),
 }
 
@@ -215,7 +219,7 @@ fn columns_of(batch: &RecordBatch) -> Arc<[OutputColumn]> {
     batch.schema().fields().iter().map(column).collect()
 }
 
-/// The database that a SHOW names.
+/// Returns the database that a SHOW statement refers to, if any.
 fn shown_database(show: &Show) -> Option<&str> {
     match show {
         Show::Tables(_, database, _)
@@ -227,7 +231,7 @@ fn shown_database(show: &Show) -> Option<&str> {
     }
 }
 
-/// A setting's name as PostgreSQL spells it.
+/// Returns a setting's name with PostgreSQL's capitalization.
 fn spelling(name: &str) -> &str {
     crate::settings::SETTINGS
         .iter()

@@ -1,7 +1,7 @@
-//! Statements that write many rows: they gather in a [`Staged`], are checked as a whole, then written.
+//! Statements that write many rows. The rows are collected in a [`Staged`], checked together, and then written.
 //!
-//! What fits in memory is one write. More than that is written in groups, read again from a temporary file, and each
-//! group is atomic for itself. In a transaction all of it is held until COMMIT.
+//! Rows that fit in memory are written at once. Otherwise they are read back from a temporary file and written in
+//! groups, each of which is atomic on its own. In a transaction, all rows are buffered until COMMIT.
 
 use datafusion::common::ScalarValue;
 use futures::TryStreamExt;
@@ -17,12 +17,12 @@ use syntax::pgtype::PgType;
 use syntax::statement::InsertTarget;
 
 impl Session {
-    /// Where the rows of the statement `what` gather.
+    /// Creates a staging buffer for the rows of the statement `what`.
     pub(super) fn stage(&self, what: &'static str) -> Staged {
         Staged::new(self.engine.memory(), what)
     }
 
-    /// The rows of a query for the table of `target`.
+    /// Runs a query and stages its rows for the table of `target`.
     pub(super) async fn stage_query(
         &self,
         target: &InsertTarget,
@@ -44,8 +44,8 @@ impl Session {
         staged.finish().await
     }
 
-    /// Checks rows and writes them, or holds them. `replaced`: they take the place of rows that exist. Gives how many there
-    /// were: of rows to be replaced, those that were still there.
+    /// Checks staged rows and then writes or buffers them. `replaced` is true if they update existing rows. Returns the
+    /// number of rows; for an update, only those that still existed.
     pub(super) async fn write_whole(&mut self, mut whole: Whole, replaced: bool) -> Result<u64> {
         let _claimed = self.check_whole(&whole, replaced).await?;
         let mut twice = (!replaced && !whole.is_ordered()).then(|| self.replaced(whole.held()));
@@ -70,18 +70,20 @@ impl Session {
         Ok(effective)
     }
 
-    /// Says how many rows were written before an error.
+    /// Adds a detail to `error` that reports how many rows were written before it.
     fn partly(&self, error: model::Error, written: u64, rows: u64) -> model::Error {
         if self.transaction.holds() {
             return error;
         }
         let before = error.fields().detail.clone().map_or_else(String::new, |detail| format!("{detail}. "));
         error.with_detail(format!(
-            "{before}A statement of so many rows is written in groups: {written} of {rows} rows were written before this"
+            "{before}Large statements are written in groups: {written} of {rows} rows were written before \
+                 the error"
         ))
     }
 
-    /// Writes rows that were checked, as one write for each database. Gives how many had an effect, as far as that is known.
+    /// Writes rows that have been checked, with one write for each database. Returns the number of rows written, or of
+    /// all rows if they are only buffered.
     pub(super) async fn write_checked(&mut self, batches: Vec<Batch>) -> Result<u64> {
         let rows = batches.iter().map(|batch| batch.rows.rows() as u64).sum();
         let mut written = 0;
@@ -92,7 +94,7 @@ impl Session {
     }
 }
 
-/// One write for each database, in the order of the rows.
+/// Groups batches into one write for each database, preserving their order.
 pub(super) fn by_database(batches: Vec<Batch>) -> Vec<WriteBatch> {
     let mut writes: Vec<WriteBatch> = Vec::new();
     for Batch { database, rows } in batches {

@@ -1,4 +1,4 @@
-//! Values of TAGS and SET TAG in the types of the super table.
+//! Converts the values of TAGS and SET TAG to the tag types of the super table.
 
 use datafusion::common::ScalarValue;
 use model::schema::{ChildTable, Column, Relation, check_comment};
@@ -11,11 +11,12 @@ use syntax::literal::{Literal, radix_to_decimal};
 use syntax::statement::{Expiry, Using};
 
 impl Session {
-    /// The tags of `USING … TAGS`: tag and value, those that are NULL left out.
+    /// Returns the tags of `USING … TAGS` with their values, omitting those that are NULL.
     ///
     /// # Errors
     ///
-    /// `UndefinedColumn`, `DuplicateColumn`, `SyntaxError` for the wrong number, and what reading a value refuses.
+    /// `UndefinedColumn`, `DuplicateColumn`, `SyntaxError` for the wrong number of values, or an error from parsing a
+    /// value.
     pub(super) async fn tag_values(
         &self,
         stable: &Relation,
@@ -39,7 +40,7 @@ impl Session {
         Ok(tags)
     }
 
-    /// Every tag that is named, with its value.
+    /// Returns every tag that the clause sets, with its value, including NULLs.
     pub(super) async fn given_tags(
         &self,
         stable: &Relation,
@@ -73,7 +74,8 @@ impl Session {
     async fn tag_value(&self, tag: &Column, expr: &Expr, precision: Precision) -> Result<Value> {
         let rules = self.literal_rules();
         let reader = ConstantReader { precision, reading: self.reading(), rules };
-        // Otherwise the tag is read from the text of the value: a number keeps its spelling, and a fraction is no integer.
+        // Otherwise the tag is parsed from the value's text, so a number keeps its spelling and a fraction is not a
+        // valid integer.
         let reads_like_insert = match tag.data_type {
             model::DataType::Timestamp => true,
             data_type if data_type.is_text() => rules.tdengine_results,
@@ -121,7 +123,7 @@ fn named_tags<'a>(stable: &'a Relation, using: &Using) -> Result<Vec<&'a Column>
     Ok(tags)
 }
 
-/// The text of a literal; `Some(None)` for NULL, None if it is no literal.
+/// Returns the text of a literal, `Some(None)` for NULL, or `None` if `expr` is not a literal.
 fn literal_text(expr: &Expr) -> Option<Option<String>> {
     match expr {
         Expr::Value(value) => match &value.value {

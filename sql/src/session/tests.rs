@@ -1,4 +1,4 @@
-//! Statements over a plane in memory, for what no dnode of this version brings about.
+//! Session tests on an in-memory data plane, for states that a dnode of this version cannot produce.
 
 use model::{DataPlane, DataType, Precision, fail, level};
 

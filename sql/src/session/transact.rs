@@ -1,7 +1,7 @@
-//! Where transactions begin and end: BEGIN, COMMIT, savepoints, and what each end means for settings and cursors.
+//! Transaction control: BEGIN, COMMIT, ROLLBACK and savepoints, and their effects on settings and cursors.
 //!
-//! Every statement is in a transaction: a block, the implicit one of a message or pipeline, or one of its own. Each
-//! begins in [`Session::start_transaction`] and ends in [`Session::end_transaction`].
+//! Every statement runs in a transaction: a block, the implicit transaction of a message or pipeline, or one of its
+//! own. Each starts in [`Session::start_transaction`] and ends in [`Session::end_transaction`].
 
 use std::sync::Arc;
 
@@ -11,24 +11,25 @@ use super::{Notice, Session, TransactionStatus};
 use syntax::statement::{Other, Parsed, Statement, TransactionModes};
 
 impl Session {
-    /// An error was sent to the client: a block fails, any other transaction is over and nothing of it is written.
+    /// Aborts the transaction after an error has been sent to the client. A block enters the failed state. Any other
+    /// transaction ends, and its writes are discarded.
     pub fn fail(&mut self) {
-        // Rows since the last savepoint, at most: one settles what came before it.
+        // The pending rows are all newer than the last savepoint, because creating a savepoint flushes them.
         self.open = None;
         self.transaction.fail();
         if !self.transaction.is_block() {
             self.end_transaction(false);
             return;
         }
-        // What was set since the last savepoint is gone at once.
+        // Settings changed since the last savepoint are reverted immediately.
         match self.transaction.last_savepoint() {
             Some(before) => self.settings.restore(before),
             None => self.settings.restore(self.before.clone()),
         }
     }
 
-    /// A statement follows whose outcome the client hears together with that of others: they are one transaction.
-    /// After a COMMIT or ROLLBACK among them another one begins.
+    /// Starts the implicit transaction that groups the statements of one message or pipeline, unless a transaction is
+    /// already open. After a COMMIT or ROLLBACK among these statements, another one starts.
     pub fn begin_implicit(&mut self) {
         if !self.transaction.holds() {
             self.transaction.begin_implicit();
@@ -36,11 +37,11 @@ impl Session {
         }
     }
 
-    /// The end of a message or pipeline. Outside a block it writes what is held.
+    /// Ends a message or pipeline. Outside a transaction block, commits the buffered writes.
     ///
     /// # Errors
     ///
-    /// What the write gives; the transaction is over all the same.
+    /// The error of the write. The transaction ends in either case.
     pub async fn end_implicit(&mut self) -> Result<()> {
         if self.transaction.is_block() {
             return Ok(());
@@ -56,9 +57,10 @@ impl Session {
         committed
     }
 
+    /// Prepares the session for a statement, and starts a transaction for it if none is open.
     pub(super) fn begin_statement(&mut self, parsed: &Parsed) {
         self.follow_restraint();
-        // The text of an INSERT may be megabytes, and only the general grammar's way asks for it.
+        // Avoid copying the text of an INSERT. It may be megabytes long, and only the general parser needs it.
         if !matches!(parsed.statement, Statement::InsertUnread | Statement::InsertValues) {
             self.text = Arc::from(parsed.text.as_str());
         }
@@ -74,7 +76,8 @@ impl Session {
         self.now_us = Some(super::wall_us());
     }
 
-    /// What a transaction leaves behind: SET LOCAL and cursors end with it; without `kept` nothing of it remains.
+    /// Ends a transaction, reverting SET LOCAL and closing cursors without HOLD. If `kept` is false, the transaction
+    /// did not commit, so its SETs and all its cursors are discarded too.
     fn end_transaction(&mut self, kept: bool) {
         let first = self.first_cursor;
         self.cursors.retain(|_, cursor| cursor.hold && (kept || cursor.number < first));
@@ -87,7 +90,7 @@ impl Session {
         self.now_us = None;
     }
 
-    /// The end of a statement that was a transaction of its own.
+    /// Ends the transaction of a statement that ran on its own.
     pub(super) fn end_statement(&mut self) {
         if !self.transaction.holds() {
             self.settings.end_transaction();
@@ -96,6 +99,7 @@ impl Session {
         }
     }
 
+    /// Runs a transaction control statement and returns its command tag.
     pub(super) async fn transact(&mut self, statement: Statement) -> Result<String> {
         match statement {
             Statement::Begin { modes, start } => {
@@ -131,7 +135,7 @@ impl Session {
                 self.cursors.retain(|_, cursor| cursor.number < first);
                 Ok("ROLLBACK".to_owned())
             }
-            other => fail!(InternalError, "{other:?} is no transaction statement"),
+            other => fail!(InternalError, "{other:?} is not a transaction control statement"),
         }
     }
 
@@ -148,7 +152,7 @@ impl Session {
         Ok("COMMIT".to_owned())
     }
 
-    /// Proposes everything that is held and leaves the transaction, also if that fails.
+    /// Proposes all buffered writes and ends the transaction, even if the writes fail.
     async fn write_held(&mut self) -> Result<()> {
         let (batches, _reserved) = self.transaction.finish()?;
         let _claimed = self.check_held(&batches).await?;
@@ -166,7 +170,7 @@ impl Session {
         Ok("ROLLBACK".to_owned())
     }
 
-    /// A transaction that nobody began can be ended, with a warning, but not be followed by another like it.
+    /// Checks COMMIT or ROLLBACK outside a transaction block: it causes a warning, or an error with AND CHAIN.
     fn check_end(&mut self, what: &str, chain: bool) -> Result<()> {
         if self.transaction.is_block() {
             return Ok(());
@@ -178,7 +182,7 @@ impl Session {
         Ok(())
     }
 
-    /// What AND CHAIN hands on.
+    /// Returns the transaction characteristics that AND CHAIN passes on to the next transaction.
     fn characteristics(&self) -> Vec<(&'static str, String)> {
         let settings = self.settings.now();
         let of = |name| (name, settings.get(name).unwrap_or_default().to_owned());
@@ -192,7 +196,7 @@ impl Session {
         self.start_transaction();
         self.transaction.begin();
         self.settings.change(|settings| modes.iter().try_for_each(|(name, value)| settings.set(name, value, true)))?;
-        // What was inherited is what an error comes back to.
+        // An error reverts the settings to these inherited values.
         self.before = self.settings.now();
         Ok(())
     }
@@ -224,10 +228,12 @@ impl Session {
         Ok(())
     }
 
+    /// Queues a WARNING for the client.
     pub(super) fn warn(&mut self, code: &'static str, message: &str) {
         self.notices.push(Notice { severity: "WARNING", code, message: message.to_owned() });
     }
 
+    /// Rejects a statement in a failed transaction block, unless it ends the block or rolls back to a savepoint.
     pub(super) fn refuse_in_failed(&self, statement: &Statement) -> Result<()> {
         let allowed = matches!(
             statement,
@@ -242,7 +248,7 @@ impl Session {
         Ok(())
     }
 
-    /// Refuses to write in a transaction that only reads, and notes that the transaction has begun to work.
+    /// Rejects a write in a read-only transaction, and records that the transaction has accessed data.
     pub(super) fn enter(&self, statement: &Statement) -> Result<()> {
         self.check_read_only(statement)?;
         if self.transaction.holds() && works(statement) {
@@ -252,7 +258,7 @@ impl Session {
     }
 }
 
-/// Whether a statement looks at data: from then on the transaction's isolation is decided.
+/// Returns whether a statement accesses data, which fixes the transaction's isolation level.
 fn works(statement: &Statement) -> bool {
     !matches!(
         statement,

@@ -1,7 +1,8 @@
-//! Transactions: writes are held in the session and proposed at COMMIT; the session's own reads see them.
+//! Transactions. Writes are buffered in the session and proposed at COMMIT, and the session's own reads see them.
 //!
-//! One statement alone is not held. Several in one message, or a pipeline up to Sync, are one implicit transaction.
-//! A COMMIT is atomic per vgroup, not across: what a client is told when vgroups differ is [`Outcome::total`]'s.
+//! A single statement is not buffered. Several statements in one message, or a pipeline up to Sync, form one implicit
+//! transaction. A COMMIT is atomic per vgroup, not across vgroups. [`Outcome::total`] decides what the client is told
+//! if the outcomes of the vgroups differ.
 //!
 //! [`Outcome::total`]: model::write::Outcome::total
 
@@ -17,24 +18,25 @@ use super::unique::InsertedKeys;
 use super::{TransactionStatus, own_rows};
 use crate::settings::Settings;
 
-/// Most bytes that one transaction holds before it is refused with 53200.
+/// The most bytes of writes that one transaction may buffer. Beyond that it fails with 53200.
 pub const HELD_BYTES_MAX: usize = 256 << 20;
 
-/// The transaction of a session.
+/// The transaction of a session: its state, buffered writes and savepoints.
 pub(crate) struct Transaction {
     state: State,
     held: Vec<Held>,
     bytes: usize,
-    /// What of the process's memory is held, as [`Self::bytes`] says.
+    /// The memory reserved for the buffered writes. Its size matches [`Self::bytes`].
     reserved: MemoryReservation,
     savepoints: Vec<Savepoint>,
-    /// The primary keys of rows that were inserted, so far as somebody has asked for them.
+    /// The primary keys of the inserted rows, by relation. Collected lazily, when a uniqueness check needs them.
     pub(super) inserted: Mutex<BTreeMap<Suid, InsertedKeys>>,
 }
 
+/// The kind of transaction that is open.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 enum State {
-    /// Each statement is on its own.
+    /// No transaction is open, and each statement commits on its own.
     #[default]
     None,
     /// Several statements of one message or pipeline.
@@ -45,23 +47,25 @@ enum State {
     Failed,
 }
 
+/// One buffered change, with its database.
 struct Held {
     database: DatabaseId,
     change: Arc<Change>,
 }
 
+/// A savepoint: the state that ROLLBACK TO restores.
 struct Savepoint {
     name: String,
     held: usize,
     bytes: usize,
-    /// The settings when it was made.
+    /// The settings at the time of the savepoint.
     settings: Arc<Settings>,
-    /// Cursors from this number on were declared behind it.
+    /// Cursors from this number on were declared after the savepoint.
     first_cursor: u64,
 }
 
 impl Transaction {
-    /// None yet; `reserved` is for what it will hold.
+    /// Creates the state of a session with no open transaction. `reserved` accounts for the writes that it will buffer.
     pub(crate) fn new(reserved: MemoryReservation) -> Self {
         Self {
             state: State::None,
@@ -73,6 +77,7 @@ impl Transaction {
         }
     }
 
+    /// Returns the status that is reported to the client.
     pub(crate) fn status(&self) -> TransactionStatus {
         match self.state {
             State::None | State::Implicit => TransactionStatus::Idle,
@@ -81,17 +86,17 @@ impl Transaction {
         }
     }
 
-    /// Whether writes are held rather than proposed at once.
+    /// Returns whether a transaction is open, so that writes are buffered rather than proposed immediately.
     pub(crate) fn holds(&self) -> bool {
         self.state != State::None
     }
 
-    /// Whether BEGIN was said.
+    /// Returns whether a transaction block was opened with BEGIN.
     pub(crate) fn is_block(&self) -> bool {
         matches!(self.state, State::Block | State::Failed)
     }
 
-    /// BEGIN. False if there was a block already.
+    /// Opens a transaction block. Returns false if one was already open.
     pub(crate) fn begin(&mut self) -> bool {
         let fresh = !self.is_block();
         if fresh {
@@ -100,13 +105,14 @@ impl Transaction {
         fresh
     }
 
+    /// Opens an implicit transaction, unless a transaction is already open.
     pub(crate) fn begin_implicit(&mut self) {
         if self.state == State::None {
             self.state = State::Implicit;
         }
     }
 
-    /// An error happened: a block fails until ROLLBACK, an implicit transaction is over.
+    /// Handles an error. A block enters the failed state until ROLLBACK, and an implicit transaction ends.
     pub(crate) fn fail(&mut self) {
         match self.state {
             State::Block => {
@@ -120,7 +126,7 @@ impl Transaction {
         }
     }
 
-    /// Forgets everything that is held and leaves the transaction.
+    /// Discards all buffered writes and ends the transaction.
     pub(crate) fn clear(&mut self) {
         self.discard();
         self.savepoints.clear();
@@ -134,20 +140,20 @@ impl Transaction {
         self.reserved.free();
     }
 
-    /// Holds `batch` until COMMIT.
+    /// Buffers `batch` until COMMIT.
     ///
     /// # Errors
     ///
-    /// `OutOfMemory` beyond [`HELD_BYTES_MAX`], or if all transactions together hold more than their share of the memory.
+    /// `OutOfMemory` beyond [`HELD_BYTES_MAX`], or if all transactions together exceed their share of memory.
     pub(crate) fn hold(&mut self, batch: WriteBatch) -> Result<()> {
         let bytes = batch.bytes();
         if self.bytes + bytes > HELD_BYTES_MAX {
-            fail!(OutOfMemory, "the transaction holds more than {} MiB of writes", HELD_BYTES_MAX >> 20);
+            fail!(OutOfMemory, "the transaction exceeds the limit of {} MiB of uncommitted writes", HELD_BYTES_MAX >> 20);
         }
         self.reserved.try_grow(bytes).map_err(|fault| {
-            error!(OutOfMemory, "open transactions hold more writes than there is memory for")
+            error!(OutOfMemory, "not enough memory for the uncommitted writes of all open transactions")
                 .with_detail(fault.strip_backtrace())
-                .with_hint("Commit smaller parts, or give the server more memory (setting memory)")
+                .with_hint("Use smaller transactions, or give the server more memory (setting memory)")
         })?;
         self.bytes += bytes;
         let database = batch.database;
@@ -169,17 +175,17 @@ impl Transaction {
         overlays
     }
 
-    /// What is held, from the change of this number on.
+    /// Returns the buffered changes from index `change` on.
     pub(super) fn since(&self, change: usize) -> impl ExactSizeIterator<Item = &Change> {
         self.held[change.min(self.held.len())..].iter().map(|held| held.change.as_ref())
     }
 
-    /// Whether any write is held.
+    /// Returns whether any write is buffered.
     pub(crate) fn is_dirty(&self) -> bool {
         !self.held.is_empty()
     }
 
-    /// Everything that is held, as it is to be written, and what it takes of the memory. The transaction is over.
+    /// Ends the transaction and returns its buffered writes, ready to be proposed, with their memory reservation.
     ///
     /// # Errors
     ///
@@ -202,23 +208,24 @@ impl Transaction {
         Ok((batches, reserved))
     }
 
+    /// Creates a savepoint at the current position in the buffered writes.
     pub(crate) fn savepoint(&mut self, name: String, settings: Arc<Settings>, first_cursor: u64) {
         let (held, bytes) = (self.held.len(), self.bytes);
         self.savepoints.push(Savepoint { name, held, bytes, settings, first_cursor });
     }
 
-    /// The settings at the last savepoint.
+    /// Returns the settings at the last savepoint, if there is one.
     pub(crate) fn last_savepoint(&self) -> Option<Arc<Settings>> {
         self.savepoints.last().map(|savepoint| savepoint.settings.clone())
     }
 
-    /// Whether a savepoint stands.
+    /// Returns whether the transaction has a savepoint.
     pub(crate) fn is_nested(&self) -> bool {
         !self.savepoints.is_empty()
     }
 
-    /// ROLLBACK TO: forgets what was held since, and a failed block goes on. Gives the settings of then and the number of
-    /// the first cursor that goes.
+    /// Runs ROLLBACK TO: discards the writes since the savepoint, and resumes a failed block. Returns the settings at
+    /// the savepoint and the number of the first cursor to close.
     ///
     /// # Errors
     ///
@@ -235,7 +242,7 @@ impl Transaction {
         Ok((savepoint.settings.clone(), savepoint.first_cursor))
     }
 
-    /// RELEASE: keeps what was held since. Gives the settings of then.
+    /// Runs RELEASE: removes the savepoint and keeps the writes since. Returns the settings at the savepoint.
     ///
     /// # Errors
     ///

@@ -1,7 +1,7 @@
-//! Primary keys: no two rows of a table have the same one.
+//! Enforces that the primary keys of a plain table are unique.
 //!
-//! A statement looks for its own keys among those that are stored. Until its rows are written it claims them, so that of two
-//! sessions of this process the second one finds the rows of the first. A COMMIT does the same for all that it writes.
+//! A statement looks for its new keys among the stored ones. It locks them until its rows are written, so that a second
+//! session of this process finds the rows of the first. A COMMIT does the same for all rows of the transaction.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, HashSet};
@@ -27,22 +27,23 @@ use crate::memory::Memory;
 use syntax::pgtype::PgType;
 use syntax::pgvalue::text_of;
 
-/// How keys are hashed: by all sessions alike.
+/// The two hash functions for keys. All sessions of a process share them.
 pub(super) type Hashing = Arc<[RandomState; 2]>;
 
-/// The primary keys that sessions of this process are about to write.
+/// Locks on the primary keys that sessions of this process are about to write.
 #[derive(Default)]
 pub(super) struct PrimaryKeys {
     pub(super) hashing: Hashing,
     claims: Claims<u128>,
 }
 
-/// Claims, and the memory that they take, to be kept until what was checked is written.
+/// The locks of a constraint check and their memory. They must be held until the checked rows are written.
 #[derive(Default)]
 pub(super) struct Claimed(#[expect(dead_code, reason = "it is held, not read")] Vec<Box<dyn Send>>);
 
 impl Session {
-    /// No primary key of new rows is stored already. In a transaction that is looked at again at its end.
+    /// Checks that the new primary keys are distinct and not yet stored. In a transaction, the check is repeated at
+    /// COMMIT.
     pub(super) async fn check_stored(&self, mut keys: BTreeMap<Suid, NewKeys>) -> Result<Claimed> {
         keys.values_mut().try_for_each(NewKeys::check_own)?;
         let mut claimed = Vec::new();
@@ -50,8 +51,8 @@ impl Session {
         Ok(Claimed(claimed))
     }
 
-    /// The same of all that a transaction writes, at its end: another session may have been faster than it. Rows that it
-    /// replaces or deletes do not stand in the way of its keys.
+    /// Checks all primary keys that a transaction writes, at COMMIT, because another session may have inserted one in
+    /// the meantime. Rows that the transaction updates or deletes do not conflict with its keys.
     pub(super) async fn check_held(&self, batches: &[WriteBatch]) -> Result<Claimed> {
         let (catalog, memory) = (self.engine.plane.catalog(), self.engine.memory());
         let mut rows: BTreeMap<Suid, Vec<i64>> = BTreeMap::new();
@@ -86,7 +87,7 @@ impl Session {
                 keys.add(rows)?;
             }
         }
-        // Of a plain table a range is all rows.
+        // A range delete on a plain table deletes all rows.
         new.retain(|suid, _| !emptied.contains(suid));
         let mut claimed: Vec<Box<dyn Send>> = Vec::new();
         for (suid, mut rows) in rows {
@@ -120,9 +121,11 @@ impl Session {
         Ok(())
     }
 
-    /// Refuses a key that this transaction has inserted before. False if that cannot be told, because it has also changed or
-    /// deleted rows of the table: its rows are to be read with those that are stored. Else each statement would read all rows
-    /// of those before it.
+    /// Rejects a key that this transaction has already inserted. This saves each statement from reading the rows of all
+    /// earlier ones.
+    ///
+    /// Returns false if the check is inconclusive, because the transaction has also updated or deleted rows of the
+    /// table. The caller must then read the transaction's rows together with the stored ones.
     fn check_inserted(&self, suid: Suid, new: &NewKeys) -> Result<bool> {
         let mut inserted = self.transaction.inserted.lock();
         let own = inserted.entry(suid).or_insert_with(|| InsertedKeys {
@@ -149,9 +152,9 @@ impl Session {
 
 /// The primary keys that a transaction has inserted into a table.
 pub(super) struct InsertedKeys {
-    /// How many of the transaction's changes they are of.
+    /// The number of the transaction's changes that `hashes` covers.
     pub(super) covered: usize,
-    /// Rows were changed or deleted too.
+    /// Whether the transaction has also updated or deleted rows.
     mixed: bool,
     hashes: HashSet<u128>,
     reserved: MemoryReservation,
@@ -170,25 +173,25 @@ impl InsertedKeys {
     }
 }
 
-/// The primary keys of new rows of one relation: 128 bits of each, so that millions fit into memory. That two keys agree in
-/// all of them by chance happens less often than that a bit of memory flips.
+/// The primary keys of the new rows of one relation, stored as 128-bit hashes so that millions fit in memory. A hash
+/// collision is less likely than a bit flip in memory.
 pub(super) struct NewKeys {
     database: String,
     relation: Arc<Relation>,
     converter: RowConverter,
     types: Vec<DataType>,
     hashing: Hashing,
-    /// The least and the greatest value of the first column, if it is one of whole numbers.
+    /// The minimum and maximum of the first key column, if it is an integer.
     range: Option<(i64, i64)>,
-    /// Ascending once all are there.
+    /// The hashes of the keys. Sorted once all have been added.
     hashes: Arc<Vec<u128>>,
-    /// Rows whose place is taken: they do not stand in their own way. Ascending once all are there.
+    /// The ids of the rows that are being replaced, which do not count as conflicts. Sorted once all have been added.
     replaced: Vec<i64>,
     reserved: MemoryReservation,
 }
 
 impl NewKeys {
-    /// Those of `rows` and others of the same columns.
+    /// Creates an empty set for keys with the same column types as those of `rows`.
     pub(super) fn new(
         database: &str,
         relation: &Arc<Relation>,
@@ -206,7 +209,7 @@ impl NewKeys {
             range: None,
             hashes: Arc::default(),
             replaced: Vec::new(),
-            reserved: memory.query("the check of a primary key"),
+            reserved: memory.query("the primary key check"),
         })
     }
 
@@ -215,7 +218,7 @@ impl NewKeys {
         self.relation.primary_key.iter().filter_map(by_id)
     }
 
-    /// The stored keys that may be among them.
+    /// Returns the query for the stored keys that could conflict with the new ones.
     fn query(&self) -> String {
         let names: Vec<String> =
             self.columns().map(|column| format!("\"{}\"", column.name.replace('"', "\"\""))).collect();
@@ -235,7 +238,7 @@ impl NewKeys {
         error.about(Subject { table: Some(table.clone()), constraint: Some(constraint), ..Subject::default() })
     }
 
-    /// `Key (id)=(1) already exists.`: of a row as [`Self::query`] gives it.
+    /// Formats the detail `Key (id)=(1) already exists.` for a row returned by [`Self::query`].
     fn told(&self, stored: &RecordBatch, row: usize) -> Result<String> {
         let names: Vec<_> = self.columns().map(|column| quote_ident(&column.name)).collect();
         let value = |array: &ArrayRef| {
@@ -253,6 +256,7 @@ impl NewKeys {
         Ok(keys.iter().map(|key| half(high, key.as_ref()) << 64 | half(low, key.as_ref())).collect())
     }
 
+    /// Adds the primary keys of `rows`.
     pub(super) fn add(&mut self, rows: &RowBatch) -> Result<()> {
         let arrays = key_arrays(&self.relation, rows);
         if arrays[0].data_type().is_integer() && *arrays[0].data_type() != DataType::UInt64 {
@@ -264,24 +268,25 @@ impl NewKeys {
         extend(Arc::make_mut(&mut self.hashes), &hashes, &self.reserved)
     }
 
-    /// These rows do not stand in the way.
+    /// Marks these row ids as replaced, so that they do not count as conflicts.
     pub(super) fn replace(&mut self, rows: &[i64]) -> Result<()> {
         extend(&mut self.replaced, rows, &self.reserved)
     }
 
-    /// To be called once all are there.
+    /// Sorts the hashes and row ids. Call it after all have been added.
     fn sort(&mut self) {
         Arc::make_mut(&mut self.hashes).sort_unstable();
         self.replaced.sort_unstable();
     }
 
-    /// Refuses if two of the rows have one key. All are there.
+    /// Fails if two of the new rows have the same key. Call it after all have been added.
     fn check_own(&mut self) -> Result<()> {
         self.sort();
         if self.hashes.windows(2).any(|pair| pair[0] == pair[1]) { Err(self.duplicate()) } else { Ok(()) }
     }
 
-    /// Refuses if a stored row, which is no row that is replaced, has one of the keys. The first column is its row id.
+    /// Fails if a stored row that is not being replaced has one of the new keys. The first column of `stored` is the
+    /// row id.
     fn check_others(&self, stored: &RecordBatch) -> Result<()> {
         let row_ids = super::delete::ticks(stored.column(0))?;
         let keys = stored.columns().iter().skip(1).zip(&self.types).map(|(stored, to)| cast(stored, to));
@@ -297,8 +302,10 @@ impl NewKeys {
     }
 }
 
-/// Appends `more`. What is grown is there twice for a moment. It grows by less than a half where memory is short: else the sizes of
-/// the first batches would decide whether a statement fits.
+/// Appends `more` and reserves memory for it, allowing for both the old and the new allocation during a resize.
+///
+/// When memory is short, the vector grows by less than the usual half. Otherwise the sizes of the first batches would
+/// decide whether a statement fits.
 fn extend<T: Copy>(all: &mut Vec<T>, more: &[T], reserved: &MemoryReservation) -> Result<()> {
     let missing = (all.len() + more.len()).saturating_sub(all.capacity());
     if missing > 0 {
@@ -316,7 +323,7 @@ fn extend<T: Copy>(all: &mut Vec<T>, more: &[T], reserved: &MemoryReservation) -
     Ok(())
 }
 
-/// The columns of the primary key, those of them that are named.
+/// Returns the primary key columns that are present in `rows`.
 fn key_arrays(relation: &Relation, rows: &RowBatch) -> Vec<ArrayRef> {
     let of = |id: &ColumnId| rows.columns.iter().find(|column| column.id == *id).map(|column| column.values.clone());
     relation.primary_key.iter().filter_map(of).collect()

@@ -1,4 +1,5 @@
-//! UPDATE: a query finds the keys of the rows with their new cells, and these are written over the old ones.
+//! UPDATE. A query finds the keys of the matching rows and computes their new values, which are then written over the
+//! old ones.
 
 use std::collections::HashMap;
 use std::ops::ControlFlow;
@@ -22,6 +23,7 @@ use syntax::statement::ChangedTable;
 use syntax::visit::visit_expressions;
 
 impl Session {
+    /// Runs UPDATE and returns its command tag.
     pub(super) async fn update(
         &mut self,
         table: &ChangedTable,
@@ -68,7 +70,8 @@ impl Session {
         Ok(format!("UPDATE {rows}"))
     }
 
-    /// The new cells of an UPDATE, and the rows that they are for, ascending; `reserved` is for what these take.
+    /// Stages the new values of an UPDATE, and also returns the keys of the updated rows in ascending order. The memory
+    /// for the keys is reserved in `reserved`.
     async fn stage_update(
         &self,
         found: &Resolved,
@@ -91,7 +94,7 @@ impl Session {
             }
         }
         rows.sort_unstable();
-        // Children may have rows of the same time: sessions take turns by that alone.
+        // Child tables may have rows with equal timestamps, and the row locks use only the timestamp.
         rows.dedup();
         Ok((staged.finish().await?, Arc::new(rows)))
     }
@@ -122,8 +125,8 @@ impl Session {
         })
     }
 
-    /// Refuses a value that is made of several rows, such as `max(v)`, which a SELECT of a time series takes beside its key.
-    /// In WHERE nothing of that kind may stand, so the planner is asked that way.
+    /// Rejects a value that is computed from several rows, such as `max(v)`, which a SELECT on a time series would
+    /// accept beside its key. Such functions are invalid in WHERE, so this plans the value in a WHERE clause.
     async fn check_of_one_row(&self, select: &ast::Select, value: &Expr) -> Result<()> {
         let call = |expr: &Expr| {
             if matches!(expr, Expr::Function(_)) { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
@@ -134,27 +137,28 @@ impl Session {
         let selection = Some(Expr::IsNull(Box::new(Expr::Nested(Box::new(value.clone())))));
         match self.plan(&syntax::build::query(ast::Select { selection, ..select.clone() }), &[]).await {
             Err(error) if error.fields().message.contains("WHERE") => {
-                Err(error!(GroupingError, "functions of several rows are not allowed in UPDATE")
-                    .with_hint("Put it into a subquery, or write the rows by INSERT … SELECT"))
+                Err(error!(GroupingError, "aggregate and window functions are not allowed in UPDATE")
+                    .with_hint("Move the function into a subquery, or write the rows with INSERT … SELECT"))
             }
             planned => planned.map(drop),
         }
     }
 }
 
-/// The column that SET names.
+/// Returns the column that SET refers to. Fails for the timestamp and for tags.
 fn assigned<'a>(relation: &'a Relation, name: &str) -> Result<&'a Column> {
     let (what, way) = match relation.column(name) {
         Some(column) if column.id != ColumnId::KEY => return Ok(column),
-        Some(_) => ("the time", "INSERT … SELECT the rows with their new times, then DELETE the old ones"),
-        None if relation.tag(name).is_some() => ("a tag", "ALTER TABLE child SET TAG name = value changes it"),
+        Some(_) => ("the timestamp", "INSERT … SELECT the rows with their new timestamps, then DELETE the old ones"),
+        None if relation.tag(name).is_some() => ("a tag", "Use ALTER TABLE child SET TAG name = value"),
         None => fail!(UndefinedColumn, "column \"{name}\" of relation \"{}\" does not exist", relation.name),
     };
-    Err(error!(FeatureNotSupported, "UPDATE of \"{name}\", which is {what} of \"{}\", is not supported", relation.name)
+    Err(error!(FeatureNotSupported, "cannot update \"{name}\" because it is {what} of \"{}\"", relation.name)
         .with_hint(way))
 }
 
-/// The tables that rows are of, each once, and which of them each row has.
+/// Returns the distinct tables among `names`, and the index of each row's table. The indexes are empty if there is only
+/// one table.
 fn tables(names: &[String]) -> (Vec<TableRef>, Vec<u32>) {
     let (mut tables, mut known) = (Vec::new(), HashMap::new());
     let mut add = |name: &str| {

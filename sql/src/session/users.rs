@@ -8,6 +8,7 @@ use super::Session;
 use syntax::statement::UserOptions;
 
 impl Session {
+    /// Runs CREATE USER.
     pub(super) async fn create_user(
         &mut self,
         name: &str,
@@ -33,6 +34,7 @@ impl Session {
         Ok("CREATE ROLE".to_owned())
     }
 
+    /// Runs ALTER USER.
     pub(super) async fn alter_user(&mut self, name: &str, options: &UserOptions) -> Result<String> {
         let catalog = self.engine.plane.refresh().await?;
         // The session's own user may have been dropped or disabled in the metadata that have just arrived.
@@ -48,6 +50,7 @@ impl Session {
         Ok("ALTER ROLE".to_owned())
     }
 
+    /// Runs DROP USER. A session cannot drop its own user.
     pub(super) async fn drop_user(&mut self, name: &str, if_exists: bool) -> Result<String> {
         let catalog = self.engine.plane.refresh().await?;
         if if_exists && !catalog.users.contains_key(name) {
@@ -61,7 +64,7 @@ impl Session {
         Ok("DROP ROLE".to_owned())
     }
 
-    /// Checks and hashes the password among a statement's options.
+    /// Converts a statement's options into user fields, validating and hashing the password.
     fn user_fields(&mut self, options: &UserOptions) -> Result<UserFields> {
         let password = match &options.password {
             None => None,
@@ -80,25 +83,26 @@ impl Session {
     }
 }
 
-/// TDengine's rules for PASS; PostgreSQL has none for PASSWORD, but takes what was hashed by the client, which we cannot.
+/// Validates a password. PASS follows TDengine's complexity rules, and PASSWORD has none, as in PostgreSQL. Unlike
+/// PostgreSQL, a password that the client has already hashed is rejected.
 fn check_password(password: &str, pass: bool) -> Result<()> {
     let md5 = |hash: &str| hash.len() == 32 && hash.bytes().all(|byte| byte.is_ascii_hexdigit());
     if password.starts_with("SCRAM-SHA-256$") || password.strip_prefix("md5").is_some_and(md5) {
-        return Err(error!(FeatureNotSupported, "a password that the client has hashed is not supported")
+        return Err(error!(FeatureNotSupported, "pre-hashed passwords are not supported")
             .with_hint("Send the password itself: ALTER USER … PASSWORD '…'."));
     }
     if !pass {
         return Ok(());
     }
     if !(8..=255).contains(&password.chars().count()) {
-        return Err(error!(InvalidParameterValue, "a password has 8 to 255 characters")
-            .with_hint("PASSWORD '…' takes shorter ones."));
+        return Err(error!(InvalidParameterValue, "password must be 8 to 255 characters long")
+            .with_hint("PASSWORD '…' accepts shorter passwords."));
     }
     let classes: [fn(char) -> bool; 4] =
         [|c| c.is_uppercase(), |c| c.is_lowercase(), |c| c.is_numeric(), |c| !c.is_alphanumeric()];
     if classes.iter().filter(|class| password.chars().any(**class)).count() < 3 {
-        return Err(error!(InvalidParameterValue, "a password needs three of: upper case, lower case, digits, others")
-            .with_hint("PASSWORD '…' takes simpler ones."));
+        return Err(error!(InvalidParameterValue, "password must contain at least three of: upper case, lower case, digits, other characters")
+            .with_hint("PASSWORD '…' accepts simpler passwords."));
     }
     Ok(())
 }

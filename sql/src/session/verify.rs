@@ -13,17 +13,18 @@ use syntax::statement::Statement;
 
 const COLUMNS: [&str; 4] = ["db_name", "table_name", "status", "detail"];
 
-/// Returns the columns of the result.
+/// Returns the result columns of VERIFY REPLICA.
 pub(super) fn columns() -> Arc<[OutputColumn]> {
     COLUMNS.iter().flat_map(|name| text_columns(name).to_vec()).collect()
 }
 
 impl Session {
+    /// Runs VERIFY REPLICA and returns one row for each finding.
     pub(super) async fn verify_replica(&self, request: Verification) -> Result<Rows> {
         self.check_privilege(&Statement::VerifyReplica(request.clone().into()))?;
         let findings = match self.plane().admin(Command::VerifyReplica(request)).await? {
             Reply::Findings(findings) => findings,
-            other => fail!(InternalError, "VERIFY REPLICA was answered by {other:?}"),
+            other => fail!(InternalError, "unexpected reply to VERIFY REPLICA: {other:?}"),
         };
         let row = |Finding { database, table, status, detail }| {
             vec![Some(database), table, Some(status.name().to_owned()), Some(detail)]

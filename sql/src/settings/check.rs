@@ -1,75 +1,76 @@
-//! What a setting takes: values are checked and brought into the form that they are kept and shown in, as PostgreSQL 15.
+//! Validates setting values, and converts them to the forms in which they are stored and shown, as PostgreSQL 15 does.
 
 use model::{Error, Result, error, fail};
 
 use super::known::{MESSAGES, Setting};
 use syntax::pgvalue::{DateOrder, DateStyle, TimeZone, encoding_named, parse_date_style};
 
-/// The largest value of a setting that is a whole number.
+/// The largest value of an integer setting.
 pub(super) const INT_MAX: i64 = i32::MAX as i64;
 
-/// How a value is checked and brought into its usual form.
+/// The kind of value that a setting accepts, which determines how it is validated and normalized.
 #[derive(Clone, Copy)]
 pub(super) enum Check {
     /// Any text.
     Text,
     /// on/off in any of PostgreSQL's spellings.
     Bool,
-    /// A whole number in this range.
+    /// An integer in this range.
     Int(i64, i64),
     /// Any number in this range.
     Real(f64, f64),
-    /// A time with an optional unit, kept in milliseconds.
+    /// A duration with an optional unit, stored in milliseconds.
     Millis,
-    /// A size with an optional unit, kept in kB, of at least so many.
+    /// A size with an optional unit, stored in kB, with this minimum.
     Kilobytes(i64),
-    /// The same, kept in pages of 8 kB.
+    /// A size with an optional unit, stored in pages of 8 kB, with this minimum.
     Pages(i64),
     /// Any spelling of on or off, or another of these words.
     BoolOr(&'static [&'static str]),
     /// One of these words, in the order in which PostgreSQL lists them.
     OneOf(&'static [&'static str]),
-    /// A severity of messages.
+    /// A message severity.
     Messages,
-    /// Names, quoted where they must be.
+    /// A list of names, quoted where necessary.
     Names,
     /// A time zone.
     Zone,
     /// `ISO, MDY` and its parts.
     DateStyle,
-    /// How a client encodes text.
+    /// A client encoding.
     Encoding,
-    /// On, or off where it is so already.
+    /// A boolean that can be turned on, but can be set to off only if it is off already.
     Conforming,
-    /// Nobody may become another.
+    /// The session's role, which can only be `none`.
     Role,
     /// Cannot be set.
     ReadOnly,
 }
 
-/// A unit of a setting and how many of the kept unit it is.
+/// A unit, and its size as a multiple of the setting's base unit.
 type Unit = (&'static str, f64);
 
-/// From the largest to the smallest.
+/// The units of durations, from the largest to the smallest.
 const TIMES: &[Unit] =
     &[("d", 86_400_000.0), ("h", 3_600_000.0), ("min", 60_000.0), ("s", 1000.0), ("ms", 1.0), ("us", 0.001)];
 const SIZES: &[Unit] =
     &[("TB", 1_073_741_824.0), ("GB", 1_048_576.0), ("MB", 1024.0), ("kB", 1.0), ("B", 1.0 / 1024.0)];
 const PAGES: &[Unit] = &[("TB", 134_217_728.0), ("GB", 131_072.0), ("MB", 128.0), ("kB", 0.125), ("B", 1.0 / 8192.0)];
-/// As HINTs list them.
+/// The hint that lists the units of durations.
 const TIMES_HINT: &str = "Valid units for this parameter are \"us\", \"ms\", \"s\", \"min\", \"h\", and \"d\".";
 const SIZES_HINT: &str = "Valid units for this parameter are \"B\", \"kB\", \"MB\", \"GB\", and \"TB\".";
 
-/// The error for a value that a setting does not take.
+/// Returns the error for an invalid setting value.
 pub(super) fn bad_value(name: &str, value: &str) -> Error {
     error!(InvalidParameterValue, "invalid value for parameter \"{name}\": \"{value}\"")
 }
 
-/// `value` in the form that it is kept in. `old` is the value so far, of which a part may stay.
+/// Validates `value` and returns it in its stored form. `old` is the current value, because some settings can be
+/// changed in part.
 ///
 /// # Errors
 ///
-/// `InvalidParameterValue`, or `CantChangeRuntimeParam` for a setting that is fixed.
+/// `InvalidParameterValue`, or `CantChangeRuntimeParam` for a read-only setting.
 pub(super) fn checked(setting: &Setting, value: &str, old: &str) -> Result<String> {
     let bad = || bad_value(setting.name, value);
     Ok(match setting.check {
@@ -98,7 +99,7 @@ pub(super) fn checked(setting: &Setting, value: &str, old: &str) -> Result<Strin
         },
         Check::BoolOr(words) => one_of(setting.name, words, boolean(setting.name, value).unwrap_or(value))?,
         Check::OneOf(words) => one_of(setting.name, words, value)?,
-        // Spellings that PostgreSQL takes and does not list.
+        // PostgreSQL accepts these spellings but does not list them.
         Check::Messages if value.eq_ignore_ascii_case("debug") => "debug2".to_owned(),
         Check::Messages if value.eq_ignore_ascii_case("info") => "info".to_owned(),
         Check::Messages => one_of(setting.name, MESSAGES, value)?,
@@ -119,12 +120,12 @@ pub(super) fn checked(setting: &Setting, value: &str, old: &str) -> Result<Strin
     })
 }
 
-/// Whether nobody can change it.
+/// Returns whether the setting is read-only.
 pub(super) fn is_fixed(setting: &Setting) -> bool {
     matches!(setting.check, Check::ReadOnly)
 }
 
-/// A kept value as SHOW prints it: the largest unit that leaves a whole number.
+/// Formats a stored value as SHOW prints it, in the largest unit that gives a whole number.
 pub(super) fn shown(setting: &Setting, value: &str) -> String {
     let units = match setting.check {
         Check::Millis => TIMES,
@@ -140,11 +141,11 @@ pub(super) fn shown(setting: &Setting, value: &str) -> String {
     }
 }
 
-/// Whether a list may stand in SET, and how its members are joined into a value.
+/// Joins the values of a SET statement into one. Only list settings accept several values.
 ///
 /// # Errors
 ///
-/// `InvalidParameterValue` for several values of a setting that has one.
+/// `InvalidParameterValue` for several values of a setting that is not a list.
 pub(super) fn joined(name: &str, setting: Option<&Setting>, values: &[String]) -> Result<String> {
     match (setting.map(|setting| setting.check), values) {
         (Some(Check::Names), names) => Ok(names.iter().map(|name| quoted_name(name)).collect::<Vec<_>>().join(", ")),
@@ -154,14 +155,14 @@ pub(super) fn joined(name: &str, setting: Option<&Setting>, values: &[String]) -
     }
 }
 
-/// A name with quotes around it where it needs them.
+/// Quotes a name if necessary.
 fn quoted_name(name: &str) -> String {
     let plain = name.starts_with(|first: char| first.is_ascii_lowercase() || first == '_')
         && name.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'_');
     if plain { name.to_owned() } else { format!("\"{}\"", name.replace('"', "\"\"")) }
 }
 
-/// Any beginning of true, false, yes, no, on, off that is no beginning of another.
+/// Parses a boolean, which may be any unambiguous prefix of true, false, yes, no, on or off.
 fn boolean(name: &str, value: &str) -> Result<&'static str> {
     let word = value.trim().to_ascii_lowercase();
     let begins = |full: &str, least: usize| word.len() >= least && full.starts_with(word.as_str());
@@ -182,7 +183,7 @@ fn one_of(name: &str, words: &'static [&'static str], value: &str) -> Result<Str
     }
 }
 
-/// A number, rounded to a whole one, in the unit that it is kept in.
+/// Parses a number with an optional unit, converts it to the base unit, rounds it and checks its range.
 fn whole(name: &str, value: &str, range: (i64, i64), units: &[Unit], hint: &str) -> Result<String> {
     let bad = || bad_value(name, value);
     let (number, rest) = number(value.trim()).ok_or_else(bad)?;
@@ -212,7 +213,7 @@ fn whole(name: &str, value: &str, range: (i64, i64), units: &[Unit], hint: &str)
     Ok(rounded.to_string())
 }
 
-/// The number at the start of a value, decimal or `0x…`, and what follows it.
+/// Parses the decimal or `0x…` number at the start of a value. Returns it with the remaining text.
 fn number(value: &str) -> Option<(f64, &str)> {
     let unsigned = value.trim_start_matches(['+', '-']);
     if value.len() - unsigned.len() > 1 {
@@ -237,7 +238,7 @@ fn number(value: &str) -> Option<(f64, &str)> {
     Some((sign * unsigned[..end].parse::<f64>().ok()?, &unsigned[end..]))
 }
 
-/// A zone's own name; what is written as POSIX writes it stays as it is.
+/// Returns the canonical name of a time zone. A POSIX-style specification is kept as written.
 fn zone(value: &str) -> Result<String> {
     let zone = TimeZone::parse(value)?;
     let as_posix = !matches!(zone, TimeZone::Named(_)) && TimeZone::parse(&zone.name()) == Ok(zone);

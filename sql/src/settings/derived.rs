@@ -1,4 +1,4 @@
-//! What every statement asks of the settings, read from their texts when one of them changes.
+//! Parsed copies of the settings that every statement needs. They are recomputed whenever a setting changes.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use super::{Pushdown, Settings};
 use syntax::pgvalue::{IntervalStyle, TimeZone, ValueSettings, parse_date_style};
 use syntax::statement::ParserOptions;
 
-/// [`Settings`] has a method for each, which says what it is.
+/// The parsed values of frequently used settings. Each is documented at its accessor on [`Settings`].
 #[derive(Clone, Default)]
 pub(super) struct Derived {
     pub(super) values: ValueSettings,
@@ -23,6 +23,7 @@ pub(super) struct Derived {
 }
 
 impl Derived {
+    /// Computes the derived values from the settings' texts.
     pub(super) fn of(settings: &Settings) -> Self {
         let is = |name, value| settings.value(name) == value;
         let length = |name| settings.value(name).parse().ok().filter(|millis| *millis > 0).map(Duration::from_millis);

@@ -1,8 +1,8 @@
-//! `dialect`: one setting that stands for several, each of which can still be set by itself.
+//! The `dialect` setting, a shorthand for several settings that can each still be set individually.
 
 use std::collections::BTreeMap;
 
-/// The settings that it stands for, each with PostgreSQL's value and TDengine's.
+/// The settings that `dialect` controls, each with its PostgreSQL value and its TDengine value.
 const PARTS: [(&str, &str, &str); 6] = [
     ("backslashes", "plain", "escape"),
     ("column_names", "postgresql", "written"),
@@ -12,13 +12,15 @@ const PARTS: [(&str, &str, &str); 6] = [
     (RESULTS, "postgresql", "tdengine"),
 ];
 
-/// The part that only `tdengine3` changes: programs written for `tdengine` may rely on PostgreSQL's results.
+/// The setting that only `tdengine3` changes, because programs written for `tdengine` may rely on PostgreSQL's results.
 const RESULTS: &str = "results";
 
-/// What drivers know `backslashes` by. Those that quote values themselves go by it, so the two never disagree.
+/// The name under which drivers know `backslashes`. Drivers that quote values themselves rely on it, so the two must
+/// always agree.
 pub(super) const CONFORMING: &str = "standard_conforming_strings";
 
-/// What one layer of settings says of `key`: by its name, else by the dialect.
+/// Returns the value of `key` in one layer of settings: its own value if it is set, or else the one that the layer's
+/// dialect implies.
 pub(super) fn said<'a>(layer: &'a BTreeMap<String, String>, key: &str) -> Option<&'a str> {
     layer.get(key).map(String::as_str).or_else(|| {
         let (_, postgresql, tdengine) = PARTS.iter().find(|(part, ..)| *part == key)?;
@@ -30,7 +32,7 @@ pub(super) fn said<'a>(layer: &'a BTreeMap<String, String>, key: &str) -> Option
     })
 }
 
-/// Takes `key` out of a layer, with all that it stands for.
+/// Removes `key` from a layer. Removing `dialect` also removes the settings that it controls.
 pub(super) fn forget(layer: &mut BTreeMap<String, String>, key: &str) {
     layer.remove(key);
     if key == "dialect" {
@@ -38,7 +40,7 @@ pub(super) fn forget(layer: &mut BTreeMap<String, String>, key: &str) {
     }
 }
 
-/// The name under which a setting is kept.
+/// Returns the key under which a setting is stored.
 pub(super) fn key(name: &str) -> String {
     if name.eq_ignore_ascii_case(CONFORMING) { "backslashes".to_owned() } else { name.to_ascii_lowercase() }
 }

@@ -1,4 +1,4 @@
-//! Every setting that a session knows: name, default, check, whether clients are told of changes.
+//! The definitions of all session settings: name, default, validation, and whether changes are reported to clients.
 
 use std::borrow::Cow;
 use std::sync::LazyLock;
@@ -7,22 +7,22 @@ use model::quick::QuickMap;
 
 use super::check::{Check, INT_MAX};
 
-/// One setting.
+/// The definition of one setting.
 pub struct Setting {
-    /// As PostgreSQL spells it.
+    /// The name, with PostgreSQL's capitalization.
     pub name: &'static str,
-    /// At the start of a session, in the unit that it is kept in.
+    /// The value at the start of a session, in the setting's base unit.
     pub default: &'static str,
     pub(super) check: Check,
-    /// Clients get ParameterStatus for it.
+    /// Whether clients get a ParameterStatus message when the value changes.
     pub reported: bool,
-    /// For `SHOW ALL` and `pg_settings`.
+    /// The description for `SHOW ALL` and `pg_settings`.
     pub description: &'static str,
 }
 
 macro_rules! settings {
     ($($name:literal = $default:expr, $check:expr, $reported:literal, $description:literal;)+) => {
-        /// Every setting that a session knows.
+        /// All session settings.
         pub const SETTINGS: &[Setting] = &[$(
             Setting { name: $name, default: $default, check: $check, reported: $reported, description: $description },
         )+];
@@ -30,50 +30,52 @@ macro_rules! settings {
 }
 
 const ISOLATION: &[&str] = &["serializable", "repeatable read", "read committed", "read uncommitted"];
-/// From the most talkative to the least.
+/// The message levels, from the most verbose to the least.
 pub(super) const MESSAGES: &[&str] =
     &["debug5", "debug4", "debug3", "debug2", "debug1", "log", "notice", "warning", "error"];
 const COMMIT: &[&str] = &["local", "remote_write", "remote_apply", "on", "off"];
 
 /// `server_version`: the release of PostgreSQL whose catalogs and functions are offered.
 pub const SERVER_VERSION: &str = "15.18";
-/// The same as a number.
+/// `server_version_num`: [`SERVER_VERSION`] as a number.
 pub const SERVER_VERSION_NUM: &str = "150018";
 
 settings! {
-    "application_name" = "", Check::Text, true, "Name that the client gave itself.";
-    "backslashes" = "plain", Check::OneOf(&["plain", "escape"]), false, "What a backslash in a string is: plain, or an escape as in TDengine.";
-    "block_statistics" = "on", Check::Bool, false, "Whether what is known of whole blocks may stand for their rows; off to compare.";
+    "application_name" = "", Check::Text, true, "Application name that the client reports.";
+    "backslashes" = "plain", Check::OneOf(&["plain", "escape"]), false, "Meaning of a backslash in a string: plain, or an escape as in TDengine.";
+    "block_statistics" = "on", Check::Bool, false, "Whether block statistics may be used instead of reading the rows. Turn off to compare.";
     "bytea_output" = "hex", Check::OneOf(&["escape", "hex"]), false, "Output format of bytea.";
     "client_encoding" = "UTF8", Check::Encoding, true, "Encoding of the client: UTF8, SQL_ASCII, LATIN1 or WIN1252.";
-    "client_min_messages" = "notice", Check::Messages, false, "Least severe messages that are sent.";
+    "client_min_messages" = "notice", Check::Messages, false, "Lowest severity of the messages that are sent to the client.";
     "column_names" = "postgresql", Check::OneOf(&["postgresql", "written"]), false, "Names of columns without an alias: postgresql gives `count`, written gives `count(*)`.";
-    "DateStyle" = "ISO, MDY", Check::DateStyle, true, "Format of dates, and the order of day, month and year in those that are read.";
+    "DateStyle" = "ISO, MDY", Check::DateStyle, true, "Output format of dates, and the order of day, month and year in date input.";
     "default_transaction_deferrable" = "off", Check::Bool, false, "Accepted, without effect.";
-    "default_transaction_isolation" = "read committed", Check::OneOf(ISOLATION), false, "Isolation of new transactions; every statement reads what was committed before it.";
-    "default_transaction_read_only" = "off", Check::Bool, true, "Whether new transactions refuse to write.";
+    "default_transaction_isolation" = "read committed", Check::OneOf(ISOLATION), false, "Isolation level of new transactions. At every level, a statement reads what was committed before it started.";
+    "default_transaction_read_only" = "off", Check::Bool, true, "Whether new transactions are read-only.";
     "dialect" = "postgresql", Check::OneOf(&["postgresql", "tdengine", "tdengine3"]), false, "postgresql or tdengine: sets `backslashes`, `column_names`, `division`, `double_quotes` and `functions` together. tdengine3 also sets `results`.";
-    "distributed" = "on", Check::Bool, false, "Whether dnodes filter, order and reduce the rows of their vgroups; off, to compare: they send all of a time and of the tables asked for, or the first rows of a LIMIT without an order.";
-    "division" = "integer", Check::OneOf(&["integer", "double"]), false, "Division of integers: 7/2 is 3, or TDengine's 3.5.";
-    "double_quotes" = "identifier", Check::OneOf(&["identifier", "string"]), false, "What \"x\" means; TDengine applications want string.";
+    "distributed" = "on", Check::Bool, false, "Whether dnodes filter, sort and aggregate the rows of their vgroups. Off is for comparisons: they then \
+         send all rows of the requested time range and tables, or the first rows of a LIMIT without ORDER BY.";
+    "division" = "integer", Check::OneOf(&["integer", "double"]), false, "Result of integer division: integer makes 7/2 give 3, double gives 3.5 as in TDengine.";
+    "double_quotes" = "identifier", Check::OneOf(&["identifier", "string"]), false, "Whether \"x\" is an identifier or a string. TDengine applications need string.";
     "enable_hashagg" = "on", Check::Bool, false, "Accepted, without effect.";
-    "enable_hashjoin" = "on", Check::Bool, false, "Whether joins may hold one side in memory; off: they sort both sides, in temporary files if need be.";
+    "enable_hashjoin" = "on", Check::Bool, false, "Whether joins may hold one side in memory. If off, they sort both sides, using temporary files if necessary.";
     "enable_indexscan" = "on", Check::Bool, false, "Accepted, without effect.";
     "enable_mergejoin" = "on", Check::Bool, false, "Accepted, without effect.";
     "enable_nestloop" = "on", Check::Bool, false, "Accepted, without effect.";
     "enable_seqscan" = "on", Check::Bool, false, "Accepted, without effect.";
     "enable_sort" = "on", Check::Bool, false, "Accepted, without effect.";
     "extra_float_digits" = "1", Check::Int(-15, 3), false, "Digits of floats; 1 and above print the shortest exact form.";
-    "functions" = "postgresql", Check::OneOf(&["postgresql", "tdengine"]), false, "Whose meaning a function has where one name means two things: postgresql or tdengine.";
+    "functions" = "postgresql", Check::OneOf(&["postgresql", "tdengine"]), false, "Which meaning a function has if it differs between PostgreSQL and TDengine: postgresql or tdengine.";
     "geqo" = "on", Check::Bool, false, "Accepted, without effect.";
-    "idle_in_transaction_session_timeout" = "0", Check::Millis, false, "Longest idling inside a transaction; the session ends after it. 0 is no limit.";
-    "idle_session_timeout" = "0", Check::Millis, false, "Longest idling outside a transaction; the session ends after it. 0 is no limit.";
+    "idle_in_transaction_session_timeout" = "0", Check::Millis, false, "Longest time that a session may be idle inside a transaction before it is closed. 0 is no limit.";
+    "idle_session_timeout" = "0", Check::Millis, false, "Longest time that a session may be idle outside a transaction before it is closed. 0 is no limit.";
     "in_hot_standby" = "off", Check::ReadOnly, true, "Whether the cluster is a standby.";
     "integer_datetimes" = "on", Check::ReadOnly, true, "Always on.";
     "IntervalStyle" = "postgres", Check::OneOf(&["postgres", "postgres_verbose", "sql_standard", "iso_8601"]), true, "Format of intervals.";
-    "is_superuser" = "on", Check::ReadOnly, true, "Whether the user may do everything.";
+    "is_superuser" = "on", Check::ReadOnly, true, "Whether the user is a superuser.";
     "jit" = "off", Check::Bool, false, "Accepted, without effect.";
-    "last_cache" = "on", Check::Bool, false, "Whether newest values that a database with CACHEMODEL keeps in memory may answer; off to compare.";
+    "last_cache" = "on", Check::Bool, false, "Whether queries may use the newest values that a database with CACHEMODEL caches in memory. Turn off to \
+         compare.";
     "lc_collate" = "C", Check::ReadOnly, false, "Always C.";
     "lc_ctype" = "C", Check::ReadOnly, false, "Always C.";
     "lc_messages" = "C", Check::Text, false, "Accepted, without effect.";
@@ -82,44 +84,48 @@ settings! {
     "lc_time" = "C", Check::Text, false, "Accepted, without effect.";
     "lock_timeout" = "0", Check::Millis, false, "Accepted: there are no locks to wait for.";
     "log_destination" = "stderr", Check::ReadOnly, false, "The log goes to standard error.";
-    "max_identifier_length" = "63", Check::ReadOnly, false, "As PostgreSQL's.";
-    "max_index_keys" = "32", Check::ReadOnly, false, "As PostgreSQL's.";
-    "max_staleness" = "0", Check::Millis, false, "How old writes may be that a query lacks, so that a near replica can answer it; 0 reads the leaders.";
-    "optimizer" = "on", Check::Bool, false, "Whether queries are optimized; off, to compare: no optional rules, pushdowns, direct plans or cached plans. Queries then read whole tables.";
-    "push_aggregates" = "on", Check::Bool, false, "Whether vgroups reduce their rows before they send them; off to compare.";
-    "push_conditions" = "on", Check::Bool, false, "Whether vgroups decide conditions on numbers by themselves; off to compare.";
-    "push_joins" = "on", Check::Bool, false, "Whether vgroups leave out tables and times without a partner on the other side of a join; off to compare.";
-    "results" = "postgresql", Check::OneOf(&["postgresql", "tdengine"]), false, "Whose rows a query gives where the two differ: the order of NULL, LIMIT beside PARTITION BY, aggregates of no rows, DIFF's first row.";
-    "role" = "none", Check::Role, false, "The user's own role is the only one.";
+    "max_identifier_length" = "63", Check::ReadOnly, false, "Same as in PostgreSQL.";
+    "max_index_keys" = "32", Check::ReadOnly, false, "Same as in PostgreSQL.";
+    "max_staleness" = "0", Check::Millis, false, "How stale the data that a query reads may be, so that a nearby follower can serve it. 0 reads from the \
+         leaders.";
+    "optimizer" = "on", Check::Bool, false, "Whether queries are optimized. Off is for comparisons: there are then no optional rules, pushdowns, \
+         direct plans or cached plans, and queries read whole tables.";
+    "push_aggregates" = "on", Check::Bool, false, "Whether vgroups aggregate their rows before sending them. Turn off to compare.";
+    "push_conditions" = "on", Check::Bool, false, "Whether vgroups evaluate numeric conditions themselves. Turn off to compare.";
+    "push_joins" = "on", Check::Bool, false, "Whether vgroups skip tables and time ranges that have no match on the other side of a join. Turn off to \
+         compare.";
+    "results" = "postgresql", Check::OneOf(&["postgresql", "tdengine"]), false, "Whether queries return PostgreSQL's or TDengine's results where they differ: the order of NULL, LIMIT \
+         with PARTITION BY, aggregates of no rows, and DIFF's first row.";
+    "role" = "none", Check::Role, false, "Always none: a session cannot switch to another role.";
     "row_security" = "on", Check::Bool, false, "Accepted, without effect.";
     "search_path" = "\"$user\", public", Check::Names, false, "Schemas of unqualified names; every database has public.";
     "server_encoding" = "UTF8", Check::ReadOnly, true, "Always UTF8.";
     "server_version" = SERVER_VERSION, Check::ReadOnly, true, "Version of PostgreSQL that clients should expect.";
-    "server_version_num" = SERVER_VERSION_NUM, Check::ReadOnly, false, "The same as a number.";
-    "session_authorization" = "root", Check::ReadOnly, true, "The user.";
-    "standard_conforming_strings" = "on", Check::Conforming, true, "Whether backslashes are plain in '…'. It follows `backslashes`; setting it on makes them plain.";
-    "statement_timeout" = "0", Check::Millis, false, "Longest run of a statement; 0 is no limit.";
+    "server_version_num" = SERVER_VERSION_NUM, Check::ReadOnly, false, "The value of server_version as a number.";
+    "session_authorization" = "root", Check::ReadOnly, true, "Name of the session's user.";
+    "standard_conforming_strings" = "on", Check::Conforming, true, "Whether backslashes in '…' are ordinary characters. Mirrors `backslashes`; turning it on sets that to plain.";
+    "statement_timeout" = "0", Check::Millis, false, "Longest time that a statement may run. 0 is no limit.";
     "strict_reads" = "off", Check::Bool, false, "Accepted, without effect.";
-    "synchronous_commit" = "on", Check::OneOf(COMMIT), false, "Accepted: the database's WAL policy decides.";
+    "synchronous_commit" = "on", Check::OneOf(COMMIT), false, "Accepted, without effect: the database's WAL policy decides.";
     "synchronize_seqscans" = "on", Check::Bool, false, "Accepted, without effect.";
-    "TimeZone" = "UTC", Check::Zone, true, "Zone of timestamps without one, of output, and of days, months and years.";
-    "transaction_isolation" = "read committed", Check::OneOf(ISOLATION), false, "Isolation of this transaction; every statement reads what was committed before it.";
-    "transaction_read_only" = "off", Check::Bool, false, "Whether this transaction refuses to write.";
+    "TimeZone" = "UTC", Check::Zone, true, "Time zone for input without a zone, for output, and for the boundaries of days, months and years.";
+    "transaction_isolation" = "read committed", Check::OneOf(ISOLATION), false, "Isolation level of this transaction. At every level, a statement reads what was committed before it started.";
+    "transaction_read_only" = "off", Check::Bool, false, "Whether this transaction is read-only.";
     "transaction_deferrable" = "off", Check::Bool, false, "Accepted, without effect.";
-    "wal_level" = "replica", Check::ReadOnly, false, "PostgreSQL's; see SHOW DATABASES for ours.";
-    "work_mem" = "4096", Check::Kilobytes(64), false, "Accepted: one memory budget serves all.";
+    "wal_level" = "replica", Check::ReadOnly, false, "Fixed value for PostgreSQL clients. SHOW DATABASES shows the WAL_LEVEL of each database.";
+    "work_mem" = "4096", Check::Kilobytes(64), false, "Accepted, without effect: all queries share one memory budget.";
     "xmloption" = "content", Check::OneOf(&["content", "document"]), false, "Accepted, without effect.";
     "escape_string_warning" = "on", Check::Bool, false, "Accepted, without effect.";
     "backslash_quote" = "safe_encoding", Check::OneOf(&["safe_encoding", "on", "off"]), false, "Accepted, without effect.";
     "timezone_abbreviations" = "Default", Check::Text, false, "Accepted, without effect.";
     "data_directory_mode" = "0700", Check::ReadOnly, false, "The mode of the data directory.";
-    "max_connections" = "1000", Check::ReadOnly, false, "Most connections.";
+    "max_connections" = "1000", Check::ReadOnly, false, "Maximum number of connections.";
     "default_tablespace" = "", Check::Text, false, "Accepted, without effect.";
     "default_table_access_method" = "heap", Check::Text, false, "Accepted, without effect.";
     "check_function_bodies" = "on", Check::Bool, false, "Accepted, without effect.";
     "session_replication_role" = "origin", Check::OneOf(&["origin", "replica", "local"]), false, "Accepted, without effect.";
-    "direct_plans" = "on", Check::Bool, false, "Whether the commonest queries of one table are planned in a shorter way; off to compare.";
-    "plan_cache" = "on", Check::Bool, false, "Whether plans are used for more than one statement; off to compare.";
+    "direct_plans" = "on", Check::Bool, false, "Whether the most common single-table queries use a faster planner. Turn off to compare.";
+    "plan_cache" = "on", Check::Bool, false, "Whether plans are cached and reused across statements. Turn off to compare.";
     "plan_cache_mode" = "auto", Check::OneOf(&["auto", "force_generic_plan", "force_custom_plan"]), false, "Accepted, without effect.";
     "enable_async_append" = "on", Check::Bool, false, "Accepted, without effect.";
     "enable_bitmapscan" = "on", Check::Bool, false, "Accepted, without effect.";
@@ -172,14 +178,14 @@ settings! {
     "temp_buffers" = "1024", Check::Pages(100), false, "Accepted, without effect.";
 }
 
-/// The setting of this name in any case. Every statement asks for several.
+/// Looks up a setting by its case-insensitive name. Uses a map, because every statement looks up several.
 pub(super) fn find(name: &str) -> Option<&'static Setting> {
     static BY_NAME: LazyLock<QuickMap<String, &'static Setting>> =
         LazyLock::new(|| SETTINGS.iter().map(|setting| (setting.name.to_ascii_lowercase(), setting)).collect());
     BY_NAME.get(&*lowercase(name)).copied()
 }
 
-/// A name as the maps have it; not copied if it is so already.
+/// Lowercases a name for use as a map key, without copying it if it is lowercase already.
 pub(super) fn lowercase(name: &str) -> Cow<'_, str> {
     match name.bytes().any(|byte| byte.is_ascii_uppercase()) {
         true => Cow::Owned(name.to_ascii_lowercase()),

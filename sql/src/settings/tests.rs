@@ -1,4 +1,4 @@
-//! What settings take and show, as PostgreSQL 15 does.
+//! Tests that settings accept and show values as PostgreSQL 15 does.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! Whether the rows of a statement come in the order of their times: then none of them replaces another.
+//! Tracks whether the rows of a statement arrive in time order, in which case none of them can replace another.
 
 use std::collections::HashMap;
 
@@ -7,10 +7,11 @@ use model::{Name, Suid};
 
 use syntax::insert::Batch;
 
-/// Tables whose last time is remembered from batch to batch. Of more tables it is not known.
+/// The maximum number of tables whose last timestamp is tracked across batches. With more tables, the order is unknown.
 const TABLES_MAX: usize = 1 << 16;
 
-/// The last time of each table so far. What it says of row ids of plain tables means nothing.
+/// Tracks the last timestamp of each table, to detect rows that are out of order. The result is meaningless for the row
+/// ids of plain tables.
 #[derive(Default)]
 pub(crate) struct Order {
     last: HashMap<(Suid, Name), i64>,
@@ -18,18 +19,18 @@ pub(crate) struct Order {
 }
 
 impl Order {
-    /// Of the rows of a whole statement.
+    /// Checks the order of all rows of a statement.
     pub(crate) fn of(batches: &[Batch]) -> Self {
         let mut order = Self::default();
         match batches {
-            // Most statements: no name has to be remembered.
+            // Most statements have one batch, for which no table names need to be stored.
             [only] => order.broken = !ascends(&only.rows, &mut vec![None; only.rows.tables.len()]),
             _ => batches.iter().for_each(|batch| order.add(&batch.rows)),
         }
         order
     }
 
-    /// Takes the next rows.
+    /// Checks the next batch of rows.
     pub(crate) fn add(&mut self, rows: &RowBatch) {
         if self.broken || matches!(rows.keys, Keys::Assigned(_)) {
             return;
@@ -46,13 +47,14 @@ impl Order {
         }
     }
 
-    /// Whether a row may have the time of another one of its table.
+    /// Returns whether two rows of a table may have the same timestamp.
     pub(crate) fn is_broken(&self) -> bool {
         self.broken
     }
 }
 
-/// Whether each row is later than the one before it of the same table; `last` has the last time of each table.
+/// Returns whether each row is later than the previous row of its table. `last` holds the last timestamp of each table,
+/// and is updated.
 fn ascends(rows: &RowBatch, last: &mut [Option<i64>]) -> bool {
     let Keys::Given(keys) = &rows.keys else { return true };
     match (rows.ordinals.as_slice(), last, keys.as_slice()) {

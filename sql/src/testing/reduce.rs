@@ -1,4 +1,4 @@
-//! Aggregates of the plane in memory, row by row: what [`model::aggregate`] says, with nothing clever about it.
+//! A simple row-by-row implementation of [`model::aggregate`] for the in-memory data plane.
 
 use std::collections::BTreeMap;
 
@@ -10,9 +10,10 @@ use model::{ColumnId, DataType, VgroupId};
 
 use super::{Inner, array_of, scan_rows};
 
-/// The rows of a group: their keys, and the cells of each aggregate's column.
+/// The rows of a group: each row's key, and its cell for each aggregate's column.
 type Group = Vec<(i64, Vec<ScalarValue>)>;
 
+/// Computes the groups and aggregate states that `request` selects from one vgroup.
 pub(super) fn groups(inner: &Inner, vgroup: VgroupId, request: &AggregateRequest) -> RecordBatch {
     let mut rows = request.rows.clone();
     rows.output = vec![Output::Column(ColumnId::KEY)];

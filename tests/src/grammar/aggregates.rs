@@ -1,10 +1,10 @@
-//! Queries with groups, aggregates and window functions.
+//! Generates queries with groups, aggregates and window functions.
 
 use super::Grammar;
 use super::types::Type;
 
 impl Grammar {
-    /// A call of an aggregate. `distinct` is `DISTINCT ` or empty.
+    /// Generates an aggregate call. `distinct` is `DISTINCT ` or empty.
     fn aggregate_call(&mut self, scope: &[String], distinct: &str) -> String {
         let (function, of) = match self.below(8) {
             0 => return "count(*)".to_owned(),
@@ -26,7 +26,7 @@ impl Grammar {
         self.aggregate_call(scope, distinct)
     }
 
-    /// A HAVING clause, or nothing. Some conditions use no column of the groups.
+    /// Generates a HAVING clause, or nothing. Some of its conditions use no column of the groups.
     fn having(&mut self, scope: &[String], keys: &[String]) -> String {
         self.sometimes(3, |this| match (this.below(6), keys.first()) {
             (0, _) => format!(" HAVING random() {} 2", this.one(&["<", ">"])),
@@ -37,7 +37,7 @@ impl Grammar {
         })
     }
 
-    /// The clauses GROUP BY and HAVING.
+    /// Generates the GROUP BY and HAVING clauses.
     fn grouping(&mut self, scope: &[String], keys: &[String]) -> String {
         let list = keys.join(", ");
         let group_by = match (self.below(12), keys.first()) {
@@ -67,7 +67,7 @@ impl Grammar {
         self.statement(&columns, &clauses)
     }
 
-    /// Groups whose keys repeat, with or without an aggregate.
+    /// Generates a query with repeated group keys, with or without an aggregate.
     pub(super) fn repeated_keys(&mut self) -> String {
         let (table, name) = self.table();
         let scope = [name];
@@ -78,7 +78,7 @@ impl Grammar {
         self.statement(&columns, &clauses)
     }
 
-    /// Groups and window partitions by tags and times, which vgroups may compute.
+    /// Generates groups and window partitions by tags and times, which can be pushed down to vgroups.
     pub(super) fn tag_groups(&mut self) -> String {
         let (table, name) = self.series();
         let scope = [name];
@@ -130,7 +130,7 @@ impl Grammar {
         format!("{call} OVER ({partition}ORDER BY {order})")
     }
 
-    /// A sum or an average of integers that passes through other queries before it is divided, rounded or cast.
+    /// Generates a sum or average of integers that passes through other queries before it is divided, rounded or cast.
     pub(super) fn totals(&mut self) -> String {
         let (table, name) = self.table();
         let call = self.one(&["sum(i)", "sum(k::bigint)", "sum(i::bigint)", "avg(k)", "avg(i::bigint)"]);

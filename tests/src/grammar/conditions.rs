@@ -1,15 +1,15 @@
-//! Conditions: comparisons of values and rows, three-valued logic, and subqueries.
+//! Generates conditions: comparisons of values and rows, three-valued logic, and subqueries.
 
 use super::types::{ALL, Type};
 use super::{Grammar, TABLES_MAX};
 
 impl Grammar {
-    /// A WHERE clause, or nothing.
+    /// Generates a WHERE clause, or nothing.
     pub(super) fn filter(&mut self, scope: &[String], depth: usize) -> String {
         self.sometimes(2, |this| format!(" WHERE {}", this.condition(scope, depth)))
     }
 
-    /// A condition, with its three answers.
+    /// Generates a condition that may be true, false or NULL.
     pub(super) fn condition(&mut self, scope: &[String], depth: usize) -> String {
         if depth == 0 {
             return self.comparison(scope, 0);
@@ -56,7 +56,7 @@ impl Grammar {
         self.one(&["=", "<>", "<", "<=", ">", ">="])
     }
 
-    /// Rows beside rows.
+    /// Generates a comparison of row values.
     fn rows(&mut self, scope: &[String]) -> String {
         let of = self.several(2, 3, |grammar| grammar.one(&ALL));
         let mut row = || {
@@ -71,7 +71,7 @@ impl Grammar {
         }
     }
 
-    /// Subqueries of many rows, or none.
+    /// Generates an IN, ANY, ALL or EXISTS test on a subquery that may return any number of rows.
     fn membership(&mut self, scope: &[String], depth: usize) -> String {
         let of = self.one(&ALL);
         let value = self.expression(of, scope, depth);

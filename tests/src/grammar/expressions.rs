@@ -1,4 +1,4 @@
-//! Scalar expressions of each type. `scope` lists the aliases of the tables whose columns they may use.
+//! Generates scalar expressions of each type. `scope` lists the aliases of the tables whose columns they may use.
 
 use std::fmt::Write as _;
 
@@ -6,16 +6,16 @@ use super::types::{ALL, Type};
 use super::{Grammar, TABLES_MAX};
 
 impl Grammar {
-    /// A column of any type.
+    /// Generates a reference to a column of any type.
     pub(super) fn column(&mut self, scope: &[String]) -> String {
         self.one(&ALL).column(&scope[self.below(scope.len())])
     }
 
-    /// An expression of any type.
+    /// Generates an expression of any type.
     pub(super) fn value(&mut self, scope: &[String], depth: usize) -> String {
         let of = self.one(&ALL);
         let value = self.expression(of, scope, depth);
-        // Polymorphic functions take no literal without a type.
+        // Polymorphic functions reject an untyped literal.
         if value.starts_with('\'') { value + "::text" } else { value }
     }
 
@@ -28,7 +28,7 @@ impl Grammar {
         }
     }
 
-    /// An expression of this type, `depth` deep at most.
+    /// Generates an expression of this type, at most `depth` levels deep.
     pub(super) fn expression(&mut self, of: Type, scope: &[String], depth: usize) -> String {
         if depth == 0 || self.below(3) == 0 {
             return self.leaf(of, scope);
@@ -51,7 +51,7 @@ impl Grammar {
         }
     }
 
-    /// A subquery that gives one row or none: of a key, or an aggregate.
+    /// Generates a subquery that returns at most one row, selected by key, by LIMIT or as an aggregate.
     fn scalar_subquery(&mut self, of: Type, scope: &[String]) -> String {
         let (table, name) = self.table();
         let inner = [scope, std::slice::from_ref(&name)].concat();

@@ -1,4 +1,4 @@
-//! Nested JSON, which must keep its type through every expression.
+//! Generates nested JSON expressions, which must keep their type at every level.
 
 use super::Grammar;
 use super::types::Type;
@@ -15,11 +15,11 @@ impl Grammar {
             3 => format!("{kind}_build_object('type', {kind}_typeof(j), 'value', j)"),
             _ => "j".to_owned(),
         };
-        // As jsonb, white space has one form.
+        // The cast to jsonb normalizes white space.
         format!("SELECT {value}::jsonb FROM ({rows}) v")
     }
 
-    /// A value of type `kind`, which is json or jsonb.
+    /// Generates a value of type `kind`, which is json or jsonb.
     fn json(&mut self, kind: &str, scope: &[String], depth: usize) -> String {
         if depth == 0 || self.below(5) == 0 {
             let column = self.one(&[Type::Int, Type::Text, Type::Bool, Type::Date, Type::Double]).column(&scope[0]);

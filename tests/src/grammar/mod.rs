@@ -1,7 +1,7 @@
 //! Generates random queries. A seed always gives the same query.
 //!
-//! Every query has exactly one right answer: LIMIT and window frames go by a unique order, quotients have few digits, and the documented
-//! differences from PostgreSQL are avoided. Start reading at [`generate`].
+//! Every query has exactly one correct result: LIMIT and window frames use a unique order, quotients have few digits,
+//! and the documented differences from PostgreSQL are avoided. Start reading at [`generate`].
 
 mod aggregates;
 mod conditions;
@@ -13,12 +13,12 @@ mod series;
 mod sources;
 mod types;
 
-/// A query with so many tables gets no more subqueries in expressions, since the time to plan them grows quickly.
+/// A query with this many tables gets no more subqueries in expressions, because their planning time grows quickly.
 const TABLES_MAX: usize = 3;
 
 /// A generated query.
 pub struct Query {
-    /// Its text.
+    /// The query text.
     pub sql: String,
     /// Whether its ORDER BY determines the order of all rows.
     pub is_ordered: bool,
@@ -44,7 +44,7 @@ struct Grammar {
 }
 
 impl Grammar {
-    /// A number below `bound`, by splitmix64.
+    /// Returns a random number below `bound`, using splitmix64.
     fn below(&mut self, bound: usize) -> usize {
         self.state = self.state.wrapping_add(0x9E37_79B9_7F4A_7C15);
         let mut mixed = self.state;

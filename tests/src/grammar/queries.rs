@@ -1,4 +1,4 @@
-//! Whole queries in PostgreSQL's SQL.
+//! Generates complete queries in PostgreSQL's SQL.
 
 use super::Grammar;
 use super::types::ALL;
@@ -25,13 +25,13 @@ impl Grammar {
         self.one(&["", "", "", " DESC", " DESC", " NULLS FIRST", " DESC NULLS LAST"])
     }
 
-    /// Sort keys under which no two rows of a table tie.
+    /// Generates sort keys under which no two rows of a table tie.
     pub(super) fn unique_order(&mut self, name: &str) -> String {
         let first = self.sometimes(2, |this| format!("{}{}, ", this.one(&ALL).column(name), this.direction()));
         format!("{first}{name}.k{}", self.direction())
     }
 
-    /// LIMIT, OFFSET or both.
+    /// Generates LIMIT, OFFSET or both.
     pub(super) fn limit(&mut self) -> String {
         match self.below(5) {
             0 => format!(" OFFSET {}", self.below(4)),
@@ -40,7 +40,7 @@ impl Grammar {
         }
     }
 
-    /// The end of the outermost query: nothing, or ORDER BY all of its columns, perhaps with a limit.
+    /// Generates the end of the outermost query: nothing, or an ORDER BY on all its columns with an optional limit.
     pub(super) fn ending(&mut self, width: usize) -> String {
         self.sometimes(2, |this| {
             this.is_ordered = true;
@@ -51,7 +51,7 @@ impl Grammar {
         })
     }
 
-    /// The outermost SELECT, given its columns and the clauses from FROM to HAVING.
+    /// Generates the outermost SELECT from its columns and the clauses from FROM to HAVING.
     pub(super) fn statement(&mut self, columns: &[String], clauses: &str) -> String {
         let distinct = self.one(&["", "", "", "DISTINCT "]);
         format!("SELECT {distinct}{} FROM {clauses}{}", columns.join(", "), self.ending(columns.len()))
@@ -89,7 +89,8 @@ impl Grammar {
         )
     }
 
-    /// A page of a subquery below a sort, a window or an ordered aggregate, whose order often extends that of the page.
+    /// Generates a subquery with LIMIT below a sort, a window or an ordered aggregate, whose order often extends the
+    /// subquery's.
     fn paged(&mut self) -> String {
         let (table, name) = self.table();
         let (first, second) = (self.one(&ALL).column(&name), self.one(&ALL).column(&name));
@@ -111,7 +112,7 @@ impl Grammar {
         }
     }
 
-    /// Two time series, joined by their times.
+    /// Generates a join of two time series on their timestamps.
     fn time_join(&mut self) -> String {
         let ((left, a), (right, b)) = (self.series(), self.series());
         let names = [a.clone(), b.clone()];
@@ -130,7 +131,7 @@ impl Grammar {
         self.statement(&columns, &from)
     }
 
-    /// Numerics as doubles. The prefix makes text of them, so that every digit is compared.
+    /// Generates conversions of numerics to doubles. The prefix turns them into text, so that every digit is compared.
     fn doubles(&mut self) -> String {
         let (table, name) = self.table();
         let (factor, divisor) = (1 + self.below(9999), self.one(&["1.0", "10.0", "100.0", "1000.0", "0.8"]));

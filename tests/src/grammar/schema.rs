@@ -22,7 +22,8 @@ const ROWS: [&str; 11] = [
     "1, NULL, 7, '2', true, '2023-12-31', '2024-07-01 12:00:00+00'",
 ];
 
-/// The name, the tags and the times of each child, in minutes after 06:00 UTC. New York's clocks change at 07:00.
+/// The name, tags and row times of each child table. Times are in minutes after 06:00 UTC, and New York's clocks change
+/// at 07:00.
 const CHILDREN: [(&str, &str, &[usize]); 4] = [
     ("c1", "1, 'north'", &[0, 10, 20, 70, 130, 140]),
     ("c2", "1, 'south'", &[10, 25, 70, 200]),
@@ -30,7 +31,7 @@ const CHILDREN: [(&str, &str, &[usize]); 4] = [
     ("c4", "NULL, 'north'", &[60]),
 ];
 
-/// Returns the literal of a time, given in minutes after that of the first row.
+/// Returns the timestamp literal for `minutes` after the first row.
 pub(super) fn time(minutes: usize) -> String {
     format!("'2024-03-10 {:02}:{:02}:00+00'", 6 + minutes / 60, minutes % 60)
 }
@@ -46,7 +47,8 @@ pub fn marigraph_tables() -> String {
     sql
 }
 
-/// Returns the same for PostgreSQL, where children inherit from `st` and have their tags as defaults.
+/// Returns the statements that create the tables in PostgreSQL, where child tables inherit from `st` and have their
+/// tags as defaults.
 #[must_use]
 pub fn postgres_tables() -> String {
     let mut sql =

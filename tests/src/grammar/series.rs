@@ -1,12 +1,13 @@
-//! TDengine's queries: partitions, windows, FILL, INTERP, functions of ordered rows, and joins by time.
+//! Generates TDengine's queries: partitions, windows, FILL, INTERP, functions of ordered rows, and joins by time.
 //!
-//! Children have rows at equal times. So whatever chooses a row by its time is generated only where a partition is one child.
+//! Child tables have rows with equal timestamps. Anything that selects a row by its time is therefore generated only
+//! where each partition is a single child table.
 
 use super::Grammar;
 use super::schema::time;
 
 impl Grammar {
-    /// A condition on the time, a tag or a number, which vgroups may decide.
+    /// Generates a condition on the time, a tag or a number, which can be pushed down to vgroups.
     pub(super) fn series_condition(&mut self, scope: &[String]) -> String {
         let name = &scope[self.below(scope.len())];
         match self.below(8) {
@@ -30,7 +31,7 @@ impl Grammar {
         }
     }
 
-    /// A WHERE clause with such a condition, or nothing.
+    /// Generates a WHERE clause with a condition from [`Self::series_condition`], or nothing.
     pub(super) fn series_filter(&mut self, scope: &[String]) -> String {
         self.sometimes(2, |this| format!(" WHERE {}", this.series_condition(scope)))
     }
@@ -142,7 +143,8 @@ impl Grammar {
         format!("{function}({})", self.one(&["i", "k", "f"]))
     }
 
-    /// The same as [`Self::series_select`] for an ASOF or WINDOW join, or for windows over an outer join.
+    /// Generates an ASOF or WINDOW join, or windows over an outer join. Returns the same parts as
+    /// [`Self::series_select`].
     fn nearest_join(&mut self) -> (Vec<String>, String, bool) {
         let ((left, a), (right, b)) = (self.series(), self.aliased("c2"));
         let filter = self.series_filter(&[a.clone(), b.clone()]);

@@ -13,13 +13,13 @@ impl Grammar {
         (format!("{table} {name}"), name)
     }
 
-    /// A super table or a child, and its alias.
+    /// Returns a super table or child table, and its alias.
     pub(super) fn series(&mut self) -> (String, String) {
         let table = self.one(&["st", "st", "st", "c1", "c2"]);
         self.aliased(table)
     }
 
-    /// Any table or a subquery like it, and its alias.
+    /// Returns any table, or a subquery with the same columns, and its alias.
     pub(super) fn table(&mut self) -> (String, String) {
         match self.below(10) {
             0 | 1 if self.named < 3 => {
@@ -32,7 +32,7 @@ impl Grammar {
         }
     }
 
-    /// A query with all columns of a table, in which `k` is still unique.
+    /// Generates a query with all columns of a table, in which `k` is still unique.
     fn derived_table(&mut self) -> String {
         const OTHERS: &str = "n, f, s, b, d, z";
         let (table, name) = self.table();
@@ -58,7 +58,7 @@ impl Grammar {
         self.one(&["JOIN", "LEFT JOIN", "RIGHT JOIN", "FULL JOIN"])
     }
 
-    /// One to three joined tables, and their aliases.
+    /// Generates one to three joined tables, and returns them with their aliases.
     pub(super) fn from(&mut self) -> (String, Vec<String>) {
         let (mut from, name) = self.table();
         let mut names = vec![name];

@@ -30,7 +30,8 @@ impl Type {
         }
     }
 
-    /// The column of this type in a table. Stored times are instants: those without a zone are made of them.
+    /// Returns the column of this type in `table`. Stored times have a zone, so a timestamp without one is derived from
+    /// them.
     pub(super) fn column(self, table: &str) -> String {
         let column = match self {
             Self::Int => "i",

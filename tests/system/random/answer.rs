@@ -1,4 +1,4 @@
-//! Fetches the answer to a query in a form that can be compared, and compares two answers.
+//! Fetches query results in a comparable form, and compares two of them.
 
 use tests::grammar::Query;
 use tokio_postgres::{Client, SimpleQueryMessage};
@@ -9,14 +9,15 @@ type Answer = Result<Vec<String>, String>;
 /// The outcome of a comparison with one oracle.
 pub(super) enum Verdict {
     Equal,
-    /// The oracle gave this error, so that nothing was compared.
+    /// The oracle returned this error, so nothing was compared.
     Skipped(String),
-    /// The server gave this error.
+    /// The server returned this error.
     Refused(String),
-    /// Other rows, or an internal error.
+    /// The rows differ, or there was an internal error.
     Failed(String),
 }
 
+/// Runs a query and returns its normalized rows, sorted unless the query orders them.
 pub(super) async fn ask(client: &Client, query: &Query) -> Answer {
     let messages = client.simple_query(&query.sql).await.map_err(|error| {
         let error = error.as_db_error().unwrap_or_else(|| panic!("the connection is lost: {error}\n{}", query.sql));
@@ -43,6 +44,7 @@ fn normalize(cell: Option<&str>) -> String {
     }
 }
 
+/// Compares the server's result with an oracle's.
 pub(super) fn judge(actual: &Answer, expected: &Answer) -> Verdict {
     let is_internal = |error: &str| error.starts_with("XX") || error.to_lowercase().contains("internal error");
     match (actual, expected) {

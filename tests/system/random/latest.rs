@@ -1,4 +1,5 @@
-//! Queries for the latest row of each device read one row of each table, and give the rows that a full scan gives.
+//! Tests that queries for the latest row of each device read only one row per table, and return the same rows as a full
+//! scan.
 
 use std::cell::Cell;
 
@@ -34,7 +35,8 @@ async fn create_database(server: &Server, name: &str, options: &str) -> Client {
     with_setup(server.connect(name).await, &tables).await
 }
 
-/// Returns a variant of each query of this round, and whether it is narrowed. The values 0 to 29 of `SEED` give all variants.
+/// Returns a variant of each query of this round, and whether its scan should be narrowed to one row per table. The
+/// values 0 to 29 of `SEED` cover all variants.
 fn list_queries(round: usize) -> Vec<(String, bool)> {
     let lines = include_str!("latest_queries.txt").lines().filter(|line| !line.starts_with('#')).enumerate();
     let lines = lines.filter(|(at, line)| line.starts_with('+') || at / 3 % DATABASES.len() == round);
@@ -132,7 +134,7 @@ async fn cached_plans_see_new_rows_tables_and_parameters() {
         execute_on(&[&client, &plain], &format!("PREPARE q{at} (int, text) AS {sql}")).await;
     }
     let count_hits = || crate::memory::metric(&server, "marigraph_plan_cache_hits_total") as u64;
-    // The first table with a NULL in `dev` appears when the plans are cached.
+    // The first table with a NULL in `dev` is created after the plans have been cached.
     for (step, last_table) in [3, 3, 3, 3, 11].into_iter().enumerate() {
         execute_on(&[&client], &insert_rows(last_table, &format!("{0}, {0} + 1", 2 * step))).await;
         execute_on(&[&client], "UPDATE devices SET d_dev = (d_dev + 1) % 13").await;

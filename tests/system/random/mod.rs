@@ -1,4 +1,4 @@
-//! Random queries must give the rows that PostgreSQL 15 gives, and the rows that they give with `optimizer = off`.
+//! Tests that random queries return the same rows as in PostgreSQL 15, and as with `optimizer = off`.
 //!
 //! CONTRIBUTING.md describes the variables `SEED`, `STATEMENTS`, `ORACLE` and `JOBS`.
 
@@ -25,7 +25,7 @@ const DATABASES: [(&str, &str, [bool; 2]); 3] = [
     ("mixed", "VGROUPS 1 CACHEMODEL 'both'", [true, false]),
 ];
 
-/// So many consecutive seeds share their database and their settings.
+/// The number of consecutive seeds that share their database and settings.
 const SEEDS_PER_SETUP: u64 = 25;
 
 /// The sessions that check one query at a time.
@@ -33,7 +33,7 @@ struct Checker {
     optimized: Client,
     unoptimized: Client,
     postgres: Option<Client>,
-    /// Whether a query that PostgreSQL has checked goes to the other oracle too.
+    /// Whether a query that was checked against PostgreSQL is also checked against the other oracle.
     asks_both: bool,
     /// The statements that gave our sessions their present database and settings.
     setup: String,
@@ -68,7 +68,7 @@ impl Checker {
         if self.asks_both || verdicts.is_empty() {
             verdicts.push(("optimizer", judge(&answer, &ask(&self.unoptimized, query).await)));
         }
-        // Plans of one table are cached, and used from the third time on.
+        // Single-table plans are cached, and reused from the third run on.
         if seed.is_multiple_of(8) && !query.sql.contains(" q2") {
             for _ in 0..2 {
                 verdicts.push(("repetition", judge(&ask(&self.optimized, query).await, &answer)));
@@ -78,8 +78,9 @@ impl Checker {
     }
 }
 
-/// PostgreSQL 15 takes a column that WHERE equates with a constant for constant, even above grouping sets that make it NULL. DISTINCT
-/// then merges different rows, and ORDER BY skips the column.
+/// Returns whether the query may trigger a bug in PostgreSQL 15. It treats a column that WHERE equates with a constant
+/// as constant, even above grouping sets that make it NULL. DISTINCT then merges different rows, and ORDER BY skips the
+/// column.
 fn misleads_postgres(query: &Query) -> bool {
     let has_any = |words: &[&str]| words.iter().any(|word| query.sql.contains(word));
     has_any(&["GROUPING SETS", "ROLLUP", "CUBE"])

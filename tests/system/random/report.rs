@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 
 use super::answer::Verdict;
 
-/// Progress is printed after so many queries.
+/// The number of queries between two progress reports.
 const PROGRESS_STEP: usize = 1000;
-/// Errors count as one kind if their messages begin with so many equal characters.
+/// Errors count as one kind if this many leading characters of their messages are equal.
 const MESSAGE_PREFIX: usize = 70;
 
+/// The counts and errors of a run of random queries.
 #[derive(Default)]
 pub(super) struct Report {
     queries: usize,
@@ -22,7 +23,7 @@ pub(super) struct Report {
 }
 
 impl Report {
-    /// Records the verdicts on one query. `case` says how to repeat it.
+    /// Records the verdicts on one query. `case` describes how to reproduce it.
     pub(super) fn record(&mut self, case: &str, verdicts: Vec<(&'static str, Verdict)>) {
         let (mut failures, mut refusal, mut skip) = (Vec::new(), None, None);
         for (oracle, verdict) in verdicts {
@@ -59,7 +60,7 @@ impl Report {
         )
     }
 
-    /// Prints the errors and the counts, and fails the test if they call for it.
+    /// Prints the errors and the counts. Fails the test if a query failed or too many were not compared.
     pub(super) fn conclude(&self) {
         for (error, (count, case)) in &self.errors {
             println!("{error} ({count} times)\n{case}\n");

@@ -1,4 +1,5 @@
-//! Two clusters over time: links that begin again, takeovers, renames, users, and data directories that are copied or put back.
+//! Tests two clusters over time: re-created links, takeovers, renames, users, and data directories that are copied or
+//! rolled back.
 
 use std::path::Path;
 use std::process::Command;
@@ -34,7 +35,7 @@ pub(super) fn copy(from: &Path, to: &Path) {
 }
 
 impl Two {
-    /// Starts a server again, and tells the other one its new port.
+    /// Restarts a server, and gives the other cluster its new port.
     pub(super) async fn start_again(&mut self, at: usize, options: &Options) -> Client {
         self.servers[at] = Server::start(&self.servers[at].data, options).await;
         let other = self.servers[1 - at].connect("postgres").await;
@@ -42,7 +43,7 @@ impl Two {
         self.servers[at].connect("d").await
     }
 
-    /// Returns sessions in a new database `d` of each cluster.
+    /// Creates an unlinked database `d` on each cluster and returns a session in each.
     pub(super) async fn apart(&self) -> [Client; 2] {
         for server in &self.servers {
             run(&server.connect("postgres").await, "CREATE DATABASE d VGROUPS 1 KEEP 36500").await;
@@ -67,7 +68,7 @@ async fn a_database_that_is_added_again_becomes_equal() {
     assert_eq!(agreed(&both, "SELECT count(*), max(v) FROM many").await, ["19000|19000"]);
     assert_eq!(agreed(&both, COUNTS).await, ["c|2", "gone|1"]);
 
-    // A copy that was written while no link existed is the original from then on.
+    // A copy that was written while no link existed becomes the original.
     two.both("remove --force");
     run(&both[1], &insert("at b")).await;
     assert!(two.command(1, &format!("start -f {} d", two.host(0))).1.contains("start the opposite direction first"));
@@ -210,7 +211,7 @@ async fn one_command_at_the_primary_pairs_identical_deployments() {
     assert_eq!(agreed(&both, COUNTS).await, ["c|1"]);
     assert_eq!(sqlstate(&both[1], "INSERT INTO empty VALUES (1)").await, "25006");
 
-    // Replica a is the sink's, and the source passes commands on.
+    // Replica a belongs to the sink, and the source forwards commands to it.
     two.says(0, "start -i a log");
     let tasks = "SELECT db_name, status FROM information_schema.ins_replicas WHERE status <> 'subscribed' ORDER BY 1";
     two.says(0, "stop a d");
@@ -229,7 +230,7 @@ async fn a_new_database_begins_in_both_directions() {
     two.link(1, "--new-database-checking-interval 1");
     two.link(0, "--new-database-checking-interval 3600");
     let [first, second] = [two.servers[0].connect("postgres").await, two.servers[1].connect("postgres").await];
-    // Its first look is over, and the next one is an hour away.
+    // Wait until the first check for new databases is over. The next is an hour away.
     run(&second, "CREATE TABLE probe (v INT)").await;
     until(&first, "SELECT count(*) FROM information_schema.tables WHERE table_name = 'probe'", 1).await;
     let rows = "INSERT INTO c USING m TAGS (1) VALUES (1, 1) (2, 2) e USING m TAGS (1) VALUES (1, 1)";
@@ -294,7 +295,7 @@ async fn users_keep_their_last_change_from_before_the_start_and_their_settings()
     let session = log_in(&two.servers[1], "ann", "new").await.expect("the new password has travelled");
     assert_eq!(column(&session, "SELECT 7 / 2").await, ["3.5"]);
 
-    // The sink never sees the moment in which the name is free.
+    // The sink never sees the interval in which the user does not exist.
     two.says(1, "stop a");
     run(&both[0], "DROP USER ann; CREATE USER ann PASSWORD 'newer'; CREATE USER last").await;
     two.says(1, "restart a");
@@ -341,7 +342,7 @@ async fn an_older_data_directory_interrupts_the_link_and_loses_nothing_of_the_ot
 
     let [_, second] = both;
     let both = [two.start_again(0, &options).await, second];
-    // It gets the suid that `later` had.
+    // The new table gets the suid that `later` had.
     run(&both[0], "CREATE TABLE other (ts TIMESTAMP, w DOUBLE); INSERT INTO other VALUES (1, 0.5)").await;
     until_note(&both[0], "interrupted", "this cluster has lost changes").await;
     until_note(&both[1], "interrupted", "the source has lost changes").await;

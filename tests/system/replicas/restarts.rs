@@ -1,4 +1,5 @@
-//! A link in one direction that begins again: both sides become equal, or its status says that they differ.
+//! Tests a one-way link that is re-created. Either both clusters converge, or the link's status reports that they
+//! differ.
 
 use tests::{Options, column, until};
 
@@ -60,7 +61,7 @@ async fn a_snapshot_of_a_running_source_is_noticed_when_it_lacks_only_rows() {
     two.servers[0].kill();
     std::fs::remove_dir_all(&data).and_then(|()| std::fs::rename(&older, &data)).expect("it is put back");
 
-    // The source is ahead of the sink's position again before it is asked.
+    // The source advances past the sink's position again before the sink reconnects.
     run(&two.start_again(0, &options).await, "INSERT INTO c VALUES (4, 4)").await;
     two.says(1, "restart");
     until_note(&sink, "interrupted", "the source has lost changes: an older copy of its data directory").await;

@@ -1,4 +1,5 @@
-//! What the old primary did to plain tables and never sent is neither undone nor carried out silently after a forced takeover.
+//! Tests forced takeovers. Changes to plain tables that the old primary never sent are neither undone nor applied
+//! silently.
 
 use tests::{Options, column, sqlstate, until};
 
@@ -19,7 +20,7 @@ async fn deletes_that_a_takeover_has_missed_are_reported_for_all_tables_at_once(
     let behind = "SELECT count(diff) + count(lag_seconds) FROM information_schema.ins_replica_vgroups";
     assert_eq!(column(&both[0], behind).await, ["0"], "neither is known");
 
-    // The operator repeats one delete at the original, and gives the other one up.
+    // The operator repeats one delete on the new owner, and discards the other.
     run(&both[1], "DELETE FROM devices WHERE id = 2").await;
     until_note(&both[0], "interrupted", "plain table \"sites\"").await;
     run(&both[0], "TRUNCATE sites").await;

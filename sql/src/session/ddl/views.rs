@@ -11,6 +11,7 @@ use crate::session::{Session, resolve};
 use syntax::statement::{ColumnName, TableName};
 
 impl Session {
+    /// Runs CREATE VIEW. The query is planned first, to validate it.
     pub(in crate::session) async fn create_view(
         &mut self,
         view: &TableName,
@@ -29,6 +30,7 @@ impl Session {
         Ok("CREATE VIEW".to_owned())
     }
 
+    /// Runs DROP VIEW.
     pub(in crate::session) async fn drop_view(&mut self, view: &TableName, if_exists: bool) -> Result<String> {
         let database = resolve::database_of(self.plane(), &self.database, view).await?;
         if if_exists && !database.views.contains_key(&view.name) {

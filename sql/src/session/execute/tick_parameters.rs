@@ -1,4 +1,5 @@
-//! Parameters that give a time as digits. They count ticks, as such a string does in INSERT and beside a timestamp.
+//! Timestamp parameters that consist only of digits. They are read as ticks, like such a string in an INSERT or in a
+//! comparison with a timestamp.
 
 use std::collections::HashSet;
 use std::ops::ControlFlow;
@@ -13,7 +14,8 @@ use syntax::pgtype::PgType;
 use syntax::statement::{InsertSource, Statement};
 
 impl Session {
-    /// Rewrites such parameters as dates with times. Digits that PostgreSQL reads as a date stay as they are.
+    /// Rewrites timestamp parameters that are given in ticks as date and time text. Digits that PostgreSQL reads as a
+    /// date stay as they are.
     pub(super) fn convert_tick_parameters(&self, prepared: &Prepared, parameters: &mut [Parameter]) -> Result<()> {
         for (parameter, pg_type) in parameters.iter_mut().zip(&prepared.parameters) {
             let (PgType::TIMESTAMPTZ, false, Some(text)) = (*pg_type, parameter.binary, &parameter.value) else {
@@ -28,9 +30,10 @@ impl Session {
             if precisions.iter().any(|other| *other != precision) {
                 return Err(error!(
                     FeatureNotSupported,
-                    "ticks as a parameter are not supported across databases of different PRECISION"
+                    "a timestamp parameter cannot be given as an integer when the statement uses databases \
+                         of different PRECISION"
                 )
-                .with_hint("Send the time as a date with a time of day."));
+                .with_hint("Send the timestamp as a date and time."));
             }
             let ticks = syntax::literal::timestamp(&String::from_utf8_lossy(text), precision, &self.reading())?;
             let per_second = precision.ticks_per_second();

@@ -1,6 +1,6 @@
-//! Plans that the sessions of a process share, by the texts that they were made of without their literals.
+//! The plan cache that all sessions of a process share, keyed by the query text without its literals.
 //!
-//! A text gets in when it comes for the second time, so that what is asked once costs nothing. Start reading at
+//! A text is cached only when it is seen for the second time, so one-off queries cost nothing. Start reading at
 //! [`PlanCache::find`].
 
 pub(super) mod normalized;
@@ -20,36 +20,36 @@ use crate::plan::constant::Constant;
 use crate::plan::template::Template;
 use crate::tables::PlanContext;
 
-/// Texts that have plans at most.
+/// The maximum number of cached texts.
 const TEXTS_MAX: usize = 256;
-/// Bytes of these texts at most.
+/// The maximum total size of the cached texts, in bytes.
 const BYTES_MAX: usize = 1 << 20;
-/// Plans of one text: for other databases, time zones, or literals that are part of the plan.
+/// The maximum number of plans for one text. They differ in database, time zone, or literals that are part of the plan.
 const PLANS_MAX: usize = 8;
-/// Texts that are remembered to have come once.
+/// The maximum number of texts that are remembered as seen once.
 const SEEN_MAX: usize = 4096;
-/// So many plans are made of a text before one of them is used.
+/// The number of plans that may be built for a text without a cache hit.
 const CREDIT: u32 = 8;
 
-/// What a literal of a text is.
+/// The role of one literal in a cached plan.
 #[derive(Clone, Debug, PartialEq)]
 pub(in crate::session) enum Slot {
-    /// A part of the plan.
+    /// The literal is part of the plan, so it must match exactly.
     Fixed(String),
-    /// A value.
+    /// The literal is a parameter of the plan, so it may vary.
     Value(Constant),
 }
 
-/// A plan and the literals that it was made for.
+/// A cached plan, with the literals that it was built for.
 #[derive(Debug)]
 pub(in crate::session) struct Known {
     pub(in crate::session) template: Template,
-    /// In the order of the text.
+    /// One slot for each literal, in the order of the text.
     pub(in crate::session) slots: Vec<Slot>,
 }
 
 impl Known {
-    /// The values of the parameters, in their order, if the plan is for these literals.
+    /// Returns the parameter values for these literals, in order, or `None` if the plan does not match them.
     pub(in crate::session) fn values(&self, literals: &[String], context: &PlanContext) -> Option<Vec<ScalarValue>> {
         if self.slots.len() != literals.len() {
             return None;
@@ -66,26 +66,28 @@ impl Known {
     }
 }
 
-/// What is known of a text.
+/// The result of looking up a text in the plan cache.
 pub(in crate::session) enum Found {
-    /// It has not come before.
+    /// The text has not been seen before.
     New,
-    /// It has, and has no plan yet.
+    /// The text has been seen before, but has no plan yet.
     Again,
-    /// These are its plans.
+    /// The cached plans of the text.
     Plans(Vec<Arc<Known>>),
-    /// No plan can be made of it.
+    /// The text cannot be cached.
     Hopeless,
 }
 
+/// The cached plans of one normalized text.
 struct Entry {
     plans: Vec<Arc<Known>>,
-    /// Plans that may still be made of it; uses give some back.
+    /// The number of plans that may still be built for this text. Each cache hit adds one back.
     credit: u32,
-    /// When it was last asked for.
+    /// The logical time of the last lookup.
     used: u64,
 }
 
+/// The mutable state of the plan cache.
 #[derive(Default)]
 struct Inner {
     entries: HashMap<String, Entry>,
@@ -94,7 +96,7 @@ struct Inner {
     clock: u64,
 }
 
-/// The plans of a process.
+/// The plan cache of a process, with its hit and miss counters.
 #[derive(Default)]
 pub(in crate::session) struct PlanCache {
     inner: Mutex<Inner>,
@@ -103,7 +105,7 @@ pub(in crate::session) struct PlanCache {
     misses: Counted,
 }
 
-/// How many statements, and how long they took to be read and planned.
+/// A count of statements and of the time spent parsing and planning them.
 #[derive(Default)]
 struct Counted {
     statements: AtomicU64,
@@ -121,21 +123,21 @@ impl Counted {
     }
 }
 
-/// Queries that ran since the start, by where their plans came from.
+/// The plan cache's hits and misses since the start, with their planning times.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct PlanCounts {
-    /// Those with a plan of an earlier statement.
+    /// Queries that reused the plan of an earlier statement.
     pub hits: u64,
-    /// Microseconds from their arrival until their plans ran.
+    /// The total time from the arrival of these queries until their plans ran, in microseconds.
     pub hit_micros: u64,
-    /// Those that were planned by themselves.
+    /// Queries that had to be planned.
     pub misses: u64,
-    /// Microseconds of these.
+    /// The total planning time of the misses, in microseconds.
     pub miss_micros: u64,
 }
 
 impl PlanCache {
-    /// What is known of a text.
+    /// Looks up a normalized text, and records that it has been seen.
     pub(in crate::session) fn find(&self, text: &str) -> Found {
         let mut inner = self.inner.lock();
         inner.clock += 1;
@@ -155,12 +157,12 @@ impl PlanCache {
         if inner.seen.insert(hash) { Found::New } else { Found::Again }
     }
 
-    /// Whether another plan of this text may be made.
+    /// Returns whether another plan may be cached for this text.
     pub(in crate::session) fn may_learn(&self, text: &str) -> bool {
         self.inner.lock().entries.get(text).is_none_or(|entry| entry.credit > 0)
     }
 
-    /// Keeps a plan of this text, or that there can be none.
+    /// Caches a plan for this text. If `known` is `None`, records that none could be built.
     pub(in crate::session) fn learn(&self, text: &str, known: Option<Known>, context: &PlanContext) {
         let mut inner = self.inner.lock();
         inner.clock += 1;
@@ -178,7 +180,7 @@ impl PlanCache {
         };
         let before = entry.plans.len();
         entry.plans.retain(|plan| plan.template.is_of(context));
-        // Metadata that changes makes new plans of the same texts.
+        // After a catalog change the same texts need new plans, so reset the credit.
         entry.credit = if entry.plans.len() < before { CREDIT } else { entry.credit.saturating_sub(1) };
         if entry.plans.len() >= PLANS_MAX {
             entry.plans.remove(0);
@@ -186,7 +188,7 @@ impl PlanCache {
         entry.plans.push(Arc::new(known));
     }
 
-    /// Counts a statement that was not planned by itself, and the time until its plan ran.
+    /// Records a cache hit, and the time until the plan ran.
     pub(in crate::session) fn hit(&self, text: Option<&str>, planning: Duration) {
         self.hits.add(planning);
         if let Some(text) = text
@@ -196,12 +198,12 @@ impl PlanCache {
         }
     }
 
-    /// Counts a query that was.
+    /// Records a cache miss, and the time spent planning.
     pub(in crate::session) fn miss(&self, planning: Duration) {
         self.misses.add(planning);
     }
 
-    /// What was counted since the start.
+    /// Returns the hits and misses since the start.
     pub(in crate::session) fn counts(&self) -> PlanCounts {
         let ((hits, hit_micros), (misses, miss_micros)) = (self.hits.now(), self.misses.now());
         PlanCounts { hits, hit_micros, misses, miss_micros }
@@ -209,7 +211,7 @@ impl PlanCache {
 }
 
 impl Inner {
-    /// Forgets what was not used for the longest time, until another text fits.
+    /// Evicts the least recently used texts until a text of `bytes` bytes fits.
     fn make_room(&mut self, bytes: usize) {
         while !self.entries.is_empty() && (self.entries.len() >= TEXTS_MAX || self.bytes + bytes > BYTES_MAX) {
             let oldest = self.entries.iter().min_by_key(|(_, entry)| entry.used).map(|(text, _)| text.clone());

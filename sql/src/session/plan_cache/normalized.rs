@@ -1,11 +1,13 @@
-//! Statements of the simple protocol that have come before with other literals, as programs send them that know no
+//! Reuses plans for simple-protocol queries that differ only in their literals, as sent by programs that do not use
 //! parameters.
 //!
-//! A text's quoted literals and numbers are taken out ([`NormalizedText`]), and what is left is looked up in [`super`].
-//! Which literals are values and which belong to the plan is decided once, by [`parameterize`]: values are those that stand alone
-//! beside a column in a conjunct of WHERE, where the column's type says what they are, and the counts of LIMIT and OFFSET.
-//! All others must be the same again. Nothing here can fail: what is not certain is planned by itself, and that says what
-//! is wrong with it. Start reading at [`Session::recall`].
+//! Quoted literals and numbers are removed from the text ([`NormalizedText`]), and the rest is looked up in [`super`].
+//! [`parameterize`] decides once which literals become parameters. These are the counts of LIMIT and OFFSET, and
+//! literals that are compared directly with a column in a conjunct of WHERE, so that the column gives their type. All
+//! other literals must match exactly.
+//!
+//! Nothing here can fail: in case of doubt the query is planned normally, which reports any error. Start reading at
+//! [`Session::recall`].
 
 use std::sync::Arc;
 
@@ -25,25 +27,25 @@ use syntax::parser::markers::position_of;
 use syntax::statement::{Parsed, ParserOptions, Statement};
 use syntax::visit::visit_expressions_mut;
 
-/// Bytes of a text that is looked up; longer ones take long anyway.
+/// The maximum length of a text that is looked up, in bytes. Longer queries take long anyway.
 const TEXT_MAX: usize = 8 << 10;
 
-/// In the place of a number.
+/// The placeholder for a number in a normalized text.
 const NUMBER: char = '\u{2}';
 
-/// A text without its literals.
+/// A query text with its literals separated out.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::session) struct NormalizedText {
-    /// What is left, [`NUMBER`] or `'?'` in the place of each.
+    /// The text with each literal replaced by [`NUMBER`] or `'?'`.
     key: String,
     literals: Vec<String>,
-    /// The place of each in the text: characters, starting at 1.
+    /// The position of each literal in the text, in characters, starting at 1.
     places: Vec<u32>,
 }
 
 impl NormalizedText {
-    /// The normalized form of a text that is one SELECT and is written plainly: without comments, parameters and literals of any
-    /// special kind. None for any other.
+    /// Normalizes a text that is a single SELECT without comments, parameters or special kinds of literals. Returns
+    /// `None` for any other text.
     pub(in crate::session) fn of(text: &str, options: ParserOptions) -> Option<Self> {
         let (word, _) =
             Some(text).filter(|text| text.len() <= TEXT_MAX)?.trim_start().split_once(char::is_whitespace)?;
@@ -52,7 +54,7 @@ impl NormalizedText {
         }
         let mut normalized = Self { key: String::with_capacity(text.len()), literals: Vec::new(), places: Vec::new() };
         normalized.key.push(if options.double_quotes_are_strings { '"' } else { ' ' });
-        // Literals in the list of a SELECT belong to the plan, so names that are made of them are the same again.
+        // Literals in the SELECT list are part of the plan, so column names derived from them also match.
         normalized.key.push(if options.written_names { '(' } else { ' ' });
         let (mut rest, mut at) = (text, 1_u32);
         let special =
@@ -83,7 +85,7 @@ impl NormalizedText {
         Some(normalized)
     }
 
-    /// Takes out the literal at the start of `text`; its bytes with both quotes.
+    /// Extracts the quoted literal at the start of `text`. Returns its length in bytes, including both quotes.
     fn literal(&mut self, text: &str, at: u32) -> Option<usize> {
         if !self.stands_alone() {
             return None;
@@ -99,19 +101,22 @@ impl NormalizedText {
         Some(end + 1)
     }
 
-    /// Whether what comes next begins by itself: a letter, a digit or the like before it would give it another meaning.
+    /// Returns whether the next character starts a new token. After a letter, a digit or the like it would have a
+    /// different meaning.
     fn stands_alone(&self) -> bool {
         let plain = |before: char| before.is_whitespace() || "(,=<>|+*%".contains(before);
         self.key.chars().next_back().is_some_and(plain)
     }
 
-    /// Whether a minus before `rest` belongs to a number. It may still be an operator: then no value stands there.
+    /// Returns whether a minus before `rest` is the sign of a number. If it is really an operator, that literal never
+    /// becomes a parameter.
     fn is_sign(&self, rest: &str) -> bool {
         let apart = |before: char| before.is_whitespace() || "(,=".contains(before);
         rest.starts_with(|next: char| next.is_ascii_digit()) && self.key.chars().next_back().is_some_and(apart)
     }
 
-    /// Takes out the number at the start of `text`, if it is written in digits with a point at most; its bytes.
+    /// Extracts the number at the start of `text` if it has only digits and at most one decimal point. Returns its
+    /// length in bytes.
     fn number(&mut self, text: &str, at: u32) -> usize {
         let sign = usize::from(text.starts_with('-'));
         let word = |of: char| !(of.is_alphanumeric() || of == '_' || of == '.');
@@ -144,35 +149,35 @@ fn characters(text: &str) -> u32 {
     u32::try_from(text.chars().count()).unwrap_or(u32::MAX)
 }
 
-/// A statement whose text has come before, with the literals of this time.
+/// A statement whose normalized text was found in the cache, with its own literals and the cached plans.
 #[derive(Clone, Debug)]
 pub(in crate::session) struct Repeated {
     normalized: NormalizedText,
     plans: Vec<Arc<Known>>,
 }
 
-/// A plan with its values.
+/// A cached plan that matches a statement, with the statement's parameter values.
 #[derive(Clone, Debug)]
 pub(in crate::session) struct Match {
     pub(in crate::session) known: Arc<Known>,
     pub(in crate::session) values: Vec<ScalarValue>,
-    /// The key of its text.
+    /// The cache key of the statement's text.
     pub(in crate::session) key: String,
 }
 
-/// A query whose text has come before, and of which a plan for other literals is to be made.
+/// A repeated query that has just been planned, and for which a reusable plan should be cached.
 #[derive(Debug)]
 pub(in crate::session) struct Candidate {
     pub(in crate::session) normalized: NormalizedText,
     pub(in crate::session) query: ast::Query,
-    /// Where its text begins in the message.
+    /// The offset of the query's text in its message.
     pub(in crate::session) offset: u32,
     pub(in crate::session) planned: Planned,
 }
 
 impl Session {
-    /// The only statement of a message of the simple protocol, if it is a query that was planned before with other
-    /// literals. None if the message is to be parsed.
+    /// Looks up a simple-protocol message in the plan cache. If it is a single query that was planned before with other
+    /// literals, returns it as a statement that needs no parsing. Returns `None` if the message must be parsed.
     pub fn recall(&mut self, text: &str) -> Option<Parsed> {
         (self.repeating, self.recalled) = (None, None);
         self.began = Some(Instant::now());
@@ -194,7 +199,8 @@ impl Session {
         }
     }
 
-    /// The plan for a text that has come before. None if it is to be planned by itself, after which it may be learned.
+    /// Returns the cached plan that matches the statement found by [`Session::recall`]. If there is none, the statement
+    /// must be planned normally, and its plan may then be cached.
     pub(in crate::session) fn matching(&mut self) -> Option<Match> {
         let repeated = self.recalled.take()?;
         let context = self.reading_context();
@@ -210,8 +216,8 @@ impl Session {
         None
     }
 
-    /// What need not be done before the client has its answer: makes a plan for other literals of the query that has run, if
-    /// its text had come before. To be called between two messages.
+    /// Caches a reusable plan for the last query, if its text had been seen before. Call it between messages, so that
+    /// this work does not delay the client's result.
     pub async fn rest(&mut self) {
         let Some(candidate) = self
             .candidate
@@ -257,14 +263,14 @@ impl Session {
     }
 }
 
-/// Which literals may become values. Where all cannot, fewer may.
+/// The kinds of literals that may become parameters. If a plan cannot be built with one level, a lower level is tried.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Replaceable {
-    /// Quoted ones.
+    /// Only quoted literals.
     Texts,
-    /// Numbers beside columns too.
+    /// Also numbers that are compared with columns.
     Numbers,
-    /// LIMIT and OFFSET too.
+    /// Also the counts of LIMIT and OFFSET.
     Counts,
 }
 
@@ -273,11 +279,12 @@ struct Parameterized {
     query: ast::Query,
     slots: Vec<Slot>,
     fields: Vec<FieldRef>,
-    /// Those that the literals say.
+    /// The values of the replaced literals.
     values: Vec<ScalarValue>,
 }
 
-/// Takes the literals out of the conjuncts of a query's WHERE, and out of its LIMIT, if it reads one table.
+/// Replaces the literals in the conjuncts of a query's WHERE, and in its LIMIT, by parameters. Returns `None` unless
+/// the query reads exactly one table.
 fn parameterize(
     query: &ast::Query,
     offset: u32,
@@ -309,7 +316,7 @@ fn parameterize(
     }
     replacing.counts(&mut query.limit_clause);
     let Replacing { slots, mut found, .. } = replacing;
-    // Parameters are numbered in the order of the text, which is that of the values.
+    // Parameters are numbered in the order of the text, which is also the order of their values.
     found.sort_by_key(|one| one.place);
     let mut own = vec![0; normalized.literals.len()];
     let (mut fields, mut values) = (Vec::new(), Vec::new());
@@ -323,7 +330,7 @@ fn parameterize(
     Some(Parameterized { query, slots, fields, values })
 }
 
-/// Gives parameters that have the numbers of their literals those of their own.
+/// Renames the temporary placeholders, which are numbered by literal, to their final parameter numbers.
 fn renumber(query: &mut ast::Query, numbers: &[usize]) {
     let _ = visit_expressions_mut(query, |expr| {
         if let Expr::Value(value) = expr
@@ -337,13 +344,14 @@ fn renumber(query: &mut ast::Query, numbers: &[usize]) {
     });
 }
 
-/// A literal that is a value.
+/// A literal that has become a parameter.
 struct Value {
-    /// Which of the text's literals it is.
+    /// The index of the literal in the text.
     place: usize,
     value: ScalarValue,
 }
 
+/// The state of replacing a query's literals by parameters.
 struct Replacing<'a> {
     column: &'a dyn Fn(&str) -> Option<&'a Field>,
     normalized: &'a NormalizedText,
@@ -393,16 +401,16 @@ impl<'a> Replacing<'a> {
         (self.column)(&folded(ident))
     }
 
-    /// Makes a parameter of a literal beside a column.
+    /// Turns a literal that is compared with `column` into a parameter.
     fn value(&mut self, column: &Field, expr: &mut Expr) {
         let Some((place, quoted)) = self.literal(expr) else { return };
-        // A number that the type has not makes another comparison.
+        // A number that the column's type cannot represent would change the comparison.
         if quoted || self.most >= Replaceable::Numbers {
             self.take(place, Constant::beside(column, quoted), expr);
         }
     }
 
-    /// Makes parameters of the numbers of LIMIT and OFFSET.
+    /// Turns the counts of LIMIT and OFFSET into parameters.
     fn counts(&mut self, clause: &mut Option<LimitClause>) {
         let (limit, offset) = match clause {
             Some(LimitClause::LimitOffset { limit, offset, limit_by }) if limit_by.is_empty() => {
@@ -419,7 +427,7 @@ impl<'a> Replacing<'a> {
         }
     }
 
-    /// Which literal of the text an expression is, and whether it is quoted.
+    /// Returns the index of the literal that `expr` is, and whether it is quoted.
     fn literal(&self, expr: &Expr) -> Option<(usize, bool)> {
         let (expr, sign) = match expr {
             Expr::UnaryOp { op: UnaryOperator::Minus, expr } => (expr.as_ref(), "-"),

@@ -1,7 +1,7 @@
-//! Statements with parameters whose texts come again and again without a name that stays: drivers that Parse each time,
-//! and EXECUTE of PREPARE, which knows a text only.
+//! Caches parameterized statements that are prepared from the same text repeatedly. This helps drivers that send Parse
+//! for every execution, and SQL's EXECUTE, which has only the text.
 //!
-//! What was prepared is kept for the session, and used where the statement would be planned in the same way. Start
+//! The cache belongs to the session. An entry is used only if the statement would be planned in the same way. Start
 //! reading at [`Session::prepare_text`].
 
 use std::hash::{BuildHasher, RandomState};
@@ -15,14 +15,14 @@ use tokio::time::Instant;
 use crate::session::{Kept, Parameter, Prepared, Session};
 use syntax::statement::Statement;
 
-/// Statements that are kept at most.
+/// The maximum number of cached statements.
 const KEPT_MAX: usize = 16;
-/// Texts that are remembered to have come once.
+/// The maximum number of texts that are remembered as seen once.
 const SEEN_MAX: usize = 64;
-/// Bytes of a text that is kept; longer ones take long anyway.
+/// The maximum length of a cached text, in bytes. Longer statements take long anyway.
 const TEXT_MAX: usize = 8 << 10;
 
-/// A text with what it was read by.
+/// The cache key: a statement's text, its declared parameter types and the parser options.
 #[derive(PartialEq, Eq, Hash)]
 struct Text {
     text: String,
@@ -30,10 +30,10 @@ struct Text {
     options: syntax::statement::ParserOptions,
 }
 
-/// Statements of one session.
+/// The recently prepared statements of one session.
 #[derive(Default)]
 pub(in crate::session) struct Recent {
-    /// The one that was used last is the last.
+    /// The cached statements, with the most recently used last.
     kept: Vec<(Text, Arc<Prepared>)>,
     seen: Vec<u64>,
     hasher: RandomState,
@@ -48,7 +48,7 @@ impl Recent {
         Some(prepared)
     }
 
-    /// Keeps a statement that has come before, or that is known to come again.
+    /// Caches a statement if it has been seen before, or if `comes_again` guarantees that it will be repeated.
     fn keep(&mut self, text: Text, prepared: &Arc<Prepared>, comes_again: bool) {
         self.kept.retain(|(known, _)| *known != text);
         let hash = self.hasher.hash_one(&text);
@@ -67,21 +67,21 @@ impl Recent {
 }
 
 impl Session {
-    /// Takes a text of one statement apart and says what it takes and gives, as [`Session::parse`] and
-    /// [`Session::prepare`] do. None if it holds no statement.
+    /// Parses and prepares a text with one statement, like [`Session::parse`] and [`Session::prepare`], reusing a
+    /// cached result if possible. Returns `None` if the text holds no statement.
     ///
     /// # Errors
     ///
-    /// As they, and `SyntaxError` if it holds several statements.
+    /// As those two methods, and `SyntaxError` if the text holds several statements.
     pub async fn prepare_text(&mut self, text: &str, types: &[u32]) -> Result<Option<Arc<Prepared>>> {
         Ok(self.prepare_or_find(text, types, false).await?.map(|(prepared, _)| prepared))
     }
 
-    /// Prepares the text of a statement that was kept, and says whether that was done before.
+    /// Prepares the text of a named statement. Also returns whether the result came from the cache.
     pub(in crate::session) async fn prepare_kept(&mut self, kept: &Kept) -> Result<(Arc<Prepared>, bool)> {
         match self.prepare_or_find(&kept.text, &kept.types, true).await? {
             Some(found) => Ok(found),
-            None => fail!(SyntaxError, "a prepared statement is empty"),
+            None => fail!(SyntaxError, "the prepared statement is empty"),
         }
     }
 
@@ -122,8 +122,8 @@ impl Session {
     }
 }
 
-/// An argument of EXECUTE that is a string, a number of few digits or NULL, as a parameter in text: whatever type it goes
-/// to reads it as it would the value. None for any other expression.
+/// Converts an argument of EXECUTE that is a string, a short integer or NULL into a text parameter. Any target type
+/// parses this text as it would the value. Returns `None` for other expressions.
 pub(in crate::session) fn plain_argument(expr: &Expr) -> Option<Parameter> {
     let text = |text: String| Parameter { value: Some(Bytes::from(text)), binary: false };
     match expr {
@@ -146,7 +146,7 @@ pub(in crate::session) fn plain_argument(expr: &Expr) -> Option<Parameter> {
     }
 }
 
-/// Whether a number is printed as it is written.
+/// Returns whether `digits` is a short integer that prints exactly as it is written.
 fn is_plain(digits: &str) -> bool {
     let leading = digits.len() > 1 && digits.starts_with('0');
     digits.len() <= 18 && !leading && digits.bytes().all(|digit| digit.is_ascii_digit())

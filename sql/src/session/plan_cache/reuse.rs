@@ -1,7 +1,7 @@
-//! How a query runs that was planned before: at once after it was described, or later as a prepared statement.
+//! Runs queries that have already been planned, either immediately after planning or later as prepared statements.
 //!
-//! A plan is used again only where the statement would be planned in the same way ([`PlanContext::is_like`]); from the
-//! second time on it is a [`Template`] if it can be one. All else is planned anew. Start reading at
+//! A plan is reused only if the statement would be planned in the same way ([`PlanContext::is_like`]). From the second
+//! run on, it becomes a [`Template`] if possible. In all other cases the query is planned again. Start reading at
 //! [`Session::run_described`] and [`Session::run_again`].
 
 use std::sync::Arc;
@@ -22,57 +22,57 @@ use crate::tables::PlanContext;
 use syntax::message::shift;
 use syntax::statement::Statement;
 
-/// What is kept of the planning of a prepared statement.
+/// The planning results that are kept for a prepared statement.
 #[derive(Debug, Default)]
 pub(in crate::session) struct Plan {
-    /// As it was planned last.
+    /// The most recent plan.
     planned: Option<Planned>,
     template: Option<Arc<Template>>,
-    /// A template cannot be made of it.
+    /// Whether building a template from the plan has failed.
     single: bool,
-    /// Whether it has run.
+    /// Whether the plan has run.
     ran: bool,
-    /// It is a statement that has come before, with these values.
+    /// The cached plan and its values, if the statement matched the plan cache.
     matched: Option<Match>,
-    /// It was planned directly, to run once.
+    /// The plan, if the statement was planned directly to run once.
     direct: Option<Direct>,
-    /// It is one that has come before, and has no plan yet.
+    /// The normalized text, if the statement has been seen before but has no cached plan yet.
     repeats: Option<NormalizedText>,
-    /// What reading and planning it took before it was run.
+    /// The time spent parsing and planning before the statement ran.
     spent: Duration,
 }
 
-/// The plan of a prepared statement, which changes as the statement runs.
+/// A shared, mutable handle to the plan of a prepared statement. The plan changes as the statement runs.
 #[derive(Clone, Debug, Default)]
 pub(in crate::session) struct PlanCell(Arc<Mutex<Plan>>);
 
 impl PlanCell {
-    /// A plan that was just made.
+    /// Creates a cell for a query that was just planned.
     pub(in crate::session) fn of(planned: Planned) -> Self {
         let plan = Plan { planned: Some(planned), ..Plan::default() };
         Self(Arc::new(Mutex::new(plan)))
     }
 
-    /// The plan of a statement that has come before.
+    /// Creates a cell for a statement that matched the plan cache.
     pub(in crate::session) fn matched(matched: Match) -> Self {
         let plan = Plan { matched: Some(matched), ..Plan::default() };
         Self(Arc::new(Mutex::new(plan)))
     }
 
-    /// A plan that was made directly.
+    /// Creates a cell for a query that was planned directly.
     pub(in crate::session) fn direct(direct: Direct) -> Self {
         let plan = Plan { direct: Some(direct), ..Plan::default() };
         Self(Arc::new(Mutex::new(plan)))
     }
 
-    /// Has a plan kept of it for others of this normalized text, when it runs.
+    /// Requests that the plan is cached under this normalized text when the statement runs.
     pub(in crate::session) fn repeats(&self, normalized: Option<NormalizedText>) {
         if normalized.is_some() {
             self.0.lock().repeats = normalized;
         }
     }
 
-    /// Notes what reading and planning it took before it is run.
+    /// Records the time spent parsing and planning before the statement runs.
     pub(in crate::session) fn spent(&self, planning: Duration) {
         self.0.lock().spent = planning;
     }
@@ -81,7 +81,8 @@ impl PlanCell {
         std::mem::take(&mut self.0.lock().spent)
     }
 
-    /// Whether the plan is what a statement in this context would get, and tells the same as when it was prepared.
+    /// Returns whether the plan is still valid in `context`, and has the same parameter types and columns as when it
+    /// was prepared.
     ///
     /// # Errors
     ///
@@ -105,7 +106,7 @@ impl PlanCell {
         self.0.lock().template.clone()
     }
 
-    /// Whether it is time to make a template: what runs once needs none.
+    /// Records a run and returns whether a template should be built now. A statement that runs only once needs none.
     fn may_be_template(&self) -> bool {
         let mut plan = self.0.lock();
         std::mem::replace(&mut plan.ran, true) && plan.template.is_none() && !plan.single
@@ -123,24 +124,25 @@ impl PlanCell {
 }
 
 impl Session {
-    /// The plan of a query that runs once, if it can be made directly. One that has come before is planned as a whole, so that
-    /// a plan can be kept of it; so is one that something is wrong with, which says what it is.
+    /// Tries to plan a one-off query directly, without DataFusion's planner. Returns `None` for a repeated query, so
+    /// that its full plan can be cached, and for an invalid one, so that the full planner reports the error.
     ///
     /// # Errors
     ///
-    /// What vgroups say that were asked: they are not asked once more for as long.
+    /// Errors from the vgroups that were contacted. They are returned so that the full planner does not wait for the
+    /// same vgroups again.
     pub(in crate::session) async fn planned_directly(&self, query: &ast::Query) -> Result<Option<Direct>> {
         if !self.settings.now().plans_directly() || self.repeating.is_some() || self.transaction.is_dirty() {
             return Ok(None);
         }
         match self.engine.planner.direct(query, &self.reading_context()).await {
-            // Of a vgroup that was split since: a plan of the whole begins anew.
+            // A vgroup has been split in the meantime. The full planner starts from scratch.
             Err(error) if error.state() == SqlState::SerializationFailure => Ok(None),
             direct => direct,
         }
     }
 
-    /// Runs a query that was described by the same statement.
+    /// Runs a query that was planned as part of this same execution.
     pub(in crate::session) async fn run_described(
         &mut self,
         prepared: &Prepared,
@@ -169,7 +171,7 @@ impl Session {
         rows
     }
 
-    /// Runs a query that was prepared by an earlier statement.
+    /// Runs a query that was prepared earlier, reusing its plan if that is still valid.
     pub(in crate::session) async fn run_again(
         &mut self,
         prepared: &Prepared,
@@ -209,7 +211,8 @@ impl Session {
         rows
     }
 
-    /// Runs a statement whose text has come before. If its plan serves no more, the statement is planned by itself.
+    /// Runs a statement that matched the plan cache. If the cached plan is no longer valid, plans the statement
+    /// normally.
     pub(in crate::session) async fn run_repeated(&mut self, prepared: &Prepared) -> Result<Rows> {
         let matched = prepared.plan.0.lock().matched.clone();
         if let Some(Match { known, values, key }) = matched
@@ -221,7 +224,7 @@ impl Session {
         }
         let parsed = self.parse_one(&prepared.parsed.text)?;
         let Statement::Query(query) = &parsed.statement else {
-            fail!(InternalError, "a query has become something else");
+            fail!(InternalError, "a cached query no longer parses as a query");
         };
         self.text = Arc::from(parsed.text.as_str());
         let rows = self.read(query, Vec::new(), &[]).await;
@@ -230,13 +233,13 @@ impl Session {
         rows.map_err(|error| shift(error, parsed.offset))
     }
 
-    /// The time since the statement began to be read, which counts once.
+    /// Returns the time since parsing of the statement started. Later calls return zero, so that it is counted once.
     fn planning(&mut self) -> Duration {
         self.began.take().map_or(Duration::ZERO, |began| began.elapsed())
     }
 
-    /// The rows of a template, None if the statement is to be planned by itself: also where it fails, because then it
-    /// says what is wrong in its own words.
+    /// Runs a template. Returns `None` if the statement must be planned normally. That includes failures, so that the
+    /// full planner reports the error.
     async fn run_template(&self, template: &Template, values: &[ScalarValue]) -> Option<Rows> {
         let context = self.reading_context();
         let run = self.engine.planner.run_template(template, values, &context).await;
@@ -244,6 +247,7 @@ impl Session {
         Some(Rows { columns: template.columns(), schema, stream, tag: "SELECT", binary: false })
     }
 
+    /// Executes a planned query with these parameter values.
     pub(in crate::session) async fn run_planned(&self, planned: &Planned, values: Vec<ScalarValue>) -> Result<Rows> {
         let (schema, stream) = self.engine.planner.execute(planned, values).await?;
         Ok(Rows { columns: Arc::clone(&planned.columns), schema, stream, tag: "SELECT", binary: false })

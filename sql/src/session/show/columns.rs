@@ -16,6 +16,7 @@ use syntax::pgtype::{OutputColumn, PgType};
 use syntax::statement::TableName;
 
 impl Session {
+    /// Returns the result of DESCRIBE for a table, view or system table.
     pub(super) async fn describe_columns(&self, name: &TableName) -> Result<RecordBatch> {
         if relations::find(name.qualifier.last().unwrap_or(&self.database), &name.name).is_some() {
             return self.describe_query(&self.database, &format!("SELECT * FROM {}", self.quoted_name(name)), "").await;
