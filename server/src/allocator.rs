@@ -1,39 +1,42 @@
-//! The allocator of the whole process, RocksDB's C++ included, and when it must return what it holds back.
+//! The global allocator, which RocksDB's C++ code uses too, and the policy for returning freed memory to the operating
+//! system.
 //!
-//! jemalloc keeps freed memory for some seconds, because most of it is wanted again. While the process is small that is
-//! welcome. Once it holds more than [`CALM`] of its budget, a thread of this module has freed memory returned to the system
-//! at short intervals. Start reading at [`Reclaimer::watch`].
+//! jemalloc keeps freed memory for some seconds, because most of it is reused. That is useful while the process is
+//! small. Once the process uses more than [`CALM`] percent of its budget, a background thread purges freed memory at
+//! short intervals. Start reading at [`Reclaimer::watch`].
 
 use std::time::{Duration, Instant};
 
 use crate::budget::anonymous;
 use crate::size::share;
 
-/// Statements make and drop many small things at once on every thread, and large batches are dropped by other threads than
-/// made them: what glibc's allocator (RocksDB) and mimalloc (the rest) held beside what was in use was as much again.
+/// The global allocator. Statements make many small allocations on every thread, and large batches are freed by other
+/// threads than allocated them. Under that load, glibc's allocator (for RocksDB) and mimalloc (for the rest) retained
+/// as much unused memory as was in use.
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
-/// Hundredths of the budget up to which the allocator may keep what it likes.
+/// The percentage of the budget below which the allocator may keep freed memory.
 const CALM: u64 = 60;
-/// Between two looks at the process, calm and not.
+/// The minimum time between two checks while memory use is below [`CALM`]. The next constant applies above it.
 const LOOK_CALM: Duration = Duration::from_millis(50);
 const LOOK: Duration = Duration::from_millis(10);
-/// The longest pause, for a process that is far below [`CALM`].
+/// The longest time between two checks, for a process that is far below [`CALM`].
 const LOOK_SMALL: Duration = Duration::from_millis(500);
-/// The fastest growth that such a pause allows for.
+/// The fastest growth of memory use that the time between two checks allows for.
 const GROWTH_BYTES_PER_MS: u64 = 4 << 20;
-/// Between two returns of freed memory, unless the process grew by [`GROWTH`] hundredths of the budget meanwhile: what is
-/// returned and wanted again has to be cleared by the kernel.
+/// The minimum time between two purges, unless the process has grown by [`GROWTH`] percent of the budget meanwhile.
+/// Purges are limited because the kernel must zero every page that is returned and then reused.
 const RETURN: Duration = Duration::from_millis(200);
 const GROWTH: u64 = 4;
 
-#[expect(unsafe_code, reason = "jemalloc is set and called by names")]
+#[expect(unsafe_code, reason = "jemalloc is configured and called through its C interface")]
 mod jemalloc {
     use std::ffi::{c_char, c_int, c_void};
     use std::ptr::null_mut;
 
-    /// Options, read before `main`. Of a huge page all 2 MiB are held while any of it is in use, so there are none.
+    /// jemalloc's options, read before `main`. Transparent huge pages are off, because all 2 MiB of one stay resident
+    /// while any part is in use.
     #[unsafe(export_name = "malloc_conf")]
     static OPTIONS: &[u8; 70] = b"thp:never,background_thread:true,dirty_decay_ms:5000,muzzy_decay_ms:0\0";
 
@@ -47,15 +50,15 @@ mod jemalloc {
         ) -> c_int;
     }
 
-    /// Returns all freed memory to the system: 4096 stands for every arena.
+    /// Returns all freed memory to the operating system. The arena index 4096 means all arenas.
     pub(super) fn purge() {
-        // SAFETY: this name takes no value and gives none, so no pointer but the name's is read or written.
+        // SAFETY: this command has no input or output value, so no pointer except the name is read or written.
         let failed = unsafe { mallctl(c"arena.4096.purge".as_ptr(), null_mut(), null_mut(), null_mut(), 0) };
-        debug_assert_eq!(failed, 0, "jemalloc has such a name");
+        debug_assert_eq!(failed, 0, "jemalloc rejected the purge command");
     }
 }
 
-/// Looks after the process's memory.
+/// Monitors the memory use of the process, and purges freed memory when it approaches the budget.
 #[derive(Debug)]
 pub(crate) struct Reclaimer {
     budget: u64,
@@ -63,11 +66,11 @@ pub(crate) struct Reclaimer {
 }
 
 impl Reclaimer {
-    /// Watches for as long as the process lives, on a thread of its own.
+    /// Starts a thread that monitors memory use for the lifetime of the process.
     ///
     /// # Errors
     ///
-    /// If there is no thread to be had.
+    /// If the thread cannot be started.
     pub(crate) fn watch(budget: u64) -> std::io::Result<()> {
         let mut reclaimer = Self { budget, returned: None };
         let work = move || {
@@ -80,13 +83,14 @@ impl Reclaimer {
         std::thread::Builder::new().name("memory".to_owned()).spawn(work).map(drop)
     }
 
-    /// Returns the time in which the process could grow to [`CALM`]. Frequent checks would be much of an idle server's CPU time.
+    /// Returns the time in which the process could grow to [`CALM`] percent of its budget. More frequent checks would
+    /// be much of an idle server's CPU time.
     fn calm_pause(&self, held: u64) -> Duration {
         let headroom = share(self.budget, CALM).saturating_sub(held);
         Duration::from_millis(headroom / GROWTH_BYTES_PER_MS).clamp(LOOK_CALM, LOOK_SMALL)
     }
 
-    /// Has memory returned by `purge` if it is time to; whether the process is small.
+    /// Calls `purge` if memory use is high and a purge is due. Returns whether memory use is below the threshold.
     fn look(&mut self, held: u64, now: Instant, purge: impl FnOnce()) -> bool {
         let calm = held <= share(self.budget, CALM);
         let due = self.returned.is_none_or(|(at, then)| {
@@ -94,7 +98,7 @@ impl Reclaimer {
         });
         if !calm && due {
             purge();
-            // What grows from here on; it may have become much less.
+            // Measure growth from the usage after the purge, which may be much lower.
             self.returned = Some((now, anonymous().min(held)));
         }
         calm

@@ -1,9 +1,9 @@
-//! The memory of the process: one setting, and who has which share of it. Said once, in [`SHARES`].
+//! The memory budget of the process: one setting, divided among the components as [`SHARES`] specifies.
 //!
-//! Each room is given its share at the start and keeps to it in its own way: writers wait for memtables, caches forget,
-//! queries spill or fail with 53200, COPY and its like write to temporary files. What is left over is for everything
-//! that nobody counts: connections, plans, the catalog, blocks on their way, what the allocator holds back. The program's
-//! own code comes on top.
+//! Each component gets its share at startup and enforces it in its own way: writes stall when memtables are full,
+//! caches evict, queries spill or fail with 53200, and COPY and similar statements use temporary files. The remainder
+//! covers memory that is not tracked: connections, plans, the catalog, blocks in transit, and freed memory that the
+//! allocator retains. The program's code is not part of the budget.
 
 use cluster::MemoryUse;
 use sql::memory::QueryMemory;
@@ -11,35 +11,36 @@ use sql::memory::QueryMemory;
 use crate::config::Config;
 use crate::size::{Size, machine_memory, share, shown};
 
-/// Hundredths of the budget without [`FIXED`].
+/// The share of each component, in percent of the budget after [`FIXED`] is subtracted.
 struct Shares {
     /// Rows that are not on disk yet.
     memtables: u64,
-    /// RocksDB's block cache, which its write buffers and indices are part of.
+    /// RocksDB's block cache, including its write buffers and indexes.
     block_cache: u64,
-    /// Headers of blocks: where which rows are, and the statistics of columns.
+    /// Block headers, which locate rows and hold column statistics.
     headers: u64,
     /// The newest entries of the log, and those that wait to be written.
     log: u64,
-    /// Queries that run.
+    /// Running queries.
     queries: u64,
-    /// Rows of statements that have not come to their end, and of open transactions.
+    /// The rows of unfinished statements and of open transactions.
     staging: u64,
 }
 
-/// Nine tenths are given out.
+/// The default shares, which add up to 90 percent.
 const SHARES: Shares = Shares { memtables: 25, block_cache: 15, headers: 5, log: 5, queries: 30, staging: 10 };
 
-/// More of the log in memory helps nobody.
+/// The maximum size of the log cache. A larger one has no benefit.
 const LOG_MAX: u64 = 128 << 20;
 
-/// What the process takes before its first row: heaps of threads, catalogs, tables of functions. At most half.
+/// The baseline memory of an empty process: thread heaps, catalogs and function tables. At most half of the budget is
+/// set aside for it.
 const FIXED: u64 = 64 << 20;
 
-/// Less than this is of no use.
+/// The smallest usable budget.
 const LEAST: u64 = 128 << 20;
 
-/// Bytes that each part may have.
+/// The memory limit of each component, in bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Budget {
     pub(crate) total: u64,
@@ -52,11 +53,11 @@ pub(crate) struct Budget {
 }
 
 impl Budget {
-    /// The budget on this machine.
+    /// Computes the budget from the configuration and this machine's memory.
     ///
     /// # Errors
     ///
-    /// A budget that nothing can work with, or that its parts exceed.
+    /// If the total is too small, or the components add up to more than the total.
     pub(crate) fn here(config: &Config) -> Result<Self, String> {
         Self::of(config, machine_memory())
     }
@@ -64,11 +65,11 @@ impl Budget {
     fn of(config: &Config, machine: u64) -> Result<Self, String> {
         let total = config.memory.bytes(machine, share(machine, 50));
         if total < LEAST {
-            let told = format!("memory is {}, it must be at least {}", shown(total), shown(LEAST));
+            let told = format!("the memory budget is {}, but must be at least {}", shown(total), shown(LEAST));
             return Err(match config.memory {
                 Size::Bytes(_) => told,
-                // Whoever has set nothing knows nothing of a share.
-                _ => format!("{told}: it is a share of the {} here, set memory to more", shown(machine)),
+                // An operator who uses the default may not know that it is a percentage.
+                _ => format!("{told}: it is a percentage of the {} available here, so increase the setting \"memory\"", shown(machine)),
             });
         }
         let divided = total - FIXED.min(total / 2);
@@ -85,7 +86,8 @@ impl Budget {
         let given = budget.parts().iter().map(|(_, bytes)| *bytes).fold(0_u64, u64::saturating_add);
         if given > total {
             return Err(format!(
-                "memtable_bytes, cache_bytes, query_memory_bytes and the rest come to {}, but memory is {}",
+                "memtable_bytes, cache_bytes, query_memory_bytes and the other memory limits add up to {}, \
+                     but memory is only {}",
                 shown(given),
                 shown(total)
             ));
@@ -104,7 +106,7 @@ impl Budget {
         ]
     }
 
-    /// Tells what each part holds, and what it may.
+    /// Updates the metrics for the memory use and the limit of each component.
     pub(crate) fn report(&self, stored: &MemoryUse, queries: &QueryMemory) {
         let held = [
             ("memtables", stored.memtables),
@@ -129,17 +131,18 @@ impl Budget {
     }
 }
 
-/// Bytes in memory that are no part of a file, such as the program's code; 0 where the system does not tell.
+/// Returns the resident anonymous memory of the process in bytes, which excludes mapped files such as the program's
+/// code. Returns 0 if the system does not report it.
 pub(crate) fn anonymous() -> u64 {
     status("RssAnon:")
 }
 
-/// Bytes in memory, with the program's code.
+/// Returns the resident memory of the process in bytes, including the program's code.
 fn resident() -> u64 {
     status("VmRSS:")
 }
 
-/// What the kernel says of this process.
+/// Reads one size from `/proc/self/status`, in bytes.
 fn status(what: &str) -> u64 {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let line = status.lines().find(|line| line.starts_with(what));
@@ -162,11 +165,11 @@ mod tests {
         let small = Budget::of(&config, machine).unwrap();
         assert_eq!((small.total, small.block_cache), (1 << 30, share(1 << 30, 1)));
         let config = Config { memtable_bytes: Size::Bytes(4 << 30), ..Config::default() };
-        assert!(Budget::of(&config, machine).unwrap_err().contains("memory is 4 GiB"));
+        assert!(Budget::of(&config, machine).unwrap_err().contains("memory is only 4 GiB"));
         let config = Config { memory: Size::Bytes(1 << 20), ..Config::default() };
-        assert_eq!(Budget::of(&config, machine).unwrap_err(), "memory is 1 MiB, it must be at least 128 MiB");
+        assert_eq!(Budget::of(&config, machine).unwrap_err(), "the memory budget is 1 MiB, but must be at least 128 MiB");
         let small = Budget::of(&Config::default(), 200 << 20).unwrap_err();
-        assert!(small.ends_with("it is a share of the 200 MiB here, set memory to more"), "{small}");
+        assert!(small.ends_with("of the 200 MiB available here, so increase the setting \"memory\""), "{small}");
     }
 
     #[test]

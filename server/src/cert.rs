@@ -1,4 +1,4 @@
-//! `marigraph cert`: certificates for dnodes and their clients.
+//! `marigraph cert`: creates TLS certificates for dnodes and their clients.
 
 use std::io;
 use std::process::ExitCode;
@@ -9,16 +9,16 @@ use cluster::tls::{CA_CERTIFICATE, CERTIFICATE, KEY};
 use crate::cli::Cert;
 use crate::{CANNOT_START, say};
 
-/// Makes what was asked for, and says what comes next.
+/// Creates the requested certificate, and prints the next steps.
 pub(crate) fn run(what: &Cert) -> ExitCode {
     match make(what) {
         Ok(done) => say::output(&done),
         Err(fault) => {
             let hint = match (fault.kind(), what) {
                 (io::ErrorKind::AlreadyExists, Cert::Ca { .. }) => {
-                    ": dnodes may trust it; make another in another folder"
+                    ": dnodes may already trust this certificate authority; create a new one in another directory"
                 }
-                (io::ErrorKind::AlreadyExists, Cert::Dnode { .. }) => ": --renew replaces it",
+                (io::ErrorKind::AlreadyExists, Cert::Dnode { .. }) => ": use --renew to replace it",
                 _ => "",
             };
             say::trouble(format_args!("{fault}{hint}"));
@@ -27,15 +27,15 @@ pub(crate) fn run(what: &Cert) -> ExitCode {
     }
 }
 
-/// What was made, and what is to be done with it.
+/// Creates the files, and returns a description of them and of how to use them.
 fn make(what: &Cert) -> io::Result<String> {
     Ok(match what {
         Cert::Ca { out, days } => {
             authority::found(out, *days)?;
             let folder = out.display();
             format!(
-                "{folder}/{CA_CERTIFICATE} is what dnodes and clients trust for {days} days.\n\
-                 {folder}/{CA_KEY} is secret and belongs on no dnode: whoever has it can make dnodes of your cluster.\n\
+                "{folder}/{CA_CERTIFICATE} is the CA certificate that dnodes and clients trust, for {days} days.\n\
+                 {folder}/{CA_KEY} is secret. Keep it off the dnodes: it can issue certificates for your cluster.\n\
                  Next, for each dnode: marigraph cert dnode --ca {folder} --host HOST --out FOLDER\n"
             )
         }
@@ -43,8 +43,8 @@ fn make(what: &Cert) -> io::Result<String> {
             authority::certify(ca, host, *days, out, *renew)?;
             let (folder, hosts) = (out.display(), host.join(", "));
             format!(
-                "{folder}/{CERTIFICATE} and {KEY} are for {hosts}, for {days} days.\n\
-                 A running dnode takes them up by itself. A new one is started with rpc_tls_dir = the folder.\n"
+                "{folder}/{CERTIFICATE} and {KEY} are valid for {hosts}, for {days} days.\n\
+                 A running dnode reloads them automatically. For a new dnode, set rpc_tls_dir to this directory.\n"
             )
         }
     })

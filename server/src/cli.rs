@@ -15,151 +15,160 @@ pub(crate) struct Cli {
     pub(crate) command: Command,
 }
 
+/// The subcommands of `marigraph`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Run a server until it is told to stop (SIGINT, SIGTERM).
+    /// Run a server (dnode) until it receives SIGINT or SIGTERM.
     Serve(Options),
-    /// Run an arbitrator: it votes in vgroups with an even number of replicas, holds no rows and takes no clients. Dnodes
-    /// find it by their setting `arbitrator`.
-    Arbitrator(Arbitrator),
-    /// Have the metadata go on with what a stopped dnode has, when the majority of the mnodes is gone for good.
+    /// Run an arbitrator, which provides the tie-breaking quorum vote for vgroups with an even number of replicas.
     ///
-    /// Takes the settings that the dnode is started with. All other dnodes must be running. Metadata that only those had that are gone
-    /// are lost, and they are refused when they come back.
+    /// An arbitrator stores no rows and accepts no clients. Point the dnodes to it with their setting `arbitrator`.
+    Arbitrator(Arbitrator),
+    /// Force metadata recovery from one stopped dnode, after the mnodes have permanently lost their quorum.
+    ///
+    /// Pass the same settings that the dnode is started with. All other surviving dnodes must be running. Metadata
+    /// changes that only the lost dnodes had are lost, and those dnodes are rejected if they return. To restore a
+    /// backup, use `marigraph backup restore` instead.
     Restore(Restore),
-    /// Make, check, delete and restore backups.
+    /// Create, list, verify, delete and restore backups in a directory or in object storage (S3).
     #[command(subcommand, after_help = backup::EXIT_CODES)]
     Backup(backup::Backup),
-    /// Have a standby take over. `marigraph backup restore --follow` makes one.
+    /// Fail over to a standby cluster. `marigraph backup restore --follow` creates a standby.
     #[command(subcommand, after_help = backup::EXIT_CODES)]
     Standby(backup::Standby),
-    /// Have one cluster take the changes of another, or two each other's.
+    /// Manage replication from one cluster to another, or in both directions (active-active).
     #[command(
         subcommand,
-        after_help = "Exit codes: 0 done, 2 refused or failed, 3 the outcome is not known (see status)."
+        after_help = "Exit codes: 0 success, 2 rejected or failed, 3 outcome unknown (check `marigraph replica status`)."
     )]
     Replica(backup::Replica),
-    /// Run a proxy beside an application. It keeps the application's connections open, and moves them to another server when one fails.
+    /// Run a failover proxy next to an application. It keeps the application's connections open, and moves them to
+    /// another server when one fails.
     ///
-    /// It never promotes a standby or takes over a site. SIGUSR1 makes it return to the primary.
+    /// The proxy never promotes a standby or takes over a site. Send it SIGUSR1 to fail back to the primary.
     Proxy(crate::proxy::Options),
-    /// Print the effective configuration, with its comments.
+    /// Print the effective configuration, with a description of each setting.
     Config(Options),
-    /// Make certificates, for encryption between dnodes and for PostgreSQL clients.
+    /// Create TLS certificates, for encryption between dnodes and for PostgreSQL clients.
     #[command(subcommand)]
     Cert(Cert),
     /// Print completions for a shell, such as `marigraph completions bash`.
     Completions {
-        /// For which.
+        /// The shell to print completions for.
         shell: clap_complete::Shell,
     },
     /// Write the manual pages.
     Man {
-        /// Folder to write to.
+        /// The directory to write the pages to.
         #[arg(long, value_name = "DIR")]
         out: PathBuf,
     },
-    /// Look into files of a stopped server. Changes nothing.
+    /// Inspect the files of a stopped server, without changing them.
     #[command(subcommand)]
     Inspect(Inspect),
 }
 
+/// The subcommands of `marigraph cert`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Cert {
-    /// Make the authority (CA) of a cluster, once.
+    /// Create the certificate authority (CA) of a cluster. This is needed once.
     ///
-    /// Writes ca.crt, which dnodes and clients are to trust, and ca.key, which signs certificates. Keep ca.key off the dnodes.
+    /// Writes ca.crt, which dnodes and clients must trust, and ca.key, which signs certificates. Do not store ca.key on
+    /// the dnodes.
     Ca {
-        /// Folder to write to.
+        /// The directory to write the files to.
         #[arg(long, value_name = "DIR")]
         out: PathBuf,
-        /// How long it is valid.
+        /// The number of days for which the CA certificate is valid.
         #[arg(long, default_value_t = 3650, value_parser = clap::value_parser!(u32).range(1..=36_500))]
         days: u32,
     },
-    /// Make or renew the certificate of a dnode.
+    /// Create or renew the certificate of a dnode.
     ///
-    /// Writes tls.crt, tls.key and ca.crt: the folder is what the dnode's setting rpc_tls_dir names. The same certificate may be
-    /// shown to PostgreSQL clients (pg_tls_cert, pg_tls_key).
+    /// Writes tls.crt, tls.key and ca.crt to a directory. Set the dnode's rpc_tls_dir to that directory. The same
+    /// certificate can be used for PostgreSQL clients (pg_tls_cert, pg_tls_key).
     Dnode {
-        /// Folder of the authority, with ca.crt and ca.key.
+        /// The directory of the certificate authority, which contains ca.crt and ca.key.
         #[arg(long, value_name = "DIR")]
         ca: PathBuf,
-        /// Name or address by which others reach the dnode: the one in its `endpoint`, without the port. May be given several
-        /// times, as for names that clients use.
+        /// The host name or address of the dnode, as in its `endpoint` but without the port. Repeat the option to add
+        /// other names, such as those that clients use.
         #[arg(long, value_name = "HOST", required = true)]
         host: Vec<String>,
-        /// Folder to write to.
+        /// The directory to write the files to.
         #[arg(long, value_name = "DIR")]
         out: PathBuf,
-        /// How long it is valid. The dnode warns in its log from 30 days before the end.
+        /// The number of days for which the certificate is valid. The dnode logs warnings from 30 days before it
+        /// expires.
         #[arg(long, default_value_t = 730, value_parser = clap::value_parser!(u32).range(1..=36_500))]
         days: u32,
-        /// Replace the certificate and the key that are there.
+        /// Replace an existing certificate and key.
         #[arg(long)]
         renew: bool,
     },
 }
 
+/// The subcommands of `marigraph inspect`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Inspect {
-    /// Print every record of a log.
+    /// Print every record of a write-ahead log (WAL).
     Wal {
-        /// The log's directory, or one segment of it.
+        /// The WAL directory, or one segment file in it.
         path: PathBuf,
     },
-    /// Print what a vnode knows beside rows, and its runs.
+    /// Print the metadata of a vnode, and list its runs (data files).
     Vnode {
-        /// The vnode's folder, such as DATA/vnode/2.
+        /// The vnode's directory, such as DATA/vnode/2.
         path: PathBuf,
     },
-    /// Print the blocks of a vnode's runs with the statistics of each column.
+    /// Print the blocks of a vnode's runs (data files), with the statistics of each column.
     Run {
-        /// The vnode's folder, such as DATA/vnode/2.
+        /// The vnode's directory, such as DATA/vnode/2.
         path: PathBuf,
-        /// Only runs of this bucket.
+        /// Print only the runs of this time bucket.
         #[arg(long, allow_hyphen_values = true)]
         bucket: Option<i32>,
-        /// Only the run of this number.
+        /// Print only the run with this number.
         #[arg(long)]
         run: Option<u32>,
     },
 }
 
+/// The arguments of `marigraph restore`.
 #[derive(Args, Debug)]
 pub(crate) struct Restore {
-    /// The number of a dnode that never comes back; to be given for each of them.
+    /// The id of a dnode that is permanently lost. Repeat the option for each such dnode.
     #[arg(long, value_name = "DNODE", required = true)]
     pub(crate) gone: Vec<u32>,
     #[command(flatten)]
     pub(crate) options: Options,
 }
 
-/// An arbitrator has the settings of a dnode, few of which matter to it.
+/// The arguments of `marigraph arbitrator`. An arbitrator has the same settings as a dnode, but uses few of them.
 #[derive(Args, Debug)]
 pub(crate) struct Arbitrator {
-    /// Port for the dnodes, on 127.0.0.1 unless --set rpc_listen=ADDR:PORT says more.
+    /// The port that dnodes connect to. The address is 127.0.0.1 unless --set rpc_listen=ADDR:PORT overrides it.
     #[arg(short, long, value_name = "PORT", default_value_t = 6042)]
     port: u16,
-    /// A TOML file of settings; MARIGRAPH_CONFIG names one too.
+    /// A TOML configuration file. It can also be set with MARIGRAPH_CONFIG.
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
-    /// Where it keeps its votes. Without them it is refused when it comes back.
+    /// The directory in which the arbitrator stores its votes. If it is lost, the arbitrator cannot rejoin its cluster.
     #[arg(long, value_name = "DIR", default_value = "arbitrator")]
     data_dir: String,
-    /// Which log lines go to stderr, as in RUST_LOG.
+    /// The filter for log messages on stderr, in the syntax of RUST_LOG.
     #[arg(long, value_name = "FILTER")]
     log: Option<String>,
-    /// Any setting; `marigraph config` lists them.
+    /// Set any setting. `marigraph config` lists them all.
     #[arg(long, value_name = "KEY=VALUE")]
     set: Vec<String>,
 }
 
 impl Arbitrator {
-    /// What these flags are for a dnode.
+    /// Converts the arbitrator's flags to the equivalent dnode options.
     pub(crate) fn options(self) -> Options {
         let listen = format!("rpc_listen=127.0.0.1:{}", self.port);
-        // What comes later wins.
+        // Later entries override earlier ones.
         let set = [vec![listen], self.set, vec!["support_vnodes=0".to_owned()]].concat();
         let (config, data_dir, log) = (self.config, Some(self.data_dir), self.log);
         Options {
@@ -176,44 +185,45 @@ impl Arbitrator {
     }
 }
 
-/// Settings on the command line; they win over the environment and the file.
+/// The settings given on the command line. They override the environment and the configuration file.
 #[derive(Args, Debug)]
 pub(crate) struct Options {
-    /// A TOML file of settings; MARIGRAPH_CONFIG names one too.
+    /// A TOML configuration file. It can also be set with MARIGRAPH_CONFIG.
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
-    /// Where everything is kept.
+    /// The directory in which the server stores all its data.
     #[arg(long, value_name = "DIR")]
     data_dir: Option<String>,
-    /// Address of the PostgreSQL wire.
+    /// The address to listen on for PostgreSQL clients.
     #[arg(long, value_name = "ADDR:PORT")]
     pg_listen: Option<String>,
-    /// Address for other dnodes.
+    /// The address to listen on for other dnodes.
     #[arg(long, value_name = "ADDR:PORT")]
     rpc_listen: Option<String>,
-    /// A dnode of the cluster to join; without one a new cluster is founded.
+    /// The address of any dnode of the cluster to join. Without it, a new cluster is created.
     #[arg(long, value_name = "HOST:PORT")]
     first_ep: Option<String>,
-    /// With an empty data directory: take over the remote logs of this store, and fence the server that had them.
+    /// Recover from the remote WAL in this object store, and fence the server that owned it. Takes effect only with an
+    /// empty data directory.
     #[arg(long, value_name = "URL")]
     recover_from: Option<String>,
-    /// Address of /health and /metrics.
+    /// The address to listen on for HTTP (/health and /metrics).
     #[arg(long, value_name = "ADDR:PORT")]
     http_listen: Option<String>,
-    /// Which log lines go to stderr, as in RUST_LOG.
+    /// The filter for log messages on stderr, in the syntax of RUST_LOG.
     #[arg(long, value_name = "FILTER")]
     log: Option<String>,
-    /// Any setting; `marigraph config` lists them.
+    /// Set any setting. `marigraph config` lists them all.
     #[arg(long, value_name = "KEY=VALUE")]
     set: Vec<String>,
 }
 
 impl Options {
-    /// These flags over the environment of the process.
+    /// Returns the configuration layers: the file name, the environment of the process, and these flags.
     ///
     /// # Errors
     ///
-    /// A `--set` without `=`.
+    /// If a `--set` has no `=`.
     pub(crate) fn layers(self) -> Result<Layers, String> {
         let named = [
             ("data_dir", "--data-dir", self.data_dir),

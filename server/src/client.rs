@@ -1,6 +1,6 @@
-//! This program as a client of a server: the command line is one, and so is a dnode that takes the changes of another cluster.
+//! A PostgreSQL client, used by the command line and by dnodes that replicate from another cluster.
 //!
-//! The hosts of a connection string are tried one after another, each with its own time limit. Start reading at [`log_in`].
+//! The hosts of a connection string are tried in turn, each with its own timeout. Start reading at [`log_in`].
 
 mod config;
 pub(crate) mod probe;
@@ -26,14 +26,14 @@ use probe::ProbeError;
 
 /// How long one host may take for a login, unless `connect_timeout` is given.
 const LOGIN_MAX: Duration = Duration::from_secs(10);
-/// How long a source may take to answer a question. A page has about 2 MiB.
+/// How long a source cluster may take to respond to a request. A page has about 2 MiB.
 const ANSWER_MAX: Duration = Duration::from_secs(60);
 /// How long a host may take to answer a probe before the next one is tried.
 const SILENT_MAX: Duration = Duration::from_secs(4);
-/// The same while a command runs. It is longer, because giving up leaves the command's outcome unknown.
+/// The probe timeout while a command runs. It is longer, because giving up leaves the command's outcome unknown.
 const COMMAND_SILENT_MAX: Duration = Duration::from_secs(30);
 
-/// A failed login or statement.
+/// The failure of a login or a statement: an error from the server, or a broken connection.
 #[derive(Clone, Debug)]
 pub(crate) enum Fault {
     /// The server sent this error.
@@ -61,7 +61,8 @@ impl From<&Self> for Fault {
     }
 }
 
-/// Returns the error that the server sent, or the one that `otherwise` makes of a failed connection.
+/// Returns the error that the server sent. For a failed connection, returns the error that `otherwise` builds from the
+/// reason.
 pub(crate) fn failure(fault: impl Into<Fault>, otherwise: impl FnOnce(String) -> Error) -> Error {
     match fault.into() {
         Fault::Refused(error) => error,
@@ -69,7 +70,7 @@ pub(crate) fn failure(fault: impl Into<Fault>, otherwise: impl FnOnce(String) ->
     }
 }
 
-/// Parses a connection string. The user is `root` and the database `postgres` unless it says otherwise; a password may come from
+/// Parses a connection string. The user defaults to `root` and the database to `postgres`. The password may come from
 /// PGPASSWORD.
 pub(crate) fn config(server: &str) -> Result<Config> {
     let mut config = Config::parse(server)?;
@@ -91,7 +92,7 @@ pub(crate) fn hosts(config: &Config) -> String {
     config.addresses.iter().map(Address::to_string).collect::<Vec<_>>().join(",")
 }
 
-/// Logs in for a command. The connection is closed if its server hangs.
+/// Logs in to run a command. The connection is closed if its server hangs.
 pub(crate) async fn connect(config: &Config, notices: Sender<String>) -> Result<Client, Fault> {
     let Session { client, address, driver, .. } = log_in(config, &notices, &FailedHosts::default()).await?;
     tokio::spawn(async move {
@@ -110,7 +111,8 @@ struct Session {
     address: Address,
     /// The task that reads and writes the socket.
     driver: tokio::task::JoinHandle<()>,
-    /// The session is read-only although its cluster is no standby, as it is on a dnode that has lost the other dnodes.
+    /// Whether the session is read-only although its cluster is not a standby. This happens on a dnode that has lost
+    /// contact with the other dnodes.
     degraded: bool,
 }
 
@@ -142,7 +144,7 @@ async fn log_in(config: &Config, notices: &Sender<String>, failed: &FailedHosts)
         match log_in_at(config, address, notices.clone()).await {
             Ok(session) if !session.degraded => return Ok(session),
             Ok(session) => degraded = degraded.or(Some(session)),
-            // A wrong password says more than a dnode that is starting.
+            // Prefer an error such as a wrong password over the error of a dnode that is still starting.
             Err(Fault::Refused(error)) if refusal.is_none() || error.state() != SqlState::CannotConnectNow => {
                 refusal = Some(error);
             }
@@ -164,7 +166,7 @@ async fn log_in_at(config: &Config, address: &Address, notices: Sender<String>) 
     let (client, mut connection) = match watched(address, limit, silent_max, settings.connect(tls)).await {
         Ok(Ok(connected)) => connected,
         Ok(Err(fault)) if fault.as_db_error().is_some() => return Err(Fault::from(&fault)),
-        // The probe recognizes a wrong port, of which tokio-postgres only says that it cannot parse the answer.
+        // The probe recognizes a wrong port, for which tokio-postgres reports only that it cannot parse the response.
         Ok(Err(fault)) => {
             let diagnosis = address.probe(SILENT_MAX).await.err();
             return Err(diagnosis.map_or_else(|| Fault::from(&fault), |reason| Fault::Connection(reason.to_string())));
@@ -176,7 +178,7 @@ async fn log_in_at(config: &Config, address: &Address, notices: Sender<String>) 
     let driver = tokio::spawn(async move {
         while let Some(Ok(message)) = std::future::poll_fn(|context| connection.poll_message(context)).await {
             if let AsyncMessage::Notice(notice) = message {
-                // Nobody may care.
+                // The caller may have dropped the receiver.
                 let _ = notices.send(notice.message().to_owned());
             }
         }
@@ -199,31 +201,32 @@ async fn watched<T>(
     }
 }
 
-/// Other clusters, by their PostgreSQL ports. All links of a dnode share what they have learned about failed hosts.
+/// Connects to source clusters through their PostgreSQL ports. All replication links of a dnode share the record of
+/// failed hosts.
 #[derive(Default)]
 pub(crate) struct Clusters {
     failed: FailedHosts,
 }
 
-/// A session in another cluster.
+/// A session in a source cluster, over which a sink requests changes.
 struct Subscriber {
     session: Session,
     hosts: String,
     failed: FailedHosts,
 }
 
-/// Says which source a failure comes from.
+/// Converts a failure to an error that identifies the source cluster.
 fn source_error(hosts: &str, fault: Fault) -> Error {
     match fault {
         Fault::Connection(reason) => {
             let reason = reason.strip_prefix(&format!("{hosts}: ")).unwrap_or(&reason);
-            error!(CannotConnectNow, "the source {hosts} cannot be reached: {reason}")
+            error!(CannotConnectNow, "could not connect to the replication source {hosts}: {reason}")
         }
         Fault::Refused(error) if error.state() == SqlState::SyntaxError => {
-            error!(FeatureNotSupported, "{hosts} is no Marigraph that has replicas")
+            error!(FeatureNotSupported, "the server at {hosts} is not a Marigraph version that supports replication")
         }
         Fault::Refused(error) if error.fields().detail.is_none() => {
-            error.with_detail(format!("The source {hosts} says so."))
+            error.with_detail(format!("The error was reported by the replication source {hosts}."))
         }
         Fault::Refused(error) => error,
     }
@@ -275,7 +278,7 @@ mod tests {
         assert_eq!(shown("a:1,b:2"), Ok("a:1,b:2".to_owned()));
         assert_eq!(shown("postgresql://u:secret@a:1/d?sslmode=require"), Ok("a:1".to_owned()));
         assert_eq!(shown("host=a,b port=7 password=secret"), Ok("a:7,b:7".to_owned()));
-        assert_eq!(shown("postgresql://u:secret@a:x/d"), Err("that is no address of a server".to_owned()));
-        assert_eq!(shown(""), Err("that is no address of a server".to_owned()));
+        assert_eq!(shown("postgresql://u:secret@a:x/d"), Err("invalid server address or connection string".to_owned()));
+        assert_eq!(shown(""), Err("invalid server address or connection string".to_owned()));
     }
 }

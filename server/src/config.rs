@@ -1,7 +1,8 @@
-//! What an operator may set: each setting is said once, in [`settings`], with its default, its comment and its check.
+//! The server's settings. Each is declared once, in [`settings`], with its default, its description and its type.
 //!
-//! Values come in layers: defaults, then a file (TOML, or TDengine's [`taos`]), then `MARIGRAPH_*` variables, then flags. Nothing
-//! unknown is passed over in silence, and every problem is told at once, with where it came from. Start reading at [`load`].
+//! Values are applied in layers: defaults, then a file (TOML, or TDengine's [`taos`] format), then `MARIGRAPH_*`
+//! variables, then flags. Unknown settings are never silently ignored, and all problems are reported together, each
+//! with its origin. Start reading at [`load`].
 
 mod taos;
 
@@ -16,18 +17,18 @@ use cluster::Settings;
 use crate::budget::Budget;
 use crate::size::Size;
 
-/// Variables of the environment that are settings begin so.
+/// The prefix of environment variables that are settings.
 const PREFIX: &str = "MARIGRAPH_";
-/// Names the configuration file; not a setting itself.
+/// The variable that holds the path of the configuration file. It is not a setting.
 const CONFIG_VARIABLE: &str = "MARIGRAPH_CONFIG";
-/// Names the server that commands talk to; no setting either.
+/// The variable that holds the server that commands connect to. It is not a setting.
 pub(crate) const URL_VARIABLE: &str = "MARIGRAPH_URL";
 
-/// A type that settings may have.
+/// A type that a setting can have.
 trait Kind: Sized {
-    /// Reads a value as it stands on a command line.
+    /// Parses a value as it is written on the command line.
     fn parse(text: &str) -> Result<Self, String>;
-    /// As TOML.
+    /// Formats the value as TOML.
     fn show(&self) -> String;
 }
 
@@ -87,7 +88,7 @@ impl Kind for SocketAddr {
     }
 }
 
-/// One setting, as [`load`] and [`Config::print`] handle it.
+/// The name, the description and the accessors of one setting, for [`load`] and [`Config::print`].
 struct Definition {
     key: &'static str,
     comment: &'static [&'static str],
@@ -97,7 +98,7 @@ struct Definition {
 
 macro_rules! settings {
     ($($(#[doc = $comment:literal])+ $key:ident: $kind:ty = $default:expr;)+) => {
-        /// Every setting of a process.
+        /// The values of all settings of a server.
         #[derive(Clone, Debug, PartialEq)]
         pub(crate) struct Config {
             $($(#[doc = $comment])+ pub(crate) $key: $kind,)+
@@ -126,121 +127,146 @@ fn address(port: u16) -> SocketAddr {
 }
 
 settings! {
-    /// Where everything is kept. One process at a time.
+    /// The directory in which the server stores all its data. Only one process can use it at a time.
     data_dir: PathBuf = Settings::default().data_dir;
-    /// Address of the PostgreSQL wire. Users without a password connect from loopback only.
+    /// The address to listen on for PostgreSQL clients. Users without a password can connect only from loopback.
     pg_listen: SocketAddr = address(5433);
-    /// Address for other dnodes. Loopback only, unless rpc_tls_dir and join_token are set.
+    /// The address to listen on for other dnodes. It must be a loopback address unless rpc_tls_dir and join_token are
+    /// set.
     rpc_listen: SocketAddr = address(6030);
-    /// Folder with ca.crt, tls.crt and tls.key, as `marigraph cert` makes it: dnodes show each other certificates, and whoever
-    /// has none of these authorities is refused. All dnodes of a cluster have one, or none. New files are taken up while it runs.
+    /// The directory with ca.crt, tls.crt and tls.key for mutual TLS between dnodes, as `marigraph cert` creates it. A
+    /// peer without a certificate from a CA in ca.crt is refused. Set it on all dnodes of a cluster or on none.
+    /// Replaced files are reloaded without a restart.
     rpc_tls_dir: String = String::new();
-    /// Certificate (PEM, with those between it and its authority) that PostgreSQL clients are shown, and its key. Empty: no TLS.
+    /// The TLS certificate file for PostgreSQL clients (PEM, including intermediate certificates). Empty disables TLS.
     pg_tls_cert: String = String::new();
-    /// Key of pg_tls_cert.
+    /// The private key file for pg_tls_cert.
     pg_tls_key: String = String::new();
-    /// offered: clients may connect without TLS, too. required: those are refused.
+    /// Whether clients must use TLS. "offered" also accepts unencrypted connections, and "required" refuses them.
     pg_tls: String = "offered".to_owned();
-    /// Address of /health and /metrics.
+    /// The address to listen on for HTTP: the health check /health and the Prometheus metrics /metrics.
     http_listen: SocketAddr = address(6041);
-    /// Which log lines go to stderr: a level, or target=level, … as in RUST_LOG.
-    /// openraft tells of every message that a dead peer does not answer; this server tells of the peer, once.
+    /// The filter for log messages on stderr: a level, or a list of target=level as in RUST_LOG. The default limits
+    /// openraft to errors, because it logs every message to an unreachable peer. The server reports such a peer once.
     log: String = "warn,openraft=error,h2=error".to_owned();
-    /// Most sessions at a time; the next client is refused with 53300. If other users hold some, superusers get three more.
+    /// The maximum number of client connections. Further clients are refused with 53300. Superusers get three extra
+    /// connections as long as other users hold some.
     pg_connections_max: usize = 1000;
-    /// Milliseconds that running statements have to end when the process is told to stop.
+    /// The graceful shutdown timeout: how many milliseconds running statements get to finish after a stop signal.
     drain_ms: u64 = 3_000;
-    /// Memory of the process, as bytes (4GiB, 512MiB) or a share of the machine's or container's (50%). Memtables,
-    /// caches, queries and statements under way have shares of it.
+    /// The memory limit of the process, as a size (4GiB, 512MiB) or a percentage of the machine's or container's memory
+    /// (50%). Memtables, caches, queries and uncommitted writes each get a share of it.
     memory: Size = Size::Percent(50);
-    /// Memory of all running queries; sorts and aggregates spill to disk beyond it, others fail with 53200. auto: 30 %.
+    /// The memory limit for all running queries together. Above it, sorts and aggregates spill to disk, and other
+    /// operations fail with 53200 (out of memory). "auto" is 30% of memory.
     query_memory_bytes: Size = Size::Auto;
-    /// Disk that temporary files in data_dir/temp may take: bytes, or a share of what is free at the start. auto: half.
+    /// The disk space limit for temporary files in data_dir/temp, as a size or a percentage of the space that is free
+    /// at startup. "auto" is 50%.
     temp_bytes: Size = Size::Auto;
-    /// Parallelism of one query.
+    /// The degree of parallelism of one query.
     query_partitions: usize = std::thread::available_parallelism().map_or(2, usize::from);
-    /// host:port under which other dnodes reach this one, rpc_listen if empty; kept in the catalog from the founding on.
+    /// The host:port at which other dnodes reach this one (its advertised address). Empty means rpc_listen. It is
+    /// stored in the catalog when the dnode creates or joins its cluster.
     endpoint: String = String::new();
-    /// host:port of a dnode of the cluster to join, looked at with an empty data directory only. Empty: a new cluster.
+    /// The host:port of any dnode of the cluster to join. It is used only with an empty data directory. Empty creates a
+    /// new cluster.
     first_ep: String = Settings::default().first_ep;
-    /// host:port of an arbitrator (`marigraph arbitrator`), which votes in vgroups with an even number of replicas. Empty: a
-    /// dnode that does not carry the vgroup votes.
+    /// The host:port of an arbitrator (`marigraph arbitrator`), which provides the tie-breaking quorum vote for vgroups
+    /// with an even number of replicas. If empty, a dnode that does not host the vgroup votes instead.
     arbitrator: String = Settings::default().arbitrator;
-    /// The zone of this dnode (a rack, a room, a site): replicas of a vgroup are kept in different ones where there are enough.
-    /// Empty: none.
+    /// The availability zone (failure domain) of this dnode, such as a rack, a room or a site. The replicas of a vgroup
+    /// are placed in different zones if there are enough. Empty means no zone.
     zone: String = Settings::default().zone;
-    /// A secret that dnodes must share to join. Without it or rpc_tls_dir, only this operating-system user reaches rpc_listen.
+    /// A shared secret that a dnode needs to join the cluster. Without it or rpc_tls_dir, only processes of the same
+    /// operating-system user can connect to rpc_listen.
     join_token: String = Settings::default().join_token;
-    /// Replicas of the metadata that the cluster grows to as dnodes join: 1 or 3. 2 is 3: until there is a third, the second has no vote.
+    /// The number of metadata replicas (mnodes) that the cluster grows to as dnodes join: 1 or 3. The value 2 is
+    /// treated as 3. The second mnode does not vote in the quorum until there is a third.
     num_of_mnodes: u32 = Settings::default().num_of_mnodes;
-    /// 1: vgroups move by themselves when a dnode joins, or holds much more than another. 0: only when BALANCE VGROUP says so.
+    /// Automatic rebalancing. With 1, vgroups move when a dnode joins or stores much more than another. With 0, only
+    /// BALANCE VGROUP rebalances.
     balance: u32 = 1;
-    /// Bytes by which two dnodes may differ before a vgroup moves by itself from the one to the other.
+    /// The difference in stored bytes between two dnodes above which a vgroup is automatically moved from one to the
+    /// other.
     balance_bytes: u64 = Settings::default().balance_bytes;
-    /// Seconds of silence after which a dnode is dropped, if the others have all that it has. The mnode's leader decides.
+    /// The number of seconds after which an unreachable dnode is dropped automatically, provided that other dnodes have
+    /// all its data. The value on the mnode leader applies.
     offline_threshold: u64 = Settings::default().offline_threshold_s;
-    /// Seconds that this machine's clock must have gone evenly, since the start or since it was set, before KEEP erases rows by it.
+    /// The number of seconds for which the system clock must run without a jump, after startup or a clock change,
+    /// before retention (KEEP) deletes rows based on it.
     clock_proven: u64 = Settings::default().clock_proven_s;
-    /// Bytes of one snapshot that travel to another dnode in a second. 0: no limit.
+    /// The rate limit for sending one snapshot to another dnode, in bytes per second. 0 means no limit.
     move_bytes_per_second: u64 = Settings::default().move_bytes_per_second;
-    /// The folder below which `file://` URLs of backups must lie. All dnodes must see the same one. Empty: none.
+    /// The directory that must contain all backups with `file://` URLs. All dnodes must share the same directory. Empty
+    /// disables such URLs.
     backup_dir: String = String::new();
-    /// Bytes that a dnode reads for a backup in a second. 0: no limit.
+    /// The rate limit at which a dnode reads data for a backup, in bytes per second. 0 means no limit.
     backup_bytes_per_second: u64 = Settings::default().backup_bytes_per_second;
-    /// A file of 32 bytes or 64 hexadecimal digits, the same on all dnodes: backups and archived logs are encrypted with it.
+    /// The file with the encryption key for backups and WAL archives: 32 bytes, or 64 hexadecimal digits. It must be
+    /// the same on all dnodes.
     backup_key_file: String = String::new();
-    /// Seconds after which a database without a newer backup is an alert. 0: never.
+    /// The age in seconds of a database's newest backup above which an alert is raised. 0 disables the alert.
     backup_age_max: u64 = Settings::default().backup_age_max_s;
-    /// Bytes of log that a dnode keeps while an archive's store cannot be reached. Beyond them the archive gets a gap.
+    /// The maximum bytes of WAL that a dnode retains while the object storage of a WAL archive is unreachable. Above
+    /// the limit the archive gets a gap, which point-in-time recovery cannot cover.
     archive_log_bytes: u64 = Settings::default().archive_log_bytes;
-    /// Deletes and drops that a vgroup keeps in memory for another cluster. Beyond them a link that stands still for a minute is abandoned.
+    /// The maximum number of deletes and drops that a vgroup keeps in memory for replication to another cluster. Above
+    /// the limit, a replication link that makes no progress for a minute is abandoned.
     replica_deletes_max: u64 = Settings::default().replica_deletes_max;
-    /// Seconds of writes after which a remote log gets a new base. `recover_from` replays what came after the last one.
+    /// The number of seconds of writes after which a remote WAL gets a new base backup. `recover_from` replays the log
+    /// written since the last one, so this affects the recovery time.
     remote_base_interval: u64 = Settings::default().remote_base_s;
-    /// With an empty data directory: the store whose remote logs this server takes over from their owner. Else it has no effect.
+    /// The URL of the object storage from whose remote WAL this server recovers, taking over from the previous owner.
+    /// It is used only with an empty data directory.
     recover_from: String = String::new();
-    /// Most vnodes that this dnode may carry. 0: it only votes, like an arbitrator.
+    /// The maximum number of vnodes that this dnode may host. With 0 it only votes, like an arbitrator.
     support_vnodes: u32 = Settings::default().support_vnodes;
-    /// Milliseconds between two heartbeats of a leader.
+    /// The interval between the Raft heartbeats of a leader, in milliseconds.
     heartbeat_ms: u64 = Settings::default().heartbeat_ms;
-    /// Least milliseconds that a replica waits before it stands for election, once the lease of a silent leader has run out.
+    /// The minimum election timeout in milliseconds: how long a replica waits to start an election after the lease of
+    /// an unreachable leader has expired. It affects the failover time.
     election_min_ms: u64 = Settings::default().election_min_ms;
-    /// Most milliseconds of that wait; the lease is as long.
+    /// The maximum election timeout in milliseconds, which is also the length of the leader's lease. It affects the
+    /// failover time.
     election_max_ms: u64 = Settings::default().election_max_ms;
-    /// Rows in a vnode's memtable that make it flush.
+    /// The number of rows in a vnode's memtable that triggers a flush to disk.
     flush_rows: u64 = Settings::default().flush_rows;
-    /// Milliseconds after which a memtable that holds rows is flushed.
+    /// The number of milliseconds after which a non-empty memtable is flushed to disk.
     flush_interval_ms: u64 = Settings::default().flush_interval_ms;
-    /// Memory of all memtables; beyond it the largest is flushed, and writers wait. auto: 25 % of memory.
+    /// The memory limit for all memtables together. When it is reached, the largest memtable is flushed and writes
+    /// stall (backpressure). "auto" is 25% of memory.
     memtable_bytes: Size = Size::Auto;
-    /// Memory of the block cache that all vnodes share. auto: 15 % of memory.
+    /// The size of the block cache that all vnodes share. "auto" is 15% of memory.
     cache_bytes: Size = Size::Auto;
-    /// Threads that flush memtables.
+    /// The number of threads that flush memtables.
     worker_threads: usize = Settings::default().worker_threads;
-    /// Threads that merge runs, with low priority; the most merges at a time, COMPACT DATABASE included.
+    /// The number of low-priority compaction threads. It limits the concurrent compactions, including those of COMPACT
+    /// DATABASE.
     merge_threads: usize = Settings::default().merge_threads;
-    /// Bytes that merges read in a second while rows come in; less during flushes, more when idle or behind. 0: no limit.
+    /// The rate limit for compaction reads during ingestion, in bytes per second. The effective limit is lower during
+    /// flushes, and higher when the server is idle or compaction falls behind. 0 means no limit.
     merge_bytes_per_second: u64 = Settings::default().merge_bytes_per_second;
-    /// Milliseconds that a statement waits for a leader before it fails with 57P03.
+    /// The number of milliseconds that a statement waits for a leader, for example during a failover, before it fails
+    /// with 57P03. The client can then retry.
     leader_wait_ms: u64 = Settings::default().leader_wait_ms;
-    /// Milliseconds between two rounds of background work.
+    /// The interval between two rounds of background maintenance, in milliseconds.
     background_ms: u64 = Settings::default().background_ms;
 }
 
-/// Each setting with its default and what it is, for the manual.
+/// Returns the name, the default and the description of each setting, for the manual.
 #[cfg(test)]
 pub(crate) fn described() -> impl Iterator<Item = (&'static str, String, String)> {
     let defaults = Config::default();
     DEFINITIONS.iter().map(move |definition| {
         let of_the_machine = ["query_partitions", "worker_threads", "merge_threads"].contains(&definition.key);
         let default =
-            if of_the_machine { "by processors".to_owned() } else { format!("`{}`", (definition.show)(&defaults)) };
+            if of_the_machine { "depends on the CPU count".to_owned() } else { format!("`{}`", (definition.show)(&defaults)) };
         (definition.key, default, definition.comment.concat())
     })
 }
 
 impl Config {
-    /// The dnode's part, with its shares of the memory.
+    /// Returns the settings of the dnode, including its shares of the memory budget.
     pub(crate) fn dnode(&self, budget: &Budget) -> Settings {
         Settings {
             data_dir: self.data_dir.clone(),
@@ -282,7 +308,7 @@ impl Config {
         }
     }
 
-    /// What TDengine has too, by its names there. Nothing secret is among it.
+    /// Returns the settings that TDengine also has, under TDengine's names. None of them is secret.
     pub(crate) fn variables(&self) -> sql::catalogs::Variables {
         Arc::new([
             ("arbitrator", self.arbitrator.clone()),
@@ -295,10 +321,10 @@ impl Config {
         ])
     }
 
-    /// A file that [`load`] reads back, with the comments.
+    /// Formats the configuration as a commented TOML file that [`load`] can read back.
     pub(crate) fn print(&self) -> String {
         let mut text =
-            String::from("# The effective configuration of marigraph: defaults < file < MARIGRAPH_* < flags.\n");
+            String::from("# The effective configuration. Precedence: defaults < file < MARIGRAPH_* variables < flags.\n");
         for definition in DEFINITIONS {
             text.push('\n');
             for line in definition.comment {
@@ -309,7 +335,8 @@ impl Config {
         text
     }
 
-    /// What no single setting can tell.
+    /// Validates the ranges of settings and their consistency with each other, and appends each violation to
+    /// `problems`.
     fn check(&self, problems: &mut Vec<String>) {
         let mut wrong = |holds: bool, text: &str| {
             if !holds {
@@ -323,11 +350,12 @@ impl Config {
         );
         wrong(
             !self.rpc_listen.ip().is_unspecified() || !self.endpoint.is_empty(),
-            "endpoint must say how other dnodes reach this one, because rpc_listen is every address",
+            "endpoint must be set to the address at which other dnodes reach this one, because rpc_listen is \
+                 a wildcard address",
         );
-        wrong(self.pg_tls_cert.is_empty() == self.pg_tls_key.is_empty(), "pg_tls_cert and pg_tls_key belong together");
+        wrong(self.pg_tls_cert.is_empty() == self.pg_tls_key.is_empty(), "pg_tls_cert and pg_tls_key must be set together");
         wrong(matches!(self.pg_tls.as_str(), "offered" | "required"), "pg_tls must be offered or required");
-        wrong(self.pg_tls != "required" || !self.pg_tls_cert.is_empty(), "pg_tls = required needs pg_tls_cert");
+        wrong(self.pg_tls != "required" || !self.pg_tls_cert.is_empty(), "pg_tls_cert must be set if pg_tls is required");
         wrong(matches!(self.num_of_mnodes, 1..=3), "num_of_mnodes must be 1, 2 or 3");
         wrong(matches!(self.balance, 0 | 1), "balance must be 0 or 1");
         wrong(self.offline_threshold >= 5, "offline_threshold must be at least 5 seconds");
@@ -336,7 +364,7 @@ impl Config {
         wrong(self.election_max_ms > self.election_min_ms, "election_max_ms must be greater than election_min_ms");
         wrong(self.pg_connections_max > 0, "pg_connections_max must be at least 1");
         let backups = Path::new(&self.backup_dir);
-        wrong(self.backup_dir.is_empty() || backups.is_absolute(), "backup_dir must be a path from the root on");
+        wrong(self.backup_dir.is_empty() || backups.is_absolute(), "backup_dir must be an absolute path");
         wrong(self.worker_threads > 0, "worker_threads must be at least 1");
         wrong(self.merge_threads > 0, "merge_threads must be at least 1");
         wrong(self.query_partitions > 0, "query_partitions must be at least 1");
@@ -350,22 +378,22 @@ impl Config {
     }
 }
 
-/// The layers above the defaults.
+/// The sources of configuration values that override the defaults.
 #[derive(Debug, Default)]
 pub(crate) struct Layers {
-    /// The configuration file, if one was named.
+    /// The configuration file, if one was specified.
     pub(crate) file: Option<PathBuf>,
-    /// The environment: every variable.
+    /// All environment variables of the process.
     pub(crate) environment: BTreeMap<String, String>,
-    /// Flags: where each came from (`--data-dir`, `--set x=y`), key, value.
+    /// The flags, each as its origin (`--data-dir`, `--set x=y`), its key and its value.
     pub(crate) flags: Vec<(String, String, String)>,
 }
 
-/// The effective configuration, and what was passed over on the way.
+/// Returns the effective configuration, and warnings about ignored input.
 ///
 /// # Errors
 ///
-/// Every problem of every layer, each with where it came from.
+/// All problems of all layers, each with its origin.
 pub(crate) fn load(layers: &Layers) -> Result<(Config, Vec<String>), Vec<String>> {
     let mut config = Config::default();
     let (mut problems, mut warnings) = (Vec::new(), Vec::new());
@@ -399,7 +427,8 @@ pub(crate) fn load(layers: &Layers) -> Result<(Config, Vec<String>), Vec<String>
     }
     if !links.is_empty() {
         warnings.push(format!(
-            "no settings, but what Kubernetes says of a service of this name (enableServiceLinks: false): {}",
+            "ignoring environment variables that Kubernetes sets for a service (disable them with \
+                 enableServiceLinks: false): {}",
             links.join(", ")
         ));
     }
@@ -414,8 +443,9 @@ fn definition(key: &str) -> Option<&'static Definition> {
     DEFINITIONS.iter().find(|definition| definition.key == key)
 }
 
-/// Whether this is one of the variables that Kubernetes puts into every pod beside a service called marigraph or marigraph-…:
-/// `SERVICE_HOST`, `SERVICE_PORT`, `SERVICE_PORT_PG`, `PORT=tcp://…`, `PORT_5433_TCP`, `PORT_5433_TCP_ADDR`.
+/// Returns whether this is one of the variables that Kubernetes sets in every pod for a service called marigraph or
+/// marigraph-…: `SERVICE_HOST`, `SERVICE_PORT`, `SERVICE_PORT_PG`, `PORT=tcp://…`, `PORT_5433_TCP`,
+/// `PORT_5433_TCP_ADDR`.
 fn is_service_link(key: &str, text: &str) -> bool {
     let is_address = ["tcp://", "udp://", "sctp://"].iter().any(|scheme| text.starts_with(scheme));
     let is_port = |rest: &str| {
@@ -431,7 +461,7 @@ fn is_service_link(key: &str, text: &str) -> bool {
         || key.match_indices("PORT_").any(|(at, word)| is_port(&key[at + word.len()..]))
 }
 
-/// TDengine's spelling of a setting is taken for ours.
+/// Returns the canonical name of a setting, which may be given with hyphens or in TDengine's spelling.
 fn spelled(key: &str) -> String {
     match key {
         "supportVnodes" => "support_vnodes".to_owned(),
@@ -444,13 +474,14 @@ fn spelled(key: &str) -> String {
     }
 }
 
-/// The keys and values of a file; what is wrong with it goes to `problems`, what is not used to `warnings`.
+/// Reads the keys and values of a configuration file. Errors are appended to `problems`, and ignored entries to
+/// `warnings`.
 fn file(path: &Path, problems: &mut Vec<String>, warnings: &mut Vec<String>) -> Vec<(String, String)> {
     let name = path.display();
     let text = match std::fs::read_to_string(path) {
         Ok(text) => text,
         Err(fault) => {
-            problems.push(format!("{name}: cannot be read: {fault}"));
+            problems.push(format!("could not read configuration file {name}: {fault}"));
             return Vec::new();
         }
     };
@@ -478,16 +509,16 @@ fn file(path: &Path, problems: &mut Vec<String>, warnings: &mut Vec<String>) -> 
     values
 }
 
-/// The setting whose name is nearest, if one is near.
+/// Returns the end of an "unknown setting" message, which suggests the most similar setting if one is close.
 fn meant(key: &str) -> String {
     let near = DEFINITIONS.iter().map(|definition| (distance(key, definition.key), definition.key)).min();
     match near {
         Some((distance, name)) if distance <= 3 => format!(", did you mean {name}?"),
-        _ => ": `marigraph config` lists all".to_owned(),
+        _ => "; `marigraph config` lists all settings".to_owned(),
     }
 }
 
-/// Edits from one word to another.
+/// Returns the Levenshtein distance between two words.
 fn distance(from: &str, to: &str) -> usize {
     let to: Vec<char> = to.chars().collect();
     let mut row: Vec<usize> = (0..=to.len()).collect();
@@ -544,7 +575,8 @@ mod tests {
             [
                 format!("{}: pg must be a string or an integer", file.display()),
                 format!("{}: unknown setting \"flush_row\", did you mean flush_rows?", file.display()),
-                "environment variable MARIGRAPH_NOSUCH_THING: unknown setting \"nosuch_thing\": `marigraph config` lists all"
+                "environment variable MARIGRAPH_NOSUCH_THING: unknown setting \"nosuch_thing\"; `marigraph \
+                     config` lists all settings"
                     .to_owned(),
                 "--set pg_listen: pg_listen: \"nowhere\" is not an address with a port, such as 127.0.0.1:5433".to_owned(),
                 "election_max_ms must be greater than election_min_ms".to_owned(),
@@ -567,7 +599,7 @@ mod tests {
             load(&Layers { environment: links.iter().map(of).collect(), ..Layers::default() }).unwrap();
         assert_eq!((config, warnings.len()), (Config::default(), 1));
         assert!(links.iter().all(|(name, _)| warnings[0].contains(name)), "{warnings:?}");
-        // Somebody means something by this one.
+        // Kubernetes does not set this value, so it is the user's mistake and must be reported.
         let environment = BTreeMap::from([of(&("MARIGRAPH_PORT", "5433"))]);
         assert!(load(&Layers { environment, ..Layers::default() }).is_err());
     }
@@ -583,7 +615,7 @@ mod tests {
             assert!(problems.len() == 1 && problems[0].contains("unless rpc_tls_dir"), "{problems:?}");
         }
         let everywhere = told(&[("rpc_listen", "0.0.0.0:6030"), tls, token]).unwrap_err();
-        assert!(everywhere.len() == 1 && everywhere[0].starts_with("endpoint must say"), "{everywhere:?}");
+        assert!(everywhere.len() == 1 && everywhere[0].starts_with("endpoint must be set"), "{everywhere:?}");
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! `/health` and `/metrics` on the HTTP port.
+//! Serves `/health` and `/metrics` on the HTTP port.
 
 use std::fmt::Write as _;
 use std::sync::{Arc, OnceLock};
@@ -21,7 +21,7 @@ use crate::wire::Phase;
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
-/// What the pages are made of.
+/// The components of a running server that `/health` and `/metrics` report on.
 pub(crate) struct Pages {
     pub(crate) node: Arc<Node>,
     pub(crate) engine: Arc<Engine>,
@@ -30,31 +30,32 @@ pub(crate) struct Pages {
     pub(crate) phase: watch::Receiver<Phase>,
 }
 
-/// What there is to show. Clones are the same.
+/// The state of the HTTP handlers. Clones share the same state.
 #[derive(Clone, Default)]
 pub(crate) struct Site {
-    /// Once the dnode has started.
+    /// Set once the dnode has started.
     pages: Arc<OnceLock<Pages>>,
-    /// Before.
+    /// The reason why startup is waiting, reported until the dnode has started.
     pub(crate) waiting: Waiting,
 }
 
 impl Site {
-    /// The dnode has started.
+    /// Switches the handlers from reporting startup to reporting on the running server.
     pub(crate) fn open(&self, pages: Pages) {
-        // A process starts one.
+        // A process starts only one dnode, so this cannot fail.
         let _ = self.pages.set(pages);
     }
 }
 
-/// Answers until the task is dropped.
+/// Serves HTTP requests until the task is dropped.
 pub(crate) async fn serve(listener: TcpListener, site: Site) -> std::io::Result<()> {
     let router = Router::new().route("/health", get(health)).route("/metrics", get(metrics_page)).with_state(site);
     axum::serve(listener, router).await
 }
 
-/// 200 while serving; 503 while starting or stopping, without a leader of the metadata, or if only a new start helps. Of what
-/// this dnode knows by itself: the page answers also when others do not.
+/// Handles `/health`. Returns 200 while serving, and 503 while starting or stopping, while the mnode group has no
+/// leader, or after a failure that needs a restart. It uses only local state, so it responds even if other dnodes do
+/// not.
 async fn health(State(site): State<Site>) -> impl IntoResponse {
     let (code, body) = match site.pages.get() {
         Some(pages) => state(pages),
@@ -66,7 +67,7 @@ async fn health(State(site): State<Site>) -> impl IntoResponse {
     (code, [(header::CONTENT_TYPE, "application/json")], body.to_string())
 }
 
-/// Of a dnode that has started.
+/// Returns the status code and the body of `/health` for a dnode that has started.
 fn state(pages: &Pages) -> (StatusCode, serde_json::Value) {
     let own = pages.node.gauges();
     let stopping = *pages.phase.borrow() > Phase::Serving;
@@ -90,7 +91,7 @@ fn state(pages: &Pages) -> (StatusCode, serde_json::Value) {
     (code, body)
 }
 
-/// Prometheus text.
+/// Handles `/metrics`, in the Prometheus text format.
 async fn metrics_page(State(site): State<Site>) -> Response {
     let Some(pages) = site.pages.get() else {
         return (StatusCode::SERVICE_UNAVAILABLE, "the server is starting").into_response();
@@ -98,51 +99,51 @@ async fn metrics_page(State(site): State<Site>) -> Response {
     let plans = pages.engine.plan_counts();
     metrics::counter!("marigraph_plan_cache_hits_total").absolute(plans.hits);
     metrics::counter!("marigraph_plan_cache_misses_total").absolute(plans.misses);
-    // From the arrival of a statement until its plan runs.
+    // These measure the time from the arrival of a statement until its plan starts to run.
     metrics::counter!("marigraph_plan_cache_hits_microseconds_total").absolute(plans.hit_micros);
     metrics::counter!("marigraph_plan_cache_misses_microseconds_total").absolute(plans.miss_micros);
     let gauges = pages.node.gauges();
     metrics::counter!("marigraph_near_scans_total").absolute(gauges.near_scans);
     pages.budget.report(&pages.node.memory(), &pages.engine.memory().used());
     let metrics = pages.metrics.clone();
-    // Many series take a while, which connections need not wait for.
+    // Rendering many series is slow, so keep it off the threads that serve connections.
     let mut text = tokio::task::spawn_blocking(move || series::render(&metrics)).await.unwrap_or_default();
     vnodes(&mut text, &gauges);
     ([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], text).into_response()
 }
 
-/// The name of a gauge, what it says, and its value.
+/// A vnode gauge: its name, its description, and a function that reads its value.
 type Gauge = (&'static str, &'static str, fn(&VnodeGauges) -> u64);
 
 const GAUGES: [Gauge; 7] = [
-    ("marigraph_vnode_term", "Term of the vgroup's Raft group.", |vnode| vnode.term),
-    ("marigraph_vnode_applied_index", "Last log entry that the vnode has applied.", |vnode| vnode.applied),
-    ("marigraph_vnode_queue_entries", "Entries that wait for a flush or the disk.", |vnode| vnode.queue),
-    ("marigraph_vnode_lag_entries", "Entries that the vnode is behind its leader.", |vnode| vnode.lag),
-    ("marigraph_vnode_tables", "Tables in the vnode.", |vnode| vnode.tables),
-    ("marigraph_vnode_memtable_rows", "Rows in memory that are not flushed.", |vnode| vnode.memtable_rows),
-    ("marigraph_vnode_disk_bytes", "Bytes of the vnode's rows on disk.", |vnode| vnode.disk_bytes),
+    ("marigraph_vnode_term", "Current Raft term of the vgroup.", |vnode| vnode.term),
+    ("marigraph_vnode_applied_index", "Index of the last log entry that the vnode has applied.", |vnode| vnode.applied),
+    ("marigraph_vnode_queue_entries", "Entries in the vnode's log that are not applied yet.", |vnode| vnode.queue),
+    ("marigraph_vnode_lag_entries", "Replication lag of the vnode behind its leader, in log entries.", |vnode| vnode.lag),
+    ("marigraph_vnode_tables", "Number of tables in the vnode.", |vnode| vnode.tables),
+    ("marigraph_vnode_memtable_rows", "Rows in memtables that are not flushed to disk yet.", |vnode| vnode.memtable_rows),
+    ("marigraph_vnode_disk_bytes", "Disk space used by the vnode's rows, in bytes.", |vnode| vnode.disk_bytes),
 ];
 
-const VNODES: (&str, &str) = ("marigraph_vnodes", "Vnodes that this dnode carries.");
-const BROKEN: (&str, &str) = ("marigraph_vnodes_broken", "Vnodes that cannot be opened.");
-const STALLED: (&str, &str) = ("marigraph_restores_stalled", "Restores that wait for a dnode or for their store.");
+const VNODES: (&str, &str) = ("marigraph_vnodes", "Number of vnodes that this dnode hosts.");
+const BROKEN: (&str, &str) = ("marigraph_vnodes_broken", "Number of vnodes that could not be opened.");
+const STALLED: (&str, &str) = ("marigraph_restores_stalled", "Restores blocked by an unreachable dnode or object storage.");
 const SCHEDULES: (&str, &str) = ("marigraph_backup_schedules_failing", "Backup schedules whose last run has failed.");
-const CLOCKS: (&str, &str) = ("marigraph_clock_ahead_seconds", "How far another dnode's clock is ahead of this one's.");
-const BACKUPS: (&str, &str) = ("marigraph_backup_age_seconds", "Time since a database was backed up, or else created.");
-const ARCHIVES: (&str, &str) = ("marigraph_archive_lag_seconds", "How far the archive of a database's log is behind.");
+const CLOCKS: (&str, &str) = ("marigraph_clock_ahead_seconds", "Clock skew: seconds by which another dnode's clock is ahead of this one's.");
+const BACKUPS: (&str, &str) = ("marigraph_backup_age_seconds", "Seconds since the last backup of a database, or since its creation if it has none.");
+const ARCHIVES: (&str, &str) = ("marigraph_archive_lag_seconds", "Lag of a database's WAL archive in object storage, in seconds.");
 const FAILING: (&str, &str) =
-    ("marigraph_archive_failing", "1 if the archive or remote log of a database fails, lags or lacks a base.");
+    ("marigraph_archive_failing", "1 if a database's WAL archive or remote WAL is failing, lagging or has no base backup.");
 const UNARCHIVED: (&str, &str) =
-    ("marigraph_databases_unarchived", "Databases without an archive, in a cluster that archives others.");
+    ("marigraph_databases_unarchived", "Databases without a WAL archive, in a cluster that archives other databases.");
 const STANDBY: (&str, &str) =
-    ("marigraph_standby_lag_seconds", "How far a database of a standby is behind its source.");
-const STUCK: (&str, &str) = ("marigraph_standby_stuck", "1 if the cluster is a standby that is stuck or far behind.");
+    ("marigraph_standby_lag_seconds", "Lag of a standby's database behind its primary, in seconds.");
+const STUCK: (&str, &str) = ("marigraph_standby_stuck", "1 if the cluster is a standby that is stuck or lags far behind.");
 const REPLICAS: (&str, &str) =
-    ("marigraph_replica_lag_seconds", "How far vgroups led here are behind the cluster that they take changes of.");
-const ROLES: (&str, &str) = ("marigraph_vnode_role", "1 for the role that the vnode has.");
+    ("marigraph_replica_lag_seconds", "Replication lag behind the source cluster in seconds, for the vgroups led by this dnode.");
+const ROLES: (&str, &str) = ("marigraph_vnode_role", "1 for the vnode's current Raft role, given in the label role.");
 
-/// What each of them says, for the manual.
+/// Returns the name and the description of each gauge in this module, for the manual.
 #[cfg(test)]
 pub(crate) fn described() -> impl Iterator<Item = (&'static str, &'static str)> {
     GAUGES
@@ -153,7 +154,8 @@ pub(crate) fn described() -> impl Iterator<Item = (&'static str, &'static str)> 
         .chain([FAILING, UNARCHIVED, STANDBY, STUCK])
 }
 
-/// The gauges of this dnode's vnodes. Not by way of the recorder, which would go on telling of vnodes that have moved away.
+/// Appends the gauges of this dnode and its vnodes to `text`. They bypass the recorder, which would keep reporting
+/// vnodes that have moved away.
 fn vnodes(text: &mut String, own: &Gauges) {
     let mut line = |line: std::fmt::Arguments<'_>| {
         // Writing to a string cannot fail.

@@ -1,6 +1,7 @@
-//! `marigraph inspect`: files of a stopped server printed for people.
+//! `marigraph inspect`: prints the files of a stopped server in readable form.
 //!
-//! The exit code is 0, 1 if something is damaged, 2 if it cannot be read or a server is running on it.
+//! The exit code is 0 on success, 1 if something is damaged, and 2 if the files cannot be read or a server is using
+//! them.
 
 use std::fs::{File, TryLockError};
 use std::io::{self, Write};
@@ -13,7 +14,7 @@ use crate::say;
 const DAMAGED: u8 = 1;
 const CANNOT_READ: u8 = 2;
 
-/// Prints what was asked for.
+/// Runs an `inspect` subcommand, and returns its exit code.
 pub(crate) fn run(what: &Inspect) -> ExitCode {
     let (Inspect::Wal { path } | Inspect::Vnode { path } | Inspect::Run { path, .. }) = what;
     let out = &mut io::BufWriter::new(io::stdout().lock());
@@ -25,7 +26,7 @@ pub(crate) fn run(what: &Inspect) -> ExitCode {
     match printed.and_then(|damaged| out.flush().map(|()| damaged)) {
         Ok(false) => ExitCode::SUCCESS,
         Ok(true) => ExitCode::from(DAMAGED),
-        // Whoever reads has seen enough.
+        // The reader closed the pipe because it has seen enough.
         Err(fault) if fault.kind() == io::ErrorKind::BrokenPipe => ExitCode::SUCCESS,
         Err(fault) => {
             say::trouble(format_args!("{}: {fault}", path.display()));
@@ -34,7 +35,8 @@ pub(crate) fn run(what: &Inspect) -> ExitCode {
     }
 }
 
-/// Refuses files of a data directory that a server has: they change while they are read.
+/// Fails if a running server uses the data directory that contains `path`, because its files would change while they
+/// are read.
 fn not_running(path: &Path) -> io::Result<()> {
     let path = path.canonicalize()?;
     let Some(lock) = path.ancestors().map(|folder| folder.join("lock")).find(|lock| is_lock(lock)) else {
@@ -43,7 +45,7 @@ fn not_running(path: &Path) -> io::Result<()> {
     match File::open(&lock)?.try_lock_shared() {
         Err(TryLockError::WouldBlock) => {
             let directory = lock.parent().map(PathBuf::from).unwrap_or_default();
-            let what = format!("a server is running on {}: stop it first, or look at a copy", directory.display());
+            let what = format!("a server is running on {}: stop it first, or inspect a copy", directory.display());
             Err(io::Error::new(io::ErrorKind::ResourceBusy, what))
         }
         Err(TryLockError::Error(fault)) => Err(fault),
@@ -51,7 +53,7 @@ fn not_running(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Whether this is the lock of a data directory, which has a log beside it.
+/// Returns whether `path` is the lock file of a data directory, which has a `wal` directory next to it.
 fn is_lock(path: &Path) -> bool {
     path.is_file() && path.with_file_name("wal").is_dir()
 }

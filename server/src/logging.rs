@@ -9,7 +9,7 @@ use tracing_subscriber::layer::{Context, SubscriberExt};
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{EnvFilter, Layer};
 
-/// Parts of the errors that the Raft library logs when a call meets a group that has been stopped.
+/// Fragments of the errors that the Raft library logs for calls to a group that has been stopped.
 const STOPPED_GROUP: [&str; 3] = ["raft stopped", "failed to receive from RaftCore", "to RaftCore; when"];
 
 /// Starts logging what `filter` selects, and every panic.
@@ -25,10 +25,10 @@ pub(crate) fn start(filter: &str) {
     }));
 }
 
-/// Hides the errors about calls to a stopped Raft group.
+/// A logging layer that hides the errors about calls to a stopped Raft group.
 ///
-/// Such calls are normal at a shutdown, a move or DROP DATABASE, and their callers handle the result. A group that stops because
-/// it has failed logs the cause in an error of its own.
+/// Such calls are normal during a shutdown, a move or DROP DATABASE, and their callers handle the result. A group that
+/// stops because it has failed logs the cause in a separate error.
 struct HideStoppedGroups;
 
 impl<S: Subscriber> Layer<S> for HideStoppedGroups {

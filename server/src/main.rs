@@ -1,9 +1,9 @@
-//! The process: the binary `marigraph`. It reads the configuration, starts a dnode and the language over it, and lets
-//! PostgreSQL clients in.
+//! The `marigraph` binary. It loads the configuration, starts a dnode and the SQL engine on top of it, and accepts
+//! PostgreSQL clients.
 //!
-//! Start reading at [`process::run`]; [`wire`] is the protocol, the only home of pgwire.
+//! Start reading at [`process::run`]. [`wire`] implements the PostgreSQL protocol, and owns the dependency on pgwire.
 
-#![warn(clippy::print_stdout, clippy::print_stderr, reason = "they panic where nobody listens: see `say`")]
+#![warn(clippy::print_stdout, clippy::print_stderr, reason = "these macros panic if the stream is closed")]
 
 mod allocator;
 mod backup;
@@ -34,9 +34,9 @@ use clap::Parser;
 use cli::{Cli, Command, Options};
 use config::Config;
 
-/// Bad configuration, a port in use, a data directory that cannot be used.
+/// The exit code for an invalid configuration, a port that is in use, or an unusable data directory.
 const CANNOT_START: u8 = 2;
-/// DataFusion plans deep expressions by recursion.
+/// The stack size of threads. It is large because DataFusion plans deep expressions recursively.
 const STACK_BYTES: usize = 8 << 20;
 
 fn main() -> ExitCode {
@@ -60,7 +60,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// The effective configuration, or an exit code after every problem was told.
+/// Loads the effective configuration. If it is invalid, prints every problem and returns the exit code.
 fn effective(options: Options) -> Result<Config, ExitCode> {
     let loaded = options.layers().map_err(|problem| vec![problem]).and_then(|layers| config::load(&layers));
     match loaded {
@@ -75,8 +75,8 @@ fn effective(options: Options) -> Result<Config, ExitCode> {
     }
 }
 
-/// Every connection and every run of a vnode is an open file: as many as the operator allows, not as many as a shell
-/// begins with.
+/// Raises the limit of open files to the hard limit, because every connection and every run of a vnode needs a file
+/// descriptor.
 fn raise_open_files() {
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
@@ -84,24 +84,25 @@ fn raise_open_files() {
         return;
     }
     match setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }) {
-        Ok(()) => tracing::info!(from = ?current, to = ?maximum, "raised the limit of open files"),
-        Err(fault) => tracing::warn!(limit = ?current, %fault, "the limit of open files stays low"),
+        Ok(()) => tracing::info!(from = ?current, to = ?maximum, "raised the open file limit"),
+        Err(fault) => tracing::warn!(limit = ?current, %fault, "could not raise the open file limit"),
     }
 }
 
-/// Threads that serve sockets, agree on writes and plan queries, for each core.
+/// The number of threads per core that serve sockets, run Raft and plan queries.
 const THREADS_PER_CORE: usize = 4;
-/// Threads that run queries, for each core, and at least. A join that does not yield holds one for each of its partitions:
-/// there must be some left for other queries. Those that have nothing to do cost nothing.
+/// The number of query threads per core, and their minimum total. A join that does not yield occupies one thread for
+/// each partition, and some must remain for other queries. Idle threads cost nothing.
 const QUERY_THREADS_PER_CORE: usize = 16;
 const QUERY_THREADS_MIN: usize = 64;
-/// Memory for each of them: a thread's heap keeps some MiB of what it once used.
+/// The memory budget needed for each query thread, because a thread's heap retains some MiB of what it once used.
 const QUERY_THREAD_BYTES: u64 = 16 << 20;
-/// Threads that read for queries, at most: whatever runs there waits for no other.
+/// The maximum number of blocking threads that read data for queries. The limit is safe because these tasks never wait
+/// for each other.
 const READING_THREADS_MAX: usize = 128;
-/// How long a thread that reads or waits is kept without work: it holds back memory of its own.
+/// How long an idle blocking thread is kept. The time is short because each thread retains memory.
 const BLOCKING_KEEP_ALIVE: Duration = Duration::from_secs(1);
-/// How much queries that hold processors stand back behind writes, votes and the planning of other queries.
+/// The nice value of query threads, which gives priority to writes, Raft and the planning of other queries.
 const QUERY_NICE: i32 = 10;
 
 fn threads(name: &str, count: usize, nice: i32) -> std::io::Result<tokio::runtime::Runtime> {
@@ -110,21 +111,22 @@ fn threads(name: &str, count: usize, nice: i32) -> std::io::Result<tokio::runtim
     builder.thread_keep_alive(BLOCKING_KEEP_ALIVE);
     if nice > 0 {
         builder.max_blocking_threads(READING_THREADS_MAX);
-        // Of Linux's threads each has its own, and "none" is the one that asks.
+        // On Linux each thread has its own priority, and `None` means the calling thread.
         builder.on_thread_start(move || {
             if let Err(fault) = rustix::process::setpriority_process(None, nice) {
-                tracing::debug!(%fault, "a thread keeps its priority");
+                tracing::debug!(%fault, "could not lower the priority of a query thread");
             }
         });
     }
     builder.build()
 }
 
-/// What every process does before it has threads. Gives the mode of the data directory.
+/// Sets up logging, the open file limit and the permissions of the data directory, and returns the directory's mode.
+/// Must be called before any thread starts.
 fn prepare(config: &Config) -> Option<u32> {
     logging::start(&config.log);
     raise_open_files();
-    // One that cannot be made is refused soon, in plain words.
+    // If the directory cannot be created, a later check reports that with a clearer message.
     privacy::guard(&config.data_dir).ok()
 }
 
@@ -165,7 +167,7 @@ fn restore(config: Config, gone: &[u32]) -> ExitCode {
     }
 }
 
-/// The exit code, after a fault was told.
+/// Prints the error, if there is one, and returns the exit code.
 fn told(done: Result<(), impl std::fmt::Display>) -> ExitCode {
     match done {
         Ok(()) => ExitCode::SUCCESS,
@@ -185,7 +187,7 @@ fn serve(config: Config) -> ExitCode {
     if let Ok(total) = total
         && let Err(fault) = allocator::Reclaimer::watch(total)
     {
-        tracing::warn!(%fault, "nobody has freed memory returned to the system");
+        tracing::warn!(%fault, "could not start the thread that returns freed memory to the operating system");
     }
     let queries = threads("query", usual.min(affordable.max(8 * cores)), QUERY_NICE);
     let (runtime, queries) = match (threads("serve", THREADS_PER_CORE * cores, 0), queries) {
@@ -193,7 +195,7 @@ fn serve(config: Config) -> ExitCode {
         (Err(fault), _) | (_, Err(fault)) => return told(Err(format!("cannot start threads: {fault}"))),
     };
     let done = runtime.block_on(process::run(config, data_mode, queries.handle().clone()));
-    // Whatever still runs has nothing left to lose: the log is synced.
+    // Tasks that are still running can be abandoned, because the log has been synced.
     queries.shutdown_background();
     runtime.shutdown_background();
     told(done)

@@ -1,4 +1,4 @@
-//! What packages hold beside the binary, made of the command line itself: manual pages and completions for shells.
+//! Generates the manual pages and the shell completions for packages, from the definition of the command line.
 
 use std::path::Path;
 use std::process::ExitCode;
@@ -17,7 +17,7 @@ pub(crate) fn completions(shell: Shell) -> ExitCode {
     say::output(&String::from_utf8_lossy(&script))
 }
 
-/// Writes a manual page of each command into `folder`.
+/// Writes a manual page for each command into `folder`.
 pub(crate) fn pages(folder: &Path) -> ExitCode {
     let written = std::fs::create_dir_all(folder).and_then(|()| clap_mangen::generate_to(Cli::command(), folder));
     match written {

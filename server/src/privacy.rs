@@ -6,11 +6,11 @@ use std::path::Path;
 
 use rustix::fs::Mode;
 
-/// What only the owner of a file may do with it.
+/// The permission bits of the group and of other users.
 const OTHERS: u32 = 0o077;
 
-/// Makes the data directory, or takes from one that is there, and from all that is in it, what other users may do. What the process
-/// writes from now on is as private. Gives the directory's mode. To be called before there are threads.
+/// Creates the data directory if needed, removes all access of other users from it and its contents, and sets the umask
+/// so that new files are private too. Returns the directory's mode. Must be called before any thread starts.
 pub(crate) fn guard(directory: &Path) -> io::Result<u32> {
     if let Some(parent) = directory.parent() {
         std::fs::create_dir_all(parent)?;
@@ -20,8 +20,8 @@ pub(crate) fn guard(directory: &Path) -> io::Result<u32> {
     let before = mode_of(directory)?;
     let (done, name) = (shut(directory), directory.display());
     match done {
-        Err(fault) => tracing::warn!(%fault, "other users may be able to read {name}"),
-        Ok(()) if before & OTHERS != 0 => tracing::warn!("other users could read {name}: now they cannot"),
+        Err(fault) => tracing::warn!(%fault, "could not restrict the permissions of {name}, so other users may be able to read it"),
+        Ok(()) if before & OTHERS != 0 => tracing::warn!("{name} was accessible to other users; restricted its permissions to the owner"),
         Ok(()) => {}
     }
     mode_of(directory)
@@ -31,8 +31,8 @@ fn mode_of(path: &Path) -> io::Result<u32> {
     Ok(std::fs::metadata(path)?.permissions().mode() & 0o777)
 }
 
-/// Takes what other users may do with a file, or a directory and all in it. Links are followed: the log may lie on another disk.
-/// Goes on after a fault, and gives the first.
+/// Removes the access of other users from a file, or recursively from a directory. Symbolic links are followed, because
+/// the log may be on another disk. Continues after an error, and returns the first one.
 fn shut(path: &Path) -> io::Result<()> {
     let mut done = Ok(());
     if path.is_dir() {

@@ -1,4 +1,5 @@
-//! A server's life: ports, dnode, engine, wire; then a signal, and everything back in order.
+//! The lifecycle of a server. It binds its ports, starts the dnode, the SQL engine and the PostgreSQL listener, and
+//! shuts them down cleanly after a signal.
 //!
 //! Start reading at [`run`].
 
@@ -25,18 +26,18 @@ use crate::size::share;
 use crate::wire::{self, Encryption, EngineBackend, Phase, Shared};
 use crate::{http, say, series};
 
-/// From the signal to the end of the process.
+/// The maximum time from the stop signal to the end of the process.
 const SHUTDOWN_MAX: Duration = Duration::from_secs(9);
-/// Left to the dnode of that, at least.
+/// The part of the shutdown time that is reserved for the dnode to flush.
 const FLUSH_MIN: Duration = Duration::from_secs(2);
-/// Connections that wait to be accepted.
+/// The maximum number of connections that wait to be accepted.
 const BACKLOG: u32 = 1024;
-/// Rows in a batch of a query, at least and at most.
+/// The minimum and the maximum number of rows in a query's batches.
 const BATCH_ROWS: (usize, usize) = (256, 8192);
-/// Until connections whose statements were stopped have said so.
+/// How long connections get to report to their clients that their statements were cancelled at shutdown.
 const STOPPING: Duration = Duration::from_secs(1);
 
-/// Why a server did not start: for the operator, exit code 2.
+/// The reason why a server could not start or had to stop. It is printed for the operator, and the exit code is 2.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum StartError {
     /// A port cannot be bound.
@@ -44,30 +45,31 @@ pub(crate) enum StartError {
     Listen {
         /// The address.
         address: SocketAddr,
-        /// What it is for.
+        /// The purpose of the port.
         what: &'static str,
-        /// Why not.
+        /// The error from the operating system.
         source: std::io::Error,
-        /// The way out.
+        /// Advice on how to fix the problem.
         hint: String,
     },
     /// The dnode did not start.
     #[error(transparent)]
     Node(#[from] cluster::StartError),
-    /// Anything else.
+    /// Any other failure.
     #[error("{0}")]
     Other(String),
 }
 
-/// The ports of a server.
+/// The listening sockets of a server.
 struct Ports {
     pg: TcpListener,
     http: TcpListener,
-    /// Other dnodes.
+    /// The socket for other dnodes.
     rpc: TcpListener,
 }
 
-/// Connections of the listener have keep-alive probes: one whose peer has vanished ends some day, and gives its place back.
+/// Binds a listener with TCP keep-alive, so that a connection whose peer has vanished eventually closes and frees its
+/// slot.
 fn bind(address: SocketAddr) -> std::io::Result<TcpListener> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
     socket.set_reuseaddr(true)?;
@@ -76,11 +78,12 @@ fn bind(address: SocketAddr) -> std::io::Result<TcpListener> {
     socket.listen(BACKLOG)
 }
 
+/// Binds a listener. If that fails, the error describes the port as `what` and advises changing `setting`.
 pub(crate) fn listen(address: SocketAddr, what: &'static str, setting: &str) -> Result<TcpListener, StartError> {
     bind(address).map_err(|source| {
         let hint = match source.kind() {
-            std::io::ErrorKind::AddrInUse => format!("; another process has it: stop that one, or set {setting}"),
-            _ => format!("; set {setting}"),
+            std::io::ErrorKind::AddrInUse => format!("; stop the process that is using this address, or set {setting}"),
+            _ => format!("; to use a different address, set {setting}"),
         };
         StartError::Listen { address, what, source, hint }
     })
@@ -89,18 +92,19 @@ pub(crate) fn listen(address: SocketAddr, what: &'static str, setting: &str) -> 
 impl Ports {
     fn bind(config: &Config) -> Result<Self, StartError> {
         Ok(Self {
-            pg: listen(config.pg_listen, "the PostgreSQL wire", "pg_listen")?,
+            pg: listen(config.pg_listen, "PostgreSQL clients", "pg_listen")?,
             rpc: listen(config.rpc_listen, "other dnodes", "rpc_listen")?,
             http: listen(config.http_listen, "HTTP", "http_listen")?,
         })
     }
 }
 
-/// Runs a server until SIGINT or SIGTERM has been obeyed, its log has failed, or its cluster has dropped it. The work of queries holds the threads of `queries`.
+/// Runs a server until it receives SIGINT or SIGTERM, its log fails, or its cluster drops it. Queries run on the
+/// runtime `queries`.
 ///
 /// # Errors
 ///
-/// What keeps it from starting, or from going on.
+/// If the server cannot start, or cannot continue.
 pub(crate) async fn run(config: Config, data_mode: Option<u32>, queries: Handle) -> Result<(), StartError> {
     let began = Instant::now();
     let other = |fault: String| StartError::Other(fault);
@@ -117,7 +121,7 @@ pub(crate) async fn run(config: Config, data_mode: Option<u32>, queries: Handle)
         settings.endpoint = bound.to_string();
     }
     let (certificates, encryption) = (certificates(&config, &settings.endpoint)?, encryption(&config)?);
-    // Other dnodes may speak before this one is up: a new one hears of its cluster that way.
+    // Listen for other dnodes before this one has started, because a new dnode learns about its cluster from them.
     let network = WireNetwork::new(&settings.endpoint, certificates);
     let peers = tokio::spawn(peers(Arc::clone(&network), ports.rpc, only_peer_user(&config)));
     let bound = (ports.pg.local_addr(), ports.http.local_addr());
@@ -153,24 +157,25 @@ pub(crate) async fn run(config: Config, data_mode: Option<u32>, queries: Handle)
     announce(&config, bound.0.unwrap_or(config.pg_listen), bound.1.unwrap_or(config.http_listen), began.elapsed());
     let dismissed = tokio::select! {
         why = node.dismissed() => Err(other(why)),
-        // Only a new start helps, and whoever looks after the process sees no more than its end.
+        // Only a restart can fix this, and a supervisor notices the failure only if the process exits.
         why = node.failed() => Err(other(why)),
         _ = interrupt.recv() => Ok(()),
         _ = terminate.recv() => Ok(()),
     };
     let told = Instant::now();
-    // Who asks twice does not want to wait: nothing acknowledged is lost, the log is replayed at the next start.
+    // A second signal skips the clean shutdown. No acknowledged write is lost, because the log is replayed at the next
+    // start.
     let stopped = tokio::select! {
         stopped = stop(&config, &node, &phase, serving, told) => stopped,
-        _ = interrupt.recv() => Err(other("stopped at once by a second signal".to_owned())),
-        _ = terminate.recv() => Err(other("stopped at once by a second signal".to_owned())),
+        _ = interrupt.recv() => Err(other("clean shutdown aborted by a second signal".to_owned())),
+        _ = terminate.recv() => Err(other("clean shutdown aborted by a second signal".to_owned())),
     };
     answering.abort();
     peers.abort();
     dismissed.and(stopped)
 }
 
-/// Tells sessions what only the process knows, for SHOW.
+/// Passes the process-level settings to the SQL engine, for SHOW.
 fn tell_settings(engine: &Engine, config: &Config, data_mode: Option<u32>) {
     let mode = data_mode.map(|mode| ("data_directory_mode", format!("{mode:04o}")));
     let most = ("max_connections", config.pg_connections_max.to_string());
@@ -178,7 +183,7 @@ fn tell_settings(engine: &Engine, config: &Config, data_mode: Option<u32>) {
     engine.configured(config.variables());
 }
 
-/// What this dnode shows others, and asks of them.
+/// Loads the certificates for mutual TLS between dnodes, if `rpc_tls_dir` is set.
 fn certificates(config: &Config, endpoint: &str) -> Result<Option<Arc<PeerTls>>, StartError> {
     if config.rpc_tls_dir.is_empty() {
         return Ok(None);
@@ -187,7 +192,7 @@ fn certificates(config: &Config, endpoint: &str) -> Result<Option<Arc<PeerTls>>,
     opened.map(Some).map_err(|fault| StartError::Other(format!("rpc_tls_dir: {fault}")))
 }
 
-/// What PostgreSQL clients are offered.
+/// Loads the TLS configuration for PostgreSQL clients, if `pg_tls_cert` is set.
 fn encryption(config: &Config) -> Result<Option<Encryption>, StartError> {
     if config.pg_tls_cert.is_empty() {
         return Ok(None);
@@ -197,11 +202,11 @@ fn encryption(config: &Config) -> Result<Option<Encryption>, StartError> {
     Ok(Some(Encryption { tls, required: config.pg_tls == "required" }))
 }
 
-/// Runs an arbitrator until SIGINT or SIGTERM, or until its cluster wants it no more.
+/// Runs an arbitrator until it receives SIGINT or SIGTERM, or its cluster drops it.
 ///
 /// # Errors
 ///
-/// What keeps it from starting, or from going on.
+/// If the arbitrator cannot start, or cannot continue.
 pub(crate) async fn arbitrate(config: Config) -> Result<(), StartError> {
     let other = |fault: String| StartError::Other(fault);
     let mut interrupt = signal(SignalKind::interrupt()).map_err(|fault| other(fault.to_string()))?;
@@ -217,7 +222,8 @@ pub(crate) async fn arbitrate(config: Config) -> Result<(), StartError> {
     }
     let (version, data, endpoint) = (env!("CARGO_PKG_VERSION"), whole(&config.data_dir), settings.endpoint.clone());
     say::news(format_args!(
-        "marigraph {version} arbitrates: start the dnodes with --set arbitrator={endpoint}   [data in {}]",
+        "marigraph {version} arbitrator is listening: start the dnodes with --set arbitrator={endpoint}   \
+             [data in {}]",
         data.display()
     ));
     let network = WireNetwork::new(&endpoint, certificates(&config, &endpoint)?);
@@ -227,7 +233,7 @@ pub(crate) async fn arbitrate(config: Config) -> Result<(), StartError> {
         _ = interrupt.recv() => return Ok(()),
         _ = terminate.recv() => return Ok(()),
     };
-    say::news(format_args!("belongs to cluster {:016x}", node.plane().catalog().cluster_id));
+    say::news(format_args!("the arbitrator belongs to cluster {:016x}", node.plane().catalog().cluster_id));
     let ended = tokio::select! {
         why = node.failed() => Err(other(why)),
         _ = interrupt.recv() => Ok(()),
@@ -235,14 +241,15 @@ pub(crate) async fn arbitrate(config: Config) -> Result<(), StartError> {
     };
     let stopped = node.shutdown(SHUTDOWN_MAX).await;
     peers.abort();
-    ended.and(stopped.map_err(|fault| other(format!("the log could not be synced: {fault}"))))
+    ended.and(stopped.map_err(|fault| other(format!("could not sync the write-ahead log at shutdown: {fault}"))))
 }
 
-/// Has the metadata go on with what the stopped dnode of this configuration has.
+/// Forces metadata recovery from the stopped dnode that `config` describes. `gone` lists the dnodes that are
+/// permanently lost.
 ///
 /// # Errors
 ///
-/// Why not.
+/// If the configuration is invalid, or the recovery is rejected or fails.
 pub(crate) async fn restore(config: Config, gone: &[u32]) -> Result<(), StartError> {
     let settings = config.dnode(&Budget::here(&config).map_err(StartError::Other)?);
     let network = WireNetwork::new(&settings.endpoint, certificates(&config, &settings.endpoint)?);
@@ -250,17 +257,19 @@ pub(crate) async fn restore(config: Config, gone: &[u32]) -> Result<(), StartErr
     Ok(())
 }
 
-/// The machine itself, this way to other dnodes, and PostgreSQL's protocol to other clusters.
+/// Returns the production environment of a dnode: the real machine, `network` for other dnodes, and the PostgreSQL
+/// protocol for other clusters.
 fn world(network: Arc<WireNetwork>) -> World {
     World { sources: Some(Arc::new(crate::client::Clusters::default())), ..World::real(network) }
 }
 
-/// How queries run, with their shares of the memory. The data directory must be this process's.
+/// Returns the settings of the query planner, including its shares of the memory budget. This process must already have
+/// locked the data directory.
 fn planning(config: &Config, budget: &Budget, queries: Handle) -> Result<PlannerSettings, StartError> {
     let bytes = |value: u64| usize::try_from(value).unwrap_or(usize::MAX);
     Ok(PlannerSettings {
         target_partitions: config.query_partitions,
-        // A sort or a join holds some batches of each partition whatever happens: under a small budget they are small.
+        // A sort or a join always holds some batches of each partition, so a small budget needs small batches.
         batch_rows: bytes(budget.queries >> 17).clamp(BATCH_ROWS.0, BATCH_ROWS.1),
         memory_bytes: bytes(budget.queries),
         staging_bytes: bytes(budget.staging),
@@ -269,10 +278,10 @@ fn planning(config: &Config, budget: &Budget, queries: Handle) -> Result<Planner
     })
 }
 
-/// The folder of temporary files, without what a process that was killed has left there.
+/// Creates an empty directory for temporary files, deleting any that a killed process left behind.
 fn temp_files(config: &Config) -> Result<TempFiles, StartError> {
     let folder = config.data_dir.join("temp");
-    let failed = |fault: std::io::Error| StartError::Other(format!("{} cannot be cleared: {fault}", folder.display()));
+    let failed = |fault: std::io::Error| StartError::Other(format!("could not clear the directory for temporary files {}: {fault}", folder.display()));
     match std::fs::remove_dir_all(&folder) {
         Err(fault) if fault.kind() != std::io::ErrorKind::NotFound => return Err(failed(fault)),
         _ => std::fs::create_dir_all(&folder).map_err(failed)?,
@@ -282,26 +291,27 @@ fn temp_files(config: &Config) -> Result<TempFiles, StartError> {
     Ok(TempFiles { bytes_max: config.temp_bytes.bytes(free, share(free, 50)), folder })
 }
 
-/// Returns the only operating-system user whose processes may reach the port for dnodes, if nothing else guards that port.
+/// Returns the only operating-system user whose processes may connect to the port for dnodes, if nothing else protects
+/// that port.
 fn only_peer_user(config: &Config) -> Option<u32> {
     if !config.join_token.is_empty() || !config.rpc_tls_dir.is_empty() {
         return None;
     }
     if !cfg!(target_os = "linux") {
-        tracing::warn!("every user of this machine can join the cluster: set join_token");
+        tracing::warn!("any user of this machine can join the cluster; set join_token to prevent that");
         return None;
     }
     Some(rustix::process::geteuid().as_raw())
 }
 
-/// Answers other dnodes until it is aborted.
+/// Serves requests from other dnodes until the task is aborted.
 async fn peers(network: Arc<WireNetwork>, listener: TcpListener, only_user: Option<u32>) {
     if let Err(fault) = cluster::peers::wire::serve(network, listener, only_user, std::future::pending()).await {
-        tracing::error!(%fault, "other dnodes cannot reach this one any more");
+        tracing::error!(%fault, "the listener for other dnodes failed, so they can no longer reach this dnode");
     }
 }
 
-/// Ends what runs, then the dnode.
+/// Shuts down cleanly: drains the client connections, then stops the dnode.
 async fn stop(
     config: &Config,
     node: &Node,
@@ -315,24 +325,24 @@ async fn stop(
     if tokio::time::timeout(drain, &mut serving).await.is_err() {
         phase.send_replace(Phase::Stopping);
         if tokio::time::timeout(STOPPING, &mut serving).await.is_err() {
-            tracing::warn!("connections that did not end are dropped");
+            tracing::warn!("closing connections that did not finish within the shutdown timeout");
             serving.abort();
         }
     }
     let left = SHUTDOWN_MAX.saturating_sub(told.elapsed());
-    node.shutdown(left).await.map_err(|fault| StartError::Other(format!("the log could not be synced: {fault}")))
+    node.shutdown(left).await.map_err(|fault| StartError::Other(format!("could not sync the write-ahead log at shutdown: {fault}")))
 }
 
-/// Makes the data directory and tries to write in it, so that the operator hears of it in plain words.
+/// Creates the data directory and checks that it is writable, so that the operator gets a clear message if it is not.
 fn writable(directory: &Path) -> Result<(), StartError> {
     let refuse = |fault: std::io::Error| {
         let name = directory.display();
-        StartError::Other(format!("the data directory {name} is not writable: {fault}; set data_dir"))
+        StartError::Other(format!("the data directory {name} is not writable: {fault}; fix its permissions or change data_dir"))
     };
     if directory.join("dnode").is_dir() {
         let name = directory.display();
         return Err(StartError::Other(format!(
-            "the data directory {name} is one of TDengine: set data_dir to another"
+            "the data directory {name} belongs to TDengine: set data_dir to a different directory"
         )));
     }
     std::fs::create_dir_all(directory).map_err(refuse)?;
@@ -340,12 +350,13 @@ fn writable(directory: &Path) -> Result<(), StartError> {
     std::fs::write(&probe, b"").and_then(|()| std::fs::remove_file(&probe)).map_err(refuse)
 }
 
-/// The path from the root on: a relative one says little to who started the server from another folder.
+/// Returns the absolute path, for messages. A relative path is ambiguous to a reader who does not know the working
+/// directory.
 fn whole(path: &Path) -> PathBuf {
     std::path::absolute(path).unwrap_or_else(|_| path.to_owned())
 }
 
-/// The line that says how to connect.
+/// Prints the line that shows how to connect, and notifies the service manager that the server is ready.
 fn announce(config: &Config, pg: SocketAddr, http: SocketAddr, took: Duration) {
     let host = if pg.ip().is_unspecified() { "127.0.0.1".to_owned() } else { pg.ip().to_string() };
     say::news(format_args!(
@@ -355,8 +366,8 @@ fn announce(config: &Config, pg: SocketAddr, http: SocketAddr, took: Duration) {
         pg.port(),
         whole(&config.data_dir).display(),
     ));
-    // systemd waits for this where it has started the process.
+    // systemd waits for this notification if it started the process.
     if let Err(fault) = sd_notify::notify(&[sd_notify::NotifyState::Ready]) {
-        tracing::warn!(%fault, "the service manager does not hear that the server is ready");
+        tracing::warn!(%fault, "could not notify the service manager that the server is ready");
     }
 }

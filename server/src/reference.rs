@@ -1,4 +1,5 @@
-//! `docs/reference.md`: every setting, metric and error code, as the code has them. `WRITE=1 make test` writes the page anew.
+//! Generates `docs/reference.md`, which lists every setting, metric and error code. A test checks that the page is
+//! current, and `WRITE=1 make test` regenerates it.
 
 use std::fmt::Write as _;
 
@@ -11,45 +12,50 @@ use crate::{config, http, series};
 const HEAD: &str = "\
 # Reference
 
-Made of the code, and kept equal by a test.
+This page lists all settings, metrics and error codes. It is generated from the source code, so do not edit it by hand.
 
 ## Settings of a server
 
-`marigraph config` prints them as a file, with what is in effect. They come from that file (`--config`), then from the environment
-(`MARIGRAPH_DATA_DIR`), then from flags (`--set data_dir=…`).
+A server reads its settings from a configuration file (`--config`), from environment variables (`MARIGRAPH_DATA_DIR`)
+and from flags (`--set data_dir=…`). Flags override the environment, and the environment overrides the file.
+`marigraph config` prints the effective values as a configuration file.
 
-| setting | default | what it is |
+| setting | default | description |
 |---|---|---|
 ";
 
-/// A cell of a table in Markdown.
+/// Escapes text for a cell of a Markdown table.
 fn cell(text: &str) -> String {
     text.trim().replace('|', "\\|")
 }
 
 fn page() -> String {
     let mut page = HEAD.to_owned();
-    let mut line = |text: std::fmt::Arguments<'_>| writeln!(page, "{text}").expect("writes to memory");
+    let mut line = |text: std::fmt::Arguments<'_>| writeln!(page, "{text}").expect("writing to a string cannot fail");
     for (name, default, what) in config::described() {
         line(format_args!("| `{name}` | {} | {} |", cell(&default), cell(&what)));
     }
     line(format_args!(
-        "\n## Settings of a session\n\n`SET name = value`, or `options=-cname=value` when a client connects.\n\n\
-         | setting | default | what it is |\n|---|---|---|"
+        "\n## Settings of a session\n\n\
+         Change these with `SET name = value`, or with `options=-cname=value` in the connection string.\n\n\
+         | setting | default | description |\n|---|---|---|"
     ));
     for setting in SETTINGS {
         let default = if setting.default.is_empty() { String::new() } else { format!("`{}`", setting.default) };
         line(format_args!("| `{}` | {default} | {} |", setting.name, cell(setting.description)));
     }
-    line(format_args!("\n## Metrics\n\n`/metrics` on `http_listen`.\n\n| metric | what it is |\n|---|---|"));
+    line(format_args!("\n## Metrics\n\n\
+         Each server exports these Prometheus metrics for monitoring at `/metrics` on its `http_listen` address.\n\n\
+         | metric | description |\n|---|---|"));
     let mut metrics: Vec<_> = series::described().chain(http::described()).collect();
     metrics.sort_unstable();
     for (name, what) in metrics {
         line(format_args!("| `{name}` | {} |", cell(what)));
     }
     line(format_args!(
-        "\n## Error codes\n\nWhether the same statement may be sent again is in the last column.\n\n\
-         | SQLSTATE | what it means | again |\n|---|---|---|"
+        "\n## Error codes\n\n\
+         Every error has a SQLSTATE code. The last column shows whether a client should retry the statement.\n\n\
+         | SQLSTATE | meaning | retry |\n|---|---|---|"
     ));
     let mut states = SqlState::ALL.to_vec();
     states.sort_unstable_by_key(|state| state.code());
@@ -57,7 +63,7 @@ fn page() -> String {
         let again = match state.retry() {
             Retry::Never => "no",
             Retry::Later => "later",
-            Retry::Unknown => "**nobody knows whether it took effect**",
+            Retry::Unknown => "**outcome unknown: it may have taken effect**",
         };
         line(format_args!("| {} | {} | {again} |", state.code(), cell(state.meaning())));
     }
@@ -71,5 +77,5 @@ fn the_reference_says_what_the_code_has() {
         std::fs::write(path, page()).expect("the page can be written");
     }
     let written = std::fs::read_to_string(path).expect("the page is there");
-    assert!(written == page(), "docs/reference.md is out of date: WRITE=1 make test writes it anew");
+    assert!(written == page(), "docs/reference.md is out of date: regenerate it with WRITE=1 make test");
 }

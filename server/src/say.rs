@@ -1,5 +1,5 @@
-//! What the process says on stdout and stderr. Whoever listens may have gone, and the disk behind them may be full: that ends
-//! nothing, as `println!` and `eprintln!` would.
+//! Writes to stdout and stderr without panicking. `println!` and `eprintln!` panic if the reader has gone or the disk
+//! is full, and that must not stop the process.
 
 use std::fmt::Display;
 use std::io::{self, ErrorKind, Write};
@@ -7,24 +7,25 @@ use std::process::ExitCode;
 
 use crate::CANNOT_START;
 
-/// The output of a command. Whoever reads may have seen enough; what cannot be written for another reason is a failure.
+/// Prints the output of a command, and returns its exit code. A closed pipe counts as success, but any other write
+/// error is a failure.
 pub(crate) fn output(text: &str) -> ExitCode {
     let mut out = io::stdout().lock();
     match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
         Err(fault) if fault.kind() != ErrorKind::BrokenPipe => {
-            trouble(format_args!("the output is not complete: {fault}"));
+            trouble(format_args!("could not write the output: {fault}"));
             ExitCode::from(CANNOT_START)
         }
         _ => ExitCode::SUCCESS,
     }
 }
 
-/// A line for whoever started a server, who may not care.
+/// Prints a status line to stdout, ignoring write errors.
 pub(crate) fn news(line: impl Display) {
     let _ = writeln!(io::stdout(), "{line}");
 }
 
-/// A line about what went wrong. There is nobody else to tell if it cannot be written.
+/// Prints an error message to stderr. Write errors are ignored, because there is nowhere else to report them.
 pub(crate) fn trouble(what: impl Display) {
     let _ = writeln!(io::stderr(), "marigraph: {what}");
 }

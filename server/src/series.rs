@@ -1,4 +1,4 @@
-//! The series of `/metrics` that the recorder keeps: what each one says, and their upkeep. Their names are a promise.
+//! The Prometheus recorder behind `/metrics`, and the descriptions of its metrics. Metric names are a stable interface.
 
 use std::fmt::Write as _;
 use std::time::Duration;
@@ -6,10 +6,10 @@ use std::time::Duration;
 use metrics::{describe_counter, describe_gauge, describe_histogram};
 use metrics_exporter_prometheus::{BuildError, PrometheusBuilder, PrometheusHandle};
 
-/// Between two counts of the samples of histograms, which the recorder only piles up by itself.
+/// The interval at which histogram samples are aggregated. Without that, the recorder would accumulate them.
 const UPKEEP: Duration = Duration::from_secs(5);
 
-/// Begins to record, for the whole process.
+/// Installs the metrics recorder for the whole process, and starts its maintenance task.
 pub(crate) fn record() -> Result<PrometheusHandle, BuildError> {
     let handle = PrometheusBuilder::new().install_recorder()?;
     describe();
@@ -17,7 +17,8 @@ pub(crate) fn record() -> Result<PrometheusHandle, BuildError> {
     Ok(handle)
 }
 
-/// Whether or not anybody asks for the page. Off the threads that serve connections: after a busy time it takes a while.
+/// Aggregates histogram samples periodically, even if `/metrics` is never requested. This runs on a blocking thread,
+/// because it is slow after a busy period.
 async fn keep(handle: PrometheusHandle) {
     let mut round = tokio::time::interval(UPKEEP);
     loop {
@@ -29,8 +30,8 @@ async fn keep(handle: PrometheusHandle) {
     }
 }
 
-/// Counters as Prometheus' tools want them named, `…_total` and in seconds: an older name, the new one, and how many of the old
-/// are one of the new.
+/// Counters that are also exported under a name that follows Prometheus conventions (`…_total`, in seconds). Each entry
+/// has the old name, the new name, and the divisor that converts the value.
 const RENAMED: [(&str, &str, f64); 5] = [
     ("wal_writes", "marigraph_wal_writes_total", 1.0),
     ("wal_written_bytes", "marigraph_wal_written_bytes_total", 1.0),
@@ -39,7 +40,7 @@ const RENAMED: [(&str, &str, f64); 5] = [
     ("marigraph_plan_cache_misses_microseconds_total", "marigraph_plan_cache_misses_seconds_total", 1e6),
 ];
 
-/// The page, with old names and new ones.
+/// Renders the recorded metrics, with renamed counters under both their old and their new name.
 pub(crate) fn render(handle: &PrometheusHandle) -> String {
     let mut page = handle.render();
     rename(&mut page);
@@ -51,59 +52,59 @@ fn rename(page: &mut String) {
         let value = page.lines().find_map(|line| line.strip_prefix(old)?.strip_prefix(' ')?.parse::<f64>().ok());
         if let Some(value) = value {
             // Writing to a string cannot fail.
-            let _ = writeln!(page, "# HELP {new} The same as {old}.\n# TYPE {new} counter\n{new} {}", value / many);
+            let _ = writeln!(page, "# HELP {new} Alias of {old}, following Prometheus conventions.\n# TYPE {new} counter\n{new} {}", value / many);
         }
     }
 }
 
-/// What the series say that go up.
+/// The names and descriptions of the counters.
 const COUNTERS: [(&str, &str); 19] = [
-    ("marigraph_pg_login_failures_total", "Logins with a wrong password or an unknown user."),
-    ("marigraph_pg_statements_total", "Statements that were begun."),
+    ("marigraph_pg_login_failures_total", "Failed logins because of a wrong password or an unknown user."),
+    ("marigraph_pg_statements_total", "Statements that were started."),
     ("marigraph_pg_errors_total", "Statements that failed, by SQLSTATE."),
-    ("marigraph_near_scans_total", "Scans of vgroups that a near replica answered, by `max_staleness`."),
-    ("marigraph_plan_cache_hits_total", "Queries that ran with the plan of an earlier one."),
-    ("marigraph_plan_cache_misses_total", "Queries that were planned."),
+    ("marigraph_near_scans_total", "Vgroup scans that were served as follower reads (`max_staleness`)."),
+    ("marigraph_plan_cache_hits_total", "Queries that reused a cached plan."),
+    ("marigraph_plan_cache_misses_total", "Queries that had to be planned because no cached plan matched."),
     (
         "marigraph_plan_cache_hits_microseconds_total",
-        "From the arrival of queries with an earlier plan until they ran.",
+        "Total time from arrival to the start of execution, for queries that reused a cached plan.",
     ),
-    ("marigraph_plan_cache_misses_microseconds_total", "From the arrival of queries that were planned until they ran."),
-    ("marigraph_spilled_bytes_total", "Bytes that queries have written to temporary files."),
-    ("storage_ingested_bytes_total", "Bytes of rows that came to disk, as they were in memory."),
-    ("storage_flushes_total", "Memtables that came to disk."),
-    ("storage_flushed_rows_total", "Rows that came to disk."),
-    ("storage_flushed_bytes_total", "Bytes of runs that flushes wrote."),
-    ("storage_merges_total", "Merges of runs that are done."),
-    ("storage_merged_rows_total", "Rows that merges wrote."),
-    ("storage_merged_bytes_total", "Bytes of runs that merges wrote."),
-    ("wal_writes", "Writes to the log."),
-    ("wal_written_bytes", "Bytes written to the log."),
-    ("wal_segments_released", "Segments of the log that were free to be used again."),
+    ("marigraph_plan_cache_misses_microseconds_total", "Total time from arrival to the start of execution, for queries that had to be planned."),
+    ("marigraph_spilled_bytes_total", "Bytes that queries have spilled to temporary files."),
+    ("storage_ingested_bytes_total", "Bytes of rows flushed to disk, measured by their size in memory."),
+    ("storage_flushes_total", "Completed memtable flushes."),
+    ("storage_flushed_rows_total", "Rows flushed to disk."),
+    ("storage_flushed_bytes_total", "Bytes of data files (runs) written by flushes."),
+    ("storage_merges_total", "Completed compactions."),
+    ("storage_merged_rows_total", "Rows written by compactions."),
+    ("storage_merged_bytes_total", "Bytes of data files (runs) written by compactions."),
+    ("wal_writes", "Write operations on the write-ahead log (WAL)."),
+    ("wal_written_bytes", "Bytes written to the write-ahead log (WAL)."),
+    ("wal_segments_released", "WAL segments that were released for reuse."),
 ];
 
-/// What those say that go up and down.
+/// The names and descriptions of the gauges.
 const GAUGES: [(&str, &str); 13] = [
-    ("marigraph_pg_connections", "Sessions of PostgreSQL clients."),
-    ("marigraph_memory_bytes", "Memory that each part holds; resident is the whole process."),
-    ("marigraph_memory_limit_bytes", "Memory that each part may have."),
-    ("marigraph_large_queries", "Queries that need a slot for large ones."),
-    ("marigraph_temp_bytes", "Bytes of temporary files."),
-    ("marigraph_temp_files", "Temporary files."),
-    ("marigraph_temp_limit_bytes", "Bytes that temporary files may take."),
-    ("storage_merges_running", "Merges under way."),
-    ("storage_write_amplification", "Bytes written for one byte of rows."),
-    ("storage_rewrites", "How often a stored byte was written."),
-    ("storage_runs", "Files of rows."),
-    ("storage_bucket_runs_max", "Files of rows in the bucket of time that has most."),
-    ("wal_segments", "Segments of the log in use."),
+    ("marigraph_pg_connections", "Open connections of PostgreSQL clients."),
+    ("marigraph_memory_bytes", "Memory used by each component. The label part=resident is the whole process."),
+    ("marigraph_memory_limit_bytes", "Memory limit of each component."),
+    ("marigraph_large_queries", "Memory-intensive queries that are running or waiting for admission."),
+    ("marigraph_temp_bytes", "Disk space used by temporary files, in bytes."),
+    ("marigraph_temp_files", "Number of temporary files."),
+    ("marigraph_temp_limit_bytes", "Disk space limit for temporary files, in bytes."),
+    ("storage_merges_running", "Compactions in progress."),
+    ("storage_write_amplification", "Bytes written by flushes and compactions per ingested byte."),
+    ("storage_rewrites", "Average number of times a stored byte was written. It is 1 without compaction."),
+    ("storage_runs", "Number of data files (runs)."),
+    ("storage_bucket_runs_max", "Highest number of data files (runs) in one time bucket."),
+    ("wal_segments", "WAL segments in use."),
 ];
 
-/// What the histograms say.
+/// The names and descriptions of the histograms.
 const HISTOGRAMS: [(&str, &str); 3] = [
-    ("storage_flush_seconds", "Time of one flush."),
-    ("storage_merge_seconds", "Time of one merge."),
-    ("wal_sync_seconds", "Time of one sync of the log."),
+    ("storage_flush_seconds", "Duration of a memtable flush."),
+    ("storage_merge_seconds", "Duration of a compaction."),
+    ("wal_sync_seconds", "Latency of a sync (fsync) of the write-ahead log."),
 ];
 
 fn describe() {
@@ -112,7 +113,7 @@ fn describe() {
     HISTOGRAMS.into_iter().for_each(|(name, what)| describe_histogram!(name, what));
 }
 
-/// What each series says, for the manual.
+/// Returns the name and the description of each recorded metric, for the manual.
 #[cfg(test)]
 pub(crate) fn described() -> impl Iterator<Item = (&'static str, &'static str)> {
     COUNTERS.into_iter().chain(GAUGES).chain(HISTOGRAMS)

@@ -1,8 +1,8 @@
-//! Sizes as settings say them: bytes with or without a unit, or a share of what there is.
+//! Sizes in settings, which are bytes with an optional unit or a percentage, and the detection of the available memory.
 
 use std::path::Path;
 
-/// Units, each 1024 of the one before. `kB`, `MB` … mean the same, as in PostgreSQL's settings.
+/// The size units, each with its power of two. `kB`, `MB` and so on are powers of 1024, as in PostgreSQL's settings.
 const UNITS: [(&str, u32); 10] = [
     ("kib", 10),
     ("mib", 20),
@@ -16,21 +16,21 @@ const UNITS: [(&str, u32); 10] = [
     ("", 0),
 ];
 
-/// How much of something.
+/// The value of a size setting: automatic, a number of bytes, or a percentage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Size {
-    /// What is usual.
+    /// The default size for the setting.
     Auto,
     /// This many bytes.
     Bytes(u64),
-    /// So many hundredths of what there is, 1 to 100.
+    /// A percentage of the available total, from 1 to 100.
     Percent(u8),
 }
 
 impl Size {
-    /// Reads `auto`, `50%`, `1073741824`, `1GiB` or `512 MB`.
+    /// Parses a size such as `auto`, `50%`, `1073741824`, `1GiB` or `512 MB`.
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
-        let wrong = || format!("{text:?} is no size, such as 4GiB, 512MiB, 50% or auto");
+        let wrong = || format!("{text:?} is not a valid size; use a value such as 4GiB, 512MiB, 50% or auto");
         let word = text.trim().to_ascii_lowercase().replace('_', "");
         if word == "auto" {
             return Ok(Self::Auto);
@@ -46,7 +46,7 @@ impl Size {
         number.checked_mul(1 << shift).map(Self::Bytes).ok_or_else(|| format!("{text:?} is too large"))
     }
 
-    /// As TOML.
+    /// Formats the size as TOML.
     pub(crate) fn show(self) -> String {
         match self {
             Self::Auto => "\"auto\"".to_owned(),
@@ -55,7 +55,7 @@ impl Size {
         }
     }
 
-    /// In bytes, where there are `whole` and `usual` of them are usual.
+    /// Returns the size in bytes. A percentage is taken of `whole`, and `auto` gives `usual`.
     pub(crate) fn bytes(self, whole: u64, usual: u64) -> u64 {
         match self {
             Self::Auto => usual,
@@ -65,12 +65,12 @@ impl Size {
     }
 }
 
-/// So many hundredths.
+/// Returns `percent` percent of `whole`, without overflow.
 pub(crate) fn share(whole: u64, percent: u64) -> u64 {
     whole / 100 * percent + whole % 100 * percent / 100
 }
 
-/// Bytes for people: `256 MiB`.
+/// Formats a number of bytes for display, such as `256 MiB`.
 pub(crate) fn shown(bytes: u64) -> String {
     let units = [(30, "GiB"), (20, "MiB"), (10, "KiB")];
     match units.iter().find(|(shift, _)| bytes >= 1 << shift) {
@@ -80,7 +80,8 @@ pub(crate) fn shown(bytes: u64) -> String {
     }
 }
 
-/// Bytes of memory that this process can have: the machine's, or what its control group leaves of them.
+/// Returns the memory available to this process in bytes: the machine's memory, or the control group's limit if that is
+/// lower.
 pub(crate) fn machine_memory() -> u64 {
     let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
     let machine = memory_total(&read("/proc/meminfo")).unwrap_or(2 << 30);
@@ -94,7 +95,8 @@ fn memory_total(meminfo: &str) -> Option<u64> {
     Some(kib * 1024)
 }
 
-/// The least limit of the control groups that this process is in, of both versions; `groups` is `/proc/self/cgroup`.
+/// Returns the lowest memory limit of this process's control groups (v1 or v2). `groups` is the content of
+/// `/proc/self/cgroup`.
 fn group_limit(root: &Path, groups: &str) -> Option<u64> {
     let mut least = None;
     for line in groups.lines() {
@@ -106,7 +108,8 @@ fn group_limit(root: &Path, groups: &str) -> Option<u64> {
             _ => continue,
         };
         let own = top.join(path.trim_start_matches('/'));
-        // Inside a container the path may be that of the host, which is not there: the top is the container's own.
+        // Inside a container the path may be the host's and not exist. The root directory is then the container's own
+        // group.
         for folder in own.ancestors().take_while(|folder| folder.starts_with(&top)) {
             let limit = std::fs::read_to_string(folder.join(file)).ok().and_then(|text| text.trim().parse().ok());
             least = limit.map_or(least, |limit: u64| Some(least.map_or(limit, |least: u64| least.min(limit))));
@@ -158,7 +161,7 @@ mod tests {
         std::fs::create_dir_all(root.join("memory/c")).unwrap();
         std::fs::write(root.join("memory/c/memory.limit_in_bytes"), "500\n").unwrap();
         assert_eq!(group_limit(root, "5:cpu,cpuacct:/c\n4:memory:/c\n"), Some(500));
-        // A path of the host's: the top of the container counts.
+        // For a path of the host, the limit in the container's root directory applies.
         std::fs::write(root.join("memory.max"), "900\n").unwrap();
         assert_eq!(group_limit(root, "0::/docker/1234\n"), Some(900));
         assert_eq!(memory_total("MemTotal:       16 kB\nMemFree: 1 kB\n"), Some(16 << 10));

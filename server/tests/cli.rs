@@ -1,4 +1,4 @@
-//! What the command line says of itself.
+//! Tests the version, help, configuration, completions and manual pages that the command line prints.
 
 use std::process::Command;
 

@@ -1,4 +1,4 @@
-//! `marigraph backup ddl`: the archived DDL of a store, without a server.
+//! `marigraph backup ddl`: lists the archived DDL statements in an object store, without a server.
 
 use archive::time;
 use clap::Args;
@@ -11,19 +11,22 @@ use syntax::pgvalue::TimeZone;
 use super::Answer;
 use super::store::Store;
 
+/// The arguments of `marigraph backup ddl`.
 #[derive(Debug, Args)]
 pub(crate) struct Ddl {
     #[command(flatten)]
     store: Store,
-    /// Only of this database.
+    /// List only the statements of this database.
     #[arg(long, short)]
     database: Option<String>,
-    /// Only from this time on, such as "2026-03-01 12:00:00+01"; UTC without an offset.
+    /// List only the statements at or after this time, such as "2026-03-01 12:00:00+01". A time without an offset is
+    /// UTC.
     #[arg(long, value_name = "TIME")]
     since: Option<String>,
 }
 
 impl Ddl {
+    /// Returns the matching DDL statements, formatted as a table.
     pub(super) async fn list(self) -> Result<Answer> {
         let reading =
             Reading { timezone: TimeZone::UTC, now_nanos: SystemClock.now_ms() * 1_000_000, date_order: None };

@@ -1,5 +1,5 @@
-//! `marigraph backup`, `standby` and `replica`. What changes a cluster becomes a statement for a server (`remote.rs`); the rest needs
-//! the store alone (`store.rs`), since the cluster may be gone.
+//! `marigraph backup`, `standby` and `replica`. A command that changes a cluster is sent to a server as an SQL
+//! statement. The other commands need only the object store, because the cluster may no longer exist.
 
 mod ddl;
 mod remote;
@@ -20,113 +20,124 @@ use remote::Server;
 pub(crate) use replica::Replica;
 use store::Store;
 
-pub(crate) const EXIT_CODES: &str = "Exit codes: 0 done, 1 something is damaged, 2 refused or failed, 3 the outcome is not known (see SHOW TRANSACTIONS).";
+pub(crate) const EXIT_CODES: &str = "Exit codes: 0 success, 1 damage found, 2 rejected or failed, 3 outcome unknown (see SHOW TRANSACTIONS).";
 const DAMAGED: u8 = 1;
 const UNKNOWN: u8 = 3;
 
+/// The subcommands of `marigraph backup`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Backup {
-    /// Have a server make a backup. Only what the store lacks is uploaded; writers go on.
+    /// Create an online backup through a server. It is incremental: only data that the object store lacks is uploaded.
+    /// Writes are not blocked.
     Create(Create),
-    /// List the backups of a store, the oldest first. Needs no server.
+    /// List the backups in an object store, oldest first. Needs no server.
     List(Store),
-    /// List the archived DDL of a store, each statement with the time to restore to. Needs no server.
+    /// List the archived DDL statements in an object store, each with the time to restore to in order to undo it. Needs
+    /// no server.
     Ddl(ddl::Ddl),
-    /// Check that all is there that backups and archived logs need. Needs no server.
+    /// Check that an object store has all objects that its backups and WAL archives need. Needs no server.
     Verify {
         #[command(flatten)]
         store: Store,
-        /// Only this backup, and the log behind it.
+        /// Check only this backup and the WAL archived after it.
         #[arg(long)]
         id: Option<String>,
         /// Read everything and compare checksums, not only sizes.
         #[arg(long)]
         read: bool,
     },
-    /// Delete old backups, and the pieces and log that only they need. Needs no server.
+    /// Apply a retention policy: delete old backups, and the data and archived WAL that only they need. Needs no
+    /// server.
     Delete {
         #[command(flatten)]
         store: Store,
-        /// So many of the newest stay, of each database.
+        /// Keep this many of the newest backups of each database.
         #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
         keep: u32,
-        /// And all that it takes to restore any time of so many days.
+        /// Also keep everything needed to restore to any point in time within this many days.
         #[arg(long, value_name = "DAYS", default_value_t = 0)]
         keep_days: u32,
-        /// Only say what would be deleted. Nothing is written to the store.
+        /// Only print what would be deleted, without changing the object store.
         #[arg(long)]
         dry_run: bool,
     },
-    /// Have a server bring back a table, a database, or all of them.
+    /// Restore a table, a database or the whole cluster through a server, optionally to a point in time.
     Restore(Restore),
 }
 
+/// The arguments of `marigraph backup create`.
 #[derive(Debug, Args)]
 pub(crate) struct Create {
-    /// The store: s3://bucket/prefix, or file:///folder below the server's backup_dir. Left out: that folder.
+    /// The object store: s3://bucket/prefix, or file:///folder inside the server's backup_dir. Defaults to backup_dir.
     url: Option<String>,
-    /// This database; may be repeated. Left out: the cluster.
+    /// The database to back up. May be repeated. Defaults to the whole cluster.
     #[arg(long, short)]
     database: Vec<String>,
-    /// Upload everything anew, which mends damaged pieces.
+    /// Make a full backup: upload everything again, which repairs damaged objects.
     #[arg(long)]
     full: bool,
-    /// Take users along though the server has no backup_key_file. Who reads the store can then log in as any of them.
+    /// Include users although the server has no backup_key_file. Anyone who can read the object store can then log in
+    /// as any of them.
     #[arg(long)]
     plain_users: bool,
-    /// Start over in a store that the cluster has written to before, and that was emptied or whose key is lost.
+    /// Start over in an object store that the cluster has used before, but that was emptied or whose encryption key is
+    /// lost.
     #[arg(long)]
     new_store: bool,
     #[command(flatten)]
     server: Server,
 }
 
+/// The arguments of `marigraph backup restore`.
 #[derive(Debug, Args)]
 pub(crate) struct Restore {
-    /// The store. Left out: the server's backup_dir.
+    /// The object store to restore from. Defaults to the server's backup_dir.
     url: Option<String>,
-    /// This database. Left out: the cluster.
+    /// The database to restore. Defaults to the whole cluster.
     #[arg(long, short)]
     database: Option<String>,
-    /// Only this table of the database.
+    /// Restore only this table of the database.
     #[arg(long, short, requires = "database")]
     table: Option<String>,
-    /// Put the table into this database, and not into its own.
+    /// Restore the table into this database instead of its original one.
     #[arg(long, value_name = "DATABASE", requires = "table")]
     into: Option<String>,
-    /// From the backups of this cluster, if the store has those of several.
+    /// Use the backups of this cluster, if the object store has backups of several clusters.
     #[arg(long, value_name = "ID")]
     cluster: Option<String>,
-    /// Under this name, beside the database or table that exists.
+    /// Restore under this name, and leave the existing database or table in place.
     #[arg(long = "as", requires = "database")]
     name: Option<String>,
-    /// As it was then, such as "2026-03-01 12:00:00+01"; UTC without an offset. Left out: the last that the store has.
+    /// The point in time to restore to, such as "2026-03-01 12:00:00+01". A time without an offset is UTC. Defaults to
+    /// the latest available time.
     #[arg(long)]
     time: Option<String>,
-    /// From this backup.
+    /// The id of the backup to restore from.
     #[arg(long)]
     id: Option<String>,
-    /// With so many replicas, and not as many as there were.
+    /// The number of replicas of the restored database. Defaults to the original number.
     #[arg(long, value_name = "N")]
     replica: Option<u8>,
-    /// With this KEEP.
+    /// The retention period (KEEP) of the restored database. Defaults to the original one.
     #[arg(long, value_name = "DAYS")]
     keep_days: Option<u32>,
-    /// Leave out what is damaged in the store, and say what that is.
+    /// Skip data that is damaged in the object store, and report what was skipped.
     #[arg(long)]
     skip_damaged: bool,
-    /// Make the cluster, which must be empty, a standby that goes on with each new cut.
+    /// Make the cluster a standby that continuously replays the WAL archive. The cluster must be empty.
     #[arg(long, conflicts_with_all = ["database", "time", "id", "skip_damaged"])]
     follow: bool,
     #[command(flatten)]
     server: Server,
 }
 
+/// The subcommands of `marigraph standby`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Standby {
-    /// Take the last that the store has, stop following, and take writes. This does not stop the old cluster.
+    /// Fail over to the standby: replay the rest of the WAL archive, stop following, and accept writes. This does not
+    /// stop the old primary.
     Promote {
-        /// Go on with what the standby has, without asking the store.
+        /// Promote with the data replayed so far, without contacting the object store.
         #[arg(long)]
         force: bool,
         #[command(flatten)]
@@ -134,13 +145,14 @@ pub(crate) enum Standby {
     },
 }
 
-/// What a command prints, and whether it has found damage.
+/// The result of a command: the lines to print, and whether it found damaged or differing data.
 pub(crate) struct Answer {
     lines: Vec<String>,
     damaged: bool,
 }
 
 impl Backup {
+    /// Runs a `marigraph backup` subcommand, and returns its output.
     pub(crate) async fn answer(self) -> Result<Answer> {
         match self {
             Self::Create(create) => create.server.run(&create.statement(), "backup").await,
@@ -156,6 +168,7 @@ impl Backup {
 }
 
 impl Standby {
+    /// Runs a `marigraph standby` subcommand, and returns its output.
     pub(crate) async fn answer(self) -> Result<Answer> {
         let Self::Promote { force, server } = self;
         server.run(if force { "PROMOTE STANDBY FORCE" } else { "PROMOTE STANDBY" }, "restore").await
@@ -204,19 +217,19 @@ impl Restore {
             self.replica.map(|replica| format!(", REPLICA = {replica}")),
             self.keep_days.map(|days| format!(", KEEP = {days}")),
         ];
-        // The user or the database may have a time zone of their own.
+        // The user or the database may have a different default time zone.
         let zone = if self.time.is_some() { "SET TimeZone = 'UTC'; " } else { "" };
         format!("{zone}RESTORE {subject} FROM {url}{})", clauses.into_iter().flatten().collect::<String>())
     }
 }
 
-/// On a terminal's stderr, until it is dropped.
+/// Creates a progress bar that is shown on stderr, if that is a terminal, until it is dropped.
 fn progress_bar() -> ProgressBar {
     let style = ProgressStyle::with_template("{bar:30} {percent:>3} % {bytes} of {total_bytes} {wide_msg}");
-    ProgressBar::no_length().with_style(style.expect("the template is right")).with_finish(ProgressFinish::AndClear)
+    ProgressBar::no_length().with_style(style.expect("the progress bar template is valid")).with_finish(ProgressFinish::AndClear)
 }
 
-/// Runs a command to its end, and says what came of it.
+/// Runs a command to completion, prints its output or error, and returns the exit code.
 pub(crate) fn run(command: impl Future<Output = Result<Answer>>) -> ExitCode {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     match runtime.map_err(Error::internal).and_then(|runtime| runtime.block_on(command)) {

@@ -1,4 +1,5 @@
-//! The command line as a client: one connection runs a statement, another one asks how far it is.
+//! Runs the statements of the command line on a server. One connection runs the statement, and a second one polls its
+//! progress.
 
 use std::sync::mpsc::{Sender, channel};
 use std::time::Duration;
@@ -10,21 +11,23 @@ use tokio_postgres::{Client, SimpleQueryMessage};
 use super::{Answer, progress_bar};
 use crate::client::{self, failure};
 
-/// Between two questions for the progress.
+/// The interval between two queries for the progress.
 const LOOK: Duration = Duration::from_millis(250);
 
 const PROGRESS: &str = "SELECT coalesce(sum(bytes_done), 0)::int8, coalesce(sum(bytes), 0)::int8, \
     coalesce(max(last_action_info), '')::text FROM information_schema.ins_transactions WHERE oper = $1";
 
+/// The server that a command connects to.
 #[derive(Debug, Args)]
 pub(crate) struct Server {
-    /// The server, and a superuser of it. A password may come from PGPASSWORD; sslmode and sslrootcert are those of libpq.
+    /// The connection URL of the server, with a superuser. The password may come from PGPASSWORD. sslmode and
+    /// sslrootcert work as in libpq.
     #[arg(long, value_name = "URL", env = crate::config::URL_VARIABLE, hide_env_values = true)]
     #[arg(default_value = "postgresql://root@127.0.0.1:5433/postgres")]
     server: String,
 }
 
-/// Rows in a frame, below the names of their columns.
+/// Formats rows as a table with borders. The first row holds the column names.
 fn table(rows: &[Vec<&str>]) -> Vec<String> {
     let Some(names) = rows.first() else { return Vec::new() };
     let width = |at: usize| rows.iter().map(|row| row[at].chars().count()).max().unwrap_or(0);
@@ -54,12 +57,12 @@ impl Server {
     async fn connect(&self, notices: Sender<String>) -> Result<Client> {
         let away = |why| {
             error!(CannotConnectNow, "{why}")
-                .with_hint("A server is host:port, or postgresql://user@host:port/database")
+                .with_hint("Specify the server as host:port or postgresql://user@host:port/database")
         };
         client::connect(&client::config(&self.server)?, notices).await.map_err(|fault| failure(&fault, away))
     }
 
-    /// Runs statements, and gives their notices and their rows as a table.
+    /// Runs statements, and returns their notices followed by their rows as a table.
     pub(super) async fn tell(&self, statements: &str) -> Result<Answer> {
         let (notices, messages) = self.query(statements).await?;
         Ok(Answer { lines: [notices, message_table(&messages)].concat(), damaged: false })
@@ -69,7 +72,7 @@ impl Server {
     pub(super) async fn query(&self, statements: &str) -> Result<(Vec<String>, Vec<SimpleQueryMessage>)> {
         let lost = |why| {
             error!(StatementCompletionUnknown, "{why}")
-                .with_hint("The cluster may go on with it: see SHOW TRANSACTIONS")
+                .with_hint("The operation may still be running in the cluster. Check SHOW TRANSACTIONS")
         };
         let (notices, heard) = channel();
         let said =
@@ -83,7 +86,7 @@ impl Server {
         self.connect(channel().0).await?.query_typed(query, &[]).await.map_err(|fault| failure(&fault, lost))
     }
 
-    /// The same as [`Self::tell`], showing how far the transactions of this `operation` are.
+    /// Runs a statement like [`Self::tell`], and shows a progress bar for the transactions of this `operation`.
     pub(super) async fn run(&self, statement: &str, operation: &str) -> Result<Answer> {
         tokio::select! {
             answer = self.tell(statement) => answer,
@@ -91,7 +94,7 @@ impl Server {
         }
     }
 
-    /// If this fails the statement goes on without a bar.
+    /// Updates the progress bar until the future is dropped. If polling fails, the statement continues without a bar.
     async fn show_progress(&self, operation: &str) -> ! {
         let bar = progress_bar();
         if !bar.is_hidden()

@@ -1,4 +1,5 @@
-//! `marigraph replica`: statements for the sink, and its answers as tables. A command that is said to the source is passed on.
+//! `marigraph replica`: sends replication statements to the sink cluster, and prints the results as tables. A command
+//! that is sent to the source is forwarded to its sink.
 
 use std::collections::BTreeSet;
 
@@ -9,45 +10,47 @@ use super::remote::Server;
 use super::{Answer, literal, name};
 use crate::client;
 
+/// The subcommands of `marigraph replica`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Replica {
-    /// Have the sink take the changes of the source, after a copy of what that has. With --both the source takes those of the sink too.
+    /// Start replication from a source cluster to a sink (target) cluster, beginning with an initial copy. With --both,
+    /// replicate in both directions (active-active).
     Start(Start),
-    /// List what the sink takes, and who takes from it.
+    /// Show the status of replication to and from a cluster.
     Status {
-        /// Only these replicas.
+        /// Show only these replicas.
         id: Vec<String>,
         #[command(flatten)]
         sink: Sink,
     },
-    /// Stop taking changes. The source keeps what it needs to go on later.
+    /// Pause replication. The source retains what is needed to resume it later.
     Stop {
         #[command(flatten)]
         tasks: Tasks,
-        /// Go on looking for new databases.
+        /// Stop only the current databases, and keep checking the source for new ones.
         #[arg(long)]
         no_new_databases: bool,
     },
-    /// Go on after a stop.
+    /// Resume replication after a stop.
     Restart(Tasks),
-    /// Change a replica.
+    /// Change the source or the options of a replica.
     Update {
-        /// Which.
+        /// The name of the replica.
         id: String,
-        /// Where its source is now, or another password.
+        /// The new address of the source, or its URL with a new password.
         #[arg(short, long, value_name = "SERVER")]
         from: Option<String>,
         #[command(flatten)]
         options: Options,
-        /// Take no users any more.
+        /// Stop replicating users.
         #[arg(long, conflicts_with = "users")]
         no_users: bool,
         #[command(flatten)]
         sink: Sink,
     },
-    /// Show how far each vgroup is behind, in entries of the source's log and in seconds.
+    /// Show the replication lag of each vgroup, in entries of the source's log and in seconds.
     Diff(Tasks),
-    /// Compare the contents of the sink and the source, and name the differences. Writers go on.
+    /// Compare the data of the sink and the source, and list the differences. Writes are not blocked.
     #[command(after_help = super::verify::EXIT_CODES)]
     Verify {
         #[command(flatten)]
@@ -55,21 +58,23 @@ pub(crate) enum Replica {
         #[command(flatten)]
         sink: Sink,
     },
-    /// End what is stopped. All rows stay.
+    /// Remove replication that has been stopped. No rows are deleted.
     Remove {
-        /// Of this replica. Left out: of all.
+        /// The replica to remove. Defaults to all replicas.
         id: Option<String>,
-        /// Also what is not stopped.
+        /// Also remove replication that has not been stopped.
         #[arg(long)]
         force: bool,
         #[command(flatten)]
         sink: Sink,
     },
-    /// Make this cluster the one that writes the plain tables. The other one hands them over, and no row is lost.
+    /// Switch over or fail over to this cluster, which becomes the writer of the plain tables. Without --force the
+    /// other cluster transfers them, and no row is lost.
     Takeover {
-        /// Of these databases. Left out: of all.
+        /// The databases to take over. Defaults to all replicated databases.
         database: Vec<String>,
-        /// The other cluster is lost: do not ask it, and do not have writers wait for it until it is back.
+        /// Fail over because the other cluster is lost: do not contact it, and do not make writes wait for it until it
+        /// returns.
         #[arg(long)]
         force: bool,
         #[command(flatten)]
@@ -77,36 +82,42 @@ pub(crate) enum Replica {
     },
 }
 
+/// The sink cluster that a `marigraph replica` command connects to.
 #[derive(Debug, Args)]
 pub(crate) struct Sink {
-    /// The sink: host:port, or a URL with a superuser of it. A password may come from PGPASSWORD.
+    /// The sink (target) cluster: host:port, or a URL with a superuser. The password may come from PGPASSWORD.
     #[arg(short, long, alias = "server", value_name = "SERVER", env = crate::config::URL_VARIABLE, hide_env_values = true)]
     #[arg(default_value = "127.0.0.1:5433")]
     to: String,
 }
 
+/// The replicas and databases that a `marigraph replica` command applies to.
 #[derive(Debug, Args)]
 pub(crate) struct Tasks {
-    /// This replica. Left out: all.
+    /// The name of the replica. Defaults to all replicas.
     id: Option<String>,
-    /// These of its databases. Left out: all.
+    /// The databases of the replica. Defaults to all of them.
     database: Vec<String>,
     #[command(flatten)]
     sink: Sink,
 }
 
+/// The arguments of `marigraph replica start`.
 #[derive(Debug, Args)]
 pub(crate) struct Start {
-    /// The source, as the dnodes of the sink reach it: host:port, or a URL with a superuser and its password. May list several hosts.
+    /// The source cluster, as the sink's dnodes reach it: host:port, or a URL with a superuser and its password. List
+    /// several hosts for failover.
     #[arg(short, long, value_name = "SERVER", required_unless_present = "id")]
     from: Option<String>,
-    /// With --from the name of the new replica; without, the one that gets these databases too.
+    /// With --from, the name of the new replica. Without --from, the existing replica to add the databases to.
     #[arg(short, long)]
     id: Option<String>,
-    /// Start the opposite direction too. The dnodes of the source must reach the sink by --to.
+    /// Also replicate in the opposite direction (active-active). The source's dnodes must be able to reach the sink at
+    /// the address in --to.
     #[arg(long, requires = "from")]
     both: bool,
-    /// These databases. Left out: all but log and audit, and new ones every 30 minutes.
+    /// The databases to replicate. Defaults to all except log and audit, with a check for new databases every 30
+    /// minutes.
     #[arg(required_unless_present = "from")]
     database: Vec<String>,
     #[command(flatten)]
@@ -115,35 +126,38 @@ pub(crate) struct Start {
     sink: Sink,
 }
 
+/// The replica options that `start` and `update` share.
 #[derive(Debug, Args)]
 pub(crate) struct Options {
-    /// What writers of the source wait for.
+    /// The replication mode, which determines whether writes at the source wait for the sink.
     #[arg(long)]
     mode: Option<Mode>,
-    /// If the sink does not answer in time, writers go on without it until it has caught up. Else their outcome is unknown (40003).
+    /// If the sink does not respond in time, fall back to asynchronous replication until it has caught up. Without this
+    /// option, such writes fail with 40003 (outcome unknown).
     #[arg(long, requires = "mode")]
     or_async: bool,
-    /// Take users too, with their passwords; not root.
+    /// Also replicate users and their passwords, except root.
     #[arg(long)]
     users: bool,
-    /// Look for new databases of the source so often.
+    /// The interval at which the source is checked for new databases.
     #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u32).range(1..))]
     new_database_checking_interval: Option<u32>,
-    /// Do not look for them.
+    /// Do not check the source for new databases.
     #[arg(long, conflicts_with = "new_database_checking_interval")]
     no_new_databases: bool,
 }
 
+/// The values of `--mode`.
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum Mode {
-    /// Nothing.
+    /// Writes do not wait for the sink.
     Async,
-    /// Until the sink has their rows on its disk.
+    /// Writes wait until the sink has their rows on disk.
     Sync,
 }
 
 impl Options {
-    /// As SQL has them.
+    /// Returns the options in SQL syntax.
     fn list(&self) -> Vec<String> {
         let mode = self.mode.map(|mode| match (mode, self.or_async) {
             (Mode::Async, _) => "MODE = 'async'".to_owned(),
@@ -165,8 +179,9 @@ impl Sink {
         self.server().tell(statement).await
     }
 
-    /// Returns the subscribers to which a command about some replicas, or all, is passed on: each with its sink. Names of
-    /// the server's own replicas go first, and so does "all" if it has any.
+    /// Returns the subscribers, each with the hosts of its sink, to which a command about the replicas `ids` must be
+    /// forwarded. Empty `ids` means all. The server's own replicas take precedence: a name that matches one is not
+    /// forwarded, and neither is "all" if the server has any.
     async fn remote_sinks(&self, ids: &[String]) -> Result<BTreeSet<(String, String)>> {
         let columns = "replica::text, sink::text, status = 'subscribed'";
         let query = format!("SELECT {columns} FROM information_schema.ins_replicas WHERE {}", among("replica", ids));
@@ -181,12 +196,13 @@ impl Sink {
         Server::at(&with_hosts(&self.to, hosts)).tell(statement).await.map_err(|error| match error.fields().detail {
             Some(_) => error,
             None => error.with_detail(format!(
-                "The replica belongs to the sink {hosts}, which was asked. -t names it otherwise."
+                "The command was forwarded to the replica's sink {hosts}. Use -t to specify a different \
+                     address for it."
             )),
         })
     }
 
-    /// Runs a statement about a replica, or all, in the cluster that has it.
+    /// Runs a statement about one replica, or about all, in the cluster that owns the replica.
     async fn route(&self, id: Option<&String>, statement: impl Fn(Option<&String>) -> String) -> Result<Answer> {
         let sinks = self.remote_sinks(id.map(std::slice::from_ref).unwrap_or_default()).await?;
         if sinks.is_empty() {
@@ -194,13 +210,13 @@ impl Sink {
         }
         let mut lines = Vec::new();
         for (id, hosts) in sinks {
-            // By name: the sink may have replicas of other sources too.
+            // Specify the replica by name, because the sink may also have replicas of other sources.
             lines.extend(self.pass_on(&hosts, &statement(Some(&id))).await?.lines);
         }
         Ok(Answer { lines, damaged: false })
     }
 
-    /// Has the sink of each replica compare the two sides.
+    /// Runs VERIFY REPLICA at the sink of each selected replica.
     async fn verify(&self, mut options: super::verify::VerifyOptions) -> Result<Answer> {
         let sinks = self.remote_sinks(options.id.as_slice()).await?;
         if sinks.is_empty() {
@@ -216,7 +232,8 @@ impl Sink {
         Ok(all)
     }
 
-    /// Lists replicas. Only a sink knows whether one is running, so its list follows that of its source.
+    /// Lists replicas. Only a sink knows whether a replica is running, so the sink's list is appended to that of the
+    /// source.
     async fn status(&self, ids: &[String]) -> Result<Answer> {
         let columns = "replica, task, source, sink, db_name AS database, status, note, mode";
         let query = |ids: &[String]| {
@@ -226,31 +243,31 @@ impl Sink {
         for (id, hosts) in self.remote_sinks(ids).await? {
             match self.pass_on(&hosts, &query(&[id])).await {
                 Ok(theirs) => answer.lines.extend([format!("At the sink {hosts}:")].into_iter().chain(theirs.lines)),
-                Err(error) => answer.lines.push(format!("The sink {hosts} cannot be asked: {error}")),
+                Err(error) => answer.lines.push(format!("Could not query the sink {hosts}: {error}")),
             }
         }
         Ok(answer)
     }
 }
 
-/// Returns the address of a server with other hosts. A URL keeps its user, password and options.
+/// Replaces the hosts in a server address. A URL keeps its user, password and options.
 fn with_hosts(server: &str, hosts: &str) -> String {
     let Some((scheme, rest)) = server.split_once("://") else { return hosts.to_owned() };
     let (login, rest) = rest.split_at(rest.find('@').map_or(0, |at| at + 1));
     format!("{scheme}://{login}{hosts}{}", &rest[rest.find(['/', '?']).unwrap_or(rest.len())..])
 }
 
-/// A replica, or all.
+/// Returns the quoted name of a replica, or `ALL`.
 fn which(id: Option<&String>) -> String {
     id.map_or_else(|| "ALL".to_owned(), |id| name(id))
 }
 
-/// ` DATABASE a, b`, if there are any.
+/// Returns the clause ` DATABASE a, b`, or an empty string if there are no names.
 fn databases(names: &[String]) -> String {
     if names.is_empty() { String::new() } else { format!(" {}", super::subject(names)) }
 }
 
-/// That a column is one of some values, if there are any.
+/// Returns the SQL condition that `column` is one of `values`, or `true` if there are none.
 fn among(column: &str, values: &[String]) -> String {
     let values: Vec<String> = values.iter().map(|value| literal(value)).collect();
     if values.is_empty() { "true".to_owned() } else { format!("{column} IN ({})", values.join(", ")) }
@@ -281,6 +298,7 @@ impl Tasks {
 }
 
 impl Replica {
+    /// Runs a `marigraph replica` subcommand, and returns its output.
     pub(crate) async fn answer(self) -> Result<Answer> {
         match self {
             Self::Start(start) if start.from.is_some() => start.sink.run(&start.statement()?).await,
@@ -303,8 +321,8 @@ impl Replica {
                     .chain(no_users.then(|| "USERS = false".to_owned()))
                     .collect();
                 if options.is_empty() {
-                    return Err(model::error!(InvalidParameterValue, "nothing is to be changed")
-                        .with_hint("--help lists what can be"));
+                    return Err(model::error!(InvalidParameterValue, "no option to change was specified")
+                        .with_hint("Run marigraph replica update --help to list the options"));
                 }
                 sink.route(Some(&id), |_| format!("ALTER REPLICA {} SET ({})", name(&id), options.join(", "))).await
             }

@@ -1,4 +1,4 @@
-//! The commands that work on a store without any server.
+//! The backup commands that work directly on an object store, without a server.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -12,11 +12,13 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use super::{Answer, progress_bar};
 
+/// The object store that a command works on, and its encryption key.
 #[derive(Debug, Args)]
 pub(crate) struct Store {
-    /// The store: file:///folder, or s3://bucket/prefix with AWS_ACCESS_KEY_ID and its kin in the environment.
+    /// The object store: file:///folder, or s3://bucket/prefix with AWS_ACCESS_KEY_ID and the related variables in the
+    /// environment.
     url: String,
-    /// The backup_key_file that it was written with.
+    /// The encryption key file (backup_key_file) that the backups were written with.
     #[arg(long, value_name = "FILE", env = "MARIGRAPH_BACKUP_KEY_FILE")]
     key_file: Option<PathBuf>,
 }
@@ -26,7 +28,8 @@ fn megabytes(bytes: Option<u64>) -> String {
 }
 
 impl Store {
-    /// With its backups. A store that has none is most likely another one than was meant.
+    /// Opens the object store and lists its backups. A store without backups is an error, because its URL is most
+    /// likely wrong.
     pub(super) async fn open(&self) -> Result<(Archive, Vec<Found>)> {
         let key = self.key_file.as_deref().map(Key::read).transpose()?;
         let archive = Archive::open(&self.url, None, key.map(Arc::new))?;
@@ -37,6 +40,7 @@ impl Store {
         Ok((archive, found))
     }
 
+    /// Returns the backups in the object store, formatted as a table.
     pub(super) async fn list(&self) -> Result<Answer> {
         let (archive, found) = self.open().await?;
         let damaged = found.iter().filter_map(Found::fault).any(|error| error.state() == SqlState::DataCorrupted);
@@ -65,11 +69,13 @@ impl Store {
         Ok(Answer { lines, damaged })
     }
 
+    /// Checks all complete backups, or the one with `id`, and returns a line for each missing or damaged object.
+    /// Without `read`, only sizes are compared.
     pub(super) async fn verify(&self, id: Option<&str>, read: bool) -> Result<Answer> {
         let (archive, mut found) = self.open().await?;
         found.retain(|of| of.manifest.is_some() && id.is_none_or(|id| of.id == id));
         if found.is_empty() {
-            fail!(UndefinedObject, "no such backup is complete in {}", archive.url());
+            fail!(UndefinedObject, "no matching complete backup found in {}", archive.url());
         }
         let faults = || found.iter().filter_map(Found::fault);
         if let Some(closed) = faults().find(|error| error.state() != SqlState::DataCorrupted) {
@@ -82,11 +88,12 @@ impl Store {
         };
         let mut lines = archive.verify(&complete, read, progress).await?;
         lines.extend(faults().map(ToString::to_string));
-        let (wrong, how) = (lines.len(), if read { "read" } else { "looked for" });
+        let (wrong, how) = (lines.len(), if read { "read" } else { "checked" });
         lines.push(format!("backups {how}: {}; objects missing or damaged: {wrong}", found.len()));
         Ok(Answer { lines, damaged: wrong > 0 })
     }
 
+    /// Deletes the backups that the retention policy `kept` does not keep. With `dry_run`, only lists them.
     pub(super) async fn delete(&self, kept: Kept, dry_run: bool) -> Result<Answer> {
         let (archive, now_ms) = (self.open().await?.0, SystemClock.now_ms());
         let ((ids, bytes), deleted, freed) = if dry_run {
@@ -99,7 +106,7 @@ impl Store {
     }
 }
 
-/// Catches the signals that ask a process to end, and returns a future that completes at the first one.
+/// Catches SIGINT and SIGTERM, and returns a future that completes at the first of them.
 fn interruption() -> Result<impl Future<Output = ()>> {
     let catch = |kind| signal(kind).map_err(Error::internal);
     let (mut interrupt, mut terminate) = (catch(SignalKind::interrupt())?, catch(SignalKind::terminate())?);

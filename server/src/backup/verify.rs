@@ -1,4 +1,5 @@
-//! `marigraph replica verify`: has the sink compare its contents with the source's, and turns the result into an exit code.
+//! `marigraph replica verify`: makes the sink compare its data with the source's, and turns the result into an exit
+//! code.
 
 use clap::Args;
 use model::verification::FindingStatus;
@@ -8,16 +9,18 @@ use tokio_postgres::SimpleQueryMessage;
 use super::remote::{Server, message_table};
 use super::{Answer, name, subject};
 
-pub(super) const EXIT_CODES: &str = "Exit codes: 0 equal or repaired, 1 differences remain, 2 refused or failed, \
-    3 not everything could be compared (the source is unreachable, or a link is behind).";
+pub(super) const EXIT_CODES: &str = "Exit codes: 0 equal or repaired, 1 differences remain, 2 rejected or failed, 3 comparison incomplete (the \
+     source is unreachable, or replication is lagging).";
 
+/// The arguments of `marigraph replica verify`.
 #[derive(Debug, Args)]
 pub(crate) struct VerifyOptions {
-    /// This replica. Left out: all.
+    /// The name of the replica. Defaults to all replicas.
     pub(super) id: Option<String>,
-    /// These of its databases. Left out: all.
+    /// The databases to compare. Defaults to all databases of the replica.
     database: Vec<String>,
-    /// Make both sides equal. The source wins where they disagree; with only one direction, what only the sink has is deleted.
+    /// Repair the differences. The source wins conflicts. With one-way replication, rows that only the sink has are
+    /// deleted.
     #[arg(long)]
     repair: bool,
 }
@@ -29,6 +32,8 @@ impl VerifyOptions {
         format!("VERIFY REPLICA {replica}{databases}{}", if self.repair { " REPAIR" } else { "" })
     }
 
+    /// Runs VERIFY REPLICA at the sink, and returns its findings. Fails if no difference was found but the comparison
+    /// is incomplete.
     pub(super) async fn answer(&self, sink: &Server) -> Result<Answer> {
         let (_, messages) = sink.query(&self.statement()).await?;
         let found = |status: FindingStatus| {
@@ -37,9 +42,9 @@ impl VerifyOptions {
         };
         let (lines, damaged) = (message_table(&messages), found(FindingStatus::Different));
         if !damaged && found(FindingStatus::Unknown) {
-            return Err(error!(StatementCompletionUnknown, "not everything could be compared")
+            return Err(error!(StatementCompletionUnknown, "could not compare all data of the sink and the source")
                 .with_detail(lines.join("\n"))
-                .with_hint("Run it again when marigraph replica status says that the links are running"));
+                .with_hint("Retry when marigraph replica status shows that replication is running"));
         }
         Ok(Answer { lines, damaged })
     }

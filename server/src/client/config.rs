@@ -17,7 +17,7 @@ const DEFAULT_PORT: u16 = 5432;
 /// A parsed connection string.
 #[derive(Clone)]
 pub(crate) struct Config {
-    /// At least one, in order of preference.
+    /// The hosts in order of preference. There is at least one.
     pub(crate) addresses: Vec<Address>,
     pub(crate) tls: Tls,
     /// The user, the password, the database and all other parameters.
@@ -34,7 +34,7 @@ pub(crate) struct Address {
     pub(crate) port: u16,
 }
 
-/// Whether a connection is encrypted, and how the server's certificate is checked.
+/// The TLS settings of a connection: whether it is encrypted, and how the server's certificate is checked.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Tls {
     mode: TlsMode,
@@ -42,6 +42,7 @@ pub(crate) struct Tls {
     authorities: Option<String>,
 }
 
+/// The value of `sslmode`, with the same meanings as in libpq.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum TlsMode {
     Disable,
@@ -109,8 +110,8 @@ impl Config {
 }
 
 fn invalid_address() -> Error {
-    error!(InvalidParameterValue, "that is no address of a server")
-        .with_hint("Say host:port, or postgresql://user:password@host:port,host:port/database")
+    error!(InvalidParameterValue, "invalid server address or connection string")
+        .with_hint("Use host:port, or postgresql://user:password@host:port,host:port/database")
 }
 
 /// Splits a connection string into the part before its parameters, the parameters as written, and their separator.
@@ -194,7 +195,7 @@ impl Tls {
             }
         };
         if system && mode != TlsMode::VerifyFull {
-            fail!(InvalidParameterValue, "sslrootcert=system needs sslmode=verify-full");
+            fail!(InvalidParameterValue, "sslrootcert=system requires sslmode=verify-full");
         }
         Ok(Self { mode, authorities })
     }
@@ -208,7 +209,7 @@ impl Tls {
         }
     }
 
-    /// Builds the connector. It reads the authorities each time, so that replacing them needs no restart.
+    /// Builds the TLS connector. The CA certificates are read each time, so that replacing them needs no restart.
     pub(crate) fn connector(&self) -> Result<MakeRustlsConnect, String> {
         let default_file = || Some(std::env::home_dir()?.join(".postgresql/root.crt")).filter(|file| file.exists());
         let file = match self.authorities.as_deref() {
@@ -220,8 +221,8 @@ impl Tls {
         match (self.mode, file) {
             (TlsMode::VerifyFull, None) => MakeRustlsConnect::with_native_certs()
                 .map(|(connector, _)| connector)
-                .map_err(|_| "this machine trusts no certificate authority: set sslrootcert".to_owned()),
-            (TlsMode::VerifyCa, None) => Err("sslmode=verify-ca needs sslrootcert".to_owned()),
+                .map_err(|_| "no trusted CA certificates were found on this machine: set sslrootcert".to_owned()),
+            (TlsMode::VerifyCa, None) => Err("sslmode=verify-ca requires sslrootcert".to_owned()),
             (mode, file) => client_config(file.as_deref(), mode == TlsMode::VerifyFull)
                 .map(MakeRustlsConnect::new)
                 .map_err(|fault| format!("cannot read sslrootcert {fault}")),

@@ -14,7 +14,7 @@ use super::Address;
 /// The pause between two probes of one server.
 pub(crate) const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// GSSENCRequest.
+/// The GSSENCRequest message.
 const REQUEST: [u8; 8] = [0, 0, 0, 8, 0x04, 0xd2, 0x16, 0x30];
 /// A CancelRequest for no session, which ends the connection without a line in the server's log.
 const GOODBYE: [u8; 16] = [0, 0, 0, 16, 0x04, 0xd2, 0x16, 0x2e, 0, 0, 0, 0, 0, 0, 0, 0];
@@ -24,11 +24,11 @@ const WRONG_PORT: &str = "use the server's PostgreSQL port (pg_listen, 5433 by d
 /// The reason why a probe failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ProbeError {
-    #[error("no answer for {} ms", .0.as_millis())]
+    #[error("no response within {} ms", .0.as_millis())]
     Silent(Duration),
     #[error("{0}")]
     Unreachable(io::Error),
-    #[error("the connection was closed without an answer; if this is the wrong port, {WRONG_PORT}")]
+    #[error("the connection was closed without a response; if this is the wrong port, {WRONG_PORT}")]
     Closed,
     #[error("wrong port: it speaks HTTP; {WRONG_PORT}")]
     HttpPort,
@@ -68,8 +68,8 @@ impl Address {
         tokio::time::timeout(timeout, exchange).await.unwrap_or(Err(ProbeError::Silent(timeout)))
     }
 
-    /// Probes the server until one probe gets no answer within `timeout`. A server that refuses connections may still be finishing
-    /// its statements, and is left to close them itself.
+    /// Probes the server until a probe gets no response within `timeout`. A refused connection does not count: such a
+    /// server may still be finishing its statements, and will close their connections itself.
     pub(super) async fn until_silent(&self, timeout: Duration) -> ProbeError {
         loop {
             tokio::time::sleep(2 * PROBE_INTERVAL).await;

@@ -1,10 +1,12 @@
-//! `taos.cfg`, TDengine's configuration: lines of a name and a value. What has an equal here is taken, the rest is told.
+//! Reads `taos.cfg`, TDengine's configuration file, in which each line has a name and a value. Settings that have an
+//! equivalent here are used, and the others are reported as warnings.
 //!
 //! Start reading at [`read`].
 
 use std::collections::BTreeMap;
 
-/// Settings of TDengine and ours. `fqdn`, `serverPort` and `firstEp` go together and are seen to by [`endpoints`].
+/// TDengine's settings and their equivalents here. `fqdn`, `serverPort` and `firstEp` depend on each other, and are
+/// handled by [`endpoints`].
 const EQUALS: [(&str, &str); 8] = [
     ("datadir", "data_dir"),
     ("arbitrator", "arbitrator"),
@@ -16,14 +18,15 @@ const EQUALS: [(&str, &str); 8] = [
     ("zone", "zone"),
 ];
 
-/// What TDengine sets for new databases, and we with each.
+/// TDengine's server-wide defaults for new databases. Here they are options of each database.
 const DATABASE: [&str; 12] = [
     "blocks", "cache", "comp", "days", "fsync", "keep", "maxrows", "minrows", "quorum", "replica", "update", "wallevel",
 ];
 
 const PORT: &str = "6030";
 
-/// Our settings as the file says them, and what it says that has no equal. `is_ours` knows our names, which may stand there, too.
+/// Returns the settings in the file under Marigraph's names, and warnings about the ignored ones. The file may also use
+/// Marigraph's own names, which `is_ours` recognizes.
 pub(super) fn read(text: &str, is_ours: impl Fn(&str) -> bool) -> (Vec<(String, String)>, Vec<String>) {
     let (mut settings, mut warnings, mut named) = (Vec::new(), Vec::new(), BTreeMap::new());
     let (mut unknown, mut databases) = (Vec::new(), Vec::new());
@@ -33,9 +36,9 @@ pub(super) fn read(text: &str, is_ours: impl Fn(&str) -> bool) -> (Vec<(String, 
         let (key, value) = (name.to_ascii_lowercase(), words.next().unwrap_or_default().to_owned());
         match EQUALS.iter().find(|(theirs, _)| *theirs == key) {
             Some((_, ours)) => {
-                // Behind a folder stand its level and whether it is the first: there may be several.
+                // TDengine allows several data directories, each followed by its tier and a primary flag.
                 if key == "datadir" && settings.iter().any(|(known, _)| known == ours) {
-                    warnings.push(format!("{name} {value} is not used: there is one folder for all data"));
+                    warnings.push(format!("ignoring {name} {value}: only one data directory is supported"));
                     continue;
                 }
                 settings.push(((*ours).to_owned(), value));
@@ -48,15 +51,16 @@ pub(super) fn read(text: &str, is_ours: impl Fn(&str) -> bool) -> (Vec<(String, 
     }
     endpoints(&named, &mut settings);
     if !databases.is_empty() {
-        warnings.push(format!("not used, because CREATE DATABASE says it for each database: {}", databases.join(", ")));
+        warnings.push(format!("ignoring settings that are options of CREATE DATABASE in Marigraph: {}", databases.join(", ")));
     }
     if !unknown.is_empty() {
-        warnings.push(format!("not used, because there is no such setting here: {}", unknown.join(", ")));
+        warnings.push(format!("ignoring settings that Marigraph does not have: {}", unknown.join(", ")));
     }
     (settings, warnings)
 }
 
-/// How other dnodes reach this one, and which is the first: in TDengine that may be the dnode itself.
+/// Derives `rpc_listen`, `endpoint` and `first_ep` from TDengine's settings. TDengine's `firstEp` may be the dnode
+/// itself, and is then omitted.
 fn endpoints(named: &BTreeMap<String, String>, settings: &mut Vec<(String, String)>) {
     let of = |name: &str| named.get(name).filter(|value| !value.is_empty());
     let port = of("serverport").map_or(PORT, String::as_str);
@@ -106,9 +110,9 @@ mod tests {
         assert_eq!(
             warnings,
             [
-                "dataDir /data/b is not used: there is one folder for all data",
-                "not used, because CREATE DATABASE says it for each database: walLevel",
-                "not used, because there is no such setting here: mDebugFlag, logDir",
+                "ignoring dataDir /data/b: only one data directory is supported",
+                "ignoring settings that are options of CREATE DATABASE in Marigraph: walLevel",
+                "ignoring settings that Marigraph does not have: mDebugFlag, logDir",
             ]
         );
     }

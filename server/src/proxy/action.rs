@@ -1,6 +1,7 @@
-//! Classifies statements by what they change, with the server's own parser.
+//! Classifies statements by what they change, using the server's own parser.
 //!
-//! A statement is a read only when that is certain. Anything that the parser refuses or this file does not name may write.
+//! A statement counts as a read only when that is certain. Anything that the parser rejects or that this module does
+//! not list is assumed to write.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -43,15 +44,15 @@ pub(super) enum Action {
     Use(String),
     Prepare(String, Arc<Prepared>),
     Execute(String),
-    /// None is ALL.
+    /// Deallocates the named prepared statement, or all of them for `None`.
     Deallocate(Option<String>),
     /// Declares a cursor WITH HOLD.
     HoldCursor(String),
-    /// None is ALL.
+    /// Closes the named cursor, or all of them for `None`.
     CloseCursor(Option<String>),
 }
 
-/// A setting and the values that SET gave it; None is RESET.
+/// A session setting and the values that SET gave it. `None` as the values means RESET.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Setting {
     pub(super) name: String,
@@ -60,7 +61,7 @@ pub(super) struct Setting {
     pub(super) joined: bool,
 }
 
-/// A statement prepared by Parse or by PREPARE. The two share their names.
+/// A statement prepared by a Parse message or by PREPARE. Both use the same namespace.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Prepared {
     pub(super) text: String,
@@ -70,6 +71,7 @@ pub(super) struct Prepared {
 }
 
 impl Prepared {
+    /// Classifies `text` and creates a prepared statement. A text with several statements is assumed to write.
     pub(super) fn new(text: String, types: Vec<u32>, escapes: bool) -> Arc<Self> {
         let mut actions = classify(&text, escapes);
         let action = actions.pop_front().filter(|_| actions.is_empty()).unwrap_or(Action::Immediate);
@@ -77,7 +79,8 @@ impl Prepared {
     }
 }
 
-/// Returns the action of each statement in `text`, at least one. `escapes` says whether backslashes are escapes in strings.
+/// Returns the action of each statement in `text`, at least one. `escapes` specifies whether backslashes are escapes in
+/// strings.
 pub(super) fn classify(text: &str, escapes: bool) -> VecDeque<Action> {
     // Servers do not report `double_quotes`, so both of its values are tried. TDengine's dialect sets it together with escapes.
     let [likely, unlikely] = [escapes, !escapes].map(|double_quotes_are_strings| ParserOptions {
@@ -162,7 +165,8 @@ fn action_of(statement: Statement, escapes: bool) -> Action {
     }
 }
 
-/// Returns the action of a statement that runs a query, but does not return its rows as they are.
+/// Returns the action of a statement that runs a query but does not return the query's rows unchanged, such as EXPLAIN
+/// ANALYZE.
 fn read_without_rows(query: Action) -> Action {
     match query {
         Action::Read => Action::Read,

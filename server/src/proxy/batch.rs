@@ -1,7 +1,7 @@
-//! The messages of a client up to a Sync or a Query, and how far the server has answered them.
+//! Tracks a batch: the messages of a client up to a Sync or a Query, and the server's replies to them.
 //!
-//! Only one batch is in flight at a time. It knows whether its requests can be sent to another server ([`Batch::is_repeatable`]), and
-//! whether they may have written anything ([`Batch::may_have_written`]).
+//! Only one batch is in flight at a time. It records whether its requests can be retried on another server
+//! ([`Batch::is_repeatable`]), and whether they may have written anything ([`Batch::may_have_written`]).
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -14,21 +14,21 @@ use super::message::{Message, reply, request};
 use super::state::SessionState;
 use crate::wire::charset::Charset;
 
-/// A client's message that the server answers.
+/// A client message to which the server sends a reply.
 pub(super) struct Request {
     pub(super) message: Message,
     pub(super) kind: RequestKind,
 }
 
-/// The meaning of a request. Actions are those of the statement that it names.
+/// The type of a request, with the action of the statement that it refers to.
 pub(super) enum RequestKind {
     Parse(String, Arc<Prepared>),
     Bind(Action),
     Describe(Action),
-    /// The action forgets the statement or the cursor.
+    /// A Close message. Its action deallocates the statement or closes the cursor.
     Close(Action),
     Execute(Action),
-    /// The statements that have not completed yet.
+    /// A Query message, with the actions of its statements that have not completed yet.
     Query(VecDeque<Action>),
     Sync,
 }
@@ -44,13 +44,13 @@ impl RequestKind {
         }
     }
 
-    /// Returns whether the server answers it with ReadyForQuery.
+    /// Returns whether the server replies to this request with ReadyForQuery.
     pub(super) fn ends_batch(&self) -> bool {
         matches!(self, Self::Query(_) | Self::Sync)
     }
 }
 
-/// How the server reads the client's text.
+/// The encoding and the escape rules with which the server reads the client's text.
 #[derive(Clone, Copy, Default)]
 pub(super) struct TextFormat {
     pub(super) charset: Charset,
@@ -58,7 +58,7 @@ pub(super) struct TextFormat {
     pub(super) escapes: bool,
 }
 
-/// The batch in flight.
+/// The requests of a client up to the next Sync or Query, and the progress of their replies.
 #[derive(Default)]
 pub(super) struct Batch {
     /// The requests whose answers the client has not received in full, oldest first.
@@ -68,7 +68,7 @@ pub(super) struct Batch {
     transaction: Transaction,
     /// The batch has at least one request.
     pub(super) started: bool,
-    /// Its Sync or Query has been sent.
+    /// The batch's Sync or Query has been sent.
     pub(super) closed: bool,
     /// The number of pending requests that came before the last Flush.
     flushed: usize,
@@ -86,7 +86,7 @@ pub(super) struct Batch {
     pub(super) deferred_error: Option<Error>,
 }
 
-/// The transaction as it is once all requests have succeeded. A transaction block outlives the batch.
+/// The transaction state that results if all requests succeed. A transaction block can span several batches.
 #[derive(Default)]
 struct Transaction {
     in_block: bool,
@@ -95,11 +95,11 @@ struct Transaction {
 }
 
 impl Batch {
-    /// Decodes a message and adds it to the pending requests. A malformed one is left for the server to refuse.
+    /// Decodes a message and adds it to the pending requests. A malformed message is left for the server to reject.
     ///
     /// # Errors
     ///
-    /// 08P01 for an unknown type of message.
+    /// 08P01 for an unknown message type.
     pub(super) fn push(&mut self, message: Message, state: &SessionState, format: TextFormat) -> Result<()> {
         let unknown = Action::Immediate;
         let kind = match message.kind() {
@@ -137,7 +137,7 @@ impl Batch {
         let names_statement =
             matches!(message.kind(), request::DESCRIBE | request::CLOSE) && fields.byte()? == request::STATEMENT;
         let name = fields.string()?;
-        // A portal that Bind has not made is a cursor.
+        // A portal that was not created by Bind is a cursor.
         let portal = self.transaction.portals.get(&name).cloned().unwrap_or(Action::Read);
         Some(match message.kind() {
             request::PARSE => {
@@ -171,7 +171,7 @@ impl Batch {
         statement.map_or(Action::Immediate, |statement| statement.action.clone())
     }
 
-    /// Replaces EXECUTE by the action of its statement, and notes PREPARE for the statements behind it.
+    /// Replaces EXECUTE by the action of its statement, and records a PREPARE for the statements that follow it.
     fn resolve(&mut self, action: Action, state: &SessionState) -> Action {
         let action = match action {
             Action::Execute(name) => self.action_of(&name, state),
@@ -183,7 +183,7 @@ impl Batch {
         action
     }
 
-    /// Assumes that a statement which is being sent will succeed.
+    /// Updates the transaction state on the assumption that a statement that is being sent will succeed.
     fn anticipate(&mut self, action: &Action) {
         let transaction = &mut self.transaction;
         match action {
@@ -281,12 +281,13 @@ impl Batch {
         *self = Self { transaction: Transaction { in_block: state.in_block(), ..transaction }, ..Self::default() };
     }
 
-    /// Records Flush.
+    /// Records a Flush message from the client.
     pub(super) fn flush(&mut self) {
         self.flushed = self.pending.len();
     }
 
-    /// Returns whether the next reply must be passed on at once: the client may not send its Sync before it has received it.
+    /// Returns whether the next reply must be forwarded immediately, because the client may wait for it before it sends
+    /// its Sync.
     pub(super) fn is_awaited(&self) -> bool {
         self.pending.is_empty() || (self.flushed > 0 && !self.closed)
     }
@@ -305,11 +306,12 @@ impl Batch {
         })
     }
 
-    /// Returns whether the pending requests can be handled again from the start, unnoticed by the client.
+    /// Returns whether the pending requests can be retried from the start without the client noticing.
     pub(super) fn is_repeatable(&self) -> bool {
         !self.answered && !self.half_described && !self.may_have_written
     }
 
+    /// Returns whether a request of the batch may have made a durable change.
     pub(super) fn may_have_written(&self) -> bool {
         self.may_have_written
     }
@@ -319,7 +321,7 @@ impl Batch {
         self.transaction.in_block
     }
 
-    /// Starts the batch again, and returns the messages that must be handled again.
+    /// Resets the batch for a retry, and returns the messages that must be handled again.
     pub(super) fn rewind(&mut self, state: &SessionState) -> Vec<Message> {
         let flush = (self.flushed > 0 && !self.closed).then(|| Message::new(request::FLUSH, &[]));
         let messages = self.pending.drain(..).map(|request| request.message).chain(flush).collect();

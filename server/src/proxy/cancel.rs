@@ -1,4 +1,5 @@
-//! Cancel requests. A client keeps the key that it got at its login, while the server behind its session changes.
+//! Relays cancel requests. A client keeps the cancel key that it got at login, even when its session moves to another
+//! server.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
@@ -17,7 +18,7 @@ pub(super) struct CancelTarget {
     pub(super) key: (i32, i32),
     /// The session on the current server.
     backend: Mutex<Backend>,
-    /// A request has come during the current batch.
+    /// Whether a cancel request has arrived during the current batch.
     requested: watch::Sender<bool>,
 }
 
@@ -35,6 +36,7 @@ impl CancelRegistry {
         target
     }
 
+    /// Unregisters a session.
     pub(super) fn remove(&self, target: &CancelTarget) {
         self.0.lock().remove(&target.key);
     }
@@ -49,15 +51,17 @@ impl CancelRegistry {
 }
 
 impl CancelTarget {
+    /// Directs future cancel requests to the session's new server.
     pub(super) fn move_to(&self, backend: &Backend) {
         *self.backend.lock() = backend.clone();
     }
 
-    /// Forgets a request that came while nothing was running.
+    /// Discards a cancel request that arrived while nothing was running.
     pub(super) fn clear(&self) {
         self.requested.send_replace(false);
     }
 
+    /// Waits until a cancel request arrives.
     pub(super) async fn until_requested(&self) {
         let _ = self.requested.subscribe().wait_for(|requested| *requested).await;
     }

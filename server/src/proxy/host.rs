@@ -1,4 +1,4 @@
-//! One server and its health, as the probes and the logins of all sessions have found it.
+//! Tracks the health of one server, based on probes and on the logins of all sessions.
 
 use std::time::Duration;
 
@@ -9,23 +9,24 @@ use super::router::Site;
 use crate::client::probe::{PROBE_INTERVAL, ProbeError};
 use crate::client::{Address, Tls};
 
-/// A server that stops refuses connections while it finishes its statements, for less than this. After that, connections that still
-/// look open are dead.
+/// The maximum time for which a stopping server refuses connections while it finishes its statements. After that,
+/// connections that still look open are dead.
 const STOP_MAX: Duration = Duration::from_secs(15);
 
-/// A server.
+/// One server that the proxy can connect to, with its current health.
 pub(super) struct Host {
     pub(super) address: Address,
     pub(super) tls: Tls,
     pub(super) site: Site,
-    /// How long it may take to answer a probe.
+    /// How long the server may take to respond to a probe.
     pub(super) timeout: Duration,
     health: watch::Sender<Health>,
 }
 
+/// The recent results of probes and logins for one server.
 #[derive(Clone, Copy)]
 pub(super) struct Health {
-    /// The start of the current run of failed probes and logins.
+    /// The start of the current series of failed probes and logins.
     pub(super) failing_since: Option<Instant>,
     /// The time of the last failure, or the start of the proxy.
     pub(super) last_failure: Instant,
@@ -42,6 +43,7 @@ impl Host {
         Self { address, tls, site, timeout, health: watch::Sender::new(Health::new(Instant::now())) }
     }
 
+    /// Returns a snapshot of the server's health.
     pub(super) fn health(&self) -> Health {
         *self.health.borrow()
     }
@@ -51,7 +53,7 @@ impl Host {
         self.update(|health| if available { health.failing_since = None } else { health.fail(Instant::now()) });
     }
 
-    /// Probes the server for ever.
+    /// Probes the server periodically and updates its health. Never returns.
     pub(super) async fn monitor(&self) {
         let mut unanswered_since = None;
         loop {
@@ -59,13 +61,13 @@ impl Host {
             match self.address.probe(self.timeout).await {
                 Ok(()) if answered_before => {}
                 Ok(()) => {
-                    tracing::info!(server = %self.address, "the server answers again");
+                    tracing::info!(server = %self.address, "the server is reachable again");
                     unanswered_since = None;
                     self.update(|health| *health = Health::new(health.last_failure));
                 }
                 Err(reason) => {
                     if answered_before {
-                        tracing::warn!(server = %self.address, %reason, "the server does not answer");
+                        tracing::warn!(server = %self.address, %reason, "the server is unreachable");
                     }
                     let stopped = unanswered_since.get_or_insert(began).elapsed() > STOP_MAX;
                     let silent = matches!(reason, ProbeError::Silent(_));
@@ -98,7 +100,7 @@ impl Host {
         }
     }
 
-    /// Describes why the server counts as silent.
+    /// Returns the message for a server whose probe has timed out.
     pub(super) fn silence(&self) -> String {
         ProbeError::Silent(self.timeout).to_string()
     }

@@ -1,7 +1,8 @@
-//! The start of a client's connection: the startup packet, the check of its password, and its first server.
+//! Handles the start of a client's connection: the startup packet, authentication, and the connection to its first
+//! server.
 //!
-//! SCRAM cannot be replayed, so the proxy checks the client against the password file and logs in to each server itself. It uses the
-//! server's code for that, with the same limits on silent clients and wrong passwords.
+//! SCRAM cannot be replayed, so the proxy checks the client against the password file and logs in to each server
+//! itself. It reuses the server's authentication code, with the same limits on idle clients and wrong passwords.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -43,11 +44,11 @@ impl Login {
     /// Returns the password for a server that asks for one.
     pub(super) fn server_password(&self, server: &Address) -> Result<String> {
         let passwords = read_passwords(&self.passfile)?;
-        // A password that was added to the file later is not for a client that came in without one.
+        // A password that was added to the file later must not be used for a client that logged in without one.
         let password = passwords.find(server, &self.database, &self.user).filter(|_| self.has_password);
         password.filter(|password| !password.is_empty()).map(str::to_owned).ok_or_else(|| {
             error!(InvalidPassword, "the proxy has no password for user \"{}\" on {server}", self.user)
-                .with_hint("Add a line to the file that the proxy's --passfile names, and connect again.")
+                .with_hint("Add a line for this user to the proxy's password file (--passfile), and connect again.")
         })
     }
 }
@@ -56,7 +57,7 @@ impl Login {
 fn read_passwords(passfile: &Passfile) -> Result<Passwords> {
     passfile.read().map_err(|reason| {
         tracing::error!("{reason}");
-        error!(IoError, "the proxy cannot use its password file").with_hint("The proxy's log says why.")
+        error!(IoError, "the proxy cannot use its password file").with_hint("See the proxy's log for the reason.")
     })
 }
 
@@ -67,7 +68,7 @@ pub(super) async fn serve(proxy: Arc<Proxy>, stream: TcpStream, address: SocketA
     let (mut input, mut output) = (Input::new(reader), Output::new(writer));
     let caller = Caller { address, guest, shown: None };
     let admitted = timeout(STARTUP_TIMEOUT, admit(&proxy, &caller, &mut input, &mut output)).await;
-    // Waiting for a server must not take a place from clients that have yet to log in.
+    // Release the pre-authentication slot, so that waiting for a server does not block clients that have yet to log in.
     drop(caller);
     let login = match admitted.unwrap_or_else(|_| Err(wire::too_late())) {
         Ok(Some(login)) => login,
@@ -117,8 +118,8 @@ async fn admit(
     Ok(Some(Login { user, database, parameters, is_local, has_password, passfile: proxy.passfile.clone() }))
 }
 
-/// Returns the user as the password file describes it. The password is that of the first server that has one. A user without any line
-/// gets a password that nobody knows, and fails like one with a wrong password.
+/// Returns the user as the password file describes it, with the password of the first server that has one. A user
+/// without any line gets a random password, and so fails like a user with a wrong password.
 fn account(proxy: &Proxy, database: &str, user: &str) -> Result<User> {
     let passwords = read_passwords(&proxy.passfile)?;
     let found: Vec<&str> =

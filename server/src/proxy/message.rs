@@ -1,4 +1,4 @@
-//! Protocol messages as the proxy relays them: cut into frames, and decoded only as far as it needs.
+//! The protocol messages that the proxy relays. They are split into frames, and decoded only as far as necessary.
 
 use bytes::{Buf, Bytes, BytesMut};
 use model::{Error, Result, SqlState, fail};
@@ -6,7 +6,7 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 
 use crate::wire::charset::Charset;
 
-/// The type and the length.
+/// The size of a message header: the type and the length.
 const HEADER_BYTES: usize = 5;
 const READ_BYTES: usize = 16 << 10;
 /// The capacity that a drained buffer may keep.
@@ -57,18 +57,22 @@ pub(super) mod reply {
 pub(super) struct Message(Bytes);
 
 impl Message {
+    /// Builds a message from its type and its body.
     pub(super) fn new(kind: u8, body: &[u8]) -> Self {
         Self([&[kind], &(body.len() as u32 + 4).to_be_bytes()[..], body].concat().into())
     }
 
+    /// Returns the message type.
     pub(super) fn kind(&self) -> u8 {
         self.0[0]
     }
 
+    /// Returns the whole message, including its header.
     pub(super) fn bytes(&self) -> &[u8] {
         &self.0
     }
 
+    /// Returns the message without its header.
     pub(super) fn body(&self) -> &[u8] {
         &self.0[HEADER_BYTES..]
     }
@@ -104,25 +108,29 @@ impl Message {
     }
 }
 
-/// Reads the fields of a message. Every method returns None if the message is malformed.
+/// A reader for the fields of a message. Every method returns `None` if the message is malformed.
 pub(super) struct Fields<'a> {
     rest: &'a [u8],
     charset: Charset,
 }
 
 impl<'a> Fields<'a> {
+    /// Reads one byte.
     pub(super) fn byte(&mut self) -> Option<u8> {
         self.rest.try_get_u8().ok()
     }
 
+    /// Reads a 16-bit integer.
     pub(super) fn int16(&mut self) -> Option<u16> {
         self.rest.try_get_u16().ok()
     }
 
+    /// Reads a 32-bit integer.
     pub(super) fn int32(&mut self) -> Option<i32> {
         self.rest.try_get_i32().ok()
     }
 
+    /// Reads a NUL-terminated string, and converts it to UTF-8.
     pub(super) fn string(&mut self) -> Option<String> {
         let (text, rest) = self.rest.split_at(memchr::memchr(0, self.rest)?);
         self.rest = &rest[1..];
@@ -149,7 +157,7 @@ impl<'a> Fields<'a> {
     }
 }
 
-/// Cuts a stream into messages. It allocates only for bytes that have arrived.
+/// Splits a byte stream into messages. It allocates memory only for bytes that have arrived.
 pub(super) struct MessageReader<R> {
     reader: R,
     buffer: BytesMut,
@@ -157,7 +165,7 @@ pub(super) struct MessageReader<R> {
 }
 
 impl<R: AsyncRead + Unpin> MessageReader<R> {
-    /// Reads messages of up to `length_max` bytes from `buffer`, and then from `reader`.
+    /// Creates a reader for messages of up to `length_max` bytes. It reads from `buffer` first, and then from `reader`.
     pub(super) fn new(reader: R, buffer: BytesMut, length_max: usize) -> Self {
         Self { reader, buffer, length_max }
     }

@@ -1,8 +1,9 @@
-//! `marigraph proxy`: keeps the connections of an application open while the servers behind them fail.
+//! `marigraph proxy`: a failover proxy that keeps an application's connections open when the servers behind them fail.
 //!
-//! Each client has one [`session`] and at most one connection to a [`server`]. The session relays messages unchanged and follows them
-//! to know what a failover must restore ([`state`]) and what was in flight ([`batch`], over [`action`]). The [`router`] chooses the
-//! server by the health of each [`host`]. [`login`] checks clients against the [`passfile`], and [`cancel`] relays cancel requests.
+//! Each client has one [`session`] and at most one connection to a [`server`]. The session relays messages unchanged,
+//! and tracks what a failover must restore ([`state`]) and what was in flight ([`batch`], using [`action`]). The
+//! [`router`] chooses a server by the health of each [`host`]. [`login`] checks clients against the [`passfile`], and
+//! [`cancel`] relays cancel requests.
 //!
 //! Start reading at [`session::Session::run`].
 
@@ -48,29 +49,31 @@ pub(crate) struct Options {
     /// The servers of the preferred site: host:port[,host:port…], or a URL with sslmode and sslrootcert.
     #[arg(long, value_name = "SERVERS")]
     primary: String,
-    /// The servers of the other site: a standby, or the other cluster of a pair.
+    /// The servers of the failover site: a standby, or the other cluster of an active-active pair.
     #[arg(long, value_name = "SERVERS")]
     secondary: Option<String>,
-    /// The address for clients. Their connections are not encrypted.
+    /// The address to listen on for clients. Client connections are not encrypted.
     #[arg(long, value_name = "ADDR:PORT", default_value = "127.0.0.1:6433")]
     listen: SocketAddr,
-    /// The pause between two attempts to reach a site.
+    /// The delay between two retries to connect to a site.
     #[arg(long, value_name = "MS", default_value_t = 2000)]
     reconnect_interval_ms: u64,
-    /// How often a site is tried again before the proxy moves to the other one, or reports an error.
+    /// The number of retries for a site before the proxy fails over to the other site or reports an error.
     #[arg(long, value_name = "N", default_value_t = 3)]
     reconnect_retry_count: u32,
-    /// How long a server may ignore the proxy's probes before it counts as failed. This does not limit statements.
+    /// The health check timeout: a server that does not respond to a probe within this time counts as failed. It does
+    /// not limit the duration of statements.
     #[arg(long, value_name = "MS", default_value_t = 5000, value_parser = clap::value_parser!(u32).range(1..))]
     server_timeout_ms: u32,
-    /// Return to the primary once it has answered for so long. For pairs only; without it, only SIGUSR1 or a failure does.
+    /// Fail back to the primary once it has been healthy for this long. Use it only with an active-active pair. Without
+    /// it, the proxy fails back only on SIGUSR1 or when the secondary fails.
     #[arg(long, value_name = "MS", requires = "secondary")]
     failback_after_ms: Option<u64>,
-    /// Passwords in the format of .pgpass, for checking clients and for logging in. Without it, only users without a password can
-    /// connect, from loopback.
+    /// A password file in the format of .pgpass, used both to authenticate clients and to log in to servers. Without
+    /// it, only users without a password can connect, and only from loopback.
     #[arg(long, value_name = "FILE", env = "PGPASSFILE")]
     passfile: Option<PathBuf>,
-    /// Which log lines go to stderr, as in RUST_LOG.
+    /// The filter for log messages on stderr, in the syntax of RUST_LOG.
     #[arg(long, value_name = "FILTER", default_value = "info")]
     pub(crate) log: String,
 }
@@ -81,7 +84,7 @@ struct Proxy {
     passfile: Passfile,
     throttle: LoginThrottle,
     cancels: CancelRegistry,
-    /// True once the process has been told to stop.
+    /// True once the process has received a stop signal.
     stopping: watch::Sender<bool>,
 }
 
@@ -89,7 +92,7 @@ struct Proxy {
 ///
 /// # Errors
 ///
-/// The reason why it cannot start.
+/// If the proxy cannot start.
 pub(crate) async fn run(options: Options) -> Result<(), String> {
     let listen_for = |kind| signal(kind).map_err(|fault| format!("cannot handle signals: {fault}"));
     let (mut interrupt, mut terminate) = (listen_for(SignalKind::interrupt())?, listen_for(SignalKind::terminate())?);
@@ -125,7 +128,8 @@ pub(crate) async fn run(options: Options) -> Result<(), String> {
     Ok(())
 }
 
-/// Starts a task for each client. The lobby limits those that have not logged in, as it does in a server.
+/// Accepts clients and starts a task for each. As in a server, a pre-authentication pool limits the connections that
+/// have not logged in.
 async fn accept(listener: TcpListener, proxy: &Arc<Proxy>, sessions: &mut JoinSet<()>) {
     let lobby = Lobby::new(getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX));
     loop {

@@ -12,9 +12,10 @@ use crate::client::Address;
 #[derive(Clone)]
 pub(super) struct Passfile(Option<PathBuf>);
 
-/// The lines of the file.
+/// The parsed lines of a password file.
 pub(super) struct Passwords(Vec<Entry>);
 
+/// One line of a password file.
 struct Entry {
     /// Host, port, database and user. None is `*`, which matches anything.
     keys: [Option<String>; 4],
@@ -22,13 +23,13 @@ struct Entry {
 }
 
 impl Passfile {
-    /// Checks that the file can be used.
+    /// Creates the handle, and checks that the file can be read and parsed.
     pub(super) fn open(path: Option<PathBuf>) -> Result<Self, String> {
         let file = Self(path);
         file.read().map(|_| file)
     }
 
-    /// Reads the file. No file is the same as the line `*:*:*:*:`, which gives every user an empty password.
+    /// Reads the file. Having no file is equivalent to the line `*:*:*:*:`, which gives every user an empty password.
     pub(super) fn read(&self) -> Result<Passwords, String> {
         let Some(path) = &self.0 else { return Passwords::parse("*:*:*:*:") };
         let passwords = read_private(path).and_then(|text| Passwords::parse(&text));
@@ -53,7 +54,7 @@ impl Passwords {
     fn parse(text: &str) -> Result<Self, String> {
         let lines = text.lines().enumerate().filter(|(_, line)| !line.trim().is_empty() && !line.starts_with('#'));
         let entry = |(at, line): (usize, &str)| {
-            Entry::parse(line).ok_or_else(|| format!("line {} is not host:port:database:user:password", at + 1))
+            Entry::parse(line).ok_or_else(|| format!("line {} does not have the format host:port:database:user:password", at + 1))
         };
         lines.map(entry).collect::<Result<_, _>>().map(Self)
     }
@@ -109,6 +110,6 @@ mod tests {
         assert_eq!(find("[::1]:2", "d", "ann"), Some("v6"));
         assert_eq!(find("a:1", "d", "bob"), None);
         let complaint = Passwords::parse("a:1:d:ann:x\nann:secret").err().unwrap();
-        assert_eq!(complaint, "line 2 is not host:port:database:user:password");
+        assert_eq!(complaint, "line 2 does not have the format host:port:database:user:password");
     }
 }

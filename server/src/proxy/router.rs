@@ -1,8 +1,9 @@
-//! Chooses the server for a session.
+//! Chooses the server for a session, and decides when to fail over.
 //!
-//! All sessions use one site, so that they see each other's writes. The proxy leaves that site when none of its servers has been
-//! available for all retries, or when it is a standby and the other site takes writes. It does not return by itself unless it is told
-//! to: a primary that comes back may lack rows, or its standby may have been promoted.
+//! All sessions use one site, so that they see each other's writes. The proxy fails over when none of that site's
+//! servers has been available for all retries, or when the site is a standby and the other one accepts writes. It does
+//! not fail back automatically unless configured to: a primary that returns may lack rows, or its standby may have been
+//! promoted.
 //!
 //! Start reading at [`Router::connect`].
 
@@ -22,16 +23,16 @@ use super::state::SessionState;
 use crate::client::probe::PROBE_INTERVAL;
 use crate::client::{Config, Fault};
 
-/// One of the two sites.
+/// One of the proxy's two sites: the preferred one, or the one that it fails over to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Site {
     Primary,
     Secondary,
 }
 
-/// The servers of both sites, and which site is in use.
+/// Chooses among the servers of both sites, and tracks which site is in use.
 pub(super) struct Router {
-    /// Those of the primary come first.
+    /// The servers of both sites, those of the primary first.
     hosts: Vec<Arc<Host>>,
     interval: Duration,
     retries: u32,
@@ -50,6 +51,7 @@ impl Site {
 }
 
 impl Router {
+    /// Creates a router from the command line. Fails if the servers of a site are invalid.
     pub(super) fn new(options: &Options) -> Result<Self, String> {
         let (mut hosts, timeout) = (Vec::new(), Duration::from_millis(options.server_timeout_ms.into()));
         let secondary = options.secondary.as_ref().map(|servers| (Site::Secondary, "--secondary", servers));
@@ -74,6 +76,7 @@ impl Router {
         })
     }
 
+    /// Returns the servers of both sites, those of the primary first.
     pub(super) fn hosts(&self) -> &[Arc<Host>] {
         &self.hosts
     }
@@ -86,11 +89,13 @@ impl Router {
         self.current.lock().0
     }
 
-    /// Logs in and restores `state`, with retries. The current site gets its retries first, and then the other site gets as many.
+    /// Logs in to a server and restores `state`, with retries. The current site gets its retries first, and then the
+    /// other site gets as many.
     ///
     /// # Errors
     ///
-    /// 57P03 if no server is available, or the refusal of the site that is, such as a wrong password.
+    /// 57P03 if no server is available. Otherwise the error with which an available server rejected the login, such as
+    /// a wrong password.
     pub(super) async fn connect(&self, login: &Login, state: &SessionState) -> Result<Server> {
         let (mut attempts, mut attempts_everywhere) = (0_u32, 0_u32);
         loop {
@@ -116,9 +121,10 @@ impl Router {
         self.hosts_of(site.other()).next().is_none() || self.hosts_of(site).all(has_failed)
     }
 
-    /// Tries the current site once. It tries the other site too if the current one is a standby, or is unavailable and `may_switch`.
+    /// Tries the current site once. Also tries the other site if the current one is a standby, or if it is unavailable
+    /// and `may_switch` is set.
     ///
-    /// A refusal is never a reason to switch: one user's wrong password must not move everybody.
+    /// A rejected login never causes a failover: one user's wrong password must not move all sessions.
     pub(super) async fn try_sites(&self, login: &Login, state: &SessionState, may_switch: bool) -> Result<Server> {
         let (current, mut reasons) = (self.current(), Vec::new());
         let standby = match self.try_site(current, login, state, &mut reasons).await? {
@@ -144,7 +150,8 @@ impl Router {
         }
     }
 
-    /// Tries each server of a site once, the healthy ones first. Returns None if none is available, and an error if one refuses.
+    /// Tries each server of a site once, the healthy ones first. Returns `None` if none is available, and an error if
+    /// one rejects the login.
     async fn try_site(
         &self,
         site: Site,
@@ -179,7 +186,7 @@ impl Router {
         site != self.current() || (server.is_standby() && self.hosts_of(site.other()).any(|host| host.health().answers))
     }
 
-    /// Makes the primary the current site. Sessions follow between their transactions.
+    /// Makes the primary the current site. Sessions move there between their transactions.
     pub(super) fn fail_back(&self, reason: &str) {
         self.switch_to(Site::Primary, reason);
     }
@@ -188,11 +195,11 @@ impl Router {
         let mut current = self.current.lock();
         if current.0 != site {
             *current = (site, Instant::now());
-            tracing::warn!(?site, reason, "switched sites");
+            tracing::warn!(?site, reason, "failover: switched sites");
         }
     }
 
-    /// Probes all servers for ever, and fails back if that is configured.
+    /// Probes all servers continuously, and fails back if that is configured. Never returns.
     pub(super) async fn monitor(&self) {
         let fail_back = async {
             let Some(delay) = self.failback_after else { return };
@@ -202,7 +209,7 @@ impl Router {
                     |host: &Arc<Host>| host.health().answers && host.health().last_failure.elapsed() >= delay;
                 let switched = self.current.lock().1;
                 if switched.elapsed() >= delay && self.hosts_of(Site::Primary).any(is_stable) {
-                    self.fail_back("the primary has answered for --failback-after-ms");
+                    self.fail_back("the primary has been healthy for --failback-after-ms");
                 }
             }
         };
@@ -227,5 +234,5 @@ fn parse_site(servers: &str) -> Result<Config, String> {
 fn unavailable(reasons: &[String]) -> Error {
     error!(CannotConnectNow, "the proxy cannot reach any server")
         .with_detail(reasons.join("\n"))
-        .with_hint("Nothing was changed. Try again later.")
+        .with_hint("Nothing was changed. Retry later.")
 }

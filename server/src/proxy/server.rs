@@ -36,15 +36,16 @@ const SASL: i32 = 10;
 const SASL_CONTINUE: i32 = 11;
 const SASL_FINAL: i32 = 12;
 
+/// A connection to a server, with or without TLS.
 trait Stream: AsyncRead + AsyncWrite + Send + Sync + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Sync + Unpin> Stream for T {}
 
-/// A session on a server.
+/// The proxy's connection to a server, on behalf of one client session.
 pub(super) struct Server {
     reader: MessageReader<ReadHalf<Box<dyn Stream>>>,
     output: Output<WriteHalf<Box<dyn Stream>>>,
-    /// TLS may still hold bytes when the output's buffer is empty.
+    /// Whether a flush is needed. TLS may still hold bytes when the output buffer is empty.
     unflushed: bool,
     /// The time at which the last bytes arrived.
     heard: Instant,
@@ -67,7 +68,7 @@ fn broken(reason: impl Display) -> Fault {
     Fault::Connection(reason.to_string())
 }
 
-/// Opens a connection, and encrypts it as `sslmode` says.
+/// Opens a connection, and encrypts it according to `sslmode`.
 async fn open_stream(host: &Host) -> Result<Box<dyn Stream>, Fault> {
     let mut stream = host.address.connect_tcp().await.map_err(broken)?;
     if host.tls.ssl_mode() == SslMode::Disable {
@@ -104,13 +105,14 @@ impl Backend {
 impl Server {
     /// Logs in at `host` and restores `state` there.
     pub(super) async fn connect(host: &Arc<Host>, login: &Login, state: &SessionState) -> Result<Self, Fault> {
-        // A host that was silent a moment ago costs no time-out, and the monitor finds out when it answers again.
+        // Skip a host whose last probe timed out, instead of waiting for another timeout. The monitor notices when it
+        // responds again.
         let opened = tokio::select! {
             biased;
             () = host.until_silent() => return Err(broken(host.silence())),
             opened = tokio::time::timeout(LOGIN_MAX, Self::log_in(host, login)) => opened,
         };
-        let mut server = match opened.map_err(|_| broken(format_args!("no login within {} s", LOGIN_MAX.as_secs())))? {
+        let mut server = match opened.map_err(|_| broken(format_args!("login timed out after {} s", LOGIN_MAX.as_secs())))? {
             // The probe recognizes a wrong port.
             Err(Fault::Connection(reason)) => {
                 return Err(host.address.probe(host.timeout).await.map_or_else(broken, |()| broken(reason)));
@@ -157,7 +159,7 @@ impl Server {
                 scram.finish(&self.expect(SASL_FINAL).await?).map_err(broken)?;
                 self.expect(AUTHENTICATION_OK).await.map(drop)
             }
-            _ => Err(broken("the server asks for another kind of authentication than SCRAM-SHA-256")),
+            _ => Err(broken("the server requested an authentication method other than SCRAM-SHA-256")),
         }
     }
 
@@ -176,7 +178,8 @@ impl Server {
         if code == expected { Ok(data) } else { Err(broken("unexpected message during authentication")) }
     }
 
-    /// Refuses a dnode that has lost its cluster. It admits superusers to a read-only session, and warns them at their first statement.
+    /// Rejects a dnode that has lost contact with its cluster. Such a dnode admits superusers to a read-only session,
+    /// and warns them at their first statement.
     async fn check_leader(&mut self) -> Result<(), Fault> {
         if self.is_on("default_transaction_read_only") && !self.is_standby() {
             frontend::query("", self.buffer()).map_err(broken)?;
@@ -207,7 +210,8 @@ impl Server {
         for (name, statement) in named {
             refused.extend(self.until_ready().await?.map(|error| (name, statement, error)));
         }
-        // PREPARE does not look at tables. If one is missing here, the client is told when it runs the statement.
+        // Fall back to PREPARE, which does not resolve tables. If a table is missing here, the client gets the error
+        // when it runs the statement.
         for (name, statement, error) in refused {
             frontend::query(&prepare_statement(name, statement), self.buffer()).map_err(broken)?;
             if self.until_ready().await?.is_some() {
@@ -217,12 +221,13 @@ impl Server {
         self.restore_unnamed(state.statements.get(""), &encoding).await
     }
 
-    /// Restores the unnamed statement and then the encoding, by a named statement: a Query would discard the unnamed one.
+    /// Restores the unnamed statement and then the encoding. The encoding is set through a named statement, because a
+    /// Query would discard the unnamed one.
     async fn restore_unnamed(&mut self, unnamed: Option<&Arc<Prepared>>, encoding: &str) -> Result<(), Fault> {
         const NAME: &str = "marigraph proxy";
         if let Some(statement) = unnamed {
             self.send_parse("", statement)?;
-            // Drivers rarely use it again, so a failure is left for the server to report then.
+            // Drivers rarely reuse the unnamed statement, so a failure is left for the server to report if they do.
             self.until_ready().await?;
         }
         frontend::parse(NAME, encoding, [], self.buffer()).map_err(broken)?;
@@ -321,14 +326,17 @@ impl Server {
         }
     }
 
+    /// Returns the host that this connection leads to.
     pub(super) fn host(&self) -> &Host {
         &self.backend.host
     }
 
+    /// Returns the identity of the session on the server, for cancel requests.
     pub(super) fn backend(&self) -> &Backend {
         &self.backend
     }
 
+    /// Returns whether the server reports that its cluster is a standby.
     pub(super) fn is_standby(&self) -> bool {
         self.is_on("in_hot_standby")
     }

@@ -1,7 +1,7 @@
 //! Relays one client's messages to its server and back, and moves the session when the server fails.
 //!
-//! Replies are [held back](HeldReplies) until the client waits for them. Each direction stops reading when the other side stops taking,
-//! which bounds the memory.
+//! Replies are [held back](HeldReplies) until the client waits for them. Each direction stops reading when its receiver
+//! stops accepting data, and this backpressure bounds the memory.
 //!
 //! Start reading at [`Session::run`]; [`Session::lose_server`] decides what a failure means for the client.
 
@@ -29,20 +29,21 @@ use crate::wire::frame::READ_AHEAD_BYTES_MAX;
 use crate::wire::guard::shutting_down;
 use crate::wire::output::Output;
 
-/// The bytes of replies that are held back so that their batch can be repeated.
+/// The maximum bytes of replies that are held back so that their batch can be retried.
 const HELD_BYTES_MAX: usize = 16 << 10;
-/// The bytes of requests that may be sent meanwhile. They stay in memory until their replies are released.
+/// The maximum bytes of requests that may be sent while replies are held back. They stay in memory until their replies
+/// are released.
 const RETAINED_BYTES_MAX: usize = 1 << 20;
 /// The bytes that may wait for one side before the other side is no longer read.
 const UNSENT_BYTES_MAX: usize = 256 << 10;
-/// How often one batch is repeated, at most. It may be the reason why its servers fail.
+/// The maximum number of retries of one batch. The batch itself may be what makes its servers fail.
 const REPEATS_MAX: u32 = 3;
 /// The pause between two attempts of a session to leave a server that works.
 const MOVE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The reason why a session ends.
 enum End {
-    /// The client has left, or has been told why it must.
+    /// The client has disconnected, or has already been sent the fatal error.
     Closed,
     Fatal(Error),
 }
@@ -53,11 +54,11 @@ impl From<Error> for End {
     }
 }
 
-/// Replies that have not been recorded or passed on yet. A failure discards them.
+/// Replies that have not been recorded or forwarded yet. A server failure discards them.
 ///
-/// While a batch can be repeated they add up to a small limit, so that the client gets all of a short result or nothing of it. Otherwise
-/// only the latest one is held. A failed commit is then reported for the last statement of a pipeline and not for its Sync, where
-/// psycopg cannot handle an error.
+/// While a batch can be retried, replies are collected up to a small limit, so that the client gets all of a short
+/// result or none of it. Otherwise only the latest reply is held. A failed commit is then reported for the last
+/// statement of a pipeline and not for its Sync, where psycopg cannot handle an error.
 #[derive(Default)]
 struct HeldReplies {
     replies: Vec<Message>,
@@ -66,7 +67,7 @@ struct HeldReplies {
     request_bytes: usize,
 }
 
-/// One client.
+/// The proxy's session for one client, which outlives its connections to servers.
 pub(super) struct Session {
     proxy: Arc<Proxy>,
     login: Login,
@@ -80,11 +81,12 @@ pub(super) struct Session {
     state: SessionState,
     batch: Batch,
     held: HeldReplies,
-    /// How often the batch has been repeated.
+    /// The number of times that the current batch has been retried.
     repeats: u32,
-    /// None from a failure until the next request that needs a server. A transaction block without a server is lost.
+    /// The current server. `None` from a failure until the next request that needs a server. A transaction block
+    /// without a server is lost.
     server: Option<Server>,
-    /// The server has reported an error that suggests that it is cut off from its cluster.
+    /// Whether the server has reported an error that suggests that it is partitioned from its cluster.
     suspect: bool,
     /// The time before which the session does not try to leave a server that works.
     next_move: Instant,
@@ -95,7 +97,7 @@ pub(super) struct Session {
 }
 
 impl Session {
-    /// Completes the client's login.
+    /// Creates a session, and sends the client the messages that complete its login.
     pub(super) fn new(
         proxy: Arc<Proxy>,
         login: Login,
@@ -191,7 +193,8 @@ impl Session {
         Ok(if accepted { self.queue.pop_front() } else { None })
     }
 
-    /// Returns whether a message can be handled now. COPY data waits until the server asks for it, and a batch for the one before.
+    /// Returns whether a message can be handled now. COPY data waits until the server requests it, and a batch waits
+    /// for the previous one.
     fn accepts(&self, message: &Message) -> bool {
         match message.kind() {
             _ if self.batch.copying => true,
@@ -271,7 +274,7 @@ impl Session {
         Ok(self.server.is_some())
     }
 
-    /// Makes `server` the session's server, and tells the client what differs there.
+    /// Makes `server` the session's server, and notifies the client of changed parameters and lost session state.
     fn adopt(&mut self, mut server: Server) {
         tracing::debug!(user = self.login.user, server = %server.host().address, "connected");
         for (name, value) in &server.parameters {
@@ -310,7 +313,7 @@ impl Session {
             RequestKind::Describe(_) if is_allowed => &[(reply::NO_DATA, "")],
             _ if action == Some(&Action::Empty) => &[(reply::EMPTY_QUERY, "")],
             _ if is_rollback && is_single => &[(reply::COMMAND_COMPLETE, "ROLLBACK\0")],
-            // The statements behind the ROLLBACK need a server, which only warns that there is no transaction.
+            // The statements after the ROLLBACK need a server, which only warns that there is no transaction.
             _ if is_rollback => {
                 self.state.abort(false);
                 return false;
@@ -412,12 +415,13 @@ impl Session {
         TextFormat { charset: self.output.charset, escapes }
     }
 
-    /// Gives up the server. The batch is handled again if the client cannot notice that, and fails otherwise.
+    /// Handles the failure of the server. The batch is retried if the client cannot notice that, and fails otherwise.
     ///
-    /// A transaction block is lost in both cases. If its batch is handled again, [`Session::answer_without_server`] says so.
+    /// A transaction block is lost in both cases. If its batch is retried, [`Session::answer_without_server`] reports
+    /// the loss.
     fn lose_server(&mut self, reason: &str) {
         let Some(server) = self.server.take() else { return };
-        tracing::info!(user = self.login.user, server = %server.host().address, reason, "a session lost its server");
+        tracing::info!(user = self.login.user, server = %server.host().address, reason, "a session lost the connection to its server");
         self.failure = format!("The connection to {} failed: {reason}.", server.host().address);
         (self.held, self.loss_reported) = (HeldReplies::default(), false);
         if self.batch.is_repeatable() && self.repeats < REPEATS_MAX {
@@ -431,7 +435,7 @@ impl Session {
         let was_in_block = self.state.in_block();
         self.state.abort(self.batch.ends_in_block());
         if self.batch.skipping {
-            // The client has had its error for this batch.
+            // The client has already received an error for this batch.
             if self.batch.closed {
                 self.ready();
             }
@@ -480,20 +484,21 @@ fn outcome_unknown(failure: &str) -> Error {
     error!(StatementCompletionUnknown, "the server failed during a write, whose outcome is unknown")
         .with_detail(failure)
         .with_hint(
-            "Check whether it took effect, or write again if the rows have a key. The connection is still usable.",
+            "Check whether the write took effect, or retry it if the rows have a key. The connection is \
+                 still usable.",
         )
 }
 
 fn transaction_lost(failure: &str) -> Error {
     error!(SerializationFailure, "the transaction was rolled back because its server failed")
         .with_detail(failure)
-        .with_hint("End the transaction with ROLLBACK, and run it again on this connection.")
+        .with_hint("End the transaction with ROLLBACK, and retry it on this connection.")
 }
 
 fn read_interrupted(failure: &str) -> Error {
     error!(SerializationFailure, "the server failed before the result was complete")
         .with_detail(failure)
-        .with_hint("Run the statement again on this connection.")
+        .with_hint("Retry the statement on this connection.")
 }
 
 fn aborted() -> Error {

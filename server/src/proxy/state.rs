@@ -1,7 +1,8 @@
 //! The part of a session that a failover restores: the database, the settings and the prepared statements.
 //!
-//! It changes only when the client is told that a statement has succeeded. Settings follow transactions and savepoints as they do on
-//! the server. USE and prepared statements take effect at once, and no ROLLBACK undoes them.
+//! This state changes only when the client receives the success of a statement. Settings follow transactions and
+//! savepoints as they do on the server. USE and prepared statements take effect immediately, and no ROLLBACK undoes
+//! them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,18 +12,18 @@ use syntax::calls::{Argument, SetConfig};
 
 use super::action::{Action, Prepared, Setting};
 
-/// A session as its client knows it.
+/// The state of a session that its client has observed, which a failover must restore.
 pub(super) struct SessionState {
     status: TransactionStatus,
     /// The database of the last USE.
     database: Option<String>,
-    /// The settings as of now.
+    /// The current settings, including uncommitted changes.
     settings: Settings,
     /// The settings at the start of the transaction.
     committed: Settings,
     /// The settings at each savepoint, oldest first.
     savepoints: Vec<(String, Settings)>,
-    /// The unnamed statement has the empty name.
+    /// The prepared statements by name. The unnamed statement has the empty name.
     pub(super) statements: BTreeMap<String, Arc<Prepared>>,
     /// The cursors WITH HOLD, which a failover loses.
     held_cursors: BTreeSet<String>,
@@ -31,7 +32,7 @@ pub(super) struct SessionState {
 /// The changes of settings since the login.
 #[derive(Clone, Default)]
 struct Settings {
-    /// In the order in which they were made, because some settings overwrite others.
+    /// The changes in the order in which they were made, because some settings overwrite others.
     changes: Arc<Vec<Setting>>,
     /// `set_config` made a change whose name or value the proxy did not see.
     incomplete: bool,
@@ -39,7 +40,7 @@ struct Settings {
 
 impl Settings {
     fn set(&mut self, setting: Setting) {
-        // These three belong to one transaction, however they are set.
+        // The three `transaction_*` settings last for only one transaction, however they are set.
         if setting.name.starts_with("transaction_") && !setting.name.contains('.') {
             return;
         }
@@ -64,10 +65,12 @@ impl SessionState {
         }
     }
 
+    /// Returns the transaction status, as ReadyForQuery reports it.
     pub(super) fn status(&self) -> TransactionStatus {
         self.status
     }
 
+    /// Returns whether a transaction block is open, even a failed one.
     pub(super) fn in_block(&self) -> bool {
         self.status != TransactionStatus::Idle
     }
@@ -138,7 +141,7 @@ impl SessionState {
         self.status = status;
     }
 
-    /// Rolls back the settings, and leaves a transaction block failed if there is to be one.
+    /// Rolls back the settings. If `in_block` is set, the session is left in a failed transaction block.
     pub(super) fn abort(&mut self, in_block: bool) {
         self.end_transaction(false, false);
         if in_block {
@@ -170,7 +173,7 @@ impl SessionState {
         !self.in_block() && self.held_cursors.is_empty() && !self.committed.incomplete
     }
 
-    /// Forgets what a new server does not have, and returns a warning for each loss.
+    /// Discards the state that cannot be restored on a new server, and returns a warning for each loss.
     pub(super) fn take_losses(&mut self) -> Vec<String> {
         let cursor = |name| format!("cursor \"{name}\" was lost with the connection to the server");
         let mut losses: Vec<String> = std::mem::take(&mut self.held_cursors).into_iter().map(cursor).collect();

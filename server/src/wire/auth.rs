@@ -1,6 +1,7 @@
-//! Who may connect: SCRAM-SHA-256 for users with a password, loopback only for users without one.
+//! Authentication: SCRAM-SHA-256 for users with a password, and loopback connections only for users without one.
 //!
-//! An unknown user goes through the same exchange as a known one, with a salt made of its name, and fails at its end.
+//! An unknown user goes through the same exchange as a known one, with a salt derived from its name, and fails at the
+//! end.
 
 use std::sync::LazyLock;
 
@@ -15,25 +16,26 @@ use pgwire::messages::startup::{Authentication, PasswordMessageFamily};
 use super::encryption::Caller;
 
 const MECHANISM: &str = "SCRAM-SHA-256";
-/// The same, bound to the certificate that the client was shown: nobody stands between.
+/// The mechanism with channel binding to the server's certificate, which prevents man-in-the-middle attacks.
 const BOUND_MECHANISM: &str = "SCRAM-SHA-256-PLUS";
 
-/// Random, made once: salts of unknown users must not change from one attempt to the next.
+/// A random key for deriving the salts of unknown users. It is generated once, because a salt must not change between
+/// attempts.
 static UNKNOWN: LazyLock<[u8; 32]> = LazyLock::new(rand::random);
 
-/// One login.
+/// The authentication that one login requires.
 pub(crate) enum Login {
-    /// No password is asked for.
+    /// No password is required.
     Trusted,
-    /// A SCRAM exchange that has not begun.
+    /// A SCRAM exchange that has not started yet.
     Scram(Box<Exchange>),
 }
 
-/// A SCRAM exchange.
+/// The server's state in a SCRAM exchange.
 pub(crate) struct Exchange {
     user: String,
     server: ScramServerAuth,
-    /// Whether the login can be bound to the connection.
+    /// Whether channel binding is available.
     bound: bool,
     secret: Option<ScramSecret>,
     waiting: Option<ScramServerAuthWaitingForClientFinal>,
@@ -41,18 +43,19 @@ pub(crate) struct Exchange {
 }
 
 impl Login {
-    /// What a caller that says to be `name` has to do.
+    /// Chooses the authentication for a client that claims to be the user `name`.
     ///
     /// # Errors
     ///
-    /// `InvalidAuthorizationSpecification` for a user without password who comes from elsewhere.
+    /// `InvalidAuthorizationSpecification` if the user has no password and does not connect from loopback.
     pub(crate) fn begin(name: &str, user: Option<&User>, caller: &Caller) -> Result<Self> {
         let verifier = match user {
             Some(User { password: Some(verifier), .. }) => Some(verifier.clone()),
             Some(_) if caller.address.ip().to_canonical().is_loopback() => return Ok(Self::Trusted),
             Some(_) => {
                 return Err(error!(InvalidAuthorizationSpecification, "user \"{name}\" has no password").with_hint(
-                    "A user without a password may connect from loopback only: ALTER USER … PASSWORD '…'.",
+                    "A user without a password may connect from loopback only. Set one with ALTER USER … \
+                         PASSWORD '…'.",
                 ));
             }
             None => None,
@@ -61,7 +64,7 @@ impl Login {
         let verifier = verifier.unwrap_or_else(|| unknown(name));
         let mut server = ScramServerAuth::new();
         server.set_iterations(verifier.iterations as usize);
-        // Some kinds of certificates have no standard way to be bound to.
+        // Some kinds of certificates have no standard channel binding.
         let bound = caller.shown.as_ref().is_some_and(|shown| server.configure_certificate(shown).is_ok());
         Ok(Self::Scram(Box::new(Exchange {
             user: name.to_owned(),
@@ -77,7 +80,7 @@ impl Login {
     }
 }
 
-/// What is stored of a password.
+/// Derives the SCRAM verifier to store for a password, with a random salt. Rejects an empty password.
 pub(crate) fn verifier(password: &str) -> Result<ScramVerifier> {
     if password.is_empty() {
         fail!(InvalidParameterValue, "a password must not be empty");
@@ -87,7 +90,7 @@ pub(crate) fn verifier(password: &str) -> Result<ScramVerifier> {
     Ok(ScramVerifier { iterations: SCRAM_ITERATIONS as u32, salt: salt.to_vec(), salted_password })
 }
 
-/// A verifier that no password fits.
+/// Returns a verifier for an unknown user, which no password matches.
 fn unknown(name: &str) -> ScramVerifier {
     let key: String = UNKNOWN.iter().map(|byte| format!("{byte:02x}")).collect();
     let salt = gen_salted_password(name, key.as_bytes(), 1);
@@ -99,7 +102,7 @@ fn unknown(name: &str) -> ScramVerifier {
 }
 
 impl Exchange {
-    /// What the server offers.
+    /// Returns the message that lists the supported SASL mechanisms.
     pub(crate) fn offer(&self) -> Authentication {
         Authentication::SASL(self.mechanisms().map(str::to_owned).collect())
     }
@@ -112,11 +115,11 @@ impl Exchange {
         wrong_password(&self.user)
     }
 
-    /// Takes the next message of the client and gives the answer; true when the user is who it says.
+    /// Processes the client's next message. Returns the response, and whether the client is now authenticated.
     ///
     /// # Errors
     ///
-    /// `InvalidPassword`; `ProtocolViolation` for a malformed message.
+    /// `InvalidPassword` for a wrong password, and `ProtocolViolation` for a malformed message.
     pub(crate) fn step(&mut self, message: PasswordMessageFamily) -> Result<(Authentication, bool)> {
         let PasswordMessageFamily::Raw(body) = message else {
             fail!(ProtocolViolation, "expected SASL response");
@@ -140,7 +143,7 @@ impl Exchange {
         Ok((Authentication::SASLContinue(Bytes::from(answer)), false))
     }
 
-    /// The data of SASLInitialResponse: mechanism, length, data.
+    /// Extracts the data from a SASLInitialResponse, which consists of the mechanism, a length and the data.
     fn initial_response(&self, body: &Bytes) -> Result<Bytes> {
         let bad = || error!(ProtocolViolation, "malformed SCRAM message");
         let end = memchr::memchr(0, body).ok_or_else(bad)?;

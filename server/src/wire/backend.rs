@@ -1,7 +1,8 @@
-//! What the wire asks of the rest of the process: who may log in, and a session that runs statements.
+//! The interface between the protocol and the rest of the process: user lookup, and sessions that run statements.
 //!
-//! The protocol is written against these two traits so that its tests need no cluster. [`super::engine`] implements
-//! them with `sql` and the catalog. They box their futures themselves: `sql/src/asynchronous.rs` says what `#[async_trait]` would cost.
+//! The protocol uses only these two traits, so that its tests need no cluster. [`super::engine`] implements them with
+//! `sql` and the catalog. They box their futures by hand, because `#[async_trait]` is slow to compile (see
+//! `sql/src/asynchronous.rs`).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,56 +18,60 @@ use syntax::pgvalue::ValueSettings;
 
 use super::charset::Charset;
 
-/// Where sessions come from.
+/// Looks up users and opens sessions for the protocol layer.
 pub(crate) trait Backend: Send + Sync + 'static {
-    /// What a connection talks to.
+    /// The type of session that runs a connection's statements.
     type Session: WireSession;
 
-    /// The user of this name.
+    /// Returns the user with this name.
     fn user(&self, name: &str) -> Option<User>;
 
-    /// Sets memory aside for a message, until what is given is dropped.
+    /// Reserves memory for a message. The reservation lasts until the returned value is dropped.
     fn room(&self, _bytes: usize) -> Result<Box<dyn Send>> {
         Ok(Box::new(()))
     }
 
-    /// A session for an authenticated user.
+    /// Opens a session for an authenticated user.
     fn open(&self, login: Login) -> BoxFuture<'_, Result<Self::Session>>;
 }
 
-/// What a prepared statement takes and gives.
+/// The parameter types and the result columns of a prepared statement.
 #[derive(Clone, Debug)]
 pub(crate) struct Shape {
-    /// Types of its parameters.
+    /// The types of the parameters.
     pub(crate) parameters: Vec<PgType>,
-    /// Columns of its result; None if it gives none.
+    /// The result columns, or `None` if the statement returns no rows.
     pub(crate) columns: Option<Arc<[OutputColumn]>>,
 }
 
-/// One client's session. Every future may be dropped at any await: the statement is then cancelled.
+/// One client's session, as the protocol layer uses it. Every future may be dropped at any await, which cancels the
+/// statement.
 pub(crate) trait WireSession: Send {
-    /// One statement of a query text.
+    /// One parsed statement of a query text.
     type Parsed: Send;
-    /// A statement with its parameters' types settled.
+    /// A statement whose parameter types have been resolved.
     type Prepared: Send + Sync + 'static;
 
-    /// The statements of a query text; none if it holds only spaces and comments.
+    /// Parses a query text into statements. The result is empty if the text has only spaces and comments.
     fn parse(&mut self, text: &str) -> Result<Vec<Self::Parsed>>;
-    /// The statements of a query text that run now, without parameters. The text may be taken if it is one statement.
+    /// Parses a query text that will run immediately and without parameters. If it is a single statement, the text may
+    /// be moved out of `text`.
     fn parse_to_run<'a>(&'a mut self, text: &'a mut String) -> BoxFuture<'a, Result<Vec<Self::Parsed>>> {
         Box::pin(async move { self.parse(text) })
     }
-    /// The only statement of a query text that was planned before with other literals; None if it is to be parsed.
+    /// Looks up a single-statement text in the plan cache, ignoring its literals. Returns `None` if the text must be
+    /// parsed.
     fn recall(&mut self, _text: &str) -> Option<Self::Parsed> {
         None
     }
-    /// What it has left to do once the client has its answer.
+    /// Performs the work that was deferred until the client had its response.
     fn rest(&mut self) -> BoxFuture<'_, ()> {
         Box::pin(async move {})
     }
-    /// Settles types; `types` are the oids that the client gave, 0 for unknown.
+    /// Prepares a statement and resolves its parameter types. `types` are the OIDs that the client specified, with 0
+    /// for unknown.
     fn prepare<'a>(&'a mut self, parsed: Self::Parsed, types: &'a [u32]) -> BoxFuture<'a, Result<Self::Prepared>>;
-    /// Takes a text of one statement apart and settles its types; None if it holds only spaces and comments.
+    /// Parses and prepares a text with a single statement. Returns `None` if the text has only spaces and comments.
     fn prepare_text<'a>(
         &'a mut self,
         text: &'a str,
@@ -83,15 +88,16 @@ pub(crate) trait WireSession: Send {
             }
         })
     }
-    /// What a prepared statement takes and gives.
+    /// Returns the parameter types and the result columns of a prepared statement.
     fn shape(&self, prepared: &Self::Prepared) -> Shape;
-    /// Runs it.
+    /// Executes a prepared statement.
     fn execute<'a>(
         &'a mut self,
         prepared: &'a Self::Prepared,
         parameters: Vec<Parameter>,
     ) -> BoxFuture<'a, Result<Outcome>>;
-    /// Runs it if that takes no time and nothing has to be waited for; None if it did not run.
+    /// Executes a prepared statement synchronously, if that is fast and needs no waiting. Returns `None` if it did not
+    /// run.
     fn execute_at_once(&mut self, _prepared: &Self::Prepared, _parameters: &[Parameter]) -> Option<Result<Outcome>> {
         None
     }
@@ -102,55 +108,56 @@ pub(crate) trait WireSession: Send {
             self.execute(&prepared, Vec::new()).await
         })
     }
-    /// Ends a COPY FROM whose data is complete; gives its command tag.
+    /// Finishes a COPY FROM whose data is complete, and returns its command tag.
     fn finish_copy(&mut self, copy: CopyIn) -> BoxFuture<'_, Result<String>>;
 
-    /// The next statement is in one transaction with those around it, unless they say otherwise: told before each.
+    /// Makes the next statement part of an implicit transaction, unless explicit transaction statements apply. Called
+    /// before each statement of a multi-statement query or a pipeline.
     fn begin_implicit(&mut self);
-    /// Ends what [`WireSession::begin_implicit`] began: commits if `ok`.
+    /// Ends the transaction that [`WireSession::begin_implicit`] started, and commits it if `ok`.
     fn end_implicit(&mut self, ok: bool) -> BoxFuture<'_, Result<()>>;
-    /// A statement failed or was cancelled: an open transaction block has failed.
+    /// Records that a statement failed or was cancelled, which aborts an open transaction block.
     fn fail(&mut self);
 
-    /// Where the session stands.
+    /// Returns the transaction status.
     fn status(&self) -> TransactionStatus;
-    /// The current database.
+    /// Returns the name of the current database.
     fn database(&self) -> &str;
-    /// How values are printed.
+    /// Returns the settings that control how values are formatted.
     fn settings(&self) -> Arc<ValueSettings>;
-    /// How the client encodes text.
+    /// Returns the client's text encoding.
     fn charset(&self) -> Charset {
         Charset::Utf8
     }
-    /// `statement_timeout`; none if zero.
+    /// Returns the `statement_timeout`, or `None` if it is zero.
     fn statement_timeout(&self) -> Option<Duration>;
-    /// How long the client may now be idle.
+    /// Returns how long the client may be idle in the current transaction status.
     fn idle_timeout(&self) -> Option<Duration>;
-    /// All parameters that are reported to the client, after the start of the session.
+    /// Returns all parameters that are reported to the client at the start of the session.
     fn reported(&self) -> Vec<(String, String)>;
-    /// The reported parameters that changed since the last call.
+    /// Returns the reported parameters that changed since the last call.
     fn take_parameter_changes(&mut self) -> Vec<(String, String)>;
-    /// Messages beside the result since the last call.
+    /// Returns the notices that were raised since the last call.
     fn take_notices(&mut self) -> Vec<Notice>;
 
-    /// Keeps a named statement, in one space of names with those of PREPARE; gives its number.
+    /// Stores a named statement, in the same namespace as PREPARE, and returns its number.
     fn keep(&mut self, name: &str, text: &str, types: &[u32], parameters: &[PgType]) -> Result<u64>;
-    /// A named statement, if DEALLOCATE or [`WireSession::forget`] did not take it away.
+    /// Returns a named statement, unless DEALLOCATE or [`WireSession::forget`] has removed it.
     fn kept(&self, name: &str) -> Option<&Kept>;
-    /// Forgets a named statement.
+    /// Removes a named statement.
     fn forget(&mut self, name: &str);
 
-    /// Columns of the SQL cursor of this name, which is a portal too, and whether it is BINARY.
+    /// Returns the columns of the SQL cursor with this name, and whether it is BINARY. Such a cursor is also a portal.
     fn cursor(&self, name: &str) -> Option<(Arc<[OutputColumn]>, bool)>;
-    /// Its next rows, `limit` at most.
+    /// Fetches the next rows of the named cursor, at most `limit`.
     fn fetch_portal<'a>(&'a mut self, name: &'a str, limit: Option<u64>) -> BoxFuture<'a, Result<Rows>>;
-    /// Closes it, if it is there.
+    /// Closes the named cursor, if it exists.
     fn close_portal(&mut self, name: &str);
-    /// The cursor that a FETCH, MOVE or CLOSE names.
+    /// Returns the cursor that a FETCH, MOVE or CLOSE statement refers to.
     fn names_cursor(_parsed: &Self::Parsed) -> Option<&str> {
         None
     }
-    /// Makes a cursor of this name of the rows of a portal.
+    /// Turns the remaining rows of a portal into an SQL cursor with this name.
     fn open_cursor(&mut self, _name: &str, _rows: Rows, _info: Option<Arc<CursorInfo>>) {}
     /// Lists a portal in `pg_cursors` until the result is dropped.
     fn list_portal(&self, _name: &str, _statement: &str) -> Option<Arc<CursorInfo>> {

@@ -1,7 +1,8 @@
-//! `client_encoding`: text as a client writes and reads it. Inside everything is UTF-8.
+//! Converts text between the `client_encoding` and UTF-8, which the server uses internally.
 //!
-//! Converted is what the protocol carries: strings of messages, values in text format and those of text types in binary format,
-//! COPY data. A character that the other side has not is an error, except in messages about something else: there it is `?`.
+//! All text in the protocol is converted: strings in messages, values in text format, values of text types in binary
+//! format, and COPY data. A character that the target encoding lacks is an error in data. In errors, notices and column
+//! names it becomes `?`.
 
 use std::borrow::Cow;
 
@@ -9,36 +10,36 @@ use bytes::{Buf, BufMut, BytesMut};
 use model::{Result, error, fail};
 use syntax::pgtype::PgType;
 
-/// How a client encodes text.
+/// The text encoding of a client.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Charset {
-    /// UTF8, and SQL_ASCII, which takes bytes as they are.
+    /// UTF8, and SQL_ASCII, which passes bytes through unchanged.
     #[default]
     Utf8,
-    /// Each byte is the character of its number.
+    /// LATIN1, in which each byte is the character with that code point.
     Latin1,
-    /// The same but for 32 of them.
+    /// WIN1252, which differs from LATIN1 in 32 bytes.
     Win1252,
 }
 
-/// The characters of the bytes from 0x80 on in WIN1252; NUL where there is none.
+/// The characters for the WIN1252 bytes from 0x80 on. NUL marks an undefined byte.
 const WINDOWS: [char; 32] = [
     '€', '\0', '‚', 'ƒ', '„', '…', '†', '‡', 'ˆ', '‰', 'Š', '‹', 'Œ', '\0', 'Ž', '\0', '\0', '‘', '’', '“', '”', '•',
     '–', '—', '˜', '™', 'š', '›', 'œ', '\0', 'ž', 'Ÿ',
 ];
 
-/// What of a row is text.
+/// The kind of content of a value in a row, which determines how its encoding is converted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Value {
     Text,
-    /// Numbers and the like in binary format.
+    /// A non-text value in binary format, such as a number.
     Bytes,
-    /// Texts among other things, in binary format.
+    /// An array of strings in binary format.
     Texts,
 }
 
 impl Value {
-    /// A value of this type and format.
+    /// Classifies a value by its type and format.
     pub(crate) fn of(pg_type: PgType, binary: bool) -> Self {
         let is_text = |oid: u32| {
             let texts = [PgType::TEXT, PgType::VARCHAR, PgType::BPCHAR, PgType::NAME, PgType::JSON, PgType::JSONB];
@@ -53,7 +54,7 @@ impl Value {
 }
 
 impl Charset {
-    /// The one that a setting names.
+    /// Returns the encoding for a value of `client_encoding`. Any other name means UTF-8.
     pub(crate) fn of(name: &str) -> Self {
         match name {
             "LATIN1" => Self::Latin1,
@@ -87,11 +88,11 @@ impl Charset {
         }
     }
 
-    /// What a client wrote, as UTF-8. That of a client that writes UTF-8 is not looked at.
+    /// Converts client text to UTF-8. Text from a UTF-8 client is returned without validation.
     ///
     /// # Errors
     ///
-    /// 22P05 for a byte that means nothing.
+    /// 22P05 for a byte that is undefined in the encoding.
     pub(crate) fn read(self, bytes: &[u8]) -> Result<Cow<'_, [u8]>> {
         if self == Self::Utf8 || bytes.is_ascii() {
             return Ok(Cow::Borrowed(bytes));
@@ -110,7 +111,8 @@ impl Charset {
         Ok(Cow::Owned(text.into_bytes()))
     }
 
-    /// Appends UTF-8 as the client reads it; a character that it has not is `instead`, or an error.
+    /// Converts UTF-8 to the client's encoding and appends it. A character that the encoding lacks is replaced by
+    /// `instead`, or is an error if that is `None`.
     fn write(self, text: &[u8], instead: Option<u8>, out: &mut BytesMut) -> Result<()> {
         for chunk in text.utf8_chunks() {
             for character in chunk.valid().chars() {
@@ -126,35 +128,36 @@ impl Charset {
                 };
                 out.put_u8(byte);
             }
-            // Only a value that is no text has such bytes.
+            // Only a value that is not text contains invalid UTF-8.
             out.put_slice(chunk.invalid());
         }
         Ok(())
     }
 
-    /// Converts the text that was appended to `out` behind `at`.
+    /// Converts the text in `out` from offset `at` on to the client's encoding.
     ///
     /// # Errors
     ///
-    /// 22P05; then it is gone.
+    /// 22P05 for a character that the encoding lacks. The text is then removed from `out`.
     pub(crate) fn text(self, out: &mut BytesMut, at: usize) -> Result<()> {
         self.rewrite(out, at, |text, out| self.write(text, None, out))
     }
 
-    /// Converts the fields of one row behind `at`: their number, and length and value of each.
+    /// Converts the row in `out` from offset `at` on. It consists of the field count, and the length and value of each
+    /// field.
     ///
     /// # Errors
     ///
-    /// As [`Charset::text`].
+    /// The same errors as [`Charset::text`].
     pub(crate) fn fields(self, out: &mut BytesMut, at: usize, values: &[Value]) -> Result<()> {
         self.rewrite(out, at, |row, out| self.put_fields(row, values, out))
     }
 
-    /// Converts the DataRow messages behind `at`.
+    /// Converts the DataRow messages in `out` from offset `at` on.
     ///
     /// # Errors
     ///
-    /// As [`Charset::text`].
+    /// The same errors as [`Charset::text`].
     pub(crate) fn data_rows(self, out: &mut BytesMut, at: usize, values: &[Value]) -> Result<()> {
         self.rewrite(out, at, |mut rows, out| {
             while rows.has_remaining() {
@@ -166,7 +169,7 @@ impl Charset {
         })
     }
 
-    /// Converts the message behind `at`, as far as it is text: names of columns, errors, notices, tags, settings.
+    /// Converts the text in the message at offset `at`: column names, errors, notices, command tags and settings.
     pub(crate) fn message(self, out: &mut BytesMut, at: usize) {
         let done = self.rewrite(out, at, |message, out| {
             let (kind, body) = (message[0], &message[5..]);
@@ -177,7 +180,7 @@ impl Charset {
                     let mut rest = &body[2..];
                     while let Some(end) = memchr::memchr(0, rest) {
                         self.write(&rest[..end], Some(b'?'), out)?;
-                        // The NUL, and 18 bytes that say where the column is from and of what type.
+                        // Copy the NUL, and the 18 bytes that describe the column's origin and type.
                         out.put_slice(&rest[end..end + 19]);
                         rest = &rest[end + 19..];
                     }
@@ -189,7 +192,7 @@ impl Charset {
                 }
             })
         });
-        debug_assert!(done.is_ok(), "there is something instead of every character");
+        debug_assert!(done.is_ok(), "a conversion with a replacement character cannot fail");
     }
 
     fn put_fields(self, mut row: &[u8], values: &[Value], out: &mut BytesMut) -> Result<()> {
@@ -214,7 +217,7 @@ impl Charset {
         Ok(())
     }
 
-    /// Has `convert` write again what stands behind `at`, if that can make a difference.
+    /// Replaces the bytes from offset `at` on by the output of `convert`, unless they need no conversion.
     fn rewrite(
         self,
         out: &mut BytesMut,
@@ -230,13 +233,13 @@ impl Charset {
     }
 }
 
-/// Arrays of texts in binary format, which nobody converts.
+/// Returns the error for text arrays in binary format, whose encoding cannot be converted.
 pub(crate) fn no_arrays() -> model::Error {
-    error!(FeatureNotSupported, "arrays of text in binary format need client_encoding UTF8")
-        .with_hint("Ask for text format, or SET client_encoding = 'UTF8'.")
+    error!(FeatureNotSupported, "text arrays in binary format require client_encoding UTF8")
+        .with_hint("Use text format, or SET client_encoding = 'UTF8'.")
 }
 
-/// A message with its length.
+/// Appends a message of type `kind` with the output of `body`, and fills in its length.
 fn framed(kind: u8, out: &mut BytesMut, body: impl FnOnce(&mut BytesMut) -> Result<()>) -> Result<()> {
     let at = out.len();
     out.put_u8(kind);

@@ -1,6 +1,7 @@
-//! One client, from its first ReadyForQuery to its end: messages in, messages out.
+//! The message loop of one client, from its first ReadyForQuery until it disconnects.
 //!
-//! Start reading at [`Connection::run`]. The simple protocol is here, the extended one in [`super::extended`].
+//! Start reading at [`Connection::run`]. The simple query protocol is here, and the extended one is in
+//! [`super::extended`].
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -22,17 +23,17 @@ use super::output::Output;
 use super::registry::Activity;
 use super::rows::{self, Cursor, Fetched};
 
-/// Bytes of answers to statements of one message that are collected before they are sent.
+/// The bytes of output that are buffered between the statements of one Query message before they are sent.
 const ANSWER_BYTES: usize = 8 << 10;
 
-/// One client with its session.
+/// An authenticated client connection, with its session and its protocol state.
 pub(crate) struct Connection<S: WireSession, R, W> {
     pub(super) session: S,
     pub(super) input: Input<R>,
     pub(super) output: Output<W>,
     pub(super) guard: Guard,
     activity: Arc<Activity>,
-    /// Statements that were begun.
+    /// The counter of started statements.
     begun: metrics::Counter,
     /// Prepared statements by name; the unnamed one is the empty name.
     pub(super) statements: HashMap<String, Arc<Statement<S>>>,
@@ -40,9 +41,9 @@ pub(crate) struct Connection<S: WireSession, R, W> {
     pub(super) portals: HashMap<String, Portal<S>>,
     /// An implicit transaction is open, to be ended by Sync.
     pub(super) implicit: bool,
-    /// An error happened: messages of the extended protocol are passed over until Sync.
+    /// Whether an error has occurred, so that messages of the extended protocol are skipped until Sync.
     pub(super) skipping: bool,
-    /// Since ReadyForQuery nothing was read: when the client has been idle for too long.
+    /// The deadline of the idle timeout. Set only while nothing has been read since ReadyForQuery.
     idle_until: Option<Instant>,
 }
 
@@ -70,7 +71,7 @@ where
         connection
     }
 
-    /// Takes up `client_encoding`, which holds from the end of the statement on that set it.
+    /// Applies the session's `client_encoding`. A change takes effect at the end of the statement that made it.
     fn follow_charset(&mut self) {
         let charset = self.session.charset();
         (self.input.charset, self.output.charset) = (charset, charset);
@@ -94,7 +95,7 @@ where
         }
     }
 
-    /// One message; false when the client says goodbye.
+    /// Handles one message. Returns false if the client sent Terminate.
     async fn turn(&mut self) -> Result<bool, Stop> {
         let (kind, message) = self.next_message().await?;
         let simple = matches!(kind, b'Q' | b'F');
@@ -106,7 +107,7 @@ where
             Ok(Message::PasswordMessageFamily(_)) => {
                 return Err(Stop::Fatal(error!(ProtocolViolation, "unexpected password message")));
             }
-            // What is left of a COPY that failed.
+            // Ignore the remaining messages of a COPY that failed.
             Ok(Message::CopyData(_) | Message::CopyDone(_) | Message::CopyFail(_)) => return Ok(true),
             Ok(_) if self.skipping => return Ok(true),
             Ok(message) => self.extended(message).await,
@@ -126,7 +127,7 @@ where
         Ok(true)
     }
 
-    /// Waits for the next message. What was collected is sent before.
+    /// Waits for the next message, and sends the buffered output before waiting.
     async fn next_message(&mut self) -> Result<(u8, Result<Message>), Stop> {
         loop {
             if let Some(message) = self.input.message().map_err(Stop::Fatal)? {
@@ -143,7 +144,7 @@ where
             };
             tokio::select! {
                 biased;
-                // A cancel that came while nothing ran has nothing to cancel.
+                // Discard a cancel request that arrived while nothing was running.
                 read = self.input.fill() => { read?; self.idle_until = None; self.guard.cancel.clear(); },
                 () = self.guard.ended(Phase::Draining) => return Err(Stop::Fatal(self.guard.cancel.termination_error())),
                 () = too_long => return Err(Stop::Fatal(self.idle_too_long())),
@@ -151,7 +152,7 @@ where
         }
     }
 
-    /// From now on the client is expected to send something.
+    /// Starts the idle timeout.
     fn begin_idling(&mut self) {
         self.idle_until = self.session.idle_timeout().map(|timeout| Instant::now() + timeout);
     }
@@ -165,7 +166,7 @@ where
         }
     }
 
-    /// Sends what was collected, unless the process ends first.
+    /// Sends the buffered output, unless the process stops first.
     pub(super) async fn flush(&mut self) -> Result<(), Stop> {
         tokio::select! {
             biased;
@@ -174,11 +175,11 @@ where
         }
     }
 
-    /// Tells the client of an error. The transaction, if one is open, has failed.
+    /// Reports an error to the client, and aborts the open transaction, if there is one.
     pub(super) fn failed(&mut self, error: &model::Error) {
         metrics::counter!("marigraph_pg_errors_total", "sqlstate" => error.state().code()).increment(1);
         match error.state() {
-            // It quotes the statement, in which there may be a password.
+            // A syntax error quotes the statement, which may contain a password.
             state @ SqlState::SyntaxError => tracing::debug!(sqlstate = state.code(), "statement failed"),
             state => tracing::debug!(sqlstate = state.code(), %error, "statement failed"),
         }
@@ -187,12 +188,13 @@ where
         self.output.error(error);
     }
 
-    /// Notices.
+    /// Queues the session's pending notices for the client.
     pub(super) fn side_messages(&mut self) {
         self.output.notices(self.session.take_notices());
     }
 
-    /// Settings that changed: once for a message or pipeline, as PostgreSQL does.
+    /// Queues a ParameterStatus for each changed setting. As in PostgreSQL, this happens once for each Query message or
+    /// pipeline.
     fn report_settings(&mut self) {
         let changes = self.session.take_parameter_changes();
         if let Some((_, name)) = changes.iter().find(|(name, _)| name == "application_name") {
@@ -204,7 +206,7 @@ where
         self.output.parameters(changes);
     }
 
-    /// ReadyForQuery, sent at once.
+    /// Sends ReadyForQuery and flushes the output.
     pub(super) async fn ready(&mut self) -> Result<(), Stop> {
         self.side_messages();
         self.report_settings();
@@ -215,7 +217,7 @@ where
         self.output.ready(status);
         self.activity.rests(status, self.session.database());
         self.flush().await?;
-        // A cancel request that comes from here on is for what the client sends next, or for nothing.
+        // From here on, a cancel request applies to the client's next statement, or to nothing.
         self.guard.cancel.clear();
         self.guard.deadline = None;
         self.session.rest().await;
@@ -223,19 +225,19 @@ where
         Ok(())
     }
 
-    /// A statement begins: its time runs from now.
+    /// Records the start of a statement, and starts its timeout.
     pub(super) fn begin_statement(&mut self, text: &str) {
         self.activity.works(text);
         self.begun.increment(1);
         self.begin_time();
     }
 
-    /// From now on `statement_timeout` runs.
+    /// Starts the `statement_timeout`.
     pub(super) fn begin_time(&mut self) {
         self.guard.deadline = self.session.statement_timeout().map(|timeout| Instant::now() + timeout);
     }
 
-    /// Query: every statement of the text in turn, the rows of one sent before the next one runs.
+    /// Handles a Query message. Its statements run in order, and the rows of each are sent before the next one runs.
     async fn simple(&mut self, mut text: String) -> Result<(), Stop> {
         self.portals.remove("");
         self.statements.remove("");
@@ -263,7 +265,7 @@ where
             return Ok(());
         }
         match self.simple_statements(&text, parsed).await {
-            // Another error is the one to tell.
+            // Roll back, and report the original error rather than one from the rollback.
             Err(Stop::Error(error)) => {
                 self.session.fail();
                 self.guard.deadline = None;
@@ -274,15 +276,15 @@ where
         }
     }
 
-    /// Several statements in one implicit transaction, which is committed before the last one is said to be complete.
-    /// Behind a COMMIT or ROLLBACK among them the others are a transaction of their own.
+    /// Runs several statements in one implicit transaction, which is committed before the last CommandComplete is sent.
+    /// The statements after a COMMIT or ROLLBACK form a new transaction.
     async fn simple_statements(&mut self, text: &str, parsed: Vec<S::Parsed>) -> Result<(), Stop> {
         let mut tag = None;
         for statement in parsed {
             if let Some(tag) = tag {
                 self.completed(tag);
             }
-            // Whoever sent thousands of statements hears of the first ones while others run.
+            // A client that sent thousands of statements gets the first results while the others still run.
             if self.output.buffer().len() >= ANSWER_BYTES {
                 self.flush().await?;
             }
@@ -297,7 +299,7 @@ where
         Ok(())
     }
 
-    /// CommandComplete after notices; EmptyQueryResponse for no tag.
+    /// Queues pending notices, followed by CommandComplete, or by EmptyQueryResponse if there is no tag.
     pub(super) fn completed(&mut self, tag: Option<String>) {
         self.side_messages();
         match tag {
@@ -311,7 +313,7 @@ where
         }
     }
 
-    /// One statement of the simple protocol; its command tag.
+    /// Runs one statement of the simple protocol, and returns its command tag.
     async fn simple_statement(&mut self, statement: S::Parsed) -> Result<Option<String>, Stop> {
         self.share_portal(S::names_cursor(&statement).map(str::to_owned)).await?;
         let outcome = self.guard.run(&mut self.input, self.session.run_once(statement)).await?;
@@ -328,7 +330,7 @@ where
         }
     }
 
-    /// Carries out every outcome but rows; the command tag, None for an empty statement.
+    /// Handles any outcome other than rows. Returns the command tag, or `None` for an empty statement.
     pub(super) async fn without_rows(&mut self, outcome: Outcome) -> Result<Option<String>, Stop> {
         match outcome {
             Outcome::Empty => Ok(None),
@@ -339,15 +341,15 @@ where
                 let copy = rows::copy_out(rows, (format, charset), self.session.settings(), &mut self.output);
                 self.guard.run(&mut self.input, copy).await.map(Some)
             }
-            Outcome::Rows(_) => Err(Stop::Error(model::Error::internal("rows where none were expected"))),
+            Outcome::Rows(_) => Err(Stop::Error(model::Error::internal("a statement unexpectedly returned rows"))),
         }
     }
 
-    /// COPY FROM STDIN: data until CopyDone.
+    /// Handles COPY FROM STDIN: reads data until CopyDone, and returns the command tag.
     async fn copy_in(&mut self, mut copy: CopyIn) -> Result<String, Stop> {
         let charset = copy.encoding().map_or(self.input.charset, Charset::of);
         if copy.is_binary() && charset != Charset::Utf8 {
-            return Err(error!(FeatureNotSupported, "binary data of COPY FROM needs client_encoding UTF8")
+            return Err(error!(FeatureNotSupported, "COPY FROM in binary format requires client_encoding UTF8")
                 .with_hint("SET client_encoding = 'UTF8', or send text or CSV.")
                 .into());
         }
@@ -365,7 +367,7 @@ where
                 Message::CopyFail(why) => {
                     return Err(error!(QueryCanceled, "COPY from stdin failed: {}", why.message).into());
                 }
-                // A pipelining client sends these before it knows that data is wanted.
+                // A pipelining client sends these before it knows that the server expects COPY data.
                 Message::Flush(_) | Message::Sync(_) => {}
                 Message::Terminate(_) => return Err(Gone.into()),
                 _ => return Err(unexpected().into()),
@@ -384,7 +386,7 @@ where
         }
     }
 
-    /// Sync: the pipeline ends, its implicit transaction with it.
+    /// Handles Sync, which ends the pipeline and its implicit transaction.
     async fn sync(&mut self) -> Result<(), Stop> {
         let ok = !std::mem::take(&mut self.skipping);
         if std::mem::take(&mut self.implicit) {
@@ -401,13 +403,13 @@ fn unexpected() -> model::Error {
     error!(ProtocolViolation, "unexpected message type during COPY from stdin")
 }
 
-/// The most prepared statements, and the most portals, of one connection.
+/// The maximum number of prepared statements, and of portals, on one connection.
 pub(super) const NAMES_MAX: usize = 10_000;
 
-/// Refuses another named thing beyond [`NAMES_MAX`].
+/// Fails if `count` has reached [`NAMES_MAX`]. `what` is the kind of object, for the message.
 pub(super) fn room_for_more(count: usize, what: &str) -> Result<()> {
     if count >= NAMES_MAX {
-        fail!(ConfigurationLimitExceeded, "this connection has {NAMES_MAX} {what} already");
+        fail!(ConfigurationLimitExceeded, "too many {what} on this connection: the limit is {NAMES_MAX}");
     }
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Clients that come while the server waits for its cluster: they are told so, and try the next host.
+//! Refuses clients while a starting server waits for its cluster, so that they can try the next host.
 
 use std::time::Duration;
 
@@ -12,14 +12,15 @@ use super::frame::Input;
 use super::output::Output;
 use super::startup::{GSS_REQUEST, REFUSED, SSL_REQUEST};
 
-/// Between two looks whether the server waits. Who comes to one that is only starting is served in a moment.
+/// The interval between two checks of whether startup is waiting. A client of a server that is starting normally is
+/// left in the backlog, and is served shortly.
 const LOOK: Duration = Duration::from_millis(100);
-/// How long a client may take to hear it.
+/// The timeout for refusing one client.
 const TELL_MAX: Duration = Duration::from_secs(2);
-/// Clients that are told at a time.
+/// The maximum number of clients that are refused concurrently.
 const TELL_AT_ONCE: usize = 64;
 
-/// Refuses connections while the server waits, until this is dropped.
+/// Refuses connections while startup waits for the cluster. Runs until the future is dropped.
 pub(crate) async fn turn_away(listener: &TcpListener, waiting: &Waiting) -> ! {
     let mut told = JoinSet::new();
     loop {
@@ -37,7 +38,7 @@ pub(crate) async fn turn_away(listener: &TcpListener, waiting: &Waiting) -> ! {
     }
 }
 
-/// Answers the startup packet, whatever it says, with 57P03.
+/// Responds to any startup packet with the error 57P03.
 async fn refuse(stream: TcpStream, why: String) {
     let (reader, writer) = stream.into_split();
     let (mut input, mut output) = (Input::new(reader), Output::new(writer));

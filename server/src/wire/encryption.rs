@@ -1,4 +1,4 @@
-//! Connections that are encrypted when their clients ask for it, before the startup packet.
+//! Negotiates TLS for client connections, before the startup packet.
 
 use std::io;
 use std::net::SocketAddr;
@@ -11,36 +11,37 @@ use tokio::net::TcpStream;
 use super::lobby::Guest;
 use super::startup::{GSS_REQUEST, REFUSED, SSL_REQUEST};
 
-/// Answer to a request for TLS: the handshake comes next.
+/// The response that accepts a request for TLS. The handshake follows.
 const TAKEN: &[u8] = b"S";
-/// Length and code of a request for encryption; no startup packet is shorter.
+/// The size of a request for encryption: a length and a code. No startup packet is shorter.
 const REQUEST_BYTES: usize = 8;
 
-/// What clients are offered.
+/// The TLS configuration for client connections.
 pub(crate) struct Encryption {
     pub(crate) tls: ServerTls,
-    /// Whether those who do not take it are refused.
+    /// Whether unencrypted connections are refused.
     pub(crate) required: bool,
 }
 
-/// Who connects, and how.
+/// A client that has not logged in yet: its address, its pre-authentication slot and its TLS state.
 pub(crate) struct Caller {
     pub(crate) address: SocketAddr,
-    /// Its place until it has logged in.
+    /// The client's slot in the pre-authentication pool.
     pub(crate) guest: Guest,
-    /// The certificates that it was shown (PEM), if the connection is encrypted.
+    /// The certificate chain (PEM) that the server presented, if the connection is encrypted.
     pub(crate) shown: Option<Arc<[u8]>>,
 }
 
-/// What a client has asked for.
+/// A client connection after encryption has been negotiated.
 pub(crate) enum Asked {
-    /// No encryption: these are its first bytes.
+    /// An unencrypted connection, with the first bytes that were already read from it.
     Nothing(TcpStream, [u8; REQUEST_BYTES]),
-    /// TLS, which is there; and the certificates that it was shown (PEM).
+    /// An established TLS connection, with the certificate chain (PEM) that the server presented.
     Tls(Box<TlsStream<TcpStream>>, Arc<[u8]>),
 }
 
-/// Reads no further than the requests go: what follows them belongs to TLS or to the session.
+/// Responds to a client's requests for encryption, and performs the TLS handshake if requested. It never reads beyond a
+/// request, because the following bytes belong to TLS or to the session.
 pub(crate) async fn asked(tls: &ServerTls, mut stream: TcpStream) -> io::Result<Asked> {
     loop {
         let mut request = [0; REQUEST_BYTES];

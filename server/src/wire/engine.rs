@@ -1,4 +1,4 @@
-//! The wire's session made of `sql`, and its users made of the catalog.
+//! Implements the protocol's backend traits with the SQL engine, and with the users in the catalog.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use syntax::statement::{Parsed, Statement};
 use super::backend::{Backend, Shape, WireSession};
 use super::charset::Charset;
 
-/// Sessions over one engine.
+/// The production backend, which opens sessions on one SQL engine.
 pub(crate) struct EngineBackend {
     pub(crate) engine: Arc<Engine>,
 }

@@ -1,8 +1,8 @@
-//! The extended protocol: prepared statements and portals.
+//! The extended query protocol: prepared statements and portals.
 //!
-//! A statement runs at the first Execute of its portal; rows beyond `max_rows` wait in the portal. A pipeline is one
-//! implicit transaction up to Sync, unless its only Execute is followed by Sync at once: then the statement commits
-//! by itself, which costs less and tells of failure before CommandComplete.
+//! A statement runs at the first Execute of its portal, and rows beyond `max_rows` wait in the portal. A pipeline is
+//! one implicit transaction up to Sync. As an exception, a single Execute that is immediately followed by Sync commits
+//! by itself. That is cheaper, and reports a failed commit before CommandComplete.
 
 use std::sync::Arc;
 
@@ -23,38 +23,39 @@ use super::connection::{Connection, room_for_more};
 use super::guard::Stop;
 use super::rows::{Cursor, Fetched, same_shape};
 
-/// Characters of a prepared statement that are kept for others to see.
+/// The maximum number of characters of a prepared statement that are kept for monitoring views.
 const TEXT_SHOWN_MAX: usize = 1024;
 
-/// A prepared statement; without `prepared` its text was empty.
+/// A prepared statement of the extended protocol. `prepared` is `None` if its text was empty.
 pub(crate) struct Statement<S: WireSession> {
     prepared: Option<S::Prepared>,
     shape: Shape,
-    /// Which of the session's kept statements it was made of; 0 for the unnamed one.
+    /// The number of the session's stored statement that this was prepared from, or 0 for the unnamed statement.
     number: u64,
-    /// Its text, for others to see.
+    /// The statement text, for monitoring views.
     text: String,
 }
 
-/// A statement with parameters, as far as it has run.
+/// A prepared statement with bound parameters, and the state of its execution.
 pub(crate) struct Portal<S: WireSession> {
     statement: Arc<Statement<S>>,
     parameters: Vec<Parameter>,
-    /// Format codes as they came: none, one for all, or one per column.
+    /// The result format codes as the client sent them: none, one for all columns, or one for each column.
     formats: Vec<i16>,
     state: State,
     /// Keeps a named portal listed in `pg_cursors`, until a cursor takes its place.
     info: Option<Arc<CursorInfo>>,
 }
 
+/// The execution state of a portal.
 enum State {
     Bound,
     Running(Box<Cursor>),
-    /// SQL named it: its rows are those of the session's cursor of this name.
+    /// An SQL statement referred to the portal, so its rows now belong to the session's cursor of the same name.
     Shared,
-    /// It gave its rows, all of them.
+    /// The portal has returned all its rows.
     Exhausted,
-    /// It gave no rows, and cannot run again.
+    /// The statement returns no rows. It has run, and cannot run again.
     Done,
 }
 
@@ -93,7 +94,7 @@ where
     R: AsyncRead + Unpin + Send,
     W: AsyncWrite + Unpin + Send,
 {
-    /// Any message of the extended protocol but Sync.
+    /// Handles any message of the extended protocol except Sync.
     pub(super) async fn extended(&mut self, message: Message) -> Result<(), Stop> {
         match message {
             Message::Parse(parse) => self.parse(parse).await,
@@ -132,7 +133,7 @@ where
             self.share_portal(named).await?;
         }
         let prepared = self.guard.run(&mut self.input, self.session.prepare_text(text, types)).await;
-        // What the client does until it binds is its own time.
+        // The time until the client binds does not count towards the statement timeout.
         self.guard.deadline = None;
         let prepared = prepared?;
         let nothing = || Shape { parameters: Vec::new(), columns: None };
@@ -140,7 +141,8 @@ where
         Ok(Statement { prepared, shape, number: 0, text: text.chars().take(TEXT_SHOWN_MAX).collect() })
     }
 
-    /// The statement of this name: of Parse, or of PREPARE. The session knows which names there are.
+    /// Returns the statement with this name, whether Parse or PREPARE created it. The session is the authority on which
+    /// names exist.
     async fn statement(&mut self, name: &str) -> Result<Arc<Statement<S>>, Stop> {
         let known = self.statements.get(name).cloned();
         if name.is_empty() {
@@ -258,10 +260,10 @@ where
         Ok(())
     }
 
-    /// Runs a portal, or goes on with it. It is taken out while it runs: after a failure it is gone.
+    /// Runs or resumes a portal. The portal is removed from the map while it runs, so a failure discards it.
     async fn execute(&mut self, execute: &Execute) -> Result<(), Stop> {
         let name = execute.name.clone().unwrap_or_default();
-        // Anything but a positive number is no limit.
+        // Zero or a negative number means no limit.
         let limit = u64::try_from(execute.max_rows).ok().filter(|limit| *limit > 0);
         let shared = self.portals.get(&name).filter(|portal| matches!(portal.state, State::Shared));
         if let Some(formats) = shared.map(|portal| portal.formats.clone()) {
@@ -295,7 +297,8 @@ where
         Ok(())
     }
 
-    /// A portal that FETCH, MOVE or CLOSE names becomes a cursor, as those of DECLARE are portals.
+    /// Turns a portal that FETCH, MOVE or CLOSE refers to into an SQL cursor. Portals and the cursors of DECLARE share
+    /// one namespace.
     pub(super) async fn share_portal(&mut self, name: Option<String>) -> Result<(), Stop> {
         let Some(name) = name.filter(|name| !name.is_empty()) else { return Ok(()) };
         let Some(portal) = self.portals.get_mut(&name) else { return Ok(()) };
@@ -318,7 +321,8 @@ where
         Ok(())
     }
 
-    /// Execute of a cursor of the session. `formats` are those of the portal that it was.
+    /// Handles Execute for an SQL cursor. If the cursor used to be a portal, `formats` are that portal's result
+    /// formats.
     async fn execute_cursor(&mut self, name: &str, limit: Option<u64>, formats: Option<&[i16]>) -> Result<(), Stop> {
         let (_, binary) = self.session.cursor(name).ok_or_else(|| no_portal(name))?;
         let binary = |at| formats.map_or(binary, |formats| is_binary(formats, at));
@@ -335,7 +339,7 @@ where
         Ok(self.output.flush_if_full().await?)
     }
 
-    /// Runs the statement of a portal: to its end if it gives no rows.
+    /// Starts the statement of a portal. A statement that returns no rows runs to completion.
     async fn start(&mut self, portal: &mut Portal<S>) -> Result<(), Stop> {
         let statement = Arc::clone(&portal.statement);
         let Some(prepared) = &statement.prepared else {
@@ -347,7 +351,7 @@ where
             self.session.begin_implicit();
             self.implicit = true;
         }
-        // It runs once.
+        // A portal runs only once, so its parameters can be moved out.
         let parameters = std::mem::take(&mut portal.parameters);
         let session = &mut self.session;
         let outcome = match self.guard.at_once(|| session.execute_at_once(prepared, &parameters)) {
@@ -360,7 +364,7 @@ where
                     same_shape(told, &rows.columns)?;
                 }
                 let formats = &portal.formats;
-                checked_formats(formats, rows.columns.len(), "result", || "query has others".to_owned())?;
+                checked_formats(formats, rows.columns.len(), "result", || "query has a different number of columns".to_owned())?;
                 let cursor = Cursor::new(rows, |at| is_binary(formats, at), self.session.settings());
                 portal.state = State::Running(Box::new(cursor));
             }

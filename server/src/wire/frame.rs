@@ -1,7 +1,7 @@
-//! Bytes from a client cut into messages. Nothing is allocated for a length that was only announced.
+//! Splits a client's byte stream into messages. Memory is never allocated for a length that was only announced.
 //!
-//! The messages are pgwire's types. They are read here with every length checked, because its own decoders take
-//! whatever length a message claims and replace text that is not UTF-8.
+//! The messages are pgwire's types, but they are decoded here with every length checked. pgwire's own decoders trust
+//! the length that a message claims, and replace text that is not UTF-8.
 
 use std::sync::Arc;
 
@@ -17,37 +17,37 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 
 use super::charset::Charset;
 
-/// Longest message of a client: a statement with its parameters, or one piece of COPY data.
+/// The maximum size of a client message: a statement with its parameters, or one chunk of COPY data.
 pub(crate) const MESSAGE_BYTES_MAX: usize = 256 << 20;
-/// Longest message of a kind that holds only names or codes.
+/// The maximum size of message types that contain only names or codes.
 pub(crate) const SMALL_MESSAGE_BYTES_MAX: usize = 10_000;
-/// Bytes that are read ahead while a statement runs; the client waits beyond that.
+/// The maximum bytes that are read ahead while a statement runs. Beyond that, the client has to wait.
 pub(crate) const READ_AHEAD_BYTES_MAX: usize = 1 << 20;
-/// Messages above this are read only if there is memory for them.
+/// The message size above which memory must be reserved before the message is read.
 const LARGE_BYTES: usize = 1 << 20;
 /// Capacity that a drained buffer may keep.
 const KEEP_BYTES_MAX: usize = 256 << 10;
 const READ_BYTES: usize = 16 << 10;
 
-/// The client is gone.
+/// The error that indicates that the client has disconnected.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Gone;
 
-/// Sets bytes aside until what is given is dropped.
+/// A function that reserves memory until its result is dropped.
 pub(crate) type Reserve = Arc<dyn Fn(usize) -> Result<Box<dyn Send>> + Send + std::marker::Sync>;
 
-/// What a client has sent and nobody has looked at.
+/// The buffered input from a client, from which messages are decoded.
 pub(crate) struct Input<R> {
     reader: R,
     buffer: BytesMut,
     reserve: Option<Reserve>,
-    /// For the message that comes or came last, if it is large.
+    /// The memory reservation for the current or last message, if it is large.
     room: Option<Box<dyn Send>>,
-    /// The length of the message that comes is known, and it has its room.
+    /// Whether the length of the incoming message has been read, and its memory reserved.
     announced: bool,
-    /// Bytes of a message that was refused and has not come yet.
+    /// The remaining bytes of a rejected message, which must be discarded when they arrive.
     refused: usize,
-    /// How its texts are encoded.
+    /// The client's text encoding.
     pub(crate) charset: Charset,
 }
 
@@ -57,13 +57,13 @@ impl<R: AsyncRead + Unpin> Input<R> {
         Self { reader, buffer, reserve: None, room: None, announced: false, refused: 0, charset }
     }
 
-    /// With `first` before what comes.
+    /// Starts the input with `first`, the bytes that were already read from the stream.
     pub(crate) fn after(mut self, first: &[u8]) -> Self {
         self.buffer.extend_from_slice(first);
         self
     }
 
-    /// Has `reserve` asked before a large message is read. Until then no message may be large.
+    /// Sets the function that reserves memory before a large message is read. Without one, large messages are rejected.
     pub(crate) fn reserving(self, reserve: Reserve) -> Self {
         Self { reserve: Some(reserve), ..self }
     }
@@ -73,14 +73,14 @@ impl<R: AsyncRead + Unpin> Input<R> {
         (self.reader, self.buffer)
     }
 
-    /// Passes over what has come of a message that was refused.
+    /// Discards the bytes of a rejected message that have arrived.
     fn pass_over(&mut self) {
         let here = self.refused.min(self.buffer.len());
         self.buffer.advance(here);
         self.refused -= here;
     }
 
-    /// Reads more bytes. May be dropped at any await without losing any.
+    /// Reads more bytes. It is cancel-safe: dropping the future loses no data.
     pub(crate) async fn fill(&mut self) -> std::result::Result<(), Gone> {
         if self.buffer.is_empty() && self.buffer.capacity() > KEEP_BYTES_MAX {
             self.buffer = BytesMut::new();
@@ -95,7 +95,7 @@ impl<R: AsyncRead + Unpin> Input<R> {
         }
     }
 
-    /// Reads ahead until the client is gone; waits for ever when enough is read.
+    /// Reads ahead until the client disconnects. Once the read-ahead limit is reached, it waits forever.
     pub(crate) async fn until_gone(&mut self) -> Gone {
         loop {
             if self.buffer.len() >= READ_AHEAD_BYTES_MAX {
@@ -107,7 +107,8 @@ impl<R: AsyncRead + Unpin> Input<R> {
         }
     }
 
-    /// The packet of a starting connection, without its length: at least a code of four bytes. None until it is complete.
+    /// Returns the startup packet without its length, or `None` if it is not complete yet. The packet has at least a
+    /// four-byte code.
     pub(crate) fn startup_packet(&mut self) -> Result<Option<Bytes>> {
         let Some(length) = self.buffer.first_chunk::<4>() else { return Ok(None) };
         let length = u32::from_be_bytes(*length) as usize;
@@ -122,22 +123,22 @@ impl<R: AsyncRead + Unpin> Input<R> {
         Ok(Some(packet.freeze()))
     }
 
-    /// Whether the next message is a Sync that has arrived.
+    /// Returns whether the next message is a Sync that has already arrived.
     pub(crate) fn sync_is_next(&self) -> bool {
         self.buffer.starts_with(b"S\0\0\0\x04")
     }
 
-    /// Whether no bytes wait that no message has been made of.
+    /// Returns whether the buffer has no unprocessed bytes.
     pub(crate) fn is_empty(&self) -> bool {
         self.buffer.is_empty()
     }
 
-    /// The next message; None until it is complete.
+    /// Returns the next message with its type, or `None` if it is not complete yet.
     ///
     /// # Errors
     ///
-    /// `ProtocolViolation`: the stream has lost its frame, the connection must end. A message that is well framed but
-    /// malformed inside, or that there is no memory for, is `Ok(Some((its type, Err(_))))`.
+    /// `ProtocolViolation` if the framing is broken, after which the connection must end. A correctly framed message
+    /// that is malformed, or for which there is no memory, is returned as `Ok(Some((its type, Err(_))))`.
     #[allow(clippy::type_complexity, reason = "two kinds of failure, one of which ends the connection")]
     pub(crate) fn message(&mut self) -> Result<Option<(u8, Result<Message>)>> {
         let Some((kind, rest)) = self.buffer.split_first() else { return Ok(None) };
@@ -156,7 +157,8 @@ impl<R: AsyncRead + Unpin> Input<R> {
         }
         if !std::mem::replace(&mut self.announced, true) {
             self.room = None;
-            // Beside the message there is what is made of it; of COPY data little at a time.
+            // Reserve twice the length, for the message and for what is built from it. COPY data is processed
+            // incrementally and needs no extra memory.
             let wanted = if kind == b'd' { length } else { 2 * length };
             if let Some(reserve) = self.reserve.as_ref().filter(|_| length > LARGE_BYTES) {
                 match reserve(wanted) {
@@ -179,7 +181,7 @@ impl<R: AsyncRead + Unpin> Input<R> {
     }
 }
 
-/// Reads the fields of one message.
+/// A reader for the fields of one message.
 struct Fields {
     bytes: Bytes,
     charset: Charset,
@@ -205,7 +207,7 @@ impl Fields {
         }
     }
 
-    /// A name; empty is None.
+    /// Reads a name. An empty name is `None`.
     fn name(&mut self) -> Result<Option<String>> {
         Ok(Some(self.cstring()?).filter(|name| !name.is_empty()))
     }

@@ -1,5 +1,5 @@
-//! What can stop a running statement: a cancel request, `statement_timeout`, the client's leaving, the end of the
-//! process, a panic. Stopping is dropping the statement's future.
+//! Interrupts running statements on a cancel request, `statement_timeout`, a client disconnect, a shutdown or a panic.
+//! A statement is stopped by dropping its future.
 
 use std::future::Future;
 use std::panic::AssertUnwindSafe;
@@ -16,25 +16,25 @@ use tokio::time::Instant;
 use super::frame::{Gone, Input};
 use super::registry::Cancel;
 
-/// How far the end of the process has come.
+/// The shutdown phase of the process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Phase {
-    /// Serving.
+    /// The server is running normally.
     Serving,
-    /// Statements that run may end, new ones are not begun.
+    /// Running statements may finish, but no new ones start.
     Draining,
-    /// Statements that run are stopped.
+    /// Running statements are cancelled.
     Stopping,
 }
 
-/// Why a message was not carried out.
+/// The reason why a client's message could not be handled.
 #[derive(Debug)]
 pub(crate) enum Stop {
-    /// The statement failed; the session goes on.
+    /// The statement failed, and the session continues.
     Error(Error),
     /// The connection ends with this message.
     Fatal(Error),
-    /// The client is gone.
+    /// The client has disconnected.
     Gone,
 }
 
@@ -50,27 +50,27 @@ impl From<Gone> for Stop {
     }
 }
 
-/// What watches over one connection's statements.
+/// Watches the statements of one connection, and interrupts them on a cancel request, a timeout or a shutdown.
 pub(crate) struct Guard {
     pub(crate) cancel: Arc<Cancel>,
     pub(crate) phase: watch::Receiver<Phase>,
-    /// When the statement that runs has used up its time.
+    /// The time at which the running statement times out.
     pub(crate) deadline: Option<Instant>,
 }
 
-/// The end of the process, as a client is told of it.
+/// Returns the error that a client gets when the server shuts down.
 pub(crate) fn shutting_down() -> Error {
     error!(AdminShutdown, "terminating connection due to administrator command")
 }
 
 impl Guard {
-    /// Waits until the process has come to `phase`.
+    /// Waits until the shutdown has reached `phase`.
     pub(crate) async fn reached(&mut self, phase: Phase) {
-        // An error says that the sender is gone, and then the process ends too.
+        // An error means that the sender was dropped, in which case the process is ending too.
         let _ = self.phase.wait_for(|now| *now >= phase).await;
     }
 
-    /// Waits until the process has come to `phase`, or somebody ends this connection.
+    /// Waits until the shutdown has reached `phase`, or this connection is terminated.
     pub(crate) async fn ended(&mut self, phase: Phase) {
         let cancel = Arc::clone(&self.cancel);
         tokio::select! {
@@ -79,13 +79,14 @@ impl Guard {
         }
     }
 
-    /// Whether nothing asks for a statement to stop.
+    /// Returns whether no cancel request, timeout or shutdown is pending.
     fn is_quiet(&self) -> bool {
         let in_time = self.deadline.is_none_or(|deadline| Instant::now() < deadline);
         in_time && !self.cancel.is_asked() && *self.phase.borrow() < Phase::Stopping
     }
 
-    /// Runs what takes no time, unless something asks it to stop: then, and if it does not take the work, None.
+    /// Runs short synchronous `work`, and turns a panic into an error. Returns `None` if an interruption is pending, or
+    /// if `work` returns `None`.
     pub(crate) fn at_once<T>(&self, work: impl FnOnce() -> Option<Result<T, Error>>) -> Option<Result<T, Stop>> {
         if !self.is_quiet() {
             return None;
@@ -95,8 +96,8 @@ impl Guard {
         Some(done.map_err(Stop::Error))
     }
 
-    /// Runs `work` until it is done or something stops it. While it runs, what the client sends is read ahead, and its
-    /// leaving is seen.
+    /// Runs `work` until it finishes or is interrupted. Meanwhile the client's input is read ahead, so that a
+    /// disconnect is noticed.
     pub(crate) async fn run<T, E: Into<Stop>, R: AsyncRead + Unpin>(
         &mut self,
         input: &mut Input<R>,
@@ -112,13 +113,13 @@ impl Guard {
         self.watch(work).await
     }
 
-    /// Runs `work`, which itself reads or writes to the client, until it is done or something stops it.
+    /// Runs `work`, which does its own I/O with the client, until it finishes or is interrupted.
     pub(crate) async fn watch<T>(&mut self, work: impl Future<Output = Result<T, Stop>>) -> Result<T, Stop> {
         let mut work = pin!(AssertUnwindSafe(work).catch_unwind());
         let told = |done: std::thread::Result<Result<T, Stop>>| {
             done.unwrap_or_else(|panic| Err(Stop::Error(of_panic(&*panic))))
         };
-        // Most is done at the first look, and need not be watched.
+        // Most work completes at the first poll, and needs no timer or watchers.
         if self.is_quiet()
             && let Poll::Ready(done) = futures::poll!(&mut work)
         {
@@ -145,10 +146,10 @@ impl Guard {
     }
 }
 
-/// A panic is a defect: the client is told, the session goes on.
+/// Logs a panic and converts it to an internal error for the client. The session continues.
 pub(crate) fn of_panic(panic: &(dyn std::any::Any + Send)) -> Error {
     let text = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
     let text = text.or_else(|| panic.downcast_ref::<String>().cloned()).unwrap_or_default();
     tracing::error!(panic = %text, "a statement panicked");
-    error!(InternalError, "internal error: {text}").with_hint("This is a defect of the server; its log says where.")
+    error!(InternalError, "internal error: {text}").with_hint("This is a bug in the server. See the server log for details.")
 }

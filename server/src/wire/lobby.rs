@@ -1,8 +1,8 @@
-//! Connections that have not logged in: how many there may be, and which one goes for a new one.
+//! The pre-authentication pool, which limits the connections that have not logged in yet.
 //!
-//! Whoever connects and says nothing takes a place, and an open file, from those who would. So places are few, and when all are
-//! taken, the connection whose client has been silent for longest goes. If all of them are being served, the next one waits to
-//! be accepted. Start reading at [`Lobby::enter`].
+//! A client that connects and sends nothing uses a slot and a file descriptor that others need. So the slots are few,
+//! and when all are taken, the connection that has waited longest for its client is evicted. If none is waiting for its
+//! client, the next connection waits to be accepted. Start reading at [`Lobby::enter`].
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -18,78 +18,82 @@ use tokio::time::Instant;
 
 use super::guard::Stop;
 
-/// Places, where the limit of open files does not make them fewer.
+/// The maximum number of slots. A low open file limit reduces it.
 const PLACES_MAX: usize = 256;
-/// So long a client may be silent whatever happens: its first words may be here, and the thread that is to read them busy.
+/// How long a connection is protected from eviction. Its first bytes may have arrived while the thread that reads them
+/// is busy.
 const GRACE: Duration = Duration::from_millis(250);
-/// What helps where files are scarce.
-const RAISE: &str = "raise the limit (ulimit -n, LimitNOFILE) and start the server again";
+/// The advice for running out of file descriptors.
+const RAISE: &str = "raise the open file limit (ulimit -n, LimitNOFILE) and restart the server";
 
-/// The places of those who have not logged in.
+/// A bounded pool of slots for connections that have not logged in yet.
 pub(crate) struct Lobby {
     places: usize,
-    /// Sessions have open files up to this one. Those behind it are left to the lobby, to vnodes and to HTTP.
+    /// The highest file descriptor that a session may have. Higher ones are reserved for pending connections, vnodes
+    /// and HTTP.
     last_file: u64,
     files_max: u64,
     inside: Mutex<Inside>,
-    /// Somebody has left.
+    /// Notified when a slot is released.
     left: Notify,
 }
 
+/// The mutable state of the pre-authentication pool.
 #[derive(Default)]
 struct Inside {
     taken: usize,
     silences: u64,
-    /// Who is silent, and since when, in this order.
+    /// The connections that are waiting for their client, each with the start of its wait, oldest first.
     silent: BTreeMap<u64, (Instant, Arc<Place>)>,
 }
 
-/// A place in the lobby.
+/// One slot of the pre-authentication pool.
 #[derive(Default)]
 struct Place {
-    /// Another has it now.
+    /// Whether the connection was evicted, and its slot given to another.
     lost: AtomicBool,
     told: Notify,
 }
 
-/// A connection that has not logged in; leaving is dropping it.
+/// A connection that has not logged in yet. Dropping it releases its slot.
 pub(crate) struct Guest {
     lobby: Arc<Lobby>,
     place: Arc<Place>,
-    /// It has one of the files that sessions do not get.
+    /// Whether the connection has one of the file descriptors that sessions may not use.
     scarce: bool,
 }
 
-/// While a client is silent, its place may go to another.
+/// Marks a connection as waiting for its client, and so as evictable, until it is dropped.
 struct Silence<'a> {
     guest: &'a Guest,
     number: u64,
 }
 
 impl Lobby {
-    /// For a process that may have `files_max` open files.
+    /// Creates the pool for a process with a limit of `files_max` open files.
     pub(crate) fn new(files_max: u64) -> Arc<Self> {
         let places = PLACES_MAX.min(usize::try_from(files_max / 16).unwrap_or(PLACES_MAX)).max(1);
         let last_file = (files_max - files_max / 32).saturating_sub(places as u64);
         Arc::new(Self { places, last_file, files_max, inside: Mutex::default(), left: Notify::new() })
     }
 
-    /// Refuses to open where everything else has taken the files of sessions: nobody could come in.
+    /// Fails if all file descriptors that sessions may use are already taken, because then no client could log in.
     pub(crate) fn check(&self) -> std::result::Result<(), String> {
         let next = std::fs::File::open("/dev/null");
         if next.is_ok_and(|next| !self.is_scarce(&next)) {
             return Ok(());
         }
         let most = self.files_max;
-        Err(format!("of the {most} files that the process may have open none is left for clients: {RAISE}"))
+        Err(format!("open file limit too low: none of the {most} file descriptors is left for client connections; {RAISE}"))
     }
 
-    /// The lowest free number is given: where this one is high, all below it are taken.
+    /// Returns whether a file descriptor is in the reserved range. The kernel assigns the lowest free number, so all
+    /// lower ones are in use.
     fn is_scarce(&self, file: &impl AsFd) -> bool {
         u64::try_from(file.as_fd().as_raw_fd()).is_ok_and(|number| number > self.last_file)
     }
 
-    /// Waits for a place for a connection that was accepted. Only one may wait at a time.
+    /// Waits for a slot for an accepted connection. Only one caller may wait at a time.
     pub(crate) async fn enter(self: &Arc<Self>, connection: &impl AsFd) -> Guest {
         let scarce = self.is_scarce(connection);
         loop {
@@ -106,7 +110,7 @@ impl Lobby {
 }
 
 impl Inside {
-    /// A place, or when to ask again.
+    /// Returns a slot, evicting another connection if necessary, or else the time at which to retry.
     fn admit(&mut self, places: usize) -> std::result::Result<Arc<Place>, Instant> {
         let now = Instant::now();
         if self.taken < places {
@@ -127,15 +131,16 @@ impl Inside {
 }
 
 impl Guest {
-    /// Waits for what the client says, which may cost the connection its place.
+    /// Awaits a future that depends on the client. Meanwhile the connection may be evicted, which returns a fatal
+    /// error.
     pub(crate) async fn hears<T>(&self, said: impl Future<Output = T>) -> std::result::Result<T, Stop> {
         let _silence = self.begin_silence();
         tokio::select! {
             biased;
             said = said => Ok(said),
             () = self.place.told.notified() => Err(Stop::Fatal(
-                error!(TooManyConnections, "too many connections wait for their clients to log in")
-                    .with_hint("This one was silent for longest. Connect again, and log in at once."),
+                error!(TooManyConnections, "too many connections are waiting to log in")
+                    .with_hint("This connection was closed because it was idle the longest. Reconnect and log in immediately."),
             )),
         }
     }
@@ -148,12 +153,12 @@ impl Guest {
         Silence { guest: self, number }
     }
 
-    /// Refuses a session where there are too few open files for it.
+    /// Fails if the process has too few file descriptors left for this connection to become a session.
     pub(crate) fn may_stay(&self) -> Result<()> {
         if !self.scarce {
             return Ok(());
         }
-        Err(error!(TooManyConnections, "sorry, too many clients already: the process has hardly any open files left")
+        Err(error!(TooManyConnections, "sorry, too many clients already: the server is close to its open file limit")
             .with_hint(format!("Close connections, or {RAISE}.")))
     }
 }
@@ -193,7 +198,7 @@ mod tests {
         assert!(began.elapsed() >= GRACE, "its first words might have come");
         let told = silent.await.unwrap();
         assert!(matches!(&told, Err(Stop::Fatal(error)) if error.state().code() == "53300"), "{told:?}");
-        // Nobody is silent: the next one waits until one of them has logged in.
+        // No connection is waiting for its client, so the next one waits until a slot is released.
         assert!(second.hears(ready(())).await.is_ok());
         assert!(lobby.enter(&file).now_or_never().is_none());
         drop(third);

@@ -1,8 +1,11 @@
-//! The PostgreSQL wire: connections, the protocol, who may log in. The only place that knows pgwire.
+//! The server side of the PostgreSQL wire protocol: connections, authentication and messages. This module owns the
+//! dependency on pgwire.
 //!
-//! A connection's life: [`lobby`] has a place for it, [`encryption`] if its client asks for it, [`startup`] brings it to a session, [`connection`] carries out its messages ([`extended`] those
-//! of the extended protocol), [`guard`] stops what runs when it must. [`frame`] cuts bytes into messages, [`output`]
-//! collects the answers, [`charset`] has them in the client's encoding. [`early`] tells those who come before the server is up. The session is whatever implements [`backend::WireSession`]; [`engine`] does it with `sql`.
+//! A new connection takes a slot in the pre-authentication pool ([`lobby`]), negotiates TLS if the client requests it
+//! ([`encryption`]), and logs in ([`startup`]). Then [`connection`] handles its messages, while [`guard`] cancels
+//! statements when necessary. Statements run in a [`backend::WireSession`], which [`engine`] implements with the `sql`
+//! crate.
+//!
 //! Start reading at [`serve`].
 
 mod auth;
@@ -51,9 +54,9 @@ pub(crate) use encryption::Encryption;
 pub(crate) use engine::EngineBackend;
 pub(crate) use guard::Phase;
 
-/// A connection that has not logged in by then is closed.
+/// The time within which a connection must log in, or it is closed.
 pub(crate) const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
-/// One whose client has not said by then what it wants is closed, too.
+/// The time within which a client must send its startup packet, or the connection is closed.
 pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(10);
 /// How long a closing connection tries to send its last message.
 pub(crate) const FAREWELL: Duration = Duration::from_millis(500);
@@ -62,18 +65,18 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// Time between two searches for sessions of disabled users.
 const DISABLED_USERS_INTERVAL: Duration = Duration::from_millis(500);
 
-/// What all connections share.
+/// The state that all client connections share.
 pub(crate) struct Shared<B> {
     pub(crate) backend: B,
     pub(crate) registry: Arc<Registry>,
-    /// None: no connection is encrypted.
+    /// The TLS configuration, or `None` if TLS is disabled.
     pub(crate) encryption: Option<Encryption>,
     lobby: Arc<Lobby>,
     throttle: LoginThrottle,
 }
 
 impl<B: Backend> Shared<B> {
-    /// At most `connections_max` sessions at a time.
+    /// Creates the shared state for at most `connections_max` concurrent sessions.
     pub(crate) fn new(backend: B, connections_max: usize, encryption: Option<Encryption>) -> Arc<Self> {
         Arc::new(Self {
             backend,
@@ -84,13 +87,13 @@ impl<B: Backend> Shared<B> {
         })
     }
 
-    /// Whether there is any room for sessions, once the dnode has what it needs.
+    /// Checks that the open file limit leaves file descriptors for sessions, after the dnode has opened its files.
     pub(crate) fn check(&self) -> Result<(), String> {
         self.lobby.check()
     }
 }
 
-/// Accepts connections until the process leaves [`Phase::Serving`], then waits until every one has ended.
+/// Accepts connections until the process leaves [`Phase::Serving`], then waits until all connections have ended.
 pub(crate) async fn serve<B: Backend>(
     listener: TcpListener,
     shared: Arc<Shared<B>>,
@@ -105,7 +108,7 @@ pub(crate) async fn serve<B: Backend>(
             _ = phase.wait_for(|now| *now > Phase::Serving) => break,
             Some(_) = connections.join_next(), if !connections.is_empty() => continue,
             _ = user_checks.tick() => {
-                // A user may be disabled on any dnode, or by a paired cluster: only the catalog tells.
+                // A user may be disabled on any dnode or by a partner cluster, so the catalog must be polled.
                 shared.registry.end_sessions(|name| shared.backend.user(name)?.check_enabled().err());
                 continue;
             }
@@ -134,7 +137,7 @@ pub(crate) async fn serve<B: Backend>(
     tracing::info!(connections = shared.registry.len(), "the PostgreSQL port is closed");
 }
 
-/// One connection, encrypted if that is offered and its client asks for it.
+/// Serves a new connection, after negotiating TLS if it is enabled and the client requests it.
 async fn welcome<B: Backend>(
     shared: &Arc<Shared<B>>,
     stream: TcpStream,
@@ -145,7 +148,7 @@ async fn welcome<B: Backend>(
         let (reader, writer) = stream.into_split();
         return connection(shared, caller, Input::new(reader), Output::new(writer), phase).await;
     };
-    // Until it has said something, it can still be told why it goes.
+    // Until the client has sent something, it can still be sent an unencrypted error.
     let begins = tokio::time::timeout(SILENCE_MAX, caller.guest.hears(stream.readable())).await;
     if let Err(Stop::Fatal(error)) = begins.unwrap_or_else(|_| Err(too_late())) {
         return refuse(&caller, &mut Output::new(stream), &error).await;
@@ -166,16 +169,17 @@ async fn welcome<B: Backend>(
             caller.shown = Some(shown);
             connection(shared, caller, Input::new(reader), Output::new(writer), phase).await;
         }
-        Ok(Err(fault)) => tracing::info!(peer = %caller.address, %fault, "connection not encrypted"),
+        Ok(Err(fault)) => tracing::info!(peer = %caller.address, %fault, "could not negotiate TLS with a client"),
         Err(_) => {}
     }
 }
 
+/// Returns the fatal error for a client that did not log in before the timeout.
 pub(crate) fn too_late() -> Stop {
     Stop::Fatal(error!(QueryCanceled, "canceling authentication due to timeout"))
 }
 
-/// Tells a client why it may not come in.
+/// Sends a client the error that refuses its connection, and closes the connection.
 async fn refuse<W: AsyncWrite + Unpin>(caller: &Caller, output: &mut Output<W>, error: &model::Error) {
     tracing::info!(peer = %caller.address, sqlstate = error.state().code(), %error, "connection refused");
     output.fatal(error);
@@ -183,7 +187,7 @@ async fn refuse<W: AsyncWrite + Unpin>(caller: &Caller, output: &mut Output<W>, 
     output.close().await;
 }
 
-/// One connection from its startup packet to its last byte.
+/// Serves one connection, from its startup packet until it closes.
 async fn connection<B: Backend, R, W>(
     shared: &Arc<Shared<B>>,
     caller: Caller,

@@ -1,4 +1,5 @@
-//! Messages to a client: collected, and sent at 64 KiB, when the client waits, or when a message says so.
+//! Buffers the messages to a client. They are sent at 64 KiB, when the client waits for them, or when the protocol
+//! requires a flush.
 
 use bytes::{BufMut, BytesMut};
 use model::Error;
@@ -16,18 +17,18 @@ use tokio::io::{AsyncWrite, AsyncWriteExt};
 use super::charset::Charset;
 use super::frame::Gone;
 
-/// Bytes that are collected before they are sent.
+/// The number of buffered bytes at which the output is sent.
 pub(crate) const FLUSH_BYTES: usize = 64 << 10;
-/// Capacity that a sent buffer may keep.
+/// The capacity that the buffer may keep after it was sent.
 const KEEP_BYTES_MAX: usize = 1 << 20;
-/// Longest text of one field of an error; libpq takes 30,000 bytes for the whole message.
+/// The maximum size of one field of an error. libpq accepts 30,000 bytes for the whole message.
 const FIELD_BYTES_MAX: usize = 6_000;
 
-/// What is on its way to the client.
+/// The buffered output to a client.
 pub(crate) struct Output<W> {
     writer: W,
     buffer: BytesMut,
-    /// How the client reads text.
+    /// The client's text encoding.
     pub(crate) charset: Charset,
 }
 
@@ -36,22 +37,23 @@ impl<W: AsyncWrite + Unpin> Output<W> {
         Self { writer, buffer: BytesMut::new(), charset: Charset::Utf8 }
     }
 
-    /// The collected bytes, to append a message to.
+    /// Returns the buffer, to append a message to.
     pub(crate) fn buffer(&mut self) -> &mut BytesMut {
         &mut self.buffer
     }
 
-    /// Appends a message of pgwire. One that is longer than its kind may be is left out, which is a bug of its maker.
+    /// Appends a pgwire message. A message that is too long for its type is logged and omitted, since that is a bug in
+    /// the caller.
     pub(crate) fn put(&mut self, message: &impl Message) {
         let at = self.buffer.len();
         if let Err(fault) = message.encode(&mut self.buffer) {
             self.buffer.truncate(at);
-            tracing::error!(%fault, "a message was not sent");
+            tracing::error!(%fault, "could not encode a protocol message, so it was not sent");
         }
         self.charset.message(&mut self.buffer, at);
     }
 
-    /// Sends what was collected. May be dropped at any await: what was sent is not sent again.
+    /// Sends the buffered bytes. It is cancel-safe: bytes that were sent are not sent again.
     pub(crate) async fn flush(&mut self) -> Result<(), Gone> {
         while !self.buffer.is_empty() {
             match self.writer.write_buf(&mut self.buffer).await {
@@ -65,24 +67,27 @@ impl<W: AsyncWrite + Unpin> Output<W> {
         self.writer.flush().await.map_err(|_| Gone)
     }
 
-    /// Sends if enough was collected.
+    /// Sends the buffered bytes if they have reached the flush threshold.
     pub(crate) async fn flush_if_full(&mut self) -> Result<(), Gone> {
         if self.buffer.len() >= FLUSH_BYTES { self.flush().await } else { Ok(()) }
     }
 
-    /// Ends the stream.
+    /// Shuts down the stream.
     pub(crate) async fn close(&mut self) {
         let _ = self.writer.shutdown().await;
     }
 
+    /// Appends an ErrorResponse with severity ERROR.
     pub(crate) fn error(&mut self, error: &Error) {
         self.put(&ErrorResponse::new(error_fields("ERROR", error)));
     }
 
+    /// Appends an ErrorResponse with severity FATAL.
     pub(crate) fn fatal(&mut self, error: &Error) {
         self.put(&ErrorResponse::new(error_fields("FATAL", error)));
     }
 
+    /// Appends a NoticeResponse for each notice.
     pub(crate) fn notices(&mut self, notices: Vec<Notice>) {
         for notice in notices {
             self.put(&NoticeResponse::new(vec![
@@ -94,16 +99,19 @@ impl<W: AsyncWrite + Unpin> Output<W> {
         }
     }
 
+    /// Appends a ParameterStatus for each name and value.
     pub(crate) fn parameters(&mut self, parameters: Vec<(String, String)>) {
         for (name, value) in parameters {
             self.put(&ParameterStatus::new(name, value));
         }
     }
 
+    /// Appends a CommandComplete with this tag.
     pub(crate) fn complete(&mut self, tag: &str) {
         self.put(&CommandComplete::new(tag.to_owned()));
     }
 
+    /// Appends a ReadyForQuery with this transaction status.
     pub(crate) fn ready(&mut self, status: TransactionStatus) {
         self.put(&ReadyForQuery::new(match status {
             TransactionStatus::Idle => WireStatus::Idle,
@@ -112,7 +120,7 @@ impl<W: AsyncWrite + Unpin> Output<W> {
         }));
     }
 
-    /// RowDescription; `binary` says the format of each column.
+    /// Appends a RowDescription. `binary` returns whether the column at an index is in binary format.
     pub(crate) fn row_description(&mut self, columns: &[OutputColumn], binary: impl Fn(usize) -> bool) {
         let field = |(at, column): (usize, &OutputColumn)| {
             FieldDescription::new(
@@ -128,10 +136,12 @@ impl<W: AsyncWrite + Unpin> Output<W> {
         self.put(&RowDescription::new(columns.iter().enumerate().map(field).collect()));
     }
 
+    /// Appends a CopyInResponse.
     pub(crate) fn copy_in(&mut self, columns: usize, binary: bool) {
         self.put(&CopyInResponse::new(i8::from(binary), columns as i16, vec![i16::from(binary); columns]));
     }
 
+    /// Appends a CopyOutResponse.
     pub(crate) fn copy_out(&mut self, columns: usize, binary: bool) {
         self.put(&CopyOutResponse::new(i8::from(binary), columns as i16, vec![i16::from(binary); columns]));
     }
@@ -151,7 +161,7 @@ impl<W: AsyncWrite + Unpin> Output<W> {
     }
 }
 
-/// The fields of ErrorResponse, in PostgreSQL's order.
+/// Returns the fields of an ErrorResponse, in PostgreSQL's order.
 fn error_fields(severity: &str, error: &Error) -> Vec<(u8, String)> {
     let parts = error.fields();
     let mut fields = vec![
@@ -174,7 +184,8 @@ fn error_fields(severity: &str, error: &Error) -> Vec<(u8, String)> {
     fields
 }
 
-/// Without NUL, which would end the field, and cut at a character.
+/// Makes text safe for an error field: replaces NUL, which would end the field, and truncates it at a character
+/// boundary.
 fn shortened(text: &str) -> String {
     let text = text.replace('\0', "\u{fffd}");
     if text.len() <= FIELD_BYTES_MAX {

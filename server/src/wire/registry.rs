@@ -1,4 +1,5 @@
-//! Who is connected and what it does: process ids and secret keys for cancel requests, and the cap on connections.
+//! The registry of sessions. It tracks their activity, holds the process ids and secret keys for cancel requests, and
+//! enforces the connection limit.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU8, Ordering};
@@ -12,7 +13,7 @@ use sql::catalogs::Observer;
 use sql::session::{Login, TransactionStatus};
 use tokio::sync::Notify;
 
-/// Most bytes of a statement that are shown to others, as PostgreSQL's `track_activity_query_size`.
+/// The maximum bytes of a statement that other sessions can see, like PostgreSQL's `track_activity_query_size`.
 const SHOWN_BYTES_MAX: usize = 1024;
 
 /// Sessions that superusers may open beyond the limit, while other users hold a part of it.
@@ -22,12 +23,12 @@ const NOTHING: u8 = 0;
 const CANCEL: u8 = 1;
 const TERMINATE: u8 = 2;
 
-/// What somebody else wants of a connection.
+/// The pending request, if any, to cancel a connection's statement or to terminate the connection.
 #[derive(Default)]
 pub(crate) struct Cancel {
     asked: AtomicU8,
     notify: Notify,
-    /// Why the connection is ended, unless an administrator asked for it.
+    /// The reason for the termination, unless an administrator requested it.
     reason: OnceLock<Error>,
 }
 
@@ -42,12 +43,12 @@ impl Cancel {
         self.reason.get().cloned().unwrap_or_else(super::guard::shutting_down)
     }
 
-    /// Forgets requests to cancel that came while nothing ran.
+    /// Discards a cancel request that arrived while nothing was running.
     pub(crate) fn clear(&self) {
         let _ = self.asked.compare_exchange(CANCEL, NOTHING, Ordering::AcqRel, Ordering::Acquire);
     }
 
-    /// Whether anything was asked for.
+    /// Returns whether a request to cancel or to terminate is pending.
     pub(crate) fn is_asked(&self) -> bool {
         self.asked.load(Ordering::Acquire) != NOTHING
     }
@@ -73,12 +74,12 @@ impl Cancel {
     }
 }
 
-/// What a connection does, for others to see.
+/// The current activity of a connection, as monitoring views show it.
 #[derive(Default)]
 pub(crate) struct Activity(Mutex<Connection>);
 
 impl Activity {
-    /// A session has begun.
+    /// Records the start of a session.
     pub(crate) fn logged_in(&self, login: &Login) {
         let mut shown = self.0.lock();
         let application = login.parameters.iter().find(|(name, _)| name == "application_name");
@@ -98,7 +99,7 @@ impl Activity {
         };
     }
 
-    /// A statement begins.
+    /// Records the start of a statement. Its text is truncated, and never includes a password.
     pub(crate) fn works(&self, query: &str) {
         let end = (0..=query.len().min(SHOWN_BYTES_MAX)).rev().find(|at| query.is_char_boundary(*at));
         let query = before_password(&query[..end.unwrap_or(0)]);
@@ -111,7 +112,7 @@ impl Activity {
         shown.state = State::Active;
     }
 
-    /// The connection waits for its client.
+    /// Records that the connection is waiting for its client.
     pub(crate) fn rests(&self, status: TransactionStatus, database: &str) {
         let mut shown = self.0.lock();
         if shown.database != database {
@@ -124,14 +125,14 @@ impl Activity {
         };
     }
 
-    /// The client gave itself another name.
+    /// Records a change of `application_name`.
     pub(crate) fn renamed(&self, application: &str) {
         application.clone_into(&mut self.0.lock().application);
     }
 }
 
-/// A statement up to its first password, which nobody is to see, not even a superuser: what follows PASS or PASSWORD and is
-/// neither a name nor an operator. The source of a replica may hold one, too.
+/// Truncates a statement before its first password, which not even a superuser may see. A password is a string that
+/// follows PASS or PASSWORD, or the source of a replica, which may contain one.
 fn before_password(query: &str) -> &str {
     let bytes = query.as_bytes();
     let password = ends_of(bytes, 0, ["pass", "password"]).find(|end| begins_with_string(&bytes[*end..]));
@@ -144,7 +145,8 @@ fn before_password(query: &str) -> &str {
     password.into_iter().chain(source).min().map_or(query, |end| &query[..end])
 }
 
-/// Where these words end, from a place on. They are in lower case and begin with the same letter.
+/// Returns the end offsets of all occurrences of `words` from offset `from` on. The words must be in lower case and
+/// start with the same letter.
 fn ends_of<const N: usize>(bytes: &[u8], from: usize, words: [&'static str; N]) -> impl Iterator<Item = usize> {
     let is_name = |byte: &u8| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'$') || !byte.is_ascii();
     let letter = words[0].as_bytes()[0];
@@ -155,7 +157,8 @@ fn ends_of<const N: usize>(bytes: &[u8], from: usize, words: [&'static str; N]) 
     })
 }
 
-/// `E'…'`, `U&'…'`, `$$…$$` and `"…"` are strings, too, and a comment may stand before any.
+/// Returns whether `text` may start with a string. `E'…'`, `U&'…'`, `$$…$$` and `"…"` count as strings, and so does a
+/// comment, which may precede one.
 fn begins_with_string(text: &[u8]) -> bool {
     let value = text.trim_ascii_start();
     let prefix = value.iter().take_while(|byte| byte.is_ascii_alphabetic() || **byte == b'&').count();
@@ -167,31 +170,32 @@ fn now_ms() -> i64 {
     i64::try_from(since.as_millis()).unwrap_or(i64::MAX)
 }
 
+/// The registry's record of one session.
 struct Entry {
     superuser: bool,
-    /// It is one of the [`RESERVED_SESSIONS`].
+    /// Whether the session is one of the [`RESERVED_SESSIONS`].
     reserved: bool,
     secret: i32,
     cancel: Arc<Cancel>,
     activity: Arc<Activity>,
 }
 
-/// All connections that have logged in.
+/// The registry of all connections that have logged in.
 pub(crate) struct Registry {
     entries: Mutex<HashMap<i32, Entry>>,
     connections_max: usize,
 }
 
-/// One connection's place; leaving is dropping it.
+/// A session's slot in the registry, which counts towards the connection limit until it is dropped.
 pub(crate) struct Seat {
     registry: Arc<Registry>,
-    /// Its process id on the wire.
+    /// The process id that the client sees.
     pub(crate) pid: i32,
-    /// Its secret key.
+    /// The secret key for cancel requests.
     pub(crate) secret: i32,
-    /// Its cancel request.
+    /// The pending request to cancel or to terminate.
     pub(crate) cancel: Arc<Cancel>,
-    /// What others see of it.
+    /// The activity that monitoring views show.
     pub(crate) activity: Arc<Activity>,
 }
 
@@ -200,11 +204,11 @@ impl Registry {
         Self { entries: Mutex::default(), connections_max }
     }
 
-    /// Takes a place for a session. `open_files` says whether the process has enough open files left for one.
+    /// Takes a slot for a session. `open_files` is an error if the process has too few file descriptors left for one.
     ///
     /// # Errors
     ///
-    /// `TooManyConnections` at either limit, unless a superuser can have a reserved place.
+    /// `TooManyConnections` at either limit, unless a superuser can have a reserved slot.
     pub(crate) fn enter(self: &Arc<Self>, superuser: bool, open_files: Result<()>) -> Result<Seat> {
         let mut entries = self.entries.lock();
         let room = if entries.len() < self.connections_max {
@@ -235,14 +239,15 @@ impl Registry {
         Ok(Seat { registry: Arc::clone(self), pid, secret, cancel, activity })
     }
 
-    /// A cancel request. One with a wrong key is ignored, without a word to its sender.
+    /// Handles a cancel request. A request with a wrong key is silently ignored.
     pub(crate) fn cancel(&self, pid: i32, secret: i32) {
         if let Some(entry) = self.entries.lock().get(&pid).filter(|entry| entry.secret == secret) {
             entry.cancel.ask(CANCEL);
         }
     }
 
-    /// Ends the sessions of each user for whose name `refusal` returns an error, and tells their clients that error.
+    /// Terminates the sessions of each user for whose name `refusal` returns an error, and sends that error to their
+    /// clients.
     pub(crate) fn end_sessions(&self, refusal: impl Fn(&str) -> Option<Error>) {
         for entry in self.entries.lock().values() {
             if let Some(error) = refusal(&entry.activity.0.lock().user) {
@@ -252,7 +257,7 @@ impl Registry {
         }
     }
 
-    /// How many are connected.
+    /// Returns the number of sessions.
     pub(crate) fn len(&self) -> usize {
         self.entries.lock().len()
     }
@@ -264,7 +269,7 @@ impl Connections for Registry {
     fn connections(&self) -> Vec<Connection> {
         let entries = self.entries.lock();
         let mut all: Vec<Connection> = entries.values().map(|entry| entry.activity.0.lock().clone()).collect();
-        // One that has not logged in yet has no user.
+        // A connection that has not finished its login has no user yet.
         all.retain(|of| !of.user.is_empty());
         all.sort_by_key(|of| (of.login_ms, of.backend));
         all
@@ -277,7 +282,8 @@ impl Connections for Registry {
             Stop::Session => entry.cancel.ask(TERMINATE),
             Stop::Running => entry.cancel.ask(CANCEL),
             Stop::Statement(number) => {
-                // The lock keeps the statement from ending between the look and the request, which would then be for the next.
+                // Hold the lock so that the statement cannot end between the check and the request, which would then
+                // cancel the next statement.
                 let shown = entry.activity.0.lock();
                 if shown.state != State::Active || shown.statement != number {
                     return false;

@@ -1,5 +1,5 @@
-//! Rows to the client: from a stream of batches into the output, with at most [`super::output::FLUSH_BYTES`] and one
-//! batch in memory. A client that stops reading stops the stream.
+//! Streams result rows to the client, with at most [`super::output::FLUSH_BYTES`] and one batch in memory. A client
+//! that stops reading pauses the stream (backpressure).
 
 use std::sync::Arc;
 
@@ -16,16 +16,17 @@ use super::charset::{Charset, Value};
 use super::guard::Stop;
 use super::output::{FLUSH_BYTES, Output};
 
-/// A result that is being sent, and may be left in the middle.
+/// A query result that is being sent to the client, and can be suspended partway.
 pub(crate) struct Cursor {
     rows: Rows,
     encoder: RowEncoder,
-    /// What of a row is text.
+    /// The kind of each column, for converting text to the client's encoding.
     values: Vec<Value>,
     batch: Option<Batch>,
     done: bool,
 }
 
+/// The record batch that a cursor is sending, and the position in it.
 struct Batch {
     source: RecordBatch,
     encoder: BatchEncoder,
@@ -33,16 +34,16 @@ struct Batch {
     rows: usize,
 }
 
-/// How far a fetch came.
+/// The reason why a fetch ended.
 pub(crate) enum Fetched {
-    /// To the end; the command tag.
+    /// All rows were sent. Holds the command tag.
     End(String),
-    /// To the limit.
+    /// The row limit was reached.
     Suspended,
 }
 
 impl Cursor {
-    /// `binary` says the format of each column.
+    /// Creates a cursor over `rows`. `binary` returns whether the column at an index is in binary format.
     pub(crate) fn new(rows: Rows, binary: impl Fn(usize) -> bool, settings: Arc<ValueSettings>) -> Self {
         let columns: Vec<_> =
             rows.columns.iter().enumerate().map(|(at, column)| (column.pg_type, binary(at))).collect();
@@ -51,13 +52,13 @@ impl Cursor {
         Self { rows, encoder, values, batch: None, done: false }
     }
 
-    /// The rows that were not sent yet.
+    /// Returns the rows that have not been sent yet.
     pub(crate) fn into_rest(self) -> Rows {
         let left = self.batch.map(|batch| Ok(batch.source.slice(batch.next, batch.rows - batch.next)));
         Rows { stream: futures::stream::iter(left).chain(self.rows.stream).boxed(), ..self.rows }
     }
 
-    /// Sends at most `limit` rows. May be dropped at any await; then the cursor is of no more use.
+    /// Sends at most `limit` rows. The future may be dropped at any await, but the cursor is unusable afterwards.
     pub(crate) async fn fetch<W: AsyncWrite + Unpin>(
         &mut self,
         output: &mut Output<W>,
@@ -91,7 +92,7 @@ impl Cursor {
         Ok(Fetched::Suspended)
     }
 
-    /// False at the end.
+    /// Loads the next batch. Returns false at the end of the result.
     async fn next_batch(&mut self) -> Result<bool, Stop> {
         tokio::task::consume_budget().await;
         let Some(batch) = self.rows.stream.next().await.transpose()? else { return Ok(false) };
@@ -104,7 +105,7 @@ impl Cursor {
     }
 }
 
-/// The command tag of so many rows: SHOW and EXPLAIN do not count theirs.
+/// Returns the command tag for a result of `rows` rows. The tags of SHOW and EXPLAIN have no count.
 fn tag(word: &str, rows: u64) -> String {
     match word {
         "SHOW" | "EXPLAIN" => word.to_owned(),
@@ -112,20 +113,20 @@ fn tag(word: &str, rows: u64) -> String {
     }
 }
 
-/// The columns that a client was told of must still be those that come.
+/// Checks that the result columns still have the types that were described to the client.
 pub(crate) fn same_shape(told: &[OutputColumn], now: &[OutputColumn]) -> Result<()> {
     let types = |columns: &[OutputColumn]| columns.iter().map(|column| column.pg_type.oid).collect::<Vec<_>>();
     if types(told) == types(now) {
         return Ok(());
     }
-    // pgjdbc knows it by the routine, and prepares again by itself.
+    // pgjdbc recognizes this error by its routine, and prepares the statement again automatically.
     let subject = Subject { routine: Some("RevalidateCachedQuery"), ..Subject::default() };
     Err(error!(FeatureNotSupported, "cached plan must not change result type")
         .about(subject)
         .with_hint("A table was altered after the statement was prepared: prepare it again."))
 }
 
-/// Sends rows as COPY data; gives the command tag.
+/// Sends rows as COPY data, and returns the command tag.
 pub(crate) async fn copy_out<W: AsyncWrite + Unpin>(
     mut rows: Rows,
     (format, charset): (CopyFormat, Charset),
@@ -138,7 +139,8 @@ pub(crate) async fn copy_out<W: AsyncWrite + Unpin>(
     let values: Vec<Value> = columns.iter().map(|(_, pg_type)| Value::of(*pg_type, is_binary)).collect();
     output.copy_out(columns.len(), is_binary);
     let nothing = |result: Result<(), Error>| result.map_err(Stop::from);
-    // As PostgreSQL frames it: the line of names is a message of its own, the binary signature shares one with what follows.
+    // Use PostgreSQL's framing: the header line is a separate message, but the binary signature shares a message with
+    // the data after it.
     let mut pending = bytes::BytesMut::new();
     encoder.header(&mut pending);
     if !is_binary && !pending.is_empty() {

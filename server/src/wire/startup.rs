@@ -23,29 +23,29 @@ use super::{Shared, auth};
 pub(super) const SSL_REQUEST: u32 = 80_877_103;
 pub(super) const GSS_REQUEST: u32 = 80_877_104;
 const CANCEL_REQUEST: u32 = 80_877_102;
-/// The newest protocol that is spoken, 3.0, as clients ask for it.
+/// The newest supported protocol version, 3.0, in the encoding of the startup packet.
 const PROTOCOL: i32 = 3 << 16;
-/// Answer to a request for encryption that is refused.
+/// The response that declines a request for encryption.
 pub(super) const REFUSED: &[u8] = b"N";
 /// The log shows this much of the user name in a failed login.
 const LOGGED_NAME_BYTES_MAX: usize = 64;
 
-/// What a new connection turned out to be.
+/// The result of a connection's startup.
 pub(crate) enum Opened<S> {
-    /// A session, ready.
+    /// A session that is ready for queries.
     Session(Box<S>, Seat),
-    /// A cancel request: done.
+    /// The connection was a cancel request, which has been handled.
     Cancel,
 }
 
-/// Parameters of the startup packet.
+/// The protocol version and the parameters of a startup packet.
 pub(crate) struct Startup {
     minor: u16,
     pub(crate) parameters: Vec<(String, String)>,
 }
 
 impl Startup {
-    /// Tells a client that asks for a later protocol or for its options which one is spoken.
+    /// Sends NegotiateProtocolVersion if the client requested a newer minor version or protocol options.
     pub(crate) fn negotiate<W: AsyncWrite + Unpin>(&self, output: &mut Output<W>) {
         let unsupported: Vec<_> =
             self.parameters.iter().map(|(name, _)| name.clone()).filter(|name| name.starts_with("_pq_.")).collect();
@@ -55,7 +55,7 @@ impl Startup {
     }
 }
 
-/// Brings a connection to its first ReadyForQuery.
+/// Handles a connection's startup and authentication, up to its first ReadyForQuery.
 pub(crate) async fn open<B: Backend, R, W>(
     shared: &Shared<B>,
     caller: &Caller,
@@ -71,14 +71,14 @@ where
     let Some(startup) = packet.unwrap_or_else(|_| Err(super::too_late()))? else { return Ok(Opened::Cancel) };
     let fatal = Stop::Fatal;
     if caller.shown.is_none() && shared.encryption.as_ref().is_some_and(|offered| offered.required) {
-        let error = error!(InvalidAuthorizationSpecification, "this server takes encrypted connections only");
+        let error = error!(InvalidAuthorizationSpecification, "this server accepts only encrypted (TLS) connections");
         return Err(fatal(error.with_hint("Connect with sslmode=require.")));
     }
     startup.negotiate(output);
     let mut login = login_of(startup.parameters, caller).map_err(fatal)?;
     let user =
         authenticate(|name| shared.backend.user(name), &shared.throttle, caller, &login.user, input, output).await?;
-    // Only now: whoever has no password takes no session from others.
+    // Take a slot only after authentication, so that unauthenticated clients cannot use up the connection limit.
     let seat = shared.registry.enter(user.superuser, caller.guest.may_stay()).map_err(fatal)?;
     login.backend = seat.pid;
     let activity = Arc::clone(&seat.activity);
@@ -93,7 +93,8 @@ where
     Ok(Opened::Session(Box::new(session), seat))
 }
 
-/// The startup packet, after any requests for encryption; None after a cancel request, whose key goes to `cancel`.
+/// Reads the startup packet, and declines any requests for encryption before it. For a cancel request, passes its key
+/// to `cancel` and returns `None`.
 pub(crate) async fn startup_packet<R, W>(
     cancel: impl FnOnce(i32, i32),
     caller: &Caller,
@@ -119,11 +120,11 @@ where
                 cancel(packet.get_i32(), packet.get_i32());
                 return Ok(None);
             }
-            // A longer secret is of a later protocol, which was not agreed upon.
+            // A longer secret belongs to a newer protocol version, which was not negotiated.
             CANCEL_REQUEST => return Ok(None),
             version => return startup_of(version, packet).map(Some).map_err(Stop::Fatal),
         }
-        // Whoever sends more before the answer would have it read as if it had come encrypted.
+        // Data sent before the response to an encryption request could be mistaken for encrypted data.
         if !input.is_empty() {
             return Err(Stop::Fatal(error!(
                 ProtocolViolation,
@@ -149,7 +150,7 @@ fn startup_of(version: u32, packet: Bytes) -> Result<Startup> {
         })?;
         texts.push(text.to_owned());
     }
-    // Each text ends in a NUL, so that the split leaves an empty one at the end.
+    // Each string ends in a NUL, so the split leaves an empty string at the end.
     if texts.last().is_some_and(String::is_empty) {
         texts.pop();
     }
@@ -164,7 +165,7 @@ fn startup_of(version: u32, packet: Bytes) -> Result<Startup> {
     Ok(Startup { minor, parameters })
 }
 
-/// Splits what is a setting from what is not.
+/// Builds a login from the startup parameters, separating the user and the database from session settings.
 pub(crate) fn login_of(parameters: Vec<(String, String)>, caller: &Caller) -> Result<Login> {
     let (address, encrypted) = (caller.address.to_string(), caller.shown.is_some());
     let mut login = Login { address, encrypted, ..Login::default() };
@@ -188,7 +189,7 @@ pub(crate) fn login_of(parameters: Vec<(String, String)>, caller: &Caller) -> Re
     Ok(login)
 }
 
-/// `-c name=value --name=value`, with backslashes before spaces.
+/// Parses the `options` parameter: `-c name=value` and `--name=value`, with spaces escaped by backslashes.
 fn options(text: &str) -> Result<Vec<(String, String)>> {
     let mut words = vec![String::new()];
     let mut characters = text.chars();
@@ -216,7 +217,7 @@ fn options(text: &str) -> Result<Vec<(String, String)>> {
     Ok(settings)
 }
 
-/// Checks that the client is the user that it names, and that this user may log in.
+/// Authenticates the client as the user `name`, and checks that this user may log in.
 pub(crate) async fn authenticate<R, W>(
     find_user: impl Fn(&str) -> Option<User>,
     throttle: &LoginThrottle,
@@ -249,7 +250,7 @@ where
         delay_verdict(throttle, caller, name, verdict.is_ok()).await?;
         output.put(&verdict.map_err(Stop::Fatal)?);
     }
-    // The client decides how long the exchange takes. Its user may have been changed meanwhile.
+    // The client controls how long the exchange takes, so the user may have changed meanwhile.
     let user = find_user(name).filter(|current| user.is_some_and(|user| user.password == current.password));
     let user = user.ok_or_else(|| Stop::Fatal(auth::wrong_password(name)))?;
     user.check_enabled().map_err(Stop::Fatal)?;
@@ -274,7 +275,8 @@ async fn delay_verdict(
         Some(failures.answer_at)
     };
     match answer_at {
-        // A delayed connection counts as silent, so that it gives its place in the lobby to a new one.
+        // A delayed connection counts as waiting for its client, so that a new connection can evict it from the
+        // pre-authentication pool.
         Some(answer_at) => caller.guest.hears(tokio::time::sleep_until(answer_at)).await,
         None => Ok(()),
     }

@@ -1,4 +1,4 @@
-//! The protocol against a session that only pretends: what a client sends, and every message that comes back.
+//! Tests the protocol against a mock session, by checking every message that the server sends in response.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -23,7 +23,7 @@ use super::frame::{Input, SMALL_MESSAGE_BYTES_MAX};
 use super::output::Output;
 use super::{Phase, Shared, connection};
 
-/// Statements are words: `rows n`, `forever`, `fail`, `panic`, `begin`, `commit`, `copy n`, `echo`, anything else is a command.
+/// A mock session. Its statements are keywords, such as `rows n`, `forever`, `fail`, `panic`, `copy n` and `echo`.
 struct Pretender {
     status: TransactionStatus,
     implicit: bool,
@@ -200,6 +200,7 @@ impl WireSession for Pretender {
     fn close_portal(&mut self, _name: &str) {}
 }
 
+/// A mock backend with two users, `root` and `secret`.
 struct Pretend {
     timeout: Option<Duration>,
 }
@@ -289,7 +290,7 @@ fn parse(name: &str, text: &str) -> Vec<u8> {
     packet(Some(b'P'), &[strings(&[name, text]), vec![0, 0]].concat())
 }
 
-/// Bind with text parameters and results in `formats`.
+/// Encodes a Bind message with text parameters and the result formats `formats`.
 fn bind(portal: &str, statement: &str, parameters: &[&str], formats: &[i16]) -> Vec<u8> {
     let mut body = strings(&[portal, statement]);
     body.put_u16(0);
@@ -340,7 +341,7 @@ impl Client {
         Self::open(None, &startup(&["user", "root"]), "127.0.0.1").await.0
     }
 
-    /// Sends, and reads up to ReadyForQuery, a question for a password, or the end.
+    /// Sends `bytes`, and reads messages until ReadyForQuery, a password request or the end of the stream.
     async fn ask(&mut self, bytes: &[u8]) -> Vec<String> {
         let _ = self.stream.write_all(bytes).await;
         let mut told = Vec::new();
@@ -576,7 +577,7 @@ async fn extended_protocol() {
         (packet(Some(b'B'), &[0, 0, 0xff, 0xff]), "C08P01"),
         (packet(Some(b'P'), b"\0\xff\0\0\0"), "C22021"),
     ] {
-        // What follows the error is passed over up to Sync.
+        // The messages after the error are skipped until Sync.
         let told = client.ask(&[wrong, execute("also-nosuch", 0), sync()].concat()).await;
         assert!(told.len() == 2 && told[0].starts_with(&format!("Error SERROR {state}")), "{state} {told:?}");
     }
@@ -625,7 +626,7 @@ async fn portals_wait_and_outlive_sync_inside_a_transaction() {
 async fn cancel_timeout_and_the_end_of_the_process() {
     let (mut client, _) = Client::open(None, &startup(&["user", "root"]), "127.0.0.1").await;
     let (pid, secret, shared) = (client.pid, client.secret, Arc::clone(&client.shared));
-    // Nothing runs: the request is forgotten.
+    // Nothing is running, so the cancel request is discarded.
     shared.registry.cancel(pid, secret);
     assert_eq!(client.ask(&query("rows 0")).await.last().unwrap(), "Ready I");
     client.stream.write_all(&query("forever")).await.unwrap();

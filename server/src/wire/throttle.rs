@@ -1,8 +1,9 @@
-//! Delays wrong passwords, so that guessing is slow.
+//! Delays the responses to wrong passwords, to slow down brute-force guessing.
 //!
-//! Failures are counted per client address and user name. Their delays double and queue behind each other, so parallel connections
-//! gain little. A right password waits for that queue too: otherwise a client would learn from a missing quick answer that its
-//! guess was wrong, and leave. Nobody is locked out, and no answer waits longer than [`WAIT_MAX`].
+//! Failures are counted for each client address and user name. Their delays double and are queued one after another, so
+//! parallel connections gain little. A correct password waits for that queue too. Otherwise a client could infer from
+//! the lack of a quick response that its guess was wrong, and disconnect. No user is locked out, and no response waits
+//! longer than [`WAIT_MAX`].
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
@@ -33,14 +34,14 @@ pub(crate) struct LoginThrottle {
 /// Consecutive failures of one user from one address.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Failures {
-    /// How many there were.
+    /// The number of failures.
     pub(super) count: u32,
-    /// When the last one may be answered.
+    /// The earliest time at which the last failure may be reported to the client.
     pub(super) answer_at: Instant,
 }
 
 impl LoginThrottle {
-    /// Records a wrong password.
+    /// Records a wrong password, and returns the failure count and the time at which to respond.
     pub(super) fn record_failure(&self, address: IpAddr, user: &str, now: Instant) -> Failures {
         let key = self.hasher.hash_one((address, user));
         let mut all = self.failures.lock();
@@ -58,7 +59,7 @@ impl LoginThrottle {
         failures
     }
 
-    /// Records a right password. Returns when it may be answered, if earlier failures are still being delayed.
+    /// Records a correct password. If earlier failures are still being delayed, returns the time at which to respond.
     pub(super) fn record_success(&self, address: IpAddr, user: &str, now: Instant) -> Option<Instant> {
         let key = self.hasher.hash_one((address, user));
         let mut all = self.failures.lock();

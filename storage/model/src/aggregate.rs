@@ -1,8 +1,8 @@
-//! What a query asks of one vgroup when it wants groups and not rows: the rows are reduced where they are.
+//! Aggregate pushdown: a request that a vgroup group and aggregate its rows locally instead of returning them.
 //!
-//! What comes back are *states*, which whoever asked merges: the same group may come several times, from one vgroup as
-//! from several. In one batch it comes once, but for tables of which the request does not tell the name: these are groups of
-//! their own, even with the same tags. Start reading at [`AggregateRequest`].
+//! The vgroup returns partial *states*, which the caller merges. A group may be returned several times, by one vgroup
+//! or by several. Within one batch it appears once, with one exception: if the request does not ask for the table name,
+//! tables with equal tags are still separate groups. Start reading at [`AggregateRequest`].
 
 use std::sync::Arc;
 
@@ -13,90 +13,92 @@ use crate::id::ColumnId;
 use crate::scan::RowsRequest;
 use crate::types::DataType;
 
-/// Digits of a sum of whole numbers.
+/// The precision, in decimal digits, of a sum of integers.
 pub const SUM_DIGITS: u8 = 38;
 
-/// A read of groups.
+/// A request to group and aggregate the rows of one vgroup.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct AggregateRequest {
-    /// Which rows. Its `output`, `filters`, `order` and `limit` are not used. A row that fails one of its `conditions` is
-    /// in no group, and a group without rows does not come.
+    /// The rows to aggregate. `output`, `filters`, `order` and `limit` are ignored. Rows that fail one of the
+    /// `conditions` are skipped, and groups without rows are not returned.
     pub rows: RowsRequest,
-    /// What of its table a group knows; none: rows of different tables may be in one group.
+    /// The table attributes to group by. If empty, rows of different tables may be in one group.
     pub series: Vec<SeriesKey>,
-    /// Groups by time; None: all times in one group.
+    /// The time windows to group by. `None` puts all times in one group.
     pub windows: Option<Windows>,
-    /// What is wanted of each group.
+    /// The aggregates to compute for each group.
     pub aggregates: Vec<Aggregate>,
-    /// Only the newest so many windows that have rows are needed; others may come too. Counts for [`Windows::Fixed`].
+    /// If set, only this many of the newest non-empty windows are needed, although others may be returned too. Applies
+    /// to [`Windows::Fixed`].
     pub newest: Option<usize>,
-    /// Whether statistics of blocks may stand for their rows. Without them the answer is the same and takes longer.
+    /// Whether block statistics may be used instead of decoding the rows. This affects only the speed, not the result.
     pub statistics: bool,
-    /// Whether newest values that are kept in memory may answer, where the rows' `cachemodel` keeps some.
+    /// Whether the last-value cache may answer the request, if the `cachemodel` of `rows` enables that cache.
     pub last_cache: bool,
 }
 
-/// What is told of the table that a group belongs to.
+/// A table attribute by which rows are grouped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum SeriesKey {
-    /// A tag.
+    /// The value of a tag.
     Tag(ColumnId),
-    /// The name.
+    /// The table name.
     TableName,
 }
 
-/// Stretches of time, one behind the other without a gap.
+/// Consecutive time windows without gaps.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Windows {
-    /// `[offset + n * step, offset + (n + 1) * step)` for every whole n. `step` is positive.
+    /// The windows `[offset + n * step, offset + (n + 1) * step)` for every integer n. `step` is positive.
     Fixed {
-        /// Ticks in a window.
+        /// The length of a window in ticks.
         step: i64,
-        /// Where some window starts.
+        /// The start of any one of the windows.
         offset: i64,
     },
-    /// Where each window starts, ascending; the last one has no end. No row is asked for before the first.
+    /// The start of each window, in ascending order. The last window has no end. The request must not cover rows before
+    /// the first window.
     Starts(Arc<[i64]>),
 }
 
-/// One value of a group.
+/// One aggregate that is computed for each group: a function and its input column.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Aggregate {
-    /// How it is made.
+    /// The aggregate function.
     pub function: Function,
-    /// Of which column; [`ColumnId::KEY`] for the time. [`Function::Rows`] looks at none.
+    /// The input column, or [`ColumnId::KEY`] for the timestamp. [`Function::Rows`] ignores it.
     pub column: ColumnId,
 }
 
-/// How values become one.
+/// An aggregate function that a vgroup can compute.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Function {
-    /// How many rows there are.
+    /// The number of rows.
     Rows,
-    /// How many values there are.
+    /// The number of non-NULL values.
     Count,
-    /// Their sum: exact of whole numbers, compensated of floats.
+    /// The sum: exact for integers, and with compensated summation for floats.
     Sum,
-    /// The least one.
+    /// The smallest value.
     Min,
-    /// The greatest one; NaN is greater than every number.
+    /// The largest value. NaN is greater than every number.
     Max,
-    /// The one of the oldest row that has a value.
+    /// The oldest non-NULL value.
     First,
-    /// The one of the newest row that has a value.
+    /// The newest non-NULL value.
     Last,
-    /// The cell of the newest row, which may be NULL.
+    /// The value in the newest row, which may be NULL.
     LastRow,
 }
 
-/// Whether conditions on values of this type can be decided exactly.
+/// Returns whether a vgroup can evaluate conditions on values of this type exactly.
 #[must_use]
 pub const fn is_exact(data_type: DataType) -> bool {
     Function::Sum.takes(data_type)
 }
 
 impl Function {
-    /// Whether values of this type can be reduced by it.
+    /// Returns whether the function can aggregate values of this type.
     #[must_use]
     pub const fn takes(self, data_type: DataType) -> bool {
         let number = data_type.is_whole() || data_type.is_float();
@@ -109,8 +111,8 @@ impl Function {
 }
 
 impl Windows {
-    /// The window that `key` is in: its start, and the last tick that is inside. A key before the first window is taken
-    /// for one of it.
+    /// Returns the first and the last tick of the window that contains `key`. A key before the first window counts as
+    /// part of that window.
     #[must_use]
     pub fn around(&self, key: i64) -> (i64, i64) {
         match self {
@@ -128,20 +130,21 @@ impl Windows {
 }
 
 impl AggregateRequest {
-    /// The columns of the answer: those of `series` in their order, the window's start as a timestamp, and the states of
-    /// each aggregate.
+    /// Returns the schema of the result: the columns of `series` in order, the window start as a timestamp, and the
+    /// partial states of each aggregate.
     ///
     /// | function | states |
     /// |---|---|
     /// | `Rows`, `Count` | Int64 |
-    /// | `Sum` of whole numbers | Decimal128 of [`SUM_DIGITS`] digits, NULL if there is no value |
-    /// | `Sum` of floats | Float64 the sum, Float64 what it lost; NULL if there is no value |
+    /// | `Sum` of integers | Decimal128 of [`SUM_DIGITS`] digits, NULL if there is no value |
+    /// | `Sum` of floats | the sum and its rounding error, both Float64; NULL if there is no value |
     /// | `Min`, `Max` | the column's type, NULL if there is no value |
-    /// | `First`, `Last`, `LastRow` | Int64 the row's key, NULL if there is no row; the column's type |
+    /// | `First`, `Last`, `LastRow` | the row's key as Int64, NULL if there is no row; then the value, of the column's type |
     ///
     /// # Panics
     ///
-    /// If it names a column or tag that the relation lacks, or a function that does not take it: the planner checks both.
+    /// If the request refers to a column or tag that the relation lacks, or applies a function to a type that it does
+    /// not support. The planner checks both.
     #[must_use]
     pub fn schema(&self) -> SchemaRef {
         let (relation, precision) = (&self.rows.relation, self.rows.precision);
@@ -149,7 +152,7 @@ impl AggregateRequest {
         for key in &self.series {
             fields.push(match key {
                 SeriesKey::Tag(id) => {
-                    let tag = relation.tags.iter().find(|tag| tag.id == *id).expect("the planner takes known tags");
+                    let tag = relation.tags.iter().find(|tag| tag.id == *id).expect("the planner requests only tags of the relation");
                     Field::new(&tag.name, tag.data_type.arrow(precision), true)
                 }
                 SeriesKey::TableName => Field::new("tbname", Arrow::Utf8, false),
@@ -163,7 +166,7 @@ impl AggregateRequest {
                 fields.push(Field::new(format!("{name}{at}"), arrow, nullable));
             };
             let data_type = self.data_type(*aggregate);
-            assert!(aggregate.function.takes(data_type), "{aggregate:?} of {data_type:?}");
+            assert!(aggregate.function.takes(data_type), "{aggregate:?} does not support type {data_type:?}");
             match aggregate.function {
                 Function::Rows | Function::Count => state("count", Arrow::Int64, false),
                 Function::Sum if data_type.is_float() => {
@@ -181,11 +184,11 @@ impl AggregateRequest {
         Arc::new(Schema::new(fields))
     }
 
-    /// Where the states of each aggregate begin among the columns of [`AggregateRequest::schema`].
+    /// Returns the index of each aggregate's first state column in [`AggregateRequest::schema`].
     ///
     /// # Panics
     ///
-    /// As [`AggregateRequest::schema`].
+    /// In the same cases as [`AggregateRequest::schema`].
     #[must_use]
     pub fn places(&self) -> Vec<usize> {
         let mut next = self.series.len() + usize::from(self.windows.is_some());
@@ -201,11 +204,11 @@ impl AggregateRequest {
         self.aggregates.iter().map(place).collect()
     }
 
-    /// The type of the column that an aggregate looks at; a row id is a BIGINT.
+    /// Returns the type of an aggregate's input column. A row id is a BIGINT.
     ///
     /// # Panics
     ///
-    /// If the relation lacks it.
+    /// If the relation has no such column.
     #[must_use]
     pub fn data_type(&self, aggregate: Aggregate) -> DataType {
         let column = self.rows.relation.columns.iter().find(|column| column.id == aggregate.column);

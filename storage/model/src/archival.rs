@@ -1,5 +1,5 @@
-//! Catalog state that all archives of a cluster share: the cluster's archive setting, the locks of DROP DATABASE, and the processes
-//! that may write a cut while they stop.
+//! Catalog state that all WAL archives of a cluster share: the cluster-wide archive setting, the locks of DROP
+//! DATABASE, and the processes that may write a final segment at shutdown.
 
 use std::collections::BTreeMap;
 
@@ -8,31 +8,32 @@ use serde::{Deserialize, Serialize};
 use crate::id::{DatabaseId, DnodeId};
 use crate::recovery::RecoveryChange;
 
-/// The state. It needs [`crate::level::FINAL_CUTS`].
+/// The catalog state that all WAL archives share. Requires [`crate::level::FINAL_CUTS`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Archival {
     /// The setting of ALTER CLUSTER WAL_ARCHIVE.
     pub cluster: Option<ClusterArchive>,
-    /// The databases whose writers wait while DROP DATABASE makes its last cut.
+    /// The databases whose writes are blocked while DROP DATABASE writes their last archive segment.
     pub drop_locks: BTreeMap<DatabaseId, DropLock>,
-    /// The random ids with which the latest processes of each dnode sign their stop cuts, the oldest first.
+    /// The random ids with which the latest processes of each dnode sign their final segments, oldest first.
     pub stop_authors: BTreeMap<DnodeId, Vec<u64>>,
 }
 
 impl Archival {
-    /// Returns whether a process of this cluster, and not of a copy of it, signs its stop cuts with `author`.
+    /// Returns whether `author` is the id with which a process of this cluster, and not of a copy of it, signs its
+    /// final segments.
     #[must_use]
     pub fn is_stop_author(&self, author: u64) -> bool {
         self.stop_authors.values().any(|authors| authors.contains(&author))
     }
 }
 
-/// The archive that a database gets when it is created, restored or promoted.
+/// The WAL archive that a database gets by default when it is created, restored or promoted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterArchive {
-    /// The store.
+    /// The URL of the object store.
     pub url: String,
-    /// Seconds between two cuts.
+    /// Seconds between two archive segments.
     pub interval_s: u32,
     /// A random number from which the ids of timelines are derived.
     pub seed: u64,
@@ -47,25 +48,25 @@ pub struct DropLock {
     pub statement: u64,
 }
 
-/// One change of [`Archival`], or of the cluster that a standby follows.
+/// A change of [`Archival`], or of the cluster that a standby follows.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ArchivalChange {
     /// ALTER CLUSTER WAL_ARCHIVE. An option that is `None` keeps its value.
     SetClusterArchive {
-        /// The store; an empty URL ends the setting.
+        /// The URL of the object store. An empty URL removes the setting.
         url: Option<String>,
-        /// Seconds between two cuts.
+        /// Seconds between two archive segments.
         interval_s: Option<u32>,
         /// See [`ClusterArchive::seed`].
         seed: u64,
     },
-    /// Makes the writers of a database wait.
+    /// Blocks writes to a database.
     Lock(DatabaseId, DropLock),
     /// Releases this lock, if it is still held.
     Unlock(DatabaseId, DropLock),
-    /// Registers the id with which a process signs its stop cuts.
+    /// Registers the id with which a process signs its final segments.
     RegisterStopAuthor(DnodeId, u64),
-    /// Makes a standby follow the cluster that has taken over the remote log of its source.
+    /// Makes a standby follow the cluster that has taken over the remote WAL of its primary.
     FollowHeir(u64),
 }
 

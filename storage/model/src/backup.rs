@@ -1,4 +1,5 @@
-//! Backups, as the language and the cluster speak of them. What the catalog keeps is in [`crate::recovery`].
+//! The backup and restore commands that the SQL layer sends to the cluster, and their results. The related catalog
+//! state is in [`crate::recovery`].
 
 use std::collections::BTreeMap;
 
@@ -8,111 +9,112 @@ use crate::ddl_log::DdlFilter;
 use crate::id::{DatabaseId, Suid};
 use crate::schedule::ScheduleChange;
 
-/// What a statement asks for. An empty URL is the `backup_dir` of the server.
+/// A command about backups, restores, WAL archives or a standby. An empty URL stands for the server's `backup_dir`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Order {
     /// BACKUP.
     BackUp {
-        /// Which databases; none: the cluster.
+        /// The databases to back up. Empty means the whole cluster.
         databases: Vec<DatabaseId>,
-        /// Where to, and how.
+        /// The destination and the options of the backup.
         options: BackupOptions,
     },
-    /// NEW_STORE: accept the store at a URL as it is, whatever the cluster wrote there before.
+    /// NEW_STORE: accepts the object store at this URL as it is, regardless of what the cluster wrote there before.
     NewStore(String),
-    /// SHOW BACKUPS of a URL.
+    /// SHOW BACKUPS for the object store at this URL.
     List(String),
     /// RESTORE DATABASE, RESTORE CLUSTER, RESTORE TABLE.
     Restore(RestoreOrder),
     /// SHOW ARCHIVED DDL.
     ListDdl(DdlFilter),
-    /// ALTER DATABASE … RENAME TO, which the database's store has to follow.
+    /// ALTER DATABASE … RENAME TO. The rename must also be recorded in the database's object store.
     Rename(DatabaseRename),
     /// CREATE and DROP BACKUP SCHEDULE.
     Schedule(ScheduleChange),
-    /// Whether a log can be archived at a URL.
+    /// Checks that the object store at this URL can hold a WAL archive.
     Probe(String),
-    /// WAL_ARCHIVE and ARCHIVE_INTERVAL; what is None stays.
+    /// Sets WAL_ARCHIVE and ARCHIVE_INTERVAL. An option that is `None` keeps its value.
     Archive {
-        /// Whose log.
+        /// The database whose log is archived.
         database: DatabaseId,
-        /// Where to; here an empty one ends the archive.
+        /// The URL of the object store. Here an empty URL turns archiving off.
         url: Option<String>,
-        /// Seconds between two cuts.
+        /// Seconds between two archive segments.
         interval_s: Option<u32>,
     },
     /// ALTER CLUSTER WAL_ARCHIVE. An option that is `None` keeps its value.
     ArchiveCluster {
-        /// The store; an empty URL ends the setting.
+        /// The URL of the object store. An empty URL removes the setting.
         url: Option<String>,
-        /// Seconds between two cuts.
+        /// Seconds between two archive segments.
         interval_s: Option<u32>,
     },
     /// PROMOTE STANDBY.
     Promote {
-        /// With what it has, whatever more the store may hold.
+        /// Whether to promote with the data replayed so far, even if the object store holds more.
         force: bool,
     },
-    /// How far backups and restores are.
+    /// Reports the progress of running backups and restores.
     Progress,
-    /// Whether a remote log can be kept at a URL.
+    /// Checks that the object store at this URL can hold a remote WAL.
     ProbeRemote(String),
-    /// WAL_REMOTE and LINGER; what is None stays.
+    /// Sets WAL_REMOTE and LINGER. An option that is `None` keeps its value.
     Remote {
-        /// Whose log.
+        /// The database whose remote WAL is configured.
         database: DatabaseId,
-        /// Where to; here an empty one ends it.
+        /// The URL of the object store. Here an empty URL turns the remote WAL off.
         url: Option<String>,
-        /// Milliseconds between two cuts, at least.
+        /// The minimum time between two archive segments, in milliseconds.
         linger_ms: Option<u32>,
     },
 }
 
-/// Where a backup goes, and how.
+/// The destination and the options of a backup.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupOptions {
-    /// The store.
+    /// The URL of the object store.
     pub url: String,
-    /// Write every piece anew, which mends damaged ones.
+    /// Whether to upload every blob again, which repairs damaged ones.
     pub full: bool,
-    /// Take users along though nothing is encrypted.
+    /// Whether to include users even if the backup is not encrypted.
     pub plain_users: bool,
 }
 
-/// What RESTORE is to bring back.
+/// The arguments of a RESTORE statement.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RestoreOrder {
-    /// From where, and how.
+    /// The source and the options of the restore.
     pub options: RestoreOptions,
-    /// Which database, and its new name. None: all of them, under their own.
+    /// The database to restore, and its new name. `None` restores all databases under their own names.
     pub database: Option<(String, String)>,
-    /// Which backup; None: the newest that will do.
+    /// The id of the backup. `None` selects the newest suitable one.
     pub backup: Option<String>,
-    /// As of this millisecond since the epoch.
+    /// The point in time to restore to, in milliseconds since the epoch.
     pub time_ms: Option<i64>,
-    /// Go on with each new cut, as a standby.
+    /// Whether to become a standby that keeps replaying new archive segments.
     pub follow: bool,
-    /// From the backups of this cluster. None: of the one that restores if it has any, else of the one with the newest backup.
+    /// The cluster whose backups are used. `None` selects the restoring cluster if it has backups, and otherwise the
+    /// cluster with the newest backup.
     pub cluster: Option<u64>,
-    /// Only this table of `database`, whose second name is then that of the database which gets the table.
+    /// If set, only this table is restored. The second name in `database` is then the database that receives the table.
     pub table: Option<Box<TableRestore>>,
     /// Adapts views to a new name of their database.
     pub view_rewriter: Option<ViewRewriter>,
 }
 
-/// The table of RESTORE TABLE.
+/// The table that RESTORE TABLE restores.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TableRestore {
-    /// Its name in the store.
+    /// The table's name in the backup.
     pub name: String,
-    /// The name that it gets.
+    /// The name of the restored table.
     pub new_name: String,
-    /// CHILD_PREFIX: put in front of the names of a super table's children.
+    /// CHILD_PREFIX: a prefix for the names of a super table's child tables.
     pub child_prefix: Option<String>,
 }
 
-/// Takes the text of a view, the old name of its database and the new one, and returns the new text. The cluster has no parser,
-/// so the session brings it.
+/// A function that takes the text of a view and the old and new name of its database, and returns the new text. The
+/// session supplies it, because the `cluster` crate has no SQL parser.
 #[derive(Clone, Copy, Debug)]
 pub struct ViewRewriter(pub fn(&str, &str, &str) -> crate::Result<String>);
 
@@ -124,66 +126,66 @@ impl PartialEq for ViewRewriter {
 
 impl Eq for ViewRewriter {}
 
-/// ALTER DATABASE … RENAME TO.
+/// The arguments of ALTER DATABASE … RENAME TO.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DatabaseRename {
     /// The database.
     pub database: DatabaseId,
-    /// Its new name.
+    /// The new name of the database.
     pub name: String,
-    /// The new text of each of its views.
+    /// The new text of each view in the database.
     pub views: BTreeMap<Suid, String>,
 }
 
-/// What holds for every database of a RESTORE.
+/// The options that apply to every database of a RESTORE.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RestoreOptions {
-    /// The store.
+    /// The URL of the object store.
     pub url: String,
-    /// How many replicas, if not as many as there were.
+    /// The number of replicas. `None` keeps the original number.
     pub replica: Option<u8>,
-    /// How long rows are kept, if not as long as they were.
+    /// The retention period (KEEP) in minutes. `None` keeps the original one.
     pub keep_minutes: Option<[u32; 3]>,
-    /// Go on without the rows that are damaged in the store.
+    /// Whether to skip rows that are damaged in the object store instead of failing.
     pub skip_damaged: bool,
 }
 
-/// A backup in a store. One that is not complete has only an id and a state.
+/// The description of a backup in an object store. An incomplete backup has only an id and a state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct BackupStatus {
-    /// Its name.
+    /// The name of the backup.
     pub id: String,
-    /// What is in it.
+    /// The names of the databases in the backup.
     pub databases: Vec<String>,
-    /// The moment that it shows, in milliseconds since the epoch.
+    /// The point in time that the backup captures, in milliseconds since the epoch.
     pub time_ms: Option<i64>,
-    /// Up to when archives of the log lead on from it, for all its databases.
+    /// The latest time to which WAL archives can roll all databases of the backup forward.
     pub until_ms: Option<i64>,
-    /// Of all its files.
+    /// The total size of the backup's files.
     pub bytes: Option<u64>,
-    /// Bytes that the store did not have before.
+    /// The bytes that this backup added to the object store.
     pub new_bytes: Option<u64>,
-    /// `complete`, or what is wrong with it.
+    /// `complete`, or a description of the problem.
     pub state: String,
-    /// Those of its databases that are known to have been dropped since.
+    /// The databases of the backup that are known to have been dropped since.
     pub dropped: Vec<String>,
-    /// The timelines of which it is a base.
+    /// The timelines for which this is a base backup.
     pub timelines: Vec<u64>,
-    /// The cluster that made it.
+    /// The id of the cluster that made the backup.
     pub cluster: Option<u64>,
 }
 
-/// One dnode's share of a backup or a restore.
+/// The progress of one dnode in a backup or a restore.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Progress {
-    /// Of which transaction.
+    /// The transaction of the backup or restore.
     pub transaction: u64,
-    /// What it has to move.
+    /// The total bytes that the dnode has to transfer.
     pub bytes: u64,
-    /// What it has moved, or found in its place.
+    /// The bytes that were transferred, or were already at the destination.
     pub done: u64,
-    /// Tries that have failed.
+    /// The number of failed attempts.
     pub failures: u32,
-    /// Why the last one did.
+    /// The error of the last failed attempt.
     pub failure: Option<String>,
 }

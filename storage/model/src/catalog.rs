@@ -1,7 +1,7 @@
-//! The metadata of a cluster: an immutable snapshot and the changes that make the next one.
+//! The metadata of a cluster: an immutable snapshot, and the changes that produce the next snapshot.
 //!
-//! The mnode group replicates [`CatalogChange`]s; applying one to a [`Catalog`] is a pure function (in `cluster`).
-//! Every statement plans on one snapshot.
+//! The mnode group replicates [`CatalogChange`]s. Applying one to a [`Catalog`] is a pure function, implemented in
+//! `cluster`. Every statement is planned against one snapshot.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -26,69 +26,70 @@ use crate::stores::Stores;
 pub struct Catalog {
     /// The log index that this snapshot reflects.
     pub index: u64,
-    /// Given once, at the founding of the cluster.
+    /// The id of the cluster, assigned once when the cluster is created.
     pub cluster_id: u64,
-    /// Milliseconds since the epoch of the founding.
+    /// The creation time of the cluster, in milliseconds since the epoch.
     pub created_ms: i64,
-    /// By name.
+    /// The databases by name.
     pub databases: BTreeMap<String, Arc<Database>>,
     /// Every vgroup of every database.
     pub vgroups: BTreeMap<VgroupId, Vgroup>,
     /// Every dnode that was authorised and not dropped.
     pub dnodes: BTreeMap<DnodeId, Dnode>,
-    /// The dnodes that carry a replica of the mnode group.
+    /// The dnodes that host a replica of the mnode group.
     pub mnodes: BTreeMap<DnodeId, Mnode>,
-    /// By name.
+    /// The users by name.
     pub users: BTreeMap<String, User>,
-    /// The ids that come next.
+    /// The next ids to assign.
     pub next: NextIds,
-    /// The dnodes that have joined, each with the number that its data directory was given then: a dnode that comes
-    /// back with another number has lost its data. The founder is not among them.
+    /// The dnodes that have joined, each with the UUID that its data directory had then. A dnode that returns with a
+    /// different UUID has lost its data. The dnode that created the cluster is not listed.
     pub joined: BTreeMap<DnodeId, u128>,
-    /// The number that comes next of each SERIAL column that was used.
+    /// The next value of each SERIAL column that has been used.
     pub serials: BTreeMap<(Suid, ColumnId), i64>,
-    /// What is under way, and what is left of dnodes that were dropped.
+    /// The cluster operations in progress, and the records of dropped dnodes.
     pub work: Work,
-    /// What all dnodes understand, see [`crate::level`]. New fields go behind it, see `cluster`'s catalog file.
+    /// The feature level that all dnodes support, see [`crate::level`]. New fields must be added after this one; see
+    /// the catalog file in `cluster`.
     pub level: u32,
-    /// Archives of the log, backups, and whom a standby follows.
+    /// The state of WAL archives and backups, and the cluster that a standby follows.
     pub recovery: Recovery,
-    /// Settings of users and databases, and lifetimes of relations.
+    /// The session defaults of users and databases, and the TTL and KEEP of relations.
     pub presets: Presets,
-    /// What is taken from other clusters, and given to them.
+    /// The replication links from and to other clusters.
     pub replication: Replication,
-    /// The databases whose writers wait for the archive of the log, each with its LINGER in milliseconds.
+    /// The databases with a remote WAL, whose writes wait for the upload, each with its LINGER in milliseconds.
     pub remote_logs: BTreeMap<DatabaseId, u32>,
-    /// State that all archives of the log share.
+    /// The state that all WAL archives share.
     pub archival: Archival,
-    /// The stores that the cluster has written to.
+    /// The object stores that the cluster has written to.
     pub stores: Stores,
     /// When the TTL or KEEP of each relation was last set or removed, in milliseconds since the epoch.
     pub lifetimes_ms: BTreeMap<Suid, i64>,
-    /// The links to other clusters for which this cluster has stopped keeping deletes.
+    /// The replication links for which this cluster has stopped retaining deletes.
     pub abandoned_links: BTreeSet<u64>,
-    /// The records of paired databases that outlast their links.
+    /// The records about partner clusters, which remain after a replication link is dropped.
     pub partners: crate::partner::Partners,
     /// Backup schedules, by name.
     pub backup_schedules: BTreeMap<String, Schedule>,
-    /// Drops of child tables and truncations that the archive of a database may not have yet.
+    /// The child table drops and truncations that may not be in a database's WAL archive yet.
     pub erasures: BTreeMap<DatabaseId, Vec<Arc<PendingErasure>>>,
 }
 
-/// The ids that the next created objects get.
+/// The ids to assign to the next objects that are created.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct NextIds {
-    /// For databases.
+    /// The next database id.
     pub database: DatabaseId,
-    /// For relations.
+    /// The next relation id.
     pub suid: Suid,
-    /// For vgroups; 0 is the mnode group.
+    /// The next vgroup id. 0 is the mnode group.
     pub vgroup: VgroupId,
-    /// For dnodes.
+    /// The next dnode id.
     pub dnode: DnodeId,
-    /// For Raft replicas, never reused.
+    /// The next Raft replica id. Replica ids are never reused.
     pub replica: u64,
-    /// For writer incarnations: half of the key of exactly-once retries.
+    /// The next writer incarnation. It is one half of the key that makes retried writes apply exactly once.
     pub writer: u64,
 }
 
@@ -98,52 +99,53 @@ impl Default for NextIds {
     }
 }
 
-/// One database.
+/// The metadata of one database.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Database {
-    /// Never reused.
+    /// The database id, which is never reused.
     pub id: DatabaseId,
-    /// Its name.
+    /// The database name.
     pub name: String,
-    /// What CREATE and ALTER DATABASE asked for.
+    /// The options set by CREATE DATABASE and ALTER DATABASE.
     pub options: DatabaseOptions,
-    /// Milliseconds since the epoch.
+    /// The creation time, in milliseconds since the epoch.
     pub created_ms: i64,
     /// Super, normal and plain tables by name.
     pub relations: Relations,
     /// Views by name.
     pub views: BTreeMap<String, Arc<View>>,
-    /// Its shards in the order of their hash ranges.
+    /// The database's vgroups (shards), ordered by hash range.
     pub vgroups: Vec<VgroupId>,
 }
 
-/// A stored SELECT.
+/// A view: a stored SELECT statement.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct View {
-    /// Its id, from the same row of numbers as relations.
+    /// The view's id, taken from the same sequence as relation ids.
     pub suid: Suid,
-    /// Its name.
+    /// The view name.
     pub name: String,
-    /// The SELECT as given.
+    /// The text of the SELECT, as the user wrote it.
     pub query: String,
-    /// Milliseconds since the epoch.
+    /// The creation time, in milliseconds since the epoch.
     pub created_ms: i64,
 }
 
 /// One shard of one database.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Vgroup {
-    /// Its id.
+    /// The vgroup id.
     pub id: VgroupId,
-    /// The database that it belongs to.
+    /// The database that the vgroup belongs to.
     pub database: DatabaseId,
-    /// First hash inside.
+    /// The first table name hash in the vgroup's range.
     pub hash_begin: u32,
-    /// Last hash inside.
+    /// The last table name hash in the vgroup's range, inclusive.
     pub hash_end: u32,
-    /// Who carries it, and behind them the witness of an even number.
+    /// The replicas that hold rows. If their number is even, a witness follows them.
     pub replicas: Vec<Replica>,
-    /// 1 of a vgroup that was made with its database. Grows when a split fails: a vnode rejects what was meant for an older one.
+    /// A counter that starts at 1 for a vgroup created with its database, and increases when a split fails. A vnode
+    /// rejects entries meant for an older epoch.
     pub epoch: u64,
 }
 
@@ -152,66 +154,67 @@ pub struct Vgroup {
 pub struct Replica {
     /// The Raft node id. Never reused.
     pub id: u64,
-    /// Where it is.
+    /// The dnode that hosts the replica.
     pub dnode: DnodeId,
 }
 
 impl Replica {
-    /// The bit of [`Replica::id`] that witnesses have, and nobody else. So whoever sees the members of a Raft group knows
-    /// which of them hold rows; and what a replica is never changes.
+    /// The bit of [`Replica::id`] that is set for witnesses only. The membership of a Raft group therefore shows which
+    /// members hold rows, and a replica can never change its kind.
     pub const WITNESS: u64 = 1 << 40;
 
-    /// By how much [`Replica::id`] grows when a replica goes on alone, because its group has lost the others for good: it keeps its
-    /// rows, and nobody whom it has voted with knows it any more.
+    /// The amount added to [`Replica::id`] in a forced quorum recovery, after the group has lost its other replicas
+    /// permanently. The replica keeps its rows, but its former peers no longer recognize it.
     pub const LIFE: u64 = 1 << 41;
 
-    /// Whether it votes and holds no rows.
+    /// Returns whether the replica is a witness, which votes but holds no rows.
     #[must_use]
     pub const fn is_witness(&self) -> bool {
         is_witness(self.id)
     }
 }
 
-/// Whether `replica` is a later life of `before`. See [`Replica::LIFE`].
+/// Returns whether `replica` is the id that the replica `before` got in a later forced quorum recovery. See
+/// [`Replica::LIFE`].
 #[must_use]
 pub const fn outlives(replica: u64, before: u64) -> bool {
     replica > before && replica % Replica::LIFE == before % Replica::LIFE
 }
 
-/// Whether the replica of this id votes and holds no rows.
+/// Returns whether the replica with this id is a witness, which votes but holds no rows.
 #[must_use]
 pub const fn is_witness(replica: u64) -> bool {
     replica & Replica::WITNESS != 0
 }
 
 impl Vgroup {
-    /// The hashes of its tables' names.
+    /// Returns the range of table name hashes that the vgroup owns.
     #[must_use]
     pub const fn hashes(&self) -> crate::pair::Hashes {
         crate::pair::Hashes { first: self.hash_begin, last: self.hash_end }
     }
 
-    /// The replicas that hold rows.
+    /// Returns the replicas that hold rows, that is, all but witnesses.
     pub fn vnodes(&self) -> impl Iterator<Item = &Replica> {
         self.replicas.iter().filter(|replica| !replica.is_witness())
     }
 }
 
-/// One server process.
+/// The metadata of one dnode (server process).
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Dnode {
-    /// Its id.
+    /// The dnode id.
     pub id: DnodeId,
-    /// `host:port` of its internal port.
+    /// The `host:port` at which other dnodes reach this one.
     pub endpoint: String,
-    /// Most vnodes that it may carry. See [`Dnode::is_arbitrator`].
+    /// The maximum number of vnodes that the dnode may host. See [`Dnode::is_arbitrator`].
     pub support_vnodes: u32,
-    /// Milliseconds since the epoch.
+    /// The creation time, in milliseconds since the epoch.
     pub created_ms: i64,
 }
 
 impl Dnode {
-    /// One that may carry no vnodes is there for witnesses and mnodes.
+    /// Returns whether the dnode is an arbitrator, which hosts no vnodes, only witnesses and mnodes.
     #[must_use]
     pub const fn is_arbitrator(&self) -> bool {
         self.support_vnodes == 0
@@ -221,32 +224,32 @@ impl Dnode {
 /// A replica of the mnode group.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Mnode {
-    /// Its Raft node id.
+    /// The Raft node id.
     pub replica: u64,
-    /// Milliseconds since the epoch.
+    /// The creation time, in milliseconds since the epoch.
     pub created_ms: i64,
 }
 
-/// A user.
+/// A user account.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct User {
-    /// Its name.
+    /// The user name.
     pub name: String,
-    /// A SCRAM-SHA-256 verifier, or none: then only loopback may connect.
+    /// The SCRAM-SHA-256 verifier. A user without one may connect only from a loopback address.
     pub password: Option<ScramVerifier>,
-    /// May do everything.
+    /// Whether the user has all privileges.
     pub superuser: bool,
-    /// May connect.
+    /// Whether the user may log in.
     pub enabled: bool,
-    /// May see the system tables.
+    /// Whether the user may read the system tables.
     pub sysinfo: bool,
-    /// May create databases.
+    /// Whether the user may create databases.
     pub createdb: bool,
-    /// Milliseconds since the epoch.
+    /// The creation time, in milliseconds since the epoch.
     pub created_ms: i64,
 }
 
-/// What the server keeps of a password (RFC 5802, as PostgreSQL's `SCRAM-SHA-256$…`).
+/// The stored form of a password (RFC 5802, like PostgreSQL's `SCRAM-SHA-256$…`).
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ScramVerifier {
     /// Iterations of PBKDF2.
@@ -264,23 +267,23 @@ impl std::fmt::Debug for ScramVerifier {
 }
 
 impl Catalog {
-    /// The database of this name.
+    /// Returns the database with this name.
     #[must_use]
     pub fn database(&self, name: &str) -> Option<&Arc<Database>> {
         self.databases.get(name)
     }
 
-    /// The database of this id.
+    /// Returns the database with this id.
     #[must_use]
     pub fn database_by_id(&self, id: DatabaseId) -> Option<&Arc<Database>> {
         self.databases.values().find(|database| database.id == id)
     }
 
-    /// The vgroup that is the registry of the table name `name` in `database`.
+    /// Returns the vgroup of `database` that owns the table name `name`.
     ///
     /// # Panics
     ///
-    /// If the database's vgroups do not cover the hash space: the catalog is broken.
+    /// If the database's vgroups do not cover the hash space, which means that the catalog is corrupt.
     #[must_use]
     pub fn vgroup_of(&self, database: &Database, name: &str) -> &Vgroup {
         let hash = crate::hash::table_hash(name);
@@ -288,7 +291,7 @@ impl Catalog {
         &self.vgroups[&database.vgroups[at]]
     }
 
-    /// The relation with this id and its database.
+    /// Returns the relation with this id, and its database.
     #[must_use]
     pub fn relation(&self, suid: Suid) -> Option<(&Arc<Database>, &Arc<Relation>)> {
         self.databases.values().find_map(|database| {
@@ -298,46 +301,47 @@ impl Catalog {
     }
 }
 
-/// One step of DDL. Whatever can be refused by looking at the catalog is refused in applying it.
+/// One change of the catalog, such as a DDL statement. All validation that needs only the catalog happens when the
+/// change is applied.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum CatalogChange {
-    /// The first entry: names the cluster, its first dnode and the user `root`.
+    /// Creates the cluster, its first dnode and the user `root`. This is the first entry of the log.
     Found {
-        /// Random, never zero.
+        /// A random id, never zero.
         cluster_id: u64,
-        /// The founder's internal endpoint.
+        /// The internal `host:port` of the first dnode.
         endpoint: String,
-        /// Most vnodes that it may carry.
+        /// The maximum number of vnodes that the first dnode may host.
         support_vnodes: u32,
     },
     /// CREATE DATABASE.
     CreateDatabase {
-        /// Its name.
+        /// The database name.
         name: String,
-        /// Its options, complete.
+        /// All options of the database.
         options: DatabaseOptions,
-        /// Do nothing if it exists.
+        /// Whether to do nothing if the database exists.
         if_not_exists: bool,
     },
     /// ALTER DATABASE: replaces the options.
     AlterDatabase {
-        /// Its id.
+        /// The database to alter.
         database: DatabaseId,
-        /// The new options, complete.
+        /// All options of the database, including unchanged ones.
         options: DatabaseOptions,
     },
     /// DROP DATABASE.
     DropDatabase {
-        /// Its id.
+        /// The database to drop.
         database: DatabaseId,
     },
-    /// CREATE STABLE or CREATE TABLE of a normal or plain table. Column ids are given out here.
+    /// CREATE STABLE, or CREATE TABLE of a normal or plain table. Column ids are assigned when this change is applied.
     CreateRelation {
-        /// Where.
+        /// The database of the new relation.
         database: DatabaseId,
-        /// Its name.
+        /// The relation name.
         name: String,
-        /// What.
+        /// The kind of table.
         kind: RelationKind,
         /// Columns, the key first; ids are ignored.
         columns: Vec<Column>,
@@ -347,174 +351,177 @@ pub enum CatalogChange {
         primary_key: Vec<u16>,
         /// `COMMENT`.
         comment: Option<String>,
-        /// Do nothing if it exists.
+        /// Whether to do nothing if the relation exists.
         if_not_exists: bool,
     },
     /// ALTER STABLE or ALTER TABLE.
     AlterRelation {
-        /// Which.
+        /// The relation to alter.
         suid: Suid,
-        /// The version that the session looked at; another one is refused with 40001.
+        /// The relation version that the session saw. If the current one differs, the change fails with 40001.
         version: u32,
-        /// What to change.
+        /// The alteration.
         change: RelationChange,
     },
     /// DROP STABLE or DROP TABLE of a normal or plain table.
     DropRelation {
-        /// Which.
+        /// The relation to drop.
         suid: Suid,
     },
     /// CREATE VIEW.
     CreateView {
-        /// Where.
+        /// The database of the view.
         database: DatabaseId,
-        /// Its name.
+        /// The view name.
         name: String,
-        /// The SELECT.
+        /// The text of the SELECT.
         query: String,
-        /// Replace one of that name.
+        /// Whether to replace an existing view of that name.
         or_replace: bool,
     },
     /// DROP VIEW.
     DropView {
-        /// Where.
+        /// The database of the view.
         database: DatabaseId,
-        /// Its name.
+        /// The view name.
         name: String,
     },
-    /// CREATE USER or ALTER USER: puts the whole record.
+    /// CREATE USER or ALTER USER: stores the whole user record.
     PutUser {
         /// The record; `created_ms` is kept if the user exists.
         user: User,
-        /// Refuse if the user exists.
+        /// Whether to fail if the user exists.
         create: bool,
     },
     /// DROP USER.
     DropUser {
-        /// Its name.
+        /// The user name.
         name: String,
     },
-    /// Takes a writer incarnation: the number is in the reply.
+    /// Allocates a writer incarnation, whose number is returned in the reply.
     TakeWriter,
     /// CREATE DNODE: authorises a server process.
     CreateDnode {
-        /// `host:port` of its internal port.
+        /// The `host:port` at which other dnodes reach the new one.
         endpoint: String,
-        /// Most vnodes that it may carry.
+        /// The maximum number of vnodes that the dnode may host.
         support_vnodes: u32,
     },
-    /// CREATE MNODE: gives a dnode a replica of the mnode group, which its membership is to follow.
+    /// CREATE MNODE: assigns a replica of the mnode group to a dnode. The group's Raft membership is adjusted
+    /// afterwards.
     CreateMnode {
-        /// Which dnode.
+        /// The dnode that will host the mnode.
         dnode: DnodeId,
     },
-    /// A server process joins: as the dnode that was authorised under its endpoint, else as a new one.
+    /// Adds a server process to the cluster. It becomes the dnode that was authorised for its endpoint, or else a new
+    /// dnode.
     Join {
-        /// `host:port` of its internal port.
+        /// The `host:port` at which other dnodes reach the joining one.
         endpoint: String,
-        /// Most vnodes that it may carry.
+        /// The maximum number of vnodes that the dnode may host.
         support_vnodes: u32,
-        /// Random, kept in its data directory.
+        /// The random UUID stored in the dnode's data directory.
         uuid: u128,
     },
-    /// Takes numbers of a SERIAL column: the first one is in the reply.
+    /// Allocates consecutive values of a SERIAL column. The first one is returned in the reply.
     TakeSerials {
-        /// Whose column.
+        /// The table.
         suid: Suid,
-        /// Which.
+        /// The SERIAL column.
         column: ColumnId,
-        /// The least number that may be given: one above the largest in the table.
+        /// The smallest value that may be allocated: one more than the largest value in the table.
         floor: i64,
-        /// How many.
+        /// The number of values to allocate.
         count: u32,
     },
-    /// REDISTRIBUTE VGROUP: these dnodes and no others are to carry it.
+    /// REDISTRIBUTE VGROUP: moves the vgroup's replicas to exactly these dnodes.
     Redistribute {
-        /// Which vgroup.
+        /// The vgroup to move.
         vgroup: VgroupId,
-        /// Which dnodes, as many as carry it now.
+        /// The new replica hosts, as many as the vgroup has now.
         dnodes: Vec<DnodeId>,
     },
-    /// BALANCE VGROUP: replicas that are missing are made, and all are spread evenly.
+    /// BALANCE VGROUP: creates missing replicas and spreads all replicas evenly.
     Balance,
-    /// To the vgroup's knowledge its replicas are those that a move wants.
+    /// Reports that the vgroup's Raft membership matches the target replicas of its move.
     MoveDone {
-        /// Which vgroup.
+        /// The vgroup that was moved.
         vgroup: VgroupId,
         /// The move's transaction.
         transaction: u64,
     },
-    /// KILL TRANSACTION: what it began is undone.
+    /// KILL TRANSACTION: undoes what the transaction has started.
     KillTransaction(u64),
-    /// DROP DNODE: its vnodes move off, then it is no longer one of the cluster.
+    /// DROP DNODE: moves the dnode's vnodes elsewhere, then removes it from the cluster.
     DropDnode {
-        /// Which dnode.
+        /// The dnode to drop.
         dnode: DnodeId,
-        /// It is dead, and nothing is asked of it.
+        /// Whether the dnode is dead, so that the drop must not depend on it.
         force: bool,
-        /// It was silent for too long.
+        /// Whether the cluster drops the dnode by itself because it was unreachable for too long.
         automatic: bool,
     },
-    /// Nothing is left on a dnode that is being dropped.
+    /// Reports that a dnode that is being dropped no longer hosts anything.
     DnodeGone(DnodeId),
-    /// DROP MNODE: takes the vote in the mnode group from a dnode.
+    /// DROP MNODE: removes a dnode's replica from the mnode group.
     DropMnode(DnodeId),
-    /// A dnode has not answered the leader of the mnode group for a while.
+    /// Marks a dnode as unreachable: it has not responded to the leader of the mnode group for some time.
     DnodeSilent(DnodeId),
-    /// It answers again.
+    /// Marks a dnode as reachable again.
     DnodeHeard(DnodeId),
-    /// RESTORE VGROUP … ACCEPT DATA LOSS: after a power cut it need not wait for replicas that do not answer.
+    /// RESTORE VGROUP … ACCEPT DATA LOSS: after a power failure, the vgroup need not wait for unreachable replicas.
     AcceptLoss(VgroupId),
-    /// In which zone a dnode is: replicas of a vgroup are kept in different ones.
+    /// Sets the zone of a dnode. The replicas of a vgroup are placed in different zones.
     SetZone {
-        /// Which dnode.
+        /// The dnode.
         dnode: DnodeId,
-        /// Any name; empty: none.
+        /// The zone name. Empty means no zone.
         zone: String,
     },
     /// SPLIT VGROUP.
     Split(VgroupId),
-    /// A replica of a vgroup that is being split has made its part of the new ones.
+    /// Reports that a replica of a vgroup that is being split has created its replicas of the new vgroups.
     SplitReady {
-        /// Which vgroup.
+        /// The vgroup that is being split.
         vgroup: VgroupId,
         /// The transaction of the split.
         transaction: u64,
-        /// Which replica.
+        /// The id of the replica that is ready.
         replica: u64,
     },
-    /// LEADER_ZONE of a database: where its leaders are to be.
+    /// Sets the LEADER_ZONE of a database: the zone in which its leaders should be.
     LeaderZone {
-        /// Which database.
+        /// The database.
         database: DatabaseId,
-        /// The zone of some dnode; empty: anywhere.
+        /// The zone of at least one dnode. Empty means any zone.
         zone: String,
     },
-    /// All dnodes understand more than before. Only they are told so.
+    /// Raises the cluster's feature level. This change is proposed only when all dnodes support the new level.
     RaiseLevel {
         /// See [`Catalog::level`].
         level: u32,
-        /// Those that have said that they know it.
+        /// The dnodes that have reported support for the level.
         known_by: BTreeSet<DnodeId>,
     },
-    /// RESTORE VGROUP … ACCEPT DATA LOSS of a vgroup that has lost the majority of its replicas for good: this one goes on alone.
+    /// RESTORE VGROUP … ACCEPT DATA LOSS after a permanent quorum loss: a forced quorum recovery that makes one replica
+    /// the only voter.
     Outlive {
-        /// Which vgroup.
+        /// The vgroup to recover.
         vgroup: VgroupId,
-        /// The replica that has most of those that are left.
+        /// The id of the most up-to-date surviving replica.
         replica: u64,
     },
-    /// A step of a backup, a restore, an archive or a standby.
+    /// A change related to a backup, a restore, a WAL archive or a standby.
     Recovery(Box<RecoveryChange>),
-    /// A setting of a user or a database, or the lifetime of a relation.
+    /// A change of the session defaults of a user or a database, or of the TTL or KEEP of a relation.
     Preset(PresetChange),
-    /// A step of a replica, or of a link to another cluster.
+    /// A change related to replication between clusters.
     Replication(Box<ReplicationChange>),
-    /// An mnode goes to a dnode in another zone.
+    /// Moves an mnode to a dnode in another zone.
     MoveMnode {
-        /// Where it is.
+        /// The current host.
         from: DnodeId,
-        /// Where it is to be.
+        /// The new host.
         to: DnodeId,
     },
     /// Changes single fields of a user, so that concurrent statements do not undo each other.
@@ -531,15 +538,15 @@ pub enum CatalogChange {
 /// One ALTER of a relation.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum RelationChange {
-    /// ADD COLUMN; the id is given out in apply.
+    /// ADD COLUMN. The column id is assigned when the change is applied.
     AddColumn(Column),
     /// DROP COLUMN.
     DropColumn(ColumnId),
-    /// MODIFY COLUMN: a longer string or a new compression.
+    /// MODIFY COLUMN: increases the length of a string type, or changes the compression.
     ModifyColumn(Column),
     /// RENAME COLUMN.
     RenameColumn(ColumnId, String),
-    /// ADD TAG; the id is given out in apply.
+    /// ADD TAG. The tag id is assigned when the change is applied.
     AddTag(Column),
     /// DROP TAG.
     DropTag(ColumnId),
@@ -549,26 +556,26 @@ pub enum RelationChange {
     RenameTag(ColumnId, String),
     /// COMMENT.
     Comment(Option<String>),
-    /// RENAME TO. Plain and super tables only: a normal table's name decides its vgroup.
+    /// RENAME TO. Only plain and super tables can be renamed, because a normal table's name determines its vgroup.
     Rename(String),
 }
 
-/// What applying a change gave.
+/// The result of applying a [`CatalogChange`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Defined {
-    /// Done.
+    /// The change was applied.
     Done,
-    /// Done nothing: the object was there (IF NOT EXISTS).
+    /// Nothing changed, because the object already existed (IF NOT EXISTS).
     Existed,
     /// The id of the new relation or view.
     Relation(Suid),
-    /// The writer incarnation.
+    /// The allocated writer incarnation.
     Writer(u64),
     /// The dnode that has joined.
     Dnode(DnodeId),
-    /// The first number of a SERIAL column that was taken.
+    /// The first allocated value of a SERIAL column.
     Serial(i64),
-    /// The transaction that was begun.
+    /// The id of the transaction that was started.
     Transaction(u64),
     /// The database was created, but a vgroup has no leader yet, for this reason. Never sent between dnodes.
     NotReady(String),

@@ -1,6 +1,8 @@
-//! What a vgroup's log says: one entry, already cut to the vgroup, with names turned into a table dictionary.
+//! The entries of a vgroup's log. An entry contains only the changes for its vgroup, and its rows refer to tables
+//! through a dictionary.
 //!
-//! Apply is a pure function of these: it reads no clock, no randomness and no settings. Encoding: `storage::entry`.
+//! Applying an entry is deterministic: it uses no clock, no randomness and no settings. The encoding is in
+//! `storage::entry`.
 
 use serde::{Deserialize, Serialize};
 
@@ -10,19 +12,19 @@ use crate::time::TimeRange;
 use crate::types::Value;
 use crate::write::{Effect, Keys, WriteColumn};
 
-/// Bits of [`Stamp::hlc`] that count inside a millisecond.
+/// The number of low bits of [`Stamp::hlc`] that hold the logical counter within a millisecond.
 pub const COUNTER_BITS: u32 = 16;
 
-/// Where an entry stands in its group's log: which leader wrote it, and its index.
+/// The position of an entry in its group's log: the leader that wrote it, and its index.
 ///
-/// Ordered as Raft orders logs: by term, then node, then index.
+/// Positions are ordered as in Raft: by term, then node, then index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Position {
-    /// The term of the leader that wrote it.
+    /// The term of the leader that wrote the entry.
     pub term: u64,
-    /// The leader that wrote it.
+    /// The Raft node id of the leader that wrote the entry.
     pub node: u64,
-    /// Consecutive inside one group.
+    /// The log index. Indexes are consecutive within a group.
     pub index: u64,
 }
 
@@ -32,21 +34,23 @@ impl std::fmt::Display for Position {
     }
 }
 
-/// Who wrote an entry and when, stamped by the leader.
+/// The timestamp and the writer of an entry, set by the leader.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Stamp {
-    /// Hybrid logical clock: milliseconds since the epoch << [`COUNTER_BITS`] | counter. Never goes back inside a vgroup.
+    /// The hybrid logical clock (HLC) timestamp: milliseconds since the epoch << [`COUNTER_BITS`] | counter. It never
+    /// decreases within a vgroup.
     pub hlc: u64,
-    /// Always 0: whose a change is, its version says ([`crate::pair::SITE_BITS`]).
+    /// Always 0. The cluster that made a change is recorded in the change's version instead
+    /// ([`crate::pair::SITE_BITS`]).
     pub origin: u16,
-    /// The gateway incarnation that asked.
+    /// The incarnation of the gateway (the dnode that the client is connected to) that submitted the write.
     pub writer: u128,
-    /// Its request number: (writer, seq) is applied once.
+    /// The writer's sequence number. Each (writer, seq) is applied only once, which makes retries safe.
     pub seq: u64,
 }
 
 impl Stamp {
-    /// Milliseconds since the epoch at the leader.
+    /// Returns the leader's time, in milliseconds since the epoch.
     #[must_use]
     pub const fn millis(self) -> i64 {
         (self.hlc >> COUNTER_BITS) as i64
@@ -56,127 +60,128 @@ impl Stamp {
 /// One entry of a vgroup's log.
 #[derive(Clone, Debug)]
 pub struct Entry {
-    /// Who and when.
+    /// The timestamp and the writer.
     pub stamp: Stamp,
-    /// The database; a vnode refuses another one's entries.
+    /// The database. A vnode rejects entries of another database.
     pub database: DatabaseId,
-    /// The vgroup's hash range epoch; a vnode refuses an older one.
+    /// The epoch of the vgroup's hash range. A vnode rejects entries of an older epoch.
     pub epoch: u64,
-    /// Applied in order, all or nothing.
+    /// The operations, which are applied in order and atomically.
     pub operations: Vec<Operation>,
 }
 
-/// One change of a vnode.
+/// One change to a vnode, as part of a log entry.
 #[derive(Clone, Debug)]
 pub enum Operation {
-    /// Rows.
+    /// Writes rows.
     Write(Chunk),
     /// Creates tables.
     CreateTables {
-        /// Their relation.
+        /// The relation of the tables.
         suid: Suid,
-        /// Which, with a uid each.
+        /// The tables to create, each with its uid.
         tables: Vec<Creation>,
-        /// Pass over the ones that exist.
+        /// Whether to skip tables that already exist.
         if_not_exists: bool,
     },
-    /// Drops tables by name; one that is not there is refused.
+    /// Drops tables by name. The entry is rejected if one of them does not exist.
     DropTables {
-        /// Their relation.
+        /// The relation of the tables.
         suid: Suid,
-        /// Which.
+        /// The names of the tables.
         names: Vec<String>,
     },
-    /// Drops all tables of a relation and refuses late writes to it.
+    /// Drops all tables of a relation. Later writes to the relation are rejected.
     DropRelation {
-        /// Which.
+        /// The relation to drop.
         suid: Suid,
     },
-    /// New tag values of a table.
+    /// Sets tag values of a child table.
     SetTags {
         /// The super table.
         suid: Suid,
-        /// The child.
+        /// The name of the child table.
         name: String,
-        /// Tag and value.
+        /// The tags and their new values.
         values: Vec<(ColumnId, Value)>,
     },
-    /// Deletes time ranges; `sids` were resolved by the leader. `counted` is how many rows existed.
+    /// Deletes a time range from tables. The leader has resolved the table names to `sids` and counted the rows.
     DeleteRange {
         /// The relation.
         suid: Suid,
-        /// Which series; None is every series of the relation.
+        /// The series to delete from. `None` means every series of the relation.
         sids: Option<Vec<Sid>>,
-        /// Which keys.
+        /// The range of keys to delete.
         range: TimeRange,
-        /// Rows that the leader found there.
+        /// The number of rows that the leader found in the range.
         counted: u64,
     },
     /// Deletes single rows.
     DeleteKeys {
         /// The relation.
         suid: Suid,
-        /// Series of each row.
+        /// The series of each row.
         sids: Vec<Sid>,
-        /// Key of each row.
+        /// The key of each row.
         keys: Vec<i64>,
-        /// Rows that the leader found there.
+        /// The number of these rows that the leader found.
         counted: u64,
     },
-    /// A reader has the log up to here: all replicas keep what follows for it.
+    /// Records how far a reader has read the log. All replicas retain the later entries for that reader.
     Heard(Heard),
-    /// Ends an entry that comes from another log. The entry is applied only if it is new by this.
+    /// The last operation of an entry that was copied from another log. The entry is applied only if this source
+    /// position is new.
     Arrived(Arrived),
-    /// Changes of another cluster, or how far these have come.
+    /// Applies changes from the partner cluster, or records the state of a replication link.
     Pair(Pair),
 }
 
-/// Who reads the log of a vgroup, or brings it entries of another one.
+/// A consumer of a vgroup's log, or a source of entries that are copied into it from another log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Reader {
-    /// An archive of the log, by its number in the catalog.
+    /// A WAL archive, identified by its number in the catalog.
     Archive(u64),
-    /// A standby, which brings every entry of the log that it follows.
+    /// A standby, which copies every entry of the log that it follows.
     Standby,
     /// A stream.
     Stream(u64),
-    /// A group of consumers of a topic.
+    /// A consumer group of a topic.
     Consumers(u64),
 }
 
-/// How far a reader has come.
+/// A reader's acknowledgement of the log up to an index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Heard {
-    /// Who.
+    /// The reader that acknowledges.
     pub reader: Reader,
-    /// The last entry that it has, or [`Heard::ALL`].
+    /// The index of the last entry that the reader has, or [`Heard::ALL`].
     pub index: u64,
-    /// What it wants to find again with this position, such as the time up to which windows are closed.
+    /// A value that the reader stores with its position, such as the time up to which windows are closed.
     pub mark: i64,
 }
 
 impl Heard {
-    /// The reader needs nothing any more, and is forgotten.
+    /// The index that unregisters a reader, which then needs no more entries.
     pub const ALL: u64 = u64::MAX;
 }
 
-/// Where an entry stood in the log that it comes from.
+/// The position of a copied entry in the log that it came from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Arrived {
-    /// Who brings it.
+    /// The reader that copied the entry.
     pub source: Reader,
-    /// Whose log it was.
+    /// The vgroup of the source log.
     pub vgroup: VgroupId,
-    /// Its index there.
+    /// The index in the source log.
     pub index: u64,
-    /// Which part of that entry it is.
+    /// The part number, for a source entry that is copied in several parts.
     pub part: u32,
-    /// Its stamp there.
+    /// The HLC timestamp of the source entry.
     pub hlc: u64,
 }
 
 impl Operation {
-    /// Whether it only says where somebody stands in a log.
+    /// Returns whether the operation only records a position in a log.
     #[must_use]
     pub const fn is_bookmark(&self) -> bool {
         matches!(self, Self::Heard(_) | Self::Arrived(_))
@@ -184,78 +189,80 @@ impl Operation {
 }
 
 impl Entry {
-    /// Whether it consists of bookmarks and is of no epoch: it changes nothing else of a vnode, not even its clock.
+    /// Returns whether the entry consists only of bookmarks and has epoch 0. Such an entry changes nothing else in a
+    /// vnode, not even its clock.
     #[must_use]
     pub fn is_bookkeeping(&self) -> bool {
         self.epoch == 0 && !self.operations.is_empty() && self.operations.iter().all(Operation::is_bookmark)
     }
 }
 
-/// A table to be created by apply.
+/// A table that is created when the entry is applied.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Creation {
-    /// Its name.
+    /// The table name.
     pub name: String,
-    /// Unique in the cluster: given out by the leader.
+    /// The table's cluster-wide unique id, assigned by the leader.
     pub uid: u64,
     /// Tags that are not NULL.
     pub tags: Vec<(ColumnId, Value)>,
 }
 
-/// A table that rows of a [`Chunk`] go to.
+/// A table that receives rows of a [`Chunk`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Target {
-    /// One that the leader knows.
+    /// An existing table that the leader has resolved.
     Existing {
-        /// Its uid: another one under this sid is refused.
+        /// The table's uid. The entry is rejected if the sid belongs to a table with another uid.
         uid: u64,
-        /// Its sid.
+        /// The table's series id.
         sid: Sid,
     },
-    /// Creates it, unless a table of this name and relation exists by now: then rows go there. Rarely so, and of a batch
-    /// of rows each may have a target of its own: in a box it does not make the others long.
+    /// A table to create. If the relation has a table of this name by then, the rows go to that table. The variant is
+    /// rare and every row may have its own target, so it is boxed to keep the enum small.
     Create(Box<Creation>),
 }
 
-/// Rows of one relation, in columns.
+/// Rows of one relation, in columnar form.
 #[derive(Clone, Debug)]
 pub struct Chunk {
     /// The relation.
     pub suid: Suid,
-    /// Its version at the session.
+    /// The relation version that the session saw.
     pub version: u32,
-    /// The dictionary of `ordinals`.
+    /// The tables that `ordinals` refer to.
     pub targets: Vec<Target>,
-    /// Target of each row; empty when there is one target.
+    /// For each row, the index of its table in `targets`. Empty if there is only one target.
     pub ordinals: Vec<u32>,
     /// Keys of the rows.
     pub keys: Keys,
-    /// Columns without the key.
+    /// All columns except the key.
     pub columns: Vec<WriteColumn>,
 }
 
-/// What applying an entry gave: part of the replicated history.
+/// The result of applying an entry. It is deterministic, so every replica gets the same one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Applied {
-    /// Done.
+    /// The entry was applied.
     Done(Effect),
-    /// Merely wrong: nothing of the entry was done, on any replica.
+    /// The entry was invalid, and had no effect on any replica.
     Rejected(Rejection),
 }
 
-/// Why an entry was rejected.
+/// The reason why an entry was rejected.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Rejection {
-    /// The sid or relation was dropped, or belongs to another table now: look the name up again.
+    /// The sid or the relation was dropped, or the sid now belongs to another table. The writer must look up the name
+    /// again.
     Stale,
-    /// The hash range or database is not this vgroup's: fetch the map again.
+    /// The entry is for another hash range or database. The writer must refresh its map of vgroups.
     WrongVgroup,
     /// A table of this name exists.
     TableExists(String),
     /// A table of this name exists in another relation.
     OtherRelation(String),
-    /// No table of this name.
+    /// No table of this name exists.
     NoTable(String),
-    /// (writer, seq) is below the floor of the retry table: the outcome is not known any more.
+    /// The (writer, seq) is older than the outcomes that are kept for retries, so its outcome is no longer known.
     Forgotten,
 }

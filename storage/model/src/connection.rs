@@ -1,4 +1,4 @@
-//! Who is connected to a dnode and what runs there, as the rest of the cluster sees it.
+//! Describes the client sessions of a dnode and their statements, so that other dnodes can list and cancel them.
 
 use serde::{Deserialize, Serialize};
 
@@ -7,13 +7,13 @@ use crate::id::DnodeId;
 /// One session of a PostgreSQL client.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Connection {
-    /// Where it is connected.
+    /// The dnode that the client is connected to.
     pub dnode: DnodeId,
-    /// The backend's process id on the wire, unique on its dnode.
+    /// The backend process id that the client sees, unique on its dnode.
     pub backend: i32,
-    /// Who.
+    /// The user name.
     pub user: String,
-    /// Its current database.
+    /// The current database.
     pub database: String,
     /// `application_name`.
     pub application: String,
@@ -21,34 +21,34 @@ pub struct Connection {
     pub address: String,
     /// Whether the connection is encrypted.
     pub encrypted: bool,
-    /// Milliseconds since the epoch of the login.
+    /// The login time, in milliseconds since the epoch.
     pub login_ms: i64,
-    /// Milliseconds since the epoch of the start of the last statement.
+    /// The start time of the last statement, in milliseconds since the epoch.
     pub query_ms: i64,
-    /// The running or last statement, its first bytes if it is long.
+    /// The text of the running or last statement, truncated if it is long.
     pub query: String,
-    /// How many statements it has begun.
+    /// The number of statements that the session has started.
     pub statement: u64,
-    /// What it does.
+    /// The session's current activity.
     pub state: State,
 }
 
-/// What a session does.
+/// The current activity of a session.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum State {
-    /// It waits for its client.
+    /// The session is waiting for its client.
     #[default]
     Idle,
-    /// A statement runs.
+    /// A statement is running.
     Active,
-    /// It waits for its client inside a transaction block.
+    /// The session is waiting for its client inside a transaction block.
     InTransaction,
-    /// It waits for its client to end a block that has failed.
+    /// The session is waiting for its client to end a failed transaction block.
     Failed,
 }
 
 impl State {
-    /// As `pg_stat_activity` says it.
+    /// Returns the state as `pg_stat_activity` shows it.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -60,22 +60,23 @@ impl State {
     }
 }
 
-/// What is to end.
+/// The target of a cancel request: a statement or the whole session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Stop {
-    /// Whatever statement runs.
+    /// The statement that is currently running.
     Running,
-    /// The statement of this number ([`Connection::statement`]), and none after it.
+    /// The statement with this number ([`Connection::statement`]), but no later one.
     Statement(u64),
-    /// The session.
+    /// The whole session.
     Session,
 }
 
-/// All sessions of one dnode.
+/// Lists and cancels the sessions of one dnode.
 pub trait Connections: Send + Sync {
-    /// Those that have logged in, the oldest first; [`Connection::dnode`] is left to the caller.
+    /// Returns the sessions that have logged in, oldest first. The caller fills in [`Connection::dnode`].
     fn connections(&self) -> Vec<Connection>;
 
-    /// Ends what a session does, or the session, soon; false if there is nothing of the kind.
+    /// Asks a session to cancel its statement or to terminate, without waiting. Returns false if there is no such
+    /// session or statement.
     fn stop(&self, backend: i32, what: Stop) -> bool;
 }

@@ -1,57 +1,59 @@
-//! The log of archived DDL, from which an operator reads the moment before a mistake.
+//! The log of archived DDL, in which an operator finds the point in time just before a mistake.
 //!
-//! Changes of the catalog are in the archive as [`crate::recovery::Edit`]s. DROP TABLE of a child table and TRUNCATE do not change
-//! the catalog, and the log of a vgroup names their tables only by number, so they are recorded as [`Erasure`]s.
+//! Catalog changes are archived as [`crate::recovery::Edit`]s. DROP TABLE of a child table and TRUNCATE do not change
+//! the catalog, and a vgroup's log refers to their tables only by number, so they are recorded as [`Erasure`]s.
 
 use serde::{Deserialize, Serialize};
 
 /// A statement that drops child tables or deletes all rows of tables.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Erasure {
-    /// Milliseconds since the epoch. The statement takes effect no earlier.
+    /// The time in milliseconds since the epoch. The statement takes effect no earlier than this.
     pub time_ms: i64,
-    /// The statement, for people.
+    /// The statement text, for display.
     pub statement: String,
 }
 
-/// An erasure that the catalog keeps until a cut has it.
+/// A destructive statement that the catalog keeps until it is in an archive segment.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PendingErasure {
-    /// The timeline of its database.
+    /// The timeline of the statement's database.
     pub timeline: u64,
-    /// The cut that was next when it was recorded. That cut may have been under way; the one after it has the erasure for certain.
+    /// The number of the next archive segment when the statement was recorded. That segment may already have been in
+    /// progress, but the one after it is certain to contain the statement.
     pub cut: u64,
-    /// The erasure.
+    /// The statement and its time.
     pub erasure: Erasure,
 }
 
 /// The clauses of SHOW ARCHIVED DDL.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DdlFilter {
-    /// The store. None: those that this cluster archives to, and its `backup_dir`.
+    /// The URL of the object store. `None` means all stores that this cluster archives to, and its `backup_dir`.
     pub url: Option<String>,
-    /// Only databases that had this name.
+    /// If set, only databases that had this name are listed.
     pub database: Option<String>,
-    /// Only from this millisecond since the epoch on.
+    /// If set, only statements at or after this time are listed, in milliseconds since the epoch.
     pub since_ms: Option<i64>,
 }
 
 /// One row of SHOW ARCHIVED DDL.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ArchivedDdl {
-    /// Milliseconds since the epoch.
+    /// The time of the statement, in milliseconds since the epoch.
     pub time_ms: i64,
-    /// The last millisecond without the statement's effect. None for a row that is no statement to go back before.
+    /// The last millisecond before the statement took effect. `None` if the row is not a statement that a restore can
+    /// undo.
     pub restore_to_ms: Option<i64>,
-    /// The name under which the store has the database at that time.
+    /// The name that the database has in the object store at that time.
     pub database: String,
-    /// The statement, for people.
+    /// The statement text, for display.
     pub statement: String,
-    /// The cluster that ran it.
+    /// The id of the cluster that ran the statement.
     pub cluster: u64,
 }
 
-/// Writes a name as SQL does: in double quotes, unless it reads the same without them.
+/// Formats a name as an SQL identifier, with double quotes if it needs them.
 #[must_use]
 pub fn quote_name(name: &str) -> String {
     let plain = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'_';

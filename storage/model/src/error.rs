@@ -1,12 +1,12 @@
-//! The error that a client sees. Rooms keep small enums of their own for what their callers branch on;
-//! at the waist everything becomes an [`Error`].
+//! The error type that clients see. A crate may define small error enums for cases that its callers handle differently,
+//! but at the `DataPlane` interface every failure becomes an [`Error`].
 
 use crate::sqlstate::SqlState;
 
-/// Result with the error that a client sees.
+/// A result whose error can be reported to a client.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
-/// One failure as a client is told of it.
+/// An error as it is reported to a client: a SQLSTATE, a message and optional details.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Error(Box<Fields>);
 
@@ -15,35 +15,35 @@ pub struct Error(Box<Fields>);
 pub struct Fields {
     /// The kind of failure.
     pub state: SqlState,
-    /// What was wrong, in one line, without a full stop.
+    /// The primary message: one line, without a full stop.
     pub message: String,
-    /// More about it.
+    /// Further details about the failure.
     pub detail: Option<String>,
-    /// The way out.
+    /// Advice on how to fix the problem.
     pub hint: Option<String>,
-    /// Where in the statement, in characters, starting at 1.
+    /// The position in the statement, in characters, starting at 1.
     pub position: Option<u32>,
-    /// Where in the data, such as `COPY meters, line 7, column voltage`.
+    /// The position in the data, such as `COPY meters, line 7, column voltage`.
     pub context: Option<String>,
-    /// What it is about.
+    /// The database objects that the error is about.
     pub subject: Subject,
 }
 
-/// What an error is about, in fields of their own: programs look there, where people read the message.
+/// The database objects that an error is about, as separate fields, so that programs need not parse the message.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Subject {
     /// The table, in the schema `public`.
     pub table: Option<String>,
-    /// Its column.
+    /// The column name.
     pub column: Option<String>,
-    /// Its constraint.
+    /// The constraint name.
     pub constraint: Option<String>,
-    /// The routine of PostgreSQL that says the same, where drivers go by it.
+    /// The name of the PostgreSQL routine that raises the same error, for drivers that depend on it.
     pub routine: Option<&'static str>,
 }
 
 impl Error {
-    /// A failure of this kind with this message.
+    /// Creates an error with this SQLSTATE and message.
     #[must_use]
     pub fn new(state: SqlState, message: impl Into<String>) -> Self {
         Self(Box::new(Fields {
@@ -57,61 +57,61 @@ impl Error {
         }))
     }
 
-    /// A defect in this server.
+    /// Creates an internal error, which indicates a bug in this server.
     #[must_use]
     pub fn internal(message: impl std::fmt::Display) -> Self {
         Self::new(SqlState::InternalError, message.to_string())
     }
 
-    /// The same error with more detail.
+    /// Adds a detail message to the error.
     #[must_use]
     pub fn with_detail(mut self, detail: impl Into<String>) -> Self {
         self.0.detail = Some(detail.into());
         self
     }
 
-    /// The same error with the way out.
+    /// Adds a hint on how to fix the problem.
     #[must_use]
     pub fn with_hint(mut self, hint: impl Into<String>) -> Self {
         self.0.hint = Some(hint.into());
         self
     }
 
-    /// The same error with its place in the statement: characters, starting at 1.
+    /// Sets the error's position in the statement, in characters, starting at 1.
     #[must_use]
     pub fn at(mut self, position: u32) -> Self {
         self.0.position = Some(position);
         self
     }
 
-    /// The same, unless it has a position already.
+    /// Sets the error's position in the statement, unless it already has one.
     #[must_use]
     pub fn or_at(mut self, position: u32) -> Self {
         self.0.position.get_or_insert(position);
         self
     }
 
-    /// The same error with its place in the data.
+    /// Sets the error's position in the data, such as a line of COPY input.
     #[must_use]
     pub fn with_context(mut self, context: impl Into<String>) -> Self {
         self.0.context = Some(context.into());
         self
     }
 
-    /// The same error, about something.
+    /// Sets the table, column or constraint that the error is about.
     #[must_use]
     pub fn about(mut self, subject: Subject) -> Self {
         self.0.subject = subject;
         self
     }
 
-    /// The kind of failure.
+    /// Returns the SQLSTATE.
     #[must_use]
     pub fn state(&self) -> SqlState {
         self.0.state
     }
 
-    /// All parts.
+    /// Returns all fields of the error.
     #[must_use]
     pub fn fields(&self) -> &Fields {
         &self.0
@@ -126,7 +126,8 @@ impl std::fmt::Display for Error {
 
 impl std::error::Error for Error {}
 
-/// An [`Error`] from a [`SqlState`] variant and a format string: `error!(UndefinedTable, "table {name:?} does not exist")`.
+/// Creates an [`Error`] from a [`SqlState`] variant and a format string: `error!(UndefinedTable, "table {name:?} does
+/// not exist")`.
 #[macro_export]
 macro_rules! error {
     ($state:ident, $($message:tt)+) => {

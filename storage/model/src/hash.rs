@@ -1,10 +1,11 @@
-//! Which vgroup a table belongs to.
+//! Hashes table names, which determines the vgroup that a table belongs to.
 
-/// The hash of a bare table name: MurmurHash3-32 with seed 0.
+/// Returns the hash of an unqualified table name: MurmurHash3-32 with seed 0.
 ///
-/// The database's name is no part of it, so that a restore under another name does not shard anew.
+/// The database name is not hashed, so that a restore under another name needs no resharding.
 ///
-/// Written out, because every table of every batch passes here and the library's reads from a stream.
+/// The function is implemented here because it runs for every table of every batch, and the library's version reads
+/// from a stream.
 #[must_use]
 pub fn table_hash(name: &str) -> u32 {
     let (blocks, rest) = name.as_bytes().as_chunks::<4>();
@@ -22,7 +23,7 @@ pub fn table_hash(name: &str) -> u32 {
     hash ^ hash >> 16
 }
 
-/// Cuts the hash space into `shards` contiguous ranges of nearly equal size, as (first, last).
+/// Splits the hash space into `shards` contiguous ranges of nearly equal size, each returned as (first, last).
 #[must_use]
 pub fn hash_ranges(shards: u32) -> Vec<(u32, u32)> {
     let shards = u64::from(shards);

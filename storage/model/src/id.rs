@@ -1,4 +1,4 @@
-//! Identifiers. Each is its own type, so that a vgroup can never be passed where a dnode is meant.
+//! Identifiers. Each is a separate type, so that a vgroup id can never be passed where a dnode id is expected.
 
 /// Declares a newtype over an unsigned integer that prints with a short prefix and does no arithmetic.
 macro_rules! id {
@@ -10,7 +10,7 @@ macro_rules! id {
         pub struct $name(pub $int);
 
         impl $name {
-            /// The identifier after this one.
+            /// Returns the identifier after this one.
             #[must_use]
             pub const fn next(self) -> Self {
                 Self(self.0 + 1)
@@ -32,28 +32,29 @@ macro_rules! id {
 }
 
 id! {
-    /// One server process. Given out by the mnode group, never reused.
+    /// The id of a dnode (server process). Assigned by the mnode group and never reused.
     DnodeId(u32) as "d"
 }
 id! {
-    /// One Raft group: a shard of one database, or the mnode group, which is [`VgroupId::MNODE`].
-    /// Given out by the mnode group, never reused.
+    /// The id of a Raft group: a shard of one database, or the mnode group, which is [`VgroupId::MNODE`]. Assigned by
+    /// the mnode group and never reused.
     VgroupId(u32) as "vg"
 }
 id! {
-    /// One database. Its name may come back after a DROP, its id never does.
+    /// The id of a database. A name can be reused after a DROP, but an id cannot.
     DatabaseId(u32) as "db"
 }
 id! {
-    /// One relation of a database: a super table, a normal table or a plain table. Unique in the cluster, never reused.
+    /// The id of a relation: a super table, a normal table or a plain table. Unique in the cluster and never reused.
     Suid(u32) as "st"
 }
 id! {
-    /// One series inside one vnode: dense, given out when the creating entry is applied, never reused.
+    /// The id of a series within one vnode. Sids are dense, are assigned when the entry that creates the table is
+    /// applied, and are never reused.
     Sid(u32) as "s"
 }
 id! {
-    /// One column or tag of a relation. Never reused inside the relation. [`ColumnId::KEY`] is the row's key.
+    /// The id of a column or tag, never reused within its relation. [`ColumnId::KEY`] is the row's key.
     ColumnId(u16) as "c"
 }
 

@@ -1,13 +1,15 @@
-//! What all dnodes of a cluster understand, as one number: [`Catalog::level`](crate::Catalog::level).
+//! Feature levels for rolling upgrades. [`Catalog::level`](crate::Catalog::level) is the level that all dnodes of a
+//! cluster support.
 //!
-//! While a cluster is upgraded its dnodes are of two versions, and an older one stops at a log entry, a change of the catalog
-//! or a request that it does not know. So each of these begins with a line in `levels!` below, and is used where
-//! `catalog.level >= level::ITS_NAME`; elsewhere things are done, or refused, as before. The level rises by itself when the last
-//! dnode is new (`cluster/src/node/roster.rs`), and no dnode goes back from then on.
+//! During an upgrade the dnodes run two versions, and an older dnode stops at a log entry, catalog change or request
+//! that it does not know. So every new one gets a line in `levels!` below, and is used only where `catalog.level >=
+//! level::ITS_NAME`. Below that level, the code keeps its old behaviour or rejects the request. The level rises
+//! automatically once the last dnode is upgraded (`cluster/src/node/roster.rs`). After that, no dnode can be
+//! downgraded.
 
 use crate::{Error, error};
 
-/// Numbers its levels from 0 on. Each names the first version that knows it.
+/// Defines the feature levels, numbered from 0. Each is listed with the first version that supports it.
 macro_rules! levels {
     ($($(#[$brings:meta])* $name:ident $version:literal,)*) => {
         #[allow(non_camel_case_types, clippy::upper_case_acronyms, reason = "named like the constants")]
@@ -17,56 +19,61 @@ macro_rules! levels {
     };
 }
 
-// New lines go to the end, with the version in `Cargo.toml`. Lines of a released version stay as they are.
+// Add new lines at the end, with the version from `Cargo.toml`. Never change the lines of a released version.
 levels! {
-    /// What the first release knows.
+    /// The features of the first release.
     FIRST "0.1.0",
-    /// Dnodes tell each other what they know, and the catalog keeps the level.
+    /// Dnodes exchange their supported feature levels, and the catalog stores the cluster's level.
     LEVELS "0.2.0",
-    /// A vgroup without a majority goes on with one replica.
+    /// Forced quorum recovery: a vgroup that has lost its quorum can continue with one replica.
     OUTLIVE "0.2.0",
-    /// Columns of `character(n)` and `jsonb`.
+    /// The column types `character(n)` and `jsonb`.
     TEXTS "0.2.0",
-    /// Backups, restores, archives of the log and standbys; `Heard` and `Arrived` in the logs of vgroups.
+    /// Backups, restores, WAL archives and standbys, with the operations `Heard` and `Arrived` in vgroup logs.
     BACKUPS "0.2.0",
-    /// Settings of users and databases, TTL of tables, KEEP of super tables.
+    /// Session defaults of users and databases, TTL of tables, and KEEP of super tables.
     PRESETS "0.2.0",
-    /// Databases that are paired with those of another cluster; `Pair` in the logs of vgroups.
+    /// Replication between clusters, with the operation `Pair` in vgroup logs.
     PAIRS "0.2.0",
-    /// Writes wait for the archive of their log: `WAL_REMOTE`.
+    /// The remote WAL (`WAL_REMOTE`): writes wait until they are in object storage.
     REMOTE_LOG "0.2.0",
-    /// Replicas that do not lead are read (`max_staleness`).
+    /// Follower reads (`max_staleness`).
     NEAR_READS "0.2.0",
     /// Witnesses and mnodes are spread over zones.
     ZONED_VOTES "0.2.0",
-    /// Stop cuts, the locks of DROP DATABASE, `ALTER CLUSTER WAL_ARCHIVE`, and standbys that follow an heir.
+    /// Final archive segments at shutdown, the locks of DROP DATABASE, `ALTER CLUSTER WAL_ARCHIVE`, and standbys that
+    /// follow a takeover of the remote WAL.
     FINAL_CUTS "0.3.0",
-    /// The catalog remembers the stores that the cluster has written to.
+    /// The catalog records the object stores that the cluster has written to.
     STORE_MARKS "0.3.0",
-    /// ALTER USER changes only the fields that it names.
+    /// ALTER USER changes only the fields that the statement specifies.
     ALTER_USER "0.3.0",
-    /// Pairs check pages against drops, replicate lifetimes, abandon links, accept a clock's lead and verify their contents.
+    /// Replication links check pages against drops, replicate TTL and KEEP, can be abandoned, accept a clock that is
+    /// ahead, and verify their contents.
     PAIR_CHECKS "0.3.0",
-    /// The catalog remembers the partners of databases: owners of plain tables, dates of names and users, starts of dnodes.
+    /// The catalog records the partners of databases: the owners of plain tables, the modification times of names and
+    /// users, and the starts of dnodes.
     PARTNERS "0.3.0",
-    /// New vgroups avoid dnodes that do not answer; RENAME of databases, backup schedules, and erasures in the log of DDL.
+    /// New vgroups avoid unreachable dnodes. Also adds RENAME of databases, backup schedules, and destructive
+    /// statements in the DDL log.
     RESTORES "0.3.0",
-    /// Idle vgroups stop their heartbeats, and one request for each pair of dnodes stands in for them.
+    /// Idle vgroups become quiescent: one request for each pair of dnodes replaces their individual heartbeats.
     QUIET_GROUPS "0.3.0",
 }
 
-/// The newest level that this version knows.
+/// The newest feature level that this version supports.
 pub const NEWEST: u32 = VERSIONS.len() as u32 - 1;
 
-/// The first version that knows a level; of one that is newer than this program nobody can tell.
+/// Returns the first version that supports a feature level, or `None` if the level is newer than this program.
 #[must_use]
 pub fn version(level: u32) -> Option<&'static str> {
     VERSIONS.get(level as usize).copied()
 }
 
-/// The refusal of what takes a higher level than the cluster has. `lack` says it of the older version: "has no backups".
+/// Returns the error for a feature that needs a higher feature level than the cluster has. `lack` describes what the
+/// older version is missing, such as "has no backups".
 #[must_use]
 pub fn too_low(lack: &str) -> Error {
     error!(ObjectNotInPrerequisiteState, "some dnodes run an older version, which {lack}")
-        .with_hint("SHOW VERSIONS names them: upgrade them first")
+        .with_hint("Upgrade these dnodes first. SHOW VERSIONS lists them")
 }

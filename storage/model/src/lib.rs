@@ -1,7 +1,8 @@
-//! The vocabulary of Marigraph: ids, time, types, schemas, rows, commands, errors, and the waist [`DataPlane`].
+//! The types that all crates of Marigraph share: ids, time, data types, schemas, rows, commands, errors, and the
+//! [`DataPlane`] interface.
 //!
-//! Every room speaks it, so nothing here does I/O, reads a clock or starts a task. Start reading at [`DataPlane`]:
-//! the language (`sql`) is written against it, the agreement (`cluster`) implements it.
+//! Every crate depends on this one, so nothing here does I/O, reads a clock or starts a task. Start reading at
+//! [`DataPlane`]: the `sql` crate calls it, and the `cluster` crate implements it.
 
 pub mod aggregate;
 pub mod archival;
@@ -44,6 +45,6 @@ pub use sqlstate::SqlState;
 pub use time::{Precision, TimeRange};
 pub use types::{DataType, Value};
 
-/// The name of a table on its way to the log. Of a batch of rows each may have one of its own, so short ones (up to 23 bytes)
-/// are no allocation.
+/// A table name on the write path. Every row of a batch may name a different table, so names of up to 23 bytes are
+/// stored without an allocation.
 pub type Name = smol_str::SmolStr;

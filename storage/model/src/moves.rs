@@ -1,7 +1,8 @@
-//! What changes in a cluster by itself: replicas that move, dnodes that leave, and what an operator is told of it.
+//! Catalog state of long-running cluster operations, such as replica moves and dnode removals, and the alerts that they
+//! raise.
 //!
-//! It is part of the catalog, so it survives whoever works on it. A move says who is to carry a vgroup in the end; how
-//! far it is stands nowhere but in the membership of the vgroup's own Raft group.
+//! This state is in the catalog, so it survives the failure of the dnode that works on it. A move records only the
+//! target replicas of a vgroup. Its progress is recorded only in the Raft membership of that vgroup.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,129 +15,132 @@ use crate::error::Result;
 use crate::id::{DatabaseId, DnodeId, VgroupId};
 use crate::recovery::{Backup, Restore};
 
-/// All that is under way, and what is left of dnodes that were dropped.
+/// The cluster operations in progress, and the related state of dnodes: dropped, unreachable, new, and their zones.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Work {
-    /// At most one for each vgroup.
+    /// The replica moves in progress, at most one for each vgroup.
     pub moves: BTreeMap<VgroupId, Move>,
-    /// What was asked for and is not done yet, by number.
+    /// The unfinished operations, by transaction id.
     pub transactions: BTreeMap<u64, Transaction>,
-    /// The number that was given last.
+    /// The last transaction id that was assigned.
     pub last_transaction: u64,
-    /// Dnodes that were dropped. Never forgotten: one that comes back must be refused.
+    /// The dropped dnodes. They are kept forever, because a dropped dnode that returns must be rejected.
     pub dropped: BTreeMap<DnodeId, Dropped>,
-    /// Dnodes that have joined and were given no part of the vgroups yet.
+    /// The dnodes that have joined and have not been included in a rebalance yet.
     pub newcomers: BTreeSet<DnodeId>,
-    /// Dnodes that DROP MNODE was said of: they get none by themselves.
+    /// The dnodes named in a DROP MNODE. They are not given an mnode automatically.
     pub without_mnode: BTreeSet<DnodeId>,
-    /// Dnodes that do not answer, each with the milliseconds since the epoch when that was noticed.
+    /// The unreachable dnodes, each with the time of detection in milliseconds since the epoch.
     pub silent: BTreeMap<DnodeId, i64>,
-    /// What an operator should know, the oldest first, and not more than [`ALERTS_MAX`].
+    /// The alerts for the operator, oldest first. At most [`ALERTS_MAX`] are kept.
     pub alerts: Vec<Alert>,
-    /// RESTORE VGROUP … ACCEPT DATA LOSS: the index of the catalog in which it was last said of a vgroup. It holds for dnodes that
-    /// were up then.
+    /// For each vgroup, the catalog index of its last RESTORE VGROUP … ACCEPT DATA LOSS. The statement applies to the
+    /// dnodes that were running then.
     pub accepted_losses: BTreeMap<VgroupId, u64>,
-    /// The zones of dnodes that have said one.
+    /// The zone of each dnode that has one configured.
     pub zones: BTreeMap<DnodeId, String>,
-    /// In which zone the leaders of a database are to be. The last field for good: others stand behind it in the catalog.
+    /// The zone in which the leaders of each database should be. This must remain the last field, because other fields
+    /// of the catalog are serialized after it.
     pub leader_zones: BTreeMap<DatabaseId, String>,
 }
 
-/// Alerts that are kept.
+/// The maximum number of alerts that the catalog keeps.
 pub const ALERTS_MAX: usize = 100;
 
-/// The replicas of a vgroup are being changed.
+/// A change of a vgroup's replicas that is in progress.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Move {
-    /// On behalf of which transaction.
+    /// The transaction that the move belongs to.
     pub transaction: u64,
-    /// Who carries the vgroup in the end.
+    /// The replicas that the vgroup will have when the move is done.
     pub target: Vec<Replica>,
-    /// Replicas that were made for this, wanted in the end or not: their dnodes keep them until the move is done.
+    /// The replicas that were created for this move, whether or not they are still in `target`. Their dnodes keep them
+    /// until the move is done.
     pub made: Vec<Replica>,
 }
 
-/// Something that takes more than one step.
+/// A cluster operation that takes several steps, such as a rebalance or a backup. This is not an SQL transaction.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Transaction {
-    /// What for.
+    /// The kind of operation.
     pub purpose: Purpose,
-    /// Milliseconds since the epoch.
+    /// The start time, in milliseconds since the epoch.
     pub created_ms: i64,
-    /// Moves that it began with or was given since.
+    /// The number of moves that the transaction started with or has added since.
     pub moves: u32,
-    /// KILL TRANSACTION: what it began is being undone.
+    /// Whether KILL TRANSACTION was run, so that the operation is being undone.
     pub killed: bool,
 }
 
-/// What a [`Transaction`] is for.
+/// The kind of operation that a [`Transaction`] performs.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Purpose {
     /// REDISTRIBUTE VGROUP.
     Redistribute(VgroupId),
-    /// BALANCE VGROUP, or a dnode has joined or gone.
+    /// BALANCE VGROUP, or a rebalance after a dnode has joined or left.
     Balance,
     /// ALTER DATABASE … REPLICA.
     Replica {
-        /// Which database.
+        /// The altered database.
         database: DatabaseId,
-        /// How many replicas it had before.
+        /// The number of replicas before the change.
         before: u8,
     },
     /// DROP DNODE.
     DropDnode {
-        /// Which dnode.
+        /// The dnode to drop.
         dnode: DnodeId,
-        /// It is dead, and nothing is asked of it.
+        /// Whether the dnode is dead, so that the drop must not depend on it.
         force: bool,
-        /// Nobody said so: it was silent for too long.
+        /// Whether the cluster drops the dnode by itself because it was unreachable for too long.
         automatic: bool,
     },
     /// SPLIT VGROUP.
     Split(Split),
-    /// BACKUP, or a base for an archive of the log.
+    /// BACKUP, or a base backup for a WAL archive.
     Backup(Backup),
     /// RESTORE of one database.
     Restore(Arc<Restore>),
 }
 
-/// A vgroup that becomes two. Each of its replicas makes one of each part, on its own dnode, of what it has.
+/// The split of a vgroup into two. Each replica creates a replica of both new vgroups on its own dnode, from its local
+/// data.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Split {
-    /// Which one.
+    /// The vgroup that is being split.
     pub vgroup: VgroupId,
-    /// What takes its place, in the order of their hash ranges.
+    /// The new vgroups that replace it, ordered by hash range.
     pub parts: Vec<Vgroup>,
-    /// Its replicas that have made theirs.
+    /// The ids of the old replicas that have created their new replicas.
     pub ready: BTreeSet<u64>,
 }
 
 /// A dnode that was dropped.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Dropped {
-    /// Where it answered.
+    /// The `host:port` that the dnode had.
     pub endpoint: String,
-    /// The number of its data directory; 0 of the founder.
+    /// The UUID of the dnode's data directory, or 0 for the dnode that created the cluster.
     pub uuid: u128,
-    /// Milliseconds since the epoch.
+    /// The time of the drop, in milliseconds since the epoch.
     pub dropped_ms: i64,
 }
 
-/// Something that an operator should know.
+/// An event or a problem that an operator should know about.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Alert {
-    /// Milliseconds since the epoch.
+    /// The time of the alert, in milliseconds since the epoch.
     pub time_ms: i64,
-    /// Of which dnode.
+    /// The dnode that the alert is about.
     pub dnode: DnodeId,
-    /// One word: `offline`, `online`, `dropped`, `restored`, `failed`.
+    /// The kind of alert, in one word: `offline`, `online`, `dropped`, `restored`, `failed`.
     pub name: String,
-    /// A sentence.
+    /// A description in one sentence.
     pub message: String,
 }
 
 impl Work {
-    /// The transaction that drops a dnode.
+    /// Returns the id of the transaction that is dropping the dnode, if there is one.
     #[must_use]
     pub fn draining(&self, of: DnodeId) -> Option<u64> {
         let drops = |transaction: &Transaction| match transaction.purpose {
@@ -148,25 +152,27 @@ impl Work {
 }
 
 impl Catalog {
-    /// The replica of a vgroup that a dnode has to keep: it carries it, or is to, or no longer and nobody has said so yet.
+    /// Returns the replica of a vgroup that a dnode must keep. It may be a current replica, one that a move is adding,
+    /// or one that an unfinished move no longer needs.
     #[must_use]
     pub fn replica_at(&self, vgroup: &Vgroup, dnode: DnodeId) -> Option<Replica> {
         self.kept_at(vgroup, dnode).find(|replica| !replica.is_witness())
     }
 
-    /// The same for a witness. While replicas move a dnode may have both.
+    /// Returns the witness of a vgroup that a dnode must keep. During a move, a dnode may have both a witness and a
+    /// replica with rows.
     #[must_use]
     pub fn witness_at(&self, vgroup: &Vgroup, dnode: DnodeId) -> Option<Replica> {
         self.kept_at(vgroup, dnode).find(Replica::is_witness)
     }
 
-    /// All that a dnode has to keep of a vgroup.
+    /// Returns all replicas of a vgroup that a dnode must keep, including witnesses.
     pub fn kept_at<'a>(&'a self, vgroup: &'a Vgroup, dnode: DnodeId) -> impl Iterator<Item = Replica> + 'a {
         let made = self.work.moves.get(&vgroup.id).map_or(&[][..], |under_way| &under_way.made);
         vgroup.replicas.iter().chain(made).filter(move |replica| replica.dnode == dnode).copied()
     }
 
-    /// The split of a vgroup, if it is under way, and its transaction.
+    /// Returns the transaction id and the state of a vgroup's split, if one is in progress.
     #[must_use]
     pub fn split_of(&self, vgroup: VgroupId) -> Option<(u64, &Split)> {
         let transaction = self.work.moves.get(&vgroup)?.transaction;
@@ -176,27 +182,27 @@ impl Catalog {
         }
     }
 
-    /// Refuses a LEADER_ZONE in which no dnode is; none is one too.
+    /// Checks that a LEADER_ZONE is empty or is the zone of some dnode.
     ///
     /// # Errors
     ///
-    /// 42704.
+    /// 42704 if no dnode is in the zone.
     pub fn check_zone(&self, zone: &str) -> Result<()> {
         if zone.is_empty() || self.work.zones.values().any(|known| known == zone) {
             return Ok(());
         }
         Err(error!(UndefinedObject, "no dnode is in zone \"{zone}\"")
-            .with_hint("SHOW DNODES lists the zones; a dnode says its own by the setting zone"))
+            .with_hint("SHOW DNODES lists the zones. A dnode's zone comes from its setting \"zone\""))
     }
 
-    /// Whether the leaders of a database are to be on other dnodes than this one: in another zone.
+    /// Returns whether the database has a LEADER_ZONE and the dnode is outside it.
     #[must_use]
     pub fn leads_elsewhere(&self, database: DatabaseId, dnode: DnodeId) -> bool {
         let zone = self.work.leader_zones.get(&database);
         zone.is_some_and(|zone| self.work.zones.get(&dnode) != Some(zone))
     }
 
-    /// All vgroups whose files are being made: the parts of splits, and those of databases that are restored.
+    /// Returns the vgroups whose files are still being created, by a split or by a restore.
     pub fn parts(&self) -> impl Iterator<Item = &Vgroup> {
         self.work.transactions.values().flat_map(|transaction| match &transaction.purpose {
             Purpose::Split(split) => &split.parts[..],
@@ -205,7 +211,7 @@ impl Catalog {
         })
     }
 
-    /// Who carries a vgroup when all that is under way is done.
+    /// Returns the replicas that a vgroup will have once its current move, if any, is done.
     #[must_use]
     pub fn target<'a>(&'a self, vgroup: &'a Vgroup) -> &'a [Replica] {
         self.work.moves.get(&vgroup.id).map_or(&vgroup.replicas, |under_way| &under_way.target)

@@ -1,15 +1,16 @@
-//! Database options: names, ranges and defaults are TDengine's, each said once.
+//! Database options. Their names, ranges and defaults follow TDengine.
 
 use serde::{Deserialize, Serialize};
 
 use crate::time::Precision;
 
-/// When the write-ahead log is synced: the `WAL_LEVEL` and `WAL_FSYNC_PERIOD` of a database.
+/// The sync policy of the write-ahead log: the `WAL_LEVEL` and `WAL_FSYNC_PERIOD` of a database.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FsyncPolicy {
-    /// `WAL_LEVEL 1`. Never synced by us. An acknowledged write survives the death of this process, not of the machine.
+    /// `WAL_LEVEL 1`: the server never syncs. An acknowledged write survives a crash of the process, but not of the
+    /// machine.
     Never,
-    /// `WAL_LEVEL 2` with a period: the death of the machine loses at most the last `period_ms`.
+    /// `WAL_LEVEL 2` with a period: a machine crash loses at most the writes of the last `period_ms`.
     Every {
         /// Milliseconds between two syncs.
         period_ms: u32,
@@ -18,7 +19,7 @@ pub enum FsyncPolicy {
     Always,
 }
 
-/// `CACHEMODEL`: which last values are kept in memory.
+/// The `CACHEMODEL` option, which selects the latest values that are cached in memory.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CacheModel {
     /// `'none'`.
@@ -33,7 +34,7 @@ pub enum CacheModel {
 }
 
 impl CacheModel {
-    /// As written in SQL.
+    /// Returns the value as it is written in SQL.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -45,48 +46,48 @@ impl CacheModel {
     }
 }
 
-/// What CREATE DATABASE asked for. Durations in minutes, so that `DURATION 60m` is exact.
+/// The options of a database. Durations are in minutes, so that `DURATION 60m` is exact.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DatabaseOptions {
     /// Number of shards.
     pub vgroups: u32,
-    /// Replicas of each shard.
+    /// The number of replicas of each shard.
     pub replica: u8,
-    /// Length of a tick.
+    /// The timestamp precision.
     pub precision: Precision,
-    /// Minutes that rows are kept: three tiers, of which the last one decides.
+    /// The retention period (KEEP) in minutes. Of the three tiers, only the last determines when rows are deleted.
     pub keep_minutes: [u32; 3],
-    /// Minutes of time in one bucket.
+    /// The length of a time bucket in minutes.
     pub duration_minutes: u32,
-    /// MB of memtable per vnode: an upper hint under the one memory budget.
+    /// The memtable size of each vnode in MB. This is only an upper limit, because all vnodes share one memory budget.
     pub buffer_mb: u32,
-    /// Fewest rows in a block before it is merged with others.
+    /// The minimum number of rows in a block. Smaller blocks are merged with others.
     pub minrows: u32,
-    /// Most rows in a block.
+    /// The maximum number of rows in a block.
     pub maxrows: u32,
-    /// Last values in memory.
+    /// The latest values that are cached in memory.
     pub cachemodel: CacheModel,
-    /// MB of last values per vnode.
+    /// The size of each vnode's last-value cache in MB.
     pub cachesize_mb: u32,
-    /// 0 none, 1 light, 2 light and then a general codec.
+    /// The compression level: 0 is none, 1 is lightweight encoding, and 2 adds a general-purpose codec.
     pub comp: u8,
-    /// 1 or 2.
+    /// The `WAL_LEVEL`: 1 never syncs the log, and 2 does.
     pub wal_level: u8,
-    /// Milliseconds; only used at level 2.
+    /// The time between two syncs in milliseconds. Used only with `WAL_LEVEL 2`.
     pub wal_fsync_period_ms: u32,
-    /// Seconds that applied log is kept; -1 for ever.
+    /// The retention period of applied log entries in seconds. -1 keeps them forever.
     pub wal_retention_period_s: i64,
-    /// KB of applied log that are kept; 0 as the period says, -1 without bound.
+    /// The size limit in KB for retained log entries. With 0 only the period applies, and -1 means unlimited.
     pub wal_retention_size_kb: i64,
-    /// KB of a page of TDengine's metadata cache; accepted, without effect.
+    /// The page size of TDengine's metadata cache in KB. Accepted, but has no effect.
     pub pagesize_kb: u32,
-    /// Pages of TDengine's metadata cache; accepted, without effect.
+    /// The number of pages of TDengine's metadata cache. Accepted, but has no effect.
     pub pages: u32,
-    /// Runs in a bucket before they are merged.
+    /// The number of runs in a bucket that triggers a compaction.
     pub stt_trigger: u32,
-    /// Only one super table allowed.
+    /// Whether the database may have only one super table.
     pub single_stable: bool,
-    /// Free text.
+    /// The database's `COMMENT`.
     pub comment: Option<String>,
 }
 
@@ -118,7 +119,7 @@ impl Default for DatabaseOptions {
 }
 
 impl DatabaseOptions {
-    /// When the log of this database's vgroups is synced.
+    /// Returns the sync policy for the logs of this database's vgroups.
     #[must_use]
     pub const fn fsync_policy(&self) -> FsyncPolicy {
         match (self.wal_level, self.wal_fsync_period_ms) {
@@ -128,14 +129,14 @@ impl DatabaseOptions {
         }
     }
 
-    /// The oldest tick that is kept at `now_ms` (milliseconds since the epoch).
+    /// Returns the retention cutoff: the oldest tick that KEEP retains at `now_ms` (milliseconds since the epoch).
     #[must_use]
     pub fn keep_floor(&self, now_ms: i64) -> i64 {
         let floor_ms = now_ms.saturating_sub(i64::from(self.keep_minutes[2]) * 60_000);
         floor_ms.saturating_mul(self.precision.ticks_per_second() / 1000)
     }
 
-    /// Ticks in one bucket.
+    /// Returns the length of a time bucket in ticks.
     #[must_use]
     pub fn duration_ticks(&self) -> i64 {
         i64::from(self.duration_minutes) * 60 * self.precision.ticks_per_second()

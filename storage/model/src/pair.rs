@@ -1,7 +1,8 @@
-//! What the log of a vgroup says while its database is *paired*: it takes changes from one of another cluster, gives it some, or
-//! both. What the catalog keeps is in [`crate::replication`].
+//! The log operations of replication between clusters. A database is *paired* if it receives changes from a database of
+//! another cluster, sends changes to it, or both. The related catalog state is in [`crate::replication`].
 //!
-//! Changes travel with their versions, and of each cell the greatest version wins, whatever came first. A *link* is one direction.
+//! Changes are sent with their versions. For each cell the highest version wins, regardless of arrival order. A *link*
+//! is one direction of replication.
 
 use serde::{Deserialize, Serialize};
 
@@ -9,154 +10,162 @@ use crate::id::{ColumnId, Suid};
 use crate::time::TimeRange;
 use crate::types::Value;
 
-/// The low bits of a paired vnode's versions, which say whose each is. So the two clusters never give the same.
+/// The low bits of a version in a paired vnode. They identify the cluster that made the change, so the two clusters
+/// never assign the same version.
 ///
-/// 1 and 2 are a [`Site`]. Both bits are set in what stays here, such as the deletes of KEEP; none in rows of a first copy.
+/// The values 1 and 2 are a [`Site`]. Both bits are set for changes that are not replicated, such as retention deletes.
+/// Neither is set for rows of an initial copy.
 pub const SITE_BITS: u64 = 3;
 
-/// The column of a page's rows that holds their versions, a BIGINT UNSIGNED. The key, whose id it has, is never a column.
+/// The id of the BIGINT UNSIGNED column that holds the versions of a page's rows. The key's id is free for this,
+/// because the key is never among the columns.
 pub const VERSIONS: ColumnId = ColumnId::KEY;
 
-/// One of the two clusters, by their ids.
+/// One of the two clusters of a pair, distinguished by comparing their cluster ids.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Site {
-    /// The one with the lower id.
+    /// The cluster with the lower id.
     Lower = 1,
-    /// The other one. It wins where nothing else decides.
+    /// The cluster with the higher id. It wins ties.
     Higher = 2,
 }
 
 impl Site {
-    /// Which one cluster `own` is.
+    /// Returns the site of cluster `own` when it is paired with cluster `other`.
     #[must_use]
     pub const fn of(own: u64, other: u64) -> Self {
         if own < other { Self::Lower } else { Self::Higher }
     }
 
-    /// Whether a version is of a change that a client made there.
+    /// Returns whether `version` belongs to a change that a client made at this site.
     #[must_use]
     pub const fn made(self, version: u64) -> bool {
         version & SITE_BITS == self as u64
     }
 }
 
-/// Which way changes go, seen from here.
+/// The direction of a replication link, as seen from this cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Direction {
-    /// This is the sink.
+    /// This cluster is the sink.
     In,
-    /// This is the source.
+    /// This cluster is the source.
     Out,
 }
 
-/// Hashes of table names. The two clusters may cut them into vgroups differently.
+/// An inclusive range of table name hashes. Replication uses such ranges because the two clusters may be sharded
+/// differently.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Hashes {
-    /// First hash inside.
+    /// The first hash in the range.
     pub first: u32,
-    /// Last hash inside.
+    /// The last hash in the range.
     pub last: u32,
 }
 
 impl Hashes {
-    /// Whether the table of this name is inside.
+    /// Returns whether the hash of this table name is in the range.
     #[must_use]
     pub fn has(self, name: &str) -> bool {
         (self.first..=self.last).contains(&crate::hash::table_hash(name))
     }
 
-    /// Those that are in both, if any is.
+    /// Returns the intersection of two ranges, or `None` if they are disjoint.
     #[must_use]
     pub fn intersect(self, other: Self) -> Option<Self> {
         let (first, last) = (self.first.max(other.first), self.last.min(other.last));
         (first <= last).then_some(Self { first, last })
     }
 
-    /// Whether all of `other` is inside.
+    /// Returns whether this range contains all of `other`.
     #[must_use]
     pub fn covers(self, other: Self) -> bool {
         self.intersect(other) == Some(other)
     }
 }
 
-/// How far a sink has the changes of its source.
+/// The position up to which a sink has applied the changes of its source.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Mark {
-    /// It has all up to this version, and the source makes no more of these.
+    /// The sink has all changes up to this version, and the source will assign only higher ones.
     pub version: u64,
-    /// Where the source's log stood then, for people.
+    /// The index of the source's log at that point, for display.
     pub index: u64,
 }
 
-/// One change of a vnode that is paired, or is to be.
+/// A log operation that changes a vnode's replication state, or applies replicated changes.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Pair {
-    /// Begins a link, unless there is one in this direction.
+    /// Starts a link, unless one already exists in this direction.
     Begin {
-        /// Which way.
+        /// The direction of the link.
         direction: Direction,
-        /// Its name: random.
+        /// The random id of the link.
         link: u64,
-        /// Which of the two this cluster is.
+        /// The site of this cluster.
         site: Site,
     },
-    /// Ends a link. With the last one the vnode is no longer paired.
+    /// Ends a link. When its last link ends, the vnode is no longer paired.
     End(u64),
-    /// What the sink has said.
+    /// Records the sink's acknowledgement at the source.
     Confirm {
-        /// Over which link.
+        /// The id of the link.
         link: u64,
-        /// Of which tables.
+        /// The tables that the acknowledgement covers.
         hashes: Hashes,
-        /// How far it has them on its disk; None until its first copy is whole.
+        /// The position up to which the sink has stored these tables on disk. `None` until its initial copy is
+        /// complete.
         mark: Option<Mark>,
-        /// The greatest version that it knows: later ones of this vnode are above it.
+        /// The highest version that the sink knows. This vnode's later versions must be higher.
         above: u64,
     },
-    /// Changes of the source. The rest of the entry are their rows, by the names of tables and with [`VERSIONS`].
+    /// Applies changes from the source. The rest of the entry holds their rows, addressed by table name and with a
+    /// [`VERSIONS`] column.
     Take(Box<Page>),
-    /// Replaces [`Pair::Take`] from level `PAIR_CHECKS` on. A DROP also discards the deletes that were made without knowing of it,
-    /// and a page is refused if it is older than the drops that the vnode remembers.
+    /// Replaces [`Pair::Take`] from feature level `PAIR_CHECKS` on. A DROP also discards the deletes that were made
+    /// without knowledge of it, and a page is rejected if it is older than the drops that the vnode remembers.
     TakeChecked {
         /// The changes.
         page: Box<Page>,
-        /// The normal and plain tables that the page concerns, ascending. The DROP of a child of the same name leaves them alone.
+        /// The normal and plain tables that the page concerns, in ascending order. The DROP of a child table with the
+        /// same name does not affect them.
         standalone: Vec<Suid>,
     },
-    /// Raises the floor of a new inbound link to the version at which the last vgroup of either cluster was paired.
+    /// Raises the starting version (floor) of a new inbound link to the version at which the last vgroup of either
+    /// cluster was paired.
     RaiseFloor {
-        /// Which link.
+        /// The id of the link.
         link: u64,
-        /// The new floor.
+        /// The new starting version.
         floor: u64,
     },
     /// Moves the vnode's clock to a version in the future that an operator has accepted.
     AcceptLead(u64),
 }
 
-/// A part of a *round*, which brings all changes between two marks.
+/// One page of a replication *round*. A round transfers all changes between two replication positions.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Page {
-    /// Over which link.
+    /// The id of the link.
     pub link: u64,
-    /// Of which tables.
+    /// The tables that the page covers.
     pub hashes: Hashes,
-    /// The mark that the round begins at. If the sink is elsewhere, the page is refused.
+    /// The position at which the round starts. The page is rejected if the sink is at another position.
     pub after: Option<Mark>,
-    /// The source had the sink's own changes up to this version.
+    /// The version up to which the source had received the sink's own changes.
     pub seen: u64,
     /// Tables that were created, changed or dropped.
     pub tables: Vec<TableState>,
     /// Deletes of rows.
     pub deletes: Vec<Delete>,
-    /// The relations of its rows that are plain tables.
+    /// The plain tables among the relations of the page's rows.
     pub plain: Vec<Suid>,
-    /// Of the last page: the mark that the round has reached.
+    /// The position that the round has reached. Set only on its last page.
     pub end: Option<Mark>,
 }
 
 impl Page {
-    /// The greatest version in it, its rows aside.
+    /// Returns the highest version in the page, not counting its rows.
     #[must_use]
     pub fn latest(&self) -> u64 {
         let living = self.tables.iter().flat_map(|table| &table.living);
@@ -167,41 +176,42 @@ impl Page {
     }
 }
 
-/// What a name of a table has come to.
+/// The replicated state of a table name: its last DROP, and the table that has the name now.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct TableState {
-    /// The name.
+    /// The table name.
     pub name: String,
-    /// The version of its last DROP; 0 if both sides have had that for a while, or there was none.
+    /// The version of the last DROP of this name. 0 if there was none, or if both clusters have known of it for some
+    /// time.
     pub dropped: u64,
-    /// The table that has it since; None says nothing.
+    /// The table that has had the name since that DROP. `None` carries no information.
     pub living: Option<Living>,
 }
 
-/// A table that exists.
+/// The replicated state of a table that exists.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Living {
-    /// Its relation.
+    /// The table's relation.
     pub suid: Suid,
-    /// What it is called if it has to be created: the sink's leader gives that out.
+    /// The uid that the table gets if the sink has to create it. The sink's leader assigns it.
     pub uid: u64,
-    /// The version of its creation, and of the tags that were not set since.
+    /// The version of the table's creation, which is also the version of tags that have not been set since.
     pub created: u64,
     /// Tags that are not NULL.
     pub tags: Vec<(ColumnId, Value)>,
-    /// The versions of those that were set.
+    /// The versions of the tags that were set after creation.
     pub set: Vec<(ColumnId, u64)>,
 }
 
-/// A delete of rows.
+/// A replicated range delete.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Delete {
     /// The relation.
     pub suid: Suid,
-    /// Which table; None is all that the page is of.
+    /// The table name. `None` means all tables that the page covers.
     pub table: Option<String>,
-    /// Which keys.
+    /// The range of keys to delete.
     pub range: TimeRange,
-    /// It hides older versions.
+    /// The version of the delete. It hides rows with older versions.
     pub version: u64,
 }

@@ -1,7 +1,7 @@
-//! The catalog's memory of a database's *partner*, the database of another cluster that it is or was paired with.
+//! The catalog's records about a database's *partner*: the database of another cluster that it is or was paired with.
 //!
-//! Unlike the links of [`crate::replication`], these records outlast `DROP REPLICA`. They say which cluster writes each plain table, when
-//! names were changed, and how much of the partner's history this cluster has seen.
+//! Unlike the links of [`crate::replication`], these records remain after `DROP REPLICA`. They record which cluster
+//! writes each plain table, when names were changed, and how much of the partner's history this cluster has seen.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,130 +15,138 @@ use crate::presets::Values;
 use crate::replication::{Joined, Other, Outbound, ReplicationChange, UserState};
 use crate::{Result, error};
 
-/// All such records of a cluster. Empty below [`crate::level::PARTNERS`].
+/// All partner records of a cluster. Empty below feature level [`crate::level::PARTNERS`].
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Partners {
     /// The partner of each database that is or was paired.
     pub databases: BTreeMap<DatabaseId, Arc<Partner>>,
-    /// The dates of the relations that were altered or joined.
+    /// The modification times of the relations that were altered, or merged with the partner's.
     pub dates: Arc<BTreeMap<Suid, Arc<RelationDates>>>,
-    /// The latest starts of this cluster's dnodes, by the writer number that each took.
+    /// The latest starts of this cluster's dnodes, by the writer incarnation that each allocated.
     pub starts: BTreeMap<u64, Start>,
     /// The time at which a user of each name was last dropped, in milliseconds since the epoch.
     pub users_dropped_ms: BTreeMap<String, i64>,
-    /// For each replica that was created in both directions, the name of the opposite one at its source.
+    /// For each replica that was created in both directions, the name of the reverse replica at its source.
     pub opposites: BTreeMap<String, String>,
 }
 
-/// The partner of one database.
+/// The record about the partner of one database.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Partner {
-    /// Its identity.
+    /// The partner's cluster id and database id.
     pub other: Other,
     /// Whether there is or was an inbound link.
     pub has_taken: bool,
     /// Whether there is or was an outbound link.
     pub has_given: bool,
-    /// Set by a forced takeover: writers do not wait for the subscriber until it has caught up.
+    /// Whether a forced takeover has suspended synchronous replication. Writes then do not wait for the subscriber
+    /// until it has caught up.
     pub sync_suspended: bool,
-    /// The newest state of the partner's catalog that something was taken from.
+    /// The newest position in the partner's catalog from which a change was applied.
     pub seen: Option<CatalogPosition>,
-    /// The plain tables that are or were written by the partner. All others are this cluster's.
+    /// The plain tables that are or were written by the partner. This cluster writes all others.
     pub tables: BTreeMap<Suid, Ownership>,
-    /// Whether the partner has lost rows that it had sent here, although its catalog is whole.
+    /// Whether the partner has lost rows that it had sent here, although its catalog is intact.
     pub has_lost_rows: bool,
     /// The comparison that follows the restart of a link in one direction.
     pub check: ContentCheck,
 }
 
-/// A first copy brings no deletes. So a sink whose own rows do not travel is compared with its source after the link has begun again.
+/// The state of the comparison of a sink with its source after a link restarts. An initial copy transfers no deletes,
+/// so a sink that does not send its own rows back may keep rows that the source has deleted.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ContentCheck {
-    /// None is needed, the two were equal, or an operator has accepted the differences.
+    /// No comparison is needed, the two sides were equal, or an operator has accepted the differences.
     #[default]
     Done,
-    /// It has not ended, with the reason why the last attempt has failed.
+    /// The comparison has not finished. Holds the error of the last attempt, if it failed.
     Pending(Option<String>),
-    /// It has found differences, of which this is the first.
+    /// The comparison has found differences. Holds a description of the first one.
     Different(String),
 }
 
-/// One start of a dnode.
+/// One start of a dnode. Partner clusters use it to detect a data directory that was replaced by an older copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Start {
-    /// Milliseconds since the epoch. A data directory that was put back repeats writer numbers, but not their times.
+    /// The start time in milliseconds since the epoch. A data directory that was replaced by an older copy repeats
+    /// writer incarnations, but not their times.
     pub time_ms: i64,
-    /// The index of the catalog before it.
+    /// The catalog index just before the start.
     pub index: u64,
 }
 
 /// A point in the history of a catalog.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CatalogPosition {
-    /// The latest start, with its writer number.
+    /// The latest dnode start, with its writer incarnation.
     pub start: Option<(u64, Start)>,
     /// The index of the catalog.
     pub index: u64,
 }
 
-/// Says which cluster writes a plain table. Only one can, since both would give out the same row ids.
+/// Records which cluster writes a plain table. Only one can, since both would assign the same row ids.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ownership {
-    /// Grows whenever the table changes hands. Of two records, the one with the higher term holds.
+    /// A counter that increases whenever the owner changes. Of two records, the one with the higher term wins.
     pub term: u64,
-    /// The id of the cluster that writes it.
+    /// The id of the cluster that writes the table.
     pub writer: u64,
-    /// After a forced takeover: the checksum of the rows that the writer began with. A former original that has another one was changed
-    /// since, if only by a delete. It is cleared when an operator decides about those changes.
+    /// After a forced takeover, the checksum of the rows that the new writer started with. A former original with a
+    /// different checksum has changed since, if only by a delete. The field is cleared when an operator resolves those
+    /// changes.
     pub inherited: Option<u64>,
     /// The state of the table in this cluster.
     pub role: Role,
-    /// The partner's role, if that keeps the two tables different although this cluster is the writer.
+    /// The table's role at the partner, if that role keeps the two tables different although this cluster is the
+    /// writer.
     pub dispute: Option<Role>,
 }
 
 /// The state of a plain table in one cluster of a pair.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Role {
-    /// It is written here.
+    /// This cluster writes the table.
     Original,
-    /// It follows the partner's.
+    /// The table is a read-only copy of the partner's.
     Copy,
-    /// The partner has handed it over. It becomes the original when the partner's last rows have arrived.
+    /// The partner has transferred ownership. The table becomes the original when the partner's last rows have arrived.
     Offered,
-    /// It was written here, and is to be compared with the partner's before it is replaced.
+    /// The table used to be written here, and must be compared with the partner's before it is replaced.
     Unchecked,
-    /// It has changes that the partner's lacks, and stays as it is until an operator decides.
+    /// The table has changes that the partner's lacks. It stays unchanged until an operator resolves the conflict.
     Diverged,
-    /// It is to be replaced by the partner's. The number tells one attempt from another.
+    /// The table will be replaced by the partner's. The number identifies the attempt.
     Stale(u64),
 }
 
 impl Ownership {
-    /// Returns the record of a table that has never changed hands.
+    /// Returns the record of a table whose owner has never changed.
     #[must_use]
     pub const fn new(writer: u64, role: Role) -> Self {
         Self { term: 0, writer, inherited: None, role, dispute: None }
     }
 
-    /// Whether the rows that the partner sends for the table are applied.
+    /// Returns whether the rows that the partner sends for the table are applied.
     #[must_use]
     pub const fn follows(&self) -> bool {
         matches!(self.role, Role::Copy | Role::Offered)
     }
 
-    /// Describes what keeps the two tables different until somebody acts.
+    /// Describes the conflict, if any, that keeps the two tables different until an operator acts.
     const fn problem(&self) -> Option<&'static str> {
         Some(match (self.role, self.dispute) {
             (Role::Diverged, _) => {
-                "has rows here that the source's original lacks, or deletes that never reached it. Save the table with \
-                 CREATE TABLE … AS and TRUNCATE it here, or say TAKE OVER FORCE here to keep this version"
+                "has inserted or deleted rows here that never reached the original at the source. Save the \
+                     table with CREATE TABLE … AS and TRUNCATE it here, or run TAKE OVER FORCE here to keep this \
+                     version"
             }
             (_, Some(Role::Original)) => {
-                "is written here, and the source has not given it up yet. It does so when it takes this cluster's changes"
+                "is written here, but the source still considers itself the owner. The source gives up \
+                     ownership when it receives this cluster's changes"
             }
             (_, Some(_)) => {
-                "has rows at the source, or deletes, that the original here lacks. SHOW REPLICAS there says what to do"
+                "has inserted or deleted rows at the source that never reached the original here. Run SHOW \
+                     REPLICAS at the source for instructions"
             }
             (_, None) => return None,
         })
@@ -148,52 +156,53 @@ impl Ownership {
 /// The times at which the parts of a relation were last changed, in milliseconds since the epoch; 0 means never.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RelationDates {
-    /// Of its name.
+    /// The time of the last rename.
     pub name_ms: i64,
-    /// Of its comment.
+    /// The time of the last change of the comment.
     pub comment_ms: i64,
-    /// Of its columns and tags. One that is missing is as old as the relation.
+    /// The times for the columns and tags. A column without an entry is as old as the relation.
     pub columns: BTreeMap<ColumnId, ColumnDates>,
 }
 
-/// The same of a column or tag.
+/// The times at which a column or tag was created and last changed, in milliseconds since the epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ColumnDates {
-    /// The time of its creation, the cluster that created it, and its id there. Columns stand in this order.
+    /// The sort key that orders the columns: the creation time, the cluster that created the column, and its id there.
     pub rank: (i64, u64, ColumnId),
-    /// Of its name.
+    /// The time of the last rename.
     pub name_ms: i64,
-    /// Of its compression.
+    /// The time of the last change of the compression.
     pub compression_ms: i64,
 }
 
-/// A user as it travels to the partner.
+/// A user as it is replicated to the partner cluster.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct UserRecord {
     /// The user, and the time of its last change.
     pub state: UserState,
-    /// False if an older version has made that change, and only the time of the user's creation is known.
+    /// Whether the time of the last change is known. If an older version made that change, only the user's creation
+    /// time is known.
     pub is_dated: bool,
     /// See [`Partners::users_dropped_ms`]; 0 means never.
     pub dropped_ms: i64,
-    /// Its ALTER USER … SET.
+    /// The user's session defaults (ALTER USER … SET).
     pub settings: Values,
 }
 
-/// One step of the catalog that needs [`crate::level::PARTNERS`].
+/// A catalog change of the partner records. Requires [`crate::level::PARTNERS`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum PartnerChange {
-    /// Begins one or both links of a database.
+    /// Starts one or both links of a database.
     Begin(Beginning),
-    /// Takes up changes of the source's catalog, over this link.
+    /// Merges changes of the source's catalog that arrived over this link.
     Join(u64, SchemaChanges),
-    /// Records how far the catalog of a database's partner was seen.
+    /// Records the position up to which the partner's catalog has been seen.
     Seen(DatabaseId, CatalogPosition),
     /// Changes the ownership of plain tables of a database.
     Transfer(DatabaseId, Vec<Transfer>),
     /// Sets [`Partner::sync_suspended`].
     SuspendSync(DatabaseId, bool),
-    /// Takes up those of the source's users that were changed later than here. The site is this cluster's.
+    /// Applies the source's users that were changed later than their local counterparts. The site is this cluster's.
     Users(Vec<UserRecord>, Site),
     /// Adds an entry to [`Partners::opposites`].
     Opposite(String, String),
@@ -209,14 +218,14 @@ impl From<PartnerChange> for CatalogChange {
     }
 }
 
-/// The links that a database begins in one step.
+/// The replication links that a database starts in one catalog change.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Beginning {
     /// The database.
     pub database: DatabaseId,
-    /// Its partner.
+    /// The database's partner.
     pub other: Other,
-    /// The inbound link, with the name of its replica.
+    /// The id of the inbound link, and the name of its replica.
     pub inbound: Option<(u64, String)>,
     /// The outbound link. It replaces an earlier one.
     pub outbound: Option<Outbound>,
@@ -228,33 +237,33 @@ pub struct Beginning {
     pub partner_loss: bool,
     /// Whether this cluster may keep rows that the partner has deleted: see [`ContentCheck`].
     pub needs_check: bool,
-    /// The plain tables that this cluster gives up.
+    /// The ownership changes for the plain tables that this cluster gives up.
     pub transfers: Vec<Transfer>,
 }
 
-/// Changes of the source's catalog that are taken up in one step.
+/// Changes of the source's catalog that the sink merges in one catalog change.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct SchemaChanges {
-    /// The state of that catalog.
+    /// The position in the source's catalog that the changes reflect.
     pub position: CatalogPosition,
-    /// Its relations and views that are new, changed or gone.
+    /// The source's relations and views that are new, changed or dropped.
     pub joined: Vec<Joined>,
-    /// The dates of those relations, by their suids there.
+    /// The modification times of those relations, by their suids at the source.
     pub dates: BTreeMap<Suid, Arc<RelationDates>>,
-    /// SERIAL counters that are ahead of those here, by the ids here.
+    /// The SERIAL counters that are ahead of the local ones, by local ids.
     pub serials: Vec<(Suid, ColumnId, i64)>,
     /// The resulting changes of ownership.
     pub transfers: Vec<Transfer>,
 }
 
-/// Replaces the ownership record of a plain table. It is refused with 40001 if the record has changed meanwhile.
+/// A compare-and-set of a plain table's ownership record. It fails with 40001 if the record has changed meanwhile.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Transfer {
     /// The table.
     pub suid: Suid,
-    /// The record that was read.
+    /// The expected current record.
     pub from: Ownership,
-    /// The new one.
+    /// The new record.
     pub to: Ownership,
 }
 
@@ -270,18 +279,18 @@ impl Catalog {
         self.partner(database).into_iter().flat_map(|partner| &partner.tables).map(|(suid, record)| (*suid, *record))
     }
 
-    /// Returns the ownership record of a relation. Without one it is this cluster's original.
+    /// Returns the ownership record of a relation. A relation without a stored record is this cluster's original.
     #[must_use]
     pub fn ownership(&self, database: DatabaseId, suid: Suid) -> Ownership {
         let record = self.partner(database).and_then(|partner| partner.tables.get(&suid));
         record.copied().unwrap_or(Ownership::new(self.cluster_id, Role::Original))
     }
 
-    /// Refuses a write to a plain table that the other cluster writes.
+    /// Rejects a write to a plain table that the partner cluster owns.
     ///
     /// # Errors
     ///
-    /// 25006.
+    /// 25006 if the table is a read-only copy.
     pub fn check_writable(&self, database: DatabaseId, suid: Suid) -> Result<()> {
         let Some(inbound) = self.inbound(database) else { return Ok(()) };
         let is_copy = match self.partner(database) {
@@ -292,39 +301,42 @@ impl Catalog {
             return Ok(());
         }
         let hint = match self.partner(database) {
-            Some(_) => "Write to it there, or say TAKE OVER here; TAKE OVER FORCE if that cluster is lost".to_owned(),
+            Some(_) => "Write to the table in the partner cluster, or run TAKE OVER here. Use TAKE OVER FORCE if that \
+                 cluster is lost".to_owned(),
             None => format!(
-                "Write to it there. If that is lost, DROP REPLICA {} FORCE makes this the original",
+                "Write to the table in the partner cluster. If that cluster is lost, DROP REPLICA {} FORCE \
+                     makes this copy the original",
                 inbound.replica
             ),
         };
         let name = self.relation_name(suid);
-        Err(error!(ReadOnlySqlTransaction, "plain table \"{name}\" is a copy of the other cluster's").with_hint(hint))
+        Err(error!(ReadOnlySqlTransaction, "plain table \"{name}\" is a read-only copy of the table in the partner cluster").with_hint(hint))
     }
 
-    /// Returns the reason why the inbound link of a database does not make the two sides equal, if there is one.
+    /// Returns the reason why a database stays different from its source despite its inbound link, if there is one.
     #[must_use]
     pub fn interruption(&self, database: DatabaseId) -> Option<String> {
         let replica = &self.inbound(database)?.replica;
         self.link_failure(database).or_else(|| match &self.partner(database)?.check {
             ContentCheck::Done | ContentCheck::Pending(None) => None,
-            ContentCheck::Pending(Some(why)) => Some(format!("the two sides could not be compared yet: {why}")),
+            ContentCheck::Pending(Some(why)) => Some(format!("could not compare this cluster with the source yet: {why}")),
             ContentCheck::Different(first) => Some(format!(
-                "changes arrive, but this cluster differs from the source since the link began again ({first}). \
-                 VERIFY REPLICA {replica} lists the differences, and with REPAIR deletes the rows that only this cluster has. \
-                 ALTER REPLICA {replica} ACCEPT DIFFERENCES keeps them"
+                "replication is running, but this cluster has differed from the source since the link was \
+                     restarted ({first}). VERIFY REPLICA {replica} lists the differences, and with REPAIR \
+                     deletes the rows that only this cluster has. ALTER REPLICA {replica} ACCEPT DIFFERENCES \
+                     keeps them"
             )),
         })
     }
 
-    /// Returns the reason why the inbound link of a database holds changes back, if it does.
+    /// Returns the reason why the inbound link of a database is not applying some changes, if there is one.
     #[must_use]
     pub fn link_failure(&self, database: DatabaseId) -> Option<String> {
         let note = self.inbound(database)?.notes.values().next().cloned();
         note.or_else(|| self.describe_disputes(database))
     }
 
-    /// Names all plain tables that the two clusters disagree about, grouped by the problem.
+    /// Lists all plain tables that the two clusters disagree about, grouped by the problem.
     fn describe_disputes(&self, database: DatabaseId) -> Option<String> {
         let mut problems: BTreeMap<&str, Vec<String>> = BTreeMap::new();
         for (suid, record) in self.ownerships(database) {
@@ -339,7 +351,8 @@ impl Catalog {
         (!problems.is_empty()).then(|| problems.into_iter().map(describe).collect::<Vec<_>>().join("; "))
     }
 
-    /// Whether a forced takeover has ended the waiting of a database's writers for its subscriber.
+    /// Returns whether a forced takeover has suspended synchronous replication, so that writes to the database do not
+    /// wait for its subscriber.
     #[must_use]
     pub fn is_sync_suspended(&self, database: DatabaseId) -> bool {
         self.partner(database).is_some_and(|partner| partner.sync_suspended)

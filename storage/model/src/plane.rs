@@ -1,4 +1,4 @@
-//! The waist: all that the language knows of the cluster, and all that the cluster offers the language.
+//! The interface between the SQL layer and the cluster. The SQL layer uses the cluster only through [`DataPlane`].
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,41 +20,43 @@ use crate::time::TimeRange;
 use crate::verification::{Finding, Verification};
 use crate::write::{Outcome, WriteBatch};
 
-/// Metadata, rows and commands of a cluster, from the view of one dnode.
+/// Access to the metadata, the rows and the administrative commands of a cluster, through one dnode.
 #[async_trait]
 pub trait DataPlane: Send + Sync {
-    /// The newest metadata that this dnode has applied. Cheap: a pointer.
+    /// Returns the newest catalog that this dnode has applied. The call is cheap, because it only copies a pointer.
     fn catalog(&self) -> Arc<Catalog>;
 
-    /// Why that may be old: `CannotConnectNow` if the metadata have had no leader for some seconds.
+    /// Returns a `CannotConnectNow` error if the mnode group has had no leader for some seconds, so that the catalog
+    /// may be stale.
     fn leaderless(&self) -> Option<Error> {
         None
     }
 
-    /// What each name means in `database`: relations from the catalog, children from the vgroups that own the names.
-    /// Reflects every create that was acknowledged before the call. None for a name that is nothing.
+    /// Resolves table names in `database`: relations from the catalog, and child tables from the vgroups that own their
+    /// names. The result reflects every CREATE that was acknowledged before the call, and has `None` for a name that
+    /// does not exist.
     ///
     /// # Errors
     ///
     /// `CannotConnectNow` while a vgroup has no leader.
     async fn lookup(&self, database: DatabaseId, names: &[String]) -> Result<Vec<Option<Table>>>;
 
-    /// Waits until this dnode has applied everything that the mnode group had committed at the call, and gives that
-    /// catalog. An unknown object costs one such barrier before it is an error.
+    /// Waits until this dnode has applied everything that the mnode group had committed before the call, and returns
+    /// that catalog. Callers refresh once before they report an object as unknown.
     ///
     /// # Errors
     ///
     /// `CannotConnectNow` while the mnode group has no leader.
     async fn refresh(&self) -> Result<Arc<Catalog>>;
 
-    /// Replicates one step of DDL and returns when this dnode's own catalog has reached it.
+    /// Replicates one catalog change, and returns once this dnode's own catalog has applied it.
     ///
     /// # Errors
     ///
-    /// Whatever the catalog refuses; `StatementCompletionUnknown` if nobody knows.
+    /// The catalog's error if it rejects the change, or `StatementCompletionUnknown` if the outcome is unknown.
     async fn define(&self, change: CatalogChange) -> Result<Defined>;
 
-    /// Writes. The outcome says per vgroup what became of its share.
+    /// Writes a batch, and returns the outcome for each vgroup that it affects.
     ///
     /// # Errors
     ///
@@ -68,73 +70,77 @@ pub trait DataPlane: Send + Sync {
     /// `CannotConnectNow` while the vgroup has no leader.
     async fn scan(&self, vgroup: VgroupId, request: ScanRequest) -> Result<RowStream>;
 
-    /// The same plane, but that [`DataPlane::scan`] and [`DataPlane::lookup`] may lack what was acknowledged up to `staleness` before
-    /// the call, and so are answered by near replicas. None if there are no such.
+    /// Returns a data plane that uses follower reads: nearby replicas answer [`DataPlane::scan`] and
+    /// [`DataPlane::lookup`], and may miss writes that were acknowledged up to `staleness` before the call. Returns
+    /// `None` if follower reads are not available.
     fn near(&self, _staleness: Duration) -> Option<Arc<dyn DataPlane>> {
         None
     }
 
-    /// Of such a plane: where the near replica is that has answered its last scan of a vgroup.
+    /// Returns, for each vgroup, the dnode of the nearby replica that served the last scan. Empty unless this data
+    /// plane uses follower reads.
     fn answered_near(&self) -> BTreeMap<VgroupId, DnodeId> {
         BTreeMap::new()
     }
 
-    /// By how many milliseconds the clock of this machine is ahead of the time that can be believed, from which KEEP counts: 0 while
-    /// it is right.
+    /// Returns how many milliseconds this machine's clock is ahead of the trusted cluster time, which retention (KEEP)
+    /// is based on. Returns 0 while the clock is correct.
     fn ahead_ms(&self) -> i64 {
         0
     }
 
-    /// Runs a command of operation.
+    /// Runs an administrative command.
     ///
     /// # Errors
     ///
-    /// As the command says.
+    /// The errors depend on the command.
     async fn admin(&self, command: Command) -> Result<Reply>;
 }
 
-/// A command of operation.
+/// An administrative command, run by [`DataPlane::admin`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
-    /// FLUSH DATABASE: every memtable to disk.
+    /// FLUSH DATABASE: writes every memtable to disk.
     Flush(DatabaseId),
-    /// COMPACT DATABASE: merge runs, free the space of deleted rows. Answered when it is done.
+    /// COMPACT DATABASE: compacts runs and frees the space of deleted rows. Returns when the compaction is done.
     Compact {
-        /// Which database.
+        /// The database to compact.
         database: DatabaseId,
-        /// Which times, in its ticks; rows without a time belong to the range of all times only.
+        /// The time range to compact, in the database's ticks. Rows without a timestamp are included only if the range
+        /// covers all time.
         range: TimeRange,
     },
-    /// KILL COMPACT: end the one of this number soon.
+    /// KILL COMPACT: asks the compaction with this id to stop.
     KillCompact(u64),
-    /// TRIM DATABASE: drop what is older than KEEP.
+    /// TRIM DATABASE: deletes data that is older than the retention period (KEEP).
     Trim(DatabaseId),
-    /// BALANCE VGROUP LEADER: spread the leaders of all vgroups, or those of one database, over the dnodes that carry them.
+    /// BALANCE VGROUP LEADER: spreads the leaders of all vgroups, or of one database's vgroups, over their replica
+    /// hosts.
     BalanceLeaders(Option<DatabaseId>),
-    /// The state of vnodes, mnodes and dnodes.
+    /// Returns the state of vnodes, mnodes and dnodes.
     Status,
-    /// Which version each dnode runs.
+    /// Returns the version that each dnode runs.
     Versions,
-    /// What is wrong now, beside what the catalog tells.
+    /// Returns the current problems, in addition to the alerts in the catalog.
     Alerts,
-    /// Who is connected to any dnode.
+    /// Returns the client sessions of all dnodes.
     Connections,
-    /// KILL QUERY, KILL CONNECTION: end what a session does, or the session.
+    /// KILL QUERY or KILL CONNECTION: cancels a session's statement, or terminates the session.
     Stop {
-        /// Where it is connected.
+        /// The dnode that the session is connected to.
         dnode: DnodeId,
-        /// Its process id there.
+        /// The session's process id on that dnode.
         backend: i32,
-        /// What of it.
+        /// The statement or session to stop.
         what: Stop,
     },
-    /// A statement about backups, archives of the log or a standby.
+    /// A statement about backups, WAL archives or a standby.
     Recovery(Order),
-    /// A statement about what is taken from another cluster.
+    /// A statement about replication from another cluster.
     Replication(replication::Order),
-    /// How far that is.
+    /// Returns the progress of replication from other clusters.
     ReplicationProgress,
-    /// SUBSCRIBE: the question of a sink, which only clusters understand.
+    /// SUBSCRIBE: an encoded request from a sink, which is opaque to the SQL layer.
     Subscribe(Vec<u8>),
     /// VERIFY REPLICA.
     VerifyReplica(Verification),
@@ -143,105 +149,105 @@ pub enum Command {
 /// The answer to a [`Command`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reply {
-    /// Done.
+    /// The command succeeded and has no result.
     Done,
-    /// To [`Command::Status`].
+    /// The reply to [`Command::Status`].
     Status(Status),
-    /// To [`Command::Versions`]: those of the dnodes that answer.
+    /// The reply to [`Command::Versions`], for the reachable dnodes.
     Versions(Vec<DnodeVersion>),
-    /// To [`Command::Alerts`]: what the dnode that was asked sees.
+    /// The reply to [`Command::Alerts`]: the problems that the queried dnode sees.
     Alerts(Vec<Alert>),
-    /// To [`Command::Connections`]: those of the dnodes that answer.
+    /// The reply to [`Command::Connections`], for the reachable dnodes.
     Connections(Vec<Connection>),
-    /// To [`Order::List`], the oldest first.
+    /// The reply to [`Order::List`], oldest first.
     Backups(Vec<BackupStatus>),
-    /// To [`Order::Progress`], of each dnode that answers.
+    /// The reply to [`Order::Progress`], for the reachable dnodes.
     Progress(Vec<Progress>),
-    /// Done, and the user should know this of it.
+    /// The command succeeded, with these notices for the user.
     Notes(Vec<String>),
-    /// To [`Command::ReplicationProgress`].
+    /// The reply to [`Command::ReplicationProgress`].
     ReplicationProgress(Vec<replication::Progress>),
-    /// To [`Command::Subscribe`].
+    /// The reply to [`Command::Subscribe`].
     Subscribed(Vec<u8>),
-    /// To [`Command::VerifyReplica`].
+    /// The reply to [`Command::VerifyReplica`].
     Findings(Vec<Finding>),
-    /// To [`Order::ListDdl`], the oldest first.
+    /// The reply to [`Order::ListDdl`], oldest first.
     ArchivedDdl(Vec<crate::ddl_log::ArchivedDdl>),
 }
 
-/// What the cluster looks like from this dnode.
+/// The state of the cluster, as one dnode sees it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Status {
-    /// Which dnode answers.
+    /// The dnode that reports the status.
     pub dnode: DnodeId,
-    /// Every vnode that it knows of.
+    /// Every vnode that the reporting dnode knows of.
     pub vnodes: Vec<VnodeStatus>,
     /// Every replica of the mnode group.
     pub mnodes: Vec<MnodeStatus>,
     /// Every dnode.
     pub dnodes: Vec<DnodeStatus>,
-    /// Every vnode that is being compacted, or waits for it.
+    /// Every vnode that is being compacted or is waiting for its compaction.
     pub compacts: Vec<CompactStatus>,
     /// Every vgroup whose replicas are being changed, as its leader sees it.
     pub moves: Vec<MoveStatus>,
 }
 
-/// How far a vgroup is whose replicas are being changed.
+/// The progress of a vgroup's replica move.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MoveStatus {
-    /// Which vgroup.
+    /// The vgroup that is being moved.
     pub vgroup: VgroupId,
-    /// `copy` (new replicas catch up), `vote` (the voters change), `remove` (old replicas go).
+    /// The stage: `copy` (new replicas catch up), `vote` (the voters change) or `remove` (old replicas are removed).
     pub stage: String,
-    /// Bytes of the snapshots and logs that new replicas need; an estimate.
+    /// The estimated size of the snapshots and logs that the new replicas need.
     pub bytes: u64,
-    /// Bytes of them that they have.
+    /// The bytes that the new replicas have received.
     pub done: u64,
-    /// Entries that the last of the new replicas lacks.
+    /// The number of log entries by which the slowest new replica lags.
     pub lag: u64,
 }
 
-/// One vnode of a COMPACT DATABASE under way.
+/// The progress of a running COMPACT DATABASE on one vnode.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CompactStatus {
-    /// Which COMPACT.
+    /// The id of the compaction.
     pub id: u64,
-    /// Of which database.
+    /// The database that is being compacted.
     pub database: DatabaseId,
-    /// Where the vnode is.
+    /// The dnode that hosts the vnode.
     pub dnode: DnodeId,
-    /// Which vnode.
+    /// The vnode's vgroup.
     pub vgroup: VgroupId,
-    /// Milliseconds since the epoch of the start of the COMPACT.
+    /// The start time of the COMPACT, in milliseconds since the epoch.
     pub start_ms: i64,
-    /// Buckets of time that have to be merged; 0 before it is this vnode's turn.
+    /// The number of time buckets to compact. 0 until this vnode starts.
     pub buckets: u64,
-    /// Buckets that are merged.
+    /// The number of buckets that have been compacted.
     pub finished: u64,
     /// Bytes that have to be read.
     pub bytes: u64,
     /// Bytes that were read.
     pub done: u64,
-    /// Whether it is this vnode's turn, or was.
+    /// Whether the compaction of this vnode has started.
     pub started: bool,
 }
 
-/// One replica of a vgroup.
+/// The status of one replica of a vgroup.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct VnodeStatus {
-    /// Its dnode.
+    /// The dnode that hosts the vnode.
     pub dnode: DnodeId,
-    /// Its vgroup.
+    /// The vnode's vgroup.
     pub vgroup: VgroupId,
-    /// leader, follower, candidate, unsynced, offline.
+    /// The role: `leader`, `follower`, `candidate`, `unsynced` or `offline`.
     pub role: String,
-    /// Milliseconds since the epoch of the last change of role.
+    /// The time of the last role change, in milliseconds since the epoch.
     pub role_ms: i64,
-    /// Milliseconds since the epoch when it was opened.
+    /// The time at which the vnode was opened, in milliseconds since the epoch.
     pub start_ms: i64,
-    /// Whether it has applied all that was in its log at the start.
+    /// Whether the vnode has applied all entries that were in its log at startup.
     pub restored: bool,
-    /// Tables that it holds.
+    /// The number of tables in the vnode.
     pub tables: u64,
     /// Rows in memtables.
     pub memtable_rows: u64,
@@ -249,43 +255,43 @@ pub struct VnodeStatus {
     pub disk_bytes: u64,
     /// Last applied log index.
     pub applied: u64,
-    /// Why it does not serve as it should, if it is on the dnode that answers.
+    /// The reason why the vnode is not serving normally. Set only for vnodes on the reporting dnode.
     pub fault: Option<String>,
 }
 
-/// One replica of the mnode group.
+/// The status of one replica of the mnode group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MnodeStatus {
-    /// Its dnode.
+    /// The dnode that hosts the mnode.
     pub dnode: DnodeId,
-    /// leader, follower, candidate.
+    /// The role: `leader`, `follower` or `candidate`.
     pub role: String,
-    /// ready, unsynced, offline.
+    /// The status: `ready`, `unsynced` or `offline`.
     pub status: String,
-    /// Milliseconds since the epoch of the last change of role.
+    /// The time of the last role change, in milliseconds since the epoch.
     pub role_ms: i64,
 }
 
-/// What a dnode runs.
+/// The software version and the feature level of a dnode.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DnodeVersion {
-    /// Which.
+    /// The dnode id.
     pub dnode: DnodeId,
-    /// Its version.
+    /// The version of Marigraph that the dnode runs.
     pub version: String,
-    /// The newest level that it knows, see [`crate::level`].
+    /// The newest feature level that the dnode supports, see [`crate::level`].
     pub level: u32,
 }
 
-/// One dnode.
+/// The status of one dnode.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DnodeStatus {
-    /// Which.
+    /// The dnode id.
     pub dnode: DnodeId,
-    /// ready, offline.
+    /// The status: `ready` or `offline`.
     pub status: String,
-    /// Milliseconds since the epoch of its start.
+    /// The time at which the dnode started, in milliseconds since the epoch.
     pub reboot_ms: i64,
-    /// Why it is offline.
+    /// The reason why the dnode is offline.
     pub note: String,
 }

@@ -1,5 +1,7 @@
-//! What is set once and holds from then on: the settings that sessions of a user or a database begin with, and how long tables
-//! and their rows live. It stands beside users, databases and relations, whose bytes older versions must still read.
+//! Session defaults of users and databases, and the retention settings (TTL and KEEP) of tables.
+//!
+//! These are stored separately from users, databases and relations, because older versions must still be able to decode
+//! those.
 
 use std::collections::BTreeMap;
 
@@ -12,97 +14,99 @@ use crate::types::Value;
 const MINUTE_MS: i64 = 60_000;
 const DAY_MS: i64 = 1440 * MINUTE_MS;
 
-/// Values of settings by their names in lower case.
+/// Setting values, by lower-case setting name.
 pub type Values = BTreeMap<String, String>;
 
-/// All of a cluster. Who has nothing set is not in it.
+/// All session defaults and table retention settings of a cluster. Users and databases without any have no entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Presets {
-    /// ALTER USER … SET.
+    /// The session defaults of each user (ALTER USER … SET).
     pub users: BTreeMap<String, Values>,
-    /// Of each database.
+    /// The presets of each database.
     pub databases: BTreeMap<DatabaseId, DatabasePresets>,
     /// When a database was restored, in milliseconds since the epoch.
     pub restored_ms: BTreeMap<DatabaseId, i64>,
 }
 
-/// Those of one database.
+/// The session defaults of one database, and the retention settings of its relations.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DatabasePresets {
-    /// ALTER DATABASE … SET.
+    /// The session defaults (ALTER DATABASE … SET).
     pub settings: Values,
-    /// Of its relations. A child's TTL is with its tags.
+    /// The KEEP or TTL of each relation. A child table's TTL is stored with its tags instead.
     pub lifetimes: BTreeMap<Suid, Lifetime>,
 }
 
-/// What goes into a store with one database.
+/// The presets that are saved to an object store together with one database.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SavedPresets {
-    /// Its own.
+    /// The presets of the database.
     pub database: DatabasePresets,
-    /// Those of users, where these are saved.
+    /// The session defaults of users, if users are saved.
     pub users: BTreeMap<String, Values>,
 }
 
-/// What ends of a relation.
+/// The retention setting of a relation: either its rows expire, or the table does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Lifetime {
-    /// Rows of a super table, when they are so old.
+    /// KEEP: the rows of a super table expire at this age.
     KeepMinutes(u32),
-    /// The table itself.
+    /// TTL: the table itself expires.
     Ttl(Ttl),
 }
 
-/// The lifetime of a relation as it travels between paired clusters.
+/// The retention setting of a relation with its modification time, as it is replicated between clusters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DatedLifetime {
     /// The relation.
     pub suid: Suid,
-    /// None if it was removed.
+    /// The retention setting, or `None` if it was removed.
     pub lifetime: Option<Lifetime>,
-    /// When it was set or removed, in milliseconds since the epoch; 0 if that was not recorded.
+    /// The time at which the setting was set or removed, in milliseconds since the epoch. 0 if the time was not
+    /// recorded.
     pub time_ms: i64,
 }
 
-/// A table is dropped some days after this was said.
+/// A time to live: the table is dropped a number of days after the TTL was set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ttl {
-    /// How many.
+    /// The number of days until the table is dropped.
     pub days: u32,
     since_minute: u32,
 }
 
 impl Ttl {
-    /// The hidden tag of a child that holds it, a BIGINT UNSIGNED. No column is given this id.
+    /// The id of the hidden BIGINT UNSIGNED tag that holds a child table's TTL. No column is assigned this id.
     pub const TAG: ColumnId = ColumnId(u16::MAX);
 
-    /// One that begins now; 0 days are none.
+    /// Returns a TTL that starts at `now_ms`, or `None` if `days` is 0.
     #[must_use]
     pub fn new(days: u32, now_ms: i64) -> Option<Self> {
         let since_minute = u32::try_from(now_ms.max(0) / MINUTE_MS + 1).unwrap_or(u32::MAX);
         (days > 0).then_some(Self { days, since_minute })
     }
 
-    /// Whether the time is up of a table that was created at `created_ms`. The later beginning counts: a clock may have been behind.
+    /// Returns whether a table that was created at `created_ms` has expired. The TTL counts from the later of the
+    /// creation and the time when it was set, because a clock may have been slow.
     #[must_use]
     pub fn has_ended(self, created_ms: i64, now_ms: i64) -> bool {
         let since_ms = created_ms.max(i64::from(self.since_minute) * MINUTE_MS);
         now_ms.saturating_sub(since_ms) >= i64::from(self.days) * DAY_MS
     }
 
-    /// As the value of [`Ttl::TAG`].
+    /// Encodes the TTL as a value of [`Ttl::TAG`].
     #[must_use]
     pub fn value(self) -> Value {
         Value::UInt(u64::from(self.days) << 32 | u64::from(self.since_minute))
     }
 
-    /// What the number in [`Ttl::TAG`] says.
+    /// Decodes the value of [`Ttl::TAG`].
     #[must_use]
     pub const fn from_bits(bits: u64) -> Self {
         Self { days: (bits >> 32) as u32, since_minute: bits as u32 }
     }
 
-    /// The one of a child with these tags, whose ids ascend.
+    /// Returns the TTL in a child table's tags, if it has one. The tags must be sorted by id.
     #[must_use]
     pub fn among(tags: &[(ColumnId, Value)]) -> Option<Self> {
         match tags.last() {
@@ -112,40 +116,41 @@ impl Ttl {
     }
 }
 
-/// Whose sessions a setting is for, by name.
+/// The user or database, by name, that a session default belongs to.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Owner {
-    /// A user's.
+    /// The default applies to the sessions of this user.
     User(String),
-    /// Those that begin in a database.
+    /// The default applies to sessions that start in this database.
     Database(String),
 }
 
-/// One change of them.
+/// A catalog change of a session default or of a retention setting.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PresetChange {
-    /// SET: a name and a value that was checked.
+    /// SET: the name of a setting and its validated value.
     Set(Owner, String, String),
-    /// RESET; None is ALL.
+    /// RESET of one setting. `None` means RESET ALL.
     Reset(Owner, Option<String>),
-    /// KEEP or TTL of a relation; None ends it.
+    /// Sets the KEEP or TTL of a relation. `None` removes it.
     Lifetime(Suid, Option<Lifetime>),
 }
 
 impl Presets {
-    /// KEEP or TTL of a relation.
+    /// Returns the KEEP or TTL of a relation.
     #[must_use]
     pub fn lifetime(&self, database: DatabaseId, suid: Suid) -> Option<Lifetime> {
         self.databases.get(&database)?.lifetimes.get(&suid).copied()
     }
 
-    /// Whether a database was restored less than a day ago. Lifetimes erase nothing of it yet, or what they took could never be had back.
+    /// Returns whether a database was restored less than a day ago. TTL and per-table KEEP delete nothing during that
+    /// day, because otherwise expired data could never be recovered.
     #[must_use]
     pub fn spares(&self, database: DatabaseId, now_ms: i64) -> bool {
         self.restored_ms.get(&database).is_some_and(|restored_ms| now_ms.saturating_sub(*restored_ms) < DAY_MS)
     }
 
-    /// What a store gets with a database.
+    /// Returns the presets to save to an object store together with a database.
     #[must_use]
     pub fn saved(&self, database: DatabaseId, with_users: bool) -> SavedPresets {
         let users = if with_users { self.users.clone() } else { BTreeMap::new() };
@@ -154,7 +159,8 @@ impl Presets {
 }
 
 impl Catalog {
-    /// The oldest tick that a time series keeps at `now_ms`: by its own KEEP or its database's, whichever is shorter.
+    /// Returns the retention cutoff of a time series: the oldest tick that it keeps at `now_ms`. The shorter of its own
+    /// KEEP and its database's applies.
     #[must_use]
     pub fn keep_floor(&self, database: &Database, suid: Suid, now_ms: i64) -> i64 {
         let floor = database.options.keep_floor(now_ms);

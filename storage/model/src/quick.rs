@@ -1,17 +1,17 @@
-//! A hasher for the maps that every row passes: names to series, sids to series, names inside a batch.
+//! A fast hasher for maps that are accessed for every row: names to series, sids to series, and names within a batch.
 //!
-//! The standard library's SipHash takes some twenty nanoseconds for a name of ten bytes; this one takes two. Clients
-//! choose names, so it is keyed: each process draws a seed that nobody can see from outside. Nothing may depend on the
-//! order of a map's entries, as with the standard hasher.
+//! The standard library's SipHash takes about twenty nanoseconds for a name of ten bytes, and this one takes two.
+//! Clients choose the names, so the hash is keyed with a secret random seed for each process. As with the standard
+//! hasher, nothing may depend on the order of a map's entries.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher, Hasher, RandomState};
 use std::sync::OnceLock;
 
-/// A map for hot ways.
+/// A hash map with a fast hasher, for hot paths.
 pub type QuickMap<K, V> = HashMap<K, V, QuickState>;
 
-/// Makes [`QuickHasher`]s; all of one process have one seed.
+/// Builds [`QuickHasher`]s. All hashers of a process share one random seed.
 #[derive(Clone, Copy, Debug)]
 pub struct QuickState {
     seed: u64,
@@ -32,18 +32,19 @@ impl BuildHasher for QuickState {
     }
 }
 
-/// Folds 16 bytes at a time by one wide multiplication, as wyhash and foldhash do.
+/// A hasher that folds 16 bytes at a time with one wide multiplication, as wyhash and foldhash do.
 #[derive(Clone, Copy, Debug)]
 pub struct QuickHasher {
     state: u64,
     seed: u64,
 }
 
-/// Odd, with no pattern: the golden ratio's and pi's first bits.
+/// Odd constants without a pattern: the first bits of the golden ratio and of pi.
 const LENGTH_KEY: u64 = 0x9e37_79b9_7f4a_7c15;
 const NUMBER_KEY: u64 = 0x243f_6a88_85a3_08d3;
 
-/// Both halves of the product, so that every bit of either factor reaches every bit of the result.
+/// Returns the XOR of both halves of the 128-bit product, so that every bit of either factor affects every bit of the
+/// result.
 fn fold(a: u64, b: u64) -> u64 {
     let product = u128::from(a) * u128::from(b);
     product as u64 ^ (product >> 64) as u64
@@ -70,7 +71,7 @@ impl Hasher for QuickHasher {
             state = fold(word(bytes, at) ^ state, word(bytes, at + 8) ^ self.seed);
             at += 16;
         }
-        // The last 16 bytes, or what there is: long ones overlap what was taken already.
+        // Hash the remaining bytes, at most 16. The two reads may overlap.
         let (low, high) = match length - at {
             0 => (0, 0),
             1..=3 => {

@@ -1,7 +1,9 @@
-//! What the catalog keeps of backups, restores, archives of the log and a standby, so that they go on whoever dies.
+//! The catalog state of backups, restores, WAL archives and a standby. It is in the catalog so that these jobs continue
+//! after any dnode fails.
 //!
-//! A *cut* holds what the logs of a database have got since the cut before. A *timeline* is a row of cuts without a gap, and a
-//! *base* is a backup from which one leads on.
+//! An *archive segment* (`cut` in field names) holds the entries added to a database's logs since the previous segment.
+//! A *timeline* is a sequence of segments without a gap. A *base backup* is a backup from which a timeline can be
+//! replayed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,33 +20,36 @@ use crate::schedule::ScheduleChange;
 use crate::schema::Relation;
 use crate::stores::MarkedStore;
 
-/// The longest LINGER of a remote log.
+/// The maximum LINGER of a remote WAL.
 pub const LINGER_MS_MAX: u32 = 10_000;
 
-/// 0A000: what a database with replicas hears of a remote log, and the other way round.
+/// Returns the error (0A000) for a database that would have both a remote WAL and more than one replica.
 #[must_use]
 pub fn one_replica() -> crate::Error {
-    crate::error!(FeatureNotSupported, "WAL_REMOTE is for databases with REPLICA 1")
-        .with_hint("Replicas go with WAL_ARCHIVE. To get more of them, end the remote log first: WAL_REMOTE ''")
+    crate::error!(FeatureNotSupported, "WAL_REMOTE is supported only for databases with REPLICA 1")
+        .with_hint("Use WAL_ARCHIVE for a database with several replicas. To add replicas, first turn the remote WAL \
+             off with WAL_REMOTE ''")
 }
 
-/// All of it but the transactions themselves.
+/// The catalog state of WAL archives, backups and a standby. Running backups and restores are stored as transactions
+/// instead.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Recovery {
-    /// The databases whose logs are archived.
+    /// The WAL archive of each database that has one.
     pub archives: BTreeMap<DatabaseId, Archiving>,
-    /// The number that an archive was given last.
+    /// The last archive number that was assigned.
     pub last_archive: u64,
-    /// The moment of each database's newest backup, in milliseconds since the epoch.
+    /// The point in time of each database's newest backup, in milliseconds since the epoch.
     pub backed_up: BTreeMap<DatabaseId, i64>,
-    /// How the last backups and restores have ended, by transaction, for whoever waits: with notes, or an error.
+    /// The results of the latest backups and restores by transaction id, for sessions that wait for them. Each is a
+    /// list of notices or an error.
     pub outcomes: Vec<(u64, Result<Vec<String>, Refusal>)>,
-    /// Whom this cluster follows.
+    /// The standby state, if this cluster follows another one.
     pub standby: Option<Standby>,
 }
 
 impl Recovery {
-    /// How a transaction has ended, if it has, and not long ago.
+    /// Returns the result of a backup or restore transaction, if it finished recently.
     #[must_use]
     pub fn outcome(&self, transaction: u64) -> Option<crate::Result<Vec<String>>> {
         let (_, outcome) = self.outcomes.iter().find(|(of, _)| *of == transaction)?;
@@ -52,83 +57,84 @@ impl Recovery {
     }
 }
 
-/// The archive of one database's logs.
+/// The state of one database's WAL archive.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Archiving {
-    /// What vgroups know it by, as a reader. Never reused.
+    /// The number that identifies the archive as a reader of the vgroups' logs. Never reused.
     pub number: u64,
-    /// The store.
+    /// The URL of the object store.
     pub url: String,
-    /// Seconds between two cuts.
+    /// Seconds between two archive segments.
     pub interval_s: u32,
-    /// Random: the name of its timeline in the store.
+    /// The random id of the current timeline in the object store.
     pub timeline: u64,
-    /// How many cuts that has.
+    /// The number of segments in the timeline.
     pub cuts: u64,
-    /// The processes that may have written the next cut. Anybody else is a copy of this cluster.
+    /// The processes that may have written the next segment. Any other author belongs to a copy of this cluster.
     pub authors: BTreeSet<u64>,
-    /// The store has all that was acknowledged before this millisecond.
+    /// The object store has all writes that were acknowledged before this millisecond.
     pub until_ms: i64,
-    /// The moments of the timeline's first base and of its newest.
+    /// The points in time of the timeline's first and newest base backups.
     pub bases_ms: Option<(i64, i64)>,
-    /// How it is doing.
+    /// The result of the last archiving round.
     pub health: Health,
-    /// DDL that is in no cut yet. The oldest goes if it is too much, which makes a gap.
+    /// The DDL changes that are not in a segment yet. If there are too many, the oldest is discarded, which causes a
+    /// gap.
     pub edits: Vec<Arc<Edit>>,
-    /// The number of the last edit.
+    /// The number of the last DDL change.
     pub edited: u64,
-    /// The last times that cannot be restored.
+    /// The most recent time ranges that cannot be restored.
     pub gaps: Vec<Gap>,
 }
 
 impl Archiving {
-    /// How old the oldest write may be that the store lacks.
+    /// Returns the archive lag: the maximum age of a write that is not in the object store yet.
     #[must_use]
     pub fn lag_ms(&self, now_ms: i64) -> i64 {
         if self.health == Health::Idle { 0 } else { (now_ms - self.until_ms).max(0) }
     }
 }
 
-/// What the last round of an archive came to.
+/// The result of the last round of a WAL archive.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Health {
-    /// A cut.
+    /// The round wrote a segment.
     #[default]
     Busy,
-    /// Nothing was new.
+    /// There was nothing new to archive.
     Idle,
-    /// An error.
+    /// The round failed with this error.
     Failing(String),
 }
 
-/// The time between two timelines.
+/// The time range between two timelines, to which a database cannot be restored.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Gap {
-    /// The end of the old one.
+    /// The end of the old timeline.
     pub from_ms: i64,
-    /// The first base of the new one, once there is one.
+    /// The time of the new timeline's first base backup, once it has one.
     pub to_ms: Option<i64>,
-    /// Why.
+    /// The cause of the gap.
     pub reason: String,
 }
 
-/// What one step of DDL did to a database.
+/// The effect of one DDL change on a database, as it is stored in the WAL archive.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Edit {
-    /// Consecutive in its archive.
+    /// The sequence number, consecutive within the archive.
     pub number: u64,
-    /// Milliseconds since the epoch.
+    /// The time of the change, in milliseconds since the epoch.
     pub time_ms: i64,
     /// The options, if they have changed.
     pub options: Option<DatabaseOptions>,
-    /// What these names mean from then on.
+    /// The changed relations by name, each with its new definition, or `None` if the name no longer exists.
     pub relations: Vec<(String, Option<Arc<Relation>>)>,
-    /// The same of views.
+    /// The changed views by name, each with its new definition, or `None` if the name no longer exists.
     pub views: Vec<(String, Option<Arc<View>>)>,
 }
 
 impl Edit {
-    /// What makes `new` of `old`.
+    /// Returns the change that turns `old` into `new`.
     #[must_use]
     pub fn between(old: &Database, new: &Database, number: u64, time_ms: i64) -> Self {
         let options = (old.options != new.options).then(|| new.options.clone());
@@ -136,7 +142,7 @@ impl Edit {
         Self { number, time_ms, options, relations, views }
     }
 
-    /// Does it again.
+    /// Replays the change on `database`.
     pub fn apply(&self, database: &mut Database) {
         if let Some(options) = &self.options {
             database.options = options.clone();
@@ -164,28 +170,28 @@ fn patch<T>(named: &mut Named<T>, differences: &[(String, Option<Arc<T>>)]) {
     }
 }
 
-/// One database's part of a catalog.
+/// The part of a catalog that describes one database.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Slice {
     /// Options, tables and views.
     pub database: Database,
-    /// In the order of their hash ranges.
+    /// The database's vgroups, ordered by hash range.
     pub vgroups: Vec<Vgroup>,
-    /// What must not be given out again.
+    /// The counters that keep ids and SERIAL values from being reused.
     pub numbers: Numbers,
 }
 
-/// The numbers that come next.
+/// The next relation id and the next SERIAL values of a database.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Numbers {
-    /// Of relations.
+    /// The next relation id.
     pub suid: Suid,
-    /// Of a database's SERIAL columns.
+    /// The next value of each SERIAL column of the database.
     pub serials: Vec<(Suid, ColumnId, i64)>,
 }
 
 impl Catalog {
-    /// The numbers that come next in a database.
+    /// Returns the next relation id and the next SERIAL values of a database.
     #[must_use]
     pub fn numbers(&self, database: &Database) -> Numbers {
         let of = |suid| self.serials.range((suid, ColumnId(0))..=(suid, ColumnId(u16::MAX)));
@@ -193,7 +199,7 @@ impl Catalog {
         Numbers { suid: self.next.suid, serials: serials.map(|((suid, id), next)| (*suid, *id, *next)).collect() }
     }
 
-    /// Returns the dnodes of a vgroup that do not answer, if the replicas on the others are no majority.
+    /// Returns the unreachable replica hosts of a vgroup if the reachable ones are not a quorum, and otherwise nothing.
     #[must_use]
     pub fn awaited_dnodes(&self, vgroup: &Vgroup) -> Vec<DnodeId> {
         let dnodes = vgroup.vnodes().map(|replica| replica.dnode);
@@ -201,234 +207,236 @@ impl Catalog {
         if alive.len() > silent.len() { Vec::new() } else { silent }
     }
 
-    /// Names the dnodes without which the restore of a database cannot finish.
+    /// Describes the unreachable dnodes that keep the restore of a database from finishing, if there are any.
     #[must_use]
     pub fn restore_obstacle(&self, slice: &Slice) -> Option<String> {
         let awaited: BTreeSet<DnodeId> = slice.vgroups.iter().flat_map(|vgroup| self.awaited_dnodes(vgroup)).collect();
         let dnodes = awaited.iter().filter_map(|id| self.dnodes.get(id));
         let reasons: Vec<_> =
-            dnodes.map(|of| format!("dnode {} at {} does not answer", of.id.0, of.endpoint)).collect();
+            dnodes.map(|of| format!("dnode {} at {} is unreachable", of.id.0, of.endpoint)).collect();
         (!reasons.is_empty()).then(|| reasons.join(", "))
     }
 
-    /// Whether this cluster follows another one, and takes no writes.
+    /// Returns whether this cluster is a standby, which follows another cluster and accepts no writes.
     #[must_use]
     pub const fn is_standby(&self) -> bool {
         self.recovery.standby.is_some()
     }
 }
 
-/// A backup under way.
+/// A backup in progress.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Backup {
-    /// Its name in the store.
+    /// The name of the backup in the object store.
     pub id: String,
-    /// Which databases; none: the cluster.
+    /// The databases to back up. Empty means the whole cluster.
     pub databases: Vec<DatabaseId>,
-    /// Where to, and how.
+    /// The destination and the options of the backup.
     pub options: BackupOptions,
 }
 
-/// One state of one database in a store. Whoever reads it gets the same.
+/// Identifies one restorable state of one database in an object store. Every replica that restores it gets the same
+/// data.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Point {
-    /// The base.
+    /// The id of the base backup.
     pub backup: String,
-    /// The database's name there.
+    /// The name of the database in that backup.
     pub database: String,
-    /// The last cut that is replayed, if any is.
+    /// The last archive segment to replay, if any.
     pub cut: Option<u64>,
-    /// What was stamped after this millisecond is left out.
+    /// If set, entries with a timestamp after this millisecond are not replayed.
     pub time_ms: Option<i64>,
 }
 
-/// A restore under way. Nobody sees the database until its vnodes are built.
+/// A restore in progress. The database is invisible until its vnodes are built.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Restore {
-    /// From where, and how.
+    /// The source and the options of the restore.
     pub options: RestoreOptions,
-    /// What.
+    /// The state to restore.
     pub point: Point,
-    /// The database as it is going to be. It is proposed with the ids that it had, and the catalog gives it new ones.
+    /// The metadata of the restored database. It is proposed with the original ids, and the catalog assigns new ones.
     pub slice: Slice,
-    /// The old suids of its relations, and their new ones. A standby keeps them.
+    /// Maps the original suids of the relations to their new ones. A standby keeps the original suids.
     pub suids: BTreeMap<Suid, Suid>,
-    /// Of a standby: where it goes on.
+    /// For a standby, the position from which it continues after the restore.
     pub follow: Option<Followed>,
-    /// The replicas that are built, and what each lacks because it is damaged in the store.
+    /// The replicas that have been built, each with the data that it lacks because of damage in the object store.
     pub built: BTreeMap<u64, Vec<String>>,
 }
 
-/// A cluster that follows the archives of another one.
+/// The state of a standby: a cluster that replays the WAL archives of another cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Standby {
-    /// From where, and how.
+    /// The object store to follow, and the restore options.
     pub options: RestoreOptions,
-    /// Which one: a store may hold several.
+    /// The id of the followed cluster. An object store may hold the archives of several.
     pub cluster: u64,
-    /// By name.
+    /// The replay state of each followed database, by name.
     pub databases: BTreeMap<String, Followed>,
-    /// The moment of which it has the users.
+    /// The point in time of the users that the standby has copied.
     pub users_ms: i64,
-    /// Why it does not get on.
+    /// The error that keeps the standby from making progress.
     pub trouble: Option<String>,
 }
 
-/// How far a standby has one database.
+/// The replay state of one database on a standby.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Followed {
-    /// The backup that it was made of.
+    /// The backup that the database was restored from.
     pub backup: String,
-    /// None: its log is not archived, and only a newer backup brings it on.
+    /// The position on the timeline. `None` if the database has no WAL archive, so that only a newer backup can update
+    /// it.
     pub link: Option<Link>,
-    /// The vgroups whose entries its own get, in their order.
+    /// The source vgroups whose entries are replayed, in the order of the standby's own vgroups.
     pub sources: Vec<VgroupId>,
-    /// It has all that was acknowledged before this millisecond.
+    /// The standby has all writes that were acknowledged before this millisecond.
     pub until_ms: i64,
 }
 
 impl Followed {
-    /// Returns how old the oldest write may be that the standby lacks.
+    /// Returns the standby's lag: the maximum age of a write that it has not replayed yet.
     #[must_use]
     pub fn lag_ms(&self, now_ms: i64) -> i64 {
         (now_ms - self.until_ms).max(0)
     }
 }
 
-/// A place on a timeline.
+/// A standby's replay position on a timeline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Link {
-    /// Which.
+    /// The id of the timeline.
     pub timeline: u64,
-    /// The last cut of which nothing is needed.
+    /// The last archive segment that is no longer needed.
     pub cut: u64,
-    /// The last edit that is done.
+    /// The number of the last DDL change that was replayed.
     pub edited: u64,
 }
 
-/// One step of all this.
+/// A catalog change related to a backup, a restore, a WAL archive or a standby.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum RecoveryChange {
-    /// Begins a backup.
+    /// Starts a backup.
     BackUp(Backup),
-    /// Its manifest is in the store.
+    /// Completes a backup, whose manifest is now in the object store.
     BackedUp {
-        /// Which.
+        /// The transaction of the backup.
         transaction: u64,
-        /// Its moment.
+        /// The point in time that the backup captures.
         time_ms: i64,
-        /// What is in it, and of which timelines it is a base.
+        /// The databases in the backup, each with the timeline for which this is a base backup.
         databases: Vec<(DatabaseId, Option<u64>)>,
-        /// For the user.
+        /// Notices for the user.
         notes: Vec<String>,
     },
-    /// Begins a restore.
+    /// Starts a restore.
     Restore(Box<Restore>),
-    /// A replica of it is built.
+    /// Reports that one replica of a restored database has been built.
     Built {
-        /// Of which restore.
+        /// The transaction of the restore.
         transaction: u64,
-        /// Which.
+        /// The id of the replica.
         replica: u64,
-        /// What it lacks.
+        /// The data that the replica lacks because of damage in the object store.
         damaged: Vec<String>,
     },
-    /// A backup or a restore is given up by a dnode.
+    /// Reports that a dnode has given up a backup or a restore with this error.
     Failed(u64, DnodeId, Refusal),
-    /// The users of another cluster, as of a moment.
+    /// Copies the users of another cluster, as of a point in time.
     Users(Vec<User>, i64),
-    /// WAL_ARCHIVE and ARCHIVE_INTERVAL, as [`crate::backup::Order::Archive`] has them.
+    /// Sets WAL_ARCHIVE and ARCHIVE_INTERVAL, with the meanings of [`crate::backup::Order::Archive`].
     Archive {
-        /// Whose log.
+        /// The database whose log is archived.
         database: DatabaseId,
-        /// Where to.
+        /// The URL of the object store.
         url: Option<String>,
-        /// Seconds between two cuts.
+        /// Seconds between two archive segments.
         interval_s: Option<u32>,
-        /// For the timeline that this may begin.
+        /// The id for the new timeline, if this change starts one.
         timeline: u64,
     },
-    /// News of a timeline. If that has ended they change nothing.
+    /// Records an event of the timeline with this id. Has no effect if the timeline has ended.
     Archived(u64, Archived),
-    /// The cluster becomes the standby of this one.
+    /// Makes this cluster a standby of the cluster with this id.
     Follow(RestoreOptions, u64),
-    /// A standby takes up the metadata of some cuts, before their entries.
+    /// Makes a standby apply the metadata of some archive segments, before it replays their entries.
     Redefine {
-        /// Of which database.
+        /// The followed database.
         database: DatabaseId,
-        /// A step of its DDL.
+        /// The DDL change to apply, if any.
         edit: Option<Arc<Edit>>,
-        /// What the other cluster would give out next.
+        /// The next relation id and SERIAL values of the followed cluster.
         numbers: Numbers,
-        /// The greatest epoch of its vgroups.
+        /// The highest epoch among the followed vgroups.
         epoch: u64,
     },
-    /// It has their entries too.
+    /// Records that a standby has replayed the entries of some archive segments.
     Followed {
-        /// Of which database.
+        /// The followed database.
         database: DatabaseId,
-        /// The last of the cuts.
+        /// The last replayed segment.
         cut: u64,
-        /// Its moment.
+        /// The point in time of that segment.
         until_ms: i64,
-        /// It says that the database is gone.
+        /// Whether that segment records the drop of the database.
         dropped: bool,
     },
-    /// Why a standby does not get on, or that it does again.
+    /// Sets or clears the error that keeps a standby from making progress.
     Trouble(Option<String>),
-    /// It follows no more, and takes writes.
+    /// Promotes the standby, which stops following and accepts writes.
     Promote,
-    /// Begins the restore of a database that has presets.
+    /// Starts the restore of a database that has presets.
     RestoreWithPresets(Box<Restore>, DatabasePresets),
-    /// A standby takes up those of a database.
+    /// Makes a standby apply the presets of a followed database.
     DatabasePresets(DatabaseId, DatabasePresets),
-    /// The settings of these users are those of another cluster.
+    /// Copies the session defaults of these users from another cluster.
     UserPresets(BTreeMap<String, Values>),
-    /// Writers wait for the archive of a log from now on, or no longer.
+    /// Turns the remote WAL of a database on or off. While it is on, writes wait for the WAL archive.
     Remote {
-        /// Whose log.
+        /// The database whose remote WAL is configured.
         database: DatabaseId,
-        /// LINGER; None: they do not wait.
+        /// The LINGER in milliseconds. `None` turns the remote WAL off.
         linger_ms: Option<u32>,
     },
     /// A change of the state that all archives share.
     Archival(crate::archival::ArchivalChange),
-    /// The cluster has written its mark to a store.
+    /// Records that the cluster has written its marker to an object store.
     MarkStore(MarkedStore),
-    /// Renames a database. If its log is archived, a base of this id begins.
+    /// Renames a database. If it has a WAL archive, a base backup with this id is started.
     Rename(DatabaseRename, String),
     /// A change of the backup schedules.
     Schedule(ScheduleChange),
-    /// This statement is about to drop child tables or truncate tables of an archived database. If it comes from the other cluster
-    /// of a pair, its entry is stamped with the time that it had there.
+    /// Records a statement that is about to drop child tables or truncate tables of an archived database. If the
+    /// statement comes from the partner cluster, its entry is stamped with the time that it had there.
     Erasure(DatabaseId, String, Option<i64>),
-    /// Why a dnode cannot use a store of the cluster, or that it can again.
+    /// Sets or clears the reason why a dnode cannot use one of the cluster's object stores.
     StoreUnusable(DnodeId, Option<String>),
 }
 
-/// What an archiver says.
+/// An event that the WAL archiver reports to the catalog.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Archived {
-    /// This process is going to write cuts.
+    /// The process with this id is about to write archive segments.
     Author(u64),
-    /// A cut is in the store.
+    /// An archive segment has been written to the object store.
     Cut {
-        /// Which.
+        /// The number of the segment.
         number: u64,
-        /// Its moment.
+        /// The point in time up to which the segment has all acknowledged writes.
         until_ms: i64,
-        /// The last edit in it.
+        /// The number of the last DDL change in the segment.
         edited: u64,
-        /// Who says so, and writes the next.
+        /// The process that reports the segment, and will write the next one.
         author: u64,
     },
-    /// A round came to no cut.
+    /// A round ended without writing a segment.
     Health(Health),
-    /// The timeline cannot go on.
+    /// The timeline cannot continue, and a new one starts.
     Gap {
-        /// Why.
+        /// The cause of the gap.
         reason: String,
-        /// The one that begins.
+        /// The id of the new timeline.
         timeline: u64,
     },
 }

@@ -1,10 +1,10 @@
-//! Errors that travel between dnodes and stand in the mnode group's history.
+//! A serializable form of errors, for sending them between dnodes and storing them in the mnode group's log.
 
 use serde::{Deserialize, Serialize};
 
 use crate::{Error, SqlState};
 
-/// A [`Error`] that can travel.
+/// A serializable [`Error`], as one dnode reports it to another.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Refusal {
     state: String,
@@ -14,20 +14,22 @@ pub struct Refusal {
 }
 
 impl Refusal {
-    /// Whether the refusal is about the dnode that was asked and not about what it was asked: another one may take it.
+    /// Returns whether the error is about the responding dnode rather than the request, so that another dnode may
+    /// accept the request.
     #[must_use]
     pub fn moves_on(&self) -> bool {
         let state = SqlState::from_code(&self.state);
         matches!(state, Some(SqlState::AdminShutdown | SqlState::CannotConnectNow))
     }
 
-    /// Whether the dnode that asked does not belong to the cluster any more. It will know that itself in a moment.
+    /// Returns whether the requesting dnode was rejected because it no longer belongs to the cluster. That dnode will
+    /// soon learn of its removal itself.
     #[must_use]
     pub fn disowns(&self) -> bool {
         SqlState::from_code(&self.state) == Some(SqlState::InsufficientPrivilege)
     }
 
-    /// Whether nobody knows what became of the request.
+    /// Returns whether the outcome of the request is unknown.
     #[must_use]
     pub fn is_unknown(&self) -> bool {
         SqlState::from_code(&self.state) == Some(SqlState::StatementCompletionUnknown)

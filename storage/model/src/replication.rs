@@ -1,7 +1,8 @@
-//! Two clusters that take each other's changes, as the language speaks of it and the catalog keeps it.
+//! The commands and the catalog state of replication between two clusters.
 //!
-//! A *replica* here is TDengine's word, not Raft's: the order that this cluster, the *sink*, takes databases of another one, the
-//! *source*. Each of them has a link ([`crate::pair`]). A replica in each cluster makes both active.
+//! *Replica* has TDengine's meaning here, not Raft's: it is the instruction that this cluster, the *sink*, replicate
+//! databases of another cluster, the *source*. Each of these databases has a link ([`crate::pair`]). A replica in each
+//! of the two clusters makes an active-active pair.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,18 +15,19 @@ use crate::pair::Site;
 use crate::partner::PartnerChange;
 use crate::schema::Relation;
 
-/// All that the catalog keeps of it.
+/// The catalog state of replication between clusters.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Replication {
-    /// What this cluster takes, by name.
+    /// The replicas (CREATE REPLICA) for which this cluster is the sink, by name.
     pub replicas: BTreeMap<String, Replica>,
-    /// The databases that take or give.
+    /// The databases that have an inbound or an outbound link.
     pub pairs: BTreeMap<DatabaseId, Arc<Paired>>,
-    /// When users were last changed or dropped, in milliseconds since the epoch. Below [`crate::level::PARTNERS`] only while there are pairs.
+    /// The time at which each user was last changed or dropped, in milliseconds since the epoch. Below
+    /// [`crate::level::PARTNERS`] it is recorded only while a database is paired.
     pub users_ms: BTreeMap<String, i64>,
 }
 
-/// Where a source is. It may hold a password, so it is never shown.
+/// The connection string of a source cluster. It may contain a password, so it is never displayed.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Url(pub String);
 
@@ -35,48 +37,48 @@ impl std::fmt::Debug for Url {
     }
 }
 
-/// One CREATE REPLICA.
+/// The definition of replication from one source cluster, as created by CREATE REPLICA.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Replica {
-    /// How the source is reached.
+    /// The connection string of the source.
     pub url: Url,
-    /// Its hosts, for people.
+    /// The hosts of the source, for display.
     pub source: String,
-    /// What people call this cluster.
+    /// The display name of this cluster.
     pub sink: String,
-    /// The id of the source.
+    /// The cluster id of the source.
     pub cluster: u64,
-    /// What the source's writers wait for.
+    /// The replication mode, which determines whether writes at the source wait for this sink.
     pub mode: Mode,
-    /// Whether users are taken too.
+    /// Whether users are replicated too.
     pub users: bool,
-    /// Seconds between two looks for new databases; 0: none.
+    /// Seconds between two checks for new databases at the source. 0 disables the checks.
     pub new_databases_s: u32,
-    /// Databases of the source that are not new, and not wanted.
+    /// The source's databases that are excluded, and must not be picked up as new ones.
     pub unwanted: BTreeSet<String>,
-    /// Neither users nor new databases are taken now.
+    /// Whether the replication of users and the check for new databases are stopped.
     pub stopped: bool,
-    /// Why that fails.
+    /// The error that keeps users or new databases from being replicated.
     pub note: Option<String>,
 }
 
-/// What a write at the source waits for.
+/// The replication mode, which determines whether a write at the source waits for the sink.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Mode {
-    /// Nothing.
+    /// Writes do not wait.
     #[default]
     Async,
-    /// Until the sink has it on its disk. If that takes too long, its outcome is unknown.
+    /// A write waits until the sink has it on disk. After a timeout, its outcome is unknown.
     Sync,
-    /// The same; but if that takes too long, writes do not wait until the sink has caught up.
+    /// Like `Sync`, but after a timeout, writes stop waiting until the sink has caught up.
     SyncOrAsync,
 }
 
 impl Mode {
-    /// All of them.
+    /// All replication modes.
     pub const ALL: [Self; 3] = [Self::Async, Self::Sync, Self::SyncOrAsync];
 
-    /// As written in SQL.
+    /// Returns the mode as it is written in SQL.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -87,121 +89,123 @@ impl Mode {
     }
 }
 
-/// A database of another cluster.
+/// Identifies a database of another cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Other {
-    /// Which cluster.
+    /// The cluster id.
     pub cluster: u64,
-    /// Its id there.
+    /// The database id in that cluster.
     pub database: DatabaseId,
 }
 
-/// A database with one link or two, which lead to the same other one.
+/// The replication links of a database: inbound, outbound or both. Both connect it to the same remote database.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Paired {
-    /// With which.
+    /// The database in the partner cluster.
     pub other: Other,
-    /// What it takes.
+    /// The link over which the database receives changes.
     pub inbound: Option<Inbound>,
-    /// What it gives.
+    /// The link over which the database sends changes.
     pub outbound: Option<Outbound>,
 }
 
-/// A link at its sink.
+/// The state of a replication link at its sink.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Inbound {
-    /// Its name: random.
+    /// The random id of the link.
     pub link: u64,
-    /// Whose it is.
+    /// The name of the replica that the link belongs to.
     pub replica: String,
-    /// It takes nothing now.
+    /// Whether the link is stopped.
     pub stopped: bool,
-    /// Why a vgroup does not get on; of the mnode group, why the schema does not.
+    /// The error that blocks each vgroup. The entry for the mnode group is the error that blocks schema replication.
     pub notes: BTreeMap<VgroupId, String>,
-    /// The index of the newest catalog of the source that something was taken of.
+    /// The newest index of the source's catalog from which a change was applied.
     pub index: u64,
-    /// What the source's relations and views are here, by their suids there.
+    /// The local counterparts of the source's relations and views, by their suids at the source.
     pub twins: BTreeMap<Suid, Twin>,
 }
 
-/// What a relation or view of the source is here.
+/// Maps a relation or view of the source to its local counterpart.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Twin {
-    /// Its suid here. It may have been dropped.
+    /// The local suid. The relation may have been dropped since.
     pub own: Suid,
-    /// The source's version that was taken last.
+    /// The last version of the source's relation that was applied.
     pub version: u32,
-    /// It is a plain table that only the source writes to: both would give out the same row ids.
+    /// Whether this is a plain table that only the source may write, because both clusters would assign the same row
+    /// ids.
     pub copy: bool,
-    /// The ids that the source's columns and tags have here.
+    /// Maps the ids of the source's columns and tags to local ids.
     pub columns: BTreeMap<ColumnId, ColumnId>,
 }
 
-/// A link at its source: a *subscriber*.
+/// The state of a replication link at its source, also called a *subscriber*.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Outbound {
-    /// Its name: random.
+    /// The random id of the link.
     pub link: u64,
-    /// Whose it is, at the sink.
+    /// The name of the replica at the sink that the link belongs to.
     pub replica: String,
-    /// What people call this cluster.
+    /// The display name of this cluster.
     pub source: String,
-    /// What they call the sink.
+    /// The display name of the sink.
     pub sink: String,
-    /// What writers wait for.
+    /// The replication mode, which determines whether writes wait for the sink.
     pub mode: Mode,
 }
 
 impl Catalog {
-    /// The link by which a database takes changes.
+    /// Returns the link over which a database receives changes.
     #[must_use]
     pub fn inbound(&self, database: DatabaseId) -> Option<&Inbound> {
         self.replication.pairs.get(&database)?.inbound.as_ref()
     }
 
-    /// The link by which it gives them.
+    /// Returns the link over which a database sends changes.
     #[must_use]
     pub fn outbound(&self, database: DatabaseId) -> Option<&Outbound> {
         self.replication.pairs.get(&database)?.outbound.as_ref()
     }
 
-    /// Which of the two this cluster is for a paired database.
+    /// Returns this cluster's site for a paired database, or `None` if the database is not paired.
     #[must_use]
     pub fn site(&self, database: DatabaseId) -> Option<Site> {
         Some(Site::of(self.cluster_id, self.replication.pairs.get(&database)?.other.cluster))
     }
 }
 
-/// One step of the catalog.
+/// A catalog change related to replication between clusters.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum ReplicationChange {
-    /// A new replica.
+    /// Creates a replica with this name.
     Create(String, Replica),
-    /// Changes one.
+    /// Alters the replica with this name.
     Alter(String, Alteration),
-    /// Forgets one that has no link left.
+    /// Drops a replica that has no links left.
     Drop(String),
-    /// A database begins to take changes, for the replica of this name.
+    /// Starts an inbound link of a database, for the replica with this name.
     Link(DatabaseId, Other, u64, String),
-    /// It begins to give them, in the place of an earlier link to the same sink.
+    /// Starts an outbound link of a database. It replaces an earlier link to the same sink.
     Subscribe(DatabaseId, Other, Outbound),
-    /// What the sink of this link wants writers to wait for.
+    /// Sets the replication mode that the sink of this link has requested.
     Mode(u64, Mode),
     /// Ends a link, at either side.
     Unlink(u64),
-    /// Stops a link at its sink, or lets it go on.
+    /// Stops or resumes a link at its sink.
     Stop(u64, bool),
-    /// Why a vgroup of a link does not get on, or that it does again.
+    /// Sets or clears the error that blocks a vgroup of a link.
     Note(u64, VgroupId, Option<String>),
-    /// Takes up something of the source's schema, as of this index of its catalog.
+    /// Merges one change of the source's schema, as of this index of the source's catalog.
     Join(u64, u64, Joined),
-    /// Takes up those of the source's users that were changed later than here. The site is this cluster's.
+    /// Applies the source's users that were changed later than their local counterparts. The site is this cluster's.
     Users(Vec<UserState>, Site),
-    /// Takes those of the source's lifetimes that were set later than here. The suids are this cluster's.
+    /// Applies the source's TTL and KEEP settings that were set later than the local ones. The suids are this
+    /// cluster's.
     Lifetimes(DatabaseId, Vec<crate::presets::DatedLifetime>),
-    /// Stops keeping deletes for this link, which can then never continue.
+    /// Stops retaining deletes for this link, which can then never continue.
     Abandon(u64),
-    /// A change of the records that outlast links.
+    /// A change of the partner records, which remain after a link is dropped.
     Partner(PartnerChange),
 }
 
@@ -211,79 +215,80 @@ impl From<ReplicationChange> for CatalogChange {
     }
 }
 
-/// One change of a [`Replica`].
+/// A new value for one option or field of a [`Replica`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Alteration {
-    /// Where the source is, and what people call it.
+    /// Sets the connection string and the display name of the source.
     Source(Url, String),
-    /// What they call the sink.
+    /// Sets the display name of the sink.
     Sink(String),
-    /// [`Replica::mode`].
+    /// Sets [`Replica::mode`].
     Mode(Mode),
-    /// [`Replica::users`].
+    /// Sets [`Replica::users`].
     Users(bool),
-    /// [`Replica::new_databases_s`].
+    /// Sets [`Replica::new_databases_s`].
     NewDatabases(u32),
-    /// One more of [`Replica::unwanted`].
+    /// Adds a database to [`Replica::unwanted`].
     Unwanted(String),
-    /// [`Replica::stopped`].
+    /// Sets [`Replica::stopped`].
     Stopped(bool),
-    /// [`Replica::note`].
+    /// Sets [`Replica::note`].
     Note(Option<String>),
     /// The URL at which the source reaches this cluster, for the opposite direction. An option of CREATE REPLICA that is not stored.
     Reverse(Url),
 }
 
-/// One difference between the source's schema and what was taken of it.
+/// One change of the source's schema that the sink has not merged yet.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Joined {
-    /// A relation that is new or changed; and what it is here, if the source has taken it from here.
+    /// A new or changed relation. If the source replicated it from this cluster, the mapping to the local relation is
+    /// included.
     Relation(Arc<Relation>, Option<Twin>),
-    /// The same of a view.
+    /// A new or changed view. If the source replicated it from this cluster, the local suid is included.
     View(Arc<View>, Option<Suid>),
-    /// The source no longer has what it called so.
+    /// The source has dropped the relation or view with this suid.
     Forget(Suid),
 }
 
-/// What the name of a user has come to.
+/// The replicated state of a user name: the current user or its drop, and the time of that change.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct UserState {
-    /// The name.
+    /// The user name.
     pub name: String,
-    /// When, in milliseconds since the epoch.
+    /// The time of the last change, in milliseconds since the epoch.
     pub time_ms: i64,
-    /// None: dropped.
+    /// The user, or `None` if it was dropped.
     pub user: Option<User>,
 }
 
-/// What a statement asks for.
+/// A command about replication between clusters.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Order {
     /// CREATE REPLICA.
     Create {
-        /// None: the first letter that is free.
+        /// The name of the replica. `None` selects the first unused letter.
         name: Option<String>,
-        /// The source.
+        /// The connection string of the source.
         url: Url,
-        /// None at all: every one.
+        /// The databases to replicate. Empty means all.
         databases: Vec<String>,
-        /// WITH.
+        /// The options of the WITH clause.
         options: Vec<Alteration>,
     },
-    /// ALTER REPLICA and DROP REPLICA, of one or of ALL.
+    /// ALTER REPLICA or DROP REPLICA, for the named replica or, with `None`, for all.
     Change(Option<String>, Action),
     /// DROP SUBSCRIBER OF DATABASE.
     DropSubscriber(String),
     /// TAKE OVER.
     TakeOver {
-        /// None at all: every paired one.
+        /// The databases to take over. Empty means all paired ones.
         databases: Vec<String>,
-        /// Without asking the other cluster, which may be lost.
+        /// Whether to take over without contacting the partner cluster, which may be lost.
         force: bool,
     },
 }
 
-/// What is done with a replica.
+/// The action of an ALTER REPLICA or DROP REPLICA statement.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
     /// ADD DATABASE.
@@ -292,9 +297,10 @@ pub enum Action {
     Remove(Vec<String>),
     /// STOP, or RESTART.
     Stop {
-        /// Which of the two.
+        /// True for STOP, false for RESTART.
         stopped: bool,
-        /// Of these databases, or of all if none is named. None: of the replica as a whole.
+        /// The databases to stop or restart. An empty list means all databases, and `None` means the replica as a
+        /// whole.
         databases: Option<Vec<String>>,
     },
     /// ACCEPT CLOCK LEAD.
@@ -305,26 +311,26 @@ pub enum Action {
     Set(Vec<Alteration>),
     /// DROP REPLICA.
     Drop {
-        /// Also what is not stopped.
+        /// Whether to drop links that are not stopped, too.
         force: bool,
     },
 }
 
-/// How far one vgroup of a sink has the changes of one of its source.
+/// The replication progress of one vgroup of the sink relative to one vgroup of the source.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Progress {
-    /// Of which database here.
+    /// The local database.
     pub database: DatabaseId,
-    /// Which vgroup here.
+    /// The local vgroup.
     pub vgroup: VgroupId,
-    /// Which one there; None if the source does not answer.
+    /// The source's vgroup, or `None` if the source is unreachable.
     pub source_vgroup: Option<VgroupId>,
-    /// The entry of that one's log up to which all is here; None during the first copy.
+    /// The index in the source vgroup's log up to which all changes have arrived. `None` during the initial copy.
     pub current: Option<u64>,
-    /// The last entry of that log.
+    /// The last index of the source vgroup's log.
     pub latest: Option<u64>,
-    /// All is here that was acknowledged longer ago than this.
+    /// The replication lag in milliseconds: all writes that were acknowledged longer ago than this have arrived.
     pub lag_ms: Option<i64>,
-    /// Rows that the vgroup here has taken, from all of the source's.
+    /// The number of rows that the local vgroup has received, from all vgroups of the source.
     pub rows: u64,
 }

@@ -1,4 +1,4 @@
-//! What a query asks of one vgroup.
+//! The read requests that a query sends to one vgroup.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -17,75 +17,76 @@ use crate::time::{Precision, TimeRange};
 use crate::types::Value;
 use crate::write::Overlay;
 
-/// Batches, in order, until the end or the first error. Dropping it stops the work behind it.
+/// A stream of record batches that ends after the last batch or the first error. Dropping the stream cancels the scan.
 pub type RowStream = Pin<Box<dyn Stream<Item = Result<RecordBatch>> + Send>>;
 
-/// Bytes that the cells of a column take: a slice counts without the rest of its buffers.
+/// Returns the memory size of a column's values. For a slice, the rest of its buffers is not counted.
 #[must_use]
 pub fn column_bytes(values: &ArrayRef) -> usize {
     values.to_data().get_slice_memory_size().unwrap_or_else(|_| values.get_array_memory_size())
 }
 
-/// Bytes that all cells of a batch take.
+/// Returns the memory size of all values in a batch.
 #[must_use]
 pub fn cell_bytes(batch: &RecordBatch) -> usize {
     batch.columns().iter().map(column_bytes).sum()
 }
 
-/// What to read.
+/// A read request for one vgroup.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum ScanRequest {
-    /// Rows.
+    /// Reads rows.
     Rows(RowsRequest),
-    /// One row per table: [`TagsRequest::schema`].
+    /// Reads one row for each table, with the columns of [`TagsRequest::schema`].
     Tags(TagsRequest),
-    /// The newest row of each table, or the newest value of each column: like [`ScanRequest::Rows`] with one row per series.
+    /// Reads the newest row of each table, or the newest value of each column. The result is like that of
+    /// [`ScanRequest::Rows`], with one row for each series.
     LastValues(LastValuesRequest),
-    /// One row: [`statistics_schema`].
+    /// Reads one row of size estimates, with the columns of [`statistics_schema`].
     Statistics(StatisticsRequest),
-    /// Groups of rows: [`AggregateRequest::schema`].
+    /// Reads partial aggregates, with the columns of [`AggregateRequest::schema`].
     Aggregate(AggregateRequest),
 }
 
-/// Which tables of a relation.
+/// The tables of a relation that a scan reads.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Series {
-    /// Every one.
+    /// All tables.
     All,
-    /// These, by the sids that a tags scan of the same vgroup gave; ascending, each once.
+    /// The tables with these sids, which a tags scan of the same vgroup returned. The sids are sorted and distinct.
     Sids(Arc<[Sid]>),
-    /// These, by name; names that are not there are passed over.
+    /// The tables with these names. Names that do not exist are skipped.
     Named(Arc<[String]>),
 }
 
-/// A read of rows.
+/// A request to read rows of one relation.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct RowsRequest {
     /// The relation as the session sees it.
     pub relation: Arc<Relation>,
-    /// Length of a tick.
+    /// The timestamp precision of the database.
     pub precision: Precision,
-    /// What each output row is made of, in order.
+    /// The output columns, in order.
     pub output: Vec<Output>,
-    /// Which tables.
+    /// The tables to read.
     pub series: Series,
-    /// Which keys.
+    /// The range of keys to read.
     pub range: TimeRange,
-    /// Every row that satisfies all of these must come; rows that do not may come too.
+    /// Inexact filters: every row that satisfies all of them is returned, but other rows may be returned too.
     pub filters: Vec<ColumnFilter>,
-    /// Exact: a row that fails one of these does not come. Only of columns whose type [`crate::aggregate::is_exact`]
-    /// names, and not of the key. NaN is greater than every number.
+    /// Exact filters: a row that fails one of them is not returned. They are allowed only on non-key columns whose type
+    /// passes [`crate::aggregate::is_exact`]. NaN is greater than every number.
     pub conditions: Vec<ColumnFilter>,
-    /// The order in which rows must come.
+    /// The order in which rows must be returned.
     pub order: Order,
-    /// No more rows than this are needed, counted after `series`, `range`, `conditions` and `order` (`filters` are not
-    /// counted upon).
+    /// The maximum number of rows needed, counted after `series`, `range`, `conditions` and `order` are applied. The
+    /// limit does not take `filters` into account.
     pub limit: Option<usize>,
-    /// Changes that are not written yet but must be seen, oldest first; they are newer than anything stored. It holds
-    /// arrays: whoever sends a request elsewhere sends it beside.
+    /// Uncommitted changes that the scan must see, oldest first. They are newer than anything stored. The field
+    /// contains Arrow arrays, so it is not serialized and must be sent separately from the request.
     #[serde(skip)]
     pub overlay: Overlay,
-    /// Which newest values the vgroup may keep in memory to answer from.
+    /// The latest values that the vgroup may cache in memory and answer from.
     pub cachemodel: CacheModel,
 }
 
@@ -102,10 +103,10 @@ pub enum Output {
     Sid,
 }
 
-/// In which order rows come.
+/// The order in which a scan returns rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Order {
-    /// Any.
+    /// No particular order.
     Any,
     /// By sid, then by key ascending.
     SeriesTime,
@@ -115,53 +116,54 @@ pub enum Order {
     TimeDescending,
 }
 
-/// A bound on one column: `min <= value <= max`, NULL never satisfies it.
+/// A range filter on one column: `min <= value <= max`. NULL never satisfies it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ColumnFilter {
-    /// Which column.
+    /// The filtered column.
     pub column: ColumnId,
-    /// Least value.
+    /// The inclusive lower bound.
     pub min: Option<Value>,
-    /// Greatest value.
+    /// The inclusive upper bound.
     pub max: Option<Value>,
 }
 
-/// A read of tables and their tags.
+/// A request to list tables and their tags.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct TagsRequest {
     /// The relation.
     pub relation: Arc<Relation>,
-    /// Length of a tick.
+    /// The timestamp precision of the database.
     pub precision: Precision,
-    /// Which tags, in order.
+    /// The tags to return, in order.
     pub tags: Vec<ColumnId>,
-    /// Which tables.
+    /// The tables to list.
     pub series: Series,
-    /// Of what is no tag only the sid.
+    /// Whether to return only the sid and the tags, without the name, the uid and the creation time.
     pub bare: bool,
 }
 
-/// A read of newest rows.
+/// A request to read the newest row or values of each table.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct LastValuesRequest {
-    /// As for rows; `range` bounds the keys, `filters`, `conditions`, `order` and `limit` are not used.
+    /// The rows to consider. `range` bounds the keys, while `filters`, `conditions`, `order` and `limit` are ignored.
     pub rows: RowsRequest,
-    /// True: for each column its newest non-null value, each from the row where it stands. False: the newest row.
+    /// If true, returns the newest non-NULL value of each column, possibly from different rows. If false, returns the
+    /// newest row.
     pub per_column: bool,
 }
 
-/// A read of counts.
+/// A request to estimate the number of tables, rows and bytes of a relation.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct StatisticsRequest {
     /// The relation.
     pub relation: Arc<Relation>,
-    /// Which keys. Rows are taken to be spread evenly.
+    /// The range of keys to estimate for. Rows are assumed to be spread evenly.
     pub range: TimeRange,
 }
 
 impl TagsRequest {
-    /// `_sid UInt32, tbname Utf8, _uid Int64, _created_ms Int64`, of a bare request only the first, then the tags, whose
-    /// names may be anything but these.
+    /// Returns the schema of the result: `_sid UInt32, tbname Utf8, _uid Int64, _created_ms Int64`, followed by the
+    /// tags. A `bare` request has only `_sid` before the tags. No tag may have one of these four names.
     #[must_use]
     pub fn schema(&self) -> SchemaRef {
         let mut fields = vec![
@@ -183,11 +185,11 @@ impl TagsRequest {
 }
 
 impl RowsRequest {
-    /// The schema of the batches. Every column but the key, the name and the sid is nullable.
+    /// Returns the schema of the result. All columns are nullable except the key, the table name and the sid.
     ///
     /// # Panics
     ///
-    /// If `output` names a column or tag that the relation lacks: the planner made both.
+    /// If `output` refers to a column or tag that the relation lacks. The planner supplies both, so that is a bug.
     #[must_use]
     pub fn schema(&self) -> SchemaRef {
         let field = |output: &Output| match output {
@@ -213,8 +215,12 @@ impl RowsRequest {
     }
 }
 
-/// `tables Int64` (series of the relation), `rows Int64` (stored in the range: an estimate, in which updated and deleted ones count
-/// until a merge), `bytes Int64` (of all of them on disk).
+/// Returns the schema of a statistics result, which has three Int64 columns:
+///
+/// - `tables`: the number of series of the relation.
+/// - `rows`: the estimated number of stored rows in the range. Overwritten and deleted rows count until they are
+///   compacted.
+/// - `bytes`: the size of all rows on disk.
 #[must_use]
 pub fn statistics_schema() -> SchemaRef {
     Arc::new(Schema::new(vec![

@@ -8,31 +8,32 @@ use crate::recovery::Backup;
 /// The longest wait before a failed backup is retried.
 const RETRY_MS: i64 = 60_000;
 
-/// One CREATE BACKUP SCHEDULE.
+/// A backup schedule, as created by CREATE BACKUP SCHEDULE.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Schedule {
-    /// Random. Tells the schedule from an earlier one of the same name.
+    /// A random id that distinguishes the schedule from an earlier one of the same name.
     pub id: u64,
-    /// The databases to back up, by name, so that one which replaces another is backed up too. Empty: the cluster.
+    /// The databases to back up, by name, so that a database that replaces another is backed up too. Empty means the
+    /// whole cluster.
     pub databases: Vec<String>,
-    /// The store, and the options of each backup.
+    /// The object store, and the options of each backup.
     pub options: BackupOptions,
     /// Seconds between two backups; at least 1.
     pub every_s: u32,
     /// Backups are due at this millisecond since the epoch, and at whole intervals before and after it.
     pub at_ms: i64,
-    /// The backups that stay in the store. None: nothing is deleted.
+    /// The retention policy for old backups. With `None`, no backup is deleted.
     pub retention: Option<Retention>,
-    /// The state of its last run.
+    /// The status of the last run.
     pub status: ScheduleStatus,
 }
 
-/// The backups that a schedule keeps, of each database.
+/// The retention policy of a backup schedule, applied to each database.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Retention {
-    /// The newest ones, at least one.
+    /// The number of newest backups to keep, at least one.
     pub backups: u32,
-    /// And those needed to restore any time of this many days.
+    /// The backups needed to restore to any time within this many days are kept too.
     pub days: u32,
 }
 
@@ -41,21 +42,22 @@ pub struct Retention {
 pub struct ScheduleStatus {
     /// The start of the last run.
     pub started_ms: Option<i64>,
-    /// The transaction of its backup, until the run has ended.
+    /// The transaction of the run's backup, until the run has ended.
     pub transaction: Option<u64>,
     /// The start of the last run that made a backup.
     pub succeeded_ms: Option<i64>,
-    /// The reason why the last run failed in whole or in part, or why this one makes no progress.
+    /// The reason why the last run failed in whole or in part, or why the current run makes no progress.
     pub failure: Option<String>,
 }
 
 impl Schedule {
-    /// Returns the time of the next run: at once at first, soon after a failed backup, and otherwise at the next interval.
+    /// Returns the time of the next run. The first run is due immediately, a failed backup is retried soon, and other
+    /// runs are due at the next interval.
     #[must_use]
     pub fn next_run_ms(&self, now_ms: i64) -> i64 {
         let every_ms = i64::from(self.every_s.max(1)) * 1_000;
         let ScheduleStatus { started_ms, transaction, succeeded_ms, .. } = self.status;
-        // A start that lies far ahead was stamped by a wrong clock, and must not suspend the schedule.
+        // A start time far in the future came from a wrong clock, and must not suspend the schedule.
         let Some(started_ms) = started_ms.filter(|started_ms| *started_ms < now_ms + every_ms) else { return now_ms };
         let regular_ms = started_ms + every_ms - (started_ms - self.at_ms).rem_euclid(every_ms);
         let failed = transaction.is_none() && succeeded_ms != Some(started_ms);
@@ -68,18 +70,18 @@ impl Schedule {
 pub enum ScheduleChange {
     /// CREATE BACKUP SCHEDULE.
     Create {
-        /// Its name.
+        /// The schedule name.
         name: String,
-        /// Its definition.
+        /// The schedule's definition.
         schedule: Schedule,
-        /// Do nothing if it exists.
+        /// Whether to do nothing if the schedule exists.
         if_not_exists: bool,
     },
     /// DROP BACKUP SCHEDULE.
     Drop {
-        /// Its name.
+        /// The schedule name.
         name: String,
-        /// Do nothing if it does not exist.
+        /// Whether to do nothing if the schedule does not exist.
         if_exists: bool,
     },
     /// Replaces the status of a schedule, unless another leader has changed it meanwhile.
@@ -88,9 +90,9 @@ pub enum ScheduleChange {
         id: u64,
         /// The status that the leader saw.
         from: ScheduleStatus,
-        /// The new one.
+        /// The new status.
         to: ScheduleStatus,
-        /// A backup that begins in the same step. Its transaction goes into the status.
+        /// A backup to start in the same catalog change. Its transaction id is stored in the status.
         backup: Option<Backup>,
     },
 }

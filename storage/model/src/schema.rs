@@ -1,4 +1,4 @@
-//! What a relation looks like: its kind, its columns and its tags.
+//! The schema of a relation: its kind, its columns and its tags.
 
 use std::sync::Arc;
 
@@ -11,12 +11,13 @@ use crate::presets::Ttl;
 use crate::text_types;
 use crate::types::{DataType, Value};
 
-/// The four kinds of table. Children are rows of a super table's vgroups, not relations.
+/// The kind of a relation. Child tables, the fourth kind of table, are not relations: they are stored in the vgroups of
+/// their super table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum RelationKind {
     /// `CREATE STABLE`: schema and tags, shared by its child tables.
     Super,
-    /// A time series of its own, without tags. Its first column is the key.
+    /// A standalone time series without tags. Its first column is the key.
     Normal,
     /// An ordinary relational table: the key is a hidden row id.
     Plain,
@@ -25,23 +26,23 @@ pub enum RelationKind {
 /// One column or tag.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Column {
-    /// Stable for the life of the relation.
+    /// The column id, which is stable for the life of the relation.
     pub id: ColumnId,
-    /// As stored: folded to lower case unless it was quoted.
+    /// The name as stored: folded to lower case unless it was quoted.
     pub name: String,
-    /// Its type.
+    /// The data type.
     pub data_type: DataType,
     /// False for the key of a time series and for `NOT NULL` and `PRIMARY KEY` columns.
     pub nullable: bool,
-    /// The expression of `DEFAULT`, as SQL text. Plain tables.
+    /// The `DEFAULT` expression as SQL text, for plain tables.
     pub default: Option<String>,
-    /// Free text.
+    /// The column's `COMMENT`.
     pub comment: Option<String>,
-    /// `ENCODE`, `COMPRESS`, `LEVEL` as given, empty for the defaults.
+    /// The `ENCODE`, `COMPRESS` and `LEVEL` options as specified. Unset ones use the defaults.
     pub compression: Compression,
 }
 
-/// How a column asks to be stored.
+/// The encoding and compression options of a column.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Compression {
     /// `ENCODE 'x'`.
@@ -53,7 +54,7 @@ pub struct Compression {
 }
 
 impl Compression {
-    /// What is not said here is as it was before.
+    /// Returns these options, with unset ones taken from `before`.
     #[must_use]
     pub fn over(self, before: &Self) -> Self {
         Self {
@@ -63,11 +64,11 @@ impl Compression {
         }
     }
 
-    /// Whether a column of this type can be stored so, by TDengine's table of types.
+    /// Checks that the options are valid for a column of this type, by TDengine's rules.
     ///
     /// # Errors
     ///
-    /// 22023, saying what the type takes.
+    /// 22023, with a hint that lists the valid values.
     pub fn check(&self, column: &str, data_type: DataType) -> Result<()> {
         let (encodes, compresses) = Self::choices(data_type);
         for (word, given, valid) in [
@@ -79,12 +80,12 @@ impl Compression {
             let valid: Vec<String> = valid.iter().map(|value| format!("'{value}'")).collect();
             return Err(error!(InvalidParameterValue, "{word} '{given}' cannot be used for column \"{column}\"")
                 .with_detail(format!("The column is of type {data_type}."))
-                .with_hint(format!("{data_type} takes {word} {}", valid.join(" or "))));
+                .with_hint(format!("{data_type} supports {word} {}", valid.join(" or "))));
         }
         Ok(())
     }
 
-    /// What `ENCODE` and `COMPRESS` a type takes, the usual one first.
+    /// Returns the valid `ENCODE` and `COMPRESS` values for a type, each list with its default first.
     #[must_use]
     pub const fn choices(data_type: DataType) -> (&'static [&'static str], &'static [&'static str]) {
         let general: &[&str] = &["lz4", "zlib", "zstd", "xz", "disabled"];
@@ -106,11 +107,11 @@ impl Compression {
     }
 }
 
-/// What `LEVEL` takes, the usual one first.
+/// The valid values of `LEVEL`, with the default first.
 const LEVELS: &[&str] = &["medium", "low", "high", "disabled"];
 
 impl Column {
-    /// A nullable column without a default.
+    /// Creates a nullable column without a default.
     #[must_use]
     pub fn new(id: ColumnId, name: impl Into<String>, data_type: DataType) -> Self {
         Self {
@@ -125,19 +126,19 @@ impl Column {
     }
 }
 
-/// A relation as the mnode group knows it.
+/// The catalog's definition of a super, normal or plain table.
 ///
-/// Of a time series the first column is the key (`TIMESTAMP`, id [`ColumnId::KEY`]). Of a plain table no column has
-/// that id: the key is a hidden row id that grows with every insert.
+/// In a time series, the first column is the key (`TIMESTAMP`, id [`ColumnId::KEY`]). In a plain table no column has
+/// that id: the key is a hidden row id that increases with every insert.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Relation {
-    /// Its id, unique in the cluster.
+    /// The relation id, unique in the cluster.
     pub suid: Suid,
-    /// As stored: folded to lower case unless it was quoted.
+    /// The name as stored: folded to lower case unless it was quoted.
     pub name: String,
-    /// What it is.
+    /// The kind of table.
     pub kind: RelationKind,
-    /// Grows with every ALTER.
+    /// The schema version, which increases with every ALTER.
     pub version: u32,
     /// Columns in order, the key first.
     pub columns: Vec<Column>,
@@ -149,39 +150,39 @@ pub struct Relation {
     pub primary_key: Vec<ColumnId>,
     /// `COMMENT`.
     pub comment: Option<String>,
-    /// Milliseconds since the epoch.
+    /// The creation time, in milliseconds since the epoch.
     pub created_ms: i64,
-    /// Milliseconds since the epoch of the last ALTER.
+    /// The time of the last ALTER, in milliseconds since the epoch.
     pub altered_ms: i64,
 }
 
 impl Relation {
-    /// The column of this name.
+    /// Returns the column with this name.
     #[must_use]
     pub fn column(&self, name: &str) -> Option<&Column> {
         self.columns.iter().find(|column| column.name == name)
     }
 
-    /// The tag of this name.
+    /// Returns the tag with this name.
     #[must_use]
     pub fn tag(&self, name: &str) -> Option<&Column> {
         self.tags.iter().find(|tag| tag.name == name)
     }
 
-    /// The word for it in CREATE, ALTER and DROP.
+    /// Returns the keyword for this kind of relation in CREATE, ALTER and DROP.
     #[must_use]
     pub fn keyword(&self) -> &'static str {
         if self.kind == RelationKind::Super { "STABLE" } else { "TABLE" }
     }
 
-    /// Whether rows are keyed by time.
+    /// Returns whether rows are keyed by time.
     #[must_use]
     pub fn is_time_series(&self) -> bool {
         self.kind != RelationKind::Plain
     }
 }
 
-/// What a bare table name means inside a database.
+/// The table that an unqualified name refers to within a database.
 #[derive(Clone, Debug)]
 pub enum Table {
     /// A super, normal or plain table.
@@ -190,24 +191,24 @@ pub enum Table {
     Child(ChildTable),
 }
 
-/// A child table as its vgroup knows it.
+/// The definition of a child table, as stored in its vgroup.
 #[derive(Clone, Debug)]
 pub struct ChildTable {
-    /// Its super table.
+    /// The super table.
     pub parent: Arc<Relation>,
-    /// Its name.
+    /// The table name.
     pub name: String,
-    /// Unique in the cluster.
+    /// The table's id, unique in the cluster.
     pub uid: u64,
-    /// Where it lives.
+    /// The vgroup that stores the table.
     pub vgroup: crate::id::VgroupId,
     /// One value per tag of the super table, in order.
     pub tags: Vec<Value>,
-    /// When it is dropped.
+    /// The time to live, after which the table is dropped.
     pub ttl: Option<Ttl>,
-    /// Its COMMENT.
+    /// The table's `COMMENT`.
     pub comment: Option<String>,
-    /// Milliseconds since the epoch.
+    /// The creation time, in milliseconds since the epoch.
     pub created_ms: i64,
 }
 
@@ -215,7 +216,7 @@ impl ChildTable {
     /// The hidden tag that holds the comment. No declared tag has the id of the key column.
     pub const COMMENT_TAG: ColumnId = ColumnId::KEY;
 
-    /// Returns the tags that every child has beside the declared ones: its TTL and its comment.
+    /// Returns the tags that every child table has in addition to the declared ones: its TTL and its comment.
     #[must_use]
     pub fn hidden_tags() -> [Column; 2] {
         [Column::new(Ttl::TAG, "_ttl", DataType::UBigInt), Column::new(Self::COMMENT_TAG, "_comment", DataType::Text)]
@@ -236,7 +237,7 @@ impl ChildTable {
 pub fn check_comment(text: &str) -> Result<()> {
     const BYTES_MAX: usize = 1024;
     if text.len() > BYTES_MAX {
-        crate::fail!(StringDataRightTruncation, "a comment holds at most {BYTES_MAX} bytes, not {}", text.len());
+        crate::fail!(StringDataRightTruncation, "comment is too long: {} bytes, but the maximum is {BYTES_MAX}", text.len());
     }
     Ok(())
 }

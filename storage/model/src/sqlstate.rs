@@ -1,19 +1,20 @@
-//! SQLSTATEs, each said once: the enum, the code on the wire and the retry advice come from this table.
+//! The table of SQLSTATEs. The enum, the codes sent to clients, the retry advice and the manual's list are all
+//! generated from it.
 
-/// Whether sending the same statement again can help.
+/// Advice on whether retrying a failed statement can help.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Retry {
-    /// The same statement will fail again.
+    /// A retry will fail in the same way.
     Never,
-    /// The same statement may succeed later; it had no effect.
+    /// The statement had no effect, and a later retry may succeed.
     Later,
-    /// Nobody knows whether it had an effect.
+    /// The statement may or may not have taken effect.
     Unknown,
 }
 
 macro_rules! sql_states {
     ($($(#[doc = $doc:literal])+ $name:ident = $code:literal, $retry:ident;)+) => {
-        /// What kind of failure a client is told.
+        /// The SQLSTATE of an error: the kind of failure that is reported to a client.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
         pub enum SqlState {
             $($(#[doc = $doc])+ $name,)+
@@ -23,25 +24,25 @@ macro_rules! sql_states {
             /// Every state, in the order of the table.
             pub const ALL: &'static [Self] = &[$(Self::$name,)+];
 
-            /// The five characters on the wire.
+            /// Returns the five-character code that is sent to clients.
             #[must_use]
             pub const fn code(self) -> &'static str {
                 match self { $(Self::$name => $code,)+ }
             }
 
-            /// What it means, as the manual says it.
+            /// Returns the description of the code, as it appears in the manual.
             #[must_use]
             pub const fn meaning(self) -> &'static str {
                 match self { $(Self::$name => concat!($($doc),+),)+ }
             }
 
-            /// Whether sending the statement again can help.
+            /// Returns whether retrying the statement can help.
             #[must_use]
             pub const fn retry(self) -> Retry {
                 match self { $(Self::$name => Retry::$retry,)+ }
             }
 
-            /// The state with this code, if the table has it.
+            /// Returns the state with this code, if the table has it.
             #[must_use]
             pub fn from_code(code: &str) -> Option<Self> {
                 match code { $($code => Some(Self::$name),)+ _ => None }
@@ -51,23 +52,23 @@ macro_rules! sql_states {
 }
 
 sql_states! {
-    /// A protocol message arrived out of turn or malformed.
+    /// A protocol message is malformed or arrived out of order.
     ProtocolViolation = "08P01", Never;
-    /// The statement is valid SQL that this server does not do.
+    /// The statement is valid SQL, but uses a feature that this server does not support.
     FeatureNotSupported = "0A000", Never;
-    /// A string is longer than its column.
+    /// A string is too long for its column.
     StringDataRightTruncation = "22001", Never;
-    /// A text function was given an impossible length or position.
+    /// A string function was given an invalid length or position.
     SubstringError = "22011", Never;
-    /// SIMILAR TO's escape with a double quote in the wrong place.
+    /// A SIMILAR TO pattern has an escaped double quote in an invalid position.
     InvalidUseOfEscapeCharacter = "2200C", Never;
-    /// A regular expression is not one.
+    /// A regular expression is invalid.
     InvalidRegularExpression = "2201B", Never;
-    /// A logarithm of zero or of a negative number.
+    /// The argument of a logarithm is zero or negative.
     InvalidArgumentForLogarithm = "2201E", Never;
-    /// A power that is no real number.
+    /// The result of a power function is not a real number.
     InvalidArgumentForPower = "2201F", Never;
-    /// The bounds or the count of `width_bucket` make no buckets.
+    /// The bounds or the bucket count of `width_bucket` are invalid.
     InvalidArgumentForWidthBucket = "2201G", Never;
     /// LIMIT is negative.
     InvalidRowCountInLimit = "2201W", Never;
@@ -75,49 +76,49 @@ sql_states! {
     InvalidRowCountInOffset = "2201X", Never;
     /// A number is outside its type's range.
     NumericValueOutOfRange = "22003", Never;
-    /// A time is malformed or has impossible fields.
+    /// A date or time value is malformed or has invalid fields.
     InvalidDatetimeFormat = "22007", Never;
-    /// A time is outside its type's range or the database's KEEP.
+    /// A timestamp is outside its type's range or the database's retention period (KEEP).
     DatetimeFieldOverflow = "22008", Never;
-    /// A subquery used as a value gave more than one row.
+    /// A subquery used as an expression returned more than one row.
     CardinalityViolation = "21000", Never;
-    /// An escape of LIKE or SIMILAR TO is not one character.
+    /// The escape string of LIKE or SIMILAR TO is not a single character.
     InvalidEscapeSequence = "22025", Never;
     /// Division by zero.
     DivisionByZero = "22012", Never;
-    /// A parameter, setting or option has a value out of its range.
+    /// A parameter, setting or option has an invalid value.
     InvalidParameterValue = "22023", Never;
     /// An argument that must not be null was NULL.
     NullValueNotAllowed = "22004", Never;
-    /// Bytes are not valid UTF-8, or hold a NUL.
+    /// A string is not valid UTF-8, or contains a NUL byte.
     CharacterNotInRepertoire = "22021", Never;
-    /// A character is not in the client's encoding.
+    /// A character cannot be represented in the client's encoding.
     UntranslatableCharacter = "22P05", Never;
-    /// Text cannot be read as a value of its type.
+    /// A string cannot be parsed as a value of its type.
     InvalidTextRepresentation = "22P02", Never;
-    /// A binary value has the wrong length or form.
+    /// A binary value has the wrong length or format.
     InvalidBinaryRepresentation = "22P03", Never;
-    /// A line of a COPY has the wrong number of columns or a broken escape.
+    /// A line of COPY input has the wrong number of columns or an invalid escape sequence.
     BadCopyFileFormat = "22P04", Never;
     /// A column that must not be null was given NULL.
     NotNullViolation = "23502", Never;
-    /// A primary key exists already.
+    /// A row with the same primary key already exists.
     UniqueViolation = "23505", Never;
-    /// A portal or prepared statement is not in a state for this.
+    /// A portal or prepared statement is in the wrong state for the operation.
     InvalidCursorState = "24000", Never;
     /// The statement cannot run inside a transaction block.
     ActiveSqlTransaction = "25001", Never;
-    /// The transaction only reads.
+    /// The statement writes, but the transaction, the table or the cluster is read-only.
     ReadOnlySqlTransaction = "25006", Never;
     /// A client was idle inside a transaction for too long.
     IdleInTransactionSessionTimeout = "25P03", Never;
     /// There is no transaction in progress.
     NoActiveSqlTransaction = "25P01", Never;
-    /// The transaction failed; only ROLLBACK is accepted.
+    /// The current transaction is aborted, and only ROLLBACK is accepted.
     InFailedSqlTransaction = "25P02", Never;
     /// A prepared statement does not exist.
     InvalidSqlStatementName = "26000", Never;
-    /// The user may not connect like this.
+    /// The user is not allowed to log in, or not over this kind of connection.
     InvalidAuthorizationSpecification = "28000", Never;
     /// The password is wrong.
     InvalidPassword = "28P01", Never;
@@ -129,35 +130,36 @@ sql_states! {
     InvalidSchemaName = "3F000", Never;
     /// A savepoint does not exist.
     InvalidSavepoint = "3B001", Never;
-    /// The statement was overtaken by a concurrent change of the catalog.
+    /// The statement conflicted with a concurrent change of the catalog.
     SerializationFailure = "40001", Later;
-    /// The outcome of a write is not known: it may or may not be there.
+    /// The outcome of a write is unknown, for example after a timeout or a failover. It may or may not have been
+    /// applied.
     StatementCompletionUnknown = "40003", Unknown;
-    /// The user lacks the privilege.
+    /// The user lacks the required privilege.
     InsufficientPrivilege = "42501", Never;
-    /// The statement is not valid in our dialect.
+    /// The statement has a syntax error.
     SyntaxError = "42601", Never;
-    /// A name is longer than the limit or malformed.
+    /// A name is too long or malformed.
     InvalidName = "42602", Never;
-    /// A column is named twice.
+    /// A column name is specified more than once.
     DuplicateColumn = "42701", Never;
-    /// A name could mean more than one column.
+    /// A column name is ambiguous.
     AmbiguousColumn = "42702", Never;
     /// A column does not exist.
     UndefinedColumn = "42703", Never;
     /// A named object other than a table, column or function does not exist.
     UndefinedObject = "42704", Never;
-    /// A named object other than a table or database exists already.
+    /// A named object other than a table or database already exists.
     DuplicateObject = "42710", Never;
-    /// A table of FROM, or a CTE, is named twice.
+    /// A table alias in FROM, or a CTE name, is specified more than once.
     DuplicateAlias = "42712", Never;
-    /// A function or operator could be more than one for these types.
+    /// More than one function or operator matches the argument types.
     AmbiguousFunction = "42725", Never;
     /// A column is neither grouped nor aggregated.
     GroupingError = "42803", Never;
-    /// Types do not fit together.
+    /// Data types do not match.
     DatatypeMismatch = "42804", Never;
-    /// The object is of the wrong kind for this.
+    /// The object is of the wrong kind for the operation.
     WrongObjectType = "42809", Never;
     /// There is no cast between two types.
     CannotCoerce = "42846", Never;
@@ -167,39 +169,39 @@ sql_states! {
     UndefinedTable = "42P01", Never;
     /// A parameter `$n` has no value.
     UndefinedParameter = "42P02", Never;
-    /// A cursor exists already.
+    /// A cursor of this name already exists.
     DuplicateCursor = "42P03", Never;
-    /// A database exists already.
+    /// A database of this name already exists.
     DuplicateDatabase = "42P04", Never;
-    /// A prepared statement exists already.
+    /// A prepared statement of this name already exists.
     DuplicatePreparedStatement = "42P05", Never;
-    /// A table exists already.
+    /// A table of this name already exists.
     DuplicateTable = "42P07", Never;
-    /// A column reference is not allowed here.
+    /// A column reference is not allowed in this part of the statement.
     InvalidColumnReference = "42P10", Never;
-    /// A table definition is not possible.
+    /// A table definition is invalid.
     InvalidTableDefinition = "42P16", Never;
     /// The type of a parameter cannot be inferred.
     IndeterminateDatatype = "42P18", Never;
-    /// A recursive query is not of the form that a recursion must have.
+    /// A recursive query does not have the required form.
     InvalidRecursion = "42P19", Never;
-    /// A window function stands where there must be none.
+    /// A window function appears where it is not allowed.
     WindowingError = "42P20", Never;
     /// The disk is full.
     DiskFull = "53100", Later;
-    /// A memory budget is used up.
+    /// Out of memory: a memory budget is exhausted.
     OutOfMemory = "53200", Later;
-    /// Too many connections.
+    /// The connection limit is reached.
     TooManyConnections = "53300", Later;
-    /// A named limit of the configuration is reached.
+    /// A configured limit is reached. The message names the limit.
     ConfigurationLimitExceeded = "53400", Never;
-    /// A value longer than any may be.
+    /// A value exceeds a built-in size limit.
     ProgramLimitExceeded = "54000", Never;
     /// A statement is larger or more deeply nested than the limit.
     StatementTooComplex = "54001", Never;
     /// Too many columns.
     TooManyColumns = "54011", Never;
-    /// The object is not in the state for this.
+    /// The object is not in the state that the operation requires.
     ObjectNotInPrerequisiteState = "55000", Never;
     /// The object is in use.
     ObjectInUse = "55006", Later;
@@ -211,16 +213,17 @@ sql_states! {
     AdminShutdown = "57P01", Later;
     /// A client was idle for too long.
     IdleSessionTimeout = "57P05", Never;
-    /// A vgroup has no leader right now.
+    /// The cluster cannot serve the request right now, for example because a vgroup has no leader during a failover or
+    /// after quorum loss.
     CannotConnectNow = "57P03", Later;
     /// Reading or writing a file failed.
     IoError = "58030", Later;
-    /// The source of a link has lost changes that its sink has.
+    /// The source of a replication link has lost changes that its sink has already received.
     SnapshotTooOld = "72000", Never;
     /// The configuration file has an error.
     ConfigFileError = "F0000", Never;
-    /// A defect in this server.
+    /// An internal error, which indicates a bug in this server.
     InternalError = "XX000", Never;
-    /// Stored bytes fail their checksum.
+    /// Stored data is corrupt: it fails its checksum.
     DataCorrupted = "XX001", Never;
 }

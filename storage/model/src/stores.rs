@@ -1,5 +1,5 @@
-//! The backup stores that a cluster has written to. It remembers them so that a store which is missing, empty or lacks its key is
-//! a failure, and is not mistaken for a new one.
+//! The object stores that a cluster has written to. The catalog records them so that a store that is missing, empty or
+//! without its key is reported as a failure, and is not mistaken for a new one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,14 +10,15 @@ use crate::id::DnodeId;
 /// Identifies an encryption key without revealing it.
 pub type KeyId = [u8; 6];
 
-/// The catalog's record of stores.
+/// The catalog's record of the object stores that the cluster uses.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Stores {
-    /// The stores that hold this cluster's mark, the most recently marked one last.
+    /// The stores that contain this cluster's marker, the most recently marked one last.
     pub marked: Vec<MarkedStore>,
-    /// The URLs of stores whose archive the operator ended while it was failing. Setting an archive there starts over.
+    /// The URLs of stores whose WAL archive the operator turned off while it was failing. A new archive there starts
+    /// from scratch.
     pub abandoned: BTreeSet<String>,
-    /// The dnodes that cannot use one of them, each with the reason.
+    /// The dnodes that cannot use one of the stores, each with the reason.
     pub unusable: BTreeMap<DnodeId, String>,
 }
 
@@ -29,7 +30,7 @@ impl Stores {
     }
 }
 
-/// A store that holds this cluster's mark.
+/// An object store that contains this cluster's marker.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MarkedStore {
     /// The normalized URL.

@@ -1,9 +1,9 @@
-//! Time as rows carry it: signed ticks since the Unix epoch, UTC, in the database's precision.
+//! Timestamps as rows store them: signed ticks since the Unix epoch, in UTC and in the database's precision.
 
 use arrow::datatypes::TimeUnit;
 use serde::{Deserialize, Serialize};
 
-/// How long one tick is: the `PRECISION` of a database.
+/// The length of one timestamp tick: the `PRECISION` of a database.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Precision {
     /// `'ms'`.
@@ -16,7 +16,7 @@ pub enum Precision {
 }
 
 impl Precision {
-    /// Ticks in one second.
+    /// Returns the number of ticks in one second.
     #[must_use]
     pub const fn ticks_per_second(self) -> i64 {
         match self {
@@ -26,13 +26,13 @@ impl Precision {
         }
     }
 
-    /// Nanoseconds in one tick.
+    /// Returns the number of nanoseconds in one tick.
     #[must_use]
     pub const fn nanos_per_tick(self) -> i64 {
         1_000_000_000 / self.ticks_per_second()
     }
 
-    /// As written in SQL: `ms`, `us`, `ns`.
+    /// Returns the precision as it is written in SQL: `ms`, `us` or `ns`.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -42,7 +42,7 @@ impl Precision {
         }
     }
 
-    /// The unit of Arrow arrays that hold such ticks.
+    /// Returns the Arrow time unit for this precision.
     #[must_use]
     pub const fn unit(self) -> TimeUnit {
         match self {
@@ -52,7 +52,8 @@ impl Precision {
         }
     }
 
-    /// The largest timestamp that a row may carry: 2970-01-01, or 2262-01-01 in nanoseconds (TDengine's limits).
+    /// Returns the largest timestamp that a row may have: 2970-01-01, or 2262-01-01 in nanoseconds. These are
+    /// TDengine's limits.
     #[must_use]
     pub const fn max_ticks(self) -> i64 {
         match self {
@@ -63,53 +64,53 @@ impl Precision {
     }
 }
 
-/// A closed range of ticks.
+/// An inclusive range of timestamps, in ticks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct TimeRange {
-    /// The first tick inside.
+    /// The first tick in the range.
     pub min: i64,
-    /// The last tick inside.
+    /// The last tick in the range.
     pub max: i64,
 }
 
 impl TimeRange {
-    /// Every tick there is.
+    /// The range of all ticks.
     pub const ALL: Self = Self { min: i64::MIN, max: i64::MAX };
 
-    /// No tick: the hull with another range is that range.
+    /// The empty range. Its hull with another range is that range.
     pub const NONE: Self = Self { min: i64::MAX, max: i64::MIN };
 
-    /// From the least to the greatest of these ticks.
+    /// Returns the smallest range that contains all of these ticks.
     #[must_use]
     pub fn of(ticks: impl IntoIterator<Item = i64>) -> Self {
         ticks.into_iter().fold(Self::NONE, |range, tick| range.hull(Self { min: tick, max: tick }))
     }
 
-    /// Whether no tick is inside.
+    /// Returns whether the range contains no tick.
     #[must_use]
     pub const fn is_empty(self) -> bool {
         self.min > self.max
     }
 
-    /// Whether `tick` is inside.
+    /// Returns whether the range contains `tick`.
     #[must_use]
     pub const fn contains(self, tick: i64) -> bool {
         self.min <= tick && tick <= self.max
     }
 
-    /// The ticks inside both.
+    /// Returns the intersection of two ranges.
     #[must_use]
     pub fn intersect(self, other: Self) -> Self {
         Self { min: self.min.max(other.min), max: self.max.min(other.max) }
     }
 
-    /// From the first tick of either to the last one of either.
+    /// Returns the smallest range that contains both ranges.
     #[must_use]
     pub fn hull(self, other: Self) -> Self {
         Self { min: self.min.min(other.min), max: self.max.max(other.max) }
     }
 
-    /// Whether some tick is inside both.
+    /// Returns whether the two ranges have a tick in common.
     #[must_use]
     pub fn overlaps(self, other: Self) -> bool {
         !self.intersect(other).is_empty()

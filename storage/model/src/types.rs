@@ -1,6 +1,6 @@
-//! Column types: TDengine's, and the few more that plain tables of PostgreSQL users need.
+//! Column types: those of TDengine, and a few more that PostgreSQL users need for plain tables.
 //!
-//! Ranges and literals are TDengine's. In memory and between rooms every column is an Arrow array of
+//! Ranges and literals follow TDengine. In memory and between crates, every column is an Arrow array of type
 //! [`DataType::arrow`].
 
 use std::sync::Arc;
@@ -49,17 +49,17 @@ pub enum DataType {
     Json,
     /// `DECIMAL(precision, scale)`: at most 38 digits.
     Decimal(u8, i8),
-    /// PostgreSQL's `text`: no length. Plain tables, and `VARCHAR` without a length.
+    /// PostgreSQL's `text`, without a length limit. Used in plain tables, and for `VARCHAR` without a length.
     Text,
-    /// PostgreSQL's `date`. Plain tables.
+    /// PostgreSQL's `date`. Used in plain tables.
     Date,
-    /// PostgreSQL's `character(n)`: text of at most n characters, kept without the blanks at its end. Plain tables.
+    /// PostgreSQL's `character(n)`: text of at most n characters, stored without trailing spaces. Used in plain tables.
     Char(u32),
-    /// PostgreSQL's `jsonb`: kept so that equal values are the same text. Plain tables.
+    /// PostgreSQL's `jsonb`, stored in a normalized form so that equal values have equal text. Used in plain tables.
     Jsonb,
 }
 
-/// The pattern of the types whose values are text.
+/// Expands to a pattern that matches all types whose values are text.
 #[macro_export]
 macro_rules! text_types {
     () => {
@@ -73,10 +73,12 @@ macro_rules! text_types {
 }
 
 impl DataType {
-    /// PostgreSQL's `numeric` without a length: what has more digits on either side of the point is refused. Every BIGINT fits.
+    /// The type used for PostgreSQL's `numeric` without a precision. Values with more digits on either side of the
+    /// decimal point are rejected. Every BIGINT fits.
     pub const NUMERIC: Self = Self::Decimal(38, 19);
 
-    /// What stands for a type in a time series, and where a cluster does not know it yet.
+    /// Returns the type to use instead of this one in a time series, or in a cluster whose feature level does not
+    /// support it.
     #[must_use]
     pub const fn as_before(self) -> Self {
         match self {
@@ -86,7 +88,7 @@ impl DataType {
         }
     }
 
-    /// The Arrow type that arrays of this column have.
+    /// Returns the Arrow type of arrays of this type.
     #[must_use]
     pub fn arrow(self, precision: Precision) -> Arrow {
         match self {
@@ -109,7 +111,7 @@ impl DataType {
         }
     }
 
-    /// As DESCRIBE and `ins_columns` print it, without the length.
+    /// Returns the type name as DESCRIBE and `ins_columns` print it, without the length.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -138,7 +140,8 @@ impl DataType {
         }
     }
 
-    /// The length that DESCRIBE prints: bytes of a fixed type, declared length of a string.
+    /// Returns the length that DESCRIBE prints: the size in bytes of a fixed-size type, or the declared length of a
+    /// string.
     #[must_use]
     pub const fn length(self) -> u32 {
         match self {
@@ -159,13 +162,13 @@ impl DataType {
         }
     }
 
-    /// Whether values are text.
+    /// Returns whether values are text.
     #[must_use]
     pub const fn is_text(self) -> bool {
         matches!(self, text_types!())
     }
 
-    /// Whether values are whole numbers.
+    /// Returns whether values are integers.
     #[must_use]
     pub const fn is_whole(self) -> bool {
         matches!(
@@ -181,7 +184,7 @@ impl DataType {
         )
     }
 
-    /// Whether values are floats.
+    /// Returns whether values are floating-point numbers.
     #[must_use]
     pub const fn is_float(self) -> bool {
         matches!(self, Self::Float | Self::Double)
@@ -189,7 +192,7 @@ impl DataType {
 }
 
 impl std::fmt::Display for DataType {
-    /// As CREATE TABLE takes it: `VARCHAR(16)`, `DECIMAL(10,2)`, `INT UNSIGNED`.
+    /// Formats the type as it is written in CREATE TABLE: `VARCHAR(16)`, `DECIMAL(10,2)`, `INT UNSIGNED`.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Varchar(n) | Self::NChar(n) | Self::Varbinary(n) | Self::Geometry(n) | Self::Char(n) => {
@@ -201,14 +204,14 @@ impl std::fmt::Display for DataType {
     }
 }
 
-/// One value outside a column: a tag, a default, a bound.
+/// A single scalar value, such as a tag value, a default or a bound of a filter.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Value {
     /// NULL.
     Null,
-    /// A truth value.
+    /// A boolean.
     Bool(bool),
-    /// Any signed integer; ticks of a timestamp; days of a date.
+    /// A signed integer of any size, the ticks of a timestamp, or the days of a date.
     Int(i64),
     /// Any unsigned integer.
     UInt(u64),

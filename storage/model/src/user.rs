@@ -1,4 +1,4 @@
-//! Checks a user, and changes single fields of one.
+//! Checks whether a user may log in, and changes individual fields of a user.
 
 use serde::{Deserialize, Serialize};
 
@@ -19,7 +19,7 @@ impl User {
     }
 }
 
-/// The fields that one CREATE USER or ALTER USER names. `None` leaves a field as it is.
+/// The fields that a CREATE USER or ALTER USER statement specifies. `None` leaves a field unchanged.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct UserFields {
     /// The new password; `Some(None)` removes it.
@@ -35,7 +35,7 @@ pub struct UserFields {
 }
 
 impl UserFields {
-    /// Returns `user` with the named fields replaced.
+    /// Returns `user` with the specified fields replaced.
     #[must_use]
     pub fn apply_to(&self, user: User) -> User {
         User {

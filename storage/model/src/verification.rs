@@ -11,7 +11,7 @@ pub struct Verification {
     pub repair: bool,
 }
 
-/// One row of the result.
+/// One row of the result of VERIFY REPLICA.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Finding {
     /// The name of the database.
@@ -20,7 +20,7 @@ pub struct Finding {
     pub table: Option<String>,
     /// The outcome.
     pub status: FindingStatus,
-    /// The difference in words.
+    /// A description of the difference.
     pub detail: String,
 }
 
@@ -29,13 +29,13 @@ pub struct Finding {
 pub enum FindingStatus {
     /// No difference was found.
     Equal,
-    /// It was written to during every attempt to compare it.
+    /// The data was written to during every attempt to compare it.
     Changing,
-    /// It differed, and is equal now.
+    /// The data differed, and has been repaired.
     Repaired,
-    /// It could not be compared, for example because the link is behind.
+    /// The data could not be compared, for example because the link is lagging.
     Unknown,
-    /// It differs although the link has caught up.
+    /// The data differs although the link has caught up.
     Different,
 }
 

@@ -1,4 +1,4 @@
-//! What a session asks to be written, before it is cut by vgroup and turned into log entries.
+//! The writes that a session submits, before they are split by vgroup and turned into log entries.
 
 use std::sync::Arc;
 
@@ -12,57 +12,59 @@ use crate::id::{ColumnId, DatabaseId, Suid, VgroupId};
 use crate::time::TimeRange;
 use crate::types::{DataType, Value};
 
-/// Changes of one database. Atomic per vgroup, not across.
+/// A batch of changes to one database. It is atomic within each vgroup, but not across vgroups.
 #[derive(Clone, Debug)]
 pub struct WriteBatch {
-    /// Whose.
+    /// The database to write to.
     pub database: DatabaseId,
-    /// In the order of the statement.
+    /// The changes, in statement order.
     pub changes: Vec<Change>,
 }
 
-/// One change. Tables are named; the vgroup that a name's hash selects turns them into sids.
+/// One change in a [`WriteBatch`]. It refers to tables by name, and the vgroup that owns a name resolves it to a sid.
 #[derive(Clone, Debug)]
 pub enum Change {
     /// Rows of one relation, for any number of its tables.
     Rows(RowBatch),
-    /// Child tables without rows, or the one series of a normal or plain table.
+    /// Creates empty child tables, or the single series of a normal or plain table.
     CreateTables {
-        /// Their relation.
+        /// The relation of the tables.
         suid: Suid,
-        /// Which.
+        /// The tables to create.
         tables: Vec<NewTable>,
-        /// Leave alone the ones that exist; otherwise the first of them refuses the share of that vgroup with 42P07.
+        /// Whether to skip tables that already exist. Otherwise an existing table fails all changes for its vgroup with
+        /// 42P07.
         if_not_exists: bool,
     },
-    /// DROP TABLE of child tables, or of the one series of a normal or plain table.
+    /// Drops child tables, or the single series of a normal or plain table.
     DropTables {
-        /// Their relation.
+        /// The relation of the tables.
         suid: Suid,
-        /// Which.
+        /// The names of the tables.
         names: Vec<String>,
     },
-    /// DROP STABLE, to every vgroup of the database: all its tables go, and a late write is refused.
+    /// DROP STABLE, sent to every vgroup of the database. It drops all tables of the relation, and later writes to it
+    /// are rejected.
     DropRelation {
-        /// Which.
+        /// The relation to drop.
         suid: Suid,
     },
     /// ALTER TABLE child SET TAG.
     SetTags {
         /// The super table.
         suid: Suid,
-        /// The child.
+        /// The name of the child table.
         name: String,
-        /// Tag and new value.
+        /// The tags and their new values.
         values: Vec<(ColumnId, Value)>,
     },
     /// DELETE of whole time ranges.
     DeleteRange {
         /// The relation.
         suid: Suid,
-        /// Which of its tables.
+        /// The tables to delete from.
         tables: Tables,
-        /// Which of their rows.
+        /// The range of keys to delete.
         range: TimeRange,
     },
     /// DELETE of single rows.
@@ -79,7 +81,7 @@ pub enum Change {
 }
 
 impl Change {
-    /// The relation that it is of.
+    /// Returns the relation that the change applies to.
     #[must_use]
     pub const fn suid(&self) -> Suid {
         match self {
@@ -94,34 +96,36 @@ impl Change {
     }
 }
 
-/// Tables of one relation.
+/// A selection of tables of one relation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Tables {
-    /// Every one, in every vgroup.
+    /// All tables, in every vgroup.
     All,
-    /// These.
+    /// The tables with these names.
     Named(Vec<String>),
 }
 
 /// A table to be created.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct NewTable {
-    /// Its name.
+    /// The table name.
     pub name: String,
-    /// Tag and value; tags left out are NULL. Empty for normal and plain tables.
+    /// The tags and their values. Omitted tags are NULL. Empty for normal and plain tables.
     pub tags: Vec<(ColumnId, Value)>,
 }
 
-/// A table that rows go to.
+/// A table that receives rows of a [`RowBatch`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct TableRef {
-    /// Its name.
+    /// The table name.
     pub name: Name,
-    /// `USING … TAGS`: create it with these if it does not exist. Existing tags are never changed by this.
+    /// The tags of `USING … TAGS`, with which the table is created if it does not exist. The tags of an existing table
+    /// are never changed.
     pub create: Option<Vec<(ColumnId, Value)>>,
 }
 
-/// Rows in columns. All arrays and `keys` have the same length; `tables` is the dictionary of `ordinals`.
+/// Rows of one relation, in columnar form. All arrays and `keys` have the same length, and `ordinals` are indexes into
+/// `tables`.
 #[derive(Clone, Debug)]
 pub struct RowBatch {
     /// The relation.
@@ -134,25 +138,25 @@ pub struct RowBatch {
     pub ordinals: Vec<u32>,
     /// The key of each row.
     pub keys: Keys,
-    /// The columns that were given, without the key. A column that is not here is absent in every row.
+    /// The specified columns, without the key. An omitted column is absent in every row.
     pub columns: Vec<WriteColumn>,
 }
 
-/// What a transaction sees as the row id of the first row that it adds to a plain table, the next ones follow. No
-/// stored row has such an id, and no change that is written may name one.
+/// The temporary row id of the first row that a transaction adds to a plain table. Further rows get consecutive ids. No
+/// stored row has such an id, and no change that is written may refer to one.
 pub const HELD_ROW_ID: i64 = 1 << 62;
 
-/// Keys of rows.
+/// The keys of a batch of rows: either explicit, or assigned by the vnode.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Keys {
-    /// Ticks, or row ids of rows that exist (UPDATE of a plain table).
+    /// Timestamps in ticks, or the row ids of existing rows (UPDATE of a plain table).
     Given(Vec<i64>),
-    /// Row ids that apply gives out, for this many new rows of a plain table.
+    /// This many new rows of a plain table, whose row ids are assigned when the entry is applied.
     Assigned(usize),
 }
 
 impl Keys {
-    /// How many rows.
+    /// Returns the number of rows.
     #[must_use]
     pub fn len(&self) -> usize {
         match self {
@@ -161,7 +165,7 @@ impl Keys {
         }
     }
 
-    /// Whether there are none.
+    /// Returns whether there are no rows.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
@@ -171,33 +175,33 @@ impl Keys {
 /// One column of a [`RowBatch`].
 #[derive(Clone, Debug)]
 pub struct WriteColumn {
-    /// Which.
+    /// The column id.
     pub id: ColumnId,
-    /// Its type; `values` has `data_type.arrow(precision)`.
+    /// The column type. `values` has the type `data_type.arrow(precision)`.
     pub data_type: DataType,
     /// Values; a null is an explicit NULL.
     pub values: ArrayRef,
-    /// Set where the row does not name this column, so that it keeps its old value. None: named in every row.
+    /// The rows that do not specify this column, and so keep their old value. `None` if every row specifies it.
     pub absent: Option<BooleanBuffer>,
 }
 
 impl RowBatch {
-    /// Number of rows.
+    /// Returns the number of rows.
     #[must_use]
     pub fn rows(&self) -> usize {
         self.keys.len()
     }
 
-    /// The index into `tables` of row `row`.
+    /// Returns the index in `tables` of the table that row `row` belongs to.
     #[must_use]
     pub fn table_of(&self, row: usize) -> usize {
         self.ordinals.get(row).map_or(0, |ordinal| *ordinal as usize)
     }
 
-    /// Bytes in memory, for budgets.
+    /// Estimates the memory size of the batch, for memory budgets.
     #[must_use]
     pub fn bytes(&self) -> usize {
-        // Cells, not buffers: the columns of a batch that was read from a file share one.
+        // Count values rather than buffers, because the columns of a batch that was read from a file share one buffer.
         let of = |values: &ArrayRef| values.to_data().get_slice_memory_size();
         let of = |column: &WriteColumn| of(&column.values).unwrap_or_else(|_| column.values.get_array_memory_size());
         self.columns.iter().map(of).sum::<usize>() + self.rows() * 12 + self.tables.len() * 64
@@ -205,7 +209,7 @@ impl RowBatch {
 }
 
 impl WriteBatch {
-    /// Bytes in memory, for budgets.
+    /// Estimates the memory size of the batch, for memory budgets.
     #[must_use]
     pub fn bytes(&self) -> usize {
         let of = |change: &Change| match change {
@@ -218,23 +222,24 @@ impl WriteBatch {
     }
 }
 
-/// What became of a [`WriteBatch`].
+/// The outcome of a [`WriteBatch`], for each vgroup.
 #[derive(Clone, Debug, Default)]
 pub struct Outcome {
-    /// One per vgroup that got a share.
+    /// One outcome for each vgroup that received a part of the batch.
     pub shares: Vec<Share>,
 }
 
-/// What became of one vgroup's share.
+/// The outcome of one vgroup's part of a [`WriteBatch`].
 #[derive(Clone, Debug)]
 pub struct Share {
-    /// Which vgroup.
+    /// The vgroup.
     pub vgroup: VgroupId,
-    /// Applied, refused (nothing of the share is there), or unknown (SQLSTATE 40003).
+    /// The effect if the part was applied. An error means that none of it was applied, or, with SQLSTATE 40003, that
+    /// the outcome is unknown.
     pub result: Result<Effect, Error>,
 }
 
-/// What an applied share did.
+/// The numbers of rows and tables that an applied write affected.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Effect {
     /// Rows written.
@@ -248,12 +253,12 @@ pub struct Effect {
 }
 
 impl Outcome {
-    /// The sum over all shares, or the error of the first share that was not applied. Where some shares were applied
-    /// and others not, the error says so.
+    /// Returns the sum of the effects over all vgroups.
     ///
     /// # Errors
     ///
-    /// The first refused or unknown share's.
+    /// The error of the first vgroup whose part was rejected or has an unknown outcome. If other vgroups applied their
+    /// parts, the error's detail reports that.
     pub fn total(&self) -> Result<Effect, Error> {
         let mut total = Effect::default();
         let mut applied = 0;
@@ -273,7 +278,8 @@ impl Outcome {
             Some((vgroup, error)) => {
                 let of = self.shares.len();
                 Err(error.clone().with_detail(format!(
-                    "{applied} of {of} vgroups applied their share ({} rows written), vgroup {} did not: writes are atomic per vgroup, not across",
+                    "{applied} of {of} vgroups applied their part of the write ({} rows written), but vgroup \
+                         {} did not: writes are atomic within a vgroup, not across vgroups",
                     total.written, vgroup.0
                 )))
             }
@@ -281,8 +287,8 @@ impl Outcome {
     }
 }
 
-/// Changes that a transaction holds and its own reads must see, oldest first; all are newer than anything stored.
+/// The uncommitted changes that a transaction's own reads must see, oldest first. All are newer than anything stored.
 ///
-/// A scan looks at [`Change::Rows`], [`Change::DeleteRange`] and [`Change::DeleteKeys`] of its relation and passes over
-/// the rest. Tables that do not exist yet count with the tags of their first [`TableRef::create`].
+/// A scan applies the [`Change::Rows`], [`Change::DeleteRange`] and [`Change::DeleteKeys`] of its relation, and ignores
+/// the rest. A table that does not exist yet has the tags of its first [`TableRef::create`].
 pub type Overlay = Vec<Arc<Change>>;
