@@ -1,7 +1,8 @@
-//! DataFusion's functions of text, with a bound on what they make: no value longer than PostgreSQL's, and no batch that
-//! its query has no room for.
+//! Limits the size of the results of DataFusion's string and array functions. No value may exceed PostgreSQL's maximum
+//! length, and no batch may exceed the memory available to its query.
 //!
-//! What a call will make is estimated from its arguments, never less than it is; the room is held as long as the text.
+//! Before each call, an upper bound on the size of the result is computed from the arguments, and that much memory is
+//! reserved. For a string result, the reservation is held until the result is dropped.
 
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
@@ -24,12 +25,12 @@ use super::pg::compiled;
 use crate::error::to_datafusion;
 use crate::memory::work;
 
-/// Bytes of one value at most, as in PostgreSQL.
+/// The maximum size of one value in bytes, as in PostgreSQL.
 const VALUE_BYTES_MAX: usize = 0x3fff_ffff;
-/// Bytes that are made without a word to anybody.
+/// Results up to this many bytes are produced without reserving memory.
 const SMALL_BYTES: usize = 256 << 10;
 
-/// Bytes that a call makes: for the longest row, and for all.
+/// The estimated size of a call's result in bytes: that of the longest row, and the total of all rows.
 #[derive(Clone, Copy, Default)]
 struct Made {
     longest: usize,
@@ -38,7 +39,7 @@ struct Made {
 
 type Estimate = fn(&[Argument<'_>], usize) -> Result<Made>;
 
-/// The functions, and how much each makes.
+/// The names of the functions to limit, each with the estimator of its result size.
 const FUNCTIONS: [(&str, Estimate); 21] = [
     ("repeat", repeated),
     ("lpad", padded),
@@ -63,11 +64,11 @@ const FUNCTIONS: [(&str, Estimate); 21] = [
     ("range", counted),
 ];
 
-/// Puts bounds on the functions of a registry.
+/// Replaces the functions listed in [`FUNCTIONS`] with wrappers that limit the size of their results.
 ///
 /// # Errors
 ///
-/// If it lacks one of them.
+/// Fails if one of the functions is missing from the registry.
 pub(crate) fn bound(registry: &mut dyn FunctionRegistry) -> Result<()> {
     for (name, estimate) in FUNCTIONS {
         let inner = registry.udf(name)?;
@@ -76,11 +77,12 @@ pub(crate) fn bound(registry: &mut dyn FunctionRegistry) -> Result<()> {
     Ok(())
 }
 
-/// The same function, with a bound on what it makes of its arguments by joining them.
+/// Wraps a function that concatenates its arguments, so that the size of its result is limited.
 pub(super) fn joining(inner: ScalarUDF) -> Arc<ScalarUDF> {
     Arc::new(ScalarUDF::from(Bounded { inner: Arc::new(inner), estimate: joined }))
 }
 
+/// A wrapper that checks the estimated result size and reserves memory before it calls a scalar function.
 struct Bounded {
     inner: Arc<ScalarUDF>,
     estimate: Estimate,
@@ -144,12 +146,12 @@ impl ScalarUDFImpl for Bounded {
         if made.longest > VALUE_BYTES_MAX {
             return Err(to_datafusion(error!(ProgramLimitExceeded, "requested length too large")));
         }
-        // The longest is there twice before the next is begun.
+        // The longest value is counted twice, because it exists in two copies while it is appended to the result.
         let bytes = made.all.saturating_add(made.longest);
         let small = if scalar { work::CONSTANT_BYTES_MAX } else { SMALL_BYTES };
         let room = if bytes > small { work::room(self.name(), bytes, rows)? } else { None };
         if scalar && room.is_some() {
-            // Whoever needs an array makes a copy for each row.
+            // A consumer that needs an array will copy the scalar once for each row.
             work::look_at(made.longest, 1, args.number_rows)?;
         }
         let value = self.inner.invoke_with_args(args)?;
@@ -160,8 +162,9 @@ impl ScalarUDFImpl for Bounded {
     }
 }
 
-/// Texts that keep their room until they are dropped.
+/// Attaches a memory reservation to a string array, so that the memory is released when the array is dropped.
 fn holding(texts: ArrayRef, room: MemoryReservation) -> ArrayRef {
+    /// A string buffer together with the memory reservation that accounts for it.
     struct Held {
         text: Buffer,
         _room: MemoryReservation,
@@ -174,11 +177,11 @@ fn holding(texts: ArrayRef, room: MemoryReservation) -> ArrayRef {
     let Some(of) = texts.as_string_opt::<i32>().filter(|of| !of.values().is_empty()) else { return texts };
     room.shrink(room.size().saturating_sub(of.values().len()));
     let text = Buffer::from(bytes::Bytes::from_owner(Held { text: of.values().clone(), _room: room }));
-    // The same bytes at the same offsets are the same texts.
+    // The bytes and offsets are unchanged, so the new array holds the same strings.
     StringArray::try_new(of.offsets().clone(), text, of.nulls().cloned()).map_or(texts, |held| Arc::new(held) as _)
 }
 
-/// An argument, which may be the same for all rows.
+/// A function argument as seen by the size estimators: either a constant or an array with one value per row.
 enum Argument<'a> {
     One(&'a [u8], i64),
     Texts(&'a ArrayRef),
@@ -203,12 +206,12 @@ impl<'a> Argument<'a> {
         })
     }
 
-    /// The text of a row; empty for NULL and for what is no text.
+    /// Returns the string in `row`, or an empty string if the value is NULL or not text.
     fn text(&self, row: usize) -> &str {
         std::str::from_utf8(self.bytes(row)).unwrap_or_default()
     }
 
-    /// The same as bytes, or those of a bytea.
+    /// Returns the bytes of the string or bytea value in `row`. Other values and NULL yield an empty slice.
     fn bytes(&self, row: usize) -> &[u8] {
         match self {
             Self::One(bytes, _) => bytes,
@@ -224,7 +227,7 @@ impl<'a> Argument<'a> {
         }
     }
 
-    /// The number of a row; 0 for NULL.
+    /// Returns the integer in `row`, or 0 if it is NULL.
     fn number(&self, row: usize) -> i64 {
         match self {
             Self::One(_, number) => *number,
@@ -233,12 +236,12 @@ impl<'a> Argument<'a> {
         }
     }
 
-    /// The same, 0 for what is less.
+    /// Returns the integer in `row` as a count. Negative numbers become 0.
     fn count(&self, row: usize) -> usize {
         usize::try_from(self.number(row)).unwrap_or(0)
     }
 
-    /// Bytes of all rows.
+    /// Returns the total size of all rows in bytes.
     fn all_bytes(&self, rows: usize) -> usize {
         match self {
             Self::One(bytes, _) => bytes.len().saturating_mul(rows),
@@ -248,7 +251,7 @@ impl<'a> Argument<'a> {
     }
 }
 
-/// The sum of what each row makes.
+/// Computes the maximum and the sum of `length` over all rows.
 fn each(rows: usize, mut length: impl FnMut(usize) -> usize) -> Made {
     let mut made = Made::default();
     for row in 0..rows {
@@ -258,7 +261,7 @@ fn each(rows: usize, mut length: impl FnMut(usize) -> usize) -> Made {
     made
 }
 
-/// As long as the arguments together.
+/// Estimates a result that is as long as all arguments together.
 fn joined(args: &[Argument<'_>], rows: usize) -> Result<Made> {
     let all = args.iter().fold(0_usize, |all, arg| all.saturating_add(arg.all_bytes(rows)));
     if all <= SMALL_BYTES {
@@ -267,7 +270,7 @@ fn joined(args: &[Argument<'_>], rows: usize) -> Result<Made> {
     Ok(each(rows, |row| args.iter().map(|arg| arg.bytes(row).len()).sum()))
 }
 
-/// `concat_ws(separator, …)`.
+/// Estimates the result size of `concat_ws(separator, …)`.
 fn separated(args: &[Argument<'_>], rows: usize) -> Result<Made> {
     let [separator, values @ ..] = args else { return Ok(Made::default()) };
     Ok(each(rows, |row| {
@@ -276,13 +279,14 @@ fn separated(args: &[Argument<'_>], rows: usize) -> Result<Made> {
     }))
 }
 
-/// Each letter may become two.
+/// Estimates a result in which each byte of the arguments may become two.
 fn escaped(args: &[Argument<'_>], rows: usize) -> Result<Made> {
     let Made { longest, all } = joined(args, rows)?;
     Ok(Made { longest: longest.saturating_mul(2), all: all.saturating_mul(2) })
 }
 
-/// `encode(bytes, encoding)`: an octal escape has four characters, and the other encodings need at most two for a byte.
+/// Estimates the result size of `encode(bytes, encoding)`. An octal escape takes four characters per byte, and the
+/// other encodings take at most two.
 fn encoded(args: &[Argument<'_>], rows: usize) -> Result<Made> {
     let [bytes, encoding] = args else { return Ok(Made::default()) };
     Ok(each(rows, |row| {
@@ -294,7 +298,7 @@ fn encoded(args: &[Argument<'_>], rows: usize) -> Result<Made> {
 fn format_widths(pattern: &str, values: &[Argument<'_>], row: usize) -> usize {
     let as_width = |value: &Argument<'_>| value.text(row).trim().parse().or_else(|_| i32::try_from(value.number(row)));
     let specifiers = pattern.split("%%").flat_map(|part| part.split('%').skip(1));
-    // The position of the value that was used last, from 1.
+    // The 1-based position of the most recently used value.
     let mut position = 0_usize;
     let width = |specifier: &str| {
         let options = specifier.split(['s', 'I', 'L']).next().unwrap_or_default();
@@ -312,7 +316,8 @@ fn format_widths(pattern: &str, values: &[Argument<'_>], row: usize) -> usize {
     specifiers.map(width).fold(0, usize::saturating_add)
 }
 
-/// `format(pattern, …)`: each `%` may stand for any of the others, and be escaped and padded.
+/// Estimates the result size of `format(pattern, …)`. Each `%` may refer to any of the other arguments, which may be
+/// escaped and padded.
 fn formatted(args: &[Argument<'_>], rows: usize) -> Result<Made> {
     let [pattern, values @ ..] = args else { return Ok(Made::default()) };
     Ok(each(rows, |row| {
@@ -334,13 +339,13 @@ fn repeated(args: &[Argument<'_>], rows: usize) -> Result<Made> {
     Ok(each(rows, |row| text.text(row).len().saturating_mul(count.count(row))))
 }
 
-/// A list of so many copies.
+/// Estimates the size of a list that holds `count` copies of a value.
 fn filled(args: &[Argument<'_>], rows: usize) -> Result<Made> {
     let [value, count, ..] = args else { return Ok(Made::default()) };
     Ok(each(rows, |row| count.count(row).saturating_mul(value.bytes(row).len().saturating_add(8))))
 }
 
-/// `range(end)`, `range(start, end)` and `range(start, end, step)`.
+/// Estimates the result size of `range(end)`, `range(start, end)` and `range(start, end, step)`.
 fn counted(args: &[Argument<'_>], rows: usize) -> Result<Made> {
     Ok(each(rows, |row| {
         let (start, end, step) = match args {
@@ -369,7 +374,7 @@ fn replaced(args: &[Argument<'_>], rows: usize) -> Result<Made> {
         let (text, from, to) = (text.text(row), from.text(row), to.text(row));
         let more = to.len().saturating_sub(from.len());
         let times = |times: usize| text.len().saturating_add(times.saturating_mul(more));
-        // To count takes time, which is worth it only where much may come of it.
+        // Counting the matches takes time, so it is done only if the result could be large.
         match times(text.len() / from.len().max(1) + 1) {
             most if most <= SMALL_BYTES => most,
             _ => times(text.matches(from).count()),
@@ -377,22 +382,23 @@ fn replaced(args: &[Argument<'_>], rows: usize) -> Result<Made> {
     }))
 }
 
-/// `regexp_replace(text, pattern, replacement, flags)`.
+/// Estimates the result size of `regexp_replace(text, pattern, replacement, flags)`.
 fn matched(args: &[Argument<'_>], rows: usize) -> Result<Made> {
     let [text, pattern, to, flags @ ..] = args else { return Ok(Made::default()) };
     Ok(each(rows, |row| {
         let (text, pattern, to) = (text.text(row), pattern.text(row), to.text(row));
         let flags = flags.first().map_or("", |flags| flags.text(row));
-        // A number in their place says which match is replaced; 0 behind it stands for all.
+        // The fourth argument may be a start position instead of flags. A fifth argument of 0 then replaces all
+        // matches.
         let everywhere = flags.contains('g') || args.len() > 4;
-        // Each group that is referred to may be all that was matched.
+        // Each back-reference in the replacement may expand to the whole match.
         let groups = to.matches(['\\', '$']).count().saturating_add(1).saturating_mul(text.len());
         let times = |times: usize| groups.saturating_add(times.saturating_mul(to.len()));
         match times(if everywhere { text.len() + 1 } else { 1 }) {
             most if most <= SMALL_BYTES || !everywhere => most,
             most => {
                 let regex = compiled(pattern, &flags.replace('g', "")).ok();
-                // Where nothing may be matched, an empty match may follow each other one.
+                // If the pattern matches the empty string, each match may be followed by an empty one.
                 let found = |regex: Regex| regex.find_iter(text).count() * if regex.is_match("") { 2 } else { 1 };
                 regex.map_or(most, |regex| times(found(regex)))
             }
@@ -408,7 +414,7 @@ mod tests {
         ColumnarValue::Scalar(value.into())
     }
 
-    /// What an estimate says of one row.
+    /// Returns the estimated result size for a single row.
     fn of(estimate: Estimate, args: &[ColumnarValue]) -> usize {
         let args: Vec<_> = args.iter().map(|arg| Argument::of(arg).expect("an argument")).collect();
         estimate(&args, 1).expect("an estimate").all

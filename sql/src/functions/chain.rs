@@ -1,5 +1,7 @@
-//! A long row of operators as one call. As a tree `a + b - c …` is as deep as it is long, and whatever looks at a level of it,
-//! its types or its name, looks at all that is below: planning takes the third power of the length.
+//! Flattens a long chain of operators into a single function call.
+//!
+//! As a tree, `a + b - c …` is as deep as it is long, and computing the type or the name of a node visits all nodes
+//! below it. Planning time would then be cubic in the length of the chain.
 //!
 //! Start reading at [`flat`].
 
@@ -18,22 +20,22 @@ use datafusion::logical_expr::{
 
 pub(crate) use plain::operator_of;
 
-/// Operators inside each other from which on a row is long. Shorter ones stay trees, and so do their plans.
+/// The number of nested operators at which a chain is flattened. Shorter chains remain trees, in their plans too.
 const LONG: usize = 32;
 
-/// Functions of two arguments: each of what the one before gave, and of one argument more.
+/// A sequence of binary functions. Each is applied to the result of the previous one and to the next argument.
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct Chain {
     name: String,
     steps: Vec<Arc<ScalarUDF>>,
-    /// What the last one gives.
+    /// The result type of the last step.
     returns: DataType,
     signature: Signature,
 }
 
 impl Chain {
     fn call(steps: Vec<Arc<ScalarUDF>>, args: Vec<Expr>, returns: DataType) -> Expr {
-        // Names tell expressions apart.
+        // Expressions are identified by name, so the name must include every step.
         let name = steps.iter().map(|step| step.name()).collect::<Vec<_>>().join("_");
         let signature = Signature::variadic_any(Volatility::Immutable);
         let function = ScalarUDF::from(Self { name, steps, returns, signature });
@@ -45,13 +47,13 @@ fn chain_of(call: &ScalarFunction) -> Option<&Chain> {
     (call.func.inner().as_ref() as &dyn std::any::Any).downcast_ref()
 }
 
-/// The type that a chain gives; None for other calls.
+/// Returns the result type of a flattened chain, or `None` if `call` is not a chain.
 pub(crate) fn type_of(call: &ScalarFunction) -> Option<&DataType> {
     chain_of(call).map(|chain| &chain.returns)
 }
 
-/// `expr` in one call with the operators on its left if they are many. `is_step` says which functions of two arguments are
-/// operators too.
+/// Flattens `expr` and the operators on its left side into one call if there are many of them. Otherwise returns `expr`
+/// unchanged. `is_step` selects the binary functions that count as operators too.
 pub(crate) fn flat(
     expr: Expr,
     is_step: impl Fn(&ScalarUDF) -> bool,
@@ -90,7 +92,7 @@ pub(crate) fn flat(
     Chain::call(steps, args, returns)
 }
 
-/// Whether there are [`LONG`] operators in a row, or one behind a chain.
+/// Returns whether `expr` has [`LONG`] consecutive operators, or at least one operator applied to a flattened chain.
 fn is_long(expr: &Expr, is_operator: impl Fn(&Expr) -> bool) -> bool {
     let (mut at, mut operators) = (expr, 0);
     while operators < LONG && is_operator(at) {
@@ -104,7 +106,7 @@ fn is_long(expr: &Expr, is_operator: impl Fn(&Expr) -> bool) -> bool {
     operators == LONG || operators > 0 && matches!(at, Expr::ScalarFunction(call) if chain_of(call).is_some())
 }
 
-/// The functions of a chain; None for other calls.
+/// Returns the functions of a flattened chain, or `None` if `call` is not a chain.
 pub(crate) fn steps_of(call: &ScalarFunction) -> Option<Vec<Arc<ScalarUDF>>> {
     chain_of(call).map(|chain| chain.steps.clone())
 }
@@ -119,11 +121,11 @@ impl ScalarUDFImpl for Chain {
     }
 
     fn return_type(&self, _: &[DataType]) -> Result<DataType> {
-        internal_err!("a chain of calls is asked for its return field")
+        internal_err!("return_type was called on an operator chain instead of return_field_from_args")
     }
 
     fn return_field_from_args(&self, args: ReturnFieldArgs<'_>) -> Result<FieldRef> {
-        let [first, rest @ ..] = args.arg_fields else { return internal_err!("a chain of calls without arguments") };
+        let [first, rest @ ..] = args.arg_fields else { return internal_err!("operator chain has no arguments") };
         let mut done = Arc::clone(first);
         for (step, field) in self.steps.iter().zip(rest) {
             (_, done) = fields(step, [done, Arc::clone(field)])?;
@@ -134,7 +136,7 @@ impl ScalarUDFImpl for Chain {
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
         let mut rest = args.args.into_iter().zip(args.arg_fields);
         let Some((mut value, mut field)) = rest.next() else {
-            return internal_err!("a chain of calls without arguments");
+            return internal_err!("operator chain has no arguments");
         };
         for (step, (next, next_field)) in self.steps.iter().zip(rest) {
             let (arg_fields, return_field) = fields(step, [field, next_field])?;
@@ -152,7 +154,7 @@ impl ScalarUDFImpl for Chain {
     }
 }
 
-/// What a function takes for these arguments, and what it gives.
+/// Returns the coerced argument fields and the result field of `step` for the given arguments.
 fn fields(step: &ScalarUDF, given: [FieldRef; 2]) -> Result<(Vec<FieldRef>, FieldRef)> {
     let taken = fields_with_udf(&given, step)?;
     let gives = step.return_field_from_args(ReturnFieldArgs { arg_fields: &taken, scalar_arguments: &[None, None] })?;

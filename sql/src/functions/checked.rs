@@ -1,7 +1,7 @@
-//! `+`, `-` and `*` of whole numbers that fail with 22003 where DataFusion's wrap around, and `/` of doubles that fails
-//! with 22012 where DataFusion's is infinite.
+//! Checked arithmetic. Integer `+`, `-` and `*` fail with 22003 where DataFusion's operators wrap around.
+//! Floating-point `/` fails with 22012 where DataFusion's returns infinity.
 //!
-//! The planner puts these in place of the operators, so they have no name that SQL could call.
+//! The planner substitutes these functions for the operators. They cannot be called by name from SQL.
 
 use std::sync::{Arc, LazyLock};
 
@@ -19,7 +19,7 @@ use model::error;
 use super::on_arrays;
 use crate::error::to_datafusion;
 
-/// One operator on whole numbers.
+/// An arithmetic operator that reports overflow or division by zero as an error.
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct Checked {
     operator: Operator,
@@ -40,8 +40,8 @@ checked!(MINUS, Minus);
 checked!(MULTIPLY, Multiply);
 checked!(DIVIDE, Divide);
 
-/// The function that is this operator of these types and fails on overflow or division by zero; None where DataFusion's own
-/// operator does, or where the types are others.
+/// Returns the function that applies `operator` to these types and fails on overflow or division by zero. Returns
+/// `None` if DataFusion's operator already fails in those cases, or if the types are not covered here.
 pub(crate) fn checked(operator: Operator, types: [&DataType; 2]) -> Option<&'static Arc<ScalarUDF>> {
     let whole = types.iter().all(|of| of.is_signed_integer());
     match operator {
@@ -55,13 +55,13 @@ pub(crate) fn checked(operator: Operator, types: [&DataType; 2]) -> Option<&'sta
     }
 }
 
-/// The operator that one of this file's functions stands in for.
+/// Returns the operator that `function` replaces, or `None` if it is not a checked arithmetic function.
 pub(crate) fn operator_of(function: &ScalarUDF) -> Option<Operator> {
     let inner = function.inner().as_ref() as &dyn std::any::Any;
     inner.downcast_ref::<Checked>().map(|checked| checked.operator)
 }
 
-/// The wider of two signed whole numbers.
+/// Returns the wider of two signed integer types.
 fn wider(left: &DataType, right: &DataType) -> DataType {
     let width = |of: &DataType| of.primitive_width().unwrap_or(8);
     // PostgreSQL has nothing smaller than smallint.
@@ -120,7 +120,7 @@ fn out_of_range(failure: ArrowError, data_type: &DataType) -> datafusion::error:
     }
 }
 
-/// `left / right` of floats of one type.
+/// Divides two float arrays of the same type, and fails on division by zero.
 fn quotient(left: &ArrayRef, right: &ArrayRef) -> std::result::Result<ArrayRef, ArrowError> {
     let divisors = cast(right, &DataType::Float64)?;
     let divisors = divisors.as_primitive::<Float64Type>();

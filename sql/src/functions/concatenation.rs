@@ -1,4 +1,5 @@
-//! `||` of texts. The planner puts it in place of DataFusion's operator, which would make texts of any length.
+//! String concatenation (`||`) with a limit on the result size. The planner substitutes it for DataFusion's operator,
+//! which has no limit.
 
 use std::sync::{Arc, LazyLock};
 
@@ -10,12 +11,13 @@ use datafusion::logical_expr::{
     ColumnarValue, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, TypeSignature, Volatility,
 };
 
-/// `textcat(left, right)`, as PostgreSQL calls it.
+/// The function behind `||`. It is named `textcat`, as in PostgreSQL.
 pub(crate) static TEXTCAT: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
     let signature = Signature::new(TypeSignature::Exact(vec![DataType::Utf8; 2]), Volatility::Immutable);
     super::bounded::joining(ScalarUDF::from(Concatenation { signature }))
 });
 
+/// The implementation of `textcat(left, right)`, without the size limit.
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct Concatenation {
     signature: Signature,
@@ -36,7 +38,7 @@ impl ScalarUDFImpl for Concatenation {
 
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
         super::on_arrays(&args, |arrays, _| {
-            let [left, right] = arrays else { return exec_err!("|| is between two texts") };
+            let [left, right] = arrays else { return exec_err!("operator || requires two text operands") };
             Ok(Arc::new(concat_elements_utf8(left.as_string::<i32>(), right.as_string::<i32>())?))
         })
     }

@@ -1,4 +1,5 @@
-//! Numbers as floats. Arrow casts a decimal by dividing two rounded doubles, which makes 6.300000000000001 of 63 / 10.0.
+//! Correctly rounded casts from decimals to floats. Arrow casts a decimal by dividing two rounded doubles, which can
+//! yield 6.300000000000001 for 6.3.
 
 use std::fmt::Write;
 use std::str::FromStr;
@@ -11,7 +12,8 @@ use datafusion::common::{Result, ScalarValue};
 
 use super::pg::numeric::unscaled;
 
-/// Whether Arrow's cast between these types may miss the nearest float. It does not if both operands of its division are exact.
+/// Returns whether Arrow's cast between these types may miss the nearest float. The cast is accurate if both operands
+/// of its division are exact.
 pub(crate) fn rounds_twice(from: &DataType, to: &DataType) -> bool {
     match (from, to) {
         (DataType::Decimal128(..=15, 0..=22), DataType::Float64) => false,
@@ -31,7 +33,7 @@ pub(crate) fn nearest(values: &ArrayRef, to: &DataType) -> Result<ArrayRef> {
     }
 }
 
-/// Returns the nearest float of a decimal literal; None for any other value.
+/// Converts a decimal literal to the nearest float. Returns `None` for any other value.
 pub(crate) fn nearest_literal(value: &ScalarValue, to: &DataType) -> Option<ScalarValue> {
     if value.is_null() || !value.data_type().is_decimal() {
         return None;
@@ -39,7 +41,8 @@ pub(crate) fn nearest_literal(value: &ScalarValue, to: &DataType) -> Option<Scal
     ScalarValue::try_from_array(&nearest(&value.to_array().ok()?, to).ok()?, 0).ok()
 }
 
-/// Goes through the digits, since the standard library's parser rounds once.
+/// Converts decimals to floats by printing and parsing their digits, because the standard library's parser rounds only
+/// once.
 fn parse<T: ArrowPrimitiveType<Native: FromStr>>(decimals: &ArrayRef, scale: i8) -> Result<ArrayRef> {
     let (mut text, exponent) = (String::new(), -i16::from(scale));
     let floats: PrimitiveArray<T> = unscaled(decimals)?

@@ -1,13 +1,15 @@
-//! INTERVAL's arithmetic: where windows start and end.
+//! Computes where the windows of an INTERVAL clause start and end.
 //!
-//! Windows stand on a grid of numbered points, one SLIDING apart. Up to the hour, points are ticks counted from the epoch
-//! in UTC. Days and weeks, and months and years, are counted on the wall clock of the session's zone: a point is then the
-//! first instant at which the clock shows that time or a later one. So points ascend whatever the clock does, and windows
-//! leave no gap: a wall time that is left out when the clocks change becomes the end of the gap, one that comes twice is its
-//! first coming. Days that a zone left out as a whole (Samoa, 2011-12-30) have no window.
+//! Windows start at the numbered points of a grid, which are one SLIDING step apart. For units up to the hour, points
+//! are counted in ticks from the epoch in UTC. Days, weeks, months and years are counted in the local time of the
+//! session's time zone: a point is the first instant at which the local clock shows that time or a later one.
 //!
-//! The unit of the width decides: `INTERVAL(1d) SLIDING(6h)` counts its hours on the wall clock, `INTERVAL(48h) SLIDING(1d)`
-//! takes days of 24 hours. Start reading at [`Windows::parse`].
+//! Points therefore ascend across daylight saving changes, and windows leave no gaps. A local time that is skipped maps
+//! to the end of the gap, and one that occurs twice maps to its first occurrence. A day that a zone skipped entirely
+//! (Samoa, 2011-12-30) has no window.
+//!
+//! The unit of the width determines how to count: `INTERVAL(1d) SLIDING(6h)` counts its hours in local time, while
+//! `INTERVAL(48h) SLIDING(1d)` uses days of 24 hours. Start reading at [`Windows::parse`].
 
 use chrono::{DateTime, Datelike, Months, NaiveDate, NaiveDateTime, TimeDelta, TimeZone as _};
 use datafusion::arrow::datatypes::TimeUnit;
@@ -16,31 +18,31 @@ use model::{Result, TimeRange, aggregate, error, fail};
 use syntax::parser::markers::{Duration, Unit};
 use syntax::pgvalue::{TimeZone, unit_nanos};
 
-/// Windows that one row may be in, at most.
+/// The maximum number of INTERVAL windows that one row may belong to.
 pub const WINDOWS_PER_ROW_MAX: usize = 10_000;
-/// The same of COUNT_WINDOW.
+/// The maximum number of COUNT_WINDOW windows that one row may belong to.
 pub const COUNTED_PER_ROW_MAX: usize = 1_000;
 
-/// Windows of the calendar that storage is told of, at most.
+/// The maximum number of calendar windows whose starts are sent to storage.
 const GRID_MAX: usize = 10_000;
 
 const SECOND: i128 = 1_000_000_000;
 const DAY: i128 = 86_400 * SECOND;
 
-/// How points are counted.
+/// The grid of window starts, with the unit in which it is measured.
 #[derive(Clone, Debug)]
 enum Grid {
-    /// In ticks from the epoch.
+    /// Measured in ticks since the epoch.
     Ticks { width: i64, sliding: i64, offset: i64 },
-    /// In nanoseconds of the wall clock from its 1970-01-01.
+    /// Measured in nanoseconds of local time since 1970-01-01.
     Wall { width: i128, sliding: i128, offset: i128 },
-    /// In months from 1900-01, and nanoseconds of the wall clock after the first of the month.
+    /// Measured in months since 1900-01. `after` adds nanoseconds of local time to the first of the month.
     Months { width: i64, sliding: i64, offset: i64, after: i128 },
-    /// Starts as for `Wall`, of windows that last a number of months.
+    /// Windows start as for `Wall`, and last a number of months.
     SlidingMonths { months: u32, sliding: i128, offset: i128 },
 }
 
-/// INTERVAL(width, offset) SLIDING(sliding) in one zone and precision.
+/// The windows defined by `INTERVAL(width, offset) SLIDING(sliding)` for one time zone and timestamp precision.
 #[derive(Clone, Debug)]
 pub struct Windows {
     grid: Grid,
@@ -50,11 +52,12 @@ pub struct Windows {
 }
 
 impl Windows {
-    /// Reads the lengths as [`Duration`] prints them; empty for none.
+    /// Parses the durations of an INTERVAL clause, in the format that [`Duration`] prints. `offset` and `sliding` are
+    /// empty if they were omitted.
     ///
     /// # Errors
     ///
-    /// 22023 for lengths that do not go together, are no whole number of ticks, or too long.
+    /// 22023 if the durations are incompatible, are not a whole number of ticks, or are too long.
     pub fn parse(width: &str, offset: &str, sliding: &str, zone: &str, unit: TimeUnit) -> Result<Self> {
         let tick = unit_nanos(unit);
         let zone = zone.parse().map_err(|_| error!(InvalidParameterValue, "time zone {zone:?} is not recognized"))?;
@@ -78,11 +81,12 @@ impl Windows {
         Ok(Self { grid, zone, tick })
     }
 
-    /// The same windows, shifted so that one starts at `tick`.
+    /// Shifts the windows so that one of them starts at `tick`.
     ///
     /// # Errors
     ///
-    /// 22023 for a day that not every month has, 22008 outside the calendar.
+    /// 22023 if monthly windows would start on a day that not every month has. 22008 if `tick` is outside the
+    /// calendar's range.
     pub fn anchored(mut self, tick: i64) -> Result<Self> {
         let wall = self.wall(tick).and_then(naive).ok_or_else(outside)?;
         self.grid = match self.grid {
@@ -97,7 +101,7 @@ impl Windows {
                 if wall.day() > 28 {
                     fail!(
                         InvalidParameterValue,
-                        "steps of months or years begin on one of the first 28 days of a month"
+                        "a step of months or years must start on one of the first 28 days of a month"
                     );
                 }
                 let after = i128::from(wall.day0()) * DAY + nanos_of(wall).rem_euclid(DAY);
@@ -107,7 +111,7 @@ impl Windows {
         Ok(self)
     }
 
-    /// The wall clock at `tick`, in nanoseconds from its 1970-01-01.
+    /// Returns the local time at `tick`, in nanoseconds since 1970-01-01.
     fn wall(&self, tick: i64) -> Option<i128> {
         let per_second = 1_000_000_000 / self.tick;
         let below = u32::try_from(tick.rem_euclid(per_second) * self.tick).ok()?;
@@ -115,14 +119,14 @@ impl Windows {
         Some(nanos_of(instant.with_timezone(&self.zone).naive_local()))
     }
 
-    /// The first tick at which the wall clock shows `wall` or a later time.
+    /// Returns the first tick at which the local clock shows `wall` or a later time.
     fn tick_of(&self, wall: i128) -> Option<i64> {
         let instant = first_instant(self.zone, naive(wall)?)?;
         let nanos = i128::from(instant.timestamp()) * SECOND + i128::from(instant.timestamp_subsec_nanos());
         i64::try_from(nanos.div_euclid(self.tick.into())).ok()
     }
 
-    /// Where the grid's point `at` is; with `end` the end of the window that starts there.
+    /// Returns the tick of grid point `at`. With `end`, returns the end of the window that starts there.
     fn point(&self, at: i64, end: bool) -> Option<i64> {
         match self.grid {
             Grid::Ticks { width, sliding, offset } => {
@@ -147,7 +151,7 @@ impl Windows {
         }
     }
 
-    /// The number of the last point that is not after `tick`.
+    /// Returns the number of the last grid point at or before `tick`.
     fn index(&self, tick: i64) -> Option<i64> {
         let near = match self.grid {
             Grid::Ticks { sliding, offset, .. } => return Some(tick.checked_sub(offset)?.div_euclid(sliding)),
@@ -159,7 +163,7 @@ impl Windows {
                 (month - offset).div_euclid(sliding)
             }
         };
-        // The clock may have been set back or forward between the point and here.
+        // The clock may have been set back or forward between the grid point and `tick`.
         let mut at = near;
         while self.point(at, false)? > tick {
             at = at.checked_sub(1)?;
@@ -170,24 +174,24 @@ impl Windows {
         Some(at)
     }
 
-    /// The latest start that is not after `tick`; None outside what a calendar can say.
+    /// Returns the latest window start at or before `tick`, or `None` if it is outside the calendar's range.
     #[must_use]
     pub fn floor(&self, tick: i64) -> Option<i64> {
         self.point(self.index(tick)?, false)
     }
 
-    /// The first tick after the window that starts at `start`.
+    /// Returns the first tick after the window that starts at `start`.
     #[must_use]
     pub fn end(&self, start: i64) -> Option<i64> {
         self.point(self.index(start)?, true)
     }
 
-    /// The start of the window after the one that starts at `start`.
+    /// Returns the start of the window that follows the one starting at `start`.
     #[must_use]
     pub fn next(&self, start: i64) -> Option<i64> {
         let mut at = self.index(start)?;
         loop {
-            // Points that a change of the clock has thrown together are one.
+            // A clock change can map several grid points to the same tick. They count as one.
             at = at.checked_add(1)?;
             let next = self.point(at, false)?;
             if next > start {
@@ -196,7 +200,7 @@ impl Windows {
         }
     }
 
-    /// Ticks between two starts, where that is always the same.
+    /// Returns the number of ticks between two window starts, or `None` if it can vary.
     #[must_use]
     pub fn fixed_step(&self) -> Option<i64> {
         match self.grid {
@@ -205,14 +209,14 @@ impl Windows {
         }
     }
 
-    /// The windows that times in `range` are in, as storage counts them. None if a row may be in several, or if it would
-    /// take more than [`GRID_MAX`] windows of the calendar.
+    /// Returns the windows that cover `range`, in the form that storage uses for aggregation. Returns `None` if windows
+    /// overlap, or if more than [`GRID_MAX`] calendar windows would be needed.
     #[must_use]
     pub fn grid(&self, range: TimeRange) -> Option<aggregate::Windows> {
         let fixed = |step: i64, offset: i64| aggregate::Windows::Fixed { step, offset: offset.rem_euclid(step) };
         match self.grid {
             Grid::Ticks { width, sliding, offset } => return (width == sliding).then(|| fixed(sliding, offset)),
-            // A day of UTC is always as long.
+            // All days in UTC have the same length.
             Grid::Wall { width, sliding, offset } if width == sliding && self.zone == TimeZone::UTC => {
                 let ticks = |nanos: i128| i64::try_from(nanos / i128::from(self.tick)).ok();
                 return Some(fixed(ticks(sliding)?, ticks(offset)?));
@@ -225,7 +229,7 @@ impl Windows {
         Some(aggregate::Windows::Starts(self.starts(range)?.into()))
     }
 
-    /// The starts of the windows that times in `range` are in; None for more than [`GRID_MAX`].
+    /// Returns the starts of the windows that cover `range`, or `None` if there are more than [`GRID_MAX`].
     #[must_use]
     pub fn starts(&self, range: TimeRange) -> Option<Vec<i64>> {
         let mut start = self.floor(range.min)?;
@@ -240,7 +244,8 @@ impl Windows {
         Some(starts)
     }
 
-    /// The number of the earliest window that has `tick` in it, whose own number is `own`.
+    /// Returns the number of the earliest window that contains `tick`. `own` is the number of the last grid point at or
+    /// before `tick`.
     fn earliest(&self, tick: i64, own: i64) -> Option<i64> {
         match self.grid {
             Grid::Ticks { width, sliding, .. } => {
@@ -267,18 +272,18 @@ impl Windows {
         }
     }
 
-    /// The start of the earliest window that has `tick` in it.
+    /// Returns the start of the earliest window that contains `tick`.
     #[must_use]
     pub fn first(&self, tick: i64) -> Option<i64> {
         let own = self.index(tick)?;
         self.point(self.earliest(tick, own)?, false)
     }
 
-    /// The starts of all windows that `tick` is in, ascending.
+    /// Appends the starts of all windows that contain `tick` to `starts`, in ascending order.
     ///
     /// # Errors
     ///
-    /// 53400 for more than [`WINDOWS_PER_ROW_MAX`] of them, 22008 outside the calendar.
+    /// 53400 if there are more than [`WINDOWS_PER_ROW_MAX`] windows. 22008 if a window is outside the calendar's range.
     pub fn all(&self, tick: i64, starts: &mut Vec<i64>) -> Result<()> {
         let own = self.index(tick).ok_or_else(outside)?;
         let earliest = self.earliest(tick, own).ok_or_else(outside)?;
@@ -286,7 +291,8 @@ impl Windows {
             return Err(too_many_windows());
         }
         let before = starts.len();
-        // The ends of such windows do not ascend: those from January 29 to 31 all end on February 28.
+        // Such windows do not end in strictly ascending order: those starting on January 29 to 31 all end on
+        // February 28.
         let has_ended =
             |at: &i64| matches!(self.grid, Grid::SlidingMonths { .. }) && self.point(*at, true) <= Some(tick);
         for at in (earliest..=own).filter(|at| !has_ended(at)) {
@@ -299,12 +305,12 @@ impl Windows {
     }
 }
 
-/// The first instant at which the clock of `zone` shows `wall` or a later time.
+/// Returns the first instant at which the clock of `zone` shows `wall` or a later time.
 fn first_instant(zone: TimeZone, wall: NaiveDateTime) -> Option<DateTime<TimeZone>> {
     if let Some(instant) = zone.from_local_datetime(&wall).earliest() {
         return Some(instant);
     }
-    // A gap: the clock went from before `wall` to after it in one step, less than two days ago.
+    // `wall` lies in a gap: the clock jumped over it, starting less than two days earlier.
     let mut back = TimeDelta::minutes(15);
     let before = loop {
         if let Some(before) = zone.from_local_datetime(&wall.checked_sub_signed(back)?).latest() {
@@ -325,10 +331,10 @@ fn first_instant(zone: TimeZone, wall: NaiveDateTime) -> Option<DateTime<TimeZon
 }
 
 fn outside() -> model::Error {
-    error!(DatetimeFieldOverflow, "a timestamp is outside the calendar")
+    error!(DatetimeFieldOverflow, "timestamp is out of range for a time window")
 }
 
-/// Months since 1900-01.
+/// Returns the number of months since 1900-01.
 fn month_of(wall: NaiveDateTime) -> i64 {
     i64::from(wall.year() - 1900) * 12 + i64::from(wall.month0())
 }
@@ -344,35 +350,35 @@ fn naive(nanos: i128) -> Option<NaiveDateTime> {
 }
 
 fn read(text: &str) -> Result<Duration> {
-    Duration::parse(text).ok_or_else(|| error!(InvalidParameterValue, "{text} is not a length of time"))
+    Duration::parse(text).ok_or_else(|| error!(InvalidParameterValue, "invalid duration: {text}"))
 }
 
-/// A length in nanoseconds: a whole number of ticks.
+/// Converts a duration to nanoseconds. Fails unless it is a whole number of ticks.
 fn nanos(length: Duration, tick: i64) -> Result<i128> {
-    let wrong = || error!(InvalidParameterValue, "the length {length} is no whole number of ticks of this precision");
+    let wrong = || error!(InvalidParameterValue, "duration {length} is not a multiple of the timestamp precision");
     let unit = if length.unit == Unit::Tick { tick } else { length.unit.nanos().ok_or_else(wrong)? };
     let nanos = i128::from(length.count) * i128::from(unit);
     if nanos % i128::from(tick) == 0 { Ok(nanos) } else { Err(wrong()) }
 }
 
-/// A length, as [`Duration`] prints it, in ticks of `unit`.
+/// Parses a duration in the format that [`Duration`] prints, and returns it in ticks of `unit`.
 ///
 /// # Errors
 ///
-/// 22023 if it is no whole number of them.
+/// 22023 if the duration is not a whole number of ticks.
 pub fn ticks_of(length: &str, unit: TimeUnit) -> Result<i64> {
     ticks(read(length)?, unit_nanos(unit))
 }
 
 fn ticks(length: Duration, tick: i64) -> Result<i64> {
     i64::try_from(nanos(length, tick)? / i128::from(tick))
-        .map_err(|_| error!(InvalidParameterValue, "the length {length} is too long"))
+        .map_err(|_| error!(InvalidParameterValue, "duration {length} is too long"))
 }
 
 fn months(width: Duration, offset: Duration, sliding: Duration, tick: i64) -> Result<Grid> {
     let count = |length: Duration| {
         let months = length.months().filter(|months| months.abs() <= 12 * 10_000);
-        months.ok_or_else(|| error!(InvalidParameterValue, "the length {length} does not go with months or years"))
+        months.ok_or_else(|| error!(InvalidParameterValue, "duration {length} cannot be used for a window measured in months or years"))
     };
     let (width, sliding) = (count(width)?, count(sliding)?);
     let (offset, after) = match offset.months() {
@@ -380,7 +386,7 @@ fn months(width: Duration, offset: Duration, sliding: Duration, tick: i64) -> Re
         None => (0, nanos(offset, tick)?),
     };
     check(width.into(), offset.into(), sliding.into())?;
-    // A month has 28 days at least: an offset longer than that could lie in the window before.
+    // A month has at least 28 days, so a longer offset could fall into the previous window.
     check(i128::from(width) * 28 * DAY, after, 1)?;
     Ok(Grid::Months { width, sliding, offset, after })
 }
@@ -396,18 +402,18 @@ fn sliding_months(width: Duration, offset: Duration, sliding: Duration, tick: i6
 }
 
 fn too_many_windows() -> model::Error {
-    error!(ConfigurationLimitExceeded, "SLIDING is so short that a row is in more than {WINDOWS_PER_ROW_MAX} windows")
+    error!(ConfigurationLimitExceeded, "SLIDING is too short: each row would belong to more than {WINDOWS_PER_ROW_MAX} windows")
 }
 
 fn check(width: i128, offset: i128, sliding: i128) -> Result<()> {
     if width <= 0 {
-        fail!(InvalidParameterValue, "INTERVAL must be longer than nothing");
+        fail!(InvalidParameterValue, "INTERVAL must be greater than zero");
     }
     if sliding <= 0 || sliding > width {
-        fail!(InvalidParameterValue, "SLIDING must be longer than nothing and no longer than INTERVAL");
+        fail!(InvalidParameterValue, "SLIDING must be greater than zero and must not exceed INTERVAL");
     }
     if offset < 0 || offset >= width {
-        fail!(InvalidParameterValue, "the offset must be shorter than INTERVAL");
+        fail!(InvalidParameterValue, "window offset must be shorter than INTERVAL");
     }
     Ok(())
 }
@@ -427,7 +433,7 @@ mod tests {
         DateTime::parse_from_rfc3339(text).expect("a time").timestamp_millis()
     }
 
-    /// Where midnight does not exist, comes twice, or a whole day is left out.
+    /// Covers days on which midnight is skipped or occurs twice, and a day that is skipped entirely.
     #[test]
     fn days_start_at_their_first_instant() {
         let day = |zone: Tz, at: &str| {
@@ -436,23 +442,23 @@ mod tests {
             let shown = |tick| DateTime::from_timestamp_millis(tick).expect("inside the calendar").to_rfc3339();
             format!("{} {}", shown(start), shown(windows.end(start).expect("inside the calendar")))
         };
-        // 00:00 to 01:00 is left out on 2024-03-10; it comes twice on 2024-11-03.
+        // 00:00 to 01:00 is skipped on 2024-03-10 and occurs twice on 2024-11-03.
         let havana = chrono_tz::America::Havana;
         assert_eq!(day(havana, "2024-03-10T12:00:00Z"), "2024-03-10T05:00:00+00:00 2024-03-11T04:00:00+00:00");
         assert_eq!(day(havana, "2024-03-10T04:59:59Z"), "2024-03-09T05:00:00+00:00 2024-03-10T05:00:00+00:00");
         assert_eq!(day(havana, "2024-11-03T05:30:00Z"), "2024-11-03T04:00:00+00:00 2024-11-04T05:00:00+00:00");
         assert_eq!(day(havana, "2024-11-03T04:30:00Z"), "2024-11-03T04:00:00+00:00 2024-11-04T05:00:00+00:00");
-        // 23:00 to 24:00 came twice on 2018-02-17, 00:00 to 01:00 was left out on 2018-11-04.
+        // 23:00 to 24:00 occurred twice on 2018-02-17, and 00:00 to 01:00 was skipped on 2018-11-04.
         let paulo = chrono_tz::America::Sao_Paulo;
         assert_eq!(day(paulo, "2018-02-18T02:30:00Z"), "2018-02-17T02:00:00+00:00 2018-02-18T03:00:00+00:00");
         assert_eq!(day(paulo, "2018-11-04T03:00:00Z"), "2018-11-04T03:00:00+00:00 2018-11-05T02:00:00+00:00");
-        // 2011-12-30 did not take place.
+        // 2011-12-30 was skipped.
         let apia = chrono_tz::Pacific::Apia;
         assert_eq!(day(apia, "2011-12-30T09:59:59Z"), "2011-12-29T10:00:00+00:00 2011-12-30T10:00:00+00:00");
         assert_eq!(day(apia, "2011-12-30T10:00:00Z"), "2011-12-30T10:00:00+00:00 2011-12-31T10:00:00+00:00");
     }
 
-    /// Lengths that go together.
+    /// Generates valid combinations of width, offset and sliding step.
     fn lengths() -> impl Strategy<Value = (String, String, String)> {
         let hours = |days: i64| (0..days * 24, 1..=days * 24, any::<[bool; 2]>());
         let wall = (1i64..20).prop_flat_map(move |days| {
@@ -475,7 +481,8 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(3000))]
 
-        /// Every instant is in a window; starts ascend; without SLIDING windows leave neither gap nor overlap.
+        /// Every instant is in a window, and window starts ascend. Without SLIDING, windows have no gaps and do not
+        /// overlap.
         #[test]
         fn windows_tile(
             zone in prop::sample::select(chrono_tz::TZ_VARIANTS.to_vec()),
@@ -504,7 +511,7 @@ mod tests {
             }
         }
 
-        /// Storage counts the same windows.
+        /// The grid sent to storage defines the same windows as `Windows` does.
         #[test]
         fn storage_has_the_same_windows(
             zone in prop::sample::select(chrono_tz::TZ_VARIANTS.to_vec()),
@@ -526,7 +533,7 @@ mod tests {
             }
         }
 
-        /// A local day starts with the first instant that has its date or a later one.
+        /// A local day starts at the first instant that has its date or a later one.
         #[test]
         fn days_are_dates(
             zone in prop::sample::select(chrono_tz::TZ_VARIANTS.to_vec()),

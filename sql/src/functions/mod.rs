@@ -1,5 +1,7 @@
-//! Functions that DataFusion lacks or has otherwise than PostgreSQL and TDengine: windows of time, TDengine's aggregates
-//! and row functions ([`timeseries`], [`walk`]), PostgreSQL's functions ([`pg`]). [`bounded`] limits what DataFusion's own make.
+//! SQL functions that DataFusion lacks, or that behave differently in DataFusion than in PostgreSQL and TDengine.
+//!
+//! They include time windows, TDengine's aggregates and row functions ([`timeseries`], [`walk`]), and PostgreSQL's
+//! functions ([`pg`]). [`bounded`] limits the size of the results of DataFusion's built-in functions.
 
 pub mod aggregate;
 pub(crate) mod bounded;
@@ -24,7 +26,8 @@ use datafusion::arrow::datatypes::{ArrowPrimitiveType, DataType};
 use datafusion::common::{Result, ScalarValue};
 use datafusion::logical_expr::{ColumnarValue, ScalarFunctionArgs};
 
-/// Calls `body` with the arguments as arrays and their length: one row if all are scalars, and then so is the result.
+/// Calls `body` with the arguments as arrays and the number of rows. If all arguments are scalars, the arrays have one
+/// row and the result is a scalar too.
 pub(crate) fn on_arrays(
     args: &ScalarFunctionArgs,
     body: impl FnOnce(&[ArrayRef], usize) -> Result<ArrayRef>,
@@ -35,13 +38,13 @@ pub(crate) fn on_arrays(
     let result = body(&arrays, rows)?;
     Ok(match result.data_type() {
         _ if !scalars => ColumnarValue::Array(result),
-        // The metadata of its members would be lost.
+        // `try_from_array` would lose the metadata of the list's elements.
         DataType::List(_) => ColumnarValue::Scalar(ScalarValue::List(Arc::new(result.as_list::<i32>().clone()))),
         _ => ColumnarValue::Scalar(ScalarValue::try_from_array(&result, 0)?),
     })
 }
 
-/// The cells as numbers of one type; times as their ticks.
+/// Converts an array to the numeric type `T`. Timestamps become their tick counts.
 pub(crate) fn numbers<T: ArrowPrimitiveType>(cells: &ArrayRef) -> Result<PrimitiveArray<T>> {
     match cells.as_primitive_opt() {
         Some(same) => Ok(same.clone()),

@@ -1,5 +1,6 @@
-//! `__nearest(time, time of the other side, from, to, limit, newest)`: the condition of an outer join that is an ASOF or WINDOW
-//! join. It is never called: `plan::nearest` makes an operator of the join.
+//! `__nearest(time, time of the other side, from, to, limit, newest)`, the join condition that marks an outer join as
+//! an ASOF or WINDOW join. The function is never evaluated: `plan::nearest` replaces the join with a dedicated
+//! operator.
 
 use arrow::datatypes::DataType;
 use datafusion::common::Result;
@@ -11,16 +12,19 @@ use crate::error::to_datafusion;
 
 pub(crate) const NEAREST: &str = "__nearest";
 
+/// Returns the marker function for ASOF and WINDOW joins.
 pub(crate) fn function() -> ScalarUDF {
     ScalarUDF::from(Nearest(Signature::user_defined(Volatility::Immutable)))
 }
 
-/// For a join that has a condition which the operator lacks.
+/// Returns the error for an ASOF or WINDOW join with a condition that the join operator does not support.
 pub(crate) fn unsupported() -> DataFusionError {
-    let error = error!(FeatureNotSupported, "this condition of an ASOF or WINDOW join is not supported");
-    to_datafusion(error.with_hint("ON takes equal keys, one comparison of the times, and conditions on the side that is searched; put others into WHERE."))
+    let error = error!(FeatureNotSupported, "unsupported condition in ASOF or WINDOW join");
+    to_datafusion(error.with_hint("ON supports equality of keys, one comparison of the timestamps, and conditions on the table being \
+         searched. Move other conditions to WHERE."))
 }
 
+/// The marker function `__nearest`. Evaluating it is an error.
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct Nearest(Signature);
 
@@ -33,7 +37,7 @@ impl ScalarUDFImpl for Nearest {
         &self.0
     }
 
-    /// Times of two precisions are compared in the finer one.
+    /// Coerces timestamps of different precisions to the finer precision.
     fn coerce_types(&self, given: &[DataType]) -> Result<Vec<DataType>> {
         let mut wanted = given.to_vec();
         if let [DataType::Timestamp(one, _), DataType::Timestamp(other, _), ..] = wanted.as_mut_slice() {

@@ -1,4 +1,5 @@
-//! A function that passes NULL over, as one that is NULL where an argument is: TDengine's `greatest` and `least`.
+//! Makes a function that ignores NULL arguments return NULL if any argument is NULL. TDengine's `greatest` and `least`
+//! behave this way.
 
 use std::sync::Arc;
 
@@ -9,11 +10,13 @@ use datafusion::logical_expr::{ColumnarValue, ScalarFunctionArgs, ScalarUDF, Sca
 
 use super::on_arrays;
 
-/// It keeps its name, by which its arguments get their common type.
+/// Wraps `function` so that it returns NULL if any argument is NULL. The wrapper keeps the function's name, because the
+/// arguments are coerced to a common type based on that name.
 pub(crate) fn strict(function: Arc<ScalarUDF>) -> Arc<ScalarUDF> {
     Arc::new(ScalarUDF::from(Strict(function)))
 }
 
+/// A wrapper that replaces a function's result with NULL in every row that has a NULL argument.
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct Strict(Arc<ScalarUDF>);
 

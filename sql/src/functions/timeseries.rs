@@ -1,4 +1,5 @@
-//! TDengine's scalar and row functions: SPREAD and ELAPSED over their aggregates, TWA over the windows around.
+//! The final steps of TDengine's SPREAD, ELAPSED and TWA. SPREAD and ELAPSED are scalar functions over the results of
+//! aggregates. TWA is a window function, because it needs rows from the neighboring time windows.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -22,7 +23,7 @@ use super::numbers;
 use crate::error::to_datafusion;
 use syntax::pgvalue::unit_nanos;
 
-/// The scalar functions of this file.
+/// Returns the scalar functions `__spread` and `__elapsed`.
 #[must_use]
 pub fn scalars() -> Vec<ScalarUDF> {
     let signature = || Signature::variadic_any(Volatility::Immutable);
@@ -32,14 +33,17 @@ pub fn scalars() -> Vec<ScalarUDF> {
     ]
 }
 
-/// The window functions of this file.
+/// Returns the window function `__twa`.
 #[must_use]
 pub fn windows() -> Vec<WindowUDF> {
     vec![WindowUDF::from(Neighbours { signature: Signature::variadic_any(Volatility::Immutable) })]
 }
 
-/// `__spread(max, min)` and `__elapsed(min, max, unit in nanoseconds or 0 for ticks[, min of all, max of all, start,
-/// end])`: a DOUBLE. With a window, its `start` counts where there are rows before it, its `end` where there are any after.
+/// The functions `__spread(max, min)` and `__elapsed(min, max, unit[, overall min, overall max, start, end])`. Both
+/// return a DOUBLE. `unit` is in nanoseconds, or 0 for ticks.
+///
+/// In a time window, the elapsed time is measured from `start` if there are rows before the window, and up to `end` if
+/// there are rows after it.
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct Span {
     elapsed: bool,
@@ -61,7 +65,7 @@ impl ScalarUDFImpl for Span {
         if time || (number && !self.elapsed) {
             return Ok(DataType::Float64);
         }
-        let name = if self.elapsed { "elapsed takes a timestamp" } else { "spread takes a number or a timestamp" };
+        let name = if self.elapsed { "elapsed requires a timestamp argument" } else { "spread requires a numeric or timestamp argument" };
         Err(to_datafusion(error!(UndefinedFunction, "{name}")))
     }
 
@@ -71,11 +75,11 @@ impl ScalarUDFImpl for Span {
             return Ok(ColumnarValue::Array(Arc::new(differences_of(&arrays[1], &arrays[0])?)));
         }
         let DataType::Timestamp(of, _) = *arrays[0].data_type() else {
-            return Err(to_datafusion(error!(UndefinedFunction, "elapsed takes a timestamp")));
+            return Err(to_datafusion(error!(UndefinedFunction, "elapsed requires a timestamp argument")));
         };
         let spans = match arrays.as_slice() {
             [min, max, _, first, last, start, end] => {
-                // The edge of the window, where the partition has rows beyond it.
+                // Use the window's boundary if the partition has rows beyond it.
                 let low = zip(&lt(first, start)?, start, min)?;
                 let high = zip(&gt_eq(last, end)?, end, max)?;
                 let spans = differences_of(&low, &high)?;
@@ -91,7 +95,8 @@ impl ScalarUDFImpl for Span {
     }
 }
 
-/// `high - low` as doubles; whole numbers and times are subtracted before they lose digits.
+/// Returns `high - low` as doubles. Integers and timestamps are subtracted before the conversion, which may lose
+/// digits.
 fn differences_of(low: &ArrayRef, high: &ArrayRef) -> Result<Float64Array> {
     let of = low.data_type();
     if *of == DataType::UInt64 {
@@ -111,7 +116,8 @@ fn differences_of(low: &ArrayRef, high: &ArrayRef) -> Result<Float64Array> {
     numbers(&sub(&numbers::<Float64Type>(high)?, &numbers::<Float64Type>(low)?)?)
 }
 
-/// `__twa(points, start, end)`: the time-weighted average of a window, see [`super::aggregate::twa`].
+/// The window function `__twa(points, start, end)`, which returns the time-weighted average of a time window. See
+/// [`super::aggregate::twa`].
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct Neighbours {
     signature: Signature,
@@ -135,6 +141,7 @@ impl WindowUDFImpl for Neighbours {
     }
 }
 
+/// Evaluates `__twa` for all time windows of a partition at once.
 #[derive(Debug)]
 struct Averages;
 
@@ -151,6 +158,6 @@ impl PartitionEvaluator for Averages {
     }
 
     fn evaluate(&mut self, _: &[ArrayRef], _: &Range<usize>) -> Result<ScalarValue> {
-        Err(to_datafusion(model::Error::internal("twa is evaluated for whole partitions")))
+        Err(to_datafusion(model::Error::internal("twa can only be evaluated for a whole partition")))
     }
 }

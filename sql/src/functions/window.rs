@@ -1,18 +1,18 @@
-//! The scalar functions that lowering makes of INTERVAL; the arithmetic is [`Windows`]'.
+//! The scalar functions into which an INTERVAL clause is lowered. [`Windows`] does the arithmetic.
 //!
-//! | function | gives |
+//! | function | result |
 //! |---|---|
-//! | `__window_start(ts, width, offset, sliding, zone)` | the start of the window that `ts` is in |
-//! | `__window_starts(…)` | the starts of all windows that `ts` is in, ascending: SLIDING |
+//! | `__window_start(ts, width, offset, sliding, zone)` | the start of the window that contains `ts` |
+//! | `__window_starts(…)` | the starts of all windows that contain `ts`, ascending (for SLIDING) |
 //! | `__window_end(start, …)` | the first tick after the window |
-//! | `__window_ticks(start, …)` | its length in ticks |
-//! | `__query_start(time, n, bound, …)`, `__query_end(…)` | the first or last tick that WHERE lets through |
-//! | `__query_ticks(first, last)` | the ticks from the one to the other, both included |
-//! | `__window_point(ts, width, first, '', zone, last)` | INTERP's last point that is not after `ts`, or [`BEFORE`] |
-//! | `__shifted(ts, length)` | so much later |
-//! | `__from_ticks(time, ticks)`, `__to_ticks(time, other)` | the second argument converted, in the precision of the first |
+//! | `__window_ticks(start, …)` | the window's length in ticks |
+//! | `__query_start(time, n, bound, …)`, `__query_end(…)` | the first or last tick that satisfies WHERE |
+//! | `__query_ticks(first, last)` | the number of ticks from `first` to `last`, inclusive |
+//! | `__window_point(ts, width, first, '', zone, last)` | the last INTERP point at or before `ts`, or [`BEFORE`] |
+//! | `__shifted(ts, length)` | `ts` plus the duration `length` |
+//! | `__from_ticks(time, ticks)`, `__to_ticks(time, other)` | the second argument, converted in the first's precision |
 //!
-//! An offset that is a time is the start of a window.
+//! If the offset is a timestamp, the windows are aligned so that one starts at that timestamp.
 
 use std::sync::Arc;
 
@@ -32,9 +32,10 @@ use super::numbers;
 use crate::error::to_datafusion;
 use syntax::pgvalue::{instant_nanos, unit_nanos};
 
-/// The start of the window of all that lies before INTERP's first point.
+/// The window start assigned to all rows that precede the first point of INTERP.
 pub(crate) const BEFORE: i64 = i64::MIN;
 
+/// Selects one of the functions listed in the module documentation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Kind {
     Start,
@@ -50,13 +51,14 @@ enum Kind {
     ToTicks,
 }
 
+/// A scalar function that computes the bounds of time windows or of the query's time range.
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct WindowFunction {
     kind: Kind,
     signature: Signature,
 }
 
-/// The functions of this file.
+/// Returns the time window functions that lowered queries call by name.
 #[must_use]
 pub fn all() -> Vec<ScalarUDF> {
     let windows = [Kind::Start, Kind::Starts, Kind::End, Kind::Ticks, Kind::Point, Kind::Shifted];
@@ -65,12 +67,14 @@ pub fn all() -> Vec<ScalarUDF> {
     kinds.map(|kind| ScalarUDF::from(udf(kind))).collect()
 }
 
-/// Returns a number as a time of the given type. A cast would read it in the precision of the current database.
+/// Returns an expression that converts a tick count to the timestamp type `time`. A cast would interpret the number in
+/// the precision of the current database.
 pub(crate) fn from_ticks(ticks: Expr, time: &DataType) -> Expr {
     call_conversion(Kind::FromTicks, ticks, time)
 }
 
-/// Returns the ticks of a time in the given type. A cast would keep the column's PostgreSQL type in its metadata.
+/// Returns an expression that converts a timestamp to ticks of the type `time`. A cast would keep the column's
+/// PostgreSQL type in its metadata.
 pub(crate) fn to_ticks(value: Expr, time: &DataType) -> Expr {
     call_conversion(Kind::ToTicks, value, time)
 }
@@ -105,7 +109,7 @@ impl ScalarUDFImpl for WindowFunction {
     fn return_type(&self, args: &[DataType]) -> Result<DataType> {
         let time = args.first().filter(|first| matches!(first, DataType::Timestamp(..)));
         let time = time.cloned().ok_or_else(|| {
-            to_datafusion(error!(DatatypeMismatch, "INTERVAL needs a TIMESTAMP column as the time of its rows"))
+            to_datafusion(error!(DatatypeMismatch, "INTERVAL requires a TIMESTAMP column as the time column"))
         })?;
         Ok(match self.kind {
             Kind::Starts => DataType::List(Arc::new(Field::new("item", time, true))),
@@ -114,7 +118,8 @@ impl ScalarUDFImpl for WindowFunction {
         })
     }
 
-    /// Bounds become literals, so that vgroups can be told of windows that start there.
+    /// Folds the bounds of the query's time range into literals, so that windows aligned to them can be pushed down to
+    /// vgroups.
     fn simplify(&self, args: Vec<Expr>, info: &SimplifyContext) -> Result<ExprSimplifyResult> {
         let literal = |arg: &Expr| arg.as_literal().cloned().map(ColumnarValue::Scalar);
         if matches!(self.kind, Kind::QueryStart | Kind::QueryEnd)
@@ -130,7 +135,7 @@ impl ScalarUDFImpl for WindowFunction {
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
         let first = args.args[0].to_array(args.number_rows)?;
         let DataType::Timestamp(unit, _) = first.data_type().clone() else {
-            return Err(to_datafusion(error!(DatatypeMismatch, "a window needs a TIMESTAMP")));
+            return Err(to_datafusion(error!(DatatypeMismatch, "a time window requires a TIMESTAMP column")));
         };
         if matches!(self.kind, Kind::QueryStart | Kind::QueryEnd) {
             let bound = query_bound(self.kind == Kind::QueryStart, &args.args[1..], unit)?;
@@ -172,8 +177,8 @@ impl ScalarUDFImpl for WindowFunction {
 
 impl WindowFunction {
     fn evaluate(&self, windows: &Windows, ticks: &Int64Array, points: TimeRange) -> model::Result<ArrayRef> {
-        let outside = || error!(DatetimeFieldOverflow, "a timestamp is outside the calendar");
-        // Neighbours are mostly in one window: the calendar is asked once for it.
+        let outside = || error!(DatetimeFieldOverflow, "timestamp is out of range for a time window");
+        // Adjacent rows are usually in the same window, so the last window's bounds are cached.
         let mut known = (i64::MAX, i64::MIN);
         let mut one = |tick: i64| -> Option<i64> {
             match self.kind {
@@ -198,7 +203,7 @@ impl WindowFunction {
     }
 }
 
-/// The windows that the arguments behind the time describe.
+/// Builds the windows described by the constant arguments that follow the timestamp.
 pub(crate) fn windows_of(constants: &[ScalarValue], unit: TimeUnit) -> model::Result<Windows> {
     let [width, offset, sliding, zone] = [0, 1, 2, 3].map(|at| text(constants, at));
     let windows = Windows::parse(width, offset, sliding, zone, unit)?;
@@ -206,7 +211,7 @@ pub(crate) fn windows_of(constants: &[ScalarValue], unit: TimeUnit) -> model::Re
     windows.anchored(anchor)
 }
 
-/// INTERP's RANGE among them.
+/// Returns the RANGE of INTERP from the constant arguments, or the unbounded range if they have none.
 pub(crate) fn points_of(constants: &[ScalarValue]) -> TimeRange {
     tick(constants, 1).zip(tick(constants, 4)).map_or(TimeRange::ALL, |(min, max)| TimeRange { min, max })
 }
@@ -225,7 +230,7 @@ fn tick(constants: &[ScalarValue], at: usize) -> Option<i64> {
     }
 }
 
-/// An argument that is the same in every row.
+/// Returns the value of an argument that is the same in every row.
 fn scalar(value: &ColumnarValue) -> Result<ScalarValue> {
     match value {
         ColumnarValue::Scalar(value) => Ok(value.clone()),
@@ -250,7 +255,8 @@ fn lists(ticks: &Int64Array, windows: &Windows, time: &DataType) -> Result<Array
     Ok(Arc::new(ListArray::try_new(field, offsets, values, None)?))
 }
 
-/// Pairs of a correction in ticks and a bound; the tightest one, NULL for none.
+/// Returns the tightest lower or upper bound in ticks, or `None` if there is none. `args` holds pairs of a correction
+/// in ticks and a bound.
 fn query_bound(lower: bool, args: &[ColumnarValue], unit: TimeUnit) -> Result<Option<i64>> {
     let tick = i128::from(unit_nanos(unit));
     let mut tightest: Option<i64> = None;
@@ -259,7 +265,7 @@ fn query_bound(lower: bool, args: &[ColumnarValue], unit: TimeUnit) -> Result<Op
         let correction = correction.cast_to(&DataType::Int64)?;
         let ScalarValue::Int64(Some(correction)) = correction else { continue };
         let ticks = match (instant_nanos(&value), value.cast_to(&DataType::Int64)) {
-            // Beyond a bound between two ticks lies the next one anyway.
+            // A bound between two ticks is rounded inward, so it needs no correction.
             (Some(nanos), _) if nanos.rem_euclid(tick) != 0 => {
                 let below = nanos.div_euclid(tick);
                 i64::try_from(if lower { below + 1 } else { below }).ok()

@@ -1,4 +1,5 @@
-//! Small pieces of AST, for all who write queries of their own or rewrite those of clients. No meaning, only shape.
+//! Constructors and accessors for small pieces of the AST, used by code that generates or rewrites queries. They handle
+//! only syntax, not meaning.
 
 use sqlparser::ast::helpers::attached_token::AttachedToken;
 use sqlparser::ast::{
@@ -8,43 +9,43 @@ use sqlparser::ast::{
     TableWithJoins, Value, ValueWithSpan, Values, WildcardAdditionalOptions, WindowSpec, WindowType,
 };
 
-/// An identifier that is taken as it is.
+/// Builds a quoted identifier, whose case is preserved.
 pub fn ident(name: &str) -> Ident {
     Ident::with_quote('"', name)
 }
 
-/// A column by its name.
+/// Builds a reference to a column.
 pub fn column(name: &str) -> Expr {
     Expr::Identifier(ident(name))
 }
 
-/// A column of a table.
+/// Builds a reference to a column, qualified with its table.
 pub fn qualified(table: &str, name: &str) -> Expr {
     Expr::CompoundIdentifier(vec![ident(table), ident(name)])
 }
 
-/// A string.
+/// Builds a string literal.
 pub fn text(value: &str) -> Expr {
     Expr::Value(ValueWithSpan::from(Value::SingleQuotedString(value.to_owned())))
 }
 
-/// A whole number.
+/// Builds an integer literal.
 pub fn number(value: i64) -> Expr {
     let digits = Expr::Value(ValueWithSpan::from(Value::Number(value.unsigned_abs().to_string(), false)));
     if value < 0 { Expr::UnaryOp { op: sqlparser::ast::UnaryOperator::Minus, expr: Box::new(digits) } } else { digits }
 }
 
-/// A truth value.
+/// Builds a boolean literal.
 pub fn boolean(of: bool) -> Expr {
     Expr::Value(Value::Boolean(of).with_empty_span())
 }
 
-/// A call.
+/// Builds the function call `name(args)` as an expression.
 pub fn call(name: &str, args: Vec<Expr>) -> Expr {
     Expr::Function(function(name, args))
 }
 
-/// A call that can be changed further.
+/// Builds the function call `name(args)` as a node to which the caller can add clauses.
 pub fn function(name: &str, args: Vec<Expr>) -> Function {
     let args = args.into_iter().map(|arg| FunctionArg::Unnamed(FunctionArgExpr::Expr(arg))).collect();
     Function {
@@ -59,7 +60,7 @@ pub fn function(name: &str, args: Vec<Expr>) -> Function {
     }
 }
 
-/// `name(args) OVER (PARTITION BY partition ORDER BY order)`.
+/// Builds `name(args) OVER (PARTITION BY partition ORDER BY order)`.
 pub fn over(name: &str, args: Vec<Expr>, partition: Vec<Expr>, order: Vec<OrderByExpr>) -> Expr {
     let mut function = function(name, args);
     function.over = Some(WindowType::WindowSpec(WindowSpec {
@@ -71,17 +72,17 @@ pub fn over(name: &str, args: Vec<Expr>, partition: Vec<Expr>, order: Vec<OrderB
     Expr::Function(function)
 }
 
-/// `expr ASC` or `expr DESC`.
+/// Builds `expr ASC` or `expr DESC`.
 pub fn ordered(expr: Expr, ascending: bool) -> OrderByExpr {
     OrderByExpr { expr, options: OrderByOptions { asc: Some(ascending), nulls_first: None }, with_fill: None }
 }
 
-/// `CAST(expr AS data_type)`.
+/// Builds `CAST(expr AS data_type)`.
 pub fn cast(expr: Expr, data_type: DataType) -> Expr {
     Expr::Cast { kind: CastKind::Cast, expr: Box::new(expr), data_type, array: false, format: None }
 }
 
-/// `left op right`.
+/// Builds `left op right`. An operand that is itself a binary operation is put in parentheses.
 pub fn binary(left: Expr, op: BinaryOperator, right: Expr) -> Expr {
     let nest = |expr| match expr {
         Expr::BinaryOp { .. } => Expr::Nested(Box::new(expr)),
@@ -90,12 +91,12 @@ pub fn binary(left: Expr, op: BinaryOperator, right: Expr) -> Expr {
     Expr::BinaryOp { left: Box::new(nest(left)), op, right: Box::new(nest(right)) }
 }
 
-/// All of them, None for none.
+/// Combines the conditions with AND. Returns `None` if there are none.
 pub fn all_of(conditions: Vec<Expr>) -> Option<Expr> {
     conditions.into_iter().reduce(|left, right| binary(left, BinaryOperator::And, right))
 }
 
-/// The parts of `a AND (b AND c)`.
+/// Splits nested ANDs, such as `a AND (b AND c)`, into their operands.
 pub fn conjuncts(expr: &Expr) -> Vec<&Expr> {
     let (mut found, mut open) = (Vec::new(), vec![expr]);
     while let Some(expr) = open.pop() {
@@ -108,17 +109,17 @@ pub fn conjuncts(expr: &Expr) -> Vec<&Expr> {
     found
 }
 
-/// Any of them, None for none.
+/// Combines the conditions with OR. Returns `None` if there are none.
 pub fn any_of(conditions: Vec<Expr>) -> Option<Expr> {
     conditions.into_iter().reduce(|left, right| binary(left, BinaryOperator::Or, right))
 }
 
-/// `(expr) IS NOT NULL`.
+/// Builds `(expr) IS NOT NULL`.
 pub fn not_null(expr: Expr) -> Expr {
     Expr::IsNotNull(Box::new(Expr::Nested(Box::new(expr))))
 }
 
-/// `CASE WHEN condition THEN result ELSE otherwise END`.
+/// Builds `CASE WHEN condition THEN result ELSE otherwise END`.
 pub fn case(condition: Expr, result: Expr, otherwise: Expr) -> Expr {
     Expr::Case {
         case_token: AttachedToken::empty(),
@@ -129,27 +130,27 @@ pub fn case(condition: Expr, result: Expr, otherwise: Expr) -> Expr {
     }
 }
 
-/// Adds a condition to a clause that may have one.
+/// Adds `condition` to a WHERE or HAVING clause, combining it with any existing condition by AND.
 pub fn restrict(clause: &mut Option<Expr>, condition: Expr) {
     *clause = all_of(clause.take().into_iter().chain([condition]).collect());
 }
 
-/// `expr AS name` in a list.
+/// Builds the select list item `expr AS name`.
 pub fn named(expr: Expr, name: impl AsRef<str>) -> SelectItem {
     SelectItem::ExprWithAlias { expr, alias: ident(name.as_ref()) }
 }
 
-/// FROM one table.
+/// Builds a FROM clause with a single table.
 pub fn from(relation: TableFactor) -> Vec<TableWithJoins> {
     vec![TableWithJoins { relation, joins: Vec::new() }]
 }
 
-/// A table's name in FROM.
+/// Builds a table alias for a FROM clause.
 pub fn alias(name: &str) -> TableAlias {
     TableAlias { explicit: true, name: ident(name), columns: Vec::new(), at: None }
 }
 
-/// A SELECT of nothing from nothing.
+/// Builds a SELECT with an empty select list and no clauses.
 pub fn empty_select() -> Select {
     Select {
         select_token: AttachedToken::empty(),
@@ -179,7 +180,7 @@ pub fn empty_select() -> Select {
     }
 }
 
-/// `SELECT * FROM name`.
+/// Builds `SELECT * FROM name`.
 pub fn select_star(name: Vec<Ident>) -> Select {
     let name = ObjectName(name.into_iter().map(ObjectNamePart::Identifier).collect());
     let mut select = empty_select();
@@ -188,7 +189,7 @@ pub fn select_star(name: Vec<Ident>) -> Select {
     select
 }
 
-/// A table in FROM.
+/// Builds a reference to a table for a FROM clause.
 pub fn table(name: ObjectName, alias: Option<TableAlias>) -> TableFactor {
     TableFactor::Table {
         name,
@@ -204,12 +205,12 @@ pub fn table(name: ObjectName, alias: Option<TableAlias>) -> TableFactor {
     }
 }
 
-/// A SELECT as a query.
+/// Wraps a SELECT in a query.
 pub fn query(select: Select) -> Query {
     query_of(SetExpr::Select(Box::new(select)))
 }
 
-/// A query of this body and nothing else.
+/// Builds a query that has `body` and no other clauses.
 pub fn query_of(body: SetExpr) -> Query {
     Query {
         with: None,
@@ -225,17 +226,17 @@ pub fn query_of(body: SetExpr) -> Query {
     }
 }
 
-/// A query in FROM.
+/// Builds a subquery for a FROM clause, with the alias `name`.
 pub fn derived(query: Query, name: &str) -> TableFactor {
     TableFactor::Derived { lateral: false, subquery: Box::new(query), alias: Some(alias(name)), sample: None }
 }
 
-/// NULL.
+/// Builds the literal NULL.
 pub fn null() -> Expr {
     Expr::Value(Value::Null.with_empty_span())
 }
 
-/// `name(args ORDER BY …)` and the like.
+/// Builds a function call with clauses in its argument list, such as `name(args ORDER BY …)`.
 pub fn call_with(name: &str, args: Vec<Expr>, clauses: Vec<FunctionArgumentClause>) -> Expr {
     let mut function = function(name, args);
     if let FunctionArguments::List(list) = &mut function.args {
@@ -244,12 +245,12 @@ pub fn call_with(name: &str, args: Vec<Expr>, clauses: Vec<FunctionArgumentClaus
     Expr::Function(function)
 }
 
-/// Takes an expression out of the tree; what stays is put over at once.
+/// Moves an expression out of the tree. It leaves NULL behind, which the caller is expected to overwrite.
 pub fn take(expr: &mut Expr) -> Expr {
     std::mem::replace(expr, null())
 }
 
-/// The text of a string literal, through parentheses and casts to text.
+/// Returns the text of a string literal, ignoring enclosing parentheses.
 pub fn literal(expr: &Expr) -> Option<&str> {
     match expr {
         Expr::Value(of) => match &of.value {
@@ -262,7 +263,7 @@ pub fn literal(expr: &Expr) -> Option<&str> {
     }
 }
 
-/// Whether an expression is a placeholder such as `$1`, through parentheses.
+/// Returns whether `expr` is a placeholder such as `$1`, ignoring enclosing parentheses.
 pub fn is_placeholder(expr: &Expr) -> bool {
     match expr {
         Expr::Value(of) => matches!(of.value, Value::Placeholder(_)),
@@ -271,7 +272,8 @@ pub fn is_placeholder(expr: &Expr) -> bool {
     }
 }
 
-/// The plain arguments of a call; None if one is named or a star, or the list has clauses.
+/// Returns the arguments of a call. Returns `None` if an argument is named or is `*`, or if the argument list has
+/// clauses.
 pub fn arguments(function: &Function) -> Option<Vec<&Expr>> {
     let FunctionArguments::List(list) = &function.args else { return None };
     if !list.clauses.is_empty() || list.duplicate_treatment.is_some() {
@@ -288,13 +290,14 @@ pub fn arguments(function: &Function) -> Option<Vec<&Expr>> {
     Some(exprs.collect())
 }
 
-/// The output of a subquery in FROM that stands for its whole row, and so is no part of `*`.
+/// The name of the hidden column that holds the whole row of a subquery in FROM. `*` does not expand to it.
 pub const WHOLE_ROW: &str = "#whole_row";
 
-/// The table that [`over_rows`] makes of a subquery: it must have as many columns as are named.
+/// The alias that [`over_rows`] gives its subquery. A subquery with this alias must have exactly as many columns as the
+/// alias lists.
 pub const ROWS: &str = "\u{1}rows";
 
-/// `SELECT item FROM (rows) AS _(columns)`.
+/// Builds `SELECT item FROM (rows) AS _(columns)`.
 pub fn over_rows(item: SelectItem, rows: Query, columns: Vec<Ident>) -> Query {
     let columns = columns.into_iter().map(|name| TableAliasColumnDef { name, data_type: None }).collect();
     let alias = TableAlias { columns, ..alias(ROWS) };
@@ -305,18 +308,18 @@ pub fn over_rows(item: SelectItem, rows: Query, columns: Vec<Ident>) -> Query {
     query(select)
 }
 
-/// What stands in for a query that was taken out of the tree.
+/// Builds an empty query, to stand in for one that was moved out of the tree.
 pub fn nothing() -> Query {
     query_of(SetExpr::Values(Values { explicit_row: false, value_keyword: false, rows: Vec::new() }))
 }
 
-/// An identifier as it is looked up: folded unless it was quoted.
+/// Returns the name that an identifier refers to. It is folded to lower case unless it was quoted.
 #[must_use]
 pub fn folded(ident: &Ident) -> String {
     if ident.quote_style.is_some() { ident.value.clone() } else { ident.value.to_lowercase() }
 }
 
-/// The parts of a name, folded.
+/// Returns the parts of a qualified name, each folded to lower case unless it was quoted.
 #[must_use]
 pub fn parts_of(name: &ObjectName) -> Vec<String> {
     let part = |part: &ObjectNamePart| part.as_ident().map(folded);

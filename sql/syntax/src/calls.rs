@@ -14,29 +14,30 @@ const SET_CONFIG: &str = "set_config";
 /// The side effects of a query.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SideEffects {
-    /// It contains a statement that writes, or calls a function that changes something outside the session.
+    /// Whether the query contains a statement that writes, or calls a function that changes something outside the
+    /// session.
     pub writes: bool,
-    /// Its calls of `set_config`, except those that are certainly local to the transaction.
+    /// The query's calls of `set_config`, except those known to be local to the transaction.
     pub settings: Vec<SetConfig>,
 }
 
 /// One call of `set_config(name, value, is_local)`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SetConfig {
-    /// The first argument.
+    /// The name of the setting (the first argument).
     pub name: Argument,
-    /// The third argument.
+    /// Whether the change is local to the transaction (the third argument).
     pub is_local: Argument,
-    /// The column of the result that holds the new value, if the call is a column by itself.
+    /// The index of the result column that holds the new value, if the call is an entire item of the select list.
     pub column: Option<usize>,
 }
 
 /// An argument of a call.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Argument {
-    /// A string or a truth value, as text.
+    /// A string or boolean literal, as text.
     Literal(String),
-    /// A parameter; `$1` is 0.
+    /// A parameter by its 0-based index, so `$1` is 0.
     Parameter(usize),
     /// Any other expression.
     Computed,
@@ -67,7 +68,7 @@ pub fn side_effects(query: &Query) -> SideEffects {
     effects
 }
 
-/// Breaks at a statement that writes inside a query, such as a DELETE in WITH.
+/// A visitor that stops at a writing statement inside a query, such as a DELETE in WITH.
 struct WritingStatements;
 
 impl Visitor for WritingStatements {
@@ -93,7 +94,7 @@ pub fn has_side_effects(expr: &Expr) -> bool {
     found.is_break()
 }
 
-/// Returns None for a wildcard, behind which the positions of columns are unknown.
+/// Returns the expression of a select list item, or `None` for a wildcard, after which column positions are unknown.
 fn expression(item: &SelectItem) -> Option<&Expr> {
     match item {
         SelectItem::UnnamedExpr(expr) | SelectItem::ExprWithAlias { expr, .. } => Some(expr),

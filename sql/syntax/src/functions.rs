@@ -1,58 +1,60 @@
-//! TDengine's functions, each said once: the parser, the planner and the tables of `docs/functions.md` read [`FUNCTIONS`].
+//! The list of TDengine's functions. The parser, the planner and the tables in `docs/functions.md` are all based on
+//! [`FUNCTIONS`].
 
-/// What a function makes of rows.
+/// The category of a TDengine function, by how it turns input rows into results.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// One value of a group.
+    /// Computes one value for each group.
     Aggregate,
-    /// Some of the rows.
+    /// Selects some of the input rows.
     Choice,
-    /// A value for each row, made of the rows before it.
+    /// Computes a value for each row from the preceding rows.
     Walk,
-    /// A value for each point of RANGE.
+    /// Computes a value for each point in time of RANGE.
     Point,
-    /// A value of its arguments.
+    /// Computes a value from its arguments alone.
     Scalar,
-    /// PostgreSQL has the name too, with another meaning: the setting `functions` decides.
+    /// Also exists in PostgreSQL, with a different meaning. The setting `functions` selects which applies.
     Twofold,
-    /// Nothing: it is refused.
+    /// Is not supported. Calling it is an error.
     Refused,
 }
 
-/// One function.
+/// The description of one TDengine function.
 #[derive(Debug)]
 pub struct Function {
-    /// What it makes of rows.
+    /// The function's category.
     pub kind: Kind,
-    /// In lower case.
+    /// The function's name in lower case.
     pub name: &'static str,
-    /// As the manual writes them: those in brackets may be missing, `…` stands for any more, `unit` is a duration.
+    /// The arguments as written in the manual. Those in brackets are optional, `…` stands for any number of further
+    /// ones, and `unit` is a duration.
     pub arguments: &'static str,
-    /// What it gives; of a refused one, the way out.
+    /// A description of the result. For an unsupported function, a hint about what to do instead.
     pub about: &'static str,
 }
 
 impl Function {
-    /// The function of a name in lower case.
+    /// Looks up a function by its lower-case name.
     #[must_use]
     pub fn named(name: &str) -> Option<&'static Self> {
         FUNCTIONS.iter().find(|function| function.name == name)
     }
 
-    /// Whether it takes so many arguments.
+    /// Returns whether the function accepts `count` arguments.
     #[must_use]
     pub fn takes(&self, count: usize) -> bool {
         let needed = self.arguments.split('[').next().unwrap_or_default();
         count >= names(needed).count() && (self.arguments.contains('…') || count <= names(self.arguments).count())
     }
 
-    /// Which argument is a duration.
+    /// Returns the index of the argument that is a duration, if there is one.
     #[must_use]
     pub fn unit(&self) -> Option<usize> {
         names(self.arguments).position(|name| name == "unit")
     }
 
-    /// Whether a SELECT with it gives rows, though it looks at several of them.
+    /// Returns whether the function reads several rows but, unlike an aggregate, returns individual rows.
     #[must_use]
     pub fn gives_rows(&self) -> bool {
         matches!(self.kind, Kind::Choice | Kind::Walk)
@@ -65,7 +67,7 @@ fn names(arguments: &str) -> impl Iterator<Item = &str> {
 
 macro_rules! functions {
     ($($kind:ident { $($name:literal ($arguments:literal) $about:literal)* })*) => {
-        /// All of them, in the order of the manual.
+        /// All of TDengine's functions, in the order of the manual.
         pub const FUNCTIONS: &[Function] =
             &[$($(Function { kind: Kind::$kind, name: $name, arguments: $arguments, about: $about },)*)*];
     };
@@ -73,84 +75,100 @@ macro_rules! functions {
 
 functions! {
     Aggregate {
-        "first" ("x") "the oldest value that is not NULL"
-        "last" ("x") "the newest value that is not NULL"
-        "last_row" ("x") "`x` of the newest row, NULL too"
-        "spread" ("x") "the largest value less the smallest"
-        "twa" ("x") "the average weighted by time"
-        "elapsed" ("ts [, unit]") "the time from the first row to the last"
-        "irate" ("x") "the rise per second between the last two values; from zero if they fall"
-        "leastsquares" ("x, start, step") "the line through the values, which stand `step` apart, as text"
-        "percentile" ("x, p [, …]") "the exact percentile, 0 to 100; up to ten as a JSON array"
-        "apercentile" ("x, p [, algorithm]") "an estimate by a t-digest, whichever algorithm is named"
-        "hyperloglog" ("x") "about how many different values there are"
-        "mode" ("x") "the commonest value, the least of several"
-        "std" ("x") "the deviation of the population"
-        "group_concat" ("x, separator") "the texts in the order of time"
-        "cols" ("f, y [, …]") "each `y [AS name]`, or `*`, of the row that the call `f` chooses, such as `max(x)`"
-        "histogram" ("x, kind, bins, normalized") "a row of JSON text for each bin, with its count; with 1, its share"
+        "first" ("x") "the earliest value of `x` that is not NULL"
+        "last" ("x") "the latest value of `x` that is not NULL"
+        "last_row" ("x") "the value of `x` in the latest row, even if it is NULL"
+        "spread" ("x") "the largest value minus the smallest"
+        "twa" ("x") "the time-weighted average"
+        "elapsed" ("ts [, unit]") "the time between the first row and the last row"
+        "irate" ("x") "the increase per second between the last two values; a decrease counts as a counter reset to \
+            zero"
+        "leastsquares" ("x, start, step") "the least-squares line as text, with the values placed at `start`, `start \
+            + step` and so on"
+        "percentile" ("x, p [, …]") "the exact percentile `p` (0 to 100); several percentiles, up to ten, are \
+            returned as a JSON array"
+        "apercentile" ("x, p [, algorithm]") "the approximate percentile `p`; it always uses a t-digest, regardless \
+            of `algorithm`"
+        "hyperloglog" ("x") "the approximate number of distinct values"
+        "mode" ("x") "the most frequent value; on a tie, the smallest one"
+        "std" ("x") "the population standard deviation"
+        "group_concat" ("x, separator") "the values concatenated in time order, with `separator` between them"
+        "cols" ("f, y [, …]") "the values `y [AS name]`, or `*`, from the row selected by the call `f`, such as \
+            `max(x)`"
+        "histogram" ("x, kind, bins, normalized") "one row of JSON text per bin with the bin's count, or its fraction \
+            of the total if `normalized` is 1"
     }
     Choice {
-        "top" ("x, k") "the k largest values, 100 at most"
-        "bottom" ("x, k") "the k smallest values, 100 at most"
-        "tail" ("x, k [, skip]") "the k newest rows, 100 at most, NULL too"
-        "sample" ("x, k") "k values at random, 1,000 at most"
-        "unique" ("x") "the oldest row of each value"
+        "top" ("x, k") "the `k` largest values (`k` is at most 100)"
+        "bottom" ("x, k") "the `k` smallest values (`k` is at most 100)"
+        "tail" ("x, k [, skip]") "the `k` latest rows, including NULL values (`k` is at most 100)"
+        "sample" ("x, k") "`k` randomly chosen values (`k` is at most 1,000)"
+        "unique" ("x") "the earliest row of each distinct value"
     }
     Walk {
-        "diff" ("x [, option]") "the change since the last value; 1: falls are NULL, 2: no NULL rows, 3: both"
-        "derivative" ("x, unit, no_falls") "the change per unit of time; no row for the first value and NULL"
-        "csum" ("x") "the sum so far; no row for NULL"
-        "mavg" ("x, k") "the average of the last k values, 1,000 at most; no row before there are k"
-        "statecount" ("x, operator, y") "rows since `x` is `'GT'`, `GE`, `LT`, `LE`, `EQ`, `NE` to `y`, or -1"
-        "stateduration" ("x, operator, y [, unit]") "the same as a length of time"
-        "fill_forward" ("x") "the last value that is not NULL"
+        "diff" ("x [, option]") "the difference from the previous value; `option` 1 makes negative differences NULL, \
+            2 omits NULL results, 3 does both"
+        "derivative" ("x, unit, no_falls") "the rate of change per `unit` of time; the first value and NULL values \
+            produce no row"
+        "csum" ("x") "the cumulative sum; NULL values produce no row"
+        "mavg" ("x, k") "the moving average of the last `k` values (`k` is at most 1,000); rows start with the `k`th \
+            value"
+        "statecount" ("x, operator, y") "the number of consecutive rows in which `x operator y` has held, or -1 if it \
+            does not hold; `operator` is `'GT'`, `'GE'`, `'LT'`, `'LE'`, `'EQ'` or `'NE'`"
+        "stateduration" ("x, operator, y [, unit]") "like `statecount`, but the length of time for which the \
+            condition has held"
+        "fill_forward" ("x") "`x`, or the most recent non-NULL value if `x` is NULL"
     }
     Point {
-        "interp" ("x [, skip_null]") "the value at each point of RANGE"
+        "interp" ("x [, skip_null]") "the value of `x` at each point in time of RANGE"
     }
     Scalar {
-        "if" ("condition, a, b") "`a` where the condition holds, else `b`"
-        "char" ("n [, …]") "the text of these bytes"
-        "crc32" ("text") "the checksum of IEEE 802.3"
-        "to_base64" ("text") "the text in Base64"
-        "substring_index" ("text, mark, n") "what stands before the nth mark; behind it, if n is negative"
-        "truncate" ("x [, digits]") "`x` cut towards zero"
-        "rand" ("[seed]") "from 0 to 1; with a seed the same again for a row's time"
-        "today" ("") "the last midnight"
-        "timediff" ("a, b [, unit]") "`a` less `b` in whole units, or in ticks"
-        "timetruncate" ("ts, unit [, local]") "the start of the unit; weeks begin on Thursdays"
-        "to_iso8601" ("ts [, zone]") "the time as text"
-        "to_unixtimestamp" ("text [, as_time]") "milliseconds since 1970, in the dialect ticks; with 1 a time"
-        "week" ("ts [, mode]") "the week of the year, by MySQL's modes"
-        "weekofyear" ("ts") "ISO's week"
-        "weekday" ("ts") "0 for Monday"
-        "dayofweek" ("ts") "1 for Sunday"
+        "if" ("condition, a, b") "`a` if the condition is true, otherwise `b`"
+        "char" ("n [, …]") "the string made of the given byte values"
+        "crc32" ("text") "the CRC-32 checksum (IEEE 802.3)"
+        "to_base64" ("text") "the text encoded in Base64"
+        "substring_index" ("text, mark, n") "the text before the `n`th occurrence of `mark`; if `n` is negative, the \
+            text after it, counting from the end"
+        "truncate" ("x [, digits]") "`x` truncated toward zero"
+        "rand" ("[seed]") "a random number between 0 and 1; with a seed, the same timestamp always gives the same \
+            number"
+        "today" ("") "midnight at the start of the current day"
+        "timediff" ("a, b [, unit]") "`a` minus `b` in whole units; the default unit is one tick"
+        "timetruncate" ("ts, unit [, local]") "`ts` rounded down to a multiple of `unit`; weeks start on Thursday"
+        "to_iso8601" ("ts [, zone]") "the timestamp as ISO 8601 text"
+        "to_unixtimestamp" ("text [, as_time]") "milliseconds since 1970 (ticks in the TDengine dialect); a timestamp \
+            if `as_time` is 1"
+        "week" ("ts [, mode]") "the week of the year, with the same modes as in MySQL"
+        "weekofyear" ("ts") "the ISO week number"
+        "weekday" ("ts") "the day of the week, from 0 for Monday to 6 for Sunday"
+        "dayofweek" ("ts") "the day of the week, from 1 for Sunday to 7 for Saturday"
     }
     Twofold {
-        "stddev" ("x") "of the population, not of a sample"
-        "variance" ("x") "of the population, not of a sample"
-        "log" ("x [, base]") "natural without a base; NULL where there is none"
-        "ln" ("x") "NULL where there is none"
-        "sqrt" ("x") "NULL below zero"
-        "asin" ("x") "NULL outside of -1 to 1"
-        "acos" ("x") "NULL outside of -1 to 1"
-        "pow" ("x, y") "also `power`: NULL where the result is no finite number"
-        "exp" ("x") "NULL where the result is too large"
-        "mod" ("x, y") "NULL for a `y` of zero, as are `x % y` and `x / y`"
-        "length" ("text") "bytes, not characters"
-        "concat" ("a [, …]") "NULL if one is NULL"
-        "concat_ws" ("separator, a [, …]") "NULL if one is NULL"
-        "greatest" ("a [, …]") "NULL if one is NULL"
-        "least" ("a [, …]") "NULL if one is NULL"
-        "substr" ("text, from [, count]") "also `substring`: from the end if negative, empty for 0"
-        "trim" ("part FROM text") "takes whole parts away, not their letters"
-        "cast" ("x AS type") "fractions are cut, whole numbers wrap, text without a number is 0"
+        "stddev" ("x") "the population standard deviation instead of the sample standard deviation"
+        "variance" ("x") "the population variance instead of the sample variance"
+        "log" ("x [, base]") "the natural logarithm if `base` is omitted; NULL if the logarithm is undefined"
+        "ln" ("x") "NULL if the logarithm is undefined"
+        "sqrt" ("x") "NULL if `x` is negative"
+        "asin" ("x") "NULL if `x` is not between -1 and 1"
+        "acos" ("x") "NULL if `x` is not between -1 and 1"
+        "pow" ("x, y") "NULL if the result is not a finite number; the same applies to `power`"
+        "exp" ("x") "NULL if the result is too large"
+        "mod" ("x, y") "NULL if `y` is zero; the same applies to `x % y` and `x / y`"
+        "length" ("text") "the length in bytes instead of characters"
+        "concat" ("a [, …]") "NULL if any argument is NULL"
+        "concat_ws" ("separator, a [, …]") "NULL if any argument is NULL"
+        "greatest" ("a [, …]") "NULL if any argument is NULL"
+        "least" ("a [, …]") "NULL if any argument is NULL"
+        "substr" ("text, from [, count]") "a negative `from` counts from the end, and 0 gives an empty string; the \
+            same applies to `substring`"
+        "trim" ("part FROM text") "removes whole occurrences of `part` instead of its individual characters"
+        "cast" ("x AS type") "fractions are truncated, integers wrap around on overflow, and text that is not a \
+            number becomes 0"
     }
     Refused {
-        "forecast" ("[…]") "Read the rows into a program that has a model."
-        "st_geomfromtext" ("[…]") "GEOMETRY keeps its bytes: convert them in the client."
-        "st_astext" ("[…]") "GEOMETRY keeps its bytes: convert them in the client."
+        "forecast" ("[…]") "Query the rows and compute the forecast in a client program."
+        "st_geomfromtext" ("[…]") "GEOMETRY values are stored as raw bytes. Convert them in the client."
+        "st_astext" ("[…]") "GEOMETRY values are stored as raw bytes. Convert them in the client."
     }
 }
 

@@ -1,39 +1,40 @@
-//! How SHOW CONNECTIONS and SHOW QUERIES name what KILL CONNECTION and KILL QUERY end, who may end it, and who may read it.
+//! The identifiers that SHOW CONNECTIONS and SHOW QUERIES print and that KILL CONNECTION and KILL QUERY accept. This
+//! module also decides which users may kill a session or see its query text.
 
 use model::connection::{Connection, Stop};
 use model::{Catalog, DnodeId, Result, error, fail};
 
-/// A session of a dnode, or one statement of it.
+/// The target of a KILL statement: a session on a dnode, or one statement of that session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Target {
-    /// Where it is connected.
+    /// The dnode to which the session is connected.
     pub dnode: DnodeId,
-    /// Its process id there.
+    /// The session's backend process ID on that dnode.
     pub backend: i32,
-    /// What of it.
+    /// Whether to end the whole session or one statement.
     pub what: Stop,
 }
 
 impl Target {
-    /// What KILL CONNECTION takes.
+    /// Decodes the `conn_id` given to KILL CONNECTION.
     ///
     /// # Errors
     ///
-    /// 22023 if no connection can have this number.
+    /// 22023 if `id` is not a valid connection ID.
     pub fn connection(id: i64) -> Result<Self> {
         match (u32::try_from(id >> 32), id as i32) {
             (Ok(dnode), backend) if dnode > 0 && backend > 0 => {
                 Ok(Self { dnode: DnodeId(dnode), backend, what: Stop::Session })
             }
-            _ => Err(error!(InvalidParameterValue, "{id} is no conn_id").with_hint("See SHOW CONNECTIONS")),
+            _ => Err(error!(InvalidParameterValue, "invalid connection ID {id}").with_hint("Use a conn_id from SHOW CONNECTIONS")),
         }
     }
 
-    /// What KILL QUERY takes.
+    /// Parses the `kill_id` given to KILL QUERY.
     ///
     /// # Errors
     ///
-    /// 22023 if no query can have this name.
+    /// 22023 if `id` is not a valid query ID.
     pub fn query(id: &str) -> Result<Self> {
         let mut parts = id.split(':').map(|part| part.parse::<u64>().ok());
         let parts = (parts.next().flatten(), parts.next().flatten(), parts.next().flatten(), parts.next());
@@ -42,35 +43,37 @@ impl Target {
         {
             return Ok(Self { dnode: DnodeId(dnode), backend, what: Stop::Statement(statement) });
         }
-        Err(error!(InvalidParameterValue, "'{id}' is no kill_id").with_hint("See SHOW QUERIES"))
+        Err(error!(InvalidParameterValue, "invalid query ID '{id}'").with_hint("Use a kill_id from SHOW QUERIES"))
     }
 }
 
-/// `conn_id` of a session, unique in the cluster.
+/// Returns the `conn_id` of a session, which is unique in the cluster.
 pub fn connection_id(of: &Connection) -> i64 {
     i64::from(of.dnode.0) << 32 | i64::from(of.backend)
 }
 
-/// `kill_id` of the statement that a session runs. The next one has another, so that it is not ended in its place.
+/// Returns the `kill_id` of the statement that a session is running. Every statement has a different ID, so a late KILL
+/// QUERY cannot cancel the next one by mistake.
 pub fn query_id(of: &Connection) -> String {
     format!("{}:{}:{}", of.dnode.0, of.backend, of.statement)
 }
 
-/// What a session runs or ran last, as `user` may read it.
+/// Returns the text of a session's current or last query, or a placeholder if `user` is not allowed to see it.
 pub fn readable<'a>(catalog: &Catalog, user: &str, of: &'a Connection) -> &'a str {
     if owns(catalog, user, &of.user) { &of.query } else { "<insufficient privilege>" }
 }
 
-/// Superusers have what everybody has.
+/// Returns whether `user` controls the sessions of the user `other`. A superuser controls all sessions.
 fn owns(catalog: &Catalog, user: &str, other: &str) -> bool {
     other == user || catalog.users.get(user).is_some_and(|user| user.superuser)
 }
 
-/// Users may end what is their own, superusers everything.
+/// Checks that `user` may stop a session or statement of the user `other`. Users may stop their own, and superusers may
+/// stop any.
 ///
 /// # Errors
 ///
-/// 42501.
+/// 42501 if the user lacks the privilege.
 pub fn check(catalog: &Catalog, user: &str, other: &str, what: Stop) -> Result<()> {
     if owns(catalog, user, other) {
         return Ok(());

@@ -1,7 +1,9 @@
-//! What clients write and read: text to statements, literals and whole INSERTs to typed columns, values to PostgreSQL's
-//! formats and back.
+//! The syntax of client input and output. This crate parses SQL text into statements, reads literals and whole INSERTs
+//! into typed columns, and converts values to and from PostgreSQL's formats.
 //!
-//! Nothing here knows which tables there are or how a query runs, so it is built beside DataFusion, not after it.
+//! It does not know which tables exist or how a query runs. It can therefore be compiled in parallel with DataFusion
+//! instead of after it.
+//!
 //! Start reading at [`message::parse`].
 
 #[cfg(test)]

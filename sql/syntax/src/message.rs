@@ -1,4 +1,5 @@
-//! What a client sends as text: one statement or many. INSERTs of plain rows are only recognised, the rest is parsed.
+//! Parses a client message, which holds one or more SQL statements. An INSERT of simple values is only recognized here
+//! and is read at execution. All other statements are parsed in full.
 //!
 //! Start reading at [`parse`].
 
@@ -8,27 +9,29 @@ use crate::insert::{is_insert, scan_tables};
 use crate::parser::{self, split, without_end};
 use crate::statement::{Parsed, ParserOptions, Statement};
 
-/// Most bytes of one message: as PostgreSQL's limit of one gigabyte, but for a server with less memory.
+/// The maximum size of one message in bytes. It is lower than PostgreSQL's 1 GB, to suit servers with less memory.
 pub const MESSAGE_BYTES_MAX: usize = 256 << 20;
 
-/// Statements of a message whose trees are kept until they run.
+/// The maximum number of statements in a message whose syntax trees are kept until they run.
 const KEPT_MAX: usize = 64;
 
-/// Parses a message of any number of statements. At least one [`Parsed`] comes back, `Empty` if there is nothing.
+/// Parses a message with any number of statements. The result always has at least one [`Parsed`], which is `Empty` if
+/// the message has no statement.
 ///
 /// # Errors
 ///
-/// 42601 for a syntax error, 54001 for a statement that is too large or nested too deeply, 22023 for an option out of
-/// its range, 0A000 for what is not supported. Positions count characters of the whole message.
+/// 42601 for a syntax error, 54001 for a statement that is too large or too deeply nested, 22023 for an option that is
+/// out of range, and 0A000 for an unsupported feature. Error positions are counted in characters of the whole message.
 pub fn parse(sql: &str, options: &ParserOptions) -> Result<Vec<Parsed>> {
     parse_keeping(sql, options, usize::MAX)
 }
 
-/// The same; of the statements behind the first `kept` only that they can be read is kept, see [`Statement::Later`].
+/// Parses a message like [`parse`], but keeps the syntax trees of only the first `kept` statements. The others are
+/// checked and replaced with [`Statement::Later`].
 fn parse_keeping(sql: &str, options: &ParserOptions, kept: usize) -> Result<Vec<Parsed>> {
     if sql.len() > MESSAGE_BYTES_MAX {
         return Err(error!(StatementTooComplex, "message is larger than {MESSAGE_BYTES_MAX} bytes")
-            .with_hint("send it in parts, or use COPY"));
+            .with_hint("split it into smaller messages, or use COPY"));
     }
     let mut parsed = Vec::new();
     for piece in split::split(sql, *options) {
@@ -43,19 +46,20 @@ fn parse_keeping(sql: &str, options: &ParserOptions, kept: usize) -> Result<Vec<
     Ok(parsed)
 }
 
-/// As [`parse`], for a message that runs at once: the trees of thousands of statements would take a thousand times its bytes.
+/// Parses a message that is about to be executed. Unlike [`parse`], it keeps only the first few syntax trees, because
+/// the trees of thousands of statements would take a thousand times the size of their text.
 ///
 /// # Errors
 ///
-/// As [`parse`].
+/// The same as for [`parse`].
 pub fn parse_to_run(sql: &str, options: &ParserOptions) -> Result<Vec<Parsed>> {
     parse_keeping(sql, options, KEPT_MAX)
 }
 
-/// The message, moved out of `sql`, as [`Statement::InsertUnread`] if it is one INSERT … VALUES without parameters: it is not
-/// looked through before it runs.
+/// Returns a [`Statement::InsertUnread`] if the message is a single INSERT … VALUES without parameters, and moves the
+/// text out of `sql`. Such a statement is not parsed until it runs.
 pub fn unread_insert(sql: &mut String, options: ParserOptions) -> Option<Parsed> {
-    // A semicolon may end the statement, a dollar may be a parameter or a quote.
+    // A semicolon could end the statement, and a dollar sign could start a parameter or a quoted string.
     let alone = || memchr::memchr2(b';', b'$', without_end(sql).as_bytes()).is_none();
     if sql.len() <= MESSAGE_BYTES_MAX && is_insert(sql) && alone() && !options.finds_escapes(sql) {
         return Some(Parsed { statement: Statement::InsertUnread, text: std::mem::take(sql), offset: 0 });
@@ -70,7 +74,7 @@ fn parse_one(text: &str, options: &ParserOptions) -> Result<Statement> {
     parser::statement(text, options)
 }
 
-/// The same error, its position in the message instead of in the statement.
+/// Adds `offset` to the position of an error, to make it relative to the message instead of the statement.
 #[must_use]
 pub fn shift(error: Error, offset: u32) -> Error {
     match error.fields().position {

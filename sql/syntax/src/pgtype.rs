@@ -1,29 +1,30 @@
-//! PostgreSQL's types: oids, names, lengths, and which Arrow type each one is here.
+//! PostgreSQL's types: their OIDs, names and lengths, and the Arrow type that represents each.
 //!
-//! An Arrow field is one PostgreSQL type, given by its data type unless its metadata says otherwise
-//! ([`PG_OID`], for `name`, `oid`, `regclass`, `json` and the like, which share an Arrow type with others).
+//! The PostgreSQL type of an Arrow field follows from its data type, unless the field's metadata overrides it with
+//! [`PG_OID`]. The override is needed for types that share an Arrow type with others, such as `name`, `oid`, `regclass`
+//! and `json`.
 
 use std::sync::Arc;
 
 use arrow::datatypes::{DataType, Field, IntervalUnit, TimeUnit};
 
-/// Metadata key of an Arrow field: the oid of its PostgreSQL type in decimal.
+/// The Arrow field metadata key that holds the OID of the field's PostgreSQL type, in decimal.
 pub const PG_OID: &str = "pg.oid";
-/// Metadata key of an Arrow field: the type modifier in decimal.
+/// The Arrow field metadata key that holds the type modifier, in decimal.
 pub const PG_TYPMOD: &str = "pg.typmod";
 
-/// One PostgreSQL type.
+/// A PostgreSQL data type, as described by a row of `pg_type`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct PgType {
     /// `pg_type.oid`.
     pub oid: u32,
     /// `pg_type.typname`.
     pub name: &'static str,
-    /// `pg_type.typlen`: bytes, -1 for variable length.
+    /// `pg_type.typlen`: the size in bytes, or -1 for variable length.
     pub len: i16,
-    /// Oid of the array of this type; 0 for array types.
+    /// The OID of the array type with this element type, or 0 if this is an array type.
     pub array: u32,
-    /// Oid of the element type; 0 for others.
+    /// The OID of the element type, or 0 if this is not an array type.
     pub element: u32,
 }
 
@@ -33,7 +34,7 @@ macro_rules! pg_types {
             $(#[doc = concat!("`", $sql, "`.")] pub const $name: Self =
                 Self { oid: $oid, name: $sql, len: $len, array: $array, element: 0 };)+
 
-            /// Every scalar type, by oid.
+            /// All scalar types, ordered by OID.
             pub const SCALARS: &'static [Self] = &[$(Self::$name,)+];
         }
     };
@@ -77,7 +78,7 @@ pg_types! {
 }
 
 impl PgType {
-    /// The type with this oid: a scalar or an array of one.
+    /// Returns the scalar or array type with this OID.
     #[must_use]
     pub fn from_oid(oid: u32) -> Option<Self> {
         let scalar = Self::SCALARS.iter().find(|of| of.oid == oid).copied();
@@ -87,7 +88,7 @@ impl PgType {
         })
     }
 
-    /// The type of one of its usual names, in SQL's or TDengine's words; a length is passed over.
+    /// Returns the type with this SQL or TDengine name. A length in parentheses is ignored.
     #[must_use]
     pub fn of_name(name: &str) -> Option<Self> {
         let name = name.trim().to_ascii_lowercase();
@@ -101,7 +102,7 @@ impl PgType {
         let bare = if tail.is_empty() { head.to_owned() } else { format!("{head} {tail}") };
         let of_schema = bare.strip_prefix("pg_catalog.").or_else(|| bare.strip_prefix("\"pg_catalog\"."));
         let bare = of_schema.unwrap_or(&bare);
-        // In quotes it is the type's own name: "char" is not char.
+        // A quoted name is looked up as a `typname`, so "char" differs from char.
         if let Some(own) = bare.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')) {
             return Self::of_own_name(own);
         }
@@ -124,19 +125,20 @@ impl PgType {
         })
     }
 
-    /// The type of this `typname`.
+    /// Returns the type with this `typname`.
     fn of_own_name(name: &str) -> Option<Self> {
         let scalar = |name: &str| Self::SCALARS.iter().find(|of| of.name == name).copied();
         scalar(name).or_else(|| scalar(name.strip_prefix('_')?)?.array_of())
     }
 
-    /// The array of this type.
+    /// Returns the array type whose elements have this type.
     #[must_use]
     pub fn array_of(self) -> Option<Self> {
         Self::from_oid(self.array)
     }
 
-    /// The type of the members of `int2vector` and `oidvector`, whose subscripts start at 0; None for all others.
+    /// Returns the element type of `int2vector` or `oidvector`, whose subscripts start at 0. Returns `None` for all
+    /// other types.
     #[must_use]
     pub fn of_vector(self) -> Option<Self> {
         match self {
@@ -146,7 +148,7 @@ impl PgType {
         }
     }
 
-    /// The type of an Arrow field.
+    /// Returns the PostgreSQL type of an Arrow field, taking its metadata into account.
     #[must_use]
     pub fn of(field: &Field) -> Self {
         let (values, plain) = (field.data_type(), Self::of_arrow(field.data_type()));
@@ -159,13 +161,13 @@ impl PgType {
         Self::declared_by(field).filter(is_current).unwrap_or(plain)
     }
 
-    /// Returns the type that the metadata of a field names.
+    /// Returns the type declared in a field's metadata, if any.
     #[must_use]
     pub fn declared_by(field: &Field) -> Option<Self> {
         Self::from_oid(field.metadata().get(PG_OID)?.parse().ok()?)
     }
 
-    /// The type of an Arrow type without metadata.
+    /// Returns the PostgreSQL type that corresponds to an Arrow type, ignoring metadata.
     #[must_use]
     pub fn of_arrow(data_type: &DataType) -> Self {
         match data_type {
@@ -185,7 +187,7 @@ impl PgType {
             DataType::Timestamp(_, None) => Self::TIMESTAMP,
             DataType::Interval(_) | DataType::Duration(_) => Self::INTERVAL,
             DataType::List(item) | DataType::LargeList(item) | DataType::FixedSizeList(item, _) => {
-                // An array of arrays has the type of an array.
+                // A multidimensional array has the same type as a one-dimensional one.
                 Some(Self::of(item))
                     .filter(|of| of.element != 0)
                     .or_else(|| Self::of(item).array_of())
@@ -197,7 +199,7 @@ impl PgType {
         }
     }
 
-    /// The Arrow type that values of this type have in plans.
+    /// Returns the Arrow type that represents values of this type in query plans.
     #[must_use]
     pub fn arrow(self) -> DataType {
         match self {
@@ -233,17 +235,17 @@ fn array_name(element: &PgType) -> &'static str {
     )
 }
 
-/// One column of a result.
+/// The description of one column of a query result.
 #[derive(Clone, Debug, PartialEq)]
 pub struct OutputColumn {
-    /// As PostgreSQL names it: `count`, `?column?`.
+    /// The column's name as PostgreSQL would report it, such as `count` or `?column?`.
     pub name: String,
-    /// Its type on the wire.
+    /// The type reported to the client.
     pub pg_type: PgType,
-    /// Type modifier, -1 for none.
+    /// The type modifier, or -1 if there is none.
     pub typmod: i32,
-    /// Oid of the table that it comes from, 0 for an expression.
+    /// The OID of the column's source table, or 0 for an expression.
     pub table_oid: u32,
-    /// Its number in that table, 0 for an expression.
+    /// The column's number in its source table, or 0 for an expression.
     pub attnum: i16,
 }

@@ -1,9 +1,10 @@
-//! Room on the stack. Trees are walked, copied and dropped by recursion: whoever works on a deep one has room for it first.
+//! Provides a large stack for deep syntax trees. Trees are visited, cloned and dropped recursively, so code that
+//! handles a deep tree must reserve stack space first.
 
-/// Bytes of stack for work on a deep tree. Only those that are used take memory.
+/// The stack size in bytes for processing a deep tree. Only the part that is used occupies memory.
 const ROOM: usize = 256 << 20;
 
-/// Runs `work` with room for a deep tree.
+/// Runs `work` with enough stack space for a deep tree.
 pub fn with_room<T>(work: impl FnOnce() -> T) -> T {
     stacker::maybe_grow(ROOM / 2, ROOM, work)
 }

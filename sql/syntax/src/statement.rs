@@ -1,6 +1,7 @@
-//! What a statement says, as the parser gives it to the session. Names are folded and unquoted already.
+//! The parsed form of SQL statements, which the parser passes to the session. Names are already case-folded and
+//! unquoted.
 //!
-//! Values of TAGS, options and the like are kept as typed here; expressions stay sqlparser's AST.
+//! Options and similar values are stored in types defined here. Expressions remain in sqlparser's AST.
 
 mod database;
 mod insert;
@@ -18,104 +19,108 @@ pub use insert::{Insert, InsertRow, InsertSource, InsertTarget, Using};
 pub use options::ParserOptions;
 pub use recovery::{BackupSchedule, ShowArchivedDdl};
 
-/// One statement and where it stood.
+/// A parsed statement with its text and its position in the client's message.
 #[derive(Clone, Debug)]
 pub struct Parsed {
-    /// What it says.
+    /// The parsed statement.
     pub statement: Statement,
-    /// Its own text, without the semicolon.
+    /// The statement's text, without the semicolon.
     pub text: String,
-    /// Characters of the whole message before `text`: added to positions in errors.
+    /// The number of characters that precede `text` in the message. It is added to error positions.
     pub offset: u32,
 }
 
-/// A table's name: `t`, `db.t`, `public.t`, `db.public.t`. Which of `db` and `schema` the first part is, the session decides.
+/// A table name of the form `t`, `db.t`, `public.t` or `db.public.t`. The session decides whether a single qualifier is
+/// a database or a schema.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct TableName {
-    /// `db` or schema, if given.
+    /// The database and schema names, as far as they were given.
     pub qualifier: Vec<String>,
-    /// The table.
+    /// The unqualified table name.
     pub name: String,
-    /// Where it stands in the statement: characters, starting at 1; 0 if unknown.
+    /// The 1-based character position of the name in the statement, or 0 if it is unknown.
     pub position: u32,
 }
 
-/// The table of UPDATE and DELETE.
+/// The target table of an UPDATE or DELETE.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ChangedTable {
-    /// Its name.
+    /// The table's name.
     pub name: TableName,
-    /// What the rest of the statement calls it.
+    /// The alias by which the rest of the statement refers to the table.
     pub alias: Option<String>,
 }
 
-/// Every statement there is.
+/// An SQL statement of any kind.
 #[derive(Clone, Debug)]
 pub enum Statement {
     /// Only white space, comments or semicolons.
     Empty,
-    /// SELECT, WITH, VALUES, TABLE: TDengine's clauses are marker calls in GROUP BY, see [`crate::parser`].
+    /// SELECT, WITH, VALUES or TABLE. TDengine's clauses are represented as marker calls in GROUP BY; see
+    /// [`crate::parser`].
     Query(Box<ast::Query>),
-    /// One of many in its message: it can be read, and is read again by these options when it runs.
+    /// A statement in a long message whose syntax was checked but whose tree was discarded. It is parsed again with
+    /// these options when it runs.
     Later(ParserOptions),
-    /// A query whose text has come before with other literals, and has a plan.
+    /// A query that differs from an earlier one only in its literals, and therefore has a cached plan.
     Repeated,
     /// EXPLAIN.
     Explain {
-        /// Run it and show what happened.
+        /// ANALYZE: run the statement and report what happened.
         analyze: bool,
-        /// More of it.
+        /// VERBOSE: show more detail.
         verbose: bool,
         /// `FORMAT JSON`.
         json: bool,
-        /// What to explain: a query or another statement.
+        /// The query or other statement to explain.
         statement: Box<Statement>,
     },
-    /// A message that is one INSERT as far as its beginning tells: it is read, or refused, at execution.
+    /// A message that appears to be a single INSERT, judging by its beginning. It is parsed, and may be rejected, at
+    /// execution.
     InsertUnread,
-    /// INSERT with VALUES that the fast path takes: the text is read at execution, when the tables are known.
+    /// An INSERT … VALUES that the fast path accepts. Its text is read at execution, when the tables are known.
     InsertValues,
-    /// INSERT that the general parser read: VALUES with expressions or parameters, SELECT, FILE.
+    /// An INSERT read by the general parser: VALUES with expressions or parameters, SELECT, or FILE.
     Insert(Box<Insert>),
     /// DELETE.
     Delete {
-        /// From where.
+        /// The table to delete from.
         table: ChangedTable,
-        /// `WHERE`.
+        /// The WHERE condition.
         condition: Option<ast::Expr>,
     },
     /// UPDATE.
     Update {
-        /// Which.
+        /// The table to update.
         table: ChangedTable,
-        /// Column and new value.
+        /// Each column to set, with its new value.
         assignments: Vec<(String, ast::Expr)>,
-        /// `WHERE`.
+        /// The WHERE condition.
         condition: Option<ast::Expr>,
     },
     /// COPY.
     Copy(Box<Copy>),
     /// CREATE DATABASE.
     CreateDatabase {
-        /// Its name.
+        /// The database's name.
         name: String,
-        /// What was given.
+        /// The options that the statement specifies.
         options: Vec<DatabaseOption>,
         /// IF NOT EXISTS.
         if_not_exists: bool,
     },
     /// ALTER DATABASE.
     AlterDatabase {
-        /// Its name.
+        /// The database's name.
         name: String,
-        /// What was given.
+        /// The options to change.
         options: Vec<DatabaseOption>,
     },
     /// ALTER DATABASE … RENAME TO: the old name and the new one.
     RenameDatabase(String, String),
     /// DROP DATABASE.
     DropDatabase {
-        /// Its name.
+        /// The database's name.
         name: String,
         /// IF EXISTS.
         if_exists: bool,
@@ -124,92 +129,92 @@ pub enum Statement {
     Use(String),
     /// CREATE STABLE, and CREATE TABLE without USING.
     CreateTable(Box<CreateTable>),
-    /// CREATE TABLE … USING … TAGS, one or many.
+    /// CREATE TABLE … USING … TAGS, for one or more child tables.
     CreateChildren(Vec<CreateChild>),
     /// CREATE TABLE … AS SELECT.
     CreateTableAs(Box<CreateTableAs>),
     /// ALTER STABLE, ALTER TABLE.
     AlterTable {
-        /// Which.
+        /// The table to alter.
         table: TableName,
-        /// Changes, in order.
+        /// The changes, in the order written.
         changes: Vec<AlterTable>,
-        /// ALTER STABLE was written.
+        /// Whether the statement was written as ALTER STABLE.
         stable: bool,
         /// IF EXISTS.
         if_exists: bool,
     },
     /// DROP TABLE, DROP STABLE.
     DropTable {
-        /// Which.
+        /// The tables to drop.
         tables: Vec<TableName>,
         /// IF EXISTS.
         if_exists: bool,
-        /// DROP STABLE was written.
+        /// Whether the statement was written as DROP STABLE.
         stable: bool,
     },
     /// TRUNCATE.
     Truncate(Vec<TableName>),
     /// CREATE VIEW.
     CreateView {
-        /// Its name.
+        /// The view's name.
         view: TableName,
-        /// The names of its first columns.
+        /// Names for the view's leading columns.
         columns: Vec<ColumnName>,
-        /// The SELECT as given.
+        /// The text of the SELECT, as written.
         query: String,
         /// OR REPLACE.
         or_replace: bool,
     },
-    /// CREATE DNODE: authorises a server process.
+    /// CREATE DNODE, which authorizes a server process to join the cluster.
     CreateDnode {
-        /// `host:port` of its internal port.
+        /// The dnode's internal address, as `host:port`.
         endpoint: String,
     },
     /// CREATE MNODE ON DNODE.
     CreateMnode {
-        /// Which dnode.
+        /// The ID of the dnode that will host the mnode.
         dnode: u32,
     },
     /// DROP VIEW.
     DropView {
-        /// Which.
+        /// The view to drop.
         view: TableName,
         /// IF EXISTS.
         if_exists: bool,
     },
-    /// CREATE SCHEMA, CREATE INDEX, CREATE EXTENSION, COMMENT ON, ANALYZE, VACUUM, GRANT …: known, and refused or passed
-    /// over by name.
+    /// A statement that is recognized but not implemented, such as CREATE SCHEMA, CREATE INDEX, CREATE EXTENSION,
+    /// COMMENT ON, ANALYZE, VACUUM or GRANT. It is either rejected or ignored.
     Other(Other),
     /// DESCRIBE.
     Describe(TableName),
-    /// SHOW of TDengine's things.
+    /// One of TDengine's SHOW statements.
     Show(Show),
-    /// SHOW of a setting, `ALL` for all.
+    /// SHOW with the name of a setting, or `ALL` for all settings.
     ShowSetting(String),
     /// SET.
     Set {
-        /// Which setting, lower case.
+        /// The setting's name in lower case.
         name: String,
-        /// Values; none for DEFAULT.
+        /// The new values, or `None` for DEFAULT.
         values: Option<Vec<String>>,
         /// SET LOCAL.
         local: bool,
     },
-    /// RESET, `all` for all.
+    /// RESET with the name of a setting, or `all` for all settings.
     Reset(String),
     /// SET TRANSACTION, SET SESSION CHARACTERISTICS AS TRANSACTION.
     SetTransaction {
-        /// What was said.
+        /// The transaction modes that the statement specifies.
         modes: TransactionModes,
-        /// For the transactions to come.
+        /// Whether the modes apply to the session's future transactions.
         session: bool,
     },
     /// BEGIN, START TRANSACTION.
     Begin {
-        /// What was said.
+        /// The transaction modes that the statement specifies.
         modes: TransactionModes,
-        /// START TRANSACTION was written.
+        /// Whether the statement was written as START TRANSACTION.
         start: bool,
     },
     /// COMMIT, END.
@@ -230,78 +235,78 @@ pub enum Statement {
     RollbackTo(String),
     /// DECLARE … CURSOR.
     Declare {
-        /// Its name.
+        /// The cursor's name.
         name: String,
         /// WITH HOLD.
         hold: bool,
         /// BINARY.
         binary: bool,
-        /// SCROLL was asked for.
+        /// Whether SCROLL was specified.
         scroll: bool,
         /// The query.
         query: Box<ast::Query>,
     },
     /// FETCH and MOVE.
     Fetch {
-        /// Which cursor.
+        /// The cursor's name.
         cursor: String,
-        /// How many rows forward; None for ALL. Negative is backward.
+        /// The number of rows to advance, or `None` for ALL. A negative count moves backward.
         count: Option<i64>,
-        /// MOVE: no rows are sent.
+        /// Whether the statement is MOVE, which returns no rows.
         only_move: bool,
     },
-    /// CLOSE; None for ALL.
+    /// CLOSE with the cursor's name, or `None` for ALL.
     Close(Option<String>),
     /// PREPARE.
     Prepare {
-        /// Its name.
+        /// The name of the prepared statement.
         name: String,
-        /// Type names as given.
+        /// The names of the parameter types, as written.
         types: Vec<String>,
-        /// The statement's own text.
+        /// The text of the statement to prepare.
         text: String,
     },
     /// EXECUTE.
     Execute {
-        /// Which.
+        /// The name of the prepared statement.
         name: String,
-        /// Arguments.
+        /// The values of its parameters.
         arguments: Vec<ast::Expr>,
     },
-    /// DEALLOCATE; None for ALL.
+    /// DEALLOCATE with the name of a prepared statement, or `None` for ALL.
     Deallocate(Option<String>),
-    /// DISCARD with its word: ALL, PLANS, SEQUENCES, TEMP.
+    /// DISCARD with its keyword: ALL, PLANS, SEQUENCES or TEMP.
     Discard(String),
-    /// LISTEN, UNLISTEN, NOTIFY, LOCK, CHECKPOINT: accepted without effect; the command tag.
+    /// LISTEN, UNLISTEN, NOTIFY, LOCK or CHECKPOINT, which are accepted but have no effect. Holds the command tag.
     Accepted(&'static str),
     /// CREATE USER, CREATE ROLE.
     CreateUser {
-        /// Its name.
+        /// The user's name.
         name: String,
-        /// What was given.
+        /// The options that the statement specifies.
         options: UserOptions,
         /// IF NOT EXISTS.
         if_not_exists: bool,
     },
     /// ALTER USER.
     AlterUser {
-        /// Its name.
+        /// The user's name.
         name: String,
-        /// What was given.
+        /// The options to change.
         options: UserOptions,
     },
-    /// SET and RESET of ALTER USER and ALTER DATABASE.
+    /// ALTER USER or ALTER DATABASE with SET or RESET, which changes a setting's default for new sessions.
     Preset {
-        /// For whose sessions; None is CURRENT_USER.
+        /// The user or database whose sessions are affected, or `None` for CURRENT_USER.
         owner: Option<model::presets::Owner>,
-        /// Which setting, lower case; None is ALL.
+        /// The setting's name in lower case, or `None` for ALL.
         name: Option<String>,
-        /// Values; none to reset it.
+        /// The new values, or `None` to reset the setting.
         values: Option<Vec<String>>,
     },
     /// DROP USER.
     DropUser {
-        /// Its name.
+        /// The user's name.
         name: String,
         /// IF EXISTS.
         if_exists: bool,
@@ -310,7 +315,7 @@ pub enum Statement {
     Flush(String),
     /// COMPACT DATABASE.
     Compact {
-        /// Which.
+        /// The database's name.
         name: String,
         /// START WITH.
         start: Option<TimeBound>,
@@ -319,22 +324,24 @@ pub enum Statement {
     },
     /// KILL COMPACT.
     KillCompact(u64),
-    /// Dnodes and mnodes leave, replicas move.
+    /// A statement that administers the cluster, for example by removing a dnode or moving replicas.
     Cluster(Cluster),
     /// TRIM DATABASE.
     Trim(String),
     /// BACKUP DATABASE, BACKUP CLUSTER.
     BackUp {
-        /// Which databases; none: the cluster.
+        /// The databases to back up. An empty list means the whole cluster.
         databases: Vec<String>,
-        /// Where to, and how.
+        /// The destination and the other backup options.
         options: model::backup::BackupOptions,
-        /// NEW_STORE: the store may be empty or have another key, although the cluster has written to it before.
+        /// NEW_STORE: accept an object store that is empty or has a different key, even though the cluster has written
+        /// to it before.
         new_store: bool,
     },
     /// CREATE and DROP BACKUP SCHEDULE.
     BackupSchedule(Box<BackupSchedule>),
-    /// RESTORE of a table, a database or the cluster, with the time of TO TIMESTAMP, which the session reads.
+    /// RESTORE of a table, a database or the cluster. The second field is the time given with TO TIMESTAMP, which the
+    /// session parses.
     Restore(Box<model::backup::RestoreOrder>, Option<TimeBound>),
     /// ALTER CLUSTER with WAL_ARCHIVE and ARCHIVE_INTERVAL.
     ArchiveCluster(Vec<DatabaseOption>),
@@ -345,49 +352,49 @@ pub enum Statement {
     },
     /// CREATE, ALTER and DROP REPLICA, DROP SUBSCRIBER.
     Replica(Box<model::replication::Order>),
-    /// `SUBSCRIBE $1`: a question of another cluster.
+    /// `SUBSCRIBE $1`, which carries a replication request from another cluster.
     Subscribe,
     /// VERIFY REPLICA.
     VerifyReplica(Box<model::verification::Verification>),
 }
 
-/// A statement about dnodes and where vgroups are.
+/// A statement that administers dnodes, mnodes, vgroup placement or running work.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Cluster {
     /// DROP DNODE … [FORCE].
     DropDnode {
-        /// Which.
+        /// The dnode to drop.
         dnode: DnodeName,
-        /// It is dead.
+        /// FORCE: the dnode is treated as permanently lost.
         force: bool,
     },
     /// DROP MNODE ON DNODE.
     DropMnode {
-        /// Which dnode.
+        /// The ID of the dnode that hosts the mnode.
         dnode: u32,
     },
     /// REDISTRIBUTE VGROUP.
     Redistribute {
-        /// Which vgroup.
+        /// The vgroup's ID.
         vgroup: u32,
-        /// Who is to carry it.
+        /// The IDs of the dnodes that should host its replicas.
         dnodes: Vec<u32>,
     },
     /// SPLIT VGROUP.
     Split {
-        /// Which vgroup.
+        /// The vgroup's ID.
         vgroup: u32,
     },
     /// BALANCE VGROUP.
     Balance,
     /// BALANCE VGROUP LEADER.
     BalanceLeaders {
-        /// Of which database; None: of all.
+        /// The database whose leaders to balance, or `None` for all databases.
         database: Option<String>,
     },
     /// RESTORE VGROUP … ACCEPT DATA LOSS.
     Restore {
-        /// Which vgroups.
+        /// The IDs of the vgroups to restore.
         vgroups: Vec<u32>,
     },
     /// KILL TRANSACTION.
@@ -397,7 +404,7 @@ pub enum Cluster {
 }
 
 impl Cluster {
-    /// What the client is told.
+    /// Returns the command tag that is sent to the client.
     #[must_use]
     pub fn tag(&self) -> &'static str {
         match self {
@@ -415,61 +422,61 @@ impl Cluster {
     }
 }
 
-/// How a statement names a dnode.
+/// A reference to a dnode in a statement.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DnodeName {
-    /// By its number.
+    /// The dnode's ID.
     Id(u32),
-    /// By `host:port`.
+    /// The dnode's address, as `host:port`.
     Endpoint(String),
 }
 
-/// A time as it was written, to be read in the precision of a database.
+/// A timestamp as written in a statement. It is parsed later, in the precision of its database.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TimeBound {
-    /// Text, or ticks in digits.
+    /// The timestamp as text, or a tick count in digits.
     pub text: String,
-    /// Where it stands: characters of the statement, starting at 1.
+    /// The 1-based character position in the statement.
     pub position: u32,
 }
 
-/// Characteristics of a transaction, as settings: `transaction_read_only` and its kin with their values, in order.
+/// Transaction modes in the order written, each as the name and value of a setting such as `transaction_read_only`.
 pub type TransactionModes = Vec<(&'static str, &'static str)>;
 
-/// A column's name and where it stands.
+/// A column name with its position in the statement.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ColumnName {
-    /// The column.
+    /// The column's name.
     pub name: String,
-    /// Characters, starting at 1.
+    /// The 1-based character position in the statement.
     pub position: u32,
 }
 
-/// CREATE TABLE … USING … TAGS.
+/// The definition of one child table in CREATE TABLE … USING … TAGS.
 #[derive(Clone, Debug)]
 pub struct CreateChild {
-    /// Its name.
+    /// The child table's name.
     pub table: TableName,
-    /// Its super table and tags.
+    /// The super table and the tag values.
     pub using: Using,
     /// IF NOT EXISTS.
     pub if_not_exists: bool,
 }
 
-/// CREATE STABLE, or CREATE TABLE of a normal or plain table.
+/// A CREATE STABLE statement, or a CREATE TABLE statement for a normal or plain table.
 #[derive(Clone, Debug)]
 pub struct CreateTable {
-    /// Its name.
+    /// The table's name.
     pub table: TableName,
-    /// Columns in order; ids are zero.
+    /// The columns in order. Their IDs are still zero.
     pub columns: Vec<Column>,
-    /// Tags in order; `Some` makes it a super table.
+    /// The tags in order. `Some` makes the table a super table.
     pub tags: Option<Vec<Column>>,
-    /// Positions of PRIMARY KEY columns.
+    /// The indices of the PRIMARY KEY columns.
     pub primary_key: Vec<u16>,
-    /// `SERIAL` columns were among them.
+    /// Whether any column was declared as `SERIAL`.
     pub serial: bool,
-    /// The first column is of the type `TIMESTAMP`, with nothing behind the word.
+    /// Whether the first column's type was written as a bare `TIMESTAMP`, without modifiers.
     pub timed: bool,
     /// `WITH (kind = 'plain' | 'series')`.
     pub kind: Option<String>,
@@ -479,20 +486,21 @@ pub struct CreateTable {
     pub comment: Option<String>,
     /// IF NOT EXISTS.
     pub if_not_exists: bool,
-    /// CREATE STABLE was written.
+    /// Whether the statement was written as CREATE STABLE.
     pub stable: bool,
     /// TTL and KEEP.
     pub expiries: Vec<Expiry>,
-    /// Options that are accepted without effect (SMA, storage parameters), by name: a NOTICE says so.
+    /// The names of options that are accepted but have no effect, such as SMA and storage parameters. A NOTICE reports
+    /// them.
     pub ignored: Vec<String>,
 }
 
-/// CREATE TABLE … AS SELECT.
+/// A CREATE TABLE … AS SELECT statement.
 #[derive(Clone, Debug)]
 pub struct CreateTableAs {
-    /// The table. Its columns are the query's.
+    /// The table to create. Its columns come from the query.
     pub create: CreateTable,
-    /// Names of its first columns, if given.
+    /// Names for the table's leading columns, if given.
     pub names: Vec<ColumnName>,
     /// The query.
     pub query: Box<ast::Query>,
@@ -500,7 +508,7 @@ pub struct CreateTableAs {
     pub empty: bool,
 }
 
-/// One change of ALTER TABLE. Columns are named, not numbered: the session looks them up.
+/// One change in an ALTER TABLE statement. Columns are identified by name, and the session looks them up.
 #[derive(Clone, Debug)]
 pub enum AlterTable {
     /// ADD COLUMN.
@@ -509,7 +517,7 @@ pub enum AlterTable {
     DropColumn(String),
     /// MODIFY COLUMN.
     ModifyColumn(Column),
-    /// MODIFY COLUMN with nothing but ENCODE, COMPRESS, LEVEL: what is None stays as it is.
+    /// MODIFY COLUMN with only ENCODE, COMPRESS or LEVEL. Parts that are `None` stay unchanged.
     ModifyCompression(String, model::schema::Compression),
     /// RENAME COLUMN.
     RenameColumn(String, String),
@@ -529,25 +537,25 @@ pub enum AlterTable {
     Rename(String),
     /// TTL or KEEP.
     Expiry(Expiry),
-    /// Other options, by name: accepted with a NOTICE.
+    /// The name of any other option. It is accepted with a NOTICE and has no effect.
     Ignored(String),
 }
 
-/// When a table or its rows end; 0 is never.
+/// The time to live of a table, or the retention period of its rows. 0 means no limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Expiry {
-    /// TTL.
+    /// TTL: the table's time to live, in days.
     TtlDays(u32),
-    /// KEEP.
+    /// KEEP: the retention period of the rows, in minutes.
     KeepMinutes(u32),
 }
 
-/// What CREATE and ALTER USER were given.
+/// The options specified in CREATE USER or ALTER USER.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct UserOptions {
     /// `PASS 'p'`, `PASSWORD 'p'`; `Some(None)` is `PASSWORD NULL`.
     pub password: Option<Option<String>>,
-    /// PASS was written: TDengine's rules for passwords hold, otherwise PostgreSQL's.
+    /// Whether the password was given with PASS. If so, TDengine's password rules apply; otherwise PostgreSQL's do.
     pub pass: bool,
     /// ENABLE 0|1, LOGIN, NOLOGIN.
     pub enabled: Option<bool>,
@@ -559,12 +567,12 @@ pub struct UserOptions {
     pub superuser: Option<bool>,
 }
 
-/// SHOW of TDengine's things.
+/// One of TDengine's SHOW statements.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Show {
     /// SHOW [USER] DATABASES.
     Databases,
-    /// SHOW [NORMAL|CHILD] [db.]TABLES [LIKE]; the word is `normal`, `child` or empty.
+    /// SHOW [NORMAL|CHILD] [db.]TABLES [LIKE]. The first field is `normal`, `child` or empty.
     Tables(String, Option<String>, Option<String>),
     /// SHOW [db.]STABLES [LIKE].
     Stables(Option<String>, Option<String>),
@@ -584,7 +592,7 @@ pub enum Show {
     Compact(i64),
     /// SHOW db.ALIVE.
     Alive(Option<String>),
-    /// SHOW BACKUPS [FROM url]; empty: the place of the server.
+    /// SHOW BACKUPS [FROM url]. An empty URL means the server's default location.
     Backups(String),
     /// SHOW BACKUP SCHEDULES.
     BackupSchedules,
@@ -598,38 +606,39 @@ pub enum Show {
     VnodesOn(i64),
     /// SHOW INDEXES FROM.
     Indexes(TableName),
-    /// SHOW VIEWS: the database, and the pattern of LIKE.
+    /// SHOW VIEWS, with the database and the LIKE pattern.
     Views(Option<String>, Option<String>),
     /// SHOW db.STREAMS.
     Streams(String),
     /// SHOW USER DATABASES.
     UserDatabases,
-    /// SHOW DNODES, MNODES, VNODES, USERS, CLUSTER, QUERIES, CONNECTIONS, TRANSACTIONS, COMPACTS, …: lower case.
+    /// A SHOW statement without arguments, such as SHOW DNODES, MNODES, VNODES, USERS, CLUSTER, QUERIES, CONNECTIONS,
+    /// TRANSACTIONS or COMPACTS. Holds the keyword in lower case.
     Thing(String),
 }
 
-/// Known statements that have no meaning of their own here.
+/// The handling of a statement that is recognized but not implemented.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Other {
-    /// Harmless: accepted, with this command tag.
+    /// The statement is accepted without effect, and returns this command tag.
     Accept(&'static str),
-    /// Refused with 0A000 and this sentence.
+    /// The statement is rejected with 0A000 and this message.
     Refuse(String),
 }
 
-/// COPY.
+/// A COPY statement.
 #[derive(Clone, Debug)]
 pub struct Copy {
-    /// The table, or None for `COPY (query)`.
+    /// The table, or `None` for `COPY (query)`.
     pub table: Option<TableName>,
     /// Column list, if given.
     pub columns: Option<Vec<ColumnName>>,
     /// The query of `COPY (query) TO`.
     pub query: Option<Box<ast::Query>>,
-    /// FROM STDIN; otherwise TO STDOUT.
+    /// True for FROM STDIN, and false for TO STDOUT.
     pub from: bool,
-    /// Options.
+    /// The data format and its options.
     pub format: CopyFormat,
-    /// What the data is encoded in, if not in the client's encoding.
+    /// The character encoding of the data, if it is not the client's encoding.
     pub encoding: Option<&'static str>,
 }

@@ -1,9 +1,10 @@
-//! Walks over syntax trees: sqlparser's, compiled once.
+//! Visitor traits for syntax trees, which compile sqlparser's traversal code only once.
 //!
-//! Its `visit` is generic over the visitor, and a walk is a thousand functions. With a copy for each visitor they were
-//! more than half of the code of `sql`. The traits here have the same names and hand it one visitor, which calls the others.
+//! sqlparser's `visit` is generic over the visitor, and a traversal consists of about a thousand functions. One copy
+//! per visitor would make up more than half of the code of `sql`. The traits here have the same names as sqlparser's,
+//! but always pass it a single type-erased visitor that forwards to the real one.
 
-#![expect(clippy::disallowed_methods, reason = "this is the one place")]
+#![expect(clippy::disallowed_methods, reason = "this is the only module that may call sqlparser's visitors")]
 
 use std::ops::ControlFlow;
 
@@ -12,12 +13,12 @@ use sqlparser::ast::{
 };
 pub use sqlparser::ast::{Visitor, VisitorMut};
 
-/// A tree that can be looked through.
+/// A syntax tree that can be traversed by a visitor.
 pub trait Visit {
-    /// The walk itself. Not generic, so it is compiled here and not where it is called.
+    /// Performs the traversal. This method is not generic, so it is compiled here and not in each caller.
     fn visit_dyn(&self, visitor: &mut dyn Visitor<Break = ()>) -> ControlFlow<()>;
 
-    /// Shows `visitor` every node, until it breaks.
+    /// Passes every node to `visitor`, until the visitor breaks.
     fn visit<V: Visitor>(&self, visitor: &mut V) -> ControlFlow<V::Break> {
         let mut erased = Erased::new(visitor);
         let _ = self.visit_dyn(&mut erased);
@@ -25,12 +26,12 @@ pub trait Visit {
     }
 }
 
-/// A tree that can be changed in place.
+/// A syntax tree that can be modified in place by a visitor.
 pub trait VisitMut {
-    /// As [`Visit::visit_dyn`].
+    /// Performs the traversal, like [`Visit::visit_dyn`].
     fn visit_dyn(&mut self, visitor: &mut dyn VisitorMut<Break = ()>) -> ControlFlow<()>;
 
-    /// Lends `visitor` every node, until it breaks.
+    /// Passes every node to `visitor` for modification, until the visitor breaks.
     fn visit<V: VisitorMut>(&mut self, visitor: &mut V) -> ControlFlow<V::Break> {
         let mut erased = Erased::new(visitor);
         let _ = self.visit_dyn(&mut erased);
@@ -56,7 +57,7 @@ macro_rules! trees {
 
 trees!(Query, Box<Query>, Expr, Option<Expr>, Vec<SelectItem>, Vec<OrderByExpr>);
 
-/// A visitor that breaks with nothing: what the one inside broke with stays here.
+/// Wraps a visitor so that it breaks with `()`. The value that the inner visitor broke with is stored in the wrapper.
 struct Erased<'a, V: ?Sized, B> {
     visitor: &'a mut V,
     broke: Option<B>,
@@ -74,7 +75,7 @@ impl<'a, V: ?Sized, B> Erased<'a, V, B> {
 
 macro_rules! forward {
     ($($hook:ident: $node:ty),+ $(,)?) => {
-        // A hook that sqlparser adds must be added here, or no visitor would see it called.
+        // Every hook that sqlparser adds must be listed here, or it would never be forwarded to a visitor.
         #[deny(clippy::missing_trait_methods)]
         impl<V: Visitor + ?Sized> Visitor for Erased<'_, V, V::Break> {
             type Break = ();
@@ -104,8 +105,9 @@ forward! {
     pre_visit_value: ValueWithSpan, post_visit_value: ValueWithSpan,
 }
 
-/// Shows `look` every expression, the outer ones first, until it breaks.
+/// Calls `look` for every expression, outer ones first, until it breaks.
 pub fn visit_expressions<B>(tree: &impl Visit, look: impl FnMut(&Expr) -> ControlFlow<B>) -> ControlFlow<B> {
+    /// Adapts a closure over expressions to the visitor interface.
     struct Expressions<F>(F);
     impl<B, F: FnMut(&Expr) -> ControlFlow<B>> Visitor for Expressions<F> {
         type Break = B;
@@ -116,11 +118,12 @@ pub fn visit_expressions<B>(tree: &impl Visit, look: impl FnMut(&Expr) -> Contro
     tree.visit(&mut Expressions(look))
 }
 
-/// Lends `change` every expression, the inner ones first, until it breaks.
+/// Calls `change` for every expression, inner ones first, until it breaks.
 pub fn visit_expressions_mut<B>(
     tree: &mut impl VisitMut,
     change: impl FnMut(&mut Expr) -> ControlFlow<B>,
 ) -> ControlFlow<B> {
+    /// Adapts a closure that modifies expressions to the visitor interface.
     struct Expressions<F>(F);
     impl<B, F: FnMut(&mut Expr) -> ControlFlow<B>> VisitorMut for Expressions<F> {
         type Break = B;
@@ -131,8 +134,9 @@ pub fn visit_expressions_mut<B>(
     tree.visit(&mut Expressions(change))
 }
 
-/// Shows `look` the name of every table, until it breaks.
+/// Calls `look` for the name of every table, until it breaks.
 pub fn visit_relations<B>(tree: &impl Visit, look: impl FnMut(&ObjectName) -> ControlFlow<B>) -> ControlFlow<B> {
+    /// Adapts a closure over table names to the visitor interface.
     struct Relations<F>(F);
     impl<B, F: FnMut(&ObjectName) -> ControlFlow<B>> Visitor for Relations<F> {
         type Break = B;

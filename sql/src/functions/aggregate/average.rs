@@ -1,4 +1,5 @@
-//! The average of numerics: their exact sum divided as PostgreSQL divides. DataFusion's has four digits more than its input.
+//! The average of numerics. Their exact sum is divided with the result scale that PostgreSQL uses. DataFusion's average
+//! has only four more digits than its input.
 
 use std::sync::Arc;
 
@@ -12,7 +13,7 @@ use crate::error::to_datafusion;
 use crate::functions::pg::numeric;
 use syntax::pgvalue::numeric::Shape;
 
-/// Sum and count of decimals of one type.
+/// An accumulator that holds the exact sum and the count of decimal values of one type.
 #[derive(Debug)]
 pub(super) struct Average {
     input: DataType,
@@ -20,14 +21,14 @@ pub(super) struct Average {
     count: u64,
 }
 
-/// The type of the average of decimals of a type.
+/// Returns the result type of `avg` for the decimal type `input`.
 pub(super) fn average_type(input: &DataType) -> DataType {
     let own = Shape::of(input).unwrap_or(Shape::FREE);
-    // The count has no digits behind the point.
+    // The count has no digits after the decimal point.
     own.quotient(Shape::fixed(19, 0)).arrow()
 }
 
-/// What goes between the partial and the final step.
+/// Returns the state fields passed from the partial to the final aggregation step: the sum and the count.
 pub(super) fn state_fields(name: impl Fn(&str) -> String, input: &DataType) -> Vec<FieldRef> {
     let field = |part: &str, data_type| Arc::new(Field::new(name(part), data_type, true));
     vec![field("sum", sum_type(input)), field("count", DataType::UInt64)]

@@ -1,4 +1,5 @@
-//! `sum(DISTINCT x)` and `avg(DISTINCT x)` beside other aggregates: the values are kept until all are there.
+//! `sum(DISTINCT x)` and `avg(DISTINCT x)` in a query that also has other aggregates. The distinct values are collected
+//! until the input ends.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -8,10 +9,10 @@ use datafusion::arrow::datatypes::{DataType, Field, FieldRef};
 use datafusion::common::{Result, ScalarValue};
 use datafusion::logical_expr::Accumulator;
 
-/// Feeds each value once to another accumulator.
+/// An accumulator that collects distinct values and then passes each of them once to another accumulator.
 pub(super) struct Distinct {
     values: HashSet<ScalarValue>,
-    /// Bytes that values have beside their place in the set.
+    /// The heap memory owned by the values in bytes, excluding their slots in the set.
     bytes: usize,
     data_type: DataType,
     inner: fn(bool, &DataType) -> Result<Box<dyn Accumulator>>,
@@ -25,7 +26,7 @@ impl std::fmt::Debug for Distinct {
 }
 
 impl Distinct {
-    /// `inner` makes the accumulator of a sum or an average of values of `data_type`.
+    /// Creates an empty accumulator. `inner` creates the accumulator that sums or averages the values of `data_type`.
     pub(super) fn new(
         average: bool,
         data_type: DataType,
@@ -34,7 +35,7 @@ impl Distinct {
         Self { values: HashSet::new(), bytes: 0, data_type, inner, average }
     }
 
-    /// What goes between the partial and the final step: the values.
+    /// Returns the state field passed from the partial to the final aggregation step: the list of distinct values.
     pub(super) fn state_field(name: String, data_type: DataType) -> FieldRef {
         let item = Field::new_list_field(data_type, true);
         Arc::new(Field::new(name, DataType::List(Arc::new(item)), true))
@@ -60,7 +61,7 @@ impl Accumulator for Distinct {
     fn evaluate(&mut self) -> Result<ScalarValue> {
         let mut inner = (self.inner)(self.average, &self.data_type)?;
         if !self.values.is_empty() {
-            // In one order, so that floats give the same digits every time.
+            // Sort the values, so that a sum of floats rounds the same way every time.
             let mut values: Vec<ScalarValue> = self.values.iter().cloned().collect();
             values.sort_by(|a, b| a.partial_cmp(b).unwrap_or(std::cmp::Ordering::Equal));
             inner.update_batch(&[ScalarValue::iter_to_array(values)?])?;
@@ -69,7 +70,7 @@ impl Accumulator for Distinct {
     }
 
     fn size(&self) -> usize {
-        // The end sorts a copy of them.
+        // `evaluate` sorts a copy of the values, so they are counted twice.
         size_of_val(self) + 2 * (self.values.capacity() * size_of::<ScalarValue>() + self.bytes)
     }
 

@@ -1,4 +1,5 @@
-//! The aggregate behind `histogram`. It counts values by bin, and gives a list with TDengine's JSON text for each bin.
+//! The aggregate that implements `histogram`. It counts the values in each bin and returns a list with one JSON text
+//! per bin, in TDengine's format.
 
 use std::sync::Arc;
 
@@ -17,9 +18,10 @@ use crate::functions::numbers;
 
 pub(crate) const HISTOGRAM: &str = "__histogram";
 
-/// The most bins, not counting the two infinite ones.
+/// The maximum number of bins, not counting the two infinite ones.
 const BINS_MAX: usize = 1000;
 
+/// Returns the aggregate function `__histogram`.
 pub(super) fn function() -> AggregateUDF {
     AggregateUDF::from(Histogram(Signature::any(4, Volatility::Immutable)))
 }
@@ -40,11 +42,11 @@ pub(crate) fn parse_edges(kind: &str, description: &str) -> model::Result<Vec<f6
             generate_edges(&json, "factor", |start, factor, n| start * factor.max(0.0).powf(n)),
             r#"{"start": 1, "factor": 2, "count": 3, "infinity": false}"#,
         ),
-        _ => fail!(InvalidParameterValue, "the kind of a histogram is 'user_input', 'linear_bin' or 'log_bin'"),
+        _ => fail!(InvalidParameterValue, "histogram bin type must be 'user_input', 'linear_bin' or 'log_bin'"),
     };
     edges.filter(|edges| edges.len() > 1 && edges.is_sorted_by(|low, high| low < high)).ok_or_else(|| {
-        error!(InvalidParameterValue, "a histogram needs 1 to {BINS_MAX} bins with ascending edges")
-            .with_hint(format!("Describe them like '{example}'."))
+        error!(InvalidParameterValue, "histogram requires 1 to {BINS_MAX} bins with ascending edges")
+            .with_hint(format!("Specify the bins in the form '{example}'."))
     })
 }
 
@@ -70,6 +72,7 @@ fn format_edge(edge: f64) -> String {
     }
 }
 
+/// The aggregate function `__histogram(value, bin type, bin description, normalized)`.
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct Histogram(Signature);
 
@@ -84,7 +87,7 @@ impl AggregateUDFImpl for Histogram {
 
     fn return_type(&self, args: &[DataType]) -> Result<DataType> {
         if !args[0].is_numeric() {
-            return Err(to_datafusion(error!(UndefinedFunction, "histogram takes a number")));
+            return Err(to_datafusion(error!(UndefinedFunction, "histogram requires a numeric argument")));
         }
         Ok(DataType::new_list(DataType::Utf8, true))
     }
@@ -102,11 +105,12 @@ impl AggregateUDFImpl for Histogram {
     }
 }
 
+/// The accumulator of `__histogram`, with one count for each bin.
 #[derive(Debug)]
 struct Bins {
     edges: Vec<f64>,
     counts: Vec<i64>,
-    /// Whether each count is given as a share of all counts.
+    /// Whether each count is reported as a fraction of the total.
     normalized: bool,
 }
 

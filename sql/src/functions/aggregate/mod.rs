@@ -1,4 +1,5 @@
-//! Aggregates: TDengine's selection functions ([`pick`]), and sums that neither overflow nor lose digits ([`sum`]).
+//! Aggregate functions, including TDengine's selection functions ([`pick`]) and sums that detect overflow and
+//! compensate for rounding ([`sum`]).
 
 mod average;
 mod distinct;
@@ -13,7 +14,8 @@ use datafusion::arrow::array::{ArrayRef, BooleanArray};
 use datafusion::common::{Result, ScalarValue};
 use datafusion::logical_expr::{Accumulator, AggregateUDF, EmitTo, GroupsAccumulator};
 
-/// Every aggregate of ours. `sum`, `avg`, deviations and variances take the place of DataFusion's.
+/// Returns all aggregate functions defined here. `sum`, `avg`, the standard deviations and the variances replace
+/// DataFusion's.
 #[must_use]
 pub fn all() -> Vec<AggregateUDF> {
     let mut all = pick::all();
@@ -24,7 +26,7 @@ pub fn all() -> Vec<AggregateUDF> {
     all
 }
 
-/// A [`GroupsAccumulator`] with one group, where DataFusion wants an [`Accumulator`].
+/// Adapts a [`GroupsAccumulator`] to DataFusion's [`Accumulator`] interface by using a single group.
 struct Single<G>(G);
 
 impl<G: std::fmt::Debug> std::fmt::Debug for Single<G> {
@@ -40,7 +42,7 @@ impl<G: GroupsAccumulator + std::fmt::Debug + Sync> Accumulator for Single<G> {
     }
 
     fn evaluate(&mut self) -> Result<ScalarValue> {
-        // An empty input has not made the group yet.
+        // If the input was empty, the group does not exist yet.
         self.touch()?;
         let state = self.0.state(EmitTo::All)?;
         let groups = vec![0; state[0].len()];
@@ -75,13 +77,13 @@ impl<G: GroupsAccumulator> Single<G> {
     }
 }
 
-/// Whether a row passes FILTER.
+/// Returns whether `row` passes the aggregate's FILTER clause.
 fn passes(filter: Option<&BooleanArray>, row: usize) -> bool {
     use datafusion::arrow::array::Array;
     filter.is_none_or(|filter| filter.is_valid(row) && filter.value(row))
 }
 
-/// What `emit` takes out of `values`.
+/// Removes and returns the entries of `values` that belong to the groups being emitted.
 fn taken<T>(values: &mut Vec<T>, emit: EmitTo) -> Vec<T> {
     emit.take_needed(values)
 }

@@ -1,4 +1,5 @@
-//! `mode(x)`: the commonest value that is not NULL. Of several it is the least, so that answers repeat.
+//! `mode(x)`, which returns the most frequent non-NULL value. Ties go to the smallest value, so the result is
+//! deterministic.
 
 use std::cmp::Ordering;
 use std::collections::HashMap;
@@ -11,10 +12,12 @@ use datafusion::logical_expr::function::{AccumulatorArgs, StateFieldsArgs};
 use datafusion::logical_expr::utils::format_state_name;
 use datafusion::logical_expr::{Accumulator, AggregateUDF, AggregateUDFImpl, Signature, Volatility};
 
+/// Returns the aggregate function `mode`.
 pub(super) fn function() -> AggregateUDF {
     AggregateUDF::from(Mode(Signature::any(1, Volatility::Immutable)))
 }
 
+/// The aggregate function `mode(x)`.
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct Mode(Signature);
 
@@ -42,11 +45,12 @@ impl AggregateUDFImpl for Mode {
     }
 }
 
+/// The accumulator of `mode`, which counts the occurrences of each value.
 #[derive(Debug)]
 struct Counts {
     of: DataType,
     counts: HashMap<ScalarValue, i64>,
-    /// What the values hold outside the map.
+    /// The heap memory owned by the values in bytes, excluding their slots in the map.
     bytes: usize,
 }
 

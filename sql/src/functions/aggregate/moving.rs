@@ -1,9 +1,12 @@
-//! Aggregates over sliding window frames. Each frame is recomputed from its rows, as in PostgreSQL.
+//! Aggregates over sliding window frames. As in PostgreSQL, each result depends only on the rows in its frame.
 //!
-//! What has left a frame must leave no trace, and subtracting it would: of a large number the digits that it took from
-//! small ones, of infinity and NaN everything. So [`Queue`] never subtracts. The frame lies in two stacks, of which the
-//! front one holds, under each of its values, what those above and it come to together; a value is moved from the back
-//! to the front once, and each step costs the same whatever the frame's length. Start reading at [`Queue`].
+//! Subtracting a value that leaves the frame would not undo its effect: a large number has already absorbed the digits
+//! of small ones, and infinity or NaN has absorbed everything. [`Queue`] therefore never subtracts. It keeps the frame
+//! in two stacks. With each value, the front stack stores the aggregate of that value and of all newer values in the
+//! stack. A value moves from the back stack to the front stack only once, so the amortized cost of a step does not
+//! depend on the frame's length.
+//!
+//! Start reading at [`Queue`].
 
 mod bits;
 mod regression;
@@ -21,7 +24,7 @@ use datafusion::logical_expr::{Accumulator, AggregateUDF, AggregateUDFImpl, Emit
 
 use crate::functions::floats;
 
-/// DataFusion's statistics and bitwise aggregates, with frames of ours.
+/// Returns DataFusion's statistical and bitwise aggregates, wrapped to use this module's sliding frames.
 pub(super) fn all() -> Vec<AggregateUDF> {
     let of = |stock: Arc<AggregateUDF>, sample, root| {
         AggregateUDF::from(Deviation { stock, conclusion: Conclusion { sample, root } })
@@ -35,17 +38,17 @@ pub(super) fn all() -> Vec<AggregateUDF> {
     deviations.into_iter().chain(regression::all()).chain(bits::all()).collect()
 }
 
-/// A sum of doubles, or with `average` their average, over a frame that moves.
+/// Returns an accumulator for the sum of doubles over a sliding frame, or for their average if `average` is set.
 pub(super) fn sum(average: bool) -> Box<dyn Accumulator> {
     let result = move |of: Sum| {
-        // Without the zero, which would make 0 of -0.
+        // Do not add a zero correction, which would turn -0 into 0.
         let sum = if of.sum.is_finite() && of.lost != 0.0 { of.sum + of.lost } else { of.sum };
         (of.count > 0).then(|| if average { sum / of.count as f64 } else { sum })
     };
     Moving::boxed(move |queue: &Queue<Sum>| Ok(result(queue.whole()).into()))
 }
 
-/// What some values come to.
+/// A partial aggregate of some values, which can be merged with another one.
 trait Part: Copy + Default + Debug + Send + Sync + 'static {
     type Value: Copy + Default + Debug + Send + Sync;
 
@@ -55,7 +58,7 @@ trait Part: Copy + Default + Debug + Send + Sync + 'static {
     fn merge(&mut self, other: Self);
 }
 
-/// Neumaier's sum: what an addition rounds away is kept beside it.
+/// A sum with Neumaier compensation: the rounding error of each addition is accumulated separately.
 #[derive(Clone, Copy, Debug, Default)]
 struct Sum {
     sum: f64,
@@ -96,7 +99,7 @@ impl Part for Sum {
     }
 }
 
-/// Welford's variance.
+/// The running state of Welford's variance algorithm.
 #[derive(Clone, Copy, Debug, Default)]
 struct Spread {
     count: u64,
@@ -133,10 +136,10 @@ impl Part for Spread {
     }
 }
 
-/// The values of a frame, and what they come to.
+/// The values of a sliding frame and their partial aggregates, stored as a queue made of two stacks.
 #[derive(Debug, Default)]
 struct Queue<P: Part> {
-    /// The oldest value is the last one, which stands for all of these.
+    /// The older values, with the oldest on top. The aggregate stored with the top entry covers the whole stack.
     front: Vec<(P::Value, P)>,
     back: Vec<P::Value>,
     back_part: P,
@@ -166,7 +169,8 @@ impl<P: Part> Queue<P> {
         whole
     }
 
-    /// Adds a short frame up from its first row, which rounds exactly as the same rows do in a group.
+    /// Returns the aggregate of the frame. A short frame is summed in row order, so it rounds exactly as the same rows
+    /// do under GROUP BY.
     fn whole_in_order(&self) -> P {
         const ROWS_MAX: usize = 64;
         if self.front.len() + self.back.len() > ROWS_MAX {
@@ -178,18 +182,19 @@ impl<P: Part> Queue<P> {
     }
 }
 
-/// The average of the last so many values.
+/// The moving average of the last `size` values.
 pub(crate) struct MovingAverage {
     queue: Queue<Sum>,
     size: usize,
 }
 
 impl MovingAverage {
+    /// Creates a moving average over `size` values.
     pub(crate) fn of(size: usize) -> Self {
         Self { queue: Queue::default(), size }
     }
 
-    /// Takes one more in; None until there are enough.
+    /// Adds a value and returns the current average, or `None` until `size` values have been added.
     pub(crate) fn with(&mut self, value: f64) -> Option<f64> {
         self.queue.push(value);
         if self.queue.front.len() + self.queue.back.len() < self.size {
@@ -201,7 +206,7 @@ impl MovingAverage {
     }
 }
 
-/// An accumulator of a frame that moves.
+/// An accumulator over a sliding frame. `result` computes the final value from the queue.
 struct Moving<P: Part, F> {
     queue: Queue<P>,
     result: F,
@@ -232,7 +237,7 @@ impl<P: Part, F: Fn(&Queue<P>) -> Result<ScalarValue> + Send + Sync + 'static> A
     }
 
     fn retract_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
-        // Those that leave are the oldest ones.
+        // The rows that leave the frame are always the oldest ones.
         P::read(values, |_| self.queue.pop())
     }
 
@@ -251,15 +256,15 @@ impl<P: Part, F: Fn(&Queue<P>) -> Result<ScalarValue> + Send + Sync + 'static> A
     }
 
     fn state(&mut self) -> Result<Vec<ScalarValue>> {
-        internal_err!("a frame is in one place")
+        internal_err!("a sliding window accumulator has no partial state")
     }
 
     fn merge_batch(&mut self, _: &[ArrayRef]) -> Result<()> {
-        internal_err!("a frame is in one place")
+        internal_err!("a sliding window accumulator cannot merge partial states")
     }
 }
 
-/// One of DataFusion's deviations or variances.
+/// A wrapper around one of DataFusion's standard deviation or variance functions.
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct Deviation {
     stock: Arc<AggregateUDF>,
@@ -311,26 +316,26 @@ impl AggregateUDFImpl for Deviation {
     }
 }
 
-/// How a deviation or variance follows from what the values come to.
+/// The formula that computes a standard deviation or variance from the accumulated state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct Conclusion {
-    /// Of a sample, not of the whole population.
+    /// Whether to compute the sample statistic instead of the population statistic.
     sample: bool,
-    /// The deviation, not the variance.
+    /// Whether to compute the standard deviation instead of the variance.
     root: bool,
 }
 
 impl Conclusion {
     fn of(self, of: Spread) -> Option<f64> {
         let divisor = of.count.checked_sub(u64::from(self.sample)).filter(|divisor| *divisor > 0)?;
-        // Of infinity alone, too, whose distance from itself DataFusion takes for 0.
+        // The result is NaN even for a single infinite value, whose distance from the mean DataFusion treats as 0.
         let variance = if of.mean.is_finite() { of.squares / divisor as f64 } else { f64::NAN };
         Some(if self.root { variance.sqrt() } else { variance })
     }
 
-    /// The same of states as DataFusion keeps them: counts, means, sums of squares.
+    /// Computes the statistic of each group from DataFusion's state arrays: counts, means and sums of squares.
     fn of_states(self, states: &[ArrayRef]) -> Result<Float64Array> {
-        let [counts, means, squares] = states else { return internal_err!("a deviation has three states") };
+        let [counts, means, squares] = states else { return internal_err!("variance accumulator must have three state fields") };
         let counts = counts.as_primitive::<UInt64Type>();
         let (means, squares) = (means.as_primitive::<Float64Type>(), squares.as_primitive::<Float64Type>());
         let spread = |at| Spread { count: counts.value(at), mean: means.value(at), squares: squares.value(at) };
@@ -338,7 +343,7 @@ impl Conclusion {
     }
 }
 
-/// What DataFusion gathers, and what we make of it in the end.
+/// Wraps DataFusion's variance accumulator, and computes the final result from its state with this module's formula.
 #[derive(Debug)]
 struct Concluded<A> {
     stock: A,

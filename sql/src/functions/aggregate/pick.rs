@@ -1,11 +1,12 @@
-//! Selection functions: the value in the first, last, greatest or least row of a group, with companions.
+//! Selection functions. Each chooses one row of a group (the first, the last, or the one with the greatest or least
+//! value) and returns either its value or a companion column of the same row.
 //!
 //! | function | arguments | chosen row |
 //! |---|---|---|
-//! | `first`, `last` | value, key | the first, last one where the value is not null |
-//! | `last_row` | value, key | the last one |
-//! | `__at_first`, `__at_last`, `__at_last_row` | companion, value, key | the same; the companion's value is given |
-//! | `__at_max`, `__at_min` | companion, value, key | the one of the greatest, least value; the earliest of several |
+//! | `first`, `last` | value, key | the first or last row whose value is not NULL |
+//! | `last_row` | value, key | the last row |
+//! | `__at_first`, `__at_last`, `__at_last_row` | companion, value, key | as above, but the companion is returned |
+//! | `__at_max`, `__at_min` | companion, value, key | the row with the greatest or least value; the earliest on a tie |
 
 use std::cmp::Ordering;
 use std::sync::Arc;
@@ -25,6 +26,7 @@ use super::{Single, passes, taken};
 use crate::error::to_datafusion;
 use syntax::pgtype::{PG_OID, PG_TYPMOD};
 
+/// Selects one of the functions listed in the module documentation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Kind {
     First,
@@ -49,7 +51,7 @@ impl Kind {
         Self::AtMin,
     ];
 
-    /// By value, then by key; the others by key alone.
+    /// Returns whether rows are compared by value and then by key. Otherwise they are compared by key alone.
     const fn by_value(self) -> bool {
         matches!(self, Self::AtMax | Self::AtMin)
     }
@@ -58,19 +60,20 @@ impl Kind {
         if matches!(self, Self::First | Self::Last | Self::LastRow) { 2 } else { 3 }
     }
 
-    /// Rows whose value is null are passed over.
+    /// Returns whether rows with a NULL value are ignored.
     const fn skips_null(self) -> bool {
         !matches!(self, Self::LastRow | Self::AtLastRow)
     }
 }
 
-/// The functions of this file.
+/// Returns all selection functions.
 #[must_use]
 pub fn all() -> Vec<AggregateUDF> {
     let udf = |kind: Kind| Pick { kind, signature: Signature::any(kind.arguments(), Volatility::Immutable) };
     Kind::ALL.into_iter().map(|kind| AggregateUDF::from(udf(kind))).collect()
 }
 
+/// A selection function, such as `first` or `last_row`.
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct Pick {
     kind: Kind,
@@ -102,10 +105,10 @@ impl AggregateUDFImpl for Pick {
     fn return_field(&self, args: &[FieldRef]) -> Result<FieldRef> {
         let key = args[args.len() - 1].data_type();
         if !matches!(key, DataType::Timestamp(..) | DataType::Int64) {
-            let error = error!(UndefinedFunction, "{} goes by a TIMESTAMP, not by {key}", self.name());
+            let error = error!(UndefinedFunction, "{} requires a TIMESTAMP column to order rows by, not {key}", self.name());
             return Err(to_datafusion(error));
         }
-        // The type on the wire stays; the origin does not: the result is no column of a table.
+        // Keep the PostgreSQL type but drop the column's origin, because the result is not a table column.
         let of_type = args[0].metadata().iter().filter(|(key, _)| matches!(key.as_str(), PG_OID | PG_TYPMOD));
         let metadata = of_type.map(|(key, value)| (key.clone(), value.clone())).collect();
         Ok(Arc::new(Field::new(self.name(), args[0].data_type().clone(), true).with_metadata(metadata)))
@@ -142,27 +145,28 @@ impl Pick {
     }
 }
 
-/// No row.
+/// The array index that marks a group with no chosen row.
 const NOWHERE: u32 = u32::MAX;
-/// Arrays that are held before the chosen cells are copied out of them.
+/// The maximum number of input arrays retained before the chosen values are copied out of them.
 const ARRAYS_MAX: usize = 1024;
-/// Bytes of arrays that are held beside those that the chosen cells need, about.
+/// The approximate number of bytes of input arrays that may be retained beyond what the chosen values need.
 const LOOSE_BYTES_MAX: usize = 4 << 20;
 
-/// The chosen row of each group: its key, and where its result stands in the arrays that came. Cells are copied when they
-/// are asked for, or when too much is held for them.
+/// The accumulator of the selection functions. For each group it stores the key of the chosen row and the position of
+/// its result in the retained input arrays. Results are copied only on output, or when the retained arrays use too much
+/// memory.
 struct Picker {
     kind: Kind,
     result: DataType,
     value: DataType,
     keys: Vec<i64>,
-    /// Array and row; [`NOWHERE`] if no row is chosen yet.
+    /// The array index and row of each group's result. The array index is [`NOWHERE`] until a row is chosen.
     places: Vec<(u32, u32)>,
     arrays: Vec<ArrayRef>,
-    /// Bytes of `arrays`, and how many there were after they were copied last.
+    /// The size of `arrays` in bytes. `copied` is that size right after the last copy.
     bytes: usize,
     copied: usize,
-    /// Only where the value decides.
+    /// The value of each group's chosen row. Used only if rows are compared by value.
     values: Vec<ScalarValue>,
 }
 
@@ -186,8 +190,8 @@ impl Picker {
         }
     }
 
-    /// Takes rows in: `values` decides where the kind goes by value. Rows without a key and those that `keep` refuses are
-    /// passed over.
+    /// Updates the chosen rows from a batch. `values` is used if the function compares rows by value. Rows without a
+    /// key and rows rejected by `keep` are skipped.
     fn take(
         &mut self,
         results: &ArrayRef,
@@ -226,7 +230,8 @@ impl Picker {
         Ok(())
     }
 
-    /// The row with the greatest or least value, the earliest of several. Whether some group has a new one.
+    /// Chooses the row with the greatest or least value in each group, preferring the earliest on a tie. Returns
+    /// whether the choice changed for any group.
     fn take_by_value(
         &mut self,
         values: &ArrayRef,
@@ -238,7 +243,7 @@ impl Picker {
         let better = |key: i64, known: i64, order: Ordering| {
             order == (if greatest { Ordering::Greater } else { Ordering::Less }) || (order.is_eq() && key < known)
         };
-        // The best row of each group inside this batch first: only that one becomes a scalar.
+        // Find each group's best row within this batch first, so that only that row is converted to a scalar.
         let compare = datafusion::arrow::array::make_comparator(values, values, Default::default())?;
         let mut chosen: Vec<usize> = vec![usize::MAX; self.keys.len()];
         let mut touched = Vec::new();
@@ -265,7 +270,7 @@ impl Picker {
         Ok(used)
     }
 
-    /// Copies the chosen cells out of the arrays that came.
+    /// Copies the chosen values into a new array and releases the retained input arrays.
     fn copy(&mut self) -> Result<()> {
         let cells = self.cells(&self.places)?;
         for (row, place) in self.places.iter_mut().enumerate().filter(|(_, place)| place.0 != NOWHERE) {
@@ -277,7 +282,7 @@ impl Picker {
         Ok(())
     }
 
-    /// The cells at these places; NULL where there is none.
+    /// Returns the values at the given positions, with NULL for a group that has no chosen row.
     fn cells(&self, places: &[(u32, u32)]) -> Result<ArrayRef> {
         if self.arrays.is_empty() {
             return Ok(new_null_array(&self.result, places.len()));
@@ -290,7 +295,7 @@ impl Picker {
         Ok(interleave(&arrays, &places.iter().map(of).collect::<Vec<_>>())?)
     }
 
-    /// Keys, results and values of the groups that `emit` takes out.
+    /// Removes the groups selected by `emit` and returns their keys, results and values.
     fn emit(&mut self, emit: EmitTo) -> Result<(Int64Array, ArrayRef, Vec<ScalarValue>)> {
         let (keys, places) = (taken(&mut self.keys, emit), taken(&mut self.places, emit));
         let values = if self.kind.by_value() { taken(&mut self.values, emit) } else { Vec::new() };
@@ -313,7 +318,7 @@ impl Picker {
     }
 }
 
-/// Bytes of the cells of an array, without what else lies in the buffers that it is a part of.
+/// Returns the size of an array's values in bytes, excluding the rest of any buffer that the array is a slice of.
 fn bytes_of(array: &ArrayRef) -> usize {
     array.to_data().get_slice_memory_size().unwrap_or_else(|_| array.get_array_memory_size())
 }
@@ -393,7 +398,8 @@ mod tests {
         *seed % below
     }
 
-    /// Random batches against a plain search, with cells copied now and then, and groups emitted in two parts.
+    /// Compares the accumulator with a linear search on random batches. Values are copied periodically, and the groups
+    /// are emitted in two parts.
     #[test]
     fn the_same_rows_as_a_plain_search() {
         let mut seed = 0x9e37_79b9_7f4a_7c15;
@@ -446,7 +452,7 @@ mod tests {
                     |row| if kind.arguments() == 2 { row.2.map(|_| row.1.clone()) } else { Some(row.1.clone()) },
                 )
             };
-            // Half of the groups by way of states.
+            // Pass half of the groups through partial states.
             let states = picker.state(EmitTo::First(3)).expect("states");
             let mut merged = Picker::new(kind, DataType::Utf8, DataType::Int64);
             merged.merge_batch(&states, &[0, 1, 2], 3).expect("states");

@@ -1,8 +1,8 @@
-//! `sum` and `avg`: floats are summed with Neumaier's compensation, whole numbers are checked for overflow.
+//! `sum` and `avg`. Floats are summed with Neumaier compensation, and integer sums are checked for overflow.
 //!
-//! Types are TDengine's: whole numbers sum to BIGINT or BIGINT UNSIGNED, floats to DOUBLE; `avg` is a DOUBLE, of DECIMALs a
-//! numeric ([`super::average`]). Frames that move are [`super::moving`]'s; those of whole numbers and sums of DECIMALs are left to
-//! DataFusion.
+//! Result types follow TDengine: integers sum to BIGINT or BIGINT UNSIGNED, and floats to DOUBLE. `avg` returns a
+//! DOUBLE, or a numeric for DECIMAL input ([`super::average`]). Sliding frames of floats are handled by
+//! [`super::moving`]. Sliding sums of integers and all sums of DECIMALs are left to DataFusion.
 
 use std::sync::Arc;
 
@@ -24,13 +24,14 @@ use super::distinct::Distinct;
 use super::{Single, moving, passes, taken};
 use crate::error::to_datafusion;
 
-/// The functions of this file.
+/// Returns the aggregate functions `sum` and `avg`.
 #[must_use]
 pub fn all() -> Vec<AggregateUDF> {
     let udf = |average| Sum { average, signature: Signature::user_defined(Volatility::Immutable) };
     vec![AggregateUDF::from(udf(false)), AggregateUDF::from(udf(true))]
 }
 
+/// The aggregate function `sum`, or `avg` if `average` is set.
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct Sum {
     average: bool,
@@ -148,7 +149,7 @@ impl AggregateUDFImpl for Sum {
     }
 }
 
-/// The accumulator of one of our sums or averages.
+/// Creates the accumulator for a sum or average without DISTINCT.
 fn plain(average: bool, input: &DataType) -> Result<Box<dyn Accumulator>> {
     Ok(match input {
         DataType::Float64 => Box::new(Single(Compensated { average, ..Compensated::default() })),
@@ -158,7 +159,7 @@ fn plain(average: bool, input: &DataType) -> Result<Box<dyn Accumulator>> {
     })
 }
 
-/// Neumaier's sum: what an addition rounds away is kept beside it.
+/// Per-group sums with Neumaier compensation: the rounding error of each addition is accumulated separately.
 #[derive(Debug, Default)]
 struct Compensated {
     average: bool,
@@ -254,7 +255,7 @@ impl GroupsAccumulator for Compensated {
 
 macro_rules! checked {
     ($name:ident, $arrow:ty, $array:ty, $int:ty, $sql:literal) => {
-        /// A sum that says when it does not fit.
+        /// Per-group integer sums that report overflow as an error.
         #[derive(Debug, Default)]
         struct $name(Vec<Option<$int>>);
 

@@ -1,9 +1,12 @@
-//! `twa(value, key)`: the time-weighted average, the area under straight lines between points divided by their span.
+//! `twa(value, key)`, the time-weighted average: the area under the straight lines between points, divided by the time
+//! they span.
 //!
-//! Points are kept until the end, because partitions bring them in any order. One point gives its own value. With INTERVAL
-//! the lines go on to the edges of the window: `__twa_points(value, key)` collects the points of one window, and
-//! `__twa(points, start, end) OVER (…)` takes the row before it and the one after it from the windows around.
-//! LEASTSQUARES and IRATE are made of such points too; IRATE keeps only the last ones.
+//! All points are kept until the input ends, because partitions deliver them in any order. The average of a single
+//! point is its value. With INTERVAL, the lines extend to the boundaries of the window: `__twa_points(value, key)`
+//! collects the points of one window, and `__twa(points, start, end) OVER (…)` takes the preceding and the following
+//! row from the neighboring windows.
+//!
+//! LEASTSQUARES and IRATE collect points in the same way. IRATE keeps only the most recent ones.
 
 use std::sync::Arc;
 
@@ -23,19 +26,21 @@ use super::{Single, passes, taken};
 use crate::error::to_datafusion;
 use crate::functions::floats;
 
-/// Points that IRATE gathers before it lets the older ones go.
+/// The number of points that IRATE collects in a group before it discards the older ones.
 const RECENT_MAX: usize = 32;
 
-/// The functions of this file.
+/// Returns `twa` and the aggregates that collect points for TWA, LEASTSQUARES and IRATE.
 #[must_use]
 pub fn all() -> Vec<AggregateUDF> {
     let udf = |name| AggregateUDF::from(Twa { name, signature: Signature::any(2, Volatility::Immutable) });
     ["twa", "__twa_points", "__leastsquares_points", "__irate_points"].map(udf).into()
 }
 
+/// An aggregate function that collects the points of a time series.
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct Twa {
-    /// All but `twa` give the points themselves: a list of keys and the bits of their values in turn.
+    /// The function's name. All functions except `twa` return the points themselves, as a list in which each key is
+    /// followed by the bits of its value.
     name: &'static str,
     signature: Signature,
 }
@@ -65,7 +70,7 @@ impl AggregateUDFImpl for Twa {
         if args[0].is_numeric() && matches!(args[1], DataType::Timestamp(..)) {
             return Ok(if give { list_of(DataType::Int64) } else { DataType::Float64 });
         }
-        Err(to_datafusion(error!(UndefinedFunction, "{function} takes a number of a time series")))
+        Err(to_datafusion(error!(UndefinedFunction, "{function} requires a numeric argument and a timestamp column")))
     }
 
     fn state_fields(&self, args: StateFieldsArgs) -> Result<Vec<FieldRef>> {
@@ -86,41 +91,42 @@ impl AggregateUDFImpl for Twa {
     }
 }
 
-/// A row: its key and value.
+/// The key (timestamp) and the value of one row.
 type Point = (i64, f64);
 
-/// The points of each group.
+/// An accumulator that collects the points of each group.
 #[derive(Debug, Default)]
 struct Points {
-    /// What the user called.
+    /// The name of the function that the user called.
     function: &'static str,
-    /// They are the result.
+    /// Whether the result is the list of points instead of their average.
     give: bool,
     groups: Vec<Vec<Point>>,
     held: usize,
 }
 
-/// Sorts points by their keys, which must differ.
+/// Sorts points by key, and fails if two of them have the same key. For IRATE, only the last three points are kept.
 fn sorted(function: &str, mut points: Vec<Point>) -> Result<Vec<Point>> {
     points.sort_unstable_by_key(|point| point.0);
     if function == "irate" {
-        // The third tells whether the second has a twin.
+        // IRATE uses two points. The third is kept to detect a duplicate of the second one's timestamp.
         points.drain(..points.len().saturating_sub(3));
     }
-    // LEASTSQUARES uses only the order of the values, which equal ones do not affect.
+    // LEASTSQUARES uses only the order of the values, so duplicate timestamps with equal values are harmless.
     if points.windows(2).any(|pair| pair[0].0 == pair[1].0 && (function != "leastsquares" || pair[0].1 != pair[1].1)) {
         return Err(to_datafusion(twice(function)));
     }
     Ok(points)
 }
 
-/// Two rows at one time have no order, so nothing goes from one to the next.
+/// Returns the error for two rows with the same timestamp. Such rows have no order, so a function of consecutive rows
+/// is undefined.
 pub(crate) fn twice(function: &str) -> model::Error {
-    error!(CardinalityViolation, "{function} over rows with the same time")
-        .with_hint("use PARTITION BY tbname, so that each table is a time line of its own")
+    error!(CardinalityViolation, "{function} cannot be computed over rows with duplicate timestamps")
+        .with_hint("use PARTITION BY tbname to process each table as a separate time series")
 }
 
-/// The area under the lines between `points`, divided by their span.
+/// Returns the area under the lines between `points`, divided by the time they span.
 fn average(points: &[Point]) -> Option<f64> {
     let (first, last) = (points.first()?, points.last()?);
     if first.0 == last.0 {
@@ -130,15 +136,17 @@ fn average(points: &[Point]) -> Option<f64> {
     Some(points.windows(2).map(area).sum::<f64>() / (last.0 - first.0) as f64)
 }
 
-/// The value at `key` on the line from `from` to `to`.
+/// Returns the point at `key` on the straight line from `from` to `to`.
 fn between(from: Point, to: Point, key: i64) -> Point {
     let part = (key - from.0) as f64 / (to.0 - from.0) as f64;
     (key, from.1 + (to.1 - from.1) * part)
 }
 
-/// The averages of windows, in the order of their starts: `windows` has the points of each, `spans` its first and last tick.
+/// Returns the time-weighted average of each window. `windows` holds the points of each window, ordered by window
+/// start, and `spans` holds each window's first and last tick.
 ///
-/// Windows may overlap; the points before one are looked for in those before it, and so after it.
+/// Windows may overlap. The point that precedes a window is searched for in all earlier windows, and the point that
+/// follows it in all later ones.
 pub(crate) fn averages(windows: &[Vec<Point>], spans: &[(i64, i64)]) -> Vec<Option<f64>> {
     let one = |at: usize| {
         let ((start, last), own) = (spans[at], &windows[at]);
@@ -156,7 +164,7 @@ pub(crate) fn averages(windows: &[Vec<Point>], spans: &[(i64, i64)]) -> Vec<Opti
     (0..windows.len()).map(one).collect()
 }
 
-/// The points in a value of `__twa_points`.
+/// Decodes the points in a result of `__twa_points`.
 pub(crate) fn points_of(list: &ArrayRef) -> Vec<Point> {
     let pairs = list.as_primitive::<Int64Type>().values();
     pairs.chunks_exact(2).map(|pair| (pair[0], f64::from_bits(pair[1].cast_unsigned()))).collect()
@@ -168,7 +176,7 @@ fn given(function: &str, groups: Vec<Vec<Point>>) -> Result<ArrayRef> {
     for group in groups {
         flat.extend(sorted(function, group)?.into_iter().flat_map(|(key, value)| [key, value.to_bits().cast_signed()]));
         let end = i32::try_from(flat.len());
-        ends.push(end.map_err(|_| to_datafusion(error!(OutOfMemory, "twa holds too many points")))?);
+        ends.push(end.map_err(|_| to_datafusion(error!(OutOfMemory, "too many rows to compute twa")))?);
     }
     let field = Arc::new(Field::new("item", DataType::Int64, true));
     let offsets = OffsetBuffer::new(ScalarBuffer::from(ends));
@@ -180,7 +188,7 @@ fn lists(groups: &[Vec<Point>]) -> Result<Vec<ArrayRef>> {
     let mut length = 0_usize;
     for group in groups {
         length += group.len();
-        let end = i32::try_from(length).map_err(|_| to_datafusion(error!(OutOfMemory, "twa holds too many points")))?;
+        let end = i32::try_from(length).map_err(|_| to_datafusion(error!(OutOfMemory, "too many rows to compute twa")))?;
         ends.push(end);
     }
     let offsets = OffsetBuffer::new(ScalarBuffer::from(ends));
@@ -275,13 +283,13 @@ mod tests {
         assert!(got.len() == wanted.len() && got.iter().zip(wanted).all(near), "{got:?} {wanted:?}");
     }
 
-    /// The line y = t has at the middle of every window what its average is, wherever the rows are.
+    /// For the line y = t, the average of a window is the value at its middle, regardless of where the rows are.
     #[test]
     fn windows_of_a_straight_line() {
         let points = |keys: &[i64]| keys.iter().map(|key| (*key, *key as f64)).collect::<Vec<_>>();
         let windows = [points(&[2, 7]), points(&[13]), points(&[40, 41])];
         close(&averages(&windows, &[(0, 9), (10, 19), (40, 49)]), &[5.5, 14.5, 40.5]);
-        // Overlapping windows find their neighbours beyond the windows beside them.
+        // With overlapping windows, the neighboring points may lie beyond the adjacent windows.
         let windows = [points(&[2, 7]), points(&[7, 13]), points(&[13])];
         close(&averages(&windows, &[(0, 9), (5, 14), (10, 19)]), &[5.5, 9.0, 11.5]);
     }

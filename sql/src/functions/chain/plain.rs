@@ -1,4 +1,4 @@
-//! DataFusion's own operators as functions, which a chain is made of.
+//! Wraps DataFusion's arithmetic operators as functions, so that they can be steps of a flattened chain.
 
 use std::sync::{Arc, LazyLock};
 
@@ -15,6 +15,7 @@ use datafusion::physical_expr::expressions::{BinaryExpr, Column};
 
 use crate::functions::on_arrays;
 
+/// One of DataFusion's operators `+`, `-` and `*`, wrapped as a scalar function.
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct Plain {
     operator: Operator,
@@ -30,12 +31,12 @@ static PLAIN: LazyLock<[Arc<ScalarUDF>; 3]> = LazyLock::new(|| {
     })
 });
 
-/// The function that is this operator; None for those that make no long rows.
+/// Returns the function that wraps an operator, or `None` if that operator is never flattened into a chain.
 pub(super) fn function(of: Operator) -> Option<&'static Arc<ScalarUDF>> {
     PLAIN.iter().find(|function| operator_of(function) == Some(of))
 }
 
-/// The operator that one of these functions is.
+/// Returns the operator that `function` wraps, or `None` if it is not such a wrapper.
 pub(crate) fn operator_of(function: &ScalarUDF) -> Option<Operator> {
     let inner = function.inner().as_ref() as &dyn std::any::Any;
     inner.downcast_ref::<Plain>().map(|plain| plain.operator)

@@ -1,4 +1,5 @@
-//! Privileges as `aclitem` has them: what an owner and everybody else may do by default, and a list taken apart.
+//! Functions on `aclitem` privileges: `acldefault` returns the default privileges of an owner and of PUBLIC, and
+//! `aclexplode` splits a privilege list into rows.
 
 use std::sync::Arc;
 
@@ -16,7 +17,7 @@ use crate::catalogs::names;
 use crate::error::to_datafusion;
 use syntax::pgtype::PgType;
 
-/// Letters of privileges, in the order in which PostgreSQL names them.
+/// The letter and name of each privilege, in the order in which PostgreSQL lists them.
 const PRIVILEGES: [(char, &str); 14] = [
     ('a', "INSERT"),
     ('r', "SELECT"),
@@ -34,13 +35,13 @@ const PRIVILEGES: [(char, &str); 14] = [
     ('A', "ALTER SYSTEM"),
 ];
 
-/// Every function of this file.
+/// Returns the functions on `aclitem` values.
 pub(super) fn functions() -> Vec<ScalarUDF> {
     let items = PgType::ACLITEM.array_of().unwrap_or(PgType::TEXT);
     vec![
         Scalar::new("acldefault", "ti", items, default).udf(),
         Whole::udf("pg_aclexplode", rights_type, rights),
-        // In FROM, where each is a column.
+        // These implement `aclexplode` in a FROM clause, with one function for each column.
         Whole::udf("pg_acl_grantor", |_| part_type(0), part::<0>),
         Whole::udf("pg_acl_grantee", |_| part_type(1), part::<1>),
         Whole::udf("pg_acl_privilege", |_| part_type(2), part::<2>),
@@ -54,16 +55,16 @@ fn part_type(at: usize) -> Result<FieldRef> {
     Ok(Arc::new(Field::new(parts[at].name(), DataType::List(Arc::new(item)), true)))
 }
 
-/// One column of [`rights`] as a list.
+/// Returns column `AT` of the result of [`rights`] as a list.
 fn part<const AT: usize>(call: &Call<'_>, args: &[ArrayRef], count: usize, of: &FieldRef) -> Result<ArrayRef> {
-    let DataType::List(item) = of.data_type() else { return exec_err!("a part of aclexplode is a list") };
+    let DataType::List(item) = of.data_type() else { return exec_err!("a column of aclexplode must have a list type") };
     let all = rights(call, args, count, &rights_type(&[])?)?;
     let all = all.as_list::<i32>();
     let values = Arc::clone(all.values().as_struct().column(AT));
     Ok(Arc::new(ListArray::new(Arc::clone(item), all.offsets().clone(), values, None)))
 }
 
-/// `acldefault(kind, owner)`.
+/// Implements `acldefault(kind, owner)`.
 fn default(call: &Call<'_>, args: &[Cell]) -> Result<Cell> {
     let kind = text(&args[0])?;
     let (all, own) = match kind {
@@ -102,9 +103,9 @@ fn rights_type(_: &[FieldRef]) -> Result<FieldRef> {
     Ok(Arc::new(Field::new("aclexplode", DataType::List(Arc::new(item)), true)))
 }
 
-/// `aclexplode(items)` as a list of (grantor, grantee, privilege, whether it may be given on).
+/// Implements `aclexplode(items)`. Returns a list of (grantor, grantee, privilege type, is grantable).
 fn rights(_: &Call<'_>, args: &[ArrayRef], count: usize, of: &FieldRef) -> Result<ArrayRef> {
-    let DataType::List(item) = of.data_type() else { return exec_err!("aclexplode is a list") };
+    let DataType::List(item) = of.data_type() else { return exec_err!("the result of aclexplode must have a list type") };
     let lists = list(&args[0])?;
     let (mut grantors, mut grantees, mut privileges, mut grantable) = (vec![], vec![], vec![], vec![]);
     let mut lengths = Vec::with_capacity(count);

@@ -1,7 +1,7 @@
-//! `x = ANY(array)`, and long lists of `x IN (…)`, as a set that is made once.
+//! Evaluates `x = ANY(array)` and long `x IN (…)` lists with a hash set that is built once.
 //!
-//! [`listed`] is the way of lists that are known when a query is planned; the planner puts it in their place
-//! ([`crate::plan::coerce`]), so it has no name that SQL could call. `pg_any` is the way of all other arrays.
+//! [`listed`] handles lists that are known at planning time. The planner substitutes it for the expression
+//! ([`crate::plan::coerce`]), so it cannot be called by name from SQL. `pg_any` handles all other arrays.
 
 use std::collections::HashSet;
 use std::hash::{Hash, Hasher};
@@ -25,16 +25,17 @@ use super::scalar::{Call, session};
 use super::text::show;
 use crate::memory::work::check_wanted;
 
-/// The values of a list, found by their hashes.
+/// A hash set of the values of a list.
 struct Set {
     values: ArrayRef,
     state: RandomState,
-    /// The first value of each hash, and behind each value the next one of its hash; its own place if it is the last.
+    /// Collision chains. `first` maps each hash to the index of its first value. `next` holds the index of the next
+    /// value with the same hash, or the value's own index at the end of a chain.
     first: QuickMap<u64, u32>,
     next: Vec<u32>,
-    /// Of all hashes: equal lists have the same.
+    /// A fingerprint of all hashes. Equal lists have equal fingerprints.
     mark: u64,
-    /// The least and the greatest value.
+    /// The minimum and maximum value.
     ends: Option<(ScalarValue, ScalarValue)>,
 }
 
@@ -62,7 +63,8 @@ impl Set {
         Ok(Self { values, state, first, next, mark, ends })
     }
 
-    /// Whether each of `wanted` is in the list: NULL for NULL, and where it may be one that the list has as NULL.
+    /// Tests each value of `wanted` for membership. The result is NULL if the value is NULL, or if it is not found and
+    /// the list contains a NULL.
     fn has(&self, wanted: &ArrayRef) -> Result<BooleanArray> {
         let wanted = if wanted.data_type() == self.values.data_type() {
             Arc::clone(wanted)
@@ -91,18 +93,19 @@ impl Set {
     }
 }
 
-/// Whether its argument is in one list.
+/// A scalar function that tests whether its argument is in a constant list.
 struct Listed {
     set: Arc<Set>,
     signature: Signature,
 }
 
-/// `expr`, whose values are of type `of`, in a list of `values`. None if these are not compared with one another as they are.
+/// Builds an expression that tests whether `expr`, of type `of`, is in the list `values`. Returns `None` if the types
+/// cannot be compared directly.
 pub(crate) fn listed(expr: &Expr, of: &DataType, values: &ArrayRef) -> Result<Option<Expr>> {
     let values = match values.data_type() {
         same if same == of && !of.is_floating() && !of.is_nested() => Arc::clone(values),
         other if of.is_integer() && other.is_integer() => {
-            // What the type cannot hold is equal to none of its values.
+            // A value that does not fit the type cannot equal any value of that type, so it is dropped.
             let fitting = cast_with_options(values, of, &CastOptions { safe: true, ..CastOptions::default() })?;
             let kept = or(&arrow::compute::is_not_null(&fitting)?, &is_null(values)?)?;
             filter(&fitting, &kept)?
@@ -114,12 +117,12 @@ pub(crate) fn listed(expr: &Expr, of: &DataType, values: &ArrayRef) -> Result<Op
     Ok(Some(Expr::ScalarFunction(ScalarFunction::new_udf(Arc::new(function), vec![expr.clone()]))))
 }
 
-/// The expression and the list of a call of [`listed`].
+/// Returns the tested expression and the list of a call built by [`listed`].
 pub(crate) fn list_of(call: &ScalarFunction) -> Option<(&Expr, &ArrayRef)> {
     Some((call.args.first()?, &call.func.inner().downcast_ref::<Listed>()?.set.values))
 }
 
-/// The expression of a call of [`listed`], with the least and the greatest value of its list.
+/// Returns the tested expression of a call built by [`listed`], with the minimum and maximum value of its list.
 pub(crate) fn ends_of(call: &ScalarFunction) -> Option<(&Expr, &ScalarValue, &ScalarValue)> {
     let (least, greatest) = call.func.inner().downcast_ref::<Listed>()?.set.ends.as_ref()?;
     Some((call.args.first()?, least, greatest))
@@ -151,7 +154,7 @@ impl ScalarUDFImpl for Listed {
         "pg_listed"
     }
 
-    /// Another one for each list.
+    /// Returns a name that is different for each list.
     fn schema_name(&self, args: &[Expr]) -> Result<String> {
         let of = args.iter().map(|arg| arg.schema_name().to_string()).collect::<String>();
         Ok(format!("{of} in {} values {:x}", self.set.values.len(), self.set.mark))
@@ -172,18 +175,19 @@ impl ScalarUDFImpl for Listed {
                 let found = self.set.has(&wanted.to_array()?)?;
                 Ok(ColumnarValue::Scalar(ScalarValue::try_from_array(&found, 0)?))
             }
-            None => exec_err!("a list is looked through for a value"),
+            None => exec_err!("list membership test is missing its argument"),
         }
     }
 }
 
-/// `x = ANY(array)`: the array may be a list or the text of one, `{a,b}`. Values are compared as text.
+/// The function behind `x = ANY(array)`. The array is a list or an array literal such as `{a,b}`. Values are compared
+/// as text.
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct Any {
     signature: Signature,
 }
 
-/// `pg_any(x, array)`.
+/// Returns the function `pg_any(x, array)`.
 pub(super) fn function() -> ScalarUDF {
     ScalarUDF::from(Any { signature: Signature::any(2, Volatility::Stable) })
 }
@@ -201,7 +205,8 @@ impl ScalarUDFImpl for Any {
         Ok(DataType::Boolean)
     }
 
-    /// An array that is known only now, `string_to_array('1,2', ',')::int[]`.
+    /// Switches to a hash set if the array has become a constant during optimization, as `string_to_array('1,2',
+    /// ',')::int[]` does.
     fn simplify(&self, args: Vec<Expr>, info: &SimplifyContext) -> Result<ExprSimplifyResult> {
         if let [wanted, Expr::Literal(ScalarValue::List(list), _)] = args.as_slice()
             && list.is_valid(0)
@@ -216,7 +221,7 @@ impl ScalarUDFImpl for Any {
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
         let call =
             Call { session: session(&args.config_options), options: &args.config_options, fields: &args.arg_fields };
-        let [wanted, arrays] = args.args.as_slice() else { return exec_err!("= ANY takes a value and an array") };
+        let [wanted, arrays] = args.args.as_slice() else { return exec_err!("= ANY requires a value and an array") };
         let count = args.number_rows;
         let wanted = normalize_float_zero(&wanted.to_array(count)?);
         let mut found = BooleanBuilder::with_capacity(count);
@@ -225,7 +230,7 @@ impl ScalarUDFImpl for Any {
             check_wanted()?;
             let here = match arrays {
                 ColumnarValue::Array(arrays) => Members::of(&call, arrays, row)?,
-                // The same for all rows.
+                // A constant array is converted only once for all rows.
                 ColumnarValue::Scalar(array) => match members.take() {
                     Some(known) => known,
                     None => Members::of(&call, &array.to_array()?, 0)?,
@@ -238,9 +243,9 @@ impl ScalarUDFImpl for Any {
     }
 }
 
-/// The texts of one array's members.
+/// The elements of one array, as a set of their text forms.
 struct Members {
-    /// None for an array that is NULL.
+    /// `None` if the array is NULL.
     texts: Option<HashSet<String>>,
     has_null: bool,
 }
@@ -274,7 +279,7 @@ impl Members {
     }
 }
 
-/// The field of an array's members.
+/// Returns the field that describes an array's elements.
 fn item_of(arrays: &ArrayRef) -> FieldRef {
     match arrays.data_type() {
         DataType::List(item) => Arc::clone(item),

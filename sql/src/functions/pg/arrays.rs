@@ -1,4 +1,4 @@
-//! Arrays as PostgreSQL has them, and the functions that [`crate::compat`] puts in the place of its constructs.
+//! PostgreSQL's array functions, and the helper functions into which [`crate::compat`] rewrites PostgreSQL's syntax.
 
 mod literal;
 mod mixed;
@@ -27,36 +27,38 @@ pub(super) use mixed::{OF_ELEMENTS, accept_mixed_numbers};
 use syntax::pgtype::PgType;
 use syntax::pgvalue::OidNames as _;
 
-/// The mark that compat puts around what is written in VALUES.
+/// The marker function that `compat` wraps around the expressions of a VALUES list.
 pub(crate) mod given {
-    /// The function's name. With a second argument it has no type of its own until the plan is coerced.
+    /// The name of the marker function. With a second argument, its result has no type until the plan is coerced.
     pub(crate) const NAME: &str = "pg_given";
 }
 
-/// `CAST(x AS text)`.
+/// Returns the function that implements `CAST(x AS text)`.
 pub(crate) fn text_function() -> &'static Arc<ScalarUDF> {
     static TEXT: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| Arc::new(Whole::udf("pg_text", text_type, to_text)));
     &TEXT
 }
 
-/// The name of [`maybe`].
+/// The name of the function that [`maybe`] returns.
 pub(crate) const MAYBE: &str = "pg_maybe";
 
-/// The function that gives its argument, which may be NULL whatever was said of it.
+/// Returns an identity function whose result is declared nullable even if its argument is not.
 pub(crate) fn maybe() -> &'static Arc<ScalarUDF> {
     static MAYBE_NULL: LazyLock<Arc<ScalarUDF>> =
         LazyLock::new(|| Arc::new(Whole::udf(MAYBE, maybe_type, |_, args, _, _| Ok(Arc::clone(&args[0])))));
     &MAYBE_NULL
 }
 
-/// The function that gives an `int2vector` or `oidvector` as an array like others, with subscripts from 1.
+/// Returns the function that converts an `int2vector` or `oidvector` to an ordinary array, with subscripts starting
+/// at 1.
 pub(crate) fn members() -> &'static Arc<ScalarUDF> {
     static MEMBERS: LazyLock<Arc<ScalarUDF>> =
         LazyLock::new(|| Arc::new(Whole::udf("pg_members", members_type, |_, args, _, _| Ok(Arc::clone(&args[0])))));
     &MEMBERS
 }
 
-/// The function that gives the only member of an array, NULL if it is empty, and refuses one of several.
+/// Returns the function that extracts the only element of an array. It yields NULL for an empty array, and fails if
+/// there are several elements.
 pub(crate) fn only_one() -> &'static Arc<ScalarUDF> {
     static ONLY: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| Arc::new(Whole::udf("pg_only", only_type, only)));
     &ONLY
@@ -75,7 +77,7 @@ fn given_type(fields: &[FieldRef]) -> Result<FieldRef> {
     Ok(Arc::new(Field::new("given", data_type, true)))
 }
 
-/// Every function of this file.
+/// Returns the array functions and the helper functions of this module.
 pub(super) fn functions() -> Vec<ScalarUDF> {
     let [subscript, slice] = subscripts::functions();
     vec![
@@ -121,7 +123,7 @@ fn regtype(_: &[FieldRef]) -> Result<FieldRef> {
     Ok(Arc::new(field("pg_typeof", PgType::REGTYPE, true)))
 }
 
-/// The list in an argument; None for the untyped NULL.
+/// Returns an argument as a list array, or `None` if it is an untyped NULL.
 pub(super) fn list(array: &ArrayRef) -> Result<Option<ListArray>> {
     match array.data_type() {
         DataType::Null => Ok(None),
@@ -130,11 +132,12 @@ pub(super) fn list(array: &ArrayRef) -> Result<Option<ListArray>> {
             let array = cast(array, &DataType::List(Arc::clone(item)))?;
             Ok(Some(array.as_list::<i32>().clone()))
         }
-        other => exec_err!("{other} is no array"),
+        other => exec_err!("expected an array, but found type {other}"),
     }
 }
 
-/// The length of one dimension of an array, counted from 1; None if it has not so many. All arrays in an array are as long.
+/// Returns the length of the given dimension (counted from 1) of an array, or `None` if it has fewer dimensions. All
+/// sub-arrays of an array have the same length.
 fn length_of(lists: &ListArray, row: usize, dimension: i64) -> Option<i32> {
     if dimension <= 1 {
         return (dimension == 1).then(|| lists.value_length(row));
@@ -143,7 +146,7 @@ fn length_of(lists: &ListArray, row: usize, dimension: i64) -> Option<i32> {
     (lists.value_length(row) > 0).then(|| length_of(inner, lists.value_offsets()[row] as usize, dimension - 1))?
 }
 
-/// The bounds of all dimensions, such as `[1:2][1:3]`.
+/// Implements `array_dims`, which returns the bounds of all dimensions, such as `[1:2][1:3]`.
 fn dimensions(call: &Call<'_>, args: &[ArrayRef], count: usize, _: &FieldRef) -> Result<ArrayRef> {
     let (lists, first) = (list(&args[0])?, first_subscript(call));
     let bounds = |row: usize| {
@@ -154,14 +157,14 @@ fn dimensions(call: &Call<'_>, args: &[ArrayRef], count: usize, _: &FieldRef) ->
     Ok(Arc::new((0..count).map(bounds).collect::<arrow::array::StringArray>()))
 }
 
-/// Members of all dimensions.
+/// Implements `cardinality`, which counts the elements in all dimensions.
 fn cardinality(_: &Call<'_>, args: &[ArrayRef], count: usize, _: &FieldRef) -> Result<ArrayRef> {
     let Some(lists) = list(&args[0])? else { return Ok(Arc::new(Int32Array::new_null(count))) };
     let all = |row: usize| (1..).map_while(|dimension| length_of(&lists, row, dimension)).product::<i32>();
     Ok(Arc::new((0..count).map(|row| lists.is_valid(row).then(|| all(row))).collect::<Int32Array>()))
 }
 
-/// Each array without the members that are the second argument, which may be NULL.
+/// Implements `array_remove`: removes the elements that equal the second argument, which may be NULL.
 fn removed(_: &Call<'_>, args: &[ArrayRef], count: usize, of: &FieldRef) -> Result<ArrayRef> {
     let (Some(lists), DataType::List(item)) = (list(&args[0])?, of.data_type()) else {
         return Ok(Arc::clone(&args[0]));
@@ -180,7 +183,7 @@ fn removed(_: &Call<'_>, args: &[ArrayRef], count: usize, of: &FieldRef) -> Resu
     Ok(Arc::new(ListArray::new(item.clone(), OffsetBuffer::from_lengths(lengths), values, nulls)))
 }
 
-/// Something of the length of each array, or of the dimension of it that is the second argument.
+/// Applies `of` to the length of each array. The optional second argument selects the dimension.
 fn lengths(args: &[ArrayRef], count: usize, of: fn(i32) -> Option<i32>) -> Result<ArrayRef> {
     let Some(lists) = list(&args[0])? else { return Ok(Arc::new(Int32Array::new_null(count))) };
     let dimension = match args.get(1) {
@@ -202,10 +205,11 @@ fn subscripts_type(_: &[FieldRef]) -> Result<FieldRef> {
     Ok(Arc::new(field("subscripts", PgType::from_oid(PgType::INT4.array).unwrap_or(PgType::TEXT), true)))
 }
 
-/// `generate_subscripts(array, dimension, reverse)` as a list. Vectors count from 0, as PostgreSQL's.
+/// Returns the values of `generate_subscripts(array, dimension, reverse)` as a list. As in PostgreSQL, subscripts of
+/// vector types start at 0.
 fn subscripts(call: &Call<'_>, args: &[ArrayRef], count: usize, _: &FieldRef) -> Result<ArrayRef> {
     if args.is_empty() {
-        return exec_err!("generate_subscripts takes an array");
+        return exec_err!("generate_subscripts requires an array argument");
     }
     let (first, lengths) = (first_subscript(call), lengths(args, count, Some)?);
     let reverse = args.get(2).and_then(|flags| flags.as_boolean_opt());
@@ -216,7 +220,7 @@ fn subscripts(call: &Call<'_>, args: &[ArrayRef], count: usize, _: &FieldRef) ->
     Ok(Arc::new(ListArray::from_iter_primitive::<Int32Type, _, _>(rows)))
 }
 
-/// The subscript of the first member of the first argument: 0 in an `int2vector` or `oidvector`.
+/// Returns the lowest subscript of the first argument: 0 for an `int2vector` or `oidvector`, otherwise 1.
 fn first_subscript(call: &Call<'_>) -> i32 {
     i32::from(call.fields.first().is_none_or(|field| PgType::of(field).of_vector().is_none()))
 }
@@ -226,13 +230,13 @@ fn members_type(fields: &[FieldRef]) -> Result<FieldRef> {
     Ok(Arc::new(Field::new("members", of.data_type().clone(), true)))
 }
 
-/// Returns the places of one list's elements among those of all. NULL has none.
+/// Returns the range that one list occupies in the shared array of elements. The range of a NULL list is empty.
 pub(super) fn element_range(lists: &ListArray, row: usize) -> Range<usize> {
     let offsets = lists.value_offsets();
     if lists.is_valid(row) { offsets[row] as usize..offsets[row + 1] as usize } else { 0..0 }
 }
 
-/// Returns the type with as many dimensions as `array` has, perhaps none, and these elements.
+/// Returns the type that has as many dimensions as `array` (possibly none) and elements of type `element`.
 pub(crate) fn with_element_type(array: &DataType, element: &DataType) -> DataType {
     match array {
         DataType::List(item) => DataType::new_list(with_element_type(item.data_type(), element), true),
@@ -244,7 +248,7 @@ fn list_field(element: DataType) -> FieldRef {
     Arc::new(Field::new("list", DataType::new_list(element, true), true))
 }
 
-/// The function that gives the elements of all dimensions of an array in one.
+/// Returns the function that flattens a multidimensional array to one dimension.
 pub(crate) fn flatten_function() -> ScalarUDF {
     Whole::udf("pg_flatten", flat_type, flatten)
 }
@@ -268,22 +272,24 @@ fn flatten(_: &Call<'_>, args: &[ArrayRef], _: usize, of: &FieldRef) -> Result<A
     Ok(Arc::new(ListArray::try_new(Arc::clone(item), offsets, Arc::clone(values), lists.nulls().cloned())?))
 }
 
-/// The numbers of WITH ORDINALITY: from 1 to the length of the longest list. Without lists there is one row.
+/// Generates the numbers for WITH ORDINALITY, from 1 to the length of the longest list. If no argument is a list, there
+/// is one number.
 fn ordinals(_: &Call<'_>, args: &[ArrayRef], count: usize, _: &FieldRef) -> Result<ArrayRef> {
     let length = |row| args.iter().filter_map(|lists| Some(element_range(lists.as_list_opt()?, row).len())).max();
     let rows = (0..count).map(|row| Some((1..=length(row).unwrap_or(1) as i64).map(Some)));
     Ok(Arc::new(ListArray::from_iter_primitive::<Int64Type, _, _>(rows)))
 }
 
-/// Finishes `string_agg`, given the list of its values with their separators. Each but the first follows its own.
+/// Finishes `string_agg` from a list of (value, separator) pairs. Each value except the first is preceded by its own
+/// separator.
 fn join_pairs(_: &Call<'_>, args: &[ArrayRef], count: usize, _: &FieldRef) -> Result<ArrayRef> {
     let lists = args.first().and_then(|lists| lists.as_list_opt::<i32>());
     let columns = lists.and_then(|lists| Some(lists.values().as_struct_opt()?.columns()));
     let (Some(lists), Some([values, separators])) = (lists, columns) else {
-        return exec_err!("expected a list of pairs");
+        return exec_err!("string_agg expected a list of value and separator pairs");
     };
     if [values, separators].iter().any(|of| !of.data_type().is_string() && !of.data_type().is_null()) {
-        let error = model::error!(FeatureNotSupported, "string_agg with a separator from a column supports text only");
+        let error = model::error!(FeatureNotSupported, "string_agg with a non-constant separator supports only text values");
         return Err(to_datafusion(error));
     }
     let (values, separators) = (cast(values, &DataType::Utf8)?, cast(separators, &DataType::Utf8)?);
@@ -302,11 +308,12 @@ fn only_type(fields: &[FieldRef]) -> Result<FieldRef> {
     match fields.first().map(|field| field.data_type()) {
         Some(DataType::List(item)) => Ok(Arc::new(item.as_ref().clone().with_nullable(true))),
         Some(DataType::Null) => text_type(fields),
-        _ => plan_err!("a subquery's rows are gathered as a list"),
+        _ => plan_err!("the collected rows of a subquery must have a list type"),
     }
 }
 
-/// The only member of each array, NULL if there is none: a correlated subquery whose rows were gathered.
+/// Returns the only element of each array, or NULL if it is empty. The array holds the collected rows of a correlated
+/// scalar subquery.
 fn only(_: &Call<'_>, args: &[ArrayRef], count: usize, of: &FieldRef) -> Result<ArrayRef> {
     let Some(lists) = list(&args[0])? else { return Ok(arrow::array::new_null_array(of.data_type(), count)) };
     let mut indices = UInt32Builder::with_capacity(count);
@@ -325,17 +332,18 @@ fn only(_: &Call<'_>, args: &[ArrayRef], count: usize, of: &FieldRef) -> Result<
     Ok(take(lists.values(), &indices.finish(), None)?)
 }
 
+/// Returns the field of the first argument, made nullable, as the result field.
 pub(super) fn same_type(fields: &[FieldRef]) -> Result<FieldRef> {
     match fields.first() {
         Some(field) => Ok(Arc::new(field.as_ref().clone().with_nullable(true))),
-        None => plan_err!("pg_array takes an array"),
+        None => plan_err!("function requires an array argument"),
     }
 }
 
-/// `ARRAY(subquery)` of no rows is an empty array, not NULL.
+/// Replaces NULL with an empty array, which is the value of `ARRAY(subquery)` if the subquery returns no rows.
 fn filled(_: &Call<'_>, args: &[ArrayRef], count: usize, of: &FieldRef) -> Result<ArrayRef> {
     let Some(lists) = list(&args[0])? else { return Ok(Arc::clone(&args[0])) };
-    let DataType::List(item) = of.data_type() else { return exec_err!("ARRAY() is a list") };
+    let DataType::List(item) = of.data_type() else { return exec_err!("the result of ARRAY() must have a list type") };
     if lists.null_count() == 0 {
         return Ok(Arc::new(lists));
     }
@@ -361,9 +369,9 @@ fn expand_type(fields: &[FieldRef]) -> Result<FieldRef> {
     Ok(Arc::new(Field::new("_pg_expandarray", DataType::List(Arc::new(item)), true)))
 }
 
-/// `information_schema._pg_expandarray` as a list of (x, n): the members and their numbers from 1.
+/// Implements `information_schema._pg_expandarray`. Returns a list of (x, n): each element with its 1-based position.
 fn expand(_: &Call<'_>, args: &[ArrayRef], count: usize, of: &FieldRef) -> Result<ArrayRef> {
-    let DataType::List(item) = of.data_type() else { return exec_err!("_pg_expandarray is a list") };
+    let DataType::List(item) = of.data_type() else { return exec_err!("the result of _pg_expandarray must have a list type") };
     let Some(lists) = list(&args[0])? else { return Ok(arrow::array::new_null_array(of.data_type(), count)) };
     let mut numbers = Vec::new();
     let mut indices = UInt32Builder::new();
@@ -378,7 +386,7 @@ fn expand(_: &Call<'_>, args: &[ArrayRef], count: usize, of: &FieldRef) -> Resul
         lengths.push(length as usize);
     }
     let values = take(lists.values(), &indices.finish(), None)?;
-    let DataType::Struct(fields) = item.data_type() else { return exec_err!("_pg_expandarray gives pairs") };
+    let DataType::Struct(fields) = item.data_type() else { return exec_err!("the elements returned by _pg_expandarray must be pairs") };
     let pairs = StructArray::try_new(fields.clone(), vec![values, Arc::new(Int32Array::from(numbers))], None)?;
     Ok(Arc::new(ListArray::new(item.clone(), OffsetBuffer::from_lengths(lengths), Arc::new(pairs), None)))
 }
@@ -387,10 +395,10 @@ fn texts_type(_: &[FieldRef]) -> Result<FieldRef> {
     Ok(Arc::new(field("names", PgType::from_oid(PgType::TEXT.array).unwrap_or(PgType::TEXT), true)))
 }
 
-/// Arrays of oids as arrays of the names that `regtype[]` and the like print.
+/// Converts arrays of OIDs to arrays of names, as `regtype[]` and similar types print them.
 fn names_of(call: &Call<'_>, args: &[ArrayRef], count: usize, of: &FieldRef) -> Result<ArrayRef> {
     let Some(lists) = list(&args[0])? else { return Ok(arrow::array::new_null_array(of.data_type(), count)) };
-    let DataType::List(item) = of.data_type() else { return exec_err!("names are a list") };
+    let DataType::List(item) = of.data_type() else { return exec_err!("the result of pg_names must have a list type") };
     let values = cast(lists.values(), &DataType::Int64)?;
     let oids = values.as_primitive::<arrow::datatypes::Int64Type>();
     let kind = match args.get(1).map(|kind| kind.as_string::<i32>()).filter(|kinds| !kinds.is_empty()) {
@@ -416,7 +424,7 @@ fn type_of(call: &Call<'_>, _: &[ArrayRef], count: usize, _: &FieldRef) -> Resul
     Ok(Arc::new(Int32Array::from(vec![oid; count])))
 }
 
-/// `CAST(x AS text)`, as PostgreSQL prints x.
+/// Implements `CAST(x AS text)`, printing each value as PostgreSQL does.
 pub(super) fn to_text(call: &Call<'_>, args: &[ArrayRef], count: usize, _: &FieldRef) -> Result<ArrayRef> {
     let array = &args[0];
     match array.data_type() {

@@ -1,4 +1,5 @@
-//! `coalesce` of what is not of one type yet: a quoted literal becomes what stands beside it when the plan is coerced.
+//! A `coalesce` that accepts arguments whose types do not match yet. A quoted literal takes the type of the other
+//! arguments later, when the plan is coerced.
 
 use arrow::datatypes::{DataType, FieldRef};
 use datafusion::common::Result;
@@ -8,10 +9,11 @@ use datafusion::logical_expr::{
     ColumnarValue, Expr, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature,
 };
 
-/// DataFusion's, but for the types that it takes.
+/// DataFusion's `coalesce`, with more lenient checks of the argument types.
 #[derive(Debug, Default, PartialEq, Eq, Hash)]
 struct Coalesce(CoalesceFunc);
 
+/// Returns the function `coalesce`.
 pub(super) fn function() -> ScalarUDF {
     ScalarUDF::from(Coalesce::default())
 }
@@ -31,7 +33,7 @@ impl ScalarUDFImpl for Coalesce {
 
     fn return_field_from_args(&self, args: ReturnFieldArgs<'_>) -> Result<FieldRef> {
         let field = self.0.return_field_from_args(ReturnFieldArgs { ..args })?;
-        // A text among others is a literal, most likely.
+        // A string among arguments of another type is most likely a literal.
         let text = |of: &DataType| of.is_null() || of.is_string();
         let own = args.arg_fields.iter().map(|of| of.data_type()).find(|of| !text(of));
         match own.filter(|_| field.data_type().is_string()) {

@@ -1,6 +1,7 @@
-//! Casts that Arrow does otherwise than PostgreSQL: to whole numbers by rounding, to the nearest float, and from text that is no literal.
+//! Casts for which Arrow's result differs from PostgreSQL's: to an integer (by rounding), to the nearest float, and
+//! from text that is not a literal.
 //!
-//! The planner puts these in place of its casts, so they have no name that SQL could call.
+//! The planner substitutes these functions for casts. They cannot be called by name from SQL.
 
 use std::sync::Arc;
 
@@ -26,7 +27,7 @@ use syntax::pgtype::PgType;
 use syntax::pgvalue::numeric::{self, Shape};
 use syntax::pgvalue::{decode, full_name};
 
-/// A cast to one type.
+/// A scalar function that casts its argument to one PostgreSQL type.
 #[derive(Debug, PartialEq, Eq, Hash)]
 pub(super) struct Conversion {
     to: PgType,
@@ -34,13 +35,13 @@ pub(super) struct Conversion {
     signature: Signature,
 }
 
-/// `expr` as `to`, whose values have the type `arrow`.
+/// Returns an expression that casts `expr` to the PostgreSQL type `to`, represented by the Arrow type `arrow`.
 pub(crate) fn conversion(expr: Expr, to: PgType, arrow: DataType) -> Expr {
     let function = ScalarUDF::from(Conversion::new(to, arrow));
     Expr::ScalarFunction(ScalarFunction::new_udf(Arc::new(function), vec![expr]))
 }
 
-/// Whether a function is one of these casts.
+/// Returns whether `function` is a cast built by [`conversion`].
 pub(crate) fn is_conversion(function: &ScalarUDF) -> bool {
     (function.inner().as_ref() as &dyn std::any::Any).is::<Conversion>()
 }
@@ -72,10 +73,12 @@ impl ScalarUDFImpl for Conversion {
 }
 
 impl Conversion {
+    /// Creates a cast to the PostgreSQL type `to`, represented by the Arrow type `arrow`.
     pub(super) fn new(to: PgType, arrow: DataType) -> Self {
         Self { to, arrow, signature: Signature::any(1, Volatility::Stable) }
     }
 
+    /// Casts all values of `array` to the target type.
     pub(super) fn convert(&self, call: &Call<'_>, array: &ArrayRef) -> Result<ArrayRef> {
         let from = array.data_type();
         if let (Some(lists), DataType::List(item)) = (array.as_list_opt::<i32>(), &self.arrow) {
@@ -114,7 +117,7 @@ impl Conversion {
             }
             (DataType::Duration(_), DataType::Interval(_)) => Ok(Arc::new(intervals(array)?)),
             (DataType::Date32 | DataType::Timestamp(..), _) => super::infinity::cast(array, &self.arrow),
-            _ => internal_err!("{from} is not converted to {}", self.to.name),
+            _ => internal_err!("no conversion from {from} to {}", self.to.name),
         }
     }
 
@@ -128,7 +131,7 @@ impl Conversion {
                 let value = decode(self.to, false, text.as_bytes(), &settings).map_err(to_datafusion)?;
                 if list_ndims(&value.data_type()) > list_ndims(&self.arrow) {
                     let error =
-                        error!(FeatureNotSupported, "a multidimensional array from a computed text is not supported");
+                        error!(FeatureNotSupported, "casting non-constant text to a multidimensional array is not supported");
                     return Err(to_datafusion(error));
                 }
                 value.cast_to(&self.arrow)
@@ -145,13 +148,13 @@ impl Conversion {
         to_datafusion(error!(NumericValueOutOfRange, "{} out of range", full_name(self.to)))
     }
 
-    /// Doubles round half to even, numerics half away from zero.
+    /// Casts numbers to the target integer type. Floats round half to even, and numerics round half away from zero.
     fn whole(&self, array: &ArrayRef) -> Result<ArrayRef> {
         let whole: ArrayRef = if array.data_type().is_floating() {
             let wide = cast(array, &DataType::Float64)?;
             let one = |value: f64| {
                 let rounded = value.round_ties_even();
-                // The bounds of i64 as doubles; NaN is in no range.
+                // These are the bounds of i64 as doubles. NaN is outside every range.
                 let fits = (-9_223_372_036_854_775_808.0..9_223_372_036_854_775_808.0).contains(&rounded);
                 if fits { Ok(rounded as i64) } else { Err(self.out_of_range()) }
             };

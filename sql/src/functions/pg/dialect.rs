@@ -1,4 +1,5 @@
-//! TDengine's meaning of names that PostgreSQL has too. `lower::dialect` calls these in their place.
+//! TDengine's versions of functions whose names also exist in PostgreSQL. `lower::dialect` substitutes them for the
+//! PostgreSQL versions.
 
 use std::sync::Arc;
 
@@ -14,7 +15,7 @@ use crate::functions::cast_markers;
 use crate::functions::numbers;
 use syntax::pgtype::PgType;
 
-/// Every function of this file.
+/// Returns TDengine's versions of the shared functions, and the helper functions for its casts.
 pub(super) fn functions() -> Vec<ScalarUDF> {
     let scalars = [
         Scalar::new("__log", "f?f", PgType::FLOAT8, |_, args| {
@@ -48,7 +49,7 @@ pub(super) fn functions() -> Vec<ScalarUDF> {
     let wholes = [
         as_double(),
         Whole::udf("__wrapped", |args| of_value(args, 3, DataType::Int64), |_, args, _, _| wrapped(args)),
-        // A list, or NULL if a member of it is.
+        // Returns the list, or NULL if any of its elements is NULL.
         Whole::udf("__complete", list_type, |_, args, _, _| {
             let lacks = args[0].as_list::<i32>().iter().map(|list| list.map(|list| list.logical_null_count() > 0));
             Ok(nullif(&args[0], &lacks.collect::<BooleanArray>())?)
@@ -59,7 +60,7 @@ pub(super) fn functions() -> Vec<ScalarUDF> {
     scalars.into_iter().map(Scalar::udf).chain(wholes).chain(markers).collect()
 }
 
-/// The cast to a double that never fails: of a text it reads the number at its beginning.
+/// Returns a function that casts to a double and never fails. From a string it reads the leading number.
 pub(crate) fn as_double() -> ScalarUDF {
     Whole::udf(
         "__double",
@@ -68,7 +69,7 @@ pub(crate) fn as_double() -> ScalarUDF {
     )
 }
 
-/// The same as a decimal, which tells all 64-bit integers apart.
+/// Returns a function like [`as_double`] whose result is a decimal, which represents all 64-bit integers exactly.
 pub(crate) fn as_decimal() -> ScalarUDF {
     const TYPE: DataType = DataType::Decimal128(38, 17);
     const ONE: i128 = 10_i128.pow(17);
@@ -95,7 +96,8 @@ fn finite(value: f64) -> Cell {
     if value.is_finite() { Cell::Float(value) } else { Cell::Null }
 }
 
-/// `(text, from [, count])`. A position that counts from the end is raised to `earliest`; one before the text gives an empty result.
+/// Implements `substr(text, from [, count])`. A position counted from the end is clamped to at least `earliest`. A
+/// position before the start of the text yields an empty result.
 fn take_substring(args: &[Cell], earliest: i64) -> Result<Cell> {
     let (text, from, count) = (text(&args[0])?, int(&args[1])?, args.get(2).map_or(Ok(i64::MAX), int)?);
     let before = if from < 0 { (text.chars().count() as i64 + from).max(earliest) } else { from - 1 };
@@ -104,13 +106,13 @@ fn take_substring(args: &[Cell], earliest: i64) -> Result<Cell> {
 }
 
 fn operand_type(args: &[FieldRef]) -> Result<FieldRef> {
-    let [operand] = args else { return plan_err!("a cast takes one value") };
+    let [operand] = args else { return plan_err!("a cast requires exactly one operand") };
     Ok(Arc::clone(operand))
 }
 
 fn of_value(args: &[FieldRef], count: usize, returns: DataType) -> Result<FieldRef> {
     if args.len() != count || args[0].data_type().is_nested() {
-        return plan_err!("only a number, a text, a truth value or a time is cast to a number");
+        return plan_err!("only a number, string, boolean or timestamp can be cast to a number");
     }
     Ok(Arc::new(Field::new("cast", returns, true)))
 }
@@ -120,13 +122,13 @@ fn list_type(args: &[FieldRef]) -> Result<FieldRef> {
         [list] if matches!(list.data_type(), DataType::List(_)) => {
             Ok(Arc::new(list.as_ref().clone().with_nullable(true)))
         }
-        _ => plan_err!("the function takes a list"),
+        _ => plan_err!("function requires an array argument"),
     }
 }
 
-/// The number that each text begins with, or 0.
+/// Parses the number at the start of each string. A string without one yields 0.
 fn leading<T: std::str::FromStr + Default, A: FromIterator<Option<T>>>(texts: &ArrayRef) -> Result<A> {
-    /// No double needs more.
+    /// The longest prefix that is parsed, in bytes. No double needs more.
     const LENGTH_MAX: usize = 400;
     let read = |text: &str| {
         let text = text.trim_start();
@@ -140,7 +142,8 @@ fn doubles(values: &ArrayRef) -> Result<Float64Array> {
     if values.data_type().is_string() { leading::<f64, _>(values) } else { numbers(values) }
 }
 
-/// `(value, least, greatest)`: its whole part, wrapped into that range, whose length is a power of two.
+/// Implements `__wrapped(value, least, greatest)`: wraps the integer part of the value into the given range, whose size
+/// is a power of two.
 fn wrapped(args: &[ArrayRef]) -> Result<ArrayRef> {
     let wholes: Int64Array = match args[0].data_type() {
         of if of.is_string() => {

@@ -1,5 +1,5 @@
-//! `generate_series` of times that are written as literals, as a table whose rows are made when they are asked for: the last
-//! may be `infinity`.
+//! `generate_series` over timestamp literals, as a table function. Rows are generated on demand, so the end of the
+//! series may be `infinity`.
 
 use std::any::Any;
 use std::fmt;
@@ -21,14 +21,14 @@ use super::scalar::{Call, session, zone};
 use super::series::{after, sign, ticks, zero};
 use syntax::pgvalue::TimeZone;
 
-/// The table's name: of the type of its rows, and the first, the last and the step as text.
+/// The name of the table function. Its arguments are strings: the type of the values, the start, the end and the step.
 pub(crate) const TIMES: &str = "pg_times";
 
-/// A series.
+/// A table that generates a series of timestamps in batches.
 #[derive(Clone, Debug)]
 struct Times {
     schema: SchemaRef,
-    /// None behind the last.
+    /// The next value, or `None` once the series has run past the last representable timestamp.
     next: Option<i64>,
     first: i64,
     last: i64,
@@ -37,7 +37,7 @@ struct Times {
     batch_rows: usize,
 }
 
-/// What makes the table of a call's arguments.
+/// The table function that creates a [`Times`] table from the arguments of a call.
 #[derive(Debug)]
 pub(crate) struct SeriesOfTimes;
 
@@ -55,7 +55,7 @@ fn times(args: &[Expr], options: &ConfigOptions) -> Result<Arc<dyn TableProvider
     let Some([kind, first, last, step]) =
         args.iter().map(text).collect::<Option<Vec<_>>>().and_then(|args| <[String; 4]>::try_from(args).ok())
     else {
-        return plan_err!("{TIMES} takes literals");
+        return plan_err!("arguments of {TIMES} must be string literals");
     };
     let zoned = kind == "timestamptz";
     let call = Call { session: session(options), options, fields: &[] };

@@ -1,4 +1,4 @@
-//! `EXTRACT(field FROM x)`, which gives an exact numeric, and `date_part`, which gives a double.
+//! `EXTRACT(field FROM x)`, which returns an exact numeric, and `date_part`, which returns a double.
 
 use std::sync::Arc;
 
@@ -22,7 +22,7 @@ use syntax::pgvalue::calendar::{Date, EPOCH_JULIAN_DAY, Unit, period_number};
 use syntax::pgvalue::numeric::{Shape, rescaled};
 use syntax::pgvalue::{TimeZone, full_name};
 
-/// Every function of this file.
+/// Returns the functions `date_part` and `pg_extract`.
 pub(super) fn functions() -> [ScalarUDF; 2] {
     let date_part = Whole::udf(
         "date_part",
@@ -32,6 +32,7 @@ pub(super) fn functions() -> [ScalarUDF; 2] {
     [date_part, ScalarUDF::from(Extract { signature: Signature::any(2, Volatility::Stable) })]
 }
 
+/// A field that can be extracted from a date, time, timestamp or interval.
 #[derive(Clone, Copy, PartialEq)]
 enum TimeField {
     Unit(Unit),
@@ -46,10 +47,11 @@ enum TimeField {
     OffsetMinute,
 }
 
+/// The exact value of an extracted field, before its conversion to a numeric or a double.
 #[derive(Clone, Copy)]
 enum FieldValue {
     Integer(i64),
-    /// The seconds of a minute, to be shown in a unit of `unit_nanos`.
+    /// The time within a minute, to be expressed in units of `unit_nanos` nanoseconds.
     Seconds {
         nanos: i64,
         unit_nanos: i64,
@@ -92,7 +94,7 @@ impl TimeField {
         supported.then_some(field).ok_or_else(unsupported)
     }
 
-    /// Returns None for a field that intervals lack.
+    /// Extracts this field from an interval. Returns `None` if intervals do not have the field.
     fn of_interval(self, interval: IntervalMonthDayNano) -> Option<FieldValue> {
         let (months, days, nanos) = (i64::from(interval.months), i64::from(interval.days), interval.nanoseconds);
         Some(FieldValue::Integer(match self {
@@ -116,7 +118,8 @@ impl TimeField {
         }))
     }
 
-    /// Of infinity, a field that grows for ever is infinite, and one that repeats is NULL.
+    /// Extracts this field from a timestamp. For an infinite timestamp, a monotonically increasing field is infinite
+    /// and a cyclic field is NULL.
     fn of_timestamp(self, zone: TimeZone, ticks: i64, per_second: i64) -> Option<FieldValue> {
         if is_infinite(ticks) {
             let grows = matches!(self, Self::Epoch | Self::Julian | Self::IsoYear | Self::Unit(Unit::Months(12..)));
@@ -147,7 +150,7 @@ impl TimeField {
         }))
     }
 
-    /// Returns the numeric type with the digits that PostgreSQL shows.
+    /// Returns the numeric type of this field, with the scale that PostgreSQL prints.
     fn numeric_type(self, source: &DataType) -> DataType {
         let scale = match self {
             _ if *source == DataType::Date32 => 0,
@@ -161,7 +164,7 @@ impl TimeField {
     }
 }
 
-/// The fraction of a Julian day is a quotient with at least 20 digits.
+/// Returns the numeric shape of a Julian day. Its fraction is a quotient with at least 20 digits.
 fn julian_shape() -> Shape {
     Shape::fixed(0, 20).quotient(Shape::fixed(0, 0))
 }
@@ -182,15 +185,15 @@ impl FieldValue {
         }
     }
 
-    /// Returns the unscaled numeric. A Julian day has no fraction here.
+    /// Returns the value as an unscaled numeric of the given scale. The fraction of a Julian day is dropped.
     fn to_decimal(self, scale: u32) -> Result<i128> {
         let (dividend, divisor): (i128, i128) = match self {
             Self::Integer(value) | Self::Julian { day: value, .. } => return Ok(value.into()),
             Self::Seconds { nanos, unit_nanos } => (nanos.into(), unit_nanos.into()),
             Self::Epoch { nanos } => (nanos, SECOND_NS.into()),
             Self::Infinite { .. } => {
-                let error = error!(FeatureNotSupported, "EXTRACT gives a numeric, which cannot be infinite here");
-                return Err(to_datafusion(error.with_hint("date_part() gives the same as a double precision.")));
+                let error = error!(FeatureNotSupported, "EXTRACT cannot return infinity, because infinite numeric values are not supported");
+                return Err(to_datafusion(error.with_hint("Use date_part(), which returns double precision.")));
             }
         };
         Ok((dividend * 10_i128.pow(scale) + divisor / 2 * dividend.signum()) / divisor)
@@ -205,7 +208,7 @@ impl FieldValue {
     }
 }
 
-/// Extracts the fields that `args[0]` names from `args[1]`.
+/// Extracts the fields named by `args[0]` from the values in `args[1]`.
 fn extract<T>(call: &Call<'_>, args: &[ArrayRef], convert: impl Fn(FieldValue) -> Result<T>) -> Result<Vec<Option<T>>> {
     let source = args[1].data_type();
     if is_interval_or_time(source) {
@@ -215,7 +218,7 @@ fn extract<T>(call: &Call<'_>, args: &[ArrayRef], convert: impl Fn(FieldValue) -
         });
     }
     let times = match source {
-        // A day is the same everywhere.
+        // A date does not depend on the time zone.
         DataType::Date32 => Moments { ticks: super::infinity::midnights(&args[1], 1)?, per_second: 1, zoned: false },
         _ => moments(call, &args[1])?,
     };
@@ -229,7 +232,7 @@ fn extract<T>(call: &Call<'_>, args: &[ArrayRef], convert: impl Fn(FieldValue) -
     )
 }
 
-/// `pg_extract(field, x)`.
+/// The function `pg_extract(field, x)`, which implements EXTRACT.
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct Extract {
     signature: Signature,
@@ -245,13 +248,13 @@ impl ScalarUDFImpl for Extract {
     }
 
     fn return_type(&self, _: &[DataType]) -> Result<DataType> {
-        datafusion::common::internal_err!("pg_extract is asked for its return field")
+        datafusion::common::internal_err!("return_type was called on pg_extract instead of return_field_from_args")
     }
 
     fn return_field_from_args(&self, args: ReturnFieldArgs<'_>) -> Result<FieldRef> {
         let given = args.arg_fields[1].data_type();
         let unit = args.scalar_arguments.first().copied().flatten().and_then(|unit| unit.try_as_str().flatten());
-        let Some(unit) = unit else { return plan_err!("EXTRACT takes the name of a unit") };
+        let Some(unit) = unit else { return plan_err!("EXTRACT requires a constant field name") };
         let known =
             given.is_temporal() || given.is_null() || matches!(given, DataType::Interval(_)) || given.is_string();
         if !known {

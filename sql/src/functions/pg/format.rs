@@ -34,7 +34,7 @@ use print::TimeFields;
 use syntax::pgtype::PgType;
 use syntax::pgvalue::{Fields, IntervalQualifier};
 
-/// Every function of this module.
+/// Returns the formatting functions.
 pub(super) fn functions() -> Vec<ScalarUDF> {
     let format = Scalar::new("format", "t?a*", PgType::TEXT, |_, args| match args {
         [Cell::Text(template), values @ ..] => Ok(strings::format(template, values).map_err(to_datafusion)?.into()),
@@ -55,7 +55,7 @@ pub(super) fn functions() -> Vec<ScalarUDF> {
     all
 }
 
-/// Returns TDengine's `to_timestamp(text, pattern)` for a database in nanoseconds.
+/// Returns TDengine's `to_timestamp(text, pattern)` for a database with nanosecond precision.
 pub(crate) fn to_nanosecond_timestamp() -> ScalarUDF {
     Whole::udf(
         "to_timestamp_ns",
@@ -78,7 +78,7 @@ fn number_type(fields: &[FieldRef]) -> Result<FieldRef> {
     result_field("to_number", fields, fields.len() == 2 && fields.iter().all(is_text), PgType::NUMERIC)
 }
 
-/// Reads texts as intervals, as a cast does.
+/// Parses strings as intervals, as a cast does.
 pub(super) fn parse_intervals(call: &Call<'_>, array: &ArrayRef) -> Result<IntervalMonthDayNanoArray> {
     let style = settings(call)?.interval_style;
     Ok(parse_texts(array, |text| IntervalQualifier::NONE.read(text, style))?.into())
@@ -131,7 +131,8 @@ fn to_number(_: &Call<'_>, args: &[ArrayRef], _: usize, _: &FieldRef) -> Result<
     trim_scale(&(Arc::new(StringArray::from(numbers)) as ArrayRef))
 }
 
-/// Reads texts by patterns. `finish` gets each result, and the digits that its seconds are to be rounded to.
+/// Parses each string in `args[0]` with its pattern in `args[1]`. `finish` receives the parsed fields and the number of
+/// fractional digits to round the seconds to.
 fn read_times<T>(
     call: &Call<'_>,
     args: &[ArrayRef],

@@ -1,5 +1,5 @@
-//! `infinity` and `-infinity` among dates and timestamps: the last numbers of their types. Arrow takes them for times, so
-//! what it would compute or cast goes through here.
+//! Casts and arithmetic for dates and timestamps that may be `infinity` or `-infinity`. Those are stored as the largest
+//! and smallest value of the type, which Arrow would treat as ordinary times.
 
 use std::sync::{Arc, LazyLock};
 
@@ -18,7 +18,7 @@ use crate::error::to_datafusion;
 
 const DAY_S: i64 = 86_400;
 
-/// The ticks of a date that is infinite; None for others.
+/// Returns the infinite timestamp that corresponds to an infinite date, or `None` if the date is finite.
 pub(super) const fn of_date(days: i32) -> Option<i64> {
     match days {
         i32::MAX => Some(i64::MAX),
@@ -27,12 +27,12 @@ pub(super) const fn of_date(days: i32) -> Option<i64> {
     }
 }
 
-/// 22008 for what no interval is.
+/// Returns the error (22008) for subtracting infinite dates or timestamps, whose difference no interval can represent.
 pub(super) fn no_difference(what: &str) -> DataFusionError {
     to_datafusion(error!(DatetimeFieldOverflow, "cannot subtract infinite {what}"))
 }
 
-/// Dates as ticks of their midnights.
+/// Converts each date to the timestamp of its midnight, in ticks.
 pub(super) fn midnights(dates: &ArrayRef, per_second: i64) -> Result<Int64Array> {
     let midnight = |day: i32| {
         let outside = || to_datafusion(error!(DatetimeFieldOverflow, "date out of range for timestamp"));
@@ -41,7 +41,7 @@ pub(super) fn midnights(dates: &ArrayRef, per_second: i64) -> Result<Int64Array>
     dates.as_primitive::<Date32Type>().iter().map(|day| day.map(midnight).transpose()).collect()
 }
 
-/// Dates and timestamps as one another, on one clock.
+/// Casts between dates and timestamps without a time zone conversion, and preserves infinite values.
 pub(super) fn cast(array: &ArrayRef, to: &DataType) -> Result<ArrayRef> {
     let plain = |array: &dyn Array| Ok(arrow::compute::cast(array, to)?);
     let unit = match (array.data_type(), to) {
@@ -84,7 +84,7 @@ pub(super) fn cast(array: &ArrayRef, to: &DataType) -> Result<ArrayRef> {
     }
 }
 
-/// `a - b` of two timestamps of one type.
+/// Returns the function that subtracts two timestamps of the same type and rejects infinite operands.
 pub(crate) fn difference() -> &'static Arc<ScalarUDF> {
     static FUNCTION: LazyLock<Arc<ScalarUDF>> =
         LazyLock::new(|| Arc::new(Whole::udf("pg_time_between", difference_type, subtracted)));
@@ -96,7 +96,7 @@ fn difference_type(fields: &[FieldRef]) -> Result<FieldRef> {
         Some(DataType::Timestamp(unit, _)) if fields.len() == 2 => {
             Ok(Arc::new(Field::new("difference", DataType::Duration(*unit), true)))
         }
-        _ => plan_err!("only timestamps of one type are subtracted"),
+        _ => plan_err!("timestamp subtraction requires two timestamps of the same type"),
     }
 }
 

@@ -1,4 +1,4 @@
-//! What a client asks of the server and of the catalog: current_user, version(), pg_get_userbyid, format_type and the like.
+//! System information functions, such as `current_user`, `version()`, `pg_get_userbyid` and `format_type`.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use crate::settings::SERVER_VERSION;
 use syntax::pgtype::PgType;
 use syntax::pgvalue::OidNames as _;
 
-/// Every function of this file.
+/// Returns the system information functions.
 pub(super) fn functions() -> Vec<ScalarUDF> {
     let lists = [session(), server(), objects(), definitions(), privileges(), quoting(), oids()];
     lists.into_iter().flatten().map(Scalar::udf).collect()
@@ -69,7 +69,8 @@ fn current_setting(call: &Call<'_>, args: &[Cell]) -> Result<Cell> {
     }
 }
 
-/// Stops another session's statement, or ends the session. Users may do so to their own, superusers to all.
+/// Cancels another session's statement, or terminates that session. A user may signal their own sessions, and a
+/// superuser may signal any.
 fn signal(call: &Call<'_>, args: &[Cell], terminate: bool) -> Result<Cell> {
     let context = call.context()?;
     let Some(observer) = &context.observer else { return Ok(false.into()) };
@@ -81,7 +82,8 @@ fn signal(call: &Call<'_>, args: &[Cell], terminate: bool) -> Result<Cell> {
     Ok(observer.stop(backend, what).into())
 }
 
-/// Sets a setting, for the session or for the transaction only, and gives its new value; NULL is its default.
+/// Implements `set_config`: changes a setting for the session or for the current transaction, and returns the new
+/// value. NULL resets the setting to its default.
 fn set_config(call: &Call<'_>, args: &[Cell]) -> Result<Cell> {
     let (name, value, local) = (&args[0], &args[1], bool(&args[2]));
     if matches!(name, Cell::Null) {
@@ -104,7 +106,7 @@ fn setting_number(call: &Call<'_>, name: &str) -> Result<Cell> {
     Ok(call.context()?.setting(name).and_then(|value| value.parse::<i32>().ok()).into())
 }
 
-/// What `version()` answers; clients look for `PostgreSQL X.Y`.
+/// Returns the result of `version()`. Clients search it for `PostgreSQL X.Y`.
 pub(crate) fn version() -> String {
     let (ours, target) = (env!("CARGO_PKG_VERSION"), std::env::consts::ARCH);
     format!("PostgreSQL {SERVER_VERSION} (Marigraph {ours}) on {target}-{}, 64-bit", std::env::consts::OS)
@@ -140,9 +142,9 @@ fn server() -> Vec<Scalar> {
         ]),
         Scalar::new("pg_tablespace_location", "i", PgType::TEXT, |_, _| Ok("".into())),
         Scalar::new("getdatabaseencoding", "", PgType::NAME, |_, _| Ok("UTF8".into())),
-        // Nobody waits for a lock that another session holds.
+        // No session ever waits for a lock held by another session.
         Scalar::new("pg_blocking_pids", "i", array(PgType::INT4), |_, _| Ok(Cell::Ints(Vec::new()))),
-        // What `xmin` and `xmax` of rows in system tables are: all of them are as new as the metadata.
+        // These supply `xmin` and `xmax` for rows of system tables. Every row is as recent as the catalog.
         Scalar::new("pg_xmin", "", PgType::XID, |call, _| Ok((index(call)? & i64::from(u32::MAX)).into())),
         Scalar::new("pg_xmax", "", PgType::XID, |_, _| Ok(0.into())),
         Scalar::new("pg_encoding_to_char", "i", PgType::NAME, |_, args| {
@@ -163,13 +165,14 @@ fn index(call: &Call<'_>) -> Result<i64> {
     Ok(i64::try_from(call.context()?.catalog.index).unwrap_or(i64::MAX))
 }
 
-/// Bytes as `pg_size_pretty` prints them: rounded to the nearest, up to 10 of a unit in the unit below.
+/// Formats a size as `pg_size_pretty` does. The size is rounded to the nearest unit, and a unit is used only from 10 of
+/// it upward.
 fn pretty_size(bytes: i64) -> String {
     let units = ["kB", "MB", "GB", "TB", "PB"];
     if bytes.unsigned_abs() < 10 * 1024 {
         return format!("{bytes} bytes");
     }
-    // One bit below the unit is kept until the end, so that the last step rounds to the nearest.
+    // One extra bit is kept until the end, so that the last step can round to the nearest unit.
     let mut half_units = bytes >> 9;
     for unit in units {
         if half_units.unsigned_abs() < 20 * 1024 - 1 || unit == "PB" {
@@ -177,7 +180,7 @@ fn pretty_size(bytes: i64) -> String {
         }
         half_units >>= 10;
     }
-    unreachable!("the last unit takes everything")
+    unreachable!("the loop always returns at the last unit")
 }
 
 fn objects() -> Vec<Scalar> {
@@ -238,13 +241,13 @@ fn objects() -> Vec<Scalar> {
     ]
 }
 
-/// The relation of this oid in the current database.
+/// Returns the relation with this OID in the current database.
 fn relation(call: &Call<'_>, oid: u32) -> Result<Option<Arc<Relation>>> {
     let database = call.context()?.current();
     Ok(database.and_then(|of| of.relations.values().find(|of| names::relation_oid(of.suid) == oid).cloned()))
 }
 
-/// The relation whose primary key has an index of this oid.
+/// Returns the relation whose primary key index has this OID.
 fn keyed(call: &Call<'_>, oid: u32) -> Result<Option<Arc<Relation>>> {
     let database = call.context()?.current();
     let of = |of: &&Arc<Relation>| names::index_oid(of.suid) == oid && names::index_name(of).is_some();
@@ -300,7 +303,7 @@ fn index_definition(call: &Call<'_>, args: &[Cell]) -> Result<Cell> {
     let Some(relation) = keyed(call, oid(&args[0])?)? else { return Ok(Cell::Null) };
     let column = args.get(1).map(int).transpose()?.unwrap_or(0);
     if column == 0 {
-        // The short form leaves the schema out when the search path has it.
+        // The pretty form omits the schema if it is in the search path.
         let definition = pg::index_definition(&relation);
         let pretty = args.get(2).is_some_and(bool);
         return Ok(definition.map(|of| if pretty { of.replace(" ON public.", " ON ") } else { of }).into());
@@ -310,7 +313,7 @@ fn index_definition(call: &Call<'_>, args: &[Cell]) -> Result<Cell> {
 }
 
 fn privileges() -> Vec<Scalar> {
-    // Everybody who may connect may read and write; only users and databases are kept from users without the right.
+    // Every user who can connect can read and write. Only managing users and databases requires a privilege.
     let yes = |_: &Call<'_>, _: &[Cell]| Ok(Cell::Bool(true));
     vec![
         Scalar::new("has_table_privilege", "aa?a", PgType::BOOL, yes).named(&[
@@ -335,7 +338,7 @@ fn privileges() -> Vec<Scalar> {
     ]
 }
 
-/// What is there of `args`, as PostgreSQL prints it.
+/// Joins the text forms of the non-NULL arguments with `separator`.
 fn joined(args: &[Cell], separator: &str) -> String {
     let texts = args.iter().filter_map(|arg| match arg {
         Cell::Text(text) => Some(text.as_str()),
@@ -372,7 +375,7 @@ fn quoting() -> Vec<Scalar> {
     ]
 }
 
-/// A LIKE pattern with another escape character, as one with backslashes.
+/// Converts a LIKE pattern with a custom escape character to one that uses backslashes.
 fn like_escape(_: &Call<'_>, args: &[Cell]) -> Result<Cell> {
     let escape = text(&args[1])?;
     let mut letters = escape.chars();
@@ -397,7 +400,7 @@ fn like_escape(_: &Call<'_>, args: &[Cell]) -> Result<Cell> {
     Ok(out.into())
 }
 
-/// Casts to `regclass` and its kin: [`crate::compat`] makes calls of these of them.
+/// Returns the functions into which [`crate::compat`] rewrites casts to `regclass` and the other OID alias types.
 fn oids() -> Vec<Scalar> {
     vec![
         Scalar::new("pg_regclass", "o", PgType::REGCLASS, |call, args| named(call, PgType::REGCLASS, &args[0])),
@@ -432,7 +435,7 @@ fn oids() -> Vec<Scalar> {
     ]
 }
 
-/// A vector from its text, `1 2`, or from that of an array, `{1,2}`.
+/// Parses an `int2vector` or `oidvector`, written as `1 2` or as the array literal `{1,2}`.
 fn vector(given: &Cell) -> Result<Cell> {
     let given = text(given)?;
     let members = given.trim().trim_start_matches('{').trim_end_matches('}').split([' ', ',']);
@@ -443,13 +446,13 @@ fn vector(given: &Cell) -> Result<Cell> {
     numbers.map(Cell::Ints).map_err(bad)
 }
 
-/// A value of a reg-type from its digits or from a name.
+/// Converts a number or an object name to a value of the OID alias type `kind`.
 fn named(call: &Call<'_>, kind: PgType, given: &Cell) -> Result<Cell> {
     let context = call.context()?;
     reg(given, |name| context.oid(kind, name))
 }
 
-/// An oid from its digits or from a name.
+/// Parses an OID given as a number, or looks up an object name with `find`.
 fn reg(given: &Cell, find: impl Fn(&str) -> model::Result<u32>) -> Result<Cell> {
     let given = text(given)?;
     if given == "-" {

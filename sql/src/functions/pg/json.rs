@@ -1,14 +1,15 @@
-//! Fields of JSON: what [`crate::lower`] makes of `->`, `->>`, CONTAINS and comparisons with them.
+//! Access to JSON fields. [`crate::lower`] rewrites `->`, `->>`, CONTAINS and comparisons with them into these
+//! functions.
 //!
-//! | function | gives |
+//! | function | result |
 //! |---|---|
-//! | `__json_get(json, key)` | the value as JSON; NULL if there is none or it is null |
-//! | `__json_field(json, key)` | the same, but null stays JSON |
-//! | `__json_text(json, key)`, `__json_operand` | the same as text, a string without its quotes |
-//! | `__json_string`, `__json_number`, `__json_bool` | the value if it is of that kind, NULL otherwise |
-//! | `pg_json_path(json, path)`, `pg_json_path_text` | what `#>` and `#>>` give |
+//! | `__json_get(json, key)` | the value as JSON, or SQL NULL if it is missing or JSON null |
+//! | `__json_field(json, key)` | the value as JSON; JSON null is preserved |
+//! | `__json_text(json, key)`, `__json_operand` | the value as text; a string loses its quotes |
+//! | `__json_string`, `__json_number`, `__json_bool` | the value if it has that JSON type, otherwise NULL |
+//! | `pg_json_path(json, path)`, `pg_json_path_text` | the result of `#>` and `#>>` |
 //!
-//! JSON that comes out is cut out of the text as it was written.
+//! A JSON result is a substring of the input, so it keeps its original formatting.
 
 mod layout;
 mod ordering;
@@ -31,7 +32,7 @@ use crate::error::to_datafusion;
 pub(crate) use ordering::{jsonb_extreme, ordering_key};
 use syntax::pgtype::PgType;
 
-/// Every function of this file.
+/// Returns the JSON access functions, including those of the submodules.
 pub(super) fn functions() -> Vec<ScalarUDF> {
     let scalars = vec![
         Scalar::new("__json_get", "ta", PgType::JSON, |call, args| {
@@ -61,7 +62,7 @@ pub(super) fn functions() -> Vec<ScalarUDF> {
     scalars.into_iter().map(Scalar::udf).chain(paths).chain(others).collect()
 }
 
-/// `__json_field`, which the planner puts in.
+/// Returns the function `__json_field`, which the planner inserts into expressions.
 pub(crate) fn json_field() -> &'static Arc<ScalarUDF> {
     static FIELD: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
         let field =
@@ -72,18 +73,18 @@ pub(crate) fn json_field() -> &'static Arc<ScalarUDF> {
 }
 
 fn returned(fields: &[FieldRef], operator: &str, returns: Option<PgType>) -> Result<FieldRef> {
-    let [left, _] = fields else { return plan_err!("{operator} has two sides") };
+    let [left, _] = fields else { return plan_err!("operator {operator} requires two operands") };
     let pg = if PgType::of(left) == PgType::JSONB { PgType::JSONB } else { PgType::JSON };
     Ok(Arc::new(field("?column?", returns.unwrap_or(pg), true)))
 }
 
-/// The field of an object, or the item of an array whose number the key is.
+/// Follows one step of a path: returns the object field named `key`, or the array element whose index is `key`.
 pub(super) fn step<'a>(json: &'a str, key: &str) -> Option<&'a str> {
     let json = json.trim_start();
     if json.starts_with('[') { member(json, key.trim().parse().ok()?) } else { value_of(json, key) }
 }
 
-/// Converts the element of an array that a number names, or the field of an object that a text names.
+/// Looks up an array element (for a numeric key) or an object field (for a text key), and passes it to `convert`.
 fn extract(call: &Call<'_>, args: &[Cell], convert: impl Fn(&str) -> Option<Cell>) -> Result<Cell> {
     let (json, key) = (text(&args[0])?, text(&args[1])?);
     let is_index = call.fields[1].data_type().is_numeric();
@@ -95,7 +96,7 @@ fn extract_text(call: &Call<'_>, args: &[Cell]) -> Result<Cell> {
     extract(call, args, |value| shown(value, true).map(Cell::Text))
 }
 
-/// 22023 for a value of the wrong kind.
+/// Returns the error (22023) for an action that does not apply to this type of JSON value.
 fn refuse(action: &str, json: &str) -> DataFusionError {
     let kind = match json.trim_start().bytes().next() {
         Some(b'{') => "an object",
@@ -123,7 +124,7 @@ fn followed(args: &[ArrayRef], count: usize, as_text: bool) -> Result<ArrayRef> 
     Ok(Arc::new(out.finish()))
 }
 
-/// The steps of a path: an array of texts, or the text of one.
+/// Returns the steps of a path, given as an array of strings or as an array literal.
 fn path(array: &ArrayRef, row: usize) -> Result<Vec<Option<String>>> {
     if let DataType::List(_) = array.data_type() {
         let steps = cast(&array.as_list::<i32>().value(row), &DataType::Utf8)?;
@@ -132,7 +133,7 @@ fn path(array: &ArrayRef, row: usize) -> Result<Vec<Option<String>>> {
     parse_array(cast(array, &DataType::Utf8)?.as_string::<i32>().value(row))
 }
 
-/// A value as it stands, or as text: a string without quotes, nothing for null.
+/// Returns a JSON value unchanged, or with `as_text` as SQL text: a string loses its quotes, and null becomes `None`.
 fn shown(json: &str, as_text: bool) -> Option<String> {
     let json = json.trim();
     match json.as_bytes().first() {
@@ -142,7 +143,7 @@ fn shown(json: &str, as_text: bool) -> Option<String> {
     }
 }
 
-/// Past the value that begins at `at`. The text was checked when it became JSON.
+/// Returns the offset just past the value that starts at `at`. The text was validated when it was converted to JSON.
 fn skip(text: &[u8], mut at: usize) -> usize {
     let mut depth = 0_usize;
     while let Some(byte) = text.get(at) {
@@ -164,7 +165,7 @@ fn skip(text: &[u8], mut at: usize) -> usize {
     at
 }
 
-/// Past the string whose quote is at `at`.
+/// Returns the offset just past the string whose opening quote is at `at`.
 fn string_end(text: &[u8], at: usize) -> usize {
     let mut at = at + 1;
     while let Some(byte) = text.get(at) {
@@ -184,7 +185,7 @@ fn space(text: &[u8], mut at: usize) -> usize {
     at
 }
 
-/// The value of a key of an object; of equal keys the last, as in PostgreSQL.
+/// Returns the value of `key` in an object. If the key occurs more than once, the last value wins, as in PostgreSQL.
 fn value_of<'a>(json: &'a str, key: &str) -> Option<&'a str> {
     let is_key = |quoted: &str| match quoted.contains('\\') {
         true => shown(quoted, true).as_deref() == Some(key),
@@ -193,7 +194,7 @@ fn value_of<'a>(json: &'a str, key: &str) -> Option<&'a str> {
     fields(json)?.filter(|(name, _)| is_key(name)).last().map(|(_, value)| value)
 }
 
-/// The quoted keys and the values of an object as they were written; None for anything else.
+/// Returns the quoted keys and the values of an object in their original form, or `None` if `json` is not an object.
 fn fields(json: &str) -> Option<impl Iterator<Item = (&str, &str)>> {
     let mut rest = json.trim_start().strip_prefix('{')?;
     Some(std::iter::from_fn(move || {
@@ -206,7 +207,7 @@ fn fields(json: &str) -> Option<impl Iterator<Item = (&str, &str)>> {
     }))
 }
 
-/// A member of an array: from 0, or from its end for a negative number.
+/// Returns the array element at a 0-based index. A negative index counts from the end.
 fn member(json: &str, index: i64) -> Option<&str> {
     let members = members(json)?;
     let count = i64::try_from(members.len()).ok()?;
@@ -214,7 +215,7 @@ fn member(json: &str, index: i64) -> Option<&str> {
     members.get(usize::try_from(at).ok()?).copied()
 }
 
-/// The members of an array as they were written; None for anything else.
+/// Returns the elements of an array in their original form, or `None` if `json` is not an array.
 fn members(json: &str) -> Option<Vec<&str>> {
     let text = json.as_bytes();
     let mut at = space(text, 0);

@@ -1,4 +1,4 @@
-//! Operators and functions that search and change jsonb: `||`, `-`, `@>`, `?`, `jsonb_set`, `jsonb_insert`.
+//! Operators and functions that search and modify jsonb: `||`, `-`, `@>`, `?`, `jsonb_set`, `jsonb_insert`.
 
 use std::sync::{Arc, LazyLock};
 
@@ -13,7 +13,8 @@ use crate::error::to_datafusion;
 use syntax::pgtype::PgType;
 use syntax::pgvalue::json::Json;
 
-/// `jsonb || jsonb`, `jsonb - …`, `jsonb @> jsonb`, in this order: what the planner puts in the place of operators.
+/// Returns the functions that the planner substitutes for `jsonb || jsonb`, `jsonb - …` and `jsonb @> jsonb`, in that
+/// order.
 pub(crate) fn operators() -> &'static [Arc<ScalarUDF>; 3] {
     static OPERATORS: LazyLock<[Arc<ScalarUDF>; 3]> = LazyLock::new(|| {
         let all = [
@@ -45,7 +46,8 @@ pub(crate) fn operators() -> &'static [Arc<ScalarUDF>; 3] {
     &OPERATORS
 }
 
-/// `pg_jsonb_scalar(value, kind, type)`: the text of a value of that kind, for a cast to that type.
+/// Returns the function `pg_jsonb_scalar(value, kind, type)`, used in a cast from jsonb to `type`. It yields the value
+/// as text, and fails unless the value's JSON type is `kind`.
 pub(crate) fn jsonb_scalar() -> &'static Arc<ScalarUDF> {
     static SCALAR: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
         let function = Scalar::new("pg_jsonb_scalar", "ttt", PgType::TEXT, |_, args| {
@@ -61,7 +63,7 @@ pub(crate) fn jsonb_scalar() -> &'static Arc<ScalarUDF> {
     &SCALAR
 }
 
-/// Every function of this file.
+/// Returns the jsonb functions, including those that implement operators.
 pub(super) fn functions() -> Vec<ScalarUDF> {
     let scalars = vec![
         Scalar::new("pg_json_has_any", "ta", PgType::BOOL, |_, args| {
@@ -121,7 +123,8 @@ fn joined(left: Json, right: Json) -> Json {
     }
 }
 
-/// The place of an item; from the end below zero.
+/// Converts an array index to a position, or returns `None` if it is out of range. A negative index counts from the
+/// end.
 fn place(at: i64, length: usize) -> Option<usize> {
     let at = if at < 0 { at.checked_add(i64::try_from(length).ok()?)? } else { at };
     usize::try_from(at).ok().filter(|at| *at < length)
@@ -146,7 +149,7 @@ fn without(json: Json, key: &str, numbered: bool) -> Result<Json> {
     }
 }
 
-/// Whether all of `part` is in `whole`. An array may contain a single value, at the top only.
+/// Returns whether `whole` contains all of `part`. Only a top-level array can contain a bare scalar.
 fn contains(whole: &Json, part: &Json, top: bool) -> bool {
     match (whole, part) {
         (Json::Object(whole), Json::Object(part)) => part
@@ -163,7 +166,7 @@ fn contains(whole: &Json, part: &Json, top: bool) -> bool {
     }
 }
 
-/// A number without zeros at its end.
+/// Returns a number without trailing zeros in its fraction.
 fn bare(number: &str) -> &str {
     if number.contains('.') { number.trim_end_matches('0').trim_end_matches('.') } else { number }
 }
@@ -188,7 +191,8 @@ fn set(args: &[Cell], value: Json) -> Result<Cell> {
     edit_document(args, Edit::Set { value, create: args.get(3).is_none_or(bool) })
 }
 
-/// `jsonb_set`, with a fifth argument that says what a new value of NULL means.
+/// Implements `jsonb_set_lax`. It is like `jsonb_set`, with a fifth argument that specifies how to treat a new value of
+/// NULL.
 fn set_lax(args: &[Cell]) -> Result<Cell> {
     if [0, 1, 3].into_iter().any(|at| args.get(at) == Some(&Cell::Null)) {
         return Ok(Cell::Null);
@@ -206,7 +210,7 @@ fn set_lax(args: &[Cell]) -> Result<Cell> {
     }
 }
 
-/// Edits the first argument at the path that is the second.
+/// Applies `edit` to the document in the first argument, at the path in the second argument.
 fn edit_document(args: &[Cell], edit: Edit) -> Result<Cell> {
     let mut json = read(&args[0])?;
     if !matches!(json, Json::List(_) | Json::Object(_)) {
@@ -216,7 +220,7 @@ fn edit_document(args: &[Cell], edit: Edit) -> Result<Cell> {
     Ok(json.to_string().into())
 }
 
-/// A path that leads nowhere changes nothing.
+/// Applies `edit` at the end of `path`. If the path does not exist, the document is left unchanged.
 fn edit_path(json: &mut Json, path: &[Option<String>], edit: Edit) -> model::Result<()> {
     let [key, rest @ ..] = path else { return Ok(()) };
     let Some(key) = key else { fail!(NullValueNotAllowed, "path element is null") };

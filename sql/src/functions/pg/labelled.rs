@@ -1,5 +1,8 @@
-//! Labels say which texts are JSON. They are metadata of a value's own field and never part of its Arrow type, which DataFusion's
-//! functions of arrays and rows would not preserve. The planner puts [`labelled`] in, so it has no name that SQL could call.
+//! Type labels, which record that a text value is JSON.
+//!
+//! A label is stored in the metadata of the value's own field. It is never part of the Arrow type, because DataFusion's
+//! array and row functions would not preserve it there. The planner inserts [`labelled`], which cannot be called by
+//! name from SQL.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -14,15 +17,15 @@ use serde_json::{Value, json};
 
 use syntax::pgtype::{PG_OID, PgType};
 
-/// Metadata key of a row: the labels of its fields.
+/// The metadata key that holds the labels of a row's fields.
 const PG_FIELDS: &str = "pg.fields";
 
 /// A PostgreSQL type that the value's Arrow type cannot express. An array has the label of its elements.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Label {
-    /// A value that is kept as text.
+    /// A value that is stored as text.
     Scalar(PgType),
-    /// A row. The fields of an anonymous one are called f1, f2, … in PostgreSQL.
+    /// A row value. PostgreSQL names the fields of an anonymous row f1, f2, and so on.
     Row { fields: Vec<Option<Label>>, is_anonymous: bool },
 }
 
@@ -41,16 +44,18 @@ impl Label {
         base_type(field.data_type()).is_string().then_some(Self::Scalar(json))
     }
 
-    /// Returns the label that a call of [`labelled`] gives.
+    /// Returns the label that `expr` assigns, if it is a call built by [`labelled`].
     pub(crate) fn given_by(expr: &Expr) -> Option<&Self> {
         let Expr::ScalarFunction(call) = expr else { return None };
         (call.func.inner().as_ref() as &dyn std::any::Any).downcast_ref::<Labelled>().map(|of| &of.label)
     }
 
+    /// Returns whether this label is `json` or `jsonb`.
     pub(crate) fn is_json(&self) -> bool {
         *self == Self::JSON || *self == Self::JSONB
     }
 
+    /// Returns whether this label is `jsonb`, or a row with a `jsonb` field at any depth.
     pub(crate) fn contains_jsonb(&self) -> bool {
         match self {
             Self::Scalar(pg) => *pg == PgType::JSONB,
@@ -85,13 +90,14 @@ impl Label {
     }
 }
 
+/// An identity function that attaches a label to its result field.
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct Labelled {
     label: Label,
     signature: Signature,
 }
 
-/// Returns `expr` with this label in place of the one that it has.
+/// Returns `expr` with `label` attached, replacing any label that it already has.
 pub(crate) fn labelled(expr: Expr, label: Label) -> Expr {
     let is_labelled = Label::given_by(&expr).is_some();
     let args = match expr {

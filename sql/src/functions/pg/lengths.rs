@@ -1,4 +1,4 @@
-//! How long an interval is: at 30 days a month and 24 hours a day. By that PostgreSQL compares them.
+//! Comparison of intervals. PostgreSQL compares them by length, counting 30 days per month and 24 hours per day.
 
 use std::sync::{Arc, LazyLock};
 
@@ -14,7 +14,7 @@ fn length_of(of: IntervalMonthDayNano) -> i128 {
     (i128::from(of.months) * 30 + i128::from(of.days)) * i128::from(DAY_NS) + i128::from(of.nanoseconds)
 }
 
-/// `interval_length(interval)`.
+/// The function `interval_length(interval)`, which returns the length in nanoseconds.
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct Length {
     signature: Signature,
@@ -25,7 +25,7 @@ static LENGTH: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
     Arc::new(ScalarUDF::from(Length { signature }))
 });
 
-/// The function whose results order intervals as PostgreSQL does.
+/// Returns the function that computes an interval's sort key, so that intervals are ordered as in PostgreSQL.
 pub(crate) fn length() -> &'static Arc<ScalarUDF> {
     &LENGTH
 }
@@ -51,14 +51,15 @@ impl ScalarUDFImpl for Length {
     }
 }
 
-/// `greatest` and `least` of intervals.
+/// The functions `greatest` and `least` for intervals.
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct Extreme {
     greatest: bool,
     signature: Signature,
 }
 
-/// The longest of some intervals that are not NULL, or the shortest; the first one of those that are as long.
+/// Returns the function that selects the longest or shortest of its non-NULL interval arguments. On a tie it selects
+/// the first.
 pub(crate) fn extreme(greatest: bool) -> Arc<ScalarUDF> {
     Arc::new(ScalarUDF::from(Extreme { greatest, signature: Signature::variadic_any(Volatility::Immutable) }))
 }

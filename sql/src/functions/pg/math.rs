@@ -1,5 +1,6 @@
-//! Mathematics where DataFusion rounds, types or fails otherwise than PostgreSQL: numerics stay numerics, doubles round
-//! half to even, whole numbers become doubles, and what has no result is an error.
+//! Mathematical functions whose rounding, result types or errors differ between DataFusion and PostgreSQL. As in
+//! PostgreSQL, numerics stay numerics, doubles round half to even, integers become doubles, and an undefined result is
+//! an error.
 
 mod scale;
 mod width_bucket;
@@ -28,7 +29,7 @@ pub(super) use scale::trim_scale;
 use syntax::pgtype::PgType;
 use syntax::pgvalue::numeric::{self, Shape};
 
-/// A function of one number, and of digits to keep for two of them.
+/// The operation of a rounding function. `Round` and `Trunc` also accept the number of digits to keep.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Kind {
     Round,
@@ -39,6 +40,7 @@ enum Kind {
     Div,
 }
 
+/// One of the functions `round`, `trunc`, `ceil`, `floor`, `sign` and `div`.
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct Math {
     kind: Kind,
@@ -47,7 +49,7 @@ struct Math {
     signature: Signature,
 }
 
-/// Every function of this file.
+/// Returns the mathematical functions.
 pub(super) fn functions() -> Vec<ScalarUDF> {
     let math = |kind, name: &'static str, aliases: &[&str]| {
         let aliases = aliases.iter().map(|&alias| alias.to_owned()).collect();
@@ -71,16 +73,16 @@ pub(super) fn functions() -> Vec<ScalarUDF> {
     all
 }
 
-/// The name of [`one_zero`].
+/// The name of the function that [`one_zero`] returns.
 pub(crate) const ONE_ZERO: &str = "pg_one_zero";
 
-/// The function that makes 0 of -0, which equals it, and one NaN of all.
+/// Returns the function that normalizes floats for comparison: -0 becomes 0, and every NaN becomes the same NaN.
 pub(crate) fn one_zero() -> &'static Arc<ScalarUDF> {
     static FUNCTION: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| Arc::new(Whole::udf(ONE_ZERO, same_type, positive)));
     &FUNCTION
 }
 
-/// NULLIF of two floats. DataFusion's tells 0 from -0.
+/// Returns NULLIF for two floats. DataFusion's version would treat 0 and -0 as different.
 pub(crate) fn float_nullif() -> &'static Arc<ScalarUDF> {
     static FUNCTION: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
         Arc::new(Whole::udf("pg_nullif", nullif_type, |_, args, _, _| {
@@ -99,7 +101,7 @@ fn nullif_type(fields: &[FieldRef]) -> Result<FieldRef> {
     }
 }
 
-/// The function that turns the sign of a float around, but for NaN, of which there is one.
+/// Returns the function that negates a float. NaN is left without a sign, so that all NaNs stay equal.
 pub(crate) fn negated() -> &'static Arc<ScalarUDF> {
     static FUNCTION: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
         Arc::new(Whole::udf("pg_negated", same_type, |_, args, _, _| {
@@ -109,7 +111,7 @@ pub(crate) fn negated() -> &'static Arc<ScalarUDF> {
     &FUNCTION
 }
 
-/// Removes the sign of every NaN, by which Arrow would tell them apart.
+/// Clears the sign of every NaN, because Arrow treats NaNs with different signs as different.
 fn normalize_nan(array: ArrayRef) -> ArrayRef {
     match (array.as_primitive_opt::<Float64Type>(), array.as_primitive_opt::<Float32Type>()) {
         (Some(doubles), _) => Arc::new(doubles.unary::<_, Float64Type>(|x| if x.is_nan() { f64::NAN } else { x })),
@@ -129,7 +131,8 @@ fn positive(_: &Call<'_>, args: &[ArrayRef], _: usize, _: &FieldRef) -> Result<A
     Ok(normalize_nan(normalize_float_zero(&args[0])))
 }
 
-/// A number as PostgreSQL's type for it, which has a sign; the planner puts a cast in its place where one is needed.
+/// Returns the signed type that PostgreSQL would use for an unsigned integer. The planner replaces `pg_signed` with a
+/// cast where one is needed.
 fn signed_type(fields: &[FieldRef]) -> Result<FieldRef> {
     let [of] = fields else { return Err(undefined_function("pg_signed", fields)) };
     let signed = match of.data_type() {
@@ -151,7 +154,7 @@ fn hex_type(fields: &[FieldRef]) -> Result<FieldRef> {
     }
 }
 
-/// An integer has eight digits at most, a bigint sixteen.
+/// Implements `to_hex`. An integer has at most 8 hexadecimal digits, and a bigint at most 16.
 fn hex(_: &Call<'_>, args: &[ArrayRef], _: usize, _: &FieldRef) -> Result<ArrayRef> {
     let mask =
         if args[0].data_type().primitive_width().is_some_and(|width| width > 4) { u64::MAX } else { 0xffff_ffff };
@@ -165,7 +168,7 @@ fn overflow() -> DataFusionError {
     to_datafusion(error!(NumericValueOutOfRange, "value out of range: overflow"))
 }
 
-/// A result of finite arguments that must be finite too.
+/// Returns `result`, or an overflow error if it is infinite although all arguments are finite.
 fn finite(result: f64, given: &[f64]) -> Result<Cell> {
     if result.is_infinite() && given.iter().all(|of| of.is_finite()) {
         Err(overflow())
@@ -222,7 +225,7 @@ fn doubles() -> Vec<Scalar> {
                 }
                 Ok(Cell::Float(of / base))
             }
-            [] => internal_err!("log without arguments"),
+            [] => internal_err!("log was called without arguments"),
         }),
         Scalar::new("power", "ff", PgType::FLOAT8, |_, args| power(float(&args[0])?, float(&args[1])?)).named(&["pow"]),
     ]
@@ -242,7 +245,7 @@ fn power(base: f64, exponent: f64) -> Result<Cell> {
 }
 
 impl Math {
-    /// Digits behind the point that are kept, if the call says so.
+    /// Returns the number of fractional digits to keep, if the call gives it as a constant.
     fn digits(args: &[Option<&ScalarValue>]) -> Option<i64> {
         match args.get(1).copied().flatten()? {
             ScalarValue::Int64(digits) => *digits,
@@ -267,7 +270,7 @@ impl Math {
             let float = fields.iter().any(|of| of.data_type().is_floating());
             return Ok(if float { DataType::Float64 } else { Shape::fixed(38, 0).arrow() });
         }
-        // Digits are kept of numerics only: whole numbers become such.
+        // Rounding to a number of digits works on numerics, so integers are converted to numerics.
         let limited = fields.len() > 1;
         let exact = given.is_decimal() || limited && given.is_integer();
         let Some(shape) = Shape::of(given).filter(|_| exact) else { return Ok(DataType::Float64) };
@@ -301,7 +304,7 @@ impl Math {
             let value = values.is_valid(row).then(|| values.value(row))?;
             let Some(digits) = digits else { return Some(whole(value)) };
             let places = digits.is_valid(row).then(|| digits.value(row).clamp(-300, 300))? as i32;
-            // TDengine's: a double to so many digits, half away from zero.
+            // As in TDengine, a double is rounded to a number of digits half away from zero.
             let factor = 10_f64.powi(places);
             let scaled = value * factor;
             let cut = if self.kind == Kind::Round { scaled.round() } else { scaled.trunc() };
@@ -312,7 +315,7 @@ impl Math {
 
     fn numerics(&self, values: &ArrayRef, digits: Option<&Int64Array>, to: &DataType) -> Result<ArrayRef> {
         let (Some(from), Some(wanted)) = (Shape::of(values.data_type()), Shape::of(to)) else {
-            return internal_err!("{} of no numeric", self.name);
+            return internal_err!("{} was evaluated as a numeric function for a non-numeric type", self.name);
         };
         let unscaled = unscaled(values)?;
         let too_long = || to_datafusion(error!(NumericValueOutOfRange, "value overflows numeric format"));
@@ -325,7 +328,7 @@ impl Math {
             if self.kind == Kind::Sign {
                 return Ok(Some(i256::from_i128(value.cmp(&i256::ZERO) as i128)));
             }
-            // As many digits as are dropped, and the power of ten that they stand for.
+            // Count the digits to drop, then round to the corresponding power of ten.
             let dropped = i64::from(from.scale) - places;
             let kept = if dropped <= 0 {
                 value
@@ -350,7 +353,7 @@ impl Math {
         scaled(values, to)
     }
 
-    /// `value / power` as a whole number.
+    /// Returns `value / power`, rounded to an integer in the way this function requires.
     fn cut(&self, value: i256, power: i256) -> Option<i256> {
         let whole = value.checked_div(power)?;
         let rest = value.checked_rem(power)?;
@@ -377,7 +380,7 @@ impl ScalarUDFImpl for Math {
     }
 
     fn return_type(&self, _: &[DataType]) -> Result<DataType> {
-        internal_err!("{} is asked for its return field", self.name)
+        internal_err!("return_type was called on {} instead of return_field_from_args", self.name)
     }
 
     fn return_field_from_args(&self, args: ReturnFieldArgs<'_>) -> Result<FieldRef> {
@@ -404,7 +407,7 @@ impl ScalarUDFImpl for Math {
     }
 }
 
-/// `div(a, b)`: the quotient without its fraction.
+/// Implements `div(a, b)`, the quotient truncated toward zero.
 fn divided(arrays: &[ArrayRef], to: &DataType, count: usize) -> Result<ArrayRef> {
     let by_zero = || to_datafusion(error!(DivisionByZero, "division by zero"));
     if *to == DataType::Float64 {

@@ -1,8 +1,9 @@
-//! PostgreSQL's functions, and TDengine's scalar ones.
+//! PostgreSQL's functions and TDengine's scalar functions.
 //!
-//! They are registered once per process. What depends on the session (current_user, names of oids, TimeZone) is found at
-//! run time in DataFusion's configuration: [`crate::catalogs::SessionExtension`] and `execution.time_zone`.
-//! Start reading at [`scalar::Scalar`], which turns a row-wise function into a DataFusion one.
+//! The functions are registered once per process. Session state (`current_user`, the names of OIDs, TimeZone) is read
+//! at run time from DataFusion's configuration: [`crate::catalogs::SessionExtension`] and `execution.time_zone`.
+//!
+//! Start reading at [`scalar::Scalar`], which turns a row-wise function into a DataFusion function.
 
 mod acl;
 pub(crate) mod any;
@@ -65,11 +66,11 @@ pub(crate) use regexp::matching;
 pub(crate) use series_shift::varying_shift;
 pub(crate) use time::zone_function;
 
-/// Registers every function. Names that DataFusion has too are replaced.
+/// Registers all functions of this module, replacing DataFusion's functions of the same names.
 ///
 /// # Errors
 ///
-/// If the registry takes no functions.
+/// Fails if the registry does not accept new functions.
 pub fn register(registry: &mut dyn FunctionRegistry) -> Result<()> {
     for function in all() {
         registry.register_udf(Arc::new(function))?;

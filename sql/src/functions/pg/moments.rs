@@ -1,7 +1,9 @@
-//! Arithmetic of dates, times and intervals, which the planner puts in place of DataFusion's operators.
+//! Arithmetic on dates, times and intervals. The planner substitutes these functions for DataFusion's operators.
 //!
-//! Months and days of an interval are those of the calendar: beside a timestamp with a zone they count in the session's
-//! zone, and only the time part is absolute. Start reading at [`kind`], which says what an operator means for its types.
+//! The months and days of an interval are calendar units. When they are added to a timestamp with time zone, they are
+//! counted in the session's time zone; only the time part is an absolute duration.
+//!
+//! Start reading at [`kind`], which determines what an operator means for given operand types.
 
 use std::sync::{Arc, LazyLock};
 
@@ -31,28 +33,29 @@ use syntax::pgvalue::{TimeZone, unit_nanos};
 pub(super) const DAY_NS: i64 = 86_400_000_000_000;
 pub(super) const INTERVAL: DataType = DataType::Interval(IntervalUnit::MonthDayNano);
 
-/// What an operator does with two types, the moment or interval first.
+/// The operation that an operator performs, by operand types. The date, time or interval operand is listed first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
-    /// A timestamp or date and an interval; the date becomes a timestamp.
+    /// Adds an interval to a timestamp or date. A date becomes a timestamp.
     Shift,
-    /// A date and a number of days.
+    /// Adds a number of days to a date.
     Days,
-    /// Two dates.
+    /// Subtracts two dates.
     DatesApart,
-    /// A date or timestamp and a time of day.
+    /// Adds a time of day to a date or timestamp.
     AtTime,
-    /// A time of day and an interval.
+    /// Adds an interval to a time of day.
     Clock,
-    /// Two times of day.
+    /// Subtracts two times of day.
     ClocksApart,
-    /// Two intervals.
+    /// Adds or subtracts two intervals.
     Sum,
-    /// An interval and a factor or divisor.
+    /// Multiplies or divides an interval by a number.
     Scale,
 }
 
-/// What `left operator right` does, and whether the operands stand the other way round; None if that is not this file's.
+/// Returns the operation that `left operator right` performs, and whether the operands must be swapped for it. Returns
+/// `None` if this module does not handle the combination.
 fn kind(left: &DataType, operator: Operator, right: &DataType) -> Option<(Kind, bool)> {
     use Operator::{Divide, Minus, Multiply, Plus};
     let moment = |of: &DataType| matches!(of, DataType::Timestamp(..) | DataType::Date32);
@@ -79,10 +82,10 @@ fn kind(left: &DataType, operator: Operator, right: &DataType) -> Option<(Kind, 
     }
 }
 
-/// One operator of which an operand is a date, a time or an interval.
+/// An arithmetic operator with at least one date, time or interval operand.
 #[derive(Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Moment {
-    /// Which.
+    /// The operator that this function implements.
     pub(crate) operator: Operator,
     signature: Signature,
 }
@@ -94,7 +97,8 @@ macro_rules! operators {
             Arc::new(ScalarUDF::from(Moment { operator: Operator::$operator, signature }))
         });)+
 
-        /// The function that is this operator for these types; None if it is none of this file's.
+        /// Returns the function that implements the operator `of` for these types, or `None` if this module does not
+        /// handle them.
         pub(crate) fn operator(left: &DataType, of: Operator, right: &DataType) -> Option<&'static Arc<ScalarUDF>> {
             kind(left, of, right)?;
             match of {
@@ -115,7 +119,7 @@ operators! {
 impl Moment {
     fn result(&self, types: &[DataType]) -> Result<(Kind, bool, DataType)> {
         let Some((kind, swapped)) = kind(&types[0], self.operator, &types[1]) else {
-            return plan_err!("{} {} {} means nothing", types[0], self.operator, types[1]);
+            return plan_err!("operator does not exist: {} {} {}", types[0], self.operator, types[1]);
         };
         let first = if swapped { &types[1] } else { &types[0] };
         let to = match (kind, first) {
@@ -168,12 +172,13 @@ impl ScalarUDFImpl for Moment {
     }
 }
 
-/// Whether [`intervals`] takes values of this type.
+/// Returns whether [`intervals`] accepts values of this type.
 pub(super) fn is_interval_or_time(of: &DataType) -> bool {
     matches!(of, DataType::Interval(_) | DataType::Duration(_) | DataType::Time32(_) | DataType::Time64(_))
 }
 
-/// Intervals of any Arrow type, or times of day. The difference of two moments counts days, as PostgreSQL's does.
+/// Converts intervals of any Arrow type, or times of day, to month-day-nanosecond intervals. As in PostgreSQL, the
+/// difference of two timestamps is split into days and a time part.
 pub(super) fn intervals(array: &ArrayRef) -> Result<IntervalMonthDayNanoArray> {
     if let DataType::Time32(_) | DataType::Time64(_) = array.data_type() {
         return clock_intervals(array);
@@ -187,17 +192,18 @@ pub(super) fn intervals(array: &ArrayRef) -> Result<IntervalMonthDayNanoArray> {
     Ok(array.as_primitive::<IntervalMonthDayNanoType>().clone())
 }
 
-/// Times of day as intervals since midnight.
+/// Converts times of day to intervals since midnight.
 fn clock_intervals(array: &ArrayRef) -> Result<IntervalMonthDayNanoArray> {
     let nanos = cast(&cast(array, &DataType::Time64(TimeUnit::Nanosecond))?, &DataType::Int64)?;
     Ok(nanos.as_primitive::<Int64Type>().unary(|nanos| IntervalMonthDayNano::new(0, 0, nanos)))
 }
 
+/// Returns the error (22008) for a value of the type named `what` that is out of range.
 pub(super) fn out_of_range(what: &str) -> DataFusionError {
     to_datafusion(error!(DatetimeFieldOverflow, "{what} out of range"))
 }
 
-/// Rows where both are there.
+/// Calls `one` for each row in which both arrays are non-NULL, and yields `None` for the other rows.
 fn pairs<T>(
     left: &dyn Array,
     right: &dyn Array,
@@ -215,7 +221,7 @@ fn shift(
     to: &DataType,
     options: &ConfigOptions,
 ) -> Result<ArrayRef> {
-    let DataType::Timestamp(unit, zoned) = to else { return exec_err!("{to} is no timestamp") };
+    let DataType::Timestamp(unit, zoned) = to else { return exec_err!("expected a timestamp type, but found {to}") };
     let zone = if zoned.is_some() { zone(options)? } else { TimeZone::UTC };
     let ticks = cast(&infinity::cast(left, to)?, &DataType::Int64)?;
     let ticks = ticks.as_primitive::<Int64Type>();
@@ -229,7 +235,8 @@ fn shift(
     Ok(cast(&moved?, to)?)
 }
 
-/// A moment, in ticks, and an interval: the calendar's part in `zone`, the rest absolute.
+/// Adds an interval to a timestamp given in ticks, of which a second has `per`. Months and days are counted in `zone`,
+/// and the rest is added as an absolute duration.
 pub(super) fn moved(ticks: i64, by: IntervalMonthDayNano, zone: TimeZone, per: i64) -> Result<i64> {
     let overflow = || out_of_range("timestamp");
     if is_infinite(ticks) {
@@ -252,7 +259,7 @@ pub(super) fn moved(ticks: i64, by: IntervalMonthDayNano, zone: TimeZone, per: i
     ticks.checked_add(more).filter(|ticks| !is_infinite(*ticks)).ok_or_else(overflow)
 }
 
-/// The same day some months later, or the last of that month.
+/// Adds months to a local time. If the target month is too short, the result is on its last day.
 pub(super) fn add_months(wall: NaiveDateTime, months: i32) -> Option<NaiveDateTime> {
     let by = Months::new(months.unsigned_abs());
     if months >= 0 { wall.checked_add_months(by) } else { wall.checked_sub_months(by) }
@@ -286,7 +293,7 @@ fn dates_apart(left: &ArrayRef, right: &ArrayRef) -> Result<ArrayRef> {
     Ok(Arc::new(days?))
 }
 
-/// A time of day goes around at midnight; the calendar's part of the interval has no effect.
+/// Adds an interval to a time of day, wrapping around at midnight. The interval's months and days have no effect.
 fn shift_clock(left: &ArrayRef, by: &IntervalMonthDayNanoArray, back: bool, to: &DataType) -> Result<ArrayRef> {
     let nanos = cast(&cast(left, &DataType::Time64(TimeUnit::Nanosecond))?, &DataType::Int64)?;
     let nanos = nanos.as_primitive::<Int64Type>();
@@ -298,6 +305,7 @@ fn shift_clock(left: &ArrayRef, by: &IntervalMonthDayNanoArray, back: bool, to: 
     Ok(cast(&cast(&moved?, &DataType::Time64(TimeUnit::Nanosecond))?, to)?)
 }
 
+/// Negates an interval. Fails with 22008 on overflow.
 pub(super) fn negated(of: IntervalMonthDayNano) -> Result<IntervalMonthDayNano> {
     let parts = (of.months.checked_neg(), of.days.checked_neg(), of.nanoseconds.checked_neg());
     let (Some(months), Some(days), Some(nanoseconds)) = parts else { return Err(out_of_range("interval")) };
@@ -331,8 +339,8 @@ fn scale(lengths: &IntervalMonthDayNanoArray, factors: &ArrayRef, divide: bool) 
     Ok(Arc::new(scaled?))
 }
 
-/// PostgreSQL's interval_mul: what a fraction of a month or day leaves over spills into the smaller fields, at 30 days a
-/// month and 24 hours a day, rounded to microseconds.
+/// Scales an interval as PostgreSQL's `interval_mul` does. Fractions of a month or day carry into the smaller fields,
+/// at 30 days per month and 24 hours per day. The result is rounded to microseconds.
 fn multiplied(of: IntervalMonthDayNano, by: impl Fn(f64) -> f64) -> Result<IntervalMonthDayNano> {
     let overflow = || out_of_range("interval");
     let rounded = |seconds: f64| (seconds * 1e6).round() / 1e6;
@@ -355,7 +363,7 @@ fn multiplied(of: IntervalMonthDayNano, by: impl Fn(f64) -> f64) -> Result<Inter
     Ok(IntervalMonthDayNano::new(whole(months)?, result_days, (nanos / 1e3).round_ties_even() as i64 * 1000))
 }
 
-/// `-interval`.
+/// The unary minus operator for intervals.
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct Negated {
     signature: Signature,
@@ -366,7 +374,7 @@ static NEGATED: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
     Arc::new(ScalarUDF::from(Negated { signature }))
 });
 
-/// The function that turns an interval around.
+/// Returns the function that negates an interval.
 pub(crate) fn negation() -> &'static Arc<ScalarUDF> {
     &NEGATED
 }
@@ -411,7 +419,7 @@ mod tests {
     #[test]
     fn days_are_the_zone_s() {
         let zone = TimeZone::parse("Europe/Berlin").expect("it is known");
-        // 2024-03-30 12:00+01; the clocks go forward in the night.
+        // 2024-03-30 12:00+01. Daylight saving time starts in the following night.
         let noon = 1_711_796_400_000_000;
         let day = IntervalMonthDayNano::new(0, 1, 0);
         assert_eq!(moved(noon, day, zone, 1_000_000).expect("it fits"), noon + 23 * 3_600_000_000);

@@ -9,13 +9,13 @@ use super::format::take_literal;
 pub(super) use print::Number;
 pub(crate) use read::parse_number;
 
-/// Longer keywords come before their prefixes.
+/// The keywords of a numeric pattern. A keyword is listed before any keyword that is a prefix of it.
 const KEYWORDS: [&str; 20] =
     ["9", "0", ".", ",", "B", "C", "D", "EEEE", "FM", "G", "L", "MI", "PL", "PR", "RN", "SG", "SP", "S", "TH", "V"];
-/// The most digits that a pattern may have.
+/// The maximum number of digits in a pattern.
 const DIGITS_MAX: usize = 10_000;
 
-/// A part of a pattern that stands for characters of the text.
+/// A pattern element that corresponds to characters of the formatted text.
 #[derive(Clone, Copy, PartialEq)]
 enum Element {
     /// `9`, or `0` if `forced`.
@@ -25,7 +25,7 @@ enum Element {
     Point,
     GroupSeparator,
     Currency,
-    /// `MI`, `PL` and `SG`, by the signs that they show.
+    /// `MI`, `PL` or `SG`. The fields specify which signs are printed.
     Sign {
         minus: bool,
         plus: bool,
@@ -42,12 +42,13 @@ enum Element {
 /// The style of the sign next to the digits.
 #[derive(Clone, Copy, Default, PartialEq)]
 enum SignStyle {
-    /// A minus or a space before them.
+    /// A minus sign or a space precedes the digits.
     #[default]
     Plain,
-    /// `S`, after so many digits, not counting those of `V`. None if it follows the point.
+    /// `S`, with the number of digits that precede it, not counting those after `V`. Holds `None` if `S` follows the
+    /// decimal point.
     Anchored(Option<usize>),
-    /// `PR`.
+    /// `PR`: a negative number is enclosed in angle brackets.
     Brackets,
 }
 
@@ -55,16 +56,16 @@ enum SignStyle {
 #[derive(Default)]
 pub(super) struct NumberPattern {
     elements: Vec<Element>,
-    /// Digits before the point, including those of `shift`.
+    /// The number of digits before the decimal point, including those of `shift`.
     whole: usize,
-    /// Digits after the point, if there is one.
+    /// The number of digits after the decimal point, if the pattern has one.
     fraction: Option<usize>,
     /// `V`: the power of ten that the number is multiplied by.
     shift: Option<usize>,
     sign: SignStyle,
-    /// `FM`.
+    /// `FM`: padding and trailing zeros are suppressed.
     compact: bool,
-    /// `EEEE`.
+    /// `EEEE`: the number is written in scientific notation.
     scientific: bool,
 }
 
@@ -127,7 +128,7 @@ impl NumberPattern {
             "V" => self.shift = self.shift.or(Some(0)),
             "FM" => self.compact = true,
             "EEEE" => self.scientific = true,
-            // PostgreSQL reserves B, C and SP, without effect.
+            // PostgreSQL reserves B, C and SP, but they have no effect.
             _ => {}
         }
         Ok(())

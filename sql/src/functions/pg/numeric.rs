@@ -1,6 +1,7 @@
-//! Arithmetic of numerics: what the planner puts in place of `+`, `-`, `*`, `/` and `%` of decimals, and the cast to numeric.
+//! Arithmetic on numerics, and the cast to numeric. The planner substitutes these functions for `+`, `-`, `*`, `/` and
+//! `%` on decimals.
 //!
-//! Arrow's own operators fix the scale of a quotient and round by cutting off; PostgreSQL's do neither.
+//! Arrow's operators use a fixed scale for quotients and truncate instead of rounding. PostgreSQL's do neither.
 
 use std::sync::{Arc, LazyLock};
 
@@ -18,10 +19,10 @@ use crate::functions::on_arrays;
 use syntax::pgtype::PgType;
 use syntax::pgvalue::numeric::{self, Shape};
 
-/// One operator on exact numbers, of which at least one is a decimal.
+/// An arithmetic operator on exact numbers, at least one of which is a decimal.
 #[derive(Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Numeric {
-    /// Which.
+    /// The operator that this function implements.
     pub(crate) operator: Operator,
     signature: Signature,
 }
@@ -33,7 +34,7 @@ macro_rules! operators {
             Arc::new(ScalarUDF::from(Numeric { operator: Operator::$operator, signature }))
         });)+
 
-        /// The function that is this operator; None for others than arithmetic.
+        /// Returns the function that implements the operator `of`, or `None` if it is not an arithmetic operator.
         pub(crate) fn operator(of: Operator) -> Option<&'static Arc<ScalarUDF>> {
             match of {
                 $(Operator::$operator => Some(&$name),)+
@@ -59,15 +60,15 @@ fn division_by_zero() -> datafusion::error::DataFusionError {
     to_datafusion(error!(DivisionByZero, "division by zero"))
 }
 
-/// An exact number type's shape.
+/// Returns the shape (digits and scale) of an integer or decimal type.
 fn shape(data_type: &DataType) -> Result<Shape> {
     match Shape::of(data_type) {
         Some(shape) => Ok(shape),
-        None => plan_err!("{data_type} is no exact number"),
+        None => plan_err!("expected an integer or numeric type, but found {data_type}"),
     }
 }
 
-/// The numbers of an exact type, unscaled.
+/// Widens an integer or decimal array to 256-bit decimals of the same scale, whose raw values are the unscaled numbers.
 pub(crate) fn unscaled(array: &ArrayRef) -> Result<Decimal256Array> {
     let wide = match array.data_type() {
         DataType::Decimal256(..) => Arc::clone(array),
@@ -77,7 +78,7 @@ pub(crate) fn unscaled(array: &ArrayRef) -> Result<Decimal256Array> {
     Ok(wide.as_primitive::<Decimal256Type>().clone())
 }
 
-/// An array of a decimal type of unscaled numbers.
+/// Builds an array of the decimal type `to` from unscaled numbers. Fails if a number does not fit.
 pub(crate) fn scaled(values: Vec<Option<i256>>, to: &DataType) -> Result<ArrayRef> {
     match to {
         DataType::Decimal128(..) => {
@@ -92,7 +93,7 @@ pub(crate) fn scaled(values: Vec<Option<i256>>, to: &DataType) -> Result<ArrayRe
             }
             Ok(Arc::new(Decimal256Array::from(values).with_data_type(to.clone())))
         }
-        other => exec_err!("{other} is no decimal"),
+        other => exec_err!("expected a decimal type, but found {other}"),
     }
 }
 
@@ -107,7 +108,7 @@ impl Numeric {
         })
     }
 
-    /// The result of one row.
+    /// Applies the operator to one pair of unscaled values.
     fn apply(&self, left: (i256, Shape), right: (i256, Shape), to: Shape) -> Result<i256> {
         let at = |(value, shape): (i256, Shape), scale| numeric::rescaled(value, shape.scale, scale);
         let aligned = || at(left, to.scale).zip(at(right, to.scale)).ok_or_else(overflow);
@@ -125,7 +126,8 @@ impl Numeric {
     }
 }
 
-/// The quotient with as many digits as PostgreSQL gives this one, at the scale of `to`.
+/// Divides two numerics, rounds the quotient to as many digits as PostgreSQL would, and returns it at the scale of
+/// `to`.
 pub(crate) fn quotient(left: (i256, Shape), right: (i256, Shape), to: Shape) -> Result<i256> {
     let shown = quotient_scale(left, right).min(to.scale.into()) as u8;
     // a / 10^s / (b / 10^t) at scale r is a * 10^(r + t - s) / b.
@@ -140,7 +142,7 @@ pub(crate) fn quotient(left: (i256, Shape), right: (i256, Shape), to: Shape) -> 
     result.and_then(|result| numeric::rescaled(result, shown, to.scale)).ok_or_else(overflow)
 }
 
-/// PostgreSQL's scale of a quotient.
+/// Returns the scale that PostgreSQL chooses for the quotient of these values.
 fn quotient_scale(left: (i256, Shape), right: (i256, Shape)) -> usize {
     let text = |value: i256| value.to_string().trim_start_matches('-').to_owned();
     let side = |(value, shape): (i256, Shape)| {
@@ -153,11 +155,12 @@ fn quotient_scale(left: (i256, Shape), right: (i256, Shape)) -> usize {
     numeric::division_scale((&left.0, left.1), (&right.0, right.1))
 }
 
-/// A literal of PostgreSQL's own scale for the quotient of two literals.
+/// Divides two numeric literals, and returns a literal with the scale that PostgreSQL would choose. Returns `None` if
+/// either is NULL.
 ///
 /// # Errors
 ///
-/// 22012 by zero, 22003 if the result is too large.
+/// 22012 on division by zero. 22003 if the result is too large.
 pub(crate) fn literal_quotient(left: &ScalarValue, right: &ScalarValue) -> Result<Option<ScalarValue>> {
     let side = |value: &ScalarValue| -> Result<Option<(i256, Shape)>> {
         let shape = shape(&value.data_type())?;
@@ -215,7 +218,8 @@ impl ScalarUDFImpl for Numeric {
     }
 }
 
-/// Sums and products that fit 38 digits, whose digits the type has room for: the fast way. None for all others.
+/// Computes a sum, difference or product with 128-bit arithmetic, as a fast path for result types of at most 38 digits.
+/// Returns `None` in all other cases.
 fn narrow(operator: Operator, arrays: &[ArrayRef], to: &DataType) -> Result<Option<ArrayRef>> {
     let DataType::Decimal128(_, scale) = to else { return Ok(None) };
     let of = |array: &ArrayRef, scale: i8| -> Result<Decimal128Array> {
@@ -240,7 +244,8 @@ fn narrow(operator: Operator, arrays: &[ArrayRef], to: &DataType) -> Result<Opti
     Ok(Some(Arc::new(result.with_data_type(to.clone()))))
 }
 
-/// Decimal text as a numeric of just its digits; None if it is no number, or too long.
+/// Parses decimal text as a numeric with exactly the digits given. Returns `None` if the text is not a number or is too
+/// long.
 pub(crate) fn literal(text: &str) -> Option<ScalarValue> {
     let (value, scale) = numeric::parse(text.trim())?;
     let whole = numeric::digits_of(value).saturating_sub(scale).max(1);
@@ -248,19 +253,19 @@ pub(crate) fn literal(text: &str) -> Option<ScalarValue> {
     ScalarValue::try_from_array(&array, 0).ok()
 }
 
-/// `CAST(x AS numeric)`, `CAST(x AS numeric(p, s))`.
+/// The function behind `CAST(x AS numeric)` and `CAST(x AS numeric(p, s))`.
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct ToNumeric {
     signature: Signature,
 }
 
-/// Every function of this file that SQL may name.
+/// Returns the functions of this module that can be called by name from SQL.
 pub(super) fn functions() -> Vec<ScalarUDF> {
     let signature = Signature::variadic_any(Volatility::Immutable);
     vec![ScalarUDF::from(ToNumeric { signature })]
 }
 
-/// Precision and scale, if the cast says them.
+/// Returns the precision and scale of the cast, if it specifies them.
 fn modifier(scalars: &[Option<&ScalarValue>]) -> Result<Option<(u8, i8)>> {
     let number = |at: usize| match scalars.get(at).copied().flatten() {
         Some(ScalarValue::Int64(Some(n))) => Some(*n),
@@ -298,7 +303,7 @@ impl ScalarUDFImpl for ToNumeric {
     }
 
     fn return_type(&self, _: &[DataType]) -> Result<DataType> {
-        datafusion::common::internal_err!("pg_numeric is asked for its return field")
+        datafusion::common::internal_err!("return_type was called on pg_numeric instead of return_field_from_args")
     }
 
     fn return_field_from_args(&self, args: ReturnFieldArgs<'_>) -> Result<FieldRef> {
@@ -331,7 +336,8 @@ impl ScalarUDFImpl for ToNumeric {
     }
 }
 
-/// Numbers and texts as numerics of one type; `limited` if the type was asked for with its precision.
+/// Casts numbers or strings to the numeric type `to`. If `limited` is set, the cast specified a precision, and values
+/// that exceed it are rejected.
 pub(crate) fn to_numeric(array: &ArrayRef, to: &DataType, limited: bool) -> Result<ArrayRef> {
     let wanted = shape(to)?;
     let values: Vec<Option<i256>> = match array.data_type() {
@@ -370,8 +376,8 @@ pub(crate) fn to_numeric(array: &ArrayRef, to: &DataType, limited: bool) -> Resu
 }
 
 fn no_numeric(value: f64) -> datafusion::error::DataFusionError {
-    let error = error!(NumericValueOutOfRange, "{value} cannot be a numeric here");
-    to_datafusion(error.with_hint("A numeric has at most 76 digits and is neither NaN nor infinite."))
+    let error = error!(NumericValueOutOfRange, "cannot convert {value} to numeric");
+    to_datafusion(error.with_hint("A numeric has at most 76 digits and cannot be NaN or infinite."))
 }
 
 fn check(values: &[Option<i256>], precision: u8, scale: i8) -> Result<()> {
@@ -396,7 +402,7 @@ mod tests {
 
     #[test]
     fn quotients_are_postgres() {
-        // The answers of PostgreSQL 15.
+        // The expected values come from PostgreSQL 15.
         for (left, right, expected) in [
             ("1", "3.0", "0.33333333333333333333"),
             ("10", "4.0", "2.5000000000000000"),

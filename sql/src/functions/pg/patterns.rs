@@ -1,7 +1,8 @@
-//! PostgreSQL's regular expressions, translated into the syntax of ours and compiled once for many rows.
+//! Translates PostgreSQL's regular expressions to the syntax of the `regex` crate, and caches the compiled patterns
+//! across rows.
 //!
-//! What ours lacks is refused: back references and lookaround. Where a pattern has several branches the first that matches is
-//! taken, not the longest.
+//! Back references and lookaround are rejected, because the crate does not support them. Among several alternatives,
+//! the first one that matches is used, not the longest.
 
 use std::cell::RefCell;
 use std::str::Chars;
@@ -9,22 +10,22 @@ use std::str::Chars;
 use model::{Result, error, fail};
 use regex::Regex;
 
-/// Compiled patterns that a thread remembers.
+/// The number of compiled patterns that each thread caches.
 const KNOWN: usize = 4;
 
 thread_local! {
     static COMPILED: RefCell<Vec<(String, String, Regex)>> = const { RefCell::new(Vec::new()) };
 }
 
-/// The regular expression that `pattern` is with these flags, which `g` is none of.
+/// Compiles `pattern` with the given flags, or returns it from the cache. The flags must not include `g`.
 ///
 /// # Errors
 ///
-/// 2201B if it is none, 22023 for an unknown flag, 0A000 for what is not supported.
+/// 2201B for an invalid pattern, 22023 for an unknown flag, and 0A000 for an unsupported feature.
 pub(crate) fn compiled(pattern: &str, flags: &str) -> Result<Regex> {
     COMPILED.with_borrow_mut(|known| {
         if let Some(at) = known.iter().position(|(own, own_flags, _)| own == pattern && own_flags == flags) {
-            // The last one used is the last to go.
+            // Move the entry to the front, so that the least recently used one is evicted first.
             known[..=at].rotate_right(1);
             return Ok(known[0].2.clone());
         }
@@ -40,13 +41,13 @@ pub(crate) fn compiled(pattern: &str, flags: &str) -> Result<Regex> {
     })
 }
 
-/// What flags, and options at the start of a pattern, say.
+/// The matching options set by the flags and by the embedded options at the start of a pattern.
 #[derive(Clone, Copy, Default)]
 struct Options {
     insensitive: bool,
-    /// `.` and `[^…]` match no newline.
+    /// Whether `.` and `[^…]` are prevented from matching a newline.
     lines: bool,
-    /// `^` and `$` match at newlines too.
+    /// Whether `^` and `$` also match at newlines.
     anchors: bool,
     expanded: bool,
     literal: bool,
@@ -117,7 +118,7 @@ fn body(pattern: &str, options: Options, out: &mut String) -> Result<()> {
             '[' => bracket(&mut chars, options, out)?,
             '(' if ["?=", "?!", "?<"].iter().any(|start| rest.starts_with(start)) => {
                 return Err(error!(FeatureNotSupported, "lookaround in regular expressions is not supported")
-                    .with_hint("Match more, and take the part that is wanted by parentheses."));
+                    .with_hint("Match the surrounding text too, and capture the part that you need with parentheses."));
             }
             '{' if !rest.starts_with(|c: char| c.is_ascii_digit()) => out.push_str(r"\{"),
             '#' if options.expanded => while chars.next().is_some_and(|c| c != '\n') {},
@@ -134,7 +135,7 @@ fn next_if(chars: &mut Chars<'_>, wanted: impl Fn(char) -> bool) -> Option<char>
     Some(next)
 }
 
-/// What follows a backslash.
+/// Translates the escape sequence that follows a backslash.
 fn escape(chars: &mut Chars<'_>, out: &mut String) -> Result<()> {
     let Some(c) = chars.next() else {
         fail!(InvalidRegularExpression, "invalid regular expression: invalid escape \\ sequence")
@@ -157,7 +158,7 @@ fn escape(chars: &mut Chars<'_>, out: &mut String) -> Result<()> {
     Ok(())
 }
 
-/// The character that an escape stands for.
+/// Returns the character that a character-entry escape such as `\n` or `\u00e9` represents.
 fn entered(c: char, chars: &mut Chars<'_>) -> Result<char> {
     let bad = || error!(InvalidRegularExpression, "invalid regular expression: invalid escape \\ sequence");
     let mut code = |digits: usize| {
@@ -192,7 +193,7 @@ fn literal(c: char, out: &mut String) {
     out.push_str(&regex::escape(c.encode_utf8(&mut [0; 4])));
 }
 
-/// A bracket expression behind its `[`.
+/// Translates a bracket expression. The opening `[` has already been consumed.
 fn bracket(chars: &mut Chars<'_>, options: Options, out: &mut String) -> Result<()> {
     let unbalanced = || error!(InvalidRegularExpression, "invalid regular expression: brackets [] not balanced");
     out.push('[');
@@ -225,7 +226,7 @@ fn bracket(chars: &mut Chars<'_>, options: Options, out: &mut String) -> Result<
                 c @ ('s' | 'w' | 'S' | 'W' | 'D') => out.extend(['\\', c]),
                 c => literal(entered(c, chars)?, out),
             },
-            // Between two characters it makes a range.
+            // A hyphen between two characters forms a range.
             '-' if !first && !chars.as_str().starts_with(']') => out.push('-'),
             c => literal(c, out),
         }
@@ -235,7 +236,7 @@ fn bracket(chars: &mut Chars<'_>, options: Options, out: &mut String) -> Result<
     Ok(())
 }
 
-/// The members of `[:name:]`.
+/// Returns the translation of the character class `[:name:]`.
 fn class(name: &str) -> Option<&'static str> {
     Some(match name {
         "alpha" => r"\p{Alphabetic}",
@@ -262,7 +263,7 @@ mod tests {
 
     #[test]
     fn patterns_match_as_in_postgres() {
-        // The answers of PostgreSQL 15.
+        // The expected values come from PostgreSQL 15.
         for (text, pattern, flags, expected) in [
             ("a\nb", "a.b", "", true),
             ("a\nb", "a.b", "n", false),

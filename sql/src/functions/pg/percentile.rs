@@ -1,4 +1,5 @@
-//! `percentile_cont` and `percentile_disc` of the values that were gathered as a list ([`crate::compat`]).
+//! `percentile_cont` and `percentile_disc`, computed from a list of values. [`crate::compat`] rewrites the aggregates
+//! so that they collect this list.
 
 use std::sync::Arc;
 
@@ -16,7 +17,8 @@ use crate::error::to_datafusion;
 use crate::functions::floats;
 use syntax::pgtype::PgType;
 
-/// Every function of this file: of the list, the fraction, and whether the greatest comes first.
+/// Returns the two percentile functions. Their arguments are the list, the fraction, and whether to sort in descending
+/// order.
 pub(super) fn functions() -> Vec<ScalarUDF> {
     vec![
         Whole::udf("pg_percentile_cont", double_type, |_, args, count, _| between(args, count)),
@@ -38,14 +40,14 @@ pub(super) fn functions() -> Vec<ScalarUDF> {
 fn double_type(fields: &[FieldRef]) -> Result<FieldRef> {
     match item_type(fields)?.data_type() {
         of if of.is_numeric() || of.is_null() => Ok(Arc::new(field("percentile_cont", PgType::FLOAT8, true))),
-        _ => plan_err!("percentile_cont takes numbers"),
+        _ => plan_err!("percentile_cont requires numeric values"),
     }
 }
 
 fn item_type(fields: &[FieldRef]) -> Result<FieldRef> {
     match fields.first().map(|of| of.data_type()) {
         Some(DataType::List(item)) => Ok(Arc::new(item.as_ref().clone().with_nullable(true))),
-        _ => plan_err!("a percentile is one of a list"),
+        _ => plan_err!("the values of a percentile must have a list type"),
     }
 }
 
@@ -64,7 +66,7 @@ fn fraction(args: &[ArrayRef], row: usize) -> Result<Option<f64>> {
     Ok(Some(fraction))
 }
 
-/// Where the values of a list that are not NULL are in it, in their order.
+/// Returns the indices of the non-NULL values in one row's list, in sorted order.
 fn sorted(args: &[ArrayRef], row: usize) -> Result<UInt32Array> {
     let Some(lists) = list(&args[0])?.filter(|lists| lists.is_valid(row)) else { return Ok(UInt32Array::new_null(0)) };
     let descending = args[2].as_boolean_opt().is_some_and(|of: &BooleanArray| of.value(row));
@@ -74,7 +76,7 @@ fn sorted(args: &[ArrayRef], row: usize) -> Result<UInt32Array> {
     Ok(order.slice(0, known))
 }
 
-/// The value at a fraction of the way, between two of them where it falls there.
+/// Implements `percentile_cont`, which interpolates between the two nearest values.
 fn between(args: &[ArrayRef], count: usize) -> Result<ArrayRef> {
     let one = |row: usize| {
         let sorted = sorted(args, row)?;

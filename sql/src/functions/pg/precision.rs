@@ -1,4 +1,5 @@
-//! Casts to `timestamp(n)`, `time(n)` and intervals with a qualifier, which round the seconds. [`crate::compat`] puts them in.
+//! Casts to `timestamp(n)`, `time(n)` and intervals with a qualifier, all of which round the seconds. [`crate::compat`]
+//! rewrites such casts into these functions.
 
 use std::sync::Arc;
 
@@ -17,10 +18,10 @@ use crate::functions::numbers;
 use syntax::pgtype::PgType;
 use syntax::pgvalue::IntervalQualifier;
 
-/// Seconds from the Unix epoch to 2000-01-01, from which PostgreSQL counts: halves are rounded away from it.
+/// PostgreSQL's epoch, 2000-01-01, in seconds since the Unix epoch. Halves are rounded away from it.
 const ORIGIN_S: i64 = 946_684_800;
 
-/// Every function of this file.
+/// Returns the functions `pg_precision` and `pg_interval`.
 pub(super) fn functions() -> Vec<ScalarUDF> {
     vec![
         Whole::udf("pg_precision", same_type, |_, args, _, of| precision(args, of)),
@@ -33,13 +34,14 @@ fn interval_type(fields: &[FieldRef]) -> Result<FieldRef> {
     result_field("interval", &fields[..fields.len().min(1)], accepted, PgType::INTERVAL)
 }
 
-/// Takes texts or intervals, and the constant fields and digits of a qualifier.
+/// Casts strings or intervals to a qualified interval type. The second and third arguments are constants: the
+/// qualifier's fields and its fractional digits.
 fn cast_to_interval(call: &Call<'_>, args: &[ArrayRef], _: usize, _: &FieldRef) -> Result<ArrayRef> {
     let fields = cast(&args[1], &DataType::Utf8)?;
     let fields = fields.as_string::<i32>().iter().flatten().next().unwrap_or("SECOND");
     let digits = numbers::<UInt64Type>(&args[2])?.iter().next().flatten();
     let Some(qualifier) = IntervalQualifier::new(fields, digits) else {
-        return exec_err!("an interval has no fields {fields}");
+        return exec_err!("invalid interval fields: {fields}");
     };
     if args[0].data_type().is_string() {
         let style = super::text::settings(call)?.interval_style;
@@ -61,15 +63,15 @@ pub(super) fn round_timestamp(ticks: i64, per_second: i64, digits: u32) -> Resul
 fn same_type(fields: &[FieldRef]) -> Result<FieldRef> {
     match fields.first() {
         Some(of) => Ok(of.clone()),
-        None => plan_err!("a cast has a value"),
+        None => plan_err!("a cast requires an operand"),
     }
 }
 
-/// Times and a constant number of digits.
+/// Rounds times or timestamps to the constant number of fractional digits given by the second argument.
 fn precision(args: &[ArrayRef], of: &FieldRef) -> Result<ArrayRef> {
     let (times, digits) = (&args[0], cast(&args[1], &DataType::Int64)?);
     let (DataType::Timestamp(unit, _) | DataType::Time64(unit) | DataType::Time32(unit)) = times.data_type() else {
-        return exec_err!("{} has no digits of a second", times.data_type());
+        return exec_err!("type {} has no fractional seconds to round", times.data_type());
     };
     let digits = digits.as_primitive::<Int64Type>().iter().flatten().next();
     let steps = 10_i64.pow(digits.map_or(0, |digits| digits.clamp(0, 9) as u32));
@@ -84,9 +86,10 @@ fn precision(args: &[ArrayRef], of: &FieldRef) -> Result<ArrayRef> {
     Ok(cast(&rounded, of.data_type())?)
 }
 
-/// The nearest tick that is a multiple of `step` away from `origin`, halves further away from it. None if there is none.
+/// Rounds `ticks` to the nearest multiple of `step` from `origin`, with halves rounded away from `origin`. Returns
+/// `None` on overflow.
 fn round(ticks: i64, origin: i64, step: i64) -> Option<i64> {
-    // Infinity is no number of ticks.
+    // Infinite values are not rounded.
     if is_infinite(ticks) {
         return Some(ticks);
     }

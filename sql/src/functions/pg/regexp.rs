@@ -1,4 +1,4 @@
-//! Functions of regular expressions: `regexp_replace`, `regexp_match`, `substring(text from pattern)` and their kin.
+//! Regular expression functions, such as `regexp_replace`, `regexp_match` and `substring(text from pattern)`.
 
 use std::sync::{Arc, LazyLock};
 
@@ -17,7 +17,7 @@ use crate::catalogs::relations::field;
 use crate::error::to_datafusion;
 use syntax::pgtype::PgType;
 
-/// Every function of this file.
+/// Returns the regular expression functions.
 pub(super) fn functions() -> Vec<ScalarUDF> {
     let scalars = vec![
         Scalar::new("regexp_replace", "ttt?aaa", PgType::TEXT, |call, args| {
@@ -51,7 +51,7 @@ pub(super) fn functions() -> Vec<ScalarUDF> {
         Scalar::new("pg_substring", "tt", PgType::TEXT, |_, args| {
             let given = text(&args[0])?;
             let regex = compiled(text(&args[1])?, "").map_err(to_datafusion)?;
-            // What the first parentheses hold, if there are any.
+            // Use the first capture group if the pattern has one.
             let found = regex.captures(given).and_then(|found| found.get(usize::from(found.len() > 1)));
             Ok(found.map_or(Cell::Null, |found| found.as_str().into()))
         }),
@@ -83,7 +83,7 @@ pub(super) fn functions() -> Vec<ScalarUDF> {
     scalars.into_iter().map(Scalar::udf).chain(wholes).collect()
 }
 
-/// `regexp_like(text, pattern[, flags])`, which `~` is too.
+/// Returns the function `regexp_like(text, pattern[, flags])`, which also implements the `~` operator.
 pub(crate) fn matching() -> &'static Arc<ScalarUDF> {
     static FUNCTION: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
         Arc::new(Whole::udf("regexp_like", |of| typed(of, PgType::BOOL), |_, args, count, _| like(args, count)))
@@ -94,7 +94,7 @@ pub(crate) fn matching() -> &'static Arc<ScalarUDF> {
 fn typed(fields: &[FieldRef], pg: PgType) -> Result<FieldRef> {
     let text = |of: &FieldRef| of.data_type().is_string() || of.data_type().is_null();
     if !matches!(fields.len(), 2 | 3) || !fields.iter().all(text) {
-        return plan_err!("a regular expression and the text that it looks through are texts");
+        return plan_err!("regular expression functions require a string, a pattern and optional flags, all of type text");
     }
     Ok(Arc::new(field("regexp", pg, true)))
 }
@@ -126,11 +126,11 @@ fn regex(function: &str, pattern: &Cell, flags: Option<&Cell>) -> Result<Regex> 
     compiled(text(pattern)?, flags).map_err(to_datafusion)
 }
 
-/// An optional number that must be `least` or more; `least` if it is not given.
+/// Parses an optional integer parameter that must be at least `least`. Returns `least` if it was omitted.
 fn number(given: Option<&Cell>, name: &str, least: i64) -> Result<i64> {
     let Some(given) = given else { return Ok(least) };
     let given = text(given)?;
-    // The number of a match may be 0, which stands for all.
+    // The match number may be 0, which means all matches.
     let least = if name == "n" { 0 } else { least };
     given
         .parse()
@@ -139,13 +139,15 @@ fn number(given: Option<&Cell>, name: &str, least: i64) -> Result<i64> {
         .ok_or_else(|| to_datafusion(error!(InvalidParameterValue, "invalid value for parameter \"{name}\": {given}")))
 }
 
-/// Where a character is, counted from 1; behind the end if there are not so many.
+/// Returns the byte offset of the character at the 1-based position `start`, or an offset past the end if the text is
+/// too short.
 fn place(given: &str, start: i64) -> usize {
     let before = usize::try_from(start - 1).unwrap_or(usize::MAX);
     given.char_indices().nth(before).map_or(given.len() + usize::from(given.chars().count() < before), |(at, _)| at)
 }
 
-/// All matches from a place on. An empty one may follow another, unlike in [`Regex::captures_iter`].
+/// Returns all matches from the byte offset `from` onward. Unlike with [`Regex::captures_iter`], an empty match may
+/// directly follow another match.
 fn matches<'a>(regex: &'a Regex, given: &'a str, from: usize) -> impl Iterator<Item = Captures<'a>> {
     let mut at = from;
     std::iter::from_fn(move || {
@@ -159,7 +161,8 @@ fn matches<'a>(regex: &'a Regex, given: &'a str, from: usize) -> impl Iterator<I
     })
 }
 
-/// The place of the n-th match, or of a part of it: of `start`, `n` and the number of the parentheses.
+/// Returns the byte range of the n-th match or of one of its capture groups. The optional arguments are the start
+/// position, n, and the group number.
 fn found(regex: &Regex, given: &str, [start, nth, group]: [Option<&Cell>; 3]) -> Result<Option<(usize, usize)>> {
     let (start, group) = (number(start, "start", 1)?, number(group, "subexpr", 0)?);
     let nth = usize::try_from(number(nth, "n", 1)?.max(1) - 1).unwrap_or(usize::MAX);
@@ -168,7 +171,7 @@ fn found(regex: &Regex, given: &str, [start, nth, group]: [Option<&Cell>; 3]) ->
     Ok(part.map(|part| (part.start(), part.end())))
 }
 
-/// `given` with the n-th match replaced, or with all if `nth` is 0.
+/// Returns `given` with the `nth` match replaced, or with all matches replaced if `nth` is 0.
 fn replaced(regex: &Regex, given: &str, with: &str, start: i64, nth: i64) -> String {
     let (mut out, mut copied) = (String::with_capacity(given.len()), 0);
     for (found, at) in matches(regex, given, place(given, start)).zip(1..) {
@@ -187,7 +190,7 @@ fn replaced(regex: &Regex, given: &str, with: &str, start: i64, nth: i64) -> Str
     out
 }
 
-/// A replacement, in which `\1` to `\9` are what was in parentheses and `\&` is all of the match.
+/// Appends the replacement text, expanding `\1` to `\9` to the capture groups and `\&` to the whole match.
 fn expand(found: &Captures<'_>, with: &str, out: &mut String) {
     let mut chars = with.chars();
     while let Some(c) = chars.next() {
@@ -210,7 +213,8 @@ fn expand(found: &Captures<'_>, with: &str, out: &mut String) {
     }
 }
 
-/// What lies between the matches. Empty ones separate nothing at the ends and behind another match.
+/// Splits the text at the matches. Empty matches are ignored at either end of the text and directly after another
+/// match.
 fn parts<'a>(regex: &'a Regex, given: &'a str) -> Vec<&'a str> {
     let (mut parts, mut from) = (Vec::new(), 0);
     for found in matches(regex, given, 0) {
@@ -225,13 +229,13 @@ fn parts<'a>(regex: &'a Regex, given: &'a str) -> Vec<&'a str> {
     parts
 }
 
-/// What each pair of parentheses holds, or the whole match if there are none.
+/// Appends the text of each capture group, or the whole match if the pattern has no groups.
 fn groups(found: &Captures<'_>, out: &mut StringBuilder) {
     let first = usize::from(found.len() > 1);
     found.iter().skip(first).for_each(|part| out.append_option(part.map(|part| part.as_str())));
 }
 
-/// Texts, patterns and flags.
+/// The arguments of a regular expression function as string arrays: texts, patterns and optional flags.
 struct Given(Vec<ArrayRef>);
 
 impl Given {
@@ -243,7 +247,7 @@ impl Given {
         Some(self.0.get(at)?.as_string::<i32>())
     }
 
-    /// Those of a row; None if one of them is NULL.
+    /// Returns the text, pattern and flags of one row, or `None` if any of them is NULL.
     fn row(&self, row: usize) -> Option<(&str, &str, &str)> {
         if self.0.iter().any(|texts| texts.is_null(row)) {
             return None;
@@ -296,7 +300,7 @@ fn lists(
     Ok(Arc::new(out.finish()))
 }
 
-/// `regexp_matches`: a list of matches for each text, which is unnested.
+/// Implements `regexp_matches`. Returns a list of matches for each text, which the query then unnests.
 fn all_matches(args: &[ArrayRef], count: usize) -> Result<ArrayRef> {
     let given = Given::new(args)?;
     let mut out = ListBuilder::new(ListBuilder::new(StringBuilder::new()));

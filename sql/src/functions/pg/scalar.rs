@@ -1,10 +1,14 @@
-//! Row-wise scalar functions: one function pointer over [`Cell`]s, with the coercion, the null handling and the arrays
-//! done here.
+//! A framework for scalar functions that work one row at a time. A function is written as a function pointer over
+//! [`Cell`]s, and this module handles coercion, NULLs and arrays.
 //!
-//! Parameters are described by one letter each: `t` text, `i` int8, `f` float8, `b` bool, `z` timestamptz (microseconds),
-//! `s` timestamp without zone (microseconds), `d` date (days), `a` anything, shown as PostgreSQL's text, `o` the same
-//! with oids as numbers, `k` as `z` or ticks, which the planner makes a time. What follows `?`
-//! may be missing; `*` at the end repeats the last one.
+//! Each parameter is declared with one letter:
+//!
+//! - `t` is text, `i` is int8, `f` is float8 and `b` is bool.
+//! - `z` is timestamptz and `s` is timestamp, both in microseconds. `d` is date, in days.
+//! - `k` is like `z`, but also accepts a tick count, which the planner converts to a timestamp.
+//! - `a` is any type, passed as PostgreSQL's text form. `o` is like `a`, but passes OIDs as numbers.
+//!
+//! Parameters after `?` are optional. A trailing `*` lets the last parameter repeat.
 
 use std::sync::Arc;
 
@@ -27,10 +31,10 @@ use crate::memory::work::check_wanted;
 use syntax::pgtype::PgType;
 use syntax::pgvalue::TimeZone;
 
-/// Rows that are worked on before it is asked whether anybody still waits for them.
+/// The number of rows processed between checks for query cancellation.
 const ROWS_UNASKED: usize = 64;
 
-/// What a call knows besides its arguments.
+/// The context of a function call: everything it needs besides the argument values.
 pub(crate) struct Call<'a> {
     /// The session, if the caller planned with one.
     pub(crate) session: Option<&'a Arc<CatalogContext>>,
@@ -41,18 +45,18 @@ pub(crate) struct Call<'a> {
 }
 
 impl Call<'_> {
-    /// The session.
+    /// Returns the session's context, or an internal error if the query was planned without a session.
     pub(crate) fn context(&self) -> Result<&Arc<CatalogContext>> {
         self.session.ok_or_else(|| DataFusionError::Internal("this query was planned without a session".into()))
     }
 
-    /// The session's time zone.
+    /// Returns the session's time zone.
     pub(crate) fn zone(&self) -> Result<TimeZone> {
         zone(self.options)
     }
 }
 
-/// The session's time zone.
+/// Returns the session's time zone from the query's options.
 pub(crate) fn zone(options: &ConfigOptions) -> Result<TimeZone> {
     match &options.execution.time_zone {
         Some(name) => TimeZone::of_arrow_name(name).map_err(to_datafusion),
@@ -60,15 +64,15 @@ pub(crate) fn zone(options: &ConfigOptions) -> Result<TimeZone> {
     }
 }
 
-/// The session in the options of a query.
+/// Returns the session's context from the query's options, if it has one.
 pub(crate) fn session(options: &ConfigOptions) -> Option<&Arc<CatalogContext>> {
     options.extensions.get::<SessionExtension>()?.0.as_ref()
 }
 
-/// A row-wise function.
+/// The implementation of a function, which computes one row's result from that row's arguments.
 pub(crate) type Body = fn(&Call<'_>, &[Cell]) -> Result<Cell>;
 
-/// A scalar function of PostgreSQL made of a [`Body`].
+/// A PostgreSQL scalar function that evaluates a [`Body`] for each row.
 #[derive(Clone)]
 pub(crate) struct Scalar {
     name: &'static str,
@@ -81,36 +85,37 @@ pub(crate) struct Scalar {
 }
 
 impl Scalar {
-    /// A function that gives NULL when an argument is NULL and the same result for the same arguments in one statement.
+    /// Creates a function that is strict (it returns NULL if any argument is NULL) and stable (equal arguments give
+    /// equal results within one statement).
     pub(crate) fn new(name: &'static str, parameters: &'static str, returns: PgType, body: Body) -> Self {
         let signature = Signature::user_defined(Volatility::Stable);
         Self { name, aliases: Vec::new(), parameters, returns, body, strict: true, signature }
     }
 
-    /// The same, for calls with NULL too.
+    /// Makes the function non-strict, so that its body is also called for NULL arguments.
     pub(crate) fn lenient(mut self) -> Self {
         self.strict = false;
         self
     }
 
-    /// The same, evaluated anew for every row.
+    /// Makes the function volatile, so that it is evaluated again for every row.
     pub(crate) fn volatile(mut self) -> Self {
         self.signature = Signature::user_defined(Volatility::Volatile);
         self
     }
 
-    /// The same, with more names.
+    /// Sets the other names by which the function can be called.
     pub(crate) fn named(mut self, aliases: &[&str]) -> Self {
         self.aliases = aliases.iter().map(|&alias| alias.to_owned()).collect();
         self
     }
 
-    /// For the registry.
+    /// Converts the function into a DataFusion UDF that can be registered.
     pub(crate) fn udf(self) -> ScalarUDF {
         ScalarUDF::from(self)
     }
 
-    /// The letter of each of `count` arguments, or None if the function does not take so many.
+    /// Returns the parameter letter for each of `count` arguments, or `None` if the function does not accept that many.
     fn letters(&self, count: usize) -> Option<Vec<char>> {
         let least = self.parameters.find('?').unwrap_or(self.parameters.trim_end_matches('*').len());
         let repeats = self.parameters.ends_with('*');
@@ -211,7 +216,8 @@ impl ScalarUDFImpl for Scalar {
     }
 }
 
-/// The Arrow type that a parameter of this letter has; None if what is given would lose something in becoming it.
+/// Returns the Arrow type for a parameter declared with `letter`, or `None` if `given` cannot be converted to it
+/// without loss.
 fn wanted(letter: char, given: &DataType) -> Option<DataType> {
     let text = matches!(given, DataType::Utf8 | DataType::LargeUtf8 | DataType::Utf8View | DataType::Null);
     let fits = match letter {
@@ -259,36 +265,36 @@ fn read(call: &Call<'_>, letter: char, array: &ArrayRef, field: &Field, row: usi
     })
 }
 
-/// The text of an argument; the caller has said `t` or `a` of it.
+/// Returns the text of an argument declared as `t` or `a`.
 pub(crate) fn text(cell: &Cell) -> Result<&str> {
     match cell {
         Cell::Text(text) => Ok(text),
-        other => exec_err!("{other:?} is no text"),
+        other => exec_err!("expected a text argument, but found {other:?}"),
     }
 }
 
-/// The number of an argument; the caller has said `i`, `z`, `s` or `d` of it.
+/// Returns the integer value of an argument declared as `i`, `z`, `s` or `d`.
 pub(crate) fn int(cell: &Cell) -> Result<i64> {
     match cell {
         Cell::Int(value) => Ok(*value),
-        other => exec_err!("{other:?} is no integer"),
+        other => exec_err!("expected an integer argument, but found {other:?}"),
     }
 }
 
-/// An oid among the arguments; one that no object has if it is out of range.
+/// Returns an integer argument as an OID. A value out of range becomes an OID that no object has.
 pub(crate) fn oid(cell: &Cell) -> Result<u32> {
     Ok(u32::try_from(int(cell)?).unwrap_or(u32::MAX))
 }
 
-/// The number of an argument; the caller has said `f` of it.
+/// Returns the value of an argument declared as `f`.
 pub(crate) fn float(cell: &Cell) -> Result<f64> {
     match cell {
         Cell::Float(value) => Ok(*value),
-        other => exec_err!("{other:?} is no number"),
+        other => exec_err!("expected a floating-point argument, but found {other:?}"),
     }
 }
 
-/// The truth value of an argument; the caller has said `b` of it.
+/// Returns the value of an argument declared as `b`.
 pub(crate) fn bool(cell: &Cell) -> bool {
     *cell == Cell::Bool(true)
 }

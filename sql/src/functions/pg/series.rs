@@ -1,7 +1,8 @@
-//! `generate_series` as a list: of whole numbers, numerics and doubles, and of times by intervals.
+//! `generate_series` for integers, numerics, doubles and timestamps. The function returns a list, which
+//! [`crate::compat`] unnests.
 //!
-//! [`crate::compat`] unnests it. Times step as PostgreSQL's do: each from the one before, months and days on the wall clock
-//! of the session's zone.
+//! Timestamps advance as in PostgreSQL: each step is added to the previous value, and months and days are counted in
+//! the session's time zone.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -29,17 +30,18 @@ use crate::memory::work::check_wanted;
 use syntax::pgtype::PgType;
 use syntax::pgvalue::{TimeZone, decode};
 
-/// Values that one call may give, at least and at most.
+/// The lower and upper bound of the limit on the number of values that one call may return.
 const VALUES: (usize, usize) = (100_000, 50_000_000);
-/// Values after which it is asked whether anybody still waits for them.
+/// The number of values generated between checks for query cancellation.
 const ROWS_UNASKED: usize = 1024;
-/// Bytes that a value takes, with the copies that are made of the list.
+/// The memory needed per value in bytes, including the copies that are made of the list.
 const VALUE_BYTES: usize = 64;
 
-/// See [`bound`]. The process has one memory, and a call that is folded in a plan knows of no other.
+/// The limit on the number of values per call, set by [`bound`]. It is process-wide, because a call that is folded to a
+/// constant during planning has no access to a query's memory pool.
 static VALUES_MAX: AtomicUsize = AtomicUsize::new(VALUES.1);
 
-/// From now on a list may take no more than half of the memory of queries.
+/// Limits the size of a generated list to about half of `memory_bytes`, the memory available to queries.
 pub(crate) fn bound(memory_bytes: usize) {
     VALUES_MAX.store((memory_bytes / 2 / VALUE_BYTES).clamp(VALUES.0, VALUES.1), Ordering::Relaxed);
 }
@@ -48,7 +50,7 @@ fn values_max() -> usize {
     VALUES_MAX.load(Ordering::Relaxed)
 }
 
-/// Every function of this file.
+/// Returns the function `pg_series`.
 pub(super) fn functions() -> Vec<ScalarUDF> {
     vec![Whole::udf("pg_series", series_type, series)]
 }
@@ -57,7 +59,8 @@ fn undefined(fields: &[FieldRef]) -> datafusion::common::DataFusionError {
     let types: Vec<&str> = fields.iter().map(|field| PgType::of(field).name).collect();
     to_datafusion(
         error!(UndefinedFunction, "function generate_series({}) does not exist", types.join(", "))
-            .with_hint("Give two integers, numerics or timestamps, and a step; timestamps need one of type interval."),
+            .with_hint("Pass two integers, numerics or timestamps, followed by a step. For timestamps, the step is \
+                 required and must be an interval."),
     )
 }
 
@@ -65,7 +68,7 @@ fn is_text(of: &DataType) -> bool {
     matches!(of, DataType::Utf8 | DataType::Utf8View | DataType::LargeUtf8 | DataType::Null)
 }
 
-/// The type of the members.
+/// Returns the element type of the series, or `None` if the argument types are not supported.
 fn element(fields: &[FieldRef]) -> Option<DataType> {
     if !matches!(fields.len(), 2 | 3) {
         return None;
@@ -91,7 +94,8 @@ fn element(fields: &[FieldRef]) -> Option<DataType> {
     }
 }
 
-/// Times without a zone stay so only among themselves; a date is a midnight in the session's zone.
+/// Returns the element type of a series of timestamps. It has no time zone only if neither bound has one. A date counts
+/// as midnight in the session's time zone.
 fn times(bounds: &[&DataType], step: Option<&DataType>) -> Option<DataType> {
     if !step.is_some_and(|of| is_text(of) || matches!(of, DataType::Interval(_))) {
         return None;
@@ -121,7 +125,7 @@ fn series_type(fields: &[FieldRef]) -> Result<FieldRef> {
 }
 
 fn series(call: &Call<'_>, args: &[ArrayRef], count: usize, of: &FieldRef) -> Result<ArrayRef> {
-    let DataType::List(item) = of.data_type() else { return exec_err!("a series is a list") };
+    let DataType::List(item) = of.data_type() else { return exec_err!("the result of generate_series must have a list type") };
     match item.data_type().clone() {
         DataType::Int32 | DataType::Int64 => {
             let numbers = numbers(args, &DataType::Int64)?;
@@ -133,7 +137,7 @@ fn series(call: &Call<'_>, args: &[ArrayRef], count: usize, of: &FieldRef) -> Re
             let narrow = *item.data_type() == DataType::Int32;
             list_of(item, &lists, |values| {
                 if narrow {
-                    // Both ends are of this type, and so is what lies between them.
+                    // Both bounds fit this type, so all values between them do too.
                     Arc::new(values.into_iter().map(|n| n as i32).collect::<Int32Array>())
                 } else {
                     Arc::new(Int64Array::from(values))
@@ -150,7 +154,7 @@ fn series(call: &Call<'_>, args: &[ArrayRef], count: usize, of: &FieldRef) -> Re
             })?;
             let array = |values| Decimal128Array::from(values).with_precision_and_scale(precision, scale);
             array(Vec::new())?;
-            list_of(item, &lists, |values| Arc::new(array(values).expect("the precision was taken above")))
+            list_of(item, &lists, |values| Arc::new(array(values).expect("the precision and scale were validated above")))
         }
         DataType::Float64 => {
             let numbers = numbers(args, &DataType::Float64)?;
@@ -161,20 +165,21 @@ fn series(call: &Call<'_>, args: &[ArrayRef], count: usize, of: &FieldRef) -> Re
             list_of(item, &lists, |values| Arc::new(Float64Array::from(values)))
         }
         DataType::Timestamp(unit, zone) => moments(call, args, count, item, unit, zone.is_some()),
-        other => exec_err!("a series of {other}"),
+        other => exec_err!("generate_series cannot produce values of type {other}"),
     }
 }
 
 fn numbers(args: &[ArrayRef], to: &DataType) -> Result<Vec<ArrayRef>> {
     let one = |array: &ArrayRef| {
         cast(array, to).map_err(|_| {
-            to_datafusion(error!(InvalidTextRepresentation, "an argument of generate_series is no number"))
+            to_datafusion(error!(InvalidTextRepresentation, "an argument of generate_series is not a valid number"))
         })
     };
     args.iter().map(one).collect()
 }
 
-/// The members of each row, one after the other, and where each row's end. A NULL among the arguments gives none.
+/// Generates the series of every row. Returns all values concatenated, with the offset at which each row's values end.
+/// A row with a NULL argument has no values.
 fn lists<T>(
     args: &[ArrayRef],
     count: usize,
@@ -201,17 +206,19 @@ fn list_of<T: Clone>(
 }
 
 fn too_many() -> datafusion::common::DataFusionError {
-    let error = error!(ConfigurationLimitExceeded, "generate_series would give more than {} values", values_max());
+    let error = error!(ConfigurationLimitExceeded, "generate_series would return more than {} values", values_max());
     to_datafusion(error.with_hint(
-        "With literals for its integers it has no such bound; or give the server more memory (setting memory)",
+        "Use integer literals as arguments, for which there is no limit, or increase the server's \"memory\" \
+             setting",
     ))
 }
 
+/// Returns the error (22023) for a series with a step of zero.
 pub(super) fn zero() -> datafusion::common::DataFusionError {
     to_datafusion(error!(InvalidParameterValue, "step size cannot equal zero"))
 }
 
-/// From `from` by `step`, whose sign is `sign`, as far as `to`.
+/// Appends the values from `from` to `to` in increments of `step`, whose sign is `sign`.
 fn steps<T: Copy + PartialOrd, S>(
     out: &mut Vec<T>,
     from: T,
@@ -232,14 +239,15 @@ fn steps<T: Copy + PartialOrd, S>(
             check_wanted()?;
         }
         out.push(now);
-        // What lies beyond the type lies beyond the end.
+        // A value that overflows the type is past the end of the series.
         let Some(after) = next(now, step) else { break };
         now = after;
     }
     Ok(())
 }
 
-/// Doubles are counted, not added up, so that a tenth ten times is one.
+/// Appends a series of doubles. Each value is computed by multiplication, not by repeated addition, so that ten steps
+/// of 0.1 reach exactly 1.
 fn doubles(out: &mut Vec<f64>, [from, to, step]: [f64; 3]) -> Result<()> {
     if [from, to, step].iter().any(|n| !n.is_finite()) {
         return Err(to_datafusion(error!(InvalidParameterValue, "the arguments of generate_series must be finite")));
@@ -249,7 +257,7 @@ fn doubles(out: &mut Vec<f64>, [from, to, step]: [f64; 3]) -> Result<()> {
     }
     let at = |n: u64| from + step * n as f64;
     let count = (to - from) / step;
-    // A step that is lost in the first value would never end.
+    // A step too small to change the first value would never reach the end.
     if count >= values_max() as f64 || (count > 0.0 && at(1) == from) {
         return Err(too_many());
     }
@@ -258,7 +266,7 @@ fn doubles(out: &mut Vec<f64>, [from, to, step]: [f64; 3]) -> Result<()> {
     Ok(())
 }
 
-/// A series of times.
+/// Generates a series of timestamps for each row.
 fn moments(
     call: &Call<'_>,
     args: &[ArrayRef],
@@ -280,7 +288,8 @@ fn moments(
     list_of(item, &lists, |values| Arc::new(Int64Array::from(values)))
 }
 
-/// Ticks of times in an argument: of the epoch if `zoned`, of the wall clock otherwise.
+/// Converts an argument to ticks, of which a second has `per`. The ticks count from the Unix epoch if `zoned` is set,
+/// and represent local time otherwise.
 pub(super) fn ticks(call: &Call<'_>, array: &ArrayRef, zoned: bool, per: i64) -> Result<Int64Array> {
     if is_text(array.data_type()) && !zoned {
         return texts(call, array, PgType::TIMESTAMP);
@@ -310,13 +319,13 @@ fn texts(call: &Call<'_>, array: &ArrayRef, of: PgType) -> Result<Int64Array> {
         let Some(text) = text else { return Ok(None) };
         match decode(of, false, text.as_bytes(), &settings).map_err(to_datafusion)? {
             datafusion::scalar::ScalarValue::TimestampMicrosecond(ticks, _) => Ok(ticks),
-            other => exec_err!("a timestamp is read as {other:?}"),
+            other => exec_err!("timestamp text was decoded to an unexpected value: {other:?}"),
         }
     };
     texts.as_string::<i32>().iter().map(one).collect()
 }
 
-/// Intervals in an argument; text is read as one.
+/// Converts an argument to intervals, parsing it if it is text.
 fn intervals(call: &Call<'_>, array: &ArrayRef) -> Result<ArrayRef> {
     let of = DataType::Interval(IntervalUnit::MonthDayNano);
     if !is_text(array.data_type()) {
@@ -328,20 +337,21 @@ fn intervals(call: &Call<'_>, array: &ArrayRef) -> Result<ArrayRef> {
         let Some(text) = text else { return Ok(None) };
         match decode(PgType::INTERVAL, false, text.as_bytes(), &settings).map_err(to_datafusion)? {
             datafusion::scalar::ScalarValue::IntervalMonthDayNano(value) => Ok(value),
-            other => exec_err!("an interval is read as {other:?}"),
+            other => exec_err!("interval text was decoded to an unexpected value: {other:?}"),
         }
     };
     let values: Result<arrow::array::IntervalMonthDayNanoArray> = texts.as_string::<i32>().iter().map(one).collect();
     Ok(Arc::new(values?))
 }
 
-/// As PostgreSQL compares an interval with zero: a month has 30 days, a day 24 hours.
+/// Compares an interval with zero as PostgreSQL does, counting 30 days per month and 24 hours per day.
 pub(super) fn sign(step: &IntervalMonthDayNano) -> std::cmp::Ordering {
     let days = i128::from(step.months) * 30 + i128::from(step.days);
     (days * 86_400_000_000_000 + i128::from(step.nanoseconds)).cmp(&0)
 }
 
-/// The time one step after `now`: months, then days on the wall clock, then the rest.
+/// Returns the timestamp one step after `now`, or `None` if there is none. Months and then days are added in local
+/// time, followed by the time part.
 pub(super) fn after(zone: TimeZone, now: i64, step: &IntervalMonthDayNano, per: i64) -> Option<i64> {
     // Nothing comes after infinity.
     if is_infinite(now) {

@@ -1,4 +1,5 @@
-//! `lag` and `lead` with an offset or a default that differs from row to row. DataFusion's take constants only.
+//! `lag` and `lead` with an offset or a default value that varies from row to row. DataFusion's versions accept only
+//! constants.
 
 use std::sync::Arc;
 
@@ -11,11 +12,12 @@ use datafusion::logical_expr::{PartitionEvaluator, Signature, Volatility, Window
 
 use crate::functions::numbers;
 
-/// Returns `lag` or `lead` of a value, an offset and perhaps a default.
+/// Returns `lag` or `lead` as a window function of a value, an offset and an optional default.
 pub(crate) fn varying_shift(is_lag: bool) -> Arc<WindowUDF> {
     Arc::new(WindowUDF::from(Shift { is_lag, signature: Signature::variadic_any(Volatility::Immutable) }))
 }
 
+/// The window function `pg_lag` or `pg_lead`, which evaluates its offset and default for each row.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Shift {
     is_lag: bool,

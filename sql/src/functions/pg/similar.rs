@@ -1,4 +1,4 @@
-//! `SIMILAR TO`: PostgreSQL's translation of the pattern into a regular expression.
+//! `SIMILAR TO`, implemented by translating the pattern into a regular expression as PostgreSQL does.
 
 use arrow::array::{Array, ArrayRef, AsArray, BooleanBuilder};
 use arrow::compute::cast;
@@ -14,7 +14,7 @@ use crate::catalogs::relations::field;
 use crate::error::to_datafusion;
 use syntax::pgtype::PgType;
 
-/// `pg_similar(text, pattern[, escape])`.
+/// Returns the function `pg_similar(text, pattern[, escape])`.
 pub(super) fn function() -> ScalarUDF {
     Whole::udf("pg_similar", similar_type, similar)
 }
@@ -28,7 +28,7 @@ fn similar_type(fields: &[FieldRef]) -> Result<FieldRef> {
         }
     }
     if fields.len() < 2 {
-        return plan_err!("SIMILAR TO takes a text and a pattern");
+        return plan_err!("SIMILAR TO requires a string and a pattern");
     }
     Ok(std::sync::Arc::new(field("similar", PgType::BOOL, true)))
 }
@@ -63,12 +63,12 @@ fn compiled(pattern: &str, escape: Option<&str>) -> Result<Regex> {
     Regex::new(&translated).map_err(|_| {
         to_datafusion(error!(
             InvalidRegularExpression,
-            "invalid regular expression: \"{pattern}\" of SIMILAR TO is not one"
+            "invalid regular expression: SIMILAR TO pattern \"{pattern}\" is malformed"
         ))
     })
 }
 
-/// PostgreSQL's similar_to_escape, in the syntax of our regular expressions.
+/// Translates a SIMILAR TO pattern like PostgreSQL's `similar_to_escape`, but into the syntax of the `regex` crate.
 fn translated(pattern: &str, escape: Option<&str>) -> model::Result<String> {
     let mut escape = escape.unwrap_or("\\").chars();
     let (escape, more) = (escape.next(), escape.next());
@@ -85,7 +85,7 @@ fn translated(pattern: &str, escape: Option<&str>) -> model::Result<String> {
             if c == '"' && !in_class {
                 return Err(error!(
                     InvalidUseOfEscapeCharacter,
-                    "SIMILAR TO does not take escape-double-quote separators"
+                    "escape-double-quote separators are not supported in SIMILAR TO"
                 ));
             }
             literal(c, &mut out);
@@ -118,14 +118,14 @@ fn translated(pattern: &str, escape: Option<&str>) -> model::Result<String> {
         }
     }
     if escaped {
-        // The escape at the end stands for itself in PostgreSQL's regular expression, which then is none.
+        // PostgreSQL copies a trailing escape character into the regular expression, which makes it invalid.
         out.push('\\');
     }
     out.push_str(")$");
     Ok(out)
 }
 
-/// A character that was escaped: a class such as `\d` keeps its meaning, as in PostgreSQL.
+/// Appends an escaped character. A class such as `\d` keeps its meaning, as in PostgreSQL.
 fn literal(c: char, out: &mut String) {
     let meta = c.is_ascii_punctuation() || matches!(c, 'd' | 'D' | 's' | 'S' | 'w' | 'W' | 'n' | 'r' | 't');
     if meta {
@@ -134,7 +134,7 @@ fn literal(c: char, out: &mut String) {
     out.push(c);
 }
 
-/// `[:alpha:]` inside a class, as it is.
+/// Copies a class such as `[:alpha:]` inside a bracket expression unchanged.
 fn posix_class(chars: &mut std::iter::Peekable<std::str::Chars<'_>>, out: &mut String) {
     out.push('[');
     for c in chars.by_ref() {
@@ -151,7 +151,7 @@ mod tests {
 
     #[test]
     fn patterns_match_as_in_postgres() {
-        // The answers of PostgreSQL 15.
+        // The expected values come from PostgreSQL 15.
         for (text, pattern, escape, expected) in [
             ("abc", "abc", None, true),
             ("abc", "a", None, false),

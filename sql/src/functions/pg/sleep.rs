@@ -1,4 +1,4 @@
-//! `pg_sleep`: waits without holding a thread, so that cancel and timeouts end it by dropping the query.
+//! `pg_sleep`. It waits without blocking a thread, so that cancellation and timeouts can end it by dropping the query.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,15 +11,16 @@ use datafusion::common::{Result, ScalarValue, internal_err};
 use datafusion::logical_expr::async_udf::{AsyncScalarUDF, AsyncScalarUDFImpl};
 use datafusion::logical_expr::{ColumnarValue, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility};
 
-/// The longest that one call waits: a day.
+/// The maximum duration of one sleep in seconds: one day.
 const SLEEP_MAX_S: f64 = 86_400.0;
 
-/// Every function of this file.
+/// Returns the function `pg_sleep`.
 pub(super) fn functions() -> Vec<ScalarUDF> {
     let signature = Signature::exact(vec![DataType::Float64], Volatility::Volatile);
     vec![AsyncScalarUDF::new(Arc::new(Sleep { signature })).into_scalar_udf()]
 }
 
+/// The asynchronous function `pg_sleep(seconds)`.
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct Sleep {
     signature: Signature,
@@ -39,7 +40,7 @@ impl ScalarUDFImpl for Sleep {
     }
 
     fn invoke_with_args(&self, _: ScalarFunctionArgs) -> Result<ColumnarValue> {
-        internal_err!("pg_sleep is only called asynchronously")
+        internal_err!("pg_sleep can only be evaluated asynchronously")
     }
 }
 

@@ -1,4 +1,5 @@
-//! The last steps of TDengine's aggregates, over what other aggregates have gathered; and the windows of a counted row.
+//! Scalar functions that finish TDengine's aggregates from the values that other aggregates have collected. Also
+//! contains the function that assigns rows to COUNT_WINDOW windows.
 
 use std::sync::Arc;
 
@@ -16,7 +17,7 @@ use crate::functions::grid::COUNTED_PER_ROW_MAX;
 use crate::functions::numbers;
 use syntax::pgtype::PgType;
 
-/// Every function of this file.
+/// Returns the finishing functions and `__count_windows`.
 pub(super) fn functions() -> Vec<ScalarUDF> {
     vec![
         Scalar::new("__percentiles", "f*", PgType::TEXT, |_, args| {
@@ -54,7 +55,7 @@ fn list() -> DataType {
 
 fn of_points(args: &[FieldRef], count: usize, returns: DataType) -> Result<FieldRef> {
     if args.len() != count || *args[0].data_type() != list() {
-        return plan_err!("the function takes the points of a time series");
+        return plan_err!("function requires the collected points of a time series");
     }
     Ok(Arc::new(Field::new("summary", returns, true)))
 }
@@ -64,11 +65,12 @@ fn groups(lists: &ArrayRef) -> impl Iterator<Item = Vec<(i64, f64)>> {
 }
 
 fn error_type(args: &[FieldRef]) -> Result<FieldRef> {
-    let [_] = args else { return plan_err!("the function takes one number") };
+    let [_] = args else { return plan_err!("function requires exactly one numeric argument") };
     Ok(Arc::new(Field::new("error", DataType::Float64, true)))
 }
 
-/// Returns what each integer loses as a double. Without it, the values of a counter beyond 2^53 cannot be told apart.
+/// Returns the rounding error of each integer when it is converted to a double. Without it, counter values above 2^53
+/// could not be distinguished.
 fn find_rounding_errors(values: &ArrayRef) -> Result<Float64Array> {
     let error = |exact: i128| (exact - exact as f64 as i128) as f64;
     Ok(match values.data_type() {
@@ -78,7 +80,8 @@ fn find_rounding_errors(values: &ArrayRef) -> Result<Float64Array> {
     })
 }
 
-/// Returns the rise per second between the last two points. A counter that falls has restarted at zero.
+/// Returns the increase per second between the last two points. A counter that decreases is assumed to have restarted
+/// at zero.
 fn rate(points: &[(i64, f64)], errors: &[(i64, f64)], per_second: f64) -> Option<f64> {
     let (&[.., (then, before), (time, now)], &[.., (_, lost_before), (_, lost_now)]) = (points, errors) else {
         return points.first().map(|_| 0.0);
@@ -87,7 +90,8 @@ fn rate(points: &[(i64, f64)], errors: &[(i64, f64)], per_second: f64) -> Option
     Some(if rise < 0.0 { now } else { rise } * per_second / time.abs_diff(then) as f64)
 }
 
-/// None where no one line is the best. The spelling is TDengine's.
+/// Fits a least-squares line and returns it in TDengine's text format (including its spelling `slop`). Returns `None`
+/// if there is no unique best line.
 fn line(points: &[(i64, f64)], start: f64, step: f64) -> Option<String> {
     let count = points.len() as f64;
     let (middle, mean) = ((count - 1.0) / 2.0, points.iter().map(|point| point.1).sum::<f64>() / count);
@@ -98,11 +102,12 @@ fn line(points: &[(i64, f64)], start: f64, step: f64) -> Option<String> {
 }
 
 fn windows_type(args: &[FieldRef]) -> Result<FieldRef> {
-    let [_, _, _] = args else { return plan_err!("the function takes a row, a size and a step") };
+    let [_, _, _] = args else { return plan_err!("function requires a row number, a window size and a step") };
     Ok(Arc::new(Field::new("windows", list(), true)))
 }
 
-/// `(row, size, step)`: the numbers of the windows that a row is in, where one begins every `step` rows.
+/// Implements `__count_windows(row, size, step)`. Returns the numbers of the windows that contain the row, given that a
+/// window starts every `step` rows.
 fn windows(args: &[ArrayRef]) -> Result<ArrayRef> {
     let [rows, sizes, steps] = [0, 1, 2].map(|at| numbers::<Int64Type>(&args[at]));
     let (rows, sizes, steps) = (rows?, sizes?, steps?);

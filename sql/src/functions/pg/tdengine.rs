@@ -20,7 +20,7 @@ use crate::functions::grid::Windows;
 use syntax::pgtype::PgType;
 use syntax::pgvalue::TimeZone;
 
-/// Every function of this file.
+/// Returns TDengine's scalar functions.
 pub(super) fn functions() -> Vec<ScalarUDF> {
     let scalars = vec![
         Scalar::new("to_iso8601", "k?t", PgType::TEXT, |call, args| {
@@ -42,7 +42,7 @@ pub(super) fn functions() -> Vec<ScalarUDF> {
             let mode = args.get(1).map(int).transpose()?.unwrap_or(0);
             match mode {
                 0..=7 => Ok(week(day(call, &args[0])?, mode).into()),
-                _ => Err(to_datafusion(model::error!(InvalidParameterValue, "the mode of week() is 0 to 7"))),
+                _ => Err(to_datafusion(model::error!(InvalidParameterValue, "the mode of week() must be between 0 and 7"))),
             }
         }),
         Scalar::new("to_base64", "t", PgType::TEXT, |_, args| {
@@ -63,7 +63,8 @@ pub(super) fn functions() -> Vec<ScalarUDF> {
     scalars.into_iter().map(Scalar::udf).chain(wholes).collect()
 }
 
-/// TDengine's zones may be written `+08:00`, `+0800`, `z`; as hours west of a POSIX zone.
+/// Converts a time zone in TDengine's notation (`+08:00`, `+0800`, `z`) to a POSIX zone name, which counts hours west
+/// of UTC.
 fn offset_name(name: &str) -> String {
     let flip = |rest: &str, sign: char| {
         let rest = rest.replace(':', "");
@@ -78,7 +79,8 @@ fn offset_name(name: &str) -> String {
     }
 }
 
-/// `2017-07-14T02:40:00.000Z`, `…+0800`: milliseconds, or microseconds if there are any.
+/// Formats a timestamp as `2017-07-14T02:40:00.000Z` or `…+0800`. It shows milliseconds, or microseconds if they are
+/// needed.
 fn iso8601(zone: TimeZone, micros: i64) -> Result<String> {
     let local = to_local(zone, micros, 1_000_000);
     let at = civil(local.div_euclid(1_000_000))?;
@@ -99,11 +101,13 @@ fn day(call: &Call<'_>, at: &Cell) -> Result<NaiveDate> {
     Ok(civil(to_local(call.zone()?, int(at)?, 1_000_000).div_euclid(1_000_000))?.date())
 }
 
-/// MySQL's week numbers: bit 0 is Monday first, bit 1 counts from 1, bit 2 (xor bit 0 …) wants the first full week.
+/// Returns the week number as MySQL's WEEK() does. If bit 0 of `mode` is set, weeks start on Monday. If bit 1 is set,
+/// they are numbered from 1. Bits 0 and 2 together determine which week is the first.
 fn week(date: NaiveDate, mode: i64) -> i64 {
     let monday = mode & 1 == 1;
     let from_one = mode & 2 == 2;
-    // In modes 0, 2, 5 and 7 week 1 is the first that begins in this year; otherwise the first with four days in it.
+    // In modes 0, 2, 5 and 7, week 1 is the first week that starts in this year. Otherwise it is the first with four
+    // days in this year.
     let begins = matches!(mode, 0 | 2 | 5 | 7);
     let first_of = |year: i32| {
         let january = NaiveDate::from_ymd_opt(year, 1, 1).unwrap_or(date);
@@ -124,12 +128,12 @@ fn week(date: NaiveDate, mode: i64) -> i64 {
     (today - this) / 7 + 1
 }
 
-/// Each number is its bytes, the highest first; NULL is none.
+/// Implements `char(n, …)`. Each number contributes its bytes, most significant first. NULL contributes none.
 fn characters(numbers: &[Cell]) -> Result<Cell> {
     let bytes = |number: i64| number.to_be_bytes().into_iter().skip_while(|byte| *byte == 0);
     match String::from_utf8(numbers.iter().flat_map(int).flat_map(bytes).collect()) {
         Ok(text) if !text.contains('\0') => Ok(text.into()),
-        _ => Err(to_datafusion(model::error!(CharacterNotInRepertoire, "the bytes of char() are no text in UTF-8"))),
+        _ => Err(to_datafusion(model::error!(CharacterNotInRepertoire, "the arguments of char() do not form a valid UTF-8 string"))),
     }
 }
 
@@ -141,7 +145,7 @@ fn crc32(bytes: &[u8]) -> u32 {
 fn difference_type(fields: &[FieldRef]) -> Result<FieldRef> {
     match fields.len() {
         2 | 3 => Ok(Arc::new(field("timediff", PgType::INT8, true))),
-        _ => plan_err!("timediff() takes two timestamps and a unit"),
+        _ => plan_err!("timediff() requires two timestamps and an optional unit"),
     }
 }
 
@@ -154,7 +158,7 @@ fn truncated_type(fields: &[FieldRef]) -> Result<FieldRef> {
     }
 }
 
-/// Nanoseconds of one of TDengine's units: `1b`, `1u`, `1a`, `1s`, `1m`, `1h`, `1d`, `1w`.
+/// Returns the length in nanoseconds of one of TDengine's time units: `1b`, `1u`, `1a`, `1s`, `1m`, `1h`, `1d`, `1w`.
 fn unit_nanos(array: &ArrayRef) -> Result<Option<i64>> {
     if array.is_empty() || array.is_null(0) {
         return Ok(None);
@@ -173,14 +177,14 @@ fn unit_nanos(array: &ArrayRef) -> Result<Option<i64>> {
         "w" => 604_800_000_000_000,
         _ => {
             return Err(to_datafusion(
-                model::error!(InvalidParameterValue, "\"{name}\" is no time unit")
-                    .with_hint("Units are 1b, 1u, 1a, 1s, 1m, 1h, 1d, 1w."),
+                model::error!(InvalidParameterValue, "invalid time unit \"{name}\"")
+                    .with_hint("Valid units are 1b, 1u, 1a, 1s, 1m, 1h, 1d, 1w."),
             ));
         }
     }))
 }
 
-/// `timediff(a, b[, unit])`: a minus b in whole units, or in ticks of a.
+/// Implements `timediff(a, b[, unit])`. Returns `a` minus `b` in whole units, by default in ticks of `a`.
 fn timediff(call: &Call<'_>, args: &[ArrayRef], count: usize, _: &FieldRef) -> Result<ArrayRef> {
     let (a, b) = (moments(call, &args[0])?, moments(call, &args[1])?);
     let tick = 1_000_000_000 / a.per_second;
@@ -197,11 +201,12 @@ fn timediff(call: &Call<'_>, args: &[ArrayRef], count: usize, _: &FieldRef) -> R
     Ok(Arc::new((0..count).map(one).collect::<Int64Array>()))
 }
 
-/// `timetruncate(ts, unit[, use_current_timezone = 1])`; weeks begin on Thursdays, as the epoch did.
+/// Implements `timetruncate(ts, unit[, use_current_timezone = 1])`. Weeks start on Thursday, the weekday of the Unix
+/// epoch.
 fn timetruncate(call: &Call<'_>, args: &[ArrayRef], _: usize, of: &FieldRef) -> Result<ArrayRef> {
     let moments = moments(call, &args[0])?;
     let Some(unit) = args.get(1).map(unit_nanos).transpose()?.flatten() else {
-        return exec_err!("timetruncate() takes a timestamp and a unit");
+        return exec_err!("timetruncate() requires a timestamp and a unit");
     };
     let local = match args.get(2) {
         Some(flag) if !flag.is_empty() && flag.is_valid(0) => {
@@ -215,7 +220,7 @@ fn timetruncate(call: &Call<'_>, args: &[ArrayRef], _: usize, of: &FieldRef) -> 
     let step = (unit / (1_000_000_000 / per)).max(1);
     let days = step / (86_400 * per);
     let ticks: Int64Array = match (zone, of.data_type()) {
-        // A day of the wall clock has 23 or 25 hours when the clocks change.
+        // A local day has 23 or 25 hours when daylight saving time starts or ends.
         (_, DataType::Timestamp(unit, Some(_))) if days > 0 && !matches!(zone, TimeZone::Fixed(_)) => {
             let windows = Windows::parse(&format!("{days}d"), "", "", &zone.name(), *unit).map_err(to_datafusion)?;
             let outside = || to_datafusion(model::error!(DatetimeFieldOverflow, "timestamp out of range"));

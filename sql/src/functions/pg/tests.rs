@@ -1,4 +1,5 @@
-//! Functions against PostgreSQL 15: each line is an expression, ` => `, and what PostgreSQL prints in Europe/Berlin.
+//! Compares the results of functions with those of PostgreSQL 15 and TDengine. Each line of test data has an
+//! expression, ` => `, and the expected output in the time zone Europe/Berlin.
 
 use crate::catalogs::tests::{context, print, run};
 

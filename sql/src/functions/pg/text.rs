@@ -1,4 +1,4 @@
-//! Values as PostgreSQL's text: `CAST(x AS text)`, and arguments of functions that take anything.
+//! Converts values to and from PostgreSQL's text format, for `CAST(x AS text)` and for functions that accept any type.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use crate::error::to_datafusion;
 use syntax::pgtype::PgType;
 use syntax::pgvalue::{OidNames, ValueSettings, decode, text_of};
 
-/// The text of one value, None for NULL.
+/// Returns the text form of one value, or `None` for NULL.
 pub(super) fn show(call: &Call<'_>, array: &ArrayRef, field: &Field, row: usize) -> Result<Option<String>> {
     if array.is_null(row) {
         return Ok(None);
@@ -25,14 +25,14 @@ pub(super) fn show(call: &Call<'_>, array: &ArrayRef, field: &Field, row: usize)
     text_of(array, row, PgType::of(field), &settings(call)?).map_err(to_datafusion)
 }
 
-/// How the session prints values.
+/// Returns the session's settings for printing and parsing values.
 pub(super) fn settings(call: &Call<'_>) -> Result<Arc<ValueSettings>> {
     let oid_names = call.session.map(|session| Arc::clone(session) as Arc<dyn OidNames>);
     let values = call.session.map_or_else(ValueSettings::default, |session| session.settings.now().values());
     Ok(Arc::new(ValueSettings { time_zone: call.zone()?, oid_names, ..values }))
 }
 
-/// Converts an argument to the type of its parameter. A text is read as a literal of that type.
+/// Converts an argument to the type of its parameter. A string is parsed as a literal of that type.
 pub(super) fn convert(call: &Call<'_>, array: &ArrayRef, to: PgType) -> Result<ArrayRef> {
     let arrow = to.arrow();
     if array.is_empty() {

@@ -1,5 +1,5 @@
-//! Casts to the types that are text here: `varchar(n)`, `char(n)`, `"char"`, `json`, `uuid`, and arrays of some.
-//! [`crate::compat`] puts them in.
+//! Casts to the types that are stored as text: `varchar(n)`, `char(n)`, `"char"`, `json`, `uuid`, and arrays of some of
+//! them. [`crate::compat`] rewrites such casts into these functions.
 
 use std::sync::Arc;
 
@@ -19,7 +19,7 @@ use crate::error::to_datafusion;
 use syntax::pgtype::PgType;
 use syntax::pgvalue::decode;
 
-/// Every function of this file.
+/// Returns the functions that cast to types stored as text.
 pub(super) fn functions() -> Vec<ScalarUDF> {
     vec![
         Whole::udf("pg_varchar", |_| typed(PgType::VARCHAR), |call, args, count, _| limited(call, args, count, false)),
@@ -51,7 +51,7 @@ pub(super) fn functions() -> Vec<ScalarUDF> {
     ]
 }
 
-/// The result of a cast to an array, which keeps the dimensions of its argument.
+/// Returns the result field of a cast to an array type, which keeps the dimensions of its argument.
 fn array_type(fields: &[FieldRef], element: PgType) -> Result<FieldRef> {
     let array = element.array_of().unwrap_or(element);
     match fields.first().map(|field| field.data_type()) {
@@ -66,9 +66,10 @@ fn cast_array(call: &Call<'_>, args: &[ArrayRef], _: usize, of: &FieldRef) -> Re
     super::convert::Conversion::new(PgType::of(of), of.data_type().clone()).convert(call, &args[0])
 }
 
-/// Casts to `"char"`: a number is the byte, and so is `\ooo` in octal. Of other texts the first byte counts.
+/// Casts to `"char"`. An integer or an octal escape `\ooo` gives the byte value. Any other string yields its first
+/// byte.
 fn single_bytes(_: &Call<'_>, args: &[ArrayRef], _: usize, _: &FieldRef) -> Result<ArrayRef> {
-    let [values] = args else { return plan_err!("a cast has a value") };
+    let [values] = args else { return plan_err!("a cast requires an operand") };
     let byte = |text: &str| match *text.as_bytes() {
         _ if values.data_type().is_integer() => {
             text.parse().map(i8::cast_unsigned).map_err(|_| error!(NumericValueOutOfRange, "\"char\" out of range"))
@@ -99,7 +100,7 @@ fn typed(pg: PgType) -> Result<FieldRef> {
 }
 
 fn checked_type(fields: &[FieldRef], pg: PgType) -> Result<FieldRef> {
-    let Some(given) = fields.first() else { return plan_err!("a cast has a value") };
+    let Some(given) = fields.first() else { return plan_err!("a cast requires an operand") };
     if !(given.data_type().is_string() || given.data_type().is_null()) {
         let (from, to) = (syntax::pgvalue::type_name(PgType::of(given)), pg.name);
         return Err(to_datafusion(error!(CannotCoerce, "cannot cast type {from} to {to}")));
@@ -107,7 +108,8 @@ fn checked_type(fields: &[FieldRef], pg: PgType) -> Result<FieldRef> {
     typed(pg)
 }
 
-/// Text cut to a length; `padded` to it too. A cast cuts without asking, unlike an INSERT.
+/// Truncates each value's text to the given length, and pads it with spaces if `padded` is set. Unlike INSERT, a cast
+/// truncates without an error.
 fn limited(call: &Call<'_>, args: &[ArrayRef], count: usize, padded: bool) -> Result<ArrayRef> {
     let length = match args.get(1) {
         Some(length) => cast(length, &DataType::Int64)?.as_primitive::<Int64Type>().iter().next().flatten(),
@@ -138,7 +140,7 @@ fn limited(call: &Call<'_>, args: &[ArrayRef], count: usize, padded: bool) -> Re
     Ok(Arc::new(out.finish()))
 }
 
-/// Text that is a value of its type, as it is.
+/// Parses each string as a value of type `pg`, and returns the text in which that value is stored.
 fn read(call: &Call<'_>, args: &[ArrayRef], count: usize, pg: PgType) -> Result<ArrayRef> {
     let texts = cast(&args[0], &DataType::Utf8)?;
     let settings = super::text::settings(call)?;

@@ -1,6 +1,8 @@
-//! Times: `date_trunc`, `date_part`, `age`, `time_bucket`, `timezone` and their kin, in the session's time zone.
+//! Date and time functions, such as `date_trunc`, `date_part`, `age`, `time_bucket` and `timezone`. They work in the
+//! session's time zone.
 //!
-//! They keep the unit of their argument: milliseconds stay milliseconds. A date or a text is taken as a timestamptz.
+//! Results keep the precision of their argument: milliseconds stay milliseconds. A date or string argument is treated
+//! as a timestamptz.
 
 mod buckets;
 mod constructors;
@@ -28,7 +30,7 @@ use syntax::pgvalue::{TimeZone, full_name};
 
 pub(super) const SECOND_NS: i64 = 1_000_000_000;
 
-/// Every function of this file.
+/// Returns the date and time functions, including those of the submodules.
 pub(super) fn functions() -> Vec<ScalarUDF> {
     let scalars = vec![
         Scalar::new("pg_timestamptz", "t", PgType::TIMESTAMPTZ, |call, args| literal(call, args, PgType::TIMESTAMPTZ)),
@@ -42,7 +44,7 @@ pub(super) fn functions() -> Vec<ScalarUDF> {
         Scalar::new("localtimestamp", "", PgType::TIMESTAMP, |call, _| {
             Ok(Cell::Int(to_local(call.zone()?, call.context()?.now_us, 1_000_000)))
         }),
-        // DataFusion's `current_date` and `current_time` take a zone that Arrow cannot read for UTC.
+        // DataFusion's `current_date` and `current_time` fall back to UTC if Arrow cannot parse the time zone.
         Scalar::new("current_date", "", PgType::DATE, |call, _| Ok(local_now(call)?.0.into())),
         Scalar::new("today", "", PgType::TIMESTAMPTZ, |call, _| {
             let zone = call.zone()?;
@@ -69,32 +71,33 @@ fn local_now(call: &Call<'_>) -> Result<(i64, i64)> {
     Ok(split_local(call.zone()?, call.context()?.now_us, 1_000_000))
 }
 
-/// A literal that Arrow does not read: [`crate::compat`] makes calls of them.
+/// Parses a timestamp literal that Arrow cannot parse. [`crate::compat`] rewrites such literals into calls of this
+/// function.
 fn literal(call: &Call<'_>, args: &[Cell], of: PgType) -> Result<Cell> {
     let settings = super::text::settings(call)?;
     match syntax::pgvalue::decode(of, false, text(&args[0])?.as_bytes(), &settings).map_err(to_datafusion)? {
         datafusion::scalar::ScalarValue::TimestampMicrosecond(micros, _) => Ok(micros.into()),
-        // More than six digits of a second: rounded, as PostgreSQL rounds.
+        // More than six fractional digits are rounded, as in PostgreSQL.
         datafusion::scalar::ScalarValue::TimestampNanosecond(nanos, _) => {
             Ok(nanos.map(|nanos| nanos.saturating_add(500).div_euclid(1000)).into())
         }
-        other => exec_err!("a timestamp is read as {other:?}"),
+        other => exec_err!("timestamp text was decoded to an unexpected value: {other:?}"),
     }
 }
 
-/// `timezone(zone, x)`.
+/// Returns the function `timezone(zone, x)`.
 pub(crate) fn zone_function() -> &'static Arc<ScalarUDF> {
     static FUNCTION: LazyLock<Arc<ScalarUDF>> =
         LazyLock::new(|| Arc::new(Whole::udf("timezone", timezone_type, timezone)));
     &FUNCTION
 }
 
-/// Whether ticks of a time are no number but `infinity` or `-infinity`, which stays what it is in every calculation.
+/// Returns whether `ticks` represents `infinity` or `-infinity`. Every calculation leaves these values unchanged.
 pub(super) const fn is_infinite(ticks: i64) -> bool {
     matches!(ticks, i64::MIN | i64::MAX)
 }
 
-/// Ticks of a moment as ticks of the wall clock of a zone.
+/// Converts ticks since the Unix epoch to ticks of local time in `zone`.
 pub(super) fn to_local(zone: TimeZone, ticks: i64, per_second: i64) -> i64 {
     if is_infinite(ticks) {
         return ticks;
@@ -102,7 +105,7 @@ pub(super) fn to_local(zone: TimeZone, ticks: i64, per_second: i64) -> i64 {
     ticks.saturating_add(i64::from(zone.offset_at(ticks.div_euclid(per_second))) * per_second)
 }
 
-/// Ticks of the wall clock of a zone as ticks of the moment.
+/// Converts ticks of local time in `zone` to ticks since the Unix epoch.
 pub(super) fn to_utc(zone: TimeZone, local: i64, per_second: i64) -> i64 {
     if is_infinite(local) {
         return local;
@@ -111,7 +114,7 @@ pub(super) fn to_utc(zone: TimeZone, local: i64, per_second: i64) -> i64 {
     seconds.saturating_mul(per_second).saturating_add(local.rem_euclid(per_second))
 }
 
-/// Returns what the clock of a zone shows: days since 1970-01-01, and nanoseconds since midnight.
+/// Returns the local time in `zone` as days since 1970-01-01 and nanoseconds since midnight.
 pub(super) fn split_local(zone: TimeZone, ticks: i64, per_second: i64) -> (i64, i64) {
     let epoch_s = ticks.div_euclid(per_second);
     let local_s = epoch_s.saturating_add(zone.offset_at(epoch_s).into());
@@ -119,13 +122,13 @@ pub(super) fn split_local(zone: TimeZone, ticks: i64, per_second: i64) -> (i64, 
     (local_s.div_euclid(86_400), local_s.rem_euclid(86_400) * SECOND_NS + fraction)
 }
 
-/// Returns the ticks of a finite timestamp, or 22008.
+/// Converts seconds and nanoseconds since the epoch to ticks. Fails with 22008 unless the result is a finite timestamp.
 pub(super) fn to_ticks(epoch_s: i64, nanos: i64, per_second: i64) -> Result<i64> {
     let ticks = epoch_s.checked_mul(per_second).and_then(|ticks| ticks.checked_add(nanos / (SECOND_NS / per_second)));
     ticks.filter(|ticks| !is_infinite(*ticks)).ok_or_else(|| out_of_range("timestamp"))
 }
 
-/// Returns days since 1970-01-01 as a finite date, or 22008.
+/// Converts days since 1970-01-01 to a date. Fails with 22008 unless the result is a finite date.
 pub(super) fn to_date32(days: i64) -> Result<i32> {
     i32::try_from(days)
         .ok()
@@ -133,16 +136,17 @@ pub(super) fn to_date32(days: i64) -> Result<i32> {
         .ok_or_else(|| out_of_range("date"))
 }
 
-/// Moments in an argument.
+/// The values of a timestamp argument, with their precision.
 pub(super) struct Moments {
-    /// Ticks since the epoch, or of the wall clock if there is no zone.
+    /// Ticks since the Unix epoch, or ticks of local time if `zoned` is false.
     pub(super) ticks: Int64Array,
-    /// Ticks in a second.
+    /// The number of ticks per second.
     pub(super) per_second: i64,
-    /// Whether they are moments, not readings of a wall clock.
+    /// Whether the values are absolute instants (timestamptz) instead of local times.
     pub(super) zoned: bool,
 }
 
+/// Returns the number of ticks of `unit` per second.
 pub(super) const fn per_second(unit: TimeUnit) -> i64 {
     match unit {
         TimeUnit::Second => 1,
@@ -152,7 +156,7 @@ pub(super) const fn per_second(unit: TimeUnit) -> i64 {
     }
 }
 
-/// Reads an argument as moments. A date is its midnight in the session's zone.
+/// Converts an argument to timestamps. A date becomes its midnight in the session's time zone.
 pub(super) fn moments(call: &Call<'_>, array: &ArrayRef) -> Result<Moments> {
     match array.data_type() {
         DataType::Timestamp(unit, zone) => {
@@ -173,18 +177,18 @@ pub(super) fn moments(call: &Call<'_>, array: &ArrayRef) -> Result<Moments> {
                 let value = syntax::pgvalue::decode(PgType::TIMESTAMPTZ, false, text.as_bytes(), &settings);
                 match value.map_err(to_datafusion)? {
                     datafusion::scalar::ScalarValue::TimestampMicrosecond(value, _) => Ok(value),
-                    other => exec_err!("a timestamp is read as {other:?}"),
+                    other => exec_err!("timestamp text was decoded to an unexpected value: {other:?}"),
                 }
             };
             let ticks: Result<Int64Array> = texts.as_string::<i32>().iter().map(read).collect();
             Ok(Moments { ticks: ticks?, per_second: 1_000_000, zoned: true })
         }
         DataType::Null => Ok(Moments { ticks: Int64Array::new_null(array.len()), per_second: 1_000_000, zoned: true }),
-        other => exec_err!("{other} is no timestamp"),
+        other => exec_err!("expected a timestamp argument, but found type {other}"),
     }
 }
 
-/// What [`moments`] makes of an argument's type.
+/// Returns the field of the timestamps that [`moments`] produces for an argument.
 fn moment_field(of: &FieldRef) -> FieldRef {
     let data_type = match of.data_type() {
         timestamp @ DataType::Timestamp(..) => timestamp.clone(),
@@ -197,12 +201,13 @@ fn interval_type(_: &[FieldRef]) -> Result<FieldRef> {
     Ok(Arc::new(field("age", PgType::INTERVAL, true)))
 }
 
-/// Applies `of` to each moment, with its row.
+/// Calls `of` with the row number and the ticks of each non-NULL timestamp, and collects the results.
 fn map(moments: &Moments, mut of: impl FnMut(usize, i64) -> Result<i64>) -> Result<Int64Array> {
     let one = |(row, ticks): (usize, Option<i64>)| ticks.map(|ticks| of(row, ticks)).transpose();
     moments.ticks.iter().enumerate().map(one).collect()
 }
 
+/// Converts seconds of local time since 1970-01-01 to a calendar date and time. Fails with 22008 if it is out of range.
 pub(super) fn civil(local_s: i64) -> Result<NaiveDateTime> {
     match DateTime::from_timestamp(local_s, 0) {
         Some(at) => Ok(at.naive_utc()),
@@ -210,7 +215,7 @@ pub(super) fn civil(local_s: i64) -> Result<NaiveDateTime> {
     }
 }
 
-/// Reads the name of a unit. `source`, the type that it is applied to, is for the error.
+/// Parses the name of a time unit. `source` is the type that the unit applies to, and is used in the error message.
 pub(super) fn parse_unit(name: &str, source: PgType) -> model::Result<Unit> {
     Unit::parse(name).ok_or_else(|| {
         model::error!(InvalidParameterValue, "unit \"{name}\" not recognized for type {}", full_name(source))
@@ -218,7 +223,7 @@ pub(super) fn parse_unit(name: &str, source: PgType) -> model::Result<Unit> {
     })
 }
 
-/// Reads an argument as zones: names, or intervals east of Greenwich.
+/// Converts an argument to time zones. It may hold zone names, or intervals that give the offset east of UTC.
 fn parse_zones(array: &ArrayRef) -> Result<Vec<Option<TimeZone>>> {
     if !matches!(array.data_type(), DataType::Interval(_)) {
         return parse_texts(array, TimeZone::of_clock);
@@ -235,7 +240,7 @@ fn finite_type(fields: &[FieldRef]) -> Result<FieldRef> {
         [of] if of.data_type().is_temporal() || of.data_type().is_null() => {
             Ok(Arc::new(field("isfinite", PgType::BOOL, true)))
         }
-        _ => plan_err!("isfinite() takes a date, a timestamp or an interval"),
+        _ => plan_err!("isfinite() requires a date, timestamp or interval argument"),
     }
 }
 
@@ -248,7 +253,7 @@ fn is_finite(call: &Call<'_>, args: &[ArrayRef], _: usize, _: &FieldRef) -> Resu
     Ok(Arc::new(moments.ticks.iter().map(|ticks| ticks.map(|ticks| !is_infinite(ticks))).collect::<BooleanArray>()))
 }
 
-/// An interval, and of a transaction's number one as well: `age(xmin)`.
+/// Returns the result field of `age`: an interval, or an integer for a transaction ID as in `age(xmin)`.
 fn age_type(fields: &[FieldRef]) -> Result<FieldRef> {
     match fields {
         [of] if PgType::of(of) == PgType::XID => Ok(Arc::new(field("age", PgType::INT4, true))),
@@ -256,7 +261,8 @@ fn age_type(fields: &[FieldRef]) -> Result<FieldRef> {
     }
 }
 
-/// `age(a, b)`: years, months, days and time from b to a; `age(a)` is from midnight today.
+/// Implements `age(a, b)`, the years, months, days and time from `b` to `a`. `age(a)` measures from `a` to midnight
+/// today.
 fn age(call: &Call<'_>, args: &[ArrayRef], count: usize, of: &FieldRef) -> Result<ArrayRef> {
     if of.data_type() == &DataType::Int32 {
         let newest = (call.context()?.catalog.index & u64::from(u32::MAX)) as i64;
@@ -289,7 +295,8 @@ fn age(call: &Call<'_>, args: &[ArrayRef], count: usize, of: &FieldRef) -> Resul
     Ok(Arc::new(ages?))
 }
 
-/// Whole months, whole days and the rest from `earlier` to `later`, both microseconds of a wall clock.
+/// Returns the interval from `earlier` to `later` as whole months, whole days and a remainder. Both are microseconds of
+/// local time.
 fn between(later: i64, earlier: i64) -> Result<IntervalMonthDayNano> {
     if is_infinite(later) || is_infinite(earlier) {
         return Err(super::infinity::no_difference("timestamps"));
@@ -308,7 +315,7 @@ fn between(later: i64, earlier: i64) -> Result<IntervalMonthDayNano> {
         days -= 1;
     }
     if days < 0 {
-        // The days of the earlier moment's month are what one month is worth.
+        // A borrowed month has as many days as the month of the earlier timestamp.
         let start = NaiveDate::from_ymd_opt(b.year(), b.month(), 1);
         let next = start.and_then(|start| start.checked_add_months(Months::new(1)));
         days += start.zip(next).map_or(30, |(start, next)| (next - start).num_days());
@@ -329,12 +336,12 @@ fn timezone_type(fields: &[FieldRef]) -> Result<FieldRef> {
             }
             _ => field("timezone", PgType::TIMESTAMP, true),
         })),
-        _ => plan_err!("timezone() takes a zone and a timestamp"),
+        _ => plan_err!("timezone() requires a time zone and a timestamp"),
     }
 }
 
-/// `timezone(zone, x)`, `x AT TIME ZONE zone`: a moment as that zone's wall clock, or the other way round. Without
-/// arguments TDengine's: the session's zone.
+/// Implements `timezone(zone, x)` and `x AT TIME ZONE zone`, which convert an instant to local time in that zone, or
+/// the reverse. Without arguments it returns the session's time zone, as in TDengine.
 fn timezone(call: &Call<'_>, args: &[ArrayRef], count: usize, of: &FieldRef) -> Result<ArrayRef> {
     let [zones, values] = args else {
         return Ok(Arc::new(arrow::array::StringArray::from(vec![call.zone()?.name(); count])));

@@ -1,4 +1,4 @@
-//! JSON out of values of any type: `to_json`, `json_build_object` and their kin.
+//! Functions that convert values of any type to JSON, such as `to_json` and `json_build_object`.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use syntax::pgtype::PgType;
 use syntax::pgvalue::json::normal;
 use syntax::pgvalue::{ValueSettings, text_of};
 
-/// Every function of this file.
+/// Returns the functions that build JSON.
 pub(super) fn functions() -> Vec<ScalarUDF> {
     vec![
         Whole::udf("json_build_object", |_| typed(PgType::JSON), build_object),
@@ -48,10 +48,10 @@ fn typed(pg: PgType) -> Result<FieldRef> {
 }
 
 fn of_one(fields: &[FieldRef], pg: PgType) -> Result<FieldRef> {
-    if fields.len() == 1 { typed(pg) } else { plan_err!("a conversion to json takes one value") }
+    if fields.len() == 1 { typed(pg) } else { plan_err!("conversion to json requires exactly one argument") }
 }
 
-/// A second argument asks for line breaks.
+/// Returns the result field of `row_to_json` and `array_to_json`. Their optional second argument requests line breaks.
 fn of_container(fields: &[FieldRef]) -> Result<FieldRef> {
     match fields {
         [_, pretty] if *pretty.data_type() == DataType::Boolean => typed(PgType::JSON),
@@ -67,7 +67,7 @@ fn null_key<T>() -> Result<T> {
     Err(to_datafusion(error!(NullValueNotAllowed, "null value not allowed for object key")))
 }
 
-/// Returns what `write` writes for each row, as json or jsonb. Where it writes nothing the result is NULL.
+/// Collects the output of `write` for each row as json or jsonb. A row with no output becomes NULL.
 fn write_rows(count: usize, of: &FieldRef, write: impl Fn(usize, &mut String) -> Result<()>) -> Result<ArrayRef> {
     let mut out = StringBuilder::with_capacity(count, count * 32);
     let (mut text, is_jsonb) = (String::new(), PgType::of(of) == PgType::JSONB);
@@ -145,7 +145,8 @@ fn aggregate_pairs(call: &Call<'_>, args: &[ArrayRef], count: usize, of: &FieldR
     })
 }
 
-/// Calls `write` with the elements of all lists and the places of each one that is not empty.
+/// Calls `write` for each non-empty list, with the encoder for the elements of all lists and the range of this list's
+/// elements.
 fn aggregate(
     call: &Call<'_>,
     args: &[ArrayRef],
@@ -161,9 +162,9 @@ fn aggregate(
 }
 
 fn write_pair(pair: &[Encoder], row: usize, out: &mut String) -> Result<()> {
-    let [key, value] = pair else { return plan_err!("a field of an object has a key and a value") };
+    let [key, value] = pair else { return plan_err!("a JSON object field requires a key and a value") };
     if key.is_null(row) {
-        return invalid("the key of an object must not be null");
+        return invalid("JSON object key must not be null");
     }
     if !key.parts.is_empty() || key.is_json {
         return invalid("key value must be scalar, not array, composite, or json");
@@ -174,7 +175,7 @@ fn write_pair(pair: &[Encoder], row: usize, out: &mut String) -> Result<()> {
     value.write(row, ",", out)
 }
 
-/// `json_object` of keys and values in one array or in two.
+/// Implements `json_object`, whose keys and values are given in one array or in two.
 fn object_of_texts(args: &[Cell]) -> Result<String> {
     let parse = |arg| ArrayLiteral::parse(text(arg)?).map_err(to_datafusion);
     let arrays = args.iter().map(parse).collect::<Result<Vec<_>>>()?;
@@ -201,16 +202,16 @@ struct Encoder {
     values: ArrayRef,
     pg: PgType,
     is_json: bool,
-    /// As a field of a row: its quoted name.
+    /// The quoted field name, if this column is a field of a row.
     name: String,
-    /// The elements of an array, or the fields of a row.
+    /// The encoders for the elements of an array, or for the fields of a row.
     parts: Vec<Encoder>,
     settings: Arc<ValueSettings>,
 }
 
 impl Encoder {
     fn of_arguments(call: &Call<'_>, args: &[ArrayRef]) -> Result<Vec<Self>> {
-        // Times are written in ISO 8601 whatever the session says.
+        // Timestamps are written in ISO 8601 regardless of the session's DateStyle.
         let settings = Arc::new(ValueSettings { time_zone: call.zone()?, ..ValueSettings::default() });
         let encoder = |(values, field): (_, &FieldRef)| Self::new(values, field, Label::of(field).as_ref(), &settings);
         Ok(args.iter().zip(call.fields).map(encoder).collect())
@@ -240,7 +241,7 @@ impl Encoder {
         self.values.data_type().is_null() || self.values.is_null(row)
     }
 
-    /// Writes one value. `separator` stands between the parts of its outermost level.
+    /// Writes one value. `separator` is written between the elements or fields of its outermost level.
     fn write(&self, row: usize, separator: &str, out: &mut String) -> Result<()> {
         match self.values.data_type() {
             _ if self.is_null(row) => out.push_str("null"),
@@ -262,7 +263,7 @@ impl Encoder {
         Ok(match self.values.data_type() {
             _ if self.is_json => text,
             DataType::Boolean => (text == "t").to_string(),
-            // NaN and infinity are no numbers of JSON.
+            // JSON has no numbers for NaN and infinity, so those become strings.
             of if of.is_numeric() && text.ends_with(|last: char| last.is_ascii_digit()) => text,
             DataType::Timestamp(..) => {
                 let (time, era) = text.strip_suffix(" BC").map_or((text.as_str(), ""), |time| (time, " BC"));

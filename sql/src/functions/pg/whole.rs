@@ -1,4 +1,5 @@
-//! Functions over whole arrays, whose result depends on the types of their arguments.
+//! A framework for scalar functions that process a whole batch of rows at once, and whose result type depends on the
+//! types of their arguments.
 
 use std::fmt;
 use std::hash::{Hash, Hasher};
@@ -21,12 +22,13 @@ use crate::functions::on_arrays;
 use syntax::pgtype::PgType;
 use syntax::pgvalue::numeric::Shape;
 
-/// The field of the result, from the fields of the arguments.
+/// Computes the result field from the argument fields.
 pub(super) type Returns = fn(&[FieldRef]) -> Result<FieldRef>;
-/// The result, from the call, the arguments as arrays of one length, that length and the result's field.
+/// Computes the result from the call's context, the arguments as arrays of equal length, that length, and the result
+/// field.
 pub(super) type Body = fn(&Call<'_>, &[ArrayRef], usize, &FieldRef) -> Result<ArrayRef>;
 
-/// A function that sees arrays as they are.
+/// A scalar function that receives its arguments as uncoerced Arrow arrays.
 #[derive(Clone)]
 pub(super) struct Whole {
     name: &'static str,
@@ -36,7 +38,7 @@ pub(super) struct Whole {
 }
 
 impl Whole {
-    /// A function of any number of arguments; `returns` refuses what it does not take.
+    /// Creates a function that accepts any number of arguments. `returns` must reject unsupported argument types.
     pub(super) fn udf(name: &'static str, returns: Returns, body: Body) -> ScalarUDF {
         let any = [Signature::nullary(Volatility::Stable), Signature::variadic_any(Volatility::Stable)];
         let one_of = any.into_iter().map(|of| of.type_signature).collect();
@@ -74,14 +76,14 @@ impl ScalarUDFImpl for Whole {
     }
 
     fn return_type(&self, _: &[DataType]) -> Result<DataType> {
-        datafusion::common::internal_err!("{} is asked for its return field", self.name)
+        datafusion::common::internal_err!("return_type was called on {} instead of return_field_from_args", self.name)
     }
 
     fn return_field_from_args(&self, args: ReturnFieldArgs<'_>) -> Result<FieldRef> {
         (self.returns)(args.arg_fields)
     }
 
-    /// Text as text is the text itself, so that a condition on it still reaches the scan.
+    /// Removes a cast from text to text, so that a predicate on the value can still be pushed down to the scan.
     fn simplify(&self, mut args: Vec<Expr>, info: &SimplifyContext) -> Result<ExprSimplifyResult> {
         let text = matches!(self.name, "pg_text" | "pg_varchar");
         if text && args.len() == 1 && info.get_data_type(&args[0])? == DataType::Utf8 {
@@ -103,7 +105,7 @@ impl ScalarUDFImpl for Whole {
     }
 }
 
-/// Returns 42883 for a function that does not take these arguments.
+/// Returns the error (42883) for a function that does not accept these argument types.
 pub(super) fn undefined_function(name: &str, fields: &[FieldRef]) -> DataFusionError {
     let types: Vec<String> = fields.iter().map(|of| syntax::pgvalue::type_name(PgType::of(of))).collect();
     let error = error!(UndefinedFunction, "function {name}({}) does not exist", types.join(", "));
@@ -114,7 +116,8 @@ pub(super) fn undefined_function(name: &str, fields: &[FieldRef]) -> DataFusionE
     )
 }
 
-/// Returns the field of a function's result, or 42883 unless its arguments are `accepted`. A numeric has no fixed scale.
+/// Returns the result field of a function, or fails with 42883 if `accepted` is false. A numeric result has no fixed
+/// scale.
 pub(super) fn result_field(name: &str, args: &[FieldRef], accepted: bool, result: PgType) -> Result<FieldRef> {
     match result {
         _ if !accepted => Err(undefined_function(name, args)),
@@ -123,7 +126,7 @@ pub(super) fn result_field(name: &str, args: &[FieldRef], accepted: bool, result
     }
 }
 
-/// Whether an argument is a text, which a literal without a type is too, or NULL.
+/// Returns whether an argument is text or NULL. An untyped literal counts as text.
 pub(super) fn is_text(field: &FieldRef) -> bool {
     field.data_type().is_string() || field.data_type().is_null()
 }

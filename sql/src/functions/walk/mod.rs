@@ -1,7 +1,9 @@
-//! Walks: functions that see the rows of a partition once, oldest first, and give a cell for each.
+//! Streaming window functions. Each reads the rows of a partition once, oldest first, and returns one value per row.
 //!
-//! They are window functions to DataFusion, whose first argument is the time. `exec::walk` runs them batch by batch; beside other
-//! window functions they get a partition in one piece. [`windows`] numbers windows, [`values`] has DIFF and its kin.
+//! To DataFusion they are window functions whose first argument is the timestamp. `exec::walk` runs them batch by
+//! batch. If a query combines them with other window functions, they receive each partition as a whole.
+//!
+//! [`windows`] assigns rows to windows, and [`values`] implements DIFF and similar functions.
 
 #[cfg(test)]
 mod tests;
@@ -23,12 +25,13 @@ use super::numbers;
 use crate::error::to_datafusion;
 use syntax::pgtype::PgType;
 
-/// One function on its way through one partition.
+/// The state of one streaming window function while it processes one partition.
 pub(crate) trait Walk: Send {
-    /// Takes the arguments of the next rows. Gives cells for as many rows as are decided, oldest first; the others wait.
+    /// Processes the arguments of the next rows. Returns the results that are final so far, oldest first. The remaining
+    /// rows get their results from a later call.
     fn rows(&mut self, arguments: &[ArrayRef]) -> Result<ArrayRef>;
 
-    /// The partition has ended: the cells of the rows that wait.
+    /// Ends the partition, and returns the results of any rows that are still pending.
     fn end(&mut self) -> Option<ArrayRef> {
         None
     }
@@ -40,17 +43,18 @@ impl<F: FnMut(&[ArrayRef]) -> Result<ArrayRef> + Send> Walk for F {
     }
 }
 
-/// Makes a walk for a partition that begins with these arguments.
+/// Creates the state for a new partition, given the arguments of its first rows.
 pub(crate) type Begin = fn(&[ArrayRef]) -> Result<Box<dyn Walk>>;
 
-/// The type of the cells, by that of the argument behind the time; None if the function does not take it.
+/// Computes the result type from the type of the argument after the timestamp. Returns `None` if the function does not
+/// accept that type.
 type Returns = fn(&DataType) -> Option<DataType>;
 
-/// A walk as a window function.
+/// A streaming window function, exposed to DataFusion as an ordinary window function.
 #[derive(Clone, Debug)]
 pub(crate) struct Walker {
     name: &'static str,
-    /// How many arguments it needs.
+    /// The minimum number of arguments.
     arguments: usize,
     returns: Returns,
     pub(crate) begin: Begin,
@@ -63,7 +67,7 @@ impl Walker {
     }
 }
 
-/// Every walk.
+/// Returns all streaming window functions.
 pub(crate) fn all() -> impl Iterator<Item = WindowUDF> {
     windows::all().into_iter().chain(values::all()).map(WindowUDF::from)
 }
@@ -98,7 +102,7 @@ impl WindowUDFImpl for Walker {
         }
         let Some(returns) = (self.returns)(fields[1].data_type()) else {
             let given = PgType::of(&fields[1]).name;
-            return Err(to_datafusion(error!(UndefinedFunction, "{name} takes a number, not {given}")));
+            return Err(to_datafusion(error!(UndefinedFunction, "{name} requires a numeric argument, not {given}")));
         };
         Ok(Arc::new(Field::new(args.name(), returns, true)))
     }
@@ -119,7 +123,7 @@ impl PartitionEvaluator for Walker {
     }
 }
 
-/// An argument that is the same whole number in every row.
+/// Returns the value of an integer argument that is the same in every row.
 fn constant(argument: &ArrayRef) -> Result<i64> {
     Ok(numbers::<Int64Type>(argument)?.iter().next().flatten().unwrap_or(0))
 }

@@ -1,4 +1,4 @@
-//! Where batches end makes no difference to a walk.
+//! Checks that the results of streaming window functions do not depend on batch boundaries.
 
 use arrow::array::{Array, Int64Array};
 use proptest::prelude::*;

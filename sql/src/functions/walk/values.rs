@@ -1,4 +1,5 @@
-//! DIFF and its kin: `(time, value, constants …)`. NULL gives NULL and changes nothing, except in FILL_FORWARD.
+//! DIFF, DERIVATIVE, CSUM and similar functions, whose arguments are `(time, value, constants …)`. A NULL value yields
+//! NULL and leaves the state unchanged, except in FILL_FORWARD.
 
 use std::sync::Arc;
 
@@ -15,6 +16,7 @@ use crate::functions::aggregate::twa::twice;
 use crate::functions::numbers;
 use syntax::pgvalue::unit_nanos;
 
+/// Returns the streaming window functions that compute a value from the preceding rows.
 pub(super) fn all() -> [Walker; 7] {
     let double = |of: &DataType| widened(of).map(|_| DataType::Float64);
     let whole = |_: &DataType| Some(DataType::Int64);
@@ -48,7 +50,7 @@ fn difference_type(of: &DataType) -> Option<DataType> {
     if whole { Some(DataType::Int64) } else { widened(of) }
 }
 
-/// Refuses two rows of one time, whose order would decide the result.
+/// Rejects consecutive rows with the same timestamp, because the result would depend on their order.
 struct Clock {
     function: &'static str,
     last: Option<i64>,
@@ -64,7 +66,7 @@ impl Clock {
     }
 }
 
-/// The walk that calls `step` with time and value of each row that has a value.
+/// Returns an evaluator that calls `step` with the timestamp and value of each row whose value is not NULL.
 fn each<I: ArrowPrimitiveType, O: ArrowPrimitiveType>(
     function: &'static str,
     mut step: impl FnMut(i64, I::Native) -> Result<Option<O::Native>> + Send + 'static,
@@ -80,7 +82,8 @@ fn each<I: ArrowPrimitiveType, O: ArrowPrimitiveType>(
     })
 }
 
-/// With an odd option falls are NULL. Whole numbers wrap, as in TDengine.
+/// Creates the evaluator of DIFF. If the option is odd, negative differences become NULL. Integers wrap around, as in
+/// TDengine.
 fn differences(first: &[ArrayRef]) -> Result<Box<dyn Walk>> {
     fn of<I: ArrowPrimitiveType, O: ArrowPrimitiveType>(
         falls: bool,
@@ -100,13 +103,15 @@ fn differences(first: &[ArrayRef]) -> Result<Box<dyn Walk>> {
     })
 }
 
-/// Nanoseconds of a tick and of the unit, which is the third argument: 0 stands for a tick.
+/// Returns the lengths of a tick and of the time unit in nanoseconds. The unit is the third argument, where 0 means one
+/// tick.
 fn units(first: &[ArrayRef]) -> Result<(i64, i64)> {
     let tick = if let DataType::Timestamp(unit, _) = first[0].data_type() { unit_nanos(*unit) } else { 1 };
     Ok((tick, Some(constant(&first[2])?).filter(|unit| *unit > 0).unwrap_or(tick)))
 }
 
-/// Whole numbers are subtracted before they become doubles, which cannot tell the values of a large counter apart.
+/// Creates the evaluator of DERIVATIVE. Integers are subtracted before the conversion to double, which could not
+/// distinguish the values of a large counter.
 fn derivatives(first: &[ArrayRef]) -> Result<Box<dyn Walk>> {
     fn of<I: ArrowPrimitiveType>(ticks: f64, falls: bool, rise: fn(I::Native, I::Native) -> f64) -> Box<dyn Walk> {
         let mut last = None;
@@ -141,7 +146,7 @@ fn averages(first: &[ArrayRef]) -> Result<Box<dyn Walk>> {
     Ok(each::<Float64Type, Float64Type>("mavg", move |_, value| Ok(average.with(value))))
 }
 
-/// The value is whether the state holds.
+/// Creates the evaluator of STATECOUNT. Its value argument is whether the condition holds for the row.
 fn state_counts(_: &[ArrayRef]) -> Result<Box<dyn Walk>> {
     let mut count = 0;
     Ok(each::<Int8Type, Int64Type>("statecount", move |_, holds| {

@@ -1,4 +1,5 @@
-//! Walks that give each row the number of its window, ascending in a partition; NULL for a row in none.
+//! Streaming window functions that assign each row the number of its SESSION, EVENT, COUNT or STATE window. The numbers
+//! ascend within a partition. A row that is in no window gets NULL.
 
 use std::sync::Arc;
 
@@ -11,6 +12,7 @@ use datafusion::common::Result;
 use super::{Walk, Walker, constant};
 use crate::functions::numbers;
 
+/// Returns the streaming window functions that assign rows to windows.
 pub(super) fn all() -> [Walker; 4] {
     let number = |_: &DataType| Some(DataType::Int64);
     [
@@ -23,7 +25,8 @@ pub(super) fn all() -> [Walker; 4] {
     ]
 }
 
-/// `(time, the latest time of a next row in the same window)`.
+/// Creates the evaluator for SESSION windows. Its arguments are the row's timestamp and the latest timestamp at which
+/// the next row would still be in the same window.
 fn sessions(_: &[ArrayRef]) -> Result<Box<dyn Walk>> {
     let (mut window, mut reach) = (0, i64::MAX);
     Ok(Box::new(move |arguments: &[ArrayRef]| {
@@ -37,7 +40,8 @@ fn sessions(_: &[ArrayRef]) -> Result<Box<dyn Walk>> {
     }))
 }
 
-/// `(time, starts, ends)`. The last window has its number even if it never ends.
+/// Creates the evaluator for EVENT_WINDOW. Its arguments are `(time, starts, ends)`. The last window gets a number even
+/// if it never ends.
 fn events(_: &[ArrayRef]) -> Result<Box<dyn Walk>> {
     let (mut window, mut open) = (0, false);
     Ok(Box::new(move |arguments: &[ArrayRef]| {
@@ -52,7 +56,7 @@ fn events(_: &[ArrayRef]) -> Result<Box<dyn Walk>> {
     }))
 }
 
-/// `(time, rows of a window)`, from 0.
+/// Creates the evaluator for COUNT_WINDOW. Its arguments are `(time, rows per window)`. Windows are numbered from 0.
 fn counted(first: &[ArrayRef]) -> Result<Box<dyn Walk>> {
     let (size, mut seen) = (constant(&first[1])?.max(1), 0);
     Ok(Box::new(move |arguments: &[ArrayRef]| {
@@ -62,12 +66,13 @@ fn counted(first: &[ArrayRef]) -> Result<Box<dyn Walk>> {
     }))
 }
 
-/// `(time, EXTEND, states …)`. Rows with a NULL among their states wait for the next row without one.
+/// The evaluator for STATE_WINDOW. Its arguments are `(time, EXTEND, states …)`. Rows with a NULL state stay pending
+/// until the next row that has none.
 #[derive(Default)]
 struct States {
     extend: i64,
     window: i64,
-    /// The last states without a NULL, a cell each.
+    /// The states of the last row that had no NULL state, each as an array of one value.
     last: Option<Vec<ArrayRef>>,
     waiting: usize,
 }

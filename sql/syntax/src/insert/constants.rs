@@ -1,4 +1,5 @@
-//! Expressions of VALUES and TAGS that are read without the planner: literals, and times with durations added to them.
+//! Evaluates the simple expressions of VALUES and TAGS without the planner: literals, and timestamps with durations
+//! added to them.
 
 use model::{DataType, Precision, Result, Value};
 use sqlparser::ast::{BinaryOperator, Expr, Function, FunctionArguments, UnaryOperator, Value as Sql, ValueWithSpan};
@@ -9,19 +10,19 @@ use crate::parser::markers::{Duration, duration_of};
 use crate::pgtype::PgType;
 use crate::pgvalue::{ValueSettings, decode};
 
-/// Reads such expressions for one table.
+/// Evaluates the constant expressions of VALUES and TAGS for one table.
 #[derive(Clone, Copy)]
 pub struct ConstantReader {
-    /// The length of a tick in the table's database.
+    /// The timestamp precision of the table's database.
     pub precision: Precision,
-    /// The time and the zone of the statement.
+    /// The statement's current time and time zone.
     pub reading: Reading,
-    /// TDengine's rules, as far as they apply.
+    /// The TDengine rules for literals that apply to the table.
     pub rules: LiteralRules,
 }
 
 impl ConstantReader {
-    /// Returns the value of `expr` in a type, or None if it has to be evaluated.
+    /// Converts `expr` to a value of `data_type`. Returns `None` if the expression must be evaluated by the planner.
     #[must_use]
     pub fn read_expr(&self, expr: &Expr, data_type: DataType) -> Option<Result<Value>> {
         let mut scratch = String::new();
@@ -29,16 +30,17 @@ impl ConstantReader {
         Some(self.read_literal(literal, data_type))
     }
 
-    /// Returns the value of `literal` in a type.
+    /// Converts `literal` to a value of `data_type`.
     ///
     /// # Errors
     ///
-    /// As [`LiteralRules::read_value`].
+    /// The same as for [`LiteralRules::read_value`].
     pub fn read_literal(&self, literal: Literal<'_>, data_type: DataType) -> Result<Value> {
         self.rules.read_value(literal, data_type, self.precision, &self.reading)
     }
 
-    /// Returns the literal that `expr` is, or None if it has to be evaluated. `scratch` holds a number with its sign.
+    /// Returns `expr` as a literal, or `None` if it must be evaluated by the planner. `scratch` provides storage for
+    /// the text of a signed number.
     pub(super) fn find_literal<'e>(
         &self,
         expr: &'e Expr,
@@ -68,7 +70,7 @@ impl ConstantReader {
         if !is_literal_with_durations(expr) {
             return None;
         }
-        // The column refuses a start that is no time in its own words.
+        // If the base value is not a timestamp, pass it on so that the column reports the error.
         let Ok(Value::Int(start)) = self.read_literal(literal, DataType::Timestamp) else { return Some(literal) };
         let nanos = steps.iter().map(|step| Some(i128::from(step.count) * i128::from(step.unit.nanos()?)));
         let tick = i128::from(self.precision.nanos_per_tick());
@@ -87,7 +89,8 @@ pub fn is_literal_with_durations(expr: &Expr) -> bool {
     })
 }
 
-/// Returns whether a literal beside a duration stands for a time. A string such as `'1 hour'` is an interval, as in PostgreSQL.
+/// Returns whether a literal next to a duration represents a timestamp. A string such as `'1 hour'` is an interval
+/// instead, as in PostgreSQL.
 fn may_be_time(literal: Literal<'_>) -> bool {
     match literal {
         Literal::Text(text) => {
@@ -119,7 +122,7 @@ fn plain_literal<'e>(expr: &'e Expr, scratch: &'e mut String) -> Option<Literal<
     }
 }
 
-/// Splits a sum into its durations and the one term that is none. Returns None if it has another shape.
+/// Splits a sum into its durations and its single other term. Returns `None` if the expression has a different form.
 fn split_durations(expr: &Expr) -> Option<(&Expr, Vec<Duration>)> {
     let (mut rest, mut steps) = (expr, Vec::new());
     while let Expr::BinaryOp { left, op, right } = rest {

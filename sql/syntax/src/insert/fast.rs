@@ -1,11 +1,12 @@
-//! INSERT … VALUES straight from text, without tokens or an AST.
+//! The fast path of INSERT … VALUES, which reads the text directly without building tokens or an AST.
 //!
-//! Takes only what it can read with certainty: names, literals, `NOW` and `TODAY` with durations. Whatever else stands
-//! there, right or wrong, is [`Stop::NotRecognised`], and the general grammar reads the statement again. So syntax
-//! errors are the general grammar's alone; errors in values come from the stage that both share.
+//! It accepts only unambiguous input: names, literals, and `NOW` or `TODAY` with durations. Anything else, valid or
+//! not, results in [`Stop::NotRecognised`], and the general parser then reads the statement again. Syntax errors
+//! therefore come only from the general parser, while errors in values come from the staging code that both paths
+//! share.
 //!
-//! [`Straight`] reads a text that nobody has looked through yet, and gives up at the first thing that is not right: what
-//! it was is found by going the other way. So a statement that succeeds is read once.
+//! [`Straight`] reads text that has not been scanned before, and gives up at the first problem. The caller then takes
+//! the normal path to find out what the problem is. A statement that succeeds is thus read only once.
 
 use std::borrow::Cow;
 
@@ -19,7 +20,7 @@ use crate::parser::markers::{Duration, Unit};
 use crate::parser::scan;
 use crate::statement::{ColumnName, TableName};
 
-/// Why reading ended early.
+/// The reason why the fast path stopped before the end of the statement.
 enum Stop {
     NotRecognised,
     Failed(Error),
@@ -27,13 +28,13 @@ enum Stop {
 
 type Step<T> = std::result::Result<T, Stop>;
 
-/// See [`super::is_insert`].
+/// Implements [`super::is_insert`].
 pub(super) fn is_insert(text: &str) -> bool {
     let mut reader = Reader::new(text);
     reader.start().is_ok() && reader.head().is_ok()
 }
 
-/// See [`super::scan_tables`].
+/// Implements [`super::scan_tables`].
 pub(super) fn scan_tables(text: &str) -> Option<Vec<TableName>> {
     let mut reader = Reader::new(text);
     reader.start().ok()?;
@@ -45,15 +46,16 @@ pub(super) fn scan_tables(text: &str) -> Option<Vec<TableName>> {
     (!tables.is_empty()).then_some(tables)
 }
 
-/// See [`super::Straight`].
+/// The state of the single-pass parser behind [`super::Straight`].
 pub(super) struct Straight<'a> {
     reader: Reader<'a>,
     stage: Stage,
-    /// What the rows at the reader's place are for.
+    /// The table and columns for the rows at the current position.
     head: Head,
 }
 
 impl<'a> Straight<'a> {
+    /// Starts reading `text`, or returns `None` if the fast path does not recognize it.
     pub(super) fn begin(text: &'a str, reading: &Reading) -> Option<Self> {
         let mut reader = Reader::new(text);
         reader.start().ok()?;
@@ -61,11 +63,13 @@ impl<'a> Straight<'a> {
         Some(Self { reader, stage: Stage::new(*reading), head })
     }
 
+    /// Returns the tables needed for the next rows.
     pub(super) fn tables(&self) -> Vec<TableName> {
         let using = self.head.using.as_ref().map(|using| using.stable.clone());
         std::iter::once(self.head.table.clone()).chain(using).collect()
     }
 
+    /// Returns the tables needed for the entire rest of the statement.
     pub(super) fn all_tables(&self) -> Option<Vec<TableName>> {
         let mut tables = self.tables();
         let mut ahead = self.reader.clone();
@@ -77,6 +81,7 @@ impl<'a> Straight<'a> {
         Some(tables)
     }
 
+    /// Reads the rows for one table, and returns whether another table follows.
     pub(super) fn rows(&mut self, resolver: &dyn Resolver) -> Option<bool> {
         let target = self.reader.target(&self.head, resolver, &mut self.stage).ok()?;
         self.reader.rows(&target, &mut self.stage).ok()?;
@@ -87,12 +92,13 @@ impl<'a> Straight<'a> {
         Some(true)
     }
 
+    /// Returns all rows that were read.
     pub(super) fn finish(self) -> Vec<Batch> {
         self.stage.finish()
     }
 }
 
-/// See [`super::read`].
+/// Implements [`super::read`].
 pub(super) fn read(text: &str, resolver: &dyn Resolver, reading: &Reading) -> Result<Option<Vec<Batch>>> {
     let mut stage = Stage::new(*reading);
     match Reader::new(text).statement(resolver, &mut stage) {
@@ -102,7 +108,8 @@ pub(super) fn read(text: &str, resolver: &dyn Resolver, reading: &Reading) -> Re
     }
 }
 
-/// `t [USING st [(tags)] TAGS (…)] [(columns)] VALUES`, read up to the first row. The columns may also stand before USING.
+/// The part of an INSERT that precedes one table's rows: `t [USING st [(tags)] TAGS (…)] [(columns)] VALUES`. The
+/// column list may also come before USING.
 struct Head {
     table: TableName,
     using: Option<UsingText>,
@@ -110,21 +117,22 @@ struct Head {
 }
 
 impl Head {
-    /// Appends the tables that it names.
+    /// Appends the table, and the super table of USING if there is one, to `tables`.
     fn into_tables(self, tables: &mut Vec<TableName>) {
         tables.push(self.table);
         tables.extend(self.using.map(|using| using.stable));
     }
 }
 
+/// A USING clause whose tag values have not been read yet.
 struct UsingText {
     stable: TableName,
     tags: Option<Vec<ColumnName>>,
-    /// Byte of the values' opening parenthesis.
+    /// The byte offset of the parenthesis that opens the tag values.
     values: usize,
 }
 
-/// A literal as it was read; its text may have to be made.
+/// A literal as read from the text. A string is copied only if it contains escaped quotes.
 enum Read<'a> {
     Null,
     Text(Cow<'a, str>),
@@ -137,12 +145,13 @@ enum Read<'a> {
     },
 }
 
+/// A cursor over the text of an INSERT statement.
 #[derive(Clone)]
 struct Reader<'a> {
     text: &'a str,
     bytes: &'a [u8],
     at: usize,
-    /// A byte up to which characters were counted, and how many there were.
+    /// A cache for `position`: a byte offset, and the number of characters before it.
     counted: (usize, usize),
 }
 
@@ -151,7 +160,7 @@ impl<'a> Reader<'a> {
         Self { text, bytes: text.as_bytes(), at: 0, counted: (0, 0) }
     }
 
-    // ---- Shapes ----
+    // ---- Lexical elements ----
 
     fn peek(&self) -> Option<u8> {
         self.bytes.get(self.at).copied()
@@ -162,7 +171,7 @@ impl<'a> Reader<'a> {
     }
 
     fn blank(&mut self) -> Step<()> {
-        // Nearly always there is nothing, or one space.
+        // Usually there is no white space, or a single space.
         if self.peek().is_some_and(|byte| byte > b' ' && byte != b'-' && byte != b'/') {
             return Ok(());
         }
@@ -178,7 +187,7 @@ impl<'a> Reader<'a> {
         Ok(())
     }
 
-    /// The unquoted word at this place, not taken.
+    /// Returns the unquoted word at the current position without consuming it.
     fn word(&self) -> &'a str {
         let rest = &self.bytes[self.at..];
         if !rest.first().is_some_and(|byte| scan::is_word_start(*byte)) {
@@ -203,8 +212,8 @@ impl<'a> Reader<'a> {
         self.blank()
     }
 
-    /// Characters before byte `at`, and one. Counts from the place of the last call if that lies before: a statement
-    /// may name thousands of tables.
+    /// Returns the 1-based character position of the byte offset `at`. Counting resumes from the previous call if
+    /// possible, because a statement may refer to thousands of tables.
     fn position(&mut self, at: usize) -> u32 {
         let (from, before) = if self.counted.0 <= at { self.counted } else { (0, 0) };
         self.counted = (at, before + scan::characters(&self.bytes[from..at]));
@@ -259,7 +268,7 @@ impl<'a> Reader<'a> {
         Ok(TableName { qualifier: parts, name, position })
     }
 
-    /// `(a, b, …)` of names.
+    /// Reads a parenthesized list of names: `(a, b, …)`.
     fn names(&mut self) -> Step<Vec<ColumnName>> {
         self.byte(b'(')?;
         let mut names = Vec::new();
@@ -276,7 +285,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Past `(…)` with whatever is in it; parameters are the general grammar's.
+    /// Skips a parenthesized group and its contents. A group with parameters is left to the general parser.
     fn skip_group(&mut self) -> Step<()> {
         self.byte(b'(')?;
         let mut depth = 1_usize;
@@ -311,7 +320,7 @@ impl<'a> Reader<'a> {
         Ok(())
     }
 
-    /// Past the rows `(…)(…),(…)`, up to the next head or the end.
+    /// Skips the rows `(…)(…),(…)` up to the next table or the end of the statement.
     fn skip_rows(&mut self) -> Step<()> {
         loop {
             self.skip_group()?;
@@ -321,7 +330,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Past what separates rows; whether another one is to come.
+    /// Skips the separator after a row, and returns whether another row follows.
     fn row_follows(&mut self) -> Step<bool> {
         self.blank()?;
         if self.peek() == Some(b',') {
@@ -333,7 +342,7 @@ impl<'a> Reader<'a> {
 
     // ---- The statement ----
 
-    /// `INSERT INTO`.
+    /// Consumes `INSERT INTO`.
     fn start(&mut self) -> Step<()> {
         self.blank()?;
         self.keyword("INSERT")?;
@@ -376,7 +385,7 @@ impl<'a> Reader<'a> {
 
     fn rows(&mut self, target: &Target, stage: &mut Stage) -> Step<()> {
         let rest = &self.bytes[self.at..];
-        // As if all rows were as long as this one, and nothing but rows followed.
+        // Estimate the row count, assuming that the rest of the text consists of rows as long as this one.
         stage.expect(target, rest.len() / memchr::memchr(b')', rest).map_or(rest.len(), |end| end + 1).max(1));
         loop {
             self.row(target, stage)?;
@@ -467,7 +476,8 @@ impl<'a> Reader<'a> {
         }
         if count < target.slots.len() {
             if !target.listed && !stage.relation(target).is_time_series() {
-                // PostgreSQL fills the rest of a plain table's row.
+                // PostgreSQL fills the remaining columns of a plain table with defaults, which the general path
+                // handles.
                 return Err(Stop::NotRecognised);
             }
             return self.fail(super::too_few_values(), opens);
@@ -478,7 +488,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Takes any value.
+    /// Reads one literal of any kind and stores it in `slot`.
     fn any(&mut self, target: &Target, slot: Option<Slot>, stage: &mut Stage) -> Step<()> {
         let at = self.at;
         let read = self.literal()?;
@@ -518,7 +528,7 @@ impl<'a> Reader<'a> {
             }
         };
         self.blank()?;
-        // Anything but the end of the value makes it an expression.
+        // If anything else follows the literal, it is part of an expression.
         if matches!(self.peek(), Some(b',' | b')')) { Ok(read) } else { Err(Stop::NotRecognised) }
     }
 
@@ -560,7 +570,7 @@ impl<'a> Reader<'a> {
         Ok(Read::Text(Cow::Owned(body)))
     }
 
-    /// `NOW`, `NOW()`, `NOW + 1s`, `TODAY() - 1d`, behind the word.
+    /// Reads what follows the keyword in `NOW`, `NOW()`, `NOW + 1s` or `TODAY() - 1d`.
     fn time(&mut self, today: bool) -> Step<Read<'a>> {
         self.blank()?;
         if self.peek() == Some(b'(') {
@@ -605,7 +615,8 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// A time and durations of whole ticks; None for what needs a calendar or does not fit.
+/// Adds durations to a timestamp in ticks. Returns `None` if a duration has no unit, depends on the calendar or is not
+/// a whole number of ticks, or if the result overflows.
 pub(super) fn shifted(start: i64, steps: &[Duration], precision: Precision) -> Option<i64> {
     steps.iter().try_fold(start, |ticks, step| {
         if step.unit == Unit::Tick {
@@ -615,7 +626,7 @@ pub(super) fn shifted(start: i64, steps: &[Duration], precision: Precision) -> O
     })
 }
 
-/// Bytes inside a group that may mean something to its end.
+/// A lookup table of the bytes that can affect where a parenthesized group ends.
 const STOPS: [bool; 256] = {
     let mut stops = [false; 256];
     let bytes = b"()'\"`-/$";

@@ -1,4 +1,4 @@
-//! Tables for tests of INSERT and COPY, and how these tests print rows and errors. The tests of COPY include this file.
+//! Tables for the tests of INSERT and COPY, and helpers that print rows and errors. The COPY tests include this file.
 
 use std::collections::HashMap;
 use std::fmt::Write;
@@ -22,7 +22,8 @@ impl Resolver for Tables {
 }
 
 impl Tables {
-    /// `st` with the children `d1` and `d2`, the normal table `n`, the plain tables `p` (with defaults) and `q`.
+    /// Creates the super table `st` with the child tables `d1` and `d2`, the normal table `n`, and the plain tables `p`
+    /// (with defaults) and `q`.
     pub(crate) fn new(precision: Precision) -> Self {
         let st = relation(
             1,
@@ -88,7 +89,7 @@ impl Tables {
     }
 }
 
-/// A plain table `q` with the types that time series rarely have.
+/// Returns the plain table `q`, which has the types that time series rarely use.
 fn every_kind() -> Relation {
     relation(
         5,
@@ -140,12 +141,12 @@ fn relation(
     }
 }
 
-/// The time zone and the clock of tests: 2023-11-14 22:13:20.123456789 UTC.
+/// Returns the time zone and current time used in tests: 2023-11-14 22:13:20.123456789 UTC.
 pub(crate) fn reading() -> Reading {
     Reading { timezone: TimeZone::UTC, now_nanos: 1_700_000_000_123_456_789, date_order: None }
 }
 
-/// Batches as text: one line per row.
+/// Formats batches as text, with one line per row.
 pub(crate) fn print(batches: &[Batch]) -> String {
     let mut out = String::new();
     for batch in batches {
@@ -179,7 +180,7 @@ pub(crate) fn print(batches: &[Batch]) -> String {
     out
 }
 
-/// An error as text.
+/// Formats an error as text.
 pub(crate) fn describe(error: &model::Error) -> String {
     let fields = error.fields();
     let mut out = format!("Error: {} {}", fields.state.code(), fields.message);

@@ -1,5 +1,5 @@
-//! Rows of an INSERT that the general grammar read. Literals are taken as the fast path takes them; the session
-//! evaluates the rest.
+//! The general path of INSERT, which builds rows from the AST. Literals are handled as on the fast path, and the
+//! session evaluates all other expressions.
 
 use arrow::array::ArrayRef;
 use model::schema::{Column, Table};
@@ -11,7 +11,7 @@ use super::{Batch, Cell, ConstantReader, Evaluate, Resolver, tags};
 use crate::literal::{ColumnBuilder, Literal, LiteralRules, Reading};
 use crate::statement::{Insert, InsertRow, InsertSource, InsertTarget, Using};
 
-/// See [`super::from_ast`].
+/// Implements [`super::from_ast`].
 pub(super) fn from_ast(
     insert: &Insert,
     resolver: &dyn Resolver,
@@ -26,7 +26,7 @@ pub(super) fn from_ast(
             InsertSource::Values(all) => all.iter().try_for_each(|row| rows.row(row))?,
             InsertSource::Default => rows.defaults(part.table.position)?,
             InsertSource::Query(_) | InsertSource::File(_) => {
-                return Err(error!(FeatureNotSupported, "only VALUES can be read here").at(part.table.position));
+                return Err(error!(FeatureNotSupported, "only VALUES is supported as the source of this INSERT").at(part.table.position));
             }
         }
     }
@@ -73,12 +73,13 @@ fn tag_values(
         }
     }
     if using.values.len() < slots.len() {
-        // The opening parenthesis of the values.
+        // Point at the parenthesis that opens the tag values.
         return Err(tags::too_few().at(using.opens));
     }
     Ok(values)
 }
 
+/// Adds the rows for one target table to the stage.
 struct Rows<'r, 'e> {
     stage: &'r mut Stage,
     target: &'r Target,
@@ -118,7 +119,7 @@ impl Rows<'_, '_> {
         self.stage.end_row(self.target).map_err(|error| error.or_at(row.position))
     }
 
-    /// One row of nothing but defaults.
+    /// Adds one row that consists entirely of defaults.
     fn defaults(&mut self, position: u32) -> Result<()> {
         self.row(&InsertRow { position, values: Vec::new(), positions: Vec::new() })
     }
@@ -133,7 +134,7 @@ impl Rows<'_, '_> {
     }
 }
 
-/// See [`super::constant`].
+/// Implements [`super::constant`].
 pub(super) fn constant(
     expr: &Expr,
     column: &Column,
@@ -150,7 +151,7 @@ pub(super) fn constant(
     Ok(Some(builder.finish().0))
 }
 
-/// Hands an evaluated value on as a literal.
+/// Converts an evaluated value to a literal and passes it to `take`.
 pub(super) fn cell<T>(cell: &Cell, take: impl FnOnce(Literal<'_>) -> Result<T>) -> Result<T> {
     match cell {
         Cell::Null => take(Literal::Null),

@@ -1,9 +1,10 @@
-//! INSERT … VALUES: from text, or from the AST, to typed rows.
+//! Converts INSERT … VALUES, given as text or as an AST, into typed rows.
 //!
-//! The fast way has two steps: [`scan_tables`] names the tables, which the session resolves; [`read`] makes rows. What
-//! [`read`] does not recognise goes through [`crate::parser::parse_insert`] and [`from_ast`]. Both ways end in the same
-//! stage, so that they agree on rows, errors and positions. [`Straight`] is the fast way in one pass, for statements in
-//! which nothing is wrong.
+//! The fast path has two steps: [`scan_tables`] lists the tables, which the session resolves, and [`read`] builds the
+//! rows. A statement that [`read`] does not recognize takes the general path, through [`crate::parser::parse_insert`]
+//! and [`from_ast`]. Both paths feed the same staging code, so they agree on rows, errors and error positions.
+//!
+//! [`Straight`] runs the fast path in a single pass. It handles only statements without errors.
 
 mod constants;
 mod fast;
@@ -27,24 +28,24 @@ use crate::literal::{ColumnBuilder, LiteralRules, Reading};
 use crate::statement::{Insert, TableName};
 pub use constants::{ConstantReader, is_literal_with_durations};
 
-/// What a table's name stands for, and what its database asks of rows.
+/// A resolved table, with the properties of its database that apply to inserted rows.
 #[derive(Clone, Debug)]
 pub struct Resolved {
-    /// Its database.
+    /// The table's database.
     pub database: DatabaseId,
-    /// Length of a tick there.
+    /// The timestamp precision of the database.
     pub precision: Precision,
-    /// Keys that are kept: KEEP's floor to the precision's maximum.
+    /// The range of timestamps that may be inserted, from the retention cutoff (KEEP) to the maximum of the precision.
     pub keep: TimeRange,
-    /// The rules for reading its literals.
+    /// The rules for reading literals inserted into the table.
     pub rules: LiteralRules,
     /// The table.
     pub table: Table,
 }
 
-/// Gives what [`scan_tables`] named.
+/// Looks up the tables that [`scan_tables`] listed.
 pub trait Resolver {
-    /// The table, or None if there is none.
+    /// Returns the table with this name, or `None` if it does not exist.
     fn resolve(&self, name: &TableName) -> Option<&Resolved>;
 }
 
@@ -57,85 +58,89 @@ pub struct Batch {
     pub rows: RowBatch,
 }
 
-/// One value that the session evaluated for [`from_ast`].
+/// A value that the session has evaluated for [`from_ast`].
 #[derive(Clone, Debug, PartialEq)]
 pub enum Cell {
     /// NULL.
     Null,
-    /// DEFAULT of a column without one: the column is left out.
+    /// DEFAULT for a column that has no default. The column is omitted from the row.
     Absent,
-    /// Text of a value whose type the column decides (a parameter in text format).
+    /// A parameter in text format, to be parsed as the column's type.
     Text(Vec<u8>),
-    /// PostgreSQL's binary format of the column's type (a parameter in binary format).
+    /// A parameter in PostgreSQL's binary format for the column's type.
     Binary(Vec<u8>),
-    /// A value of the column's type; times are ticks in the database's precision.
+    /// A value of the column's type. Timestamps are ticks in the database's precision.
     Value(Value),
 }
 
-/// Evaluates an expression that is no literal, for this column or tag.
+/// A callback that evaluates a non-literal expression for the given column or tag.
 pub type Evaluate<'a> = dyn FnMut(&ast::Expr, &Column) -> Result<Cell> + 'a;
 
-/// An INSERT … VALUES that is read in one pass, a part at a time because only its session can look tables up.
+/// A parser that reads an INSERT … VALUES in a single pass. It pauses before each table's rows, because only the
+/// session can look up tables.
 pub struct Straight<'a>(fast::Straight<'a>);
 
 impl<'a> Straight<'a> {
-    /// Begins to read `text`. None: go the other way, here and below. It may be right nevertheless.
+    /// Starts reading `text`. Here and in the other methods, `None` means that the caller must fall back to the normal
+    /// parser. The statement may still be valid.
     #[must_use]
     pub fn begin(text: &'a str, reading: &Reading) -> Option<Self> {
         fast::Straight::begin(text, reading).map(Self)
     }
 
-    /// The tables that the next rows need.
+    /// Returns the tables that must be resolved before the next rows can be read.
     #[must_use]
     pub fn tables(&self) -> Vec<TableName> {
         self.0.tables()
     }
 
-    /// The tables that all rows to come need: as many as the statement has parts, found by passing over the rows.
+    /// Returns the tables needed by the entire rest of the statement. It finds them by skipping over the rows.
     #[must_use]
     pub fn all_tables(&self) -> Option<Vec<TableName>> {
         self.0.all_tables()
     }
 
-    /// Takes the rows of one table; whether there are others behind them.
+    /// Reads the rows for one table. Returns whether rows for another table follow.
     #[must_use]
     pub fn rows(&mut self, resolver: &dyn Resolver) -> Option<bool> {
         self.0.rows(resolver)
     }
 
-    /// The rows, after the last table's.
+    /// Returns all rows. Call it after the last table's rows have been read.
     #[must_use]
     pub fn finish(self) -> Vec<Batch> {
         self.0.finish()
     }
 }
 
-/// Whether `text` begins as an INSERT … VALUES that the fast way may take.
+/// Returns whether `text` starts like an INSERT … VALUES that the fast path can handle.
 #[must_use]
 pub fn is_insert(text: &str) -> bool {
     fast::is_insert(text)
 }
 
-/// The tables that an INSERT … VALUES names, super tables of USING too; None if the fast path does not take it.
+/// Returns the tables that an INSERT … VALUES refers to, including super tables in USING. Returns `None` if the fast
+/// path cannot handle the statement.
 #[must_use]
 pub fn scan_tables(text: &str) -> Option<Vec<TableName>> {
     fast::scan_tables(text)
 }
 
-/// Reads an INSERT … VALUES. None: not recognised, take the general path.
+/// Reads the rows of an INSERT … VALUES on the fast path. Returns `None` if the statement is not recognized and must
+/// take the general path.
 ///
 /// # Errors
 ///
-/// As PostgreSQL and TDengine refuse the row, with the position in `text`.
+/// Fails for a row that PostgreSQL or TDengine would reject. The error has its position in `text`.
 pub fn read(text: &str, resolver: &dyn Resolver, reading: &Reading) -> Result<Option<Vec<Batch>>> {
     fast::read(text, resolver, reading)
 }
 
-/// Rows of an INSERT that the general parser read. Its sources must all be VALUES or DEFAULT VALUES.
+/// Builds the rows of an INSERT that the general parser has read. All of its sources must be VALUES or DEFAULT VALUES.
 ///
 /// # Errors
 ///
-/// As [`read`], and whatever `evaluate` refuses.
+/// The same as for [`read`], and any error from `evaluate`.
 pub fn from_ast(
     insert: &Insert,
     resolver: &dyn Resolver,
@@ -145,11 +150,12 @@ pub fn from_ast(
     general::from_ast(insert, resolver, reading, evaluate)
 }
 
-/// What an expression is as a value of a column, in an array of one row; None if it has to be evaluated.
+/// Converts a constant expression to a one-row array of the column's type. Returns `None` if the expression must be
+/// evaluated instead.
 ///
 /// # Errors
 ///
-/// As [`read`].
+/// The same as for [`read`].
 pub fn constant(
     expr: &ast::Expr,
     column: &Column,
@@ -159,18 +165,18 @@ pub fn constant(
     general::constant(expr, column, precision, reading)
 }
 
-/// Values that the session evaluated as a column.
+/// Builds an array of the column's type from values that the session has evaluated.
 ///
 /// # Errors
 ///
-/// As [`read`].
+/// The same as for [`read`].
 pub fn column_of(cells: &[Cell], column: &Column, precision: Precision, reading: &Reading) -> Result<ArrayRef> {
     let mut builder = ColumnBuilder::of(column, precision);
     cells.iter().try_for_each(|cell| general::cell(cell, |literal| builder.append(literal, reading)))?;
     Ok(builder.finish().0)
 }
 
-/// What stands for the name of a child table where a column is asked for.
+/// Returns the pseudocolumn `tbname`, which represents the name of a child table where a column is required.
 fn tbname() -> Column {
     Column::new(ColumnId(0), "tbname", DataType::Text)
 }
@@ -181,5 +187,5 @@ fn too_many_values() -> Error {
 
 fn too_few_values() -> Error {
     model::error!(SyntaxError, "INSERT has more target columns than expressions")
-        .with_hint("name the columns that the values are for: INSERT INTO t (a, b) VALUES (…)")
+        .with_hint("list the target columns explicitly: INSERT INTO t (a, b) VALUES (…)")
 }

@@ -1,8 +1,9 @@
-//! Where rows gather, in columns, until their statement ends. INSERT from text, INSERT from the AST and COPY all end
-//! here, so that they agree on what is right and what is refused.
+//! Collects the rows of a statement in columns until the statement ends. Both paths of INSERT and COPY use this code,
+//! so they accept and reject the same rows.
 //!
-//! A [`Target`] says what the values of a row are; [`Stage::begin_row`], [`Stage::put`] for each value and
-//! [`Stage::end_row`] take the row in. A refused row makes the whole stage useless: the statement fails.
+//! A [`Target`] describes what each value of a row is for. To add a row, call [`Stage::begin_row`], then [`Stage::put`]
+//! for each value, then [`Stage::end_row`]. After a row is rejected, the stage must not be used again, and the
+//! statement fails.
 
 use std::hash::BuildHasher;
 use std::sync::Arc;
@@ -17,50 +18,50 @@ use super::{Batch, Resolved};
 use crate::literal::{ColumnBuilder, Literal, LiteralRules, Reading};
 use crate::statement::{ColumnName, TableName};
 
-/// Most rows that there is room made for before they come.
+/// The maximum number of rows for which memory is allocated in advance.
 const EXPECTED_MAX: usize = 16_384;
 
-/// Longest name of a table in bytes, as TDengine's.
+/// The maximum length of a table name in bytes, as in TDengine.
 const TABLE_NAME_BYTES_MAX: usize = 192;
 
-/// What one value of a row is.
+/// The destination of one value in a row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Slot {
-    /// The key of a time series.
+    /// The timestamp key of a time series.
     Key,
-    /// A column, by its place in the relation.
+    /// A column, by its index in the relation.
     Column(usize),
-    /// A tag, by its place in the relation.
+    /// A tag, by its index in the relation.
     Tag(usize),
     /// The name of the child table.
     TableName,
 }
 
-/// Where the rows of one part of a statement go.
+/// The destination of the rows in one part of a statement: their table and the layout of their values.
 #[derive(Clone, Debug)]
 pub struct Target {
-    /// Which of the stage's relations.
+    /// The index of the relation in the stage.
     relation: usize,
-    /// Which of its tables; None if each row names its own.
+    /// The index of the table among the relation's staged tables, or `None` if each row specifies its own table.
     table: Option<u32>,
-    /// What each value of a row is.
+    /// The destination of each value in a row.
     pub slots: Vec<Slot>,
-    /// A column that must not be null and is not among the slots.
+    /// The name of a NOT NULL column that is missing from the slots, if there is one.
     missing: Option<String>,
     /// Whether a column list was given.
     pub listed: bool,
 }
 
-/// All rows of one statement.
+/// A buffer that collects all rows of one statement, grouped by relation.
 pub struct Stage {
     relations: Vec<Rows>,
     /// The position of each relation in `relations`.
     positions: QuickMap<Suid, usize>,
-    /// How literals are read.
+    /// The context in which literals are read.
     pub reading: Reading,
 }
 
-/// The rows of one relation.
+/// The staged rows of one relation.
 struct Rows {
     database: DatabaseId,
     relation: Arc<Relation>,
@@ -72,41 +73,43 @@ struct Rows {
     ordinals: Vec<u32>,
     keys: Vec<i64>,
     rows: usize,
-    /// How many there will be, about: columns that grow step by step are copied each time.
+    /// The estimated number of rows. Columns are preallocated to this size, because growing them copies their data.
     expected: usize,
     columns: Vec<Option<ColumnBuilder>>,
-    /// The key, the tags and the table of the row that is being read.
+    /// Scratch builder for the key of the current row. The next fields hold the row's tags and table.
     key: ColumnBuilder,
     tags: Vec<ColumnBuilder>,
-    /// Whether one of the tags was given.
+    /// Whether the current row has a value for any tag.
     tagged: bool,
     name: RowName,
-    /// The time that was read last, and its text: rows of one moment come together.
+    /// The text and ticks of the last timestamp read. Rows with the same timestamp are usually adjacent.
     last_time: (String, i64),
-    /// The table of the row before: tables mostly come in the same order again.
+    /// The table of the previous row. Tables usually repeat in the same order.
     last_table: u32,
-    /// Some target names its table: it keeps its place.
+    /// Whether some target refers to a table by index, in which case the table list must be kept across batches.
     fixed: bool,
-    /// Bytes of the names of tables, about.
+    /// The approximate memory used by the table names, in bytes.
     table_bytes: usize,
 }
 
-/// What a row says of its table.
+/// The table that the current row has specified through `tbname`.
 #[derive(Clone, Copy)]
 enum RowName {
     Missing,
-    /// One that has rows already.
+    /// A table that already has staged rows.
     Known(u32),
-    /// One that this row is the first of.
+    /// A table for which this is the first staged row.
     New(u32),
 }
 
-/// Tables by name: places in [`Rows::tables`], which has the names themselves. A map would want each name a second time.
+/// A hash index from table names to indices in [`Rows::tables`]. It does not store the names, whereas a map would need
+/// a second copy of each.
 #[derive(Default)]
 struct Names {
-    /// Ordinal + 1, or 0; as many as a power of two, at least half of them 0.
+    /// The hash slots, each holding a table's index plus 1, or 0 if empty. Their number is a power of two, and at least
+    /// half are empty.
     slots: Vec<u32>,
-    /// The hash of each table.
+    /// The hash of each table's name.
     hashes: Vec<u32>,
     state: QuickState,
 }
@@ -116,7 +119,7 @@ impl Names {
         (self.state.hash_one(name) >> 32) as u32
     }
 
-    /// The first table with this hash for which `is` says so.
+    /// Returns the first table with this hash for which `is` returns true.
     fn find(&self, hash: u32, is: impl Fn(u32) -> bool) -> Option<u32> {
         let mask = self.slots.len().checked_sub(1)?;
         let mut at = hash as usize & mask;
@@ -129,7 +132,7 @@ impl Names {
         }
     }
 
-    /// Adds the next table.
+    /// Adds the next table, given the hash of its name.
     fn push(&mut self, hash: u32) {
         self.hashes.push(hash);
         if self.hashes.len() * 2 > self.slots.len() {
@@ -177,16 +180,17 @@ impl Rows {
         }
     }
 
-    /// The table of this name, if it comes where it did before: behind the table of the last row, or again.
+    /// Returns the table with this name if it is the previous row's table or the one after it. This avoids hashing when
+    /// tables repeat in order.
     fn in_turn(&self, name: &[u8]) -> Option<u32> {
         let next = if self.last_table as usize + 1 < self.tables.len() { self.last_table + 1 } else { 0 };
-        // Names of a kind differ at their end.
+        // Similar names tend to differ at the end, so compare the last byte first.
         let same = |known: &[u8]| known.last() == name.last() && known == name;
         let is = |ordinal: &u32| self.tables.get(*ordinal as usize).is_some_and(|table| same(table.name.as_bytes()));
         [next, self.last_table].into_iter().find(is)
     }
 
-    /// The table of this name, and whether it is new.
+    /// Finds or adds the table with this name. Returns its index and whether it was added.
     fn named(&mut self, name: &str) -> (u32, bool) {
         if let Some(ordinal) = self.in_turn(name.as_bytes()) {
             return (ordinal, false);
@@ -198,7 +202,8 @@ impl Rows {
         }
         self.by_name.push(hash);
         if self.tables.len() == self.tables.capacity() {
-            // Where many have come many more will. Room that nothing is in costs nothing, but moving them all does.
+            // Grow aggressively, since many tables suggest that more will follow. Unused capacity is cheap, but moving
+            // the entries is not.
             self.tables.reserve_exact(7 * self.tables.len() + 1);
         }
         self.table_bytes += 96 + name.len();
@@ -206,7 +211,7 @@ impl Rows {
         (self.tables.len() as u32 - 1, true)
     }
 
-    /// Notes the table of the row being read.
+    /// Sets the table of the current row.
     fn put_name(&mut self, name: &str) {
         self.name = match self.named(name) {
             (ordinal, true) => RowName::New(ordinal),
@@ -214,8 +219,8 @@ impl Rows {
         };
     }
 
-    /// Takes a value at the start of `text` that needs no second look and is followed by a comma or parenthesis: a short
-    /// number, the time of the row before, the name of a table. Gives its length.
+    /// Consumes a simple value at the start of `text` if a comma or closing parenthesis follows it, and returns its
+    /// length. Simple values are short numbers, the previous row's timestamp and table names.
     fn push_plain(&mut self, slot: Slot, text: &str) -> Option<usize> {
         const ENDS: [u8; 2] = [b',', b')'];
         match (slot, text.as_bytes().first()?) {
@@ -238,7 +243,8 @@ impl Rows {
         }
     }
 
-    /// Takes a key in ticks at the start of `text`, if it may be stored and one of `ends` follows it. Gives its length.
+    /// Consumes a key written in ticks at the start of `text`, if it is within the allowed range and one of `ends`
+    /// follows it. Returns its length.
     fn push_tick(&mut self, text: &[u8], ends: [u8; 2]) -> Option<usize> {
         let (tick, length) = crate::literal::leading_integer(text)?;
         let ended = text.get(length).is_some_and(|byte| ends.contains(byte));
@@ -249,8 +255,8 @@ impl Rows {
         Some(length)
     }
 
-    /// Takes a key at the start of `text` if it is the string literal that the key of the row before was. Gives its
-    /// length with its quotes.
+    /// Consumes a key at the start of `text` if it is the same string literal as the previous row's key. Returns its
+    /// length, including the quotes.
     fn push_same_time(&mut self, text: &[u8]) -> Option<usize> {
         let (last, tick) = &self.last_time;
         let behind = text.strip_prefix(b"'")?.strip_prefix(last.as_bytes())?;
@@ -261,7 +267,7 @@ impl Rows {
         Some(last.len() + 2)
     }
 
-    /// The tick of a key.
+    /// Converts the literal of a key to ticks.
     fn tick(&mut self, literal: Literal<'_>, reading: &Reading) -> Result<Option<i64>> {
         match literal {
             Literal::Text(text) if !text.is_empty() && text == self.last_time.0 => return Ok(Some(self.last_time.1)),
@@ -278,12 +284,12 @@ impl Rows {
         Ok(tick)
     }
 
-    /// The builder of a column that is given a value in the row being read.
+    /// Returns the builder of a column, ready to receive the value of the current row.
     fn builder(&mut self, index: usize) -> &mut ColumnBuilder {
         self.builder_at(index, self.rows)
     }
 
-    /// The builder of a column that is given a value in this row next.
+    /// Returns the builder of a column, ready to receive the value of `row`. Skipped rows are marked as absent.
     fn builder_at(&mut self, index: usize, row: usize) -> &mut ColumnBuilder {
         let (data_type, precision) = (self.relation.columns[index].data_type, self.precision);
         let expected = self.expected;
@@ -293,7 +299,7 @@ impl Rows {
         builder
     }
 
-    /// The tags of the row being read that are not null; None if it has none at all.
+    /// Returns the non-NULL tags of the current row, or `None` if the row specifies no tags at all.
     fn row_tags(&self) -> Option<Vec<(ColumnId, Value)>> {
         if !self.tagged {
             return None;
@@ -305,17 +311,19 @@ impl Rows {
 }
 
 impl Stage {
-    /// An empty one.
+    /// Creates an empty stage.
     #[must_use]
     pub fn new(reading: Reading) -> Self {
         Self { relations: Vec::new(), positions: QuickMap::default(), reading }
     }
 
-    /// Rows of `resolved` itself, or of the child `create` names in the super table `resolved`.
+    /// Creates the target for rows of `resolved`. If `child` is given, `resolved` is a super table, and the rows go to
+    /// the child table with that name and those tags.
     ///
     /// # Errors
     ///
-    /// 42703, 42701 for the column list, 42601 for a super table without `tbname`; with positions.
+    /// 42703 or 42701 for an invalid column list, and 42809 for a super table without `tbname`. The errors have
+    /// positions.
     pub fn target(
         &mut self,
         table: &TableName,
@@ -356,22 +364,22 @@ impl Stage {
         Ok(Target { relation: at, table: ordinal, slots, missing, listed: columns.is_some() })
     }
 
-    /// The relation of a target.
+    /// Returns the relation of a target.
     pub fn relation(&self, target: &Target) -> &Arc<Relation> {
         &self.relations[target.relation].relation
     }
 
-    /// The tick length of a target.
+    /// Returns the timestamp precision of a target.
     pub fn precision(&self, target: &Target) -> Precision {
         self.relations[target.relation].precision
     }
 
-    /// Returns how literals are read for a target.
+    /// Returns the rules for reading a target's literals.
     pub(super) fn rules(&self, target: &Target) -> LiteralRules {
         self.relations[target.relation].rules
     }
 
-    /// The column or tag of a slot; None for the table's name.
+    /// Returns the column or tag of a slot, or `None` for the table name.
     pub fn column(&self, target: &Target, slot: Slot) -> Option<&Column> {
         let relation = self.relation(target);
         match slot {
@@ -382,12 +390,13 @@ impl Stage {
         }
     }
 
-    /// The type of a slot; None for the table's name.
+    /// Returns the type of a slot, or `None` for the table name.
     pub fn data_type(&self, target: &Target, slot: Slot) -> Option<DataType> {
         self.column(target, slot).map(|column| column.data_type)
     }
 
-    /// Says how many rows are to come, about. Where they are for several relations nobody knows how many each gets.
+    /// Preallocates memory for about `rows` rows. Does nothing if the stage has several relations, because it is
+    /// unknown how the rows are divided among them.
     pub fn expect(&mut self, target: &Target, rows: usize) {
         if let ([of], 0) = (&mut self.relations[..], target.relation) {
             of.expected = rows.min(EXPECTED_MAX);
@@ -405,8 +414,8 @@ impl Stage {
         }
     }
 
-    /// Takes a number that stands at the start of `text` and needs no second look, for a column of numbers or a key in
-    /// ticks. One of `ends` must follow it. Gives its length; None if nothing was taken.
+    /// Consumes a simple number at the start of `text`, for a numeric column or a key in ticks. One of `ends` must
+    /// follow it. Returns its length, or `None` if nothing was consumed.
     pub fn put_number(&mut self, target: &Target, slot: Slot, text: &[u8], ends: [u8; 2]) -> Option<usize> {
         let rows = &mut self.relations[target.relation];
         match slot {
@@ -416,9 +425,9 @@ impl Stage {
         }
     }
 
-    /// Takes the values at the start of `text` that need no second look, as SQL has them: the one of slot `from` and those
-    /// that follow it, each up to the comma or parenthesis behind it. Most values are such. Gives how many it took, and the
-    /// bytes before the comma or parenthesis behind the last one.
+    /// Consumes as many consecutive simple SQL values as possible from the start of `text`, beginning with slot `from`.
+    /// Most values are simple. Returns the number of values consumed, and the byte offset of the comma or parenthesis
+    /// after the last one.
     pub fn put_plain(&mut self, target: &Target, from: usize, text: &str) -> (usize, usize) {
         let rows = &mut self.relations[target.relation];
         let (mut taken, mut end, mut at) = (0, 0, 0);
@@ -434,11 +443,11 @@ impl Stage {
         (taken, end)
     }
 
-    /// Takes one value of the row in PostgreSQL's binary format.
+    /// Adds one value in PostgreSQL's binary format to the current row.
     ///
     /// # Errors
     ///
-    /// As [`Self::put`].
+    /// The same as for [`Self::put`].
     pub fn put_binary(&mut self, target: &Target, slot: Slot, bytes: &[u8]) -> Result<()> {
         let rows = &mut self.relations[target.relation];
         if slot == Slot::TableName
@@ -450,14 +459,15 @@ impl Stage {
         self.put(target, slot, Literal::Binary(bytes))
     }
 
-    /// Bytes of each value of a slot in PostgreSQL's binary format, if it is a column of numbers that are kept as they come.
+    /// Returns the size of a slot's values in PostgreSQL's binary format, if the slot is a numeric column whose values
+    /// are stored without conversion.
     pub fn binary_width(&self, target: &Target, slot: Slot) -> Option<usize> {
         let column = self.column(target, slot).filter(|_| matches!(slot, Slot::Column(_)))?;
         ColumnBuilder::binary_width(column.data_type)
     }
 
-    /// Takes values of a slot that has a [`Stage::binary_width`], for as many rows as `starts`, the last ones: of each the
-    /// one at byte `start + offset` of `data`.
+    /// Fills one column of the last `starts.len()` rows from binary data. Each row's value is at byte `start + offset`
+    /// of `data`. The slot must have a [`Stage::binary_width`].
     pub fn put_binaries(&mut self, target: &Target, slot: Slot, data: &[u8], starts: &[usize], offset: usize) {
         let Slot::Column(index) = slot else { return };
         let rows = &mut self.relations[target.relation];
@@ -466,11 +476,12 @@ impl Stage {
         }
     }
 
-    /// Takes one value of the row.
+    /// Adds one value to the current row.
     ///
     /// # Errors
     ///
-    /// As [`ColumnBuilder::append`]; 23502 for NULL where there must be none; 22008 for a key outside KEEP.
+    /// The same as for [`ColumnBuilder::append`]. Also 23502 for NULL in a NOT NULL column, and 22008 for a timestamp
+    /// outside the retention period (KEEP).
     pub fn put(&mut self, target: &Target, slot: Slot, literal: Literal<'_>) -> Result<()> {
         let rows = &mut self.relations[target.relation];
         let null = matches!(literal, Literal::Null | Literal::Value(Value::Null));
@@ -488,7 +499,7 @@ impl Stage {
             }
             Slot::Column(index) => {
                 let column = &rows.relation.columns[index];
-                // What is absent gets its default later.
+                // An absent value is replaced with the column's default later.
                 let is_missing = null || absent && column.default.is_none();
                 if !column.nullable && (is_missing || rules.is_null_text(literal, column.data_type)) {
                     return Err(null_value(&column.name, &rows.relation.name));
@@ -504,11 +515,11 @@ impl Stage {
         Ok(())
     }
 
-    /// Ends a row.
+    /// Ends the current row.
     ///
     /// # Errors
     ///
-    /// 23502 if a column that must not be null was not among the values.
+    /// 23502 if the row has no value for a NOT NULL column.
     pub fn end_row(&mut self, target: &Target) -> Result<()> {
         let rows = &mut self.relations[target.relation];
         if let Some(column) = &target.missing {
@@ -528,7 +539,7 @@ impl Stage {
         Ok(())
     }
 
-    /// Bytes held, about.
+    /// Returns the approximate memory used by the staged rows, in bytes.
     pub fn bytes(&self) -> usize {
         let of = |rows: &Rows| {
             let columns: usize = rows.columns.iter().flatten().map(ColumnBuilder::bytes).sum();
@@ -537,12 +548,13 @@ impl Stage {
         self.relations.iter().map(of).sum()
     }
 
-    /// The batches, one for each relation that got rows.
+    /// Returns the staged rows, with one batch for each relation that has any.
     pub fn finish(mut self) -> Vec<Batch> {
         self.take()
     }
 
-    /// The rows so far, as [`Self::finish`] gives them; more may follow. Not in the middle of a row.
+    /// Removes and returns the rows staged so far, like [`Self::finish`], but leaves the stage usable. Must not be
+    /// called in the middle of a row.
     pub fn take(&mut self) -> Vec<Batch> {
         self.relations.iter_mut().filter(|rows| rows.rows > 0).map(Rows::take).collect()
     }
@@ -551,7 +563,7 @@ impl Stage {
 impl Rows {
     fn take(&mut self) -> Batch {
         let count = std::mem::take(&mut self.rows);
-        // What follows is about as much.
+        // The next batch will probably have a similar size.
         self.expected = count.min(EXPECTED_MAX);
         let builders = self.columns.iter_mut().map(Option::take);
         let columns = self.relation.columns.iter().zip(builders).filter_map(|(column, builder)| {
@@ -578,7 +590,7 @@ impl Rows {
     }
 }
 
-/// What the values of a row are.
+/// Maps a column list, or all columns if there is no list, to the slots of a row.
 fn slots(relation: &Relation, columns: Option<&[ColumnName]>, by_name: bool, table: &TableName) -> Result<Vec<Slot>> {
     let column = |index: usize| if relation.is_time_series() && index == 0 { Slot::Key } else { Slot::Column(index) };
     let Some(columns) = columns else {
@@ -597,8 +609,9 @@ fn slots(relation: &Relation, columns: Option<&[ColumnName]>, by_name: bool, tab
             None => match tag() {
                 Some(slot) if by_name => slot,
                 Some(_) => {
-                    return Err(error!(WrongObjectType, "\"{}\" is a tag of \"{}\"", name.name, relation.name)
-                        .with_hint("give tags with USING … TAGS (…) when the table is created; change them with ALTER TABLE … SET TAG")
+                    return Err(error!(WrongObjectType, "cannot insert into \"{}\" because it is a tag of \"{}\"", name.name, relation.name)
+                        .with_hint("set tags with USING … TAGS (…) when the table is created, or change them with ALTER \
+                             TABLE … SET TAG")
                         .at(name.position));
                 }
                 None => {
@@ -624,11 +637,11 @@ fn slots(relation: &Relation, columns: Option<&[ColumnName]>, by_name: bool, tab
 fn needs_name(relation: &Relation, table: &TableName) -> model::Error {
     let name = &relation.name;
     error!(WrongObjectType, "\"{name}\" is a super table: each row needs the name of its child table")
-        .with_hint(format!("name the column tbname, as in INSERT INTO {name} (tbname, ts, …), or insert into a child"))
+        .with_hint(format!("include the column tbname, as in INSERT INTO {name} (tbname, ts, …), or insert into a child table"))
         .at(table.position)
 }
 
-/// 23502, in PostgreSQL's words.
+/// Returns PostgreSQL's error (23502) for a NULL in a NOT NULL column.
 #[must_use]
 pub fn null_value(column: &str, relation: &str) -> model::Error {
     error!(
@@ -645,11 +658,11 @@ fn table_name<'a>(literal: Literal<'a>, relation: &str) -> Result<&'a str> {
         Literal::Binary(bytes) => std::str::from_utf8(bytes)
             .map_err(|_| error!(CharacterNotInRepertoire, "invalid byte sequence for encoding \"UTF8\""))?,
         Literal::Null | Literal::Absent => return Err(null_value("tbname", relation)),
-        _ => return Err(error!(DatatypeMismatch, "tbname takes a string")),
+        _ => return Err(error!(DatatypeMismatch, "tbname must be a string")),
     };
     if !is_table_name(name) {
-        return Err(error!(InvalidName, "\"{name}\" cannot be the name of a table")
-            .with_hint(format!("a name has 1 to {TABLE_NAME_BYTES_MAX} bytes and no dot")));
+        return Err(error!(InvalidName, "invalid table name \"{name}\"")
+            .with_hint(format!("a table name must be 1 to {TABLE_NAME_BYTES_MAX} bytes long and must not contain a dot")));
     }
     Ok(name)
 }
@@ -658,29 +671,29 @@ fn is_table_name(name: &str) -> bool {
     (1..=TABLE_NAME_BYTES_MAX).contains(&name.len()) && memchr::memchr2(b'.', 0, name.as_bytes()).is_none()
 }
 
-/// Refuses a key that the database would not keep.
+/// Rejects a timestamp key that is too large or outside the retention period.
 fn check_key(tick: i64, precision: Precision, keep: TimeRange) -> Result<()> {
     if tick > precision.max_ticks() {
-        return Err(error!(DatetimeFieldOverflow, "timestamp {} is beyond the maximum", shown(tick, precision))
-            .with_hint(format!("this database counts in {}: check the unit of the number", precision.name())));
+        return Err(error!(DatetimeFieldOverflow, "timestamp {} is later than the maximum supported timestamp", shown(tick, precision))
+            .with_hint(format!("the precision of this database is {}; check that the number uses the same unit", precision.name())));
     }
     if !keep.contains(tick) {
         let error =
-            error!(DatetimeFieldOverflow, "timestamp {} is outside KEEP of the database", shown(tick, precision));
+            error!(DatetimeFieldOverflow, "timestamp {} is outside the retention period (KEEP) of the database", shown(tick, precision));
         let first_year = 0..365 * 86_400 * precision.ticks_per_second();
         return Err(if tick >= 1_000_000_000 && first_year.contains(&tick) {
-            error.with_hint(format!("this database counts in {}: check the unit of the number", precision.name()))
+            error.with_hint(format!("the precision of this database is {}; check that the number uses the same unit", precision.name()))
         } else {
             error.with_hint(
-                "raise it with ALTER DATABASE … KEEP, for example KEEP 36500 for a hundred years; \
-                a super table may have a KEEP of its own",
+                "increase the period with ALTER DATABASE … KEEP, for example KEEP 36500 for a hundred years; \
+                     note that a super table can have its own KEEP",
             )
         });
     }
     Ok(())
 }
 
-/// A tick as a time in UTC, or as a number if it is too far off.
+/// Formats ticks as a UTC timestamp, or as a number if they are outside the calendar's range.
 fn shown(tick: i64, precision: Precision) -> String {
     let per_second = precision.ticks_per_second();
     let nanos = tick.rem_euclid(per_second) * precision.nanos_per_tick();

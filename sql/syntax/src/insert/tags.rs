@@ -1,4 +1,4 @@
-//! What both ways of INSERT ask of names: the tables, the super table of USING, and its tags.
+//! Name resolution shared by both paths of INSERT: the target table, the super table of USING, and its tags.
 
 use model::schema::{Relation, RelationKind, Table};
 use model::{Error, Result, error};
@@ -6,24 +6,25 @@ use model::{Error, Result, error};
 use super::{Resolved, Resolver};
 use crate::statement::{ColumnName, TableName};
 
-/// The table of this name.
+/// Resolves a table that must exist.
 ///
 /// # Errors
 ///
-/// 42P01 with its position.
+/// 42P01, with the position of the name, if the table does not exist.
 pub(super) fn known<'r>(resolver: &'r dyn Resolver, table: &TableName) -> Result<&'r Resolved> {
     resolver.resolve(table).ok_or_else(|| {
         error!(UndefinedTable, "relation \"{}\" does not exist", dotted(table))
-            .with_hint("create it first, or name its super table: INSERT INTO … USING … TAGS (…)")
+            .with_hint("create the table first, or specify its super table: INSERT INTO … USING … TAGS (…)")
             .at(table.position)
     })
 }
 
-/// The super table of `child USING stable`.
+/// Resolves the super table in `child USING stable`.
 ///
 /// # Errors
 ///
-/// 42P01 if it does not exist, 42809 if it is none, or if `child` is a table of another kind or super table.
+/// 42P01 if the super table does not exist. 42809 if it is not a super table, or if `child` exists but is not one of
+/// its child tables.
 pub(super) fn stable<'r>(resolver: &'r dyn Resolver, child: &TableName, stable: &TableName) -> Result<&'r Resolved> {
     let resolved = resolver
         .resolve(stable)
@@ -49,11 +50,11 @@ pub(super) fn stable<'r>(resolver: &'r dyn Resolver, child: &TableName, stable: 
     Ok(resolved)
 }
 
-/// The places of the tags that TAGS gives.
+/// Returns, for each value in TAGS, the index of its tag in the super table.
 ///
 /// # Errors
 ///
-/// 42703, 42701 with positions.
+/// 42703 for an unknown tag and 42701 for a repeated one, with their positions.
 pub(super) fn slots(relation: &Relation, names: Option<&[ColumnName]>) -> Result<Vec<usize>> {
     let Some(names) = names else { return Ok((0..relation.tags.len()).collect()) };
     let mut slots = Vec::with_capacity(names.len());
@@ -70,12 +71,14 @@ pub(super) fn slots(relation: &Relation, names: Option<&[ColumnName]>) -> Result
     Ok(slots)
 }
 
+/// Returns the error for a TAGS clause with too many values.
 pub(super) fn too_many() -> Error {
     error!(SyntaxError, "TAGS has more values than the super table has tags")
 }
 
+/// Returns the error for a TAGS clause with too few values.
 pub(super) fn too_few() -> Error {
-    error!(SyntaxError, "TAGS has fewer values than tags").with_hint("name the tags: USING st (tag, …) TAGS (…)")
+    error!(SyntaxError, "TAGS has fewer values than tags").with_hint("list the tags explicitly: USING st (tag, …) TAGS (…)")
 }
 
 fn dotted(table: &TableName) -> String {

@@ -1,8 +1,8 @@
-//! INSERT … VALUES of parameters and literals that is prepared once and executed many times.
+//! Fast execution of a prepared INSERT … VALUES that contains only parameters and literals.
 //!
-//! A [`Template`] is the statement taken apart. An execution puts its values straight into the columns of an [`Open`]
-//! stage, without the AST; executions of one transaction share that stage, so that a pipeline of a thousand single rows
-//! becomes one write. Errors and their positions are those of [`super::from_ast`].
+//! A [`Template`] is the analyzed statement. Each execution writes its values directly into the columns of an [`Open`]
+//! buffer, without using the AST. All executions in a transaction share that buffer, so a pipeline of a thousand
+//! single-row INSERTs becomes one write. Errors and their positions are the same as for [`super::from_ast`].
 
 use std::sync::Arc;
 
@@ -15,37 +15,40 @@ use super::{Batch, Cell, Resolved};
 use crate::literal::{Literal, Reading};
 use crate::statement::{ColumnName, Insert, InsertSource, TableName};
 
-/// Bytes of a stage at which it is handed on.
+/// The size in bytes above which the buffered rows should be passed on for writing.
 const OPEN_BYTES_MAX: usize = 16 << 20;
-/// Rows between two looks at the bytes.
+/// The number of rows between two checks of the buffer's size.
 const LOOK_ROWS: usize = 1024;
 
-/// One INSERT into one table.
+/// A prepared INSERT into one table, whose values are all parameters or literals.
 #[derive(Debug, PartialEq)]
 pub struct Template {
     /// The table.
     pub table: TableName,
     columns: Option<Vec<ColumnName>>,
     rows: Vec<Row>,
-    /// Values of each row.
+    /// The number of values in each row.
     width: usize,
 }
 
+/// One row of a template, with its position in the statement.
 #[derive(Debug, PartialEq)]
 struct Row {
     position: u32,
     items: Vec<Item>,
 }
 
+/// One value of a template row, with its position in the statement.
 #[derive(Debug, PartialEq)]
 struct Item {
     position: u32,
     what: What,
 }
 
+/// A value in a template: a parameter or a literal.
 #[derive(Debug, PartialEq)]
 enum What {
-    /// Its index: 0 is `$1`.
+    /// A parameter by its 0-based index, so `$1` is 0.
     Parameter(usize),
     Null,
     Bool(bool),
@@ -53,17 +56,17 @@ enum What {
     Text(String),
 }
 
-/// What a parameter is to a column.
+/// The value of a parameter, in a form that can be stored in its column.
 pub enum Given<'a> {
-    /// It is taken as it came.
+    /// The parameter is used as the client sent it.
     Literal(Literal<'a>),
-    /// It came as another type.
+    /// The client sent the parameter as a different type, and it was converted.
     Cell(Cell),
 }
 
 impl Template {
-    /// The template of an INSERT; None if some value has to be evaluated, or it has clauses that only the general way
-    /// knows.
+    /// Builds the template of an INSERT. Returns `None` if a value must be evaluated, or if the statement has clauses
+    /// that only the general path supports.
     pub fn of(insert: &Insert) -> Option<Self> {
         let [target] = insert.targets.as_slice() else { return None };
         let InsertSource::Values(values) = &target.source else { return None };
@@ -81,7 +84,7 @@ impl Template {
         Some(Self { table: target.table.clone(), columns: target.columns.clone(), rows, width })
     }
 
-    /// What the client is told of one execution.
+    /// Returns the command tag for one execution.
     pub fn tag(&self) -> String {
         format!("INSERT 0 {}", self.rows.len())
     }
@@ -111,36 +114,37 @@ impl What {
     }
 }
 
-/// Rows of templates that are not written yet.
+/// A buffer of rows from executed templates that have not been written yet.
 pub struct Open {
     stage: Stage,
-    /// The catalog that the tables were looked up in: another one may have changed them.
+    /// The catalog in which the tables were resolved. In a different catalog they may have changed.
     catalog: Arc<Catalog>,
     targets: Vec<(Arc<Template>, Target)>,
     rows: usize,
     looked: usize,
-    /// It should be handed on before it gets more.
+    /// Whether the buffer should be passed on for writing before more rows are added.
     large: bool,
 }
 
 impl Open {
-    /// Without rows yet.
+    /// Creates an empty buffer for tables resolved in `catalog`.
     #[must_use]
     pub fn new(catalog: Arc<Catalog>, reading: Reading) -> Self {
         Self { stage: Stage::new(reading), catalog, targets: Vec::new(), rows: 0, looked: 0, large: false }
     }
 
-    /// Whether rows may be added under this catalog.
+    /// Returns whether the buffer was created for this version of the catalog, so that rows may still be added.
     pub fn is_of(&self, catalog: &Arc<Catalog>) -> bool {
         Arc::ptr_eq(&self.catalog, catalog)
     }
 
-    /// The place of a template whose table is known.
+    /// Returns the index of a template that has already been added.
     pub fn find(&self, template: &Arc<Template>) -> Option<usize> {
         self.targets.iter().position(|(known, _)| Arc::ptr_eq(known, template) || known == template)
     }
 
-    /// Adds a template's table, and gives the template's place. None: it is for the general way.
+    /// Registers a template with its resolved table, and returns the template's index. Returns `None` if the statement
+    /// must take the general path.
     pub fn add(&mut self, template: &Arc<Template>, table: &Resolved) -> Option<usize> {
         let relation = match &table.table {
             Table::Relation(relation) => relation,
@@ -158,11 +162,12 @@ impl Open {
         Some(self.targets.len() - 1)
     }
 
-    /// Takes the rows of one execution. After an error the stage is of no use: the transaction has failed.
+    /// Adds the rows of one execution of the template with index `at`. After an error the buffer must not be used
+    /// again, and the transaction has failed.
     ///
     /// # Errors
     ///
-    /// As [`super::from_ast`], and what `given` refuses.
+    /// The same as for [`super::from_ast`], and any error from `given`.
     pub fn put<'a>(&mut self, at: usize, given: &mut dyn FnMut(usize, &Column) -> Result<Given<'a>>) -> Result<()> {
         let Self { stage, targets, rows, .. } = self;
         let (template, target) = &targets[at];
@@ -177,7 +182,7 @@ impl Open {
         Ok(())
     }
 
-    /// Whether it has grown so much that it should be handed on.
+    /// Returns whether the buffer has grown large enough to be passed on for writing.
     pub fn is_large(&mut self) -> bool {
         if self.rows - self.looked >= LOOK_ROWS {
             self.looked = self.rows;
@@ -186,7 +191,7 @@ impl Open {
         self.large
     }
 
-    /// The rows.
+    /// Returns the buffered rows.
     pub fn finish(self) -> Vec<Batch> {
         self.stage.finish()
     }
@@ -218,11 +223,11 @@ fn put_item<'a>(
     stage.put(target, slot, literal)
 }
 
-/// A parameter in text format as a literal.
+/// Converts a parameter in text format to a literal.
 ///
 /// # Errors
 ///
-/// 22021 if it is no UTF-8.
+/// 22021 if it is not valid UTF-8.
 pub fn text(bytes: &[u8]) -> Result<Given<'_>> {
     match std::str::from_utf8(bytes) {
         Ok(text) => Ok(Given::Literal(Literal::Text(text))),

@@ -1,4 +1,5 @@
-//! Both ways of INSERT over one corpus (`sql/syntax/testscripts/insert`): they must agree on rows, errors and positions.
+//! Runs the fast and the general path of INSERT over one corpus (`sql/syntax/testscripts/insert`). They must agree on
+//! rows, errors and error positions.
 
 use std::error::Error;
 
@@ -45,7 +46,7 @@ fn both_ways_agree_on_the_corpus() {
     goldenscript::run(&mut script, "testscripts/insert/corpus").expect("the script runs and its output is as before");
 }
 
-/// What the general way gives.
+/// Returns the output of the general path.
 fn generally(text: &str, tables: &Tables) -> String {
     let general = parse_insert(text, &ParserOptions::default()).and_then(|insert| {
         let mut refuse = |expr: &sqlparser::ast::Expr, column: &Column| {
@@ -56,7 +57,7 @@ fn generally(text: &str, tables: &Tables) -> String {
     general.map_or_else(|error| describe(&error), |batches| print(&batches))
 }
 
-/// What one pass gives; None if it gives up.
+/// Returns the output of the single-pass parser, or `None` if it gives up.
 fn straight(text: &str, tables: &Tables) -> Option<String> {
     let mut straight = Straight::begin(text, &reading())?;
     if straight.rows(tables)? {
@@ -67,13 +68,15 @@ fn straight(text: &str, tables: &Tables) -> Option<String> {
     Some(print(&straight.finish()))
 }
 
-/// Checks the fast way and the way of one pass against the general one; gives what the one pass gave.
+/// Checks the fast path and the single-pass parser against the general path. Returns the output of the single-pass
+/// parser.
 fn agree(text: &str, tables: &Tables) -> Option<String> {
     let general = generally(text, tables);
     let fast = scan_tables(text).map(|_| read(text, tables, &reading()));
     match &fast {
         Some(Ok(Some(batches))) => assert_eq!(print(batches), general, "{text}"),
-        // The general grammar reads to the end before it looks at values.
+        // The general parser reads the whole statement before it checks values, so it may report a syntax error
+        // instead.
         Some(Err(error)) => {
             assert!(describe(error) == general || general.starts_with("Error: 42601"), "{text}\n{error}\n{general}");
         }
@@ -208,7 +211,7 @@ const VALUES: &[&str] = &[
 
 const SEPARATORS: &[&str] = &[",", "", " ", " , ", "/* ( */", "-- (\n", ",,", "\n"];
 
-/// A statement of these parts, and sometimes one byte of it changed.
+/// Generates statements from the fragments above, sometimes with one byte changed.
 fn statements() -> impl Strategy<Value = String> {
     let row = prop::collection::vec(prop::sample::select(VALUES), 0..6);
     let rows = prop::collection::vec((row, prop::sample::select(SEPARATORS)), 1..4);
@@ -232,7 +235,7 @@ fn statements() -> impl Strategy<Value = String> {
     })
 }
 
-/// Names at the limits of what a table may be called.
+/// Uses table names at and around the maximum length.
 #[test]
 fn both_ways_agree_on_long_names() {
     for name in ["x".repeat(191), "x".repeat(192), "x".repeat(193), "é".repeat(96), "é".repeat(97), "x".repeat(5000)]
@@ -245,7 +248,7 @@ fn both_ways_agree_on_long_names() {
     }
 }
 
-/// Tags in some rows of a table that names its own, and in others not.
+/// Mixes rows with and without tags in an INSERT that uses `tbname`.
 #[test]
 fn tags_of_one_row_are_not_those_of_the_next() {
     for rows in
@@ -260,7 +263,7 @@ fn tags_of_one_row_are_not_those_of_the_next() {
     }
 }
 
-/// Statements in which nothing is wrong.
+/// Generates valid statements.
 fn sound_statements() -> impl Strategy<Value = String> {
     let number =
         || prop_oneof![any::<i32>().prop_map(|n| n.to_string()), Just("NULL".to_owned()), Just("7".to_owned())];
@@ -289,20 +292,21 @@ fn sound_statements() -> impl Strategy<Value = String> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(2000))]
 
-    /// Whatever stands there, the ways agree.
+    /// All paths agree on any input, valid or not.
     #[test]
     fn both_ways_agree_on_anything(text in statements()) {
         agree(&text, &Tables::new(Precision::Milli));
     }
 
-    /// What is right is taken in one pass.
+    /// The single-pass parser accepts every valid statement.
     #[test]
     fn one_pass_takes_what_is_right(text in sound_statements()) {
         prop_assert!(agree(&text, &Tables::new(Precision::Micro)).is_some(), "{}", text);
     }
 }
 
-/// The rows of executions of a prepared INSERT that share a stage, and those of the general way.
+/// Executes a prepared INSERT several times. Returns the rows from the shared buffer and the rows from the general
+/// path.
 fn executed(text: &str, executions: &[&[Cell]]) -> (String, String) {
     let tables = Tables::new(Precision::Milli);
     let insert = parse_insert(text, &ParserOptions::default()).expect("it parses");

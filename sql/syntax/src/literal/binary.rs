@@ -1,7 +1,7 @@
-//! PostgreSQL's binary format of values.
+//! Decodes column values from PostgreSQL's binary format.
 //!
-//! Integers of any width and floats of both are taken for any integer and float type, since clients bind the type that
-//! holds their number; the range is checked.
+//! An integer column accepts integers of any width, and a float column accepts floats of both widths, because clients
+//! bind whichever type holds their number. The range is checked.
 
 use model::{DataType, Precision, Result, Value, error};
 
@@ -10,14 +10,15 @@ use super::pg_name;
 /// Seconds from 1970-01-01 to 2000-01-01, PostgreSQL's epoch.
 const EPOCH_SECONDS: i64 = 946_684_800;
 
-/// Days of the same.
+/// Days from 1970-01-01 to 2000-01-01, PostgreSQL's epoch.
 const EPOCH_DAYS: i64 = 10_957;
 
-/// Reads one value. Its range and length are checked where it is stored.
+/// Decodes one value. The caller checks its range and length when storing it.
 ///
 /// # Errors
 ///
-/// 22P03 for a wrong length or form, 22021 for text that is not UTF-8, 22003 and 22008 for what does not fit.
+/// 22P03 for a wrong length or format, 22021 for text that is not UTF-8, and 22003 or 22008 for a value that is out of
+/// range.
 pub(super) fn read(bytes: &[u8], data_type: DataType, precision: Precision) -> Result<Value> {
     let bad = || error!(InvalidBinaryRepresentation, "incorrect binary data format for type {}", pg_name(data_type));
     Ok(match data_type {
@@ -63,11 +64,11 @@ pub(super) fn read(bytes: &[u8], data_type: DataType, precision: Precision) -> R
     })
 }
 
-/// Reads a time as ticks.
+/// Decodes a timestamp and returns it in ticks of `precision`.
 ///
 /// # Errors
 ///
-/// As [`read`].
+/// The same as for [`read`].
 pub fn timestamp(bytes: &[u8], precision: Precision) -> Result<i64> {
     match array(bytes) {
         Some(micros) => ticks(i64::from_be_bytes(micros), precision),
@@ -89,7 +90,7 @@ fn text(bytes: &[u8]) -> Result<Value> {
     }
 }
 
-/// Microseconds since 2000 to ticks since 1970, rounded to the nearest tick.
+/// Converts microseconds since 2000 to ticks since 1970, rounding to the nearest tick.
 fn ticks(micros: i64, precision: Precision) -> Result<i64> {
     let out_of_range = || error!(DatetimeFieldOverflow, "timestamp out of range");
     if matches!(micros, i64::MIN | i64::MAX) {
@@ -103,8 +104,8 @@ fn ticks(micros: i64, precision: Precision) -> Result<i64> {
     }
 }
 
-/// PostgreSQL's numeric at `scale` digits behind the point; None if the bytes are malformed. `exact`: more digits are refused,
-/// not rounded.
+/// Decodes a PostgreSQL numeric to an unscaled integer with `scale` fractional digits. Returns `None` if the bytes are
+/// malformed. With `exact`, additional digits are rejected instead of rounded.
 fn numeric(bytes: &[u8], scale: i8, exact: bool) -> Option<Result<i128>> {
     let word = |at: usize| Some(i16::from_be_bytes(array(bytes.get(at..at + 2)?)?));
     let digits = usize::try_from(word(0)?).ok()?;
@@ -117,7 +118,8 @@ fn numeric(bytes: &[u8], scale: i8, exact: bool) -> Option<Result<i128>> {
     if sign > 0x4000 {
         return Some(Err(error!(NumericValueOutOfRange, "NaN and infinity cannot be stored as numeric")));
     }
-    // Each digit is four decimal ones; `exponent` is the power of ten of the digit's last one, at the scale.
+    // Each base-10000 digit holds four decimal digits. `exponent` counts the decimal digits that remain to be read up
+    // to the target scale.
     let mut value = 0_i128;
     let mut exponent = (weight + 1) * 4 + i32::from(scale);
     for at in 0..digits {

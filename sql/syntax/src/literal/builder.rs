@@ -1,4 +1,4 @@
-//! A column that grows by one value at a time.
+//! Builds a typed column from literals, one value at a time.
 
 use std::sync::Arc;
 
@@ -18,10 +18,10 @@ use super::{Literal, Reading, binary, number, pg_name, time};
 use crate::pgvalue::bytea;
 use crate::pgvalue::json::normal;
 
-/// Most bytes of text in one column of one batch: Arrow's offsets are 32 bits.
+/// The maximum number of bytes of text in one column of a batch, because Arrow's offsets have 32 bits.
 const TEXT_BYTES_MAX: usize = i32::MAX as usize;
 
-/// The values, each vector as long as the column.
+/// The values of a column, stored in a vector of the matching type with one entry per row.
 #[derive(Debug)]
 enum Store {
     Bool(Vec<bool>),
@@ -39,22 +39,24 @@ enum Store {
     Bytes { offsets: Vec<i32>, data: Vec<u8> },
 }
 
-/// Builds one column of one type.
+/// A builder that converts literals to one data type and collects them in an Arrow array.
 #[derive(Debug)]
 pub struct ColumnBuilder {
     data_type: DataType,
     precision: Precision,
     store: Store,
-    /// Set where there is a value; made at the first null.
+    /// A bit for each row, set if the row has a value. Allocated at the first NULL.
     valid: Option<BooleanBufferBuilder>,
-    /// Set where the row leaves the column as it was; made at the first such row.
+    /// A bit for each row, set if the row omits this column and so leaves it unchanged. Allocated at the first such
+    /// row.
     absent: Option<BooleanBufferBuilder>,
     rows: usize,
-    /// Of the key of a series: few digits are ticks.
+    /// Whether the column is the timestamp key of a time series, for which even a short string of digits is a tick
+    /// count.
     key: bool,
 }
 
-/// Does the same for each kind of vector; `$bytes` for the text.
+/// Evaluates `$do` for the vector of any fixed-width variant, or `$bytes` for the variable-width variant.
 macro_rules! each {
     ($store:expr, $vector:ident => $do:expr, $offsets:ident, $data:ident => $bytes:expr) => {
         match $store {
@@ -76,7 +78,7 @@ macro_rules! each {
 }
 
 impl ColumnBuilder {
-    /// An empty column.
+    /// Creates an empty builder for values of `data_type`.
     #[must_use]
     pub fn new(data_type: DataType, precision: Precision) -> Self {
         let store = match data_type {
@@ -97,44 +99,44 @@ impl ColumnBuilder {
         Self { data_type, precision, store, valid: None, absent: None, rows: 0, key: false }
     }
 
-    /// An empty one for the times of a series.
+    /// Creates an empty builder for the timestamp key of a time series.
     #[must_use]
     pub fn of_key(precision: Precision) -> Self {
         Self { key: true, ..Self::new(DataType::Timestamp, precision) }
     }
 
-    /// An empty one for this column.
+    /// Creates an empty builder for the values of `column`.
     #[must_use]
     pub fn of(column: &Column, precision: Precision) -> Self {
         Self { key: column.id == ColumnId::KEY, ..Self::new(column.data_type, precision) }
     }
 
-    /// Makes room for so many rows in all.
+    /// Preallocates memory for `rows` rows.
     #[must_use]
     pub fn expecting(mut self, rows: usize) -> Self {
         each!(&mut self.store, v => v.reserve_exact(rows), offsets, _data => offsets.reserve_exact(rows));
         self
     }
 
-    /// Rows so far.
+    /// Returns the number of rows appended so far.
     #[must_use]
     pub fn len(&self) -> usize {
         self.rows
     }
 
-    /// Whether there are none.
+    /// Returns whether no rows have been appended.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.rows == 0
     }
 
-    /// Its type.
+    /// Returns the column's data type.
     #[must_use]
     pub fn data_type(&self) -> DataType {
         self.data_type
     }
 
-    /// Bytes in memory, about.
+    /// Returns the approximate memory used by the values, in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
         fn of<T>(vector: &[T]) -> usize {
@@ -144,12 +146,13 @@ impl ColumnBuilder {
         each!(&self.store, v => of(v), offsets, data => data.len() + of(offsets)) + bits * self.rows / 8
     }
 
-    /// Takes one value.
+    /// Converts a literal to the column's type and appends it. On an error, the column is left unchanged.
     ///
     /// # Errors
     ///
-    /// 22P02, 22007 for text that is no such value, 22003 and 22008 out of range, 22001 for a string that is too long,
-    /// 22P03 for bad binary, 42804 for a literal of a kind that the type does not take. The column is as before then.
+    /// 22P02 or 22007 for text that is not a valid value, 22003 or 22008 for a value that is out of range, 22001 for a
+    /// string that is too long, 22P03 for invalid binary data, and 42804 for a kind of literal that the type does not
+    /// accept.
     pub fn append(&mut self, literal: Literal<'_>, reading: &Reading) -> Result<()> {
         if self.push_plain(literal) {
             self.pushed();
@@ -186,8 +189,8 @@ impl ColumnBuilder {
         Ok(())
     }
 
-    /// [`Self::push_number`] of the value of row `row`, if that is the next one, for a BIGINT of few digits: most values of most
-    /// rows are such.
+    /// Appends a short BIGINT like [`Self::push_number`], but only if `row` is the next row. This is a fast path for
+    /// the most common values.
     #[inline]
     pub fn push_short(&mut self, row: usize, text: &[u8], ends: [u8; 2]) -> Option<usize> {
         let (Store::I64(v), DataType::BigInt) = (&mut self.store, self.data_type) else { return None };
@@ -200,8 +203,8 @@ impl ColumnBuilder {
         Some(length)
     }
 
-    /// Takes the number at the start of `text`, for a column of numbers, if it needs no second look and one of `ends`
-    /// follows it. Gives its length; None if nothing was taken.
+    /// Appends the number at the start of `text` to a numeric column, if it is a simple number followed by one of
+    /// `ends`. Returns its length, or `None` if nothing was appended.
     pub fn push_number(&mut self, text: &[u8], ends: [u8; 2]) -> Option<usize> {
         let ended = |length: usize| text.get(length).is_some_and(|byte| ends.contains(byte));
         let length = match &mut self.store {
@@ -225,7 +228,8 @@ impl ColumnBuilder {
         Some(length)
     }
 
-    /// Bytes of a value in PostgreSQL's binary format, for types of numbers that are kept as they come.
+    /// Returns the size of a value in PostgreSQL's binary format, for the numeric types that are stored without
+    /// conversion.
     pub const fn binary_width(data_type: DataType) -> Option<usize> {
         match data_type {
             DataType::BigInt | DataType::Double => Some(8),
@@ -234,7 +238,8 @@ impl ColumnBuilder {
         }
     }
 
-    /// Takes many values of a type that has a [`ColumnBuilder::binary_width`]: those at byte `offset` from each of `starts`.
+    /// Appends binary values in bulk, reading each at byte `offset` from one of `starts`. The column's type must have a
+    /// [`ColumnBuilder::binary_width`].
     pub fn push_binaries(&mut self, data: &[u8], starts: &[usize], offset: usize) {
         fn extend<T, const N: usize>(values: &mut Vec<T>, all: impl Iterator<Item = [u8; N]>, value: fn([u8; N]) -> T) {
             values.extend(all.map(value));
@@ -247,14 +252,14 @@ impl ColumnBuilder {
             Store::F64(v) => extend(v, each(data, starts, offset), f64::from_be_bytes),
             Store::I32(v) => extend(v, each(data, starts, offset), i32::from_be_bytes),
             Store::F32(v) => extend(v, each(data, starts, offset), f32::from_be_bytes),
-            _ => unreachable!("other types have no width"),
+            _ => unreachable!("only types with a fixed binary width are appended in bulk"),
         }
         self.rows += starts.len();
         self.valid.iter_mut().for_each(|valid| valid.append_n(starts.len(), true));
         self.absent.iter_mut().for_each(|absent| absent.append_n(starts.len(), false));
     }
 
-    /// Pushes a binary number of the column's own width. Whether it is one.
+    /// Appends a binary number if it has exactly the column's width. Returns whether it was appended.
     #[inline]
     fn push_same(&mut self, bytes: &[u8]) -> bool {
         fn push<T, const N: usize>(values: &mut Vec<T>, bytes: &[u8], value: impl Fn([u8; N]) -> T) -> bool {
@@ -272,7 +277,8 @@ impl ColumnBuilder {
         }
     }
 
-    /// Pushes a value of a number's column; None if it is none, or the value is out of its range.
+    /// Appends an integer to an integer column. Returns `None` if the column has another type or the value is out of
+    /// range.
     fn push_if_fits(&mut self, value: i64) -> Option<()> {
         match (&mut self.store, self.data_type) {
             (Store::I64(v), DataType::BigInt) => v.push(value),
@@ -288,14 +294,14 @@ impl ColumnBuilder {
         Some(())
     }
 
-    /// Leaves the column as it was in every row up to `row`.
+    /// Marks the column as absent in all missing rows before `row`.
     pub fn absent_to(&mut self, row: usize) {
         while self.rows < row {
             self.push_empty(true, true);
         }
     }
 
-    /// The ticks or integer of a row that is not null.
+    /// Returns the integer or tick count in `row`, or `None` if it is NULL or not a signed integer.
     #[must_use]
     pub fn integer(&self, row: usize) -> Option<i64> {
         match self.value(row) {
@@ -304,7 +310,7 @@ impl ColumnBuilder {
         }
     }
 
-    /// The value of a row.
+    /// Returns the value in `row`.
     #[must_use]
     pub fn value(&self, row: usize) -> Value {
         if self.valid.as_ref().is_some_and(|valid| !valid.get_bit(row)) {
@@ -334,7 +340,7 @@ impl ColumnBuilder {
         }
     }
 
-    /// Forgets all rows.
+    /// Removes all rows.
     pub fn clear(&mut self) {
         each!(&mut self.store, v => v.clear(), offsets, data => {
             offsets.truncate(1);
@@ -343,11 +349,11 @@ impl ColumnBuilder {
         (self.valid, self.absent, self.rows) = (None, None, 0);
     }
 
-    /// The array, and where the rows leave the column as it was.
+    /// Returns the array, and a mask of the rows in which the column is absent.
     ///
     /// # Panics
     ///
-    /// Never: every appended value was checked.
+    /// Does not panic, because every value was validated when it was appended.
     #[must_use]
     pub fn finish(self) -> (ArrayRef, Option<BooleanBuffer>) {
         let nulls = self.valid.map(|mut valid| NullBuffer::new(valid.finish()));
@@ -389,10 +395,10 @@ impl ColumnBuilder {
         (array, absent)
     }
 
-    // ---- Each kind of literal ----
+    // ---- Conversion of each kind of literal ----
 
-    /// Takes what needs no second look: binary numbers of the column's own width, and short whole numbers. Most values
-    /// are such. Whether it did.
+    /// Appends the most common literals without further checks: binary numbers of the column's width, and short
+    /// integers. Returns whether the literal was appended.
     fn push_plain(&mut self, literal: Literal<'_>) -> bool {
         match (literal, &mut self.store, self.data_type) {
             (Literal::Binary(bytes), ..) => self.push_same(bytes),
@@ -515,7 +521,7 @@ impl ColumnBuilder {
         self.push_decimal(value)
     }
 
-    /// A value that is of the type already; its range is checked all the same.
+    /// Appends a value that already has the column's type. Its range is still checked.
     fn typed(&mut self, value: &Value) -> Result<()> {
         match (value, self.data_type) {
             (Value::Null, _) => {
@@ -532,7 +538,7 @@ impl ColumnBuilder {
             (Value::Text(text), of) if of.is_text() => self.push_bytes(text.as_bytes())?,
             (Value::Bytes(bytes), DataType::Varbinary(_) | DataType::Geometry(_)) => self.push_bytes(bytes)?,
             (other, of) => {
-                return Err(error!(DatatypeMismatch, "a value {other:?} cannot be stored as {of}"));
+                return Err(error!(DatatypeMismatch, "cannot store value {other:?} in a column of type {of}"));
             }
         }
         self.pushed();
@@ -558,7 +564,7 @@ impl ColumnBuilder {
         !matches!(self.store, Store::Bool(_) | Store::F32(_) | Store::F64(_) | Store::I128(_) | Store::Bytes { .. })
     }
 
-    /// The least and the greatest integer of the type.
+    /// Returns the minimum and maximum of the column's integer type.
     fn bounds(&self) -> (i128, i128) {
         match self.store {
             Store::I8(_) => (i8::MIN.into(), i8::MAX.into()),
@@ -572,9 +578,9 @@ impl ColumnBuilder {
         }
     }
 
-    // ---- The ends ----
+    // ---- Storing values ----
 
-    /// Notes that a value was pushed.
+    /// Updates the row count and the bitmaps after a value was stored.
     #[inline]
     fn pushed(&mut self) {
         self.rows += 1;
@@ -603,7 +609,7 @@ impl ColumnBuilder {
         self.rows += 1;
     }
 
-    /// An integer that is within [`Self::bounds`].
+    /// Stores an integer, which must be within [`Self::bounds`].
     fn push_integer(&mut self, value: i128) {
         match &mut self.store {
             Store::Bool(v) => v.push(value != 0),
@@ -615,7 +621,7 @@ impl ColumnBuilder {
             Store::U16(v) => v.push(value as u16),
             Store::U32(v) => v.push(value as u32),
             Store::U64(v) => v.push(value as u64),
-            _ => unreachable!("only integer columns come here"),
+            _ => unreachable!("push_integer is called only for integer columns"),
         }
     }
 
@@ -646,7 +652,7 @@ impl ColumnBuilder {
     }
 
     fn push_bytes(&mut self, bytes: &[u8]) -> Result<()> {
-        // Others write a character(n) with the blanks that fill it up.
+        // Clients may send a character(n) value with its padding, which is not stored.
         let bytes = match self.data_type {
             DataType::Char(_) => &bytes[..bytes.iter().rposition(|byte| *byte != b' ').map_or(0, |last| last + 1)],
             _ => bytes,
@@ -670,7 +676,7 @@ impl ColumnBuilder {
             if data.len() + bytes.len() > TEXT_BYTES_MAX {
                 return Err(error!(
                     OutOfMemory,
-                    "more than {TEXT_BYTES_MAX} bytes of text in one column of a statement"
+                    "statement has more than {TEXT_BYTES_MAX} bytes of text in one column"
                 )
                 .with_hint("send the rows in several statements"));
             }

@@ -1,7 +1,9 @@
-//! Text and binary values into typed columns, for INSERT and COPY alike.
+//! Converts text and binary values into typed columns, for both INSERT and COPY.
 //!
-//! [`ColumnBuilder`] takes one value after another and ends as an Arrow array of [`DataType::arrow`]. Ranges are
-//! checked, strings are never cut, and numbers are read without allocating. Start reading at [`ColumnBuilder::append`].
+//! [`ColumnBuilder`] accepts one value at a time and produces an Arrow array of type [`DataType::arrow`]. Ranges are
+//! checked, strings are never truncated, and numbers are parsed without allocating.
+//!
+//! Start reading at [`ColumnBuilder::append`].
 
 mod binary;
 mod builder;
@@ -20,27 +22,28 @@ pub(crate) use rules::is_string;
 pub use rules::{LiteralRules, radix_to_decimal};
 pub use time::{midnight, now, timestamp, today};
 
-/// What reading a value depends on besides its type.
+/// The session and statement state that affects how a literal is interpreted.
 #[derive(Clone, Copy, Debug)]
 pub struct Reading {
-    /// The session's TimeZone: for times without a zone.
+    /// The session's TimeZone, used for timestamps written without a zone.
     pub timezone: TimeZone,
-    /// The statement's time: nanoseconds since the epoch.
+    /// The statement's start time in nanoseconds since the Unix epoch.
     pub now_nanos: i64,
-    /// The order of day, month and year in dates of numbers alone, if somebody said it: the default is no answer to that.
+    /// The order of day, month and year in all-numeric dates, if it was set explicitly. The default order is not used
+    /// for such dates.
     pub date_order: Option<DateOrder>,
 }
 
-/// One value as it was written.
+/// One input value, in the form in which it was written.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Literal<'a> {
     /// NULL.
     Null,
-    /// Left out: the row keeps what it has.
+    /// The value was omitted, so an existing row keeps its current value.
     Absent,
-    /// A string literal, a COPY field or a parameter in text format: the column's type decides what it means.
+    /// A string literal, a COPY field or a parameter in text format. The column's type determines its meaning.
     Text(&'a str),
-    /// A number as it stands in SQL, with its sign.
+    /// A number as written in SQL, including its sign.
     Number(&'a str),
     /// TRUE or FALSE.
     Bool(bool),
@@ -52,7 +55,7 @@ pub enum Literal<'a> {
     Value(&'a Value),
 }
 
-/// PostgreSQL's name of a type, for messages.
+/// Returns PostgreSQL's name of a type, for use in messages.
 #[must_use]
 pub const fn pg_name(data_type: DataType) -> &'static str {
     match data_type {
@@ -80,7 +83,7 @@ pub const fn pg_name(data_type: DataType) -> &'static str {
     }
 }
 
-/// The part of a value that a message shows.
+/// Returns the excerpt of a value that is quoted in a message.
 fn shown(text: &str) -> String {
     crate::parser::excerpt(text)
 }

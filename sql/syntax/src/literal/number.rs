@@ -1,28 +1,29 @@
-//! Text to numbers, by hand where it is hot.
+//! Parses numbers and booleans from text. The frequently used paths are hand-optimized.
 
 use model::{Result, error};
 
 use super::shown;
 
-/// The whole number at the start of `text` and its length, if it has so few digits that it cannot overflow.
+/// Parses the integer at the start of `text` and returns it with its length. Returns `None` if it has so many digits
+/// that it could overflow.
 #[inline]
 pub fn leading_integer(text: &[u8]) -> Option<(i64, usize)> {
     text.first_chunk().and_then(|chunk| short_count(*chunk)).or_else(|| leading_digits(text))
 }
 
-/// The one to seven digits at the start of eight bytes, and how many they are. Numbers of different lengths follow each other,
-/// which a processor can't foresee: here it has no branch to take wrongly.
+/// Parses a number of one to seven digits at the start of eight bytes, and returns it with its length. The code does
+/// not branch on the length, because the lengths of consecutive numbers are unpredictable.
 #[inline]
 pub(crate) fn short_count(chunk: [u8; 8]) -> Option<(i64, usize)> {
     const EACH: u64 = u64::MAX / 255;
     let digits = u64::from_le_bytes(chunk) ^ (EACH * 0x30);
-    // The highest bit of the first byte that is no digit, and of some behind it.
+    // Sets the top bit of the first byte that is not a digit, and possibly of later bytes.
     let others = ((digits.wrapping_add(EACH * 0x76)) | digits) & (EACH * 0x80);
     let length = others.trailing_zeros() / 8;
     if !(1..8).contains(&length) {
         return None;
     }
-    // Zeros in front of the digits, of which two, then four, then eight become one number.
+    // Pad the digits with leading zeros, then combine them in groups of two, four and eight.
     let digits = digits << (64 - 8 * length);
     let pairs = digits.wrapping_mul(10).wrapping_add(digits >> 8);
     let fours = (pairs & 0xff_0000_00ff).wrapping_mul(0x000f_4240_0000_0064);
@@ -41,13 +42,13 @@ fn leading_digits(text: &[u8]) -> Option<(i64, usize)> {
     (1..=18).contains(&digits).then(|| (if start > 0 { -value } else { value }, at))
 }
 
-/// A whole number of so few digits that it cannot overflow; None for any other text.
+/// Parses `text` if it is entirely an integer that is too short to overflow. Returns `None` otherwise.
 pub(crate) fn short_integer(text: &str) -> Option<i64> {
     let (value, length) = leading_integer(text.as_bytes())?;
     (length == text.len()).then_some(value)
 }
 
-/// The text of a number that a string column takes, as PostgreSQL prints it; None for one with an exponent.
+/// Formats a number literal as PostgreSQL would store it in a string column. Returns `None` if it has an exponent.
 pub(crate) fn plain(digits: &str) -> Option<String> {
     if digits.contains(['e', 'E']) {
         return None;
@@ -64,11 +65,11 @@ pub(crate) fn plain(digits: &str) -> Option<String> {
     Some(if fraction.is_empty() { format!("{sign}{whole}") } else { format!("{sign}{whole}.{fraction}") })
 }
 
-/// Reads an integer between `min` and `max`.
+/// Parses an integer between `min` and `max`. `type_name` is the PostgreSQL type name used in errors.
 ///
 /// # Errors
 ///
-/// 22P02 for text that is no integer, 22003 out of range; `type_name` is PostgreSQL's name of the type.
+/// 22P02 if the text is not an integer, and 22003 if the value is out of range.
 pub(crate) fn integer(text: &str, min: i128, max: i128, type_name: &str) -> Result<i128> {
     let bytes = text.trim_ascii().as_bytes();
     let (negative, digits) = match bytes.first() {
@@ -104,11 +105,11 @@ pub(crate) fn integer(text: &str, min: i128, max: i128, type_name: &str) -> Resu
     Ok(value)
 }
 
-/// Reads a decimal number to `scale` digits behind the point, rounding halves away from zero.
+/// Parses a decimal number to `scale` fractional digits, rounding halves away from zero. Returns the unscaled value.
 ///
 /// # Errors
 ///
-/// 22P02 for text that is no number, 22003 if it has more than 38 digits.
+/// 22P02 if the text is not a number, and 22003 if it has more than 38 digits.
 pub(crate) fn decimal(text: &str, scale: i8, type_name: &str) -> Result<i128> {
     let bytes = text.trim_ascii().as_bytes();
     let negative = bytes.first() == Some(&b'-');
@@ -152,29 +153,29 @@ pub(crate) fn decimal(text: &str, scale: i8, type_name: &str) -> Result<i128> {
     Ok(if negative { -value } else { value })
 }
 
-/// Whether a number that [`decimal`] has read has digits other than 0 beyond `scale` behind the point.
+/// Returns whether a number that [`decimal`] accepted has nonzero digits beyond `scale` fractional places.
 pub(crate) fn has_digits_behind(text: &str, scale: i8) -> bool {
     let text = text.trim_ascii();
     let (mantissa, exponent) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
     let fraction = mantissa.split_once('.').map_or("", |(_, fraction)| fraction).len() as i64;
     let digits = mantissa.trim_end_matches(['0', '.']);
-    // Without a point the zeros at the end count too.
+    // Without a decimal point, trailing zeros of the integer part count too.
     let zeros = mantissa.bytes().filter(u8::is_ascii_digit).count() - digits.bytes().filter(u8::is_ascii_digit).count();
     let exponent = exponent.parse::<i64>().unwrap_or(0);
     digits.bytes().any(|byte| matches!(byte, b'1'..=b'9')) && fraction - zeros as i64 - exponent > i64::from(scale)
 }
 
-/// What a NUMERIC without a length cannot keep.
+/// Returns the error for a value with more fractional digits than a NUMERIC without precision and scale can store.
 pub fn too_fine() -> model::Error {
-    error!(NumericValueOutOfRange, "a numeric has more than 19 digits behind the point")
-        .with_hint("Round it, or make a column of more: NUMERIC(38, 28).")
+    error!(NumericValueOutOfRange, "numeric value has more than 19 digits after the decimal point")
+        .with_hint("Round the value, or declare the column with a larger scale, such as NUMERIC(38, 28).")
 }
 
-/// Reads a floating-point number, with `NaN` and `Infinity`.
+/// Parses a double, including `NaN` and `Infinity`.
 ///
 /// # Errors
 ///
-/// 22P02 for text that is no number, 22003 if it does not fit.
+/// 22P02 if the text is not a number, and 22003 if the value is out of range.
 pub(crate) fn float(text: &str, type_name: &str) -> Result<f64> {
     let trimmed = text.trim_ascii();
     match fast_float2::parse::<f64, _>(trimmed) {
@@ -185,11 +186,11 @@ pub(crate) fn float(text: &str, type_name: &str) -> Result<f64> {
     }
 }
 
-/// Reads a 4-byte floating-point number.
+/// Parses a single-precision float.
 ///
 /// # Errors
 ///
-/// As [`float`].
+/// The same as for [`float`].
 pub(crate) fn float4(text: &str) -> Result<f32> {
     let trimmed = text.trim_ascii();
     match fast_float2::parse::<f32, _>(trimmed) {
@@ -200,12 +201,12 @@ pub(crate) fn float4(text: &str) -> Result<f32> {
     }
 }
 
-/// Whether the text names infinity or NaN, instead of being too large a number.
+/// Returns whether the text spells out infinity or NaN, as opposed to being a number that is too large.
 fn named(text: &str) -> bool {
     text.bytes().any(|byte| matches!(byte, b'i' | b'I' | b'n' | b'N'))
 }
 
-/// A truth value, as PostgreSQL reads one: any beginning of true, false, yes, no; on, off; 1, 0.
+/// Parses a boolean as PostgreSQL does. It accepts any prefix of true, false, yes and no, as well as on, off, 1 and 0.
 pub(crate) fn boolean(text: &str) -> Result<bool> {
     let word = text.trim_ascii();
     let begins = |whole: &str, least: usize| {
@@ -220,10 +221,12 @@ pub(crate) fn boolean(text: &str) -> Result<bool> {
     Err(malformed(text, "boolean"))
 }
 
+/// Returns the error (22P02) for text that is not a valid value of the type.
 pub(crate) fn malformed(text: &str, type_name: &str) -> model::Error {
     error!(InvalidTextRepresentation, "invalid input syntax for type {type_name}: \"{}\"", shown(text))
 }
 
+/// Returns the error (22003) for an integer or decimal that is out of range for the type.
 pub(crate) fn out_of_range(text: &str, type_name: &str) -> model::Error {
     error!(NumericValueOutOfRange, "value \"{}\" is out of range for type {type_name}", shown(text))
 }

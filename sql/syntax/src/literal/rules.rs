@@ -1,24 +1,25 @@
-//! The spellings of values that TDengine takes in VALUES and TAGS, beyond those of PostgreSQL.
+//! The additional literal formats that TDengine accepts in VALUES and TAGS, beyond those of PostgreSQL.
 
 use model::{DataType, Precision, Result, SqlState, Value};
 
 use super::{ColumnBuilder, Literal, Reading, number};
 
-/// Which of TDengine's rules for literals apply. By default none does.
+/// The set of TDengine's rules for literals that are in effect. By default none is.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct LiteralRules {
-    /// `functions = 'tdengine'`: a literal that PostgreSQL refuses is read as TDengine reads it.
+    /// Set by `functions = 'tdengine'`. A literal that PostgreSQL would reject is read as TDengine reads it.
     pub is_lenient: bool,
-    /// `results = 'tdengine'`: a number keeps its spelling in a text column, and `'null'` for JSON is NULL.
+    /// Set by `results = 'tdengine'`. A number stored in a text column keeps its original spelling, and `'null'` in a
+    /// JSON column is NULL.
     pub tdengine_results: bool,
 }
 
 impl LiteralRules {
-    /// Reads one value.
+    /// Converts one literal to a value of `data_type`.
     ///
     /// # Errors
     ///
-    /// As [`ColumnBuilder::append`].
+    /// The same as for [`ColumnBuilder::append`].
     pub fn read_value(
         self,
         literal: Literal<'_>,
@@ -43,7 +44,7 @@ impl LiteralRules {
         }
     }
 
-    /// Appends one value to a column.
+    /// Appends a literal to a column, applying these rules.
     #[inline]
     pub(crate) fn append(self, builder: &mut ColumnBuilder, literal: Literal<'_>, reading: &Reading) -> Result<()> {
         let data_type = builder.data_type();
@@ -70,7 +71,7 @@ impl LiteralRules {
     }
 }
 
-/// Appends a number or a string that PostgreSQL's rules have refused. Returns None if TDengine has no other way to read it.
+/// Appends a number or string that PostgreSQL's rules rejected. Returns `None` if TDengine cannot read it either.
 #[cold]
 fn append_leniently(builder: &mut ColumnBuilder, text: &str, reading: &Reading) -> Option<Result<()>> {
     let trimmed = text.trim_ascii();
@@ -81,7 +82,7 @@ fn append_leniently(builder: &mut ColumnBuilder, text: &str, reading: &Reading) 
         DataType::Bool => {
             Literal::Bool(number::float(digits, "boolean").ok().filter(|value| value.is_finite())? != 0.0)
         }
-        // Other digits in quotes were refused because they look like a date or like another unit.
+        // Other quoted digits were rejected because they look like a date or a timestamp in another unit.
         DataType::Timestamp if converted.is_some() || digits.starts_with('+') => Literal::Number(digits),
         DataType::Timestamp if trimmed.eq_ignore_ascii_case("now()") => Literal::Text("now"),
         DataType::Timestamp if trimmed.eq_ignore_ascii_case("today()") => Literal::Text("today"),
@@ -91,7 +92,7 @@ fn append_leniently(builder: &mut ColumnBuilder, text: &str, reading: &Reading) 
     Some(builder.append(literal, reading))
 }
 
-/// Returns whether a type takes any text.
+/// Returns whether a type accepts arbitrary text.
 pub(crate) fn is_string(data_type: DataType) -> bool {
     data_type.is_text() && !matches!(data_type, DataType::Json | DataType::Jsonb)
 }

@@ -1,11 +1,12 @@
-//! Text to ticks: ISO 8601 as PostgreSQL and TDengine write it, integers in the database's precision, and the words
-//! that PostgreSQL takes for times.
+//! Parses timestamps into ticks. It accepts ISO 8601 as written by PostgreSQL and TDengine, integers in the database's
+//! precision, and PostgreSQL's special words such as `now`.
 //!
-//! - Fractional digits beyond the precision are rounded to the nearest tick, halves up, as PostgreSQL does for
-//!   `timestamptz(3)`.
-//! - A time without zone is local in the session's TimeZone. In the gap of a spring it is read with the offset before
-//!   the gap; in the doubled hour of an autumn it is the second one. So does PostgreSQL.
-//! - Digits only are ticks, except that 8 or 14 of them are refused: they could as well be `YYYYMMDD[hhmmss]`.
+//! - Fractional digits beyond the precision are rounded to the nearest tick, with halves rounded up, as PostgreSQL does
+//!   for `timestamptz(3)`.
+//! - A timestamp without a zone is local time in the session's TimeZone. As in PostgreSQL, a time skipped by daylight
+//!   saving uses the offset from before the change, and a repeated time means its second occurrence.
+//! - A string of only digits is a tick count. Strings of 8 or 14 digits are rejected, because they could also be
+//!   `YYYYMMDD[hhmmss]`.
 
 use model::{Precision, Result, error};
 
@@ -13,21 +14,22 @@ use super::Reading;
 use crate::pgtype::PgType;
 use crate::pgvalue::{DateOrder, Fields, full_name, names_month};
 
-/// Seconds of one day.
+/// The number of seconds in a day.
 const DAY: i64 = 86_400;
 
-/// Reads a time as ticks.
+/// Parses a timestamp and returns it in ticks of `precision`.
 ///
 /// # Errors
 ///
-/// 22007 for text that is no time, 22008 for impossible fields and for what does not fit.
+/// 22007 if the text is not a timestamp. 22008 if a field is invalid or the result is out of range.
 pub fn timestamp(text: &str, precision: Precision, reading: &Reading) -> Result<i64> {
     let trimmed = text.trim_ascii();
     let digits = trimmed.strip_prefix('-').unwrap_or(trimmed);
     if !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit()) {
         if matches!(digits.len(), 8 | 14) {
             return Err(malformed(PgType::TIMESTAMPTZ, text).with_hint(
-                "write 2024-01-31 or 2024-01-31 12:00:00; 8 or 14 digits could be a date or a number of ticks",
+                "a string of 8 or 14 digits could be a date or a tick count; write a date as 2024-01-31 or \
+                     2024-01-31 12:00:00",
             ));
         }
         let ticks = trimmed.parse().map_err(|_| out_of_range(text))?;
@@ -48,8 +50,8 @@ pub fn timestamp(text: &str, precision: Precision, reading: &Reading) -> Result<
     i64::try_from(seconds + i128::from((fields.nanos + tick / 2) / tick)).map_err(|_| out_of_range(text))
 }
 
-/// The same for a column that is not the key of a series: there few digits are a year, a month or the days of a spreadsheet, and
-/// nobody means the first seconds of 1970.
+/// Parses a timestamp for a column that is not the key of a time series. A short string of digits is rejected, because
+/// it is more likely a year, a month or a spreadsheet date than a time in the first seconds of 1970.
 pub(super) fn moment(text: &str, precision: Precision, reading: &Reading) -> Result<i64> {
     let trimmed = text.trim_ascii();
     match (4..=9).contains(&trimmed.len()) && trimmed.bytes().all(|byte| byte.is_ascii_digit()) {
@@ -60,12 +62,14 @@ pub(super) fn moment(text: &str, precision: Precision, reading: &Reading) -> Res
 
 fn no_ticks(text: &str, meaning: &str, precision: Precision) -> model::Error {
     malformed(PgType::TIMESTAMPTZ, text).with_hint(format!(
-        "digits alone are {} since 1970, and these look like {meaning}: convert them first, as with to_timestamp",
+        "a string of digits is read as {} since 1970, but this value looks like {meaning}; convert it first, \
+             for example with to_timestamp",
         precision.name()
     ))
 }
 
-/// What long digits are, if nobody can mean ticks: these would be a time of 1970, or read as a date of our days.
+/// Returns what a long string of digits probably means if it is implausible as a tick count, that is, if it would fall
+/// in 1970 or reads as a recent date.
 fn other_meaning(digits: &str, ticks: i64, precision: Precision) -> Option<&'static str> {
     let field =
         |at: usize, most: u8| digits.get(at..at + 2).and_then(|two| two.parse().ok()).is_some_and(|n: u8| n <= most);
@@ -73,14 +77,15 @@ fn other_meaning(digits: &str, ticks: i64, precision: Precision) -> Option<&'sta
         return Some("a date");
     }
     let first_year = ticks.abs() < 365 * DAY * precision.ticks_per_second();
-    (digits.len() >= 10 && first_year).then_some(if digits.len() == 10 { "seconds or a date" } else { "another unit" })
+    (digits.len() >= 10 && first_year).then_some(if digits.len() == 10 { "seconds or a date" } else { "a timestamp in another unit" })
 }
 
-/// Reads a date as days since the epoch; a time of day behind it is passed over, as PostgreSQL does.
+/// Parses a date and returns it as days since the Unix epoch. A time of day after the date is ignored, as in
+/// PostgreSQL.
 ///
 /// # Errors
 ///
-/// As [`timestamp`].
+/// The same as for [`timestamp`].
 pub(crate) fn date(text: &str, reading: &Reading) -> Result<i32> {
     let trimmed = text.trim_ascii();
     let days = match word(trimmed, Precision::Milli, reading) {
@@ -93,17 +98,17 @@ pub(crate) fn date(text: &str, reading: &Reading) -> Result<i32> {
     i32::try_from(days).map_err(|_| out_of_range(text))
 }
 
-/// The statement's time in ticks.
+/// Returns the statement's start time in ticks.
 pub fn now(precision: Precision, reading: &Reading) -> i64 {
     reading.now_nanos.div_euclid(precision.nanos_per_tick())
 }
 
-/// The statement's day in the session's TimeZone, in ticks.
+/// Returns the start of the current day in the session's TimeZone, in ticks.
 pub fn today(precision: Precision, reading: &Reading) -> i64 {
     midnight(0, precision, reading)
 }
 
-/// The start of a day in the session's TimeZone, in ticks.
+/// Returns the start of the day that is `days_from_today` days away in the session's TimeZone, in ticks.
 pub fn midnight(days_from_today: i64, precision: Precision, reading: &Reading) -> i64 {
     let seconds = reading.now_nanos.div_euclid(1_000_000_000);
     let local = seconds + i64::from(reading.timezone.offset_at(seconds));
@@ -111,7 +116,8 @@ pub fn midnight(days_from_today: i64, precision: Precision, reading: &Reading) -
     reading.timezone.epoch_of_local(midnight) * precision.ticks_per_second()
 }
 
-/// Takes a time apart. Numbers alone that do not begin with the year are refused until somebody says their order.
+/// Parses a timestamp into its fields. An all-numeric date that does not start with the year is rejected unless the
+/// field order was set explicitly.
 fn fields(text: &str, pg_type: PgType, reading: &Reading) -> Result<Fields> {
     let year = text.find(|next: char| !next.is_ascii_digit()).unwrap_or(0);
     let is_plain = (4..=6).contains(&year) && text[year..].starts_with(['-', '/', '.']);
@@ -125,7 +131,8 @@ fn fields(text: &str, pg_type: PgType, reading: &Reading) -> Result<Fields> {
             && [DateOrder::Dmy, DateOrder::Mdy].map(in_order).contains(&true)
         {
             error.with_hint(
-                "The day or the month could come first: SET DateStyle = 'ISO, DMY' or 'ISO, MDY' says which.",
+                "The order of day and month is ambiguous. Specify it with SET DateStyle = 'ISO, DMY' or \
+                     'ISO, MDY'.",
             )
         } else {
             error
@@ -133,7 +140,7 @@ fn fields(text: &str, pg_type: PgType, reading: &Reading) -> Result<Fields> {
     )
 }
 
-/// The words that stand for times.
+/// Parses a special word such as `now` or `epoch`. Returns `None` for any other text.
 fn word(text: &str, precision: Precision, reading: &Reading) -> Option<Result<i64>> {
     Some(match text.to_ascii_lowercase().as_str() {
         "now" => Ok(now(precision, reading)),
@@ -219,9 +226,9 @@ mod tests {
         let berlin =
             |text| read(text, Precision::Milli, TimeZone::Named(chrono_tz::Tz::Europe__Berlin)).expect("a time") / 1000;
         assert_eq!(berlin("2024-01-01 00:00:00"), 1_704_063_600);
-        // 02:30 does not exist on 31 March 2024: PostgreSQL gives 03:30 summer time.
+        // 02:30 does not exist on 31 March 2024. PostgreSQL returns 03:30 daylight saving time.
         assert_eq!(berlin("2024-03-31 02:30:00"), berlin("2024-03-31 03:30:00"));
-        // 02:30 exists twice on 27 October 2024: PostgreSQL gives the second one.
+        // 02:30 occurs twice on 27 October 2024. PostgreSQL returns the second occurrence.
         assert_eq!(berlin("2024-10-27 02:30:00"), berlin("2024-10-27 02:30:00+01"));
     }
 
@@ -233,7 +240,7 @@ mod tests {
             ("2024", "ok"),
             ("20240101", "22007"),
             ("January 8", "22007"),
-            // DateStyle would have to say which is the month.
+            // These are ambiguous unless DateStyle specifies the field order.
             ("12/11/2024", "22007"),
             ("12.11.2024 10:00 UTC", "22007"),
             ("20240101 10:00", "22007"),

@@ -1,14 +1,14 @@
-//! What asyncpg asks about types that it does not know, in words that can be planned.
+//! Replaces asyncpg's type introspection query with an equivalent that can be planned.
 //!
-//! Its query walks from a type to the types that it is made of, through a recursive query inside a scalar subquery. Here
-//! a type is made of others only if it is an array, so one step is the whole walk.
+//! asyncpg's query follows each type to its component types, using a recursive query inside a scalar subquery. In
+//! Marigraph only arrays have a component type, so a single step is enough.
 
 use sqlparser::ast::Query;
 
-/// The first words of the query: the name is asyncpg's own.
+/// The name of the recursive CTE by which asyncpg's query is recognized.
 const NAME: &str = "typeinfo_tree";
 
-/// Columns and types are those of the query that it stands for.
+/// The replacement query. It has the same columns and types as the original.
 const INSTEAD: &str = "
     SELECT t.oid, n.nspname AS ns, t.typname AS name, t.typtype AS kind, CAST(NULL AS oid) AS basetype,
         t.typelem AS elemtype, e.typdelim AS elemdelim, CAST(NULL AS oid) AS range_subtype,
@@ -28,7 +28,7 @@ const INSTEAD: &str = "
     LEFT JOIN pg_catalog.pg_proc none ON false
     ORDER BY t.step DESC";
 
-/// The text that stands for this query, if it is asyncpg's.
+/// Returns the replacement text if `query` is asyncpg's type introspection query.
 #[must_use]
 pub(super) fn instead(query: &Query) -> Option<&'static str> {
     let with = query.with.as_ref().filter(|with| with.recursive)?;

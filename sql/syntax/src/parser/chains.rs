@@ -1,4 +1,5 @@
-//! Long rows of AND, OR and set operations as flat trees: the grammar makes them as deep as they are long.
+//! Rebalances long chains of AND, OR and set operations. The parser builds them as trees that are as deep as the chains
+//! are long.
 
 use std::ops::ControlFlow;
 
@@ -6,14 +7,15 @@ use sqlparser::ast::{BinaryOperator, Expr, Query, SetExpr, SetOperator, SetQuant
 
 use crate::visit::{VisitMut, VisitorMut};
 
-/// Operands from which on a row is long. Shorter ones stay as they were written, and so do their plans.
+/// The number of operands at which a chain is rebalanced. Shorter chains stay as written, and so do their plans.
 pub(super) const LONG: usize = 32;
 
-/// Makes every long row inside `of` as flat as can be. The operands stay in their order.
+/// Rebalances every long chain inside `of` to its minimal depth. The order of the operands is preserved.
 pub(super) fn flatten(of: &mut impl VisitMut) {
     let _ = of.visit(&mut Flattener);
 }
 
+/// A visitor that rebalances long chains of operators and set operations.
 struct Flattener;
 
 impl VisitorMut for Flattener {
@@ -41,7 +43,7 @@ impl VisitorMut for Flattener {
     }
 }
 
-/// The operands of a row of `op`, which leans left.
+/// Returns the number of operands in a left-deep chain of the operator `of`.
 fn length(mut expr: &Expr, of: &BinaryOperator) -> usize {
     let mut count = 1;
     while let Expr::BinaryOp { left, op, .. } = expr
@@ -69,7 +71,7 @@ fn operands(mut expr: Expr, of: &BinaryOperator) -> Vec<Expr> {
     }
 }
 
-/// One tree of all items, in their order, whose sides are equally deep.
+/// Combines the items, in order, into a balanced tree. Returns `None` if there are no items.
 pub fn balanced<T>(mut items: Vec<T>, join: impl Fn(T, T) -> T) -> Option<T> {
     while items.len() > 1 {
         let mut before = items.into_iter();
@@ -84,7 +86,8 @@ pub fn balanced<T>(mut items: Vec<T>, join: impl Fn(T, T) -> T) -> Option<T> {
     items.pop()
 }
 
-/// The same for set operations. The last one stays on top: behind WITH RECURSIVE its sides are not alike.
+/// Rebalances long chains of set operations. The last operation stays at the root, because in WITH RECURSIVE its two
+/// sides have different roles.
 fn flatten_sets(body: &mut SetExpr) {
     let mut open = vec![body];
     while let Some(body) = open.pop() {
@@ -108,7 +111,8 @@ fn flatten_sets(body: &mut SetExpr) {
     }
 }
 
-/// The sides of a row of set operations of one kind, which leans left. EXCEPT is none: its sides cannot be put together otherwise.
+/// Returns the number of operands in a left-deep chain of one kind of set operation. EXCEPT does not form a chain,
+/// because it is not associative.
 fn length_of_sets(mut body: &SetExpr) -> usize {
     let SetExpr::SetOperation { op: of, set_quantifier: quantifier, .. } = body else { return 1 };
     let mut count = 1;

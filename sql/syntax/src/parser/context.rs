@@ -1,7 +1,9 @@
-//! What a quoted word is where it stands, and whether a statement is too deep: passes over the tokens before the tail.
+//! Passes over the tokens that run before TDengine's clauses are rewritten. They decide whether a quoted word is an
+//! identifier or a string, and reject statements that are nested too deeply.
 //!
-//! `"x"` is an identifier, but a string inside VALUES (…), inside the TAGS (…) of INSERT and USING, and after FILE; with
-//! `SET double_quotes = 'string'` it is a string wherever one may stand. `` `x` `` is always an identifier.
+//! `"x"` is normally an identifier. It is a string inside VALUES (…), inside the TAGS (…) of INSERT and USING, and
+//! after FILE. With `SET double_quotes = 'string'`, it is a string wherever a string is allowed. `` `x` `` is always an
+//! identifier.
 
 use std::collections::HashSet;
 
@@ -9,26 +11,29 @@ use model::{Result, error};
 use sqlparser::keywords::Keyword;
 use sqlparser::tokenizer::{Token, TokenWithSpan};
 
-/// Most levels of parentheses, brackets and CASE inside each other.
+/// The maximum nesting depth of parentheses, brackets and CASE.
 pub(crate) const NESTING_MAX: usize = 128;
 
-/// Most operators that can lie inside each other: `1 + 1 + 1 …` nests as deep as it is long, because it leans left.
+/// The maximum nesting depth of operators. A chain such as `1 + 1 + 1 …` is left-deep, so its depth equals its length.
 pub(crate) const DEPTH_MAX: usize = 900;
 
-/// Most AND and OR between the operands of one list, which do not nest.
+/// The maximum number of AND and OR operators in one chain. They are rebalanced, so the chain does not count as
+/// nesting.
 pub(crate) const CHAIN_MAX: usize = 20_000;
 
-/// Most UNION, INTERSECT and EXCEPT of a statement. Those of one kind in a row do not nest, but for EXCEPT.
+/// The maximum number of UNION, INTERSECT and EXCEPT operations in a statement. Consecutive ones of the same kind do
+/// not count as nesting, except for EXCEPT.
 pub(crate) const SET_OPERATIONS_MAX: usize = 4096;
 
-/// Most parentheses opened one after another where a table may stand: the stock grammar tries each of them in two ways.
+/// The maximum number of consecutive opening parentheses where a table may appear. sqlparser tries to parse each of
+/// them in two ways.
 pub(crate) const PARENTHESES_MAX: usize = 16;
 
 /// Decides for each quoted word whether it is an identifier or a string.
 ///
 /// # Errors
 ///
-/// 42601 for an identifier without a letter.
+/// 42601 for an empty identifier.
 pub(crate) fn resolve_quotes(tokens: &mut [TokenWithSpan], strings: bool) -> Result<()> {
     let mut at = 0;
     let mut using = tokens.first().is_some_and(|token| is_word(token, "INSERT"));
@@ -64,8 +69,8 @@ pub(crate) fn resolve_quotes(tokens: &mut [TokenWithSpan], strings: bool) -> Res
     Ok(())
 }
 
-/// Makes strings of all double-quoted words but those that can only be names. An alias stays one as an item of ORDER BY or GROUP BY,
-/// and all over a query of the catalogs.
+/// Converts all double-quoted words to strings, except where only a name is possible. An alias stays a name when it is
+/// an item of ORDER BY or GROUP BY, and everywhere in a query of the system catalogs.
 fn strings_everywhere(tokens: &mut [TokenWithSpan]) {
     let of_catalogs = reads_catalogs(tokens);
     let mut aliases = HashSet::new();
@@ -95,7 +100,8 @@ fn strings_everywhere(tokens: &mut [TokenWithSpan]) {
     }
 }
 
-/// Whether a statement reads PostgreSQL's catalogs, as drivers and tools do by themselves, whatever the dialect.
+/// Returns whether a statement reads PostgreSQL's system catalogs. Drivers and tools send such queries automatically,
+/// regardless of the dialect.
 pub(crate) fn reads_catalogs(tokens: &[TokenWithSpan]) -> bool {
     tokens.windows(2).any(|pair| {
         let table = is_word(&pair[0], "FROM") || is_word(&pair[0], "JOIN");
@@ -104,7 +110,7 @@ pub(crate) fn reads_catalogs(tokens: &[TokenWithSpan]) -> bool {
     })
 }
 
-/// `CURRENT_USER()` and `USER()` are PostgreSQL's words without the parentheses.
+/// Removes the parentheses from `CURRENT_USER()` and `USER()`, which PostgreSQL writes without them.
 pub(crate) fn bare_users(tokens: &mut Vec<TokenWithSpan>) {
     let is_call = |three: &[TokenWithSpan]| {
         matches!((&three[1].token, &three[2].token), (Token::LParen, Token::RParen))
@@ -117,7 +123,8 @@ pub(crate) fn bare_users(tokens: &mut Vec<TokenWithSpan>) {
     }
 }
 
-/// Replaces `OPERATOR(pg_catalog.=)` by the bare operator before ANY, SOME and ALL, where the stock grammar takes no other.
+/// Replaces `OPERATOR(pg_catalog.=)` with the bare operator before ANY, SOME and ALL, where sqlparser accepts only bare
+/// operators.
 pub(crate) fn unwrap_quantified_operators(tokens: &mut Vec<TokenWithSpan>) {
     let mut wrappers = Vec::new();
     for at in (0..tokens.len()).filter(|at| is_word(&tokens[*at], "OPERATOR")) {
@@ -136,7 +143,7 @@ pub(crate) fn unwrap_quantified_operators(tokens: &mut Vec<TokenWithSpan>) {
     }
 }
 
-/// Past the rows `(…)(…),(…)` that start at `at`.
+/// Returns the index just past the rows `(…)(…),(…)` that start at `at`.
 fn rows_end(tokens: &[TokenWithSpan], mut at: usize) -> usize {
     let mut depth = 0_usize;
     while let Some(token) = tokens.get(at) {
@@ -152,7 +159,7 @@ fn rows_end(tokens: &[TokenWithSpan], mut at: usize) -> usize {
     at
 }
 
-/// Makes strings of the double-quoted words, but not inside a subquery.
+/// Converts double-quoted words to strings, except inside a subquery.
 fn strings_in(tokens: &mut [TokenWithSpan]) {
     let mut depth = 0_usize;
     let mut query: Option<usize> = None;
@@ -178,20 +185,21 @@ fn to_string(token: &mut Token) {
     }
 }
 
-/// Whether `token` is this word, unquoted, in any case.
+/// Returns whether `token` is the unquoted word `text`, ignoring case.
 pub(crate) fn is_word(token: &TokenWithSpan, text: &str) -> bool {
     matches!(&token.token, Token::Word(word) if word.quote_style.is_none() && word.value.eq_ignore_ascii_case(text))
 }
 
-/// One level of parentheses that is open.
+/// The depth counters for one open level of parentheses.
 #[derive(Default)]
 struct Level {
-    /// AND and OR of its current item.
+    /// The number of AND and OR operators in the current list item.
     chain: usize,
-    /// Of the current operand of these: its operators, and the depth of the deepest thing inside it.
+    /// The number of operators in the current operand of AND or OR. `inside` is the greatest depth nested within that
+    /// operand.
     operators: usize,
     inside: usize,
-    /// The deepest operand before.
+    /// The depth of the deepest earlier operand.
     before: usize,
 }
 
@@ -201,23 +209,24 @@ impl Level {
     }
 }
 
-/// Refuses what would make a tree too deep to walk, in one pass. Gives the length of the longest row of AND and OR or of set
-/// operations: the grammar makes a tree of it that is as deep, see [`super::chains`].
+/// Rejects a statement whose syntax tree would be too deep to traverse, in one pass over the tokens. Returns the length
+/// of the longest chain of AND, OR or set operations. The parser builds a tree of that depth; see [`super::chains`].
 ///
 /// # Errors
 ///
-/// 54001, at the token that goes too deep.
+/// 54001, positioned at the token that exceeds a limit.
 pub(crate) fn check_depth(tokens: &[TokenWithSpan]) -> Result<usize> {
     let refuse = |what: &str, limit: usize, token: &TokenWithSpan| {
         Err(error!(StatementTooComplex, "statement is nested too deeply: more than {limit} {what}")
             .with_hint("split the expression, or use IN (…) or a join with a VALUES list instead of long chains")
             .at(token.span.start.column as u32))
     };
-    // Set operations nest over all items of their level, so they are counted for the whole statement.
+    // Set operations span all list items of their level, so they are counted for the whole statement.
     let (mut levels, mut run) = (vec![Level::default()], 0);
     let (mut set_operations, mut set_depth, mut kind) = (0, 0, None);
     let mut longest = 0;
-    // Before a query the parentheses of INSERT and CREATE stand beside each other: rows, tags, one child after another.
+    // Until a query starts, the parenthesized groups of INSERT and CREATE (rows, tags, child tables) are siblings and
+    // do not nest.
     let mut beside = tokens.first().is_some_and(|first| ["INSERT", "CREATE"].iter().any(|word| is_word(first, word)));
     for (at, token) in tokens.iter().enumerate() {
         beside = beside && stands_beside(token, &mut levels);
@@ -227,7 +236,7 @@ pub(crate) fn check_depth(tokens: &[TokenWithSpan]) -> Result<usize> {
         };
         let subquery = tokens.get(at + 1).is_some_and(starts_query);
         if run > PARENTHESES_MAX && !subquery {
-            return refuse("parentheses in a row", PARENTHESES_MAX, token);
+            return refuse("consecutive opening parentheses", PARENTHESES_MAX, token);
         }
         let nesting = nesting(&token.token);
         if let Nesting::Closes = nesting
@@ -257,11 +266,11 @@ pub(crate) fn check_depth(tokens: &[TokenWithSpan]) -> Result<usize> {
                     set_depth += 1;
                 }
                 if set_depth > DEPTH_MAX {
-                    return refuse("set operations inside each other", DEPTH_MAX, token);
+                    return refuse("nested set operations", DEPTH_MAX, token);
                 }
                 *level = Level::default();
             }
-            Nesting::Chain if level.chain == CHAIN_MAX => return refuse("AND and OR in a row", CHAIN_MAX, token),
+            Nesting::Chain if level.chain == CHAIN_MAX => return refuse("consecutive AND and OR operators", CHAIN_MAX, token),
             Nesting::Chain => {
                 let before = level.before.max(level.operators + level.inside);
                 *level = Level { chain: level.chain + 1, before, ..Level::default() };
@@ -271,20 +280,21 @@ pub(crate) fn check_depth(tokens: &[TokenWithSpan]) -> Result<usize> {
             Nesting::Closes | Nesting::No => {}
         }
         if levels.last().is_some_and(|level| level.depth() > DEPTH_MAX) {
-            return refuse("operators inside each other", DEPTH_MAX, token);
+            return refuse("nested operators", DEPTH_MAX, token);
         }
     }
     Ok(longest)
 }
 
-/// Forgets what has closed on the first level of INSERT and CREATE, as long as no query or expression has begun there.
+/// Resets the depth counters at the top level of INSERT and CREATE. Returns false once a query or expression starts
+/// there.
 fn stands_beside(token: &TokenWithSpan, levels: &mut [Level]) -> bool {
     let [level] = levels else { return true };
     *level = Level::default();
     !["AS", "SELECT", "WITH", "ON", "SET", "RETURNING"].iter().any(|word| is_word(token, word))
 }
 
-/// Whether a table may follow `token`.
+/// Returns whether a table may follow `token`.
 fn before_table(token: &TokenWithSpan) -> bool {
     matches!(&token.token, Token::Word(word) if matches!(word.keyword, Keyword::FROM | Keyword::JOIN))
         || token.token == Token::Comma
@@ -295,6 +305,7 @@ fn starts_query(token: &TokenWithSpan) -> bool {
     matches!(word.keyword, Keyword::SELECT | Keyword::WITH | Keyword::VALUES | Keyword::TABLE)
 }
 
+/// The effect of a token on the nesting depth.
 enum Nesting {
     Opens,
     Closes,

@@ -1,7 +1,7 @@
-//! Where the grammar stands in the tokens: looks at words, takes names and literals, and makes syntax errors as
-//! PostgreSQL words them.
+//! A cursor over the tokens of a statement. The grammar uses it to look ahead, consume names and literals, and report
+//! syntax errors in PostgreSQL's wording.
 //!
-//! Over sqlparser's `Parser`, so that the same place can be handed to it for expressions and queries.
+//! It wraps sqlparser's `Parser`, so that expressions and queries can be parsed by sqlparser from the same position.
 
 use model::{Error, Result, error};
 use sqlparser::ast::{Expr, Query};
@@ -15,24 +15,26 @@ use super::lexer::excerpt;
 use crate::statement::{ColumnName, ParserOptions, TableName};
 use crate::visit::VisitMut;
 
-/// Calls inside each other that the stock grammar may make; [`super::context`] has bounded the tokens before.
+/// The recursion limit for sqlparser. [`super::context`] has already limited the nesting of the tokens.
 const RECURSION_MAX: usize = 5_000;
 
-/// A place in a statement.
+/// The parser's current position in the tokens of a statement.
 pub(crate) struct Cursor<'a> {
     parser: Parser<'a>,
     pub text: &'a str,
-    /// Whether there are long chains of AND and OR.
+    /// Whether the statement has long chains of AND and OR that must be rebalanced.
     chains: bool,
     options: ParserOptions,
     labels: Labels,
-    /// The positions of double quotes, where they make strings: such a string is still a name where nothing else may stand.
+    /// The positions of double quotes, if the session treats them as strings. Such a string still counts as a name
+    /// where only a name is allowed.
     double_quotes: Vec<u64>,
-    /// The position that [`Self::written`] has reached, and the text from there on.
+    /// The position that [`Self::written`] last reached, and the text from there on.
     unread: (u64, &'a str),
 }
 
 impl<'a> Cursor<'a> {
+    /// Creates a cursor at the first of `tokens`, which were lexed from `text`.
     pub(super) fn new(
         text: &'a str,
         dialect: &'a Marigraph,
@@ -48,41 +50,45 @@ impl<'a> Cursor<'a> {
         Self { parser, text, chains, options, labels, double_quotes, unread: (1, text) }
     }
 
-    // ---- Looking ----
+    // ---- Looking ahead ----
 
+    /// Returns the token `n` places ahead without consuming it.
     pub(crate) fn peek(&self, n: usize) -> &TokenWithSpan {
         self.parser.peek_nth_token_ref(n)
     }
 
-    /// The position of the next token.
+    /// Returns the character position of the next token.
     pub(crate) fn position(&self) -> u32 {
         position(self.text, self.peek(0))
     }
 
-    /// Whether the n-th token from here is this word, unquoted, in any case.
+    /// Returns whether the token `n` places ahead is the unquoted `word`, ignoring case.
     pub(crate) fn is(&self, n: usize, word: &str) -> bool {
         super::context::is_word(self.peek(n), word)
     }
 
+    /// Returns whether the next token is one of the unquoted `words`, ignoring case.
     pub(crate) fn is_any(&self, words: &[&str]) -> bool {
         words.iter().any(|word| self.is(0, word))
     }
 
+    /// Returns whether the next token equals `token`.
     pub(crate) fn is_token(&self, token: &Token) -> bool {
         self.peek(0).token == *token
     }
 
-    /// Whether the n-th token from here may be a name.
+    /// Returns whether the token `n` places ahead can be a name.
     pub(crate) fn is_name(&self, n: usize) -> bool {
         let TokenWithSpan { token, span } = self.peek(n);
         matches!(token, Token::Word(_)) || self.double_quotes.binary_search(&span.start.column).is_ok()
     }
 
+    /// Returns whether all tokens have been consumed.
     pub(crate) fn at_end(&self) -> bool {
         self.peek(0).token == Token::EOF
     }
 
-    /// The next token as an upper-case unquoted word.
+    /// Returns the next token in upper case if it is an unquoted word.
     pub(crate) fn word_ahead(&self) -> Option<String> {
         match &self.peek(0).token {
             Token::Word(word) if word.quote_style.is_none() => Some(word.value.to_ascii_uppercase()),
@@ -90,12 +96,14 @@ impl<'a> Cursor<'a> {
         }
     }
 
-    // ---- Taking ----
+    // ---- Consuming tokens ----
 
+    /// Consumes the next token.
     pub(crate) fn skip(&mut self) {
         self.parser.advance_token();
     }
 
+    /// Consumes the next token if it is `word`, and returns whether it was.
     pub(crate) fn eat(&mut self, word: &str) -> bool {
         let there = self.is(0, word);
         if there {
@@ -104,7 +112,7 @@ impl<'a> Cursor<'a> {
         there
     }
 
-    /// Takes all of `words`, or none.
+    /// Consumes the sequence `words` if all of it comes next, and returns whether it did.
     pub(crate) fn eat_all(&mut self, words: &[&str]) -> bool {
         let there = words.iter().enumerate().all(|(n, word)| self.is(n, word));
         if there {
@@ -113,14 +121,14 @@ impl<'a> Cursor<'a> {
         there
     }
 
-    /// Takes one of `words`, and says which.
+    /// Consumes the next token if it is one of `words`, and returns that word.
     pub(crate) fn eat_any<'w>(&mut self, words: &[&'w str]) -> Option<&'w str> {
         let word = words.iter().find(|word| self.is(0, word)).copied()?;
         self.skip();
         Some(word)
     }
 
-    /// The value of an option: a number as it is written, a string or a word.
+    /// Parses the value of an option as text. It may be a number, a string or a word.
     pub(crate) fn option_value(&mut self) -> Result<String> {
         match &self.peek(0).token {
             Token::Number(digits, _) => {
@@ -133,31 +141,37 @@ impl<'a> Cursor<'a> {
         }
     }
 
+    /// Consumes the next token if it equals `token`, and returns whether it did.
     pub(crate) fn eat_token(&mut self, token: &Token) -> bool {
         self.parser.consume_token(token)
     }
 
+    /// Consumes `word`, or fails with a syntax error.
     pub(crate) fn expect(&mut self, word: &str) -> Result<()> {
         if self.eat(word) { Ok(()) } else { Err(self.unexpected()) }
     }
 
+    /// Consumes `token`, or fails with a syntax error.
     pub(crate) fn expect_token(&mut self, token: &Token) -> Result<()> {
         if self.eat_token(token) { Ok(()) } else { Err(self.unexpected()) }
     }
 
+    /// Fails with a syntax error unless all tokens have been consumed.
     pub(crate) fn expect_end(&self) -> Result<()> {
         if self.at_end() { Ok(()) } else { Err(self.unexpected()) }
     }
 
+    /// Consumes an optional IF EXISTS, and returns whether it was present.
     pub(crate) fn if_exists(&mut self) -> bool {
         self.eat_all(&["IF", "EXISTS"])
     }
 
+    /// Consumes an optional IF NOT EXISTS, and returns whether it was present.
     pub(crate) fn if_not_exists(&mut self) -> bool {
         self.eat_all(&["IF", "NOT", "EXISTS"])
     }
 
-    /// An identifier: folded to lower case unless it was quoted.
+    /// Parses an identifier, folding it to lower case unless it is quoted.
     pub(crate) fn identifier(&mut self) -> Result<String> {
         let name = match &self.peek(0).token {
             Token::Word(word) if word.quote_style.is_some() => word.value.clone(),
@@ -169,20 +183,20 @@ impl<'a> Cursor<'a> {
         Ok(name)
     }
 
-    /// Refuses a word that is no name unless it is quoted.
+    /// Fails if the next token is a reserved word, which can be a name only if it is quoted.
     fn not_reserved(&self) -> Result<()> {
         const WORDS: [&str; 8] = ["FROM", "WHERE", "SELECT", "GROUP", "ORDER", "HAVING", "LIMIT", "UNION"];
         if WORDS.iter().any(|word| self.is(0, word)) { Err(self.unexpected()) } else { Ok(()) }
     }
 
-    /// A column's name and its place.
+    /// Parses a column name and records its position.
     pub(crate) fn column(&mut self) -> Result<ColumnName> {
         self.not_reserved()?;
         let position = self.position();
         Ok(ColumnName { name: self.identifier()?, position })
     }
 
-    /// `t`, `a.t`, `a.b.t`.
+    /// Parses a table name of the form `t`, `a.t` or `a.b.t`.
     pub(crate) fn table(&mut self) -> Result<TableName> {
         const PARTS_MAX: usize = 3;
         self.not_reserved()?;
@@ -203,11 +217,11 @@ impl<'a> Cursor<'a> {
         Ok(TableName { qualifier: parts, name, position })
     }
 
-    /// A string literal.
+    /// Parses a string literal.
     pub(crate) fn string(&mut self) -> Result<String> {
         let text = match &self.peek(0).token {
             Token::SingleQuotedString(text) => text.clone(),
-            // Where only a string may stand, TDengine's double quotes are one.
+            // Where only a string is allowed, a double-quoted word is a string, as in TDengine.
             Token::Word(word) if word.quote_style.is_some() => word.value.clone(),
             _ => return Err(self.unexpected()),
         };
@@ -215,6 +229,7 @@ impl<'a> Cursor<'a> {
         Ok(text)
     }
 
+    /// Returns whether the next token can be read as a string.
     pub(crate) fn is_string(&self) -> bool {
         match &self.peek(0).token {
             Token::SingleQuotedString(_) => true,
@@ -223,7 +238,7 @@ impl<'a> Cursor<'a> {
         }
     }
 
-    /// A whole number, with a sign.
+    /// Parses an integer with an optional sign.
     pub(crate) fn integer(&mut self) -> Result<i64> {
         let minus = self.is_token(&Token::Minus);
         let sign = usize::from(minus || self.is_token(&Token::Plus));
@@ -240,7 +255,7 @@ impl<'a> Cursor<'a> {
         Ok(number)
     }
 
-    /// Comma-separated things.
+    /// Parses a comma-separated list of one or more items.
     pub(crate) fn list<T>(&mut self, mut item: impl FnMut(&mut Self) -> Result<T>) -> Result<Vec<T>> {
         let mut items = vec![item(self)?];
         while self.eat_token(&Token::Comma) {
@@ -249,7 +264,7 @@ impl<'a> Cursor<'a> {
         Ok(items)
     }
 
-    /// Comma-separated things in parentheses.
+    /// Parses a comma-separated list of one or more items in parentheses.
     pub(crate) fn parenthesized<T>(&mut self, item: impl FnMut(&mut Self) -> Result<T>) -> Result<Vec<T>> {
         self.expect_token(&Token::LParen)?;
         let items = self.list(item)?;
@@ -257,11 +272,13 @@ impl<'a> Cursor<'a> {
         Ok(items)
     }
 
+    /// Parses an expression with sqlparser.
     pub(crate) fn expr(&mut self) -> Result<Expr> {
         let result = self.parser.parse_expr();
         self.translate(result).map(|expr| self.flat(expr))
     }
 
+    /// Parses a query with sqlparser.
     pub(crate) fn query(&mut self) -> Result<Box<Query>> {
         if !self.is_any(&["SELECT", "WITH", "VALUES", "TABLE"]) && !self.is_token(&Token::LParen) {
             return Err(self.unexpected());
@@ -279,12 +296,13 @@ impl<'a> Cursor<'a> {
         of
     }
 
-    /// The text from the next token to the end of the statement.
+    /// Returns the text from the next token to the end of the statement.
     pub(crate) fn rest(&self) -> &'a str {
         &self.text[byte_of(self.text, u64::from(self.position()))..]
     }
 
-    /// Returns the n-th token from here as it was written. Unlike [`Self::slice`], it does not count from the start each time.
+    /// Returns the original text of the token `n` places ahead. Unlike [`Self::slice`], it does not count characters
+    /// from the start of the statement each time.
     pub(crate) fn written(&mut self, n: usize) -> &'a str {
         let span = self.peek(n).span;
         let (position, rest) = if self.unread.0 <= span.start.column { self.unread } else { (1, self.text) };
@@ -294,28 +312,29 @@ impl<'a> Cursor<'a> {
         &rest[..length(rest, span.end.column - span.start.column)]
     }
 
-    /// The text between two positions.
+    /// Returns the text between two character positions.
     pub(crate) fn slice(&self, from: u32, to: u32) -> &'a str {
         self.text[byte_of(self.text, u64::from(from))..byte_of(self.text, u64::from(to))].trim_end()
     }
 
-    /// The text from a position up to here, as the catalog keeps it.
+    /// Returns the text from the position `from` to the next token, in the form in which the catalog stores it.
     pub(crate) fn stored(&self, from: u32) -> Result<String> {
         super::stored::respell(self.slice(from, self.position()), self.options, &self.labels.given, from)
     }
 
     // ---- Errors ----
 
-    /// The next token is not what it should be.
+    /// Returns a syntax error at the next token.
     pub(crate) fn unexpected(&self) -> Error {
         self.unexpected_at(0)
     }
 
+    /// Returns a syntax error at the token `n` places ahead.
     pub(crate) fn unexpected_at(&self, n: usize) -> Error {
         near(self.text, Some(self.peek(n)))
     }
 
-    /// This is known, and not done here.
+    /// Returns the error (0A000) for recognized syntax that is not supported.
     pub(crate) fn refuse(&self, what: &str) -> Error {
         error!(FeatureNotSupported, "{what} is not supported").at(self.position())
     }
@@ -344,7 +363,7 @@ impl<'a> Cursor<'a> {
         }
     }
 
-    /// The end of the token that starts at `column`.
+    /// Returns the end position of the token that starts at `column`.
     fn token_end(&self, column: u64) -> u64 {
         let mut at = 0;
         loop {
@@ -360,7 +379,7 @@ impl<'a> Cursor<'a> {
     }
 }
 
-/// Lower case of an unquoted identifier, as PostgreSQL folds it: letters of ASCII only.
+/// Folds an unquoted identifier to lower case. As in PostgreSQL, only ASCII letters are changed.
 pub(crate) fn fold(name: &str) -> String {
     name.to_ascii_lowercase()
 }
@@ -372,7 +391,7 @@ fn position(text: &str, token: &TokenWithSpan) -> u32 {
     }
 }
 
-/// `syntax error at or near "x"` for this token; `at end of input` for none.
+/// Returns the error `syntax error at or near "x"` for a token, or `syntax error at end of input` if there is none.
 pub(crate) fn near(text: &str, token: Option<&TokenWithSpan>) -> Error {
     match token {
         Some(TokenWithSpan { token, span }) if *token != Token::EOF && span.start.column > 0 => {
@@ -390,7 +409,7 @@ fn near_column(text: &str, from: u64, to: u64) -> Error {
     error!(SyntaxError, "syntax error at or near \"{}\"", excerpt(found)).at(from as u32)
 }
 
-/// The byte where the character at this position starts.
+/// Returns the byte offset of the character at a 1-based position.
 fn byte_of(text: &str, position: u64) -> usize {
     if text.is_ascii() {
         return text.len().min((position as usize).saturating_sub(1));

@@ -1,4 +1,5 @@
-//! The dialect under the stock grammar: PostgreSQL's, with durations, TDengine's operators, and fewer implicit aliases.
+//! The SQL dialect given to sqlparser. It is PostgreSQL's dialect with duration literals, TDengine's operators, and
+//! fewer implicit aliases.
 
 use std::any::TypeId;
 use std::cell::Cell;
@@ -12,7 +13,7 @@ use sqlparser::tokenizer::Token;
 use super::context::is_word;
 use super::markers::{Duration, Unit, duration_expr};
 
-/// Words that start one of TDengine's clauses: no table is called so without AS.
+/// The words that start one of TDengine's clauses. They cannot be table aliases without AS.
 const CLAUSE_WORDS: &[&str] = &[
     "INTERVAL",
     "SESSION",
@@ -28,18 +29,19 @@ const CLAUSE_WORDS: &[&str] = &[
     "EVERY",
 ];
 
-/// Expressions that the stock grammar may start for each token: it goes back and tries again, and where tries lie inside
-/// each other their number doubles with every level.
+/// The budget of attempts to parse an expression, per token. sqlparser backtracks, and the number of nested attempts
+/// doubles with every level.
 const STARTS_PER_TOKEN_MAX: usize = 32;
 
-/// PostgreSQL's dialect with TDengine's additions. Made anew for each statement.
+/// PostgreSQL's dialect with TDengine's additions. A new one is created for each statement, because it holds that
+/// statement's backtracking budget.
 #[derive(Debug)]
 pub(crate) struct Marigraph {
     starts_left: Cell<usize>,
 }
 
 impl Marigraph {
-    /// The dialect for a statement of so many tokens.
+    /// Creates the dialect for a statement with this many tokens.
     pub(crate) fn new(tokens: usize) -> Self {
         Self { starts_left: Cell::new((tokens + 64) * STARTS_PER_TOKEN_MAX) }
     }
@@ -48,7 +50,7 @@ impl Marigraph {
 const POSTGRES: PostgreSqlDialect = PostgreSqlDialect {};
 
 impl Dialect for Marigraph {
-    /// PostgreSQL's, so that the grammar's own branches for PostgreSQL stay on.
+    /// Identifies the dialect as PostgreSQL, so that sqlparser's PostgreSQL-specific rules stay enabled.
     fn dialect(&self) -> TypeId {
         POSTGRES.dialect()
     }
@@ -138,7 +140,7 @@ impl Dialect for Marigraph {
             return Some(Ok(POSTGRES.prec_value(Precedence::Is)));
         }
         match &parser.peek_token_ref().token {
-            // An alias.
+            // Without an operand, MATCH is an alias.
             Token::Word(word) if word.keyword == Keyword::MATCH => Some(Ok(0)),
             _ => POSTGRES.get_next_precedence(parser),
         }
@@ -159,8 +161,8 @@ impl Dialect for Marigraph {
         true
     }
 
-    /// `f(label: value)` is left out: to look for the label the grammar reads every argument twice, and nested calls
-    /// four, eight, sixteen times.
+    /// Disables `f(label: value)`. To look for the label, sqlparser parses every argument twice, which is exponential
+    /// for nested calls.
     fn supports_named_fn_args_with_expr_name(&self) -> bool {
         false
     }
@@ -222,8 +224,8 @@ impl Dialect for Marigraph {
     }
 }
 
-/// The error for a word that PostgreSQL reserves, where an operand should start: the stock grammar would take it for a
-/// column, and `SELECT interval FROM t` for an interval called `FROM`.
+/// Returns an error if a word reserved by PostgreSQL appears where an operand should start. sqlparser would treat it as
+/// a column, and would read `SELECT interval FROM t` as an interval named `FROM`.
 fn reserved_ahead(parser: &Parser) -> Option<Result<Expr, ParserError>> {
     let token = parser.peek_token_ref();
     let Token::Word(word) = &token.token else { return None };
@@ -257,7 +259,7 @@ fn reserved_ahead(parser: &Parser) -> Option<Result<Expr, ParserError>> {
     (reserved && word.quote_style.is_none()).then(|| parser.expected_ref("an expression", token))
 }
 
-/// The sign at the parser's place. It binds closer than `^`, as in PostgreSQL.
+/// Returns the unary sign at the current position, if any. As in PostgreSQL, it binds more tightly than `^`.
 fn sign_ahead(parser: &Parser) -> Option<UnaryOperator> {
     match &parser.peek_token_ref().token {
         Token::Minus => Some(UnaryOperator::Minus),
@@ -266,8 +268,8 @@ fn sign_ahead(parser: &Parser) -> Option<UnaryOperator> {
     }
 }
 
-/// Whether `pg_catalog.substring(` or the like stands at the parser's place: functions whose arguments have a grammar of their own,
-/// which the stock one reads behind the bare name only.
+/// Returns whether a call such as `pg_catalog.substring(` comes next. The arguments of these functions have special
+/// syntax, which sqlparser accepts only after the unqualified name.
 fn is_system_call_ahead(parser: &Parser) -> bool {
     let [schema, dot, function, open] = parser.peek_tokens_ref::<4>();
     let (Token::Word(schema), Token::Word(function)) = (&schema.token, &function.token) else { return false };
@@ -278,7 +280,7 @@ fn is_system_call_ahead(parser: &Parser) -> bool {
     special && schema.value == "pg_catalog" && dot.token == Token::Period && open.token == Token::LParen
 }
 
-/// Reads `INTERVAL(3) '…'`, whose precision the stock grammar drops.
+/// Parses `INTERVAL(3) '…'`, whose precision sqlparser would drop.
 fn parse_interval_with_precision(parser: &mut Parser) -> Option<Expr> {
     if !is_word(parser.peek_token_ref(), "INTERVAL") {
         return None;
@@ -293,15 +295,15 @@ fn parse_interval_with_precision(parser: &mut Parser) -> Option<Expr> {
     Some(interval)
 }
 
-/// Returns whether a call of TRIM stands at the parser's place whose arguments begin with a keyword.
+/// Returns whether a call of TRIM comes next whose arguments start with a keyword.
 fn is_trim_with_keyword_ahead(parser: &Parser) -> bool {
     is_word(parser.peek_token_ref(), "TRIM")
         && parser.peek_nth_token_ref(1).token == Token::LParen
         && ["BOTH", "LEADING", "TRAILING", "FROM"].iter().any(|word| is_word(parser.peek_nth_token_ref(2), word))
 }
 
-/// Reads `TRIM([side] [characters] FROM text)` and `TRIM([side] [FROM] text [, characters])`. The stock grammar needs characters
-/// before FROM, and forgets the side where a comma follows.
+/// Parses `TRIM([side] [characters] FROM text)` and `TRIM([side] [FROM] text [, characters])`. sqlparser requires the
+/// characters before FROM, and drops the side if a comma follows.
 fn parse_trim(parser: &mut Parser) -> Result<Expr, ParserError> {
     (0..2).for_each(|_| parser.advance_token());
     let trim_where = if is_word(parser.peek_token_ref(), "FROM") { None } else { Some(parser.parse_trim_where()?) };
@@ -318,8 +320,8 @@ fn parse_trim(parser: &mut Parser) -> Result<Expr, ParserError> {
     Ok(Expr::Trim { expr, trim_where, trim_what, trim_characters: None })
 }
 
-/// Whether IS \[NOT\] DISTINCT FROM stands at the parser's place, and then whether with NOT. The stock grammar would take
-/// all that follows for its right side, an AND too.
+/// Detects IS \[NOT\] DISTINCT FROM at the current position, and returns whether it has NOT. sqlparser would parse
+/// everything after it, including an AND, as the right operand.
 fn distinct_ahead(parser: &Parser) -> Option<bool> {
     let words = parser.peek_tokens_ref::<4>().map(|of| match &of.token {
         Token::Word(word) if word.quote_style.is_none() => word.keyword,
@@ -332,8 +334,8 @@ fn distinct_ahead(parser: &Parser) -> Option<bool> {
     }
 }
 
-/// Whether `[NOT] IN ((SELECT …), x)` stands at the parser's place, and then whether with NOT. The stock grammar would take the
-/// subquery for all that there is.
+/// Detects `[NOT] IN ((SELECT …), x)` at the current position, and returns whether it has NOT. sqlparser would take the
+/// subquery to be the whole list.
 fn list_ahead(parser: &Parser) -> Option<bool> {
     let is = |token: &Token, words: &[Keyword]| matches!(token, Token::Word(word) if word.quote_style.is_none() && words.contains(&word.keyword));
     let ahead = parser.peek_tokens_ref::<5>().map(|of| &of.token);
@@ -344,7 +346,7 @@ fn list_ahead(parser: &Parser) -> Option<bool> {
     if !is(word, &[Keyword::IN]) || *outer != Token::LParen || *inner != Token::LParen || !is(query, &queries) {
         return None;
     }
-    // By reference the parser would count from here each time.
+    // Peeking by reference would rescan from the current position on every call.
     let token = |at| parser.peek_nth_token_no_skip(at).token;
     let (mut depth, mut end) = (1, start + 3);
     while depth > 0 {
@@ -356,7 +358,7 @@ fn list_ahead(parser: &Parser) -> Option<bool> {
         }
         end += 1;
     }
-    // These go on with the query; what else follows makes an expression of it.
+    // These keywords continue the query. Anything else makes the subquery part of an expression.
     let more = [
         Keyword::UNION,
         Keyword::INTERSECT,
@@ -370,13 +372,14 @@ fn list_ahead(parser: &Parser) -> Option<bool> {
     (behind != Token::RParen && !is(&behind, &more)).then_some(negated)
 }
 
-/// Whether PostgreSQL's ISNULL stands at the parser's place, which it reserves: no alias without AS.
+/// Returns whether ISNULL comes next. PostgreSQL reserves the word, so it cannot be an alias without AS.
 fn is_null_ahead(parser: &Parser) -> bool {
     matches!(&parser.peek_token_ref().token,
         Token::Word(word) if word.quote_style.is_none() && word.value.eq_ignore_ascii_case("isnull"))
 }
 
-/// The duration literal at the parser's place: a number with its unit right behind it, as the lexer cuts `10s`.
+/// Returns the duration literal at the current position: a number directly followed by its unit, which is how the lexer
+/// splits `10s`.
 fn duration_ahead(parser: &Parser) -> Option<Duration> {
     let [number, unit] = parser.peek_tokens_ref::<2>();
     let (Token::Number(digits, _), Token::Word(word)) = (&number.token, &unit.token) else { return None };
@@ -386,8 +389,8 @@ fn duration_ahead(parser: &Parser) -> Option<Duration> {
     Some(Duration { count: digits.parse().ok()?, unit: Unit::of(&word.value)? })
 }
 
-/// TDengine's operator at the parser's place. MATCH, NMATCH and CONTAINS are no keywords: an operand must follow, or else
-/// they are aliases.
+/// Returns the TDengine operator at the current position. MATCH, NMATCH and CONTAINS are not reserved, so they are
+/// aliases unless an operand follows.
 fn operator_ahead(parser: &Parser) -> Option<BinaryOperator> {
     let [word, operand] = parser.peek_tokens_ref::<2>();
     let Token::Word(word) = &word.token else { return None };

@@ -1,6 +1,7 @@
-//! `column_names = 'written'`: an item of a SELECT without an alias is called as it was written, `count(*)` and not `count`.
+//! Implements `column_names = 'written'`, which names a select list item without an alias after its text: `count(*)`
+//! instead of `count`.
 //!
-//! The tokens tell the text of each item, the tree which of them have a name already.
+//! The text of each item comes from the tokens. The syntax tree determines which items already have a name.
 
 use std::collections::HashMap;
 use std::ops::ControlFlow;
@@ -11,7 +12,7 @@ use sqlparser::tokenizer::{Token, TokenWithSpan};
 use super::context::{is_word, reads_catalogs};
 use crate::visit::{VisitMut, VisitorMut};
 
-/// Words that end the list of a SELECT.
+/// The keywords that end a select list.
 const ENDS: [&str; 13] = [
     "FROM",
     "WHERE",
@@ -28,26 +29,28 @@ const ENDS: [&str; 13] = [
     "EXCEPT",
 ];
 
-/// An item with more characters keeps PostgreSQL's name: subqueries would repeat their text at every depth.
+/// The maximum length of a label in characters. A longer item keeps PostgreSQL's name, because nested subqueries would
+/// repeat their text at every level.
 const CHARACTERS_MAX: usize = 1024;
 
-/// The name of one item.
+/// The column name derived from the text of one select list item.
 pub(super) struct Label {
     pub(super) text: String,
-    /// The position behind the item.
+    /// The position just past the item.
     pub(super) end: u64,
 }
 
-/// Those of a statement.
+/// The column names derived for all select lists of a statement.
 #[derive(Default)]
 pub(super) struct Labels {
-    /// By the position of the word SELECT.
+    /// The labels of each select list, keyed by the position of its SELECT keyword.
     lists: HashMap<u64, Vec<Option<Label>>>,
-    /// Those that have become aliases.
+    /// The labels that have been applied as aliases.
     pub(super) given: Vec<Label>,
 }
 
 impl Labels {
+    /// Derives the labels of all select lists in a statement. Queries of the system catalogs get none.
     pub(super) fn of(text: &str, tokens: &[TokenWithSpan]) -> Self {
         let selects: Vec<usize> = (0..tokens.len()).filter(|at| is_word(&tokens[*at], "SELECT")).collect();
         if selects.is_empty() || reads_catalogs(tokens) {
@@ -61,7 +64,7 @@ impl Labels {
         }
     }
 
-    /// Gives aliases at every depth.
+    /// Adds the labels as aliases to the select lists of `query`, at every depth.
     pub(super) fn give(&mut self, query: &mut Query) {
         if !self.lists.is_empty() {
             let _ = query.visit(self);
@@ -87,7 +90,7 @@ impl VisitorMut for Labels {
     }
 }
 
-/// Whether it is a column, or a call that stands for several.
+/// Returns whether an expression already has a name: it is a column, or a call that expands to several columns.
 fn names_itself(expr: &Expr) -> bool {
     match expr {
         Expr::Identifier(_) | Expr::CompoundIdentifier(_) => true,
@@ -100,7 +103,7 @@ fn names_itself(expr: &Expr) -> bool {
     }
 }
 
-/// The items of the list that `tokens` begin with.
+/// Splits the select list at the start of `tokens` into its items.
 fn items(tokens: &[TokenWithSpan]) -> Vec<&[TokenWithSpan]> {
     let is =
         |at: usize, words: &[&str]| tokens.get(at).is_some_and(|token| words.iter().any(|word| is_word(token, word)));
@@ -124,7 +127,7 @@ fn items(tokens: &[TokenWithSpan]) -> Vec<&[TokenWithSpan]> {
     items
 }
 
-/// The text of an item, in lower case outside of quotes.
+/// Returns the label of an item: its text, in lower case except inside quotes.
 fn label(letters: &[char], item: &[TokenWithSpan]) -> Option<Label> {
     let (start, end) = (item.first()?.span.start.column, item.last()?.span.end.column);
     let mut text =

@@ -1,8 +1,10 @@
-//! Text to sqlparser's tokens by PostgreSQL's lexical rules, with TDengine's back-ticks and durations.
+//! Converts text to sqlparser's tokens, following PostgreSQL's lexical rules plus TDengine's backticks and durations.
 //!
-//! Every kind of string literal (`'…'`, `E'…'`, `U&'…'`, `$$…$$`, continued over lines) becomes one plain string token,
-//! so that nobody behind the lexer has to know them. White space, comments and hints make no tokens. Every token lies on
-//! line 1, in the column of its first character. Start reading at [`lex`].
+//! Every kind of string literal (`'…'`, `E'…'`, `U&'…'`, `$$…$$`, or continued over several lines) becomes one plain
+//! string token, so later stages need not distinguish them. White space, comments and hints produce no tokens. Every
+//! token is placed on line 1, with its character position as the column.
+//!
+//! Start reading at [`lex`].
 
 use model::{Result, error, fail};
 use sqlparser::tokenizer::{Location, Span, Token, TokenWithSpan};
@@ -10,28 +12,31 @@ use sqlparser::tokenizer::{Location, Span, Token, TokenWithSpan};
 use super::scan;
 use crate::statement::ParserOptions;
 
-/// Most tokens of one statement: about 100 MB of them.
+/// The maximum number of tokens in one statement. That many take about 100 MB.
 pub(crate) const TOKENS_MAX: usize = 1_000_000;
 
-/// The tokens of one statement.
+/// Splits one statement into tokens.
 ///
 /// # Errors
 ///
-/// 42601 for a shape without end or a number with junk behind it, 54001 for more than [`TOKENS_MAX`] tokens.
+/// 42601 for an unterminated string, identifier or comment, or a number with trailing junk. 54001 for more than
+/// [`TOKENS_MAX`] tokens.
 pub(crate) fn lex(text: &str, options: ParserOptions) -> Result<Vec<TokenWithSpan>> {
     let mut lexer =
         Lexer { text, options, bytes: text.as_bytes(), at: 0, counted: 0, characters: 0, tokens: Vec::new() };
     while lexer.step()? {
         if lexer.tokens.len() > TOKENS_MAX {
-            return Err(error!(StatementTooComplex, "statement has more than {TOKENS_MAX} words and symbols")
+            return Err(error!(StatementTooComplex, "statement has more than {TOKENS_MAX} tokens")
                 .with_hint(
-                    "send rows as INSERT … VALUES with plain literals, or by COPY: both are read without this limit",
+                    "send rows with INSERT … VALUES using only literals, or with COPY; this limit does not \
+                         apply to either",
                 ));
         }
     }
     Ok(lexer.tokens)
 }
 
+/// The state of tokenizing one statement.
 struct Lexer<'a> {
     text: &'a str,
     options: ParserOptions,
@@ -43,7 +48,7 @@ struct Lexer<'a> {
 }
 
 impl Lexer<'_> {
-    /// The position of byte `at`, which never lies before one asked for earlier.
+    /// Returns the character position of the byte offset `at`. Offsets must be requested in non-decreasing order.
     fn position(&mut self, at: usize) -> u64 {
         self.characters += scan::characters(&self.bytes[self.counted..at]);
         self.counted = at;
@@ -64,7 +69,7 @@ impl Lexer<'_> {
         Err(error!(SyntaxError, "unterminated {what} at or near \"{near}\"").at(position))
     }
 
-    /// Reads one token; false at the end.
+    /// Reads one token. Returns false at the end of the text.
     fn step(&mut self) -> Result<bool> {
         match scan::blank(self.bytes, self.at) {
             Some(at) => self.at = at,
@@ -89,7 +94,8 @@ impl Lexer<'_> {
         Ok(true)
     }
 
-    /// A string whose quote stands at `quote` and whose token starts at `start`, with its continuations.
+    /// Reads a string and its continuations on later lines. The token starts at `start`, and its opening quote is at
+    /// `quote`.
     fn string(&mut self, start: usize, quote: usize, escapes: bool) -> Result<()> {
         let mut value = String::new();
         let mut quote = quote;
@@ -113,7 +119,7 @@ impl Lexer<'_> {
         }
     }
 
-    /// Past what the quote at `at` opens.
+    /// Returns the offset just past the quoted text that starts at `at`.
     fn quoted_end(&self, at: usize) -> Option<usize> {
         if self.options.escapes_within(self.bytes[at]) {
             scan::escaped(self.bytes, at)
@@ -122,7 +128,7 @@ impl Lexer<'_> {
         }
     }
 
-    /// What stands between the quote at `at` and the one before `end`.
+    /// Returns the unescaped contents of the quoted text from `at` to `end`.
     fn unquoted(&self, at: usize, end: usize) -> String {
         let (quote, body) = (&self.text[at..=at], &self.text[at + 1..end - 1]);
         match self.options.escapes_within(self.bytes[at]) {
@@ -132,7 +138,8 @@ impl Lexer<'_> {
         }
     }
 
-    /// The quote that continues a string that ended at `end`: one on a later line, after white space only.
+    /// Returns the offset of the quote that continues a string ending at `end`. It must be on a later line, with only
+    /// white space in between.
     fn continuation(&self, end: usize) -> Option<usize> {
         let gap = self.bytes[end..].iter().position(|byte| !scan::is_space(*byte))?;
         let lines = self.bytes[end..end + gap].iter().any(|byte| matches!(byte, b'\n' | b'\r'));
@@ -143,7 +150,7 @@ impl Lexer<'_> {
         let quote = self.bytes[at] as char;
         let Some(end) = self.quoted_end(at) else { return self.unterminated("quoted identifier", at) };
         let name = self.unquoted(at, end);
-        // A zero-length name is refused where it is used as one: `""` may turn out to be a string.
+        // An empty name is rejected later, because `""` may turn out to be a string.
         let style = if quote == '`' { Token::make_word(&name, Some('`')) } else { Token::make_word(&name, Some('"')) };
         self.push(at, end, style);
         Ok(())
@@ -177,7 +184,7 @@ impl Lexer<'_> {
         Err(error!(SyntaxError, "{what} at or near \"{near}\"").at(position))
     }
 
-    /// A number, and the unit of a duration right behind it.
+    /// Reads a number, and the unit that directly follows it if it is a duration.
     fn number(&mut self, at: usize) -> Result<()> {
         let mut end = number_end(self.bytes, at);
         let hex = &self.bytes[at..end] == b"0" && matches!(self.bytes.get(end), Some(b'x' | b'X'));
@@ -206,7 +213,7 @@ impl Lexer<'_> {
         Ok(())
     }
 
-    /// A word, or the string or identifier that its first letter introduces.
+    /// Reads a word, or a string or identifier with a one-letter prefix.
     fn word(&mut self, at: usize) -> Result<()> {
         let length = self.bytes[at..].iter().take_while(|byte| scan::is_word_part(**byte)).count();
         let end = at + length;
@@ -236,7 +243,7 @@ impl Lexer<'_> {
         Ok(())
     }
 
-    /// `U&'…'` and `U&"…"`, with the UESCAPE that may follow.
+    /// Reads `U&'…'` or `U&"…"`, and the optional UESCAPE clause after it.
     fn unicode(&mut self, at: usize, quote: usize) -> Result<()> {
         let identifier = self.bytes[quote] == b'"';
         let Some(mut end) = scan::quoted(self.bytes, quote) else {
@@ -289,7 +296,7 @@ impl Lexer<'_> {
     }
 }
 
-/// The text of the token that an error names: PostgreSQL prints it whole; a long one is cut here.
+/// Returns the text to quote in an error message. Unlike PostgreSQL, it truncates long text.
 pub fn excerpt(text: &str) -> String {
     const CHARACTERS_MAX: usize = 80;
     match text.char_indices().nth(CHARACTERS_MAX) {
@@ -320,8 +327,9 @@ const fn is_operator(byte: u8) -> bool {
     )
 }
 
-/// PostgreSQL's rule: as long as possible, stopping before a comment; a longer one ends in `+` or `-` only if it has one
-/// of the characters that no SQL operator has.
+/// Returns the length of the operator at the start of `bytes`, by PostgreSQL's rule. An operator is as long as possible
+/// but stops before a comment. If it has several characters, it can end in `+` or `-` only if it contains a character
+/// that no standard SQL operator has.
 fn operator_length(bytes: &[u8]) -> usize {
     let mut length = bytes.iter().take_while(|byte| is_operator(**byte)).count();
     let comment = (1..length).find(|at| matches!(bytes.get(*at..at + 2), Some(b"--" | b"/*")));
@@ -385,7 +393,8 @@ fn operator(text: &str) -> Token {
     }
 }
 
-/// The escapes of `backslashes = 'escape'`. Before `%`, `_` and `x` the backslash stays: LIKE and binary values read it.
+/// Resolves the escapes of `backslashes = 'escape'`. A backslash before `%`, `_` or `x` is kept, because LIKE patterns
+/// and binary values need it.
 fn tdengine_escapes(body: &str, quote: char) -> String {
     let mut value = String::with_capacity(body.len());
     let mut letters = body.chars();
@@ -401,7 +410,7 @@ fn tdengine_escapes(body: &str, quote: char) -> String {
     value
 }
 
-/// The escapes of `E'…'`.
+/// Resolves the escapes of `E'…'` and appends the result to `value`.
 fn unescape(body: &str, value: &mut String) -> Result<()> {
     let mut rest = body;
     while let Some(at) = rest.find(['\\', '\'']) {
@@ -442,7 +451,7 @@ fn unescape(body: &str, value: &mut String) -> Result<()> {
             fail!(SyntaxError, "invalid Unicode escape");
         }
         let code = u32::from_str_radix(&from[..count], radix).unwrap_or(0);
-        // One byte above 0x7f would not be UTF-8 by itself; PostgreSQL refuses the whole string then.
+        // A single byte above 0x7f is not valid UTF-8, so PostgreSQL rejects the whole string.
         let one_byte = letter != 'u' && letter != 'U';
         match char::from_u32(code) {
             Some(c) if c != '\0' && !(one_byte && code > 0x7f) => value.push(c),
@@ -454,7 +463,7 @@ fn unescape(body: &str, value: &mut String) -> Result<()> {
     Ok(())
 }
 
-/// The escapes of `U&'…'`; None if one is malformed.
+/// Resolves the escapes of `U&'…'`. Returns `None` if one is malformed.
 fn unicode_escapes(body: &str, escape: char) -> Option<String> {
     let mut value = String::with_capacity(body.len());
     let mut rest = body;

@@ -1,14 +1,15 @@
-//! Long lists of literals: `x IN (1, 2, …)` becomes `x = ANY('{1,2,…}')`, which is one expression instead of thousands.
+//! Rewrites long lists of literals: `x IN (1, 2, …)` becomes `x = ANY('{1,2,…}')`, which is one expression instead of
+//! thousands.
 //!
-//! Works on tokens, so that the thousands are never made. Start reading at [`fold`].
+//! The rewrite works on tokens, so the individual expressions are never built. Start reading at [`fold`].
 
 use sqlparser::keywords::Keyword;
 use sqlparser::tokenizer::{Span, Token, TokenWithSpan};
 
-/// Values from which on a list is long. Shorter ones stay as they were written, and so do their plans.
+/// The number of values at which a list is rewritten. Shorter lists stay as written, and so do their plans.
 const LONG: usize = 1000;
 
-/// Folds every long list of literals that a name is compared with.
+/// Rewrites every long IN list of literals whose left operand is a name.
 pub(super) fn fold(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
     let (mut lists, mut at) = (Vec::new(), 1);
     while at + 2 * LONG < tokens.len() {
@@ -34,21 +35,22 @@ pub(super) fn fold(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
     folded
 }
 
-/// `IN (…)` or `NOT IN (…)`.
+/// A long `IN (…)` or `NOT IN (…)` list of literals.
 struct List {
     start: usize,
-    /// Behind its last token.
+    /// The index just past the list's last token.
     end: usize,
     span: Span,
     negated: bool,
-    /// The text of an array.
+    /// The values as an array literal.
     values: String,
-    /// Whether they are whole numbers, not texts.
+    /// Whether the values are integers instead of strings.
     whole: bool,
 }
 
 impl List {
-    /// The list that begins at a token, if it is a long one of literals of one kind behind a name.
+    /// Returns the list that starts at the token `start`, if it follows a name and is a long list of literals of one
+    /// type.
     fn after(tokens: &[TokenWithSpan], start: usize) -> Option<Self> {
         let is = |at: usize, keyword| matches!(&tokens[at].token, Token::Word(word) if word.keyword == keyword);
         let negated = is(start, Keyword::NOT);
@@ -95,7 +97,7 @@ impl List {
         (count >= LONG && list.whole != texts).then_some(list)
     }
 
-    /// `= ANY('{…}'::bigint[])`, or `<> ALL(…)`.
+    /// Returns the tokens of the replacement: `= ANY('{…}'::bigint[])` or `<> ALL(…)`.
     fn tokens(self) -> impl Iterator<Item = TokenWithSpan> {
         let (op, word) = if self.negated { (Token::Neq, "ALL") } else { (Token::Eq, "ANY") };
         let mut tokens = vec![op, Token::make_keyword(word), Token::LParen, Token::SingleQuotedString(self.values)];

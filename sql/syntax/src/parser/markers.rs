@@ -1,11 +1,11 @@
-//! The marker calls that carry TDengine's SELECT clauses through the stock grammar. Said once: made and taken apart here.
+//! Marker calls, which carry TDengine's SELECT clauses through sqlparser. This module both builds and decodes them.
 //!
-//! The pass over the tokens ([`super::tail`]) moves the clauses of each SELECT into calls in that SELECT's GROUP BY:
+//! The token pass in [`super::tail`] moves the clauses of each SELECT into calls in that SELECT's GROUP BY:
 //!
 //! | clause | marker |
 //! |---|---|
 //! | `PARTITION BY tbname, x` | `__partition(tbname, x)` |
-//! | `INTERVAL(1d, 2h) SLIDING(30m)` | `__interval('1d', '2h', '30m')`, `''` for what was not given, `'auto'` for `AUTO` |
+//! | `INTERVAL(1d, 2h) SLIDING(30m)` | `__interval('1d', '2h', '30m')`, `''` for an omitted part, `'auto'` for `AUTO` |
 //! | `FILL(VALUE, 0, 1)` | `__fill('value', 0, 1)` |
 //! | `SLIMIT 2 SOFFSET 1` | `__slimit(2, 1)`, `__slimit(NULL, 1)` |
 //! | `SESSION(ts, 10s)` | `__session(ts, '10s')` |
@@ -14,14 +14,14 @@
 //! | `COUNT_WINDOW(10, 2)` | `__count_window(10, 2)` |
 //! | `RANGE(a, b)`, `EVERY(1s)` | `__range(a, b)`, `__every('1s')` |
 //! | `EXTEND(1)`, `ZEROTH_STATE(v)` | `__extend(1)`, `__zeroth_state(v)` |
-//! | `TRUE_FOR(5s OR COUNT 3)` | `__true_for('5s', 3, 'or')`, NULL for what was not given |
+//! | `TRUE_FOR(5s OR COUNT 3)` | `__true_for('5s', 3, 'or')`, NULL for an omitted part |
 //! | `SURROUND(1m, 0)` | `__surround('1m', 0)` |
 //! | `SELECT TAGS …` | `__tags()` |
 //!
-//! ASOF and WINDOW joins are outer joins with a marker in ON: [`Nearest`].
+//! ASOF and WINDOW joins become outer joins with a marker in ON; see [`Nearest`].
 //!
-//! The planner starts at [`Markers::take`]. A duration literal in an expression (`now() - 1d`) is no marker: it is
-//! an ordinary `INTERVAL '1 day'`, see [`duration_of`].
+//! The planner's entry point is [`Markers::take`]. A duration literal in an expression, such as `now() - 1d`, is not a
+//! marker. It becomes an ordinary `INTERVAL '1 day'`; see [`duration_of`].
 
 use sqlparser::ast::{
     Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, GroupByExpr, Ident, Interval, ObjectName,
@@ -50,19 +50,19 @@ pub(crate) mod name {
     pub(crate) const ALIAS: &str = "__alias";
 }
 
-/// A length of time as TDengine writes it: `10s`, `1n`, or bare ticks of the database's precision.
+/// A duration in TDengine's notation: `10s`, `1n`, or a bare number of ticks in the database's precision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Duration {
-    /// How many.
+    /// The number of units.
     pub count: i64,
-    /// Of what.
+    /// The unit of `count`.
     pub unit: Unit,
 }
 
 /// The unit of a [`Duration`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Unit {
-    /// Ticks in the precision of the database: no unit was written.
+    /// No unit was written, so the duration is in ticks of the database's precision.
     Tick,
     /// `b`.
     Nanosecond,
@@ -87,7 +87,7 @@ pub enum Unit {
 }
 
 impl Unit {
-    /// The unit of a letter; upper case is taken too.
+    /// Returns the unit that a letter denotes, ignoring case.
     #[must_use]
     pub fn of(letter: &str) -> Option<Self> {
         Some(match letter {
@@ -105,7 +105,7 @@ impl Unit {
         })
     }
 
-    /// Nanoseconds of a unit of fixed length; None for ticks, months and years. Days are 24 hours.
+    /// Returns the unit's length in nanoseconds, or `None` for ticks, months and years. A day counts as 24 hours.
     #[must_use]
     pub const fn nanos(self) -> Option<i64> {
         match self {
@@ -121,7 +121,7 @@ impl Unit {
         }
     }
 
-    /// The letter; empty for ticks.
+    /// Returns the unit's letter, or an empty string for ticks.
     #[must_use]
     pub const fn letter(self) -> &'static str {
         match self {
@@ -139,7 +139,7 @@ impl Unit {
         }
     }
 
-    /// The unit's name in an INTERVAL literal.
+    /// Returns the unit's name in an INTERVAL literal.
     const fn word(self) -> &'static str {
         match self {
             Self::Tick => "",
@@ -158,7 +158,7 @@ impl Unit {
 }
 
 impl Duration {
-    /// Reads `10s`, `-5m`, `1000`. None if the text is something else or the count does not fit.
+    /// Parses a duration such as `10s`, `-5m` or `1000`. Returns `None` for any other text, or if the count overflows.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         let digits = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
@@ -167,7 +167,8 @@ impl Duration {
         Some(Self { count: digits.parse().ok()?, unit })
     }
 
-    /// Ticks of this length in `precision`; None for months and years, or when it is no whole number of ticks that fits.
+    /// Converts the duration to ticks of `precision`. Returns `None` for months and years, if it is not a whole number
+    /// of ticks, or on overflow.
     #[must_use]
     pub fn ticks(self, precision: model::Precision) -> Option<i64> {
         if self.unit == Unit::Tick {
@@ -178,7 +179,7 @@ impl Duration {
         (nanos % tick == 0).then(|| i64::try_from(nanos / tick).ok()).flatten()
     }
 
-    /// The months in a length of months or years.
+    /// Returns the duration in months, if its unit is months or years.
     #[must_use]
     pub fn months(self) -> Option<i64> {
         match self.unit {
@@ -200,13 +201,13 @@ impl std::fmt::Display for Duration {
 pub enum FillMode {
     /// `NONE`.
     None,
-    /// `NULL`: only where the query has rows at all.
+    /// `NULL`, which fills only if the query finds any rows.
     Null,
-    /// `NULL_F`: also where it has none.
+    /// `NULL_F`, which also fills if the query finds no rows.
     NullForced,
-    /// `VALUE`, as NULL.
+    /// `VALUE`, which fills only if the query finds any rows.
     Value,
-    /// `VALUE_F`, as NULL_F.
+    /// `VALUE_F`, which also fills if the query finds no rows.
     ValueForced,
     /// `PREV`.
     Prev,
@@ -219,7 +220,7 @@ pub enum FillMode {
 }
 
 impl FillMode {
-    /// The mode of a word in any case.
+    /// Returns the mode that a word denotes, ignoring case.
     #[must_use]
     pub fn of(word: &str) -> Option<Self> {
         Some(match word.to_ascii_lowercase().as_str() {
@@ -237,16 +238,16 @@ impl FillMode {
     }
 }
 
-/// FILL.
+/// A FILL clause, which specifies how to fill windows that have no rows.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Fill {
-    /// How.
+    /// The fill mode.
     pub mode: FillMode,
-    /// With what: VALUE and VALUE_F only.
+    /// The fill values. Only VALUE and VALUE_F have any.
     pub values: Vec<Expr>,
 }
 
-/// A window that is not INTERVAL.
+/// A window clause other than INTERVAL.
 #[derive(Clone, Debug, PartialEq)]
 pub enum OtherWindow {
     /// `SESSION(ts, tolerance)`.
@@ -259,47 +260,48 @@ pub enum OtherWindow {
     Count(Vec<Expr>),
 }
 
-/// TRUE_FOR: what a window must have at least.
+/// A TRUE_FOR clause, which sets the minimum size of a window.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TrueFor {
-    /// Its length.
+    /// The minimum duration.
     pub length: Option<Duration>,
-    /// Its rows.
+    /// The minimum number of rows.
     pub rows: Option<u64>,
-    /// Whether one of both is enough.
+    /// Whether meeting either of the two minimums is enough.
     pub either: bool,
 }
 
-/// How a join by time was written.
+/// The syntax in which a time-based join was written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Spelling {
     /// ASOF with LEFT, RIGHT or MATCH_CONDITION.
     Outer,
-    /// ASOF alone: an inner join if it compares times.
+    /// ASOF alone, which is an inner join if it compares timestamps.
     Bare,
     /// WINDOW.
     Window,
 }
 
-/// An ASOF or WINDOW join: `__join(spelling, limit, from, to, condition, time, shared …)` in ON, NULL for what was not given.
+/// An ASOF or WINDOW join, decoded from the marker `__join(spelling, limit, from, to, condition, time, shared …)` in
+/// ON. Omitted parts are NULL in the marker.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Nearest {
-    /// How it was written.
+    /// The syntax in which the join was written.
     pub spelling: Spelling,
     /// JLIMIT.
     pub limit: Option<u64>,
-    /// The ends of WINDOW_OFFSET; TOLERANCE to both sides.
+    /// The two bounds of WINDOW_OFFSET, or TOLERANCE applied in both directions.
     pub within: Option<(Duration, Duration)>,
-    /// MATCH_CONDITION and ON.
+    /// The conditions from MATCH_CONDITION and ON.
     pub condition: Option<Expr>,
-    /// The time, where it is the last name of USING.
+    /// The time column, if it was given as the last name in USING.
     pub time: Option<Ident>,
-    /// Columns of one name that are equal.
+    /// The columns that have the same name on both sides and must be equal.
     pub shared: Vec<Ident>,
 }
 
 impl Nearest {
-    /// What the condition of a join says, if it is the marker.
+    /// Decodes the ON condition of a join. Returns `None` if it is not the join marker.
     #[must_use]
     pub fn of(on: &Expr) -> Option<Self> {
         let (name::JOIN, arguments) = call_of(on)? else { return None };
@@ -321,54 +323,55 @@ impl Nearest {
     }
 }
 
-/// TDengine's clauses of one SELECT.
+/// The TDengine-specific clauses of one SELECT.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Windowing {
-    /// `PARTITION BY`; empty if there was none.
+    /// The expressions of `PARTITION BY`. Empty if there is no such clause.
     pub partition: Vec<Expr>,
-    /// `INTERVAL(this)`.
+    /// The window width in `INTERVAL`.
     pub interval: Option<Duration>,
-    /// `INTERVAL(…, this)`.
+    /// The offset in `INTERVAL`, which is its second argument.
     pub offset: Option<Duration>,
-    /// `INTERVAL(…, AUTO)`.
+    /// Whether the offset in `INTERVAL` is `AUTO`.
     pub auto_offset: bool,
-    /// `SLIDING(this)`.
+    /// The step in `SLIDING`.
     pub sliding: Option<Duration>,
-    /// `FILL(…)`.
+    /// The `FILL` clause.
     pub fill: Option<Fill>,
-    /// `SLIMIT this`.
+    /// The count in `SLIMIT`.
     pub slimit: Option<u64>,
-    /// `SOFFSET this`.
+    /// The count in `SOFFSET`.
     pub soffset: Option<u64>,
-    /// SESSION, STATE_WINDOW, EVENT_WINDOW, COUNT_WINDOW.
+    /// The SESSION, STATE_WINDOW, EVENT_WINDOW or COUNT_WINDOW clause.
     pub other: Option<OtherWindow>,
-    /// `EXTEND(this)`.
+    /// The option in `EXTEND`.
     pub extend: Option<u64>,
-    /// `ZEROTH_STATE(these)`.
+    /// The values in `ZEROTH_STATE`.
     pub zeroth: Vec<Expr>,
-    /// `TRUE_FOR(…)`.
+    /// The `TRUE_FOR` clause.
     pub true_for: Option<TrueFor>,
-    /// `SURROUND(how far FILL looks, values where it finds nothing)`.
+    /// The arguments of `SURROUND`: how far FILL searches, and the values to use if it finds nothing.
     pub surround: Option<(Duration, Vec<Expr>)>,
-    /// `RANGE(from[, to])`.
+    /// The bounds in `RANGE(from[, to])`.
     pub range: Option<(Expr, Option<Expr>)>,
-    /// `EVERY(this)`.
+    /// The step in `EVERY`.
     pub every: Option<Duration>,
-    /// How many windows and RANGEs were written.
+    /// The number of window and RANGE clauses that were written.
     pub windows: u8,
-    /// `SELECT TAGS`.
+    /// Whether the query is `SELECT TAGS`.
     pub tags: bool,
-    /// Where the first of these clauses stands in the statement: characters, starting at 1; 0 if unknown.
+    /// The 1-based character position of the first of these clauses in the statement, or 0 if it is unknown.
     pub position: u32,
 }
 
-/// Takes markers out of an AST.
+/// Functions that find and remove the marker calls of a SELECT.
 pub struct Markers;
 
 impl Markers {
-    /// Removes the marker calls from `select`'s GROUP BY and says what they meant; None if there were none.
+    /// Removes the marker calls from the GROUP BY of `select`, and returns the clauses they encode. Returns `None` if
+    /// there are no markers.
     ///
-    /// Only this SELECT is looked at, not those inside it. What else was in GROUP BY stays there.
+    /// Nested SELECTs are not examined. Other GROUP BY expressions are left in place.
     pub fn take(select: &mut Select) -> Option<Windowing> {
         let GroupByExpr::Expressions(keys, _) = &mut select.group_by else { return None };
         let mut windowing = Windowing::default();
@@ -381,7 +384,7 @@ impl Markers {
         found.then_some(windowing)
     }
 
-    /// Whether `select` has any marker.
+    /// Returns whether `select` has any marker.
     #[must_use]
     pub fn any(select: &Select) -> bool {
         let GroupByExpr::Expressions(keys, _) = &select.group_by else { return false };
@@ -390,20 +393,20 @@ impl Markers {
 }
 
 impl Windowing {
-    /// What the markers of a GROUP BY say that has nothing else; None if it has.
+    /// Decodes a GROUP BY list that consists only of markers. Returns `None` if it contains anything else.
     #[must_use]
     pub fn of(keys: &[Expr]) -> Option<Self> {
         let mut windowing = Self::default();
         keys.iter().all(|key| windowing.absorb(key).is_some()).then_some(windowing)
     }
 
-    /// Whether rows are put into windows, of whatever kind.
+    /// Returns whether the query groups rows into windows of any kind.
     #[must_use]
     pub fn has_window(&self) -> bool {
         self.interval.is_some() || self.other.is_some()
     }
 
-    /// Every expression of these clauses.
+    /// Returns mutable references to all expressions in these clauses.
     pub fn expressions(&mut self) -> Vec<&mut Expr> {
         let mut all: Vec<&mut Expr> = self.partition.iter_mut().chain(&mut self.zeroth).collect();
         match &mut self.other {
@@ -421,7 +424,8 @@ impl Windowing {
         all
     }
 
-    /// A number behind the first state is the older form, `STATE_WINDOW(state, extend, zeroth)`.
+    /// Decodes the arguments of STATE_WINDOW. A number after the first state indicates the older form,
+    /// `STATE_WINDOW(state, extend, zeroth)`.
     fn states(&mut self, arguments: &[&Expr]) {
         let mut states: Vec<Expr> = arguments.iter().copied().cloned().collect();
         if let Some(extend) = states.get(1).and_then(number_of) {
@@ -432,7 +436,7 @@ impl Windowing {
         self.other = Some(OtherWindow::State(states));
     }
 
-    /// Takes one marker in; None (and no change) if `key` is none.
+    /// Decodes one marker into these clauses. Returns `None` and changes nothing if `key` is not a marker.
     fn absorb(&mut self, key: &Expr) -> Option<()> {
         let (name, arguments) = call_of(key)?;
         let argument = |at: usize| arguments.get(at).copied();
@@ -499,8 +503,8 @@ pub fn split_alias(argument: &Expr) -> Option<(&Expr, &Ident)> {
     Some((value, alias))
 }
 
-/// The duration that an expression such as `1d` is, as the parser made it; None for any other expression, also for an
-/// INTERVAL that the user wrote with other words.
+/// Returns the duration if `expr` is what the parser produces for a literal such as `1d`. Returns `None` for any other
+/// expression, including an INTERVAL that the user wrote in other words.
 #[must_use]
 pub fn duration_of(expr: &Expr) -> Option<Duration> {
     let Expr::Interval(Interval { value, leading_field: None, .. }) = expr else { return None };
@@ -521,7 +525,7 @@ pub fn duration_of(expr: &Expr) -> Option<Duration> {
     Some(Duration { count: count.parse().ok()?, unit })
 }
 
-/// The expression of a duration literal: `INTERVAL '1 days'`.
+/// Builds the expression that represents a duration literal, such as `INTERVAL '1 days'`.
 pub fn duration_expr(duration: Duration, span: Span) -> Expr {
     let text = format!("{} {}", duration.count, duration.unit.word());
     Expr::Interval(Interval {
@@ -533,15 +537,15 @@ pub fn duration_expr(duration: Duration, span: Span) -> Expr {
     })
 }
 
-/// Where an expression starts, in characters of its statement, starting at 1; 0 if unknown.
+/// Returns the 1-based character position of an expression in its statement, or 0 if it is unknown.
 ///
-/// The lexer puts every token on line 1, in the column of its character position.
+/// This works because the lexer puts every token on line 1, with its character position as the column.
 #[must_use]
 pub fn position_of(expr: &Expr) -> u32 {
     u32::try_from(expr.span().start.column).unwrap_or(0)
 }
 
-/// A marker call in tokens; every token it makes itself carries `span`.
+/// Builds the tokens of a marker call. Every newly created token gets `span`.
 pub fn call(name: &str, arguments: Vec<Vec<TokenWithSpan>>, span: Span) -> Vec<TokenWithSpan> {
     let own = |token| TokenWithSpan { token, span };
     let mut tokens = vec![own(Token::make_word(name, None)), own(Token::LParen)];
@@ -555,7 +559,7 @@ pub fn call(name: &str, arguments: Vec<Vec<TokenWithSpan>>, span: Span) -> Vec<T
     tokens
 }
 
-/// Name and arguments of a plain call.
+/// Returns the name and arguments of a call that has the form of a marker.
 fn call_of(expr: &Expr) -> Option<(&str, Vec<&Expr>)> {
     let Expr::Function(Function { name: ObjectName(parts), args: FunctionArguments::List(list), .. }) = expr else {
         return None;

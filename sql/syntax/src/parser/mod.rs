@@ -1,10 +1,12 @@
-//! Text to [`Statement`]s: PostgreSQL's lexical rules and grammar with TDengine's additions.
+//! Parses SQL text into [`Statement`]s, using PostgreSQL's lexical rules and grammar with TDengine's additions.
 //!
-//! A statement's way: [`split`] cuts it out of its message, [`lexer`] makes tokens that know their place, [`tail`] moves TDengine's
-//! SELECT clauses into [`markers`], and [`grammar`] reads what stands there, asking sqlparser for queries and expressions.
+//! A statement passes through four steps. [`split`] separates it from the rest of its message. [`lexer`] turns it into
+//! tokens with positions. [`tail`] rewrites TDengine's SELECT clauses into [`markers`]. [`grammar`] parses the result,
+//! and delegates queries and expressions to sqlparser.
 //!
-//! Positions: the lexer puts every token on line 1, in the column of its character in the statement, starting at 1. So
-//! any span in an AST is a position ([`markers::position_of`]); add [`Parsed::offset`] for one in the message.
+//! The lexer puts every token on line 1, and uses its 1-based character position in the statement as the column. Every
+//! span in an AST is therefore a position ([`markers::position_of`]). Add [`Parsed::offset`] to get the position in the
+//! message.
 
 mod asyncpg;
 pub mod chains;
@@ -34,17 +36,17 @@ pub use lexer::excerpt;
 pub use requalify::requalify;
 pub use stored::{name_view_columns, quoted, spell_for_reader};
 
-/// A message without the semicolon at its end and white space around that.
+/// Returns a message without its trailing semicolon and the white space around it.
 pub fn without_end(sql: &str) -> &str {
     let text = sql.trim_end();
     text.strip_suffix(';').map_or(text, str::trim_end)
 }
 
-/// Parses one INSERT by the general grammar: what [`crate::insert::read`] did not recognise.
+/// Parses one INSERT with the general parser. It is used for statements that [`crate::insert::read`] did not recognize.
 ///
 /// # Errors
 ///
-/// As [`parse`]; positions count characters of `text`.
+/// The same as for [`parse`]. Positions are counted in characters of `text`.
 pub fn parse_insert(text: &str, options: &ParserOptions) -> Result<Insert> {
     with_cursor(text, options, |cursor| {
         let insert = grammar::insert(cursor)?;
@@ -53,20 +55,20 @@ pub fn parse_insert(text: &str, options: &ParserOptions) -> Result<Insert> {
     })
 }
 
-/// One statement, whatever it is.
+/// Parses one statement of any kind.
 ///
 /// # Errors
 ///
-/// As [`crate::message::parse`]; positions count characters of `text`.
+/// The same as for [`crate::message::parse`]. Positions are counted in characters of `text`.
 pub fn statement(text: &str, options: &ParserOptions) -> Result<Statement> {
     with_cursor(text, options, grammar::statement)
 }
 
-/// One expression, as the server itself writes them.
+/// Parses one expression with the default options, which is how the server itself writes expressions.
 ///
 /// # Errors
 ///
-/// As [`parse`].
+/// The same as for [`parse`].
 pub fn expression(text: &str) -> Result<sqlparser::ast::Expr> {
     with_cursor(text, &ParserOptions::default(), |cursor| {
         let expr = cursor.expr()?;

@@ -1,4 +1,5 @@
-//! Rewrites the text of a view for a database that gets another name. Only the qualifiers change; the rest stays as it was written.
+//! Rewrites the text of a view when its database is renamed. Only the database qualifiers change; the rest stays as
+//! written.
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
@@ -13,17 +14,17 @@ use super::{cursor, lexer, stored};
 use crate::statement::{ParserOptions, Statement};
 use crate::visit::visit_relations;
 
-/// Returns a stored query with `new` wherever it names the database `old`.
+/// Returns a stored query in which every reference to the database `old` is replaced with `new`.
 ///
 /// # Errors
 ///
-/// If the text is no query.
+/// Fails if the text is not a query.
 pub fn requalify(query: &str, old: &str, new: &str) -> Result<String> {
     let options = ParserOptions::default();
     let Statement::Query(parsed) = super::statement(query, &options)? else {
-        fail!(InternalError, "the text of a view is not a query");
+        fail!(InternalError, "the stored text of a view is not a query");
     };
-    // `d.x` names a database only where a table stands. Elsewhere it is a column of the table or alias `d`.
+    // In `d.x`, `d` is a database only in a table reference. Elsewhere it is a table or alias with the column `x`.
     let mut tables = BTreeSet::new();
     let _ = visit_relations(&parsed, |name| {
         tables.extend(name.0.first().and_then(ObjectNamePart::as_ident).map(|first| first.span.start.column));
@@ -40,7 +41,7 @@ pub fn requalify(query: &str, old: &str, new: &str) -> Result<String> {
             continue;
         }
         let follows_table = matches!(before, Some(Token::Word(word)) if word.value.eq_ignore_ascii_case("table"));
-        // `public.t` is a table of the view's own database, whatever that is called.
+        // `public.t` is a table in the view's own database, whatever that database is named.
         let is_table = old != "public" && (follows_table || tables.contains(&token.span.start.column));
         if is_table || is_period(at + 3) {
             edits.push((token.span.start.column - 1, token.span.end.column - 1, spell(new)));
@@ -49,7 +50,8 @@ pub fn requalify(query: &str, old: &str, new: &str) -> Result<String> {
     Ok(stored::splice(query, edits))
 }
 
-/// Writes a name so that it is an identifier everywhere; double quotes make a string inside VALUES.
+/// Quotes a name if necessary, so that it is an identifier in every context. Backticks are used, because double quotes
+/// make a string inside VALUES.
 pub(super) fn spell(name: &str) -> String {
     let is_plain = quote_name(name) == name && !ALL_KEYWORDS.contains(&name.to_ascii_uppercase().as_str());
     if is_plain { name.to_owned() } else { stored::quoted(name, "`") }

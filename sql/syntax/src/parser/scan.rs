@@ -1,10 +1,10 @@
-//! PostgreSQL's lexical shapes on raw bytes: where a string, an identifier or a comment ends.
+//! Finds the ends of strings, identifiers and comments in raw bytes, following PostgreSQL's lexical rules.
 //!
-//! Used before there are tokens: by the cut of a message into statements ([`super::split`]), by the lexer, and by the
-//! fast path of INSERT. All functions take the index of the first byte of the shape and give the index after its last
-//! one, or None if the shape has no end.
+//! These functions work without tokens. They are used to split a message into statements ([`super::split`]), by the
+//! lexer, and by the fast path of INSERT. Each takes the index of the element's first byte and returns the index just
+//! past its last byte, or `None` if it is unterminated.
 
-/// Past a `'…'` or `"…"` or `` `…` `` whose quote stands at `at`; a doubled quote is part of it.
+/// Returns the index just past the `'…'`, `"…"` or `` `…` `` that starts at `at`. A doubled quote does not end it.
 pub fn quoted(bytes: &[u8], at: usize) -> Option<usize> {
     let quote = bytes[at];
     let mut from = at + 1;
@@ -17,7 +17,7 @@ pub fn quoted(bytes: &[u8], at: usize) -> Option<usize> {
     }
 }
 
-/// Past a string with escapes whose quote stands at `at`: a backslash hides what follows it.
+/// Returns the index just past the string that starts at `at`, in which a backslash escapes the next character.
 pub fn escaped(bytes: &[u8], at: usize) -> Option<usize> {
     let (quote, mut from) = (bytes[at], at + 1);
     loop {
@@ -33,7 +33,7 @@ pub fn escaped(bytes: &[u8], at: usize) -> Option<usize> {
     }
 }
 
-/// Past a `/* … */` that starts at `at`; comments nest.
+/// Returns the index just past the `/* … */` comment that starts at `at`. Comments can be nested.
 pub fn block_comment(bytes: &[u8], at: usize) -> Option<usize> {
     let mut depth = 1_usize;
     let mut from = at + 2;
@@ -52,12 +52,13 @@ pub fn block_comment(bytes: &[u8], at: usize) -> Option<usize> {
     Some(from)
 }
 
-/// Past a `-- …` that starts at `at`: the index of the line feed, or the end.
+/// Returns the end of the `--` comment that starts at `at`: the index of the line break, or the end of the input.
 pub fn line_comment(bytes: &[u8], at: usize) -> usize {
     memchr::memchr2(b'\n', b'\r', &bytes[at..]).map_or(bytes.len(), |end| at + end)
 }
 
-/// The delimiter of a dollar quote that starts at `at`, such as `$$` or `$tag$`; None if no dollar quote starts there.
+/// Returns the delimiter of the dollar quote that starts at `at`, such as `$$` or `$tag$`, or `None` if no dollar quote
+/// starts there.
 pub fn dollar_tag(bytes: &[u8], at: usize) -> Option<&[u8]> {
     let rest = &bytes[at + 1..];
     let length = rest.iter().position(|byte| !is_word_part(*byte) || *byte == b'$')?;
@@ -65,28 +66,29 @@ pub fn dollar_tag(bytes: &[u8], at: usize) -> Option<&[u8]> {
     (rest[length] == b'$' && starts).then(|| &bytes[at..at + length + 2])
 }
 
-/// Past a dollar-quoted string that starts at `at` with the delimiter `tag`.
+/// Returns the index just past the dollar-quoted string that starts at `at` with the delimiter `tag`.
 pub fn dollar_quoted(bytes: &[u8], at: usize, tag: &[u8]) -> Option<usize> {
     let body = at + tag.len();
     memchr::memmem::find(&bytes[body..], tag).map(|end| body + end + tag.len())
 }
 
-/// Whether an identifier may start with `byte`.
+/// Returns whether an identifier can start with `byte`.
 pub const fn is_word_start(byte: u8) -> bool {
     byte.is_ascii_alphabetic() || byte == b'_' || byte >= 0x80
 }
 
-/// Whether an identifier may go on with `byte`.
+/// Returns whether an identifier can continue with `byte`.
 pub const fn is_word_part(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || byte == b'_' || byte == b'$' || byte >= 0x80
 }
 
-/// Whether `byte` is white space.
+/// Returns whether `byte` is white space.
 pub const fn is_space(byte: u8) -> bool {
     matches!(byte, b' ' | b'\t' | b'\n' | b'\r' | 0x0b | 0x0c)
 }
 
-/// Past white space and comments; None if a comment has no end.
+/// Returns the index of the first byte from `at` that is not white space or part of a comment. Returns `None` if a
+/// comment is unterminated.
 pub fn blank(bytes: &[u8], mut at: usize) -> Option<usize> {
     loop {
         match bytes.get(at) {
@@ -98,7 +100,7 @@ pub fn blank(bytes: &[u8], mut at: usize) -> Option<usize> {
     }
 }
 
-/// How many characters start in `bytes`, which are part of valid UTF-8.
+/// Returns the number of characters that start in `bytes`, which must be a slice of valid UTF-8.
 pub fn characters(bytes: &[u8]) -> usize {
     bytes.iter().filter(|byte| (**byte & 0xc0) != 0x80).count()
 }

@@ -1,18 +1,19 @@
-//! Cuts a message into statements at its semicolons, without making tokens: an INSERT of megabytes passes here quickly.
+//! Splits a message into statements at its semicolons. It does not build tokens, so even an INSERT of several megabytes
+//! is split quickly.
 
 use super::scan;
 use crate::statement::ParserOptions;
 
-/// One statement of a message.
+/// The text of one statement in a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Piece<'a> {
-    /// Its text, without the semicolon and the white space around it.
+    /// The statement's text, without the semicolon and surrounding white space.
     pub text: &'a str,
-    /// Characters of the message before it.
+    /// The number of characters that precede the statement in the message.
     pub offset: usize,
 }
 
-/// The statements of a message. Pieces of white space and comments only are left out.
+/// Splits a message into its statements. Parts that contain only white space and comments are omitted.
 pub fn split(sql: &str, options: ParserOptions) -> Vec<Piece<'_>> {
     let bytes = sql.as_bytes();
     let mut pieces = Vec::new();
@@ -32,7 +33,8 @@ pub fn split(sql: &str, options: ParserOptions) -> Vec<Piece<'_>> {
     pieces
 }
 
-/// The index of the semicolon that ends the statement at `at`, or the end. A shape without end runs to the end.
+/// Returns the index of the semicolon that ends the statement at `at`, or the end of the input. An unterminated string
+/// or comment extends to the end.
 fn statement_end(bytes: &[u8], mut at: usize, options: ParserOptions) -> usize {
     let whole = bytes.len();
     if memchr::memchr(b';', &bytes[at..]).is_none() {
@@ -57,7 +59,7 @@ fn statement_end(bytes: &[u8], mut at: usize, options: ParserOptions) -> usize {
     whole
 }
 
-/// Past a word, and past the string that belongs to it if the word is `E`.
+/// Returns the index just past a word. If the word is the prefix `E`, its string is skipped too.
 fn word_end(bytes: &[u8], at: usize) -> usize {
     let length = bytes[at..].iter().position(|byte| !scan::is_word_part(*byte)).unwrap_or(bytes.len() - at);
     let end = at + length;
@@ -67,7 +69,7 @@ fn word_end(bytes: &[u8], at: usize) -> usize {
     end
 }
 
-/// Past digits, so that `1$` starts no dollar quote.
+/// Returns the index just past a run of digits, so that `1$` does not start a dollar quote.
 fn number_end(bytes: &[u8], at: usize) -> usize {
     at + bytes[at..].iter().position(|byte| !byte.is_ascii_digit()).unwrap_or(bytes.len() - at)
 }

@@ -1,4 +1,5 @@
-//! Text that the catalog keeps, of views and defaults. It is read in PostgreSQL's way, so it is written down in that way.
+//! Converts the SQL text of views and defaults to and from the form that the catalog stores. Stored text is always
+//! parsed with the default (PostgreSQL) options, so it must not depend on the options of the session that wrote it.
 
 use model::Result;
 use sqlparser::tokenizer::Token;
@@ -7,8 +8,8 @@ use super::labels::Label;
 use super::{context, lexer};
 use crate::statement::ParserOptions;
 
-/// `text`, which is read by `options`, as it says the same without them. `labels` become aliases; their positions are those of a
-/// statement in which the text stands at `position`.
+/// Rewrites `text`, which was written for `options`, so that it has the same meaning under the default options.
+/// `labels` are added as aliases. Their positions refer to the statement in which `text` starts at `position`.
 pub(super) fn respell(text: &str, options: ParserOptions, labels: &[Label], position: u32) -> Result<String> {
     if options == ParserOptions::default() {
         return Ok(text.to_owned());
@@ -21,11 +22,11 @@ pub(super) fn respell(text: &str, options: ParserOptions, labels: &[Label], posi
     Ok(splice(text, edits))
 }
 
-/// Returns a stored text as a session with these options has to write it to say the same.
+/// Rewrites stored text so that it has the same meaning in a session with the options `reader`.
 ///
 /// # Errors
 ///
-/// If the text is not one that the catalog keeps.
+/// Fails if the text is not valid stored text.
 pub fn spell_for_reader(stored: &str, reader: ParserOptions) -> Result<String> {
     if !reader.backslash_escapes && !reader.double_quotes_are_strings {
         return Ok(stored.to_owned());
@@ -40,7 +41,7 @@ pub fn spell_for_reader(stored: &str, reader: ParserOptions) -> Result<String> {
     Ok(splice(stored, edits))
 }
 
-/// Returns the stored query of a view whose columns have these names.
+/// Wraps the stored query of a view so that its columns get the given names.
 #[must_use]
 pub fn name_view_columns(view: &str, query: &str, names: &[&str]) -> String {
     let names: Vec<_> = names.iter().map(|name| super::requalify::spell(name)).collect();
@@ -48,7 +49,7 @@ pub fn name_view_columns(view: &str, query: &str, names: &[&str]) -> String {
     format!("SELECT * FROM ({query}{comment_end}) AS {} ({})", super::requalify::spell(view), names.join(", "))
 }
 
-/// Returns the edits after which the strings and quoted names of `text` mean the same under all options.
+/// Returns the edits that make the strings and quoted names in `text` mean the same under all parser options.
 fn neutral_quotes(text: &str, options: ParserOptions) -> Result<Vec<(u64, u64, String)>> {
     let mut tokens = lexer::lex(text, options)?;
     context::resolve_quotes(&mut tokens, options.double_quotes_are_strings)?;
@@ -67,7 +68,7 @@ fn neutral_quotes(text: &str, options: ParserOptions) -> Result<Vec<(u64, u64, S
     Ok(edits)
 }
 
-/// Replaces ranges of characters, which do not overlap.
+/// Applies edits to `text`. Each edit replaces a range of characters, and the ranges must not overlap.
 pub(super) fn splice(text: &str, mut edits: Vec<(u64, u64, String)>) -> String {
     edits.sort();
     let letters: Vec<char> = text.chars().collect();
@@ -81,7 +82,7 @@ pub(super) fn splice(text: &str, mut edits: Vec<(u64, u64, String)>) -> String {
     respelled
 }
 
-/// Puts `text` between two quotes, and doubles those inside it.
+/// Encloses `text` in `quote`, and doubles any occurrence of the quote inside it.
 #[must_use]
 pub fn quoted(text: &str, quote: &str) -> String {
     format!("{quote}{}{quote}", text.replace(quote, &quote.repeat(2)))

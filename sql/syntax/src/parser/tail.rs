@@ -1,8 +1,10 @@
-//! Moves TDengine's clauses of every SELECT, at any depth, into marker calls in that SELECT's GROUP BY.
+//! Rewrites TDengine's clauses in every SELECT, at any depth, into marker calls in that SELECT's GROUP BY.
 //!
-//! Works on tokens, before the stock grammar sees them. A SELECT's clauses are the ones at its own level of parentheses,
-//! after its FROM, up to the end of the level or the next set operation. `OVER (PARTITION BY …)` is a level without a
-//! SELECT and stays as it is. Start reading at [`rewrite`]; what is made is said in [`super::markers`].
+//! The rewrite works on tokens, before sqlparser sees them. The clauses of a SELECT are those at its own level of
+//! parentheses, from its FROM to the end of that level or the next set operation. `OVER (PARTITION BY …)` is a level
+//! without a SELECT, so it is left unchanged.
+//!
+//! Start reading at [`rewrite`]. The markers are described in [`super::markers`].
 
 mod aliases;
 mod joins;
@@ -17,7 +19,7 @@ use super::cursor::near;
 use super::markers::{self, Duration, FillMode, name};
 use crate::functions::Function;
 
-/// Words that can start a clause; a statement without any of them is left alone.
+/// The words that can start a TDengine clause. A statement that contains none of them has no clauses to rewrite.
 const WORDS: &[&str] = &[
     "PARTITION",
     "INTERVAL",
@@ -44,7 +46,7 @@ const WORDS: &[&str] = &[
 ///
 /// # Errors
 ///
-/// 42601 where a clause is malformed.
+/// 42601 if a clause is malformed.
 pub(crate) fn rewrite(text: &str, mut tokens: Vec<TokenWithSpan>) -> Result<Vec<TokenWithSpan>> {
     functions_are_no_keywords(&mut tokens);
     let mut tokens = aliases::rewrite(text, spell_tables(tokens))?;
@@ -59,7 +61,8 @@ pub(crate) fn rewrite(text: &str, mut tokens: Vec<TokenWithSpan>) -> Result<Vec<
     joins::rewrite(text, out)
 }
 
-/// `SELECT top(v, 3)`: the stock grammar would read another dialect's `SELECT TOP (n)`.
+/// Makes function names such as `top` in `SELECT top(v, 3)` ordinary words. sqlparser would read them as another
+/// dialect's `SELECT TOP (n)`.
 fn functions_are_no_keywords(tokens: &mut [TokenWithSpan]) {
     for at in 1..tokens.len().saturating_sub(1) {
         let before = matches!(keyword(&tokens[at - 1]), Keyword::SELECT | Keyword::DISTINCT | Keyword::ALL);
@@ -74,7 +77,7 @@ fn functions_are_no_keywords(tokens: &mut [TokenWithSpan]) {
     }
 }
 
-/// `TABLE t` where a query starts is `SELECT * FROM t`: the stock grammar drops what follows the name.
+/// Rewrites `TABLE t` at the start of a query to `SELECT * FROM t`, because sqlparser drops whatever follows the name.
 fn spell_tables(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
     let starts = |at: usize| {
         let Some(before) = at.checked_sub(1).and_then(|before| tokens.get(before)) else { return true };
@@ -108,7 +111,8 @@ fn spell_tables(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
     out
 }
 
-/// `SELECT`, `SELECT WHERE …`: a row without columns, which the stock grammar reads only before FROM.
+/// Adds a one-row FROM clause to a SELECT with an empty select list, as in `SELECT` or `SELECT WHERE …`. sqlparser
+/// accepts an empty select list only before FROM.
 fn rows_without_columns(tokens: &mut Vec<TokenWithSpan>) {
     let follows = |token: Option<&TokenWithSpan>| match token {
         None => true,
@@ -142,7 +146,7 @@ fn rows_without_columns(tokens: &mut Vec<TokenWithSpan>) {
     }
 }
 
-/// For each opening parenthesis the index of the one that closes it, or the number of tokens.
+/// Returns, for each opening parenthesis, the index of its closing parenthesis, or the number of tokens if it has none.
 fn closes(tokens: &[TokenWithSpan]) -> Vec<usize> {
     let mut closes = vec![tokens.len(); tokens.len()];
     let mut open = Vec::new();
@@ -167,30 +171,31 @@ fn keyword(token: &TokenWithSpan) -> Keyword {
     }
 }
 
+/// The input of a rewrite: the tokens of a statement, with their matching parentheses.
 struct Pass<'a> {
     text: &'a str,
     tokens: &'a [TokenWithSpan],
     closes: Vec<usize>,
 }
 
-/// The clauses of one SELECT: tokens to leave out, and marker calls to put in.
+/// The edits planned for one SELECT: the tokens to remove, and the marker calls to insert.
 #[derive(Default)]
 struct Select {
-    /// Ranges of tokens that are moved, in order.
+    /// The token ranges of the clauses that are replaced by markers, in order.
     moved: Vec<(usize, usize)>,
-    /// The first words of the clauses so far: each may stand once.
+    /// The first word of each clause seen so far. Each clause may appear only once.
     words: Vec<&'static str>,
     /// The marker calls.
     calls: Vec<Vec<TokenWithSpan>>,
-    /// SLIMIT and SOFFSET.
+    /// The values of SLIMIT and SOFFSET.
     slices: [Option<TokenWithSpan>; 2],
-    /// Where the first clause stands.
+    /// The span of the first TDengine clause.
     span: Option<Span>,
-    /// Past its own `GROUP BY`.
+    /// The index just past the SELECT's own `GROUP BY` keywords, if it has them.
     group: Option<usize>,
-    /// Where a GROUP BY must stand at the latest.
+    /// The last index at which a GROUP BY can be inserted.
     before: Option<usize>,
-    /// Past its last token.
+    /// The index just past the SELECT's last token.
     end: usize,
 }
 
@@ -212,7 +217,7 @@ impl Pass<'_> {
         Ok(())
     }
 
-    /// Writes a SELECT behind its first word.
+    /// Emits the tokens of a SELECT that follow its first keyword, with the clauses replaced by markers.
     fn emit_select(&self, from: usize, select: Select, span: Span, out: &mut Vec<TokenWithSpan>) -> Result<()> {
         let own = |token| TokenWithSpan { token, span };
         let [slimit, soffset] = select.slices;
@@ -265,12 +270,12 @@ impl Pass<'_> {
         Err(near(self.text, self.token(at)))
     }
 
-    /// The token after the one at `at`, on the same level.
+    /// Returns the index of the next token at the same level of parentheses.
     fn step(&self, at: usize) -> usize {
         if self.opens(at) { self.closes[at] + 1 } else { at + 1 }
     }
 
-    /// Past the last token of the SELECT that starts at `at`.
+    /// Returns the index just past the last token of the SELECT that starts at `at`.
     fn select_end(&self, at: usize, to: usize) -> usize {
         let mut at = at + 1;
         while at < to && !self.ends_select(at) {
@@ -313,7 +318,7 @@ impl Pass<'_> {
         Ok(select)
     }
 
-    /// `SELECT TAGS a`: the word is a clause if a select item follows it.
+    /// Detects `SELECT TAGS a`. The word TAGS is a clause only if a select list item follows it.
     fn select_tags(&self, at: usize, select: &mut Select) {
         let at = if self.word(at, "DISTINCT") || self.word(at, "ALL") { at + 1 } else { at };
         let item = match self.token(at + 1).map(|token| &token.token) {
@@ -333,7 +338,7 @@ impl Pass<'_> {
         }
     }
 
-    /// Whether the token starts a clause that comes after GROUP BY.
+    /// Returns whether the token at `at` starts a clause that comes after GROUP BY.
     fn follows_grouping(&self, at: usize) -> bool {
         match keyword(&self.tokens[at]) {
             Keyword::HAVING | Keyword::QUALIFY | Keyword::LIMIT | Keyword::OFFSET | Keyword::FETCH => true,
@@ -344,7 +349,8 @@ impl Pass<'_> {
         }
     }
 
-    /// Whether an operand or a table ends before `at`, so that a word there cannot be part of an expression.
+    /// Returns whether an operand or table ends just before `at`, in which case a word at `at` cannot be part of an
+    /// expression.
     fn operand_ended(&self, at: usize) -> bool {
         const EXPECT_OPERAND: &[&str] = &[
             "AND", "OR", "NOT", "WHERE", "BETWEEN", "LIKE", "ILIKE", "IN", "ON", "WHEN", "THEN", "ELSE", "CASE", "BY",
@@ -361,10 +367,11 @@ impl Pass<'_> {
         }
     }
 
-    /// The clause that starts at `at`: takes its call in and gives the index past it.
+    /// Parses the clause that starts at `at`, if any, and adds its marker call to `select`. Returns the index just past
+    /// the clause.
     fn clause(&self, at: usize, select: &mut Select) -> Result<Option<usize>> {
         let Some(word) = WORDS.iter().find(|word| self.word(at, word)).copied() else { return Ok(None) };
-        // Without a clause before it such a word is a table's alias.
+        // Without a preceding clause, such a word is a table alias.
         let option = options::WORDS.contains(&word);
         if !self.operand_ended(at) || option && (select.calls.is_empty() || !self.opens(at + 1)) {
             return Ok(None);
@@ -395,7 +402,7 @@ impl Pass<'_> {
         }
     }
 
-    /// A clause with its arguments in parentheses, from `at` to the parenthesis at `close`.
+    /// Parses a clause whose arguments are in parentheses, from `at` to the closing parenthesis at `close`.
     fn parenthesized(&self, word: &str, at: usize, close: usize, select: &mut Select) -> Result<usize> {
         let span = self.tokens[at].span;
         let arguments = self.split(at + 2, close)?;
@@ -486,7 +493,7 @@ impl Pass<'_> {
         Ok(last)
     }
 
-    /// The whole number at `at`.
+    /// Returns the token at `at`, which must be an unsigned integer.
     fn number(&self, at: usize) -> Result<TokenWithSpan> {
         match self.token(at) {
             Some(token) if matches!(&token.token, Token::Number(digits, _) if digits.parse::<u64>().is_ok()) => {
@@ -496,7 +503,7 @@ impl Pass<'_> {
         }
     }
 
-    /// `SLIMIT n [SOFFSET m]`, `SLIMIT m, n`, `SOFFSET m`.
+    /// Parses `SLIMIT n [SOFFSET m]`, `SLIMIT m, n` or `SOFFSET m`.
     fn slices(&self, at: usize, limit: bool, select: &mut Select) -> Result<usize> {
         let first = self.number(at + 1)?;
         if limit && self.token(at + 2).is_some_and(|token| token.token == Token::Comma) {
@@ -511,7 +518,7 @@ impl Pass<'_> {
         Ok(at + 2)
     }
 
-    /// Past the expressions that start at `at`: up to the next clause.
+    /// Returns the index just past the expressions that start at `at`, which extend to the next clause.
     fn expression_end(&self, at: usize, end: usize) -> usize {
         let mut at = at;
         while at < end {
@@ -536,7 +543,7 @@ impl Pass<'_> {
         next && self.operand_ended(at)
     }
 
-    /// The tokens of an argument, its own subqueries rewritten.
+    /// Returns the tokens of an argument, with its subqueries rewritten.
     fn argument(&self, from: usize, to: usize) -> Result<Vec<TokenWithSpan>> {
         if from >= to {
             return self.unexpected(to);
@@ -546,7 +553,7 @@ impl Pass<'_> {
         Ok(out)
     }
 
-    /// Ranges between the commas of a level.
+    /// Splits a range of tokens at its top-level commas.
     fn split(&self, from: usize, to: usize) -> Result<Vec<(usize, usize)>> {
         let mut ranges = Vec::new();
         let (mut start, mut at) = (from, from);
@@ -578,7 +585,7 @@ impl Pass<'_> {
         }
     }
 
-    /// A duration in one of its three spellings: `1s`, `1000`, `'1s'`.
+    /// Parses a duration in any of its three forms: `1s`, `1000` or `'1s'`.
     fn duration(&self, (from, to): (usize, usize)) -> Result<String> {
         let text = match self.tokens.get(from..to) {
             Some([one]) => match &one.token {
@@ -595,8 +602,8 @@ impl Pass<'_> {
             Some(duration) => Ok(duration.to_string()),
             None => {
                 let position = self.tokens[from].span.start.column as u32;
-                Err(error!(SyntaxError, "\"{text}\" is not a duration")
-                    .with_hint("write a whole number and a unit, such as 10s, 5m, 1h, 1d, 1n (month) or 1y")
+                Err(error!(SyntaxError, "invalid duration \"{text}\"")
+                    .with_hint("write an integer followed by a unit, such as 10s, 5m, 1h, 1d, 1n (month) or 1y")
                     .at(position))
             }
         }

@@ -1,7 +1,8 @@
-//! Golden scripts of the parser (`sql/syntax/testscripts/parser`): a line `> text` is parsed, and what it says is printed.
+//! Golden scripts for the parser (`sql/syntax/testscripts/parser`). Each line `> text` is parsed, and the resulting
+//! statements are printed.
 //!
-//! The prefix `strings:` sets `double_quotes = 'string'`, `tdengine:` the dialect.
-//! `[statements]` prints offset and text of each statement too.
+//! The prefix `strings:` sets `double_quotes = 'string'`, and `tdengine:` selects the TDengine dialect. The tag
+//! `[statements]` also prints the offset and text of each statement.
 
 use std::error::Error;
 use std::fmt::Write;
@@ -234,7 +235,7 @@ fn deep_statements_are_refused_quickly() {
         |n| format!("SELECT 1, 2{}", " EXCEPT SELECT 1, 2".repeat(n)),
         |n| format!("INSERT INTO t VALUES ({}1{})", "(".repeat(n), ")".repeat(n)),
     ];
-    // A small stack, as a server's worker threads have.
+    // Use a small stack, like that of the server's worker threads.
     let body = move || {
         for shape in shapes {
             for depth in [10, 16, 100, 127, 400, 999, 1_000, 100_000] {
@@ -286,7 +287,7 @@ fn long_rows_are_flat_trees() {
     let both = format!("{} OR {}", row(500, " AND "), row(19_000, " OR "));
     let expr = crate::parser::expression(&both).expect("it is read");
     assert!(depth(&expr) < 30, "{}", depth(&expr));
-    // Each operand is where it was.
+    // The order of the operands is unchanged.
     assert_eq!(expr.to_string(), both);
     for (word, most) in [("UNION ALL", 20), ("INTERSECT", 20), ("EXCEPT", 800)] {
         let sql = (0..800).map(|i| format!("SELECT {i}")).collect::<Vec<_>>().join(&format!(" {word} "));

@@ -1,11 +1,11 @@
-//! Abbreviations of time zones, as PostgreSQL knows them by default. Some are also names of the tz database, where `CET` has a
-//! summer time: beside a time they mean the same offset all year.
+//! PostgreSQL's default time zone abbreviations. Some, such as `CET`, are also names in the tz database, where they
+//! observe daylight saving time. Next to a timestamp, they denote the same offset all year.
 
 use chrono_tz::Tz;
 
 use super::zone::TimeZone;
 
-/// Minutes east of Greenwich, and what is that.
+/// Offsets in minutes east of UTC, each with the abbreviations that denote it.
 const MINUTES_EAST: &[(i32, &str)] = &[
     (-600, "HST TAHT"),
     (-570, "MART"),
@@ -45,7 +45,7 @@ const MINUTES_EAST: &[(i32, &str)] = &[
     (825, "CHADT"),
 ];
 
-/// Abbreviations whose offset has changed over the years. They follow the clock of a zone.
+/// Abbreviations whose offset has changed over the years, each with the zone whose rules it follows.
 const OF_ZONES: &[(Tz, &str)] = &[
     (Tz::America__Argentina__Buenos_Aires, "ARST ART"),
     (Tz::America__Asuncion, "PYT"),
@@ -85,7 +85,7 @@ const OF_ZONES: &[(Tz, &str)] = &[
 ];
 
 impl TimeZone {
-    /// Returns the zone that an abbreviation stands for, in any case.
+    /// Returns the time zone that an abbreviation denotes, ignoring case.
     #[must_use]
     pub fn abbreviated(name: &str) -> Option<Self> {
         let is_among = |names: &str| names.split(' ').any(|known| known.eq_ignore_ascii_case(name));

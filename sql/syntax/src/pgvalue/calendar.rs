@@ -1,4 +1,4 @@
-//! The proleptic Gregorian calendar, and the names of units of time.
+//! The proleptic Gregorian calendar, and the names of time units.
 
 use super::time::{civil, days_of};
 
@@ -11,16 +11,16 @@ pub const MONTH_NAMES: [&str; 12] = [
     "January", "February", "March", "April", "May", "June", "July", "August", "September", "October", "November", "December",
 ];
 
-/// A day of the calendar. Unlike chrono's dates, it covers all years that PostgreSQL has.
+/// A calendar date. Unlike chrono's dates, it covers PostgreSQL's whole range of years.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Date {
     /// Days since 1970-01-01.
     pub days: i64,
     /// The astronomical year: 0 is 1 BC.
     pub year: i64,
-    /// From 1 to 12.
+    /// The month, from 1 to 12.
     pub month: i64,
-    /// From 1 to 31.
+    /// The day of the month, from 1 to 31.
     pub day: i64,
 }
 
@@ -32,7 +32,7 @@ impl Date {
         Self { days, year, month: month.into(), day: day.into() }
     }
 
-    /// Returns None if there is no such day.
+    /// Returns the date with these fields, or `None` if there is no such day.
     #[must_use]
     pub fn new(year: i64, month: i64, day: i64) -> Option<Self> {
         if i32::try_from(year).is_err() || !(1..=12).contains(&month) || !(1..=31).contains(&day) {
@@ -73,13 +73,13 @@ impl Date {
         (self.days + 3).rem_euclid(7) + 1
     }
 
-    /// Returns the day of the year, from 1.
+    /// Returns the day of the year, starting at 1.
     #[must_use]
     pub fn day_of_year(self) -> i64 {
         self.days - days_of(self.year, 1, 1) + 1
     }
 
-    /// Returns the astronomical year and the week by ISO 8601.
+    /// Returns the ISO 8601 year (in astronomical numbering) and week.
     #[must_use]
     pub fn iso_week(self) -> (i64, i64) {
         let thursday = self.add_days(4 - self.iso_weekday());
@@ -87,14 +87,14 @@ impl Date {
     }
 }
 
-/// Returns the number of the year, century or millennium (`length` years) that holds an astronomical year. Those before
-/// Christ are negative, and none is 0.
+/// Returns the number of the period of `length` years (a year, century or millennium) that contains an astronomical
+/// year. Periods BC are negative, and there is no period 0.
 #[must_use]
 pub fn period_number(year: i64, length: i64) -> i64 {
     (year - 1).div_euclid(length) + i64::from(year > 0)
 }
 
-/// The length of a unit of time, in one of the three parts of an interval.
+/// The length of a time unit, expressed in one of the three fields of an interval.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Unit {
     /// An hour or less.
@@ -105,7 +105,7 @@ pub enum Unit {
     Months(i64),
 }
 
-#[expect(missing_docs, reason = "the names of the units say it all")]
+#[expect(missing_docs, reason = "the names of the units are self-explanatory")]
 impl Unit {
     pub const MICROSECOND: Self = Self::Nanos(1_000);
     pub const MILLISECOND: Self = Self::Nanos(1_000_000);
@@ -119,7 +119,7 @@ impl Unit {
     pub const YEAR: Self = Self::Months(12);
     pub const DECADE: Self = Self::Months(120);
 
-    /// Reads a unit in any of PostgreSQL's spellings.
+    /// Parses the name of a unit in any of the spellings that PostgreSQL accepts.
     #[must_use]
     pub fn parse(name: &str) -> Option<Self> {
         Some(match name.to_ascii_lowercase().as_str() {

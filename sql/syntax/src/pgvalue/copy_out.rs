@@ -1,4 +1,4 @@
-//! COPY TO: rows as text, CSV or binary data, as PostgreSQL writes them.
+//! Encodes rows for COPY TO as text, CSV or binary data, exactly as PostgreSQL does.
 
 use std::sync::Arc;
 
@@ -12,19 +12,19 @@ use crate::pgtype::PgType;
 /// The first bytes of binary COPY data, with no flags and no header extension.
 const SIGNATURE: &[u8] = b"PGCOPY\n\xff\r\n\0\0\0\0\0\0\0\0\0";
 
-/// Writes rows as the data of COPY TO, each row ready to be the body of a CopyData message.
+/// Encodes rows as COPY TO data. Each encoded row can be sent as the body of a CopyData message.
 pub struct CopyEncoder {
     names: Vec<String>,
     format: CopyFormat,
     rows: RowEncoder,
-    /// Columns that CSV always quotes.
+    /// For each column, whether CSV output always quotes it.
     quoted: Vec<bool>,
     /// The value being written, before it is escaped.
     value: BytesMut,
 }
 
 impl CopyEncoder {
-    /// For rows of these columns: name and type.
+    /// Creates an encoder for the given columns, each with its name and type.
     #[must_use]
     pub fn new(columns: &[(String, PgType)], format: CopyFormat, settings: Arc<ValueSettings>) -> Self {
         let binary = format == CopyFormat::Binary;
@@ -42,14 +42,14 @@ impl CopyEncoder {
         }
     }
 
-    /// Whether the data is binary: the format that CopyOutResponse announces.
+    /// Returns whether the data is binary, which CopyOutResponse must announce.
     #[must_use]
     pub fn is_binary(&self) -> bool {
         self.format == CopyFormat::Binary
     }
 
-    /// Appends what comes before the first row: the binary signature, or the line of names if HEADER was given.
-    /// Nothing is appended if there is none.
+    /// Appends the data that precedes the first row, if any: the binary signature, or the column names if HEADER was
+    /// given.
     pub fn header(&self, out: &mut BytesMut) {
         match &self.format {
             CopyFormat::Binary => out.put_slice(SIGNATURE),
@@ -76,7 +76,7 @@ impl CopyEncoder {
         }
     }
 
-    /// Appends what comes after the last row.
+    /// Appends the data that follows the last row, if any.
     pub fn trailer(&self, out: &mut BytesMut) {
         if self.is_binary() {
             out.put_i16(-1);
@@ -87,7 +87,7 @@ impl CopyEncoder {
     ///
     /// # Errors
     ///
-    /// As [`RowEncoder::batch`].
+    /// The same as for [`RowEncoder::batch`].
     pub fn batch(&self, batch: &RecordBatch) -> Result<BatchEncoder> {
         self.rows.batch(batch)
     }
@@ -96,7 +96,7 @@ impl CopyEncoder {
     ///
     /// # Errors
     ///
-    /// As [`BatchEncoder::data_row`].
+    /// The same as for [`BatchEncoder::data_row`].
     pub fn row(&mut self, batch: &BatchEncoder, row: usize, out: &mut BytesMut) -> Result<()> {
         let (delimiter, null) = match &self.format {
             CopyFormat::Binary => return batch.data_row(row, out),
@@ -125,7 +125,7 @@ impl CopyEncoder {
     }
 }
 
-/// A value of text format: control characters, backslash and the delimiter are escaped.
+/// Appends a value in text format, escaping control characters, backslashes and the delimiter.
 fn put_escaped(out: &mut BytesMut, text: &[u8], delimiter: u8) {
     let mut start = 0;
     for (at, &byte) in text.iter().enumerate() {
@@ -147,8 +147,8 @@ fn put_escaped(out: &mut BytesMut, text: &[u8], delimiter: u8) {
     out.put_slice(&text[start..]);
 }
 
-/// A value of CSV: quoted if it could be read otherwise without. `alone`: the only column of its line, where `\.` would
-/// end the data.
+/// Appends a CSV value, and quotes it if it would otherwise be misread. `alone` is set if it is the only column of its
+/// line, where `\.` would end the data.
 #[allow(clippy::too_many_arguments, reason = "each is an option of the format")]
 fn put_csv(
     out: &mut BytesMut,
@@ -175,42 +175,42 @@ fn put_csv(
     out.put_u8(quote);
 }
 
-/// How COPY data looks.
+/// The format of COPY data, with its options.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CopyFormat {
     /// PostgreSQL's text format.
     Text {
-        /// One byte, tab by default.
+        /// The column delimiter. The default is a tab.
         delimiter: u8,
-        /// `\N` by default.
+        /// The text that represents NULL. The default is `\N`.
         null: String,
-        /// A first line of column names.
+        /// Whether the first line holds the column names.
         header: bool,
     },
     /// CSV.
     Csv {
-        /// One byte, comma by default.
+        /// The column delimiter. The default is a comma.
         delimiter: u8,
-        /// Empty by default.
+        /// The text that represents NULL. The default is an empty string.
         null: String,
-        /// A first line of column names.
+        /// Whether the first line holds the column names.
         header: bool,
-        /// `"` by default.
+        /// The quote character. The default is `"`.
         quote: u8,
-        /// The quote by default.
+        /// The escape character. The default is the quote character.
         escape: u8,
-        /// Columns that are always quoted on output; None for none.
+        /// The columns that are always quoted on output, if any.
         force_quote: Option<ForceQuote>,
     },
     /// PostgreSQL's binary format.
     Binary,
 }
 
-/// `FORCE_QUOTE`.
+/// The columns selected by the `FORCE_QUOTE` option.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ForceQuote {
-    /// `*`.
+    /// All columns, written as `*`.
     All,
-    /// These columns.
+    /// The columns with these names.
     Columns(Vec<String>),
 }

@@ -1,6 +1,6 @@
-//! Parameters: text and binary forms of PostgreSQL's types read into DataFusion's scalars.
+//! Decodes query parameters from PostgreSQL's text and binary formats into DataFusion scalars.
 //!
-//! Start reading at [`decode`]. Times are read in [`super::decode_time`].
+//! Start reading at [`decode`]. Dates and times are parsed in [`super::decode_time`].
 
 use std::sync::Arc;
 
@@ -15,16 +15,16 @@ use super::settings::ValueSettings;
 use super::time::{PG_EPOCH_DAYS, PG_EPOCH_US};
 use crate::pgtype::PgType;
 
-/// Reads a value of type `pg_type` that came in text or binary format.
+/// Decodes a value of type `pg_type` from text or binary format.
 ///
-/// The scalar has the type [`PgType::arrow`], with two exceptions so that nothing is cut off: a numeric has the scale
-/// that it was written with (as Decimal256 beyond 38 digits), and a timestamp with more than six digits of a second is
-/// in nanoseconds.
+/// The scalar has the type [`PgType::arrow`], with two exceptions that avoid losing digits. A numeric keeps the scale
+/// it was written with, and is a Decimal256 if it has more than 38 digits. A timestamp with more than six fractional
+/// digits is in nanoseconds.
 ///
 /// # Errors
 ///
 /// `InvalidTextRepresentation`, `InvalidBinaryRepresentation`, `NumericValueOutOfRange`, `InvalidDatetimeFormat`,
-/// `DatetimeFieldOverflow`, `CharacterNotInRepertoire`.
+/// `DatetimeFieldOverflow` or `CharacterNotInRepertoire`.
 pub fn decode(pg_type: PgType, binary: bool, bytes: &[u8], settings: &ValueSettings) -> Result<ScalarValue> {
     if binary { from_binary(pg_type, bytes) } else { from_text(pg_type, utf8(bytes)?, settings) }
 }
@@ -40,6 +40,7 @@ fn utf8(bytes: &[u8]) -> Result<&str> {
     Ok(text)
 }
 
+/// Returns the error (22P02) for text that is not a valid value of `pg_type`.
 pub(super) fn bad_text(pg_type: PgType, text: &str) -> Error {
     error!(InvalidTextRepresentation, "invalid input syntax for type {}: \"{text}\"", full_name(pg_type))
 }
@@ -59,7 +60,7 @@ fn from_text(pg_type: PgType, text: &str, settings: &ValueSettings) -> Result<Sc
         PgType::REGCLASS | PgType::REGTYPE | PgType::REGPROC | PgType::REGNAMESPACE => {
             let number = match &settings.oid_names {
                 _ if word == "-" => 0,
-                // What is no number is a name.
+                // Anything that is not a number is an object name.
                 Some(names) if !word.starts_with(|c: char| c.is_ascii_digit() || c == '-') => {
                     names.oid(pg_type, text)?
                 }
@@ -97,7 +98,7 @@ fn from_text(pg_type: PgType, text: &str, settings: &ValueSettings) -> Result<Sc
         PgType::JSON => from_json(text)?,
         PgType::JSONB => ScalarValue::Utf8(Some(super::json::normal(text)?)),
         vector if vector.of_vector().is_some() => {
-            // Members have no spaces in them, in braces or without.
+            // Elements contain no spaces, whether or not the vector is written in braces.
             let members = text.split_whitespace().collect::<Vec<_>>().join(",");
             let members = if text.trim().starts_with('{') { members } else { format!("{{{members}}}") };
             let array = vector.of_vector().and_then(PgType::array_of).unwrap_or(vector);
@@ -130,7 +131,7 @@ fn integer<N: TryFrom<i128>>(pg_type: PgType, text: &str) -> Result<N> {
     value.ok_or_else(|| out_of_range(pg_type, text))
 }
 
-/// Oids are unsigned, and negative numbers wrap, as PostgreSQL reads them.
+/// Parses an OID. OIDs are unsigned, and negative numbers wrap around as in PostgreSQL.
 fn oid(pg_type: PgType, text: &str) -> Result<u32> {
     let value: i64 = integer(pg_type, text)?;
     match u32::try_from(value) {
@@ -150,7 +151,8 @@ fn is_zero(word: &str) -> bool {
 }
 
 fn float<F: std::str::FromStr>(pg_type: PgType, text: &str) -> Result<F> {
-    // Rust reads what C reads, except hexadecimal floats. NaN has no sign, which Arrow would compare.
+    // Rust parses the same floats as C, except hexadecimal ones. NaN must have no sign, because Arrow would compare the
+    // sign.
     let word = if text.trim().eq_ignore_ascii_case("-nan") { "NaN" } else { text.trim() };
     word.parse().map_err(|_| bad_text(pg_type, text))
 }
@@ -158,7 +160,7 @@ fn float<F: std::str::FromStr>(pg_type: PgType, text: &str) -> Result<F> {
 fn numeric_fault(word: &str, text: &str) -> Error {
     let digits = word.bytes().filter(u8::is_ascii_digit).count();
     if digits > 0 && word.parse::<f64>().is_ok() {
-        error!(NumericValueOutOfRange, "value \"{word}\" has more digits than this server keeps")
+        error!(NumericValueOutOfRange, "value \"{word}\" has too many digits for type numeric")
             .with_hint("A numeric may have at most 76 digits.")
     } else if word.eq_ignore_ascii_case("nan") || is_infinity(word) {
         error!(NumericValueOutOfRange, "numeric \"{word}\" is not supported")
@@ -168,7 +170,8 @@ fn numeric_fault(word: &str, text: &str) -> Error {
     }
 }
 
-/// A numeric with the scale it was written with; None if it is none or has more than 76 digits.
+/// Parses a numeric, keeping the scale it was written with. Returns `None` if the text is invalid or has more than 76
+/// digits.
 fn numeric(word: &str) -> Option<ScalarValue> {
     let (mantissa, exponent) = match word.split_once(['e', 'E']) {
         Some((mantissa, exponent)) => (mantissa, exponent.parse::<i32>().ok()?),
@@ -193,7 +196,7 @@ fn numeric(word: &str) -> Option<ScalarValue> {
     numeric_of(negative, if digits.is_empty() { "0" } else { digits }, scale)
 }
 
-/// A decimal of these unscaled digits.
+/// Builds a decimal scalar from a sign, unscaled digits and a scale.
 fn numeric_of(negative: bool, digits: &str, scale: i32) -> Option<ScalarValue> {
     let scale_i8 = i8::try_from(scale).ok().filter(|scale| (0..=76).contains(scale))?;
     let sign = if negative { "-" } else { "" };
@@ -207,7 +210,7 @@ fn numeric_of(negative: bool, digits: &str, scale: i32) -> Option<ScalarValue> {
     Some(ScalarValue::Decimal256(Some(i256::from_string(&format!("{sign}{digits}"))?), 76, scale_i8))
 }
 
-/// `\x…` or the escape form.
+/// Parses a bytea value in hex format (`\x…`) or escape format.
 pub fn bytea(text: &str) -> Result<Vec<u8>> {
     let bad = || error!(InvalidTextRepresentation, "invalid input syntax for type bytea");
     if let Some(hex) = text.strip_prefix("\\x") {
@@ -251,7 +254,7 @@ pub fn bytea(text: &str) -> Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// The sixteen bytes of a UUID; braces and hyphens after any group of four digits may be there.
+/// Parses a UUID into its 16 bytes. Enclosing braces are allowed, and so is a hyphen after any group of four digits.
 pub(super) fn uuid(text: &str) -> Result<[u8; 16]> {
     let bad = || bad_text(PgType::UUID, text);
     let inner = text.trim();
@@ -272,6 +275,7 @@ pub(super) fn uuid(text: &str) -> Result<[u8; 16]> {
     if digits == 32 { Ok(bytes) } else { Err(bad()) }
 }
 
+/// Checks that `text` is valid JSON.
 pub(super) fn json(text: &str) -> Result<()> {
     match serde_json::from_str::<serde::de::IgnoredAny>(text) {
         Ok(_) => Ok(()),
@@ -281,7 +285,7 @@ pub(super) fn json(text: &str) -> Result<()> {
     }
 }
 
-/// `{1,NULL,"a b",{…}}`, possibly with `[1:3]=` before it.
+/// Parses an array literal such as `{1,NULL,"a b",{…}}`, optionally preceded by bounds such as `[1:3]=`.
 fn array_text(pg_type: PgType, text: &str, settings: &ValueSettings) -> Result<ScalarValue> {
     let malformed =
         |detail: &str| error!(InvalidTextRepresentation, "malformed array literal: \"{text}\"").with_detail(detail);
@@ -306,11 +310,13 @@ fn array_text(pg_type: PgType, text: &str, settings: &ValueSettings) -> Result<S
     Ok(value)
 }
 
+/// An error in an array literal: either malformed syntax or an invalid element.
 enum ArrayFault {
     Malformed(&'static str),
     Element(Error),
 }
 
+/// The state of parsing one array literal.
 struct ArrayReader<'a> {
     rest: &'a str,
     element: PgType,
@@ -334,7 +340,7 @@ impl ArrayReader<'_> {
     }
 
     fn list(&mut self) -> Result<ScalarValue, ArrayFault> {
-        // PostgreSQL's limit of dimensions.
+        // PostgreSQL allows at most six dimensions.
         if self.depth == 6 {
             return Err(ArrayFault::Malformed("The number of array dimensions exceeds the maximum allowed (6)."));
         }
@@ -364,7 +370,7 @@ impl ArrayReader<'_> {
     fn value(&mut self) -> Result<ScalarValue, ArrayFault> {
         let quoted = self.take('"');
         let mut text = String::new();
-        // Trailing space of an unquoted element does not count, unless a backslash protects it.
+        // Trailing white space in an unquoted element is dropped, unless it is escaped with a backslash.
         let mut kept = 0;
         loop {
             let mut characters = self.rest.chars();
@@ -401,7 +407,7 @@ impl ArrayReader<'_> {
     }
 }
 
-/// A list of scalars that may be lists; NULLs take the type of the others.
+/// Builds a list from values that may themselves be lists. NULLs take the type of the other values.
 fn list_of(values: Vec<ScalarValue>, element: PgType) -> Result<ScalarValue> {
     let nested = values.iter().find(|value| matches!(value, ScalarValue::List(_))).map(ScalarValue::data_type);
     let data_type = nested.unwrap_or_else(|| element.arrow());
@@ -476,7 +482,7 @@ fn from_json(text: &str) -> Result<ScalarValue> {
     Ok(ScalarValue::Utf8(Some(text.to_owned())))
 }
 
-/// Microseconds since 1970; the extreme values are infinite.
+/// Decodes a binary timestamp to microseconds since 1970. The extreme values represent infinity and are left unchanged.
 fn micros(pg_type: PgType, bytes: &[u8]) -> Result<i64> {
     let value = i64::from_be_bytes(fixed(pg_type, bytes)?);
     match value {
@@ -512,7 +518,7 @@ fn numeric_binary(bytes: &[u8]) -> Result<ScalarValue> {
         _ => return Err(bad()),
     };
     let too_long = || error!(NumericValueOutOfRange, "a numeric may have at most 76 digits");
-    // From the highest group down to the last one that the scale needs.
+    // Emit the base-10000 digits from the highest down to the last one that the scale needs.
     let lowest = -(scale.div_ceil(4) as i32);
     let highest = i32::from(weight).max(0);
     if highest > 20 || scale > 76 {
@@ -529,7 +535,8 @@ fn numeric_binary(bytes: &[u8]) -> Result<ScalarValue> {
     numeric_of(negative, if digits.is_empty() { "0" } else { digits }, scale as i32).ok_or_else(too_long)
 }
 
-/// The binary form of an array: dimensions, flags, element type, then per dimension its length and lower bound.
+/// Decodes a binary array. Its header has the number of dimensions, flags and the element type, followed by the length
+/// and lower bound of each dimension.
 fn array_binary(pg_type: PgType, bytes: &[u8]) -> Result<ScalarValue> {
     let bad = || bad_binary(pg_type);
     let mut rest = bytes;
@@ -549,7 +556,7 @@ fn array_binary(pg_type: PgType, bytes: &[u8]) -> Result<ScalarValue> {
         total = total.checked_mul(length).ok_or_else(bad)?;
         lengths.push(length);
     }
-    // Every element takes four bytes at least.
+    // Every element takes at least four bytes, which bounds the allocation below.
     if dimensions == 0 {
         total = 0;
     }

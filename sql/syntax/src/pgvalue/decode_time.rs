@@ -1,4 +1,4 @@
-//! Dates and times as PostgreSQL reads them.
+//! Parses dates, times and timestamps as PostgreSQL does.
 
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ fn infinity(text: &str) -> Option<bool> {
     word.eq_ignore_ascii_case("infinity").then_some(negative)
 }
 
-/// Days since 1970-01-01.
+/// Parses a date and returns it as days since 1970-01-01.
 pub(super) fn date(text: &str, settings: &ValueSettings) -> Result<i32> {
     match infinity(text) {
         Some(true) => return Ok(i32::MIN),
@@ -33,13 +33,13 @@ pub(super) fn date(text: &str, settings: &ValueSettings) -> Result<i32> {
     days.ok_or_else(|| error!(DatetimeFieldOverflow, "date out of range: \"{text}\""))
 }
 
-/// Microseconds since midnight.
+/// Parses a time of day and returns it as microseconds since midnight.
 pub(super) fn time(text: &str) -> Result<i64> {
     let mut cursor = Cursor::new(text, PgType::TIME);
     let (seconds, nanos) = cursor.clock()?;
     cursor.space();
     if !cursor.rest.is_empty() {
-        // A zone may follow; a time without zone does not keep it.
+        // A time zone may follow, but a time without time zone discards it.
         cursor.zone()?;
         cursor.space();
         if !cursor.rest.is_empty() {
@@ -49,7 +49,8 @@ pub(super) fn time(text: &str) -> Result<i64> {
     Ok(seconds * 1_000_000 + (nanos + 500) / 1000)
 }
 
-/// A timestamp in microseconds, or in nanoseconds if it was given more than six digits of a second.
+/// Parses a timestamp. The result is in microseconds, or in nanoseconds if the text has more than six fractional
+/// digits.
 pub(super) fn timestamp(text: &str, settings: &ValueSettings, zoned: bool) -> Result<ScalarValue> {
     let zone_name: Option<Arc<str>> = zoned.then(|| Arc::from("UTC"));
     match infinity(text) {
@@ -64,7 +65,7 @@ pub(super) fn timestamp(text: &str, settings: &ValueSettings, zoned: bool) -> Re
     let fields = Fields::read(text, pg_type, settings.date_order)?;
     let out_of_range = || error!(DatetimeFieldOverflow, "timestamp out of range: \"{text}\"");
     let seconds = if zoned { fields.epoch(settings.time_zone) } else { fields.local() };
-    // The extreme values stand for infinity.
+    // The extreme values are reserved for infinity.
     let is_finite = |ticks: &i64| !matches!(*ticks, i64::MIN | i64::MAX);
     if fields.nanos % 1000 != 0 {
         let nanos = seconds.checked_mul(1_000_000_000).and_then(|nanos| nanos.checked_add(fields.nanos));

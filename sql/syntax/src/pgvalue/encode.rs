@@ -1,4 +1,5 @@
-//! One column of one batch, ready to be written row by row: the array is looked at once, a cell costs one indirect call.
+//! Encoders that write one column of a batch row by row. The array's type is examined only once, so each value costs a
+//! single indirect call.
 //!
 //! Start reading at [`column`].
 
@@ -22,10 +23,10 @@ use super::zone::TimeZone;
 use crate::pgtype::PgType;
 use crate::pgvalue::numeric::{self, Shown};
 
-/// Appends the value of one row; never called for NULL.
+/// A closure that appends the value in a given row. It is never called for NULL.
 pub(super) type Cell = Box<dyn Fn(usize, &mut BytesMut) -> Result<()> + Send + Sync>;
 
-/// How one column's values are written.
+/// The format in which a column's values are sent: their PostgreSQL type, text or binary, and the session's settings.
 #[derive(Clone)]
 pub(super) struct Target {
     pub(super) pg_type: PgType,
@@ -33,31 +34,33 @@ pub(super) struct Target {
     pub(super) settings: Arc<ValueSettings>,
 }
 
-/// One column of one batch.
+/// An encoder for one column of one batch.
 pub(super) struct ColumnEncoder {
     nulls: Option<NullBuffer>,
     cell: Cell,
-    /// A shorter way to the same.
+    /// An optional fast path that produces the same bytes as `cell`.
     fast: Option<Fast>,
 }
 
 impl ColumnEncoder {
+    /// Returns whether the value in `row` is NULL.
     pub(super) fn is_null(&self, row: usize) -> bool {
         self.nulls.as_ref().is_some_and(|nulls| nulls.is_null(row))
     }
 
-    /// Most bytes of a cell with its length, if [`ColumnEncoder::write`] knows it.
+    /// Returns the maximum size of an encoded value including its length prefix, if [`ColumnEncoder::write`] supports
+    /// this column.
     pub(super) fn most(&self) -> Option<usize> {
         self.fast.as_ref().map(Fast::most)
     }
 
-    /// The numbers of a column of text cells, if each is 0 to 255 and none is NULL.
+    /// Returns the column's integers if they are sent as text, all lie between 0 and 255, and none is NULL.
     pub(super) fn small_numbers(&self) -> Option<&[i64]> {
         self.fast.as_ref().filter(|_| self.nulls.is_none())?.small_numbers()
     }
 
-    /// Writes length and value, -1 for NULL, to the start of `cell`, and says how many bytes these are. None if this cell
-    /// is for [`ColumnEncoder::put_sized`].
+    /// Writes the length (-1 for NULL) and the value to the start of `cell`, and returns the number of bytes written.
+    /// Returns `None` if this value must be written with [`ColumnEncoder::put_sized`].
     #[inline]
     pub(super) fn write(&self, row: usize, cell: &mut [u8]) -> Option<usize> {
         if self.is_null(row) {
@@ -67,12 +70,12 @@ impl ColumnEncoder {
         self.fast.as_ref()?.write(row, cell)
     }
 
-    /// Appends the value of a row that is not NULL, without its length.
+    /// Appends the non-NULL value in `row`, without a length prefix.
     pub(super) fn put(&self, row: usize, out: &mut BytesMut) -> Result<()> {
         (self.cell)(row, out)
     }
 
-    /// Appends length and value; -1 for NULL.
+    /// Appends the length and the value in `row`, or a length of -1 for NULL.
     pub(super) fn put_sized(&self, row: usize, out: &mut BytesMut) -> Result<()> {
         if self.is_null(row) {
             out.put_i32(-1);
@@ -85,13 +88,13 @@ impl ColumnEncoder {
         out.put_i32(0);
         self.put(row, out)?;
         let len = i32::try_from(out.len() - at - 4)
-            .map_err(|_| error!(ConfigurationLimitExceeded, "a value is longer than 2 GB"))?;
+            .map_err(|_| error!(ConfigurationLimitExceeded, "cannot send a value larger than 2 GB"))?;
         out[at..at + 4].copy_from_slice(&len.to_be_bytes());
         Ok(())
     }
 }
 
-/// Types that a client reads as text, whatever they mean.
+/// Returns whether clients read values of this type as plain text in both formats.
 pub(super) fn is_text(pg_type: PgType) -> bool {
     matches!(
         pg_type,
@@ -111,7 +114,7 @@ fn is_reg(pg_type: PgType) -> bool {
     matches!(pg_type, PgType::REGCLASS | PgType::REGTYPE | PgType::REGPROC | PgType::REGNAMESPACE)
 }
 
-/// The encoder of `array` as `target` wants it.
+/// Creates the encoder that writes `array` in the format `target`.
 pub(super) fn column(array: &ArrayRef, target: &Target) -> Result<ColumnEncoder> {
     let array = match array.data_type() {
         DataType::Dictionary(_, value) => as_type(array, value)?,
@@ -171,7 +174,8 @@ fn cell(array: &ArrayRef, target: &Target) -> Result<Cell> {
     }
 }
 
-/// The Arrow type to cast to first, if values of `data_type` are not of the family of `pg_type`.
+/// Returns the Arrow type that values of `data_type` must be cast to before they can be sent as `pg_type`, or `None` if
+/// no cast is needed.
 fn needs_cast(data_type: &DataType, pg_type: PgType) -> Option<DataType> {
     let fits = match data_type {
         _ if is_text(pg_type) => true,
@@ -191,7 +195,8 @@ fn needs_cast(data_type: &DataType, pg_type: PgType) -> Option<DataType> {
         DataType::Time32(_) | DataType::Time64(_) => pg_type == PgType::TIME,
         DataType::Timestamp(..) => matches!(pg_type, PgType::TIMESTAMP | PgType::TIMESTAMPTZ),
         DataType::Interval(_) | DataType::Duration(_) => pg_type == PgType::INTERVAL,
-        // Text is taken as the text form of whatever the type is; lists and the rest know their own.
+        // A string is assumed to be the text form of the target type, except for the types below. Lists and other types
+        // have their own encoders.
         DataType::Utf8 | DataType::LargeUtf8 | DataType::Utf8View => {
             !matches!(pg_type, PgType::BOOL | PgType::INT2 | PgType::INT4 | PgType::INT8 | PgType::OID | PgType::XID)
                 && !matches!(pg_type, PgType::FLOAT4 | PgType::FLOAT8 | PgType::DATE | PgType::TIME)
@@ -274,7 +279,7 @@ where
     })
 }
 
-/// As messages name a type.
+/// Returns the SQL name of a scalar type, for use in messages.
 #[must_use]
 pub fn full_name(pg_type: PgType) -> &'static str {
     match pg_type {
@@ -293,7 +298,7 @@ pub fn full_name(pg_type: PgType) -> &'static str {
     }
 }
 
-/// `regclass` and its kin: the name of what the oid points to, `-` for none.
+/// Appends a value of `regclass` or another OID alias type: the name of the object, or `-` for OID 0.
 fn put_reg(out: &mut BytesMut, pg_type: PgType, oid: u32, settings: &ValueSettings) {
     if oid == 0 {
         return out.put_u8(b'-');
@@ -365,7 +370,7 @@ where
             let digits = unscaled.trim_start_matches('-');
             let kept = numeric::shown_scale(shown, digits, scale.unsigned_abs().into());
             let cut = usize::from(scale.unsigned_abs()) - kept;
-            // Only zeros are cut; of 0 itself none are there.
+            // Only trailing zeros are removed. The value 0 has none to remove.
             unscaled.truncate(if digits == "0" { unscaled.len() } else { unscaled.len() - cut });
             scale = kept as i8;
         }
@@ -402,7 +407,7 @@ fn texts<A: Send + Sync + 'static>(array: A, target: &Target, value: fn(&A, usiz
                     let text = value(&array, row);
                     let oid = if text == "-" { Ok(0) } else { text.parse::<u32>() };
                     let no_oid =
-                        |_| error!(FeatureNotSupported, "a name of type {} has no oid in binary format", reg.name);
+                        |_| error!(FeatureNotSupported, "cannot send a {} value in binary format because it is a name without an OID", reg.name);
                     out.put_u32(oid.map_err(no_oid)?);
                     Ok(())
                 }));
@@ -414,12 +419,12 @@ fn texts<A: Send + Sync + 'static>(array: A, target: &Target, value: fn(&A, usiz
     let (one_byte, binary) = (target.pg_type == PgType::CHAR, target.binary);
     Ok(Box::new(move |row, out| {
         let text = value(&array, row).as_bytes();
-        // "char" holds one byte; none stands for zero, which prints as nothing.
+        // "char" holds one byte. An empty string represents the zero byte, which prints as nothing.
         match (one_byte, text.len()) {
             (false, _) | (true, 1) => out.put_slice(text),
             (true, 0) if binary => out.put_u8(0),
             (true, 0) => {}
-            // A byte above 127 is kept as `\ooo`.
+            // A byte above 127 is stored as `\ooo`.
             (true, 4) if text[0] == b'\\' => match binary {
                 true => out.put_u8(text[1..].iter().fold(0, |byte, digit| (byte << 3) | (digit & 7))),
                 false => out.put_slice(text),
@@ -513,7 +518,8 @@ fn times<N>(array: &ArrayRef, unit: TimeUnit, target: &Target) -> Result<Cell> {
     }))
 }
 
-/// Rounded to the nearest, halves away from zero, as PostgreSQL rounds fractions of a second.
+/// Divides and rounds to the nearest integer, with halves away from zero. PostgreSQL rounds fractional seconds this
+/// way.
 fn round_div(value: i64, by: i64) -> i64 {
     let (quotient, rest) = (value / by, value % by);
     if rest.abs() * 2 >= by { quotient + value.signum() } else { quotient }
@@ -528,7 +534,7 @@ fn timestamps(array: &ArrayRef, unit: TimeUnit, zoned: bool, target: &Target) ->
     };
     let tick = unit_nanos(unit);
     let per_second = 1_000_000_000 / tick;
-    // In microseconds the extreme values are PostgreSQL's infinities.
+    // In microseconds, the extreme values represent PostgreSQL's infinities.
     let infinite = move |value: i64| unit == TimeUnit::Microsecond && (value == i64::MAX || value == i64::MIN);
     if target.binary && !is_text(target.pg_type) {
         return Box::new(move |row, out| {
@@ -602,7 +608,8 @@ fn intervals(array: &ArrayRef, unit: IntervalUnit, target: &Target) -> Cell {
     }
 }
 
-/// A duration is an interval; like the difference of two timestamps it has days of 24 hours.
+/// Returns a writer that sends durations as intervals. As in the difference of two timestamps, every 24 hours become a
+/// day.
 fn durations(array: &ArrayRef, unit: TimeUnit, target: &Target) -> Cell {
     let values = match unit {
         TimeUnit::Second => array.as_primitive::<datatypes::DurationSecondType>().values().clone(),
@@ -618,7 +625,7 @@ fn durations(array: &ArrayRef, unit: TimeUnit, target: &Target) -> Cell {
     })
 }
 
-/// Maps and whatever has no PostgreSQL type: the text that Arrow gives them.
+/// Returns a writer that uses Arrow's text form, for maps and other types that PostgreSQL does not have.
 fn anything(array: &ArrayRef) -> Cell {
     let array = Arc::clone(array);
     Box::new(move |row, out| {
@@ -629,7 +636,7 @@ fn anything(array: &ArrayRef) -> Cell {
     })
 }
 
-/// A type as messages call it.
+/// Returns the full SQL name of any type, including arrays, for use in messages.
 #[must_use]
 pub fn type_name(pg: PgType) -> String {
     match PgType::from_oid(pg.element).filter(|_| pg.element != 0) {

@@ -1,7 +1,8 @@
-//! The columns that most large results are made of, written with their length at once and without a call through a
-//! pointer: whole numbers, doubles, text, and timestamps in ISO style near each other.
+//! Fast encoders for the column types that make up most large results: integers, doubles, text, and ISO-style
+//! timestamps that lie close together. They write the length and the value in one step, without an indirect call.
 //!
-//! Start reading at [`Fast::of`]. What is not here is written by the closures of `encode.rs`, which say the same.
+//! Start reading at [`Fast::of`]. All other values are written by the closures in `encode.rs`, which produce the same
+//! bytes.
 
 use arrow::array::{Array, ArrayRef, AsArray, StringArray};
 use arrow::buffer::ScalarBuffer;
@@ -16,44 +17,44 @@ use super::time::{DAY_S, civil};
 use super::zone::TimeZone;
 use crate::pgtype::PgType;
 
-/// Timestamps of one batch may lie so many days apart for their dates to be printed beforehand.
+/// The maximum span of a batch's timestamps, in days, for which their dates are formatted in advance.
 const DAYS_MAX: i64 = 400;
-/// Bytes of the length before a value.
+/// The size of the length prefix of a value, in bytes.
 pub(super) const LENGTH: usize = 4;
-/// Most bytes of a value that is no text, with its length.
+/// The maximum size of an encoded non-text value in bytes, including its length prefix.
 const CELL_MAX: usize = LENGTH + 36;
 
-/// One column of one batch.
+/// A fast encoder for one column of one batch.
 pub(super) enum Fast {
-    /// Whole numbers as text.
+    /// Integers in text format.
     Whole(ScalarBuffer<i64>),
     /// BIGINT in binary format.
     Long(ScalarBuffer<i64>),
-    /// Doubles as text, with the fewest digits.
+    /// Doubles in text format, with the shortest exact representation.
     Double(ScalarBuffer<f64>),
     /// Text in either format.
     Text(StringArray),
-    /// Timestamps as text.
+    /// Timestamps in text format.
     Time(Times),
 }
 
-/// Timestamps of a batch at a fixed offset.
+/// The timestamps of a batch, prepared for printing at a fixed UTC offset.
 pub(super) struct Times {
     values: ScalarBuffer<i64>,
     /// Nanoseconds in a tick.
     tick: i64,
-    /// Seconds east of Greenwich.
+    /// The offset in seconds east of UTC.
     east_s: i64,
-    /// Whether the offset, of whole hours, is printed.
+    /// Whether the offset, a whole number of hours, is printed.
     zoned: bool,
-    /// The day of the first of `dates` since 1970-01-01.
+    /// The first day in `dates`, as days since 1970-01-01.
     first_day: i64,
-    /// `2016-01-01` for each day.
+    /// The text of each day in the batch's span, such as `2016-01-01`.
     dates: Vec<[u8; 10]>,
 }
 
 impl Fast {
-    /// How to write this column; None if it is not one of these.
+    /// Returns a fast encoder for the column, or `None` if there is none for its type and format.
     pub(super) fn of(array: &ArrayRef, target: &Target) -> Option<Self> {
         let longs =
             |array: &ArrayRef| cast(array, &DataType::Int64).ok().map(|l| l.as_primitive::<Int64Type>().clone());
@@ -73,7 +74,7 @@ impl Fast {
         }
     }
 
-    /// Most bytes that [`Fast::write`] needs, whatever the row.
+    /// Returns the maximum number of bytes that [`Fast::write`] needs for any row.
     pub(super) fn most(&self) -> usize {
         match self {
             Self::Text(texts) => {
@@ -84,8 +85,8 @@ impl Fast {
         }
     }
 
-    /// Writes length and value of a row that is not NULL to the start of `cell`, which has [`Fast::most`] bytes, and says
-    /// how many these are. None: the closure knows this value.
+    /// Writes the length and the non-NULL value in `row` to the start of `cell`, which must have [`Fast::most`] bytes.
+    /// Returns the number of bytes written, or `None` if the general encoder must write this value.
     #[inline]
     pub(super) fn write(&self, row: usize, cell: &mut [u8]) -> Option<usize> {
         Some(match self {
@@ -104,14 +105,15 @@ impl Fast {
         })
     }
 
-    /// The numbers of a column, if each is 0 to 255.
+    /// Returns the column's integers if they all lie between 0 and 255.
     pub(super) fn small_numbers(&self) -> Option<&[i64]> {
         let Self::Whole(values) = self else { return None };
         let bits = values.iter().fold(0, |bits, value| bits | *value as u64);
         (bits < CELLS.len() as u64).then_some(values)
     }
 
-    /// Appends length and value of a row that is not NULL. False if nothing was appended: the closure knows this value.
+    /// Appends the length and the non-NULL value in `row`. Returns false, and appends nothing, if the general encoder
+    /// must write this value.
     pub(super) fn put_sized(&self, row: usize, out: &mut BytesMut) -> bool {
         if let Self::Text(texts) = self {
             let text = texts.value(row);
@@ -126,7 +128,7 @@ impl Fast {
     }
 }
 
-/// Length and digits of 0 to 255, in eight bytes.
+/// The length prefix and digits of each number from 0 to 255, padded to eight bytes.
 pub(super) const CELLS: [[u8; 8]; 256] = {
     let mut cells = [[0; 8]; 256];
     let mut value = 0;
@@ -145,14 +147,14 @@ pub(super) const CELLS: [[u8; 8]; 256] = {
 #[inline]
 fn write_whole(value: i64, cell: &mut [u8]) -> usize {
     if let Some(small) = usize::try_from(value).ok().and_then(|value| CELLS.get(value)) {
-        // Always eight bytes, of which those that are too many are written over: one store.
+        // Always copy eight bytes, which is a single store. The next value overwrites the excess.
         cell[..8].copy_from_slice(small);
         return LENGTH + usize::from(small[3]);
     }
     write_bytes(itoa::Buffer::new().format(value).as_bytes(), cell)
 }
 
-/// Doubles that are printed without an exponent; None for others.
+/// Writes a double that is printed without an exponent. Returns `None` for any other double.
 fn write_double(value: f64, cell: &mut [u8]) -> Option<usize> {
     let mut buffer = ryu::Buffer::new();
     let text = super::number::plain_f64(&mut buffer, value)?;
@@ -166,10 +168,10 @@ fn write_bytes(bytes: &[u8], cell: &mut [u8]) -> usize {
     end
 }
 
-/// Texts up to this long are copied by one load and one store.
+/// The maximum length of a string that is copied with a single load and store.
 const SHORT: usize = 16;
 
-/// [`write_bytes`] of `all[at..]`, of which `length` bytes count. What lies behind them may be written too.
+/// Writes the `length` bytes at `all[at..]`, like [`write_bytes`]. Bytes that follow them may be copied too.
 #[inline]
 fn write_text(all: &[u8], at: usize, length: usize, cell: &mut [u8]) -> usize {
     if length <= SHORT
@@ -183,7 +185,7 @@ fn write_text(all: &[u8], at: usize, length: usize, cell: &mut [u8]) -> usize {
     write_bytes(&all[at..at + length], cell)
 }
 
-/// The digits of 0 to 99.
+/// The two digits of each number from 0 to 99.
 const PAIRS: [[u8; 2]; 100] = {
     let mut pairs = [[0; 2]; 100];
     let mut value = 0;
@@ -194,7 +196,7 @@ const PAIRS: [[u8; 2]; 100] = {
     pairs
 };
 
-/// Writes a number below 100.
+/// Writes a number below 100 as two digits.
 #[inline]
 fn two(target: &mut [u8], value: u32) {
     target[..2].copy_from_slice(&PAIRS[value as usize]);
@@ -219,7 +221,8 @@ impl Times {
         let values = longs.as_primitive::<Int64Type>().values().clone();
         let tick = unit_nanos(unit);
         let day_of = |value: i64| Some(value.div_euclid(1_000_000_000 / tick).checked_add(east_s)?.div_euclid(DAY_S));
-        // What stands where a value is NULL counts too: it is zero as a rule, and then these are not fast.
+        // The slots of NULL values are included. They usually hold zero, which widens the span and disables the fast
+        // path.
         let (least, greatest) = (values.iter().min()?, values.iter().max()?);
         let (first_day, last_day) = (day_of(*least)?, day_of(*greatest)?);
         if last_day - first_day > DAYS_MAX {
@@ -232,7 +235,7 @@ impl Times {
     #[inline]
     fn write(&self, row: usize, cell: &mut [u8]) -> usize {
         let value = self.values[row];
-        // By a constant each, which takes no division.
+        // Each branch divides by a constant, which compiles without a division instruction.
         let (seconds, fraction) = match self.tick {
             1 => split::<1_000_000_000>(value),
             1_000 => split::<1_000_000>(value),
@@ -271,12 +274,12 @@ impl Times {
     }
 }
 
-/// Whole seconds of `PER_SECOND` ticks, and the ticks that are left.
+/// Splits ticks into whole seconds and the remaining ticks, at `PER_SECOND` ticks per second.
 const fn split<const PER_SECOND: i64>(value: i64) -> (i64, i64) {
     (value.div_euclid(PER_SECOND), value.rem_euclid(PER_SECOND))
 }
 
-/// A day as `2016-01-01`; None before year 1 and after 9999.
+/// Formats a day like `2016-01-01`. Returns `None` outside the years 1 to 9999.
 fn date(day: i64) -> Option<[u8; 10]> {
     let (year, month, of_month) = civil(day);
     let year = u32::try_from(year).ok().filter(|year| (1..=9999).contains(year))?;
@@ -299,7 +302,7 @@ mod tests {
     use super::super::settings::ValueSettings;
     use super::*;
 
-    /// Every row by the fast way, where there is one, and by the closure.
+    /// Checks that the fast encoder, if there is one, and the general encoder write every row identically.
     fn compare(array: ArrayRef, pg_type: PgType, binary: bool, settings: ValueSettings, expects_fast: bool) {
         let target = Target { pg_type, binary, settings: Arc::new(settings) };
         let fast = Fast::of(&array, &target);

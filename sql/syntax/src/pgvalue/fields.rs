@@ -1,5 +1,5 @@
-//! Text that is a date, with a time of day and a zone: ISO 8601, the numeric forms of every DateStyle, names of months, zones
-//! by offset or name. What anybody writes as a time is taken apart here.
+//! Parses text into a date, a time of day and a time zone. It accepts ISO 8601, the numeric forms of every DateStyle,
+//! month names, and zones given by offset or by name. All parsing of date and time literals goes through this module.
 
 use model::{Error, Result, error};
 
@@ -10,6 +10,7 @@ use super::time::DAY_S;
 use super::zone::TimeZone;
 use crate::pgtype::PgType;
 
+/// Returns the error (22007) for text that is not a valid date or time of type `pg_type`.
 pub(super) fn malformed(pg_type: PgType, text: &str) -> Error {
     error!(InvalidDatetimeFormat, "invalid input syntax for type {}: \"{text}\"", full_name(pg_type))
 }
@@ -18,31 +19,33 @@ fn overflow(text: &str) -> Error {
     error!(DatetimeFieldOverflow, "date/time field value out of range: \"{text}\"")
 }
 
-/// Reads from the front of a text.
+/// A cursor that parses date and time fields from the front of a text.
 pub(super) struct Cursor<'a> {
     text: &'a str,
     pub(super) rest: &'a str,
     pg_type: PgType,
 }
 
-/// A date, a time of day and a zone, as far as they were given.
+/// A parsed date, with a time of day and a time zone if they were given.
 pub struct Fields {
-    /// Since 1970-01-01.
+    /// The date as days since 1970-01-01.
     pub days: i64,
-    /// Since midnight; may be 86,400.
+    /// Seconds since midnight. The value may be 86,400.
     pub seconds: i64,
-    /// Of that second, rounded: may be a whole one.
+    /// The fractional second in nanoseconds. Rounding may make it a full second.
     pub nanos: i64,
-    /// As it was given; None: the reader's.
+    /// The time zone in the text, or `None` if the caller's default applies.
     pub zone: Option<TimeZone>,
 }
 
 impl Fields {
-    /// Takes a date and what follows it apart. `order` decides of numbers alone that do not begin with the year.
+    /// Parses a date and an optional time and zone. `order` applies to all-numeric dates that do not start with the
+    /// year.
     ///
     /// # Errors
     ///
-    /// 22007 for text that is no time, 22008 for impossible fields, 22023 for an unknown zone.
+    /// 22007 if the text is not a date or timestamp, 22008 for a field that is out of range, and 22023 for an unknown
+    /// time zone.
     pub fn read(text: &str, pg_type: PgType, order: DateOrder) -> Result<Self> {
         match Self::iso(text.trim_ascii().as_bytes()) {
             Some(fields) => Ok(fields),
@@ -50,7 +53,8 @@ impl Fields {
         }
     }
 
-    /// The same for `2024-01-31[ 12:00:00[.5]][Z]`, which nearly all are. None for all others, the impossible ones too.
+    /// Parses the most common format, `2024-01-31[ 12:00:00[.5]][Z]`, as a fast path. Returns `None` for any other text
+    /// and for invalid fields.
     pub fn iso(text: &[u8]) -> Option<Self> {
         let two = |at: usize| match text.get(at..at + 2)? {
             [tens @ b'0'..=b'9', ones @ b'0'..=b'9'] => Some(u32::from(tens - b'0') * 10 + u32::from(ones - b'0')),
@@ -85,31 +89,34 @@ impl Fields {
         Some(fields)
     }
 
-    /// What a clock shows, in seconds, as if it were UTC.
+    /// Returns the local time in seconds since 1970-01-01, ignoring the time zone.
     pub fn local(&self) -> i64 {
         self.days * DAY_S + self.seconds
     }
 
-    /// Seconds since the epoch, with `zone` where none was written.
+    /// Returns the seconds since the Unix epoch, using `zone` if the text had no time zone.
     pub fn epoch(&self, zone: TimeZone) -> i64 {
         self.zone.unwrap_or(zone).epoch_of_local(self.local())
     }
 }
 
-/// Year, month and day, before any `BC`.
+/// A year, month and day, before any `BC` suffix is applied.
 type Date = (i64, u32, u32);
-/// Seconds since midnight, and nanoseconds of that second.
+/// A time of day: seconds since midnight, and the fractional second in nanoseconds.
 type Clock = (i64, i64);
 
 impl<'a> Cursor<'a> {
+    /// Creates a cursor at the start of `text`. `pg_type` is used in error messages.
     pub(super) fn new(text: &'a str, pg_type: PgType) -> Self {
         Self { text, rest: text.trim(), pg_type }
     }
 
+    /// Returns the error (22007) for invalid syntax in this cursor's text.
     pub(super) fn malformed(&self) -> Error {
         malformed(self.pg_type, self.text)
     }
 
+    /// Skips white space.
     pub(super) fn space(&mut self) {
         self.rest = self.rest.trim_start();
     }
@@ -127,7 +134,7 @@ impl<'a> Cursor<'a> {
         digits
     }
 
-    /// A number of at most nine digits.
+    /// Parses a number of at most nine digits.
     fn number(&mut self) -> Result<i64> {
         let digits = self.digits();
         if digits.is_empty() {
@@ -143,7 +150,7 @@ impl<'a> Cursor<'a> {
         letters
     }
 
-    /// Two digits mean 1970 to 2069, unless `BC` follows.
+    /// Expands a year of one or two digits to the range 1970 to 2069, unless `BC` follows.
     fn full_year(&self, year: i64, digits: usize) -> i64 {
         let mut words = self.rest.split(|next: char| !next.is_ascii_alphabetic());
         if digits > 2 || words.any(|word| word.eq_ignore_ascii_case("bc")) {
@@ -152,7 +159,7 @@ impl<'a> Cursor<'a> {
         year + if year < 70 { 2000 } else { 1900 }
     }
 
-    /// The date at the front.
+    /// Parses the date at the front of the text.
     fn date(&mut self, order: DateOrder) -> Result<Date> {
         let first = self.digits();
         if first.is_empty() {
@@ -203,11 +210,12 @@ impl<'a> Cursor<'a> {
         }
     }
 
-    /// Whether a date with words comes: `Jan 8, 1999`, `8 January 1999`, `Fri Jan 08 04:05:06 1999`.
+    /// Returns whether a date written with words comes next, such as `Jan 8, 1999`, `8 January 1999` or `Fri Jan 08
+    /// 04:05:06 1999`.
     fn has_words(&self) -> bool {
         let behind = self.rest.trim_start_matches(|next: char| next.is_ascii_digit());
         let (digits, word) = (behind.len() < self.rest.len(), behind.trim_start());
-        // The T of `20200101T120000` is no word, nor is what stands behind another separator.
+        // Text directly after the digits, such as the T of `20200101T120000` or another separator, is not a word.
         if digits && word.len() == behind.len() {
             return false;
         }
@@ -215,7 +223,8 @@ impl<'a> Cursor<'a> {
         month_of(name).is_some() || (!digits && is_weekday(name))
     }
 
-    /// Such a date, and the time of the day if it stands inside, as DateStyle `Postgres` prints it.
+    /// Parses a date written with words. Also returns the time of day if it appears inside the date, as in DateStyle
+    /// `Postgres`.
     fn date_in_words(&mut self) -> Result<(Date, Option<Clock>)> {
         let (mut year, mut month, mut day, mut clock) = (None, None, None, None);
         loop {
@@ -244,7 +253,7 @@ impl<'a> Cursor<'a> {
         }
     }
 
-    /// `HH:MM[:SS[.fraction]]`, `HHMM`, `HHMMSS`, with AM or PM.
+    /// Parses a time of day: `HH:MM[:SS[.fraction]]`, `HHMM` or `HHMMSS`, with an optional AM or PM.
     pub(super) fn clock(&mut self) -> Result<Clock> {
         let first = self.digits();
         let (mut hours, minutes, seconds);
@@ -279,7 +288,7 @@ impl<'a> Cursor<'a> {
         Ok((hours * 3600 + minutes * 60 + seconds, nanos))
     }
 
-    /// `Z`, `+05:30`, `-0800`, `UTC`, `Europe/Berlin`.
+    /// Parses a time zone such as `Z`, `+05:30`, `-0800`, `UTC` or `Europe/Berlin`.
     pub(super) fn zone(&mut self) -> Result<TimeZone> {
         if let Some(sign) = self.take(&['+', '-']) {
             let digits = self.digits();
@@ -314,7 +323,7 @@ impl<'a> Cursor<'a> {
         })
     }
 
-    /// A date, and the time and zone after it, if any.
+    /// Parses a date, followed by an optional time and time zone.
     fn date_time(&mut self, order: DateOrder) -> Result<Fields> {
         let ((mut year, month, day), inside) =
             if self.has_words() { self.date_in_words()? } else { (self.date(order)?, None) };
@@ -328,7 +337,7 @@ impl<'a> Cursor<'a> {
         if inside.is_none() && self.rest.starts_with(|next: char| next.is_ascii_digit()) {
             (seconds, nanos) = self.clock()?;
         } else if before.starts_with('-') {
-            // Of `2024-01-31-06:00` nobody knows whether that is a time or a zone.
+            // In `2024-01-31-06:00`, the last part could be either a time or a zone.
             return Err(self.malformed());
         } else {
             self.rest = before;
@@ -355,17 +364,17 @@ impl<'a> Cursor<'a> {
     }
 }
 
-/// Whether a date or time is written with the name of its month, so that no DateStyle can read it otherwise.
+/// Returns whether a date is written with the name of its month, so that its meaning does not depend on DateStyle.
 pub fn names_month(text: &str) -> bool {
     Cursor::new(text, PgType::TIMESTAMPTZ).has_words()
 }
 
-/// None if there is no such day.
+/// Returns the days since 1970-01-01 of a date, or `None` if there is no such day.
 fn checked_days(year: i64, month: u32, day: u32) -> Option<i64> {
     calendar::Date::new(year, month.into(), day.into()).map(|date| date.days)
 }
 
-/// The month of a name, whole or of three letters.
+/// Returns the number of a month, given its full or abbreviated name.
 fn month_of(name: &str) -> Option<u32> {
     let name = if name.eq_ignore_ascii_case("sept") { "sep" } else { name };
     let is = |month: &&str| month.eq_ignore_ascii_case(name) || month[..3].eq_ignore_ascii_case(name);
@@ -378,7 +387,7 @@ fn is_weekday(name: &str) -> bool {
     NAMES.split(' ').any(|day| day.eq_ignore_ascii_case(name))
 }
 
-/// Nanoseconds of the digits after a point, rounded.
+/// Converts the digits after a decimal point to nanoseconds, rounding any further digits.
 fn nanos_of(digits: &[u8]) -> i64 {
     let place = |nanos, at| nanos * 10 + digits.get(at).map_or(0, |digit| i64::from(digit - b'0'));
     (0..9).fold(0, place) + i64::from(digits.get(9).is_some_and(|next| *next >= b'5'))

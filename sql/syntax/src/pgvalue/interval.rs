@@ -1,6 +1,7 @@
-//! Reads intervals in all of PostgreSQL's styles, and applies qualifiers such as `DAY TO SECOND(3)`.
+//! Parses intervals in all of PostgreSQL's styles, and applies qualifiers such as `DAY TO SECOND(3)`.
 //!
-//! Fractions are rounded to microseconds. Only the unit `nanoseconds`, which TDengine's `1b` becomes, is finer.
+//! Fractions are rounded to microseconds. The only finer unit is `nanoseconds`, into which TDengine's `1b` is
+//! translated.
 
 use arrow::datatypes::IntervalMonthDayNano;
 use model::{Result, error};
@@ -13,11 +14,11 @@ use crate::pgtype::PgType;
 /// The fields and the precision of an interval type.
 #[derive(Clone, Copy, Debug)]
 pub struct IntervalQualifier {
-    /// The unit of a bare number. Smaller fields are dropped.
+    /// The smallest field, which is also the unit of a bare number. Smaller fields are dropped.
     last_field: Unit,
-    /// `MINUTE TO SECOND`, under which `1:30` is 90 seconds.
+    /// Whether the qualifier is `MINUTE TO SECOND`, under which `1:30` means 90 seconds.
     minute_to_second: bool,
-    /// Seconds are rounded to a multiple of this.
+    /// Seconds are rounded to a multiple of this many nanoseconds.
     step_nanos: i64,
 }
 
@@ -25,7 +26,8 @@ impl IntervalQualifier {
     /// The plain type `interval`.
     pub const NONE: Self = Self { last_field: Unit::SECOND, minute_to_second: false, step_nanos: 1 };
 
-    /// Reads fields such as `DAY` or `HOUR TO SECOND`. Returns None for fields that SQL does not have.
+    /// Builds a qualifier from fields such as `DAY` or `HOUR TO SECOND` and an optional precision. Returns `None` if
+    /// the fields are not valid in SQL.
     #[must_use]
     pub fn new(fields: &str, digits: Option<u64>) -> Option<Self> {
         let position =
@@ -38,11 +40,11 @@ impl IntervalQualifier {
         })
     }
 
-    /// Reads an interval of this type.
+    /// Parses an interval and applies this qualifier.
     ///
     /// # Errors
     ///
-    /// 22007 for text that is no interval, 22008 if it is too long.
+    /// 22007 if the text is not an interval, and 22008 if it is out of range.
     pub fn read(self, text: &str, style: IntervalStyle) -> Result<IntervalMonthDayNano> {
         let mut sum = IntervalSum::default();
         let added = match text.trim().strip_prefix(['P', 'p']) {
@@ -54,11 +56,11 @@ impl IntervalQualifier {
         self.apply(sum.finish().ok_or_else(overflow)?)
     }
 
-    /// Drops the fields that this type lacks, and rounds the seconds.
+    /// Drops the fields that this qualifier excludes, and rounds the seconds.
     ///
     /// # Errors
     ///
-    /// 22008 if the rounded interval is too long.
+    /// 22008 if the rounded interval is out of range.
     pub fn apply(self, interval: IntervalMonthDayNano) -> Result<IntervalMonthDayNano> {
         if self.last_field != Unit::SECOND {
             return Ok(truncate_interval(interval, self.last_field));
@@ -69,7 +71,7 @@ impl IntervalQualifier {
     }
 }
 
-/// Drops everything from an interval that is smaller than `unit`.
+/// Truncates an interval to a multiple of `unit`, dropping all smaller fields.
 #[must_use]
 pub fn truncate_interval(interval: IntervalMonthDayNano, unit: Unit) -> IntervalMonthDayNano {
     let IntervalMonthDayNano { months, days, nanoseconds } = interval;
@@ -80,7 +82,7 @@ pub fn truncate_interval(interval: IntervalMonthDayNano, unit: Unit) -> Interval
     }
 }
 
-/// Adds up the fields of an interval.
+/// An accumulator that sums the fields of an interval.
 #[derive(Default)]
 pub struct IntervalSum {
     months: i128,
@@ -99,14 +101,15 @@ impl IntervalSum {
         *part = part.saturating_add(i128::from(count) * i128::from(length));
     }
 
-    /// Returns None if the sum is out of range.
+    /// Returns the sum as an interval, or `None` if it is out of range.
     #[must_use]
     pub fn finish(self) -> Option<IntervalMonthDayNano> {
         let Self { months, days, nanos } = self;
         Some(IntervalMonthDayNano::new(months.try_into().ok()?, days.try_into().ok()?, nanos.try_into().ok()?))
     }
 
-    /// A fraction of a year becomes whole months. Other fractions become days and microseconds.
+    /// Adds a fraction of a unit. A fraction of a year becomes whole months, and other fractions become days and
+    /// microseconds.
     fn add_fraction(&mut self, fraction: f64, unit: Unit) {
         match unit {
             Unit::MONTH => self.add_fraction(fraction, Unit::Days(30)),
@@ -145,7 +148,7 @@ impl IntervalSum {
         self.add_number(sign, hours, Unit::HOUR)
     }
 
-    /// Adds what follows the `P` of ISO 8601.
+    /// Adds the part of an ISO 8601 interval that follows the `P`.
     fn add_iso(&mut self, text: &str) -> Option<()> {
         let (date, time) = text.split_once(['T', 't']).unwrap_or((text, ""));
         let date_units = [('Y', Unit::YEAR), ('M', Unit::MONTH), ('D', Unit::DAY), ('W', Unit::WEEK)];
@@ -181,7 +184,7 @@ impl IntervalSum {
         let all_negative = style == IntervalStyle::SqlStandard
             && first.starts_with('-')
             && !others.iter().any(|word| word.starts_with(['+', '-']));
-        // From right to left, since what follows a bare number decides its unit.
+        // Work from right to left, because the unit of a bare number depends on what follows it.
         let mut implied_unit = Some(qualifier.last_field);
         while let Some(word) = words.pop() {
             let named_unit = Unit::parse(word);
@@ -210,7 +213,7 @@ fn split_sign(text: &str) -> (i64, &str) {
     (if text.starts_with('-') { -1 } else { 1 }, text.strip_prefix(['+', '-']).unwrap_or(text).trim_start())
 }
 
-/// Returns the whole part and the fraction of an unsigned decimal number.
+/// Returns the integer part and the fraction of an unsigned decimal number.
 fn split_number(text: &str) -> Option<(i64, f64)> {
     if matches!(text, "" | ".") || !text.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.') {
         return None;
@@ -220,7 +223,7 @@ fn split_number(text: &str) -> Option<(i64, f64)> {
     Some((whole, if fraction.len() > 1 { fraction.parse().ok()? } else { 0.0 }))
 }
 
-/// Splits a text into names and signed numbers. Returns None if there are more than any interval needs.
+/// Splits a text into words and signed numbers. Returns `None` if there are more than any interval needs.
 fn split_words(mut text: &str) -> Option<Vec<&str>> {
     const WORDS_MAX: usize = 256;
     let is_separator = |c: char| c.is_whitespace() || matches!(c, ',' | '@');

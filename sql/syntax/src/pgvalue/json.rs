@@ -1,50 +1,53 @@
-//! JSON as `jsonb` has it: fields by the length of their names and then by their bytes, each name once, one space behind
-//! `:` and `,`. What is equal is the same text then, but for zeros at the end of a fraction.
+//! Normalizes JSON to the form of `jsonb`. Object keys are sorted by length and then by bytes, duplicate keys are
+//! removed, and one space follows each `:` and `,`. Equal values then have equal text, except for trailing zeros in a
+//! fraction.
 
 use std::fmt;
 
 use model::{Result, error, fail};
 
-/// Values inside each other at most.
+/// The maximum nesting depth of a JSON value.
 const DEPTH_MAX: usize = 1000;
 
-/// One value.
+/// A JSON value in the normalized form of `jsonb`.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Json {
     /// `null`.
     Null,
     /// `true` or `false`.
     Bool(bool),
-    /// In digits, without an exponent.
+    /// A number as decimal digits, without an exponent.
     Number(String),
-    /// Without its quotes.
+    /// A string, unescaped and without its quotes.
     Text(String),
-    /// `[…]`.
+    /// An array.
     List(Vec<Json>),
-    /// In their order, each name once.
+    /// An object, with its fields in normalized order and without duplicate keys.
     Object(Vec<(String, Json)>),
 }
 
-/// `text` as `jsonb` prints it.
+/// Returns `text` in the normalized form in which `jsonb` prints it.
 ///
 /// # Errors
 ///
-/// As [`Json::read`].
+/// The same as for [`Json::read`].
 pub fn normal(text: &str) -> Result<String> {
     Json::read(text).map(|json| json.to_string())
 }
 
 impl Json {
+    /// Parses and normalizes JSON text.
+    ///
     /// # Errors
     ///
-    /// 22P02 for text that is no JSON, 22P05 for the character 0, 54001 for too many values inside each other.
+    /// 22P02 if the text is not JSON, 22P05 if it contains the character U+0000, and 54001 if it is nested too deeply.
     pub fn read(text: &str) -> Result<Self> {
         super::decode::json(text)?;
         let mut rest = text;
         value(&mut rest, 0)
     }
 
-    /// An object of fields in any order; of equal names the last counts.
+    /// Builds an object from fields in any order. If a key occurs more than once, the last value wins.
     pub fn object(mut fields: Vec<(String, Self)>) -> Self {
         fields.reverse();
         fields.sort_by(|(a, _), (b, _)| a.len().cmp(&b.len()).then_with(|| a.as_bytes().cmp(b.as_bytes())));
@@ -52,7 +55,7 @@ impl Json {
         Self::Object(fields)
     }
 
-    /// `jsonb_typeof`.
+    /// Returns the name of the value's type, as `jsonb_typeof` does.
     pub fn kind(&self) -> &'static str {
         match self {
             Self::Null => "null",
@@ -65,10 +68,10 @@ impl Json {
     }
 }
 
-/// The value at the start of text that was checked to be JSON.
+/// Parses the value at the start of `rest`, which has already been validated as JSON.
 fn value(rest: &mut &str, depth: usize) -> Result<Json> {
     if depth > DEPTH_MAX {
-        fail!(StatementTooComplex, "a json value has more than {DEPTH_MAX} values inside each other");
+        fail!(StatementTooComplex, "json value is nested more than {DEPTH_MAX} levels deep");
     }
     *rest = rest.trim_start();
     let broken = || error!(InvalidTextRepresentation, "invalid input syntax for type json");
@@ -131,9 +134,9 @@ fn string(rest: &mut &str) -> Result<String> {
     Ok(text)
 }
 
-/// A number as numeric prints it: `1.5e2` is `150`, `-0` is `0`.
+/// Formats a JSON number as a numeric would print it: `1.5e2` becomes `150`, and `-0` becomes `0`.
 fn digits(number: &str) -> Result<String> {
-    /// Digits that an exponent may add.
+    /// The maximum number of digits that an exponent may add.
     const ADDED_MAX: i64 = 100_000;
     let (mantissa, exponent) = number.split_once(['e', 'E']).unwrap_or((number, "0"));
     let (sign, bare) = mantissa.strip_prefix('-').map_or(("", mantissa), |bare| ("-", bare));

@@ -1,4 +1,5 @@
-//! Arrays: `{1,2,NULL,"a b"}` and the binary form, and the vectors of the system catalogs, `1 2 3`.
+//! Encodes arrays in text format (`{1,2,NULL,"a b"}`) and binary format. Also encodes the vector types of the system
+//! catalogs (`1 2 3`).
 
 use std::sync::Arc;
 
@@ -10,17 +11,17 @@ use model::{Result, error, fail};
 use super::encode::{Cell, ColumnEncoder, Target, column};
 use crate::pgtype::PgType;
 
-/// The rows of a list array, and the encoder of all their elements.
+/// An encoder for one dimension of a list array: the element range of each row, and the encoder of the elements.
 struct Lists {
     ranges: Box<dyn Fn(usize) -> std::ops::Range<usize> + Send + Sync>,
     inner: Inner,
 }
 
-/// What the elements are.
+/// The encoder for the elements of a list.
 enum Inner {
-    /// Another dimension: its rows and which are NULL.
+    /// Nested lists, with their NULL bitmap.
     Lists(Box<Lists>, Option<arrow::buffer::NullBuffer>),
-    /// Values.
+    /// Scalar values.
     Values(ColumnEncoder),
 }
 
@@ -43,7 +44,7 @@ impl Lists {
                     let values = array.as_fixed_size_list().values();
                     (Box::new(move |row| row * size..(row + 1) * size), Arc::clone(values))
                 }
-                other => fail!(InternalError, "{other} is not a list"),
+                other => fail!(InternalError, "expected a list type, but found {other}"),
             };
         let nested =
             matches!(values.data_type(), DataType::List(_) | DataType::LargeList(_) | DataType::FixedSizeList(..));
@@ -55,7 +56,7 @@ impl Lists {
         Ok(Self { ranges, inner })
     }
 
-    /// `{1,2,NULL,"a b"}`.
+    /// Appends an array in text format, such as `{1,2,NULL,"a b"}`.
     fn put_text(&self, row: usize, out: &mut BytesMut, scratch: &mut BytesMut) -> Result<()> {
         out.put_u8(b'{');
         for (nth, at) in (self.ranges)(row).enumerate() {
@@ -77,9 +78,9 @@ impl Lists {
         Ok(())
     }
 
-    /// `1 2 3`.
+    /// Appends a vector in text format, such as `1 2 3`.
     fn put_vector(&self, row: usize, out: &mut BytesMut) -> Result<()> {
-        let Inner::Values(values) = &self.inner else { fail!(InternalError, "a vector has one dimension") };
+        let Inner::Values(values) = &self.inner else { fail!(InternalError, "a vector type cannot have more than one dimension") };
         for (nth, at) in (self.ranges)(row).enumerate() {
             if nth > 0 {
                 out.put_u8(b' ');
@@ -89,16 +90,17 @@ impl Lists {
         Ok(())
     }
 
-    /// The lengths of all dimensions; arrays of PostgreSQL are rectangular.
+    /// Appends the length of each dimension to `into`. Fails unless the array is rectangular, as PostgreSQL's arrays
+    /// must be.
     fn dimensions(&self, rows: std::ops::Range<usize>, into: &mut Vec<i32>) -> Result<()> {
         let mut length = None;
         for row in rows.clone() {
             let this = (self.ranges)(row).len();
             if *length.get_or_insert(this) != this {
-                fail!(FeatureNotSupported, "arrays of unequal lengths cannot be sent in binary format");
+                fail!(FeatureNotSupported, "cannot send an array with sub-arrays of different lengths in binary format");
             }
         }
-        into.push(i32::try_from(length.unwrap_or(0)).map_err(|_| error!(NumericValueOutOfRange, "array too long"))?);
+        into.push(i32::try_from(length.unwrap_or(0)).map_err(|_| error!(NumericValueOutOfRange, "array is too long to send in binary format"))?);
         if let (Inner::Lists(lists, _), Some(first)) = (&self.inner, rows.clone().next()) {
             let inner = (self.ranges)(first).start..(self.ranges)(rows.end - 1).end;
             lists.dimensions(inner, into)?;
@@ -140,7 +142,7 @@ impl Lists {
     }
 }
 
-/// The element type of an array or vector type.
+/// Returns the element type of an array or vector type.
 fn element_of(pg_type: PgType, array: &ArrayRef) -> PgType {
     match pg_type {
         vector if vector.of_vector().is_some() => vector.of_vector().unwrap_or(PgType::TEXT),
@@ -152,7 +154,7 @@ fn element_of(pg_type: PgType, array: &ArrayRef) -> PgType {
     }
 }
 
-/// The encoder of a list array.
+/// Returns the writer for the values of a list array.
 pub(super) fn lists(array: &ArrayRef, target: &Target) -> Result<Cell> {
     let element = element_of(target.pg_type, array);
     let vector = target.pg_type.of_vector().is_some();
@@ -166,7 +168,7 @@ pub(super) fn lists(array: &ArrayRef, target: &Target) -> Result<Cell> {
     })
 }
 
-/// The binary form of values that are kept as the text of an array, a vector or bytes.
+/// Returns a binary-format writer for arrays, vectors or bytea values that are stored as text.
 pub(super) fn binary_of_text<A: Send + Sync + 'static>(
     array: A,
     target: &Target,
@@ -181,7 +183,7 @@ pub(super) fn binary_of_text<A: Send + Sync + 'static>(
     }))
 }
 
-/// An element of an array in text, quoted if it must be.
+/// Appends the text of an array element, quoting it if necessary.
 fn put_element(out: &mut BytesMut, text: &[u8]) {
     let special = |byte: &u8| matches!(byte, b'"' | b'\\' | b'{' | b'}' | b',' | b' ' | 9..=13);
     if !text.is_empty() && !text.iter().any(special) && !text.eq_ignore_ascii_case(b"null") {

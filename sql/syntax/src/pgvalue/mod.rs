@@ -1,7 +1,8 @@
-//! Values on their way to and from a PostgreSQL client: Arrow arrays to text and binary as PostgreSQL 15 prints them,
-//! parameters to DataFusion's scalars, rows to COPY data.
+//! Converts values to and from the formats of PostgreSQL clients. Arrow arrays are encoded as text or binary exactly as
+//! PostgreSQL 15 does, parameters are decoded to DataFusion scalars, and rows are encoded as COPY data.
 //!
-//! Pure: no sockets, no catalogs, no clock. Start reading at [`RowEncoder`] for results and [`decode`] for parameters.
+//! The module uses no sockets, catalogs or clocks. Start reading at [`RowEncoder`] for results and at [`decode`] for
+//! parameters.
 
 mod abbreviations;
 pub mod calendar;
@@ -50,49 +51,51 @@ use crate::pgtype::PgType;
 use encode::{ColumnEncoder, Target};
 use small::SmallColumns;
 
-/// Writes the rows of one result: what each column is made of is decided once per batch, not per cell.
+/// Encodes the rows of one query result. The encoding of each column is chosen once per batch, not for every value.
 pub struct RowEncoder {
     columns: Vec<Target>,
 }
 
-/// The rows of one batch, ready to be written: made by [`RowEncoder::batch`].
+/// An encoder for the rows of one batch, created by [`RowEncoder::batch`].
 pub struct BatchEncoder {
     columns: Vec<ColumnEncoder>,
-    /// What a DataRow message is put together of.
+    /// The column groups from which a DataRow message is assembled.
     pieces: Vec<Piece>,
-    /// Most bytes of a DataRow message of this batch, if every column knows it and it is not long.
+    /// An upper bound on the size of a DataRow message in this batch. `None` if some column has no bound, or if the
+    /// bound is large.
     most: Option<usize>,
 }
 
-/// Cells that are written together.
+/// One or more adjacent columns whose values are written together.
 enum Piece {
-    /// Of one column, by its place.
+    /// A single column, by its index.
     One(usize),
     Small(SmallColumns),
 }
 
-/// Longer rows are written cell by cell.
+/// The maximum row size in bytes for the fast path. Longer rows are written one value at a time.
 const ROW_MAX: usize = 16 << 10;
-/// What a DataRow message has before its cells: kind, length, number of columns.
+/// The size of a DataRow header in bytes: the message type, the length and the number of columns.
 const ROW_HEAD: usize = 7;
 
 impl RowEncoder {
-    /// For rows of these columns: the type on the wire, and whether in binary format.
+    /// Creates an encoder for the given columns. Each has its PostgreSQL type and a flag that selects the binary
+    /// format.
     #[must_use]
     pub fn new(columns: Vec<(PgType, bool)>, settings: Arc<ValueSettings>) -> Self {
         let target = |(pg_type, binary)| Target { pg_type, binary, settings: Arc::clone(&settings) };
         Self { columns: columns.into_iter().map(target).collect() }
     }
 
-    /// Prepares one batch of as many columns.
+    /// Prepares a batch for encoding. It must have the columns that the encoder was created for.
     ///
     /// # Errors
     ///
-    /// `InternalError` if the columns are others in number, or cannot be shown as the type on the wire.
+    /// `InternalError` if the number of columns differs, or if a column cannot be encoded as its PostgreSQL type.
     pub fn batch(&self, batch: &RecordBatch) -> Result<BatchEncoder> {
         if batch.num_columns() != self.columns.len() {
             return Err(Error::internal(format!(
-                "a batch has {} columns, its description {}",
+                "result batch has {} columns, but its row description has {}",
                 batch.num_columns(),
                 self.columns.len()
             )));
@@ -105,7 +108,7 @@ impl RowEncoder {
     }
 }
 
-/// The columns in their order, small whole numbers together.
+/// Groups the columns in order, combining adjacent columns of small integers.
 fn pieces(columns: &[ColumnEncoder]) -> Vec<Piece> {
     let mut pieces = Vec::with_capacity(columns.len());
     let mut at = 0;
@@ -118,11 +121,11 @@ fn pieces(columns: &[ColumnEncoder]) -> Vec<Piece> {
 }
 
 impl BatchEncoder {
-    /// Appends the body of a DataRow message: the number of columns, then each value with its length before it.
+    /// Appends the body of a DataRow message: the number of columns, then each value preceded by its length.
     ///
     /// # Errors
     ///
-    /// `NumericValueOutOfRange` or `DatetimeFieldOverflow` if a value does not fit its type on the wire.
+    /// `NumericValueOutOfRange` or `DatetimeFieldOverflow` if a value does not fit its PostgreSQL type.
     pub fn data_row(&self, row: usize, out: &mut BytesMut) -> Result<()> {
         out.put_u16(self.columns.len() as u16);
         for column in &self.columns {
@@ -131,12 +134,12 @@ impl BatchEncoder {
         Ok(())
     }
 
-    /// Appends whole DataRow messages, kind and length in front, of the first of `rows` until `out` has `enough` bytes. How
-    /// many rows that were: at least one, if there is one.
+    /// Appends complete DataRow messages for `rows`, in order, until `out` holds `enough` bytes. Returns the number of
+    /// rows written, which is at least one unless `rows` is empty.
     ///
     /// # Errors
     ///
-    /// As [`BatchEncoder::data_row`]; then `out` ends with the row before.
+    /// The same as for [`BatchEncoder::data_row`]. `out` then ends with the previous row.
     pub fn data_rows(&self, rows: Range<usize>, enough: usize, out: &mut BytesMut) -> Result<usize> {
         let mut room = vec![0; self.most.map_or(0, |most| (most * rows.len()).min(2 * ROW_MAX))];
         let mut next = rows.start;
@@ -151,7 +154,7 @@ impl BatchEncoder {
         Ok(next - rows.start)
     }
 
-    /// Appends a DataRow message cell by cell; nothing, if that fails.
+    /// Appends a DataRow message one value at a time. On an error, `out` is left unchanged.
     fn long_row(&self, row: usize, out: &mut BytesMut) -> Result<()> {
         let at = out.len();
         out.put_slice(&[b'D', 0, 0, 0, 0]);
@@ -164,8 +167,8 @@ impl BatchEncoder {
         Ok(())
     }
 
-    /// Appends as many DataRow messages as are put together in `room`, up to a row with a cell that is not written there.
-    /// How many.
+    /// Assembles as many DataRow messages as fit in the scratch buffer `room`, and appends them. Stops at a row with a
+    /// value that the fast path cannot write. Returns the number of rows written.
     fn short_rows(&self, rows: Range<usize>, room: &mut [u8], out: &mut BytesMut) -> usize {
         let Some(most) = self.most else { return 0 };
         let (mut at, mut next) = (0, rows.start);
@@ -189,17 +192,17 @@ impl BatchEncoder {
         next - rows.start
     }
 
-    /// The columns, for other frames than DataRow.
+    /// Returns the column encoders, for message formats other than DataRow.
     fn columns(&self) -> &[ColumnEncoder] {
         &self.columns
     }
 }
 
-/// The text of one value as a client would see it; None for NULL. For casts to text.
+/// Returns the text of one value as a client would receive it, or `None` for NULL. Casts to text use this function.
 ///
 /// # Errors
 ///
-/// `InternalError` if the array cannot be shown as `pg_type`.
+/// `InternalError` if the array cannot be encoded as `pg_type`.
 pub fn text_of(array: &ArrayRef, row: usize, pg_type: PgType, settings: &Arc<ValueSettings>) -> Result<Option<String>> {
     let target = Target { pg_type, binary: false, settings: Arc::clone(settings) };
     let column = encode::column(&array.slice(row, 1), &target)?;
@@ -211,11 +214,11 @@ pub fn text_of(array: &ArrayRef, row: usize, pg_type: PgType, settings: &Arc<Val
     String::from_utf8(out.to_vec()).map(Some).map_err(Error::internal)
 }
 
-/// The text of a scalar as a client would see it; None for NULL.
+/// Returns the text of a scalar as a client would receive it, or `None` for NULL.
 ///
 /// # Errors
 ///
-/// As [`text_of`].
+/// The same as for [`text_of`].
 pub fn scalar_text(value: &ScalarValue, settings: &Arc<ValueSettings>) -> Result<Option<String>> {
     let array = value.to_array().map_err(Error::internal)?;
     text_of(&array, 0, PgType::of_arrow(array.data_type()), settings)

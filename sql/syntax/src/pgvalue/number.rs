@@ -1,8 +1,9 @@
-//! Numbers as PostgreSQL prints them: floats with the fewest digits, numerics with every digit, and numeric's binary form.
+//! Encodes numbers as PostgreSQL does: floats in their shortest exact form, numerics with all their digits, and
+//! numerics in binary format.
 
 use bytes::{BufMut, BytesMut};
 
-/// Appends a double: `extra_float_digits` above 0 gives the fewest digits that read back the same.
+/// Appends a double. If `extra_float_digits` is above 0, it uses the fewest digits that parse back to the same value.
 pub(super) fn put_f64(out: &mut BytesMut, value: f64, extra_float_digits: i32) {
     if !put_special(out, value) {
         return;
@@ -28,9 +29,10 @@ pub(super) fn put_f64(out: &mut BytesMut, value: f64, extra_float_digits: i32) {
     }
 }
 
-/// The fewest digits of a double that is printed without an exponent; None for others. As ryu prints it, but for `.0`.
+/// Returns the shortest text of a double that is printed without an exponent, or `None` for any other double. The text
+/// is ryu's, without a trailing `.0`.
 pub(super) fn plain_f64(buffer: &mut ryu::Buffer, value: f64) -> Option<&str> {
-    // Digits on a boundary are only those of much greater numbers.
+    // Only much larger numbers can have digits exactly between two floats, so no check is needed here.
     if !(1e-4..1e15).contains(&value.abs()) {
         return None;
     }
@@ -60,13 +62,13 @@ pub(super) fn put_f32(out: &mut BytesMut, value: f32, extra_float_digits: i32) {
     }
 }
 
-/// Like C's `%.*g`.
+/// Appends a float with `digits` significant digits, like C's `%.*g`.
 fn put_rounded(out: &mut BytesMut, value: f64, digits: i32) {
     let text = format!("{:.*e}", digits as usize - 1, value.abs());
     Scientific::parse(&text).put(out, value.is_sign_negative(), digits);
 }
 
-/// Appends NaN and the infinities; true if the value is none of them.
+/// Appends NaN or an infinity and returns false. For a finite value, appends nothing and returns true.
 fn put_special(out: &mut BytesMut, value: f64) -> bool {
     let text = match value {
         _ if value.is_nan() => "NaN",
@@ -78,7 +80,7 @@ fn put_special(out: &mut BytesMut, value: f64) -> bool {
     false
 }
 
-/// Decimal digits without trailing zeros, and the power of ten of the first one.
+/// A number in scientific notation: its decimal digits without trailing zeros, and the power of ten of the first digit.
 struct Scientific {
     digits: [u8; 24],
     len: usize,
@@ -86,7 +88,7 @@ struct Scientific {
 }
 
 impl Scientific {
-    /// Of `123.45`, `1.5e-7`, `0.001`, `1e20`.
+    /// Parses text such as `123.45`, `1.5e-7`, `0.001` or `1e20`.
     fn parse(text: &str) -> Self {
         let (mantissa, exponent) = match text.split_once('e') {
             Some((mantissa, exponent)) => (mantissa, exponent.parse().unwrap_or(0)),
@@ -121,8 +123,8 @@ impl Scientific {
         format!("{digits}e{}", self.exponent + 1 - self.len as i32).parse().unwrap_or(f64::NAN)
     }
 
-    /// Whether these digits lie exactly between two floats. PostgreSQL never prints such digits, ryu does if the mantissa
-    /// is even. It takes a float without a fraction.
+    /// Returns whether these digits lie exactly halfway between two floats. PostgreSQL never prints such digits, but
+    /// ryu does if the mantissa is even. This can only happen for floats without a fractional part.
     fn on_boundary(&self, mantissa: u64, shift: i32) -> bool {
         if !(1..=70).contains(&shift) || mantissa % 2 == 1 {
             return false;
@@ -140,7 +142,7 @@ impl Scientific {
         [twice + 1, twice - 1].iter().any(|odd| odd << (shift - 1) == value)
     }
 
-    /// Without an exponent from 1e-4 up to, not including, 10^limit.
+    /// Appends the number. It is written without an exponent if it is at least 1e-4 and below 10^`limit`.
     fn put(&self, out: &mut BytesMut, negative: bool, limit: i32) {
         if negative {
             out.put_u8(b'-');
@@ -177,7 +179,7 @@ impl Scientific {
     }
 }
 
-/// Appends a numeric given by its unscaled digits, ASCII, and its scale.
+/// Appends a numeric in text format, given its unscaled ASCII digits and its scale.
 pub(super) fn put_numeric_text(out: &mut BytesMut, unscaled: &str, scale: i8) {
     let (negative, digits) = sign(unscaled);
     if negative {
@@ -201,15 +203,16 @@ pub(super) fn put_numeric_text(out: &mut BytesMut, unscaled: &str, scale: i8) {
     }
 }
 
-/// Appends numeric's binary form: counts of base-10000 digits, weight of the first, sign, scale, digits.
+/// Appends a numeric in binary format: the number of base-10000 digits, the weight of the first digit, the sign, the
+/// scale, and the digits.
 pub(super) fn put_numeric_binary(out: &mut BytesMut, unscaled: &str, scale: i8) {
     let (negative, digits) = sign(unscaled);
-    // Decimal places in the digits; a negative scale appends zeros.
+    // The number of decimal places in the digits. A negative scale appends zeros instead.
     let places = i32::from(scale);
     let zeros = if scale < 0 && digits != "0" { usize::from(scale.unsigned_abs()) } else { 0 };
     let places = places.max(0) as usize;
     let mut text = [b'0'; 512];
-    // Aligned so that the decimal point falls between groups of four.
+    // Pad on the left so that the decimal point falls between two groups of four digits.
     let whole = (digits.len() + zeros).saturating_sub(places);
     let pad_left = (4 - whole % 4) % 4 + if digits.len() + zeros < places { places - digits.len() - zeros } else { 0 };
     let end = pad_left + digits.len() + zeros;

@@ -1,67 +1,71 @@
-//! Numerics as Arrow decimals: how many digits a type has, and how many of them a value shows.
+//! Represents PostgreSQL numerics as Arrow decimals, and determines how many digits each value displays.
 //!
-//! A PostgreSQL numeric carries its own scale, an Arrow decimal has that of its type. Where one scale is right for every
-//! value the type has just that ([`Shown::All`]). Where it differs from value to value (a column of `1` and `2.5`, a
-//! division) the type is a Decimal256 of one of two scales that nothing else uses, and the values print fewer digits than
-//! it has. The type itself says so, because metadata does not survive every plan; what is always shown is in its precision.
+//! Every PostgreSQL numeric value has its own scale, whereas an Arrow decimal has the scale of its type. If one scale
+//! fits all values, the type has exactly that scale ([`Shown::All`]). If the scale varies by value, as in a column of
+//! `1` and `2.5` or in a division, the type is a Decimal256 with one of two reserved scales, and values print fewer
+//! digits than the type has.
+//!
+//! This information is encoded in the type itself, because metadata does not survive every plan. The type's precision
+//! encodes the minimum number of digits to display.
 //!
 //! Start reading at [`Shape`].
 
 use arrow::datatypes::{DataType, i256};
 
-/// Digits of a Decimal128.
+/// The maximum precision of a Decimal128.
 const NARROW: u8 = 38;
-/// Digits of a Decimal256.
+/// The maximum precision of a Decimal256.
 const WIDE: u8 = 76;
-/// The scale of numerics that show only as many digits as they need.
+/// The reserved scale of numerics that display only as many digits as they need.
 const FREE_SCALE: u8 = 28;
-/// The scale of quotients, which show at least sixteen significant digits.
+/// The reserved scale of quotients, which display at least 16 significant digits.
 const QUOTIENT_SCALE: u8 = 29;
-/// The most digits that a free numeric or a quotient may always show.
+/// The largest minimum display scale that the two reserved types can encode.
 const MIN_SHOWN_MAX: u8 = 20;
 /// PostgreSQL's NUMERIC_MIN_SIG_DIGITS.
 const SIGNIFICANT: i32 = 16;
 
-/// How many digits behind the point the values of a type show.
+/// The rule for how many fractional digits the values of a type display.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Shown {
-    /// All that the scale has.
+    /// All digits of the scale.
     All,
-    /// No trailing zeros beyond this many digits.
+    /// At least this many digits, and no trailing zeros beyond them.
     Free(u8),
-    /// As PostgreSQL's division: four digits fewer for every four before the point, and at least this many.
+    /// At least this many digits, otherwise as in PostgreSQL's division: four fewer for every four integer digits.
     Quotient(u8),
 }
 
-/// The digits of a numeric type.
+/// The shape of a numeric type: its integer digits, its scale, and how many fractional digits it displays.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Shape {
-    /// Digits before the point.
+    /// The number of digits before the decimal point.
     pub whole: u8,
-    /// Digits behind it.
+    /// The number of digits after the decimal point.
     pub scale: u8,
-    /// How many of those are shown.
+    /// The rule for how many of the fractional digits are displayed.
     pub shown: Shown,
 }
 
 impl Shape {
-    /// A numeric whose scale is not known when the query is planned.
+    /// The shape of a numeric whose scale is not known when the query is planned.
     pub const FREE: Self = Self { whole: WIDE - FREE_SCALE, scale: FREE_SCALE, shown: Shown::Free(0) };
 
-    /// A type of so many digits, all of which are shown.
+    /// Returns a shape with these digits, all of which are displayed.
     #[must_use]
     pub const fn fixed(whole: u8, scale: u8) -> Self {
         Self { whole, scale, shown: Shown::All }
     }
 
-    /// As [`Shape::fixed`], with only as many digits before the point as an Arrow type can have that shows all of `scale`.
+    /// Returns a shape like [`Shape::fixed`], but limits the integer digits so that its Arrow type still displays all
+    /// of `scale`.
     #[must_use]
     pub fn showing_all(whole: u8, scale: u8) -> Self {
         let precision = if matches!(scale, FREE_SCALE | QUOTIENT_SCALE) { WIDE - MIN_SHOWN_MAX - 1 } else { WIDE };
         Self::fixed(whole.min(precision.saturating_sub(scale)), scale)
     }
 
-    /// The digits of an exact number type; None for other types.
+    /// Returns the shape of an integer or decimal type, or `None` for any other type.
     #[must_use]
     pub fn of(data_type: &DataType) -> Option<Self> {
         Some(match data_type {
@@ -85,7 +89,7 @@ impl Shape {
         })
     }
 
-    /// The Arrow type with these digits, as near as there is one.
+    /// Returns the Arrow type that most closely represents this shape.
     #[must_use]
     pub fn arrow(self) -> DataType {
         match self.shown {
@@ -105,7 +109,7 @@ impl Shape {
         }
     }
 
-    /// Holds the values of both, each shown as it was.
+    /// Returns a shape that can hold the values of both shapes and displays each value as before.
     #[must_use]
     pub fn union(self, other: Self) -> Self {
         let whole = self.whole.max(other.whole);
@@ -114,13 +118,14 @@ impl Shape {
         }
         match (self.shown, other.shown) {
             (Shown::Quotient(a), Shown::Quotient(b)) => Self::quotient_of(a.min(b)),
-            // Whole numbers beside quotients show like them: PostgreSQL would show none of the zeros.
+            // Integers combined with quotients are displayed like quotients, although PostgreSQL would omit their
+            // zeros.
             (Shown::Quotient(a), _) | (_, Shown::Quotient(a)) => Self::quotient_of(a),
             _ => Self::free_of(whole, self.least().min(other.least()), self.scale.max(other.scale)),
         }
     }
 
-    /// The digits that every value shows.
+    /// Returns the minimum number of fractional digits that every value displays.
     fn least(self) -> u8 {
         match self.shown {
             Shown::All => self.scale,
@@ -139,28 +144,28 @@ impl Shape {
         Self { whole: WIDE - QUOTIENT_SCALE, scale: QUOTIENT_SCALE, shown: Shown::Quotient(least.min(MIN_SHOWN_MAX)) }
     }
 
-    /// Of `a + b` and `a - b`.
+    /// Returns the shape of `a + b` and `a - b`.
     #[must_use]
     pub fn sum(self, other: Self) -> Self {
         let (whole, scale) = (self.whole.max(other.whole).saturating_add(1).min(WIDE), self.scale.max(other.scale));
         self.combined(other, whole, scale, self.least().max(other.least()))
     }
 
-    /// Of `a * b`.
+    /// Returns the shape of `a * b`.
     #[must_use]
     pub fn product(self, other: Self) -> Self {
         let (whole, scale) = (self.whole.saturating_add(other.whole).min(WIDE), self.scale.saturating_add(other.scale));
         self.combined(other, whole, scale, self.least().saturating_add(other.least()))
     }
 
-    /// Of `a % b`.
+    /// Returns the shape of `a % b`.
     #[must_use]
     pub fn remainder(self, other: Self) -> Self {
         let (whole, scale) = (self.whole.max(other.whole), self.scale.max(other.scale));
         self.combined(other, whole, scale, self.least().max(other.least()))
     }
 
-    /// Of `a / b`.
+    /// Returns the shape of `a / b`.
     #[must_use]
     pub fn quotient(self, other: Self) -> Self {
         let least = self.least().max(other.least());
@@ -187,7 +192,7 @@ fn digits(scale: i8) -> u8 {
     u8::try_from(scale).unwrap_or(0)
 }
 
-/// How many digits the values of a decimal type show.
+/// Returns the rule for how many fractional digits the values of a decimal type display.
 #[must_use]
 pub fn shown(data_type: &DataType) -> Shown {
     match data_type {
@@ -201,14 +206,15 @@ pub fn shown(data_type: &DataType) -> Shown {
     }
 }
 
-/// Whether columns of this type are of PostgreSQL's `numeric` without a length, whose values have scales of their own.
+/// Returns whether this is the column type for PostgreSQL's `numeric` without precision and scale, in which each value
+/// has its own scale.
 #[must_use]
 pub fn is_any(data_type: &DataType) -> bool {
     const ANY: model::DataType = model::DataType::NUMERIC;
     matches!((data_type, ANY), (DataType::Decimal128(p, s), model::DataType::Decimal(q, t)) if (*p, *s) == (q, t))
 }
 
-/// The digits behind the point that one value shows, given by its unscaled decimal digits without sign.
+/// Returns the number of fractional digits that one value displays, given its unscaled digits without a sign.
 #[must_use]
 pub fn shown_scale(shown: Shown, unscaled: &str, scale: usize) -> usize {
     let least = match shown {
@@ -224,19 +230,20 @@ pub fn shown_scale(shown: Shown, unscaled: &str, scale: usize) -> usize {
     needed.max(least).min(scale)
 }
 
-/// The weight of the first of PostgreSQL's digits, which are of base 10000, in a value of so many decimal digits.
+/// Returns the weight of the first base-10000 digit, as PostgreSQL counts it, of a value with this many decimal digits.
 fn weight(digits: usize, scale: usize) -> i32 {
     // Zero counts as less than one.
     if digits == 0 { -1 } else { (digits as i32 - scale as i32 - 1).div_euclid(4) }
 }
 
-/// A power of ten.
+/// Returns 10 to the power of `exponent`, or `None` on overflow.
 #[must_use]
 pub fn power_of_ten(exponent: u32) -> Option<i256> {
     i256::from_i128(10).checked_pow(exponent)
 }
 
-/// `value` at another scale: halves are rounded away from zero, as PostgreSQL's numerics are. None if it is too large.
+/// Converts an unscaled value to another scale, rounding halves away from zero as PostgreSQL does. Returns `None` on
+/// overflow.
 #[must_use]
 pub fn rescaled(value: i256, from: u8, to: u8) -> Option<i256> {
     if to >= from {
@@ -245,13 +252,13 @@ pub fn rescaled(value: i256, from: u8, to: u8) -> Option<i256> {
     divided(value, power_of_ten(u32::from(from - to))?)
 }
 
-/// `value / by`, rounded half away from zero. None by zero.
+/// Returns `value / by`, rounded half away from zero, or `None` if `by` is zero.
 #[must_use]
 pub fn divided(value: i256, by: i256) -> Option<i256> {
     let whole = value.checked_div(by)?;
     let rest = value.checked_rem(by)?;
     let distance = rest.checked_abs()?;
-    // The rest is less than the divisor, so that this cannot overflow where the division did not.
+    // The remainder is smaller than the divisor, so this cannot overflow if the division did not.
     let up = distance >= by.checked_abs()?.checked_sub(distance)?;
     if !up {
         return Some(whole);
@@ -260,7 +267,8 @@ pub fn divided(value: i256, by: i256) -> Option<i256> {
     if negative { whole.checked_sub(i256::ONE) } else { whole.checked_add(i256::ONE) }
 }
 
-/// PostgreSQL's scale of `left / right` (select_div_scale), from their unscaled digits without sign and their scales.
+/// Returns the scale that PostgreSQL's `select_div_scale` chooses for `left / right`. Each operand is given as its
+/// unscaled digits without a sign, and its scale.
 #[must_use]
 pub fn division_scale(left: (&str, usize), right: (&str, usize)) -> usize {
     let first = |(text, scale): (&str, usize)| -> (i32, u32) {
@@ -269,7 +277,7 @@ pub fn division_scale(left: (&str, usize), right: (&str, usize)) -> usize {
             return (0, 0);
         }
         let weight = weight(text.len(), scale);
-        // The digits of the value from its first group of four.
+        // The number of decimal digits in the value's first base-10000 digit.
         let before = (text.len() as i32 - scale as i32 - 4 * weight).clamp(1, 4) as usize;
         let mut group: String = text.chars().take(before).collect();
         group.extend(std::iter::repeat_n('0', before - group.len()));
@@ -281,8 +289,8 @@ pub fn division_scale(left: (&str, usize), right: (&str, usize)) -> usize {
     scale.max(left.1).max(right.1)
 }
 
-/// The value of a double with the fifteen significant digits that PostgreSQL keeps of it (six of a real), at
-/// [`Shape::FREE`]'s scale. None if it is too large or no number.
+/// Converts a float to an unscaled value at the scale of [`Shape::FREE`]. Like PostgreSQL, it keeps 15 significant
+/// digits of a double and 6 of a real. Returns `None` if the value is too large or not finite.
 #[must_use]
 pub fn of_float(value: f64, single: bool) -> Option<i256> {
     if !value.is_finite() {
@@ -305,7 +313,8 @@ pub fn of_float(value: f64, single: bool) -> Option<i256> {
     }
 }
 
-/// The unscaled value of decimal text such as `-12.50e3` with its scale; None if it is no number or has too many digits.
+/// Parses decimal text such as `-12.50e3` into its unscaled value and scale. Returns `None` if the text is not a number
+/// or has too many digits.
 #[must_use]
 pub fn parse(text: &str) -> Option<(i256, u8)> {
     use datafusion_common::ScalarValue;
@@ -316,7 +325,7 @@ pub fn parse(text: &str) -> Option<(i256, u8)> {
     }
 }
 
-/// How many decimal digits a value has; 1 for zero.
+/// Returns the number of decimal digits of a value. Zero has one digit.
 #[must_use]
 pub fn digits_of(value: i256) -> u8 {
     match value.to_i128() {
@@ -331,7 +340,8 @@ mod tests {
 
     #[test]
     fn quotients_have_postgres_scales() {
-        // What PostgreSQL 15 shows of 1 / 3.0, 10 / 4.0, 10000 / 3.0, 3 / 3.0, 0 / 3.0, 1.000000000000000000001 / 1.
+        // The scales that PostgreSQL 15 shows for 1 / 3.0, 10 / 4.0, 10000 / 3.0, 3 / 3.0, 0 / 3.0 and
+        // 1.000000000000000000001 / 1.
         let of = |a: &str, a_scale, b: &str, b_scale| division_scale((a, a_scale), (b, b_scale));
         assert_eq!(of("1", 0, "30", 1), 20);
         assert_eq!(of("10", 0, "40", 1), 16);

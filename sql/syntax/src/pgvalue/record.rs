@@ -1,4 +1,4 @@
-//! Records: `(1,"a b",)` and the binary form.
+//! Encodes records in text format (`(1,"a b",)`) and binary format.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use model::Result;
 use super::encode::{Cell, ColumnEncoder, Target, column};
 use crate::pgtype::PgType;
 
-/// The encoder of an array of structs.
+/// Returns the writer for the values of a struct array.
 pub(super) fn records(array: &ArrayRef, target: &Target) -> Result<Cell> {
     let binary = target.binary && target.pg_type == PgType::RECORD;
     let one = |(values, field): (&ArrayRef, &Arc<_>)| {
@@ -45,7 +45,7 @@ pub(super) fn records(array: &ArrayRef, target: &Target) -> Result<Cell> {
     }))
 }
 
-/// A field in text, quoted if it must be.
+/// Appends the text of a record field, quoting it if necessary.
 fn put_field(out: &mut BytesMut, text: &[u8]) {
     let special = |byte: &u8| matches!(byte, b'"' | b'\\' | b'(' | b')' | b',' | b' ' | 9..=13);
     if !text.is_empty() && !text.iter().any(special) {

@@ -1,4 +1,4 @@
-//! What a session has set that changes how values look: TimeZone, DateStyle, IntervalStyle and the like.
+//! The session settings that affect how values are printed and parsed, such as TimeZone, DateStyle and IntervalStyle.
 
 use std::sync::Arc;
 
@@ -7,22 +7,23 @@ use model::{Result, error};
 use super::zone::TimeZone;
 use crate::pgtype::PgType;
 
-/// How values of one session are printed and read.
+/// The settings with which one session prints and parses values.
 #[derive(Clone)]
 pub struct ValueSettings {
     /// `TimeZone`.
     pub time_zone: TimeZone,
-    /// The first word of `DateStyle`.
+    /// The output format, which is the first part of `DateStyle`.
     pub date_style: DateStyle,
-    /// The second word of `DateStyle`.
+    /// The field order, which is the second part of `DateStyle`.
     pub date_order: DateOrder,
     /// `IntervalStyle`.
     pub interval_style: IntervalStyle,
-    /// `extra_float_digits`, -15 to 3. Above 0 floats print the fewest digits that read back the same.
+    /// `extra_float_digits`, from -15 to 3. Above 0, floats are printed with the fewest digits that parse back to the
+    /// same value.
     pub extra_float_digits: i32,
-    /// `bytea_output = escape`; hex otherwise.
+    /// Whether `bytea_output` is `escape` instead of `hex`.
     pub bytea_escape: bool,
-    /// Names behind oids, for `regclass` and its kin; without it they print as numbers.
+    /// Resolves the OIDs of `regclass` and similar types to names. Without it, they are printed as numbers.
     pub oid_names: Option<Arc<dyn OidNames>>,
 }
 
@@ -40,20 +41,20 @@ impl Default for ValueSettings {
     }
 }
 
-/// Names of the objects that `regclass`, `regtype`, `regproc` and `regnamespace` values point to.
+/// Translates between the OIDs and names of `regclass`, `regtype`, `regproc` and `regnamespace` values.
 pub trait OidNames: Send + Sync {
-    /// The name to print for `oid` of the reg-type `kind`; None prints the number.
+    /// Returns the name to print for `oid` as a value of the type `kind`, or `None` to print the number.
     fn name(&self, kind: PgType, oid: u32) -> Option<String>;
 
-    /// The oid of what `name` means as a value of the reg-type `kind`.
+    /// Returns the OID of the object that `name` refers to as a value of the type `kind`.
     ///
     /// # Errors
     ///
-    /// The one of its kind for a name that is nothing, such as `UndefinedTable`.
+    /// If there is no such object, the error for that kind of object, such as `UndefinedTable`.
     fn oid(&self, kind: PgType, name: &str) -> Result<u32>;
 }
 
-/// First word of `DateStyle`.
+/// The output format of dates, which is the first part of `DateStyle`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DateStyle {
     /// `2017-01-31 00:00:00+00`.
@@ -66,7 +67,7 @@ pub enum DateStyle {
     German,
 }
 
-/// Second word of `DateStyle`.
+/// The order of the fields of a date, which is the second part of `DateStyle`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DateOrder {
     /// Month, day, year.
@@ -78,7 +79,7 @@ pub enum DateOrder {
 }
 
 impl DateStyle {
-    /// As `SHOW DateStyle` prints it.
+    /// Returns the name that `SHOW DateStyle` prints.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -91,7 +92,7 @@ impl DateStyle {
 }
 
 impl DateOrder {
-    /// As `SHOW DateStyle` prints it.
+    /// Returns the name that `SHOW DateStyle` prints.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -102,11 +103,12 @@ impl DateOrder {
     }
 }
 
-/// Reads a value of `DateStyle`, such as `ISO, MDY`, `iso` or `German`; what it does not name keeps its old value.
+/// Parses a value of `DateStyle`, such as `ISO, MDY`, `iso` or `German`. A part that the text does not specify keeps
+/// its value from `old`.
 ///
 /// # Errors
 ///
-/// `InvalidParameterValue` for an unknown or contradicting word.
+/// `InvalidParameterValue` for an unknown or conflicting keyword.
 pub fn parse_date_style(text: &str, old: (DateStyle, DateOrder)) -> Result<(DateStyle, DateOrder)> {
     let (mut style, mut order) = (None, None);
     for word in text.split(',').map(|word| word.trim().to_ascii_lowercase()).filter(|word| !word.is_empty()) {
@@ -139,7 +141,7 @@ pub fn parse_date_style(text: &str, old: (DateStyle, DateOrder)) -> Result<(Date
     Ok((style.unwrap_or(old.0), order.unwrap_or(old.1)))
 }
 
-/// An encoding that clients may use, by any of its names.
+/// Returns the canonical name of a supported client encoding, given any of its names.
 pub fn encoding_named(value: &str) -> Option<&'static str> {
     let bare: String = value.chars().filter(char::is_ascii_alphanumeric).collect();
     Some(match bare.to_ascii_lowercase().as_str() {
@@ -155,7 +157,7 @@ fn bad_date_style(text: &str) -> model::Error {
     error!(InvalidParameterValue, "invalid value for parameter \"DateStyle\": \"{text}\"")
 }
 
-/// `IntervalStyle`.
+/// The output format of intervals, set by `IntervalStyle`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum IntervalStyle {
     /// `1 year 2 mons 3 days 04:05:06`.
@@ -169,7 +171,7 @@ pub enum IntervalStyle {
 }
 
 impl IntervalStyle {
-    /// As `SHOW IntervalStyle` prints it.
+    /// Returns the name that `SHOW IntervalStyle` prints.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -180,11 +182,11 @@ impl IntervalStyle {
         }
     }
 
-    /// The style of this name.
+    /// Parses a value of `IntervalStyle`.
     ///
     /// # Errors
     ///
-    /// `InvalidParameterValue` if there is none.
+    /// `InvalidParameterValue` if no style has this name.
     pub fn parse(text: &str) -> Result<Self> {
         let all = [Self::Postgres, Self::PostgresVerbose, Self::SqlStandard, Self::Iso8601];
         match all.into_iter().find(|style| style.name().eq_ignore_ascii_case(text.trim())) {

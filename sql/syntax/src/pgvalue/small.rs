@@ -1,20 +1,22 @@
-//! Neighbouring columns of small whole numbers, as gauges and counts are: their cells come from a table, row by row.
+//! A fast path for adjacent columns of small integers, such as gauges and counts. Their encoded values are copied from
+//! a lookup table, row by row.
 //!
-//! In a large result most time would go into asking each cell what it is. Of these columns that is asked once for a batch.
+//! In a large result, most of the time would otherwise go to dispatching on the type of each value. For these columns,
+//! that is done once per batch.
 
 use super::encode::ColumnEncoder;
 use super::fast::{CELLS, LENGTH};
 
-/// Text columns of numbers from 0 to 255 without NULL that stand side by side.
+/// Adjacent columns that are sent as text and contain only integers from 0 to 255, without NULLs.
 pub(super) struct SmallColumns {
-    /// How many.
+    /// The number of columns.
     width: usize,
-    /// Row by row.
+    /// The values in row-major order.
     numbers: Vec<u8>,
 }
 
 impl SmallColumns {
-    /// The first of `columns` that are such, if they are several.
+    /// Collects the leading `columns` that contain only small integers. Returns `None` if there are fewer than two.
     pub(super) fn first_of(columns: &[ColumnEncoder]) -> Option<Self> {
         let small: Vec<&[i64]> = columns.iter().map_while(ColumnEncoder::small_numbers).collect();
         let [first, _, ..] = small[..] else { return None };
@@ -28,20 +30,20 @@ impl SmallColumns {
         Some(Self { width, numbers })
     }
 
-    /// How many columns these are.
+    /// Returns the number of columns.
     pub(super) const fn width(&self) -> usize {
         self.width
     }
 
-    /// Writes lengths and values of a row to the start of `cells`, and says how many bytes these are. None if there is too
-    /// little room.
+    /// Writes the lengths and values of a row to the start of `cells`. Returns the number of bytes written, or `None`
+    /// if the buffer is too small.
     #[inline]
     pub(super) fn write(&self, row: usize, cells: &mut [u8]) -> Option<usize> {
         let mut end = 0;
         for number in &self.numbers[row * self.width..][..self.width] {
-            // Always eight bytes, of which those that are too many are written over: one store.
+            // Always copy eight bytes, which is a single store. The next value overwrites the excess.
             *cells.get_mut(end..)?.first_chunk_mut()? = CELLS[usize::from(*number)];
-            // As the cell says; what is computed is there sooner than what is read.
+            // The table entry has this length too, but computing it is faster than loading it.
             end += LENGTH + 1 + usize::from(*number >= 10) + usize::from(*number >= 100);
         }
         Some(end)

@@ -1,4 +1,5 @@
-//! Every value of `golden.txt`, which PostgreSQL 15 wrote, is read from text and from binary, and printed as both.
+//! Tests encoding and decoding against `golden.txt`, which PostgreSQL 15 produced. Every value is decoded from text and
+//! from binary, and encoded in both formats.
 
 use std::sync::Arc;
 
@@ -129,7 +130,7 @@ fn bad_parameters_are_refused_by_kind() {
     assert_eq!(state(PgType::INT4, true, &[0, 0, 1]), SqlState::InvalidBinaryRepresentation);
     assert_eq!(state(PgType::TEXT, true, &[0xff]), SqlState::CharacterNotInRepertoire);
     assert_eq!(state(named("_int4"), true, &[0, 0, 0, 1]), SqlState::InvalidBinaryRepresentation);
-    // A length that no message could hold must not be allocated.
+    // A length that no message could hold must not cause an allocation.
     let huge = unhex("00000001000000000000001700ffffff00000001");
     assert_eq!(state(named("_int4"), true, &huge), SqlState::InvalidBinaryRepresentation);
 }
@@ -185,7 +186,7 @@ fn data_rows() {
     assert_eq!(hex(&out), "0002000000040000000100000009610962 5c2263222c0a 0002ffffffff00000000".replace(' ', ""));
 }
 
-/// Messages that are put together at once are those that are written cell by cell.
+/// The fast path produces the same DataRow messages as writing one value at a time.
 #[test]
 fn rows_at_once_are_rows_one_by_one() {
     let settings: Arc<ValueSettings> = Arc::default();
@@ -210,7 +211,7 @@ fn rows_at_once_are_rows_one_by_one() {
             texts(long),
             small(255),
             small(99),
-            // One too large, and one that is NULL now and then, between two that are not.
+            // A column with a value above 255 and a column with NULLs interrupt the run of small columns.
             small(256),
             small(3),
             Arc::new((0..700).map(|row| (row % 5 > 0).then_some(row % 6)).collect::<Int64Array>()),
@@ -284,7 +285,7 @@ fn copy_data() {
 }
 
 proptest! {
-    /// Whatever is printed reads back the same, in both formats.
+    /// Every encoded value decodes back to itself, in both formats.
     #[test]
     fn printed_values_read_back(float in any::<f64>(), single in any::<f32>(), ticks in -9_000_000_000_000_000_i64..9_000_000_000_000_000,
         digits in any::<i128>(), scale in 0i8..=38, words in proptest::collection::vec(proptest::option::of("[ -~é]{0,6}"), 0..5)) {

@@ -1,11 +1,12 @@
-//! Ticks of times: a number and a unit, as Arrow and storage have them.
+//! Conversions between timestamps and ticks. Arrow and storage represent a timestamp as a number of ticks of some time
+//! unit.
 
 use std::sync::Arc;
 
 use arrow::datatypes::TimeUnit;
 use datafusion_common::ScalarValue;
 
-/// Nanoseconds in one tick of an Arrow time unit.
+/// Returns the number of nanoseconds in one tick of an Arrow time unit.
 #[must_use]
 pub fn unit_nanos(unit: TimeUnit) -> i64 {
     match unit {
@@ -16,13 +17,14 @@ pub fn unit_nanos(unit: TimeUnit) -> i64 {
     }
 }
 
-/// Nanoseconds since the epoch of a timestamp with a zone that is not NULL.
+/// Returns a timestamp with time zone as nanoseconds since the Unix epoch, or `None` for NULL and for other types.
 #[must_use]
 pub fn instant_nanos(value: &ScalarValue) -> Option<i128> {
     nanos_of(value).flatten()
 }
 
-/// Nanoseconds since the epoch of a timestamp with a zone; outer None for other types, inner None for NULL.
+/// Returns a timestamp with time zone as nanoseconds since the Unix epoch. The outer `None` means another type, and the
+/// inner `None` means NULL.
 pub fn nanos_of(value: &ScalarValue) -> Option<Option<i128>> {
     let (ticks, scale) = match value {
         ScalarValue::TimestampSecond(ticks, Some(_)) => (ticks, 1_000_000_000),
@@ -34,7 +36,7 @@ pub fn nanos_of(value: &ScalarValue) -> Option<Option<i128>> {
     Some(ticks.map(|ticks| i128::from(ticks) * scale))
 }
 
-/// A number of ticks as a timestamp.
+/// Builds a timestamp scalar from a number of ticks.
 pub fn timestamp(unit: TimeUnit, ticks: i64, zone: Arc<str>) -> ScalarValue {
     let (ticks, zone) = (Some(ticks), Some(zone));
     match unit {

@@ -1,6 +1,6 @@
-//! Dates, times and intervals as PostgreSQL prints them, in every DateStyle and IntervalStyle.
+//! Formats dates, times and intervals as PostgreSQL does, in every DateStyle and IntervalStyle.
 //!
-//! The calendar is computed here, not by chrono, whose years end at 262142.
+//! Calendar arithmetic is implemented here instead of using chrono, whose years end at 262142.
 
 use bytes::{BufMut, BytesMut};
 
@@ -16,7 +16,7 @@ pub(super) const PG_EPOCH_US: i64 = PG_EPOCH_DAYS as i64 * DAY_S * 1_000_000;
 const WEEKDAYS: [&str; 7] = ["Sun", "Mon", "Tue", "Wed", "Thu", "Fri", "Sat"];
 const MONTHS: [&str; 12] = ["Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec"];
 
-/// Year (astronomical: 0 is 1 BC), month and day of a day since 1970-01-01.
+/// Converts days since 1970-01-01 to a year, month and day. The year is astronomical, so 0 is 1 BC.
 pub(super) fn civil(days: i64) -> (i64, u32, u32) {
     let days = days + 719_468;
     let era = days.div_euclid(146_097);
@@ -29,7 +29,7 @@ pub(super) fn civil(days: i64) -> (i64, u32, u32) {
     (year_of_era + era * 400 + i64::from(month <= 2), month, day)
 }
 
-/// Days since 1970-01-01 of a date in the proleptic Gregorian calendar.
+/// Converts a date in the proleptic Gregorian calendar to days since 1970-01-01.
 pub(super) fn days_of(year: i64, month: u32, day: u32) -> i64 {
     let year = year - i64::from(month <= 2);
     let era = year.div_euclid(400);
@@ -39,7 +39,7 @@ pub(super) fn days_of(year: i64, month: u32, day: u32) -> i64 {
     era * 146_097 + year_of_era * 365 + year_of_era / 4 - year_of_era / 100 + day_of_year - 719_468
 }
 
-/// A short text on the stack.
+/// A small text buffer on the stack.
 struct Small {
     bytes: [u8; 96],
     len: usize,
@@ -65,7 +65,7 @@ impl Small {
         self.push(b'0' + (value % 10) as u8);
     }
 
-    /// At least four digits.
+    /// Appends a year with at least four digits.
     fn year(&mut self, year: i64) {
         if (0..=9999).contains(&year) {
             self.two(year as u32 / 100);
@@ -75,7 +75,7 @@ impl Small {
         }
     }
 
-    /// `HH:MM:SS` and the fraction without trailing zeros.
+    /// Appends `HH:MM:SS`, followed by the fractional second without trailing zeros.
     fn clock(&mut self, seconds: u32, nanos: u32) {
         self.two(seconds / 3600);
         self.push(b':');
@@ -98,7 +98,7 @@ impl Small {
         }
     }
 
-    /// `+02`, `-03:30`, `+00:19:32`.
+    /// Appends a UTC offset such as `+02`, `-03:30` or `+00:19:32`.
     fn offset(&mut self, east_s: i32) {
         self.push(if east_s < 0 { b'-' } else { b'+' });
         let seconds = east_s.unsigned_abs();
@@ -118,7 +118,7 @@ impl Small {
     }
 }
 
-/// The day's part of a date or timestamp in ISO, SQL and German style.
+/// Appends a numeric date in the session's DateStyle. `alone` is set for a date that is not part of a timestamp.
 fn date_part(text: &mut Small, year: i64, month: u32, day: u32, settings: &ValueSettings, alone: bool) {
     let separator = match settings.date_style {
         DateStyle::Iso => b'-',
@@ -144,12 +144,12 @@ fn date_part(text: &mut Small, year: i64, month: u32, day: u32, settings: &Value
     }
 }
 
-/// Years before 1 are printed as BC.
+/// Converts an astronomical year to the year to print and whether it is BC.
 fn era(year: i64) -> (i64, bool) {
     if year <= 0 { (1 - year, true) } else { (year, false) }
 }
 
-/// Appends a date: days since 1970-01-01. The extreme values are infinite.
+/// Appends a date, given as days since 1970-01-01. The extreme values are printed as infinity.
 pub(super) fn put_date(out: &mut BytesMut, days: i32, settings: &ValueSettings) {
     match days {
         i32::MAX => return out.put_slice(b"infinity"),
@@ -166,14 +166,15 @@ pub(super) fn put_date(out: &mut BytesMut, days: i32, settings: &ValueSettings) 
     text.flush(out);
 }
 
-/// Appends a time of day: nanoseconds since midnight, 24:00:00 included.
+/// Appends a time of day, given as nanoseconds since midnight. 24:00:00 is allowed.
 pub(super) fn put_time(out: &mut BytesMut, nanos: i64) {
     let mut text = Small::new();
     text.clock((nanos / 1_000_000_000) as u32, (nanos % 1_000_000_000) as u32);
     text.flush(out);
 }
 
-/// Appends a timestamp: seconds since 1970-01-01 UTC and nanoseconds; in `zone` with its offset, or without one.
+/// Appends a timestamp, given as seconds since 1970-01-01 UTC plus nanoseconds. With a `zone`, it is printed in that
+/// zone, followed by the offset or abbreviation.
 pub(super) fn put_timestamp(
     out: &mut BytesMut,
     epoch_s: i64,
@@ -230,7 +231,7 @@ pub(super) struct Interval {
     pub(super) nanos: i64,
 }
 
-/// The parts that are printed.
+/// An interval split into the fields that are printed.
 struct Parts {
     years: i32,
     months: i32,
@@ -269,7 +270,7 @@ impl Interval {
     fn postgres(self) -> String {
         let parts = self.parts();
         let mut text = String::new();
-        // A part after a negative one shows its plus sign.
+        // A positive field after a negative one is printed with a plus sign.
         let mut before_negative = false;
         for (value, unit) in [(parts.years, "year"), (parts.months, "mon"), (parts.days, "day")] {
             if value != 0 {
@@ -307,7 +308,7 @@ impl Interval {
             (parts.hours, "hour"),
             (parts.minutes, "min"),
         ];
-        // The first part decides the sign of all: "ago".
+        // The first nonzero field determines whether the whole interval is printed with "ago".
         let first = values.iter().map(|(value, _)| *value).find(|value| *value != 0);
         let ago = first.unwrap_or(if seconds_nonzero { self.nanos } else { 0 }) < 0;
         for (value, unit) in values {
@@ -394,7 +395,7 @@ impl Interval {
     }
 }
 
-/// `.789`, or nothing.
+/// Formats a fractional second such as `.789`, or returns an empty string if it is zero.
 fn fraction(nanos: i64) -> String {
     if nanos == 0 {
         return String::new();

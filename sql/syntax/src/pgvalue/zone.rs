@@ -1,4 +1,4 @@
-//! Time zones: those of the tz database, fixed offsets and POSIX rules, as `SET TimeZone` takes them.
+//! Time zones as `SET TimeZone` accepts them: names from the tz database, fixed offsets and POSIX rules.
 
 use std::fmt;
 use std::ops::Range;
@@ -15,23 +15,24 @@ use super::zone_rule::{self, ZoneRule};
 use super::{IntervalQualifier, IntervalStyle};
 use crate::pgtype::PgType;
 
-/// Offsets are less than a day, as Arrow's and chrono's are.
+/// The maximum UTC offset in seconds. Arrow and chrono require offsets of less than a day.
 pub(super) const OFFSET_SECONDS_MAX: i32 = 86_399;
-/// 2100-01-01, where chrono-tz's tables of transitions end.
+/// The end of chrono-tz's transition tables, 2100-01-01, in seconds since the Unix epoch.
 const TABLES_END_S: i64 = 4_102_444_800;
-/// From 2011-03-27 to 2014-10-26, when Moscow's standard time was four hours east instead of three.
+/// The period from 2011-03-27 to 2014-10-26, when Moscow standard time was UTC+4 instead of UTC+3.
 const MOSCOW_PLUS_FOUR_S: Range<i64> = 1_301_180_400..1_414_274_400;
 
-/// A time zone.
+/// A time zone, which maps instants to offsets from UTC.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TimeZone {
-    /// By name.
+    /// A zone from the tz database.
     Named(Tz),
-    /// Seconds east of Greenwich, less than a day.
+    /// A fixed offset in seconds east of UTC, less than a day.
     Fixed(i32),
-    /// A POSIX rule with summer time.
+    /// A POSIX rule with daylight saving time.
     Rule(ZoneRule),
-    /// `MSK`, the one abbreviation that is neither a fixed offset nor the clock of a zone. No session has it.
+    /// `MSK`, the only abbreviation that is neither a fixed offset nor equivalent to a named zone. It is never a
+    /// session's time zone.
     MoscowStandard,
 }
 
@@ -39,8 +40,12 @@ impl TimeZone {
     /// UTC, printed as `UTC`.
     pub const UTC: Self = Self::Named(Tz::UTC);
 
-    /// Reads a zone as `SET TimeZone` takes it: a name in any case, a number of hours east (`5.5`, `-3`), POSIX's
-    /// `UTC+3`, `EST5EDT,M3.2.0,M11.1.0` and `-05:30` (west, as POSIX counts), or `INTERVAL '05:30'` (east).
+    /// Parses a time zone as `SET TimeZone` does. The text is one of:
+    ///
+    /// - a name from the tz database, in any case;
+    /// - a number of hours east of UTC, such as `5.5` or `-3`;
+    /// - a POSIX zone such as `UTC+3`, `EST5EDT,M3.2.0,M11.1.0` or `-05:30`, whose offsets count west of UTC;
+    /// - an interval east of UTC, such as `INTERVAL '05:30'`.
     ///
     /// # Errors
     ///
@@ -58,7 +63,7 @@ impl TimeZone {
             return if within { Ok(Self::Fixed(seconds as i32)) } else { Err(far()) };
         }
         Self::named(word).or_else(|| zone_rule::parse(word)).ok_or_else(|| {
-            bad().with_hint("Use a name of the tz database such as Europe/Berlin, or a number of hours.")
+            bad().with_hint("Use a time zone name such as Europe/Berlin, or an offset in hours.")
         })
     }
 
@@ -76,28 +81,30 @@ impl TimeZone {
         }
     }
 
-    /// A zone as it stands beside a time: an abbreviation first, then what `SET TimeZone` takes by name.
+    /// Looks up a zone name that appears in a timestamp. Abbreviations take precedence over the names that `SET
+    /// TimeZone` accepts.
     #[must_use]
     pub fn beside(name: &str) -> Option<Self> {
         let is_word = name.starts_with(|first: char| first.is_ascii_alphabetic());
         Self::abbreviated(name).or_else(|| Self::named(name)).or_else(|| zone_rule::parse(name).filter(|_| is_word))
     }
 
-    /// Reads a zone as it is written in a timestamp, where `+03` counts east.
+    /// Parses a zone as it is written in a timestamp, where `+03` is east of UTC.
     ///
     /// # Errors
     ///
-    /// As [`TimeZone::parse`].
+    /// The same as for [`TimeZone::parse`].
     pub fn of_timestamp(text: &str) -> Result<Self> {
         let mut cursor = Cursor::new(text, PgType::TIMESTAMPTZ);
         cursor.zone().ok().filter(|_| cursor.rest.is_empty()).ok_or_else(|| unknown_zone(text))
     }
 
-    /// The zone of `AT TIME ZONE`, where even a bare `+03` counts west. A name after a colon is never an abbreviation.
+    /// Parses the zone of `AT TIME ZONE`, where even a bare `+03` is west of UTC. A name with a leading colon is never
+    /// treated as an abbreviation.
     ///
     /// # Errors
     ///
-    /// As [`TimeZone::parse`].
+    /// The same as for [`TimeZone::parse`].
     pub fn of_clock(text: &str) -> Result<Self> {
         if let Some(name) = text.strip_prefix(':') {
             return Self::parse(name);
@@ -107,14 +114,14 @@ impl TimeZone {
         zone.or_else(|| Self::parse(text).ok()).ok_or_else(|| unknown_zone(text))
     }
 
-    /// A zone of the tz database by its name in any case.
+    /// Looks up a zone in the tz database by name, ignoring case.
     #[must_use]
     pub fn named(name: &str) -> Option<Self> {
         let any_case = || chrono_tz::TZ_VARIANTS.iter().find(|tz| tz.name().eq_ignore_ascii_case(name)).copied();
         name.parse().ok().or_else(any_case).map(Self::Named)
     }
 
-    /// As `SHOW TimeZone` prints it; [`TimeZone::parse`] reads it back.
+    /// Returns the name that `SHOW TimeZone` prints. [`TimeZone::parse`] accepts it.
     #[must_use]
     pub fn name(self) -> String {
         match self {
@@ -125,14 +132,16 @@ impl TimeZone {
         }
     }
 
-    /// Returns a name that [`TimeZone::of_clock`] reads back. The zone `CET` has a summer time, the abbreviation has none.
+    /// Returns a name that [`TimeZone::of_clock`] parses back to this zone. A colon is prepended where needed: the zone
+    /// `CET` has daylight saving time, but the abbreviation does not.
     #[must_use]
     pub fn clock_name(self) -> String {
         let name = self.name();
         if Self::abbreviated(&name).is_some_and(|other| other != self) { format!(":{name}") } else { name }
     }
 
-    /// As Arrow and DataFusion name it: `Europe/Berlin`, `+05:30`. They know no seconds of an offset, and cannot read a rule.
+    /// Returns the zone's name for Arrow and DataFusion, such as `Europe/Berlin` or `+05:30`. They do not support
+    /// seconds in an offset, and cannot parse a POSIX rule.
     #[must_use]
     pub fn arrow_name(self) -> String {
         match self {
@@ -144,11 +153,11 @@ impl TimeZone {
         }
     }
 
-    /// The zone of [`TimeZone::arrow_name`], which counts east.
+    /// Parses a name returned by [`TimeZone::arrow_name`], in which offsets are east of UTC.
     ///
     /// # Errors
     ///
-    /// As [`TimeZone::parse`].
+    /// The same as for [`TimeZone::parse`].
     pub fn of_arrow_name(name: &str) -> Result<Self> {
         let fixed = || {
             let (hours, minutes) = name.strip_prefix(['+', '-'])?.split_once(':')?;
@@ -158,7 +167,7 @@ impl TimeZone {
         fixed().map_or_else(|| Self::parse(name), Ok)
     }
 
-    /// Seconds east of Greenwich at `epoch_s`, seconds since the Unix epoch in UTC.
+    /// Returns the offset in seconds east of UTC at `epoch_s`, which is in seconds since the Unix epoch.
     #[must_use]
     pub fn offset_at(self, epoch_s: i64) -> i32 {
         match self {
@@ -170,7 +179,7 @@ impl TimeZone {
         }
     }
 
-    /// The zone's abbreviation at `epoch_s`, such as `CET`; an offset such as `+03` if it has none.
+    /// Returns the zone's abbreviation at `epoch_s`, such as `CET`, or an offset such as `+03` if it has none.
     #[must_use]
     pub fn abbreviation_at(self, epoch_s: i64) -> String {
         match self {
@@ -181,18 +190,19 @@ impl TimeZone {
         }
     }
 
-    /// Seconds since the Unix epoch of a local wall-clock second. A time that occurs twice is the earlier one in
-    /// standard terms as PostgreSQL takes it (the later instant); one that is skipped is read with the offset before the gap.
+    /// Converts a local time in seconds to seconds since the Unix epoch. As in PostgreSQL, a time that occurs twice
+    /// means the later instant, and a skipped time uses the offset from before the gap.
     #[must_use]
     pub fn epoch_of_local(self, local_s: i64) -> i64 {
         let offset = self.offsets_of_local(local_s).latest();
         local_s.saturating_sub(offset.unwrap_or_else(|| self.offset_at(local_s.saturating_sub(DAY_S))).into())
     }
 
-    /// Returns the offsets under which the clock shows `local_s`: none in a gap, two in an hour that is repeated.
+    /// Returns the offsets at which the local time is `local_s`. There are none for a skipped time and two for a
+    /// repeated one.
     #[must_use]
     pub fn offsets_of_local(self, local_s: i64) -> MappedLocalTime<i32> {
-        // The offset a day before and a day after bound every transition between them.
+        // The offsets one day before and one day after are the only candidates.
         let (before, after) =
             (self.offset_at(local_s.saturating_sub(DAY_S)), self.offset_at(local_s.saturating_add(DAY_S)));
         if before == after {
@@ -216,7 +226,7 @@ impl FromStr for TimeZone {
     }
 }
 
-/// A zone's offset at some time: it remembers its zone, so that chrono can count on with a moment.
+/// The offset of a zone at some instant. It includes the zone, so that chrono can continue to calculate in that zone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ZoneOffset {
     zone: TimeZone,
@@ -237,7 +247,7 @@ impl fmt::Display for ZoneOffset {
 
 impl TimeZone {
     fn offset(self, seconds_east: i32) -> ZoneOffset {
-        let utc = FixedOffset::east_opt(0).expect("no offset is an offset");
+        let utc = FixedOffset::east_opt(0).expect("zero is a valid UTC offset");
         ZoneOffset { zone: self, offset: FixedOffset::east_opt(seconds_east).unwrap_or(utc) }
     }
 }
@@ -270,21 +280,22 @@ fn unknown_zone(name: &str) -> Error {
     error!(InvalidParameterValue, "time zone \"{name}\" not recognized")
 }
 
-/// Looks an offset up in the tz database. Beyond its tables, the last rules stay in force.
+/// Looks up an offset in the tz database. After the end of its tables, the last rules continue to apply.
 fn look_up(tz: Tz, mut epoch_s: i64) -> TzOffset {
     if epoch_s >= TABLES_END_S {
-        // All lasting rules name days from March on, so any year whose March begins on the same weekday will do.
+        // All permanent rules refer to days from March on, so any year whose March starts on the same weekday gives the
+        // same result.
         let march = |year| Date::first_of_month(year, 3).days;
         let own_march = march(Date::from_days(epoch_s / DAY_S).year);
         let days_back = (2088..2100).map(|year| own_march - march(year)).find(|days| days % 7 == 0);
         epoch_s -= days_back.unwrap_or(0) * DAY_S;
     }
-    // chrono's years begin later than ours.
+    // chrono's range of years starts later than Marigraph's.
     let at = DateTime::from_timestamp(epoch_s.max(-8_000_000_000_000), 0).unwrap_or_default();
     tz.offset_from_utc_datetime(&at.naive_utc())
 }
 
-/// `+03`, `-05:30`.
+/// Formats an offset such as `+03` or `-05:30`.
 pub(super) fn offset_text(seconds: i32) -> String {
     let (sign, seconds) = if seconds < 0 { ('-', -seconds) } else { ('+', seconds) };
     match (seconds / 3600, seconds / 60 % 60, seconds % 60) {
@@ -294,7 +305,7 @@ pub(super) fn offset_text(seconds: i32) -> String {
     }
 }
 
-/// The text of `INTERVAL '…'`.
+/// Returns the quoted text in `INTERVAL '…'`, or `None` for any other input.
 fn interval_of(text: &str) -> Option<&str> {
     let (word, rest) = text.split_at_checked(8)?;
     let rest = rest.trim();
@@ -305,7 +316,7 @@ fn interval_of(text: &str) -> Option<&str> {
 mod tests {
     use super::*;
 
-    /// What PostgreSQL 15 takes each for, in seconds east; None where it refuses.
+    /// Each case has the offset in seconds east that PostgreSQL 15 uses, or `None` if it rejects the zone.
     #[test]
     fn zones_are_read_as_postgresql_reads_them() {
         let cases = [

@@ -1,4 +1,5 @@
-//! Time zones in POSIX notation: `UTC+3`, `<+03>-03`, `CET-1CEST,M3.5.0,M10.5.0/3`. Their offsets count west of Greenwich.
+//! Time zones in POSIX notation, such as `UTC+3`, `<+03>-03` and `CET-1CEST,M3.5.0,M10.5.0/3`. Their offsets count west
+//! of UTC.
 
 use std::fmt;
 use std::ops::RangeInclusive;
@@ -7,40 +8,42 @@ use super::calendar::Date;
 use super::time::DAY_S;
 use super::zone::{OFFSET_SECONDS_MAX, TimeZone, offset_text};
 
-/// The rule of a zone that names a summer time but no dates: that of the United States, as in PostgreSQL.
+/// The transition dates of a zone that has daylight saving time but specifies no dates. As in PostgreSQL, they are
+/// those of the United States.
 const DEFAULT_DATES: &str = "M3.2.0,M11.1.0";
-/// Abbreviations are stored inline, so that a zone can be copied.
+/// The maximum length of an abbreviation. Abbreviations are stored inline, so that a zone can be `Copy`.
 const ABBREVIATION_BYTES_MAX: usize = 10;
 
-/// A zone that changes between standard and summer time by the same rule every year.
+/// A zone that switches between standard and daylight saving time by the same rule every year.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ZoneRule {
     standard: Season,
     summer: Season,
 }
 
-/// Standard time or summer time.
+/// One of the two periods of a zone's year: standard time or daylight saving time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Season {
-    /// Padded with zero bytes.
+    /// The abbreviation, padded with zero bytes.
     abbreviation: [u8; ABBREVIATION_BYTES_MAX],
     pub(super) east_s: i32,
     last_day: RuleDay,
-    /// When it ends, in seconds from the midnight of `last_day` on its own clock.
+    /// The local time at which the period ends, in seconds after the start of `last_day`.
     end_s: i32,
 }
 
+/// The day of the year on which a POSIX rule changes the offset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum RuleDay {
-    /// `Jn`: from 1, without February 29.
+    /// `Jn`: the day of the year, starting at 1 and not counting February 29.
     Julian(u16),
-    /// `n`: from 0.
+    /// `n`: the day of the year, starting at 0.
     Ordinal(u16),
     /// `Mm.w.d`: week 5 is the last one, and weekday 0 is Sunday.
     Weekday { month: u8, week: u8, weekday: u8 },
 }
 
-/// Reads a zone in POSIX notation. The abbreviation of standard time may be missing.
+/// Parses a zone in POSIX notation. The abbreviation of standard time is optional.
 pub(super) fn parse(text: &str) -> Option<TimeZone> {
     let text = text.to_ascii_uppercase();
     let (names, dates) = text.split_once(',').unwrap_or((&text, DEFAULT_DATES));
@@ -70,7 +73,7 @@ fn parse_number(text: &str, range: RangeInclusive<u16>) -> Option<u16> {
     text.parse().ok().filter(|number| range.contains(number) && !text.starts_with('+'))
 }
 
-/// Reads `[+-]h[:mm[:ss]]`.
+/// Parses `[+-]h[:mm[:ss]]` into seconds.
 fn parse_seconds(text: &str, hours_max: u16) -> Option<i32> {
     let parts = text.strip_prefix(['+', '-']).unwrap_or(text).splitn(3, ':');
     let mut seconds = 0;
@@ -115,11 +118,12 @@ impl Season {
         Some(Self { abbreviation, east_s, last_day: RuleDay::parse(day)?, end_s: parse_seconds(time, 167)? })
     }
 
+    /// Returns the period's abbreviation without its padding.
     pub(super) fn abbreviation(&self) -> &str {
         std::str::from_utf8(&self.abbreviation).unwrap_or_default().trim_end_matches('\0')
     }
 
-    /// Returns when this season ended last, as of `epoch_s`.
+    /// Returns the most recent end of this period at or before `epoch_s`.
     fn last_end(&self, epoch_s: i64) -> Option<i64> {
         let year = Date::from_days(epoch_s.div_euclid(DAY_S)).year;
         let end = |year| self.last_day.in_year(year) * DAY_S + i64::from(self.end_s - self.east_s);
@@ -129,11 +133,12 @@ impl Season {
 
 impl ZoneRule {
     fn is_summer_at(&self, epoch_s: i64) -> bool {
-        // No timestamp is that far, but infinity is.
+        // Only infinite timestamps lie outside this range.
         let epoch_s = epoch_s.clamp(i64::MIN / 2, i64::MAX / 2);
         self.standard.last_end(epoch_s) >= self.summer.last_end(epoch_s)
     }
 
+    /// Returns the period, standard or daylight saving time, that is in effect at `epoch_s`.
     pub(super) fn season_at(&self, epoch_s: i64) -> &Season {
         if self.is_summer_at(epoch_s) { &self.summer } else { &self.standard }
     }

@@ -1,11 +1,11 @@
-//! The options of a database, as statements give them.
+//! The database options that CREATE DATABASE and ALTER DATABASE can specify.
 
 use model::Precision;
 use model::options::{CacheModel, DatabaseOptions};
 
-/// One option of CREATE or ALTER DATABASE, its range checked.
+/// One option of CREATE or ALTER DATABASE, whose range has already been checked.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(missing_docs, reason = "each is the option of its name, in the unit of DatabaseOptions")]
+#[allow(missing_docs, reason = "each variant is the option of the same name, in the unit of DatabaseOptions")]
 pub enum DatabaseOption {
     Vgroups(u32),
     Replica(u8),
@@ -27,18 +27,18 @@ pub enum DatabaseOption {
     SttTrigger(u32),
     SingleStable(bool),
     Comment(String),
-    /// Where its leaders are to be: no part of `DatabaseOptions`, but of where things are.
+    /// The zone that should hold the database's leaders. It belongs to replica placement, not to `DatabaseOptions`.
     LeaderZone(String),
     WalArchive(String),
     ArchiveInterval(u32),
     WalRemote(String),
     LingerMs(u32),
-    /// A harmless option that is accepted without effect, by name: a NOTICE says so.
+    /// The name of an option that is accepted but has no effect. A NOTICE reports it.
     Ignored(String),
 }
 
 impl DatabaseOption {
-    /// Puts this option into `options`.
+    /// Applies this option to `options`. Options that are stored elsewhere leave it unchanged.
     pub fn apply(&self, options: &mut DatabaseOptions) {
         match self {
             Self::Vgroups(n) => options.vgroups = *n,

@@ -1,25 +1,25 @@
-//! INSERT, and the USING clause that it shares with CREATE TABLE.
+//! The parsed form of INSERT, and of the USING clause that it shares with CREATE TABLE.
 
 use model::{ColumnId, Value};
 use sqlparser::ast;
 
 use super::{ColumnName, TableName};
 
-/// INSERT as the general parser read it. A statement may name many tables, one after another.
+/// An INSERT statement as read by the general parser. It may insert into several tables, one after another.
 #[derive(Clone, Debug)]
 pub struct Insert {
-    /// At least one.
+    /// The target tables with their rows. There is at least one.
     pub targets: Vec<InsertTarget>,
-    /// RETURNING was written (refused).
+    /// Whether the statement has a RETURNING clause, which is not supported.
     pub returning: bool,
-    /// ON CONFLICT was written: `DO NOTHING` is true.
+    /// The ON CONFLICT clause, if any: true for `DO NOTHING` and false for `DO UPDATE`.
     pub on_conflict: Option<bool>,
 }
 
-/// One table of an INSERT.
+/// One target table of an INSERT, with the rows for it.
 #[derive(Clone, Debug)]
 pub struct InsertTarget {
-    /// Into which table; a super table if `columns` has `tbname`.
+    /// The table to insert into. It is a super table if `columns` includes `tbname`.
     pub table: TableName,
     /// `USING st [(tags)] TAGS (values)`.
     pub using: Option<Using>,
@@ -36,7 +36,7 @@ pub enum InsertSource {
     Values(Vec<InsertRow>),
     /// SELECT.
     Query(Box<ast::Query>),
-    /// FILE 'csv' on the server.
+    /// FILE 'csv', a file on the server.
     File(String),
     /// DEFAULT VALUES.
     Default,
@@ -45,31 +45,32 @@ pub enum InsertSource {
 /// One row of VALUES.
 #[derive(Clone, Debug)]
 pub struct InsertRow {
-    /// Where its opening parenthesis stands: characters of the statement, starting at 1.
+    /// The 1-based character position of the row's opening parenthesis in the statement.
     pub position: u32,
-    /// Its values; `DEFAULT` is the unquoted identifier of that name.
+    /// The row's values. `DEFAULT` is represented as an unquoted identifier.
     pub values: Vec<ast::Expr>,
-    /// Where each value starts.
+    /// The position of each value in the statement.
     pub positions: Vec<u32>,
 }
 
-/// `USING st [(tags)] TAGS (values) [TTL days] [COMMENT text]`.
+/// The clause `USING st [(tags)] TAGS (values) [TTL days] [COMMENT text]`, which defines a child table.
 #[derive(Clone, Debug)]
 pub struct Using {
     /// The super table.
     pub stable: TableName,
-    /// Names of the tags given, all in order if None.
+    /// The names of the listed tags, or `None` for all tags in order.
     pub tags: Option<Vec<ColumnName>>,
-    /// Their values: literals or parameters.
+    /// The tag values, as literals or parameters.
     pub values: Vec<ast::Expr>,
-    /// Where each value starts: characters of the statement, starting at 1.
+    /// The 1-based character position of each value in the statement.
     pub positions: Vec<u32>,
-    /// Where the opening parenthesis of the values stands.
+    /// The position of the parenthesis that opens the values.
     pub opens: u32,
-    /// TTL of the child; 0 is none.
+    /// The child table's TTL in days, or 0 for none.
     pub ttl_days: u32,
-    /// COMMENT of the child; empty for none.
+    /// The child table's COMMENT, or an empty string for none.
     pub comment: String,
-    /// These two as the child keeps them. The session fills it in before the rows of an INSERT are read.
+    /// The TTL and the comment as the hidden tags in which a child table stores them. The session fills this in before
+    /// the rows of an INSERT are read.
     pub hidden_tags: Vec<(ColumnId, Value)>,
 }

@@ -1,24 +1,25 @@
-//! What a session has set that changes how its text is read.
+//! The session settings that affect how SQL text is parsed.
 
-/// PostgreSQL's way by default.
+/// The session settings that affect parsing. The defaults follow PostgreSQL.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct ParserOptions {
-    /// `double_quotes = 'string'`: `"x"` is a string wherever one may stand.
+    /// Set by `double_quotes = 'string'`: `"x"` is a string wherever a string is allowed.
     pub double_quotes_are_strings: bool,
-    /// `backslashes = 'escape'`.
+    /// Set by `backslashes = 'escape'`: a backslash in a string starts an escape sequence.
     pub backslash_escapes: bool,
-    /// `column_names = 'written'`.
+    /// Set by `column_names = 'written'`: a result column without an alias is named after its text.
     pub written_names: bool,
 }
 
 impl ParserOptions {
-    /// Whether `text` may have escapes. Only the lexer undoes them: whoever reads strings as bytes leaves such a text to it.
+    /// Returns whether `text` may contain backslash escapes. Only the lexer resolves them, so code that reads strings
+    /// from raw bytes must leave such text to the lexer.
     #[must_use]
     pub fn finds_escapes(self, text: &str) -> bool {
         self.backslash_escapes && memchr::memchr(b'\\', text.as_bytes()).is_some()
     }
 
-    /// Whether a backslash is an escape between two of these.
+    /// Returns whether a backslash is an escape character in text enclosed by `quote`.
     pub(crate) fn escapes_within(self, quote: u8) -> bool {
         self.backslash_escapes && (quote == b'\'' || (quote == b'"' && self.double_quotes_are_strings))
     }

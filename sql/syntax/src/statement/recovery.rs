@@ -1,21 +1,22 @@
-//! The parts of statements about backups whose times the session reads in its own time zone.
+//! The parsed form of backup statements that contain a timestamp, which the session later interprets in its own time
+//! zone.
 
 use model::ddl_log::DdlFilter;
 use model::schedule::ScheduleChange;
 
 use super::TimeBound;
 
-/// CREATE or DROP BACKUP SCHEDULE.
+/// A CREATE or DROP BACKUP SCHEDULE statement.
 #[derive(Clone, Debug)]
 pub struct BackupSchedule {
-    /// The change of the catalog, without the time of AT.
+    /// The change to the catalog, without the time given by AT.
     pub change: ScheduleChange,
-    /// AT.
+    /// The time given by AT.
     pub at: Option<TimeBound>,
 }
 
 impl BackupSchedule {
-    /// The command tag.
+    /// Returns the command tag that is sent to the client.
     #[must_use]
     pub const fn tag(&self) -> &'static str {
         if matches!(self.change, ScheduleChange::Drop { .. }) {
@@ -26,11 +27,11 @@ impl BackupSchedule {
     }
 }
 
-/// SHOW ARCHIVED DDL.
+/// A SHOW ARCHIVED DDL statement.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ShowArchivedDdl {
-    /// FROM and DATABASE.
+    /// The filters given by FROM and DATABASE.
     pub filter: DdlFilter,
-    /// SINCE.
+    /// The time given by SINCE.
     pub since: Option<TimeBound>,
 }

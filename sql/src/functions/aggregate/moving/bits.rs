@@ -1,4 +1,5 @@
-//! `bit_and`, `bit_or`, `bit_xor`, `bool_and` and `bool_or` over a moving frame. Everything else about them is DataFusion's.
+//! `bit_and`, `bit_or`, `bit_xor`, `bool_and` and `bool_or` over a sliding frame. All other uses are delegated to
+//! DataFusion.
 
 use std::sync::Arc;
 
@@ -15,12 +16,13 @@ use datafusion::logical_expr::{
 use super::{Moving, Part, Queue};
 use crate::functions::numbers;
 
+/// Returns the bitwise and boolean aggregates, with support for sliding frames.
 pub(super) fn all() -> [AggregateUDF; 5] {
     [bit_and_udaf(), bit_or_udaf(), bit_xor_udaf(), bool_and_udaf(), bool_or_udaf()]
         .map(|stock| AggregateUDF::from(BitAggregate(stock)))
 }
 
-/// The AND, OR and XOR of some integers; None if there are none.
+/// The AND, OR and XOR of a set of integers, or `None` if the set is empty.
 #[derive(Clone, Copy, Debug, Default)]
 struct Bits(Option<[i64; 3]>);
 
@@ -46,6 +48,7 @@ impl Part for Bits {
     }
 }
 
+/// A wrapper that adds sliding frames to one of DataFusion's bitwise or boolean aggregates.
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct BitAggregate(Arc<AggregateUDF>);
 
@@ -84,7 +87,7 @@ impl AggregateUDFImpl for BitAggregate {
         Ok(Moving::boxed(result))
     }
 
-    /// DataFusion's accumulator of groups ignores DISTINCT.
+    /// Returns false for DISTINCT, which DataFusion's groups accumulator ignores.
     fn groups_accumulator_supported(&self, args: AccumulatorArgs) -> bool {
         !args.is_distinct && !args.return_type().is_null()
     }

@@ -38,6 +38,7 @@ const FORMULAS: [(&str, Formula); 11] = [
 /// The number of doubles in [`PairSums`].
 const STATE_FIELDS: usize = 8;
 
+/// Returns the covariance, correlation and regression aggregates that replace DataFusion's.
 pub(super) fn all() -> impl Iterator<Item = AggregateUDF> {
     all_default_aggregate_functions().into_iter().filter_map(|stock| {
         let formula = FORMULAS.iter().position(|(name, _)| *name == stock.name())?;
@@ -60,7 +61,8 @@ impl VariableSums {
         (self.squares != 0.0).then_some(self.squares)
     }
 
-    /// Adds `other`, whose mean is `distance` away. Returns the distance that counted.
+    /// Merges `other`, whose mean differs by `distance`. Returns the distance that was used, which is 0 if both hold
+    /// the same constant.
     fn merge(&mut self, other: Self, distance: f64, weight: f64) -> f64 {
         let distance = if self.constant == other.constant { 0.0 } else { distance };
         if self.constant != other.constant {
@@ -72,6 +74,7 @@ impl VariableSums {
     }
 }
 
+/// The running sums of `(y, x)` pairs, from which all of the statistics are computed.
 #[derive(Clone, Copy, Debug, Default)]
 struct PairSums {
     count: f64,
@@ -84,7 +87,7 @@ struct PairSums {
 impl PairSums {
     fn evaluate(self, formula: Formula) -> ScalarValue {
         let value = formula(self).filter(|_| self.count > 0.0);
-        // Arrow would order a NaN by its sign.
+        // Normalize NaN, because Arrow would sort a NaN according to its sign.
         value.map(|value| if value.is_nan() { f64::NAN } else { value }).into()
     }
 }
@@ -123,6 +126,7 @@ impl Part for PairSums {
     }
 }
 
+/// The accumulator of a statistic of pairs for one group.
 #[derive(Debug)]
 struct PairAccumulator {
     sums: PairSums,
@@ -159,9 +163,10 @@ impl Accumulator for PairAccumulator {
     }
 }
 
+/// An aggregate function that computes one statistic of `(y, x)` pairs.
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct PairStatistic {
-    /// DataFusion's function, for its names and its signature.
+    /// DataFusion's function, which provides the name, aliases and signature.
     stock: Arc<AggregateUDF>,
     /// An index into [`FORMULAS`].
     formula: usize,

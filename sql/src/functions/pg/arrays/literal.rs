@@ -12,16 +12,18 @@ use syntax::pgvalue::{ValueSettings, decode};
 
 /// The contents of an array literal.
 pub(crate) struct ArrayLiteral {
-    /// The length of each dimension, the outermost first.
+    /// The length of each dimension, outermost first.
     pub(crate) dimensions: Vec<usize>,
-    /// The elements in the order of the text.
+    /// The elements in the order in which they were written.
     pub(crate) elements: Vec<Option<String>>,
 }
 
 impl ArrayLiteral {
+    /// Parses an array literal.
+    ///
     /// # Errors
     ///
-    /// 22P02 for a text that is no rectangular array, 0A000 for a lower bound other than 1.
+    /// 22P02 if the text is not a rectangular array. 0A000 for a lower bound other than 1.
     pub(crate) fn parse(text: &str) -> model::Result<Self> {
         let texts = PgType::TEXT.array_of().unwrap_or(PgType::TEXT);
         let value = decode(texts, false, text.as_bytes(), &ValueSettings::default())?;

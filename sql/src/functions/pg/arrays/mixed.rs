@@ -1,4 +1,5 @@
-//! DataFusion's functions of an array and an element refuse a numeric beside an integer, before the planner can give both one type.
+//! Lets DataFusion's array functions accept a mix of numeric and integer arguments. They would otherwise reject the
+//! call before the planner can coerce the array and the element to one type.
 
 use std::sync::Arc;
 
@@ -12,15 +13,16 @@ use datafusion::logical_expr::{
 
 use super::with_element_type;
 
-/// The functions of that kind.
+/// The functions that take an array and an element.
 pub(crate) const OF_ELEMENTS: [&str; 5] =
     ["array_append", "array_prepend", "array_position", "array_positions", "array_replace_all"];
 
-/// Returns the same function, but that it takes such arguments.
+/// Wraps `inner` so that it accepts a mix of numeric and integer arguments.
 pub(crate) fn accept_mixed_numbers(inner: Arc<ScalarUDF>) -> ScalarUDF {
     ScalarUDF::from(MixedNumbers { inner, signature: Signature::user_defined(Volatility::Immutable) })
 }
 
+/// A wrapper that coerces all number arguments to a numeric type if any of them is a numeric.
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct MixedNumbers {
     inner: Arc<ScalarUDF>,

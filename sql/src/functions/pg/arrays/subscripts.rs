@@ -1,4 +1,4 @@
-//! Subscripts and slices. The planner has checked the types of the arguments.
+//! Array subscripts and slices. The planner has already checked the argument types.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use crate::functions::pg::texts::show_byte;
 use crate::functions::pg::whole::Whole;
 use syntax::pgtype::PgType;
 
-/// `pg_subscript(value, i, j, …)` and `pg_slice(array, lower, upper, lower, upper, …)`.
+/// Returns the functions `pg_subscript(value, i, j, …)` and `pg_slice(array, lower, upper, lower, upper, …)`.
 pub(super) fn functions() -> [ScalarUDF; 2] {
     [
         Whole::udf("pg_subscript", element_type, subscript),
@@ -49,7 +49,7 @@ fn subscript(call: &Call<'_>, args: &[ArrayRef], count: usize, _: &FieldRef) -> 
     }
     let indices: Vec<Int64Array> = args[1..].iter().map(numbers).collect::<Result<_>>()?;
     if let Some(names) = args[0].as_string_opt::<i32>() {
-        // A name is an array of bytes that counts from 0 and is filled up with zeros.
+        // A `name` is a zero-padded array of bytes, with subscripts starting at 0.
         let byte = |(name, at): (Option<&str>, Option<i64>)| {
             let at = at.filter(|at| indices.len() == 1 && (0..PgType::NAME.len.into()).contains(at))?;
             Some(show_byte(name?.as_bytes().get(at as usize).copied().unwrap_or(0)))
@@ -77,7 +77,7 @@ fn slice(_: &Call<'_>, args: &[ArrayRef], count: usize, _: &FieldRef) -> Result<
     slice_dimension(&args[0], (0..count).map(|row| (row, row)).collect(), &bounds, nulls)
 }
 
-/// Cuts the outermost dimension of some lists. Each is given by its row in `bounds` and its place in `values`.
+/// Slices the outermost dimension of some lists. `places` gives each list's row in `bounds` and its index in `values`.
 fn slice_dimension(
     values: &ArrayRef,
     places: Vec<(usize, usize)>,
@@ -95,7 +95,8 @@ fn slice_dimension(
     Ok(Arc::new(ListArray::try_new(Arc::clone(item), offsets, elements, nulls)?))
 }
 
-/// Returns the elements of one list that are within the bounds: none if a further dimension keeps none.
+/// Returns the range of one list's elements that lie within the bounds. The range is empty if the slice of any inner
+/// dimension is empty.
 fn kept_range(lists: &ListArray, place: usize, bounds: &[Int64Array], row: usize) -> Range<usize> {
     let all = element_range(lists, place);
     let [lower, upper, further @ ..] = bounds else { return all };

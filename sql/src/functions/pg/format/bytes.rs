@@ -1,4 +1,4 @@
-//! `encode` and `decode`: bytes as hex, base64 or escaped text. And `octet_length`, which counts them.
+//! `encode` and `decode`, which convert between bytes and hex, base64 or escaped text, and `octet_length`.
 
 use std::sync::Arc;
 
@@ -16,9 +16,10 @@ use syntax::pgtype::PgType;
 use syntax::pgvalue::bytea;
 
 const BASE64_DIGITS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-/// The bytes in a line of 76 characters.
+/// The number of bytes encoded by one base64 line of 76 characters.
 const BASE64_LINE_BYTES: usize = 57;
 
+/// Returns the functions `octet_length`, `encode` and `decode`.
 pub(super) fn functions() -> [ScalarUDF; 3] {
     fn accepts(fields: &[FieldRef]) -> bool {
         matches!(fields, [data, name] if is_text(name) && (is_text(data) || PgType::of(data) == PgType::BYTEA))
@@ -62,6 +63,7 @@ fn convert<T>(args: &[ArrayRef], apply: fn(Encoding, &[u8]) -> model::Result<T>)
     })
 }
 
+/// A text format for binary data that `encode` and `decode` support.
 #[derive(Clone, Copy)]
 enum Encoding {
     Hex,
@@ -123,7 +125,7 @@ pub(crate) fn encode_base64(bytes: &[u8]) -> String {
     out
 }
 
-/// White space is skipped, and the padding at the end may be missing.
+/// Decodes base64. White space is ignored, and the final padding is optional.
 fn decode_base64(text: &str) -> model::Result<Vec<u8>> {
     let symbols = text.trim_end_matches(|c: char| c == '=' || c.is_ascii_whitespace());
     let (mut bytes, mut bits, mut count) = (Vec::new(), 0_usize, 0);

@@ -1,9 +1,9 @@
-//! Parses date and time patterns such as `YYYY-MM-DD`, and has the parts that numeric patterns share with them.
+//! Parses date and time patterns such as `YYYY-MM-DD`. Also contains the helpers that numeric patterns share with them.
 
 pub(super) const WEEKDAY_NAMES: [&str; 7] =
     ["Monday", "Tuesday", "Wednesday", "Thursday", "Friday", "Saturday", "Sunday"];
 
-/// Longer keywords come before their prefixes.
+/// The keywords of a date and time pattern. A keyword is listed before any keyword that is a prefix of it.
 #[rustfmt::skip]
 const KEYWORDS: &[&str] = &[
     "A.D.", "A.M.", "AD", "AM", "B.C.", "BC", "CC", "DAY", "DDD", "DD", "DY", "D", "FF1", "FF2", "FF3", "FF4", "FF5", "FF6", "FX",
@@ -11,6 +11,7 @@ const KEYWORDS: &[&str] = &[
     "PM", "Q", "RM", "SSSSS", "SSSS", "SS", "TZH", "TZM", "TZ", "US", "WW", "W", "Y,YYY", "YYYY", "YYY", "YY", "Y",
 ];
 
+/// One element of a parsed date and time pattern.
 pub(super) enum Element {
     Keyword(Keyword),
     /// A space or a punctuation mark outside quotes.
@@ -18,6 +19,7 @@ pub(super) enum Element {
     Literal(char),
 }
 
+/// The letter case in which a keyword was written, which determines the case of its output.
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum LetterCase {
     Upper,
@@ -25,13 +27,14 @@ pub(super) enum LetterCase {
     Lower,
 }
 
+/// A keyword of a pattern, with its modifiers.
 pub(super) struct Keyword {
-    /// As in [`KEYWORDS`].
+    /// The keyword as listed in [`KEYWORDS`].
     pub(super) name: &'static str,
     pub(super) case: LetterCase,
-    /// Without padding: `FM`, or `TM` before a name.
+    /// Whether padding is suppressed, by `FM` or by `TM` before a month or day name.
     pub(super) compact: bool,
-    /// `TH` or `th` after it.
+    /// The case of the ordinal suffix, if `TH` or `th` follows the keyword.
     pub(super) ordinal: Option<LetterCase>,
 }
 
@@ -68,6 +71,7 @@ pub(super) fn parse(mut text: &str, tdengine: bool) -> Vec<Element> {
     elements
 }
 
+/// Returns whether `c` separates fields in a pattern: punctuation or white space.
 pub(super) fn is_separator(c: char) -> bool {
     c.is_ascii_punctuation() || c.is_ascii_whitespace()
 }
@@ -85,7 +89,7 @@ fn take_keyword(text: &mut &str, name: &str) -> Option<LetterCase> {
     Some(case)
 }
 
-/// Takes one character or one quoted string off the front of a pattern, and returns what it stands for.
+/// Removes one character or one quoted string from the front of a pattern, and returns the literal text it represents.
 pub(crate) fn take_literal(text: &mut &str) -> String {
     let (mut literal, mut chars) = (String::new(), text.chars());
     match chars.next() {
@@ -101,7 +105,7 @@ pub(crate) fn take_literal(text: &mut &str) -> String {
     literal
 }
 
-/// Returns the English ordinal suffix for a text that ends in a number, and nothing for other texts.
+/// Returns the English ordinal suffix for a text that ends in a number, or an empty string for any other text.
 pub(crate) fn ordinal_suffix(text: &[u8], upper: bool) -> &'static str {
     let suffixes = match text {
         [.., b'1', b'0'..=b'9'] | [.., b'0' | b'4'..=b'9'] => ["th", "TH"],

@@ -1,4 +1,4 @@
-//! Prints a timestamp or an interval by a pattern.
+//! Formats a timestamp or an interval according to a `to_char` pattern.
 
 use arrow::datatypes::IntervalMonthDayNano;
 use model::{Result, error};
@@ -13,15 +13,16 @@ pub(super) struct TimeFields {
     year: i64,
     month: i64,
     day: i64,
-    /// The time of day.
+    /// The time of day in nanoseconds.
     nanos: i64,
-    /// None for an interval.
+    /// The calendar date, or `None` for an interval.
     date: Option<Date>,
-    /// The zone of a timestamp that has one, and its seconds since the epoch.
+    /// For a timestamp with time zone: the zone, and the seconds since the Unix epoch.
     zone: Option<(TimeZone, i64)>,
 }
 
 impl TimeFields {
+    /// Splits a timestamp into its fields in `zone`, or in UTC if it has no time zone.
     pub(super) fn of_timestamp(ticks: i64, per_second: i64, zone: Option<TimeZone>) -> Self {
         let (days, nanos) = split_local(zone.unwrap_or(TimeZone::UTC), ticks, per_second);
         let date = Date::from_days(days);
@@ -36,12 +37,14 @@ impl TimeFields {
         }
     }
 
+    /// Splits an interval into its fields.
     pub(super) fn of_interval(interval: IntervalMonthDayNano) -> Self {
         let (months, day) = (i64::from(interval.months), interval.days.into());
         Self { year: months / 12, month: months % 12, day, nanos: interval.nanoseconds, date: None, zone: None }
     }
 
-    /// Prints as `to_char` does. Fails with 22007 if the pattern asks an interval for what only a date has.
+    /// Formats the value as `to_char` does. Fails with 22007 if the value is an interval and the pattern has a field
+    /// that only dates have.
     pub(super) fn print(&self, pattern: &[Element]) -> Result<String> {
         let mut out = String::new();
         for element in pattern {

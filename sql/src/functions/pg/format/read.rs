@@ -1,4 +1,5 @@
-//! Reads the fields of a timestamp from a text, by a pattern. [`super::resolve`] makes a timestamp of them.
+//! Parses the fields of a timestamp from text according to a pattern. [`super::resolve`] combines them into a
+//! timestamp.
 
 use model::{Error, Result, error, fail};
 
@@ -28,7 +29,7 @@ pub(super) fn read_fields(text: &str, pattern: &[Element]) -> Result<ParsedField
     Ok(reader.fields)
 }
 
-/// Returns the usual number of digits of a field; None if it is no number.
+/// Returns the usual number of digits of a field, or `None` if the field is not numeric.
 fn digit_count(keyword: &Keyword) -> Option<usize> {
     Some(match keyword.name {
         "D" | "ID" | "Q" | "W" | "Y" | "I" => 1,
@@ -41,10 +42,11 @@ fn digit_count(keyword: &Keyword) -> Option<usize> {
     })
 }
 
+/// The state of parsing one text according to a pattern.
 struct FieldReader<'a> {
     text: &'a str,
     rest: &'a str,
-    /// `FX`: each separator of the pattern takes exactly one character.
+    /// Set by `FX`: each separator in the pattern consumes exactly one character.
     exact: bool,
     /// The number of characters skipped since the last field, minus the number in the pattern.
     surplus: isize,
@@ -82,7 +84,7 @@ impl FieldReader<'_> {
             ("FX", _) => {}
             ("TZ" | "OF", _) => self.read_zone(keyword)?,
             ("TZH", _) => {
-                // A separator of the pattern may have taken the sign.
+                // A separator in the pattern may have consumed the sign.
                 let sign_taken = self.surplus > 0 && self.text[..self.text.len() - self.rest.len()].ends_with('-');
                 self.fields.west = self.rest.starts_with('-') || sign_taken && !self.rest.starts_with('+');
                 self.rest = self.rest.strip_prefix(['+', '-']).unwrap_or(self.rest);
@@ -131,7 +133,7 @@ impl FieldReader<'_> {
         Ok(thousands * 1000 + self.read_number(keyword, Some(width))?.0)
     }
 
-    /// Reads one of the words that a keyword allows, and returns its number, from 1.
+    /// Reads one of the words that a keyword allows, and returns its 1-based position among them.
     fn read_word(&mut self, keyword: &Keyword) -> Option<i64> {
         match keyword.name {
             "MONTH" => self.read_one_of(&MONTH_NAMES),
@@ -146,7 +148,8 @@ impl FieldReader<'_> {
         }
     }
 
-    /// The last match counts, which among Roman numerals is the longest.
+    /// Reads one of `words` and returns its 1-based position. If several match, the last wins, which for Roman numerals
+    /// is the longest.
     fn read_one_of(&mut self, words: &[impl AsRef<str>]) -> Option<i64> {
         let is_next = |word: &str| self.rest.get(..word.len()).is_some_and(|start| start.eq_ignore_ascii_case(word));
         let at = words.iter().rposition(|word| is_next(word.as_ref()))?;
@@ -157,7 +160,7 @@ impl FieldReader<'_> {
     /// Reads `Z`, `+01`, `-05:30`, an abbreviation or the name of a zone.
     fn read_zone(&mut self, keyword: &Keyword) -> Result<()> {
         let (name, rest) = self.rest.split_at(self.rest.find(char::is_whitespace).unwrap_or(self.rest.len()));
-        // A separator of the pattern may have taken the sign.
+        // A separator in the pattern may have consumed the sign.
         let sign = self.text[..self.text.len() - self.rest.len()].chars().next_back();
         let name = match name.starts_with(|c: char| c.is_ascii_digit()) {
             true => format!("{}{name}", if sign == Some('-') { '-' } else { '+' }),

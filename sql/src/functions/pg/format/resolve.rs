@@ -1,4 +1,4 @@
-//! Combines the fields that a pattern found into one date and time, by PostgreSQL's rules of precedence.
+//! Combines the fields parsed with a pattern into one date and time, following PostgreSQL's rules of precedence.
 
 use model::{Result, error, fail};
 
@@ -7,7 +7,7 @@ use crate::functions::pg::time::SECOND_NS;
 use syntax::pgvalue::calendar::{Date, EPOCH_JULIAN_DAY};
 use syntax::pgvalue::{Fields, TimeZone};
 
-/// The number of `PM` and of `BC` among the words of their fields.
+/// The value of `half_of_day` for PM and of `era` for BC. Each is the second word that its field allows.
 const SECOND_WORD: i64 = 2;
 
 /// The date and time fields parsed from a text. As in PostgreSQL, a field that is 0 counts as missing.
@@ -16,16 +16,16 @@ pub(super) struct ParsedFields {
     era: i64,
     century: i64,
     year: i64,
-    /// Whether the year has more than two digits in the pattern, so that the century does not count.
+    /// Whether the pattern's year has more than two digits, in which case the century field is ignored.
     has_long_year: bool,
-    /// Whether the date is an ISO week date; None until a field decides it.
+    /// Whether the date is an ISO week date. `None` until a field determines it.
     is_iso: Option<bool>,
     month: i64,
     week: i64,
     week_of_month: i64,
     day: i64,
     day_of_year: i64,
-    /// From 1 for Monday.
+    /// The day of the week, starting with 1 for Monday.
     weekday: i64,
     julian_day: i64,
     half_of_day: i64,
@@ -34,13 +34,13 @@ pub(super) struct ParsedFields {
     minute: i64,
     second: i64,
     second_of_day: i64,
-    /// The nanoseconds of `MS`, of `US` or `FFn`, and of `NS`, which add up.
+    /// The nanoseconds given by `MS`, by `US` or `FFn`, and by `NS`. They are added together.
     fractions: [i64; 3],
-    /// Hours and minutes.
+    /// The hours and minutes of the time zone offset.
     offset: Option<(i64, i64)>,
     pub(super) west: bool,
     pub(super) zone: Option<TimeZone>,
-    /// `FFn`: the digits that the seconds are rounded to.
+    /// Set by `FFn`: the number of fractional digits to round the seconds to.
     pub(super) precision: Option<u32>,
 }
 
@@ -54,7 +54,8 @@ impl ParsedFields {
         if (is_iso || is_gregorian) && *self.is_iso.get_or_insert(is_iso) != is_iso {
             let error = error!(InvalidDatetimeFormat, "invalid combination of date conventions");
             return Err(error
-                .with_hint("A pattern has either ISO week fields (IYYY, IW, ID) or Gregorian ones (YYYY, MM, DD)."));
+                .with_hint("Use either ISO week fields (IYYY, IW, ID) or Gregorian fields (YYYY, MM, DD) in a pattern, \
+                     not both."));
         }
         self.has_twelve_hours |= matches!(name, "HH" | "HH12");
         let field = match name {
@@ -90,7 +91,7 @@ impl ParsedFields {
             "SSSS" | "SSSSS" => &mut self.second_of_day,
             "TZH" => &mut self.offset.get_or_insert_default().0,
             "TZM" => &mut self.offset.get_or_insert_default().1,
-            // A quarter and a Gregorian weekday determine no date.
+            // A quarter and a Gregorian weekday do not affect the date.
             _ => return Ok(()),
         };
         if *field != 0 && *field != value {
@@ -100,7 +101,7 @@ impl ParsedFields {
         Ok(())
     }
 
-    /// Returns the date, time and zone. Fails with 22008 if there is no such time; `text` is for the message.
+    /// Returns the date, time and zone. Fails with 22008 if a field is out of range; `text` is quoted in the message.
     pub(super) fn resolve(&self, text: &str) -> Result<Fields> {
         let overflow = || error!(DatetimeFieldOverflow, "date/time field value out of range: \"{text}\"");
         let hour = self.resolve_hour()?;
@@ -176,7 +177,7 @@ fn given_or(field: i64, default: i64) -> i64 {
     if field == 0 { default } else { field }
 }
 
-/// Completes a year of fewer than four digits.
+/// Expands a year of fewer than four digits to the matching year nearest to 2020.
 fn year_near_2020(year: i64) -> i64 {
     match year {
         70..100 => year + 1900,

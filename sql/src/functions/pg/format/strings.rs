@@ -6,7 +6,8 @@ use crate::catalogs::describe::quote_literal;
 use crate::catalogs::names::quote_ident;
 use crate::functions::pg::scalar::Cell;
 
-/// Fills a template with values, which are texts or NULL. [`crate::functions::bounded`] limits the widths.
+/// Substitutes values, which are strings or NULL, into a template. [`crate::functions::bounded`] limits the field
+/// widths.
 pub(super) fn format(template: &str, values: &[Cell]) -> Result<String> {
     let mut formatter = Formatter { rest: template, values, position: 0, out: String::new() };
     while let Some((plain, rest)) = formatter.rest.split_once('%') {
@@ -21,10 +22,11 @@ pub(super) fn format(template: &str, values: &[Cell]) -> Result<String> {
     Ok(formatter.out + formatter.rest)
 }
 
+/// The state of expanding one `format` template.
 struct Formatter<'a> {
     rest: &'a str,
     values: &'a [Cell],
-    /// The value that was used last, from 1.
+    /// The 1-based position of the most recently used value.
     position: usize,
     out: String,
 }
@@ -41,7 +43,7 @@ impl<'a> Formatter<'a> {
         number.transpose().map_err(|_| error!(NumericValueOutOfRange, "number is out of range"))
     }
 
-    /// Takes `n$`, if that comes next.
+    /// Consumes an argument position `n$`, if one comes next.
     fn take_position(&mut self) -> Result<Option<usize>> {
         let start = self.rest;
         match (self.take_number()?, self.take('$')) {
@@ -65,7 +67,7 @@ impl<'a> Formatter<'a> {
         }
     }
 
-    /// Takes `n`, `*` or `*n$`.
+    /// Consumes an optional field width: `n`, `*` or `*n$`.
     fn take_width(&mut self) -> Result<i32> {
         if !self.take('*') {
             return Ok(self.take_number()?.unwrap_or(0));

@@ -1,4 +1,4 @@
-//! Functions that write JSON out again token by token: `jsonb_pretty` and `json_strip_nulls`.
+//! Functions that reformat JSON token by token: `jsonb_pretty` and `json_strip_nulls`.
 
 use datafusion::logical_expr::ScalarUDF;
 
@@ -9,7 +9,7 @@ use crate::memory::work::room;
 use syntax::pgtype::PgType;
 use syntax::pgvalue::json::normal;
 
-/// Every function of this file.
+/// Returns `jsonb_pretty`, `json_strip_nulls` and `jsonb_strip_nulls`.
 pub(super) fn functions() -> [ScalarUDF; 3] {
     let all = [
         Scalar::new("jsonb_pretty", "t", PgType::TEXT, |_, args| {
@@ -48,7 +48,7 @@ fn tokens(json: &str) -> impl Iterator<Item = &str> {
     })
 }
 
-/// Calls `write` with each piece of the indented text and how often it repeats.
+/// Calls `write` with each piece of the indented text and the number of times to repeat it.
 fn indent(json: &str, mut write: impl FnMut(&str, usize)) {
     let (mut depth, mut previous) = (0, "");
     for token in tokens(json) {
@@ -64,7 +64,7 @@ fn indent(json: &str, mut write: impl FnMut(&str, usize)) {
     }
 }
 
-/// Leaves out white space and the fields of objects that are null.
+/// Removes white space and all object fields whose value is null.
 fn strip_nulls(json: &str) -> String {
     let mut kept: Vec<&str> = Vec::new();
     for token in tokens(json) {

@@ -16,7 +16,7 @@ use crate::functions::pg::scalar::Call;
 use crate::functions::pg::whole::Whole;
 use syntax::pgvalue::json::Json;
 
-/// The function that replaces each jsonb in a value by its ordering key. A text is taken for jsonb.
+/// Returns the function that replaces each jsonb in a value with its ordering key. Unlabeled text is treated as jsonb.
 pub(crate) fn ordering_key() -> &'static Arc<ScalarUDF> {
     static KEY: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
         Arc::new(Whole::udf("pg_jsonb_key", key_type, |call, args, _, _| keys(&args[0], &label_of(call))))
@@ -24,7 +24,7 @@ pub(crate) fn ordering_key() -> &'static Arc<ScalarUDF> {
     &KEY
 }
 
-/// `greatest` or `least` of jsonb.
+/// Returns the function `greatest` or `least` for jsonb.
 pub(crate) fn jsonb_extreme(greatest: bool) -> ScalarUDF {
     match greatest {
         true => Whole::udf("pg_jsonb_greatest", same_type, |_, args, count, _| choose_extreme(args, count, true)),
@@ -32,11 +32,12 @@ pub(crate) fn jsonb_extreme(greatest: bool) -> ScalarUDF {
     }
 }
 
-/// `pg_distinct_elements(array, descending, nulls_first)`: finishes `array_agg(DISTINCT …)`, which has compared texts.
+/// Returns the function `pg_distinct_elements(array, descending, nulls_first)`. It finishes `array_agg(DISTINCT …)` of
+/// jsonb, which has only removed duplicates with identical text.
 pub(super) fn distinct_elements() -> ScalarUDF {
     Whole::udf("pg_distinct_elements", same_type, |call, args, count, of| {
         let (Some(lists), DataType::List(item)) = (args[0].as_list_opt::<i32>(), of.data_type()) else {
-            return plan_err!("pg_distinct_elements takes an array");
+            return plan_err!("pg_distinct_elements requires an array argument");
         };
         let flag = |at: usize| args.get(at).and_then(|arg| arg.as_boolean_opt()).is_some_and(|of| of.true_count() > 0);
         let keys = keys(lists.values(), &label_of(call))?;
@@ -112,7 +113,8 @@ fn key_of(text: &str) -> Result<String> {
     Ok(key)
 }
 
-/// Null < string < number < boolean < array < object. Containers compare by their size first.
+/// Appends the ordering key of a value. The order is null < string < number < boolean < array < object, and containers
+/// are compared by size first.
 fn write_key(json: &Json, key: &mut String) {
     match json {
         Json::Null => key.push('a'),
@@ -133,7 +135,8 @@ fn write_key(json: &Json, key: &mut String) {
     }
 }
 
-/// The sign, the number of whole digits, the digits and an end mark. Below zero all are inverted.
+/// Appends the ordering key of a number: the sign, the count of integer digits, the digits and a terminator. For
+/// negative numbers, their order is inverted.
 fn write_number_key(number: &str, key: &mut String) {
     let magnitude = number.trim_start_matches('-');
     let (whole, fraction) = magnitude.split_once('.').unwrap_or((magnitude, ""));

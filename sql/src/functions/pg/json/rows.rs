@@ -1,4 +1,4 @@
-//! Takes JSON apart into rows. Each function gives one column as a list, which [`crate::compat`] unnests.
+//! Functions that expand JSON into rows. Each returns one column as a list, which [`crate::compat`] unnests.
 
 use std::sync::Arc;
 
@@ -16,10 +16,10 @@ use crate::functions::pg::scalar::{Cell, Scalar, int, text};
 use crate::functions::pg::whole::Whole;
 use syntax::pgtype::PgType;
 
-/// Dimensions of an array at most, as in PostgreSQL.
+/// The maximum number of array dimensions, as in PostgreSQL.
 const DIMENSIONS_MAX: usize = 6;
 
-/// Every function of this file.
+/// Returns the functions that expand JSON into rows and columns.
 pub(super) fn functions() -> Vec<ScalarUDF> {
     let columns = [
         Scalar::new("pg_json_column", "tt", PgType::TEXT, |_, args| Ok(column(args)?.map_or(Cell::Null, Cell::from))),
@@ -74,7 +74,7 @@ fn entries(json: &str) -> Result<(Vec<&str>, Vec<&str>)> {
     Ok(fields(json).ok_or_else(|| refuse("extract fields from", json))?.unzip())
 }
 
-/// Returns the parts of each document as a list. That of NULL is empty, and so gives no rows.
+/// Returns the parts of each document as a list. A NULL document yields an empty list, and therefore no rows.
 fn split(documents: &ArrayRef, parts: fn(&str) -> Result<Vec<&str>>, as_text: bool) -> Result<ArrayRef> {
     let mut lists = ListBuilder::new(StringBuilder::new());
     for document in cast(documents, &DataType::Utf8)?.as_string::<i32>() {
@@ -84,16 +84,16 @@ fn split(documents: &ArrayRef, parts: fn(&str) -> Result<Vec<&str>>, as_text: bo
     Ok(Arc::new(lists.finish()))
 }
 
-/// Returns the field of an object that fills a column of a record.
+/// Returns the object field that supplies a column of a record, or `None` if it is missing or null.
 fn column(args: &[Cell]) -> Result<Option<&str>> {
     let json = text(&args[0])?;
     if fields(json).is_none() {
-        return Err(refuse("make a record of", json));
+        return Err(refuse("build a record from", json));
     }
     Ok(value_of(json, text(&args[1])?).filter(|value| *value != "null"))
 }
 
-/// Writes a JSON array as the literal of an SQL array.
+/// Converts a JSON array to an SQL array literal.
 fn array_literal(json: &str, as_text: bool, depth: usize) -> String {
     if let Some(members) = members(json).filter(|_| depth <= DIMENSIONS_MAX) {
         let members: Vec<_> = members.into_iter().map(|member| array_literal(member, as_text, depth + 1)).collect();

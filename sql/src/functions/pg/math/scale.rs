@@ -1,4 +1,4 @@
-//! `scale`, `min_scale` and `trim_scale`: the digits of a numeric after its point.
+//! `scale`, `min_scale` and `trim_scale`, which work on the fractional digits of a numeric.
 
 use std::sync::Arc;
 
@@ -15,6 +15,7 @@ use crate::functions::pg::whole::{Whole, is_text, result_field};
 use syntax::pgtype::PgType;
 use syntax::pgvalue::numeric::{self, Shape, Shown};
 
+/// Returns the functions `scale`, `min_scale` and `trim_scale`.
 pub(super) fn functions() -> [ScalarUDF; 3] {
     fn returns(name: &str, fields: &[FieldRef], result: PgType) -> Result<FieldRef> {
         let accepted = matches!(fields, [value] if is_text(value) || Shape::of(value.data_type()).is_some());
@@ -39,13 +40,14 @@ pub(super) fn functions() -> [ScalarUDF; 3] {
     ]
 }
 
-/// Converts exact numbers, or their texts, to numerics that show no trailing zeros. Refuses to round.
+/// Converts exact numbers or numeric strings to numerics that print without trailing zeros. Fails if a value would have
+/// to be rounded.
 pub(crate) fn trim_scale(values: &ArrayRef) -> Result<ArrayRef> {
     let max = i32::from(Shape::FREE.scale);
     if scales(values, Shown::Free(0))?.iter().flatten().any(|scale| scale > max) {
         return Err(to_datafusion(error!(
             FeatureNotSupported,
-            "a numeric of varying scale can have at most {max} digits after the point"
+            "a numeric without a fixed scale can have at most {max} digits after the decimal point"
         )));
     }
     to_numeric(values, &Shape::FREE.arrow(), false)

@@ -1,4 +1,5 @@
-//! `width_bucket(value, low, high, count)` and `width_bucket(value, thresholds)`: the number of a histogram's bucket.
+//! `width_bucket(value, low, high, count)` and `width_bucket(value, thresholds)`, which return the number of the
+//! histogram bucket that contains a value.
 
 use std::sync::Arc;
 
@@ -26,6 +27,7 @@ use crate::functions::pg::whole::{Whole, is_text, result_field, undefined_functi
 use syntax::pgtype::PgType;
 use syntax::pgvalue::numeric::Shape;
 
+/// Returns the function `width_bucket`.
 pub(super) fn function() -> ScalarUDF {
     Whole::udf("width_bucket", result_type, |call, args, _, _| match args {
         [values, thresholds] => Ok(Arc::new(by_thresholds(call, values, thresholds)?)),
@@ -44,7 +46,8 @@ fn result_type(fields: &[FieldRef]) -> Result<FieldRef> {
     result_field("width_bucket", fields, accepted, PgType::INT4)
 }
 
-/// Numerics are divided exactly, unless a float is among the arguments.
+/// Finds each value's bucket among equal-width buckets. Numerics are divided exactly, unless one of the arguments is a
+/// float.
 fn by_bounds(call: &Call<'_>, args: &[ArrayRef]) -> Result<Int32Array> {
     let types = || args[..3].iter().map(|arg| arg.data_type());
     let is_exact = !types().any(DataType::is_floating) && types().any(DataType::is_decimal);
@@ -91,7 +94,8 @@ fn float_bucket([value, low, high]: [f64; 3], count: i32) -> model::Result<i32> 
     find_bucket([value, low, high], count, || Some((before + 1.0) as i32 - 1))
 }
 
-/// `buckets_before` counts the whole buckets before a value that is within the bounds, which may descend.
+/// Returns the bucket of a value, given bounds in ascending or descending order. For a value within the bounds,
+/// `buckets_before` counts the full buckets that precede it.
 fn find_bucket<T: PartialOrd>(
     [value, low, high]: [T; 3],
     count: i32,
@@ -112,7 +116,7 @@ fn find_bucket<T: PartialOrd>(
     bucket.ok_or_else(|| error!(NumericValueOutOfRange, "integer out of range"))
 }
 
-/// Counts the thresholds, which are sorted, that are not above the value.
+/// Finds each value's bucket by counting the thresholds that do not exceed it. The thresholds must be sorted.
 fn by_thresholds(call: &Call<'_>, values: &ArrayRef, lists: &ArrayRef) -> Result<Int32Array> {
     let undefined = || undefined_function("width_bucket", call.fields);
     let lists = match lists.data_type() {
@@ -142,7 +146,7 @@ fn by_thresholds(call: &Call<'_>, values: &ArrayRef, lists: &ArrayRef) -> Result
     (0..lists.len()).map(|row| (values.is_valid(row) && lists.is_valid(row)).then(|| search(row)).transpose()).collect()
 }
 
-/// Converts two arrays to one type whose order in Arrow is that of SQL.
+/// Converts two arrays to a common type that Arrow orders in the same way as SQL.
 fn make_comparable(call: &Call<'_>, arrays: [&ArrayRef; 2]) -> Result<[ArrayRef; 2]> {
     let types = arrays.map(|array| array.data_type());
     let is_time = |of: &&DataType| matches!(of, DataType::Timestamp(..) | DataType::Date32);

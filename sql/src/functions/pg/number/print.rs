@@ -1,4 +1,4 @@
-//! Prints a number by a pattern.
+//! Formats a number according to a `to_char` pattern.
 
 use arrow::datatypes::i256;
 
@@ -16,8 +16,8 @@ pub(crate) enum Number {
 }
 
 impl Number {
-    /// Returns the number times 10^`shift`, rounded to `places` digits after the point. A float gets only those that are
-    /// significant.
+    /// Returns the number times 10^`shift` as text, rounded to `places` fractional digits. A float gets only its
+    /// significant digits.
     fn fixed(self, shift: usize, places: usize) -> String {
         match self {
             Self::Float(value, significant) => {
@@ -38,7 +38,7 @@ impl Number {
         }
     }
 
-    /// Returns the mantissa and the exponent; None for NaN and infinity.
+    /// Returns the mantissa and the exponent, or `None` for NaN and infinity.
     fn scientific(self, places: usize) -> Option<(String, i64)> {
         match self {
             Self::Float(value, _) => {
@@ -93,8 +93,8 @@ impl NumberPattern {
         self.elements.iter().map(print).collect()
     }
 
-    /// Takes one character for each digit and point of the pattern. Adds the zeros that `0` asks for, and blanks those
-    /// that are not shown.
+    /// Adds the zeros that `0` in the pattern requires, and replaces suppressed zeros with spaces. `cells` has one
+    /// character for each digit and decimal point of the pattern.
     fn adjust_zeros(&self, mut cells: Vec<u8>) -> Vec<u8> {
         let places = self.elements.iter().filter(|element| matches!(element, Element::Digit { .. } | Element::Point));
         let forced: Vec<bool> = places.map(|element| *element == Element::Digit { forced: true }).collect();
@@ -112,7 +112,7 @@ impl NumberPattern {
         cells
     }
 
-    /// Returns what stands right before and right after the digits.
+    /// Returns the sign text that goes directly before and directly after the digits.
     fn signs(&self, negative: bool) -> (&'static str, &'static str) {
         let sign = if negative { "-" } else { "+" };
         let blank = if self.compact { "" } else { " " };

@@ -1,4 +1,5 @@
-//! Reads a number by a pattern. As in PostgreSQL, each element takes about one character, and what is left over is skipped.
+//! Parses a number according to a `to_number` pattern. As in PostgreSQL, each pattern element consumes about one
+//! character, and any remaining text is ignored.
 
 use std::iter::Peekable;
 use std::str::Chars;
@@ -7,13 +8,13 @@ use model::{Result, fail};
 
 use super::{Element, NumberPattern, SignStyle};
 
-/// Returns `to_number(text, pattern)` as decimal text; None for an empty pattern.
+/// Returns `to_number(text, pattern)` as decimal text, or `None` if the pattern is empty.
 pub(crate) fn parse_number(text: &str, pattern: &str) -> Result<Option<String>> {
     NumberPattern::parse(pattern)?.read(text)
 }
 
 impl NumberPattern {
-    /// Returns the number in `text` as decimal text; None if the pattern is empty.
+    /// Returns the number in `text` as decimal text, or `None` if the pattern is empty.
     pub(crate) fn read(&self, text: &str) -> Result<Option<String>> {
         if self.scientific || self.is_roman() {
             fail!(FeatureNotSupported, "\"{}\" not supported for input", if self.scientific { "EEEE" } else { "RN" });
@@ -41,6 +42,7 @@ impl NumberPattern {
     }
 }
 
+/// The state of parsing one number according to a pattern.
 struct NumberReader<'a> {
     pattern: &'a NumberPattern,
     input: Peekable<Chars<'a>>,

@@ -1,4 +1,4 @@
-//! `date_bin`, and TimescaleDB's `time_bucket`: the start of the bucket that holds a value.
+//! `date_bin` and TimescaleDB's `time_bucket`, which return the start of the bucket that contains a value.
 
 use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, Int64Array, IntervalMonthDayNanoArray};
 use arrow::compute::{CastOptions, cast_with_options, nullif};
@@ -22,6 +22,7 @@ use syntax::pgvalue::calendar::Date;
 /// The default origin of `time_bucket`: Monday 2000-01-03, in seconds since the epoch.
 const MONDAY_S: i64 = 946_857_600;
 
+/// Returns the functions `date_bin` and `time_bucket`.
 pub(super) fn functions() -> [ScalarUDF; 2] {
     [Whole::udf("date_bin", date_bin_type, date_bin), Whole::udf("time_bucket", time_bucket_type, time_bucket)]
 }
@@ -77,7 +78,7 @@ struct BucketOptions {
 }
 
 impl BucketOptions {
-    /// Reads `(origin)`, `(offset)` or `(zone [, origin [, offset]])`.
+    /// Parses the optional arguments: `(origin)`, `(offset)` or `(zone [, origin [, offset]])`.
     fn read(args: &[ArrayRef]) -> Result<Self> {
         Ok(match args {
             [] => Self::default(),
@@ -86,7 +87,7 @@ impl BucketOptions {
                     Err(_) if text.contains(|c: char| c.is_ascii_digit()) || text == "epoch" => Ok(None),
                     zone => zone.map(Some),
                 };
-                // A text that is no zone is an origin.
+                // A string that is not a time zone is an origin.
                 let zones: Vec<_> = parse_texts(texts, parse)?.into_iter().map(Option::flatten).collect();
                 let is_zone: BooleanArray = zones.iter().map(|zone| Some(zone.is_some())).collect();
                 Self { zones, origins: Some(nullif(texts, &is_zone)?), offsets: None }
@@ -114,10 +115,10 @@ fn time_bucket(call: &Call<'_>, args: &[ArrayRef], _: usize, result: &FieldRef) 
     let origins = origins.map(|origins| series::ticks(call, &origins, times.zoned, per_second)).transpose()?;
     let offsets = offsets.map(|offsets| read_intervals(call, &offsets)).transpose()?;
     let default_zone = if *args[1].data_type() == DataType::Date32 { session_zone } else { TimeZone::UTC };
-    // After a zone, NULL stands for the default origin or offset.
+    // After a time zone argument, NULL selects the default origin or offset.
     map_rows(&args[..args.len().min(3)], result, |row| {
         let zone = zones.get(row).copied().flatten();
-        // With a zone given, a timestamp without one is a reading of the session's clock.
+        // If a time zone is given, a timestamp without time zone is interpreted in the session's time zone.
         let clock = if zone.is_some() && !times.zoned { session_zone } else { TimeZone::UTC };
         let instant = |ticks| if clock == TimeZone::UTC { ticks } else { to_utc(clock, ticks, per_second) };
         let zone = zone.unwrap_or(default_zone);
@@ -138,10 +139,10 @@ fn round_down(value: i64, step: i128, origin: i64) -> Result<i64> {
     i64::try_from(i128::from(value) - excess).map_err(|_| out_of_range("timestamp"))
 }
 
-/// Buckets of one width, on a clock without summer time.
+/// A grid of buckets of equal width, in a local time without daylight saving changes.
 struct Buckets {
     width: IntervalMonthDayNano,
-    /// The start of one of them.
+    /// The start of any one bucket.
     origin: i64,
     per_second: i64,
 }
@@ -151,7 +152,7 @@ impl Buckets {
         Date::from_days(ticks.div_euclid(self.per_second * 86_400))
     }
 
-    /// Makes buckets of months begin on the first day of a month, as those of `time_bucket` do.
+    /// Makes monthly buckets start on the first day of a month, as `time_bucket` requires.
     fn align_to_months(mut self) -> Result<Self> {
         if self.width.months != 0 && !is_infinite(self.origin) {
             let date = self.date_of(self.origin);
@@ -178,7 +179,7 @@ impl Buckets {
             return round_down(ticks, step, self.origin);
         }
         if days != 0 || nanoseconds != 0 {
-            return refuse("a bucket of months cannot have days or hours too");
+            return refuse("a bucket width in months cannot also have a day or time component");
         }
         let start_within = |apart: i64| {
             let months = i32::try_from(round_down(apart, months.into(), 0)?).map_err(|_| out_of_range("timestamp"))?;
@@ -192,7 +193,8 @@ impl Buckets {
         }
     }
 
-    /// Lays the buckets, shifted by `offset`, on the clock of a zone. The result is never later than `ticks`.
+    /// Returns the start of the bucket that contains `ticks`, with the buckets laid out in the local time of `zone` and
+    /// shifted by `offset`. The result is never later than `ticks`.
     fn start_in_zone(&self, ticks: i64, zone: TimeZone, offset: Option<IntervalMonthDayNano>) -> Result<i64> {
         let local = to_local(zone, ticks, self.per_second);
         let shift = |ticks, by| moved(ticks, by, TimeZone::UTC, self.per_second);
@@ -203,7 +205,7 @@ impl Buckets {
         if zone == TimeZone::UTC || is_infinite(ticks) {
             return Ok(start);
         }
-        // A day begins once, even if its first hour is repeated.
+        // If the first hour of a day is repeated, the day starts at its first occurrence.
         if (self.width.months != 0 || self.width.days != 0)
             && let Some(east) = zone.offsets_of_local(start.div_euclid(self.per_second)).earliest()
         {

@@ -1,4 +1,4 @@
-//! `make_date`, `make_time`, `make_timestamp`, `make_timestamptz` and `make_interval`.
+//! The date and time constructors `make_date`, `make_time`, `make_timestamp`, `make_timestamptz` and `make_interval`.
 
 use std::sync::Arc;
 
@@ -23,6 +23,7 @@ use syntax::pgvalue::{IntervalSum, TimeZone};
 /// The units of `make_interval`'s arguments before the seconds.
 const INTERVAL_UNITS: [Unit; 6] = [Unit::YEAR, Unit::MONTH, Unit::WEEK, Unit::DAY, Unit::HOUR, Unit::MINUTE];
 
+/// Returns the date and time constructor functions.
 pub(super) fn functions() -> [ScalarUDF; 5] {
     [
         Scalar::new("make_date", "iii", PgType::DATE, |_, args| Ok(to_date32(make_date(args)?.days)?.into())).udf(),
@@ -45,7 +46,7 @@ pub(super) fn functions() -> [ScalarUDF; 5] {
     ]
 }
 
-/// Whether the arguments are integers, or any number at the position of the seconds.
+/// Returns whether all arguments are integers or text. The argument at `seconds_at` may be any number.
 fn accepts(fields: &[FieldRef], seconds_at: usize) -> bool {
     fields.iter().enumerate().all(|(at, field)| {
         is_text(field) || field.data_type().is_integer() || at == seconds_at && field.data_type().is_numeric()
@@ -71,7 +72,7 @@ fn construct<T: ArrowPrimitiveType, const N: usize>(
     Ok(Arc::new((0..rows).map(make_row).collect::<Result<PrimitiveArray<T>>>()?))
 }
 
-/// Negative years are before Christ, and there is no year 0.
+/// Builds a date from a year, month and day. Negative years are BC, and there is no year 0.
 fn make_date(args: &[Cell]) -> Result<Date> {
     let [year, month, day] = [int(&args[0])?, int(&args[1])?, int(&args[2])?];
     let date = Date::new(year + i64::from(year < 0), month, day).filter(|_| year != 0);

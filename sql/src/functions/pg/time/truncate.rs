@@ -1,4 +1,4 @@
-//! `date_trunc(unit, x [, zone])` of timestamps and intervals.
+//! `date_trunc(unit, x [, zone])` for timestamps and intervals.
 
 use std::sync::Arc;
 
@@ -17,6 +17,7 @@ use syntax::pgtype::PgType;
 use syntax::pgvalue::calendar::{Date, Unit};
 use syntax::pgvalue::{TimeZone, truncate_interval};
 
+/// Returns the function `date_trunc`.
 pub(super) fn function() -> ScalarUDF {
     Whole::udf("date_trunc", result_type, date_trunc)
 }
@@ -62,7 +63,7 @@ fn truncate(unit: Unit, zone: TimeZone, ticks: i64, per_second: i64) -> Result<i
     }
     let (days, nanos) = split_local(zone, ticks, per_second);
     let first_day = match unit {
-        // The offset is kept, so that an hour that is repeated stays two hours.
+        // Keep the UTC offset, so that the two occurrences of a repeated hour stay distinct.
         Unit::Nanos(step) => {
             return ticks.checked_sub(nanos % step / (SECOND_NS / per_second)).ok_or_else(|| out_of_range("timestamp"));
         }

@@ -1,4 +1,4 @@
-//! ALTER, DROP and TRUNCATE.
+//! Parses ALTER, DROP and TRUNCATE statements.
 
 use model::{Result, error};
 use sqlparser::tokenizer::Token;
@@ -8,6 +8,7 @@ use super::{cluster, database, dnode, refuse_object, replica, user};
 use crate::parser::cursor::Cursor;
 use crate::statement::{AlterTable, ColumnName, Other, Statement};
 
+/// Parses an ALTER statement of any kind.
 pub(super) fn alter(cursor: &mut Cursor<'_>) -> Result<Statement> {
     cursor.expect("ALTER")?;
     match cursor.word_ahead().as_deref() {
@@ -97,7 +98,7 @@ fn add(cursor: &mut Cursor<'_>, table: &str) -> Result<AlterTable> {
     Ok(if tag { AlterTable::AddTag(definition.column) } else { AlterTable::AddColumn(definition.column) })
 }
 
-/// Takes the word TAG, unless it is the column's own name.
+/// Consumes the keyword TAG, unless it is the column's own name. Returns whether it was consumed.
 fn is_tag(cursor: &mut Cursor<'_>) -> bool {
     cursor.is_name(1) && cursor.eat("TAG")
 }
@@ -157,7 +158,7 @@ fn rename(cursor: &mut Cursor<'_>) -> Result<AlterTable> {
     Ok(if tag { AlterTable::RenameTag(from, to) } else { AlterTable::RenameColumn(from, to) })
 }
 
-/// `a = v, b = v`, behind SET TAG; the word TAG may be repeated.
+/// Parses the assignments `a = v, b = v` after SET TAG.
 fn set_tags(cursor: &mut Cursor<'_>) -> Result<Vec<(ColumnName, sqlparser::ast::Expr)>> {
     cursor.list(|cursor| {
         let tag = cursor.column()?;
@@ -165,7 +166,7 @@ fn set_tags(cursor: &mut Cursor<'_>) -> Result<Vec<(ColumnName, sqlparser::ast::
         let value = if let Token::Word(word) = &cursor.peek(0).token
             && word.quote_style.is_some()
         {
-            // TDengine's string in double quotes.
+            // TDengine allows a string in double quotes.
             let text = cursor.string()?;
             sqlparser::ast::Expr::Value(sqlparser::ast::Value::SingleQuotedString(text).into())
         } else {
@@ -175,6 +176,7 @@ fn set_tags(cursor: &mut Cursor<'_>) -> Result<Vec<(ColumnName, sqlparser::ast::
     })
 }
 
+/// Parses a DROP statement of any kind.
 pub(super) fn drop(cursor: &mut Cursor<'_>) -> Result<Statement> {
     cursor.expect("DROP")?;
     let Some(word) = cursor.word_ahead() else { return Err(cursor.unexpected()) };
@@ -224,6 +226,7 @@ pub(super) fn drop(cursor: &mut Cursor<'_>) -> Result<Statement> {
     }
 }
 
+/// Parses a TRUNCATE statement.
 pub(super) fn truncate(cursor: &mut Cursor<'_>) -> Result<Statement> {
     cursor.expect("TRUNCATE")?;
     cursor.eat("TABLE");

@@ -1,4 +1,4 @@
-//! BACKUP and RESTORE of databases, PROMOTE STANDBY, and what SHOW tells of them.
+//! Parses BACKUP, RESTORE, PROMOTE STANDBY, and the SHOW statements for backups and archives.
 
 use model::backup::{BackupOptions, RestoreOrder, TableRestore};
 use model::ddl_log::DdlFilter;
@@ -9,14 +9,14 @@ use super::database;
 use crate::parser::cursor::Cursor;
 use crate::statement::{DatabaseOption, Show, ShowArchivedDdl, Statement, TimeBound};
 
-/// `BACKUP { DATABASE d [, …] | CLUSTER } TO 'url' [WITH (…)]`.
+/// Parses `BACKUP { DATABASE d [, …] | CLUSTER } TO 'url' [WITH (…)]`.
 pub(super) fn back_up(cursor: &mut Cursor<'_>) -> Result<Statement> {
     cursor.expect("BACKUP")?;
     let (databases, mut options) = subject_and_store(cursor)?;
     let mut new_store = false;
     with(cursor, |cursor| {
         if !cursor.eat("NEW_STORE") {
-            return backup_option(cursor, &mut options, "BACKUP takes FULL, NEW_STORE and USERS");
+            return backup_option(cursor, &mut options, "Valid options for BACKUP are FULL, NEW_STORE and USERS");
         }
         new_store = !cursor.is_token(&Token::Eq) || either(cursor, "NEW_STORE", ["true", "false"])?;
         Ok(())
@@ -24,7 +24,7 @@ pub(super) fn back_up(cursor: &mut Cursor<'_>) -> Result<Statement> {
     Ok(Statement::BackUp { databases, options, new_store })
 }
 
-/// `{ DATABASE d [, …] | CLUSTER } TO 'url'`.
+/// Parses `{ DATABASE d [, …] | CLUSTER } TO 'url'`.
 pub(super) fn subject_and_store(cursor: &mut Cursor<'_>) -> Result<(Vec<String>, BackupOptions)> {
     let mut databases = Vec::new();
     if !cursor.eat("CLUSTER") {
@@ -35,7 +35,7 @@ pub(super) fn subject_and_store(cursor: &mut Cursor<'_>) -> Result<(Vec<String>,
     Ok((databases, BackupOptions { url: cursor.string()?, ..BackupOptions::default() }))
 }
 
-/// FULL or USERS. Any other word is refused with the hint.
+/// Parses the backup option FULL or USERS. Any other word is a syntax error with the given hint.
 pub(super) fn backup_option(cursor: &mut Cursor<'_>, options: &mut BackupOptions, hint: &str) -> Result<()> {
     match cursor.eat_any(&["FULL", "USERS"]) {
         Some("FULL") => options.full = !cursor.is_token(&Token::Eq) || either(cursor, "FULL", ["true", "false"])?,
@@ -45,7 +45,7 @@ pub(super) fn backup_option(cursor: &mut Cursor<'_>, options: &mut BackupOptions
     Ok(())
 }
 
-/// `[word 't']`.
+/// Parses an optional clause that consists of `word` and a timestamp string.
 pub(super) fn time_after(cursor: &mut Cursor<'_>, word: &str) -> Result<Option<TimeBound>> {
     if !cursor.eat(word) {
         return Ok(None);
@@ -53,7 +53,7 @@ pub(super) fn time_after(cursor: &mut Cursor<'_>, word: &str) -> Result<Option<T
     Ok(Some(TimeBound { position: cursor.position(), text: cursor.string()? }))
 }
 
-/// Reads a table's name. Returns its database, which is empty for the session's, and the table.
+/// Parses a table name. Returns its database, which is empty for the session's current database, and the table.
 fn qualified_table(cursor: &mut Cursor<'_>) -> Result<(String, String)> {
     let table = cursor.table()?;
     let database = match table.qualifier.as_slice() {
@@ -67,7 +67,7 @@ fn qualified_table(cursor: &mut Cursor<'_>) -> Result<(String, String)> {
     Ok((database.to_owned(), table.name))
 }
 
-/// `{ TABLE t | DATABASE d | CLUSTER } FROM 'url' [AS name]`.
+/// Parses `{ TABLE t | DATABASE d | CLUSTER } FROM 'url' [AS name]`.
 fn restored(cursor: &mut Cursor<'_>) -> Result<RestoreOrder> {
     let (mut database, mut table) = (None, None);
     if cursor.eat_any(&["TABLE", "STABLE"]).is_some() {
@@ -91,7 +91,7 @@ fn restored(cursor: &mut Cursor<'_>) -> Result<RestoreOrder> {
     Ok(order)
 }
 
-/// `RESTORE { TABLE t | DATABASE d | CLUSTER } FROM 'url' [AS name] [TO TIMESTAMP 't'] [FOLLOW] [WITH (…)]`.
+/// Parses `RESTORE { TABLE t | DATABASE d | CLUSTER } FROM 'url' [AS name] [TO TIMESTAMP 't'] [FOLLOW] [WITH (…)]`.
 pub(super) fn restore(cursor: &mut Cursor<'_>) -> Result<Statement> {
     cursor.expect("RESTORE")?;
     let (mut order, mut time) = (restored(cursor)?, None);
@@ -106,14 +106,14 @@ pub(super) fn restore(cursor: &mut Cursor<'_>) -> Result<Statement> {
     if order.follow
         && (order.database.is_some() || time.is_some() || order.backup.is_some() || order.options.skip_damaged)
     {
-        return Err(error!(InvalidParameterValue, "a standby follows a whole cluster, to its last write")
-            .with_hint("Write RESTORE CLUSTER FROM 'url' FOLLOW, with no options but CLUSTER, REPLICA and KEEP")
+        return Err(error!(InvalidParameterValue, "FOLLOW can only be used to restore a whole cluster to its latest state")
+            .with_hint("Use RESTORE CLUSTER FROM 'url' FOLLOW. The only options allowed with it are CLUSTER, REPLICA and KEEP")
             .at(position));
     }
     Ok(Statement::Restore(Box::new(order), time))
 }
 
-/// One option of RESTORE. Those that databases have are written as there.
+/// Parses one option of RESTORE. REPLICA and KEEP have the same syntax as the database options.
 fn option(cursor: &mut Cursor<'_>, order: &mut RestoreOrder) -> Result<()> {
     if cursor.eat("BACKUP") {
         cursor.eat_token(&Token::Eq);
@@ -123,7 +123,7 @@ fn option(cursor: &mut Cursor<'_>, order: &mut RestoreOrder) -> Result<()> {
     } else if cursor.eat("CLUSTER") {
         order.cluster = Some(cluster_id(cursor)?);
     } else if let Some(table) = &mut order.table {
-        let hint = "RESTORE TABLE takes BACKUP, CHILD_PREFIX, CLUSTER and DAMAGED";
+        let hint = "Valid options for RESTORE TABLE are BACKUP, CHILD_PREFIX, CLUSTER and DAMAGED";
         cursor.expect("CHILD_PREFIX").map_err(|error| error.with_hint(hint))?;
         cursor.eat_token(&Token::Eq);
         table.child_prefix = Some(cursor.string()?);
@@ -131,13 +131,13 @@ fn option(cursor: &mut Cursor<'_>, order: &mut RestoreOrder) -> Result<()> {
         match cursor.is_any(&["REPLICA", "KEEP"]).then(|| database::option(cursor, true)).transpose()? {
             Some(DatabaseOption::Replica(replica)) => order.options.replica = Some(replica),
             Some(DatabaseOption::KeepMinutes(keep)) => order.options.keep_minutes = Some(keep),
-            _ => return Err(cursor.unexpected().with_hint("RESTORE takes BACKUP, CLUSTER, DAMAGED, KEEP and REPLICA")),
+            _ => return Err(cursor.unexpected().with_hint("Valid options for RESTORE are BACKUP, CLUSTER, DAMAGED, KEEP and REPLICA")),
         }
     }
     Ok(())
 }
 
-/// A cluster as SHOW CLUSTER has it: its name in quotes, or its id.
+/// Parses a reference to a cluster as SHOW CLUSTER prints it: its name in quotes, or its numeric ID.
 fn cluster_id(cursor: &mut Cursor<'_>) -> Result<u64> {
     cursor.eat_token(&Token::Eq);
     if !cursor.is_string() {
@@ -146,26 +146,27 @@ fn cluster_id(cursor: &mut Cursor<'_>) -> Result<u64> {
     let (position, name) = (cursor.position(), cursor.string()?);
     u64::from_str_radix(&name, 16).map_err(|_| {
         error!(InvalidParameterValue, "invalid value for CLUSTER: \"{name}\"")
-            .with_hint("A cluster's name has 16 hexadecimal digits: see SHOW BACKUPS or SHOW CLUSTER")
+            .with_hint("A cluster name consists of 16 hexadecimal digits; see SHOW BACKUPS or SHOW CLUSTER")
             .at(position)
     })
 }
 
+/// Parses an optional `WITH (…)` clause, calling `option` for each item in it.
 pub(super) fn with(cursor: &mut Cursor<'_>, option: impl FnMut(&mut Cursor<'_>) -> Result<()>) -> Result<()> {
     if cursor.eat("WITH") { cursor.parenthesized(option).map(drop) } else { Ok(()) }
 }
 
-/// Whether the value of an option is the first of the two that it takes.
+/// Parses the value of an option that has two allowed values, and returns whether it is the first.
 pub(super) fn either(cursor: &mut Cursor<'_>, name: &str, [first, second]: [&str; 2]) -> Result<bool> {
     cursor.eat_token(&Token::Eq);
     let (position, value) = (cursor.position(), cursor.option_value()?.to_ascii_lowercase());
     if value != first && value != second {
-        return Err(error!(InvalidParameterValue, "{name} takes '{first}' or '{second}'").at(position));
+        return Err(error!(InvalidParameterValue, "{name} must be '{first}' or '{second}'").at(position));
     }
     Ok(value == first)
 }
 
-/// `CLUSTER [WAL_ARCHIVE 'url'] [ARCHIVE_INTERVAL n]`, behind ALTER.
+/// Parses `CLUSTER [WAL_ARCHIVE 'url'] [ARCHIVE_INTERVAL n]` after ALTER.
 pub(super) fn archive_cluster(cursor: &mut Cursor<'_>) -> Result<Statement> {
     cursor.expect("CLUSTER")?;
     let mut options = Vec::new();
@@ -175,14 +176,15 @@ pub(super) fn archive_cluster(cursor: &mut Cursor<'_>) -> Result<Statement> {
     Ok(Statement::ArchiveCluster(options))
 }
 
-/// `PROMOTE STANDBY [FORCE]`.
+/// Parses `PROMOTE STANDBY [FORCE]`.
 pub(super) fn promote(cursor: &mut Cursor<'_>) -> Result<Statement> {
     cursor.expect("PROMOTE")?;
     cursor.expect("STANDBY")?;
     Ok(Statement::Promote { force: cursor.eat("FORCE") })
 }
 
-/// `BACKUPS [FROM 'url']`, `BACKUP SCHEDULES`, `ARCHIVED DDL [FROM 'url'] [DATABASE d] [SINCE 't']` or `WAL ARCHIVE`, behind SHOW.
+/// Parses what follows SHOW if it is `BACKUPS [FROM 'url']`, `BACKUP SCHEDULES`, `ARCHIVED DDL [FROM 'url'] [DATABASE
+/// d] [SINCE 't']` or `WAL ARCHIVE`. Returns `None` otherwise.
 pub(super) fn show(cursor: &mut Cursor<'_>) -> Result<Option<Show>> {
     if cursor.eat_all(&["BACKUP", "SCHEDULES"]) {
         return Ok(Some(Show::BackupSchedules));

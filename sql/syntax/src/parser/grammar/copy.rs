@@ -1,4 +1,4 @@
-//! COPY with every spelling of its options.
+//! Parses COPY statements, with both the current and the legacy syntax of their options.
 
 use model::{Result, error};
 use sqlparser::tokenizer::Token;
@@ -8,7 +8,7 @@ use crate::parser::cursor::Cursor;
 use crate::pgvalue::{CopyFormat, ForceQuote};
 use crate::statement::{Copy, Statement};
 
-/// What was asked for, before it is known whether it fits the format.
+/// The options of a COPY as written, before they are validated against the format.
 #[derive(Default)]
 struct Options {
     format: Option<String>,
@@ -21,6 +21,7 @@ struct Options {
     encoding: Option<&'static str>,
 }
 
+/// Parses a COPY statement.
 pub(super) fn copy(cursor: &mut Cursor<'_>) -> Result<Statement> {
     cursor.expect("COPY")?;
     let mut options = Options::default();
@@ -49,8 +50,8 @@ pub(super) fn copy(cursor: &mut Cursor<'_>) -> Result<Statement> {
     let stream = if from { "STDIN" } else { "STDOUT" };
     if cursor.is_string() || cursor.is(0, "PROGRAM") {
         return Err(cursor
-            .refuse("COPY of a file or program on the server")
-            .with_hint(format!("use COPY … {stream}; psql's \\copy reads and writes files of the client")));
+            .refuse("COPY to or from a file or program on the server")
+            .with_hint(format!("use COPY … {stream}, or psql's \\copy to read and write files on the client")));
     }
     if cursor.eat_any(&["STDIN", "STDOUT"]).is_none() {
         return Err(cursor.unexpected());
@@ -82,7 +83,7 @@ fn read_options(cursor: &mut Cursor<'_>, options: &mut Options) -> Result<()> {
     Ok(())
 }
 
-/// `NAME [value]` inside the parentheses.
+/// Parses one `NAME [value]` option of the parenthesized syntax.
 fn new_option(cursor: &mut Cursor<'_>, options: &mut Options) -> Result<()> {
     let position = cursor.position();
     let name = cursor.identifier()?.to_ascii_lowercase();
@@ -124,7 +125,7 @@ fn once(again: bool, position: u32) -> Result<()> {
     if again { Err(error!(SyntaxError, "conflicting or redundant options").at(position)) } else { Ok(()) }
 }
 
-/// An option of the syntax before PostgreSQL 9: words without parentheses.
+/// Parses one option of the syntax used before PostgreSQL 9, which has no parentheses.
 fn old_option(cursor: &mut Cursor<'_>, options: &mut Options) -> Result<()> {
     let Some(word) = cursor.word_ahead() else { return Err(cursor.unexpected()) };
     let position = cursor.position();
@@ -169,7 +170,7 @@ fn old_option(cursor: &mut Cursor<'_>, options: &mut Options) -> Result<()> {
             });
             Ok(())
         }
-        "FORCE" => Err(cursor.refuse("COPY … FORCE NULL and FORCE NOT NULL")),
+        "FORCE" => Err(cursor.refuse("COPY with FORCE NULL or FORCE NOT NULL")),
         _ => Err(cursor.unexpected()),
     }
 }
@@ -197,7 +198,7 @@ fn flag(cursor: &mut Cursor<'_>, name: &str) -> Result<bool> {
 }
 
 impl Options {
-    /// The format with PostgreSQL's defaults and checks.
+    /// Validates the options as PostgreSQL does, fills in the defaults, and returns the format.
     fn format(self, from: bool) -> Result<CopyFormat> {
         let format = self.format.as_deref().unwrap_or("text");
         let refuse = |what: &str| Err(error!(FeatureNotSupported, "COPY {what}"));

@@ -1,7 +1,8 @@
-//! CREATE, ALTER and USE DATABASE, and the commands FLUSH, COMPACT, KILL COMPACT and TRIM.
+//! Parses CREATE, ALTER and USE DATABASE, and the commands FLUSH, COMPACT, KILL COMPACT and TRIM.
 //!
-//! Every option of TDengine is in one of three tables: [`NUMBERS`] with its range, [`IGNORED`] without effect here, or
-//! refused by name. PostgreSQL's options of CREATE DATABASE are ignored too, except an encoding other than UTF-8.
+//! Three tables classify the database options. [`NUMBERS`] lists integer options with their ranges, [`IGNORED`] lists
+//! options that have no effect, and [`REFUSED`] lists unsupported ones. PostgreSQL's options for CREATE DATABASE are
+//! ignored, except that an encoding other than UTF-8 is rejected.
 
 use std::ops::RangeInclusive;
 
@@ -14,7 +15,7 @@ use crate::parser::cursor::Cursor;
 use crate::parser::markers::{Duration, Unit};
 use crate::statement::{DatabaseOption, Statement, TimeBound};
 
-/// An option whose value is a whole number.
+/// The description of a database option whose value is an integer.
 struct NumberOption {
     name: &'static str,
     range: RangeInclusive<i64>,
@@ -24,7 +25,8 @@ struct NumberOption {
 
 const I32_MAX: i64 = i32::MAX as i64;
 
-/// Whole-number options, with the ranges of TDengine (REPLICA: of this server) and whether ALTER takes them.
+/// The integer options, each with its range and whether ALTER DATABASE accepts it. The ranges are TDengine's, except
+/// that of REPLICA.
 const NUMBERS: &[NumberOption] = &[
     number("VGROUPS", 1..=1024, false, |n| DatabaseOption::Vgroups(n as u32)),
     number("REPLICA", 1..=5, true, |n| DatabaseOption::Replica(n as u8)),
@@ -45,7 +47,7 @@ const NUMBERS: &[NumberOption] = &[
     number("WAL_RETENTION_SIZE", -1..=i64::MAX, true, DatabaseOption::WalRetentionSizeKb),
     number("CACHELAST", 0..=3, true, |n| DatabaseOption::CacheModel(cachelast(n))),
     number("LINGER", 0..=LINGER_MS_MAX as i64, true, |n| DatabaseOption::LingerMs(n as u32)),
-    // Accepted in their ranges, without effect.
+    // These are checked against their ranges but have no effect.
     number("TSDB_PAGESIZE", 1..=16384, false, |_| DatabaseOption::Ignored("TSDB_PAGESIZE".into())),
     number("CACHESHARDBITS", -1..=20, false, |_| DatabaseOption::Ignored("CACHESHARDBITS".into())),
     number("KEEP_TIME_OFFSET", 0..=23, true, |_| DatabaseOption::Ignored("KEEP_TIME_OFFSET".into())),
@@ -58,11 +60,11 @@ const NUMBERS: &[NumberOption] = &[
     number("QUORUM", 0..=I32_MAX, true, |_| DatabaseOption::Ignored("QUORUM".into())),
     number("UPDATE", 0..=2, false, |_| DatabaseOption::Ignored("UPDATE".into())),
     number("SCHEMALESS", 0..=1, false, |_| DatabaseOption::Ignored("SCHEMALESS".into())),
-    // An even REPLICA has a witness, an odd one needs none.
+    // An even REPLICA count always has a witness, and an odd one does not need one.
     number("WITH_ARBITRATOR", 0..=1, false, |_| DatabaseOption::Ignored("WITH_ARBITRATOR".into())),
 ];
 
-/// PostgreSQL's options and TDengine's vestiges: any value, without effect.
+/// PostgreSQL's options and obsolete TDengine options, which accept any value and have no effect.
 const IGNORED: &[&str] = &[
     "OWNER",
     "TEMPLATE",
@@ -79,7 +81,7 @@ const IGNORED: &[&str] = &[
     "STRICT",
 ];
 
-/// TDengine's options that this server does not do.
+/// TDengine's options that Marigraph does not support.
 const REFUSED: &[&str] = &[
     "DNODES",
     "RETENTIONS",
@@ -113,6 +115,7 @@ const fn cachelast(n: i64) -> CacheModel {
     }
 }
 
+/// Parses CREATE DATABASE, starting at the keyword DATABASE.
 pub(super) fn create(cursor: &mut Cursor<'_>) -> Result<Statement> {
     cursor.expect("DATABASE")?;
     let if_not_exists = cursor.if_not_exists();
@@ -122,6 +125,7 @@ pub(super) fn create(cursor: &mut Cursor<'_>) -> Result<Statement> {
     Ok(Statement::CreateDatabase { name, options, if_not_exists })
 }
 
+/// Parses ALTER DATABASE, starting at the keyword DATABASE.
 pub(super) fn alter(cursor: &mut Cursor<'_>) -> Result<Statement> {
     cursor.expect("DATABASE")?;
     let name = cursor.identifier()?;
@@ -133,7 +137,7 @@ pub(super) fn alter(cursor: &mut Cursor<'_>) -> Result<Statement> {
         return Ok(Statement::RenameDatabase(name, cursor.identifier()?));
     }
     if cursor.is_any(&["OWNER", "REFRESH"]) {
-        return Err(cursor.refuse("ALTER DATABASE … OWNER and REFRESH"));
+        return Err(cursor.refuse("ALTER DATABASE with OWNER or REFRESH"));
     }
     if cursor.at_end() {
         return Err(cursor.unexpected());
@@ -142,13 +146,14 @@ pub(super) fn alter(cursor: &mut Cursor<'_>) -> Result<Statement> {
     Ok(Statement::AlterDatabase { name, options })
 }
 
+/// Parses a USE statement.
 pub(super) fn use_database(cursor: &mut Cursor<'_>) -> Result<Statement> {
     cursor.expect("USE")?;
     cursor.eat("DATABASE");
     Ok(Statement::Use(cursor.identifier()?))
 }
 
-/// FLUSH, COMPACT and TRIM DATABASE. What would be ignored is refused.
+/// Parses FLUSH, COMPACT and TRIM DATABASE. Unsupported clauses are rejected instead of being ignored.
 pub(super) fn operate(cursor: &mut Cursor<'_>) -> Result<Statement> {
     let verb = cursor.word_ahead().unwrap_or_default();
     cursor.skip();
@@ -169,12 +174,12 @@ pub(super) fn operate(cursor: &mut Cursor<'_>) -> Result<Statement> {
             }
             Statement::Compact { name, start, end }
         }
-        _ if cursor.is(0, "BWLIMIT") => return Err(cursor.refuse("TRIM DATABASE with a BWLIMIT")),
+        _ if cursor.is(0, "BWLIMIT") => return Err(cursor.refuse("TRIM DATABASE with BWLIMIT")),
         _ => Statement::Trim(name),
     })
 }
 
-/// `START WITH time` or `END WITH time`: text, or a number of ticks.
+/// Parses an optional `START WITH time` or `END WITH time`. The time is a string or a tick count.
 fn bound(cursor: &mut Cursor<'_>, word: &str) -> Result<Option<TimeBound>> {
     if !cursor.eat(word) {
         return Ok(None);
@@ -186,14 +191,14 @@ fn bound(cursor: &mut Cursor<'_>, word: &str) -> Result<Option<TimeBound>> {
     Ok(Some(TimeBound { text, position }))
 }
 
-/// `COMPACT id`, from the word KILL on; other things are not killed by number.
+/// Parses `KILL COMPACT id`.
 pub(super) fn kill(cursor: &mut Cursor<'_>) -> Result<Statement> {
     cursor.expect("KILL")?;
     cursor.expect("COMPACT")?;
     let position = cursor.position();
     let id = cursor.integer()?;
     let id =
-        u64::try_from(id).map_err(|_| error!(InvalidParameterValue, "{id} is no number of a compact").at(position))?;
+        u64::try_from(id).map_err(|_| error!(InvalidParameterValue, "invalid compaction ID {id}").at(position))?;
     Ok(Statement::KillCompact(id))
 }
 
@@ -202,7 +207,7 @@ fn options(cursor: &mut Cursor<'_>, alter: bool) -> Result<Vec<DatabaseOption>> 
     while !cursor.at_end() {
         options.push(option(cursor, alter)?);
     }
-    // As ALTER may change one of the two alone, the session checks them against what the database has.
+    // ALTER may change only one of the two, so the session also checks them against the database's current values.
     let keep = options.iter().find_map(|option| match option {
         DatabaseOption::KeepMinutes(keep) => Some(keep[0]),
         _ => None,
@@ -215,12 +220,12 @@ fn options(cursor: &mut Cursor<'_>, alter: bool) -> Result<Vec<DatabaseOption>> 
         && keep < duration.saturating_mul(3)
     {
         return Err(error!(InvalidParameterValue, "KEEP must be at least three times DURATION")
-            .with_detail(format!("KEEP is {keep} minutes, DURATION {duration} minutes.")));
+            .with_detail(format!("KEEP is {keep} minutes and DURATION is {duration} minutes.")));
     }
     Ok(options)
 }
 
-/// One option with its value.
+/// Parses one database option with its value. `alter` is set if the database already exists.
 pub(super) fn option(cursor: &mut Cursor<'_>, alter: bool) -> Result<DatabaseOption> {
     let position = cursor.position();
     let Some(name) = cursor.word_ahead() else { return Err(cursor.unexpected()) };
@@ -287,12 +292,12 @@ pub(super) fn option(cursor: &mut Cursor<'_>, alter: bool) -> Result<DatabaseOpt
 }
 
 fn fixed(cursor: &Cursor<'_>, name: &str) -> model::Error {
-    error!(FeatureNotSupported, "{name} of a database cannot be changed")
-        .with_hint("create a database with the value wanted and copy the data")
+    error!(FeatureNotSupported, "cannot change {name} of an existing database")
+        .with_hint("create a new database with the desired value and copy the data into it")
         .at(cursor.position())
 }
 
-/// A whole number, which may stand in quotes.
+/// Parses an integer, which may be quoted, and checks that it is within `range`.
 pub(super) fn in_range(cursor: &mut Cursor<'_>, name: &str, range: &RangeInclusive<i64>) -> Result<i64> {
     let position = cursor.position();
     let value = if cursor.is_string() {
@@ -309,7 +314,7 @@ fn check(name: &str, value: i64, range: &RangeInclusive<i64>, valid: &str, posit
     if range.contains(&value) {
         return Ok(());
     }
-    Err(error!(InvalidParameterValue, "{name} is out of range").with_hint(format!("{name} takes {valid}")).at(position))
+    Err(error!(InvalidParameterValue, "{name} is out of range").with_hint(format!("valid values for {name} are {valid}")).at(position))
 }
 
 fn one_of<T>(cursor: &mut Cursor<'_>, name: &str, of: fn(&str) -> Option<T>, valid: &str) -> Result<T> {
@@ -317,7 +322,7 @@ fn one_of<T>(cursor: &mut Cursor<'_>, name: &str, of: fn(&str) -> Option<T>, val
     let text = if cursor.is_string() { cursor.string()? } else { cursor.identifier()? };
     let bad = || {
         error!(InvalidParameterValue, "invalid value for {name}: \"{text}\"")
-            .with_hint(format!("{name} takes {valid}"))
+            .with_hint(format!("{name} must be {valid}"))
             .at(position)
     };
     of(&text.to_ascii_lowercase()).ok_or_else(bad)
@@ -351,18 +356,18 @@ fn encoding(cursor: &mut Cursor<'_>) -> Result<DatabaseOption> {
     Ok(DatabaseOption::Ignored("ENCODING".into()))
 }
 
-/// `KEEP k0[, k1[, k2]]`: a value left out is as the one before it.
+/// Parses `KEEP k0[, k1[, k2]]`. An omitted value defaults to the preceding one.
 fn keep(cursor: &mut Cursor<'_>) -> Result<DatabaseOption> {
     const TIERS_MAX: usize = 3;
     let position = cursor.position();
     if cursor.is_string() {
-        // '1d,2d,3d' in one string.
+        // All values are in one string, such as '1d,2d,3d'.
         let text = cursor.string()?;
         let tiers: Result<Vec<u32>> = text.split(',').map(|part| to_minutes(part.trim(), "KEEP", position)).collect();
         return tiers_of(&tiers?, position);
     }
     let mut tiers = vec![minutes(cursor, "KEEP")?];
-    // In a list of options the next one follows behind a comma too.
+    // In an option list, a comma may also be followed by the next option.
     while tiers.len() < TIERS_MAX && !matches!(cursor.peek(1).token, Token::Word(_)) && cursor.eat_token(&Token::Comma)
     {
         tiers.push(minutes(cursor, "KEEP")?);
@@ -378,21 +383,22 @@ fn tiers_of(tiers: &[u32], position: u32) -> Result<DatabaseOption> {
         [a] => [*a; 3],
         [a, b] => [*a, *b, *b],
         [a, b, c] => [*a, *b, *c],
-        _ => return Err(error!(InvalidParameterValue, "KEEP takes one to three values").at(position)),
+        _ => return Err(error!(InvalidParameterValue, "KEEP must have one to three values").at(position)),
     };
     if keep[0] > keep[1] || keep[1] > keep[2] {
-        return Err(error!(InvalidParameterValue, "the values of KEEP must not fall").at(position));
+        return Err(error!(InvalidParameterValue, "the values of KEEP must be in non-decreasing order").at(position));
     }
     Ok(DatabaseOption::KeepMinutes(keep))
 }
 
-/// A length of time: `10d`, `240h`, `14400m`, or days without a unit; in quotes too.
+/// Parses a duration and returns it in minutes. It may be quoted, and is written as `10d`, `240h`, `14400m`, or a
+/// number of days without a unit.
 pub(super) fn minutes(cursor: &mut Cursor<'_>, name: &str) -> Result<u32> {
     let position = cursor.position();
     to_minutes(&duration_text(cursor)?, name, position)
 }
 
-/// Reads a length of time as it is written: a string, or a number with its unit.
+/// Parses a duration and returns its text as written: a string, or a number with its unit.
 pub(super) fn duration_text(cursor: &mut Cursor<'_>) -> Result<String> {
     if cursor.is_string() {
         return cursor.string();
@@ -410,7 +416,7 @@ pub(super) fn duration_text(cursor: &mut Cursor<'_>) -> Result<String> {
 fn to_minutes(text: &str, name: &str, position: u32) -> Result<u32> {
     let bad = || {
         error!(InvalidParameterValue, "invalid value for {name}: \"{text}\"")
-            .with_hint(format!("{name} takes a number of days, or one with the unit m, h, d, w or y"))
+            .with_hint(format!("{name} must be a number of days, or a number with the unit m, h, d, w or y"))
             .at(position)
     };
     let duration = Duration::parse(text).ok_or_else(bad)?;

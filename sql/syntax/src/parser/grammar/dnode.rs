@@ -1,5 +1,5 @@
-//! Dnodes, mnodes, and where vgroups are: CREATE and DROP DNODE and MNODE, REDISTRIBUTE, SPLIT, BALANCE; KILL of what is not a
-//! COMPACT.
+//! Parses the statements that administer the cluster: CREATE and DROP of dnodes and mnodes; REDISTRIBUTE, SPLIT,
+//! BALANCE and RESTORE VGROUP; and every KILL except KILL COMPACT.
 
 use model::{Result, error};
 use sqlparser::tokenizer::Token;
@@ -8,10 +8,10 @@ use crate::kill::Target;
 use crate::parser::cursor::Cursor;
 use crate::statement::{Cluster, DnodeName, Statement};
 
-/// The internal port of a dnode whose port is not said.
+/// The default internal port of a dnode, used if the statement specifies none.
 const PORT: u16 = 6030;
 
-/// `CREATE DNODE 'host:port'`, `CREATE DNODE 'host' PORT n`, `CREATE DNODE host PORT n`.
+/// Parses `CREATE DNODE 'host:port'`, `CREATE DNODE 'host' PORT n` or `CREATE DNODE host PORT n`.
 pub(super) fn create_dnode(cursor: &mut Cursor<'_>) -> Result<Statement> {
     cursor.expect("DNODE")?;
     let position = cursor.position();
@@ -19,7 +19,7 @@ pub(super) fn create_dnode(cursor: &mut Cursor<'_>) -> Result<Statement> {
     let endpoint = if cursor.eat("PORT") {
         let at = cursor.position();
         let port = u16::try_from(cursor.integer()?).ok().filter(|port| *port > 0);
-        let port = port.ok_or_else(|| error!(InvalidParameterValue, "a port is a number from 1 to 65535").at(at))?;
+        let port = port.ok_or_else(|| error!(InvalidParameterValue, "port must be a number from 1 to 65535").at(at))?;
         format!("{host}:{port}")
     } else if host.contains(':') {
         host
@@ -31,7 +31,7 @@ pub(super) fn create_dnode(cursor: &mut Cursor<'_>) -> Result<Statement> {
     Ok(Statement::CreateDnode { endpoint })
 }
 
-/// `CREATE MNODE ON DNODE n`.
+/// Parses `CREATE MNODE ON DNODE n`.
 pub(super) fn create_mnode(cursor: &mut Cursor<'_>) -> Result<Statement> {
     for word in ["MNODE", "ON", "DNODE"] {
         cursor.expect(word)?;
@@ -41,7 +41,7 @@ pub(super) fn create_mnode(cursor: &mut Cursor<'_>) -> Result<Statement> {
     Ok(Statement::CreateMnode { dnode })
 }
 
-/// `DROP DNODE n [FORCE]`, `DROP DNODE 'host:port' [FORCE]`.
+/// Parses `DROP DNODE n [FORCE]` or `DROP DNODE 'host:port' [FORCE]`.
 pub(super) fn drop_dnode(cursor: &mut Cursor<'_>) -> Result<Statement> {
     cursor.expect("DNODE")?;
     let dnode = if cursor.is_string() {
@@ -57,7 +57,7 @@ pub(super) fn drop_dnode(cursor: &mut Cursor<'_>) -> Result<Statement> {
     Ok(Statement::Cluster(Cluster::DropDnode { dnode, force }))
 }
 
-/// `DROP MNODE ON DNODE n`.
+/// Parses `DROP MNODE ON DNODE n`.
 pub(super) fn drop_mnode(cursor: &mut Cursor<'_>) -> Result<Statement> {
     for word in ["MNODE", "ON", "DNODE"] {
         cursor.expect(word)?;
@@ -67,7 +67,7 @@ pub(super) fn drop_mnode(cursor: &mut Cursor<'_>) -> Result<Statement> {
     Ok(Statement::Cluster(Cluster::DropMnode { dnode }))
 }
 
-/// `REDISTRIBUTE VGROUP n DNODE a [DNODE b …]`.
+/// Parses `REDISTRIBUTE VGROUP n DNODE a [DNODE b …]`.
 pub(super) fn redistribute(cursor: &mut Cursor<'_>) -> Result<Statement> {
     cursor.expect("REDISTRIBUTE")?;
     cursor.expect("VGROUP")?;
@@ -80,7 +80,7 @@ pub(super) fn redistribute(cursor: &mut Cursor<'_>) -> Result<Statement> {
     Ok(Statement::Cluster(Cluster::Redistribute { vgroup, dnodes }))
 }
 
-/// `SPLIT VGROUP n`.
+/// Parses `SPLIT VGROUP n`.
 pub(super) fn split(cursor: &mut Cursor<'_>) -> Result<Statement> {
     cursor.expect("SPLIT")?;
     cursor.expect("VGROUP")?;
@@ -92,7 +92,7 @@ pub(super) fn split(cursor: &mut Cursor<'_>) -> Result<Statement> {
     Ok(Statement::Cluster(Cluster::Split { vgroup }))
 }
 
-/// `BALANCE VGROUP`, `BALANCE VGROUP LEADER [DATABASE d]`.
+/// Parses `BALANCE VGROUP` or `BALANCE VGROUP LEADER [DATABASE d]`.
 pub(super) fn balance(cursor: &mut Cursor<'_>) -> Result<Statement> {
     cursor.expect("BALANCE")?;
     cursor.expect("VGROUP")?;
@@ -109,7 +109,7 @@ pub(super) fn balance(cursor: &mut Cursor<'_>) -> Result<Statement> {
     Ok(Statement::Cluster(statement))
 }
 
-/// `RESTORE VGROUP n [, n …] ACCEPT DATA LOSS`.
+/// Parses `RESTORE VGROUP n [, n …] ACCEPT DATA LOSS`.
 pub(super) fn restore(cursor: &mut Cursor<'_>) -> Result<Statement> {
     cursor.expect("RESTORE")?;
     cursor.expect("VGROUP")?;
@@ -119,8 +119,8 @@ pub(super) fn restore(cursor: &mut Cursor<'_>) -> Result<Statement> {
     }
     if cursor.at_end() {
         return Err(cursor.unexpected().with_hint(
-            "RESTORE VGROUP n ACCEPT DATA LOSS has a vgroup go on without replicas that do not answer; \
-             start their dnodes if you can, then nothing is lost",
+            "RESTORE VGROUP n ACCEPT DATA LOSS forces a vgroup to continue without its unreachable replicas; \
+                 if possible, restart their dnodes instead, so that no data is lost",
         ));
     }
     for word in ["ACCEPT", "DATA", "LOSS"] {
@@ -130,7 +130,7 @@ pub(super) fn restore(cursor: &mut Cursor<'_>) -> Result<Statement> {
     Ok(Statement::Cluster(Cluster::Restore { vgroups }))
 }
 
-/// `KILL TRANSACTION n`.
+/// Parses `KILL TRANSACTION n`.
 pub(super) fn kill_transaction(cursor: &mut Cursor<'_>) -> Result<Statement> {
     cursor.expect("KILL")?;
     cursor.expect("TRANSACTION")?;
@@ -139,7 +139,7 @@ pub(super) fn kill_transaction(cursor: &mut Cursor<'_>) -> Result<Statement> {
     Ok(Statement::Cluster(Cluster::KillTransaction(u64::from(id))))
 }
 
-/// `KILL QUERY 'kill_id'`, `KILL CONNECTION conn_id`.
+/// Parses `KILL QUERY 'kill_id'` or `KILL CONNECTION conn_id`.
 pub(super) fn kill(cursor: &mut Cursor<'_>) -> Result<Statement> {
     cursor.expect("KILL")?;
     let query = cursor.eat("QUERY");
@@ -155,10 +155,10 @@ pub(super) fn kill(cursor: &mut Cursor<'_>) -> Result<Statement> {
 fn number(cursor: &mut Cursor<'_>, what: &str) -> Result<u32> {
     let position = cursor.position();
     let number = cursor.integer()?;
-    u32::try_from(number).map_err(|_| error!(InvalidParameterValue, "{number} is no {what}").at(position))
+    u32::try_from(number).map_err(|_| error!(InvalidParameterValue, "invalid {what} ID {number}").at(position))
 }
 
-/// A host without quotes: names between dots.
+/// Parses an unquoted host name, which consists of identifiers separated by dots.
 fn host(cursor: &mut Cursor<'_>) -> Result<String> {
     let mut host = cursor.identifier()?;
     while cursor.eat_token(&Token::Period) {
@@ -178,6 +178,6 @@ fn check(endpoint: &str) -> Result<()> {
     if sound {
         return Ok(());
     }
-    Err(error!(InvalidParameterValue, "\"{endpoint}\" is not an endpoint")
-        .with_hint("Say host:port, such as CREATE DNODE '10.0.0.2:6030'"))
+    Err(error!(InvalidParameterValue, "invalid dnode endpoint \"{endpoint}\"")
+        .with_hint("Specify the endpoint as host:port, as in CREATE DNODE '10.0.0.2:6030'"))
 }

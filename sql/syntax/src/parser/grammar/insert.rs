@@ -1,4 +1,5 @@
-//! INSERT as the general grammar reads it: expressions, parameters, SELECT. Plain literals take [`crate::insert`].
+//! The general parser for INSERT, which handles expressions, parameters and SELECT. An INSERT of plain literals takes
+//! the fast path in [`crate::insert`] instead.
 
 use model::Result;
 use sqlparser::ast::{Expr, Ident, Value};
@@ -9,7 +10,7 @@ use crate::parser::cursor::Cursor;
 use crate::parser::scan::radix_prefix;
 use crate::statement::{ColumnName, Insert, InsertRow, InsertSource, InsertTarget, Using};
 
-/// `INSERT INTO target … [target …] [ON CONFLICT …] [RETURNING …]`.
+/// Parses `INSERT INTO target … [target …] [ON CONFLICT …] [RETURNING …]`.
 pub(crate) fn insert(cursor: &mut Cursor<'_>) -> Result<Insert> {
     cursor.expect("INSERT")?;
     cursor.expect("INTO")?;
@@ -31,8 +32,9 @@ pub(crate) fn insert(cursor: &mut Cursor<'_>) -> Result<Insert> {
 fn target(cursor: &mut Cursor<'_>) -> Result<InsertTarget> {
     if matches!(cursor.peek(0).token, Token::Placeholder(_) | Token::Question) {
         return Err(cursor
-            .refuse("a parameter as the table of INSERT")
-            .with_hint("INSERT INTO super_table (tbname, tags and columns …) VALUES ($1, …) takes the name as one"));
+            .refuse("using a parameter as the table name of INSERT")
+            .with_hint("To pass the table name as a parameter, use INSERT INTO super_table (tbname, tags and columns …) \
+                 VALUES ($1, …)"));
     }
     let table = cursor.table()?;
     if cursor.eat("AS") {
@@ -56,7 +58,7 @@ fn target(cursor: &mut Cursor<'_>) -> Result<InsertTarget> {
     Ok(InsertTarget { table, using, columns, source })
 }
 
-/// A column list, unless the parenthesis opens a query.
+/// Parses an optional column list. A parenthesis that opens a query is not a column list.
 fn columns(cursor: &mut Cursor<'_>) -> Result<Option<Vec<ColumnName>>> {
     let query = ["SELECT", "WITH", "VALUES", "TABLE"].iter().any(|word| cursor.is(1, word));
     if !cursor.is_token(&Token::LParen) || query || cursor.peek(1).token == Token::LParen {
@@ -65,7 +67,7 @@ fn columns(cursor: &mut Cursor<'_>) -> Result<Option<Vec<ColumnName>>> {
     Ok(Some(cursor.parenthesized(Cursor::column)?))
 }
 
-/// `USING st [(tags)] TAGS (values) [TTL days] [COMMENT text]`.
+/// Parses `USING st [(tags)] TAGS (values) [TTL days] [COMMENT text]`.
 pub(super) fn using(cursor: &mut Cursor<'_>) -> Result<Using> {
     cursor.expect("USING")?;
     let stable = cursor.table()?;
@@ -83,7 +85,7 @@ pub(super) fn using(cursor: &mut Cursor<'_>) -> Result<Using> {
     Ok(Using { stable, tags, values, positions, opens, ttl_days, comment, hidden_tags: Vec::new() })
 }
 
-/// `(…)(…), (…)`: at least one. A comma may follow the last.
+/// Parses one or more rows, as in `(…)(…), (…)`. A trailing comma is allowed.
 fn rows(cursor: &mut Cursor<'_>) -> Result<Vec<InsertRow>> {
     let mut rows = vec![row(cursor)?];
     loop {
@@ -117,7 +119,8 @@ fn value(cursor: &mut Cursor<'_>) -> Result<Expr> {
     expr_as_written(cursor)
 }
 
-/// Reads the value of a column or tag. A hexadecimal or binary number keeps its spelling, which a text column may store.
+/// Parses the value of a column or tag. A hexadecimal or binary number keeps its original text, because a text column
+/// may store it as written.
 pub(super) fn expr_as_written(cursor: &mut Cursor<'_>) -> Result<Expr> {
     let at = usize::from(matches!(cursor.peek(0).token, Token::Plus | Token::Minus));
     let is_number = matches!(cursor.peek(at).token, Token::Number(..))
@@ -131,7 +134,8 @@ pub(super) fn expr_as_written(cursor: &mut Cursor<'_>) -> Result<Expr> {
     Ok(Expr::Value(Value::Number(written, false).into()))
 }
 
-/// `ON CONFLICT [target] DO NOTHING | DO UPDATE …`; true for nothing.
+/// Parses an optional `ON CONFLICT [target] DO NOTHING | DO UPDATE …`. Returns true for DO NOTHING and false for DO
+/// UPDATE.
 fn on_conflict(cursor: &mut Cursor<'_>) -> Result<Option<bool>> {
     if !cursor.eat_all(&["ON", "CONFLICT"]) {
         return Ok(None);

@@ -1,4 +1,4 @@
-//! The statements: the first word decides who reads the rest.
+//! The grammar of SQL statements. The first word of a statement selects the function that parses the rest.
 
 mod alter;
 mod backup;
@@ -22,18 +22,18 @@ use crate::statement::{Other, Statement};
 
 pub(crate) use insert::insert;
 
-/// Reads one whole statement.
+/// Parses one complete statement, and fails if any tokens follow it.
 ///
 /// # Errors
 ///
-/// 42601, 22023, 0A000, with positions in the statement.
+/// 42601, 22023 or 0A000, with a position in the statement.
 pub(crate) fn statement(cursor: &mut Cursor<'_>) -> Result<Statement> {
     let statement = one(cursor)?;
     cursor.expect_end()?;
     Ok(statement)
 }
 
-/// Reads one statement and stops behind it.
+/// Parses one statement and leaves the cursor after it.
 fn one(cursor: &mut Cursor<'_>) -> Result<Statement> {
     let Some(word) = cursor.word_ahead() else {
         return match cursor.peek(0).token {
@@ -114,7 +114,7 @@ fn create(cursor: &mut Cursor<'_>) -> Result<Statement> {
     }
 }
 
-/// Objects that PostgreSQL or TDengine have and this server does not.
+/// The kinds of objects that PostgreSQL or TDengine support but Marigraph does not.
 const OBJECTS: &[&str] = &[
     "ACCESS",
     "AGGREGATE",
@@ -174,14 +174,15 @@ fn refuse_object(cursor: &mut Cursor<'_>, verb: &str, what: &str) -> Result<Stat
     Ok(Statement::Other(Other::Refuse(format!("{verb} {what} is not supported"))))
 }
 
-/// Cluster DDL, which is known and not there yet.
+/// Skips cluster DDL that is recognized but not implemented yet, and returns a statement that rejects it.
 fn cluster(cursor: &mut Cursor<'_>, verb: &str) -> Result<Statement> {
     let what = cursor.word_ahead().unwrap_or_default();
     skip_rest(cursor);
     Ok(Statement::Other(Other::Refuse(format!("{verb} {what} is not supported yet"))))
 }
 
-/// First words of statements that have no meaning of their own here.
+/// Parses a statement that is recognized by its first word but not implemented. It is either accepted without effect or
+/// rejected.
 fn known(cursor: &mut Cursor<'_>, word: &str) -> Result<Statement> {
     let statement = match word {
         "LISTEN" => Statement::Accepted("LISTEN"),
@@ -217,7 +218,7 @@ fn accept(cursor: &mut Cursor<'_>, tag: &'static str) -> Statement {
     Statement::Other(Other::Accept(tag))
 }
 
-/// Passes over what is left of a statement that is accepted or refused as a whole.
+/// Skips the rest of a statement that is accepted or rejected as a whole.
 fn skip_rest(cursor: &mut Cursor<'_>) {
     while !cursor.at_end() {
         cursor.skip();

@@ -1,4 +1,4 @@
-//! SELECT and its like, EXPLAIN, DELETE and UPDATE.
+//! Parses queries, EXPLAIN, DELETE and UPDATE.
 
 use model::{Result, error};
 use sqlparser::ast::{self, Expr, Query, SetExpr};
@@ -7,6 +7,7 @@ use sqlparser::tokenizer::Token;
 use crate::parser::cursor::Cursor;
 use crate::statement::{ChangedTable, Statement};
 
+/// Parses a query as a statement. asyncpg's type introspection query is replaced with an equivalent.
 pub(super) fn query(cursor: &mut Cursor<'_>) -> Result<Statement> {
     let query = select(cursor)?;
     if let Some(text) = crate::parser::asyncpg::instead(&query) {
@@ -15,14 +16,14 @@ pub(super) fn query(cursor: &mut Cursor<'_>) -> Result<Statement> {
     Ok(Statement::Query(query))
 }
 
-/// A query that only reads.
+/// Parses a read-only query. SELECT INTO and WITH before a writing statement are rejected.
 pub(super) fn select(cursor: &mut Cursor<'_>) -> Result<Box<Query>> {
     let position = cursor.position();
     let mut query = cursor.query()?;
     fetch_is_limit(&mut query);
     let refused = match &*query.body {
         SetExpr::Insert(_) | SetExpr::Update(_) | SetExpr::Delete(_) | SetExpr::Merge(_) => {
-            Some("WITH before a statement that writes")
+            Some("WITH before a data-modifying statement")
         }
         SetExpr::Select(select) if select.into.is_some() => Some("SELECT INTO"),
         _ => None,
@@ -33,7 +34,7 @@ pub(super) fn select(cursor: &mut Cursor<'_>) -> Result<Box<Query>> {
     }
 }
 
-/// `EXPLAIN [ANALYZE] [VERBOSE [TRUE|FALSE]] [RATIO f] statement`, `EXPLAIN (option, …) statement`.
+/// Parses `EXPLAIN [ANALYZE] [VERBOSE [TRUE|FALSE]] [RATIO f] statement` or `EXPLAIN (option, …) statement`.
 pub(super) fn explain(cursor: &mut Cursor<'_>) -> Result<Statement> {
     cursor.expect("EXPLAIN")?;
     let (mut analyze, mut verbose, mut json) = (false, false, false);
@@ -70,7 +71,7 @@ pub(super) fn explain(cursor: &mut Cursor<'_>) -> Result<Statement> {
     Ok(Statement::Explain { analyze, verbose, json, statement })
 }
 
-/// `NAME [value]` inside EXPLAIN's parentheses; the value is `on` if left out.
+/// Parses one `NAME [value]` option of EXPLAIN. The value defaults to `on`.
 fn explain_option(cursor: &mut Cursor<'_>) -> Result<(String, String, u32)> {
     let position = cursor.position();
     let name = cursor.identifier()?.to_ascii_uppercase();
@@ -92,7 +93,7 @@ fn bad_option(name: &str, value: &str, position: u32) -> model::Error {
         .at(position)
 }
 
-/// A truth value as PostgreSQL's options take it.
+/// Parses a boolean option value as PostgreSQL does.
 pub(super) fn boolean(text: &str) -> Option<bool> {
     match text.to_ascii_lowercase().as_str() {
         "true" | "on" | "1" | "yes" => Some(true),
@@ -101,14 +102,14 @@ pub(super) fn boolean(text: &str) -> Option<bool> {
     }
 }
 
-/// `t [[AS] alias]`, before one of `ends`.
+/// Parses the target table `t [[AS] alias]`. A word in `ends` is not taken as an alias.
 fn changed(cursor: &mut Cursor<'_>, ends: &[&str]) -> Result<ChangedTable> {
     let name = cursor.table()?;
     let named = cursor.eat("AS") || (matches!(cursor.peek(0).token, Token::Word(_)) && !cursor.is_any(ends));
     Ok(ChangedTable { name, alias: if named { Some(cursor.identifier()?) } else { None } })
 }
 
-/// `DELETE FROM t [[AS] alias] [WHERE …]`.
+/// Parses `DELETE FROM t [[AS] alias] [WHERE …]`.
 pub(super) fn delete(cursor: &mut Cursor<'_>) -> Result<Statement> {
     cursor.expect("DELETE")?;
     cursor.expect("FROM")?;
@@ -121,7 +122,7 @@ pub(super) fn delete(cursor: &mut Cursor<'_>) -> Result<Statement> {
     Ok(Statement::Delete { table, condition })
 }
 
-/// `UPDATE t [[AS] alias] SET a = e, … [WHERE …]`.
+/// Parses `UPDATE t [[AS] alias] SET a = e, … [WHERE …]`.
 pub(super) fn update(cursor: &mut Cursor<'_>) -> Result<Statement> {
     cursor.expect("UPDATE")?;
     cursor.eat("ONLY");
@@ -150,7 +151,7 @@ fn condition(cursor: &mut Cursor<'_>) -> Result<Option<Expr>> {
     Ok(condition)
 }
 
-/// `FETCH FIRST n ROWS ONLY` is LIMIT n.
+/// Rewrites `FETCH FIRST n ROWS ONLY` to `LIMIT n`.
 fn fetch_is_limit(query: &mut Query) {
     let plain = |fetch: &ast::Fetch| !fetch.percent && !fetch.with_ties;
     let Some(fetch) = query.fetch.take_if(|fetch| plain(fetch)) else { return };

@@ -1,4 +1,5 @@
-//! CREATE, ALTER and DROP of what is taken from another cluster.
+//! Parses the statements that manage replication from another cluster: CREATE, ALTER, DROP and VERIFY REPLICA, TAKE
+//! OVER and SUBSCRIBE.
 
 use model::replication::{Action, Alteration, Mode, Order, Url};
 use model::{Result, error};
@@ -8,7 +9,7 @@ use super::backup::either;
 use crate::parser::cursor::Cursor;
 use crate::statement::Statement;
 
-/// `REPLICA [name] FROM 'url' [DATABASE d [, …]] [WITH (…)]`, behind CREATE.
+/// Parses `REPLICA [name] FROM 'url' [DATABASE d [, …]] [WITH (…)]` after CREATE.
 pub(super) fn create(cursor: &mut Cursor<'_>) -> Result<Statement> {
     cursor.expect("REPLICA")?;
     let name = if cursor.is(0, "FROM") { None } else { Some(cursor.identifier()?) };
@@ -21,12 +22,12 @@ pub(super) fn create(cursor: &mut Cursor<'_>) -> Result<Statement> {
     };
     let options = if cursor.eat("WITH") { cursor.parenthesized(option)? } else { Vec::new() };
     if options.iter().filter(|option| matches!(option, Alteration::Reverse(_))).count() > 1 {
-        return Err(error!(SyntaxError, "option REVERSE is given more than once"));
+        return Err(error!(SyntaxError, "option REVERSE specified more than once"));
     }
     Ok(Statement::Replica(Order::Create { name, url, databases, options }.into()))
 }
 
-/// `REPLICA { name | ALL } { ADD … | DROP … | STOP … | RESTART … | SET (…) }`, behind ALTER.
+/// Parses `REPLICA { name | ALL } { ADD … | DROP … | STOP … | RESTART … | SET (…) | ACCEPT … }` after ALTER.
 pub(super) fn alter(cursor: &mut Cursor<'_>) -> Result<Statement> {
     let name = which(cursor)?;
     let action = match cursor.eat_any(&["ADD", "DROP", "STOP", "RESTART", "SET", "ACCEPT"]) {
@@ -48,13 +49,13 @@ pub(super) fn alter(cursor: &mut Cursor<'_>) -> Result<Statement> {
             Action::Stop { stopped: word == "STOP", databases }
         }
         None => {
-            return Err(cursor.unexpected().with_hint("ALTER REPLICA takes ADD, DROP, STOP, RESTART, SET and ACCEPT"));
+            return Err(cursor.unexpected().with_hint("Valid actions for ALTER REPLICA are ADD, DROP, STOP, RESTART, SET and ACCEPT"));
         }
     };
     Ok(Statement::Replica(Order::Change(name, action).into()))
 }
 
-/// `REPLICA { name | ALL } [FORCE]` or `SUBSCRIBER OF DATABASE d`, behind DROP.
+/// Parses `REPLICA { name | ALL } [FORCE]` or `SUBSCRIBER OF DATABASE d` after DROP.
 pub(super) fn drop(cursor: &mut Cursor<'_>) -> Result<Statement> {
     let order = if cursor.eat("SUBSCRIBER") {
         cursor.expect("OF")?;
@@ -66,7 +67,7 @@ pub(super) fn drop(cursor: &mut Cursor<'_>) -> Result<Statement> {
     Ok(Statement::Replica(order.into()))
 }
 
-/// `VERIFY REPLICA { name | ALL } [DATABASE d [, …]] [REPAIR]`.
+/// Parses `VERIFY REPLICA { name | ALL } [DATABASE d [, …]] [REPAIR]`.
 pub(super) fn verify(cursor: &mut Cursor<'_>) -> Result<Statement> {
     cursor.expect("VERIFY")?;
     let replica = which(cursor)?;
@@ -76,7 +77,7 @@ pub(super) fn verify(cursor: &mut Cursor<'_>) -> Result<Statement> {
     ))
 }
 
-/// `TAKE OVER [DATABASE d [, …]] [FORCE]`.
+/// Parses `TAKE OVER [DATABASE d [, …]] [FORCE]`.
 pub(super) fn take_over(cursor: &mut Cursor<'_>) -> Result<Statement> {
     cursor.expect("TAKE")?;
     cursor.expect("OVER")?;
@@ -84,11 +85,11 @@ pub(super) fn take_over(cursor: &mut Cursor<'_>) -> Result<Statement> {
     Ok(Statement::Replica(Order::TakeOver { databases, force: cursor.eat("FORCE") }.into()))
 }
 
-/// `SUBSCRIBE $1`.
+/// Parses `SUBSCRIBE $1`.
 pub(super) fn subscribe(cursor: &mut Cursor<'_>) -> Result<Statement> {
     cursor.expect("SUBSCRIBE")?;
     if !cursor.eat_token(&Token::Placeholder("$1".to_owned())) {
-        return Err(cursor.unexpected().with_hint("SUBSCRIBE is what another cluster says after CREATE REPLICA"));
+        return Err(cursor.unexpected().with_hint("SUBSCRIBE is an internal statement that another cluster sends; use CREATE REPLICA to set up replication"));
     }
     Ok(Statement::Subscribe)
 }
@@ -114,7 +115,7 @@ fn text(cursor: &mut Cursor<'_>) -> Result<String> {
 fn option(cursor: &mut Cursor<'_>) -> Result<Alteration> {
     let name = cursor.eat_any(&["MODE", "USERS", "NEW_DATABASES", "SINK"]);
     let name =
-        name.ok_or_else(|| cursor.unexpected().with_hint("A replica takes MODE, USERS, NEW_DATABASES and SINK"))?;
+        name.ok_or_else(|| cursor.unexpected().with_hint("Valid options for a replica are MODE, USERS, NEW_DATABASES and SINK"))?;
     if name == "USERS" {
         return Ok(Alteration::Users(!cursor.is_token(&Token::Eq) || either(cursor, name, ["true", "false"])?));
     }
@@ -125,10 +126,10 @@ fn option(cursor: &mut Cursor<'_>) -> Result<Alteration> {
             let mode = Mode::ALL.into_iter().find(|mode| value.eq_ignore_ascii_case(mode.name()));
             (mode.map(Alteration::Mode), "'async', 'sync' or 'sync-or-async'")
         }
-        "SINK" => ((value.len() <= 255).then_some(Alteration::Sink(value)), "at most 255 bytes"),
+        "SINK" => ((value.len() <= 255).then_some(Alteration::Sink(value)), "at most 255 bytes long"),
         _ => {
-            (value.parse().ok().map(Alteration::NewDatabases), "the seconds between two looks for them, or 0 for none")
+            (value.parse().ok().map(Alteration::NewDatabases), "the number of seconds between checks for new databases, or 0 to disable the checks")
         }
     };
-    option.ok_or_else(|| error!(InvalidParameterValue, "{name} takes {takes}").at(position))
+    option.ok_or_else(|| error!(InvalidParameterValue, "{name} must be {takes}").at(position))
 }

@@ -1,4 +1,4 @@
-//! CREATE and DROP BACKUP SCHEDULE.
+//! Parses CREATE BACKUP SCHEDULE and DROP BACKUP SCHEDULE.
 
 use model::schedule::{Retention, Schedule, ScheduleChange};
 use model::{Result, error};
@@ -9,8 +9,8 @@ use crate::parser::cursor::Cursor;
 use crate::parser::markers::Duration;
 use crate::statement::{BackupSchedule, Statement};
 
-/// `BACKUP SCHEDULE [IF NOT EXISTS] name FOR { DATABASE d [, …] | CLUSTER } TO 'url' EVERY interval [AT 't'] [WITH (…)]`, behind
-/// CREATE.
+/// Parses `BACKUP SCHEDULE [IF NOT EXISTS] name FOR { DATABASE d [, …] | CLUSTER } TO 'url' EVERY interval [AT 't']
+/// [WITH (…)]` after CREATE.
 pub(super) fn create(cursor: &mut Cursor<'_>) -> Result<Statement> {
     cursor.expect("BACKUP")?;
     cursor.expect("SCHEDULE")?;
@@ -27,7 +27,7 @@ pub(super) fn create(cursor: &mut Cursor<'_>) -> Result<Statement> {
             Some("KEEP_DAYS") => days = Some(positive(cursor, "KEEP_DAYS")?),
             Some(option) => backups = Some(positive(cursor, option)?),
             None => {
-                backup::backup_option(cursor, &mut options, "A schedule takes KEEP_BACKUPS, KEEP_DAYS, FULL and USERS")?
+                backup::backup_option(cursor, &mut options, "Valid options for a backup schedule are KEEP_BACKUPS, KEEP_DAYS, FULL and USERS")?
             }
         }
         Ok(())
@@ -38,7 +38,7 @@ pub(super) fn create(cursor: &mut Cursor<'_>) -> Result<Statement> {
     Ok(Statement::BackupSchedule(Box::new(BackupSchedule { change, at })))
 }
 
-/// `BACKUP SCHEDULE [IF EXISTS] name`, behind DROP.
+/// Parses `BACKUP SCHEDULE [IF EXISTS] name` after DROP.
 pub(super) fn drop(cursor: &mut Cursor<'_>) -> Result<Statement> {
     cursor.expect("BACKUP")?;
     cursor.expect("SCHEDULE")?;
@@ -47,13 +47,13 @@ pub(super) fn drop(cursor: &mut Cursor<'_>) -> Result<Statement> {
     Ok(Statement::BackupSchedule(Box::new(BackupSchedule { change, at: None })))
 }
 
-/// The interval of EVERY, such as `6h`.
+/// Parses the interval of EVERY, such as `6h`, and returns it in seconds.
 fn seconds(cursor: &mut Cursor<'_>) -> Result<u32> {
     let (position, text) = (cursor.position(), database::duration_text(cursor)?);
     let seconds = Duration::parse(&text).and_then(|of| of.count.checked_mul(of.unit.nanos()? / 1_000_000_000));
     seconds.and_then(|seconds| u32::try_from(seconds).ok()).filter(|seconds| *seconds > 0).ok_or_else(|| {
         error!(InvalidParameterValue, "invalid value for EVERY: \"{text}\"")
-            .with_hint("EVERY takes a positive number with the unit s, m, h, d or w, such as 6h")
+            .with_hint("EVERY must be a positive number with the unit s, m, h, d or w, such as 6h")
             .at(position)
     })
 }
@@ -62,5 +62,5 @@ fn positive(cursor: &mut Cursor<'_>, option: &str) -> Result<u32> {
     cursor.eat_token(&Token::Eq);
     let (position, number) = (cursor.position(), cursor.integer()?);
     let number = u32::try_from(number).ok().filter(|number| *number > 0);
-    number.ok_or_else(|| error!(InvalidParameterValue, "{option} takes a number from 1 to {}", u32::MAX).at(position))
+    number.ok_or_else(|| error!(InvalidParameterValue, "{option} must be a number from 1 to {}", u32::MAX).at(position))
 }

@@ -1,4 +1,4 @@
-//! Statements about the session: settings, transactions, cursors, prepared statements.
+//! Parses the statements that affect the session: settings, transactions, cursors and prepared statements.
 
 use model::{Result, error};
 use sqlparser::tokenizer::Token;
@@ -9,6 +9,7 @@ use crate::statement::{Statement, TransactionModes};
 
 // ---- Settings ----
 
+/// Parses a SET statement in any of its forms.
 pub(super) fn set(cursor: &mut Cursor<'_>) -> Result<Statement> {
     cursor.expect("SET")?;
     let session = cursor.eat_all(&["SESSION", "CHARACTERISTICS", "AS", "TRANSACTION"]);
@@ -53,7 +54,7 @@ pub(super) fn set(cursor: &mut Cursor<'_>) -> Result<Statement> {
     }
     let name = setting(cursor)?;
     if cursor.is(0, "FROM") {
-        return Err(cursor.refuse("SET … FROM CURRENT").with_hint("Write the value: SHOW tells it"));
+        return Err(cursor.refuse("SET … FROM CURRENT").with_hint("Specify the value explicitly; SHOW displays the current one"));
     }
     if !(cursor.eat_token(&Token::Eq) || (name == "timezone" && cursor.is_string())) {
         cursor.expect("TO")?;
@@ -62,7 +63,7 @@ pub(super) fn set(cursor: &mut Cursor<'_>) -> Result<Statement> {
     set(&name, values)
 }
 
-/// SET or RESET behind ALTER USER and ALTER DATABASE.
+/// Parses the SET or RESET clause of ALTER USER and ALTER DATABASE.
 pub(super) fn preset(cursor: &mut Cursor<'_>, owner: Option<model::presets::Owner>) -> Result<Statement> {
     let unexpected = cursor.unexpected_at(1);
     match if cursor.is(0, "SET") { set(cursor)? } else { reset(cursor)? } {
@@ -72,7 +73,7 @@ pub(super) fn preset(cursor: &mut Cursor<'_>, owner: Option<model::presets::Owne
     }
 }
 
-/// The name of a setting, which may have a prefix with a dot; lower case.
+/// Parses the name of a setting, which may have a dotted prefix, and returns it in lower case.
 fn setting(cursor: &mut Cursor<'_>) -> Result<String> {
     let mut name = cursor.identifier()?.to_ascii_lowercase();
     while cursor.eat_token(&Token::Period) {
@@ -81,7 +82,7 @@ fn setting(cursor: &mut Cursor<'_>) -> Result<String> {
     Ok(name)
 }
 
-/// `[LOCAL] TRANSACTION` that is no setting of that name.
+/// Consumes `[LOCAL] TRANSACTION`, unless the word is used as the name of a setting. Returns whether it was consumed.
 fn transaction_ahead(cursor: &mut Cursor<'_>) -> bool {
     let at = usize::from(cursor.is(0, "LOCAL"));
     let found = cursor.is(at, "TRANSACTION") && cursor.peek(at + 1).token != Token::Eq && !cursor.is(at + 1, "TO");
@@ -91,7 +92,7 @@ fn transaction_ahead(cursor: &mut Cursor<'_>) -> bool {
     found
 }
 
-/// One value: a string, a number, or a word, which keeps its case if it was quoted.
+/// Parses one value of a setting: a string, a number or a word. A word keeps its case only if it is quoted.
 fn value(cursor: &mut Cursor<'_>) -> Result<String> {
     match &cursor.peek(0).token {
         Token::SingleQuotedString(_) => cursor.string(),
@@ -104,7 +105,7 @@ fn value(cursor: &mut Cursor<'_>) -> Result<String> {
     }
 }
 
-/// A number with its sign, as written, and the unit that may stand right behind it.
+/// Parses a signed number with an optional unit directly after it, and returns its text.
 fn number(cursor: &mut Cursor<'_>) -> Result<String> {
     let mut text = String::new();
     if cursor.eat_token(&Token::Minus) {
@@ -142,7 +143,7 @@ fn time_zone(cursor: &mut Cursor<'_>) -> Result<Option<Vec<String>>> {
     Ok(Some(vec![value(cursor)?]))
 }
 
-/// Transaction modes, with or without commas between them.
+/// Parses a list of transaction modes. The commas between them are optional.
 fn modes(cursor: &mut Cursor<'_>) -> Result<TransactionModes> {
     let mut modes = Vec::new();
     while !cursor.at_end() {
@@ -184,6 +185,7 @@ fn mode(cursor: &mut Cursor<'_>) -> Result<(&'static str, &'static str)> {
     Ok(("transaction_deferrable", deferrable))
 }
 
+/// Parses a RESET statement.
 pub(super) fn reset(cursor: &mut Cursor<'_>) -> Result<Statement> {
     cursor.expect("RESET")?;
     if cursor.eat_all(&["QUERY", "CACHE"]) {
@@ -200,6 +202,7 @@ pub(super) fn reset(cursor: &mut Cursor<'_>) -> Result<Statement> {
 
 // ---- Transactions ----
 
+/// Parses a transaction control statement, such as BEGIN, COMMIT, ROLLBACK or SAVEPOINT.
 pub(super) fn transaction(cursor: &mut Cursor<'_>) -> Result<Statement> {
     let word = cursor.word_ahead().unwrap_or_default();
     cursor.skip();
@@ -230,7 +233,7 @@ pub(super) fn transaction(cursor: &mut Cursor<'_>) -> Result<Statement> {
     }
 }
 
-/// `[WORK | TRANSACTION] [AND [NO] CHAIN]`: whether to chain.
+/// Parses `[WORK | TRANSACTION] [AND [NO] CHAIN]`, and returns whether AND CHAIN was given.
 fn end(cursor: &mut Cursor<'_>, word: &str) -> Result<bool> {
     if cursor.is(0, "PREPARED") {
         return Err(cursor.refuse(&format!("{word} PREPARED")));
@@ -242,6 +245,7 @@ fn end(cursor: &mut Cursor<'_>, word: &str) -> Result<bool> {
 
 // ---- Cursors ----
 
+/// Parses a DECLARE … CURSOR statement.
 pub(super) fn declare(cursor: &mut Cursor<'_>) -> Result<Statement> {
     cursor.expect("DECLARE")?;
     let name = cursor.identifier()?;
@@ -263,12 +267,13 @@ pub(super) fn declare(cursor: &mut Cursor<'_>) -> Result<Statement> {
     Ok(Statement::Declare { name, hold, binary, scroll, query })
 }
 
-/// `FETCH [direction] [FROM | IN] cursor`; backward counts are negative, and all of them the least number.
+/// Parses `FETCH [direction] [FROM | IN] cursor`, or MOVE. A backward count is negative, and BACKWARD ALL is
+/// `i64::MIN`.
 pub(super) fn fetch(cursor: &mut Cursor<'_>) -> Result<Statement> {
     let only_move = cursor.is(0, "MOVE");
     cursor.skip();
     if cursor.is_any(&["FIRST", "LAST", "ABSOLUTE", "RELATIVE"]) && cursor.peek(1).token != Token::EOF {
-        return Err(cursor.refuse("FETCH FIRST, LAST, ABSOLUTE and RELATIVE"));
+        return Err(cursor.refuse("FETCH with FIRST, LAST, ABSOLUTE or RELATIVE"));
     }
     let named = matches!(cursor.peek(1).token, Token::EOF);
     let count = if named || cursor.eat("NEXT") {
@@ -291,7 +296,7 @@ pub(super) fn fetch(cursor: &mut Cursor<'_>) -> Result<Statement> {
     Ok(Statement::Fetch { cursor, count, only_move })
 }
 
-/// `[n | ALL]` behind FORWARD and BACKWARD; one if left out.
+/// Parses the optional `n` or `ALL` after FORWARD or BACKWARD. The default is 1.
 fn count(cursor: &mut Cursor<'_>) -> Result<Option<i64>> {
     if cursor.eat("ALL") {
         return Ok(None);
@@ -302,6 +307,7 @@ fn count(cursor: &mut Cursor<'_>) -> Result<Option<i64>> {
     }
 }
 
+/// Parses a CLOSE statement.
 pub(super) fn close(cursor: &mut Cursor<'_>) -> Result<Statement> {
     cursor.expect("CLOSE")?;
     if cursor.eat("ALL") {
@@ -312,6 +318,7 @@ pub(super) fn close(cursor: &mut Cursor<'_>) -> Result<Statement> {
 
 // ---- Prepared statements ----
 
+/// Parses a PREPARE statement, and checks the syntax of the statement inside it.
 pub(super) fn prepare(cursor: &mut Cursor<'_>) -> Result<Statement> {
     cursor.expect("PREPARE")?;
     if cursor.is(0, "TRANSACTION") && cursor.peek(1).token != Token::LParen && !cursor.is(1, "AS") {
@@ -333,7 +340,7 @@ pub(super) fn prepare(cursor: &mut Cursor<'_>) -> Result<Statement> {
     Ok(Statement::Prepare { name, types, text })
 }
 
-/// The words of a type, as written and folded, with its length and brackets.
+/// Parses a type name, including any length and array brackets, and returns its text in lower case.
 fn type_name(cursor: &mut Cursor<'_>) -> Result<String> {
     let start = cursor.position();
     cursor.identifier()?;
@@ -351,6 +358,7 @@ fn type_name(cursor: &mut Cursor<'_>) -> Result<String> {
     Ok(cursor.slice(start, cursor.position()).to_ascii_lowercase())
 }
 
+/// Parses an EXECUTE statement.
 pub(super) fn execute(cursor: &mut Cursor<'_>) -> Result<Statement> {
     cursor.expect("EXECUTE")?;
     let name = cursor.identifier()?;
@@ -358,6 +366,7 @@ pub(super) fn execute(cursor: &mut Cursor<'_>) -> Result<Statement> {
     Ok(Statement::Execute { name, arguments })
 }
 
+/// Parses a DEALLOCATE statement.
 pub(super) fn deallocate(cursor: &mut Cursor<'_>) -> Result<Statement> {
     cursor.expect("DEALLOCATE")?;
     if cursor.peek(1).token != Token::EOF {
@@ -369,6 +378,7 @@ pub(super) fn deallocate(cursor: &mut Cursor<'_>) -> Result<Statement> {
     Ok(Statement::Deallocate(Some(cursor.identifier()?)))
 }
 
+/// Parses a DISCARD statement.
 pub(super) fn discard(cursor: &mut Cursor<'_>) -> Result<Statement> {
     cursor.expect("DISCARD")?;
     match cursor.eat_any(&["ALL", "PLANS", "SEQUENCES", "TEMP", "TEMPORARY"]) {

@@ -1,4 +1,4 @@
-//! SHOW and DESCRIBE.
+//! Parses SHOW and DESCRIBE statements.
 
 use model::Result;
 use sqlparser::tokenizer::Token;
@@ -6,7 +6,7 @@ use sqlparser::tokenizer::Token;
 use crate::parser::cursor::Cursor;
 use crate::statement::{Show, Statement, TableName};
 
-/// Words of TDengine that SHOW takes alone.
+/// The keywords of TDengine's SHOW statements that have no further arguments.
 const THINGS: &[&str] = &[
     "DNODES",
     "MNODES",
@@ -38,6 +38,7 @@ const THINGS: &[&str] = &[
     "TSMAS",
 ];
 
+/// Parses a DESCRIBE statement.
 pub(super) fn describe(cursor: &mut Cursor<'_>) -> Result<Statement> {
     cursor.skip();
     if matches!(cursor.peek(1).token, Token::Word(_)) {
@@ -46,6 +47,7 @@ pub(super) fn describe(cursor: &mut Cursor<'_>) -> Result<Statement> {
     Ok(Statement::Describe(cursor.table()?))
 }
 
+/// Parses a SHOW statement, which is either one of TDengine's forms or the name of a setting.
 pub(super) fn show(cursor: &mut Cursor<'_>) -> Result<Statement> {
     cursor.expect("SHOW")?;
     if let Some(show) = special(cursor)? {
@@ -78,7 +80,7 @@ pub(super) fn show(cursor: &mut Cursor<'_>) -> Result<Statement> {
     Ok(Statement::ShowSetting(name))
 }
 
-/// Forms that start with words of their own.
+/// Parses the forms of SHOW that start with their own keywords. Returns `None` for all others.
 fn special(cursor: &mut Cursor<'_>) -> Result<Option<Show>> {
     if let Some(show) = super::backup::show(cursor)? {
         return Ok(Some(show));
@@ -113,7 +115,7 @@ fn special(cursor: &mut Cursor<'_>) -> Result<Option<Show>> {
     if cursor.eat_all(&["TABLE", "DISTRIBUTED"]) {
         return Err(cursor
             .refuse("SHOW TABLE DISTRIBUTED")
-            .with_hint("Tables share files: information_schema.ins_disk_usage has the bytes of each vgroup"));
+            .with_hint("Tables share their files. See information_schema.ins_disk_usage for the disk usage of each vgroup"));
     }
     if cursor.eat_all(&["TAGS", "FROM"]) {
         return Ok(Some(Show::Tags(from_table(cursor)?)));
@@ -128,7 +130,7 @@ fn special(cursor: &mut Cursor<'_>) -> Result<Option<Show>> {
     of_cluster(cursor)
 }
 
-/// Forms of several words about the cluster and its dnodes.
+/// Parses the multi-word forms of SHOW that describe the cluster and its dnodes.
 fn of_cluster(cursor: &mut Cursor<'_>) -> Result<Option<Show>> {
     for words in [["SYSTEM", "DATABASES"], ["USER", "PRIVILEGES"]] {
         if cursor.eat_all(&words) {
@@ -145,7 +147,7 @@ fn of_cluster(cursor: &mut Cursor<'_>) -> Result<Option<Show>> {
     Ok(if cursor.eat("VARIABLES") { Some(Show::Variables(dnode, like(cursor)?)) } else { None })
 }
 
-/// `table [FROM db]`.
+/// Parses `table [FROM db]`.
 fn from_table(cursor: &mut Cursor<'_>) -> Result<TableName> {
     let mut table = cursor.table()?;
     if cursor.eat("FROM") {
@@ -154,7 +156,7 @@ fn from_table(cursor: &mut Cursor<'_>) -> Result<TableName> {
     Ok(table)
 }
 
-/// `db.` in front of a word.
+/// Parses an optional `db.` prefix before a keyword.
 fn prefix(cursor: &mut Cursor<'_>) -> Result<Option<String>> {
     if cursor.peek(1).token != Token::Period {
         return Ok(None);
@@ -164,7 +166,8 @@ fn prefix(cursor: &mut Cursor<'_>) -> Result<Option<String>> {
     Ok(Some(database))
 }
 
-/// `[db.]TABLES`, `[db.]STABLES`, `[db.]VGROUPS`, `db.ALIVE`, `[db.]VIEWS`; takes nothing if it is none of these.
+/// Parses `[db.]TABLES`, `[db.]STABLES`, `[db.]VGROUPS`, `db.ALIVE`, `[db.]VIEWS` or `db.STREAMS`. Consumes nothing if
+/// none of these comes next.
 fn of_database(cursor: &mut Cursor<'_>) -> Result<Option<Show>> {
     let at = if cursor.peek(1).token == Token::Period { 2 } else { 0 };
     let known =
@@ -189,7 +192,7 @@ fn tables(cursor: &mut Cursor<'_>, kind: String, database: Option<String>) -> Re
     Ok(Show::Tables(kind, or_from(cursor, database)?, like(cursor)?))
 }
 
-/// `FROM db` behind the word, where no `db.` stood before it.
+/// Parses an optional `FROM db` after the keyword, unless a `db.` prefix already gave the database.
 fn or_from(cursor: &mut Cursor<'_>, database: Option<String>) -> Result<Option<String>> {
     if database.is_none() && cursor.eat_any(&["FROM", "IN"]).is_some() {
         return Ok(Some(cursor.identifier()?));

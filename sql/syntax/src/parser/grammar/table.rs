@@ -1,4 +1,4 @@
-//! CREATE STABLE, CREATE TABLE in all its forms, CREATE VIEW.
+//! Parses CREATE STABLE, all forms of CREATE TABLE, and CREATE VIEW.
 
 use model::schema::{Column, Compression};
 use model::{Result, error};
@@ -9,6 +9,7 @@ use super::{database, insert, query};
 use crate::parser::cursor::Cursor;
 use crate::statement::{CreateChild, CreateTable, CreateTableAs, Expiry, Statement, TableName};
 
+/// Parses CREATE STABLE or CREATE TABLE, starting after the keyword CREATE.
 pub(super) fn create(cursor: &mut Cursor<'_>) -> Result<Statement> {
     let mut temporary = cursor.eat_any(&["LOCAL", "GLOBAL"]).is_some();
     temporary |= cursor.eat_any(&["TEMP", "TEMPORARY"]).is_some();
@@ -21,14 +22,14 @@ pub(super) fn create(cursor: &mut Cursor<'_>) -> Result<Statement> {
     if cursor.is(0, "USING") {
         return Err(cursor
             .refuse("CREATE TABLE USING … FILE")
-            .with_hint("One CREATE TABLE takes thousands of children: a USING st TAGS (…) b USING st TAGS (…) …"));
+            .with_hint("A single CREATE TABLE can create thousands of child tables: a USING st TAGS (…) b USING st TAGS (…) …"));
     }
     let table = cursor.table()?;
     if cursor.is(0, "USING") && !stable {
         return children(cursor, table, if_not_exists);
     }
     if cursor.is_any(&["PARTITION", "OF"]) {
-        return Err(cursor.refuse("a table of that kind"));
+        return Err(cursor.refuse("CREATE TABLE with PARTITION OF or OF"));
     }
     let mut create = CreateTable {
         table,
@@ -57,12 +58,12 @@ pub(super) fn create(cursor: &mut Cursor<'_>) -> Result<Statement> {
     }
     while option(cursor, &mut create)? {}
     if cursor.is(0, "AS") {
-        return Err(cursor.refuse("CREATE TABLE with columns AS SELECT"));
+        return Err(cursor.refuse("CREATE TABLE … AS SELECT with column definitions"));
     }
     Ok(Statement::CreateTable(Box::new(create)))
 }
 
-/// `(column, …, PRIMARY KEY (…))`.
+/// Parses the column definitions and table constraints: `(column, …, PRIMARY KEY (…))`.
 fn elements(cursor: &mut Cursor<'_>, create: &mut CreateTable) -> Result<()> {
     cursor.expect_token(&Token::LParen)?;
     let mut key: Vec<(String, u32)> = Vec::new();
@@ -103,7 +104,7 @@ fn once(columns: &[Column], column: &Column, position: u32) -> Result<()> {
     Ok(())
 }
 
-/// A constraint of the table, if one stands here.
+/// Parses a table constraint if one comes next, and returns whether it did.
 fn constraint(cursor: &mut Cursor<'_>, key: &mut Vec<(String, u32)>) -> Result<bool> {
     if cursor.is(0, "CONSTRAINT") {
         cursor.skip();
@@ -150,7 +151,7 @@ fn tags(cursor: &mut Cursor<'_>, create: &CreateTable) -> Result<Vec<Column>> {
     }
 }
 
-/// Tags are no columns of blocks: there is nothing to encode.
+/// Rejects ENCODE, COMPRESS and LEVEL on a tag. Tags are not stored in blocks, so these options do not apply.
 pub(super) fn untouched(tag: &Column, position: u32) -> Result<()> {
     if tag.compression == Compression::default() {
         return Ok(());
@@ -158,7 +159,7 @@ pub(super) fn untouched(tag: &Column, position: u32) -> Result<()> {
     Err(error!(InvalidTableDefinition, "tag \"{}\" cannot have ENCODE, COMPRESS or LEVEL", tag.name).at(position))
 }
 
-/// An option behind the columns.
+/// Parses one table option after the column list. Returns false if none comes next.
 fn option(cursor: &mut Cursor<'_>, create: &mut CreateTable) -> Result<bool> {
     let Some(word) = cursor.word_ahead() else { return Ok(false) };
     match word.as_str() {
@@ -170,7 +171,7 @@ fn option(cursor: &mut Cursor<'_>, create: &mut CreateTable) -> Result<bool> {
         "VIRTUAL" => {
             return Err(cursor
                 .refuse("the table option VIRTUAL")
-                .with_hint("A view with FULL JOIN … USING (ts) gives the same rows"));
+                .with_hint("Use a view with FULL JOIN … USING (ts), which returns the same rows"));
         }
         "SMA" => {
             cursor.skip();
@@ -201,7 +202,8 @@ fn option(cursor: &mut Cursor<'_>, create: &mut CreateTable) -> Result<bool> {
     Ok(true)
 }
 
-/// `TTL days` or `KEEP duration`. Of several tiers the last one says when rows go, as of a database.
+/// Parses `TTL days` or `KEEP duration`. If KEEP has several tiers, the last one is the retention period, as for a
+/// database.
 pub(super) fn expiry(cursor: &mut Cursor<'_>) -> Result<Expiry> {
     if cursor.eat("TTL") {
         return ttl(cursor).map(Expiry::TtlDays);
@@ -215,11 +217,12 @@ pub(super) fn expiry(cursor: &mut Cursor<'_>) -> Result<Expiry> {
     }
 }
 
+/// Parses the number of days after TTL.
 pub(super) fn ttl(cursor: &mut Cursor<'_>) -> Result<u32> {
     database::in_range(cursor, "TTL", &(0..=i64::from(i32::MAX))).map(|days| days as u32)
 }
 
-/// `WITH (kind = 'plain', …)`; PostgreSQL's storage parameters have no effect.
+/// Parses `WITH (kind = 'plain', …)`. PostgreSQL's storage parameters are accepted but have no effect.
 fn with(cursor: &mut Cursor<'_>, create: &mut CreateTable) -> Result<()> {
     cursor.expect("WITH")?;
     let parameters = cursor.parenthesized(|cursor| {
@@ -238,8 +241,8 @@ fn with(cursor: &mut Cursor<'_>, create: &mut CreateTable) -> Result<()> {
         match value.as_deref() {
             Some("plain" | "series") => create.kind = value,
             _ => {
-                return Err(error!(InvalidParameterValue, "invalid value for kind")
-                    .with_hint("kind takes 'plain' or 'series'")
+                return Err(error!(InvalidParameterValue, "invalid value for table option \"kind\"")
+                    .with_hint("kind must be 'plain' or 'series'")
                     .at(name.position));
             }
         }
@@ -247,7 +250,7 @@ fn with(cursor: &mut Cursor<'_>, create: &mut CreateTable) -> Result<()> {
     Ok(())
 }
 
-/// `t USING st [(tags)] TAGS (values) [[IF NOT EXISTS] t2 USING …] …`.
+/// Parses one or more child tables: `t USING st [(tags)] TAGS (values) [[IF NOT EXISTS] t2 USING …] …`.
 fn children(cursor: &mut Cursor<'_>, table: TableName, if_not_exists: bool) -> Result<Statement> {
     let mut children = Vec::new();
     let (mut table, mut if_not_exists) = (table, if_not_exists);
@@ -263,7 +266,7 @@ fn children(cursor: &mut Cursor<'_>, table: TableName, if_not_exists: bool) -> R
     }
 }
 
-/// `[(names)] [WITH (…)] AS query [WITH [NO] DATA]`.
+/// Parses the rest of CREATE TABLE … AS: `[(names)] [WITH (…)] AS query [WITH [NO] DATA]`.
 fn create_as(cursor: &mut Cursor<'_>, mut create: CreateTable, named: bool) -> Result<Statement> {
     let names = if named { cursor.parenthesized(Cursor::column)? } else { Vec::new() };
     if cursor.is(0, "WITH") {
@@ -276,7 +279,7 @@ fn create_as(cursor: &mut Cursor<'_>, mut create: CreateTable, named: bool) -> R
     Ok(Statement::CreateTableAs(Box::new(CreateTableAs { create, names, query, empty })))
 }
 
-/// `VIEW v [(columns)] AS query`, from the word VIEW on.
+/// Parses `VIEW v [(columns)] AS query` after CREATE or CREATE OR REPLACE.
 pub(super) fn create_view(cursor: &mut Cursor<'_>, or_replace: bool) -> Result<Statement> {
     cursor.expect("VIEW")?;
     if cursor.is(0, "IF") {

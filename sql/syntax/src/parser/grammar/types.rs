@@ -1,4 +1,4 @@
-//! Column definitions: TDengine's and PostgreSQL's names of types, and what may stand behind them.
+//! Parses column definitions: the type names of TDengine and PostgreSQL, and the modifiers that may follow them.
 
 use model::schema::{Column, Compression};
 use model::{ColumnId, DataType, Result, error};
@@ -6,20 +6,20 @@ use sqlparser::tokenizer::Token;
 
 use crate::parser::cursor::Cursor;
 
-/// Longest string of a column in bytes: a row's length less its header.
+/// The maximum length of a string column in bytes: the maximum row length minus the row header.
 const STRING_BYTES_MAX: u32 = 65_517;
 
-/// Longest string of a column in characters of four bytes.
+/// The maximum length of an NCHAR column in characters, at four bytes each.
 const NCHAR_CHARACTERS_MAX: u32 = 16_379;
 
-/// One column with what its own definition says of the table.
+/// A parsed column definition, with the parts of it that affect the table as a whole.
 pub(super) struct Definition {
     pub(super) column: Column,
     pub(super) primary_key: bool,
     pub(super) serial: bool,
 }
 
-/// The type at the cursor, and whether it was SERIAL.
+/// Parses a column type. Returns the type, and whether it was declared as SERIAL.
 pub(super) fn data_type(cursor: &mut Cursor<'_>) -> Result<(DataType, bool)> {
     let position = cursor.position();
     let Some(name) = cursor.word_ahead() else {
@@ -50,7 +50,7 @@ pub(super) fn data_type(cursor: &mut Cursor<'_>) -> Result<(DataType, bool)> {
             }
         }
         "FLOAT" | "REAL" | "FLOAT4" => {
-            // FLOAT(n) is PostgreSQL's: up to 24 bits are 4 bytes. FLOAT alone is TDengine's 4 bytes.
+            // FLOAT(n) follows PostgreSQL, where up to 24 bits means 4 bytes. FLOAT alone has 4 bytes, as in TDengine.
             if length(cursor)?.is_some_and(|bits| bits > 24) { DataType::Double } else { DataType::Float }
         }
         "DOUBLE" => {
@@ -76,7 +76,7 @@ pub(super) fn data_type(cursor: &mut Cursor<'_>) -> Result<(DataType, bool)> {
         }
     };
     if cursor.is_token(&Token::LBracket) || cursor.is(0, "ARRAY") {
-        return Err(cursor.refuse("a column of arrays"));
+        return Err(cursor.refuse("an array type for a column"));
     }
     Ok((data_type, serial))
 }
@@ -103,7 +103,7 @@ fn timestamp(cursor: &mut Cursor<'_>) -> Result<DataType> {
     Ok(DataType::Timestamp)
 }
 
-/// `(n)`.
+/// Parses an optional length in parentheses.
 fn length(cursor: &mut Cursor<'_>) -> Result<Option<i64>> {
     if !cursor.eat_token(&Token::LParen) {
         return Ok(None);
@@ -128,7 +128,8 @@ fn string(cursor: &mut Cursor<'_>, name: &str, position: u32) -> Result<DataType
             _ => {
                 let name = name.to_lowercase();
                 return Err(error!(InvalidParameterValue, "length for type {name} is out of range")
-                    .with_hint(format!("{name} takes 1 to {max}; use TEXT for strings without a limit in plain tables"))
+                    .with_hint(format!("the length of {name} must be between 1 and {max}; in plain tables, use TEXT for strings \
+                         of unlimited length"))
                     .at(position));
             }
         },
@@ -157,13 +158,13 @@ fn decimal(cursor: &mut Cursor<'_>, position: u32) -> Result<DataType> {
     };
     if !(1..=38).contains(&digits) || !(0..=digits).contains(&scale) {
         return Err(error!(InvalidParameterValue, "NUMERIC({digits},{scale}) is out of range")
-            .with_hint("precision takes 1 to 38, scale 0 to the precision")
+            .with_hint("the precision must be between 1 and 38, and the scale between 0 and the precision")
             .at(position));
     }
     Ok(DataType::Decimal(digits as u8, scale as i8))
 }
 
-/// `name type [modifiers]`.
+/// Parses a column definition: `name type [modifiers]`.
 pub(super) fn definition(cursor: &mut Cursor<'_>, table: &str) -> Result<Definition> {
     let name = cursor.identifier()?;
     let (data_type, serial) = data_type(cursor)?;
@@ -230,7 +231,7 @@ fn modifier(cursor: &mut Cursor<'_>, definition: &mut Definition) -> Result<bool
     Ok(true)
 }
 
-/// ENCODE, COMPRESS or LEVEL with its value, which is kept as given. Gives the place of the value.
+/// Parses ENCODE, COMPRESS or LEVEL, and stores its value in `compression`. Returns the position of the value.
 pub(super) fn compression(cursor: &mut Cursor<'_>, word: &str, compression: &mut Compression) -> Result<u32> {
     let (slot, values): (_, &[&str]) = match word {
         "ENCODE" => (&mut compression.encode, &["simple8b", "delta-i", "delta-d", "bit-packing", "disabled"]),
@@ -242,14 +243,14 @@ pub(super) fn compression(cursor: &mut Cursor<'_>, word: &str, compression: &mut
     let value = cursor.string()?.to_ascii_lowercase();
     if !values.contains(&value.as_str()) {
         return Err(error!(InvalidParameterValue, "invalid value for {word}: \"{value}\"")
-            .with_hint(format!("{word} takes {}", values.join(", ")))
+            .with_hint(format!("valid values for {word} are {}", values.join(", ")))
             .at(position));
     }
     *slot = Some(value);
     Ok(position)
 }
 
-/// The text of a DEFAULT expression: up to the next modifier of the column.
+/// Parses a DEFAULT expression, which extends to the column's next modifier, and returns its text.
 fn default(cursor: &mut Cursor<'_>) -> Result<String> {
     const MODIFIERS: &[&str] = &[
         "NOT",

@@ -1,10 +1,11 @@
-//! CREATE, ALTER and DROP USER, in TDengine's and PostgreSQL's words.
+//! Parses CREATE, ALTER and DROP USER, in both TDengine's and PostgreSQL's syntax.
 
 use model::{Result, error};
 
 use crate::parser::cursor::Cursor;
 use crate::statement::{Statement, UserOptions};
 
+/// Parses CREATE USER or CREATE ROLE, starting after the keyword CREATE.
 pub(super) fn create(cursor: &mut Cursor<'_>) -> Result<Statement> {
     let role = cursor.eat_any(&["USER", "ROLE"]) == Some("ROLE");
     let if_not_exists = cursor.if_not_exists();
@@ -12,12 +13,13 @@ pub(super) fn create(cursor: &mut Cursor<'_>) -> Result<Statement> {
     cursor.eat("WITH");
     let mut options = options(cursor)?;
     if role && options.enabled.is_none() {
-        // PostgreSQL: a role cannot log in unless it says so.
+        // As in PostgreSQL, a role cannot log in unless LOGIN is specified.
         options.enabled = Some(false);
     }
     Ok(Statement::CreateUser { name, options, if_not_exists })
 }
 
+/// Parses ALTER USER or ALTER ROLE, starting after the keyword ALTER.
 pub(super) fn alter(cursor: &mut Cursor<'_>) -> Result<Statement> {
     cursor.eat_any(&["USER", "ROLE"]);
     let own = cursor.is_any(&["CURRENT_USER", "CURRENT_ROLE", "SESSION_USER"]);
@@ -26,9 +28,9 @@ pub(super) fn alter(cursor: &mut Cursor<'_>) -> Result<Statement> {
         return super::session::preset(cursor, (!own).then_some(model::presets::Owner::User(name)));
     }
     for (words, what, way) in [
-        (&["RENAME"][..], "RENAME", "Create another user, and drop this one"),
-        (&["IN"], "IN DATABASE", "Set it for the user, or by ALTER DATABASE … SET for the database"),
-        (&["ADD", "DROP"], "HOST", "Users with a password connect from anywhere: a firewall limits that"),
+        (&["RENAME"][..], "RENAME", "Create a user with the new name, then drop this one"),
+        (&["IN"], "IN DATABASE", "Use ALTER USER … SET for the user, or ALTER DATABASE … SET for the database"),
+        (&["ADD", "DROP"], "HOST", "A user with a password can connect from any host. Use a firewall to restrict access"),
     ] {
         if cursor.is_any(words) {
             return Err(cursor.refuse(&format!("ALTER USER … {what}")).with_hint(way));
@@ -42,6 +44,7 @@ pub(super) fn alter(cursor: &mut Cursor<'_>) -> Result<Statement> {
     Ok(Statement::AlterUser { name, options })
 }
 
+/// Parses DROP USER or DROP ROLE, starting after the keyword DROP.
 pub(super) fn drop(cursor: &mut Cursor<'_>) -> Result<Statement> {
     cursor.eat_any(&["USER", "ROLE"]);
     let if_exists = cursor.if_exists();
@@ -77,7 +80,7 @@ fn options(cursor: &mut Cursor<'_>) -> Result<UserOptions> {
             "NOLOGIN" => options.enabled = Some(false),
             "SUPERUSER" => options.superuser = Some(true),
             "NOSUPERUSER" => options.superuser = Some(false),
-            // What every user has, or lacks, anyway.
+            // These options describe how every user already behaves.
             "INHERIT" | "NOCREATEROLE" | "NOREPLICATION" | "NOBYPASSRLS" => {}
             "NOINHERIT" | "CREATEROLE" | "REPLICATION" | "BYPASSRLS" | "CONNECTION" | "VALID" | "IN" | "ROLE"
             | "ADMIN" | "HOST" | "TOTPSEED" | "SYSID" => {
@@ -98,7 +101,7 @@ fn flag(cursor: &mut Cursor<'_>, name: &str) -> Result<bool> {
         0 => Ok(false),
         1 => Ok(true),
         _ => Err(error!(InvalidParameterValue, "{name} is out of range")
-            .with_hint(format!("{name} takes 0 or 1"))
+            .with_hint(format!("{name} must be 0 or 1"))
             .at(position)),
     }
 }

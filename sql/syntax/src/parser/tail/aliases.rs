@@ -1,4 +1,5 @@
-//! Aliases among the arguments of `cols`, which the stock grammar does not read: `ts AS peak` becomes `__alias(ts, "peak")`.
+//! Rewrites aliases in the arguments of `cols`, which sqlparser cannot parse: `ts AS peak` becomes `__alias(ts,
+//! "peak")`.
 
 use std::collections::{HashMap, HashSet};
 
@@ -9,6 +10,7 @@ use super::{Pass, closes};
 use crate::parser::context::is_word;
 use crate::parser::markers::name;
 
+/// Rewrites the aliased arguments of every `cols` call in a statement.
 pub(super) fn rewrite(text: &str, tokens: Vec<TokenWithSpan>) -> Result<Vec<TokenWithSpan>> {
     if !tokens.iter().any(|token| is_word(token, "COLS")) {
         return Ok(tokens);
@@ -39,12 +41,13 @@ pub(super) fn rewrite(text: &str, tokens: Vec<TokenWithSpan>) -> Result<Vec<Toke
 }
 
 impl Pass<'_> {
-    /// The first argument is a call, which tells the function from a table named `cols` with a column list.
+    /// Returns whether a call of `cols` starts at `at`. Its first argument is itself a call, which distinguishes it
+    /// from a table named `cols` with a column list.
     fn is_cols_call(&self, at: usize) -> bool {
         self.word(at, "COLS") && self.opens(at + 1) && self.opens(at + 3)
     }
 
-    /// Returns the last token of an argument as a name, unless it belongs to the expression.
+    /// Returns the last token of an argument as an alias, unless that token is part of the expression.
     fn read_alias(&self, at: usize) -> Option<String> {
         let (before, last) = (&self.tokens[at - 1], &self.tokens[at]);
         let Token::Word(word) = &last.token else { return None };

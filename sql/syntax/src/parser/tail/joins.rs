@@ -1,5 +1,7 @@
-//! ASOF and WINDOW joins as TDengine, Snowflake, DuckDB and QuestDB spell them, written as outer joins with a marker in ON
-//! ([`markers::Nearest`]). TDengine's other clauses stand in GROUP BY by then.
+//! Rewrites ASOF and WINDOW joins into outer joins with a marker in ON ([`markers::Nearest`]). The syntax of TDengine,
+//! Snowflake, DuckDB and QuestDB is accepted.
+//!
+//! This pass runs after TDengine's other clauses have been moved into GROUP BY.
 
 use std::ops::Range;
 
@@ -10,17 +12,18 @@ use sqlparser::tokenizer::{Span, Token, TokenWithSpan};
 use super::{Pass, closes, keyword, null, string};
 use crate::parser::markers::{self, name};
 
-/// Most such joins of a statement: each is one pass over its tokens.
+/// The maximum number of ASOF and WINDOW joins in a statement. Each one costs a pass over the tokens.
 const JOINS_MAX: usize = 128;
 
 type Tokens = Vec<TokenWithSpan>;
 
-/// Rewrites all of them, the last one first, so that the others keep their places.
+/// Rewrites all ASOF and WINDOW joins of a statement. It works from last to first, so that the token indices of the
+/// remaining joins stay valid.
 pub(super) fn rewrite(text: &str, mut tokens: Tokens) -> Result<Tokens> {
     let words = Pass { text, tokens: &tokens, closes: Vec::new() };
     let heads: Vec<Head> = (2..tokens.len()).filter_map(|at| words.head(at)).collect();
     if heads.len() > JOINS_MAX {
-        fail!(StatementTooComplex, "a statement has at most {JOINS_MAX} ASOF and WINDOW joins");
+        fail!(StatementTooComplex, "a statement can have at most {JOINS_MAX} ASOF and WINDOW joins");
     }
     for head in heads.iter().rev() {
         let (end, join) = Pass { text, closes: closes(&tokens), tokens: &tokens }.join(head)?;
@@ -29,14 +32,14 @@ pub(super) fn rewrite(text: &str, mut tokens: Tokens) -> Result<Tokens> {
     Ok(tokens)
 }
 
-/// The words up to JOIN.
+/// The keywords that introduce a join, up to and including JOIN.
 struct Head {
     words: Range<usize>,
     side: Option<&'static str>,
     window: bool,
 }
 
-/// What stands behind the table.
+/// The clauses that follow the joined table.
 #[derive(Default)]
 struct Clauses {
     matching: Option<Range<usize>>,
@@ -64,7 +67,7 @@ impl Pass<'_> {
         fits.then(|| Head { words: at..join + 1, side: left.then_some("LEFT"), window })
     }
 
-    /// Where a join ends, and what stands for it.
+    /// Rewrites one join. Returns the index at which it ends, and the tokens that replace it.
     fn join(&self, head: &Head) -> Result<(usize, Tokens)> {
         let span = self.tokens[head.words.start].span;
         let table = head.words.end..self.next_part(head.words.end);
@@ -76,8 +79,8 @@ impl Pass<'_> {
             end = next;
         }
         if head.window && clauses.within.is_none() {
-            let error = error!(SyntaxError, "WINDOW JOIN needs WINDOW_OFFSET");
-            return Err(error.with_hint("add WINDOW_OFFSET(-1s, 1s) behind its ON").at(span.start.column as u32));
+            let error = error!(SyntaxError, "WINDOW JOIN requires a WINDOW_OFFSET clause");
+            return Err(error.with_hint("add a clause such as WINDOW_OFFSET(-1s, 1s) after the join's ON condition").at(span.start.column as u32));
         }
         let word = |word| TokenWithSpan { token: Token::make_keyword(word), span };
         let mut out = vec![word(head.side.unwrap_or("LEFT")), word("JOIN")];
@@ -111,7 +114,8 @@ impl Pass<'_> {
         markers::call(name::JOIN, arguments.chain(clauses.shared.into_iter().map(|name| vec![name])).collect(), span)
     }
 
-    /// Takes in the clause at `at` and gives the index past it; None if there is none.
+    /// Parses the join clause at `at` into `clauses`. Returns the index just past it, or `None` if no clause starts
+    /// there.
     fn join_clause(&self, at: usize, head: &Head, clauses: &mut Clauses) -> Result<Option<usize>> {
         let Some(word) = self.join_word(at) else { return Ok(None) };
         let (from, end) = (at + 1, self.next_part(at + 1));
@@ -147,7 +151,7 @@ impl Pass<'_> {
         words.iter().find(|word| self.word(at, word)).copied()
     }
 
-    /// Where the next clause of this join begins, or what follows the join.
+    /// Returns the index at which the next clause of this join starts, or at which the join ends.
     fn next_part(&self, mut at: usize) -> usize {
         let follows = |at: usize| match keyword(&self.tokens[at]) {
             _ if self.tokens[at - 1].token == Token::Period => false,
@@ -167,7 +171,7 @@ impl Pass<'_> {
         at.min(self.tokens.len())
     }
 
-    /// The names of `a, b`; None for anything else.
+    /// Returns the names in a list such as `a, b`, or `None` if the range contains anything else.
     fn names(&self, range: Range<usize>) -> Option<Tokens> {
         let value = |token| matches!(keyword(token), Keyword::TRUE | Keyword::FALSE | Keyword::NULL);
         let parts = self.tokens[range].split(|token| token.token == Token::Comma);
@@ -179,7 +183,7 @@ impl Pass<'_> {
             .collect()
     }
 
-    /// A duration that may have a sign.
+    /// Parses a duration with an optional sign.
     fn offset(&self, (from, to): (usize, usize)) -> Result<String> {
         let signed = matches!(self.tokens[from].token, Token::Minus | Token::Plus);
         let length = self.duration((from + usize::from(signed), to))?;

@@ -1,4 +1,4 @@
-//! What may follow a window or FILL, and INTERP's RANGE.
+//! Rewrites the options that may follow a window clause or FILL, and the RANGE clause of INTERP.
 
 use model::{Result, error};
 use sqlparser::tokenizer::{Span, Token, TokenWithSpan};
@@ -6,11 +6,11 @@ use sqlparser::tokenizer::{Span, Token, TokenWithSpan};
 use super::{Pass, Select, null, string};
 use crate::parser::markers::{self, name};
 
-/// Clauses that stand only behind another one.
+/// The clauses that are allowed only after another clause.
 pub(super) const WORDS: [&str; 4] = ["EXTEND", "ZEROTH_STATE", "TRUE_FOR", "SURROUND"];
 
 impl Pass<'_> {
-    /// The marker of one of [`WORDS`]; other windows are refused.
+    /// Returns the marker call for one of [`WORDS`]. Any other word is an unsupported kind of window and is rejected.
     pub(super) fn option(&self, word: &str, arguments: &[(usize, usize)], span: Span) -> Result<Vec<TokenWithSpan>> {
         let (from, to) = arguments[0];
         Ok(match word {
@@ -22,13 +22,13 @@ impl Pass<'_> {
             "SURROUND" => self.surround(arguments, span)?,
             _ => {
                 return Err(error!(FeatureNotSupported, "{word} is not supported")
-                    .with_hint("join the rows with a table of windows, and group by these")
+                    .with_hint("join the rows with a table of windows, and group by window")
                     .at(span.start.column as u32));
             }
         })
     }
 
-    /// `RANGE(from [, to] [, duration])`: the duration is the older form of SURROUND.
+    /// Rewrites `RANGE(from [, to] [, duration])`. The duration is the older form of SURROUND.
     pub(super) fn range(
         &self,
         arguments: &[(usize, usize)],
@@ -53,7 +53,7 @@ impl Pass<'_> {
         Ok(markers::call(name::SURROUND, all, span))
     }
 
-    /// `duration`, `COUNT n`, or both with AND or OR.
+    /// Rewrites the argument of TRUE_FOR: a duration, `COUNT n`, or both joined by AND or OR.
     fn true_for(&self, from: usize, to: usize, span: Span) -> Result<Vec<TokenWithSpan>> {
         let count = (from..to).find(|at| self.word(*at, "COUNT"));
         let rows = match count {
