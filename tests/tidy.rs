@@ -155,11 +155,14 @@ fn floors_of_the_language_stand_on_each_other() {
             if is_test || parts == ["lib"] {
                 continue;
             }
-            let own = floor(parts[0]).unwrap_or_else(|| panic!("{} is a new module: assign it a layer in tests/tidy.rs", parts[0]));
+            let own = floor(parts[0])
+                .unwrap_or_else(|| panic!("{} is a new module: assign it a layer in tests/tidy.rs", parts[0]));
             let text = read(&path);
             let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
             let above = named_rooms(code).into_iter().filter(|room| floor(room).is_some_and(|floor| floor > own));
-            wrong.extend(above.map(|room| format!("{}: {} must not depend on {room}, which is in a higher layer", path.display(), parts[0])));
+            wrong.extend(above.map(|room| {
+                format!("{}: {} must not depend on {room}, which is in a higher layer", path.display(), parts[0])
+            }));
         }
     }
     assert!(wrong.is_empty(), "\n{}", wrong.join("\n"));
@@ -178,7 +181,10 @@ fn foreign_libraries_stay_at_home() {
     for (room, manifest) in manifests() {
         for dependency in dependencies(&manifest, false) {
             if let Some((_, home)) = HOMES.iter().find(|(library, _)| *library == dependency) {
-                assert!(home.contains(&room.as_str()), "{room} depends on {dependency}, but only its owning crates may: {home:?}");
+                assert!(
+                    home.contains(&room.as_str()),
+                    "{room} depends on {dependency}, but only its owning crates may: {home:?}"
+                );
             }
         }
     }
@@ -282,7 +288,10 @@ fn functions_are_short() {
     let mut wrong = Vec::new();
     for path in sources() {
         for (line, name, lines) in long_functions(&read(&path)) {
-            wrong.push(format!("{}:{line}: fn {name} has {lines} lines, the limit is {FUNCTION_LINES_MAX}", path.display()));
+            wrong.push(format!(
+                "{}:{line}: fn {name} has {lines} lines, the limit is {FUNCTION_LINES_MAX}",
+                path.display()
+            ));
         }
     }
     assert!(wrong.is_empty(), "\n{}", wrong.join("\n"));

@@ -183,8 +183,9 @@ pub(crate) fn print(report: &mut Report, lines: &[Line], names: &[String]) -> bo
             };
             row.push(format!("{:.2} ({:.2})", peer.median, peer.least));
             row.push(format!("{:.1}", peer.median / line.ours.median));
-            differences
-                .extend(difference(line, peer).map(|what| format!("{}: {name} returns a different result: {what}", line.name)));
+            differences.extend(
+                difference(line, peer).map(|what| format!("{}: {name} returns a different result: {what}", line.name)),
+            );
         }
         rows.push(row);
     }
@@ -207,6 +208,7 @@ fn difference(line: &Line, peer: &Run) -> Option<String> {
     }
     let near = (line.ours.sum - peer.sum).abs() <= 1e-9 * line.ours.sum.abs().max(1.0);
     let same = near && line.ours.rows == peer.rows;
-    (!same)
-        .then(|| format!("{} rows with sum {} versus {} rows with sum {}", line.ours.rows, line.ours.sum, peer.rows, peer.sum))
+    (!same).then(|| {
+        format!("{} rows with sum {} versus {} rows with sum {}", line.ours.rows, line.ours.sum, peer.rows, peer.sum)
+    })
 }

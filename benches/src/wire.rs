@@ -56,7 +56,10 @@ impl Wire {
                     _ => {}
                 }
             }
-            assert!(self.stream.read_buf(&mut self.read).await.expect("the server answers") > 0, "the server closed the connection");
+            assert!(
+                self.stream.read_buf(&mut self.read).await.expect("the server answers") > 0,
+                "the server closed the connection"
+            );
         }
     }
 
@@ -74,7 +77,10 @@ impl Wire {
                 }
             }
             self.answer.reserve(READ_BYTES);
-            assert!(self.stream.read_buf(&mut self.answer).await.expect("the server answers") > 0, "the server closed the connection");
+            assert!(
+                self.stream.read_buf(&mut self.answer).await.expect("the server answers") > 0,
+                "the server closed the connection"
+            );
         }
     }
 

@@ -69,7 +69,10 @@ impl Budget {
             return Err(match config.memory {
                 Size::Bytes(_) => told,
                 // An operator who uses the default may not know that it is a percentage.
-                _ => format!("{told}: it is a percentage of the {} available here, so increase the setting \"memory\"", shown(machine)),
+                _ => format!(
+                    "{told}: it is a percentage of the {} available here, so increase the setting \"memory\"",
+                    shown(machine)
+                ),
             });
         }
         let divided = total - FIXED.min(total / 2);
@@ -167,7 +170,10 @@ mod tests {
         let config = Config { memtable_bytes: Size::Bytes(4 << 30), ..Config::default() };
         assert!(Budget::of(&config, machine).unwrap_err().contains("memory is only 4 GiB"));
         let config = Config { memory: Size::Bytes(1 << 20), ..Config::default() };
-        assert_eq!(Budget::of(&config, machine).unwrap_err(), "the memory budget is 1 MiB, but must be at least 128 MiB");
+        assert_eq!(
+            Budget::of(&config, machine).unwrap_err(),
+            "the memory budget is 1 MiB, but must be at least 128 MiB"
+        );
         let small = Budget::of(&Config::default(), 200 << 20).unwrap_err();
         assert!(small.ends_with("of the 200 MiB available here, so increase the setting \"memory\""), "{small}");
     }

@@ -259,8 +259,11 @@ pub(crate) fn described() -> impl Iterator<Item = (&'static str, String, String)
     let defaults = Config::default();
     DEFINITIONS.iter().map(move |definition| {
         let of_the_machine = ["query_partitions", "worker_threads", "merge_threads"].contains(&definition.key);
-        let default =
-            if of_the_machine { "depends on the CPU count".to_owned() } else { format!("`{}`", (definition.show)(&defaults)) };
+        let default = if of_the_machine {
+            "depends on the CPU count".to_owned()
+        } else {
+            format!("`{}`", (definition.show)(&defaults))
+        };
         (definition.key, default, definition.comment.concat())
     })
 }
@@ -323,8 +326,9 @@ impl Config {
 
     /// Formats the configuration as a commented TOML file that [`load`] can read back.
     pub(crate) fn print(&self) -> String {
-        let mut text =
-            String::from("# The effective configuration. Precedence: defaults < file < MARIGRAPH_* variables < flags.\n");
+        let mut text = String::from(
+            "# The effective configuration. Precedence: defaults < file < MARIGRAPH_* variables < flags.\n",
+        );
         for definition in DEFINITIONS {
             text.push('\n');
             for line in definition.comment {
@@ -353,9 +357,15 @@ impl Config {
             "endpoint must be set to the address at which other dnodes reach this one, because rpc_listen is \
                  a wildcard address",
         );
-        wrong(self.pg_tls_cert.is_empty() == self.pg_tls_key.is_empty(), "pg_tls_cert and pg_tls_key must be set together");
+        wrong(
+            self.pg_tls_cert.is_empty() == self.pg_tls_key.is_empty(),
+            "pg_tls_cert and pg_tls_key must be set together",
+        );
         wrong(matches!(self.pg_tls.as_str(), "offered" | "required"), "pg_tls must be offered or required");
-        wrong(self.pg_tls != "required" || !self.pg_tls_cert.is_empty(), "pg_tls_cert must be set if pg_tls is required");
+        wrong(
+            self.pg_tls != "required" || !self.pg_tls_cert.is_empty(),
+            "pg_tls_cert must be set if pg_tls is required",
+        );
         wrong(matches!(self.num_of_mnodes, 1..=3), "num_of_mnodes must be 1, 2 or 3");
         wrong(matches!(self.balance, 0 | 1), "balance must be 0 or 1");
         wrong(self.offline_threshold >= 5, "offline_threshold must be at least 5 seconds");
@@ -578,7 +588,8 @@ mod tests {
                 "environment variable MARIGRAPH_NOSUCH_THING: unknown setting \"nosuch_thing\"; `marigraph \
                      config` lists all settings"
                     .to_owned(),
-                "--set pg_listen: pg_listen: \"nowhere\" is not an address with a port, such as 127.0.0.1:5433".to_owned(),
+                "--set pg_listen: pg_listen: \"nowhere\" is not an address with a port, such as 127.0.0.1:5433"
+                    .to_owned(),
                 "election_max_ms must be greater than election_min_ms".to_owned(),
             ]
         );

@@ -119,28 +119,43 @@ const GAUGES: [Gauge; 7] = [
     ("marigraph_vnode_term", "Current Raft term of the vgroup.", |vnode| vnode.term),
     ("marigraph_vnode_applied_index", "Index of the last log entry that the vnode has applied.", |vnode| vnode.applied),
     ("marigraph_vnode_queue_entries", "Entries in the vnode's log that are not applied yet.", |vnode| vnode.queue),
-    ("marigraph_vnode_lag_entries", "Replication lag of the vnode behind its leader, in log entries.", |vnode| vnode.lag),
+    ("marigraph_vnode_lag_entries", "Replication lag of the vnode behind its leader, in log entries.", |vnode| {
+        vnode.lag
+    }),
     ("marigraph_vnode_tables", "Number of tables in the vnode.", |vnode| vnode.tables),
-    ("marigraph_vnode_memtable_rows", "Rows in memtables that are not flushed to disk yet.", |vnode| vnode.memtable_rows),
+    ("marigraph_vnode_memtable_rows", "Rows in memtables that are not flushed to disk yet.", |vnode| {
+        vnode.memtable_rows
+    }),
     ("marigraph_vnode_disk_bytes", "Disk space used by the vnode's rows, in bytes.", |vnode| vnode.disk_bytes),
 ];
 
 const VNODES: (&str, &str) = ("marigraph_vnodes", "Number of vnodes that this dnode hosts.");
 const BROKEN: (&str, &str) = ("marigraph_vnodes_broken", "Number of vnodes that could not be opened.");
-const STALLED: (&str, &str) = ("marigraph_restores_stalled", "Restores blocked by an unreachable dnode or object storage.");
+const STALLED: (&str, &str) =
+    ("marigraph_restores_stalled", "Restores blocked by an unreachable dnode or object storage.");
 const SCHEDULES: (&str, &str) = ("marigraph_backup_schedules_failing", "Backup schedules whose last run has failed.");
-const CLOCKS: (&str, &str) = ("marigraph_clock_ahead_seconds", "Clock skew: seconds by which another dnode's clock is ahead of this one's.");
-const BACKUPS: (&str, &str) = ("marigraph_backup_age_seconds", "Seconds since the last backup of a database, or since its creation if it has none.");
-const ARCHIVES: (&str, &str) = ("marigraph_archive_lag_seconds", "Lag of a database's WAL archive in object storage, in seconds.");
-const FAILING: (&str, &str) =
-    ("marigraph_archive_failing", "1 if a database's WAL archive or remote WAL is failing, lagging or has no base backup.");
+const CLOCKS: (&str, &str) =
+    ("marigraph_clock_ahead_seconds", "Clock skew: seconds by which another dnode's clock is ahead of this one's.");
+const BACKUPS: (&str, &str) = (
+    "marigraph_backup_age_seconds",
+    "Seconds since the last backup of a database, or since its creation if it has none.",
+);
+const ARCHIVES: (&str, &str) =
+    ("marigraph_archive_lag_seconds", "Lag of a database's WAL archive in object storage, in seconds.");
+const FAILING: (&str, &str) = (
+    "marigraph_archive_failing",
+    "1 if a database's WAL archive or remote WAL is failing, lagging or has no base backup.",
+);
 const UNARCHIVED: (&str, &str) =
     ("marigraph_databases_unarchived", "Databases without a WAL archive, in a cluster that archives other databases.");
 const STANDBY: (&str, &str) =
     ("marigraph_standby_lag_seconds", "Lag of a standby's database behind its primary, in seconds.");
-const STUCK: (&str, &str) = ("marigraph_standby_stuck", "1 if the cluster is a standby that is stuck or lags far behind.");
-const REPLICAS: (&str, &str) =
-    ("marigraph_replica_lag_seconds", "Replication lag behind the source cluster in seconds, for the vgroups led by this dnode.");
+const STUCK: (&str, &str) =
+    ("marigraph_standby_stuck", "1 if the cluster is a standby that is stuck or lags far behind.");
+const REPLICAS: (&str, &str) = (
+    "marigraph_replica_lag_seconds",
+    "Replication lag behind the source cluster in seconds, for the vgroups led by this dnode.",
+);
 const ROLES: (&str, &str) = ("marigraph_vnode_role", "1 for the vnode's current Raft role, given in the label role.");
 
 /// Returns the name and the description of each gauge in this module, for the manual.

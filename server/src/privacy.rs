@@ -20,8 +20,12 @@ pub(crate) fn guard(directory: &Path) -> io::Result<u32> {
     let before = mode_of(directory)?;
     let (done, name) = (shut(directory), directory.display());
     match done {
-        Err(fault) => tracing::warn!(%fault, "could not restrict the permissions of {name}, so other users may be able to read it"),
-        Ok(()) if before & OTHERS != 0 => tracing::warn!("{name} was accessible to other users; restricted its permissions to the owner"),
+        Err(fault) => {
+            tracing::warn!(%fault, "could not restrict the permissions of {name}, so other users may be able to read it")
+        }
+        Ok(()) if before & OTHERS != 0 => {
+            tracing::warn!("{name} was accessible to other users; restricted its permissions to the owner")
+        }
         Ok(()) => {}
     }
     mode_of(directory)

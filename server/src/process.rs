@@ -281,7 +281,9 @@ fn planning(config: &Config, budget: &Budget, queries: Handle) -> Result<Planner
 /// Creates an empty directory for temporary files, deleting any that a killed process left behind.
 fn temp_files(config: &Config) -> Result<TempFiles, StartError> {
     let folder = config.data_dir.join("temp");
-    let failed = |fault: std::io::Error| StartError::Other(format!("could not clear the directory for temporary files {}: {fault}", folder.display()));
+    let failed = |fault: std::io::Error| {
+        StartError::Other(format!("could not clear the directory for temporary files {}: {fault}", folder.display()))
+    };
     match std::fs::remove_dir_all(&folder) {
         Err(fault) if fault.kind() != std::io::ErrorKind::NotFound => return Err(failed(fault)),
         _ => std::fs::create_dir_all(&folder).map_err(failed)?,
@@ -330,14 +332,18 @@ async fn stop(
         }
     }
     let left = SHUTDOWN_MAX.saturating_sub(told.elapsed());
-    node.shutdown(left).await.map_err(|fault| StartError::Other(format!("could not sync the write-ahead log at shutdown: {fault}")))
+    node.shutdown(left)
+        .await
+        .map_err(|fault| StartError::Other(format!("could not sync the write-ahead log at shutdown: {fault}")))
 }
 
 /// Creates the data directory and checks that it is writable, so that the operator gets a clear message if it is not.
 fn writable(directory: &Path) -> Result<(), StartError> {
     let refuse = |fault: std::io::Error| {
         let name = directory.display();
-        StartError::Other(format!("the data directory {name} is not writable: {fault}; fix its permissions or change data_dir"))
+        StartError::Other(format!(
+            "the data directory {name} is not writable: {fault}; fix its permissions or change data_dir"
+        ))
     };
     if directory.join("dnode").is_dir() {
         let name = directory.display();

@@ -44,9 +44,11 @@ fn page() -> String {
         let default = if setting.default.is_empty() { String::new() } else { format!("`{}`", setting.default) };
         line(format_args!("| `{}` | {default} | {} |", setting.name, cell(setting.description)));
     }
-    line(format_args!("\n## Metrics\n\n\
+    line(format_args!(
+        "\n## Metrics\n\n\
          Each server exports these Prometheus metrics for monitoring at `/metrics` on its `http_listen` address.\n\n\
-         | metric | description |\n|---|---|"));
+         | metric | description |\n|---|---|"
+    ));
     let mut metrics: Vec<_> = series::described().chain(http::described()).collect();
     metrics.sort_unstable();
     for (name, what) in metrics {

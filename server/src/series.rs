@@ -52,7 +52,11 @@ fn rename(page: &mut String) {
         let value = page.lines().find_map(|line| line.strip_prefix(old)?.strip_prefix(' ')?.parse::<f64>().ok());
         if let Some(value) = value {
             // Writing to a string cannot fail.
-            let _ = writeln!(page, "# HELP {new} Alias of {old}, following Prometheus conventions.\n# TYPE {new} counter\n{new} {}", value / many);
+            let _ = writeln!(
+                page,
+                "# HELP {new} Alias of {old}, following Prometheus conventions.\n# TYPE {new} counter\n{new} {}",
+                value / many
+            );
         }
     }
 }
@@ -69,7 +73,10 @@ const COUNTERS: [(&str, &str); 19] = [
         "marigraph_plan_cache_hits_microseconds_total",
         "Total time from arrival to the start of execution, for queries that reused a cached plan.",
     ),
-    ("marigraph_plan_cache_misses_microseconds_total", "Total time from arrival to the start of execution, for queries that had to be planned."),
+    (
+        "marigraph_plan_cache_misses_microseconds_total",
+        "Total time from arrival to the start of execution, for queries that had to be planned.",
+    ),
     ("marigraph_spilled_bytes_total", "Bytes that queries have spilled to temporary files."),
     ("storage_ingested_bytes_total", "Bytes of rows flushed to disk, measured by their size in memory."),
     ("storage_flushes_total", "Completed memtable flushes."),

@@ -22,7 +22,9 @@ pub fn from_datafusion(error: DataFusionError) -> Error {
     match &error {
         DataFusionError::Context(_, inner) | DataFusionError::Diagnostic(_, inner) => clone_of(inner),
         DataFusionError::Shared(inner) => clone_of(inner),
-        DataFusionError::Collection(errors) => errors.first().map_or_else(|| Error::internal("DataFusion returned an empty list of errors"), clone_of),
+        DataFusionError::Collection(errors) => {
+            errors.first().map_or_else(|| Error::internal("DataFusion returned an empty list of errors"), clone_of)
+        }
         other => clone_of(other),
     }
 }
@@ -31,7 +33,9 @@ fn clone_of(error: &DataFusionError) -> Error {
     match error {
         DataFusionError::Context(_, inner) | DataFusionError::Diagnostic(_, inner) => clone_of(inner),
         DataFusionError::Shared(inner) => clone_of(inner),
-        DataFusionError::Collection(errors) => errors.first().map_or_else(|| Error::internal("DataFusion returned an empty list of errors"), clone_of),
+        DataFusionError::Collection(errors) => {
+            errors.first().map_or_else(|| Error::internal("DataFusion returned an empty list of errors"), clone_of)
+        }
         DataFusionError::External(inner) => of_boxed(inner.as_ref()),
         DataFusionError::ArrowError(arrow, _) => of_arrow(arrow),
         DataFusionError::SchemaError(schema, _) => of_schema(schema),
@@ -91,8 +95,7 @@ fn not_there(message: &str) -> Error {
 /// Returns error 0A000 for a correlated subquery that cannot be planned.
 #[must_use]
 pub fn unsupported_subquery() -> Error {
-    error!(FeatureNotSupported, "this form of correlated subquery is not supported")
-        .with_hint("Write it as a join.")
+    error!(FeatureNotSupported, "this form of correlated subquery is not supported").with_hint("Write it as a join.")
 }
 
 fn of_boxed(error: &(dyn std::error::Error + Send + Sync + 'static)) -> Error {

@@ -186,7 +186,9 @@ fn append(memory: &Memory, what: &'static str, spills: &mut Vec<Spill>, batch: B
     if spills.last().is_none_or(|spill| spill.shape != shape) {
         spills.push(Spill::create(memory, what, shape)?);
     }
-    let Some(spill) = spills.last_mut() else { return Err(Error::internal("the temporary file that was just created is missing")) };
+    let Some(spill) = spills.last_mut() else {
+        return Err(Error::internal("the temporary file that was just created is missing"));
+    };
     spill.append(what, batch.rows)
 }
 
@@ -313,7 +315,8 @@ impl Whole {
             (batch.rows.suid, batch.rows.version) = (suid, version);
         }
         for source in &mut self.files {
-            let source = Arc::get_mut(source).ok_or_else(|| Error::internal("cannot assign staged rows to a table while they are being read"))?;
+            let source = Arc::get_mut(source)
+                .ok_or_else(|| Error::internal("cannot assign staged rows to a table while they are being read"))?;
             (source.shape.suid, source.shape.version) = (suid, version);
         }
         Ok(())

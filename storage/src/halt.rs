@@ -26,8 +26,10 @@ pub enum Halt {
         place: String,
     },
     /// The data was written by a newer version of this program. It has not been modified.
-    #[error("{place} has format version {found}, but this program supports only versions up to {known}: use a newer \
-         marigraph")]
+    #[error(
+        "{place} has format version {found}, but this program supports only versions up to {known}: use a newer \
+         marigraph"
+    )]
     Newer {
         /// The file that has the newer format.
         place: String,

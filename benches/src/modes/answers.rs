@@ -372,6 +372,10 @@ async fn compare_duckdb(
             differences.push(format!("DuckDB and PostgreSQL differ: {} {}: {what}", one.name, one.instance));
         }
     }
-    report.line(&format!("DuckDB returned {} results, of which {} differ from PostgreSQL's.\n", answers.len(), differences.len()));
+    report.line(&format!(
+        "DuckDB returned {} results, of which {} differ from PostgreSQL's.\n",
+        answers.len(),
+        differences.len()
+    ));
     differences
 }

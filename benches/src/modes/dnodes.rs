@@ -101,5 +101,6 @@ async fn received(subject: &Subject, distributed: &str, sql: &str) -> u64 {
     subject.run(&format!("SET distributed = {distributed}")).await;
     let lines = column(subject.client(), &format!("EXPLAIN ANALYZE {sql}")).await;
     let bytes = lines.iter().find_map(|line| line.strip_prefix(RECEIVED)?.strip_suffix(" bytes")?.parse().ok());
-    bytes.unwrap_or_else(|| panic!("EXPLAIN ANALYZE does not report the bytes from other dnodes:\n{}", lines.join("\n")))
+    bytes
+        .unwrap_or_else(|| panic!("EXPLAIN ANALYZE does not report the bytes from other dnodes:\n{}", lines.join("\n")))
 }

@@ -43,7 +43,10 @@ pub(crate) async fn run(arguments: &Arguments, report: &mut Report) {
     }
     report.line(&format!("{}: {} rows of {} series.\n", arguments.shape.name(), count(rows as f64), arguments.hosts));
     report.table(&["", "bytes/row", "written by flushes and merges so far, bytes/row"], &table);
-    report.line(&format!("Before compaction, the data is {:.2} times its compacted size.\n", flushed / compacted.max(1.0)));
+    report.line(&format!(
+        "Before compaction, the data is {:.2} times its compacted size.\n",
+        flushed / compacted.max(1.0)
+    ));
 }
 
 async fn load(arguments: &Arguments, subject: &Subject) -> usize {

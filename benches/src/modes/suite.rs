@@ -41,7 +41,9 @@ pub(crate) async fn run(arguments: &Arguments, report: &mut Report) -> bool {
     if arguments.embedded && matches!(arguments.shape, Shape::Cpu) {
         names.extend(embedded::run(&mut answers, &asked, arguments, report).await);
     } else if arguments.embedded {
-        report.line("DuckDB and ClickHouse are measured only with the cpu shape: the other shapes have no queries for them.\n");
+        report.line(
+            "DuckDB and ClickHouse are measured only with the cpu shape: the other shapes have no queries for them.\n",
+        );
     }
     if arguments.debian {
         names.extend(lines::run(&mut answers, &asked, arguments, report).await);

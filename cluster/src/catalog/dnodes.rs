@@ -72,7 +72,9 @@ pub(super) fn join(
                 DuplicateObject,
                 "dnode {} at \"{endpoint}\" has already joined with a different data directory", id.0
             )
-            .with_detail("A dnode that has lost its data cannot rejoin, because it has lost its votes and acknowledged writes")
+            .with_detail(
+                "A dnode that has lost its data cannot rejoin, because it has lost its votes and acknowledged writes",
+            )
             .with_hint(format!(
                 "Start the dnode with its old data directory. If that is lost, run DROP DNODE {} FORCE and \
                      CREATE DNODE '{endpoint}', then start the dnode again",
@@ -153,8 +155,11 @@ pub(super) fn drop_mnode(catalog: &mut Catalog, dnode: DnodeId) -> Result<Define
         fail!(UndefinedObject, "dnode {} has no mnode", dnode.0);
     }
     if catalog.mnodes.len() == 1 {
-        return Err(error!(ObjectNotInPrerequisiteState, "cannot drop the mnode on dnode {}: it is the only mnode", dnode.0)
-            .with_hint("Create another mnode first with CREATE MNODE ON DNODE n"));
+        return Err(error!(
+            ObjectNotInPrerequisiteState,
+            "cannot drop the mnode on dnode {}: it is the only mnode", dnode.0
+        )
+        .with_hint("Create another mnode first with CREATE MNODE ON DNODE n"));
     }
     catalog.mnodes.remove(&dnode);
     if catalog.work.draining(dnode).is_none() {
@@ -187,7 +192,10 @@ pub(super) fn drop(catalog: &mut Catalog, id: DnodeId, force: bool, automatic: b
             .with_hint(format!("Use DROP DNODE {} FORCE to drop it if the other dnodes have all of its data", id.0)));
     }
     if automatic && catalog.work.silent.len() * 3 > joined {
-        fail!(ObjectNotInPrerequisiteState, "cannot drop a dnode automatically while more than a third of the dnodes are unreachable");
+        fail!(
+            ObjectNotInPrerequisiteState,
+            "cannot drop a dnode automatically while more than a third of the dnodes are unreachable"
+        );
     }
     let transaction = moves::begin(catalog, Purpose::DropDnode { dnode: id, force, automatic }, stamp_ms);
     let concerned: Vec<Vgroup> =
@@ -229,7 +237,9 @@ fn elsewhere(catalog: &Catalog, vgroup: &Vgroup, id: DnodeId, fewer: bool) -> Re
             ConfigurationLimitExceeded,
             "vgroup {vgroup} has a {what} on dnode {id} and no other dnode can host it, more dnodes are needed"
         )
-        .with_hint("Start another dnode with --first-ep, or reduce the number of replicas with ALTER DATABASE … REPLICA")
+        .with_hint(
+            "Start another dnode with --first-ep, or reduce the number of replicas with ALTER DATABASE … REPLICA",
+        )
     };
     if let Some(at) = rows_here {
         match placement::substitute(catalog, vgroup, &dnodes) {
@@ -323,7 +333,11 @@ pub(super) fn raise(catalog: &mut Catalog, level: u32, known_by: &BTreeSet<Dnode
     }
     let mut joined = catalog.dnodes.keys().filter(|dnode| has_joined(catalog, **dnode));
     if let Some(other) = joined.find(|dnode| !known_by.contains(dnode)) {
-        fail!(ObjectNotInPrerequisiteState, "dnode {} has not confirmed that it supports feature level {level}", other.0);
+        fail!(
+            ObjectNotInPrerequisiteState,
+            "dnode {} has not confirmed that it supports feature level {level}",
+            other.0
+        );
     }
     catalog.level = level;
     Ok(Defined::Done)

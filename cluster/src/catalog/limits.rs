@@ -105,7 +105,12 @@ pub(super) fn column(what: &str, column: &Column) -> Result<()> {
         DataType::Decimal(precision, scale) => {
             let scale_fits = u8::try_from(scale).is_ok_and(|scale| scale <= precision);
             if !(1..=38).contains(&precision) || !scale_fits {
-                fail!(InvalidTableDefinition, "{what} \"{}\" has an invalid precision or scale: {}", column.name, column.data_type);
+                fail!(
+                    InvalidTableDefinition,
+                    "{what} \"{}\" has an invalid precision or scale: {}",
+                    column.name,
+                    column.data_type
+                );
             }
             return Ok(());
         }
@@ -113,7 +118,11 @@ pub(super) fn column(what: &str, column: &Column) -> Result<()> {
     };
     if length == 0 || length > most {
         let name = column.data_type.name();
-        fail!(InvalidTableDefinition, "{what} \"{}\": the length of {name} must be between 1 and {most}, not {length}", column.name);
+        fail!(
+            InvalidTableDefinition,
+            "{what} \"{}\": the length of {name} must be between 1 and {most}, not {length}",
+            column.name
+        );
     }
     Ok(())
 }

@@ -208,8 +208,9 @@ fn free_name(catalog: &Catalog, name: &str, replace: bool) -> Result<()> {
         fail!(DuplicateDatabase, "database \"{name}\" already exists");
     }
     match recovery::restores(catalog).find(|(_, restore)| restore.slice.database.name == name) {
-        Some((id, _)) => Err(error!(DuplicateDatabase, "database \"{name}\" is being restored")
-            .with_hint(format!("Use SHOW TRANSACTIONS to see the progress of the restore, or KILL TRANSACTION {id} to cancel it"))),
+        Some((id, _)) => Err(error!(DuplicateDatabase, "database \"{name}\" is being restored").with_hint(format!(
+            "Use SHOW TRANSACTIONS to see the progress of the restore, or KILL TRANSACTION {id} to cancel it"
+        ))),
         None => Ok(()),
     }
 }
@@ -286,7 +287,8 @@ fn gone(id: DatabaseId) -> model::Error {
 /// Returns the vgroup with this id, or error 42704.
 fn vgroup(catalog: &Catalog, id: VgroupId) -> Result<&Vgroup> {
     catalog.vgroups.get(&id).ok_or_else(|| {
-        error!(UndefinedObject, "vgroup {} does not exist", id.0).with_hint("Use SHOW VGROUPS to list the vgroups of a database")
+        error!(UndefinedObject, "vgroup {} does not exist", id.0)
+            .with_hint("Use SHOW VGROUPS to list the vgroups of a database")
     })
 }
 

@@ -37,7 +37,9 @@ pub(super) fn at_rest(catalog: &Catalog, id: VgroupId) -> Result<()> {
 fn busy(id: VgroupId, transaction: u64) -> Error {
     error!(ObjectInUse, "the replicas of vgroup {} are already being changed", id.0)
         .with_detail(format!("Transaction {transaction} is changing them"))
-        .with_hint(format!("Use SHOW TRANSACTIONS to see the progress, or KILL TRANSACTION {transaction} to roll it back"))
+        .with_hint(format!(
+            "Use SHOW TRANSACTIONS to see the progress, or KILL TRANSACTION {transaction} to roll it back"
+        ))
 }
 
 /// Registers a new cluster transaction and returns its id.
@@ -242,13 +244,19 @@ pub(super) fn accept_loss(catalog: &mut Catalog, id: VgroupId, stamp_ms: i64) ->
     let own = vgroup(catalog, id)?;
     let silent = |replica: &&Replica| catalog.work.silent.contains_key(&replica.dnode);
     let Some(missing) = own.replicas.iter().find(silent).map(|replica| replica.dnode) else {
-        return Err(error!(ObjectNotInPrerequisiteState, "cannot restore vgroup {}: all of its replicas are reachable", id.0)
-            .with_hint("A dnode is considered unreachable after five seconds; see SHOW ALERTS and SHOW VNODES"));
+        return Err(error!(
+            ObjectNotInPrerequisiteState,
+            "cannot restore vgroup {}: all of its replicas are reachable", id.0
+        )
+        .with_hint("A dnode is considered unreachable after five seconds; see SHOW ALERTS and SHOW VNODES"));
     };
     let votes = own.replicas.iter().filter(|replica| !silent(replica)).count();
     if votes <= own.replicas.len() / 2 {
-        return Err(error!(ObjectNotInPrerequisiteState, "cannot restore vgroup {}: no quorum of its replicas is reachable", id.0)
-            .with_hint("Start more of the dnodes that host it; SHOW VGROUPS lists them"));
+        return Err(error!(
+            ObjectNotInPrerequisiteState,
+            "cannot restore vgroup {}: no quorum of its replicas is reachable", id.0
+        )
+        .with_hint("Start more of the dnodes that host it; SHOW VGROUPS lists them"));
     }
     // Abort any split: its new vgroups may hold rows that the remaining replicas lack.
     super::split::give_up(catalog, id);

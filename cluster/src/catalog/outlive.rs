@@ -52,9 +52,10 @@ pub(crate) fn missing(catalog: &Catalog, own: &Vgroup, gone: impl Fn(DnodeId) ->
 pub(super) fn begin(catalog: &mut Catalog, id: VgroupId, replica: u64, stamp_ms: i64) -> Result<Defined> {
     let own = super::vgroup(catalog, id)?.clone();
     let changed = |why: &str| {
-        error!(ObjectNotInPrerequisiteState, "cannot restore vgroup {}: {why}", id.0)
-            .with_hint("Use SHOW VNODES to see which replicas are reachable, and run the statement again if the vgroup \
-                 still has no leader")
+        error!(ObjectNotInPrerequisiteState, "cannot restore vgroup {}: {why}", id.0).with_hint(
+            "Use SHOW VNODES to see which replicas are reachable, and run the statement again if the vgroup \
+                 still has no leader",
+        )
     };
     let gone = missing(catalog, &own, |dnode| catalog.work.silent.contains_key(&dnode));
     let Some(missing) = gone else { return Err(changed("a quorum of its replicas is reachable")) };

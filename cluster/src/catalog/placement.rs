@@ -148,7 +148,12 @@ pub(super) fn may_carry(catalog: &Catalog, id: DnodeId) -> Result<()> {
         fail!(ObjectNotInPrerequisiteState, "dnode {} is being dropped", id.0);
     }
     if carried(catalog, id) >= dnode.support_vnodes as usize {
-        fail!(ConfigurationLimitExceeded, "dnode {} already hosts its maximum of {} vnodes (support_vnodes)", id.0, dnode.support_vnodes);
+        fail!(
+            ConfigurationLimitExceeded,
+            "dnode {} already hosts its maximum of {} vnodes (support_vnodes)",
+            id.0,
+            dnode.support_vnodes
+        );
     }
     Ok(())
 }

@@ -88,11 +88,19 @@ pub(super) fn check(kind: RelationKind, columns: &[Column], tags: &[Column]) -> 
 fn typed(kind: RelationKind, what: &str, column: &Column) -> Result<()> {
     limits::column(what, column)?;
     if kind != RelationKind::Plain && what == "column" && column.data_type == DataType::Json {
-        return Err(error!(InvalidTableDefinition, "column \"{}\" of a time-series table cannot have type JSON", column.name)
-            .with_hint("JSON can be the only tag of a super table, or a column of a plain table"));
+        return Err(error!(
+            InvalidTableDefinition,
+            "column \"{}\" of a time-series table cannot have type JSON", column.name
+        )
+        .with_hint("JSON can be the only tag of a super table, or a column of a plain table"));
     }
     if kind != RelationKind::Plain && column.data_type != column.data_type.as_before() {
-        fail!(InvalidTableDefinition, "{what} \"{}\" of a time-series table cannot have type {}", column.name, column.data_type);
+        fail!(
+            InvalidTableDefinition,
+            "{what} \"{}\" of a time-series table cannot have type {}",
+            column.name,
+            column.data_type
+        );
     }
     Ok(())
 }
@@ -135,8 +143,7 @@ pub(super) fn drop(catalog: &mut Catalog, suid: Suid) -> Result<Defined> {
 
 /// Returns the error for a table that was dropped while a statement was running.
 pub(super) fn gone(suid: Suid) -> model::Error {
-    error!(UndefinedTable, "table {suid} does not exist")
-        .with_detail("It was dropped while the statement was running")
+    error!(UndefinedTable, "table {suid} does not exist").with_detail("It was dropped while the statement was running")
 }
 
 /// Applies ALTER STABLE or ALTER TABLE. Fails with 40001 if the relation is no longer at `version`.
@@ -222,7 +229,9 @@ fn change_shape(relation: &mut Relation, change: &RelationChange) -> Result<()> 
             limits::comment(comment.as_ref())?;
             relation.comment.clone_from(comment);
         }
-        RelationChange::Rename(_) => return Err(model::Error::internal("RENAME TO must be handled before column changes")),
+        RelationChange::Rename(_) => {
+            return Err(model::Error::internal("RENAME TO must be handled before column changes"));
+        }
     }
     Ok(())
 }
@@ -248,9 +257,12 @@ fn addable(column: &Column) -> Result<()> {
 pub(super) fn take_id(table: &str, next: &mut ColumnId) -> Result<ColumnId> {
     let id = *next;
     if id.0 == u16::MAX {
-        return Err(error!(TooManyColumns, "table \"{table}\" has run out of column ids: 65534 columns and tags have been added, including \
-             dropped ones")
-            .with_hint("Copy its rows into a new table"));
+        return Err(error!(
+            TooManyColumns,
+            "table \"{table}\" has run out of column ids: 65534 columns and tags have been added, including \
+             dropped ones"
+        )
+        .with_hint("Copy its rows into a new table"));
     }
     *next = id.next();
     Ok(id)
@@ -272,11 +284,19 @@ fn drop_column(relation: &mut Relation, id: ColumnId) -> Result<()> {
     let at = position("column", &relation.columns, id)?;
     let name = &relation.columns[at].name;
     if id == ColumnId::KEY || relation.primary_key.contains(&id) {
-        fail!(InvalidTableDefinition, "column \"{name}\" is part of the primary key of \"{}\" and cannot be dropped", relation.name);
+        fail!(
+            InvalidTableDefinition,
+            "column \"{name}\" is part of the primary key of \"{}\" and cannot be dropped",
+            relation.name
+        );
     }
     let least = if relation.is_time_series() { 2 } else { 1 };
     if relation.columns.len() <= least {
-        fail!(InvalidTableDefinition, "cannot drop column \"{name}\": it is the last data column of \"{}\"", relation.name);
+        fail!(
+            InvalidTableDefinition,
+            "cannot drop column \"{name}\": it is the last data column of \"{}\"",
+            relation.name
+        );
     }
     relation.columns.remove(at);
     Ok(())

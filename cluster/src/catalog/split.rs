@@ -21,7 +21,11 @@ pub(super) fn begin(catalog: &mut Catalog, id: VgroupId, stamp_ms: i64) -> Resul
     moves::at_rest(catalog, id)?;
     let database = super::database(catalog, own.database)?;
     if database.vgroups.len() >= limits::VGROUPS_MAX as usize || own.hash_begin == own.hash_end {
-        fail!(ConfigurationLimitExceeded, "cannot split the vgroup: database \"{}\" has reached its maximum number of vgroups", database.name);
+        fail!(
+            ConfigurationLimitExceeded,
+            "cannot split the vgroup: database \"{}\" has reached its maximum number of vgroups",
+            database.name
+        );
     }
     for replica in own.vnodes() {
         if catalog.work.silent.contains_key(&replica.dnode) {

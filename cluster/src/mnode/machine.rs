@@ -211,7 +211,9 @@ impl StateMachine for Machine {
                 std::fs::remove_dir_all(directory)?;
                 Bytes::from(bytes)
             }
-            Snapshot::Vnode(_) | Snapshot::Ids => return Err(io::Error::other("the mnode group received a vnode snapshot instead of a catalog")),
+            Snapshot::Vnode(_) | Snapshot::Ids => {
+                return Err(io::Error::other("the mnode group received a vnode snapshot instead of a catalog"));
+            }
         };
         let machine = self.clone();
         blocking(move || machine.replace(bytes)).await.map_err(io::Error::other)?

@@ -116,7 +116,8 @@ impl Lanes {
         let (lane, patience) = way(&request);
         if let Some(limit) = patience {
             let answer = timeout(limit, carrier.carry(endpoint, lane, request)).await;
-            return answer.unwrap_or_else(|_| Err(silent(endpoint, format!("no response within {} s", limit.as_secs()))));
+            return answer
+                .unwrap_or_else(|_| Err(silent(endpoint, format!("no response within {} s", limit.as_secs()))));
         }
         let passage = self.passage(endpoint, lane, &request).await;
         let asked = async {

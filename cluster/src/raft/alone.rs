@@ -56,7 +56,10 @@ impl LogStore {
     pub(crate) fn rest(&self, applied: Option<Position>) -> io::Result<Vec<Entry>> {
         let from = applied.map_or(0, |applied| applied.index + 1);
         if self.log().state().purged.is_some_and(|purged| purged.index >= from) {
-            return Err(io::Error::new(io::ErrorKind::InvalidData, format!("log entry {from} is still needed but has been purged")));
+            return Err(io::Error::new(
+                io::ErrorKind::InvalidData,
+                format!("log entry {from} is still needed but has been purged"),
+            ));
         }
         self.read(from, u64::MAX, usize::MAX)
     }

@@ -540,7 +540,9 @@ impl Group {
             RaftCall::Vote(rpc) => encode(&self.vote(decode(&rpc)?, false).await?),
             RaftCall::PreVote(rpc) => encode(&self.vote(decode(&rpc)?, true).await?),
             RaftCall::Transfer(_) if self.suspicion.is_suspect() || is_witness(self.replica) => {
-                return Err(io::Error::other("cannot transfer leadership to a witness or to a replica that may have lost unsynced entries"));
+                return Err(io::Error::other(
+                    "cannot transfer leadership to a witness or to a replica that may have lost unsynced entries",
+                ));
             }
             RaftCall::Transfer(rpc) => {
                 let answer = self.raft.handle_transfer_leader(decode(&rpc)?).await.map_err(io::Error::other)?;

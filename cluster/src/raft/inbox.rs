@@ -38,7 +38,10 @@ impl Inbox {
         }
         let name = Path::new(&part.file);
         if !name.components().all(|component| matches!(component, Component::Normal(_))) {
-            return Err(io::Error::new(io::ErrorKind::InvalidInput, format!("invalid snapshot file name {}", part.file)));
+            return Err(io::Error::new(
+                io::ErrorKind::InvalidInput,
+                format!("invalid snapshot file name {}", part.file),
+            ));
         }
         let mut transfer = self.transfer.lock();
         if part.number == 0 {
@@ -62,7 +65,9 @@ impl Inbox {
     pub(crate) fn complete(&self, id: u64, parts: u64) -> io::Result<PathBuf> {
         let mut own = self.transfer.lock();
         if *own != Some(Transfer { id, parts }) {
-            return Err(io::Error::other("the snapshot is incomplete: parts are missing, or another transfer has replaced it"));
+            return Err(io::Error::other(
+                "the snapshot is incomplete: parts are missing, or another transfer has replaced it",
+            ));
         }
         *own = None;
         let complete = self.directory.with_extension("complete");

@@ -199,7 +199,9 @@ impl Link {
     ) -> Result<Answer, Unreachable<Types>> {
         match answer {
             Ok(Response::Raft(bytes)) => decode(&bytes).map_err(|error| Unreachable::new(&error)),
-            Ok(other) => Err(Unreachable::from_string(format!("unexpected response from {}: {other:?}", self.endpoint))),
+            Ok(other) => {
+                Err(Unreachable::from_string(format!("unexpected response from {}: {other:?}", self.endpoint)))
+            }
             Err(error) => Err(Unreachable::new(&error)),
         }
     }
@@ -353,7 +355,10 @@ impl RaftNetworkV2<Types> for Link {
             }
         }
         if !self.beats && rpc.entries.is_empty() && self.is_purged_after(rpc.prev_log_id.as_ref()) {
-            return Err(NetworkError::from_string("the next entries have been purged and are only available in a snapshot").into());
+            return Err(NetworkError::from_string(
+                "the next entries have been purged and are only available in a snapshot",
+            )
+            .into());
         }
         let append = bytes_of(&rpc);
         if !self.beats || option.hard_ttl() < GATHER_TTL_MIN || self.waking.load(Ordering::Acquire) {

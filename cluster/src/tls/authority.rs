@@ -84,8 +84,9 @@ pub fn certify(authority: &Path, hosts: &[String], days: u32, folder: &Path, ren
 
 /// Generates a key and a certificate that is signed by `authority`. Returns both in PEM format.
 pub(super) fn sign(authority: KeyPair, hosts: &[String], valid: Validity) -> io::Result<(String, String)> {
-    let first =
-        hosts.first().ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, "a certificate needs at least one host name"))?;
+    let first = hosts
+        .first()
+        .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, "a certificate needs at least one host name"))?;
     let issuer = Issuer::new(called(&name_of(&authority), valid), authority);
     let mut own = called(first, valid);
     own.subject_alt_names = CertificateParams::new(hosts).map_err(io::Error::other)?.subject_alt_names;
@@ -121,9 +122,7 @@ fn for_days(days: u32) -> Validity {
 
 fn refuse_to_replace(files: &[&Path]) -> io::Result<()> {
     match files.iter().find(|file| file.exists()) {
-        Some(there) => {
-            Err(io::Error::new(io::ErrorKind::AlreadyExists, format!("{} already exists", there.display())))
-        }
+        Some(there) => Err(io::Error::new(io::ErrorKind::AlreadyExists, format!("{} already exists", there.display()))),
         None => Ok(()),
     }
 }

@@ -215,7 +215,8 @@ fn host(endpoint: &str) -> io::Result<ServerName<'static>> {
 }
 
 async fn within<T>(longest: Duration, work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
-    let late = |_| io::Error::new(io::ErrorKind::TimedOut, format!("connection timed out after {} ms", longest.as_millis()));
+    let late =
+        |_| io::Error::new(io::ErrorKind::TimedOut, format!("connection timed out after {} ms", longest.as_millis()));
     tokio::time::timeout(longest, work).await.map_err(late)?.map_err(|fault| io::Error::new(fault.kind(), why(&fault)))
 }
 

@@ -95,7 +95,9 @@ impl Part {
         let Envelope { names, entry } = crate::raft::types::decode(bytes)?;
         let entry = storage::entry::decode(Bytes::from(entry)).map_err(std::io::Error::other)?;
         if names.len() != entry.operations.len() {
-            return Err(std::io::Error::other("invalid write batch: the number of table name lists differs from the number of operations"));
+            return Err(std::io::Error::other(
+                "invalid write batch: the number of table name lists differs from the number of operations",
+            ));
         }
         let steps = names.into_iter().zip(entry.operations);
         let steps: Vec<Step> = steps.map(|(names, operation)| Step::new(operation, names)).collect();

@@ -178,7 +178,9 @@ fn target(suid: Suid, wanted: &Target, name: &str, found: Option<TableId>, uids:
             Ok(Target::Create(creation.into()))
         }
         (_, Target::Existing { .. }) => Err(error!(UndefinedTable, "table \"{name}\" does not exist")
-            .with_detail("The table was not created because the statement has no tags for it, or it was dropped concurrently.")
+            .with_detail(
+                "The table was not created because the statement has no tags for it, or it was dropped concurrently.",
+            )
             .with_hint("Specify its tags in the statement, or create it first: CREATE TABLE … USING … TAGS (…)")),
     }
 }
@@ -189,9 +191,8 @@ pub(crate) fn failed(halt: Halt) -> model::Error {
         Halt::Disk { error, .. } if error.kind() == std::io::ErrorKind::StorageFull => {
             model::error!(DiskFull, "{halt}").with_hint("Free space on the data directory's disk")
         }
-        Halt::Disk { .. } => {
-            model::error!(IoError, "{halt}").with_hint("See the server log, and restart the server once the disk works again")
-        }
+        Halt::Disk { .. } => model::error!(IoError, "{halt}")
+            .with_hint("See the server log, and restart the server once the disk works again"),
         Halt::Corrupt { .. } | Halt::Newer { .. } => model::error!(DataCorrupted, "{halt}"),
         Halt::Closed => model::error!(CannotConnectNow, "the vnode is closed"),
     }

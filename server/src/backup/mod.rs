@@ -20,7 +20,8 @@ use remote::Server;
 pub(crate) use replica::Replica;
 use store::Store;
 
-pub(crate) const EXIT_CODES: &str = "Exit codes: 0 success, 1 damage found, 2 rejected or failed, 3 outcome unknown (see SHOW TRANSACTIONS).";
+pub(crate) const EXIT_CODES: &str =
+    "Exit codes: 0 success, 1 damage found, 2 rejected or failed, 3 outcome unknown (see SHOW TRANSACTIONS).";
 const DAMAGED: u8 = 1;
 const UNKNOWN: u8 = 3;
 
@@ -226,7 +227,9 @@ impl Restore {
 /// Creates a progress bar that is shown on stderr, if that is a terminal, until it is dropped.
 fn progress_bar() -> ProgressBar {
     let style = ProgressStyle::with_template("{bar:30} {percent:>3} % {bytes} of {total_bytes} {wide_msg}");
-    ProgressBar::no_length().with_style(style.expect("the progress bar template is valid")).with_finish(ProgressFinish::AndClear)
+    ProgressBar::no_length()
+        .with_style(style.expect("the progress bar template is valid"))
+        .with_finish(ProgressFinish::AndClear)
 }
 
 /// Runs a command to completion, prints its output or error, and returns the exit code.

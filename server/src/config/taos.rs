@@ -51,7 +51,10 @@ pub(super) fn read(text: &str, is_ours: impl Fn(&str) -> bool) -> (Vec<(String, 
     }
     endpoints(&named, &mut settings);
     if !databases.is_empty() {
-        warnings.push(format!("ignoring settings that are options of CREATE DATABASE in Marigraph: {}", databases.join(", ")));
+        warnings.push(format!(
+            "ignoring settings that are options of CREATE DATABASE in Marigraph: {}",
+            databases.join(", ")
+        ));
     }
     if !unknown.is_empty() {
         warnings.push(format!("ignoring settings that Marigraph does not have: {}", unknown.join(", ")));

@@ -54,7 +54,8 @@ impl Passwords {
     fn parse(text: &str) -> Result<Self, String> {
         let lines = text.lines().enumerate().filter(|(_, line)| !line.trim().is_empty() && !line.starts_with('#'));
         let entry = |(at, line): (usize, &str)| {
-            Entry::parse(line).ok_or_else(|| format!("line {} does not have the format host:port:database:user:password", at + 1))
+            Entry::parse(line)
+                .ok_or_else(|| format!("line {} does not have the format host:port:database:user:password", at + 1))
         };
         lines.map(entry).collect::<Result<_, _>>().map(Self)
     }

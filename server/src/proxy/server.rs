@@ -112,13 +112,14 @@ impl Server {
             () = host.until_silent() => return Err(broken(host.silence())),
             opened = tokio::time::timeout(LOGIN_MAX, Self::log_in(host, login)) => opened,
         };
-        let mut server = match opened.map_err(|_| broken(format_args!("login timed out after {} s", LOGIN_MAX.as_secs())))? {
-            // The probe recognizes a wrong port.
-            Err(Fault::Connection(reason)) => {
-                return Err(host.address.probe(host.timeout).await.map_or_else(broken, |()| broken(reason)));
-            }
-            other => other?,
-        };
+        let mut server =
+            match opened.map_err(|_| broken(format_args!("login timed out after {} s", LOGIN_MAX.as_secs())))? {
+                // The probe recognizes a wrong port.
+                Err(Fault::Connection(reason)) => {
+                    return Err(host.address.probe(host.timeout).await.map_or_else(broken, |()| broken(reason)));
+                }
+                other => other?,
+            };
         server.check_leader().await?;
         server.restore(state).await?;
         Ok(server)

@@ -364,7 +364,9 @@ where
                     same_shape(told, &rows.columns)?;
                 }
                 let formats = &portal.formats;
-                checked_formats(formats, rows.columns.len(), "result", || "query has a different number of columns".to_owned())?;
+                checked_formats(formats, rows.columns.len(), "result", || {
+                    "query has a different number of columns".to_owned()
+                })?;
                 let cursor = Cursor::new(rows, |at| is_binary(formats, at), self.session.settings());
                 portal.state = State::Running(Box::new(cursor));
             }

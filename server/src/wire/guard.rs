@@ -151,5 +151,6 @@ pub(crate) fn of_panic(panic: &(dyn std::any::Any + Send)) -> Error {
     let text = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
     let text = text.or_else(|| panic.downcast_ref::<String>().cloned()).unwrap_or_default();
     tracing::error!(panic = %text, "a statement panicked");
-    error!(InternalError, "internal error: {text}").with_hint("This is a bug in the server. See the server log for details.")
+    error!(InternalError, "internal error: {text}")
+        .with_hint("This is a bug in the server. See the server log for details.")
 }

@@ -84,7 +84,9 @@ impl Lobby {
             return Ok(());
         }
         let most = self.files_max;
-        Err(format!("open file limit too low: none of the {most} file descriptors is left for client connections; {RAISE}"))
+        Err(format!(
+            "open file limit too low: none of the {most} file descriptors is left for client connections; {RAISE}"
+        ))
     }
 
     /// Returns whether a file descriptor is in the reserved range. The kernel assigns the lowest free number, so all

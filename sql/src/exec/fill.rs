@@ -251,7 +251,8 @@ impl FillExec {
         };
         let sort: Vec<PhysicalSortExpr> = (1..=filling.groups).chain([0]).map(column).collect();
         let order = LexOrdering::new(sort.clone());
-        let order = order.ok_or_else(|| to_datafusion(model::Error::internal("FillExec has no window start column")))?;
+        let order =
+            order.ok_or_else(|| to_datafusion(model::Error::internal("FillExec has no window start column")))?;
         let properties = PlanProperties::new(
             EquivalenceProperties::new_with_orderings(schema, [sort]),
             input.output_partitioning().clone(),

@@ -378,7 +378,9 @@ fn ticks(length: Duration, tick: i64) -> Result<i64> {
 fn months(width: Duration, offset: Duration, sliding: Duration, tick: i64) -> Result<Grid> {
     let count = |length: Duration| {
         let months = length.months().filter(|months| months.abs() <= 12 * 10_000);
-        months.ok_or_else(|| error!(InvalidParameterValue, "duration {length} cannot be used for a window measured in months or years"))
+        months.ok_or_else(|| {
+            error!(InvalidParameterValue, "duration {length} cannot be used for a window measured in months or years")
+        })
     };
     let (width, sliding) = (count(width)?, count(sliding)?);
     let (offset, after) = match offset.months() {
@@ -402,7 +404,10 @@ fn sliding_months(width: Duration, offset: Duration, sliding: Duration, tick: i6
 }
 
 fn too_many_windows() -> model::Error {
-    error!(ConfigurationLimitExceeded, "SLIDING is too short: each row would belong to more than {WINDOWS_PER_ROW_MAX} windows")
+    error!(
+        ConfigurationLimitExceeded,
+        "SLIDING is too short: each row would belong to more than {WINDOWS_PER_ROW_MAX} windows"
+    )
 }
 
 fn check(width: i128, offset: i128, sliding: i128) -> Result<()> {

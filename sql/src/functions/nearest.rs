@@ -20,8 +20,10 @@ pub(crate) fn function() -> ScalarUDF {
 /// Returns the error for an ASOF or WINDOW join with a condition that the join operator does not support.
 pub(crate) fn unsupported() -> DataFusionError {
     let error = error!(FeatureNotSupported, "unsupported condition in ASOF or WINDOW join");
-    to_datafusion(error.with_hint("ON supports equality of keys, one comparison of the timestamps, and conditions on the table being \
-         searched. Move other conditions to WHERE."))
+    to_datafusion(error.with_hint(
+        "ON supports equality of keys, one comparison of the timestamps, and conditions on the table being \
+         searched. Move other conditions to WHERE.",
+    ))
 }
 
 /// The marker function `__nearest`. Evaluating it is an error.

@@ -65,7 +65,11 @@ impl ScalarUDFImpl for Span {
         if time || (number && !self.elapsed) {
             return Ok(DataType::Float64);
         }
-        let name = if self.elapsed { "elapsed requires a timestamp argument" } else { "spread requires a numeric or timestamp argument" };
+        let name = if self.elapsed {
+            "elapsed requires a timestamp argument"
+        } else {
+            "spread requires a numeric or timestamp argument"
+        };
         Err(to_datafusion(error!(UndefinedFunction, "{name}")))
     }
 

@@ -53,7 +53,10 @@ pub(super) fn lowered(function: &Function, name: &str, expr: &Expr, scope: &Scop
                 .with_hint("Write each alias after its column: cols(max(v), ts AS peak_time, f).")
         }
         _ if name == "histogram" => {
-            error!(FeatureNotSupported, "histogram must be a top-level item of the select list, and can appear only once")
+            error!(
+                FeatureNotSupported,
+                "histogram must be a top-level item of the select list, and can appear only once"
+            )
         }
         _ if name == "percentile" && args.len() > 11 => {
             error!(InvalidParameterValue, "percentile accepts at most 10 percentiles")
@@ -61,9 +64,8 @@ pub(super) fn lowered(function: &Function, name: &str, expr: &Expr, scope: &Scop
         Kind::Aggregate => return aggregate(function, name, &args, expr, scope),
         Kind::Scalar => return Ok(scalar(name, &args, scope)),
         _ if function.filter.is_none() && function.over.is_none() => return Ok(None),
-        _ => {
-            error!(FeatureNotSupported, "function {name} does not support FILTER or OVER").with_hint("use WHERE and PARTITION BY instead")
-        }
+        _ => error!(FeatureNotSupported, "function {name} does not support FILTER or OVER")
+            .with_hint("use WHERE and PARTITION BY instead"),
     };
     Err(placed(error, expr))
 }
@@ -100,7 +102,10 @@ fn aggregate(function: &Function, name: &str, args: &[Expr], expr: &Expr, scope:
         "apercentile" => {
             let known = |name: &str| ["default", "t-digest"].iter().any(|known| name.eq_ignore_ascii_case(known));
             if let Some(other) = args.get(2).filter(|algorithm| !build::literal(algorithm).is_some_and(known)) {
-                return Err(placed(error!(InvalidParameterValue, "algorithm of apercentile must be 'default' or 't-digest'"), other));
+                return Err(placed(
+                    error!(InvalidParameterValue, "algorithm of apercentile must be 'default' or 't-digest'"),
+                    other,
+                ));
             }
             call("approx_percentile_cont", vec![value(DataType::DoublePrecision), fraction(&args[1])?])
         }
@@ -125,7 +130,13 @@ fn aggregate(function: &Function, name: &str, args: &[Expr], expr: &Expr, scope:
             joined
         }
         "cols" => companion(&args[0], &args[1], scope).ok_or_else(|| {
-            placed(error!(InvalidParameterValue, "first argument of cols must be MAX, MIN, FIRST, LAST or LAST_ROW over a time series"), expr)
+            placed(
+                error!(
+                    InvalidParameterValue,
+                    "first argument of cols must be MAX, MIN, FIRST, LAST or LAST_ROW over a time series"
+                ),
+                expr,
+            )
         })?,
         _ => return Ok(None),
     }))
@@ -217,7 +228,10 @@ fn unit_argument(unit: &Expr, in_nanos: bool) -> Result<Expr> {
         Some(duration) if in_nanos => {
             let nanos = duration.unit.nanos().and_then(|nanos| nanos.checked_mul(duration.count));
             let nanos = nanos.filter(|nanos| *nanos > 0).ok_or_else(|| {
-                placed(error!(InvalidParameterValue, "time unit {duration} does not have a fixed, positive length"), unit)
+                placed(
+                    error!(InvalidParameterValue, "time unit {duration} does not have a fixed, positive length"),
+                    unit,
+                )
             })?;
             Ok(build::number(nanos))
         }

@@ -126,7 +126,10 @@ impl Above<'_> {
         let time = if let Expr::Function(min) = &min { args(min)? } else { Vec::new() };
         let columns = time.iter().flat_map(columns_in);
         if let Some(column) = columns.into_iter().find(|column| !self.aggregation.same(column, &self.window.key)) {
-            let error = error!(InvalidColumnReference, "argument of elapsed must be the timestamp key column in a query with INTERVAL");
+            let error = error!(
+                InvalidColumnReference,
+                "argument of elapsed must be the timestamp key column in a query with INTERVAL"
+            );
             return Err(placed(error, &column));
         }
         let (min, max) = (self.take(min), self.take(max));
@@ -138,7 +141,8 @@ impl Above<'_> {
 }
 
 fn args(function: &Function) -> Result<Vec<Expr>> {
-    let args =
-        plain_args(function).ok_or_else(|| error!(FeatureNotSupported, "function {} accepts only plain positional arguments", function.name))?;
+    let args = plain_args(function).ok_or_else(|| {
+        error!(FeatureNotSupported, "function {} accepts only plain positional arguments", function.name)
+    })?;
     Ok(args.into_iter().cloned().collect())
 }

@@ -45,9 +45,7 @@ fn refuse_calls(expr: &Expr) -> Result<()> {
     let found = visit_expressions(expr, |part| match called_name(part).as_deref() {
         Some(name @ (GAPFILL | "locf" | "interpolate")) => {
             let error = error!(FeatureNotSupported, "{name} is not allowed here");
-            let hint = format!(
-                "{GAPFILL} must be a GROUP BY key, and calls of locf and interpolate cannot be nested."
-            );
+            let hint = format!("{GAPFILL} must be a GROUP BY key, and calls of locf and interpolate cannot be nested.");
             std::ops::ControlFlow::Break(placed(error.with_hint(hint), part))
         }
         _ => std::ops::ControlFlow::Continue(()),
@@ -72,7 +70,14 @@ fn list_arguments(call: &Expr) -> Vec<(Option<String>, &FunctionArgExpr)> {
 fn bind_arguments<const N: usize>(call: &Expr, parameters: [&str; N], required: usize) -> Result<[Expr; N]> {
     let usage = || {
         let name = called_name(call).unwrap_or_default();
-        placed(error!(UndefinedFunction, "invalid arguments for function {name}, whose parameters are {}", parameters.join(", ")), call)
+        placed(
+            error!(
+                UndefinedFunction,
+                "invalid arguments for function {name}, whose parameters are {}",
+                parameters.join(", ")
+            ),
+            call,
+        )
     };
     let mut bound = [const { None }; N];
     for (at, (name, argument)) in list_arguments(call).into_iter().enumerate() {
@@ -211,7 +216,8 @@ impl Lowering<'_> {
         let mut buckets = level(groups.len());
         buckets.projection.extend(columns.iter().map(|(_, name)| build::named(build::column(name), name)));
         // Subqueries such as the `prev` of locf refer to the keys by their original names.
-        let item = scope.items.first().ok_or_else(|| error!(FeatureNotSupported, "{GAPFILL} requires a FROM clause"))?;
+        let item =
+            scope.items.first().ok_or_else(|| error!(FeatureNotSupported, "{GAPFILL} requires a FROM clause"))?;
         for column in &item.columns {
             let is_column = |key| scope.resolve(key).is_some_and(|(_, found)| std::ptr::eq(found, column));
             buckets

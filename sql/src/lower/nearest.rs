@@ -157,7 +157,9 @@ pub(super) fn complete(list: &[Listed], parts: &mut Parts<'_>, windowing: &Windo
         let grouped = has_group_by(parts.select) || windowing.has_window() || !windowing.partition.is_empty();
         let Some(keys) = window.as_ref().filter(|_| !grouped && exprs.iter().any(contains_aggregate)) else { continue };
         let Some(source) = item.relation.as_ref().filter(|_| scope.items.len() == 2) else {
-            return in_subquery("an aggregate without GROUP BY over a WINDOW JOIN that does not join exactly two tables");
+            return in_subquery(
+                "an aggregate without GROUP BY over a WINDOW JOIN that does not join exactly two tables",
+            );
         };
         let alone = source.child || source.kind == model::schema::RelationKind::Normal;
         let identity =

@@ -56,7 +56,9 @@ pub(super) fn number(
         build::restrict(&mut rows.selection, build::not_null(key.clone()));
     }
     let (walk, arguments) = match other {
-        OtherWindow::Session(_, gap) if gap.count < 0 => fail!(InvalidParameterValue, "gap of SESSION must not be negative"),
+        OtherWindow::Session(_, gap) if gap.count < 0 => {
+            fail!(InvalidParameterValue, "gap of SESSION must not be negative")
+        }
         OtherWindow::Session(_, gap) => ("__session", vec![shifted(key.clone(), &gap.to_string())]),
         OtherWindow::Event(start, end) => {
             numbers.conditions.push(build::call("bool_or", vec![*end.clone()]));
@@ -114,7 +116,10 @@ fn counted(arguments: &[Expr], number: &mut Expr, selection: &mut Option<Expr>) 
 
 fn not_zeroth(states: &[Expr], zeroth: &[Expr]) -> Result<Option<Expr>> {
     if let Some(first) = zeroth.first().filter(|_| zeroth.len() != states.len()) {
-        return Err(placed(error!(InvalidParameterValue, "ZEROTH_STATE requires one value for each state expression"), first));
+        return Err(placed(
+            error!(InvalidParameterValue, "ZEROTH_STATE requires one value for each state expression"),
+            first,
+        ));
     }
     let equal =
         states.iter().zip(zeroth).map(|(state, zero)| build::binary(state.clone(), BinaryOperator::Eq, zero.clone()));

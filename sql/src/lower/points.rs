@@ -50,7 +50,8 @@ impl Lowering<'_> {
         let mut outer = |expr: &mut Expr| {
             if contains_aggregate(expr) {
                 return Err(placed(
-                    error!(GroupingError, "INTERP cannot be used together with aggregate functions").with_hint("compute INTERP in a subquery"),
+                    error!(GroupingError, "INTERP cannot be used together with aggregate functions")
+                        .with_hint("compute INTERP in a subquery"),
                     expr,
                 ));
             }

@@ -219,7 +219,10 @@ fn allowed(
         refuse_window_columns(list, scope)?;
     }
     if exprs.iter().any(|expr| contains_aggregate(expr)) || parts.select.having.is_some() {
-        let error = error!(GroupingError, "{name} returns multiple rows and cannot be used together with an aggregate function or HAVING");
+        let error = error!(
+            GroupingError,
+            "{name} returns multiple rows and cannot be used together with an aggregate function or HAVING"
+        );
         return Err(placed(error.with_hint("compute one of them in a subquery"), first));
     }
     if windowing.fill.as_ref().is_some_and(|fill| fill.mode != FillMode::None) {
@@ -372,15 +375,21 @@ impl Rows<'_> {
 
     /// Returns the expression that replaces a row function call.
     fn function(&self, call: &Expr) -> Result<Expr> {
-        let Some((kind, name, args)) = rows_call(call) else { return Err(Error::internal("expression is not a row function call")) };
+        let Some((kind, name, args)) = rows_call(call) else {
+            return Err(Error::internal("expression is not a row function call"));
+        };
         if let Some((_, inner, _)) = args.iter().flat_map(|arg| calls_in(arg)).next().as_ref().and_then(rows_call) {
-            return Err(placed(error!(GroupingError, "{inner} cannot be nested inside {name} without a subquery"), call));
+            return Err(placed(
+                error!(GroupingError, "{inner} cannot be nested inside {name} without a subquery"),
+                call,
+            ));
         }
         let mut args = args.into_iter().map(|arg| self.over(arg.clone())).collect::<Result<Vec<_>>>()?;
         let by_time = |name: &str, args| build::over(name, args, self.together(), self.order());
         match kind {
             Kind::Point => Err(placed(
-                error!(SyntaxError, "interp requires a RANGE clause").with_hint("add RANGE(from, to) EVERY(1s) FILL(LINEAR)"),
+                error!(SyntaxError, "interp requires a RANGE clause")
+                    .with_hint("add RANGE(from, to) EVERY(1s) FILL(LINEAR)"),
                 call,
             )),
             Kind::Choice => Ok(args.swap_remove(0)),
@@ -393,11 +402,11 @@ impl Rows<'_> {
     fn kept(&self, calls: &[Expr]) -> Result<Vec<Expr>> {
         if let Some(call) = calls.iter().find(|call| matches!(rows_call(call), Some((Kind::Choice, ..)))) {
             if let Some(other) = calls.iter().find(|other| *other != call) {
-                let error = error!(FeatureNotSupported, "a SELECT can have only one call of TOP, BOTTOM, TAIL, SAMPLE or UNIQUE");
-                return Err(placed(
-                    error.with_hint("use a separate subquery for each call"),
-                    other,
-                ));
+                let error = error!(
+                    FeatureNotSupported,
+                    "a SELECT can have only one call of TOP, BOTTOM, TAIL, SAMPLE or UNIQUE"
+                );
+                return Err(placed(error.with_hint("use a separate subquery for each call"), other));
             }
             return self.chosen(call);
         }

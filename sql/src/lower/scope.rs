@@ -233,8 +233,11 @@ impl Scope {
     /// Fails with 0A000 if [`close`](Self::close) has hidden the columns of `table`.
     pub(super) fn check_open(&self, table: &str) -> Result<()> {
         if self.closed.iter().any(|closed| closed == table) {
-            return Err(error!(FeatureNotSupported, "cannot refer to columns of \"{table}\", because a SEMI or ANTI join does not return them")
-                .with_hint("Use JOIN to get every matching row, or LEFT JOIN to also get NULLs where there is no match."));
+            return Err(error!(
+                FeatureNotSupported,
+                "cannot refer to columns of \"{table}\", because a SEMI or ANTI join does not return them"
+            )
+            .with_hint("Use JOIN to get every matching row, or LEFT JOIN to also get NULLs where there is no match."));
         }
         Ok(())
     }

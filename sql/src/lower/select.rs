@@ -265,7 +265,10 @@ impl Lowering<'_> {
                 Ok(())
             }
             _ if asked => {
-                let error = error!(InvalidColumnReference, "SELECT TAGS can select only the tags and tbname of a single super table");
+                let error = error!(
+                    InvalidColumnReference,
+                    "SELECT TAGS can select only the tags and tbname of a single super table"
+                );
                 Err(match windowing.position {
                     0 => error,
                     position => error.at(position),
@@ -383,7 +386,10 @@ fn refuse(windowing: &Windowing, grouped: bool) -> Result<()> {
         ),
         (windowing.true_for.is_some() && other.is_none(), "TRUE_FOR requires STATE_WINDOW or EVENT_WINDOW"),
         (surround.is_some() && looks.is_none(), "SURROUND requires FILL with PREV, NEXT or NEAR"),
-        (surround.is_none() && looks.is_some_and(|fill| !fill.values.is_empty()), "FILL with PREV, NEXT or NEAR accepts values only together with SURROUND"),
+        (
+            surround.is_none() && looks.is_some_and(|fill| !fill.values.is_empty()),
+            "FILL with PREV, NEXT or NEAR accepts values only together with SURROUND",
+        ),
     ];
     match faults.iter().find(|(is, _)| *is) {
         Some((_, fault)) => Err(at_clause(error!(SyntaxError, "{fault}"), windowing)),
@@ -497,7 +503,8 @@ pub(super) fn refuse_window_columns(list: &[Listed], scope: &Scope) -> Result<()
                 && WINDOW_COLUMNS.contains(&folded(ident).as_str())
                 && scope.resolve(&column).is_none()
             {
-                let error = error!(InvalidColumnReference, "{} requires a window clause, such as INTERVAL", folded(ident));
+                let error =
+                    error!(InvalidColumnReference, "{} requires a window clause, such as INTERVAL", folded(ident));
                 return Err(placed(error, &column));
             }
         }

@@ -99,7 +99,10 @@ impl Lowering<'_> {
         check(windowing, self.context.tdengine_functions)?;
         let key = match (&windowing.other, windowing.partition.first()) {
             (Some(OtherWindow::Session(time, _)), _) if scope.resolve(time).is_some_and(|(_, column)| !column.time) => {
-                return Err(placed(error!(DatatypeMismatch, "first argument of SESSION must be a timestamp column"), time));
+                return Err(placed(
+                    error!(DatatypeMismatch, "first argument of SESSION must be a timestamp column"),
+                    time,
+                ));
             }
             (Some(OtherWindow::Session(time, _)), _) => *time.clone(),
             (_, Some(first)) => key(scope, first)?,

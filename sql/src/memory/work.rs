@@ -60,7 +60,9 @@ pub(crate) fn room(who: &str, bytes: usize, rows: usize) -> Result<Option<Memory
     });
     match reserved {
         Ok(reserved) => reserved,
-        Err(_) if bytes > CONSTANT_BYTES_MAX => resources_err!("{who} would allocate {bytes} bytes, which is too much outside of a running query"),
+        Err(_) if bytes > CONSTANT_BYTES_MAX => {
+            resources_err!("{who} would allocate {bytes} bytes, which is too much outside of a running query")
+        }
         Err(_) => Ok(None),
     }
 }

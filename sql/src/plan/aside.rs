@@ -38,7 +38,11 @@ thread_local! {
 /// 57014 if the caller has stopped waiting.
 pub(crate) fn go_on() -> DataFusionResult<()> {
     let alone = WAITING.with_borrow(|waiting| waiting.as_ref().is_some_and(|waiting| waiting.strong_count() == 0));
-    if alone { Err(to_datafusion(error!(QueryCanceled, "query planning was canceled because the client is no longer waiting"))) } else { Ok(()) }
+    if alone {
+        Err(to_datafusion(error!(QueryCanceled, "query planning was canceled because the client is no longer waiting")))
+    } else {
+        Ok(())
+    }
 }
 
 /// The pool of threads on which large queries are planned.

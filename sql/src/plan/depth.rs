@@ -38,9 +38,10 @@ impl Depth {
             return Ok(TreeNodeRecursion::Continue);
         }
         let Self { max, what, .. } = self;
-        let error =
-            error!(StatementTooComplex, "query is nested too deeply: more than {max} levels of {what}");
-        Err(to_datafusion(error.with_hint("Store the result of a part of the query with CREATE TABLE … AS, and query that table.")))
+        let error = error!(StatementTooComplex, "query is nested too deeply: more than {max} levels of {what}");
+        Err(to_datafusion(
+            error.with_hint("Store the result of a part of the query with CREATE TABLE … AS, and query that table."),
+        ))
     }
 }
 

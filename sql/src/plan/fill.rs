@@ -76,7 +76,8 @@ impl FillNode {
         let bounded =
             has([Operator::Eq, Operator::Gt, Operator::GtEq]) && has([Operator::Eq, Operator::Lt, Operator::LtEq]);
         if !bounded && spec.gap_fills.is_none() {
-            let error = error!(InvalidParameterValue, "FILL requires a WHERE clause with a lower and an upper time bound");
+            let error =
+                error!(InvalidParameterValue, "FILL requires a WHERE clause with a lower and an upper time bound");
             return Err(to_datafusion(error.with_hint("add ts >= '…' AND ts < '…' to the WHERE of the same SELECT")));
         }
         let filled = input.schema().fields().len() - 1 - spec.groups;
@@ -95,7 +96,9 @@ impl FillNode {
 
 /// Removes the last `count` columns of a SELECT, and returns their expressions.
 fn split_constants(plan: LogicalPlan, count: usize) -> Result<(LogicalPlan, Vec<Expr>)> {
-    let LogicalPlan::Projection(mut select) = plan else { return internal_err!("the input of FILL is not a projection") };
+    let LogicalPlan::Projection(mut select) = plan else {
+        return internal_err!("the input of FILL is not a projection");
+    };
     let constants = select.expr.split_off(select.expr.len() - count).into_iter().map(Expr::unalias).collect();
     Ok((LogicalPlan::Projection(Projection::try_new(select.expr, select.input)?), constants))
 }
@@ -266,7 +269,11 @@ impl FillPlanner {
                 op => range_of(*op, &value, unit_nanos(*unit)),
             };
             range = range.intersect(bound.ok_or_else(|| {
-                to_datafusion(error!(DatatypeMismatch, "time bound of FILL must be a timestamp, not {}", value.data_type()))
+                to_datafusion(error!(
+                    DatatypeMismatch,
+                    "time bound of FILL must be a timestamp, not {}",
+                    value.data_type()
+                ))
             })?);
         }
         let (grid, values) = match &fill.spec.gap_fills {

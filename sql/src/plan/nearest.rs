@@ -114,7 +114,9 @@ impl UserDefinedLogicalNodeCore for NearestNode {
     }
 
     fn with_exprs_and_inputs(&self, _: Vec<Expr>, inputs: Vec<LogicalPlan>) -> Result<Self> {
-        let Ok([left, right]) = <[_; 2]>::try_from(inputs) else { return internal_err!("an ASOF or WINDOW join requires exactly two inputs") };
+        let Ok([left, right]) = <[_; 2]>::try_from(inputs) else {
+            return internal_err!("an ASOF or WINDOW join requires exactly two inputs");
+        };
         Ok(Self(Join { left: Arc::new(left), right: Arc::new(right), ..self.0.clone() }))
     }
 }
@@ -162,7 +164,10 @@ fn time_type(kept: &Side, other: &Side) -> Result<DataType> {
         _ if whole(&one) && whole(&other) => Ok(one),
         _ => {
             let [one, other] = [&one, &other].map(|of| PgType::of_arrow(of).name);
-            let error = error!(DatatypeMismatch, "ASOF or WINDOW JOIN cannot match a time column of type {one} with one of type {other}");
+            let error = error!(
+                DatatypeMismatch,
+                "ASOF or WINDOW JOIN cannot match a time column of type {one} with one of type {other}"
+            );
             Err(to_datafusion(error.with_hint("Cast both columns to the same timestamp type, to date or to bigint.")))
         }
     }
@@ -173,7 +178,9 @@ fn reach([_, _, from, to, limit, newest]: &[Expr; 6], time: &DataType) -> Result
         let Some(length) = length.as_literal().and_then(|of| of.try_as_str()?) else { return Ok(None) };
         let ticks = match time {
             DataType::Timestamp(unit, _) => ticks_of(length, *unit),
-            _ => length.parse().map_err(|_| error!(DatatypeMismatch, "duration {length} requires a timestamp join column")),
+            _ => length
+                .parse()
+                .map_err(|_| error!(DatatypeMismatch, "duration {length} requires a timestamp join column")),
         };
         ticks.map(Some).map_err(to_datafusion)
     };

@@ -523,7 +523,9 @@ fn bound(plan: &LogicalPlan, values: &[ScalarValue], state: &QueryState) -> Data
 fn with_values(expr: Expr, values: &[ScalarValue]) -> DataFusionResult<Transformed<Expr>> {
     expr.transform(|expr| match (&expr, place(&expr).and_then(|at| values.get(at))) {
         (_, Some(value)) => Ok(Transformed::yes(Expr::Literal(value.clone(), None))),
-        (Expr::Placeholder(parameter), None) => datafusion::common::plan_err!("no value supplied for parameter {}", parameter.id),
+        (Expr::Placeholder(parameter), None) => {
+            datafusion::common::plan_err!("no value supplied for parameter {}", parameter.id)
+        }
         _ => Ok(Transformed::no(expr)),
     })
 }

@@ -89,8 +89,10 @@ impl Session {
     pub(super) async fn check_archive(&mut self, given: &[DatabaseOption], archived: bool) -> Result<()> {
         match archive_of(given) {
             (Some(url), _) if !url.is_empty() => self.order(Order::Probe(url), "").await.map(drop),
-            (None, Some(_)) if !archived => Err(error!(InvalidParameterValue, "ARCHIVE_INTERVAL requires a WAL archive")
-                .with_hint("Specify WAL_ARCHIVE 'url' as well")),
+            (None, Some(_)) if !archived => {
+                Err(error!(InvalidParameterValue, "ARCHIVE_INTERVAL requires a WAL archive")
+                    .with_hint("Specify WAL_ARCHIVE 'url' as well"))
+            }
             _ => Ok(()),
         }
     }

@@ -73,7 +73,9 @@ impl Session {
         let plane = &self.engine.plane;
         let all = match plane.admin(Command::Connections).await? {
             Reply::Connections(all) => all,
-            other => return Err(Error::internal(format!("unexpected reply to a request for the connections: {other:?}"))),
+            other => {
+                return Err(Error::internal(format!("unexpected reply to a request for the connections: {other:?}")));
+            }
         };
         let Some(other) = all.iter().find(|of| (of.dnode, of.backend) == (dnode, backend)) else {
             return Err(error!(UndefinedObject, "the connection does not exist on any reachable dnode")

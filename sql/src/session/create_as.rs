@@ -23,7 +23,8 @@ impl Session {
             return Ok(done);
         }
         if std::mem::take(&mut create.temporary) {
-            let message = format!("table \"{}\" is not temporary: it will exist until it is dropped", create.table.name);
+            let message =
+                format!("table \"{}\" is not temporary: it will exist until it is dropped", create.table.name);
             self.notice("00000", message);
         }
         let planned = self.plan(&query, &[]).await?;

@@ -139,12 +139,15 @@ impl Session {
         self.refuse_composite_key(&create)?;
         let with_default = create.columns.iter().find(|column| column.default.is_some());
         if let (true, Some(column)) = (kind != RelationKind::Plain, with_default) {
-            return Err(error!(FeatureNotSupported, "DEFAULT is not supported for column \"{}\" of a time series", column.name)
-                .with_hint(
-                    "A column that an INSERT omits keeps its old value, or is NULL. Only plain tables have \
+            return Err(error!(
+                FeatureNotSupported,
+                "DEFAULT is not supported for column \"{}\" of a time series", column.name
+            )
+            .with_hint(
+                "A column that an INSERT omits keeps its old value, or is NULL. Only plain tables have \
                          defaults.",
-                )
-                .at(create.table.position));
+            )
+            .at(create.table.position));
         }
         let database = resolve::database_of(self.plane(), &self.database, &create.table).await?;
         if self.exists_already(&create.table, create.if_not_exists).await? {
@@ -549,10 +552,8 @@ pub(super) fn relation_kind(create: &CreateTable) -> Result<RelationKind> {
         Some("plain") => Ok(RelationKind::Plain),
         Some("series") if timed => Ok(RelationKind::Normal),
         Some("series") => Err(error!(InvalidTableDefinition, "the first column of a time series must be a TIMESTAMP")),
-        Some(other) => {
-            Err(error!(InvalidParameterValue, "unknown kind of table '{other}'")
-                .with_hint("The kind must be 'plain' or 'series'."))
-        }
+        Some(other) => Err(error!(InvalidParameterValue, "unknown kind of table '{other}'")
+            .with_hint("The kind must be 'plain' or 'series'.")),
         None if create.timed && create.columns.len() > 1 && create.primary_key.is_empty() && !create.serial => {
             Ok(RelationKind::Normal)
         }

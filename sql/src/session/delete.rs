@@ -169,9 +169,10 @@ impl Session {
 
 fn check_count(rows: usize) -> Result<()> {
     if rows > KEYS_MAX {
-        return Err(error!(OutOfMemory, "cannot delete more than {KEYS_MAX} rows by key in one statement")
-            .with_hint("Split the statement by time. A DELETE whose condition uses only a time range and tags has no \
-                 such limit."));
+        return Err(error!(OutOfMemory, "cannot delete more than {KEYS_MAX} rows by key in one statement").with_hint(
+            "Split the statement by time. A DELETE whose condition uses only a time range and tags has no \
+                 such limit.",
+        ));
     }
     Ok(())
 }

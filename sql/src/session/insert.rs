@@ -217,7 +217,10 @@ impl Session {
             Some(n) => bound.cell(n, column, &settings),
             None => match evaluated.get(&(std::ptr::from_ref(expr) as usize)) {
                 Some(value) => cell_of(value, column, &settings),
-                None => Err(error!(FeatureNotSupported, "expression \"{expr}\" is not supported at this position of an INSERT")),
+                None => Err(error!(
+                    FeatureNotSupported,
+                    "expression \"{expr}\" is not supported at this position of an INSERT"
+                )),
             },
         };
         let reading = self.reading();
@@ -499,9 +502,12 @@ fn refuse_clauses(insert: &Insert) -> Result<()> {
     }
     for target in &insert.targets {
         if let InsertSource::File(_) = target.source {
-            return Err(error!(FeatureNotSupported, "INSERT … FILE is not allowed, because it would read a file on the server")
-                .with_hint("Use COPY … FROM STDIN, or \\copy in psql.")
-                .at(target.table.position));
+            return Err(error!(
+                FeatureNotSupported,
+                "INSERT … FILE is not allowed, because it would read a file on the server"
+            )
+            .with_hint("Use COPY … FROM STDIN, or \\copy in psql.")
+            .at(target.table.position));
         }
     }
     Ok(())

@@ -24,7 +24,10 @@ impl Session {
             Expiry::TtlDays(days) => self.ttl(days).map(Lifetime::Ttl),
             Expiry::KeepMinutes(minutes) => {
                 if minutes > database.options.keep_minutes[2] {
-                    self.notice("00000", format!("database \"{}\" has a shorter KEEP, which takes precedence", database.name));
+                    self.notice(
+                        "00000",
+                        format!("database \"{}\" has a shorter KEEP, which takes precedence", database.name),
+                    );
                 }
                 (minutes > 0).then_some(Lifetime::KeepMinutes(minutes))
             }

@@ -183,7 +183,9 @@ impl Engine {
         let notices = leaderless.into_iter().map(|why| Notice {
             severity: "WARNING",
             code: "57P03",
-            message: format!("{why}; this session is read-only, and the databases and users that it shows may be out of date"),
+            message: format!(
+                "{why}; this session is read-only, and the databases and users that it shows may be out of date"
+            ),
         });
         let settings = LiveSettings::default();
         settings.change(|settings| {

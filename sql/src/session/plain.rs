@@ -95,8 +95,11 @@ impl Checks {
             return Ok(());
         }
         if count < relation.primary_key.len() {
-            return Err(error!(FeatureNotSupported, "cannot update only part of the primary key of \"{}\"", relation.name)
-                .with_hint("Set every column of the primary key."));
+            return Err(error!(
+                FeatureNotSupported,
+                "cannot update only part of the primary key of \"{}\"", relation.name
+            )
+            .with_hint("Set every column of the primary key."));
         }
         let keys = match self.keys.entry(rows.suid) {
             Entry::Occupied(known) => known.into_mut(),

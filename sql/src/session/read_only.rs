@@ -34,7 +34,9 @@ impl Session {
         match self.settings.restraint() {
             None => Err(error),
             Some(_) if administers(statement) => Ok(()),
-            Some(Restraint::Standby) => Err(error.with_hint("This cluster is a standby; PROMOTE STANDBY makes it writable")),
+            Some(Restraint::Standby) => {
+                Err(error.with_hint("This cluster is a standby; PROMOTE STANDBY makes it writable"))
+            }
             Some(Restraint::Leaderless) => Err(self.plane().leaderless().unwrap_or(error)),
         }
     }

@@ -4,7 +4,10 @@ use model::{Error, error};
 
 /// Keywords that may occur in the error message, each with the hint that suggests an alternative.
 const WAYS: [(&[&str], &str); 10] = [
-    (&["GRANT ", "REVOKE "], "Every user can read and write every table. ALTER USER controls SYSINFO, CREATEDB and ENABLE."),
+    (
+        &["GRANT ", "REVOKE "],
+        "Every user can read and write every table. ALTER USER controls SYSINFO, CREATEDB and ENABLE.",
+    ),
     (&["ALTER DNODE", "ALTER ALL", "ALTER CLUSTER"], "Change the configuration and restart the dnodes one by one."),
     (&["ALTER LOCAL"], "SET changes a setting of the session; SHOW ALL lists them."),
     (

@@ -39,9 +39,8 @@ impl Session {
         let was_remote = database.is_some_and(|id| self.plane().catalog().remote_logs.contains_key(&id));
         let is_remote = url.as_ref().map_or(was_remote, |url| !url.is_empty());
         if linger_ms.is_some() && !is_remote {
-            return Err(
-                error!(InvalidParameterValue, "LINGER requires a remote WAL").with_hint("Specify WAL_REMOTE 'url' as well")
-            );
+            return Err(error!(InvalidParameterValue, "LINGER requires a remote WAL")
+                .with_hint("Specify WAL_REMOTE 'url' as well"));
         }
         if !was_remote && !is_remote {
             return Ok(());
@@ -50,8 +49,11 @@ impl Session {
             return Err(one_replica());
         }
         if archive_of(given) != (None, None) {
-            return Err(error!(FeatureNotSupported, "WAL_ARCHIVE and ARCHIVE_INTERVAL cannot be combined with WAL_REMOTE")
-                .with_hint("A remote WAL also serves as an archive for RESTORE and standbys. WAL_REMOTE '' disables it"));
+            return Err(error!(
+                FeatureNotSupported,
+                "WAL_ARCHIVE and ARCHIVE_INTERVAL cannot be combined with WAL_REMOTE"
+            )
+            .with_hint("A remote WAL also serves as an archive for RESTORE and standbys. WAL_REMOTE '' disables it"));
         }
         match url.filter(|_| is_remote) {
             Some(url) => self.order(Order::ProbeRemote(url), "").await.map(drop),

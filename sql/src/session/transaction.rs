@@ -148,7 +148,11 @@ impl Transaction {
     pub(crate) fn hold(&mut self, batch: WriteBatch) -> Result<()> {
         let bytes = batch.bytes();
         if self.bytes + bytes > HELD_BYTES_MAX {
-            fail!(OutOfMemory, "the transaction exceeds the limit of {} MiB of uncommitted writes", HELD_BYTES_MAX >> 20);
+            fail!(
+                OutOfMemory,
+                "the transaction exceeds the limit of {} MiB of uncommitted writes",
+                HELD_BYTES_MAX >> 20
+            );
         }
         self.reserved.try_grow(bytes).map_err(|fault| {
             error!(OutOfMemory, "not enough memory for the uncommitted writes of all open transactions")

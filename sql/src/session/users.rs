@@ -101,8 +101,11 @@ fn check_password(password: &str, pass: bool) -> Result<()> {
     let classes: [fn(char) -> bool; 4] =
         [|c| c.is_uppercase(), |c| c.is_lowercase(), |c| c.is_numeric(), |c| !c.is_alphanumeric()];
     if classes.iter().filter(|class| password.chars().any(**class)).count() < 3 {
-        return Err(error!(InvalidParameterValue, "password must contain at least three of: upper case, lower case, digits, other characters")
-            .with_hint("PASSWORD '…' accepts simpler passwords."));
+        return Err(error!(
+            InvalidParameterValue,
+            "password must contain at least three of: upper case, lower case, digits, other characters"
+        )
+        .with_hint("PASSWORD '…' accepts simpler passwords."));
     }
     Ok(())
 }

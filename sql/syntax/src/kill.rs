@@ -26,7 +26,8 @@ impl Target {
             (Ok(dnode), backend) if dnode > 0 && backend > 0 => {
                 Ok(Self { dnode: DnodeId(dnode), backend, what: Stop::Session })
             }
-            _ => Err(error!(InvalidParameterValue, "invalid connection ID {id}").with_hint("Use a conn_id from SHOW CONNECTIONS")),
+            _ => Err(error!(InvalidParameterValue, "invalid connection ID {id}")
+                .with_hint("Use a conn_id from SHOW CONNECTIONS")),
         }
     }
 

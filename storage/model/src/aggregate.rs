@@ -152,7 +152,11 @@ impl AggregateRequest {
         for key in &self.series {
             fields.push(match key {
                 SeriesKey::Tag(id) => {
-                    let tag = relation.tags.iter().find(|tag| tag.id == *id).expect("the planner requests only tags of the relation");
+                    let tag = relation
+                        .tags
+                        .iter()
+                        .find(|tag| tag.id == *id)
+                        .expect("the planner requests only tags of the relation");
                     Field::new(&tag.name, tag.data_type.arrow(precision), true)
                 }
                 SeriesKey::TableName => Field::new("tbname", Arrow::Utf8, false),

@@ -302,7 +302,8 @@ impl Catalog {
         }
         let hint = match self.partner(database) {
             Some(_) => "Write to the table in the partner cluster, or run TAKE OVER here. Use TAKE OVER FORCE if that \
-                 cluster is lost".to_owned(),
+                 cluster is lost"
+                .to_owned(),
             None => format!(
                 "Write to the table in the partner cluster. If that cluster is lost, DROP REPLICA {} FORCE \
                      makes this copy the original",
@@ -310,7 +311,11 @@ impl Catalog {
             ),
         };
         let name = self.relation_name(suid);
-        Err(error!(ReadOnlySqlTransaction, "plain table \"{name}\" is a read-only copy of the table in the partner cluster").with_hint(hint))
+        Err(error!(
+            ReadOnlySqlTransaction,
+            "plain table \"{name}\" is a read-only copy of the table in the partner cluster"
+        )
+        .with_hint(hint))
     }
 
     /// Returns the reason why a database stays different from its source despite its inbound link, if there is one.
@@ -319,7 +324,9 @@ impl Catalog {
         let replica = &self.inbound(database)?.replica;
         self.link_failure(database).or_else(|| match &self.partner(database)?.check {
             ContentCheck::Done | ContentCheck::Pending(None) => None,
-            ContentCheck::Pending(Some(why)) => Some(format!("could not compare this cluster with the source yet: {why}")),
+            ContentCheck::Pending(Some(why)) => {
+                Some(format!("could not compare this cluster with the source yet: {why}"))
+            }
             ContentCheck::Different(first) => Some(format!(
                 "replication is running, but this cluster has differed from the source since the link was \
                      restarted ({first}). VERIFY REPLICA {replica} lists the differences, and with REPAIR \

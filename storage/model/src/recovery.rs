@@ -26,9 +26,10 @@ pub const LINGER_MS_MAX: u32 = 10_000;
 /// Returns the error (0A000) for a database that would have both a remote WAL and more than one replica.
 #[must_use]
 pub fn one_replica() -> crate::Error {
-    crate::error!(FeatureNotSupported, "WAL_REMOTE is supported only for databases with REPLICA 1")
-        .with_hint("Use WAL_ARCHIVE for a database with several replicas. To add replicas, first turn the remote WAL \
-             off with WAL_REMOTE ''")
+    crate::error!(FeatureNotSupported, "WAL_REMOTE is supported only for databases with REPLICA 1").with_hint(
+        "Use WAL_ARCHIVE for a database with several replicas. To add replicas, first turn the remote WAL \
+             off with WAL_REMOTE ''",
+    )
 }
 
 /// The catalog state of WAL archives, backups and a standby. Running backups and restores are stored as transactions
@@ -212,8 +213,7 @@ impl Catalog {
     pub fn restore_obstacle(&self, slice: &Slice) -> Option<String> {
         let awaited: BTreeSet<DnodeId> = slice.vgroups.iter().flat_map(|vgroup| self.awaited_dnodes(vgroup)).collect();
         let dnodes = awaited.iter().filter_map(|id| self.dnodes.get(id));
-        let reasons: Vec<_> =
-            dnodes.map(|of| format!("dnode {} at {} is unreachable", of.id.0, of.endpoint)).collect();
+        let reasons: Vec<_> = dnodes.map(|of| format!("dnode {} at {} is unreachable", of.id.0, of.endpoint)).collect();
         (!reasons.is_empty()).then(|| reasons.join(", "))
     }
 

@@ -237,7 +237,11 @@ impl ChildTable {
 pub fn check_comment(text: &str) -> Result<()> {
     const BYTES_MAX: usize = 1024;
     if text.len() > BYTES_MAX {
-        crate::fail!(StringDataRightTruncation, "comment is too long: {} bytes, but the maximum is {BYTES_MAX}", text.len());
+        crate::fail!(
+            StringDataRightTruncation,
+            "comment is too long: {} bytes, but the maximum is {BYTES_MAX}",
+            text.len()
+        );
     }
     Ok(())
 }

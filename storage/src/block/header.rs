@@ -246,7 +246,11 @@ impl Header {
     /// If `rows` extends past the end of the block.
     #[must_use]
     pub fn sids(&self, rows: Range<usize>) -> Vec<u32> {
-        assert!(rows.start <= rows.end && rows.end <= self.rows, "rows {rows:?} are outside a block of {} rows", self.rows);
+        assert!(
+            rows.start <= rows.end && rows.end <= self.rows,
+            "rows {rows:?} are outside a block of {} rows",
+            self.rows
+        );
         let mut sids = Vec::with_capacity(rows.len());
         let first = self.directory.partition_point(|run| run.end as usize <= rows.start);
         for run in &self.directory[first..] {

@@ -164,7 +164,12 @@ fn check(input: &BlockInput<'_>) {
     assert!(ascend, "rows of a block must be sorted by sid and key");
     for column in &input.columns {
         assert_eq!(column.values.len(), rows, "column {} and the keys differ in length", column.id);
-        assert_eq!(*column.values.data_type(), column.data_type.arrow(input.precision), "array of column {} has the wrong type", column.id);
+        assert_eq!(
+            *column.values.data_type(),
+            column.data_type.arrow(input.precision),
+            "array of column {} has the wrong type",
+            column.id
+        );
     }
 }
 

@@ -375,7 +375,10 @@ impl<'a> Vector<'a> {
 
 /// Returns the encoded vectors that contain `rows`.
 pub(super) fn vectors_of<'a>(bytes: &'a [u8], total: usize, rows: &Range<usize>) -> Result<Vec<Vector<'a>>, Corrupt> {
-    assert!(rows.start <= rows.end && rows.end <= total && total <= ROWS_MAX, "rows {rows:?} are invalid for a column of {total} rows");
+    assert!(
+        rows.start <= rows.end && rows.end <= total && total <= ROWS_MAX,
+        "rows {rows:?} are invalid for a column of {total} rows"
+    );
     let mut reader = Reader::new(bytes, PLACE);
     let format = reader.u8()?;
     if !(FORMAT..=FORMAT_GENERAL).contains(&format) {

@@ -431,7 +431,8 @@ fn decode_packed(
     }
     packing::unpack(reader, width, total, values)?;
     for position in positions.as_chunks::<2>().0 {
-        let high = highs.varint()?.checked_shl(width).ok_or_else(|| highs.damaged("a 64-bit wide vector has a patch"))?;
+        let high =
+            highs.varint()?.checked_shl(width).ok_or_else(|| highs.damaged("a 64-bit wide vector has a patch"))?;
         let position = usize::from(u16::from_le_bytes(*position));
         match values.get_mut(position) {
             Some(offset) => *offset |= high as i64,

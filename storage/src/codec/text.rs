@@ -221,7 +221,11 @@ fn decode_list(reader: &mut Reader<'_>, count: usize, values: &mut Values) -> Re
         }
         found => return Err(Corrupt::Encoding { place: "text blob", found }),
     }
-    if values.bytes.len() == base + total { Ok(()) } else { Err(reader.damaged("text size does not match the stored value lengths")) }
+    if values.bytes.len() == base + total {
+        Ok(())
+    } else {
+        Err(reader.damaged("text size does not match the stored value lengths"))
+    }
 }
 
 /// Compresses `blob` at both `level` and level 1, and returns the smaller result. On text with little repetition, a

@@ -177,8 +177,12 @@ impl Target {
         let low = |number: &T| distance(number).to_le_bytes();
         match bytes {
             1 => self.put_numbers(numbers, |number| [low(number)[0]]),
-            2 => self.put_numbers(numbers, |number| *low(number).first_chunk::<2>().expect("a u64 has at least 2 bytes")),
-            4 => self.put_numbers(numbers, |number| *low(number).first_chunk::<4>().expect("a u64 has at least 4 bytes")),
+            2 => {
+                self.put_numbers(numbers, |number| *low(number).first_chunk::<2>().expect("a u64 has at least 2 bytes"))
+            }
+            4 => {
+                self.put_numbers(numbers, |number| *low(number).first_chunk::<4>().expect("a u64 has at least 4 bytes"))
+            }
             8 => self.put_numbers(numbers, low),
             _ => {}
         }
@@ -228,7 +232,8 @@ impl Target {
     /// Appends `F`-byte numbers, truncated to their low `T` bytes.
     fn put_low<const F: usize, const T: usize>(&mut self, numbers: &[u8], picked: Option<&[u32]>) {
         let numbers = numbers.as_chunks::<F>().0;
-        let low = |number: &[u8; F]| *number.first_chunk::<T>().expect("the stored width never exceeds the original width");
+        let low =
+            |number: &[u8; F]| *number.first_chunk::<T>().expect("the stored width never exceeds the original width");
         match picked {
             None if F == T => self.put(numbers.as_flattened()),
             None => self.put_numbers(numbers, low),

@@ -144,7 +144,8 @@ pub fn decode(bytes: Bytes) -> Result<Entry, Corrupt> {
         return Err(Corrupt::Format { place: PLACE, found: front[0], known: FORMAT });
     }
     let length = u32::from_le_bytes([front[4], front[5], front[6], front[7]]) as usize;
-    let head = bytes.get(FRONT..).and_then(|rest| rest.get(..length)).ok_or_else(|| damaged("unexpected end of data"))?;
+    let head =
+        bytes.get(FRONT..).and_then(|rest| rest.get(..length)).ok_or_else(|| damaged("unexpected end of data"))?;
     let buffers = FRONT + length;
     match front[0] {
         1 => {
@@ -187,7 +188,9 @@ fn take_entry<C: Into<HeadChunk<'static>>>(mut source: Source, head: Head<C>) ->
     for operation in head.operations {
         operations.push(match operation {
             HeadOperation::Write(chunk) => Operation::Write(take_chunk(&mut source, chunk.into())?),
-            other => other.into_operation().ok_or_else(|| damaged("a delete has different numbers of keys and series ids"))?,
+            other => other
+                .into_operation()
+                .ok_or_else(|| damaged("a delete has different numbers of keys and series ids"))?,
         });
     }
     source.end()?;

@@ -361,7 +361,10 @@ mod tests {
             BootMark { format: 2, boot_id: "a".into(), incarnation: 7, weakest: FsyncPolicy::Always, unsettled: false };
         write_durably(&files, BOOT, &seal(&newer)).unwrap();
         let refused = Boot::open(Arc::new(files.clone()), "a").unwrap_err();
-        assert_eq!(refused.to_string(), "boot.json has format version 2, but this program supports only versions up to 1: use a newer marigraph");
+        assert_eq!(
+            refused.to_string(),
+            "boot.json has format version 2, but this program supports only versions up to 1: use a newer marigraph"
+        );
         files.damage(BOOT, 20, 1);
         let boot = open(&files, "a");
         assert!(!boot.clean && boot.suspects(PERIOD) && !boot.suspects(FsyncPolicy::Always));

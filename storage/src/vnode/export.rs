@@ -75,7 +75,12 @@ impl Vnode {
         let runs: Vec<_> =
             self.store.link(dir, &|key| run_of(key).is_some())?.into_iter().filter_map(exported).collect();
         if runs.len() != held.len() {
-            return Err(Halt::corrupt(format!("{}: expected a file for each of {} runs, but found {} files", self.place(), held.len(), runs.len())));
+            return Err(Halt::corrupt(format!(
+                "{}: expected a file for each of {} runs, but found {} files",
+                self.place(),
+                held.len(),
+                runs.len()
+            )));
         }
         let meta = dir.join("meta");
         write_meta(&*self.store, &meta)?;

@@ -45,7 +45,8 @@ fn open(path: &Path) -> io::Result<Arc<dyn BlockStore>> {
     let inside = path.file_name().is_some_and(|name| name == "db") && !path.join("db").exists();
     let folder = if inside { path.parent().unwrap_or(path) } else { path };
     if !folder.join("db").join("CURRENT").exists() {
-        let what = format!("{} is not a vnode directory: it has no RocksDB in its subdirectory \"db\"", folder.display());
+        let what =
+            format!("{} is not a vnode directory: it has no RocksDB in its subdirectory \"db\"", folder.display());
         return Err(io::Error::new(io::ErrorKind::NotFound, what));
     }
     let shared = RocksShared::new(CACHE_BYTES).map_err(io::Error::other)?;
@@ -107,7 +108,11 @@ fn print_state(identity: Option<&Identity>, state: &State, out: &mut dyn Write) 
         state.next_sid
     )?;
     if state.inherited > 0 {
-        writeln!(out, "created by a split or a restore: runs numbered below {} come from the log of another vnode", state.inherited)?;
+        writeln!(
+            out,
+            "created by a split or a restore: runs numbered below {} come from the log of another vnode",
+            state.inherited
+        )?;
     }
     writeln!(out, "series {}", state.tables())?;
     for suid in state.relations() {
@@ -195,7 +200,11 @@ pub(crate) fn inspect_store_runs(
                 Ok(text) => text.lines().try_for_each(|line| writeln!(out, "  {line}"))?,
                 Err(fault) => {
                     damaged = true;
-                    writeln!(out, "  DAMAGED: block of {} ending at series s{}, key {}: {fault}", id.suid, id.sid, id.key)?;
+                    writeln!(
+                        out,
+                        "  DAMAGED: block of {} ending at series s{}, key {}: {fault}",
+                        id.suid, id.sid, id.key
+                    )?;
                 }
             }
         }

@@ -75,8 +75,12 @@ fn encode<T: Serialize>(value: &T) -> Vec<u8> {
 }
 
 fn decode<T: DeserializeOwned>(place: &str, key: &[u8], bytes: &[u8]) -> Result<T, Halt> {
-    postcard::from_bytes(bytes)
-        .map_err(|error| Halt::corrupt(format!("{place}: could not decode metadata record {}: {error}", String::from_utf8_lossy(&key[..1]))))
+    postcard::from_bytes(bytes).map_err(|error| {
+        Halt::corrupt(format!(
+            "{place}: could not decode metadata record {}: {error}",
+            String::from_utf8_lossy(&key[..1])
+        ))
+    })
 }
 
 /// The metadata changes since the last flush. Collecting them must be cheap, because writes are blocked meanwhile.
@@ -354,7 +358,9 @@ fn read_identity(place: &str, bytes: &[u8]) -> Result<Identity, Halt> {
 }
 
 fn number<const N: usize>(place: &str, bytes: &[u8]) -> Result<[u8; N], Halt> {
-    bytes.try_into().map_err(|_| Halt::corrupt(format!("{place}: metadata key has an invalid length of {} bytes", bytes.len())))
+    bytes
+        .try_into()
+        .map_err(|_| Halt::corrupt(format!("{place}: metadata key has an invalid length of {} bytes", bytes.len())))
 }
 
 fn take_up(state: &mut State, place: &str, key: &[u8], value: &[u8]) -> Result<(), Halt> {

@@ -54,7 +54,9 @@ impl Found {
         let mut lost = behind.filter(|run| Some(run.number) != flush || !run.header.replaces.is_empty());
         if let Some(run) = lost.next() {
             let (bucket, number) = (run.bucket, run.number);
-            return Err(Halt::corrupt(format!("{place}: the vnode's metadata is older than run {number} of bucket {bucket}")));
+            return Err(Halt::corrupt(format!(
+                "{place}: the vnode's metadata is older than run {number} of bucket {bucket}"
+            )));
         }
         if self.identity.is_none() && (watermark.is_some() || !self.runs.is_empty()) {
             return Err(Halt::corrupt(format!("{place}: the vnode's metadata lacks its identity record")));
@@ -68,7 +70,9 @@ impl Found {
         let is_there =
             |(bucket, number): &&(i32, u32)| self.runs.iter().any(|run| run.bucket == *bucket && run.number >= *number);
         match self.state.flushed.iter().find(|run| !is_there(run)) {
-            Some((bucket, number)) => Err(Halt::corrupt(format!("{place}: run {number} of bucket {bucket} is missing"))),
+            Some((bucket, number)) => {
+                Err(Halt::corrupt(format!("{place}: run {number} of bucket {bucket} is missing")))
+            }
             None => Ok(()),
         }
     }

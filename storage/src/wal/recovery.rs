@@ -202,7 +202,9 @@ impl Replay {
                 };
                 current.opened += 1;
                 if let Some(group) = self.groups.get_mut(&header.group).filter(|group| group.known) {
-                    group.proves(Some(group.serial), header.serial, || format!("records are missing before {}", place()));
+                    group.proves(Some(group.serial), header.serial, || {
+                        format!("records are missing before {}", place())
+                    });
                     if let Some(damaged) = state.damaged {
                         group.damage(|| damaged);
                     }
@@ -297,7 +299,8 @@ pub(crate) fn recover(files: &dyn LogFiles, same_boot: bool) -> Result<Recovered
         open.iter().skip(1).map(|(header, ..)| Some(header.previous_end)).chain([None]).collect();
     for (place, ((header, file, length), end)) in open.drain(..).zip(ends).enumerate() {
         let name = segment_name(header.sequence);
-        let mut bytes = vec![0; usize::try_from(length).map_err(|_| Halt::corrupt(format!("segment {name} is too large")))?];
+        let mut bytes =
+            vec![0; usize::try_from(length).map_err(|_| Halt::corrupt(format!("segment {name} is too large")))?];
         file.read_at(0, &mut bytes).map_err(Halt::disk_at(format!("read {name}")))?;
         let seed = header.seed();
         let (synced, written) = end.map_or_else(|| marks(&bytes, seed, header.opening_end), |end| (end, end));

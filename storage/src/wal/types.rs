@@ -57,7 +57,9 @@ impl GroupState {
                 Some(format!("the stored state has {has}, but the log entries up to {purged} are not kept any more"))
             }
             // A group votes before it has entries, so an empty state means that the log was lost.
-            None if applied.is_some() && *self == Self::default() => Some(format!("the stored state has {has}, but its log is missing")),
+            None if applied.is_some() && *self == Self::default() => {
+                Some(format!("the stored state has {has}, but its log is missing"))
+            }
             _ => None,
         }
     }

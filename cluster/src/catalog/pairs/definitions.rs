@@ -77,9 +77,12 @@ impl Definitions {
             _ => true,
         });
         let describe = |(name, _): (String, _)| {
-            conflict(&name, "the source has dropped this plain table, but has not received the changes made here since the \
-                 takeover")
-                .with_hint("If you still need the table, copy it on this cluster with CREATE TABLE … AS. Then drop it")
+            conflict(
+                &name,
+                "the source has dropped this plain table, but has not received the changes made here since the \
+                 takeover",
+            )
+            .with_hint("If you still need the table, copy it on this cluster with CREATE TABLE … AS. Then drop it")
         };
         Differences { drops, joined, conflicts: kept.into_iter().map(describe).collect() }
     }

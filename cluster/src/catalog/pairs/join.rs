@@ -193,7 +193,8 @@ fn join_relation(
     if let Some(own) = own {
         owner.relations.remove(&own.name);
     }
-    relation::free(owner, &joined.name).map_err(|_| conflict(&joined.name, "another object on this cluster has this name"))?;
+    relation::free(owner, &joined.name)
+        .map_err(|_| conflict(&joined.name, "another object on this cluster has this name"))?;
     owner.relations.insert(joined.name.clone(), Arc::new(joined));
     Ok(twin)
 }
@@ -209,7 +210,9 @@ pub(super) fn copy_of(theirs: &Relation, suid: Suid, stamp_ms: i64) -> (Relation
 /// incompatible.
 pub(super) fn namesake(own: &Relation, theirs: &Relation) -> Result<Twin> {
     let why = match (own.kind, theirs.kind) {
-        (RelationKind::Plain, RelationKind::Plain) => "it is a plain table on both clusters, but only one of them can write it",
+        (RelationKind::Plain, RelationKind::Plain) => {
+            "it is a plain table on both clusters, but only one of them can write it"
+        }
         (own, theirs) if own != theirs => "it is a different kind of table on the source",
         _ if own.columns[0].name != theirs.columns[0].name => "its first column has a different name on the source",
         _ => return Ok(Twin { own: own.suid, ..Twin::default() }),
@@ -262,7 +265,9 @@ fn merge_column(own: &Column, theirs: &Column, is_later: bool) -> Result<Column,
     let data_type = match (own.data_type, theirs.data_type) {
         (here, there) if here == there || relation::is_wider(here, there) => here,
         (here, there) if relation::is_wider(there, here) => there,
-        (here, there) => return Err(format!("column \"{}\" has type {there} on the source and {here} on this cluster", own.name)),
+        (here, there) => {
+            return Err(format!("column \"{}\" has type {there} on the source and {here} on this cluster", own.name));
+        }
     };
     Ok(Column { id: own.id, data_type, ..if is_later { theirs } else { own }.clone() })
 }

@@ -137,7 +137,9 @@ pub(crate) fn linked(catalog: &Catalog, link: u64) -> Option<DatabaseId> {
 pub(super) fn may_drop(catalog: &Catalog, id: DatabaseId) -> Result<()> {
     let name = &database(catalog, id)?.name;
     let way_out = match (catalog.inbound(id), catalog.outbound(id)) {
-        (Some(inbound), _) => format!("Stop replicating it first with ALTER REPLICA {} DROP DATABASE {name}", inbound.replica),
+        (Some(inbound), _) => {
+            format!("Stop replicating it first with ALTER REPLICA {} DROP DATABASE {name}", inbound.replica)
+        }
         (_, Some(outbound)) => {
             format!(
                 "Remove it from replica {} on {}, or run DROP SUBSCRIBER OF DATABASE {name}",
@@ -193,9 +195,14 @@ fn pair(catalog: &mut Catalog, id: DatabaseId, other: Other) -> Result<&mut Pair
     let new = || Arc::new(Paired { other, inbound: None, outbound: None });
     let paired = catalog.replication.pairs.entry(id).or_insert_with(new);
     if paired.other != other {
-        return Err(error!(ObjectInUse, "database \"{name}\" is already replicated with another database, and can have only one partner")
-            .with_hint(format!("If the old partner is permanently lost, run DROP REPLICA … FORCE and DROP SUBSCRIBER OF \
-                 DATABASE {name} on the surviving cluster")));
+        return Err(error!(
+            ObjectInUse,
+            "database \"{name}\" is already replicated with another database, and can have only one partner"
+        )
+        .with_hint(format!(
+            "If the old partner is permanently lost, run DROP REPLICA … FORCE and DROP SUBSCRIBER OF \
+                 DATABASE {name} on the surviving cluster"
+        )));
     }
     Ok(Arc::make_mut(paired))
 }

@@ -14,7 +14,9 @@ pub(super) fn record(catalog: &mut Catalog, database: DatabaseId, statement: &st
     let pending = catalog.erasures.entry(database).or_default();
     let statement = match pending.len() {
         PENDING_MAX.. => return,
-        count if count + 1 == PENDING_MAX => format!("{statement} -- further statements before the next archive segment are not listed"),
+        count if count + 1 == PENDING_MAX => {
+            format!("{statement} -- further statements before the next archive segment are not listed")
+        }
         _ => statement.to_owned(),
     };
     let erasure = Erasure { time_ms: stamp_ms + 1, statement };

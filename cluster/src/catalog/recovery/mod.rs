@@ -45,7 +45,13 @@ pub(super) fn apply(catalog: &mut Catalog, change: &RecoveryChange, stamp_ms: i6
             // Raise an alert, because no client waits for a base backup, and the client of another job may have
             // disconnected.
             if end(catalog, *transaction, Err(error.clone())) == Defined::Done {
-                moves::alert(catalog, *dnode, "failed", format!("backup or restore transaction {transaction} failed: {error}"), stamp_ms);
+                moves::alert(
+                    catalog,
+                    *dnode,
+                    "failed",
+                    format!("backup or restore transaction {transaction} failed: {error}"),
+                    stamp_ms,
+                );
             }
         }
         RecoveryChange::Users(users, time_ms) => take_users(catalog, users, *time_ms),
@@ -129,7 +135,9 @@ fn back_up(catalog: &mut Catalog, backup: &Backup, stamp_ms: i64) -> Result<Defi
     backup.databases.iter().try_for_each(|id| super::database(catalog, *id).map(drop))?;
     if backups(catalog).count() >= BACKUPS_MAX {
         return Err(error!(ConfigurationLimitExceeded, "too many backups: {BACKUPS_MAX} are already in progress")
-            .with_hint("Use SHOW TRANSACTIONS to list them. One BACKUP statement can include any number of databases"));
+            .with_hint(
+                "Use SHOW TRANSACTIONS to list them. One BACKUP statement can include any number of databases",
+            ));
     }
     Ok(Defined::Transaction(moves::begin(catalog, Purpose::Backup(backup.clone()), stamp_ms)))
 }

@@ -30,8 +30,11 @@ pub(in crate::catalog) fn check(old: &Catalog, catalog: &Catalog) -> Result<()> 
         let number = |of: &Catalog| of.recovery.archives.get(id).map(|archive| archive.number);
         if number(catalog).is_none() || number(catalog) != number(old) {
             let name = &own.name;
-            return Err(error!(ObjectInUse, "cannot change the WAL archive of database \"{name}\": its remote WAL depends on it")
-                .with_hint("Another session changed the archive concurrently; see SHOW WAL ARCHIVE"));
+            return Err(error!(
+                ObjectInUse,
+                "cannot change the WAL archive of database \"{name}\": its remote WAL depends on it"
+            )
+            .with_hint("Another session changed the archive concurrently; see SHOW WAL ARCHIVE"));
         }
     }
     Ok(())

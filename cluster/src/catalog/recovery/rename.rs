@@ -51,8 +51,11 @@ pub(super) fn apply(catalog: &mut Catalog, rename: &DatabaseRename, base: &str, 
     }
     for view in renamed.views.values_mut() {
         let Some(query) = rename.views.get(&view.suid) else {
-            return Err(error!(SerializationFailure, "view \"{}\" was created while database \"{old}\" was being renamed", view.name)
-                .with_hint("Run the statement again"));
+            return Err(error!(
+                SerializationFailure,
+                "view \"{}\" was created while database \"{old}\" was being renamed", view.name
+            )
+            .with_hint("Run the statement again"));
         };
         Arc::make_mut(view).query.clone_from(query);
     }

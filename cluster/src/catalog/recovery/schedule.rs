@@ -50,8 +50,11 @@ fn create(catalog: &mut Catalog, name: &str, schedule: &Schedule) -> Result<()> 
         fail!(DuplicateObject, "backup schedule \"{name}\" already exists");
     }
     if schedules.len() >= SCHEDULES_MAX {
-        return Err(error!(ConfigurationLimitExceeded, "too many backup schedules: the cluster already has {SCHEDULES_MAX}")
-            .with_hint("One schedule can include any number of databases"));
+        return Err(error!(
+            ConfigurationLimitExceeded,
+            "too many backup schedules: the cluster already has {SCHEDULES_MAX}"
+        )
+        .with_hint("One schedule can include any number of databases"));
     }
     // The shorter retention would delete the backups that the other schedule promises to keep.
     let url = &schedule.options.url;
@@ -61,7 +64,8 @@ fn create(catalog: &mut Catalog, name: &str, schedule: &Schedule) -> Result<()> 
     };
     let conflicts = |other: &Schedule| other.options.url == *url && other.retention != schedule.retention;
     if let Some((other, _)) = schedules.iter().find(|(_, other)| conflicts(other) && overlaps(other)) {
-        let message = format!("backup schedule \"{other}\" backs up the same databases to {url} with a different retention");
+        let message =
+            format!("backup schedule \"{other}\" backs up the same databases to {url} with a different retention");
         return Err(error!(InvalidParameterValue, "{message}")
             .with_hint("Give both the same KEEP_BACKUPS and KEEP_DAYS, or different URLs"));
     }

@@ -62,7 +62,11 @@ pub(super) fn begin(catalog: &mut Catalog, options: &RestoreOptions, cluster: u6
         return Err(read_only());
     }
     if cluster == catalog.cluster_id {
-        fail!(ObjectNotInPrerequisiteState, "cannot become a standby: the newest backup in {} was made by this cluster", options.url);
+        fail!(
+            ObjectNotInPrerequisiteState,
+            "cannot become a standby: the newest backup in {} was made by this cluster",
+            options.url
+        );
     }
     let restored = restores(catalog).map(|(_, restore)| &restore.slice.database);
     if let Some(own) =

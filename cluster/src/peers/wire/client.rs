@@ -159,7 +159,9 @@ fn rows(
     network: Weak<WireNetwork>,
 ) -> RowStream {
     let broken = |endpoint: &str, why: String| -> Error {
-        error!(CannotConnectNow, "the scan on dnode {endpoint} was interrupted").with_detail(why).with_hint("Run the query again")
+        error!(CannotConnectNow, "the scan on dnode {endpoint} was interrupted")
+            .with_detail(why)
+            .with_hint("Run the query again")
     };
     Box::pin(futures::stream::unfold(Some((frames, endpoint, network)), move |state| async move {
         let (mut frames, endpoint, network) = state?;
@@ -172,7 +174,9 @@ fn rows(
             Ok(None) => None,
             Ok(Some(Ok(Frame::Rows(batch)))) => Some((Ok(batch), Some((frames, endpoint, network)))),
             Ok(Some(Ok(Frame::Failed(error)))) => Some((Err(error), None)),
-            Ok(Some(Ok(Frame::Begun))) => Some((Err(broken(&endpoint, "received the start of the scan twice".to_owned())), None)),
+            Ok(Some(Ok(Frame::Begun))) => {
+                Some((Err(broken(&endpoint, "received the start of the scan twice".to_owned())), None))
+            }
             Ok(Some(Err(why))) => Some((Err(broken(&endpoint, why)), None)),
             Err(unreachable) => Some((Err(broken(&endpoint, unreachable.why)), None)),
         }

@@ -335,7 +335,9 @@ impl Conclusion {
 
     /// Computes the statistic of each group from DataFusion's state arrays: counts, means and sums of squares.
     fn of_states(self, states: &[ArrayRef]) -> Result<Float64Array> {
-        let [counts, means, squares] = states else { return internal_err!("variance accumulator must have three state fields") };
+        let [counts, means, squares] = states else {
+            return internal_err!("variance accumulator must have three state fields");
+        };
         let counts = counts.as_primitive::<UInt64Type>();
         let (means, squares) = (means.as_primitive::<Float64Type>(), squares.as_primitive::<Float64Type>());
         let spread = |at| Spread { count: counts.value(at), mean: means.value(at), squares: squares.value(at) };

@@ -105,7 +105,8 @@ impl AggregateUDFImpl for Pick {
     fn return_field(&self, args: &[FieldRef]) -> Result<FieldRef> {
         let key = args[args.len() - 1].data_type();
         if !matches!(key, DataType::Timestamp(..) | DataType::Int64) {
-            let error = error!(UndefinedFunction, "{} requires a TIMESTAMP column to order rows by, not {key}", self.name());
+            let error =
+                error!(UndefinedFunction, "{} requires a TIMESTAMP column to order rows by, not {key}", self.name());
             return Err(to_datafusion(error));
         }
         // Keep the PostgreSQL type but drop the column's origin, because the result is not a table column.

@@ -188,7 +188,8 @@ fn lists(groups: &[Vec<Point>]) -> Result<Vec<ArrayRef>> {
     let mut length = 0_usize;
     for group in groups {
         length += group.len();
-        let end = i32::try_from(length).map_err(|_| to_datafusion(error!(OutOfMemory, "too many rows to compute twa")))?;
+        let end =
+            i32::try_from(length).map_err(|_| to_datafusion(error!(OutOfMemory, "too many rows to compute twa")))?;
         ends.push(end);
     }
     let offsets = OffsetBuffer::new(ScalarBuffer::from(ends));

@@ -105,7 +105,9 @@ fn rights_type(_: &[FieldRef]) -> Result<FieldRef> {
 
 /// Implements `aclexplode(items)`. Returns a list of (grantor, grantee, privilege type, is grantable).
 fn rights(_: &Call<'_>, args: &[ArrayRef], count: usize, of: &FieldRef) -> Result<ArrayRef> {
-    let DataType::List(item) = of.data_type() else { return exec_err!("the result of aclexplode must have a list type") };
+    let DataType::List(item) = of.data_type() else {
+        return exec_err!("the result of aclexplode must have a list type");
+    };
     let lists = list(&args[0])?;
     let (mut grantors, mut grantees, mut privileges, mut grantable) = (vec![], vec![], vec![], vec![]);
     let mut lengths = Vec::with_capacity(count);

@@ -289,7 +289,8 @@ fn join_pairs(_: &Call<'_>, args: &[ArrayRef], count: usize, _: &FieldRef) -> Re
         return exec_err!("string_agg expected a list of value and separator pairs");
     };
     if [values, separators].iter().any(|of| !of.data_type().is_string() && !of.data_type().is_null()) {
-        let error = model::error!(FeatureNotSupported, "string_agg with a non-constant separator supports only text values");
+        let error =
+            model::error!(FeatureNotSupported, "string_agg with a non-constant separator supports only text values");
         return Err(to_datafusion(error));
     }
     let (values, separators) = (cast(values, &DataType::Utf8)?, cast(separators, &DataType::Utf8)?);
@@ -371,7 +372,9 @@ fn expand_type(fields: &[FieldRef]) -> Result<FieldRef> {
 
 /// Implements `information_schema._pg_expandarray`. Returns a list of (x, n): each element with its 1-based position.
 fn expand(_: &Call<'_>, args: &[ArrayRef], count: usize, of: &FieldRef) -> Result<ArrayRef> {
-    let DataType::List(item) = of.data_type() else { return exec_err!("the result of _pg_expandarray must have a list type") };
+    let DataType::List(item) = of.data_type() else {
+        return exec_err!("the result of _pg_expandarray must have a list type");
+    };
     let Some(lists) = list(&args[0])? else { return Ok(arrow::array::new_null_array(of.data_type(), count)) };
     let mut numbers = Vec::new();
     let mut indices = UInt32Builder::new();
@@ -386,7 +389,9 @@ fn expand(_: &Call<'_>, args: &[ArrayRef], count: usize, of: &FieldRef) -> Resul
         lengths.push(length as usize);
     }
     let values = take(lists.values(), &indices.finish(), None)?;
-    let DataType::Struct(fields) = item.data_type() else { return exec_err!("the elements returned by _pg_expandarray must be pairs") };
+    let DataType::Struct(fields) = item.data_type() else {
+        return exec_err!("the elements returned by _pg_expandarray must be pairs");
+    };
     let pairs = StructArray::try_new(fields.clone(), vec![values, Arc::new(Int32Array::from(numbers))], None)?;
     Ok(Arc::new(ListArray::new(item.clone(), OffsetBuffer::from_lengths(lengths), Arc::new(pairs), None)))
 }

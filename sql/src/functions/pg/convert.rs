@@ -130,8 +130,10 @@ impl Conversion {
             Some(text) => {
                 let value = decode(self.to, false, text.as_bytes(), &settings).map_err(to_datafusion)?;
                 if list_ndims(&value.data_type()) > list_ndims(&self.arrow) {
-                    let error =
-                        error!(FeatureNotSupported, "casting non-constant text to a multidimensional array is not supported");
+                    let error = error!(
+                        FeatureNotSupported,
+                        "casting non-constant text to a multidimensional array is not supported"
+                    );
                     return Err(to_datafusion(error));
                 }
                 value.cast_to(&self.arrow)

@@ -192,7 +192,10 @@ impl FieldValue {
             Self::Seconds { nanos, unit_nanos } => (nanos.into(), unit_nanos.into()),
             Self::Epoch { nanos } => (nanos, SECOND_NS.into()),
             Self::Infinite { .. } => {
-                let error = error!(FeatureNotSupported, "EXTRACT cannot return infinity, because infinite numeric values are not supported");
+                let error = error!(
+                    FeatureNotSupported,
+                    "EXTRACT cannot return infinity, because infinite numeric values are not supported"
+                );
                 return Err(to_datafusion(error.with_hint("Use date_part(), which returns double precision.")));
             }
         };

@@ -118,7 +118,9 @@ fn body(pattern: &str, options: Options, out: &mut String) -> Result<()> {
             '[' => bracket(&mut chars, options, out)?,
             '(' if ["?=", "?!", "?<"].iter().any(|start| rest.starts_with(start)) => {
                 return Err(error!(FeatureNotSupported, "lookaround in regular expressions is not supported")
-                    .with_hint("Match the surrounding text too, and capture the part that you need with parentheses."));
+                    .with_hint(
+                        "Match the surrounding text too, and capture the part that you need with parentheses.",
+                    ));
             }
             '{' if !rest.starts_with(|c: char| c.is_ascii_digit()) => out.push_str(r"\{"),
             '#' if options.expanded => while chars.next().is_some_and(|c| c != '\n') {},

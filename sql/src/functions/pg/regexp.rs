@@ -94,7 +94,9 @@ pub(crate) fn matching() -> &'static Arc<ScalarUDF> {
 fn typed(fields: &[FieldRef], pg: PgType) -> Result<FieldRef> {
     let text = |of: &FieldRef| of.data_type().is_string() || of.data_type().is_null();
     if !matches!(fields.len(), 2 | 3) || !fields.iter().all(text) {
-        return plan_err!("regular expression functions require a string, a pattern and optional flags, all of type text");
+        return plan_err!(
+            "regular expression functions require a string, a pattern and optional flags, all of type text"
+        );
     }
     Ok(Arc::new(field("regexp", pg, true)))
 }

@@ -57,11 +57,10 @@ pub(super) fn functions() -> Vec<ScalarUDF> {
 
 fn undefined(fields: &[FieldRef]) -> datafusion::common::DataFusionError {
     let types: Vec<&str> = fields.iter().map(|field| PgType::of(field).name).collect();
-    to_datafusion(
-        error!(UndefinedFunction, "function generate_series({}) does not exist", types.join(", "))
-            .with_hint("Pass two integers, numerics or timestamps, followed by a step. For timestamps, the step is \
-                 required and must be an interval."),
-    )
+    to_datafusion(error!(UndefinedFunction, "function generate_series({}) does not exist", types.join(", ")).with_hint(
+        "Pass two integers, numerics or timestamps, followed by a step. For timestamps, the step is \
+                 required and must be an interval.",
+    ))
 }
 
 fn is_text(of: &DataType) -> bool {
@@ -125,7 +124,9 @@ fn series_type(fields: &[FieldRef]) -> Result<FieldRef> {
 }
 
 fn series(call: &Call<'_>, args: &[ArrayRef], count: usize, of: &FieldRef) -> Result<ArrayRef> {
-    let DataType::List(item) = of.data_type() else { return exec_err!("the result of generate_series must have a list type") };
+    let DataType::List(item) = of.data_type() else {
+        return exec_err!("the result of generate_series must have a list type");
+    };
     match item.data_type().clone() {
         DataType::Int32 | DataType::Int64 => {
             let numbers = numbers(args, &DataType::Int64)?;
@@ -154,7 +155,9 @@ fn series(call: &Call<'_>, args: &[ArrayRef], count: usize, of: &FieldRef) -> Re
             })?;
             let array = |values| Decimal128Array::from(values).with_precision_and_scale(precision, scale);
             array(Vec::new())?;
-            list_of(item, &lists, |values| Arc::new(array(values).expect("the precision and scale were validated above")))
+            list_of(item, &lists, |values| {
+                Arc::new(array(values).expect("the precision and scale were validated above"))
+            })
         }
         DataType::Float64 => {
             let numbers = numbers(args, &DataType::Float64)?;

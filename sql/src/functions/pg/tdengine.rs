@@ -42,7 +42,10 @@ pub(super) fn functions() -> Vec<ScalarUDF> {
             let mode = args.get(1).map(int).transpose()?.unwrap_or(0);
             match mode {
                 0..=7 => Ok(week(day(call, &args[0])?, mode).into()),
-                _ => Err(to_datafusion(model::error!(InvalidParameterValue, "the mode of week() must be between 0 and 7"))),
+                _ => Err(to_datafusion(model::error!(
+                    InvalidParameterValue,
+                    "the mode of week() must be between 0 and 7"
+                ))),
             }
         }),
         Scalar::new("to_base64", "t", PgType::TEXT, |_, args| {
@@ -133,7 +136,10 @@ fn characters(numbers: &[Cell]) -> Result<Cell> {
     let bytes = |number: i64| number.to_be_bytes().into_iter().skip_while(|byte| *byte == 0);
     match String::from_utf8(numbers.iter().flat_map(int).flat_map(bytes).collect()) {
         Ok(text) if !text.contains('\0') => Ok(text.into()),
-        _ => Err(to_datafusion(model::error!(CharacterNotInRepertoire, "the arguments of char() do not form a valid UTF-8 string"))),
+        _ => Err(to_datafusion(model::error!(
+            CharacterNotInRepertoire,
+            "the arguments of char() do not form a valid UTF-8 string"
+        ))),
     }
 }
 

@@ -429,7 +429,8 @@ impl Rewriter<'_> {
         {
             return Ok(Expr::Literal(quotient, None));
         }
-        let function = numeric::operator(op).ok_or_else(|| plan_datafusion_err!("operator {op} is not supported for type numeric"))?;
+        let function = numeric::operator(op)
+            .ok_or_else(|| plan_datafusion_err!("operator {op} is not supported for type numeric"))?;
         Ok(call(function, vec![exact(left), exact(right)]))
     }
 

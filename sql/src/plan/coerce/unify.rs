@@ -226,7 +226,11 @@ impl Rewriter<'_> {
         }
         let name = shift.fun.name();
         if let Some(offset) = self.typed(offset).filter(|of| !of.is_unknown() && !of.arrow.is_integer()) {
-            return Err(to_datafusion(error!(UndefinedFunction, "offset of {name} must be an integer, not {}", offset.name())));
+            return Err(to_datafusion(error!(
+                UndefinedFunction,
+                "offset of {name} must be an integer, not {}",
+                offset.name()
+            )));
         }
         if shift.params.null_treatment == Some(NullTreatment::IgnoreNulls) {
             let error =

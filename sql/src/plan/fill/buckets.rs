@@ -35,15 +35,19 @@ pub(super) fn plan_buckets(
     {
         let fits = matches!(bound.data_type(), DataType::Timestamp(_, zone) if zone.is_some() == time_zone.is_some());
         let Some(bound) = range_of(op, bound, tick_nanos).filter(|_| fits) else {
-            let error =
-                error!(DatatypeMismatch, "start and finish of time_bucket_gapfill must have the same type as its time argument");
+            let error = error!(
+                DatatypeMismatch,
+                "start and finish of time_bucket_gapfill must have the same type as its time argument"
+            );
             return Err(to_datafusion(error.with_hint("Cast the time and both bounds to timestamptz.")));
         };
         if op == Operator::GtEq { range.min = bound.min } else { range.max = bound.max }
     }
     if range.min == i64::MIN || range.max == i64::MAX {
         let error = error!(InvalidParameterValue, "time_bucket_gapfill requires a start and a finish time");
-        return Err(to_datafusion(error.with_hint("Pass them as arguments, or add a lower and an upper time bound to WHERE.")));
+        return Err(to_datafusion(
+            error.with_hint("Pass them as arguments, or add a lower and an upper time bound to WHERE."),
+        ));
     }
     let schema = Arc::new(Schema::new(vec![Field::new("time", time.clone(), false)]));
     let has_zone = !zone.is_null();

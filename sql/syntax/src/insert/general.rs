@@ -26,7 +26,8 @@ pub(super) fn from_ast(
             InsertSource::Values(all) => all.iter().try_for_each(|row| rows.row(row))?,
             InsertSource::Default => rows.defaults(part.table.position)?,
             InsertSource::Query(_) | InsertSource::File(_) => {
-                return Err(error!(FeatureNotSupported, "only VALUES is supported as the source of this INSERT").at(part.table.position));
+                return Err(error!(FeatureNotSupported, "only VALUES is supported as the source of this INSERT")
+                    .at(part.table.position));
             }
         }
     }

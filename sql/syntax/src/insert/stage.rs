@@ -609,10 +609,15 @@ fn slots(relation: &Relation, columns: Option<&[ColumnName]>, by_name: bool, tab
             None => match tag() {
                 Some(slot) if by_name => slot,
                 Some(_) => {
-                    return Err(error!(WrongObjectType, "cannot insert into \"{}\" because it is a tag of \"{}\"", name.name, relation.name)
-                        .with_hint("set tags with USING … TAGS (…) when the table is created, or change them with ALTER \
-                             TABLE … SET TAG")
-                        .at(name.position));
+                    return Err(error!(
+                        WrongObjectType,
+                        "cannot insert into \"{}\" because it is a tag of \"{}\"", name.name, relation.name
+                    )
+                    .with_hint(
+                        "set tags with USING … TAGS (…) when the table is created, or change them with ALTER \
+                             TABLE … SET TAG",
+                    )
+                    .at(name.position));
                 }
                 None => {
                     return Err(error!(
@@ -637,7 +642,9 @@ fn slots(relation: &Relation, columns: Option<&[ColumnName]>, by_name: bool, tab
 fn needs_name(relation: &Relation, table: &TableName) -> model::Error {
     let name = &relation.name;
     error!(WrongObjectType, "\"{name}\" is a super table: each row needs the name of its child table")
-        .with_hint(format!("include the column tbname, as in INSERT INTO {name} (tbname, ts, …), or insert into a child table"))
+        .with_hint(format!(
+            "include the column tbname, as in INSERT INTO {name} (tbname, ts, …), or insert into a child table"
+        ))
         .at(table.position)
 }
 
@@ -661,8 +668,9 @@ fn table_name<'a>(literal: Literal<'a>, relation: &str) -> Result<&'a str> {
         _ => return Err(error!(DatatypeMismatch, "tbname must be a string")),
     };
     if !is_table_name(name) {
-        return Err(error!(InvalidName, "invalid table name \"{name}\"")
-            .with_hint(format!("a table name must be 1 to {TABLE_NAME_BYTES_MAX} bytes long and must not contain a dot")));
+        return Err(error!(InvalidName, "invalid table name \"{name}\"").with_hint(format!(
+            "a table name must be 1 to {TABLE_NAME_BYTES_MAX} bytes long and must not contain a dot"
+        )));
     }
     Ok(name)
 }
@@ -674,15 +682,28 @@ fn is_table_name(name: &str) -> bool {
 /// Rejects a timestamp key that is too large or outside the retention period.
 fn check_key(tick: i64, precision: Precision, keep: TimeRange) -> Result<()> {
     if tick > precision.max_ticks() {
-        return Err(error!(DatetimeFieldOverflow, "timestamp {} is later than the maximum supported timestamp", shown(tick, precision))
-            .with_hint(format!("the precision of this database is {}; check that the number uses the same unit", precision.name())));
+        return Err(error!(
+            DatetimeFieldOverflow,
+            "timestamp {} is later than the maximum supported timestamp",
+            shown(tick, precision)
+        )
+        .with_hint(format!(
+            "the precision of this database is {}; check that the number uses the same unit",
+            precision.name()
+        )));
     }
     if !keep.contains(tick) {
-        let error =
-            error!(DatetimeFieldOverflow, "timestamp {} is outside the retention period (KEEP) of the database", shown(tick, precision));
+        let error = error!(
+            DatetimeFieldOverflow,
+            "timestamp {} is outside the retention period (KEEP) of the database",
+            shown(tick, precision)
+        );
         let first_year = 0..365 * 86_400 * precision.ticks_per_second();
         return Err(if tick >= 1_000_000_000 && first_year.contains(&tick) {
-            error.with_hint(format!("the precision of this database is {}; check that the number uses the same unit", precision.name()))
+            error.with_hint(format!(
+                "the precision of this database is {}; check that the number uses the same unit",
+                precision.name()
+            ))
         } else {
             error.with_hint(
                 "increase the period with ALTER DATABASE … KEEP, for example KEEP 36500 for a hundred years; \

@@ -78,7 +78,8 @@ pub(super) fn too_many() -> Error {
 
 /// Returns the error for a TAGS clause with too few values.
 pub(super) fn too_few() -> Error {
-    error!(SyntaxError, "TAGS has fewer values than tags").with_hint("list the tags explicitly: USING st (tag, …) TAGS (…)")
+    error!(SyntaxError, "TAGS has fewer values than tags")
+        .with_hint("list the tags explicitly: USING st (tag, …) TAGS (…)")
 }
 
 fn dotted(table: &TableName) -> String {

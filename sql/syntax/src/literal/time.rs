@@ -77,7 +77,11 @@ fn other_meaning(digits: &str, ticks: i64, precision: Precision) -> Option<&'sta
         return Some("a date");
     }
     let first_year = ticks.abs() < 365 * DAY * precision.ticks_per_second();
-    (digits.len() >= 10 && first_year).then_some(if digits.len() == 10 { "seconds or a date" } else { "a timestamp in another unit" })
+    (digits.len() >= 10 && first_year).then_some(if digits.len() == 10 {
+        "seconds or a date"
+    } else {
+        "a timestamp in another unit"
+    })
 }
 
 /// Parses a date and returns it as days since the Unix epoch. A time of day after the date is ignored, as in

@@ -270,7 +270,9 @@ pub(crate) fn check_depth(tokens: &[TokenWithSpan]) -> Result<usize> {
                 }
                 *level = Level::default();
             }
-            Nesting::Chain if level.chain == CHAIN_MAX => return refuse("consecutive AND and OR operators", CHAIN_MAX, token),
+            Nesting::Chain if level.chain == CHAIN_MAX => {
+                return refuse("consecutive AND and OR operators", CHAIN_MAX, token);
+            }
             Nesting::Chain => {
                 let before = level.before.max(level.operators + level.inside);
                 *level = Level { chain: level.chain + 1, before, ..Level::default() };

@@ -26,11 +26,10 @@ pub(crate) fn lex(text: &str, options: ParserOptions) -> Result<Vec<TokenWithSpa
         Lexer { text, options, bytes: text.as_bytes(), at: 0, counted: 0, characters: 0, tokens: Vec::new() };
     while lexer.step()? {
         if lexer.tokens.len() > TOKENS_MAX {
-            return Err(error!(StatementTooComplex, "statement has more than {TOKENS_MAX} tokens")
-                .with_hint(
-                    "send rows with INSERT … VALUES using only literals, or with COPY; this limit does not \
+            return Err(error!(StatementTooComplex, "statement has more than {TOKENS_MAX} tokens").with_hint(
+                "send rows with INSERT … VALUES using only literals, or with COPY; this limit does not \
                          apply to either",
-                ));
+            ));
         }
     }
     Ok(lexer.tokens)

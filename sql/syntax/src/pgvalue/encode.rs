@@ -406,8 +406,12 @@ fn texts<A: Send + Sync + 'static>(array: A, target: &Target, value: fn(&A, usiz
                 return Ok(Box::new(move |row, out| {
                     let text = value(&array, row);
                     let oid = if text == "-" { Ok(0) } else { text.parse::<u32>() };
-                    let no_oid =
-                        |_| error!(FeatureNotSupported, "cannot send a {} value in binary format because it is a name without an OID", reg.name);
+                    let no_oid = |_| {
+                        error!(
+                            FeatureNotSupported,
+                            "cannot send a {} value in binary format because it is a name without an OID", reg.name
+                        )
+                    };
                     out.put_u32(oid.map_err(no_oid)?);
                     Ok(())
                 }));

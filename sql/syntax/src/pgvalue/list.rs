@@ -80,7 +80,9 @@ impl Lists {
 
     /// Appends a vector in text format, such as `1 2 3`.
     fn put_vector(&self, row: usize, out: &mut BytesMut) -> Result<()> {
-        let Inner::Values(values) = &self.inner else { fail!(InternalError, "a vector type cannot have more than one dimension") };
+        let Inner::Values(values) = &self.inner else {
+            fail!(InternalError, "a vector type cannot have more than one dimension")
+        };
         for (nth, at) in (self.ranges)(row).enumerate() {
             if nth > 0 {
                 out.put_u8(b' ');
@@ -97,10 +99,16 @@ impl Lists {
         for row in rows.clone() {
             let this = (self.ranges)(row).len();
             if *length.get_or_insert(this) != this {
-                fail!(FeatureNotSupported, "cannot send an array with sub-arrays of different lengths in binary format");
+                fail!(
+                    FeatureNotSupported,
+                    "cannot send an array with sub-arrays of different lengths in binary format"
+                );
             }
         }
-        into.push(i32::try_from(length.unwrap_or(0)).map_err(|_| error!(NumericValueOutOfRange, "array is too long to send in binary format"))?);
+        into.push(
+            i32::try_from(length.unwrap_or(0))
+                .map_err(|_| error!(NumericValueOutOfRange, "array is too long to send in binary format"))?,
+        );
         if let (Inner::Lists(lists, _), Some(first)) = (&self.inner, rows.clone().next()) {
             let inner = (self.ranges)(first).start..(self.ranges)(rows.end - 1).end;
             lists.dimensions(inner, into)?;

@@ -62,9 +62,9 @@ impl TimeZone {
             let within = seconds.abs() <= f64::from(OFFSET_SECONDS_MAX);
             return if within { Ok(Self::Fixed(seconds as i32)) } else { Err(far()) };
         }
-        Self::named(word).or_else(|| zone_rule::parse(word)).ok_or_else(|| {
-            bad().with_hint("Use a time zone name such as Europe/Berlin, or an offset in hours.")
-        })
+        Self::named(word)
+            .or_else(|| zone_rule::parse(word))
+            .ok_or_else(|| bad().with_hint("Use a time zone name such as Europe/Berlin, or an offset in hours."))
     }
 
     fn of_interval(text: &str, bad: impl Fn() -> Error) -> Result<Self> {

@@ -245,7 +245,8 @@ impl Tables {
     /// Returns the value of tag `id` for each row, given the rows' sids.
     pub(crate) fn tags(&self, sids: &[u32], id: ColumnId, relation: &Relation, precision: Precision) -> ArrayRef {
         per_series(sids, |distinct| {
-            let tag = relation.tags.iter().find(|tag| tag.id == id).expect("the tag was checked when the schema was built");
+            let tag =
+                relation.tags.iter().find(|tag| tag.id == id).expect("the tag was checked when the schema was built");
             let null = model::Value::Null;
             let value = |sid: &u32| self.get(*sid).map_or(&null, |series| series.tag(id));
             array_of(tag.data_type, precision, distinct.iter().map(value))

@@ -304,7 +304,8 @@ impl Run {
         let [from, mut to] = [ids.start(), ids.end()].map(|id| keys::header_key(self.bucket, self.number, *id));
         to.push(0);
         self.store.visit(&from, &to, &mut |key, value| {
-            let id = keys::parse_block(key).ok_or_else(|| Halt::corrupt(format!("{}: invalid block key", self.place)))?;
+            let id =
+                keys::parse_block(key).ok_or_else(|| Halt::corrupt(format!("{}: invalid block key", self.place)))?;
             let header = Header::decode_columns(value, columns).map_err(|corrupt| self.corrupt(id, &corrupt))?;
             // The encoded size is an upper bound for the memory of the text values in the statistics.
             let bytes = header.memory() + value.len();
@@ -314,14 +315,21 @@ impl Run {
 
     /// Returns the error for a damaged block, naming the run and the block.
     pub(crate) fn corrupt(&self, id: BlockId, corrupt: &crate::Corrupt) -> Halt {
-        Halt::corrupt(format!("{}: block of {} ending at series s{}, key {}: {corrupt}", self.place, id.suid, id.sid, id.key))
+        Halt::corrupt(format!(
+            "{}: block of {} ending at series s{}, key {}: {corrupt}",
+            self.place, id.suid, id.sid, id.key
+        ))
     }
 
     /// Reads a chunk of a block.
     pub(crate) fn chunk(&self, block: &Block, chunk: u16) -> Result<Stored<'_>, Halt> {
         let key = keys::chunk_key(self.bucket, self.number, block.id, chunk);
-        let missing =
-            || Halt::corrupt(format!("{}: chunk {chunk} of the block ending at series s{}, key {} is missing", self.place, block.id.sid, block.id.key));
+        let missing = || {
+            Halt::corrupt(format!(
+                "{}: chunk {chunk} of the block ending at series s{}, key {} is missing",
+                self.place, block.id.sid, block.id.key
+            ))
+        };
         self.store.get(&key)?.ok_or_else(missing)
     }
 
@@ -335,7 +343,8 @@ impl Run {
         let from = keys::chunk_key(self.bucket, self.number, first, 0);
         let to = keys::kind_prefix(self.bucket, self.number, keys::KIND_HEADER);
         self.store.visit(&from, &to, &mut |key, chunk| {
-            let id = keys::parse_block(key).ok_or_else(|| Halt::corrupt(format!("{}: invalid chunk key", self.place)))?;
+            let id =
+                keys::parse_block(key).ok_or_else(|| Halt::corrupt(format!("{}: invalid chunk key", self.place)))?;
             Ok(visit(id, chunk))
         })
     }

@@ -53,9 +53,10 @@ impl ParsedFields {
             name.starts_with(['Y', 'W']) || matches!(name, "MM" | "MON" | "MONTH" | "RM" | "D" | "DD" | "DDD");
         if (is_iso || is_gregorian) && *self.is_iso.get_or_insert(is_iso) != is_iso {
             let error = error!(InvalidDatetimeFormat, "invalid combination of date conventions");
-            return Err(error
-                .with_hint("Use either ISO week fields (IYYY, IW, ID) or Gregorian fields (YYYY, MM, DD) in a pattern, \
-                     not both."));
+            return Err(error.with_hint(
+                "Use either ISO week fields (IYYY, IW, ID) or Gregorian fields (YYYY, MM, DD) in a pattern, \
+                     not both.",
+            ));
         }
         self.has_twelve_hours |= matches!(name, "HH" | "HH12");
         let field = match name {

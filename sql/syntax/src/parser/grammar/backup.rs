@@ -106,9 +106,14 @@ pub(super) fn restore(cursor: &mut Cursor<'_>) -> Result<Statement> {
     if order.follow
         && (order.database.is_some() || time.is_some() || order.backup.is_some() || order.options.skip_damaged)
     {
-        return Err(error!(InvalidParameterValue, "FOLLOW can only be used to restore a whole cluster to its latest state")
-            .with_hint("Use RESTORE CLUSTER FROM 'url' FOLLOW. The only options allowed with it are CLUSTER, REPLICA and KEEP")
-            .at(position));
+        return Err(error!(
+            InvalidParameterValue,
+            "FOLLOW can only be used to restore a whole cluster to its latest state"
+        )
+        .with_hint(
+            "Use RESTORE CLUSTER FROM 'url' FOLLOW. The only options allowed with it are CLUSTER, REPLICA and KEEP",
+        )
+        .at(position));
     }
     Ok(Statement::Restore(Box::new(order), time))
 }
@@ -131,7 +136,11 @@ fn option(cursor: &mut Cursor<'_>, order: &mut RestoreOrder) -> Result<()> {
         match cursor.is_any(&["REPLICA", "KEEP"]).then(|| database::option(cursor, true)).transpose()? {
             Some(DatabaseOption::Replica(replica)) => order.options.replica = Some(replica),
             Some(DatabaseOption::KeepMinutes(keep)) => order.options.keep_minutes = Some(keep),
-            _ => return Err(cursor.unexpected().with_hint("Valid options for RESTORE are BACKUP, CLUSTER, DAMAGED, KEEP and REPLICA")),
+            _ => {
+                return Err(cursor
+                    .unexpected()
+                    .with_hint("Valid options for RESTORE are BACKUP, CLUSTER, DAMAGED, KEEP and REPLICA"));
+            }
         }
     }
     Ok(())

@@ -197,8 +197,7 @@ pub(super) fn kill(cursor: &mut Cursor<'_>) -> Result<Statement> {
     cursor.expect("COMPACT")?;
     let position = cursor.position();
     let id = cursor.integer()?;
-    let id =
-        u64::try_from(id).map_err(|_| error!(InvalidParameterValue, "invalid compaction ID {id}").at(position))?;
+    let id = u64::try_from(id).map_err(|_| error!(InvalidParameterValue, "invalid compaction ID {id}").at(position))?;
     Ok(Statement::KillCompact(id))
 }
 
@@ -314,7 +313,9 @@ fn check(name: &str, value: i64, range: &RangeInclusive<i64>, valid: &str, posit
     if range.contains(&value) {
         return Ok(());
     }
-    Err(error!(InvalidParameterValue, "{name} is out of range").with_hint(format!("valid values for {name} are {valid}")).at(position))
+    Err(error!(InvalidParameterValue, "{name} is out of range")
+        .with_hint(format!("valid values for {name} are {valid}"))
+        .at(position))
 }
 
 fn one_of<T>(cursor: &mut Cursor<'_>, name: &str, of: fn(&str) -> Option<T>, valid: &str) -> Result<T> {

@@ -31,10 +31,10 @@ pub(crate) fn insert(cursor: &mut Cursor<'_>) -> Result<Insert> {
 
 fn target(cursor: &mut Cursor<'_>) -> Result<InsertTarget> {
     if matches!(cursor.peek(0).token, Token::Placeholder(_) | Token::Question) {
-        return Err(cursor
-            .refuse("using a parameter as the table name of INSERT")
-            .with_hint("To pass the table name as a parameter, use INSERT INTO super_table (tbname, tags and columns …) \
-                 VALUES ($1, …)"));
+        return Err(cursor.refuse("using a parameter as the table name of INSERT").with_hint(
+            "To pass the table name as a parameter, use INSERT INTO super_table (tbname, tags and columns …) \
+                 VALUES ($1, …)",
+        ));
     }
     let table = cursor.table()?;
     if cursor.eat("AS") {

@@ -49,7 +49,9 @@ pub(super) fn alter(cursor: &mut Cursor<'_>) -> Result<Statement> {
             Action::Stop { stopped: word == "STOP", databases }
         }
         None => {
-            return Err(cursor.unexpected().with_hint("Valid actions for ALTER REPLICA are ADD, DROP, STOP, RESTART, SET and ACCEPT"));
+            return Err(cursor
+                .unexpected()
+                .with_hint("Valid actions for ALTER REPLICA are ADD, DROP, STOP, RESTART, SET and ACCEPT"));
         }
     };
     Ok(Statement::Replica(Order::Change(name, action).into()))
@@ -89,7 +91,9 @@ pub(super) fn take_over(cursor: &mut Cursor<'_>) -> Result<Statement> {
 pub(super) fn subscribe(cursor: &mut Cursor<'_>) -> Result<Statement> {
     cursor.expect("SUBSCRIBE")?;
     if !cursor.eat_token(&Token::Placeholder("$1".to_owned())) {
-        return Err(cursor.unexpected().with_hint("SUBSCRIBE is an internal statement that another cluster sends; use CREATE REPLICA to set up replication"));
+        return Err(cursor.unexpected().with_hint(
+            "SUBSCRIBE is an internal statement that another cluster sends; use CREATE REPLICA to set up replication",
+        ));
     }
     Ok(Statement::Subscribe)
 }
@@ -114,8 +118,9 @@ fn text(cursor: &mut Cursor<'_>) -> Result<String> {
 
 fn option(cursor: &mut Cursor<'_>) -> Result<Alteration> {
     let name = cursor.eat_any(&["MODE", "USERS", "NEW_DATABASES", "SINK"]);
-    let name =
-        name.ok_or_else(|| cursor.unexpected().with_hint("Valid options for a replica are MODE, USERS, NEW_DATABASES and SINK"))?;
+    let name = name.ok_or_else(|| {
+        cursor.unexpected().with_hint("Valid options for a replica are MODE, USERS, NEW_DATABASES and SINK")
+    })?;
     if name == "USERS" {
         return Ok(Alteration::Users(!cursor.is_token(&Token::Eq) || either(cursor, name, ["true", "false"])?));
     }
@@ -127,9 +132,10 @@ fn option(cursor: &mut Cursor<'_>) -> Result<Alteration> {
             (mode.map(Alteration::Mode), "'async', 'sync' or 'sync-or-async'")
         }
         "SINK" => ((value.len() <= 255).then_some(Alteration::Sink(value)), "at most 255 bytes long"),
-        _ => {
-            (value.parse().ok().map(Alteration::NewDatabases), "the number of seconds between checks for new databases, or 0 to disable the checks")
-        }
+        _ => (
+            value.parse().ok().map(Alteration::NewDatabases),
+            "the number of seconds between checks for new databases, or 0 to disable the checks",
+        ),
     };
     option.ok_or_else(|| error!(InvalidParameterValue, "{name} must be {takes}").at(position))
 }

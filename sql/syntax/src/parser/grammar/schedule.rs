@@ -26,9 +26,11 @@ pub(super) fn create(cursor: &mut Cursor<'_>) -> Result<Statement> {
         match cursor.eat_any(&["KEEP_BACKUPS", "KEEP_DAYS"]) {
             Some("KEEP_DAYS") => days = Some(positive(cursor, "KEEP_DAYS")?),
             Some(option) => backups = Some(positive(cursor, option)?),
-            None => {
-                backup::backup_option(cursor, &mut options, "Valid options for a backup schedule are KEEP_BACKUPS, KEEP_DAYS, FULL and USERS")?
-            }
+            None => backup::backup_option(
+                cursor,
+                &mut options,
+                "Valid options for a backup schedule are KEEP_BACKUPS, KEEP_DAYS, FULL and USERS",
+            )?,
         }
         Ok(())
     })?;

@@ -54,7 +54,9 @@ pub(super) fn set(cursor: &mut Cursor<'_>) -> Result<Statement> {
     }
     let name = setting(cursor)?;
     if cursor.is(0, "FROM") {
-        return Err(cursor.refuse("SET … FROM CURRENT").with_hint("Specify the value explicitly; SHOW displays the current one"));
+        return Err(cursor
+            .refuse("SET … FROM CURRENT")
+            .with_hint("Specify the value explicitly; SHOW displays the current one"));
     }
     if !(cursor.eat_token(&Token::Eq) || (name == "timezone" && cursor.is_string())) {
         cursor.expect("TO")?;

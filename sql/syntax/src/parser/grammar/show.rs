@@ -113,9 +113,9 @@ fn special(cursor: &mut Cursor<'_>) -> Result<Option<Show>> {
         return Ok(Some(Show::TableTags(tags, from_table(cursor)?)));
     }
     if cursor.eat_all(&["TABLE", "DISTRIBUTED"]) {
-        return Err(cursor
-            .refuse("SHOW TABLE DISTRIBUTED")
-            .with_hint("Tables share their files. See information_schema.ins_disk_usage for the disk usage of each vgroup"));
+        return Err(cursor.refuse("SHOW TABLE DISTRIBUTED").with_hint(
+            "Tables share their files. See information_schema.ins_disk_usage for the disk usage of each vgroup",
+        ));
     }
     if cursor.eat_all(&["TAGS", "FROM"]) {
         return Ok(Some(Show::Tags(from_table(cursor)?)));

@@ -20,9 +20,9 @@ pub(super) fn create(cursor: &mut Cursor<'_>) -> Result<Statement> {
     }
     let if_not_exists = cursor.if_not_exists();
     if cursor.is(0, "USING") {
-        return Err(cursor
-            .refuse("CREATE TABLE USING … FILE")
-            .with_hint("A single CREATE TABLE can create thousands of child tables: a USING st TAGS (…) b USING st TAGS (…) …"));
+        return Err(cursor.refuse("CREATE TABLE USING … FILE").with_hint(
+            "A single CREATE TABLE can create thousands of child tables: a USING st TAGS (…) b USING st TAGS (…) …",
+        ));
     }
     let table = cursor.table()?;
     if cursor.is(0, "USING") && !stable {

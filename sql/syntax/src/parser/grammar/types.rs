@@ -128,8 +128,10 @@ fn string(cursor: &mut Cursor<'_>, name: &str, position: u32) -> Result<DataType
             _ => {
                 let name = name.to_lowercase();
                 return Err(error!(InvalidParameterValue, "length for type {name} is out of range")
-                    .with_hint(format!("the length of {name} must be between 1 and {max}; in plain tables, use TEXT for strings \
-                         of unlimited length"))
+                    .with_hint(format!(
+                        "the length of {name} must be between 1 and {max}; in plain tables, use TEXT for strings \
+                         of unlimited length"
+                    ))
                     .at(position));
             }
         },

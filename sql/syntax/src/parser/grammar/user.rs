@@ -30,7 +30,11 @@ pub(super) fn alter(cursor: &mut Cursor<'_>) -> Result<Statement> {
     for (words, what, way) in [
         (&["RENAME"][..], "RENAME", "Create a user with the new name, then drop this one"),
         (&["IN"], "IN DATABASE", "Use ALTER USER … SET for the user, or ALTER DATABASE … SET for the database"),
-        (&["ADD", "DROP"], "HOST", "A user with a password can connect from any host. Use a firewall to restrict access"),
+        (
+            &["ADD", "DROP"],
+            "HOST",
+            "A user with a password can connect from any host. Use a firewall to restrict access",
+        ),
     ] {
         if cursor.is_any(words) {
             return Err(cursor.refuse(&format!("ALTER USER … {what}")).with_hint(way));

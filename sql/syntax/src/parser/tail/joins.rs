@@ -80,7 +80,9 @@ impl Pass<'_> {
         }
         if head.window && clauses.within.is_none() {
             let error = error!(SyntaxError, "WINDOW JOIN requires a WINDOW_OFFSET clause");
-            return Err(error.with_hint("add a clause such as WINDOW_OFFSET(-1s, 1s) after the join's ON condition").at(span.start.column as u32));
+            return Err(error
+                .with_hint("add a clause such as WINDOW_OFFSET(-1s, 1s) after the join's ON condition")
+                .at(span.start.column as u32));
         }
         let word = |word| TokenWithSpan { token: Token::make_keyword(word), span };
         let mut out = vec![word(head.side.unwrap_or("LEFT")), word("JOIN")];

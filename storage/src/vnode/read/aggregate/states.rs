@@ -240,7 +240,8 @@ impl States {
             State::Count(counts) => vec![Arc::new(Int64Array::from(std::mem::take(counts)))],
             State::Whole(sums) => {
                 let sums: Decimal128Array = std::mem::take(sums).into_iter().collect();
-                let sums = sums.with_precision_and_scale(SUM_DIGITS, 0).expect("38 digits is a valid decimal precision");
+                let sums =
+                    sums.with_precision_and_scale(SUM_DIGITS, 0).expect("38 digits is a valid decimal precision");
                 vec![Arc::new(sums)]
             }
             State::Float(sums) => {
