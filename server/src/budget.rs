@@ -5,7 +5,9 @@
 //! that nobody counts: connections, plans, the catalog, blocks on their way, what the allocator holds back. The program's
 //! own code comes on top.
 
-use cluster::MemoryUse;
+use std::path::PathBuf;
+
+use cluster::{MemoryUse, Settings};
 use sql::memory::QueryMemory;
 
 use crate::config::Config;
@@ -126,6 +128,55 @@ impl Budget {
         metrics::counter!("marigraph_spilled_bytes_total").absolute(queries.spilled_total);
         metrics::gauge!("marigraph_temp_files").set(queries.files as f64);
         metrics::gauge!("marigraph_temp_limit_bytes").set(queries.spilled_max as f64);
+    }
+}
+
+impl Config {
+    /// The dnode's part, with its shares of the memory.
+    pub(crate) fn dnode(&self, budget: &Budget) -> Settings {
+        Settings {
+            data_dir: self.data_dir.clone(),
+            endpoint: if self.endpoint.is_empty() { self.rpc_listen.to_string() } else { self.endpoint.clone() },
+            first_ep: self.first_ep.clone(),
+            arbitrator: self.arbitrator.clone(),
+            zone: self.zone.clone(),
+            join_token: self.join_token.clone(),
+            self_join: true,
+            num_of_mnodes: self.num_of_mnodes,
+            balance: self.balance == 1,
+            balance_bytes: self.balance_bytes,
+            offline_threshold_s: self.offline_threshold,
+            clock_proven_s: self.clock_proven,
+            move_bytes_per_second: self.move_bytes_per_second,
+            backup_dir: PathBuf::from(&self.backup_dir),
+            backup_bytes_per_second: self.backup_bytes_per_second,
+            backup_key_file: PathBuf::from(&self.backup_key_file),
+            backup_age_max_s: self.backup_age_max,
+            archive_log_bytes: self.archive_log_bytes,
+            replica_deletes_max: self.replica_deletes_max,
+            remote_base_s: self.remote_base_interval,
+            recover_from: self.recover_from.clone(),
+            support_vnodes: self.support_vnodes,
+            heartbeat_ms: self.heartbeat_ms,
+            election_min_ms: self.election_min_ms,
+            election_max_ms: self.election_max_ms,
+            flush_rows: self.flush_rows,
+            flush_interval_ms: self.flush_interval_ms,
+            memtable_bytes: budget.memtables,
+            cache_bytes: budget.block_cache,
+            header_bytes: budget.headers,
+            log_bytes: budget.log,
+            worker_threads: self.worker_threads,
+            merge_threads: self.merge_threads,
+            merge_bytes_per_second: self.merge_bytes_per_second,
+            leader_wait_ms: self.leader_wait_ms,
+            background_ms: self.background_ms,
+        }
+    }
+
+    /// Adds a problem if the memory settings do not give a usable budget on this machine.
+    pub(crate) fn check_budget(&self, problems: &mut Vec<String>) {
+        problems.extend(Budget::here(self).err());
     }
 }
 

@@ -13,7 +13,6 @@ use std::sync::Arc;
 
 use cluster::Settings;
 
-use crate::budget::Budget;
 use crate::size::Size;
 
 /// Variables of the environment that are settings begin so.
@@ -240,48 +239,6 @@ pub(crate) fn described() -> impl Iterator<Item = (&'static str, String, String)
 }
 
 impl Config {
-    /// The dnode's part, with its shares of the memory.
-    pub(crate) fn dnode(&self, budget: &Budget) -> Settings {
-        Settings {
-            data_dir: self.data_dir.clone(),
-            endpoint: if self.endpoint.is_empty() { self.rpc_listen.to_string() } else { self.endpoint.clone() },
-            first_ep: self.first_ep.clone(),
-            arbitrator: self.arbitrator.clone(),
-            zone: self.zone.clone(),
-            join_token: self.join_token.clone(),
-            self_join: true,
-            num_of_mnodes: self.num_of_mnodes,
-            balance: self.balance == 1,
-            balance_bytes: self.balance_bytes,
-            offline_threshold_s: self.offline_threshold,
-            clock_proven_s: self.clock_proven,
-            move_bytes_per_second: self.move_bytes_per_second,
-            backup_dir: PathBuf::from(&self.backup_dir),
-            backup_bytes_per_second: self.backup_bytes_per_second,
-            backup_key_file: PathBuf::from(&self.backup_key_file),
-            backup_age_max_s: self.backup_age_max,
-            archive_log_bytes: self.archive_log_bytes,
-            replica_deletes_max: self.replica_deletes_max,
-            remote_base_s: self.remote_base_interval,
-            recover_from: self.recover_from.clone(),
-            support_vnodes: self.support_vnodes,
-            heartbeat_ms: self.heartbeat_ms,
-            election_min_ms: self.election_min_ms,
-            election_max_ms: self.election_max_ms,
-            flush_rows: self.flush_rows,
-            flush_interval_ms: self.flush_interval_ms,
-            memtable_bytes: budget.memtables,
-            cache_bytes: budget.block_cache,
-            header_bytes: budget.headers,
-            log_bytes: budget.log,
-            worker_threads: self.worker_threads,
-            merge_threads: self.merge_threads,
-            merge_bytes_per_second: self.merge_bytes_per_second,
-            leader_wait_ms: self.leader_wait_ms,
-            background_ms: self.background_ms,
-        }
-    }
-
     /// What TDengine has too, by its names there. Nothing secret is among it.
     pub(crate) fn variables(&self) -> sql::catalogs::Variables {
         Arc::new([
@@ -341,9 +298,7 @@ impl Config {
         wrong(self.merge_threads > 0, "merge_threads must be at least 1");
         wrong(self.query_partitions > 0, "query_partitions must be at least 1");
         wrong(self.flush_rows > 0, "flush_rows must be at least 1");
-        if let Err(fault) = Budget::here(self) {
-            problems.push(fault);
-        }
+        self.check_budget(problems);
         if let Err(fault) = self.log.parse::<tracing_subscriber::EnvFilter>() {
             problems.push(format!("log: {fault}"));
         }
