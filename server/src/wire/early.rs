@@ -8,9 +8,9 @@ use model::error;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
+use super::encryption::{GSS_REQUEST, REFUSED, SSL_REQUEST};
 use super::frame::Input;
 use super::output::Output;
-use super::startup::{GSS_REQUEST, REFUSED, SSL_REQUEST};
 
 /// Between two looks whether the server waits. Who comes to one that is only starting is served in a moment.
 const LOOK: Duration = Duration::from_millis(100);

@@ -9,8 +9,11 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use super::lobby::Guest;
-use super::startup::{GSS_REQUEST, REFUSED, SSL_REQUEST};
 
+pub(super) const SSL_REQUEST: u32 = 80_877_103;
+pub(super) const GSS_REQUEST: u32 = 80_877_104;
+/// Answer to a request for encryption that is refused.
+pub(super) const REFUSED: &[u8] = b"N";
 /// Answer to a request for TLS: the handshake comes next.
 const TAKEN: &[u8] = b"S";
 /// Length and code of a request for encryption; no startup packet is shorter.

@@ -12,7 +12,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::Instant;
 
 use super::backend::{Backend, WireSession};
-use super::encryption::Caller;
+use super::encryption::{Caller, GSS_REQUEST, REFUSED, SSL_REQUEST};
 use super::frame::{Gone, Input};
 use super::guard::Stop;
 use super::output::Output;
@@ -20,13 +20,9 @@ use super::registry::Seat;
 use super::throttle::LoginThrottle;
 use super::{Shared, auth};
 
-pub(super) const SSL_REQUEST: u32 = 80_877_103;
-pub(super) const GSS_REQUEST: u32 = 80_877_104;
 const CANCEL_REQUEST: u32 = 80_877_102;
 /// The newest protocol that is spoken, 3.0, as clients ask for it.
 const PROTOCOL: i32 = 3 << 16;
-/// Answer to a request for encryption that is refused.
-pub(super) const REFUSED: &[u8] = b"N";
 /// The log shows this much of the user name in a failed login.
 const LOGGED_NAME_BYTES_MAX: usize = 64;
 
