@@ -71,14 +71,13 @@ const FLOORS: [(&str, &[&str]); 2] = [
 ];
 
 /// Foreign libraries that only these rooms name.
-const HOMES: [(&str, &[&str]); 12] = [
+const HOMES: [(&str, &[&str]); 11] = [
     ("object_store", &["archive"]),
     ("pgwire", &["marigraph"]),
     ("axum", &["marigraph"]),
     ("clap", &["marigraph"]),
     ("sqlparser", &["syntax", "sql"]),
     ("datafusion", &["sql"]),
-    ("datafusion-distributed", &["sql"]),
     ("openraft", &["cluster"]),
     ("tonic", &["cluster"]),
     ("tokio-rustls", &["cluster"]),
