@@ -6,6 +6,7 @@
 #[cfg(test)]
 mod compatibility;
 pub(crate) mod lanes;
+#[cfg(test)]
 pub mod local;
 pub mod recovery;
 pub mod wire;

@@ -321,6 +321,7 @@ fn files_below(directory: &Path) -> std::io::Result<Vec<PathBuf>> {
 }
 
 /// Whether a [`RaftCall::Append`] is more than a heartbeat.
+#[cfg(test)]
 pub(crate) fn brings_entries(append: &[u8]) -> bool {
     decode::<AppendEntriesRequest<Types>>(append).is_ok_and(|append| !append.entries.is_empty())
 }
