@@ -39,13 +39,17 @@ pub enum ScanRequest {
     Rows(RowsRequest),
     /// One row per table: [`TagsRequest::schema`].
     Tags(TagsRequest),
-    /// The newest row of each table, or the newest value of each column: like [`ScanRequest::Rows`] with one row per series.
-    LastValues(LastValuesRequest),
+    /// Keeps the wire number of a removed request, so that the later variants keep theirs.
+    Reserved(Never),
     /// One row: [`statistics_schema`].
     Statistics(StatisticsRequest),
     /// Groups of rows: [`AggregateRequest::schema`].
     Aggregate(AggregateRequest),
 }
+
+/// A type without values. A variant that holds it cannot be constructed or decoded.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub enum Never {}
 
 /// Which tables of a relation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -139,15 +143,6 @@ pub struct TagsRequest {
     pub series: Series,
     /// Of what is no tag only the sid.
     pub bare: bool,
-}
-
-/// A read of newest rows.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct LastValuesRequest {
-    /// As for rows; `range` bounds the keys, `filters`, `conditions`, `order` and `limit` are not used.
-    pub rows: RowsRequest,
-    /// True: for each column its newest non-null value, each from the row where it stands. False: the newest row.
-    pub per_column: bool,
 }
 
 /// A read of counts.

@@ -59,9 +59,8 @@ struct PackedColumns {
 fn overlay(request: &mut ScanRequest) -> Option<&mut Overlay> {
     match request {
         ScanRequest::Rows(rows) => Some(&mut rows.overlay),
-        ScanRequest::LastValues(last) => Some(&mut last.rows.overlay),
         ScanRequest::Aggregate(aggregate) => Some(&mut aggregate.rows.overlay),
-        ScanRequest::Tags(_) | ScanRequest::Statistics(_) => None,
+        ScanRequest::Tags(_) | ScanRequest::Statistics(_) | ScanRequest::Reserved(_) => None,
     }
 }
 

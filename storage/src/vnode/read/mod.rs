@@ -6,7 +6,6 @@ pub(crate) mod assemble;
 pub(crate) mod cells;
 pub(crate) mod decide;
 pub(crate) mod filter;
-pub(crate) mod last;
 pub(crate) mod last_cache;
 pub(crate) mod layers;
 pub(crate) mod merge;

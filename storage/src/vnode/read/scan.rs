@@ -37,11 +37,8 @@ const FIRST_BATCH_ROWS: usize = 1024;
 impl Vnode {
     pub(crate) fn scan_now(&self, request: ScanRequest) -> Result<Batches, Halt> {
         let batches: Batches = match request {
-            ScanRequest::Rows(request) => {
-                Box::new(RowsScan::new(self.prepare(&request), request).map(|rows| Ok(rows?.batch)))
-            }
+            ScanRequest::Rows(request) => Box::new(RowsScan::new(self.prepare(&request), request)),
             ScanRequest::Tags(request) => Box::new(self.tags(request)),
-            ScanRequest::LastValues(request) => self.last_values(request)?,
             ScanRequest::Statistics(request) => Box::new(std::iter::once(Ok(self.statistics(&request)))),
             ScanRequest::Aggregate(request) => self.aggregate(request)?,
         };
@@ -192,7 +189,7 @@ impl Prepared {
 }
 
 /// A scan of rows under way.
-pub(crate) struct RowsScan {
+struct RowsScan {
     prepared: Prepared,
     steps: ScanSteps,
     order: Order,
@@ -209,17 +206,9 @@ pub(crate) struct RowsScan {
     left: usize,
     /// Most rows of the next batch.
     step: usize,
-    /// Most rows of a batch, if they are narrow.
-    pub(crate) step_max: usize,
     /// The number of batches so far.
     batches: usize,
     failed: bool,
-}
-
-/// Rows of a scan: none where much was looked at in vain.
-pub(crate) struct Rows {
-    pub(crate) batch: RecordBatch,
-    pub(crate) sids: Vec<u32>,
 }
 
 enum Merge {
@@ -258,7 +247,7 @@ impl Tables {
 }
 
 impl RowsScan {
-    pub(crate) fn new(prepared: Prepared, request: RowsRequest) -> Self {
+    fn new(prepared: Prepared, request: RowsRequest) -> Self {
         let mut columns: Vec<WantedColumn> = Vec::new();
         for output in &request.output {
             if let Output::Column(id) = output
@@ -288,15 +277,15 @@ impl RowsScan {
             precision: request.precision,
             left: request.limit.unwrap_or(usize::MAX),
             step: FIRST_BATCH_ROWS,
-            step_max: BATCH_ROWS_MAX,
             batches: 0,
             failed: false,
             prepared,
         }
     }
 
-    fn next_rows(&mut self) -> Result<Option<Rows>, Halt> {
-        let most = self.left.min(self.step).min(self.step_max);
+    /// Returns the next batch. It is empty if many rows were examined and none matched.
+    fn next_rows(&mut self) -> Result<Option<RecordBatch>, Halt> {
+        let most = self.left.min(self.step);
         if most == 0 {
             return Ok(None);
         }
@@ -327,9 +316,9 @@ impl RowsScan {
             self.prepared.view.restrict_to(self.steps.pending_range());
         }
         let rows = self.assemble(&picks);
-        let bytes: usize = rows.batch.columns().iter().map(column_bytes).sum();
+        let bytes: usize = rows.columns().iter().map(column_bytes).sum();
         if let Some(width) = bytes.checked_div(picks.rows) {
-            self.step = self.step_max.min(BATCH_BYTES / width.max(1)).max(BATCH_ROWS_MIN);
+            self.step = BATCH_ROWS_MAX.min(BATCH_BYTES / width.max(1)).max(BATCH_ROWS_MIN);
         }
         Ok(Some(rows))
     }
@@ -344,10 +333,10 @@ impl RowsScan {
         picks.retain(&mask);
     }
 
-    fn assemble(&self, picks: &Picks) -> Rows {
+    fn assemble(&self, picks: &Picks) -> RecordBatch {
         let sids = picks.sids();
         let columns = self.output.iter().map(|output| self.column(*output, picks, &sids)).collect();
-        Rows { batch: batch(&self.schema, columns, picks.rows), sids }
+        batch(&self.schema, columns, picks.rows)
     }
 
     fn column(&self, output: Output, picks: &Picks, sids: &[u32]) -> ArrayRef {
@@ -365,7 +354,7 @@ impl RowsScan {
 }
 
 impl Iterator for RowsScan {
-    type Item = Result<Rows, Halt>;
+    type Item = Result<RecordBatch, Halt>;
 
     fn next(&mut self) -> Option<Self::Item> {
         if self.failed {

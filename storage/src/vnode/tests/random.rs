@@ -6,7 +6,7 @@ use std::sync::Arc;
 use model::aggregate::{Aggregate, AggregateRequest, Function, SeriesKey, Windows};
 use model::command::{Applied, Operation, Target};
 use model::options::CacheModel;
-use model::scan::{ColumnFilter, LastValuesRequest, Order, Output, ScanRequest, Series};
+use model::scan::{ColumnFilter, Order, Output, ScanRequest, Series};
 use model::schema::RelationKind;
 use model::types::Value;
 use model::write::{Change, Keys, RowBatch, TableRef, Tables};
@@ -299,7 +299,6 @@ pub(super) fn check_scans(bench: &Bench, all: &[Vec<String>], probe: (TimeRange,
     assert_eq!(found, expected, "with a filter");
 
     check_conditions(bench, all, &relation, range, limit);
-    check_last(bench, all, &relation);
     check_groups(bench, all, &relation, range, &aggregates::ALL);
     check_groups(bench, all, &relation, range, &aggregates::NEWEST);
     check_groups(bench, all, &relation, range, &aggregates::BOTH_ENDS);
@@ -441,26 +440,6 @@ fn check_groups(
             groups.truncate(2);
             aggregates::check(&found, &newest, &expected, Some(&groups), &format!("newest, {what}"));
         }
-    }
-}
-
-fn check_last(bench: &Bench, all: &[Vec<String>], relation: &Arc<model::schema::Relation>) {
-    let mut last: BTreeMap<&str, Vec<String>> = BTreeMap::new();
-    let mut newest: BTreeMap<&str, Vec<String>> = BTreeMap::new();
-    for line in all {
-        let row = newest.entry(&line[0]).or_insert_with(|| line.clone());
-        for (old, new) in row.iter_mut().zip(line) {
-            if new != "-" {
-                old.clone_from(new);
-            }
-        }
-        last.insert(&line[0], line.clone());
-    }
-    for (per_column, expected) in [(false, last), (true, newest)] {
-        let rows = request(relation, Order::Any);
-        let mut found = bench.scan(ScanRequest::LastValues(LastValuesRequest { rows, per_column }));
-        found.sort();
-        assert_eq!(found, expected.into_values().collect::<Vec<_>>(), "last, per column: {per_column}");
     }
 }
 

@@ -14,13 +14,15 @@
 //! tags | stats [st=7] | lookup NAME... | runs | state | inspect [runs] [bucket=N] [run=N]
 //! ```
 
+use std::collections::BTreeMap;
 use std::error::Error;
 use std::fmt::Write as _;
 use std::sync::Arc;
 
 use goldenscript::{ArgumentConsumer, Command, Context};
+use model::aggregate::{Aggregate, AggregateRequest, Function, SeriesKey};
 use model::command::{Applied, Chunk, Entry, Operation, Target};
-use model::scan::{ColumnFilter, LastValuesRequest, Order, ScanRequest, Series, StatisticsRequest, TagsRequest};
+use model::scan::{ColumnFilter, Order, RowsRequest, ScanRequest, Series, StatisticsRequest, TagsRequest};
 use model::schema::{Relation, RelationKind};
 use model::types::Value;
 use model::write::{Keys, Tables};
@@ -31,6 +33,30 @@ use crate::vnode::inspect::{inspect_store, inspect_store_runs};
 use crate::vnode::tests::{Bench, Cell, chunk, columns, creation, relation, request};
 
 type Answer = Result<String, Box<dyn Error>>;
+
+/// Requests, for each table, the key of its newest row and `function` of each column, as a query does.
+fn latest_request(rows: RowsRequest, function: Function) -> ScanRequest {
+    let mut aggregates = vec![Aggregate { function: Function::LastRow, column: ColumnId::KEY }];
+    aggregates.extend((1..=3).map(|id| Aggregate { function, column: ColumnId(id) }));
+    let series = vec![SeriesKey::TableName, SeriesKey::Tag(ColumnId(9))];
+    let (windows, newest, statistics, last_cache) = (None, None, true, false);
+    ScanRequest::Aggregate(AggregateRequest { rows, series, windows, aggregates, newest, statistics, last_cache })
+}
+
+/// Merges the partial states that answer [`latest_request`] into one line per table: name, key, cells and tag.
+fn merge_latest(states: Vec<Vec<String>>) -> Vec<Vec<String>> {
+    let mut tables: BTreeMap<&str, Vec<&Vec<String>>> = BTreeMap::new();
+    for state in &states {
+        tables.entry(&state[0]).or_default().push(state);
+    }
+    let line = |states: Vec<&Vec<String>>| {
+        // Each aggregate has two columns: the key of its row, and the cell.
+        let newest = |at: usize| states.iter().max_by_key(|state| state[at].parse::<i64>().ok()).expect("a state");
+        let cells = [&states[0][0], &newest(2)[2], &newest(4)[5], &newest(6)[7], &newest(8)[9], &states[0][1]];
+        cells.map(String::clone).to_vec()
+    };
+    tables.into_values().map(line).collect()
+}
 
 /// Relations from this one on are plain.
 const PLAIN: u32 = 8;
@@ -208,7 +234,8 @@ impl Runner {
                 }
                 match name {
                     "scan" => ScanRequest::Rows(rows),
-                    _ => ScanRequest::LastValues(LastValuesRequest { rows, per_column: name == "newest" }),
+                    "last" => latest_request(rows, Function::LastRow),
+                    _ => latest_request(rows, Function::Last),
                 }
             }
         };
@@ -216,6 +243,9 @@ impl Runner {
         if name == "stats" {
             // Bytes depend on the codec, which has tests of its own.
             lines.iter_mut().for_each(|line| line.truncate(2));
+        }
+        if matches!(name, "last" | "newest") {
+            lines = merge_latest(lines);
         }
         args.reject_next().map_err(|error| format!("{suid}: {error}"))?;
         Ok(table(lines))
