@@ -14,7 +14,7 @@ use model::{Result, error, fail};
 use parking_lot::Mutex;
 use sqlparser::ast;
 
-use super::insert::Bound;
+use super::dml::insert::Bound;
 use super::{Outcome, Rows, Session};
 use crate::catalogs::session_objects::{CursorInfo, StatementInfo};
 use crate::error::from_datafusion;

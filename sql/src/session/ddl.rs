@@ -1,5 +1,9 @@
 //! DDL: databases, tables and views. Each takes effect at once, also inside a transaction block, with a NOTICE.
 
+pub(super) mod create_as;
+mod lifetime;
+mod rename;
+mod tags;
 mod views;
 
 use model::catalog::{CatalogChange, Database, Defined, RelationChange};
@@ -65,7 +69,7 @@ impl Session {
         self.check_zone(given).await?;
         self.check_remote(given, &options, Some(database.id)).await?;
         self.check_archive(given, self.plane().catalog().recovery.archives.contains_key(&database.id)).await?;
-        if !super::remote::is_only_remote(given) {
+        if !super::admin::remote::is_only_remote(given) {
             self.engine.plane.define(CatalogChange::AlterDatabase { database: database.id, options }).await?;
         }
         self.place_leaders(name, given).await?;
@@ -361,7 +365,7 @@ impl Session {
                 self.given_tags(&child.parent, &using, database.options.precision).await?
             }
             AlterTable::Expiry(expiry) => self.lifetime_tag(expiry).into_iter().collect(),
-            AlterTable::Comment(text) => vec![super::tags::comment_tag(&text)?],
+            AlterTable::Comment(text) => vec![tags::comment_tag(&text)?],
             AlterTable::Ignored(name) => {
                 self.notice("00000", format!("{name} is accepted without effect"));
                 return Ok(());

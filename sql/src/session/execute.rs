@@ -13,7 +13,7 @@ use model::{Result, error, fail};
 use sqlparser::ast;
 use tokio::time::Instant;
 
-use super::insert::{Bound, column_type};
+use super::dml::insert::{Bound, column_type};
 use super::{Outcome, Parameter, Prepared, Rows, Session};
 use crate::copy::CopyIn;
 use crate::plan::{ExplainOptions, Planned};
@@ -127,8 +127,8 @@ impl Session {
             Statement::Fetch { cursor, only_move: false, .. } => {
                 Ok((Vec::new(), self.cursor(cursor).map(|(columns, _)| columns)))
             }
-            Statement::Subscribe => Ok((vec![PgType::BYTEA], Some(super::replica::answer_columns()))),
-            Statement::VerifyReplica(_) => Ok((Vec::new(), Some(super::verify::columns()))),
+            Statement::Subscribe => Ok((vec![PgType::BYTEA], Some(super::admin::replica::answer_columns()))),
+            Statement::VerifyReplica(_) => Ok((Vec::new(), Some(super::admin::verify::columns()))),
             Statement::ShowSetting(name) => Ok((Vec::new(), Some(self.setting_columns(name)))),
             Statement::Show(_) | Statement::Describe(_) => {
                 Ok((Vec::new(), Some(self.show_columns(&parsed.statement).await?)))

@@ -3,46 +3,21 @@
 //! Start reading at [`Session::execute`]. The server drives it: [`Session::parse`], then for each statement
 //! [`Session::prepare`] and [`Session::execute`]. Nothing here knows of sockets or protocol messages.
 
-mod backup;
-mod claims;
-mod cluster;
-mod coerce;
-mod compact;
-mod create_as;
+mod admin;
 mod cursor;
 mod ddl;
-mod delete;
+mod dml;
 mod execute;
-mod fill;
-mod insert;
-mod lifetime;
 mod near;
-mod own_rows;
-mod plain;
 mod plan_cache;
-mod presets;
 mod queries;
-mod query_rows;
-mod read_only;
 mod refusal;
-mod remote;
-mod rename;
-mod replaced;
-mod replica;
 mod resolve;
 mod role;
-mod serial;
 mod show;
-mod staged;
-mod tags;
 #[cfg(test)]
 mod tests;
-mod transact;
-mod transaction;
-mod unique;
-mod update;
-mod users;
-mod verify;
+mod txn;
 
 use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
@@ -57,7 +32,7 @@ use tokio::time::Instant;
 
 pub use cursor::Kept;
 pub use plan_cache::PlanCounts;
-pub use transaction::HELD_BYTES_MAX;
+pub use txn::transaction::HELD_BYTES_MAX;
 
 use crate::catalogs::{Observer, Variables};
 use crate::memory::Memory;
@@ -86,10 +61,10 @@ pub struct Engine {
     /// Milliseconds since the epoch of the start.
     started_ms: i64,
     /// The numbers that SERIAL columns give next.
-    serials: serial::Serials,
+    serials: dml::serial::Serials,
     /// Rows of plain tables that sessions are about to change.
-    rows: claims::Claims<i64>,
-    keys: unique::PrimaryKeys,
+    rows: txn::claims::Claims<i64>,
+    keys: dml::unique::PrimaryKeys,
     /// Who knows of the other sessions.
     observer: OnceLock<Arc<dyn Observer>>,
     /// Plans of texts that come again and again.
@@ -107,9 +82,9 @@ impl Engine {
     /// An engine over a cluster.
     #[must_use]
     pub fn new(plane: Arc<dyn DataPlane>, planner: Planner, scram: Scram) -> Arc<Self> {
-        let (started_ms, serials) = (wall_us() / 1000, serial::Serials::default());
+        let (started_ms, serials) = (wall_us() / 1000, dml::serial::Serials::default());
         let (rows, keys, plans) =
-            (claims::Claims::default(), unique::PrimaryKeys::default(), plan_cache::PlanCache::default());
+            (txn::claims::Claims::default(), dml::unique::PrimaryKeys::default(), plan_cache::PlanCache::default());
         let (observer, stated) = (OnceLock::new(), OnceLock::new());
         Arc::new(Self {
             plane,
@@ -174,7 +149,7 @@ impl Engine {
             Some(error) if superuser => self.known_database(&login).ok_or_else(|| error.clone())?,
             Some(error) => return Err(error.clone()),
         };
-        let restraint = read_only::restraint(&*self.plane, leaderless.is_some());
+        let restraint = txn::read_only::restraint(&*self.plane, leaderless.is_some());
         let notices = leaderless.into_iter().map(|why| Notice {
             severity: "WARNING",
             code: "57P03",
@@ -185,7 +160,7 @@ impl Engine {
             settings.state("session_authorization", &login.user);
             settings.state("is_superuser", if superuser { "on" } else { "off" });
             self.stated.get().into_iter().flatten().for_each(|(name, value)| settings.state(name, value));
-            presets::begin(settings, &self.plane.catalog(), &login, &database)
+            admin::presets::begin(settings, &self.plane.catalog(), &login, &database)
         })?;
         settings.restrain(restraint);
         Ok(Session {
@@ -197,7 +172,7 @@ impl Engine {
             home: database.clone(),
             database,
             settings,
-            transaction: transaction::Transaction::new(self.memory().stage("the writes of a transaction")),
+            transaction: txn::transaction::Transaction::new(self.memory().stage("the writes of a transaction")),
             open: None,
             cursors: HashMap::new(),
             prepared: HashMap::new(),
@@ -251,7 +226,7 @@ pub struct Session {
     told: Arc<Settings>,
     /// The settings at the start of the transaction: ROLLBACK comes back to them.
     before: Arc<Settings>,
-    transaction: transaction::Transaction,
+    transaction: txn::transaction::Transaction,
     /// Rows of the transaction that came by prepared INSERTs and are not held yet.
     open: Option<syntax::insert::template::Open>,
     cursors: HashMap<String, cursor::Cursor>,

@@ -5,7 +5,7 @@ use model::{Result, fail};
 use sqlparser::ast::{self, Expr};
 
 use super::Session;
-use super::insert::Bound;
+use super::dml::insert::Bound;
 use super::resolve::Object;
 use syntax::pgtype::PgType;
 use syntax::statement::{ChangedTable, ColumnName, Statement, TableName};
@@ -81,7 +81,7 @@ impl Session {
                 {
                     super::execute::note_types(
                         expr,
-                        column.map(|of| super::insert::column_type(of.data_type)),
+                        column.map(|of| super::dml::insert::column_type(of.data_type)),
                         &mut given,
                     );
                 }

@@ -5,6 +5,7 @@ use model::presets::Owner;
 use model::{Catalog, Result, error, fail};
 
 use super::Session;
+use super::admin::{backup, remote};
 use syntax::statement::{Cluster, Show, Statement, UserOptions};
 
 impl Session {
@@ -34,7 +35,7 @@ impl Session {
         }
         let what = match statement {
             Statement::CreateDatabase { options, .. }
-                if super::backup::archive_of(options).0.or(super::remote::remote_of(options).0).is_some() =>
+                if backup::archive_of(options).0.or(remote::remote_of(options).0).is_some() =>
             {
                 "for backups"
             }

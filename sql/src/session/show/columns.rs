@@ -9,9 +9,10 @@ use model::{DataType, Result};
 
 use crate::catalogs::names::relation_oid;
 use crate::catalogs::{describe, relations};
+use crate::session::Session;
+use crate::session::ddl::create_as;
 use crate::session::queries::own_query;
 use crate::session::resolve::{self, Object};
-use crate::session::{Session, create_as};
 use syntax::pgtype::{OutputColumn, PgType};
 use syntax::statement::TableName;
 

@@ -15,10 +15,9 @@ use model::write::{Change, Tables, WriteBatch};
 use model::{Result, error};
 use sqlparser::ast::{self, Expr};
 
-use super::Session;
-use super::resolve;
 use crate::error::from_datafusion;
 use crate::plan::Planned;
+use crate::session::{Session, resolve};
 use crate::tables::PlanContext;
 use syntax::statement::ChangedTable;
 
@@ -28,7 +27,7 @@ const KEYS_MAX: usize = 10_000_000;
 const DELETE_BYTES: usize = 32;
 
 impl Session {
-    pub(super) async fn delete(&mut self, table: &ChangedTable, condition: Option<Expr>) -> Result<String> {
+    pub(in crate::session) async fn delete(&mut self, table: &ChangedTable, condition: Option<Expr>) -> Result<String> {
         let found = resolve::table(self.plane(), &self.database, &table.name).await?;
         let relation = found.relation()?.clone();
         let engine = Arc::clone(&self.engine);
@@ -135,7 +134,7 @@ impl Session {
     }
 
     /// Runs a query of our own and gives all of its rows, which are few.
-    pub(super) async fn run_internal(
+    pub(in crate::session) async fn run_internal(
         &self,
         select: ast::Select,
         parameters: Vec<datafusion::common::ScalarValue>,

@@ -7,11 +7,11 @@ use model::write::WriteBatch;
 use model::{DatabaseId, Result, error};
 
 use super::backup::archive_of;
-use super::{Session, resolve};
+use crate::session::{Session, resolve};
 use syntax::statement::{DatabaseOption, TableName};
 
 /// The WAL_REMOTE and the LINGER that were given last.
-pub(super) fn remote_of(given: &[DatabaseOption]) -> (Option<String>, Option<u32>) {
+pub(in crate::session) fn remote_of(given: &[DatabaseOption]) -> (Option<String>, Option<u32>) {
     given.iter().fold((None, None), |(url, linger), option| match option {
         DatabaseOption::WalRemote(url) => (Some(url.clone()), linger),
         DatabaseOption::LingerMs(ms) => (url, Some(*ms)),
@@ -20,13 +20,13 @@ pub(super) fn remote_of(given: &[DatabaseOption]) -> (Option<String>, Option<u32
 }
 
 /// Whether nothing else was given. Such a statement must not wait for the store: it may be the one that ends it.
-pub(super) fn is_only_remote(given: &[DatabaseOption]) -> bool {
+pub(in crate::session) fn is_only_remote(given: &[DatabaseOption]) -> bool {
     given.iter().all(|option| matches!(option, DatabaseOption::WalRemote(_) | DatabaseOption::LingerMs(_)))
 }
 
 impl Session {
     /// `options` are those that the `database`, or a new one, is going to have.
-    pub(super) async fn check_remote(
+    pub(in crate::session) async fn check_remote(
         &mut self,
         given: &[DatabaseOption],
         options: &DatabaseOptions,
@@ -58,7 +58,7 @@ impl Session {
 
     /// A statement has found nothing to do to a table. It may repeat one that heard 40003, so its answer waits for a remote log
     /// as that one's did.
-    pub(super) async fn nothing_to_do(&self, table: &TableName) -> Result<()> {
+    pub(in crate::session) async fn nothing_to_do(&self, table: &TableName) -> Result<()> {
         let catalog = self.plane().catalog();
         if catalog.remote_logs.is_empty() || self.transaction.holds() {
             return Ok(());
@@ -73,7 +73,7 @@ impl Session {
     }
 
     /// WAL_REMOTE and LINGER, if they were given.
-    pub(super) async fn set_remote(&mut self, name: &str, given: &[DatabaseOption]) -> Result<()> {
+    pub(in crate::session) async fn set_remote(&mut self, name: &str, given: &[DatabaseOption]) -> Result<()> {
         let (url, linger_ms) = remote_of(given);
         if url.is_some() || linger_ms.is_some() {
             let database = resolve::database(self.plane(), name).await?.id;

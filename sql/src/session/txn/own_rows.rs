@@ -31,7 +31,7 @@ struct Own(HashMap<Suid, Vec<Added>>);
 /// # Errors
 ///
 /// `SerializationFailure` if the relation was altered in between.
-pub(super) fn fold(changes: Vec<Change>) -> Result<Vec<Change>> {
+pub(in crate::session) fn fold(changes: Vec<Change>) -> Result<Vec<Change>> {
     if !changes.iter().any(names_own) {
         return Ok(changes);
     }

@@ -5,7 +5,7 @@ use model::schema::{ChildTable, Column, Relation, check_comment};
 use model::{ColumnId, Precision, Result, Value, error};
 use sqlparser::ast::{self, Expr};
 
-use super::Session;
+use crate::session::Session;
 use syntax::insert::ConstantReader;
 use syntax::literal::{Literal, radix_to_decimal};
 use syntax::statement::{Expiry, Using};
@@ -28,7 +28,7 @@ impl Session {
     }
 
     /// Returns the hidden tags that hold the TTL and the COMMENT of a new child.
-    pub(super) fn hidden_tags(&mut self, using: &Using) -> Result<Vec<(ColumnId, Value)>> {
+    pub(in crate::session) fn hidden_tags(&mut self, using: &Using) -> Result<Vec<(ColumnId, Value)>> {
         let mut tags = Vec::new();
         if !using.comment.is_empty() {
             tags.push(comment_tag(&using.comment)?);

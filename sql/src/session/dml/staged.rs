@@ -9,8 +9,8 @@ use model::Result;
 use model::write::{Change, WriteBatch};
 use sqlparser::ast;
 
-use super::Session;
 use super::insert::Tables;
+use crate::session::Session;
 use crate::staging::{Staged, Whole};
 use syntax::insert::Batch;
 use syntax::pgtype::PgType;
@@ -18,12 +18,12 @@ use syntax::statement::InsertTarget;
 
 impl Session {
     /// Where the rows of the statement `what` gather.
-    pub(super) fn stage(&self, what: &'static str) -> Staged {
+    pub(in crate::session) fn stage(&self, what: &'static str) -> Staged {
         Staged::new(self.engine.memory(), what)
     }
 
     /// The rows of a query for the table of `target`.
-    pub(super) async fn stage_query(
+    pub(in crate::session) async fn stage_query(
         &self,
         target: &InsertTarget,
         tables: &Tables,
@@ -46,7 +46,7 @@ impl Session {
 
     /// Checks rows and writes them, or holds them. `replaced`: they take the place of rows that exist. Gives how many there
     /// were: of rows to be replaced, those that were still there.
-    pub(super) async fn write_whole(&mut self, mut whole: Whole, replaced: bool) -> Result<u64> {
+    pub(in crate::session) async fn write_whole(&mut self, mut whole: Whole, replaced: bool) -> Result<u64> {
         let _claimed = self.check_whole(&whole, replaced).await?;
         let mut twice = (!replaced && !whole.is_ordered()).then(|| self.replaced(whole.held()));
         if whole.is_held() {

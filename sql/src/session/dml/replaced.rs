@@ -5,11 +5,11 @@ use std::hash::{BuildHasher, RandomState};
 use datafusion::execution::memory_pool::MemoryReservation;
 use model::write::Keys;
 
-use super::Session;
+use crate::session::Session;
 use syntax::insert::Batch;
 
 /// The keys of a statement whose rows do not come in the order of their times: a hash of each.
-pub(super) struct Replaced {
+pub(in crate::session) struct Replaced {
     hashes: Vec<u64>,
     state: RandomState,
     /// None: there was no memory for them, and nobody knows.
@@ -42,7 +42,7 @@ impl Session {
 }
 
 impl Replaced {
-    pub(super) fn add(&mut self, batches: &[Batch]) {
+    pub(in crate::session) fn add(&mut self, batches: &[Batch]) {
         for rows in batches.iter().map(|batch| &batch.rows) {
             let Keys::Given(keys) = &rows.keys else { continue };
             let grown = self.reserved.as_ref().is_some_and(|of| of.try_grow(keys.len() * size_of::<u64>()).is_ok());

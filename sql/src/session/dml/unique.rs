@@ -19,27 +19,27 @@ use model::schema::{Column, Relation, RelationKind};
 use model::write::{Change, Keys, RowBatch, WriteBatch};
 use model::{ColumnId, Result, Suid, error};
 
-use super::Session;
-use super::claims::Claims;
 use crate::catalogs::names::quote_ident;
 use crate::error::from_datafusion;
 use crate::memory::Memory;
+use crate::session::Session;
+use crate::session::txn::claims::Claims;
 use syntax::pgtype::PgType;
 use syntax::pgvalue::text_of;
 
 /// How keys are hashed: by all sessions alike.
-pub(super) type Hashing = Arc<[RandomState; 2]>;
+pub(in crate::session) type Hashing = Arc<[RandomState; 2]>;
 
 /// The primary keys that sessions of this process are about to write.
 #[derive(Default)]
-pub(super) struct PrimaryKeys {
-    pub(super) hashing: Hashing,
+pub(in crate::session) struct PrimaryKeys {
+    pub(in crate::session) hashing: Hashing,
     claims: Claims<u128>,
 }
 
 /// Claims, and the memory that they take, to be kept until what was checked is written.
 #[derive(Default)]
-pub(super) struct Claimed(#[expect(dead_code, reason = "it is held, not read")] Vec<Box<dyn Send>>);
+pub(in crate::session) struct Claimed(#[expect(dead_code, reason = "it is held, not read")] Vec<Box<dyn Send>>);
 
 impl Session {
     /// No primary key of new rows is stored already. In a transaction that is looked at again at its end.
@@ -52,7 +52,7 @@ impl Session {
 
     /// The same of all that a transaction writes, at its end: another session may have been faster than it. Rows that it
     /// replaces or deletes do not stand in the way of its keys.
-    pub(super) async fn check_held(&self, batches: &[WriteBatch]) -> Result<Claimed> {
+    pub(in crate::session) async fn check_held(&self, batches: &[WriteBatch]) -> Result<Claimed> {
         let (catalog, memory) = (self.engine.plane.catalog(), self.engine.memory());
         let mut rows: BTreeMap<Suid, Vec<i64>> = BTreeMap::new();
         let mut new: BTreeMap<Suid, NewKeys> = BTreeMap::new();
@@ -148,9 +148,9 @@ impl Session {
 }
 
 /// The primary keys that a transaction has inserted into a table.
-pub(super) struct InsertedKeys {
+pub(in crate::session) struct InsertedKeys {
     /// How many of the transaction's changes they are of.
-    pub(super) covered: usize,
+    pub(in crate::session) covered: usize,
     /// Rows were changed or deleted too.
     mixed: bool,
     hashes: HashSet<u128>,
@@ -172,7 +172,7 @@ impl InsertedKeys {
 
 /// The primary keys of new rows of one relation: 128 bits of each, so that millions fit into memory. That two keys agree in
 /// all of them by chance happens less often than that a bit of memory flips.
-pub(super) struct NewKeys {
+pub(in crate::session) struct NewKeys {
     database: String,
     relation: Arc<Relation>,
     converter: RowConverter,
@@ -189,7 +189,7 @@ pub(super) struct NewKeys {
 
 impl NewKeys {
     /// Those of `rows` and others of the same columns.
-    pub(super) fn new(
+    pub(in crate::session) fn new(
         database: &str,
         relation: &Arc<Relation>,
         rows: &RowBatch,
@@ -253,7 +253,7 @@ impl NewKeys {
         Ok(keys.iter().map(|key| half(high, key.as_ref()) << 64 | half(low, key.as_ref())).collect())
     }
 
-    pub(super) fn add(&mut self, rows: &RowBatch) -> Result<()> {
+    pub(in crate::session) fn add(&mut self, rows: &RowBatch) -> Result<()> {
         let arrays = key_arrays(&self.relation, rows);
         if arrays[0].data_type().is_integer() && *arrays[0].data_type() != DataType::UInt64 {
             let numbers = super::delete::ticks(&arrays[0])?;
@@ -265,7 +265,7 @@ impl NewKeys {
     }
 
     /// These rows do not stand in the way.
-    pub(super) fn replace(&mut self, rows: &[i64]) -> Result<()> {
+    pub(in crate::session) fn replace(&mut self, rows: &[i64]) -> Result<()> {
         extend(&mut self.replaced, rows, &self.reserved)
     }
 

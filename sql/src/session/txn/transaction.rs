@@ -13,8 +13,9 @@ use model::write::{Change, Overlay, WriteBatch};
 use model::{DatabaseId, Result, Suid, error, fail};
 use parking_lot::Mutex;
 
-use super::unique::InsertedKeys;
-use super::{TransactionStatus, own_rows};
+use super::own_rows;
+use crate::session::TransactionStatus;
+use crate::session::dml::unique::InsertedKeys;
 use crate::settings::Settings;
 
 /// Most bytes that one transaction holds before it is refused with 53200.
@@ -29,7 +30,7 @@ pub(crate) struct Transaction {
     reserved: MemoryReservation,
     savepoints: Vec<Savepoint>,
     /// The primary keys of rows that were inserted, so far as somebody has asked for them.
-    pub(super) inserted: Mutex<BTreeMap<Suid, InsertedKeys>>,
+    pub(in crate::session) inserted: Mutex<BTreeMap<Suid, InsertedKeys>>,
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
@@ -170,7 +171,7 @@ impl Transaction {
     }
 
     /// What is held, from the change of this number on.
-    pub(super) fn since(&self, change: usize) -> impl ExactSizeIterator<Item = &Change> {
+    pub(in crate::session) fn since(&self, change: usize) -> impl ExactSizeIterator<Item = &Change> {
         self.held[change.min(self.held.len())..].iter().map(|held| held.change.as_ref())
     }
 

@@ -5,7 +5,7 @@ use model::presets::{Lifetime, PresetChange, Ttl};
 use model::schema::RelationKind;
 use model::{ColumnId, Result, Suid, Value, level};
 
-use super::Session;
+use crate::session::Session;
 use syntax::statement::Expiry;
 
 impl Session {
@@ -41,7 +41,7 @@ impl Session {
     }
 
     fn ttl(&self, days: u32) -> Option<Ttl> {
-        Ttl::new(days, super::wall_us() / 1000 - self.plane().ahead_ms())
+        Ttl::new(days, crate::session::wall_us() / 1000 - self.plane().ahead_ms())
     }
 
     /// Whether it has an effect. The first release accepted both on every table, so a NOTICE says why not.

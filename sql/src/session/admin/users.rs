@@ -4,11 +4,11 @@ use model::catalog::{CatalogChange, User};
 use model::user::UserFields;
 use model::{Result, error, fail, level};
 
-use super::Session;
+use crate::session::Session;
 use syntax::statement::UserOptions;
 
 impl Session {
-    pub(super) async fn create_user(
+    pub(in crate::session) async fn create_user(
         &mut self,
         name: &str,
         options: &UserOptions,
@@ -33,7 +33,7 @@ impl Session {
         Ok("CREATE ROLE".to_owned())
     }
 
-    pub(super) async fn alter_user(&mut self, name: &str, options: &UserOptions) -> Result<String> {
+    pub(in crate::session) async fn alter_user(&mut self, name: &str, options: &UserOptions) -> Result<String> {
         let catalog = self.engine.plane.refresh().await?;
         // The session's own user may have been dropped or disabled in the metadata that have just arrived.
         self.role(&catalog)?;
@@ -48,7 +48,7 @@ impl Session {
         Ok("ALTER ROLE".to_owned())
     }
 
-    pub(super) async fn drop_user(&mut self, name: &str, if_exists: bool) -> Result<String> {
+    pub(in crate::session) async fn drop_user(&mut self, name: &str, if_exists: bool) -> Result<String> {
         let catalog = self.engine.plane.refresh().await?;
         if if_exists && !catalog.users.contains_key(name) {
             self.notice("00000", format!("role \"{name}\" does not exist, skipping"));

@@ -8,8 +8,8 @@ use model::schema::{Column, Relation, RelationKind, Table};
 use model::write::{Keys, RowBatch, TableRef, WriteColumn};
 use model::{ColumnId, Result, Value, error, fail};
 
-use super::Session;
 use super::insert::Tables;
+use crate::session::{Session, resolve};
 use syntax::insert::stage::null_value;
 use syntax::insert::{Batch, Resolved, Resolver};
 use syntax::statement::InsertTarget;
@@ -86,7 +86,7 @@ impl Session {
 
 fn resolve_target<'t>(target: &InsertTarget, tables: &'t Tables) -> Result<(&'t Resolved, &'t Relation)> {
     let Some(resolved) = tables.resolve(&target.table) else {
-        return Err(super::resolve::undefined(&target.table));
+        return Err(resolve::undefined(&target.table));
     };
     if target.using.is_some() {
         return Err(error!(FeatureNotSupported, "INSERT … USING … SELECT is not supported")

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use model::{Result, fail};
 
-use super::{Notice, Session, TransactionStatus};
+use crate::session::{Notice, Session, TransactionStatus};
 use syntax::statement::{Other, Parsed, Statement, TransactionModes};
 
 impl Session {
@@ -56,7 +56,7 @@ impl Session {
         committed
     }
 
-    pub(super) fn begin_statement(&mut self, parsed: &Parsed) {
+    pub(in crate::session) fn begin_statement(&mut self, parsed: &Parsed) {
         self.follow_restraint();
         // The text of an INSERT may be megabytes, and only the general grammar's way asks for it.
         if !matches!(parsed.statement, Statement::InsertUnread | Statement::InsertValues) {
@@ -71,7 +71,7 @@ impl Session {
         self.settings.end_transaction();
         self.before = self.settings.now();
         self.first_cursor = self.cursors_declared;
-        self.now_us = Some(super::wall_us());
+        self.now_us = Some(crate::session::wall_us());
     }
 
     /// What a transaction leaves behind: SET LOCAL and cursors end with it; without `kept` nothing of it remains.
@@ -88,7 +88,7 @@ impl Session {
     }
 
     /// The end of a statement that was a transaction of its own.
-    pub(super) fn end_statement(&mut self) {
+    pub(in crate::session) fn end_statement(&mut self) {
         if !self.transaction.holds() {
             self.settings.end_transaction();
             self.before = self.settings.now();
@@ -96,7 +96,7 @@ impl Session {
         }
     }
 
-    pub(super) async fn transact(&mut self, statement: Statement) -> Result<String> {
+    pub(in crate::session) async fn transact(&mut self, statement: Statement) -> Result<String> {
         match statement {
             Statement::Begin { modes, start } => {
                 if !self.transaction.begin() {
@@ -224,11 +224,11 @@ impl Session {
         Ok(())
     }
 
-    pub(super) fn warn(&mut self, code: &'static str, message: &str) {
+    pub(in crate::session) fn warn(&mut self, code: &'static str, message: &str) {
         self.notices.push(Notice { severity: "WARNING", code, message: message.to_owned() });
     }
 
-    pub(super) fn refuse_in_failed(&self, statement: &Statement) -> Result<()> {
+    pub(in crate::session) fn refuse_in_failed(&self, statement: &Statement) -> Result<()> {
         let allowed = matches!(
             statement,
             Statement::Commit { .. } | Statement::Rollback { .. } | Statement::RollbackTo(_) | Statement::Empty
@@ -243,7 +243,7 @@ impl Session {
     }
 
     /// Refuses to write in a transaction that only reads, and notes that the transaction has begun to work.
-    pub(super) fn enter(&self, statement: &Statement) -> Result<()> {
+    pub(in crate::session) fn enter(&self, statement: &Statement) -> Result<()> {
         self.check_read_only(statement)?;
         if self.transaction.holds() && works(statement) {
             self.settings.queried();

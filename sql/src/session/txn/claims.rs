@@ -22,10 +22,10 @@ const REMEMBERED_MAX: usize = 1 << 18;
 const READS_MAX: usize = 4;
 
 /// What is claimed of a relation: some keys, ascending, or all of them if None.
-pub(super) type Which<K> = Option<Arc<Vec<K>>>;
+pub(in crate::session) type Which<K> = Option<Arc<Vec<K>>>;
 
 /// All claims to things that `K` names within a relation.
-pub(super) struct Claims<K>(Arc<Shared<K>>);
+pub(in crate::session) struct Claims<K>(Arc<Shared<K>>);
 
 struct Shared<K> {
     state: Mutex<State<K>>,
@@ -45,7 +45,7 @@ struct State<K> {
 }
 
 /// Some keys that nobody else writes until this is dropped.
-pub(super) struct Claim<K: Copy + Ord + Hash> {
+pub(in crate::session) struct Claim<K: Copy + Ord + Hash> {
     shared: Arc<Shared<K>>,
     number: u64,
     suid: Suid,
@@ -59,7 +59,7 @@ struct Reader<K: Copy + Ord + Hash> {
 }
 
 /// A statement that writes what it has read.
-pub(super) struct Turn<'a, K: Copy + Ord + Hash> {
+pub(in crate::session) struct Turn<'a, K: Copy + Ord + Hash> {
     claims: &'a Claims<K>,
     suid: Suid,
     reads: usize,
@@ -84,7 +84,7 @@ impl<K> Default for Claims<K> {
 
 impl<K: Copy + Ord + Hash> Claims<K> {
     /// Waits until nobody else writes one of `keys`, and claims them.
-    pub(super) async fn claim(&self, suid: Suid, keys: Which<K>) -> Claim<K> {
+    pub(in crate::session) async fn claim(&self, suid: Suid, keys: Which<K>) -> Claim<K> {
         loop {
             let mut released = std::pin::pin!(self.0.released.notified());
             released.as_mut().enable();
@@ -96,7 +96,7 @@ impl<K: Copy + Ord + Hash> Claims<K> {
     }
 
     /// For a statement that reads rows of a relation and writes them.
-    pub(super) fn turn(&self, suid: Suid) -> Turn<'_, K> {
+    pub(in crate::session) fn turn(&self, suid: Suid) -> Turn<'_, K> {
         Turn { claims: self, suid, reads: 0, reader: None, claim: None }
     }
 
@@ -110,13 +110,13 @@ impl<K: Copy + Ord + Hash> Claims<K> {
 
 impl<K: Copy + Ord + Hash> Turn<'_, K> {
     /// To be called before the first row is read, each time.
-    pub(super) fn read(&mut self) {
+    pub(in crate::session) fn read(&mut self) {
         self.reads += 1;
         self.reader = Some(self.claims.reader());
     }
 
     /// Claims what was read, ascending, until the turn is over. False if it is to be read again.
-    pub(super) async fn take(&mut self, keys: Arc<Vec<K>>) -> bool {
+    pub(in crate::session) async fn take(&mut self, keys: Arc<Vec<K>>) -> bool {
         let reader = self.reader.take();
         if keys.is_empty() || self.claim.as_ref().is_some_and(|claim| keys.iter().all(|key| claim.has(key))) {
             return true;

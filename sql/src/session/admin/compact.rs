@@ -3,18 +3,18 @@
 use model::plane::Command;
 use model::{Precision, Result, TimeRange, error};
 
-use super::Session;
+use crate::session::{Session, resolve};
 use syntax::statement::TimeBound;
 
 impl Session {
     /// COMPACT DATABASE of all times, or of the buckets that overlap some. Answers when it is done.
-    pub(super) async fn compact(
+    pub(in crate::session) async fn compact(
         &mut self,
         name: &str,
         start: Option<&TimeBound>,
         end: Option<&TimeBound>,
     ) -> Result<String> {
-        let database = super::resolve::database(self.plane(), name).await?;
+        let database = resolve::database(self.plane(), name).await?;
         let precision = database.options.precision;
         let all = TimeRange::ALL;
         let range = TimeRange {
@@ -28,7 +28,7 @@ impl Session {
         Ok("COMPACT DATABASE".to_owned())
     }
 
-    pub(super) async fn kill_compact(&mut self, id: u64) -> Result<String> {
+    pub(in crate::session) async fn kill_compact(&mut self, id: u64) -> Result<String> {
         self.engine.plane.admin(Command::KillCompact(id)).await?;
         Ok("KILL COMPACT".to_owned())
     }

@@ -7,13 +7,13 @@ use model::plane::{Command, Reply};
 use model::replication::{Action, Order};
 use model::{Error, Result, fail};
 
-use super::execute::text_columns;
-use super::{Parameter, Rows, Session};
+use crate::session::execute::text_columns;
+use crate::session::{Parameter, Rows, Session};
 use syntax::pgtype::{OutputColumn, PgType};
 use syntax::statement::Statement;
 
 /// What the statement is called.
-pub(super) const fn tag(order: &Order) -> &'static str {
+pub(in crate::session) const fn tag(order: &Order) -> &'static str {
     match order {
         Order::Create { .. } => "CREATE REPLICA",
         Order::Change(_, Action::Drop { .. }) => "DROP REPLICA",
@@ -24,17 +24,17 @@ pub(super) const fn tag(order: &Order) -> &'static str {
 }
 
 /// What SUBSCRIBE gives.
-pub(super) fn answer_columns() -> Arc<[OutputColumn]> {
+pub(in crate::session) fn answer_columns() -> Arc<[OutputColumn]> {
     text_columns("answer").iter().map(|column| OutputColumn { pg_type: PgType::BYTEA, ..column.clone() }).collect()
 }
 
 impl Session {
-    pub(super) async fn replicate(&mut self, order: Order) -> Result<String> {
+    pub(in crate::session) async fn replicate(&mut self, order: Order) -> Result<String> {
         let tag = tag(&order);
         self.command(Command::Replication(order), tag).await
     }
 
-    pub(super) async fn subscribe(&self, parameters: &[Parameter]) -> Result<Rows> {
+    pub(in crate::session) async fn subscribe(&self, parameters: &[Parameter]) -> Result<Rows> {
         self.check_privilege(&Statement::Subscribe)?;
         let [Parameter { value: Some(question), binary: true }] = parameters else {
             fail!(InvalidParameterValue, "SUBSCRIBE takes one bytea, in binary format");

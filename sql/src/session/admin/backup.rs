@@ -7,11 +7,11 @@ use model::plane::{Command, Reply};
 use model::schedule::ScheduleChange;
 use model::{Precision, Result, error};
 
-use super::{Session, resolve};
+use crate::session::{Session, resolve};
 use syntax::statement::{BackupSchedule, DatabaseOption, TimeBound};
 
 /// The WAL_ARCHIVE and the ARCHIVE_INTERVAL that were given last.
-pub(super) fn archive_of(given: &[DatabaseOption]) -> (Option<String>, Option<u32>) {
+pub(in crate::session) fn archive_of(given: &[DatabaseOption]) -> (Option<String>, Option<u32>) {
     given.iter().fold((None, None), |(url, interval), option| match option {
         DatabaseOption::WalArchive(url) => (Some(url.clone()), interval),
         DatabaseOption::ArchiveInterval(seconds) => (url, Some(*seconds)),
@@ -20,12 +20,12 @@ pub(super) fn archive_of(given: &[DatabaseOption]) -> (Option<String>, Option<u3
 }
 
 impl Session {
-    pub(super) async fn order(&mut self, order: Order, tag: &str) -> Result<String> {
+    pub(in crate::session) async fn order(&mut self, order: Order, tag: &str) -> Result<String> {
         self.command(Command::Recovery(order), tag).await
     }
 
     /// Has the cluster do something, and passes on what it says of that.
-    pub(super) async fn command(&mut self, command: Command, tag: &str) -> Result<String> {
+    pub(in crate::session) async fn command(&mut self, command: Command, tag: &str) -> Result<String> {
         if let Reply::Notes(notes) = self.engine.plane.admin(command).await? {
             notes.into_iter().for_each(|note| self.notice("00000", note));
         }
@@ -33,7 +33,7 @@ impl Session {
     }
 
     /// Saves databases, or all where none is named.
-    pub(super) async fn back_up(
+    pub(in crate::session) async fn back_up(
         &mut self,
         names: &[String],
         options: BackupOptions,
@@ -49,7 +49,7 @@ impl Session {
         self.order(Order::BackUp { databases: databases.into_iter().collect(), options }, "BACKUP").await
     }
 
-    pub(super) async fn restore_databases(
+    pub(in crate::session) async fn restore_databases(
         &mut self,
         mut order: RestoreOrder,
         time: Option<TimeBound>,
@@ -64,7 +64,7 @@ impl Session {
     }
 
     /// CREATE and DROP BACKUP SCHEDULE.
-    pub(super) async fn define_schedule(&mut self, mut statement: BackupSchedule) -> Result<String> {
+    pub(in crate::session) async fn define_schedule(&mut self, mut statement: BackupSchedule) -> Result<String> {
         if let ScheduleChange::Create { schedule, .. } = &mut statement.change {
             schedule.at_ms = self.milliseconds(statement.at.as_ref())?.unwrap_or(self.now_us() / 1_000);
             schedule.databases.sort();
@@ -78,12 +78,12 @@ impl Session {
     }
 
     /// Reads a time in the session's time zone, as the millisecond since the epoch in which it lies.
-    pub(super) fn milliseconds(&self, time: Option<&TimeBound>) -> Result<Option<i64>> {
+    pub(in crate::session) fn milliseconds(&self, time: Option<&TimeBound>) -> Result<Option<i64>> {
         time.map(|time| Ok(self.tick(time, Precision::Micro)?.div_euclid(1_000))).transpose()
     }
 
     /// Refuses options of an archive that cannot work, before anything else is done. The database is `archived` so far, or not.
-    pub(super) async fn check_archive(&mut self, given: &[DatabaseOption], archived: bool) -> Result<()> {
+    pub(in crate::session) async fn check_archive(&mut self, given: &[DatabaseOption], archived: bool) -> Result<()> {
         match archive_of(given) {
             (Some(url), _) if !url.is_empty() => self.order(Order::Probe(url), "").await.map(drop),
             (None, Some(_)) if !archived => Err(error!(InvalidParameterValue, "ARCHIVE_INTERVAL needs an archive")
@@ -93,14 +93,18 @@ impl Session {
     }
 
     /// ALTER CLUSTER WAL_ARCHIVE.
-    pub(super) async fn archive_cluster(&mut self, given: &[DatabaseOption]) -> Result<String> {
+    pub(in crate::session) async fn archive_cluster(&mut self, given: &[DatabaseOption]) -> Result<String> {
         self.check_archive(given, self.plane().catalog().archival.cluster.is_some()).await?;
         let (url, interval_s) = archive_of(given);
         self.order(Order::ArchiveCluster { url, interval_s }, "ALTER CLUSTER").await
     }
 
     /// Waits for the first base of a new database that has the cluster's archive, because its options name no other.
-    pub(super) async fn begin_cluster_archive(&mut self, name: &str, given: &[DatabaseOption]) -> Result<()> {
+    pub(in crate::session) async fn begin_cluster_archive(
+        &mut self,
+        name: &str,
+        given: &[DatabaseOption],
+    ) -> Result<()> {
         let catalog = self.plane().catalog();
         let archived = catalog.database(name).map(|own| own.id).filter(|id| catalog.recovery.archives.contains_key(id));
         if let Some(database) = archived.filter(|id| !catalog.remote_logs.contains_key(id))
@@ -112,7 +116,7 @@ impl Session {
     }
 
     /// WAL_ARCHIVE and ARCHIVE_INTERVAL, if they were given.
-    pub(super) async fn set_archive(&mut self, name: &str, given: &[DatabaseOption]) -> Result<()> {
+    pub(in crate::session) async fn set_archive(&mut self, name: &str, given: &[DatabaseOption]) -> Result<()> {
         let (url, interval_s) = archive_of(given);
         if url.is_some() || interval_s.is_some() {
             let database = resolve::database(self.plane(), name).await?.id;

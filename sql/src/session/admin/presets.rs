@@ -4,11 +4,16 @@ use model::catalog::CatalogChange;
 use model::presets::{Owner, PresetChange};
 use model::{Catalog, Result};
 
-use super::{Login, Session};
+use crate::session::{Login, Session};
 use crate::settings::Settings;
 
 /// The connection has the last word, and the user's settings go before the database's.
-pub(super) fn begin(settings: &mut Settings, catalog: &Catalog, login: &Login, database: &str) -> Result<()> {
+pub(in crate::session) fn begin(
+    settings: &mut Settings,
+    catalog: &Catalog,
+    login: &Login,
+    database: &str,
+) -> Result<()> {
     let of_database = catalog.database(database).and_then(|database| catalog.presets.databases.get(&database.id));
     for values in of_database.map(|own| &own.settings).into_iter().chain(catalog.presets.users.get(&login.user)) {
         // What only another version knows must keep nobody out.
@@ -19,12 +24,12 @@ pub(super) fn begin(settings: &mut Settings, catalog: &Catalog, login: &Login, d
 }
 
 /// The command's name.
-pub(super) fn tag(owner: Option<&Owner>) -> &'static str {
+pub(in crate::session) fn tag(owner: Option<&Owner>) -> &'static str {
     if matches!(owner, Some(Owner::Database(_))) { "ALTER DATABASE" } else { "ALTER ROLE" }
 }
 
 impl Session {
-    pub(super) async fn preset(
+    pub(in crate::session) async fn preset(
         &self,
         owner: Option<Owner>,
         name: Option<String>,

@@ -15,7 +15,8 @@ use model::write::{Keys, WriteColumn};
 use model::{Result, Suid};
 use sqlparser::ast;
 
-use super::{Session, serial};
+use super::serial;
+use crate::session::Session;
 use crate::staging::Whole;
 use syntax::insert::{self, Batch};
 
@@ -47,7 +48,7 @@ impl Session {
     }
 
     /// The same of all rows of a statement that could not be filled on their way.
-    pub(super) async fn fill_whole(&self, mut whole: Whole, what: &'static str) -> Result<Whole> {
+    pub(in crate::session) async fn fill_whole(&self, mut whole: Whole, what: &'static str) -> Result<Whole> {
         let mut staged = self.stage(what);
         for batch in whole.take_held() {
             staged.push(self.filled(batch).await?).await?;

@@ -6,13 +6,14 @@ use std::ops::ControlFlow;
 use model::{DataPlane, Result, error};
 use sqlparser::ast::{LockType, Query};
 
-use super::Session;
+use crate::session::Session;
+use crate::session::admin::{presets, replica};
 use crate::settings::Restraint;
 use syntax::statement::{Other, Statement};
 use syntax::visit::{Visit, Visitor};
 
 /// Why a session may only read now. One that began before the metadata lost their leader writes on: vgroups need none.
-pub(super) fn restraint(plane: &dyn DataPlane, began_leaderless: bool) -> Option<Restraint> {
+pub(in crate::session) fn restraint(plane: &dyn DataPlane, began_leaderless: bool) -> Option<Restraint> {
     if plane.catalog().is_standby() {
         return Some(Restraint::Standby);
     }
@@ -21,7 +22,7 @@ pub(super) fn restraint(plane: &dyn DataPlane, began_leaderless: bool) -> Option
 
 impl Session {
     /// Takes up that the cluster has become a standby, was promoted, or has a leader again.
-    pub(super) fn follow_restraint(&self) {
+    pub(in crate::session) fn follow_restraint(&self) {
         self.settings.restrain(restraint(self.plane(), self.settings.restraint() == Some(Restraint::Leaderless)));
     }
 
@@ -65,7 +66,7 @@ pub(super) fn writes(statement: &Statement) -> Option<&'static str> {
         Statement::Cluster(statement) => statement.tag(),
         Statement::CreateUser { .. } => "CREATE ROLE",
         Statement::AlterUser { .. } => "ALTER ROLE",
-        Statement::Preset { owner, .. } => super::presets::tag(owner.as_ref()),
+        Statement::Preset { owner, .. } => presets::tag(owner.as_ref()),
         Statement::DropUser { .. } => "DROP ROLE",
         Statement::Trim(_) => "TRIM DATABASE",
         Statement::BackupSchedule(statement) => statement.tag(),
@@ -73,7 +74,7 @@ pub(super) fn writes(statement: &Statement) -> Option<&'static str> {
         Statement::ArchiveCluster(_) => "ALTER CLUSTER",
         Statement::Promote { .. } => "PROMOTE STANDBY",
         Statement::VerifyReplica(request) if request.repair => "VERIFY REPLICA with REPAIR",
-        Statement::Replica(order) => super::replica::tag(order),
+        Statement::Replica(order) => replica::tag(order),
         // What only moves bytes is allowed, as VACUUM is.
         Statement::Other(Other::Accept(tag)) if !matches!(*tag, "VACUUM" | "ANALYZE" | "REINDEX" | "CLUSTER") => tag,
         _ => return None,

@@ -6,20 +6,20 @@ use model::plane::{Command, Reply};
 use model::verification::{Finding, Verification};
 use model::{Result, fail};
 
-use super::execute::{text_columns, text_rows};
-use super::{Rows, Session};
+use crate::session::execute::{text_columns, text_rows};
+use crate::session::{Rows, Session};
 use syntax::pgtype::OutputColumn;
 use syntax::statement::Statement;
 
 const COLUMNS: [&str; 4] = ["db_name", "table_name", "status", "detail"];
 
 /// Returns the columns of the result.
-pub(super) fn columns() -> Arc<[OutputColumn]> {
+pub(in crate::session) fn columns() -> Arc<[OutputColumn]> {
     COLUMNS.iter().flat_map(|name| text_columns(name).to_vec()).collect()
 }
 
 impl Session {
-    pub(super) async fn verify_replica(&self, request: Verification) -> Result<Rows> {
+    pub(in crate::session) async fn verify_replica(&self, request: Verification) -> Result<Rows> {
         self.check_privilege(&Statement::VerifyReplica(request.clone().into()))?;
         let findings = match self.plane().admin(Command::VerifyReplica(request)).await? {
             Reply::Findings(findings) => findings,

@@ -11,9 +11,9 @@ use model::write::{Keys, RowBatch};
 use model::{ColumnId, Precision, Result, Suid, error};
 use sqlparser::ast;
 
-use super::Session;
 use super::unique::{Claimed, Hashing, NewKeys};
 use crate::memory::Memory;
+use crate::session::Session;
 use crate::staging::Whole;
 use syntax::insert::Batch;
 use syntax::insert::stage::null_value;

@@ -11,9 +11,9 @@ use model::quick::QuickMap;
 use model::{DataType, Precision, Result, Value, error, fail};
 use sqlparser::ast::{self, Expr};
 
-use super::resolve::{self, Object};
-use super::{Parameter, Session};
 use crate::compat;
+use crate::session::resolve::{self, Object};
+use crate::session::{Parameter, Session};
 use crate::staging::Order;
 use syntax::insert::template::{self, Given, Open, Template};
 use syntax::insert::{self, Batch, Cell, Resolved, Resolver, Straight};
@@ -24,11 +24,11 @@ use syntax::statement::{Insert, InsertSource, InsertTarget, Statement, TableName
 
 /// The tables that an INSERT names, as the session resolved them: by name, then by what stands in front of it.
 #[derive(Default)]
-pub(super) struct Tables(QuickMap<String, Vec<(Vec<String>, Resolved)>>);
+pub(in crate::session) struct Tables(QuickMap<String, Vec<(Vec<String>, Resolved)>>);
 
 impl Tables {
     /// One table.
-    pub(super) fn of(name: &TableName, resolved: Resolved) -> Self {
+    pub(in crate::session) fn of(name: &TableName, resolved: Resolved) -> Self {
         let mut tables = Self::default();
         tables.put(name, resolved);
         tables
@@ -54,15 +54,15 @@ impl Resolver for Tables {
 }
 
 /// Parameters of an INSERT: what Bind brought, and what Parse said of their types.
-pub(super) struct Bound<'a> {
-    pub(super) values: &'a [Parameter],
-    pub(super) types: &'a [PgType],
+pub(in crate::session) struct Bound<'a> {
+    pub(in crate::session) values: &'a [Parameter],
+    pub(in crate::session) types: &'a [PgType],
 }
 
 impl Session {
     /// INSERT of a message that nobody has looked through: see [`syntax::message::unread_insert`]. What one pass does not
     /// take is parsed as any other message, to say what is wrong with it or to run it the other way.
-    pub(super) async fn insert_unread(&mut self, text: &str) -> Result<String> {
+    pub(in crate::session) async fn insert_unread(&mut self, text: &str) -> Result<String> {
         if let Some(batches) = self.insert_straight(syntax::parser::without_end(text)).await {
             return self.write_rows(batches).await;
         }
@@ -83,7 +83,7 @@ impl Session {
     }
 
     /// INSERT … VALUES that the fast path may take.
-    pub(super) async fn insert_text(&mut self, text: &str) -> Result<String> {
+    pub(in crate::session) async fn insert_text(&mut self, text: &str) -> Result<String> {
         match self.insert_straight(text).await {
             Some(batches) => self.write_rows(batches).await,
             None => self.insert_read(text).await,
@@ -117,7 +117,7 @@ impl Session {
 
     /// INSERT of parameters and literals. In a transaction its rows wait with those of other executions for
     /// [`Session::settle`]. None: it is for the general way.
-    pub(super) async fn insert_template(
+    pub(in crate::session) async fn insert_template(
         &mut self,
         template: &Arc<Template>,
         bound: &Bound<'_>,
@@ -154,7 +154,11 @@ impl Session {
 
     /// As [`Session::insert_template`], if the rows wait with those of the execution before and nothing has to be waited for:
     /// an execution of many pays for no more than its values. None: nothing was done.
-    pub(super) fn insert_at_once(&mut self, template: &Arc<Template>, bound: &Bound<'_>) -> Option<Result<String>> {
+    pub(in crate::session) fn insert_at_once(
+        &mut self,
+        template: &Arc<Template>,
+        bound: &Bound<'_>,
+    ) -> Option<Result<String>> {
         let mut open = self.open.take()?;
         let known = if self.transaction.holds() && !open.is_large() { open.find(template) } else { None };
         let Some(at) = known.filter(|_| open.is_of(&self.engine.plane.catalog())) else {
@@ -180,7 +184,7 @@ impl Session {
     /// # Errors
     ///
     /// As [`Session::write`].
-    pub(super) async fn settle(&mut self) -> Result<()> {
+    pub(in crate::session) async fn settle(&mut self) -> Result<()> {
         match self.open.take() {
             Some(open) => self.write_batches(open.finish()).await,
             None => Ok(()),
@@ -188,7 +192,7 @@ impl Session {
     }
 
     /// INSERT that the general parser read.
-    pub(super) async fn insert(&mut self, mut insert: Insert, bound: &Bound<'_>) -> Result<String> {
+    pub(in crate::session) async fn insert(&mut self, mut insert: Insert, bound: &Bound<'_>) -> Result<String> {
         refuse_clauses(&insert)?;
         insert.targets.iter_mut().try_for_each(|target| self.as_select(target))?;
         for using in insert.targets.iter_mut().filter_map(|target| target.using.as_mut()) {
@@ -258,7 +262,11 @@ impl Session {
     }
 
     /// A table with what its database asks of rows.
-    pub(super) fn resolved(&self, database: &model::catalog::Database, table: model::schema::Table) -> Resolved {
+    pub(in crate::session) fn resolved(
+        &self,
+        database: &model::catalog::Database,
+        table: model::schema::Table,
+    ) -> Resolved {
         let options = &database.options;
         let suid = match &table {
             model::schema::Table::Relation(relation) => relation.suid,
@@ -270,7 +278,7 @@ impl Session {
     }
 
     /// Returns how the session reads literals in VALUES and TAGS.
-    pub(super) fn literal_rules(&self) -> LiteralRules {
+    pub(in crate::session) fn literal_rules(&self) -> LiteralRules {
         let settings = self.settings.now();
         LiteralRules { is_lenient: settings.tdengine_functions(), tdengine_results: settings.tdengine_results() }
     }
@@ -330,7 +338,7 @@ impl Session {
     }
 
     /// The values of parameters as queries take them.
-    pub(super) fn parameter_values(&self, bound: &Bound<'_>) -> Result<Vec<ScalarValue>> {
+    pub(in crate::session) fn parameter_values(&self, bound: &Bound<'_>) -> Result<Vec<ScalarValue>> {
         let settings = self.value_settings();
         (0..bound.values.len()).map_while(|at| bound.value(at, &settings)).map(|(_, value)| value).collect()
     }
@@ -358,7 +366,11 @@ impl<'a> Bound<'a> {
 
 impl Bound<'_> {
     /// The type and value of one parameter as queries take it.
-    pub(super) fn value(&self, at: usize, settings: &pgvalue::ValueSettings) -> Option<(PgType, Result<ScalarValue>)> {
+    pub(in crate::session) fn value(
+        &self,
+        at: usize,
+        settings: &pgvalue::ValueSettings,
+    ) -> Option<(PgType, Result<ScalarValue>)> {
         let (parameter, pg_type) = (self.values.get(at)?, *self.types.get(at)?);
         let value = match &parameter.value {
             Some(bytes) => pgvalue::decode(pg_type, parameter.binary, bytes, settings),
@@ -404,7 +416,7 @@ impl Bound<'_> {
 }
 
 /// The type that clients see of a column.
-pub(super) fn column_type(data_type: DataType) -> PgType {
+pub(in crate::session) fn column_type(data_type: DataType) -> PgType {
     match data_type {
         DataType::Varchar(_) | DataType::NChar(_) => PgType::VARCHAR,
         DataType::Char(_) => PgType::BPCHAR,

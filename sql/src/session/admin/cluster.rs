@@ -9,12 +9,12 @@ use model::moves::Alert;
 use model::plane::{Command, Reply};
 use model::{DnodeId, Error, Result, VgroupId, error};
 
-use super::Session;
+use crate::session::{Session, resolve};
 use syntax::kill::{self, Target};
 use syntax::statement::{Cluster, DnodeName};
 
 impl Session {
-    pub(super) async fn change_cluster(&mut self, statement: &Cluster) -> Result<String> {
+    pub(in crate::session) async fn change_cluster(&mut self, statement: &Cluster) -> Result<String> {
         let change = match statement {
             Cluster::DropDnode { dnode, force } => {
                 CatalogChange::DropDnode { dnode: self.dnode(dnode).await?, force: *force, automatic: false }
@@ -37,7 +37,7 @@ impl Session {
             }
             Cluster::BalanceLeaders { database } => {
                 let database = match database {
-                    Some(name) => Some(super::resolve::database(self.plane(), name).await?.id),
+                    Some(name) => Some(resolve::database(self.plane(), name).await?.id),
                     None => None,
                 };
                 self.engine.plane.admin(Command::BalanceLeaders(database)).await?;

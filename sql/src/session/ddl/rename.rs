@@ -7,11 +7,11 @@ use model::connection::State;
 use model::plane::{Command, Reply};
 use model::{Catalog, Result, error};
 
-use super::{Session, resolve};
+use crate::session::{Session, resolve};
 use syntax::parser::requalify;
 
 impl Session {
-    pub(super) async fn rename_database(&mut self, old: &str, new: String) -> Result<String> {
+    pub(in crate::session) async fn rename_database(&mut self, old: &str, new: String) -> Result<String> {
         let catalog = self.plane().refresh().await?;
         let database = resolve::database(self.plane(), old).await?;
         self.refuse_open_transactions(old).await?;

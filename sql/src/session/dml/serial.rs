@@ -18,8 +18,8 @@ use model::{ColumnId, Result, SqlState, Suid, error};
 use sqlparser::ast::{self, Expr};
 use tokio::sync::Mutex;
 
-use super::Session;
 use super::insert::Tables;
+use crate::session::Session;
 use syntax::insert::Resolver;
 use syntax::statement::{Insert, InsertSource};
 
@@ -31,7 +31,7 @@ const ASKED_MAX: usize = 3;
 
 /// The numbers of each SERIAL column that this process has taken and not used.
 #[derive(Default)]
-pub(super) struct Serials(Mutex<HashMap<(Suid, ColumnId), Unused>>);
+pub(in crate::session) struct Serials(Mutex<HashMap<(Suid, ColumnId), Unused>>);
 
 /// Numbers, with the term of the table's ownership in which they were taken. In a later term the other cluster may have used them.
 type Unused = (Option<u64>, Range<i64>);

@@ -12,17 +12,17 @@ use model::write::{Keys, RowBatch, TableRef, WriteColumn};
 use model::{ColumnId, Precision, Result, error, fail};
 use sqlparser::ast::{self, Expr};
 
-use super::Session;
 use super::delete::{texts, ticks};
-use super::resolve::{self, Resolved};
 use crate::error::from_datafusion;
+use crate::session::Session;
+use crate::session::resolve::{self, Resolved};
 use crate::staging::Whole;
 use syntax::insert::Batch;
 use syntax::statement::ChangedTable;
 use syntax::visit::visit_expressions;
 
 impl Session {
-    pub(super) async fn update(
+    pub(in crate::session) async fn update(
         &mut self,
         table: &ChangedTable,
         assignments: Vec<(String, Expr)>,

@@ -7,14 +7,14 @@ use model::catalog::CatalogChange;
 use model::schema::{Column, Relation, RelationKind, Table};
 use model::{ColumnId, DataType, Result, Suid, error};
 
-use super::insert::Tables;
-use super::{Session, resolve};
+use crate::session::dml::insert::Tables;
+use crate::session::{Session, resolve};
 use syntax::pgtype::PgType;
 use syntax::pgvalue::numeric::Shown;
 use syntax::statement::{CreateTable, CreateTableAs, InsertSource, InsertTarget};
 
 impl Session {
-    pub(super) async fn create_table_as(&mut self, of: CreateTableAs) -> Result<String> {
+    pub(in crate::session) async fn create_table_as(&mut self, of: CreateTableAs) -> Result<String> {
         let CreateTableAs { mut create, names, query, empty } = of;
         let done = "CREATE TABLE AS".to_owned();
         if self.exists_already(&create.table, create.if_not_exists).await? {
@@ -58,7 +58,7 @@ impl Session {
 
     /// The table as it will be, for its rows to gather.
     async fn coming(&self, create: &CreateTable) -> Result<Tables> {
-        let kind = super::ddl::relation_kind(create)?;
+        let kind = super::relation_kind(create)?;
         let database = resolve::database_of(self.plane(), &self.database, &create.table).await?;
         // As the catalog numbers them.
         let mut id = if kind == RelationKind::Plain { ColumnId::KEY.next() } else { ColumnId::KEY };
@@ -85,7 +85,7 @@ impl Session {
 }
 
 /// The type of a column that holds values of a query's column.
-pub(super) fn column_of(pg_type: PgType, arrow: &Arrow) -> Result<DataType> {
+pub(in crate::session) fn column_of(pg_type: PgType, arrow: &Arrow) -> Result<DataType> {
     Ok(match pg_type {
         PgType::BOOL => DataType::Bool,
         PgType::INT2 => DataType::SmallInt,
