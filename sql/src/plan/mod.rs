@@ -4,54 +4,36 @@
 //! Start reading at [`Planner::plan_query`]. Only the lookup of names is asynchronous; what follows is a pure function of
 //! the statement, the resolved names and the [`PlanContext`].
 
-mod apart;
-mod around;
-pub(crate) mod aside;
 pub mod coerce;
 pub(crate) mod constant;
 mod covered;
 pub(crate) mod dependent;
 mod depth;
 pub(crate) mod direct;
-mod duplicates;
 mod explain;
-mod false_orders;
-mod fence;
 pub mod fill;
-mod filters;
-mod gather;
-mod having;
 mod lateral;
 mod latest;
-mod lists;
-mod lost_orders;
-mod merge_joins;
-mod merges;
 mod nearest;
 mod nested;
-mod offsets;
 mod origin;
 mod outer_aggregates;
 mod output;
 mod parameters;
-mod per_row;
 mod places;
 mod planned;
 mod provider;
 pub mod pushdown;
 mod rules;
-mod running;
+mod runtime;
 mod scans;
-mod spills;
 mod state;
 mod states;
 pub mod template;
 #[cfg(test)]
 mod tests;
-mod top_rows;
 pub mod types;
 mod views;
-mod walks;
 
 use std::sync::Arc;
 
@@ -77,9 +59,9 @@ use crate::lower::{Lowered, lower};
 use crate::memory::admission::Slot;
 use crate::memory::{Memory, PlannerSettings};
 use crate::tables::{Layouts, PlanContext, names, system};
-use apart::apart;
-use aside::Aside;
-use running::Running;
+use runtime::apart::apart;
+use runtime::aside::Aside;
+use runtime::running::Running;
 use state::QueryState;
 use states::States;
 use syntax::pgtype::PgType;
@@ -208,7 +190,7 @@ impl Planner {
         query: &ast::Query,
     ) -> Result<LogicalPlan> {
         let mut provider = provider::Provider::new(state, &lowered.tables, context);
-        provider.expr_planners.insert(0, Arc::new(duplicates::DistinctNames::default()));
+        provider.expr_planners.insert(0, Arc::new(rules::duplicates::DistinctNames::default()));
         let options = ParserOptions {
             parse_float_as_decimal: true,
             enable_ident_normalization: true,
@@ -223,7 +205,7 @@ impl Planner {
             },
         };
         let planner = SqlToRel::new_with_options(&provider, options);
-        let plan = duplicates::plan_with_distinct_keys(&lowered.query, |query| {
+        let plan = rules::duplicates::plan_with_distinct_keys(&lowered.query, |query| {
             let mut planning = PlannerContext::new().with_prepare_param_data_types(parameters.clone());
             planner.sql_statement_to_plan_with_context(ast::Statement::Query(Box::new(query)), &mut planning)
         });
@@ -281,7 +263,7 @@ impl Planner {
         let splitting = self.plane.catalog().parts().next().is_some();
         let (state, plan) = self.physical(planned, values.clone(), true).await?;
         let schema = plan.schema();
-        let joins = spills::has_hash_join(&plan);
+        let joins = rules::spills::has_hash_join(&plan);
         let mut stream = self.run(plan, state.task_ctx(), planned.context.deadline)?;
         if !joins && !splitting {
             return Ok((schema, stream));
@@ -322,7 +304,7 @@ impl Planner {
         let entered = threads.enter();
         let running = Running::start(&self.memory, plan, tasks, Arc::clone(&slot))?;
         drop(entered);
-        let stream = apart(gather::gathered(running.rows()), slot, &threads, self.memory.clone());
+        let stream = apart(rules::gather::gathered(running.rows()), slot, &threads, self.memory.clone());
         // Whoever fetches behind the end finds it again.
         Ok(within(stream, deadline).fuse().boxed())
     }

@@ -23,8 +23,8 @@ use model::aggregate::{Aggregate, AggregateRequest, Function, SeriesKey};
 use model::scan::{Output, RowsRequest, ScanRequest};
 use model::{ColumnId, TimeRange, error};
 
-use super::around::{Rule, around};
 use super::origin::{origin, over};
+use super::rules::around::{Rule, around};
 use crate::asynchronous::asynchronous;
 use crate::error::to_datafusion;
 use crate::exec::nearest::{NearestExec, Reach, Side};

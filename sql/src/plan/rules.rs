@@ -1,16 +1,30 @@
 //! Chooses the optimizer's rules: DataFusion's, our corrections of them, and our own.
 
+pub(super) mod around;
+pub(super) mod duplicates;
+mod false_orders;
+mod fence;
+mod filters;
+pub(super) mod gather;
+mod having;
+mod lists;
+mod lost_orders;
+mod merge_joins;
+mod merges;
+mod offsets;
+mod per_row;
+pub(super) mod spills;
+mod top_rows;
+mod walks;
+
 use std::sync::Arc;
 
 use datafusion::optimizer::Optimizer;
 use datafusion::physical_optimizer::optimizer::PhysicalOptimizer;
 
-use super::around::{PhysicalRule, Rule};
-use super::aside::Heeding;
-use super::{
-    duplicates, false_orders, filters, gather, having, lists, lost_orders, merge_joins, merges, nearest, offsets,
-    per_row, pushdown, spills, top_rows, walks,
-};
+use super::runtime::aside::Heeding;
+use super::{nearest, pushdown};
+use around::{PhysicalRule, Rule};
 
 /// Logical rules that change nothing in a query of one table without subqueries.
 const FOR_SEVERAL_TABLES: [&str; 13] = [

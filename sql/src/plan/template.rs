@@ -43,8 +43,8 @@ use parking_lot::Mutex;
 use sqlparser::ast;
 
 use super::latest::has_narrowed_scan;
+use super::rules::spills::has_hash_join;
 use super::scans::{all_nodes, list_scans, number_scans};
-use super::spills::has_hash_join;
 use super::states::{Shape, fit, is_narrow};
 use super::{Planned, Planner, in_time, unplannable};
 use crate::exec::aggregate::VgroupAggregateExec;

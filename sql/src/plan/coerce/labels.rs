@@ -20,8 +20,8 @@ use super::fields::{field_of, type_of};
 use crate::functions::concatenation::TEXTCAT;
 use crate::functions::pg::labelled::{Label, labelled};
 use crate::functions::pg::{MAYBE, given};
-use crate::plan::aside::go_on;
 use crate::plan::dependent::is_lateral;
+use crate::plan::runtime::aside::go_on;
 use syntax::pgtype::PgType;
 
 /// One for each column.

@@ -45,7 +45,7 @@ use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{Cast, Expr, ExprSchemable, LogicalPlan, Operator, Subquery};
 use sqlparser::ast::BinaryOperator;
 
-use super::aside::go_on;
+use super::runtime::aside::go_on;
 use super::types::Typed;
 use crate::functions::chain;
 use crate::functions::pg::{MAYBE, is_conversion, maybe};

@@ -23,7 +23,7 @@ use datafusion::logical_expr::{
 
 use super::{distinct, outer_columns, same};
 use crate::error::{to_datafusion, unsupported_subquery};
-use crate::plan::aside::go_on;
+use crate::plan::runtime::aside::go_on;
 
 /// The values from outside that a subquery is computed for.
 pub(super) struct Outside<'a> {

@@ -18,8 +18,8 @@ use datafusion::logical_expr::utils::{grouping_set_to_exprlist, merge_schema};
 use datafusion::logical_expr::{Distinct, Expr, LogicalPlan, Projection};
 
 use super::aggregate;
-use crate::plan::aside::go_on;
 use crate::plan::dependent::is_lateral;
+use crate::plan::runtime::aside::go_on;
 use crate::tables::PlanContext;
 use class::{Class, Classifier};
 

@@ -68,7 +68,7 @@ fn row_bytes(schema: &SchemaRef) -> usize {
 }
 
 /// Whether there is a join in a plan that holds one side in memory, where sorting both would do.
-pub(super) fn has_hash_join(plan: &Arc<dyn ExecutionPlan>) -> bool {
+pub(in crate::plan) fn has_hash_join(plan: &Arc<dyn ExecutionPlan>) -> bool {
     let is = plan.downcast_ref::<HashJoinExec>().is_some_and(|join| !join.null_aware);
     is || plan.children().into_iter().any(has_hash_join)
 }

@@ -12,10 +12,10 @@ use datafusion::physical_plan::windows::WindowAggExec;
 use model::ColumnId;
 use model::scan::{Order, Output};
 
-use super::origin::{origin, over};
 use crate::exec::nearest::NearestExec;
 use crate::exec::scan::VgroupScanExec;
 use crate::exec::walk::{Feed, WalkExec};
+use crate::plan::origin::{origin, over};
 
 /// The rule, before DataFusion's.
 #[derive(Debug)]

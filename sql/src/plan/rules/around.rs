@@ -10,12 +10,12 @@ use datafusion::optimizer::{ApplyOrder, OptimizerConfig, OptimizerRule};
 use datafusion::physical_optimizer::PhysicalOptimizerRule;
 use datafusion::physical_plan::ExecutionPlan;
 
-pub(super) type Rule = Arc<dyn OptimizerRule + Send + Sync>;
+pub(in crate::plan) type Rule = Arc<dyn OptimizerRule + Send + Sync>;
 
 type Apply = fn(&Rule, LogicalPlan, &dyn OptimizerConfig) -> Result<Transformed<LogicalPlan>>;
 
 /// The rule as `apply` applies it if it has this name, else as it is.
-pub(super) fn around(rule: Rule, name: &str, apply: Apply) -> Rule {
+pub(in crate::plan) fn around(rule: Rule, name: &str, apply: Apply) -> Rule {
     if rule.name() == name { Arc::new(Around { rule, apply }) } else { rule }
 }
 

@@ -39,7 +39,7 @@ struct Gathering<E> {
 
 /// The same rows in fewer batches. Nobody waits for a row that is there: only what comes without waiting is put together,
 /// and never more rows than have gone on before, because the reader may want only a few of very many.
-pub(super) fn gathered(rows: RowStream) -> RowStream {
+pub(in crate::plan) fn gathered(rows: RowStream) -> RowStream {
     gather(rows, ROWS_MAX, |fault| Error::internal(fault.to_string()))
 }
 

@@ -14,12 +14,12 @@ use parking_lot::Mutex;
 use sqlparser::ast;
 
 use super::around::{Rule, around};
-use super::states::has_subquery;
+use crate::plan::states::has_subquery;
 use syntax::build;
 use syntax::visit::visit_expressions_mut;
 
 /// Plans a query. If keys differ only in a cast, as in `GROUP BY ts::date, ts::time`, plans it again with the types in their names.
-pub(super) fn plan_with_distinct_keys(
+pub(in crate::plan) fn plan_with_distinct_keys(
     query: &ast::Query,
     plan: impl Fn(ast::Query) -> Result<LogicalPlan>,
 ) -> Result<LogicalPlan> {
@@ -59,7 +59,7 @@ fn has_namesake_keys(plan: &LogicalPlan) -> Result<bool> {
 
 /// Gives different aggregates and window functions of one statement different names. Holds the operands seen, by function and name.
 #[derive(Debug, Default)]
-pub(super) struct DistinctNames(Mutex<HashMap<String, Vec<Expr>>>);
+pub(in crate::plan) struct DistinctNames(Mutex<HashMap<String, Vec<Expr>>>);
 
 impl DistinctNames {
     /// Gives an alias to each operand that has the name of a different, earlier one.

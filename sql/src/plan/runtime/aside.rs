@@ -40,20 +40,23 @@ pub(crate) fn go_on() -> DataFusionResult<()> {
 
 /// Where large queries are planned.
 #[derive(Clone, Debug)]
-pub(super) struct Aside {
+pub(in crate::plan) struct Aside {
     places: Arc<Semaphore>,
     threads: Option<Handle>,
 }
 
 impl Aside {
     /// `threads` has them; None: the caller's runtime.
-    pub(super) fn new(threads: Option<Handle>) -> Self {
+    pub(in crate::plan) fn new(threads: Option<Handle>) -> Self {
         Self { places: Arc::new(Semaphore::new(PLACES)), threads }
     }
 
     /// Runs `work` on a thread of its own, with room for deep trees, when there is a place for it. May be dropped at any time:
     /// the work then ends at the next step that asks, and gives its place back.
-    pub(super) async fn run<T: Send + 'static>(&self, work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
+    pub(in crate::plan) async fn run<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> Result<T> + Send + 'static,
+    ) -> Result<T> {
         let waiting = Arc::new(());
         let place = Arc::clone(&self.places).acquire_owned().await.map_err(Error::internal)?;
         let watched = Arc::downgrade(&waiting);
@@ -91,7 +94,7 @@ impl Drop for Watch {
 
 /// A rule that is not applied any more once nobody waits for the plan.
 #[derive(Debug)]
-pub(super) struct Heeding<R: ?Sized>(pub(super) Arc<R>);
+pub(in crate::plan) struct Heeding<R: ?Sized>(pub(in crate::plan) Arc<R>);
 
 impl OptimizerRule for Heeding<dyn OptimizerRule + Send + Sync> {
     fn name(&self) -> &str {

@@ -76,7 +76,7 @@ async fn reader<T>(ready: impl Future<Output = T>, slot: &Slot) -> T {
 
 /// Runs a stream in a task of its own, so that a reader is never held up by work that does not yield: it can stop waiting
 /// at once. Dropping the result ends the task at its next yield, and tells work that does not yield.
-pub(super) fn apart(mut stream: RowStream, slot: Arc<Slot>, threads: &Handle, memory: Memory) -> RowStream {
+pub(in crate::plan) fn apart(mut stream: RowStream, slot: Arc<Slot>, threads: &Handle, memory: Memory) -> RowStream {
     struct Running(Option<JoinHandle<()>>, Arc<Slot>);
     impl Drop for Running {
         fn drop(&mut self) {

@@ -26,7 +26,7 @@ use crate::memory::work::Scoped;
 use crate::memory::{Memory, Spilling};
 
 /// The plan, its rows, and what it may hold. Fields are dropped in this order.
-pub(super) struct Running {
+pub(in crate::plan) struct Running {
     rows: SendableRecordBatchStream,
     spilling: Spilling,
     plan: Arc<dyn ExecutionPlan>,
@@ -38,7 +38,7 @@ pub(super) struct Running {
 
 impl Running {
     /// Begins to run a plan, where tasks can be spawned: operators have some of their own from the beginning.
-    pub(super) fn start(
+    pub(in crate::plan) fn start(
         memory: &Memory,
         plan: Arc<dyn ExecutionPlan>,
         tasks: Arc<TaskContext>,
@@ -72,7 +72,7 @@ impl Running {
     }
 
     /// The rows.
-    pub(super) fn rows(mut self) -> RowStream {
+    pub(in crate::plan) fn rows(mut self) -> RowStream {
         let begun = async move {
             loop {
                 let first = tokio::select! {
