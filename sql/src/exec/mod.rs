@@ -1,6 +1,7 @@
 //! The operators that DataFusion lacks. Start reading at [`scan`], the leaf of every plan over our tables.
 
 pub mod aggregate;
+pub(crate) mod boilerplate;
 pub(crate) mod end_rows;
 pub mod fill;
 pub mod gapfill;

@@ -16,7 +16,7 @@ use datafusion::execution::TaskContext;
 use datafusion::physical_expr::{Distribution, EquivalenceProperties, LexOrdering, OrderingRequirements, PhysicalExpr};
 use datafusion::physical_plan::distribution_requirements::InputDistributionRequirements;
 use datafusion::physical_plan::execution_plan::{Boundedness, EmissionType};
-use datafusion::physical_plan::metrics::{ExecutionPlanMetricsSet, MetricsSet, SpillMetrics};
+use datafusion::physical_plan::metrics::{ExecutionPlanMetricsSet, SpillMetrics};
 use datafusion::physical_plan::sorts::sort::SortExec;
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::{
@@ -24,6 +24,7 @@ use datafusion::physical_plan::{
     apply_expression_roots,
 };
 
+use super::boilerplate::plan_methods;
 use super::runs::ascending;
 use crate::functions::numbers;
 use merge::Merge;
@@ -121,13 +122,7 @@ impl DisplayAs for NearestExec {
 }
 
 impl ExecutionPlan for NearestExec {
-    fn name(&self) -> &'static str {
-        "NearestExec"
-    }
-
-    fn properties(&self) -> &Arc<PlanProperties> {
-        &self.properties
-    }
+    plan_methods!(name = "NearestExec", properties, metrics);
 
     fn children(&self) -> Vec<&Arc<dyn ExecutionPlan>> {
         self.sides.iter().map(|side| &side.input).collect()
@@ -157,10 +152,6 @@ impl ExecutionPlan for NearestExec {
         let mut sides = self.sides.clone();
         sides.iter_mut().zip(children).for_each(|(side, input)| side.input = input);
         Ok(Arc::new(Self::new(sides, self.reach, self.schema())))
-    }
-
-    fn metrics(&self) -> Option<MetricsSet> {
-        Some(self.metrics.clone_inner())
     }
 
     fn execute(&self, at: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {

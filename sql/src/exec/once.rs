@@ -16,7 +16,7 @@ use datafusion::datasource::{TableProvider, TableType, provider_as_source};
 use datafusion::execution::TaskContext;
 use datafusion::execution::memory_pool::{MemoryConsumer, MemoryReservation};
 use datafusion::logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder, SubqueryAlias};
-use datafusion::physical_expr::{EquivalenceProperties, PhysicalExpr};
+use datafusion::physical_expr::EquivalenceProperties;
 use datafusion::physical_plan::execution_plan::{Boundedness, EmissionType};
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::{
@@ -29,6 +29,7 @@ use model::scan::cell_bytes;
 use tokio::sync::OnceCell;
 
 use crate::asynchronous::asynchronous;
+use crate::exec::boilerplate::plan_methods;
 
 /// A plan as a table, whose scans all give the same rows: those of the one time that it runs.
 fn table(plan: LogicalPlan, name: &str) -> Result<LogicalPlan> {
@@ -136,29 +137,8 @@ impl DisplayAs for OnceExec {
 }
 
 impl ExecutionPlan for OnceExec {
-    fn name(&self) -> &'static str {
-        "OnceExec"
-    }
-
-    fn properties(&self) -> &Arc<PlanProperties> {
-        &self.properties
-    }
-
-    /// None: what is below belongs to other readers, too.
-    fn children(&self) -> Vec<&Arc<dyn ExecutionPlan>> {
-        Vec::new()
-    }
-
-    fn apply_expressions(
-        &self,
-        _: &mut dyn FnMut(&Arc<dyn PhysicalExpr>) -> Result<TreeNodeRecursion>,
-    ) -> Result<TreeNodeRecursion> {
-        Ok(TreeNodeRecursion::Continue)
-    }
-
-    fn with_new_children(self: Arc<Self>, _: Vec<Arc<dyn ExecutionPlan>>) -> Result<Arc<dyn ExecutionPlan>> {
-        Ok(self)
-    }
+    // It is a leaf because its input also belongs to other readers.
+    plan_methods!(name = "OnceExec", properties, leaf, no_expressions);
 
     fn execute(&self, _: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
         let (input, made, columns) = (Arc::clone(&self.input), Arc::clone(&self.made), self.columns.clone());

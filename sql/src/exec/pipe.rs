@@ -4,15 +4,15 @@ use std::fmt;
 use std::sync::Arc;
 
 use datafusion::arrow::array::RecordBatch;
-use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::common::{Result, internal_err};
 use datafusion::execution::TaskContext;
-use datafusion::physical_expr::PhysicalExpr;
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::{
     DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties, SendableRecordBatchStream,
 };
 use futures::stream::BoxStream;
+
+use crate::exec::boilerplate::plan_methods;
 
 /// What is done to the batches of each partition.
 pub(crate) type Pipe = fn(SendableRecordBatchStream, &TaskContext) -> BoxStream<'static, Result<RecordBatch>>;
@@ -36,6 +36,8 @@ impl DisplayAs for PipeExec {
 }
 
 impl ExecutionPlan for PipeExec {
+    plan_methods!(one_input, no_expressions);
+
     fn name(&self) -> &'static str {
         self.name
     }
@@ -44,19 +46,8 @@ impl ExecutionPlan for PipeExec {
         self.input.properties()
     }
 
-    fn children(&self) -> Vec<&Arc<dyn ExecutionPlan>> {
-        vec![&self.input]
-    }
-
     fn maintains_input_order(&self) -> Vec<bool> {
         vec![true]
-    }
-
-    fn apply_expressions(
-        &self,
-        _: &mut dyn FnMut(&Arc<dyn PhysicalExpr>) -> Result<TreeNodeRecursion>,
-    ) -> Result<TreeNodeRecursion> {
-        Ok(TreeNodeRecursion::Continue)
     }
 
     fn with_new_children(self: Arc<Self>, mut children: Vec<Arc<dyn ExecutionPlan>>) -> Result<Arc<dyn ExecutionPlan>> {

@@ -13,7 +13,7 @@ use datafusion::common::{Result, internal_err};
 use datafusion::execution::TaskContext;
 use datafusion::physical_expr::PhysicalExpr;
 use datafusion::physical_optimizer::PhysicalOptimizerRule;
-use datafusion::physical_plan::metrics::{BaselineMetrics, ExecutionPlanMetricsSet, MetricsSet};
+use datafusion::physical_plan::metrics::{BaselineMetrics, ExecutionPlanMetricsSet};
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::windows::{BoundedWindowAggExec, StandardWindowExpr, WindowUDFExpr};
 use datafusion::physical_plan::{
@@ -21,6 +21,8 @@ use datafusion::physical_plan::{
     apply_expression_roots,
 };
 use futures::StreamExt;
+
+use crate::exec::boilerplate::plan_methods;
 
 type Plan = Arc<dyn ExecutionPlan>;
 
@@ -149,17 +151,7 @@ impl DisplayAs for RankExec {
 }
 
 impl ExecutionPlan for RankExec {
-    fn name(&self) -> &'static str {
-        "RankExec"
-    }
-
-    fn properties(&self) -> &Arc<PlanProperties> {
-        &self.properties
-    }
-
-    fn children(&self) -> Vec<&Plan> {
-        vec![&self.input]
-    }
+    plan_methods!(name = "RankExec", properties, one_input, metrics);
 
     fn apply_expressions(
         &self,
@@ -181,9 +173,5 @@ impl ExecutionPlan for RankExec {
             operator.rank_batch(&batch?, &mut state).inspect(|batch| baseline.record_output(batch.num_rows()))
         });
         Ok(Box::pin(RecordBatchStreamAdapter::new(self.schema(), batches)))
-    }
-
-    fn metrics(&self) -> Option<MetricsSet> {
-        Some(self.metrics.clone_inner())
     }
 }

@@ -16,7 +16,7 @@ use datafusion::physical_expr::expressions::Column;
 use datafusion::physical_expr::{EquivalenceProperties, PhysicalExpr, PhysicalSortExpr};
 use datafusion::physical_plan::execution_plan::{Boundedness, EmissionType};
 use datafusion::physical_plan::filter_pushdown::{ChildPushdownResult, FilterPushdownPhase, FilterPushdownPropagation};
-use datafusion::physical_plan::metrics::{BaselineMetrics, ExecutionPlanMetricsSet, MetricsSet};
+use datafusion::physical_plan::metrics::{BaselineMetrics, ExecutionPlanMetricsSet};
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::{
     DisplayAs, DisplayFormatType, ExecutionPlan, Partitioning, PlanProperties, SendableRecordBatchStream,
@@ -27,6 +27,7 @@ use model::aggregate::AggregateRequest;
 use model::scan::{ColumnFilter, Order, Output, RowsRequest, ScanRequest, Series, TagsRequest, cell_bytes};
 use model::{ColumnId, DataPlane, TimeRange, VgroupId};
 
+use super::boilerplate::plan_methods;
 use super::end_rows::{End, EndRows};
 use super::time_bounds::SubqueryBound;
 use super::{partners, pieces, reading};
@@ -393,27 +394,13 @@ pub(super) fn describe<'a>(
 }
 
 impl ExecutionPlan for VgroupScanExec {
-    fn name(&self) -> &'static str {
-        "VgroupScanExec"
-    }
-
-    fn properties(&self) -> &Arc<PlanProperties> {
-        &self.properties
-    }
-
-    fn children(&self) -> Vec<&Arc<dyn ExecutionPlan>> {
-        Vec::new()
-    }
+    plan_methods!(name = "VgroupScanExec", properties, leaf, metrics);
 
     fn apply_expressions(
         &self,
         f: &mut dyn FnMut(&Arc<dyn PhysicalExpr>) -> Result<TreeNodeRecursion>,
     ) -> Result<TreeNodeRecursion> {
         apply_expression_roots(&self.awaited, f)
-    }
-
-    fn with_new_children(self: Arc<Self>, _: Vec<Arc<dyn ExecutionPlan>>) -> Result<Arc<dyn ExecutionPlan>> {
-        Ok(self)
     }
 
     /// To be read once more, for another join than the one that it has heard of.
@@ -447,10 +434,6 @@ impl ExecutionPlan for VgroupScanExec {
         // Operators count their batches in rows, of which there are few in each where they are wide.
         let batches = pieces::cut(batches, most);
         Ok(Box::pin(RecordBatchStreamAdapter::new(output, batches)))
-    }
-
-    fn metrics(&self) -> Option<MetricsSet> {
-        Some(self.metrics.clone_inner())
     }
 
     fn statistics_from_inputs(&self, _: &[Arc<Statistics>], args: &StatisticsArgs) -> Result<Arc<Statistics>> {

@@ -10,11 +10,10 @@ use std::sync::{Arc, OnceLock};
 use datafusion::arrow::array::{RecordBatch, RecordBatchOptions};
 use datafusion::arrow::datatypes::SchemaRef;
 use datafusion::common::Result;
-use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::execution::TaskContext;
 use datafusion::physical_expr::aggregate::AggregateFunctionExpr;
 use datafusion::physical_expr::projection::ProjectionExpr;
-use datafusion::physical_expr::{EquivalenceProperties, LexOrdering, PhysicalExpr};
+use datafusion::physical_expr::{EquivalenceProperties, LexOrdering};
 use datafusion::physical_plan::aggregates::{AggregateExec, AggregateMode, PhysicalGroupBy};
 use datafusion::physical_plan::coalesce_partitions::CoalescePartitionsExec;
 use datafusion::physical_plan::coop::CooperativeExec;
@@ -32,6 +31,7 @@ use datafusion::physical_plan::{
 use futures::{StreamExt, TryStreamExt};
 
 use super::aggregate::VgroupAggregateExec;
+use super::boilerplate::plan_methods;
 use super::scan::VgroupScanExec;
 use super::whole::{WholeGroupsExec, finishes, resumed};
 
@@ -279,24 +279,11 @@ impl DisplayAs for ShortExec {
 }
 
 impl ExecutionPlan for ShortExec {
-    fn name(&self) -> &'static str {
-        "ShortExec"
-    }
-
-    fn properties(&self) -> &Arc<PlanProperties> {
-        &self.properties
-    }
+    // It shows no expressions because it is added after all rules have run.
+    plan_methods!(name = "ShortExec", properties, no_expressions);
 
     fn children(&self) -> Vec<&Plan> {
         vec![&self.leaf]
-    }
-
-    fn apply_expressions(
-        &self,
-        _: &mut dyn FnMut(&Arc<dyn PhysicalExpr>) -> Result<TreeNodeRecursion>,
-    ) -> Result<TreeNodeRecursion> {
-        // It is there after all rules have run.
-        Ok(TreeNodeRecursion::Continue)
     }
 
     fn with_new_children(self: Arc<Self>, mut children: Vec<Plan>) -> Result<Plan> {
@@ -328,9 +315,9 @@ mod tests {
     use datafusion::arrow::datatypes::{DataType, Field, Int64Type, Schema};
     use datafusion::functions_aggregate::count::count_udaf;
     use datafusion::functions_aggregate::min_max::max_udaf;
-    use datafusion::physical_expr::PhysicalSortExpr;
     use datafusion::physical_expr::aggregate::AggregateExprBuilder;
     use datafusion::physical_expr::expressions::Column;
+    use datafusion::physical_expr::{PhysicalExpr, PhysicalSortExpr};
 
     use super::*;
 

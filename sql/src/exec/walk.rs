@@ -25,6 +25,7 @@ use datafusion::physical_plan::{
 use futures::TryStreamExt;
 use model::scan::cell_bytes;
 
+use super::boilerplate::plan_methods;
 use super::runs::{ascending, evaluate, runs};
 use crate::functions::walk::{Begin, Walk, Walker};
 
@@ -95,13 +96,7 @@ impl DisplayAs for WalkExec {
 }
 
 impl ExecutionPlan for WalkExec {
-    fn name(&self) -> &'static str {
-        "WalkExec"
-    }
-
-    fn properties(&self) -> &Arc<PlanProperties> {
-        &self.properties
-    }
+    plan_methods!(name = "WalkExec", properties);
 
     fn children(&self) -> Vec<&Arc<dyn ExecutionPlan>> {
         if self.feed == Feed::Sealed { Vec::new() } else { vec![&self.input] }
