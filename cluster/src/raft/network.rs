@@ -328,6 +328,7 @@ fn files_below(directory: &Path) -> std::io::Result<Vec<PathBuf>> {
 }
 
 /// Returns whether an encoded [`RaftCall::Append`] contains entries, rather than being a heartbeat.
+#[cfg(test)]
 pub(crate) fn brings_entries(append: &[u8]) -> bool {
     decode::<AppendEntriesRequest<Types>>(append).is_ok_and(|append| !append.entries.is_empty())
 }

@@ -8,9 +8,9 @@ use model::error;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
+use super::encryption::{GSS_REQUEST, REFUSED, SSL_REQUEST};
 use super::frame::Input;
 use super::output::Output;
-use super::startup::{GSS_REQUEST, REFUSED, SSL_REQUEST};
 
 /// The interval between two checks of whether startup is waiting. A client of a server that is starting normally is
 /// left in the backlog, and is served shortly.

@@ -9,8 +9,11 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use super::lobby::Guest;
-use super::startup::{GSS_REQUEST, REFUSED, SSL_REQUEST};
 
+pub(super) const SSL_REQUEST: u32 = 80_877_103;
+pub(super) const GSS_REQUEST: u32 = 80_877_104;
+/// The response that declines a request for encryption.
+pub(super) const REFUSED: &[u8] = b"N";
 /// The response that accepts a request for TLS. The handshake follows.
 const TAKEN: &[u8] = b"S";
 /// The size of a request for encryption: a length and a code. No startup packet is shorter.

@@ -3,6 +3,7 @@
 //! Start reading at [`scan`], the leaf of every plan that reads our tables.
 
 pub mod aggregate;
+pub(crate) mod boilerplate;
 pub(crate) mod end_rows;
 pub mod fill;
 pub mod gapfill;

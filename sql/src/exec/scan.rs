@@ -17,7 +17,7 @@ use datafusion::physical_expr::expressions::Column;
 use datafusion::physical_expr::{EquivalenceProperties, PhysicalExpr, PhysicalSortExpr};
 use datafusion::physical_plan::execution_plan::{Boundedness, EmissionType};
 use datafusion::physical_plan::filter_pushdown::{ChildPushdownResult, FilterPushdownPhase, FilterPushdownPropagation};
-use datafusion::physical_plan::metrics::{BaselineMetrics, ExecutionPlanMetricsSet, MetricsSet};
+use datafusion::physical_plan::metrics::{BaselineMetrics, ExecutionPlanMetricsSet};
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::{
     DisplayAs, DisplayFormatType, ExecutionPlan, Partitioning, PlanProperties, SendableRecordBatchStream,
@@ -28,6 +28,7 @@ use model::aggregate::AggregateRequest;
 use model::scan::{ColumnFilter, Order, Output, RowsRequest, ScanRequest, Series, TagsRequest, cell_bytes};
 use model::{ColumnId, DataPlane, TimeRange, VgroupId};
 
+use super::boilerplate::plan_methods;
 use super::end_rows::{End, EndRows};
 use super::time_bounds::SubqueryBound;
 use super::{partners, pieces, reading};
@@ -406,27 +407,13 @@ pub(super) fn describe<'a>(
 }
 
 impl ExecutionPlan for VgroupScanExec {
-    fn name(&self) -> &'static str {
-        "VgroupScanExec"
-    }
-
-    fn properties(&self) -> &Arc<PlanProperties> {
-        &self.properties
-    }
-
-    fn children(&self) -> Vec<&Arc<dyn ExecutionPlan>> {
-        Vec::new()
-    }
+    plan_methods!(name = "VgroupScanExec", properties, leaf, metrics);
 
     fn apply_expressions(
         &self,
         f: &mut dyn FnMut(&Arc<dyn PhysicalExpr>) -> Result<TreeNodeRecursion>,
     ) -> Result<TreeNodeRecursion> {
         apply_expression_roots(&self.awaited, f)
-    }
-
-    fn with_new_children(self: Arc<Self>, _: Vec<Arc<dyn ExecutionPlan>>) -> Result<Arc<dyn ExecutionPlan>> {
-        Ok(self)
     }
 
     /// Drops the dynamic filters, because the next execution belongs to a different instance of the join.
@@ -460,10 +447,6 @@ impl ExecutionPlan for VgroupScanExec {
         // per batch, because operators measure batches in rows and the limit is low for wide rows.
         let batches = pieces::cut(batches, most);
         Ok(Box::pin(RecordBatchStreamAdapter::new(output, batches)))
-    }
-
-    fn metrics(&self) -> Option<MetricsSet> {
-        Some(self.metrics.clone_inner())
     }
 
     fn statistics_from_inputs(&self, _: &[Arc<Statistics>], args: &StatisticsArgs) -> Result<Arc<Statistics>> {

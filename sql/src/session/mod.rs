@@ -3,46 +3,21 @@
 //! The server drives a session: it calls [`Session::parse`], and then [`Session::prepare`] and [`Session::execute`] for
 //! each statement. This module does not deal with sockets or protocol messages. Start reading at [`Session::execute`].
 
-mod backup;
-mod claims;
-mod cluster;
-mod coerce;
-mod compact;
-mod create_as;
+mod admin;
 mod cursor;
 mod ddl;
-mod delete;
+mod dml;
 mod execute;
-mod fill;
-mod insert;
-mod lifetime;
 mod near;
-mod own_rows;
-mod plain;
 mod plan_cache;
-mod presets;
 mod queries;
-mod query_rows;
-mod read_only;
 mod refusal;
-mod remote;
-mod rename;
-mod replaced;
-mod replica;
 mod resolve;
 mod role;
-mod serial;
 mod show;
-mod staged;
-mod tags;
 #[cfg(test)]
 mod tests;
-mod transact;
-mod transaction;
-mod unique;
-mod update;
-mod users;
-mod verify;
+mod txn;
 
 use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
@@ -57,7 +32,7 @@ use tokio::time::Instant;
 
 pub use cursor::Kept;
 pub use plan_cache::PlanCounts;
-pub use transaction::HELD_BYTES_MAX;
+pub use txn::transaction::HELD_BYTES_MAX;
 
 use crate::catalogs::{Observer, Variables};
 use crate::memory::Memory;
@@ -88,10 +63,10 @@ pub struct Engine {
     /// The engine's start time, in milliseconds since the epoch.
     started_ms: i64,
     /// The next values of SERIAL columns.
-    serials: serial::Serials,
+    serials: dml::serial::Serials,
     /// Locks on the rows of plain tables that sessions are about to change.
-    rows: claims::Claims<i64>,
-    keys: unique::PrimaryKeys,
+    rows: txn::claims::Claims<i64>,
+    keys: dml::unique::PrimaryKeys,
     /// The source of information about the other sessions.
     observer: OnceLock<Arc<dyn Observer>>,
     /// Cached plans for frequently repeated query texts.
@@ -109,9 +84,9 @@ impl Engine {
     /// Creates an engine that runs statements over `plane`.
     #[must_use]
     pub fn new(plane: Arc<dyn DataPlane>, planner: Planner, scram: Scram) -> Arc<Self> {
-        let (started_ms, serials) = (wall_us() / 1000, serial::Serials::default());
+        let (started_ms, serials) = (wall_us() / 1000, dml::serial::Serials::default());
         let (rows, keys, plans) =
-            (claims::Claims::default(), unique::PrimaryKeys::default(), plan_cache::PlanCache::default());
+            (txn::claims::Claims::default(), dml::unique::PrimaryKeys::default(), plan_cache::PlanCache::default());
         let (observer, stated) = (OnceLock::new(), OnceLock::new());
         Arc::new(Self {
             plane,
@@ -179,7 +154,7 @@ impl Engine {
             Some(error) if superuser => self.known_database(&login).ok_or_else(|| error.clone())?,
             Some(error) => return Err(error.clone()),
         };
-        let restraint = read_only::restraint(&*self.plane, leaderless.is_some());
+        let restraint = txn::read_only::restraint(&*self.plane, leaderless.is_some());
         let notices = leaderless.into_iter().map(|why| Notice {
             severity: "WARNING",
             code: "57P03",
@@ -192,7 +167,7 @@ impl Engine {
             settings.state("session_authorization", &login.user);
             settings.state("is_superuser", if superuser { "on" } else { "off" });
             self.stated.get().into_iter().flatten().for_each(|(name, value)| settings.state(name, value));
-            presets::begin(settings, &self.plane.catalog(), &login, &database)
+            admin::presets::begin(settings, &self.plane.catalog(), &login, &database)
         })?;
         settings.restrain(restraint);
         Ok(Session {
@@ -204,7 +179,7 @@ impl Engine {
             home: database.clone(),
             database,
             settings,
-            transaction: transaction::Transaction::new(self.memory().stage("the writes of a transaction")),
+            transaction: txn::transaction::Transaction::new(self.memory().stage("the writes of a transaction")),
             open: None,
             cursors: HashMap::new(),
             prepared: HashMap::new(),
@@ -259,7 +234,7 @@ pub struct Session {
     told: Arc<Settings>,
     /// The settings at the start of the transaction, which ROLLBACK restores.
     before: Arc<Settings>,
-    transaction: transaction::Transaction,
+    transaction: txn::transaction::Transaction,
     /// Rows from prepared INSERTs that have not been added to the transaction's buffered writes yet.
     open: Option<syntax::insert::template::Open>,
     cursors: HashMap<String, cursor::Cursor>,

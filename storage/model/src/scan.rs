@@ -39,14 +39,17 @@ pub enum ScanRequest {
     Rows(RowsRequest),
     /// Reads one row for each table, with the columns of [`TagsRequest::schema`].
     Tags(TagsRequest),
-    /// Reads the newest row of each table, or the newest value of each column. The result is like that of
-    /// [`ScanRequest::Rows`], with one row for each series.
-    LastValues(LastValuesRequest),
+    /// Keeps the wire number of a removed request, so that the later variants keep theirs.
+    Reserved(Never),
     /// Reads one row of size estimates, with the columns of [`statistics_schema`].
     Statistics(StatisticsRequest),
     /// Reads partial aggregates, with the columns of [`AggregateRequest::schema`].
     Aggregate(AggregateRequest),
 }
+
+/// A type without values. A variant that holds it cannot be constructed or decoded.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub enum Never {}
 
 /// The tables of a relation that a scan reads.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -140,16 +143,6 @@ pub struct TagsRequest {
     pub series: Series,
     /// Whether to return only the sid and the tags, without the name, the uid and the creation time.
     pub bare: bool,
-}
-
-/// A request to read the newest row or values of each table.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct LastValuesRequest {
-    /// The rows to consider. `range` bounds the keys, while `filters`, `conditions`, `order` and `limit` are ignored.
-    pub rows: RowsRequest,
-    /// If true, returns the newest non-NULL value of each column, possibly from different rows. If false, returns the
-    /// newest row.
-    pub per_column: bool,
 }
 
 /// A request to estimate the number of tables, rows and bytes of a relation.

@@ -25,7 +25,7 @@ use datafusion::logical_expr::{
 
 use super::{distinct, outer_columns, same};
 use crate::error::{to_datafusion, unsupported_subquery};
-use crate::plan::aside::go_on;
+use crate::plan::runtime::aside::go_on;
 
 /// The distinct values of the outer columns for which a subquery is computed.
 pub(super) struct Outside<'a> {

@@ -39,11 +39,8 @@ impl Vnode {
     /// Starts the scan for a request. The returned iterator keeps the vnode alive.
     pub(crate) fn scan_now(&self, request: ScanRequest) -> Result<Batches, Halt> {
         let batches: Batches = match request {
-            ScanRequest::Rows(request) => {
-                Box::new(RowsScan::new(self.prepare(&request), request).map(|rows| Ok(rows?.batch)))
-            }
+            ScanRequest::Rows(request) => Box::new(RowsScan::new(self.prepare(&request), request)),
             ScanRequest::Tags(request) => Box::new(self.tags(request)),
-            ScanRequest::LastValues(request) => self.last_values(request)?,
             ScanRequest::Statistics(request) => Box::new(std::iter::once(Ok(self.statistics(&request)))),
             ScanRequest::Aggregate(request) => self.aggregate(request)?,
         };
@@ -195,7 +192,7 @@ impl Prepared {
 }
 
 /// A running scan that returns rows in batches.
-pub(crate) struct RowsScan {
+struct RowsScan {
     prepared: Prepared,
     steps: ScanSteps,
     order: Order,
@@ -212,17 +209,9 @@ pub(crate) struct RowsScan {
     left: usize,
     /// The row limit of the next batch.
     step: usize,
-    /// The row limit of a batch of narrow rows.
-    pub(crate) step_max: usize,
     /// The number of batches so far.
     batches: usize,
     failed: bool,
-}
-
-/// One batch of a row scan, with the sid of each row. It is empty if many rows were examined and none matched.
-pub(crate) struct Rows {
-    pub(crate) batch: RecordBatch,
-    pub(crate) sids: Vec<u32>,
 }
 
 /// The merge of a scan step, ordered either by series or by time.
@@ -263,8 +252,7 @@ impl Tables {
 }
 
 impl RowsScan {
-    /// Creates a scan for `request` over a prepared view. Nothing is read until the first batch is requested.
-    pub(crate) fn new(prepared: Prepared, request: RowsRequest) -> Self {
+    fn new(prepared: Prepared, request: RowsRequest) -> Self {
         let mut columns: Vec<WantedColumn> = Vec::new();
         for output in &request.output {
             if let Output::Column(id) = output
@@ -294,15 +282,15 @@ impl RowsScan {
             precision: request.precision,
             left: request.limit.unwrap_or(usize::MAX),
             step: FIRST_BATCH_ROWS,
-            step_max: BATCH_ROWS_MAX,
             batches: 0,
             failed: false,
             prepared,
         }
     }
 
-    fn next_rows(&mut self) -> Result<Option<Rows>, Halt> {
-        let most = self.left.min(self.step).min(self.step_max);
+    /// Returns the next batch. It is empty if many rows were examined and none matched.
+    fn next_rows(&mut self) -> Result<Option<RecordBatch>, Halt> {
+        let most = self.left.min(self.step);
         if most == 0 {
             return Ok(None);
         }
@@ -334,9 +322,9 @@ impl RowsScan {
             self.prepared.view.restrict_to(self.steps.pending_range());
         }
         let rows = self.assemble(&picks);
-        let bytes: usize = rows.batch.columns().iter().map(column_bytes).sum();
+        let bytes: usize = rows.columns().iter().map(column_bytes).sum();
         if let Some(width) = bytes.checked_div(picks.rows) {
-            self.step = self.step_max.min(BATCH_BYTES / width.max(1)).max(BATCH_ROWS_MIN);
+            self.step = BATCH_ROWS_MAX.min(BATCH_BYTES / width.max(1)).max(BATCH_ROWS_MIN);
         }
         Ok(Some(rows))
     }
@@ -351,10 +339,10 @@ impl RowsScan {
         picks.retain(&mask);
     }
 
-    fn assemble(&self, picks: &Picks) -> Rows {
+    fn assemble(&self, picks: &Picks) -> RecordBatch {
         let sids = picks.sids();
         let columns = self.output.iter().map(|output| self.column(*output, picks, &sids)).collect();
-        Rows { batch: batch(&self.schema, columns, picks.rows), sids }
+        batch(&self.schema, columns, picks.rows)
     }
 
     fn column(&self, output: Output, picks: &Picks, sids: &[u32]) -> ArrayRef {
@@ -372,7 +360,7 @@ impl RowsScan {
 }
 
 impl Iterator for RowsScan {
-    type Item = Result<Rows, Halt>;
+    type Item = Result<RecordBatch, Halt>;
 
     fn next(&mut self) -> Option<Self::Item> {
         if self.failed {

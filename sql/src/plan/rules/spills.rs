@@ -1,0 +1,104 @@
+//! Lets queries finish that need more memory than they have, by replacing operators that cannot spill.
+//!
+//! A sort with a LIMIT keeps that many rows in memory and cannot spill. Above a size limit it is replaced with a full
+//! sort, which can spill ([`LargeLimits`]).
+//!
+//! A hash join cannot spill either. If a query with a hash join runs out of memory before its first row, it is run
+//! again with sort-merge joins ([`super::Planner::execute`]).
+
+use std::sync::Arc;
+
+use datafusion::arrow::datatypes::{DataType, SchemaRef};
+use datafusion::common::Result;
+use datafusion::common::config::ConfigOptions;
+use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode};
+use datafusion::physical_optimizer::PhysicalOptimizerRule;
+use datafusion::physical_plan::ExecutionPlan;
+use datafusion::physical_plan::joins::HashJoinExec;
+use datafusion::physical_plan::limit::LocalLimitExec;
+use datafusion::physical_plan::sorts::sort::SortExec;
+
+/// The rows of one LIMIT may use at most the memory of all queries divided by this number.
+const PARTS: usize = 16;
+/// The assumed size in bytes of a variable-length value.
+const VALUE_BYTES: usize = 256;
+
+/// The rule that replaces a top-k sort with a full sort and a limit if its rows may not fit in memory. It must run
+/// after all rules that look for a limit in a sort.
+#[derive(Debug)]
+pub(super) struct LargeLimits {
+    /// The maximum number of bytes that the rows of one LIMIT may use.
+    most: usize,
+}
+
+impl LargeLimits {
+    /// Creates the rule. `memory_bytes` is the memory available to all queries.
+    pub(super) fn new(memory_bytes: usize) -> Self {
+        Self { most: memory_bytes / PARTS }
+    }
+}
+
+impl PhysicalOptimizerRule for LargeLimits {
+    fn optimize(&self, plan: Arc<dyn ExecutionPlan>, _: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
+        plan.transform_up(|node| {
+            let Some(sort) = node.downcast_ref::<SortExec>() else { return Ok(Transformed::no(node)) };
+            match sort.fetch() {
+                Some(rows) if rows.saturating_mul(row_bytes(&sort.schema())) > self.most => {
+                    let all = Arc::new(sort.with_fetch(None)) as Arc<dyn ExecutionPlan>;
+                    Ok(Transformed::yes(Arc::new(LocalLimitExec::new(all, rows)) as _))
+                }
+                _ => Ok(Transformed::no(node)),
+            }
+        })
+        .data()
+    }
+
+    fn name(&self) -> &'static str {
+        "large_limits"
+    }
+
+    fn schema_check(&self) -> bool {
+        true
+    }
+}
+
+/// Estimates the size of one row in memory.
+fn row_bytes(schema: &SchemaRef) -> usize {
+    let of = |data_type: &DataType| match data_type {
+        DataType::Boolean => 1,
+        other => other.primitive_width().unwrap_or(VALUE_BYTES),
+    };
+    schema.fields().iter().map(|field| of(field.data_type())).sum()
+}
+
+/// Returns whether a plan has a hash join that could be replaced with a sort-merge join.
+pub(in crate::plan) fn has_hash_join(plan: &Arc<dyn ExecutionPlan>) -> bool {
+    let is = plan.downcast_ref::<HashJoinExec>().is_some_and(|join| !join.null_aware);
+    is || plan.children().into_iter().any(has_hash_join)
+}
+
+#[cfg(test)]
+mod tests {
+    use datafusion::arrow::datatypes::{Field, Schema};
+    use datafusion::physical_expr::expressions::Column;
+    use datafusion::physical_expr::{LexOrdering, PhysicalSortExpr};
+    use datafusion::physical_plan::displayable;
+    use datafusion::physical_plan::empty::EmptyExec;
+
+    use super::*;
+
+    #[test]
+    fn only_rows_that_fit_are_held_for_a_limit() {
+        let rule = LargeLimits::new(PARTS * VALUE_BYTES * 10);
+        let planned = |rows: usize| {
+            let schema = Arc::new(Schema::new(vec![Field::new("t", DataType::Utf8, true)]));
+            let order = LexOrdering::new([PhysicalSortExpr::new_default(Arc::new(Column::new("t", 0)))]);
+            let sort = SortExec::new(order.expect("one column"), Arc::new(EmptyExec::new(schema)));
+            let plan = rule.optimize(Arc::new(sort.with_fetch(Some(rows))), &ConfigOptions::default()).expect("a plan");
+            displayable(plan.as_ref()).indent(false).to_string()
+        };
+        assert!(planned(10).starts_with("SortExec: TopK(fetch=10)"), "{}", planned(10));
+        let large = planned(11);
+        assert!(large.starts_with("LocalLimitExec: fetch=11\n  SortExec: expr="), "{large}");
+    }
+}

@@ -1,0 +1,124 @@
+//! Delivers the rows of a query to its reader. The query runs in its own task, slightly ahead of the reader, and queued
+//! batches count against query memory.
+//!
+//! Start reading at [`apart`].
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use datafusion::arrow::array::RecordBatch;
+use datafusion::execution::memory_pool::MemoryReservation;
+use futures::StreamExt;
+use model::Result;
+use model::scan::{RowStream, cell_bytes};
+use tokio::runtime::Handle;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::error::from_datafusion;
+use crate::memory::Memory;
+use crate::memory::admission::Slot;
+
+/// The number of batches by which a query may run ahead of its reader.
+const BATCHES_AHEAD: usize = 2;
+/// After a batch larger than this, in bytes, no further batch is produced until the reader has consumed it.
+const ALONE_BYTES: usize = 2 << 20;
+/// A queued batch larger than this, in bytes, is accounted. It counts twice, because it is also encoded into a message.
+const COUNTED_BYTES: usize = 64 << 10;
+/// How long a memory-intensive query waits for its reader before it releases its slot to another query.
+const READER_MAX: Duration = Duration::from_secs(1);
+/// How long a batch waits for memory that is held for the readers of other queries.
+const ROOM_MAX: Duration = Duration::from_secs(10);
+/// The interval between attempts to reserve that memory.
+const ROOM_STEP: Duration = Duration::from_millis(20);
+
+/// The resources that are released when the reader has consumed a batch: its memory, and the permit to produce the next
+/// batch.
+type Held = (Option<MemoryReservation>, Option<OwnedSemaphorePermit>);
+
+/// A batch that is queued for the reader.
+struct Waiting {
+    batch: Result<RecordBatch>,
+    held: Held,
+}
+
+impl Waiting {
+    async fn new(batch: Result<RecordBatch>, turn: Option<OwnedSemaphorePermit>, memory: &Memory) -> Self {
+        let bytes = batch.as_ref().map_or(0, cell_bytes);
+        let turn = turn.filter(|_| bytes > ALONE_BYTES);
+        if bytes <= COUNTED_BYTES {
+            return Self { batch, held: (None, turn) };
+        }
+        let (room, began) = (memory.query("rows for the client"), Instant::now());
+        loop {
+            match room.try_grow(2 * bytes) {
+                Ok(()) => return Self { batch, held: (Some(room), turn) },
+                Err(fault) if began.elapsed() >= ROOM_MAX => {
+                    return Self { batch: Err(from_datafusion(fault)), held: (None, turn) };
+                }
+                Err(_) => sleep(ROOM_STEP).await,
+            }
+        }
+    }
+}
+
+/// Waits for the reader of a query. If that takes too long, releases the query's slot so that another query can run.
+async fn reader<T>(ready: impl Future<Output = T>, slot: &Slot) -> T {
+    let mut ready = pin!(ready);
+    match timeout(READER_MAX, ready.as_mut()).await {
+        Ok(ready) => ready,
+        Err(_) => {
+            slot.leave();
+            ready.await
+        }
+    }
+}
+
+/// Runs `stream` in its own task, so that work that does not yield cannot block the reader, which can stop waiting at
+/// any time.
+///
+/// Dropping the returned stream aborts the task at its next yield, and signals cancellation to work that does not
+/// yield.
+pub(in crate::plan) fn apart(mut stream: RowStream, slot: Arc<Slot>, threads: &Handle, memory: Memory) -> RowStream {
+    /// A guard that cancels the query and aborts its task when it is dropped.
+    struct Running(Option<JoinHandle<()>>, Arc<Slot>);
+    impl Drop for Running {
+        fn drop(&mut self) {
+            self.1.end();
+            if let Some(task) = &self.0 {
+                task.abort();
+            }
+        }
+    }
+    let (sender, receiver) = mpsc::channel(BATCHES_AHEAD);
+    let (ending, turns) = (Arc::clone(&slot), Arc::new(Semaphore::new(1)));
+    let task = threads.spawn(async move {
+        loop {
+            // The semaphore is never closed.
+            let turn = reader(Arc::clone(&turns).acquire_owned(), &slot).await.ok();
+            let Some(batch) = stream.next().await else { break };
+            let waiting = Waiting::new(batch, turn, &memory).await;
+            match reader(sender.reserve(), &slot).await {
+                Ok(place) => place.send(waiting),
+                Err(_) => break,
+            }
+        }
+    });
+    let begun = (receiver, Running(Some(task), ending), None);
+    Box::pin(futures::stream::unfold(begun, |(mut receiver, mut running, before)| async move {
+        // The reader has consumed the previous batch.
+        drop(before);
+        if let Some(Waiting { batch, held }) = receiver.recv().await {
+            return Some((batch, (receiver, running, Some(held))));
+        }
+        // If the task panicked, the result is incomplete. Report an error instead of the end of the rows.
+        match running.0.take()?.await {
+            Ok(()) => None,
+            Err(failure) => {
+                Some((Err(model::Error::internal(format!("query task failed: {failure}"))), (receiver, running, None)))
+            }
+        }
+    }))
+}

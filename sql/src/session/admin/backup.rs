@@ -1,0 +1,133 @@
+//! BACKUP, RESTORE and WAL_ARCHIVE. The cluster does the work, and the session reports the outcome.
+
+use std::collections::BTreeSet;
+
+use model::backup::{BackupOptions, Order, RestoreOrder, ViewRewriter};
+use model::plane::{Command, Reply};
+use model::schedule::ScheduleChange;
+use model::{Precision, Result, error};
+
+use crate::session::{Session, resolve};
+use syntax::statement::{BackupSchedule, DatabaseOption, TimeBound};
+
+/// Returns the last WAL_ARCHIVE and the last ARCHIVE_INTERVAL among the options.
+pub(in crate::session) fn archive_of(given: &[DatabaseOption]) -> (Option<String>, Option<u32>) {
+    given.iter().fold((None, None), |(url, interval), option| match option {
+        DatabaseOption::WalArchive(url) => (Some(url.clone()), interval),
+        DatabaseOption::ArchiveInterval(seconds) => (url, Some(*seconds)),
+        _ => (url, interval),
+    })
+}
+
+impl Session {
+    /// Sends a backup or recovery command to the cluster and returns `tag` as the command tag.
+    pub(in crate::session) async fn order(&mut self, order: Order, tag: &str) -> Result<String> {
+        self.command(Command::Recovery(order), tag).await
+    }
+
+    /// Sends an admin command to the cluster, forwards its notes to the client as notices, and returns `tag`.
+    pub(in crate::session) async fn command(&mut self, command: Command, tag: &str) -> Result<String> {
+        if let Reply::Notes(notes) = self.engine.plane.admin(command).await? {
+            notes.into_iter().for_each(|note| self.notice("00000", note));
+        }
+        Ok(tag.to_owned())
+    }
+
+    /// Runs BACKUP for the named databases, or for all databases if `names` is empty.
+    pub(in crate::session) async fn back_up(
+        &mut self,
+        names: &[String],
+        options: BackupOptions,
+        new_store: bool,
+    ) -> Result<String> {
+        let mut databases = BTreeSet::new();
+        for name in names {
+            databases.insert(resolve::database(self.plane(), name).await?.id);
+        }
+        if new_store {
+            self.order(Order::NewStore(options.url.clone()), "").await?;
+        }
+        self.order(Order::BackUp { databases: databases.into_iter().collect(), options }, "BACKUP").await
+    }
+
+    /// Runs RESTORE, to the point in time `time` if one is given.
+    pub(in crate::session) async fn restore_databases(
+        &mut self,
+        mut order: RestoreOrder,
+        time: Option<TimeBound>,
+    ) -> Result<String> {
+        order.time_ms = self.milliseconds(time.as_ref())?;
+        order.view_rewriter = Some(ViewRewriter(syntax::parser::requalify));
+        // In RESTORE TABLE, an empty database name stands for the session's current database.
+        if let Some((from, into)) = &mut order.database {
+            [from, into].into_iter().filter(|name| name.is_empty()).for_each(|name| name.clone_from(&self.database));
+        }
+        self.order(Order::Restore(order), "RESTORE").await
+    }
+
+    /// Runs CREATE BACKUP SCHEDULE or DROP BACKUP SCHEDULE.
+    pub(in crate::session) async fn define_schedule(&mut self, mut statement: BackupSchedule) -> Result<String> {
+        if let ScheduleChange::Create { schedule, .. } = &mut statement.change {
+            schedule.at_ms = self.milliseconds(statement.at.as_ref())?.unwrap_or(self.now_us() / 1_000);
+            schedule.databases.sort();
+            schedule.databases.dedup();
+            for name in &schedule.databases {
+                resolve::database(self.plane(), name).await?;
+            }
+        }
+        let tag = statement.tag();
+        self.order(Order::Schedule(statement.change), tag).await
+    }
+
+    /// Parses a time in the session's time zone into milliseconds since the epoch, rounding down.
+    pub(in crate::session) fn milliseconds(&self, time: Option<&TimeBound>) -> Result<Option<i64>> {
+        time.map(|time| Ok(self.tick(time, Precision::Micro)?.div_euclid(1_000))).transpose()
+    }
+
+    /// Validates the WAL archive options before anything is changed. `archived` is whether the database already has an
+    /// archive.
+    pub(in crate::session) async fn check_archive(&mut self, given: &[DatabaseOption], archived: bool) -> Result<()> {
+        match archive_of(given) {
+            (Some(url), _) if !url.is_empty() => self.order(Order::Probe(url), "").await.map(drop),
+            (None, Some(_)) if !archived => {
+                Err(error!(InvalidParameterValue, "ARCHIVE_INTERVAL requires a WAL archive")
+                    .with_hint("Specify WAL_ARCHIVE 'url' as well"))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Runs ALTER CLUSTER WAL_ARCHIVE.
+    pub(in crate::session) async fn archive_cluster(&mut self, given: &[DatabaseOption]) -> Result<String> {
+        self.check_archive(given, self.plane().catalog().archival.cluster.is_some()).await?;
+        let (url, interval_s) = archive_of(given);
+        self.order(Order::ArchiveCluster { url, interval_s }, "ALTER CLUSTER").await
+    }
+
+    /// Waits for the first base backup of a new database that uses the cluster's WAL archive because its options
+    /// specify no other.
+    pub(in crate::session) async fn begin_cluster_archive(
+        &mut self,
+        name: &str,
+        given: &[DatabaseOption],
+    ) -> Result<()> {
+        let catalog = self.plane().catalog();
+        let archived = catalog.database(name).map(|own| own.id).filter(|id| catalog.recovery.archives.contains_key(id));
+        if let Some(database) = archived.filter(|id| !catalog.remote_logs.contains_key(id))
+            && archive_of(given) == (None, None)
+        {
+            self.order(Order::Archive { database, url: None, interval_s: None }, "").await?;
+        }
+        Ok(())
+    }
+
+    /// Applies the WAL_ARCHIVE and ARCHIVE_INTERVAL options, if they were given.
+    pub(in crate::session) async fn set_archive(&mut self, name: &str, given: &[DatabaseOption]) -> Result<()> {
+        let (url, interval_s) = archive_of(given);
+        if url.is_some() || interval_s.is_some() {
+            let database = resolve::database(self.plane(), name).await?.id;
+            self.order(Order::Archive { database, url, interval_s }, "").await?;
+        }
+        Ok(())
+    }
+}

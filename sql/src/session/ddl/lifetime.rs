@@ -1,0 +1,64 @@
+//! Sets the TTL of tables and the KEEP of super tables. The cluster enforces them by dropping tables and deleting rows.
+
+use model::catalog::{CatalogChange, Database};
+use model::presets::{Lifetime, PresetChange, Ttl};
+use model::schema::RelationKind;
+use model::{ColumnId, Result, Suid, Value, level};
+
+use crate::session::Session;
+use syntax::statement::Expiry;
+
+impl Session {
+    /// Sets the TTL or KEEP of a relation.
+    pub(super) async fn set_lifetime(
+        &mut self,
+        database: &Database,
+        suid: Suid,
+        kind: RelationKind,
+        expiry: Expiry,
+    ) -> Result<()> {
+        if !self.takes(expiry, kind == RelationKind::Super) {
+            return Ok(());
+        }
+        let lifetime = match expiry {
+            Expiry::TtlDays(days) => self.ttl(days).map(Lifetime::Ttl),
+            Expiry::KeepMinutes(minutes) => {
+                if minutes > database.options.keep_minutes[2] {
+                    self.notice(
+                        "00000",
+                        format!("database \"{}\" has a shorter KEEP, which takes precedence", database.name),
+                    );
+                }
+                (minutes > 0).then_some(Lifetime::KeepMinutes(minutes))
+            }
+        };
+        self.plane().define(CatalogChange::Preset(PresetChange::Lifetime(suid, lifetime))).await.map(drop)
+    }
+
+    /// Returns the hidden tag that stores the TTL of a child table, or `None` if the option has no effect.
+    pub(super) fn lifetime_tag(&mut self, expiry: Expiry) -> Option<(ColumnId, Value)> {
+        match (self.takes(expiry, false), expiry) {
+            (true, Expiry::TtlDays(days)) => Some((Ttl::TAG, self.ttl(days).map_or(Value::Null, Ttl::value))),
+            _ => None,
+        }
+    }
+
+    fn ttl(&self, days: u32) -> Option<Ttl> {
+        Ttl::new(days, crate::session::wall_us() / 1000 - self.plane().ahead_ms())
+    }
+
+    /// Returns whether the option has an effect on this kind of table. If not, sends a NOTICE instead of failing,
+    /// because the first release accepted TTL and KEEP on every table.
+    fn takes(&mut self, expiry: Expiry, stable: bool) -> bool {
+        let why = match expiry {
+            Expiry::TtlDays(_) if stable => "TTL is accepted but has no effect on a super table: use KEEP",
+            Expiry::KeepMinutes(_) if !stable => {
+                "KEEP is accepted but has no effect: it applies only to super tables and databases"
+            }
+            _ if self.plane().catalog().level >= level::PRESETS => return true,
+            _ => "TTL and KEEP are accepted but have no effect: set them again after all dnodes are upgraded",
+        };
+        self.notice("00000", why.to_owned());
+        false
+    }
+}

@@ -1,0 +1,149 @@
+//! SERIAL columns: increasing numbers that are unique across all statements on all dnodes.
+//!
+//! The mnode group allocates them in ranges ([`CatalogChange::TakeSerials`]), so that most statements find one in
+//! memory. The first range that a process gets starts above the largest number in the table. This also holds after
+//! ownership of the table has returned from the partner cluster. As with PostgreSQL's sequences, numbers that are
+//! allocated but not used leave gaps.
+
+use std::collections::HashMap;
+use std::ops::Range;
+
+use datafusion::arrow::array::AsArray;
+use datafusion::arrow::compute::cast;
+use datafusion::arrow::datatypes::{DataType, Int64Type};
+use model::catalog::{CatalogChange, Defined};
+use model::partner::Role;
+use model::schema::{Column, Relation, Table};
+use model::{ColumnId, Result, SqlState, Suid, error};
+use sqlparser::ast::{self, Expr};
+use tokio::sync::Mutex;
+
+use super::insert::Tables;
+use crate::session::Session;
+use syntax::insert::Resolver;
+use syntax::statement::{Insert, InsertSource};
+
+/// The minimum size of an allocated range. PostgreSQL logs the same number of values ahead for a sequence.
+const TAKEN_AHEAD: u32 = 32;
+
+/// The maximum number of attempts to allocate a range when the outcome is unknown. A lost range leaves a gap.
+const ASKED_MAX: usize = 3;
+
+/// The numbers of each SERIAL column that this process has allocated but not used yet.
+#[derive(Default)]
+pub(in crate::session) struct Serials(Mutex<HashMap<(Suid, ColumnId), Unused>>);
+
+/// A range of unused numbers, with the term of the table's ownership in which it was allocated. In a later term, the
+/// partner cluster may have used them.
+type Unused = (Option<u64>, Range<i64>);
+
+/// Returns whether a column's default is `nextval(…)`.
+pub(super) fn is_serial(column: &Column) -> bool {
+    column.default.as_deref().is_some_and(|default| default.trim_start().to_ascii_lowercase().starts_with("nextval("))
+}
+
+impl Session {
+    /// Replaces each `nextval(…)` that an INSERT gives for a SERIAL column by the next number.
+    pub(super) async fn number_serials(&self, insert: &mut Insert, tables: &Tables) -> Result<()> {
+        let catalog = self.engine.plane.catalog();
+        for target in &mut insert.targets {
+            let Some(resolved) = tables.resolve(&target.table) else { continue };
+            let Table::Relation(relation) = &resolved.table else { continue };
+            let Some(database) = catalog.database_by_id(resolved.database) else { continue };
+            let InsertSource::Values(rows) = &mut target.source else { continue };
+            for (i, column) in relation.columns.iter().enumerate().filter(|(_, column)| is_serial(column)) {
+                let place = match &target.columns {
+                    Some(named) => named.iter().position(|name| name.name == column.name),
+                    None => Some(i),
+                };
+                let Some(place) = place else { continue };
+                let mut wanted: Vec<&mut Expr> = rows
+                    .iter_mut()
+                    .filter_map(|row| row.values.get_mut(place))
+                    .filter(|expr| is_nextval(expr))
+                    .collect();
+                if wanted.is_empty() {
+                    continue;
+                }
+                let first = self.take_serials(&database.name, relation, column, wanted.len()).await?;
+                for (number, expr) in (first..).zip(&mut wanted) {
+                    **expr = Expr::Value(ast::Value::Number(number.to_string(), false).with_empty_span());
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Allocates `count` consecutive numbers for this statement and returns the first.
+    pub(super) async fn take_serials(
+        &self,
+        database: &str,
+        relation: &Relation,
+        column: &Column,
+        count: usize,
+    ) -> Result<i64> {
+        let catalog = self.engine.plane.catalog();
+        let id = catalog.database(database).map(|database| database.id).unwrap_or_default();
+        catalog.check_writable(id, relation.suid)?;
+        let ownership = catalog.ownership(id, relation.suid);
+        let term = (ownership.role == Role::Original).then_some(ownership.term);
+        let mut serials = self.engine.serials.0.lock().await;
+        let key = (relation.suid, column.id);
+        let wanted = i64::try_from(count).unwrap_or(i64::MAX);
+        let mut left = match serials.get(&key).filter(|(taken_in, _)| term.is_some() && *taken_in == term) {
+            Some((_, left)) => left.clone(),
+            None => {
+                let floor = self.largest(database, relation, column).await?.checked_add(1);
+                let floor = floor.ok_or_else(|| exhausted(column))?;
+                floor..floor
+            }
+        };
+        if left.end - left.start < wanted {
+            let least = if term.is_some() { TAKEN_AHEAD } else { 1 };
+            let ahead = u32::try_from(count).map_err(|_| exhausted(column))?.max(least);
+            let first = self.ask_serials(key, left.end, ahead).await?;
+            left = first..first + i64::from(ahead);
+        }
+        serials.insert(key, (term, left.start + wanted..left.end));
+        Ok(left.start)
+    }
+
+    /// Requests a range of `count` numbers from the mnode group, starting at `floor` or above. Returns the first.
+    async fn ask_serials(&self, (suid, column): (Suid, ColumnId), floor: i64, count: u32) -> Result<i64> {
+        let mut asked = 0;
+        loop {
+            asked += 1;
+            match self.engine.plane.define(CatalogChange::TakeSerials { suid, column, floor, count }).await {
+                Ok(Defined::Serial(first)) => return Ok(first),
+                Ok(other) => {
+                    return Err(error!(InternalError, "unexpected reply to a request for SERIAL values: {other:?}"));
+                }
+                Err(error) if error.state() == SqlState::StatementCompletionUnknown && asked < ASKED_MAX => {}
+                // Numbers may have been lost, but no row was written, so the statement's outcome is known.
+                Err(error) if error.state() == SqlState::StatementCompletionUnknown => {
+                    return Err(error!(CannotConnectNow, "could not allocate a value for a SERIAL column: {error}"));
+                }
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    /// Returns the largest value of `column` in the table, or 0 if there is none.
+    async fn largest(&self, database: &str, relation: &Relation, column: &Column) -> Result<i64> {
+        let table = super::delete::quoted(database, &relation.name);
+        let name = column.name.replace('"', "\"\"");
+        let select = self.internal_select(&format!("SELECT coalesce(max(\"{name}\"), 0) FROM {table}"))?;
+        let batches = self.run_internal(select, Vec::new()).await?;
+        let Some(batch) = batches.iter().find(|batch| batch.num_rows() > 0) else { return Ok(0) };
+        let largest = cast(batch.column(0), &DataType::Int64).map_err(model::Error::internal)?;
+        Ok(largest.as_primitive::<Int64Type>().value(0).max(0))
+    }
+}
+
+fn exhausted(column: &Column) -> model::Error {
+    error!(NumericValueOutOfRange, "nextval: reached maximum value of sequence of column \"{}\"", column.name)
+}
+
+fn is_nextval(expr: &Expr) -> bool {
+    matches!(expr, Expr::Function(function) if function.name.to_string().eq_ignore_ascii_case("nextval"))
+}

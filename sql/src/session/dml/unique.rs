@@ -1,0 +1,351 @@
+//! Enforces that the primary keys of a plain table are unique.
+//!
+//! A statement looks for its new keys among the stored ones. It locks them until its rows are written, so that a second
+//! session of this process finds the rows of the first. A COMMIT does the same for all rows of the transaction.
+
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, HashSet};
+use std::hash::{BuildHasher, RandomState};
+use std::sync::Arc;
+
+use datafusion::arrow::array::{ArrayRef, RecordBatch};
+use datafusion::arrow::compute::cast;
+use datafusion::arrow::datatypes::DataType;
+use datafusion::arrow::row::{RowConverter, SortField};
+use datafusion::execution::memory_pool::MemoryReservation;
+use futures::TryStreamExt;
+use model::error::Subject;
+use model::schema::{Column, Relation, RelationKind};
+use model::write::{Change, Keys, RowBatch, WriteBatch};
+use model::{ColumnId, Result, Suid, error};
+
+use crate::catalogs::names::quote_ident;
+use crate::error::from_datafusion;
+use crate::memory::Memory;
+use crate::session::Session;
+use crate::session::txn::claims::Claims;
+use syntax::pgtype::PgType;
+use syntax::pgvalue::text_of;
+
+/// The two hash functions for keys. All sessions of a process share them.
+pub(in crate::session) type Hashing = Arc<[RandomState; 2]>;
+
+/// Locks on the primary keys that sessions of this process are about to write.
+#[derive(Default)]
+pub(in crate::session) struct PrimaryKeys {
+    pub(in crate::session) hashing: Hashing,
+    claims: Claims<u128>,
+}
+
+/// The locks of a constraint check and their memory. They must be held until the checked rows are written.
+#[derive(Default)]
+pub(in crate::session) struct Claimed(#[expect(dead_code, reason = "it is held, not read")] Vec<Box<dyn Send>>);
+
+impl Session {
+    /// Checks that the new primary keys are distinct and not yet stored. In a transaction, the check is repeated at
+    /// COMMIT.
+    pub(super) async fn check_stored(&self, mut keys: BTreeMap<Suid, NewKeys>) -> Result<Claimed> {
+        keys.values_mut().try_for_each(NewKeys::check_own)?;
+        let mut claimed = Vec::new();
+        self.claim_keys(keys, &mut claimed).await?;
+        Ok(Claimed(claimed))
+    }
+
+    /// Checks all primary keys that a transaction writes, at COMMIT, because another session may have inserted one in
+    /// the meantime. Rows that the transaction updates or deletes do not conflict with its keys.
+    pub(in crate::session) async fn check_held(&self, batches: &[WriteBatch]) -> Result<Claimed> {
+        let (catalog, memory) = (self.engine.plane.catalog(), self.engine.memory());
+        let mut rows: BTreeMap<Suid, Vec<i64>> = BTreeMap::new();
+        let mut new: BTreeMap<Suid, NewKeys> = BTreeMap::new();
+        let mut emptied = Vec::new();
+        let reserved = memory.query("the rows that a transaction changes");
+        for change in batches.iter().flat_map(|batch| &batch.changes) {
+            let (suid, changed) = match change {
+                Change::Rows(RowBatch { suid, keys: Keys::Given(keys), .. }) => (*suid, keys.as_slice()),
+                Change::Rows(RowBatch { suid, .. }) => (*suid, &[][..]),
+                Change::DeleteKeys { suid, keys, .. } => (*suid, keys.as_slice()),
+                Change::DeleteRange { suid, .. } => {
+                    emptied.push(*suid);
+                    continue;
+                }
+                _ => continue,
+            };
+            let Some((database, relation)) = catalog.relation(suid) else { continue };
+            if relation.kind != RelationKind::Plain {
+                continue;
+            }
+            extend(rows.entry(suid).or_default(), changed, &reserved)?;
+            if let Change::Rows(rows) = change
+                && !key_arrays(relation, rows).is_empty()
+            {
+                let keys = match new.entry(suid) {
+                    Entry::Occupied(known) => known.into_mut(),
+                    Entry::Vacant(none) => {
+                        none.insert(NewKeys::new(&database.name, relation, rows, (memory, &self.engine.keys.hashing))?)
+                    }
+                };
+                keys.add(rows)?;
+            }
+        }
+        // A range delete on a plain table deletes all rows.
+        new.retain(|suid, _| !emptied.contains(suid));
+        let mut claimed: Vec<Box<dyn Send>> = Vec::new();
+        for (suid, mut rows) in rows {
+            rows.sort_unstable();
+            if let Some(keys) = new.get_mut(&suid) {
+                keys.replace(&rows)?;
+                keys.sort();
+            }
+            claimed.push(Box::new(self.engine.rows.claim(suid, Some(Arc::new(rows))).await));
+        }
+        claimed.push(Box::new(reserved));
+        self.claim_keys(new, &mut claimed).await?;
+        Ok(Claimed(claimed))
+    }
+
+    async fn claim_keys(&self, keys: BTreeMap<Suid, NewKeys>, claimed: &mut Vec<Box<dyn Send>>) -> Result<()> {
+        for (suid, keys) in keys {
+            let mut apart = false;
+            if self.transaction.holds() {
+                apart = self.check_inserted(suid, &keys)?;
+            } else {
+                claimed.push(Box::new(self.engine.keys.claims.claim(suid, Some(Arc::clone(&keys.hashes))).await));
+            }
+            let context = if apart { Arc::new(self.stored_context()) } else { self.plan_context() };
+            let mut stored = self.stream_within(self.internal_select(&keys.query())?, Vec::new(), context).await?;
+            while let Some(batch) = stored.try_next().await? {
+                keys.check_others(&batch)?;
+            }
+            claimed.push(Box::new(keys.reserved));
+        }
+        Ok(())
+    }
+
+    /// Rejects a key that this transaction has already inserted. This saves each statement from reading the rows of all
+    /// earlier ones.
+    ///
+    /// Returns false if the check is inconclusive, because the transaction has also updated or deleted rows of the
+    /// table. The caller must then read the transaction's rows together with the stored ones.
+    fn check_inserted(&self, suid: Suid, new: &NewKeys) -> Result<bool> {
+        let mut inserted = self.transaction.inserted.lock();
+        let own = inserted.entry(suid).or_insert_with(|| InsertedKeys {
+            covered: 0,
+            mixed: false,
+            hashes: HashSet::new(),
+            reserved: self.engine.memory().query("the primary keys of a transaction"),
+        });
+        let changes = self.transaction.since(own.covered);
+        own.covered += changes.len();
+        for change in changes {
+            match change {
+                Change::Rows(rows) if rows.suid == suid => own.add(rows, new)?,
+                Change::DeleteRange { suid: of, .. } | Change::DeleteKeys { suid: of, .. } => own.mixed |= *of == suid,
+                _ => {}
+            }
+        }
+        if own.mixed || !new.replaced.is_empty() {
+            return Ok(false);
+        }
+        if new.hashes.iter().any(|hash| own.hashes.contains(hash)) { Err(new.duplicate()) } else { Ok(true) }
+    }
+}
+
+/// The primary keys that a transaction has inserted into a table.
+pub(in crate::session) struct InsertedKeys {
+    /// The number of the transaction's changes that `hashes` covers.
+    pub(in crate::session) covered: usize,
+    /// Whether the transaction has also updated or deleted rows.
+    mixed: bool,
+    hashes: HashSet<u128>,
+    reserved: MemoryReservation,
+}
+
+impl InsertedKeys {
+    fn add(&mut self, rows: &RowBatch, like: &NewKeys) -> Result<()> {
+        let keys = key_arrays(&like.relation, rows);
+        self.mixed |= matches!(rows.keys, Keys::Given(_)) || !keys.iter().map(|of| of.data_type()).eq(&like.types);
+        if self.mixed {
+            return Ok(());
+        }
+        self.reserved.try_grow(rows.rows() * 2 * size_of::<u128>()).map_err(from_datafusion)?;
+        self.hashes.extend(like.hashes_of(&keys)?);
+        Ok(())
+    }
+}
+
+/// The primary keys of the new rows of one relation, stored as 128-bit hashes so that millions fit in memory. A hash
+/// collision is less likely than a bit flip in memory.
+pub(in crate::session) struct NewKeys {
+    database: String,
+    relation: Arc<Relation>,
+    converter: RowConverter,
+    types: Vec<DataType>,
+    hashing: Hashing,
+    /// The minimum and maximum of the first key column, if it is an integer.
+    range: Option<(i64, i64)>,
+    /// The hashes of the keys. Sorted once all have been added.
+    hashes: Arc<Vec<u128>>,
+    /// The ids of the rows that are being replaced, which do not count as conflicts. Sorted once all have been added.
+    replaced: Vec<i64>,
+    reserved: MemoryReservation,
+}
+
+impl NewKeys {
+    /// Creates an empty set for keys with the same column types as those of `rows`.
+    pub(in crate::session) fn new(
+        database: &str,
+        relation: &Arc<Relation>,
+        rows: &RowBatch,
+        (memory, hashing): (&Memory, &Hashing),
+    ) -> Result<Self> {
+        let types: Vec<DataType> = key_arrays(relation, rows).iter().map(|array| array.data_type().clone()).collect();
+        let fields = types.iter().cloned().map(SortField::new).collect();
+        Ok(Self {
+            database: database.to_owned(),
+            relation: Arc::clone(relation),
+            converter: RowConverter::new(fields).map_err(model::Error::internal)?,
+            types,
+            hashing: hashing.clone(),
+            range: None,
+            hashes: Arc::default(),
+            replaced: Vec::new(),
+            reserved: memory.query("the primary key check"),
+        })
+    }
+
+    fn columns(&self) -> impl Iterator<Item = &Column> {
+        let by_id = |id: &ColumnId| self.relation.columns.iter().find(|column| column.id == *id);
+        self.relation.primary_key.iter().filter_map(by_id)
+    }
+
+    /// Returns the query for the stored keys that could conflict with the new ones.
+    fn query(&self) -> String {
+        let names: Vec<String> =
+            self.columns().map(|column| format!("\"{}\"", column.name.replace('"', "\"\""))).collect();
+        let (list, table) = (names.join(", "), super::delete::quoted(&self.database, &self.relation.name));
+        match self.range {
+            Some((min, max)) => {
+                format!("SELECT _rowid, {list} FROM {table} WHERE {} BETWEEN {min} AND {max}", names[0])
+            }
+            None => format!("SELECT _rowid, {list} FROM {table}"),
+        }
+    }
+
+    fn duplicate(&self) -> model::Error {
+        let table = &self.relation.name;
+        let constraint = format!("{table}_pkey");
+        let error = error!(UniqueViolation, "duplicate key value violates unique constraint \"{constraint}\"");
+        error.about(Subject { table: Some(table.clone()), constraint: Some(constraint), ..Subject::default() })
+    }
+
+    /// Formats the detail `Key (id)=(1) already exists.` for a row returned by [`Self::query`].
+    fn told(&self, stored: &RecordBatch, row: usize) -> Result<String> {
+        let names: Vec<_> = self.columns().map(|column| quote_ident(&column.name)).collect();
+        let value = |array: &ArrayRef| {
+            let of = PgType::of_arrow(array.data_type());
+            Ok(text_of(array, row, of, &Arc::default())?.unwrap_or_default())
+        };
+        let values = stored.columns().iter().skip(1).map(value).collect::<Result<Vec<_>>>()?;
+        Ok(format!("Key ({})=({}) already exists.", names.join(", "), values.join(", ")))
+    }
+
+    fn hashes_of(&self, keys: &[ArrayRef]) -> Result<Vec<u128>> {
+        let keys = self.converter.convert_columns(keys).map_err(model::Error::internal)?;
+        let half = |state: &RandomState, key: &[u8]| u128::from(state.hash_one(key));
+        let [high, low] = &*self.hashing;
+        Ok(keys.iter().map(|key| half(high, key.as_ref()) << 64 | half(low, key.as_ref())).collect())
+    }
+
+    /// Adds the primary keys of `rows`.
+    pub(in crate::session) fn add(&mut self, rows: &RowBatch) -> Result<()> {
+        let arrays = key_arrays(&self.relation, rows);
+        if arrays[0].data_type().is_integer() && *arrays[0].data_type() != DataType::UInt64 {
+            let numbers = super::delete::ticks(&arrays[0])?;
+            let joined = |range: Option<(i64, i64)>, n: i64| Some(range.map_or((n, n), |(a, b)| (a.min(n), b.max(n))));
+            self.range = numbers.iter().flatten().fold(self.range, joined);
+        }
+        let hashes = self.hashes_of(&arrays)?;
+        extend(Arc::make_mut(&mut self.hashes), &hashes, &self.reserved)
+    }
+
+    /// Marks these row ids as replaced, so that they do not count as conflicts.
+    pub(in crate::session) fn replace(&mut self, rows: &[i64]) -> Result<()> {
+        extend(&mut self.replaced, rows, &self.reserved)
+    }
+
+    /// Sorts the hashes and row ids. Call it after all have been added.
+    fn sort(&mut self) {
+        Arc::make_mut(&mut self.hashes).sort_unstable();
+        self.replaced.sort_unstable();
+    }
+
+    /// Fails if two of the new rows have the same key. Call it after all have been added.
+    fn check_own(&mut self) -> Result<()> {
+        self.sort();
+        if self.hashes.windows(2).any(|pair| pair[0] == pair[1]) { Err(self.duplicate()) } else { Ok(()) }
+    }
+
+    /// Fails if a stored row that is not being replaced has one of the new keys. The first column of `stored` is the
+    /// row id.
+    fn check_others(&self, stored: &RecordBatch) -> Result<()> {
+        let row_ids = super::delete::ticks(stored.column(0))?;
+        let keys = stored.columns().iter().skip(1).zip(&self.types).map(|(stored, to)| cast(stored, to));
+        let keys: Vec<ArrayRef> = keys.collect::<std::result::Result<_, _>>().map_err(model::Error::internal)?;
+        let hashes = self.hashes_of(&keys)?;
+        let taken = |(hash, row): (&u128, &i64)| {
+            self.hashes.binary_search(hash).is_ok() && self.replaced.binary_search(row).is_err()
+        };
+        match hashes.iter().zip(row_ids.values()).position(taken) {
+            Some(row) => Err(self.duplicate().with_detail(self.told(stored, row)?)),
+            None => Ok(()),
+        }
+    }
+}
+
+/// Appends `more` and reserves memory for it, allowing for both the old and the new allocation during a resize.
+///
+/// When memory is short, the vector grows by less than the usual half. Otherwise the sizes of the first batches would
+/// decide whether a statement fits.
+fn extend<T: Copy>(all: &mut Vec<T>, more: &[T], reserved: &MemoryReservation) -> Result<()> {
+    let missing = (all.len() + more.len()).saturating_sub(all.capacity());
+    if missing > 0 {
+        let (mut grown, held) = (missing.max(all.capacity() / 2), all.capacity());
+        while let Err(refusal) = reserved.try_grow((held + grown) * size_of::<T>()) {
+            if grown == missing {
+                return Err(from_datafusion(refusal));
+            }
+            grown = missing.max(grown / 2);
+        }
+        all.reserve_exact(all.capacity() - all.len() + grown);
+        reserved.shrink(held * size_of::<T>());
+    }
+    all.extend_from_slice(more);
+    Ok(())
+}
+
+/// Returns the primary key columns that are present in `rows`.
+fn key_arrays(relation: &Relation, rows: &RowBatch) -> Vec<ArrayRef> {
+    let of = |id: &ColumnId| rows.columns.iter().find(|column| column.id == *id).map(|column| column.values.clone());
+    relation.primary_key.iter().filter_map(of).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use datafusion::execution::memory_pool::{GreedyMemoryPool, MemoryConsumer, MemoryPool};
+
+    use super::*;
+
+    #[test]
+    fn what_fits_twice_is_taken_however_it_is_cut() {
+        for first in 1..=100 {
+            let pool: Arc<dyn MemoryPool> = Arc::new(GreedyMemoryPool::new(200));
+            let (mut all, reserved) = (Vec::<u8>::new(), MemoryConsumer::new("keys").register(&pool));
+            extend(&mut all, &vec![0; first], &reserved).expect("there is room");
+            for _ in first..100 {
+                extend(&mut all, &[0], &reserved).unwrap_or_else(|error| panic!("after {first} at once: {error}"));
+            }
+            assert_eq!((all.len(), reserved.size()), (100, all.capacity()));
+            extend(&mut all, &[0; 101], &reserved).expect_err("more than there is");
+        }
+    }
+}

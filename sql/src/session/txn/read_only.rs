@@ -1,0 +1,114 @@
+//! Decides which statements a read-only transaction rejects, using PostgreSQL's command names, and when a whole session
+//! is read-only.
+
+use std::ops::ControlFlow;
+
+use model::{DataPlane, Result, error};
+use sqlparser::ast::{LockType, Query};
+
+use crate::session::Session;
+use crate::session::admin::{presets, replica};
+use crate::settings::Restraint;
+use syntax::statement::{Other, Statement};
+use syntax::visit::{Visit, Visitor};
+
+/// Returns the reason why a session must be read-only now, if there is one. A session that started before the mnode
+/// group lost its leader may keep writing, because vgroups do not need that leader.
+pub(in crate::session) fn restraint(plane: &dyn DataPlane, began_leaderless: bool) -> Option<Restraint> {
+    if plane.catalog().is_standby() {
+        return Some(Restraint::Standby);
+    }
+    (began_leaderless && plane.leaderless().is_some()).then_some(Restraint::Leaderless)
+}
+
+impl Session {
+    /// Updates the session's read-only state after the cluster has become a standby, has been promoted, or has an mnode
+    /// leader again.
+    pub(in crate::session) fn follow_restraint(&self) {
+        self.settings.restrain(restraint(self.plane(), self.settings.restraint() == Some(Restraint::Leaderless)));
+    }
+
+    /// Rejects a statement that writes if the transaction is read-only.
+    pub(super) fn check_read_only(&self, statement: &Statement) -> Result<()> {
+        let Some(command) = writes(statement).filter(|_| self.settings.now().is_read_only()) else { return Ok(()) };
+        let error = error!(ReadOnlySqlTransaction, "cannot execute {command} in a read-only transaction");
+        match self.settings.restraint() {
+            None => Err(error),
+            Some(_) if administers(statement) => Ok(()),
+            Some(Restraint::Standby) => {
+                Err(error.with_hint("This cluster is a standby; PROMOTE STANDBY makes it writable"))
+            }
+            Some(Restraint::Leaderless) => Err(self.plane().leaderless().unwrap_or(error)),
+        }
+    }
+}
+
+/// Returns the command name if a read-only transaction must reject the statement, or `None` if the statement changes
+/// nothing.
+pub(super) fn writes(statement: &Statement) -> Option<&'static str> {
+    Some(match statement {
+        Statement::Query(query) => return locks(query),
+        Statement::Explain { analyze: true, statement, .. } => return writes(statement),
+        Statement::InsertUnread | Statement::InsertValues | Statement::Insert(_) => "INSERT",
+        Statement::Delete { .. } => "DELETE",
+        Statement::Update { .. } => "UPDATE",
+        Statement::Copy(copy) if copy.from => "COPY FROM",
+        Statement::Truncate(_) => "TRUNCATE TABLE",
+        Statement::CreateDatabase { .. } => "CREATE DATABASE",
+        Statement::AlterDatabase { .. } | Statement::RenameDatabase(..) => "ALTER DATABASE",
+        Statement::DropDatabase { .. } => "DROP DATABASE",
+        Statement::CreateTable(create) if create.stable => "CREATE STABLE",
+        Statement::CreateTable(_) | Statement::CreateChildren(_) => "CREATE TABLE",
+        Statement::CreateTableAs(_) => "CREATE TABLE AS",
+        Statement::AlterTable { stable: true, .. } => "ALTER STABLE",
+        Statement::AlterTable { .. } => "ALTER TABLE",
+        Statement::DropTable { stable: true, .. } => "DROP STABLE",
+        Statement::DropTable { .. } => "DROP TABLE",
+        Statement::CreateView { .. } => "CREATE VIEW",
+        Statement::DropView { .. } => "DROP VIEW",
+        Statement::CreateDnode { .. } => "CREATE DNODE",
+        Statement::CreateMnode { .. } => "CREATE MNODE",
+        Statement::Cluster(statement) => statement.tag(),
+        Statement::CreateUser { .. } => "CREATE ROLE",
+        Statement::AlterUser { .. } => "ALTER ROLE",
+        Statement::Preset { owner, .. } => presets::tag(owner.as_ref()),
+        Statement::DropUser { .. } => "DROP ROLE",
+        Statement::Trim(_) => "TRIM DATABASE",
+        Statement::BackupSchedule(statement) => statement.tag(),
+        Statement::Restore(..) => "RESTORE",
+        Statement::ArchiveCluster(_) => "ALTER CLUSTER",
+        Statement::Promote { .. } => "PROMOTE STANDBY",
+        Statement::VerifyReplica(request) if request.repair => "VERIFY REPLICA with REPAIR",
+        Statement::Replica(order) => replica::tag(order),
+        // Commands that only reorganize storage are allowed, as VACUUM is in PostgreSQL.
+        Statement::Other(Other::Accept(tag)) if !matches!(*tag, "VACUUM" | "ANALYZE" | "REINDEX" | "CLUSTER") => tag,
+        _ => return None,
+    })
+}
+
+/// Returns whether a statement administers the cluster's dnodes or users. A read-only cluster must still allow these.
+fn administers(statement: &Statement) -> bool {
+    use Statement::{AlterUser, ArchiveCluster, Cluster, CreateDnode, CreateMnode, CreateUser, DropUser, Promote};
+    matches!(statement, CreateDnode { .. } | CreateMnode { .. } | Cluster(_) | ArchiveCluster(_) | Promote { .. })
+        || matches!(statement, CreateUser { .. } | AlterUser { .. } | DropUser { .. })
+}
+
+/// Returns the command name if the query has FOR UPDATE or FOR SHARE at any depth.
+fn locks(query: &Query) -> Option<&'static str> {
+    /// A visitor that stops at the first locking clause.
+    struct Locks;
+    impl Visitor for Locks {
+        type Break = &'static str;
+        fn pre_visit_query(&mut self, query: &Query) -> ControlFlow<&'static str> {
+            match query.locks.first().map(|lock| &lock.lock_type) {
+                Some(LockType::Update) => ControlFlow::Break("SELECT FOR UPDATE"),
+                Some(LockType::Share) => ControlFlow::Break("SELECT FOR SHARE"),
+                None => ControlFlow::Continue(()),
+            }
+        }
+    }
+    match query.visit(&mut Locks) {
+        ControlFlow::Break(command) => Some(command),
+        ControlFlow::Continue(()) => None,
+    }
+}

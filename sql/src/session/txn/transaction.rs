@@ -1,0 +1,266 @@
+//! Transactions. Writes are buffered in the session and proposed at COMMIT, and the session's own reads see them.
+//!
+//! A single statement is not buffered. Several statements in one message, or a pipeline up to Sync, form one implicit
+//! transaction. A COMMIT is atomic per vgroup, not across vgroups. [`Outcome::total`] decides what the client is told
+//! if the outcomes of the vgroups differ.
+//!
+//! [`Outcome::total`]: model::write::Outcome::total
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+
+use datafusion::execution::memory_pool::MemoryReservation;
+use model::write::{Change, Overlay, WriteBatch};
+use model::{DatabaseId, Result, Suid, error, fail};
+use parking_lot::Mutex;
+
+use super::own_rows;
+use crate::session::TransactionStatus;
+use crate::session::dml::unique::InsertedKeys;
+use crate::settings::Settings;
+
+/// The most bytes of writes that one transaction may buffer. Beyond that it fails with 53200.
+pub const HELD_BYTES_MAX: usize = 256 << 20;
+
+/// The transaction of a session: its state, buffered writes and savepoints.
+pub(crate) struct Transaction {
+    state: State,
+    held: Vec<Held>,
+    bytes: usize,
+    /// The memory reserved for the buffered writes. Its size matches [`Self::bytes`].
+    reserved: MemoryReservation,
+    savepoints: Vec<Savepoint>,
+    /// The primary keys of the inserted rows, by relation. Collected lazily, when a uniqueness check needs them.
+    pub(in crate::session) inserted: Mutex<BTreeMap<Suid, InsertedKeys>>,
+}
+
+/// The kind of transaction that is open.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum State {
+    /// No transaction is open, and each statement commits on its own.
+    #[default]
+    None,
+    /// Several statements of one message or pipeline.
+    Implicit,
+    /// After BEGIN.
+    Block,
+    /// After BEGIN and an error.
+    Failed,
+}
+
+/// One buffered change, with its database.
+struct Held {
+    database: DatabaseId,
+    change: Arc<Change>,
+}
+
+/// A savepoint: the state that ROLLBACK TO restores.
+struct Savepoint {
+    name: String,
+    held: usize,
+    bytes: usize,
+    /// The settings at the time of the savepoint.
+    settings: Arc<Settings>,
+    /// Cursors from this number on were declared after the savepoint.
+    first_cursor: u64,
+}
+
+impl Transaction {
+    /// Creates the state of a session with no open transaction. `reserved` accounts for the writes that it will buffer.
+    pub(crate) fn new(reserved: MemoryReservation) -> Self {
+        Self {
+            state: State::None,
+            held: Vec::new(),
+            bytes: 0,
+            reserved,
+            savepoints: Vec::new(),
+            inserted: Mutex::default(),
+        }
+    }
+
+    /// Returns the status that is reported to the client.
+    pub(crate) fn status(&self) -> TransactionStatus {
+        match self.state {
+            State::None | State::Implicit => TransactionStatus::Idle,
+            State::Block => TransactionStatus::InBlock,
+            State::Failed => TransactionStatus::Failed,
+        }
+    }
+
+    /// Returns whether a transaction is open, so that writes are buffered rather than proposed immediately.
+    pub(crate) fn holds(&self) -> bool {
+        self.state != State::None
+    }
+
+    /// Returns whether a transaction block was opened with BEGIN.
+    pub(crate) fn is_block(&self) -> bool {
+        matches!(self.state, State::Block | State::Failed)
+    }
+
+    /// Opens a transaction block. Returns false if one was already open.
+    pub(crate) fn begin(&mut self) -> bool {
+        let fresh = !self.is_block();
+        if fresh {
+            self.state = State::Block;
+        }
+        fresh
+    }
+
+    /// Opens an implicit transaction, unless a transaction is already open.
+    pub(crate) fn begin_implicit(&mut self) {
+        if self.state == State::None {
+            self.state = State::Implicit;
+        }
+    }
+
+    /// Handles an error. A block enters the failed state until ROLLBACK, and an implicit transaction ends.
+    pub(crate) fn fail(&mut self) {
+        match self.state {
+            State::Block => {
+                self.state = State::Failed;
+                if self.savepoints.is_empty() {
+                    self.discard();
+                }
+            }
+            State::Implicit => self.clear(),
+            State::None | State::Failed => {}
+        }
+    }
+
+    /// Discards all buffered writes and ends the transaction.
+    pub(crate) fn clear(&mut self) {
+        self.discard();
+        self.savepoints.clear();
+        self.state = State::None;
+    }
+
+    fn discard(&mut self) {
+        self.held.clear();
+        self.inserted.get_mut().clear();
+        self.bytes = 0;
+        self.reserved.free();
+    }
+
+    /// Buffers `batch` until COMMIT.
+    ///
+    /// # Errors
+    ///
+    /// `OutOfMemory` beyond [`HELD_BYTES_MAX`], or if all transactions together exceed their share of memory.
+    pub(crate) fn hold(&mut self, batch: WriteBatch) -> Result<()> {
+        let bytes = batch.bytes();
+        if self.bytes + bytes > HELD_BYTES_MAX {
+            fail!(
+                OutOfMemory,
+                "the transaction exceeds the limit of {} MiB of uncommitted writes",
+                HELD_BYTES_MAX >> 20
+            );
+        }
+        self.reserved.try_grow(bytes).map_err(|fault| {
+            error!(OutOfMemory, "not enough memory for the uncommitted writes of all open transactions")
+                .with_detail(fault.strip_backtrace())
+                .with_hint("Use smaller transactions, or give the server more memory (setting memory)")
+        })?;
+        self.bytes += bytes;
+        let database = batch.database;
+        self.held.extend(batch.changes.into_iter().map(|change| Held { database, change: Arc::new(change) }));
+        Ok(())
+    }
+
+    /// Returns the changes that this transaction's reads of each relation must see in addition to the stored rows.
+    pub(crate) fn overlays(&self) -> HashMap<Suid, Overlay> {
+        let mut overlays = HashMap::<Suid, Overlay>::new();
+        for held in &self.held {
+            let suid = match held.change.as_ref() {
+                Change::Rows(rows) => rows.suid,
+                Change::DeleteRange { suid, .. } | Change::DeleteKeys { suid, .. } => *suid,
+                _ => continue,
+            };
+            overlays.entry(suid).or_default().push(Arc::clone(&held.change));
+        }
+        overlays
+    }
+
+    /// Returns the buffered changes from index `change` on.
+    pub(in crate::session) fn since(&self, change: usize) -> impl ExactSizeIterator<Item = &Change> {
+        self.held[change.min(self.held.len())..].iter().map(|held| held.change.as_ref())
+    }
+
+    /// Returns whether any write is buffered.
+    pub(crate) fn is_dirty(&self) -> bool {
+        !self.held.is_empty()
+    }
+
+    /// Ends the transaction and returns its buffered writes, ready to be proposed, with their memory reservation.
+    ///
+    /// # Errors
+    ///
+    /// As [`own_rows::fold`].
+    pub(crate) fn finish(&mut self) -> Result<(Vec<WriteBatch>, MemoryReservation)> {
+        let (held, reserved) = (std::mem::take(&mut self.held), self.reserved.take());
+        self.clear();
+        let mut batches: Vec<WriteBatch> = Vec::new();
+        for Held { database, change } in held {
+            let change = Arc::unwrap_or_clone(change);
+            match batches.iter_mut().find(|batch| batch.database == database) {
+                Some(batch) => batch.changes.push(change),
+                None => batches.push(WriteBatch { database, changes: vec![change] }),
+            }
+        }
+        for batch in &mut batches {
+            batch.changes = own_rows::fold(std::mem::take(&mut batch.changes))?;
+        }
+        batches.retain(|batch| !batch.changes.is_empty());
+        Ok((batches, reserved))
+    }
+
+    /// Creates a savepoint at the current position in the buffered writes.
+    pub(crate) fn savepoint(&mut self, name: String, settings: Arc<Settings>, first_cursor: u64) {
+        let (held, bytes) = (self.held.len(), self.bytes);
+        self.savepoints.push(Savepoint { name, held, bytes, settings, first_cursor });
+    }
+
+    /// Returns the settings at the last savepoint, if there is one.
+    pub(crate) fn last_savepoint(&self) -> Option<Arc<Settings>> {
+        self.savepoints.last().map(|savepoint| savepoint.settings.clone())
+    }
+
+    /// Returns whether the transaction has a savepoint.
+    pub(crate) fn is_nested(&self) -> bool {
+        !self.savepoints.is_empty()
+    }
+
+    /// Runs ROLLBACK TO: discards the writes since the savepoint, and resumes a failed block. Returns the settings at
+    /// the savepoint and the number of the first cursor to close.
+    ///
+    /// # Errors
+    ///
+    /// `InvalidSavepoint` for an unknown name.
+    pub(crate) fn rollback_to(&mut self, name: &str) -> Result<(Arc<Settings>, u64)> {
+        let at = self.find_savepoint(name)?;
+        self.savepoints.truncate(at + 1);
+        let savepoint = &self.savepoints[at];
+        self.held.truncate(savepoint.held);
+        self.inserted.get_mut().retain(|_, keys| keys.covered <= savepoint.held);
+        self.bytes = savepoint.bytes;
+        self.reserved.resize(self.bytes);
+        self.state = State::Block;
+        Ok((savepoint.settings.clone(), savepoint.first_cursor))
+    }
+
+    /// Runs RELEASE: removes the savepoint and keeps the writes since. Returns the settings at the savepoint.
+    ///
+    /// # Errors
+    ///
+    /// `InvalidSavepoint` for an unknown name.
+    pub(crate) fn release(&mut self, name: &str) -> Result<Arc<Settings>> {
+        let at = self.find_savepoint(name)?;
+        let settings = self.savepoints[at].settings.clone();
+        self.savepoints.truncate(at);
+        Ok(settings)
+    }
+
+    fn find_savepoint(&self, name: &str) -> Result<usize> {
+        let at = self.savepoints.iter().rposition(|savepoint| savepoint.name == name);
+        at.ok_or_else(|| error!(InvalidSavepoint, "savepoint \"{name}\" does not exist"))
+    }
+}
