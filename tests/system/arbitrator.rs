@@ -148,7 +148,7 @@ async fn two_replicas_and_an_arbitrator_outlive_each_of_them() {
     assert_eq!(trio.arbitrator.wait(LONGEST).await.code(), Some(2));
     // Its last log lines may arrive after it has exited.
     let begin = Instant::now();
-    while !trio.arbitrator.log().contains("with other data") {
+    while !trio.arbitrator.log().contains("with a different data directory") {
         assert!(begin.elapsed() < LONGEST, "{}", trio.arbitrator.log());
         tokio::time::sleep(Duration::from_millis(20)).await;
     }

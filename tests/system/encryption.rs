@@ -80,7 +80,7 @@ async fn psql_connects_as_it_is_told_to() {
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     let plain = psql(&server, "host=127.0.0.1 user=root sslmode=disable", encrypted).unwrap_err();
-    assert!(plain.contains("this server takes encrypted connections only"), "{plain}");
+    assert!(plain.contains("this server accepts only encrypted (TLS) connections"), "{plain}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -110,8 +110,8 @@ async fn dnodes_speak_with_certificates_only() {
     let start = Instant::now();
     let told = [
         (&one, "UnknownCA"),
-        (&one, "it does not speak TLS"),
-        (&stranger, "the certificate is of another authority"),
+        (&one, "the peer does not use TLS"),
+        (&stranger, "the certificate is signed by an untrusted authority"),
         (&plain, "waiting to join"),
     ];
     while let Some((server, line)) = told.iter().find(|(server, line)| !server.log().contains(line)) {

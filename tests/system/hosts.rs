@@ -91,7 +91,7 @@ async fn sslmode_and_sslrootcert_mean_what_they_do_in_libpq() {
         ("127.0.0.1", "require", "other", Some("invalid peer certificate")),
         ("127.0.0.1", "verify-full", "", Some("certificate")),
         ("127.0.0.1", "verify-full", "missing", Some("cannot read sslrootcert")),
-        ("127.0.0.1", "disable", "", Some("encrypted connections only")),
+        ("127.0.0.1", "disable", "", Some("accepts only encrypted")),
     ] {
         match (status(&url(host, mode, authority)), complaint) {
             (Ok(_), None) => {}

@@ -59,7 +59,7 @@ impl Sites {
 /// Waits until the proxy has logged `count` times that a server is reachable again.
 pub(crate) async fn until_returned(proxy: &Server, count: usize) {
     let start = Instant::now();
-    while proxy.log().matches("answers again").count() < count {
+    while proxy.log().matches("is reachable again").count() < count {
         assert!(start.elapsed() < Duration::from_secs(60), "{}", proxy.log());
         tokio::time::sleep(Duration::from_millis(50)).await;
     }

@@ -152,8 +152,8 @@ async fn rows_that_a_takeover_has_missed_stay_until_the_operator_gives_them_up()
     run(&both[0], &insert("missed")).await;
     run(&both[1], &format!("TAKE OVER FORCE; {}", insert("at b"))).await;
     two.both("restart");
-    until_note(&both[0], "interrupted", "has rows here that the source").await;
-    until_note(&both[1], "interrupted", "has rows at the source").await;
+    until_note(&both[0], "interrupted", "deleted rows here that never reached").await;
+    until_note(&both[1], "interrupted", "deleted rows at the source that never reached").await;
     assert_eq!(sqlstate(&both[0], &insert("refused")).await, "25006");
     run(&both[0], "CREATE TABLE saved AS SELECT name FROM devices; TRUNCATE devices").await;
     for client in &both {
@@ -172,7 +172,7 @@ async fn rows_that_a_takeover_has_missed_keep_sync_suspended_and_survive_a_repai
     run(&both[0], &insert("missed")).await;
     run(&both[1], "TAKE OVER FORCE").await;
     two.both("restart");
-    until_note(&both[1], "interrupted", "has rows at the source").await;
+    until_note(&both[1], "interrupted", "deleted rows at the source that never reached").await;
     run(&both[1], "INSERT INTO c USING m TAGS (1) VALUES (1, 1)").await;
     until(&both[0], "SELECT count(*) FROM m", 1).await;
 
@@ -347,7 +347,7 @@ async fn an_older_data_directory_interrupts_the_link_and_loses_nothing_of_the_ot
     until_note(&both[0], "interrupted", "this cluster has lost changes").await;
     until_note(&both[1], "interrupted", "the source has lost changes").await;
     run(&both[1], "ALTER REPLICA a DROP DATABASE d; ALTER REPLICA a ADD DATABASE d").await;
-    until_note(&both[1], "interrupted", "has rows here that the source").await;
+    until_note(&both[1], "interrupted", "deleted rows here that never reached").await;
     run(&both[1], "TAKE OVER FORCE").await;
     until_names(&both[0], "one two three").await;
     assert_eq!(

@@ -64,13 +64,13 @@ async fn a_snapshot_of_a_running_source_is_noticed_when_it_lacks_only_rows() {
     // The source advances past the sink's position again before the sink reconnects.
     run(&two.start_again(0, &options).await, "INSERT INTO c VALUES (4, 4)").await;
     two.says(1, "restart");
-    until_note(&sink, "interrupted", "the source has lost changes: an older copy of its data directory").await;
+    until_note(&sink, "interrupted", "the source has lost changes: its data directory was replaced").await;
     two.servers[0].stop().await;
     let both = [two.start_again(0, &options).await, sink];
     until_note(&both[1], "interrupted", "the source has lost changes").await;
 
     run(&both[1], &format!("{REMOVE}; {ADD}")).await;
-    until_note(&both[1], "interrupted", "has rows here that the source").await;
+    until_note(&both[1], "interrupted", "deleted rows here that never reached").await;
     assert_eq!(column(&both[1], "SELECT count(*) FROM devices").await, ["2"]);
     run(&both[1], "TRUNCATE devices").await;
     until_note(&both[1], "interrupted", "differs from the source%1 only here").await;

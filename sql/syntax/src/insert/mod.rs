@@ -11,6 +11,7 @@ mod fast;
 #[cfg(test)]
 mod fixtures;
 mod general;
+mod key_range;
 pub mod stage;
 mod tags;
 pub mod template;

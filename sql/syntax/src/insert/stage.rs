@@ -14,6 +14,7 @@ use model::schema::{Column, Relation, RelationKind, Table};
 use model::write::{Keys, RowBatch, TableRef, WriteColumn};
 use model::{ColumnId, DataType, DatabaseId, Precision, Result, Suid, TimeRange, Value, error};
 
+use super::key_range::check_key;
 use super::{Batch, Resolved};
 use crate::literal::{ColumnBuilder, Literal, LiteralRules, Reading};
 use crate::statement::{ColumnName, TableName};
@@ -677,49 +678,4 @@ fn table_name<'a>(literal: Literal<'a>, relation: &str) -> Result<&'a str> {
 
 fn is_table_name(name: &str) -> bool {
     (1..=TABLE_NAME_BYTES_MAX).contains(&name.len()) && memchr::memchr2(b'.', 0, name.as_bytes()).is_none()
-}
-
-/// Rejects a timestamp key that is too large or outside the retention period.
-fn check_key(tick: i64, precision: Precision, keep: TimeRange) -> Result<()> {
-    if tick > precision.max_ticks() {
-        return Err(error!(
-            DatetimeFieldOverflow,
-            "timestamp {} is later than the maximum supported timestamp",
-            shown(tick, precision)
-        )
-        .with_hint(format!(
-            "the precision of this database is {}; check that the number uses the same unit",
-            precision.name()
-        )));
-    }
-    if !keep.contains(tick) {
-        let error = error!(
-            DatetimeFieldOverflow,
-            "timestamp {} is outside the retention period (KEEP) of the database",
-            shown(tick, precision)
-        );
-        let first_year = 0..365 * 86_400 * precision.ticks_per_second();
-        return Err(if tick >= 1_000_000_000 && first_year.contains(&tick) {
-            error.with_hint(format!(
-                "the precision of this database is {}; check that the number uses the same unit",
-                precision.name()
-            ))
-        } else {
-            error.with_hint(
-                "increase the period with ALTER DATABASE … KEEP, for example KEEP 36500 for a hundred years; \
-                     note that a super table can have its own KEEP",
-            )
-        });
-    }
-    Ok(())
-}
-
-/// Formats ticks as a UTC timestamp, or as a number if they are outside the calendar's range.
-fn shown(tick: i64, precision: Precision) -> String {
-    let per_second = precision.ticks_per_second();
-    let nanos = tick.rem_euclid(per_second) * precision.nanos_per_tick();
-    match chrono::DateTime::from_timestamp(tick.div_euclid(per_second), nanos as u32) {
-        Some(time) => time.format("%Y-%m-%d %H:%M:%S%.f+00").to_string(),
-        None => tick.to_string(),
-    }
 }
