@@ -1,28 +1,28 @@
-//! Decides where a file is split into pieces.
+//! Splits files into the byte ranges that are stored as blobs.
 
 use std::io::{self, BufRead};
 use std::ops::Range;
 
 use crate::PIECE_BYTES;
 
-/// The bounds on a content-defined piece. Most have about 100 KiB.
+/// The minimum and maximum size of a content-defined blob. Most have about 100 KiB.
 const CHUNK_BYTES: Range<u64> = 32 << 10..512 << 10;
 
-/// A piece ends where so many leading bits of the rolling hash are zero.
+/// A blob ends where this many leading bits of the rolling hash are zero.
 const BOUNDARY_BITS: u32 = 16;
 
-/// A way to split a file.
+/// A strategy for splitting a file into blobs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Chunking {
-    /// Pieces of [`PIECE_BYTES`], for a file that never changes.
+    /// Blobs of [`PIECE_BYTES`], for a file that never changes.
     Fixed,
-    /// Small pieces whose ends depend on the 64 bytes before them, for a file that changes a little between backups. An insertion
-    /// then changes one piece, and not all that follow it.
+    /// Small blobs whose boundaries depend on the preceding 64 bytes, for a file that changes a little between backups.
+    /// An insertion then changes only one blob instead of all later ones.
     ContentDefined,
 }
 
 impl Chunking {
-    /// Returns the byte ranges of the pieces of a file of `length` bytes. May read the whole file, and blocks.
+    /// Returns the byte range of each blob of a file of `length` bytes. Blocks, and may read the whole file.
     pub(crate) fn split(self, file: impl BufRead, length: u64) -> io::Result<Vec<Range<u64>>> {
         let mut starts = match self {
             Self::Fixed => (0..length).step_by(PIECE_BYTES).collect(),
@@ -33,7 +33,7 @@ impl Chunking {
     }
 }
 
-/// Finds the offsets at which pieces start, with the gear hash of FastCDC.
+/// Finds the offsets at which blobs start, using the gear hash of FastCDC.
 fn find_starts(mut file: impl BufRead) -> io::Result<Vec<u64>> {
     let gear: [u64; 256] = std::array::from_fn(|byte| splitmix64(byte as u64));
     let (mut starts, mut start, mut offset, mut hash) = (vec![0], 0, 0, 0_u64);
@@ -56,7 +56,8 @@ fn find_starts(mut file: impl BufRead) -> io::Result<Vec<u64>> {
     }
 }
 
-/// A fixed pseudo-random function. Changing it would make the next backup upload every such file again.
+/// A fixed pseudo-random function. Changing it would move all content-defined boundaries, so the next backup would
+/// upload those files again.
 const fn splitmix64(seed: u64) -> u64 {
     let mixed = (seed + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     let mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);

@@ -1,4 +1,4 @@
-//! Deletes old backups, and with them the pieces and the log that no other backup needs.
+//! Deletes old backups, together with the blobs and archive segments that no remaining backup needs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
@@ -10,27 +10,27 @@ use crate::lease::{EXPIRY, Lease};
 use crate::manifest::{DatabaseKey, begun, manifest, newest_first};
 use crate::{Archive, Found, Known, Manifest, Part, Saved, timeline};
 
-/// The lease of a running delete.
+/// The object name of the lease that a running delete holds.
 pub(crate) const DELETING: &str = "deleting";
 
-/// Objects that are removed at once.
+/// The number of objects that are removed concurrently.
 const AT_ONCE: usize = 64;
 
-/// Which backups stay, of each database of each cluster.
+/// The retention policy for backups. It applies separately to each database of each cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Kept {
-    /// The newest ones, so many. At least one.
+    /// The number of most recent backups to keep. At least one is always kept.
     pub newest: usize,
-    /// And what it takes to restore any time of so many days.
+    /// Also keeps the backups needed to restore to any time within this many days.
     pub days: u32,
 }
 
-/// The databases whose backups a delete may remove. A backup that also has others stays.
+/// The databases whose backups a delete may remove. A backup that also contains other databases is kept.
 #[derive(Clone, Copy, Debug)]
 pub struct Scope<'a> {
-    /// Their cluster.
+    /// The id of the cluster that the databases belong to.
     pub cluster: u64,
-    /// Their newest names in the store; empty: all of the cluster.
+    /// The most recent names of the databases in the object store. Empty means all databases of the cluster.
     pub databases: &'a [String],
 }
 
@@ -41,15 +41,15 @@ impl Scope<'_> {
     }
 }
 
-/// The intact backups of one database that are newer than the one being judged.
+/// A summary of the intact backups of one database that are newer than the backup being examined.
 #[derive(Default)]
 struct NewerBackups {
     count: usize,
-    /// The moments of the newest and of the oldest of them.
+    /// The times of the newest and the oldest of these backups.
     moments_ms: Option<(i64, i64)>,
-    /// The timelines of which they are bases.
+    /// The timelines for which these backups are base backups.
     timelines: BTreeSet<u64>,
-    /// Whether the database is outside the [`Scope`], by its newest backup.
+    /// Whether the database is outside the [`Scope`], judged by its newest backup.
     exempt: Option<bool>,
 }
 
@@ -62,7 +62,7 @@ impl NewerBackups {
 }
 
 impl Kept {
-    /// Returns whether the policy asks for a database's backup of `time_ms`.
+    /// Returns whether the policy requires keeping the backup of a database that was taken at `time_ms`.
     fn requires(self, saved: &Saved, time_ms: i64, newer: &NewerBackups, now_ms: i64) -> bool {
         let next_ms = newer.moments_ms.filter(|_| saved.link.is_some()).map(|(_, next_ms)| next_ms);
         let serves_until_ms = next_ms.map_or(time_ms, |next_ms| next_ms.max(time_ms));
@@ -74,11 +74,12 @@ impl Kept {
 /// The changes that a delete makes, in this order.
 #[derive(Default)]
 struct Plan {
-    /// Backups that stay for some of their databases. The others lose their log, and so their links.
+    /// Backups that are kept for only some of their databases. The logs of the other databases are deleted, so these
+    /// manifests are rewritten without the links to them.
     unlinked: Vec<Manifest>,
-    /// The backups that go, the oldest first.
+    /// The backups to delete, oldest first.
     expired: Vec<Manifest>,
-    /// The other objects that go, with their sizes.
+    /// The other objects to delete, with their sizes.
     unneeded: Vec<(String, u64)>,
 }
 
@@ -89,17 +90,19 @@ impl Plan {
 }
 
 impl Archive {
-    /// Deletes all backups but those of `kept` and those being restored. Returns the ids of the deleted ones and the bytes freed.
-    /// Wherever it is interrupted, every listed backup is whole.
+    /// Deletes all backups except those that `kept` retains and those being restored. Returns the ids of the deleted
+    /// backups and the bytes freed. If it is interrupted, every backup that is still listed is intact.
     ///
     /// # Errors
     ///
-    /// 55006 while a backup is made here; the error of an unreadable manifest, since that backup's needs are unknown.
+    /// 55006 while a backup to this object store is in progress. Also fails if a manifest is unreadable, because the
+    /// blobs that it needs are then unknown.
     pub async fn delete(&self, kept: Kept, now_ms: impl Fn() -> i64) -> Result<(Vec<String>, u64)> {
         self.delete_until(kept, now_ms(), std::future::pending()).await
     }
 
-    /// Like [`Archive::delete`], but ends with 57014 and unlocks the store as soon as `cancelled` completes.
+    /// Deletes backups like [`Archive::delete`], but releases the lease and fails with 57014 as soon as `cancelled`
+    /// completes.
     pub async fn delete_until(
         &self,
         kept: Kept,
@@ -109,7 +112,8 @@ impl Archive {
         self.lock_and_delete(kept, None, now_ms, cancelled).await
     }
 
-    /// Like [`Archive::delete`], but leaves the backups and the log of all other databases and clusters alone.
+    /// Deletes backups like [`Archive::delete`], but only in `scope`. Backups and logs of other databases and clusters
+    /// are kept.
     pub async fn delete_within(&self, kept: Kept, scope: Scope<'_>, now_ms: i64) -> Result<(Vec<String>, u64)> {
         self.lock_and_delete(kept, Some(scope), now_ms, std::future::pending()).await
     }
@@ -140,8 +144,8 @@ impl Archive {
         outcome
     }
 
-    /// Writes the lease of a delete. In a full store, where no backup can begin either, it first removes as much as that takes.
-    /// Returns the backups whose manifests were removed.
+    /// Writes the delete lease. If the object store is full, first removes expired objects until the lease fits. That
+    /// is safe, because no backup can start in a full store either. Returns the backups whose manifests were removed.
     async fn lock(&self, kept: Kept, scope: Option<Scope<'_>>, now_ms: i64) -> Result<Vec<Manifest>> {
         self.check_writable().await?;
         let try_lock = async || match self.objects.put(DELETING, self.document(DELETING, &now_ms)).await {
@@ -164,7 +168,7 @@ impl Archive {
         self.write(DELETING, &now_ms).await.map(|()| removed)
     }
 
-    /// Returns what [`Archive::delete`] would, and writes nothing.
+    /// Returns the backup ids and bytes that [`Archive::delete`] would remove, without changing anything.
     pub async fn preview_delete(&self, kept: Kept, now_ms: i64) -> Result<(Vec<String>, u64)> {
         self.plan(kept, None, now_ms, Vec::new()).await.map(Plan::summary)
     }
@@ -183,7 +187,7 @@ impl Archive {
         Ok(())
     }
 
-    /// Plans a delete that has already `removed` the manifests of some backups.
+    /// Plans a delete. `removed` lists the backups whose manifests this delete has already removed.
     async fn plan(&self, kept: Kept, scope: Option<Scope<'_>>, now_ms: i64, removed: Vec<Manifest>) -> Result<Plan> {
         let (mut backups, leftovers) = self.complete_backups(now_ms).await?;
         let pieces = self.known().await?;
@@ -193,7 +197,7 @@ impl Archive {
         backups.extend(removed);
         newest_first(&mut backups);
 
-        // For each timeline, the first cut that a required backup needs, if any does.
+        // For each timeline, the first segment that a retained backup needs, if there is one.
         let mut first_cuts: BTreeMap<u64, Option<u64>> = BTreeMap::new();
         let mut history: BTreeMap<DatabaseKey, NewerBackups> = BTreeMap::new();
         let (mut plan, mut staying) = (Plan::default(), Vec::new());
@@ -209,7 +213,7 @@ impl Archive {
                     let first = first_cuts.entry(link.timeline).or_default();
                     *first = first.iter().copied().chain(required.then_some(link.cut)).min();
                 }
-                // A backup that has lost pieces cannot replace an older one.
+                // A backup with missing blobs cannot replace an older one.
                 if saved.parts.iter().flat_map(Part::pieces).all(|piece| pieces.has(piece)) {
                     newer.add(saved, time_ms);
                 }
@@ -222,7 +226,8 @@ impl Archive {
         plan.unneeded.extend(leftovers.into_iter().chain(expired_pins).map(|name| (name, 0)));
         plan.unneeded.extend(unneeded_pieces(pieces, &staying));
         for (timeline, first) in &first_cuts {
-            // The cut of a base stays: it may be the last one, from which the archiver goes on.
+            // Keep the segment at which a base backup was taken. It may be the last one, from which the archiver
+            // continues.
             let is_old =
                 |name: &str| first.is_none_or(|first| timeline::number_of(name).is_some_and(|cut| cut < first));
             let objects = self.list(&timeline::folder(*timeline), "").await?;
@@ -240,7 +245,7 @@ impl Archive {
             if manifest.is_none() && self.is_alive(&begun(&id), now_ms).await? {
                 return Err(busy(&format!("backup {id}")));
             }
-            // It may have ended since it was listed.
+            // The backup may have completed since it was listed.
             let manifest = match manifest {
                 None => self.manifest(&id).await,
                 listed => listed.transpose(),
@@ -251,8 +256,8 @@ impl Archive {
         Ok((complete, leftovers))
     }
 
-    /// Fails if the store has a manifest that is not among `backups`. A share that was unmounted for a moment hides manifests, and
-    /// their pieces would seem to be unneeded.
+    /// Fails if the object store has a manifest that is not among `backups`. A network share that is briefly unmounted
+    /// hides manifests, and their blobs would then appear to be unneeded.
     async fn check_all_read(&self, backups: &[Manifest]) -> Result<()> {
         let read: BTreeSet<String> = backups.iter().map(|backup| manifest(&backup.id)).collect();
         let names = self.list("backup", "").await?;
@@ -263,7 +268,8 @@ impl Archive {
         }
     }
 
-    /// Returns whether a backup is the last base of a log that continues past the newest backup of its database.
+    /// Returns whether a backup is the last base backup of a timeline that extends past the newest backup of its
+    /// database.
     async fn leads_past(&self, saved: &Saved, newer: &NewerBackups) -> Result<bool> {
         let Some(link) = saved.link.filter(|link| !newer.timelines.contains(&link.timeline)) else { return Ok(false) };
         match self.timeline_end(link).await {
@@ -280,7 +286,7 @@ fn unneeded_pieces(mut pieces: Known, staying: &[Manifest]) -> impl Iterator<Ite
     pieces.sizes.into_iter().collect::<BTreeMap<_, _>>().into_iter()
 }
 
-/// Removes a backup's links to log that is about to be deleted. Returns the backup if it had any.
+/// Removes a backup's links to archive segments that are about to be deleted. Returns the backup if it changed.
 fn unlink(mut backup: Manifest, first_cuts: &BTreeMap<u64, Option<u64>>) -> Option<Manifest> {
     let mut changed = false;
     for saved in &mut backup.databases {

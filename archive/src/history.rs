@@ -1,4 +1,5 @@
-//! The DDL in the archived logs of a store, with the time before each statement. Only manifests and cuts are read, no entries.
+//! Lists the DDL statements in the WAL archives of an object store, each with the restore time just before it. Reads
+//! only manifests and archive segments, not log entries.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +12,7 @@ use model::{Result, SqlState};
 
 use crate::{Archive, Cut, Found, Manifest, Saved};
 
-/// A backup of one database from which a timeline leads on.
+/// A base backup: the backup of one database from which a timeline continues.
 #[derive(Clone, Copy)]
 struct Base<'a> {
     manifest: &'a Manifest,
@@ -27,18 +28,19 @@ impl Base<'_> {
 
 /// Collects the statements of one timeline.
 struct TimelineHistory<'a> {
-    /// The oldest first; at least one.
+    /// The base backups of the timeline, oldest first. Never empty.
     bases: &'a [Base<'a>],
-    /// A set, because two cuts may have the same erasure.
+    /// The statements found so far. This is a set because two segments may record the same drop or truncation.
     rows: BTreeSet<ArchivedDdl>,
 }
 
 impl Archive {
-    /// Lists the archived DDL behind these backups, the oldest first.
+    /// Lists the DDL that was archived after the backups in `found`, oldest first.
     ///
     /// # Errors
     ///
-    /// The store's failure, or that of a manifest which has another key. Damage is listed as a row.
+    /// Fails if the object store fails or a manifest is encrypted with a different key. A damaged segment is reported
+    /// as a row instead.
     pub async fn ddl_log(&self, found: &[Found], filter: &DdlFilter) -> Result<Vec<ArchivedDdl>> {
         if let Some(closed) = found.iter().filter_map(Found::fault).find(|of| of.state() != SqlState::DataCorrupted) {
             return Err(closed.clone());
@@ -87,7 +89,7 @@ impl TimelineHistory<'_> {
         Ok(())
     }
 
-    /// Reads the cuts behind a base. Returns the number of the first one that is missing or damaged.
+    /// Reads the segments after a base backup. Returns the number of the first one that is missing or damaged, if any.
     async fn read_from(&mut self, archive: &Archive, base: &Base<'_>) -> Result<Option<u64>> {
         let (mut database, mut until_ms) = (base.saved.slice.database.clone(), base.time_ms());
         let mut cuts = archive.cuts(base.link.timeline, archive.behind(base.link).await?);
@@ -113,7 +115,7 @@ impl TimelineHistory<'_> {
         Ok(None)
     }
 
-    /// Adds the statements of a cut that came after the base, and applies its edits to `database`.
+    /// Adds the statements of `cut` that ran after the base backup, and applies its edits to `database`.
     fn add_cut(&mut self, base: &Base<'_>, cut: &Cut, database: &mut Database) {
         for edit in cut.edits.iter().filter(|edit| edit.number > base.link.edited) {
             describe(edit, database).into_iter().for_each(|statement| self.add(edit.time_ms, true, statement));
@@ -132,7 +134,7 @@ impl TimelineHistory<'_> {
     }
 }
 
-/// Names the statements that made an edit of the database `before`.
+/// Reconstructs the DDL statements that produced `edit`, given the database as it was `before`.
 fn describe(edit: &Edit, before: &Database) -> Vec<String> {
     let mut statements: Vec<String> = edit.options.iter().map(|_| "ALTER DATABASE".to_owned()).collect();
     let defined = || edit.relations.iter().filter_map(|(_, relation)| relation.as_ref());
@@ -161,7 +163,7 @@ fn describe(edit: &Edit, before: &Database) -> Vec<String> {
     statements
 }
 
-/// The clauses of ALTER TABLE that make `new` of `old`, each behind a space.
+/// Returns the ALTER TABLE clauses that turn `old` into `new`, each preceded by a space.
 fn alterations(old: &Relation, new: &Relation) -> String {
     let mut clauses = Vec::new();
     for (kind, old, new) in [("COLUMN", &old.columns, &new.columns), ("TAG", &old.tags, &new.tags)] {

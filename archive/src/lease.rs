@@ -1,5 +1,5 @@
-//! Leases tell other processes that work is in progress in a store. A lease is an object that holds the time of its last renewal,
-//! so it expires when its holder dies.
+//! Leases tell other processes that work is in progress in an object store. A lease is an object that holds the time of
+//! its last renewal, so it expires when its holder dies.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -16,21 +16,21 @@ pub(crate) const EXPIRY: Duration = Duration::from_secs(15 * 60);
 
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The longest wait for a pin, and for the release of a lease.
+/// The timeout for writing a pin and for releasing a lease.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// The folder of pins: `restoring/<backup>/<random>`.
+/// The folder of pins, which are the leases of restores: `restoring/<backup>/<random>`.
 const PINS: &str = "restoring";
 
 /// A lease that is renewed in the background. Dropping it releases it, also in the background.
 pub struct Lease {
-    /// The store and the object's name, until the lease is released.
+    /// The object store and the name of the lease object. `None` once the lease is released.
     object: Option<(Archive, String)>,
     renewal: JoinHandle<Error>,
 }
 
 impl Lease {
-    /// Starts to renew the object `name`, which the caller writes at `now_ms`.
+    /// Starts renewing the lease `name`. The caller writes the first version of the object, at `now_ms`.
     pub(crate) fn start(archive: &Archive, name: &str, now_ms: i64) -> Self {
         let renewal = tokio::spawn(renew(archive.clone(), name.to_owned(), now_ms));
         Self { object: Some((archive.clone(), name.to_owned())), renewal }
@@ -41,7 +41,7 @@ impl Lease {
         (&mut self.renewal).await.unwrap_or_else(Error::internal)
     }
 
-    /// Releases the lease. If the store does not answer, the lease expires instead.
+    /// Releases the lease. If the object store does not respond, the lease expires instead.
     pub async fn release(mut self) {
         self.renewal.abort();
         if let Some((archive, name)) = self.object.take() {
@@ -92,8 +92,8 @@ impl Archive {
         }
     }
 
-    /// Keeps [`Archive::delete`] away from a backup and its log while they are restored. This never fails, because a restore must
-    /// also work from a store that is read-only.
+    /// Pins a backup and its log, so that [`Archive::delete`] keeps them while they are being restored. Never fails,
+    /// because a restore must also work from a read-only object store.
     pub async fn pin(&self, backup: &str, random: u64, now_ms: i64) -> Lease {
         let (archive, name) = (self.unencrypted(), format!("{PINS}/{backup}/{random:016x}"));
         let mut lease = Lease::start(&archive, &name, now_ms);

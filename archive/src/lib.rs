@@ -1,20 +1,25 @@
-//! Backups and archived logs outside of the cluster: what lies where in a store, and which of it leads to a state.
+//! Stores backups and WAL archives in an object store, and plans restores from them.
+//!
+//! A blob is an object named by the hash of its content. The WAL archive of a database is a timeline: a sequence of
+//! archive segments without gaps. A base backup is a backup from which a timeline continues. The object store has this
+//! layout:
 //!
 //! ```text
-//! cluster/<id>                            this cluster has written here, and does not take an empty store for this one
-//! piece/<2 hex>/<hash>                    up to 8 MiB of a file. The same name is the same bytes, so backups share them
-//! backup/<id>/begun                       a backup is under way, or was cut off
-//! backup/<id>/manifest                    it is complete: written last, names all its pieces
-//! log/<timeline>/cut/<number>             what the logs of a database have got since the cut before; only ever created
-//! log/<timeline>/entries/<number>/<hash>  those entries
-//! log/<timeline>/idle                     until when nothing has followed the last cut
-//! owner/<number>                          which cluster acknowledges by the logs here; only ever created
-//! restoring/<backup>/<random>             a restore reads this backup and its log
-//! deleting                                pieces are being removed
+//! cluster/<id>                            marker: this cluster has written here, so an empty store is an error for it
+//! piece/<2 hex>/<hash>                    a blob with up to 8 MiB of a file; backups share blobs of equal content
+//! backup/<id>/begun                       lease of a backup that is in progress or was interrupted
+//! backup/<id>/manifest                    lists the blobs of a backup; written last, so it marks the backup as complete
+//! log/<timeline>/cut/<number>             an archive segment: changes since the previous one; never overwritten
+//! log/<timeline>/entries/<number>/<hash>  a blob with log entries of that segment
+//! log/<timeline>/idle                     the time until which nothing was written after the last segment
+//! owner/<number>                          the cluster that may acknowledge writes to the remote WAL; never overwritten
+//! restoring/<backup>/<random>             lease of a restore that is reading this backup and its log
+//! deleting                                lease of a delete that is removing blobs
 //! ```
 //!
-//! Nothing here knows Raft or RocksDB: the command line reads a store without any server. Start reading at [`Archive`], then
-//! `manifest.rs`, `timeline.rs` and `route.rs`.
+//! This crate does not depend on Raft or RocksDB, so the command line can read an object store without a server.
+//!
+//! Start reading at [`Archive`], then [`Manifest`], [`Cut`] and [`Route`].
 
 mod chunking;
 mod delete;
@@ -57,46 +62,48 @@ pub use route::{Choice, Leg, Route, choose};
 pub use seal::Key;
 pub use timeline::{Cut, Stretch};
 
-/// The most requests for small objects that one reader has in flight.
+/// The maximum number of concurrent requests for small objects from one reader.
 const REQUESTS_MAX: usize = 64;
 
-/// A store, as far as a key opens it. Its errors are 58030 if it fails, 42501 if it refuses, XX001 for what is damaged or missing,
-/// 55000 for what has another key, and 0A000 for a newer format.
+/// A handle to an object store that holds backups and WAL archives, with the encryption key if there is one.
+///
+/// Its methods return 58030 if the object store fails, 42501 if it denies access, XX001 if an object is damaged or
+/// missing, 55000 if an object is encrypted with a different key, and 0A000 if an object has a newer format.
 #[derive(Clone)]
 pub struct Archive {
     objects: Arc<dyn Objects>,
     url: String,
     key: Option<Arc<Key>>,
     mark: Option<mark::ExpectedMark>,
-    /// The last check has found the mark.
+    /// Whether the last check found the cluster's marker in the object store.
     mark_seen: Arc<AtomicBool>,
 }
 
 impl Archive {
-    /// The store at `s3://bucket/prefix` or `file:///folder`. If `below` is given a folder must lie there, and an empty `url` is
-    /// that place.
+    /// Opens the object store at `s3://bucket/prefix` or `file:///folder`. If `below` is given, a folder must be inside
+    /// it, and an empty `url` means `below` itself.
     ///
     /// # Errors
     ///
-    /// What is wrong with the URL, and the way out.
+    /// Fails with a hint if the URL is invalid or not allowed.
     pub fn open(url: &str, below: Option<&Path>, key: Option<Arc<Key>>) -> Result<Self> {
         let (url, objects) = objects::open(url, below)?;
         Ok(Self::over(objects, &url, key))
     }
 
-    /// One over these objects.
+    /// Creates an archive on top of an object store that is already open.
     #[must_use]
     pub fn over(objects: Arc<dyn Objects>, url: &str, key: Option<Arc<Key>>) -> Self {
         Self { objects, url: url.to_owned(), key, mark: None, mark_seen: Arc::default() }
     }
 
-    /// Its URL, in one spelling.
+    /// Returns the normalized URL of the object store.
     #[must_use]
     pub fn url(&self) -> &str {
         &self.url
     }
 
-    /// Whether what is written is encrypted.
+    /// Returns whether new objects are encrypted.
     #[must_use]
     pub const fn is_encrypted(&self) -> bool {
         self.key.is_some()
@@ -139,7 +146,7 @@ impl Archive {
         Ok(found)
     }
 
-    /// JSON, which people can read when all else is gone.
+    /// Encodes `value` as the object `name`. The content is JSON, so that people can read it without this program.
     fn document(&self, name: &str, value: &impl Serialize) -> Bytes {
         self.seal(name, &serde_json::to_vec(value).expect("its maps have names as keys"))
     }
@@ -149,7 +156,8 @@ impl Archive {
         self.objects.put(name, self.document(name, value)).await.map_err(self.failed("write to"))
     }
 
-    /// Gives what has the name from now on: this, or what came first.
+    /// Creates the object `name` unless it exists. Returns the stored value, which is `value` or that of an earlier
+    /// writer.
     async fn write_once<T: Serialize + DeserializeOwned>(&self, name: &str, value: T) -> Result<T> {
         if self.write_checked(self.objects.create(name, self.document(name, &value))).await? {
             return Ok(value);
@@ -163,7 +171,8 @@ impl Archive {
         read.map(Some).map_err(|fault| self.damaged(name, &format!("cannot be read: {fault}")))
     }
 
-    /// Refuses to work for another dnode unless this one sees what that has written, and has the same key.
+    /// Checks that this dnode sees the object `name`, which another dnode wrote, and that both use the same encryption
+    /// key.
     async fn shares(&self, name: &str) -> Result<()> {
         match self.get(name).await? {
             Some(sealed) if self.has_own_key(&sealed) => Ok(()),
@@ -175,13 +184,13 @@ impl Archive {
     }
 }
 
-/// A millisecond since the epoch as SQL reads it.
+/// Formats milliseconds since the epoch as a SQL timestamp in UTC.
 #[must_use]
 pub fn time(ms: i64) -> String {
     chrono::DateTime::from_timestamp_millis(ms).unwrap_or_default().format("%Y-%m-%d %H:%M:%S%.3f+00").to_string()
 }
 
-/// Runs what may block on a thread of its own. A simulated cluster has none.
+/// Runs `work` on a blocking thread. On a single-threaded runtime, as in a simulated cluster, runs it inline.
 async fn aside<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
     if Handle::current().runtime_flavor() == RuntimeFlavor::CurrentThread {
         return work();

@@ -1,4 +1,4 @@
-//! A backup: what it says of itself, how it begins and becomes complete, and how it is found again.
+//! Defines the manifest that describes a backup, and starts, completes and lists backups in an object store.
 
 use std::borrow::Borrow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,109 +13,113 @@ use serde::{Deserialize, Serialize};
 use crate::delete::DELETING;
 use crate::{Archive, Piece, time};
 
-/// Manifests that are read at once.
+/// The number of manifests that are read concurrently.
 const MANIFESTS_AT_ONCE: usize = 8;
 
-/// Identifies a database by its cluster, its id and the time of its creation. Names are used again after a DROP, and ids after an
-/// older data directory was put back.
+/// Identifies a database by its cluster, its id and its creation time. Names are reused after a DROP, and ids are
+/// reused after an older copy of a data directory is put back.
 pub(crate) type DatabaseKey = (u64, DatabaseId, i64);
 
-/// One backup. Each is complete in itself.
+/// The description of one backup. Every backup is self-contained: its manifest lists all blobs that it needs.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Manifest {
-    /// Its name.
+    /// The id of the backup.
     pub id: String,
-    /// The version of the program that made it.
+    /// The version of the program that took the backup.
     pub version: String,
-    /// Of which cluster it is.
+    /// The id of the cluster that was backed up.
     pub cluster: u64,
-    /// Orders the backups of that cluster: the index of its catalog, raised above those of its earlier backups in the store.
+    /// Orders the backups of one cluster. This is the catalog index, raised above that of the cluster's earlier backups
+    /// in the object store.
     pub index: u64,
-    /// Orders the backups of different clusters: its moment, raised above that of all earlier backups. Older versions wrote none.
+    /// Orders the backups of different clusters. This is the time of the backup, raised above that of all earlier
+    /// backups. It is 0 in manifests of older versions.
     #[serde(default)]
     pub order_ms: i64,
-    /// It has every database that the cluster had.
+    /// Whether the backup contains every database that the cluster had.
     pub whole: bool,
-    /// Whether its pieces are.
+    /// Whether the blobs of the backup are encrypted.
     pub encrypted: bool,
-    /// What it shows.
+    /// The consistent point that the backup captures.
     pub moment: Moment,
-    /// What was saved.
+    /// The databases in the backup.
     pub databases: Vec<Saved>,
-    /// With what is as good as their passwords.
+    /// The users of the cluster, if they were included. Their credentials are as sensitive as passwords.
     pub users: Option<Vec<User>>,
-    /// Bytes that the store did not have before.
+    /// The number of bytes that this backup added to the object store.
     pub new_bytes: u64,
 }
 
-/// The short time in which all vgroups were asked how far they are, in milliseconds since the epoch.
+/// A consistent point: the short interval in which the log positions of all vgroups were collected. Times are
+/// milliseconds since the epoch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Moment {
-    /// All that was acknowledged up to here is in.
+    /// Every write that was acknowledged by this time is included.
     pub began_ms: i64,
-    /// Nothing is that began later.
+    /// No write that started after this time is included.
     pub ended_ms: i64,
 }
 
-/// One database of a backup.
+/// The backup of one database.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Saved {
-    /// Its metadata.
+    /// The catalog entries of the database.
     pub slice: Slice,
-    /// One for each of its vgroups, in their order.
+    /// The backups of its vgroups, in the order of the vgroups in `slice`.
     pub parts: Vec<Part>,
-    /// Where its archived log leads on, if that is in the same store.
+    /// The position from which the WAL archive continues, if that is in the same object store.
     pub link: Option<Link>,
-    /// Settings and lifetimes; older versions wrote none.
+    /// Stored settings and table lifetimes (TTL and KEEP). Empty in manifests of older versions.
     #[serde(default)]
     pub presets: SavedPresets,
 }
 
-/// One vgroup of a backup.
+/// The backup of one vgroup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Part {
-    /// Which.
+    /// The id of the vgroup.
     pub vgroup: VgroupId,
-    /// Whose replica it was. The next backup takes the same: each has other files for the same rows.
+    /// The dnode whose replica was backed up. The next backup uses the same replica, because replicas store the same
+    /// rows in different files.
     pub dnode: DnodeId,
-    /// Tables, tags and deletes.
+    /// The blobs of the vnode's metadata: tables, tags and tombstones.
     pub meta: Vec<Piece>,
-    /// Rows.
+    /// The runs, which hold the rows.
     pub runs: Vec<Run>,
-    /// The entries between these and the moment of the backup.
+    /// The blobs of the log entries between the state in `meta` and `runs` and the backup's consistent point.
     pub log: Vec<Piece>,
 }
 
-/// A file of rows.
+/// The backup of one run, which is a file of rows.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Run {
-    /// Its bytes.
+    /// The blobs that make up the file, in order.
     pub pieces: Vec<Piece>,
-    /// By this its dnode knows it again without reading it.
+    /// An identifier by which the dnode recognizes the file in a later backup without reading it.
     pub origin: Option<String>,
-    /// How many rows, with those that were updated or deleted later.
+    /// The number of rows, including those that were later updated or deleted.
     pub rows: u64,
-    /// Of which times, in ticks; None of plain tables.
+    /// The time range of the rows, in ticks. `None` for a run of plain tables.
     pub times: Option<TimeRange>,
 }
 
-/// A backup as it is found.
+/// A backup listed in an object store. It may be incomplete or unreadable.
 #[derive(Clone, Debug)]
 pub struct Found {
-    /// Which.
+    /// The id of the backup.
     pub id: String,
-    /// What it says of itself, or why that cannot be read. None: it is under way, or was cut off.
+    /// The manifest, or the error from reading it. `None` if the backup is in progress or was interrupted.
     pub manifest: Option<Result<Manifest>>,
 }
 
 impl Found {
-    /// Its manifest, if it is of use.
+    /// Returns the manifest if the backup is complete and the manifest is readable.
     #[must_use]
     pub fn complete(&self) -> Option<&Manifest> {
         self.manifest.as_ref()?.as_ref().ok()
     }
 
-    /// Why its manifest cannot be read.
+    /// Returns the error from reading the manifest, if there was one.
     #[must_use]
     pub fn fault(&self) -> Option<&model::Error> {
         self.manifest.as_ref()?.as_ref().err()
@@ -123,7 +127,7 @@ impl Found {
 }
 
 impl Run {
-    /// What is in it, for people.
+    /// Describes the rows of the run, for use in messages.
     #[must_use]
     pub fn describe(&self, precision: Precision) -> String {
         let time = |ticks: i64| time(ticks.div_euclid(precision.ticks_per_second() / 1_000));
@@ -135,14 +139,14 @@ impl Run {
 }
 
 impl Part {
-    /// All its pieces.
+    /// Returns all blobs of this vgroup's backup.
     pub fn pieces(&self) -> impl Iterator<Item = &Piece> {
         self.runs.iter().flat_map(|run| &run.pieces).chain(&self.meta).chain(&self.log)
     }
 }
 
 impl Saved {
-    /// What the database was called.
+    /// Returns the name that the database had at the time of the backup.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.slice.database.name
@@ -150,34 +154,35 @@ impl Saved {
 }
 
 impl Manifest {
-    /// All its pieces.
+    /// Returns all blobs of the backup.
     pub fn pieces(&self) -> impl Iterator<Item = &Piece> {
         self.databases.iter().flat_map(|saved| &saved.parts).flat_map(Part::pieces)
     }
 
+    /// Returns the time by which this backup is ordered among the backups of all clusters.
     pub(crate) fn rank_ms(&self) -> i64 {
         self.order_ms.max(self.moment.ended_ms)
     }
 
-    /// Identifies one of its databases, whatever that is called.
+    /// Returns the key that identifies a database of this backup regardless of its name.
     #[must_use]
     pub const fn key_of(&self, saved: &Saved) -> DatabaseKey {
         (self.cluster, saved.slice.database.id, saved.slice.database.created_ms)
     }
 }
 
-/// A place in the order of a store's backups. Neither a cluster's catalog nor its clock is enough to order them: the catalog goes
-/// back with an older data directory, and the clock may have been wrong.
+/// A position in the order of the backups in an object store. Neither a cluster's catalog index nor its clock is enough
+/// to order them: the index goes back when an older data directory is put back, and the clock may have been wrong.
 #[derive(Clone, Copy, Debug)]
 pub struct BackupRank {
-    /// The least [`Manifest::index`].
+    /// The lower bound for [`Manifest::index`].
     pub index: u64,
-    /// The least [`Manifest::order_ms`].
+    /// The lower bound for [`Manifest::order_ms`].
     pub order_ms: i64,
 }
 
 impl BackupRank {
-    /// Returns the first place for a backup of `cluster` that follows all that were `found`.
+    /// Returns the lowest rank that sorts a new backup of `cluster` after all backups in `found`.
     #[must_use]
     pub fn after(found: &[Found], cluster: u64) -> Self {
         let all = || found.iter().filter_map(Found::complete);
@@ -187,7 +192,7 @@ impl BackupRank {
     }
 }
 
-/// Sorts backups, the newest first: those of one cluster by their index, and clusters by their newest backup.
+/// Sorts backups, newest first. Backups of one cluster are ordered by their index, and clusters by their newest backup.
 pub(crate) fn newest_first<M: Borrow<Manifest>>(all: &mut [M]) {
     all.sort_by_key(|of| (of.borrow().index, of.borrow().moment.ended_ms));
     let last: BTreeMap<u64, i64> = all.iter().map(|of| (of.borrow().cluster, of.borrow().rank_ms())).collect();
@@ -195,26 +200,30 @@ pub(crate) fn newest_first<M: Borrow<Manifest>>(all: &mut [M]) {
     all.reverse();
 }
 
-/// The name of a backup that begins now. Names sort by time.
+/// Generates the id of a backup that starts at `now_ms`. Ids sort by time.
 #[must_use]
 pub fn backup_id(now_ms: i64, random: u64) -> String {
     let now = chrono::DateTime::from_timestamp_millis(now_ms).unwrap_or_default();
     format!("{}-{:04x}", now.format("%Y%m%d-%H%M%S%3f"), random as u16)
 }
 
+/// Returns the object name of the lease that backup `id` holds while it is in progress.
 pub(crate) fn begun(id: &str) -> String {
     format!("backup/{id}/begun")
 }
 
+/// Returns the object name of the manifest of backup `id`.
 pub(crate) fn manifest(id: &str) -> String {
     format!("backup/{id}/manifest")
 }
 
 impl Archive {
-    /// Says that a backup is under way, which has to be repeated every few minutes. 55006 while pieces are being removed.
+    /// Writes or renews the lease that marks backup `id` as in progress. The caller must repeat this every few minutes.
+    /// Fails with 55006 while a delete is running.
     pub async fn begin(&self, id: &str, now_ms: i64) -> Result<()> {
         self.write(&begun(id), &now_ms).await?;
-        // Whoever removes pieces says so first, and then looks for backups that begin: one of the two sees the other.
+        // A delete also writes its lease first and then looks for backup leases, so at least one of the two sees the
+        // other.
         if self.is_alive(DELETING, now_ms).await? {
             self.abandon(id).await;
             return Err(error!(ObjectInUse, "backups are being deleted in {}", self.url)
@@ -223,18 +232,19 @@ impl Archive {
         Ok(())
     }
 
-    /// 55000 unless this is the store in which another dnode has begun a backup.
+    /// Checks that this is the object store in which another dnode started backup `id`. Fails with 55000 otherwise.
     pub async fn join(&self, id: &str) -> Result<()> {
         Self { mark: None, ..self.clone() }.shares(&begun(id)).await
     }
 
-    /// Forgets that a backup has begun. Its pieces stay for the next one.
+    /// Removes the lease of an unfinished backup. Its blobs remain, so that the next backup can reuse them.
     pub async fn abandon(&self, id: &str) {
-        // What is left says that it was cut off, which is true.
+        // If the lease remains, it shows the backup as interrupted, which is accurate.
         let _ = self.remove(&begun(id)).await;
     }
 
-    /// Makes a backup complete, if all its pieces are there. Gives the manifest that counts: another leader's may have been first.
+    /// Completes a backup by writing its manifest, after checking that all its blobs exist. Returns the stored
+    /// manifest, which may be one that another leader wrote first.
     pub async fn finish(&self, whole: Manifest) -> Result<Manifest> {
         let known = self.known().await?;
         if let Some(piece) = whole.pieces().find(|piece| !known.has(piece)) {
@@ -242,7 +252,7 @@ impl Archive {
         }
         let name = manifest(&whole.id);
         match self.write_once(&name, whole.clone()).await {
-            // A store without conditional writes lets the later leader win. Both manifests are of a complete backup.
+            // Without conditional writes the later leader may overwrite the manifest. Both describe a complete backup.
             Err(error) if error.state() == SqlState::FeatureNotSupported => match self.read(&name).await? {
                 Some(first) => Ok(first),
                 None => self.write(&name, &whole).await.map(|()| whole),
@@ -256,12 +266,12 @@ impl Archive {
         Ok(self.list(&format!("backup/{id}"), "").await?.iter().any(|(name, _)| *name == manifest(id)))
     }
 
-    /// The manifest of a backup, if it is complete.
+    /// Reads the manifest of backup `id`. Returns `None` if the backup is not complete.
     pub async fn manifest(&self, id: &str) -> Result<Option<Manifest>> {
         self.read(&manifest(id)).await
     }
 
-    /// All backups, the oldest first. Those that were complete `before` are not read again.
+    /// Lists all backups, oldest first. Manifests that are already in `before` are not read again.
     pub async fn backups(&self, mut before: Vec<Found>) -> Result<Vec<Found>> {
         let names = self.list("backup", "").await?;
         let ids: BTreeSet<String> = names.iter().filter_map(|(name, _)| id_of(name)).map(str::to_owned).collect();

@@ -1,5 +1,7 @@
-//! Tells a store that is away from one that is new. An unmounted share looks like an empty folder and accepts every write, so a
-//! cluster leaves a mark in each store, and its later requests fail without that mark.
+//! Distinguishes an unavailable object store from a new one.
+//!
+//! An unmounted network share looks like an empty folder and accepts every write. A cluster therefore writes a marker
+//! object to each object store that it uses, and its later requests fail if the marker is missing.
 
 use std::sync::atomic::Ordering;
 
@@ -11,7 +13,7 @@ use crate::Archive;
 const START_OVER: &str =
     "To start over, set WAL_ARCHIVE or WAL_REMOTE to '' and back, or use BACKUP … WITH (NEW_STORE)";
 
-/// The mark that a store must have, and the key that writers must use.
+/// Identifies the marker that an object store must contain, and the encryption key that writers must use.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ExpectedMark {
     cluster: u64,
@@ -23,23 +25,23 @@ fn name(cluster: u64) -> String {
 }
 
 impl Archive {
-    /// Writes the mark of a cluster.
+    /// Writes the marker which records that `cluster` uses this object store.
     pub async fn write_mark(&self, cluster: u64) -> Result<()> {
         self.write(&name(cluster), &cluster).await
     }
 
-    /// Returns the same store for a cluster that has marked it, and has written to it with `key`.
+    /// Returns a handle that expects the marker of `cluster`. If `key` is given, writes must use that encryption key.
     #[must_use]
     pub fn expecting_mark(self, cluster: u64, key: Option<KeyId>) -> Self {
         Self { mark: Some(ExpectedMark { cluster, key }), ..self }
     }
 
-    /// Returns the same store for objects that are deliberately not encrypted.
+    /// Returns a handle to the same object store that writes objects without encryption.
     pub(crate) fn unencrypted(&self) -> Self {
         Self { key: None, mark: self.mark.map(|mark| ExpectedMark { key: None, ..mark }), ..self.clone() }
     }
 
-    /// Returns whether the store answers, but lacks the expected mark.
+    /// Returns whether the object store responds but lacks the expected marker.
     pub async fn lacks_mark(&self) -> Result<bool> {
         let Some(mark) = self.mark else { return Ok(false) };
         let found = self.objects.get(&name(mark.cluster)).await;
@@ -47,18 +49,19 @@ impl Archive {
         Ok(found.map_err(self.failed("read from"))?.is_none())
     }
 
-    /// Checks that this process may write to the store.
+    /// Checks that this process may write to the object store.
     ///
     /// # Errors
     ///
-    /// 55000 if it lacks the key that the cluster has used there; 58030 if the store lacks the cluster's mark.
+    /// 55000 if the process lacks the key that the cluster has used there. 58030 if the object store lacks the
+    /// cluster's marker.
     pub async fn check_writable(&self) -> Result<()> {
         self.check_key()?;
         if self.lacks_mark().await? { Err(self.lost("the mark of this cluster")) } else { Ok(()) }
     }
 
-    /// Checks that an object which was not found is really absent, and not merely the whole store. The mark alone does not decide
-    /// this: backups must stay readable without it.
+    /// Checks, after an object was not found, that the object store as a whole is still present. A missing marker alone
+    /// is not an error, because backups must stay readable without it.
     pub(crate) async fn check_present(&self) -> Result<()> {
         if self.lacks_mark().await?
             && self.objects.list("backup", "").await.map_err(self.failed("look into"))?.is_empty()
@@ -68,11 +71,12 @@ impl Archive {
         Ok(())
     }
 
-    /// Makes a write that writers may be waiting for, and fails if the store lacks its mark.
+    /// Performs `write` and fails if the object store lacks the cluster's marker. Clients may be waiting for the write,
+    /// so the check runs concurrently where that is safe.
     pub(crate) async fn write_checked<T>(&self, write: impl Future<Output = std::io::Result<T>>) -> Result<T> {
         let write = async { write.await.map_err(self.failed("write to")) };
         self.check_key()?;
-        // A check beside the write saves a round trip. At worst it leaves one object in a bucket that was just emptied.
+        // Checking concurrently saves a round trip. At worst it leaves one object in a bucket that was just emptied.
         if !self.objects.is_mounted() && self.mark_seen.load(Ordering::Relaxed) {
             return tokio::try_join!(biased; write, self.check_writable()).map(|(written, ())| written);
         }
@@ -91,7 +95,7 @@ impl Archive {
         }
     }
 
-    /// Refuses a store whose last backup is encrypted with a key that this process lacks.
+    /// Fails if the last backup in the object store is encrypted with a key that this process does not have.
     pub async fn check_key_of_last_backup(&self) -> Result<()> {
         let names = self.list("backup", "").await?;
         let Some((last, _)) = names.iter().rfind(|(name, _)| name.ends_with("/manifest")) else { return Ok(()) };
@@ -101,12 +105,15 @@ impl Archive {
         }
     }
 
+    /// Returns the 55000 error for an object store whose encryption key this process does not have.
     pub(crate) fn key_missing(&self) -> Error {
         let fault = if self.is_encrypted() { "has another key" } else { "is not set" };
         error!(ObjectNotInPrerequisiteState, "{} is encrypted, but backup_key_file {fault}", self.url)
             .with_hint(format!("Start every dnode with the key of that store. {START_OVER}"))
     }
 
+    /// Returns the 58030 error for an object store that has lost its contents. `object` describes the object that was
+    /// not found.
     pub(crate) fn lost(&self, object: &str) -> Error {
         error!(IoError, "{} is missing or was emptied: {object} is not there", self.url)
             .with_hint(format!("Check that the store is mounted on every dnode. {START_OVER}"))

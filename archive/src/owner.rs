@@ -1,8 +1,10 @@
-//! Which cluster may acknowledge by the remote logs of a store. Owners have consecutive numbers, of which each is written once, and
-//! none is ever deleted.
+//! Fencing for the remote WAL: records which cluster may acknowledge writes that it has stored in an object store.
 //!
-//! Whoever takes over writes the next owner, then looks for bases, and takes the next cut of each timeline. An owner acknowledges by a
-//! timeline only if it has found no next owner since that has a base. So either it sees its heir, or its heir fences that timeline.
+//! Owners have consecutive numbers. Each owner record is written once and never deleted.
+//!
+//! A cluster that takes over first writes the next owner record, then lists the base backups, and then writes the next
+//! segment of each timeline. An owner acknowledges writes on a timeline only if it has checked for a successor after
+//! that timeline got a base backup. So either the owner sees its successor, or the successor fences that timeline.
 
 use model::recovery::Link;
 use model::{Result, error};
@@ -10,14 +12,16 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Archive, Cut};
 
-/// One claim to a store. It needs no ticket: whoever reads the same back has it.
+/// A cluster's claim to own the remote WAL in an object store. No separate token is needed: a claim has succeeded if
+/// reading it back returns the same value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Owner {
-    /// Its place.
+    /// The position of this claim in the sequence of owners.
     pub number: u64,
-    /// Whose it is.
+    /// The id of the cluster that made the claim.
     pub cluster: u64,
-    /// The cluster whose bases and cuts count: the one before, until this one has stored all that it has taken over.
+    /// The cluster whose base backups and segments are authoritative. This is the previous owner until the new one has
+    /// stored all the data that it took over.
     pub source: u64,
 }
 
@@ -26,7 +30,7 @@ fn name(number: u64) -> String {
 }
 
 impl Archive {
-    /// All of them, in order. XX001 if one is missing.
+    /// Returns all owner records in order. Fails with XX001 if one is missing.
     pub async fn owners(&self) -> Result<Vec<Owner>> {
         let names = self.list("owner", "").await?;
         let numbers = names.iter().filter_map(|(name, _)| u64::from_str_radix(name.strip_prefix("owner/")?, 16).ok());
@@ -38,12 +42,12 @@ impl Archive {
         Ok(all)
     }
 
-    /// Whether nobody has come after an owner.
+    /// Returns whether `owner` is still the current owner, that is, no later owner record exists.
     pub async fn is_last(&self, owner: Owner) -> Result<bool> {
         Ok(self.get(&name(owner.number + 1)).await?.is_none())
     }
 
-    /// Makes a claim; it may be repeated. 55006 if another one has its number.
+    /// Writes the owner record `owner`. May be retried. Fails with 55006 if another claim already has its number.
     pub async fn claim(&self, owner: Owner) -> Result<()> {
         match self.write_once(&name(owner.number), owner).await? {
             first if first == owner => Ok(()),
@@ -51,7 +55,8 @@ impl Archive {
         }
     }
 
-    /// Ends a timeline for all who write to it, by a cut of `cluster` that adds nothing. Gives its last cut.
+    /// Fences a timeline against its other writers by appending an empty segment whose author is `cluster`. Returns the
+    /// last segment of the timeline.
     pub async fn fence(&self, link: Link, cluster: u64) -> Result<Cut> {
         let mut last = self.cut(link.timeline, *self.behind(link).await?.end()).await?;
         while last.author != cluster && !last.dropped {

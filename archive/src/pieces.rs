@@ -1,4 +1,5 @@
-//! Files and log entries as pieces: written where they are missing, checked whenever they are read.
+//! Stores files and log entries as blobs, which are objects named by the hash of their content. A blob is uploaded only
+//! if it is missing, and it is verified on every read.
 
 use std::collections::HashMap;
 use std::fs::File;
@@ -21,24 +22,25 @@ use tokio::time::Instant;
 use crate::seal::hash;
 use crate::{Archive, Chunking, aside};
 
-/// Bytes of a piece. Memory is bounded by it, and what is cut off goes on at the last one.
+/// The maximum size of a blob's content. It bounds memory use, and an interrupted upload resumes after its last
+/// complete blob.
 pub const PIECE_BYTES: usize = 8 << 20;
 
-/// An object whose name ends in the hash of its content.
+/// A reference to a blob: an object whose name ends in the hash of its content.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Piece {
-    /// Its name.
+    /// The name of the object.
     pub name: String,
-    /// Its size in the store.
+    /// The size of the object in the store, including its envelope.
     pub bytes: u64,
 }
 
-/// The size of some pieces.
+/// Returns the total stored size of the given blobs.
 pub fn bytes_of<'a>(pieces: impl IntoIterator<Item = &'a Piece>) -> u64 {
     pieces.into_iter().map(|piece| piece.bytes).sum()
 }
 
-/// The pieces that a store had, and how much has been added since.
+/// An index of the blobs that were in the object store when it was listed, with a count of the bytes uploaded since.
 #[derive(Default)]
 pub struct Known {
     pub(crate) sizes: HashMap<String, u64>,
@@ -46,30 +48,31 @@ pub struct Known {
 }
 
 impl Known {
-    /// Whether it was there, with its size.
+    /// Returns whether the listing contained this blob with the expected size.
     #[must_use]
     pub fn has(&self, piece: &Piece) -> bool {
         self.sizes.get(&piece.name) == Some(&piece.bytes)
     }
 
-    /// Bytes that had to be written.
+    /// Returns the number of bytes uploaded since the listing.
     #[must_use]
     pub fn added(&self) -> u64 {
         self.added.load(Ordering::Relaxed)
     }
 }
 
-/// What all backups of a dnode may take together.
+/// Limits the memory and the read rate of all backups on one dnode together.
 pub struct Throttle {
     at_once: usize,
     slots: Semaphore,
     bytes_per_second: u64,
-    /// When what was read so far is paid for.
+    /// The time at which the rate limit allows the next read.
     due: Mutex<Instant>,
 }
 
 impl Throttle {
-    /// So many pieces in memory, and so many bytes a second; 0 is no limit.
+    /// Creates a throttle that allows `at_once` blobs in memory and reads `bytes_per_second`. A rate of 0 means no
+    /// limit.
     #[must_use]
     pub fn new(at_once: usize, bytes_per_second: u64) -> Self {
         Self { at_once, slots: Semaphore::new(at_once), bytes_per_second, due: Mutex::new(Instant::now()) }
@@ -81,7 +84,7 @@ impl Throttle {
         self.at_once * PIECE_BYTES
     }
 
-    /// When so many more bytes may be read.
+    /// Charges `bytes` to the rate limit and returns the time at which they may be read.
     fn turn(&self, bytes: u64) -> Instant {
         let mut due = self.due.lock();
         let turn = Instant::now().max(*due);
@@ -90,7 +93,7 @@ impl Throttle {
     }
 }
 
-/// A failure of this dnode's own disk.
+/// Returns a function that converts an I/O error on the local file `path` into a SQL error.
 pub(crate) fn local(path: &Path) -> impl Fn(std::io::Error) -> Error + use<> {
     let path = path.display().to_string();
     move |fault| {
@@ -100,16 +103,18 @@ pub(crate) fn local(path: &Path) -> impl Fn(std::io::Error) -> Error + use<> {
 }
 
 impl Archive {
-    /// The pieces of backups that are there.
+    /// Lists the backup blobs that are in the object store.
     pub async fn known(&self) -> Result<Known> {
         Ok(Known { sizes: self.list("piece", "").await?.into_iter().collect(), ..Known::default() })
     }
 
-    /// Stores a piece of a backup, unless it is `known`.
+    /// Stores `content` as a blob of a backup. Skips the upload if `known` already lists it.
     pub async fn put_piece(&self, content: Vec<u8>, known: &Known) -> Result<Piece> {
         self.put_named(content, known, |hash| format!("piece/{}/{hash}", &hash[..2])).await
     }
 
+    /// Stores `content` as a blob, under the name that `name` derives from its hash. Skips the upload if `known`
+    /// already lists it.
     pub(crate) async fn put_named(
         &self,
         content: Vec<u8>,
@@ -128,7 +133,7 @@ impl Archive {
         Ok(piece)
     }
 
-    /// Stores what of a file is not `known`. `done` counts its bytes.
+    /// Splits a file into blobs and uploads those that `known` does not list. Adds the bytes processed to `done`.
     pub async fn put_file(
         &self,
         path: &Path,
@@ -154,12 +159,12 @@ impl Archive {
         stream::iter(ranges).map(put).buffered(throttle.at_once).try_collect().await
     }
 
-    /// What a piece holds.
+    /// Reads a blob and verifies its content against its name.
     pub async fn piece(&self, piece: &Piece) -> Result<Bytes> {
         let (archive, name) = (self.clone(), piece.name.clone());
         let sealed = self.get(&name).await?.ok_or_else(|| self.damaged(&name, "is missing"))?;
         aside(move || {
-            // Decrypting proves the name.
+            // Decryption authenticates the name, so an encrypted blob needs no hash check.
             let proven = archive.is_encrypted() && archive.has_own_key(&sealed);
             let content = archive.unseal(&name, sealed)?;
             if proven || name.ends_with(&hash(None, &content)) {

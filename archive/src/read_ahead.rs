@@ -1,4 +1,4 @@
-//! Reads pieces in order while the next ones are already on their way, so that many small pieces do not cost a round trip each.
+//! Reads blobs in order while prefetching the next ones, so that many small blobs do not cost one round trip each.
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -15,18 +15,18 @@ use model::Result;
 use crate::pieces::local;
 use crate::{Archive, Piece, REQUESTS_MAX, aside};
 
-/// A sequence of pieces that are fetched ahead of their reader, within a budget of bytes.
+/// A reader for a sequence of blobs that prefetches up to a limit in bytes.
 pub struct ReadAhead<'a> {
     archive: &'a Archive,
     waiting: VecDeque<&'a Piece>,
-    /// Each request gives its piece's size and content.
+    /// The requests in flight. Each yields the size and the content of its blob.
     requests: FuturesOrdered<BoxFuture<'a, (u64, Result<Bytes>)>>,
     requested_bytes: u64,
     bytes_max: u64,
 }
 
 impl Archive {
-    /// Starts to read `pieces`. At most `bytes_max` are fetched ahead, or one piece if that is larger.
+    /// Returns a reader for the given blobs. It prefetches at most `bytes_max`, or a single blob if that is larger.
     pub fn read_ahead<'a>(&'a self, pieces: impl IntoIterator<Item = &'a Piece>, bytes_max: usize) -> ReadAhead<'a> {
         let (waiting, requests) = (pieces.into_iter().collect(), FuturesOrdered::new());
         ReadAhead { archive: self, waiting, requests, requested_bytes: 0, bytes_max: bytes_max as u64 }
@@ -34,11 +34,11 @@ impl Archive {
 }
 
 impl ReadAhead<'_> {
-    /// Returns the content of the next piece. An error concerns that piece alone.
+    /// Returns the content of the next blob. An error affects only that blob.
     ///
     /// # Panics
     ///
-    /// If all pieces have been read.
+    /// If all blobs have already been read.
     pub async fn next_piece(&mut self) -> Result<Bytes> {
         while let Some(&piece) = self.waiting.front()
             && self.has_room_for(piece)
@@ -58,7 +58,8 @@ impl ReadAhead<'_> {
             || self.requests.len() < REQUESTS_MAX && self.requested_bytes.saturating_add(piece.bytes) <= self.bytes_max
     }
 
-    /// Writes the next `count` pieces to a file, and adds its bytes to `done`. After an error the file's other pieces are skipped.
+    /// Writes the next `count` blobs to a file and adds their size to `done`. After an error, skips the file's
+    /// remaining blobs.
     pub async fn next_file(&mut self, count: usize, path: &Path, done: &AtomicU64) -> Result<()> {
         let left_after = self.requests.len() + self.waiting.len() - count;
         let written = self.write_file(count, path, done).await;

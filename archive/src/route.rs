@@ -1,4 +1,5 @@
-//! The way to a state of a database: which base, which cuts, and what the metadata are by then.
+//! Plans the restore of a database: chooses the base backup and the archive segments to replay, and computes the
+//! resulting metadata.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,24 +12,24 @@ use model::{Error, Result, SqlState, error};
 use crate::manifest::newest_first;
 use crate::{Archive, Cut, Found, Manifest, Moment, Part, Piece, Saved, time};
 
-/// What narrows the choice of bases.
+/// The criteria for choosing base backups.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Choice<'a> {
-    /// This database; None: all of one cluster.
+    /// The name of the database. `None` means all databases of one cluster.
     pub database: Option<&'a str>,
-    /// This backup.
+    /// The id of the backup to use, if a specific one is requested.
     pub backup: Option<&'a str>,
-    /// This cluster; None: that of the newest backup.
+    /// The id of the cluster. `None` means the cluster of the newest backup.
     pub cluster: Option<u64>,
-    /// Nothing newer.
+    /// Backups that are newer than this time are ignored.
     pub time_ms: Option<i64>,
 }
 
-/// The newest base of each database that is asked for.
+/// Returns the newest base backup of each database that matches `choice`.
 ///
 /// # Errors
 ///
-/// 42704 if there is none; why a backup cannot be read that may be newer.
+/// 42704 if there is none. If a backup that may be newer is unreadable, returns the error from reading it.
 pub fn choose<'a>(all: &'a [Found], choice: Choice<'_>) -> Result<Vec<(&'a Manifest, &'a Saved)>> {
     let named = || all.iter().filter(|found| choice.backup.is_none_or(|id| found.id == id));
     let wanted = |saved: &&Saved| choice.database.is_none_or(|name| saved.name() == name);
@@ -41,7 +42,8 @@ pub fn choose<'a>(all: &'a [Found], choice: Choice<'_>) -> Result<Vec<(&'a Manif
     for manifest in usable {
         for saved in &manifest.databases {
             if !wanted(&saved) {
-                // With a time, the name is that of the time: an older base of this database must not be chosen by a former name.
+                // With a target time, the name must be the one in use at that time. Do not choose an older backup of
+                // this database by a former name.
                 seen.extend(choice.time_ms.map(|_| manifest.key_of(saved)));
                 continue;
             }
@@ -49,7 +51,7 @@ pub fn choose<'a>(all: &'a [Found], choice: Choice<'_>) -> Result<Vec<(&'a Manif
                 chosen.entry(saved.name()).or_insert((manifest, saved));
             }
         }
-        // What only older ones have was dropped by then.
+        // This backup covers the whole cluster, so databases found only in older backups had been dropped by then.
         if manifest.whole && cluster == Some(manifest.cluster) && choice.database.is_none() {
             break;
         }
@@ -75,7 +77,7 @@ pub fn choose<'a>(all: &'a [Found], choice: Choice<'_>) -> Result<Vec<(&'a Manif
     Ok(chosen.into_values().collect())
 }
 
-/// A base and the cuts behind it.
+/// The plan for restoring one database: a base backup and the archive segments to replay after it.
 #[derive(Clone, Debug)]
 pub struct Route {
     backup: String,
@@ -84,41 +86,42 @@ pub struct Route {
     base: Saved,
     cuts: Vec<Cut>,
     time_ms: Option<i64>,
-    /// Nothing was written between its last cut and this.
+    /// The time until which the database is known to have had no writes after the last segment.
     idle_ms: Option<i64>,
-    /// Why it ends early.
+    /// The error for the missing or damaged segment that ends the plan early, if there is one.
     pub damage: Option<Error>,
 }
 
-/// Entries of one vgroup on a route.
+/// A range of one vgroup's log entries that a restore replays.
 #[derive(Clone, Copy, Debug)]
 pub struct Leg<'a> {
-    /// Whose. If the leg before was another one's, this vgroup was split off that.
+    /// The vgroup that logged the entries. If the previous range is from another vgroup, this one was split from it.
     pub vgroup: &'a Vgroup,
-    /// They may begin with some that were applied before.
+    /// The blobs that hold the entries. The first entries may already have been applied.
     pub log: &'a [Piece],
-    /// The route ends in front of the first one that was stamped after this millisecond.
+    /// Replay stops before the first entry whose timestamp is after this millisecond.
     pub time_ms: Option<i64>,
-    /// What was acknowledged up to this millisecond stands before them.
+    /// All writes acknowledged up to this millisecond precede this range.
     pub since_ms: i64,
 }
 
 impl Route {
-    /// One that ends at its base.
+    /// Creates a plan that restores only the base backup. [`Archive::extend`] adds the archive segments.
     #[must_use]
     pub fn new(manifest: &Manifest, base: &Saved, time_ms: Option<i64>) -> Self {
         let (backup, moment, users) = (manifest.id.clone(), manifest.moment, manifest.users.clone());
         Self { backup, moment, users, base: base.clone(), cuts: Vec::new(), time_ms, idle_ms: None, damage: None }
     }
 
-    /// By this others find the same one.
+    /// Returns the restore point from which other dnodes can load the same plan.
     #[must_use]
     pub fn point(&self) -> Point {
         let (database, cut) = (self.base.name().to_owned(), self.cuts.last().map(|cut| cut.number));
         Point { backup: self.backup.clone(), database, cut, time_ms: self.time_ms }
     }
 
-    /// The time that it leads to, which is less than was asked for if the store has no more.
+    /// Returns the time that the plan restores to. It is earlier than the requested time if the WAL archive ends before
+    /// that.
     #[must_use]
     pub fn reached_ms(&self) -> i64 {
         let end =
@@ -126,37 +129,39 @@ impl Route {
         self.time_ms.map_or(end, |time| time.min(end))
     }
 
-    /// Whether the database was dropped at its end.
+    /// Returns whether the plan ends with the database being dropped.
     #[must_use]
     pub fn is_dropped(&self) -> bool {
         self.cuts.last().is_some_and(|cut| cut.dropped)
     }
 
-    /// Whether the database's log was not archived at its end: there is none, or the archive was ended.
+    /// Returns whether archiving was off at the end of the plan, because the backup has no WAL archive or archiving was
+    /// stopped.
     #[must_use]
     pub fn is_unarchived(&self) -> bool {
         self.base.link.is_none() || self.cuts.last().is_some_and(|cut| cut.ended)
     }
 
-    /// The newest users that it knows of.
+    /// Returns the most recent list of users in the plan, if it has one.
     #[must_use]
     pub fn users(&self) -> Option<&Vec<User>> {
         self.passed().and_then(|cut| cut.users.as_ref()).or(self.users.as_ref())
     }
 
-    /// The newest settings and lifetimes that it knows of.
+    /// Returns the most recent stored settings and table lifetimes in the plan.
     #[must_use]
     pub fn presets(&self) -> SavedPresets {
         let of = |cut: Option<&Cut>| cut.map_or(&self.base.presets, |cut| &cut.presets).clone();
         SavedPresets { users: of(self.passed().filter(|cut| cut.users.is_some())).users, ..of(self.passed()) }
     }
 
-    /// The last cut that is behind the base and replayed as a whole.
+    /// Returns the last segment that is newer than the base backup and is replayed in full.
     fn passed(&self) -> Option<&Cut> {
         self.cuts.iter().rfind(|cut| self.is_whole(cut) && cut.moment.ended_ms > self.moment.ended_ms)
     }
 
-    /// The oldest tick that rows are known to have at its end. What only the log has is taken to be no older than the base.
+    /// Returns the oldest timestamp, in ticks, that rows are known to have after the restore. Rows that are only in the
+    /// log are assumed to be no older than the base backup.
     #[must_use]
     pub fn oldest_tick(&self) -> i64 {
         let options = self.slice().database.options;
@@ -165,12 +170,13 @@ impl Route {
         times.map(|times| times.min).fold(base, i64::min).max(options.keep_floor(self.reached_ms()))
     }
 
-    /// Stamps are not asked of a cut that was over in time: a clock that was once ahead leaves them ahead for long.
+    /// Returns whether `cut` ended by the target time and is therefore replayed in full. The timestamps of its entries
+    /// are then ignored, because a clock that was once ahead keeps them ahead for a long time.
     fn is_whole(&self, cut: &Cut) -> bool {
         self.time_ms.is_none_or(|time| cut.moment.ended_ms <= time)
     }
 
-    /// The metadata at its end.
+    /// Returns the catalog entries of the database at the end of the plan.
     #[must_use]
     pub fn slice(&self) -> Slice {
         let mut slice = self.base.slice.clone();
@@ -179,7 +185,7 @@ impl Route {
         let due = edits.take_while(|(cut, edit)| self.is_whole(cut) || Some(edit.time_ms) <= self.time_ms);
         due.filter(|(_, edit)| edit.number > edited).for_each(|(_, edit)| edit.apply(&mut slice.database));
         if let Some(last) = self.cuts.last() {
-            // The last cut may be older than the base.
+            // The last segment may be older than the base backup.
             if last.stretches.len() >= slice.vgroups.len() {
                 slice.vgroups = last.stretches.iter().map(|stretch| stretch.vgroup.clone()).collect();
             }
@@ -191,7 +197,7 @@ impl Route {
         slice
     }
 
-    /// Where a standby goes on.
+    /// Returns the position from which a standby continues after it has restored this plan.
     #[must_use]
     pub fn followed(&self) -> Followed {
         let on = |link: Link| match self.cuts.last() {
@@ -202,11 +208,12 @@ impl Route {
         Followed { backup: self.backup.clone(), link: self.base.link.map(on), sources, until_ms: self.reached_ms() }
     }
 
-    /// What makes the vgroup that has this hash in the end: a part of the base, and at least one leg.
+    /// Returns the inputs for rebuilding the vgroup that finally owns `hash`: a vgroup of the base backup and at least
+    /// one range of log entries.
     ///
     /// # Errors
     ///
-    /// XX001 if the base has none.
+    /// XX001 if no vgroup of the base backup covers the hash.
     pub fn legs(&self, hash: u32) -> Result<(&Part, Vec<Leg<'_>>)> {
         let mut parts = self.base.slice.vgroups.iter().zip(&self.base.parts);
         let found = parts.find(|(vgroup, _)| hash <= vgroup.hash_end);
@@ -224,7 +231,8 @@ impl Route {
 }
 
 impl Archive {
-    /// Leads a route on from its base: to its time, to the end of the archived log, or to a cut that is damaged.
+    /// Adds archive segments to a restore plan. Stops at the plan's target time, at the end of the WAL archive, or at a
+    /// damaged segment.
     pub async fn extend(&self, route: &mut Route) -> Result<()> {
         let Some(link) = route.base.link else { return Ok(()) };
         let mut cuts = match self.behind_base(link).await {
@@ -245,7 +253,7 @@ impl Archive {
         Ok(())
     }
 
-    /// The route that somebody else has found.
+    /// Loads the restore plan that `point` identifies, as another dnode computed it.
     pub async fn route(&self, point: &Point) -> Result<Route> {
         let gone = || self.damaged(&crate::manifest::manifest(&point.backup), "is missing");
         let manifest = self.manifest(&point.backup).await?.ok_or_else(gone)?;

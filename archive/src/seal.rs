@@ -1,11 +1,12 @@
-//! The envelope of every object, and its encryption.
+//! Wraps every object in an envelope with a checksum and optional encryption.
 //!
 //! ```text
-//! "MGOB" | CRC-32C of the rest u32 | format u16 | id of the key, 6 bytes; zeros: none | body
+//! "MGOB" | CRC-32C of the rest u32 | format u16 | key id, 6 bytes (zeros if unencrypted) | body
 //! encrypted body = salt, 32 bytes | AES-256-GCM of the content, with the object's name as associated data | tag
 //! ```
 //!
-//! Each object has a key of its own, derived from its salt, so no nonce is used twice however many there are.
+//! Each object is encrypted with its own key, derived from its salt. A key and nonce are therefore never reused,
+//! however many objects there are.
 
 use std::fmt::Write;
 use std::io::Read;
@@ -28,7 +29,7 @@ const KEY_BYTES: usize = 32;
 
 const NO_KEY: KeyId = [0; 6];
 
-/// What `backup_key_file` holds.
+/// The key that encrypts backups and WAL archives, read from `backup_key_file`.
 pub struct Key {
     master: hkdf::Prk,
     names: hmac::Key,
@@ -36,11 +37,11 @@ pub struct Key {
 }
 
 impl Key {
-    /// Reads a file of 32 bytes, or of 64 hexadecimal digits.
+    /// Reads a key from a file that holds 32 bytes or 64 hexadecimal digits.
     ///
     /// # Errors
     ///
-    /// F0000.
+    /// F0000 if the file cannot be read or holds anything else.
     pub fn read(path: &Path) -> Result<Self> {
         let wrong = |why: String| {
             error!(ConfigFileError, "the key file {} {why}", path.display())
@@ -54,7 +55,7 @@ impl Key {
         Ok(Self::new(&secret.ok_or_else(neither)?))
     }
 
-    /// Of these bytes.
+    /// Derives the key from a 32-byte secret.
     #[must_use]
     pub fn new(secret: &[u8; KEY_BYTES]) -> Self {
         let master = hkdf::Salt::new(hkdf::HKDF_SHA256, b"marigraph backup").extract(secret);
@@ -82,7 +83,7 @@ fn hex(bytes: &[u8]) -> String {
     })
 }
 
-/// What some content is called. With a key the name tells nothing of it.
+/// Returns the hash that names a blob. With a key it is an HMAC, so the name reveals nothing about the content.
 pub(crate) fn hash(key: Option<&Key>, content: &[u8]) -> String {
     match key {
         Some(key) => hex(hmac::sign(&key.names, content).as_ref()),
@@ -91,22 +92,23 @@ pub(crate) fn hash(key: Option<&Key>, content: &[u8]) -> String {
 }
 
 impl Archive {
-    /// Returns the id of the key that encrypts what is written.
+    /// Returns the id of the key that encrypts new objects, if there is one.
     #[must_use]
     pub fn key_id(&self) -> Option<KeyId> {
         self.key.as_ref().map(|key| key.id)
     }
 
-    /// Whether an object was sealed as this archive would.
+    /// Returns whether an object's envelope has this archive's key id, or both are unencrypted.
     pub(crate) fn has_own_key(&self, sealed: &[u8]) -> bool {
         sealed.get(10..HEADER) == Some(&self.key_id().unwrap_or(NO_KEY)[..])
     }
 
-    /// The size in the store of so much content.
+    /// Returns the stored size of an object with `content` bytes of content, including its envelope.
     pub(crate) fn sealed_bytes(&self, content: usize) -> usize {
         HEADER + content + if self.is_encrypted() { SALT + TAG } else { 0 }
     }
 
+    /// Wraps `content` in an envelope for the object `name`, and encrypts it if the archive has a key.
     pub(crate) fn seal(&self, name: &str, content: &[u8]) -> Bytes {
         let mut sealed = Vec::with_capacity(self.sealed_bytes(content.len()));
         sealed.extend([&MAGIC[..], &[0; 4], &FORMAT.to_le_bytes(), &self.key_id().unwrap_or(NO_KEY)].concat());
@@ -125,6 +127,11 @@ impl Archive {
         sealed.into()
     }
 
+    /// Verifies the envelope of the object `name` and returns its decrypted content.
+    ///
+    /// # Errors
+    ///
+    /// XX001 if the object is damaged, 0A000 if it has a newer format, and 55000 if its key is not available.
     pub(crate) fn unseal(&self, name: &str, sealed: Bytes) -> Result<Bytes> {
         let damaged = || self.damaged(name, "is damaged");
         let header: [u8; HEADER] = *sealed.first_chunk().ok_or_else(damaged)?;

@@ -1,4 +1,5 @@
-//! Describes the backups of a store to people: how far the log leads from each, and which of their databases were dropped.
+//! Reports the status of the backups in an object store: how far each can be rolled forward with the WAL archive, and
+//! which of its databases have been dropped.
 
 use std::collections::{BTreeMap, BTreeSet, btree_map};
 
@@ -10,15 +11,16 @@ use crate::manifest::{DatabaseKey, newest_first};
 use crate::timeline::TimelineEnd;
 use crate::{Archive, Found, Manifest, Saved, bytes_of};
 
-/// The ends of timelines; None where the last cut cannot be read.
+/// The end of each timeline, or `None` if its last segment cannot be read.
 type TimelineEnds = BTreeMap<u64, Option<TimelineEnd>>;
 
 impl Archive {
-    /// Describes backups in the order in which they were made. `catalog` tells which databases its cluster still has.
+    /// Returns the status of each backup, in the order in which they were taken. `catalog` is used to detect databases
+    /// that its cluster has dropped.
     pub async fn statuses(&self, found: Vec<Found>, catalog: Option<&Catalog>) -> Vec<BackupStatus> {
         let mut backups: Vec<&Manifest> = found.iter().filter_map(Found::complete).collect();
         newest_first(&mut backups);
-        // The newest base has the shortest way to the end of its timeline.
+        // Start from the newest base backup, which has the fewest segments between it and the end of its timeline.
         let mut ends = TimelineEnds::new();
         for link in links(&backups) {
             if let btree_map::Entry::Vacant(end) = ends.entry(link.timeline) {
@@ -26,7 +28,7 @@ impl Archive {
             }
         }
         let dropped = dropped_databases(&backups, &ends, catalog);
-        // An incomplete backup stays behind the one whose id precedes its own.
+        // An incomplete backup is listed after the backup whose id precedes its own.
         let (mut rank_ms, mut all) = (i64::MIN, Vec::new());
         for backup in &found {
             rank_ms = backup.complete().map_or(rank_ms, Manifest::rank_ms);
@@ -49,8 +51,8 @@ fn links(backups: &[&Manifest]) -> Vec<Link> {
     backups.iter().flat_map(|backup| &backup.databases).filter_map(|saved| saved.link).collect()
 }
 
-/// Returns the databases that are known to be dropped: by the end of their log, by a later backup of the whole cluster that lacks
-/// them, or by the catalog. `backups` begin with the newest.
+/// Returns the databases that are known to be dropped: their WAL archive ends with a drop, a later backup of the whole
+/// cluster lacks them, or the catalog lacks them. `backups` must be sorted newest first.
 fn dropped_databases(backups: &[&Manifest], ends: &TimelineEnds, catalog: Option<&Catalog>) -> BTreeSet<DatabaseKey> {
     let (mut seen, mut dropped, mut saved_whole) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
     for backup in backups {

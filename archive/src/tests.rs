@@ -1,4 +1,4 @@
-//! A store by itself: what is chosen, kept, refused and found damaged.
+//! Tests the archive without a cluster: choosing and deleting backups, fencing, encryption and the detection of damage.
 
 use std::sync::Arc;
 
@@ -16,7 +16,8 @@ fn vgroup() -> Vgroup {
     Vgroup { id: VgroupId(2), database: DatabaseId(1), hash_begin: 0, hash_end: u32::MAX, replicas: vec![], epoch: 1 }
 }
 
-/// The cut of a day, and a base behind it with one piece of its own and one that all have.
+/// Writes the archive segment of one day and a base backup after it. The backup has one blob of its own and one that
+/// all backups share.
 async fn live_a_day(archive: &Archive, name: &str, day: u64) -> Manifest {
     let (known, now_ms) = (archive.known().await.expect("listed"), day as i64 * DAY);
     let (moment, content) =
@@ -72,7 +73,7 @@ fn state<T: std::fmt::Debug>(result: Result<T>) -> &'static str {
 async fn what_stays_is_whole_and_nothing_else_is_left() {
     let folder = tempfile::tempdir().expect("a folder");
     let archive = Archive::open("", Some(folder.path()), None).expect("a store");
-    // The numbers of the cuts go from one folder into the next.
+    // These segment numbers cross the boundary between two folders.
     let mut all = vec![live_a_day(&archive, "rare", 4092).await];
     for day in 4093..4098 {
         all.push(live_a_day(&archive, "d", day).await);
@@ -98,7 +99,8 @@ async fn what_stays_is_whole_and_nothing_else_is_left() {
         assert_eq!(route.reached_ms(), reached_ms, "idle behind cut {cut}");
     }
 
-    // One that is under way needs pieces that it has not named yet, and who deletes keeps others from beginning.
+    // A running backup blocks a delete, because it needs blobs that no manifest lists yet. A running delete blocks new
+    // backups.
     let kept = Kept { newest: 1, days: 0 };
     archive.begin("next", now()).await.expect("begun");
     assert_eq!(state(archive.delete(kept, now).await), "55006");
@@ -198,7 +200,7 @@ async fn a_backup_that_has_lost_a_piece_replaces_no_older_one() {
     let (first, _, third) =
         (live_a_day(&archive, "d", 1).await, live_a_day(&archive, "d", 2).await, live_a_day(&archive, "d", 3).await);
     archive.remove(&third.databases[0].parts[0].meta[0].name).await.expect("removed");
-    // The server deletes in a task of its own.
+    // The server runs a delete in a separate task, so the future must be `Send`.
     let deleted = tokio::spawn(async move { archive.delete(KEEP_ONE, || 3 * DAY).await }).await.expect("it ends");
     assert_eq!(deleted.expect("deleted").0, [first.id]);
 }
@@ -255,7 +257,7 @@ fn a_key_is_read_as_editors_save_it() {
     assert_eq!([state(read(&digits.as_bytes()[1..])), state(read(b""))], ["F0000"; 2]);
 }
 
-/// Objects in memory, with room for a number of them.
+/// An in-memory object store that holds a limited number of objects.
 struct Limited(Arc<Memory>, usize);
 
 #[async_trait::async_trait]
@@ -293,7 +295,7 @@ async fn a_delete_makes_room_in_a_full_store() {
     for day in 1..=3 {
         all.push(live_a_day(&archive, "d", day).await);
     }
-    // Three manifests, four pieces, and three cuts with their entries.
+    // The limit is reached by three manifests, four blobs, and three segments with their entries.
     let full = Archive::over(Arc::new(Limited(objects, 13)), "memory", None);
     assert_eq!(state(full.delete(Kept { newest: 3, days: 0 }, || 4 * DAY).await), "58030", "nothing may go");
     let (gone, _) = full.delete(Kept { newest: 1, days: 0 }, || 4 * DAY).await.expect("deleted");

@@ -1,6 +1,8 @@
-//! The archived logs of one database: cuts with consecutive numbers, of which each is written once.
+//! Reads and writes timelines. A timeline is the WAL archive of one database: a sequence of consecutively numbered
+//! segments, each of which is written once.
 //!
-//! Entries count when a cut names them. So whoever uploads them needs no fence, and only cuts have to be exclusive.
+//! Uploaded log entries take effect only when a segment refers to them. Uploading them therefore needs no fencing, and
+//! only the creation of a segment must be exclusive.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -16,79 +18,82 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Archive, Known, Moment, Piece, REQUESTS_MAX};
 
-/// What a database has got since the cut before. The first one of a timeline only says where the logs stood.
+/// One segment of a WAL archive, with the changes to a database since the previous segment. The first segment of a
+/// timeline records only the starting log positions.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Cut {
-    /// Its place.
+    /// The position of the segment in its timeline.
     pub number: u64,
-    /// The process that wrote it.
+    /// The id of the process that wrote the segment.
     pub author: u64,
-    /// Up to when.
+    /// The consistent point at which the segment ends.
     pub moment: Moment,
-    /// One for each vgroup, in the order of their hash ranges.
+    /// One log range for each vgroup, in the order of their hash ranges.
     pub stretches: Vec<Stretch>,
-    /// DDL.
+    /// The DDL changes since the previous segment.
     pub edits: Vec<Arc<Edit>>,
-    /// Drops of child tables and truncations, for the log of DDL. The cut before may have some of them too.
+    /// Drops of child tables and truncations, for SHOW ARCHIVED DDL. Some may also be in the previous segment.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub erasures: Vec<Erasure>,
-    /// The number of the last edit, here or before.
+    /// The number of the last DDL edit in this or an earlier segment.
     pub edited: u64,
-    /// What the catalog would give out next.
+    /// The ids and SERIAL values that the catalog would assign next.
     pub numbers: Numbers,
-    /// Of the cluster, if the cut is encrypted.
+    /// The users of the cluster. They are included only if the segment is encrypted.
     pub users: Option<Vec<User>>,
-    /// The database was dropped: no cut follows.
+    /// Whether the database was dropped. If so, this is the last segment.
     pub dropped: bool,
-    /// Settings and lifetimes; older versions wrote none.
+    /// Stored settings and table lifetimes (TTL and KEEP). Empty in segments of older versions.
     #[serde(default)]
     pub presets: SavedPresets,
-    /// Writers wait for these cuts, with this LINGER.
+    /// The LINGER of the remote WAL, if writers wait for the segments of this timeline.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub linger_ms: Option<u32>,
-    /// The archive was ended while the database went on: no cut follows.
+    /// Whether archiving was stopped while the database still existed. If so, this is the last segment.
     #[serde(default)]
     pub ended: bool,
-    /// Seconds until the next cut or idle note is due; 0 in the cuts of older versions.
+    /// Seconds until the next segment or idle note is due. It is 0 in segments of older versions.
     #[serde(default)]
     pub interval_s: u32,
-    /// The index of the catalog that the metadata are from; 0 in the cuts of older versions.
+    /// The index of the catalog that the metadata was read from. It is 0 in segments of older versions.
     #[serde(default)]
     pub catalog_index: u64,
 }
 
-/// One vgroup's part of a cut.
+/// The log entries of one vgroup in an archive segment.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Stretch {
-    /// Which.
+    /// The vgroup that logged the entries.
     pub vgroup: Vgroup,
-    /// Its entries.
+    /// The blobs that hold the entries.
     pub log: Vec<Piece>,
-    /// The last of them, here or before.
+    /// The position of the vgroup's last archived entry, in this or an earlier segment.
     pub end: Position,
-    /// It took no more rows because of a split: if that succeeds, the logs of these follow.
+    /// The vgroups whose logs continue this one if its split succeeds. Empty unless the vgroup has stopped accepting
+    /// rows for a split.
     pub heirs: Vec<VgroupId>,
 }
 
 /// The end of a timeline.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct TimelineEnd {
-    /// The last time that can be restored.
+    /// The latest time to which the database can be restored.
     pub(crate) time_ms: i64,
-    /// The database was dropped then.
+    /// Whether the timeline ends because the database was dropped.
     pub(crate) dropped: bool,
 }
 
 impl Cut {
-    /// The next one, if nothing is new.
+    /// Returns a successor of this segment that has no new log entries or DDL edits.
     #[must_use]
     pub fn blank(mut self) -> Self {
         self.stretches.iter_mut().for_each(|stretch| stretch.log.clear());
         Self { number: self.number + 1, edits: Vec::new(), ..self }
     }
 
-    /// What follows on the log of `vgroup` for tables of this hash: its own stretch, or an heir's. None of a cut from before
-    /// the split that made it; ids only grow.
+    /// Returns the log range that continues the log of `vgroup` for tables with this `hash`. That is its own range or
+    /// that of a vgroup split from it. Returns `None` if the segment predates the split that created `vgroup`, which
+    /// shows in a lower vgroup id.
     #[must_use]
     pub fn following(&self, vgroup: VgroupId, hash: u32) -> Option<&Stretch> {
         let at = self.stretches.partition_point(|stretch| stretch.vgroup.hash_end < hash);
@@ -96,28 +101,31 @@ impl Cut {
     }
 }
 
+/// Returns the folder that holds the objects of a timeline.
 pub(crate) fn folder(timeline: u64) -> String {
     format!("log/{timeline:016x}")
 }
 
-/// The number is cut in two, so that no folder gets more than 4,096 names.
+/// Returns an object name for segment `number`. The number is split in two, so that no folder has more than 4,096
+/// entries.
 fn name(timeline: u64, kind: &str, number: u64) -> String {
     format!("{}/{kind}/{:07x}/{:03x}", folder(timeline), number >> 12, number & 0xfff)
 }
 
-/// Of which cut an object of a timeline is.
+/// Returns the number of the segment that an object of a timeline belongs to.
 pub(crate) fn number_of(name: &str) -> Option<u64> {
     let mut parts = name.split('/').skip(3).map(|part| u64::from_str_radix(part, 16).ok());
     Some(parts.next()?? << 12 | parts.next()??)
 }
 
 impl Archive {
-    /// Refuses a store that cannot be written to, or lets two writers create the same object.
+    /// Checks that the object store is writable and supports conditional writes, so that two writers cannot both create
+    /// the same object.
     pub async fn probe(&self, random: u64) -> Result<()> {
         let name = format!("probe-{random:016x}");
         self.write(&name, &0).await?;
         let twice = self.objects.create(&name, self.document(&name, &1)).await;
-        // Who may not delete can still archive.
+        // Archiving also works without permission to delete.
         let _ = self.remove(&name).await;
         let refusal = match twice.map_err(self.failed("write to")) {
             Ok(false) => return Ok(()),
@@ -128,33 +136,35 @@ impl Archive {
         Err(refusal.with_hint("An archive of the log needs a store that honours If-None-Match; BACKUP does not"))
     }
 
-    /// 55000 unless this is the store in which another dnode has written a cut.
+    /// Checks that this is the object store to which another dnode wrote the given segment. Fails with 55000 otherwise.
     pub async fn join_timeline(&self, timeline: u64, cut: u64) -> Result<()> {
         self.shares(&name(timeline, "cut", cut)).await
     }
 
-    /// Stores entries for a cut that is to come.
+    /// Uploads log entries as a blob for a segment that has not been written yet.
     pub async fn put_entries(&self, timeline: u64, cut: u64, content: Vec<u8>) -> Result<Piece> {
         self.put_named(content, &Known::default(), |hash| format!("{}/{hash}", name(timeline, "entries", cut))).await
     }
 
-    /// Offers a cut, and gives the one that has its number from now on: this, or one that came first.
+    /// Writes a segment unless its number is taken. Returns the stored segment, which is `cut` or that of an earlier
+    /// writer.
     pub async fn offer(&self, timeline: u64, cut: Cut) -> Result<Cut> {
         self.write_once(&name(timeline, "cut", cut.number), cut).await
     }
 
-    /// A cut that must be there.
+    /// Reads one segment of a timeline. Fails with XX001 if it is missing.
     pub async fn cut(&self, timeline: u64, number: u64) -> Result<Cut> {
         let name = name(timeline, "cut", number);
         let cut = self.read::<Cut>(&name).await?.filter(|cut| cut.number == number);
         cut.ok_or_else(|| self.damaged(&name, "is missing"))
     }
 
-    /// Returns the last cut of a timeline, to go on from; or the reason why a new timeline has to begin.
+    /// Returns the segment from which archiving resumes, or the reason why a new timeline must be started.
     ///
     /// # Errors
     ///
-    /// 58030 if the store has nothing of the timeline, and 55000 if the cut's key is missing: both may come back.
+    /// 58030 if the object store has no objects of the timeline, and 55000 if the segment's key is missing. Both
+    /// conditions may be temporary.
     pub async fn resume(&self, timeline: u64, number: u64) -> Result<Result<Cut, String>> {
         let name = name(timeline, "cut", number);
         match self.get(&name).await? {
@@ -172,12 +182,13 @@ impl Archive {
         }
     }
 
-    /// Some of them, in order.
+    /// Streams the segments with the given numbers, in order.
     pub fn cuts(&self, timeline: u64, numbers: RangeInclusive<u64>) -> impl Stream<Item = Result<Cut>> + Send + Unpin {
         stream::iter(numbers).map(move |number| self.cut(timeline, number)).buffered(REQUESTS_MAX).boxed()
     }
 
-    /// Returns the numbers of the cuts behind a place. They include a last cut that is lost, if the note of idleness names it.
+    /// Returns the numbers of the segments after `link`. If the last segment is lost but the idle note refers to it,
+    /// its number is included.
     pub async fn behind(&self, link: Link) -> Result<RangeInclusive<u64>> {
         let (cuts, after) = (format!("{}/cut", folder(link.timeline)), name(link.timeline, "cut", link.cut));
         let (names, idle) = tokio::try_join!(biased; self.list(&cuts, &after), self.idle_note(link.timeline))?;
@@ -185,11 +196,11 @@ impl Archive {
         Ok(link.cut + 1..=numbers.fold(link.cut, u64::max))
     }
 
-    /// Returns the numbers of the cuts that a restore from a base replays.
+    /// Returns the numbers of the segments that a restore replays after the base backup at `link`.
     ///
     /// # Errors
     ///
-    /// XX001 if the whole log is gone: not even the cut at which the base was made is there.
+    /// XX001 if the whole timeline is missing, including the segment at which the base backup was taken.
     pub(crate) async fn behind_base(&self, link: Link) -> Result<RangeInclusive<u64>> {
         let numbers = self.behind(link).await?;
         if numbers.is_empty() {
@@ -198,9 +209,10 @@ impl Archive {
         Ok(numbers)
     }
 
-    /// Says that up to a time nothing was written behind a cut. Without it an idle database could not be told from a lost archive.
+    /// Writes the idle note, which records that the database had no writes between a segment and `until_ms`. Without
+    /// it, an idle database would look the same as an archive that has lost segments.
     pub async fn note_idle(&self, timeline: u64, cut: u64, until_ms: i64) -> Result<()> {
-        // Nothing else reads an idle database's last cut, so its loss would go unnoticed.
+        // Nothing else reads the last segment of an idle database, so its loss would go unnoticed.
         self.cut(timeline, cut).await?;
         self.write(&format!("{}/idle", folder(timeline)), &(cut, until_ms)).await
     }
@@ -212,12 +224,12 @@ impl Archive {
         }
     }
 
-    /// What was said so of this cut.
+    /// Returns the time in the timeline's idle note, if the note refers to the given segment.
     pub async fn idle_until(&self, timeline: u64, cut: u64) -> Result<Option<i64>> {
         Ok(self.idle_note(timeline).await?.filter(|(of, _)| *of == cut).map(|(_, until_ms)| until_ms))
     }
 
-    /// Returns the end of the timeline that leads on from a place.
+    /// Returns the end of the timeline that `link` points into.
     pub(crate) async fn timeline_end(&self, link: Link) -> Result<TimelineEnd> {
         let last = self.cut(link.timeline, *self.behind(link).await?.end()).await?;
         let time_ms = self.idle_until(link.timeline, last.number).await?.unwrap_or(last.moment.began_ms);

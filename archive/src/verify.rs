@@ -1,4 +1,4 @@
-//! Looks whether all is there that backups need, and the logs that lead on from them.
+//! Verifies that the object store holds all blobs that backups and their WAL archives need.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use model::{Result, SqlState};
 
 use crate::{Archive, Manifest, PIECE_BYTES, Piece, bytes_of, time, timeline};
 
-/// Pieces by name, each with what is in it, for people.
+/// The required blobs by name, each with a description of its content for messages.
 type Needed = BTreeMap<String, (Piece, String)>;
 
 fn need(needed: &mut Needed, pieces: &[Piece], what: &str) {
@@ -16,8 +16,9 @@ fn need(needed: &mut Needed, pieces: &[Piece], what: &str) {
 }
 
 impl Archive {
-    /// What is missing or damaged, one line each. Without `read` only sizes are compared. `progress` hears how many bytes are
-    /// done, and of how many.
+    /// Verifies the given backups and their WAL archives. Returns one line for each object that is missing or damaged.
+    /// Without `read`, only the sizes of blobs are compared. Calls `progress` with the bytes checked so far and the
+    /// total.
     pub async fn verify(&self, backups: &[&Manifest], read: bool, progress: impl Fn(u64, u64)) -> Result<Vec<String>> {
         let (mut needed, mut links, mut wrong) = (Needed::new(), BTreeMap::<u64, (Link, &str)>::new(), Vec::new());
         for (id, saved) in backups.iter().flat_map(|of| of.databases.iter().map(|saved| (&of.id, saved))) {

@@ -1,13 +1,11 @@
-//! One dnode: opens or founds a data directory, runs its Raft groups, and stops them in order.
+//! Runs one dnode: opens or initializes its data directory, runs its Raft groups and background tasks, and shuts them
+//! down cleanly.
 //!
-//! `start.rs` is the start, `controller.rs` keeps the vnodes as the catalog wants them, `mover.rs` the members of their
-//! groups, `members.rs` those of the mnode group, `splitter.rs` makes two vgroups of one, `background.rs` flushes and expires,
-//! `renewal.rs` makes lost replicas anew, `space.rs` does without room on the disk, `alone.rs` and `restore.rs` change the metadata where nobody else is left to
-//! agree, `contact.rs` knows whether the metadata have a leader, `roster.rs` what the others run, `clocks.rs` what time it is, `compact.rs` is COMPACT DATABASE,
-//! `arbitrator.rs` gets one into the cluster, `recovery/` is backups, archives of the log and the standby,
-//! `admission.rs` holds writers back, `service.rs` answers other dnodes, `near.rs` those that read replicas which need not lead,
-//! `witnesses.rs` keeps replicas that only vote, `quiet.rs` sends the heartbeats of idle vgroups; `status.rs`, `gauges.rs`, `alerts.rs` and
-//! `connections.rs` say what goes on.
+//! Every dnode has a replica of the mnode group, from which it reads the catalog. The catalog assigns vnodes and
+//! witnesses to the dnode, and background tasks open, move, split, rebuild and delete them to match it. Other tasks
+//! flush memtables, enforce retention, track the health of peers and run disaster recovery jobs.
+//!
+//! Sessions reach the dnode through the [`DataPlane`] interface, and other dnodes through peer requests.
 
 mod admission;
 mod alerts;
@@ -75,7 +73,7 @@ pub(crate) use recovery::WriteGuard;
 pub use restore::restore;
 pub use waiting::Waiting;
 
-/// Why a dnode does not start. Every one is for the operator: exit code 2.
+/// The reason why a dnode could not start. Each one needs action by the operator, and the process exits with code 2.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     /// Another process holds the data directory.
@@ -84,32 +82,32 @@ pub enum StartError {
     /// The data directory was written by a newer version.
     #[error("{0}")]
     NewerFormat(String),
-    /// A setting makes no sense.
+    /// A setting is invalid.
     #[error("{0}")]
     Setting(String),
     /// Stored bytes fail their checksum.
     #[error("{0}")]
     Damaged(String),
-    /// Reading or writing failed.
+    /// A read or write failed.
     #[error("{what}: {source}")]
     Io {
-        /// What was tried, with the path.
+        /// The operation that failed, including the path.
         what: String,
-        /// Why it failed.
+        /// The underlying I/O error.
         source: std::io::Error,
     },
-    /// The metadata have lost their leader in the middle of the start.
+    /// The mnode group lost its leader during startup.
     #[error("{0}")]
     NoLeader(String),
-    /// The cluster does not take this dnode.
+    /// The cluster rejected this dnode.
     #[error("{0}")]
     NotJoined(String),
 }
 
-/// Between two questions whether this dnode still belongs to its cluster, while nothing is heard of that.
+/// The interval at which a dnode without an mnode leader asks its peers whether it still belongs to the cluster.
 const ASK_AGAIN: Duration = Duration::from_secs(5);
 
-/// How long a stop waits for others to lead what this dnode led.
+/// How long a shutdown waits for leader transfers to other dnodes.
 const HAND_OVER_MAX: Duration = Duration::from_secs(1);
 
 /// A running dnode.
@@ -127,43 +125,45 @@ pub struct Node {
     catalog: mnode::Machine,
     replicas: RwLock<BTreeMap<VgroupId, Arc<Replica>>>,
     witnesses: RwLock<BTreeMap<VgroupId, Arc<witnesses::Witness>>>,
-    /// Which replicas the files of the vnodes are of.
+    /// The replica manifest, which records the replica that each vnode's files belong to.
     occupants: occupants::Occupants,
-    /// Vnodes that are being deleted: their scans may go on for long.
+    /// Vnodes that are being closed or deleted. Their scans may keep them open for a long time.
     leaving: Mutex<BTreeSet<VgroupId>>,
-    /// One of them is gone.
+    /// Notified when the deletion of a vnode has finished.
     left: tokio::sync::Notify,
-    /// Why a vnode that should be here is not open.
+    /// The reason why each vnode that should be on this dnode is not open.
     broken: Mutex<BTreeMap<VgroupId, renewal::Fault>>,
-    /// Vnodes that are made anew from their peers, and why.
+    /// Vnodes that are being rebuilt from their peers, with the reason.
     renewing: Mutex<BTreeMap<VgroupId, String>>,
-    /// The incarnation of this process, half of the key of exactly-once writes.
+    /// The incarnation number of this process. With the sequence number, it identifies a write so that retries are
+    /// applied exactly once.
     writer: AtomicU64,
     seq: AtomicU64,
     admission: admission::Admission,
-    /// Vgroups that take no rows, to the knowledge of a write that waits for their splits, with their databases.
+    /// Vgroups on which a write is waiting for a split to finish, with their databases.
     pub(crate) splitting: Mutex<BTreeMap<VgroupId, DatabaseId>>,
-    /// Who leads the vgroups that have no replica here.
+    /// The cached leaders of the vgroups that have no replica on this dnode.
     pub(crate) leaders: Leaders,
-    /// How far near replicas must be to be read.
+    /// The read indexes that a replica must have applied to serve a follower read.
     pub(crate) read_marks: Marks,
     uids: RwLock<Arc<Uids>>,
     start_ms: i64,
-    /// The index of the catalog when this process had brought it up to date.
+    /// The catalog index at the time this process first caught up with the catalog.
     began: AtomicU64,
     tasks: Mutex<Vec<JoinHandle<()>>>,
     stop: watch::Sender<bool>,
-    /// Whether the metadata have a leader.
+    /// Tracks whether the mnode group has a leader.
     contact: contact::Contact,
-    /// Why this dnode cannot go on.
+    /// The fatal error of this dnode, if one has occurred.
     failure: watch::Sender<Option<String>>,
     pub(crate) compacts: compact::Compacts,
-    /// What the other dnodes say of themselves.
+    /// The status that the other dnodes last reported.
     roster: roster::Roster,
     pub(crate) alerts: alerts::Alerts,
     clocks: clocks::Clocks,
     recovery: recovery::Recovery,
-    /// After a loss of power: vgroups whose replica here waits for others, and for whom.
+    /// Vgroups whose local replica is waiting for other replicas after a power loss, with the replicas that it waits
+    /// for.
     awaited: Mutex<BTreeMap<VgroupId, Vec<Member>>>,
     /// The sessions of this process, if it serves any.
     sessions: OnceLock<Arc<dyn Connections>>,
@@ -174,8 +174,8 @@ pub struct Node {
 }
 
 impl Node {
-    /// Opens the data directory, or founds or joins a cluster with an empty one, and returns when the mnode group has a leader,
-    /// the catalog is loaded and every vnode of this dnode is open.
+    /// Starts a dnode on its data directory. With an empty directory, founds or joins a cluster. Returns once the mnode
+    /// group has a leader, the catalog is loaded and every vnode of this dnode is open.
     ///
     /// # Errors
     ///
@@ -184,7 +184,8 @@ impl Node {
         Self::start_telling(world, settings, Waiting::default()).await
     }
 
-    /// The same; `waiting` tells meanwhile what it waits for. It may be dropped at any time: what is on the disk by then is whole.
+    /// Starts a dnode and reports in `waiting` what the startup is waiting for. The future may be dropped at any time,
+    /// which leaves the data directory consistent.
     ///
     /// # Errors
     ///
@@ -194,50 +195,52 @@ impl Node {
         settings: Settings,
         waiting: Waiting,
     ) -> BoxFuture<'static, Result<Arc<Self>, StartError>> {
-        // An `async fn` is compiled in the crate that awaits it, and this one reaches all of Raft.
+        // Boxed because an `async fn` is compiled in the crate that awaits it, and this one pulls in all of Raft.
         Box::pin(start::start(world, settings, waiting))
     }
 
-    /// The data plane, as sessions use it.
+    /// Returns the data plane through which sessions use this dnode.
     #[must_use]
     pub fn plane(self: &Arc<Self>) -> Arc<dyn DataPlane> {
         Arc::new(Plane { node: self.clone() })
     }
 
-    /// Returns when this dnode cannot go on: its log or its mnode replica has failed. Nothing acknowledged is lost; a
-    /// new start recovers. Until then writes are refused.
+    /// Waits until this dnode has a fatal error, such as a failed WAL or mnode replica, and returns the reason. No
+    /// acknowledged write is lost. Writes are rejected until a restart recovers the dnode.
     pub async fn failed(&self) -> String {
         let mut failure = self.failure.subscribe();
         let known = failure.wait_for(Option::is_some).await.map(|why| why.clone());
         known.ok().flatten().unwrap_or_else(|| "the dnode is gone".to_owned())
     }
 
-    /// Returns when this dnode was dropped from its cluster, with what an operator may do: nothing here is of use any more.
+    /// Waits until this dnode is dropped from its cluster, which makes its data useless. Returns a message with advice
+    /// for the operator.
     pub async fn dismissed(&self) -> String {
         let mut catalog = self.catalog.watch();
         loop {
             if let Some(why) = self.dropped() {
                 return why;
             }
-            // One that was away when it was dropped hears nothing of the catalog any more.
+            // A dnode that was unreachable when it was dropped receives no more catalog updates, so it must ask.
             if self.mnode.leader().is_none()
                 && let Some(why) = self.told_dropped().await
             {
                 return why;
             }
-            // The catalog lives as long as this.
+            // The sender of the catalog watch outlives this call.
             let _ = tokio::time::timeout(ASK_AGAIN, catalog.changed()).await;
         }
     }
 
-    /// Stops: refuses new proposals, hands over what it leads, completes the archives, flushes every vnode, syncs the log and leaves the
-    /// clean-shutdown marker. What is not flushed within `deadline` is replayed from the log at the next start; nothing acknowledged is lost.
+    /// Shuts the dnode down cleanly. Rejects new proposals, transfers leadership, completes the WAL archives, flushes
+    /// every vnode, syncs the WAL and writes the clean-shutdown marker. Data that is not flushed within `deadline` is
+    /// replayed from the WAL at the next start, so no acknowledged write is lost.
     ///
     /// # Errors
     ///
-    /// If the log cannot be synced.
+    /// If the WAL cannot be synced.
     pub fn shutdown(&self, deadline: Duration) -> BoxFuture<'_, std::io::Result<()>> {
-        // Boxed for the same reason as the start.
+        // Boxed so that the future is compiled in this crate and not in the caller's.
         Box::pin(self.stop_in_order(deadline))
     }
 
@@ -257,7 +260,7 @@ impl Node {
         tokio::join!(futures::future::join_all(led), self.mnode.hand_over(HAND_OVER_MAX));
         let tasks: Vec<JoinHandle<()>> = std::mem::take(&mut *self.tasks.lock());
         for task in tasks {
-            // Each ends at its next look at `stop`, after the flush that it may be in.
+            // Each task ends when it next checks the stop signal, after finishing any flush in progress.
             if tokio::time::timeout_at(deadline, task).await.is_err() {
                 tracing::warn!("background work goes on while the dnode stops");
             }
@@ -290,7 +293,7 @@ impl Node {
         self.boot.leave(&lasts)
     }
 
-    /// Stops without a flush, a sync or a marker, as a process that dies.
+    /// Simulates a process crash: stops without a flush, a sync or a clean-shutdown marker.
     #[cfg(test)]
     pub(crate) async fn abandon(&self) {
         self.stopping.store(true, Ordering::Release);
@@ -308,57 +311,58 @@ impl Node {
         self.env.stop();
     }
 
-    /// Groups of which the log holds something.
+    /// Returns the groups that have records in the WAL.
     #[cfg(test)]
     pub(crate) fn log_groups(&self) -> Vec<VgroupId> {
         self.wal.groups()
     }
 
-    /// The newest catalog that is applied here.
+    /// Returns the latest catalog that this dnode has applied.
     pub(crate) fn catalog(&self) -> Arc<Catalog> {
         self.catalog.catalog()
     }
 
-    /// The replica of the mnode group on this dnode.
+    /// Returns this dnode's replica of the mnode group.
     pub(crate) fn mnode(&self) -> &Group {
         &self.mnode
     }
 
-    /// The replica of a vgroup on this dnode.
+    /// Returns this dnode's replica of a vgroup, if it has an open one.
     pub(crate) fn replica(&self, vgroup: VgroupId) -> Option<Arc<Replica>> {
         self.replicas.read().get(&vgroup).cloned()
     }
 
-    /// Who this dnode is; of cluster 0 before the cluster is founded.
+    /// Returns the identity of this dnode. Its cluster id is 0 until the cluster is founded.
     pub(crate) fn identity(&self) -> Identity {
         *self.identity.read()
     }
 
-    /// Which dnode this is.
+    /// Returns the id of this dnode.
     pub(crate) fn dnode(&self) -> DnodeId {
         self.boot.dnode
     }
 
-    /// The writer and its next number.
+    /// Returns the writer id of this process and its next sequence number, which together identify a write.
     pub(crate) fn next_seq(&self) -> (u128, u64) {
         let cluster = u128::from(self.catalog().cluster_id) << 64;
         let writer = cluster | u128::from(self.writer.load(Ordering::Acquire));
         (writer, self.seq.fetch_add(1, Ordering::Relaxed) + 1)
     }
 
-    /// When to give up waiting for a leader, or for those that it waits for.
+    /// Returns the deadline for a request that starts now and waits for a leader or a quorum.
     pub(crate) fn deadline(&self) -> Instant {
         Instant::now() + Duration::from_millis(self.settings.leader_wait_ms)
     }
 
-    /// One step of DDL, if this dnode leads the mnode group: what it gave, and the index it stands at.
+    /// Proposes a catalog change, which succeeds only if this dnode leads the mnode group. Returns the outcome of the
+    /// change and its log index.
     pub(crate) async fn define(&self, change: CatalogChange) -> Result<(Result<Defined>, u64), Lost> {
         let proposed = self.mnode.propose(define::proposal(change, self.world.clock.now_ms())).await?;
         let (index, answer) = self.mnode.answer_to(proposed, self.deadline()).await?;
         Ok((define::defined(answer), index))
     }
 
-    /// FLUSH or TRIM of one vnode of this dnode.
+    /// Runs FLUSH or TRIM on this dnode's replica of a vgroup.
     pub(crate) async fn maintain(&self, vgroup: VgroupId, work: Maintenance) -> Result<()> {
         let Some(replica) = self.replica(vgroup) else { return Ok(()) };
         let deadline = self.deadline();
@@ -367,7 +371,8 @@ impl Node {
         };
         loop {
             match self.maintain_once(&replica, work).await {
-                // The leader changes, or a snapshot takes the vnode's place, which a flush of the leader may bring about.
+                // Retry if the leader is changing or a snapshot is replacing the vnode. A flush on the leader can cause
+                // such a snapshot.
                 Err(error) if may_pass(&error) => tokio::time::sleep(Duration::from_millis(20)).await,
                 done => return done,
             }
@@ -378,13 +383,14 @@ impl Node {
         if work == Maintenance::Trim {
             self.trim(replica).await?;
         }
-        // What is deleted leaves the disk after the flush.
+        // Deleted rows are removed from disk after the flush.
         replica.flush().await
     }
 
-    /// Asks another dnode for something that it answers when it is done. 57P03 if it cannot be asked.
+    /// Sends a maintenance request to another dnode and waits until the work is done. Fails with 57P03 if the dnode is
+    /// unreachable.
     pub(crate) async fn maintain_there(&self, catalog: &Catalog, dnode: DnodeId, request: Request) -> Result<()> {
-        // The last leader that a replica heard of may have been dropped since.
+        // The last leader known to a replica may have been dropped from the cluster since.
         let Some(peer) = catalog.dnodes.get(&dnode) else {
             return Err(error!(CannotConnectNow, "dnode {} is not in the cluster", dnode.0));
         };
@@ -396,7 +402,7 @@ impl Node {
         }
     }
 
-    /// What this dnode holds in memory.
+    /// Returns the current memory use of this dnode's storage.
     #[must_use]
     pub fn memory(&self) -> MemoryUse {
         MemoryUse {
@@ -407,30 +413,31 @@ impl Node {
         }
     }
 
-    /// Waits until a write of `bytes` may be on its way to other dnodes, as it is until this is dropped.
+    /// Waits until a write of `bytes` fits within the limit on writes in flight to other dnodes. The bytes count until
+    /// the permit is dropped.
     pub(crate) async fn passage(&self, bytes: u64) -> Option<SemaphorePermit<'_>> {
         self.admission.pass(bytes).await
     }
 
-    /// Waits until the memtables have room for a write of `bytes` under the budget, which it has until it is dropped.
+    /// Waits until a write of `bytes` fits in the memtable budget. The space is reserved until the result is dropped.
     ///
     /// # Errors
     ///
-    /// 53200 at `deadline`.
+    /// 53200 if there is still no space at `deadline`.
     pub(crate) async fn room(&self, bytes: u64, deadline: Instant) -> Result<admission::Admitted<'_>> {
         self.admission.enter(self.env.memtables(), bytes, deadline).await
     }
 }
 
-/// Bytes that a dnode holds in memory, by what they are.
+/// The memory use of a dnode's storage in bytes, by category.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MemoryUse {
-    /// Rows that are not on disk yet.
+    /// Rows that have not been flushed yet.
     pub memtables: u64,
     /// The block cache, with RocksDB's write buffers and indices.
     pub block_cache: u64,
-    /// Headers of blocks.
+    /// Cached block headers.
     pub headers: u64,
-    /// Log entries.
+    /// WAL entries held in memory.
     pub log: u64,
 }

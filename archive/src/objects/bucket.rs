@@ -1,8 +1,8 @@
-//! Objects in a bucket of S3, or of a store that speaks like it. Endpoint and credentials come from the environment: statements
-//! are shown to others.
+//! An object store in an S3 or S3-compatible bucket. The endpoint and credentials come from the environment, because
+//! other users can see the text of statements.
 //!
-//! Stores differ in what they implement and demand. Where one refuses a request for such a reason, the bucket switches to another
-//! kind of request and keeps to it.
+//! S3 implementations differ in what they support and require. If one rejects a request for such a reason, the bucket
+//! switches to an alternative request and keeps using it.
 
 use std::error::Error as StdError;
 use std::io::{self, ErrorKind};
@@ -22,8 +22,8 @@ use object_store::{ClientConfigKey, ClientOptions, Error, ObjectStore, ObjectSto
 
 use super::Objects;
 
-/// The sources of credentials, each with all the settings that it needs. Without a complete one the library would ask a cloud's
-/// metadata service, wherever it runs.
+/// The sources of credentials, each with all the settings that it needs. Without a complete source, the library would
+/// query a cloud metadata service, even outside a cloud.
 const CREDENTIAL_SOURCES: [&[Setting]; 5] = [
     &[Setting::AccessKeyId, Setting::SecretAccessKey],
     &[Setting::WebIdentityTokenFile, Setting::RoleArn],
@@ -32,24 +32,24 @@ const CREDENTIAL_SOURCES: [&[Setting]; 5] = [
     &[Setting::MetadataEndpoint],
 ];
 
-/// Retries of one request. Longer outages are for the caller, which reports them meanwhile.
+/// The number of retries for one request. The caller handles longer outages and reports them while they last.
 const RETRIES: u32 = 4;
 
-/// A prefix in a bucket.
+/// An object store under a prefix in an S3 bucket.
 pub(super) struct Bucket {
     builder: AmazonS3Builder,
     client_options: ClientOptions,
     prefix: Path,
     s3: AmazonS3,
     store: PrefixStore<AmazonS3>,
-    /// Set once the store has demanded a checksum with each upload, as Object Lock does.
+    /// Set once the store has required a checksum with each upload, as Object Lock does.
     checksummed: OnceLock<PrefixStore<AmazonS3>>,
-    /// Set once the store has refused `DeleteObjects` and accepted a plain `DELETE`.
+    /// Set once the store has rejected `DeleteObjects` and accepted a plain `DELETE`.
     single_deletes: OnceLock<HttpClient>,
 }
 
 impl Bucket {
-    /// Opens a bucket with the `AWS_` settings among `environment`. Sends no request.
+    /// Opens a bucket using the `AWS_` variables in `environment`. Sends no request.
     pub(super) fn new(bucket: &str, prefix: &str, environment: impl Iterator<Item = (String, String)>) -> Result<Self> {
         let wrong = |why: String| error!(InvalidParameterValue, "s3://{bucket}/{prefix} cannot be used: {why}");
         let prefix = Path::parse(prefix).map_err(|fault| wrong(fault.to_string()))?;
@@ -135,7 +135,7 @@ impl Bucket {
     }
 }
 
-/// Refuses an environment without a complete source of credentials.
+/// Checks that the environment has at least one complete source of credentials.
 fn check_credentials(is_set: impl Fn(&Setting) -> bool) -> Result<()> {
     if CREDENTIAL_SOURCES.iter().any(|source| source.iter().all(&is_set)) {
         return Ok(());
@@ -156,7 +156,8 @@ fn causes<'a>(error: &'a (dyn StdError + 'static)) -> impl Iterator<Item = &'a (
     std::iter::successors(Some(error), |&cause| cause.source())
 }
 
-/// Returns an error's message with those of its sources, which alone tell a refused connection from an unknown certificate.
+/// Returns an error's message followed by those of its sources. Only the sources distinguish, for example, a refused
+/// connection from an unknown certificate.
 fn explain(error: &(dyn StdError + 'static)) -> String {
     causes(error)
         .skip(1)
@@ -164,7 +165,7 @@ fn explain(error: &(dyn StdError + 'static)) -> String {
         .fold(error.to_string(), |text, cause| if text.contains(&cause) { text } else { format!("{text}: {cause}") })
 }
 
-/// Returns whether the store's answer contains one of `words`. The library has no type for the answer.
+/// Returns whether the store's response contains one of `words`. The library does not expose the response as a type.
 fn mentions(error: &Error, words: &[&str]) -> bool {
     let answer = causes(error).last().map(ToString::to_string).unwrap_or_default();
     words.iter().any(|word| answer.contains(word))
@@ -216,7 +217,7 @@ impl Objects for Bucket {
             return self.delete_single(client, name).await;
         }
         let Err(error) = self.store.delete(&name.into()).await else { return Ok(()) };
-        // The store has not refused the request: it was not reached.
+        // The store was unreachable, so it has not rejected this kind of request.
         if causes(&error).any(|cause| cause.is::<HttpError>()) {
             return Err(failed(error));
         }

@@ -1,4 +1,5 @@
-//! Objects as files of a folder, which may be another machine's. The library's own writer never syncs.
+//! An object store made of files in a folder, which may be a network share. The file writer of the `object_store` crate
+//! is not used because it never syncs.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
@@ -9,10 +10,10 @@ use bytes::Bytes;
 
 use super::Objects;
 
-/// What files are called before they are whole.
+/// The name prefix of files that are still being written.
 const UNFINISHED: &str = ".unfinished-";
 
-/// A folder, which is made when the first object is.
+/// An object store in a folder. The folder is created together with the first object.
 pub(super) struct Folder(PathBuf);
 
 impl Folder {
@@ -20,13 +21,13 @@ impl Folder {
         Self(path)
     }
 
-    /// Has `work` done with the folder and the path of an object.
+    /// Runs `work` on a blocking thread, passing it the root folder and the path of the object `name`.
     async fn run<T: Send + 'static>(
         &self,
         name: &str,
         work: impl FnOnce(&Path, &Path) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
-        // Names come from manifests, which anybody may have written.
+        // Names come from manifests, which are untrusted input.
         if !Path::new(name).components().all(|part| matches!(part, Component::Normal(_))) {
             return Err(io::Error::new(ErrorKind::PermissionDenied, format!("{name} lies outside")));
         }
@@ -35,7 +36,8 @@ impl Folder {
     }
 }
 
-/// Writes a file so that it is whole whenever `publish` has given it its name, also after a loss of power.
+/// Writes and syncs a temporary file, then calls `publish` to give it its final name. A file with that name is
+/// therefore always complete, even after a power loss.
 fn write(path: &Path, bytes: &[u8], publish: fn(&Path, &Path) -> io::Result<()>) -> io::Result<()> {
     let folder = path.parent().unwrap_or(path);
     let new_folders = folder.ancestors().take_while(|above| !above.exists()).count();
@@ -51,8 +53,8 @@ fn write(path: &Path, bytes: &[u8], publish: fn(&Path, &Path) -> io::Result<()>)
     folder.ancestors().take(new_folders + 1).try_for_each(|above| File::open(above)?.sync_all())
 }
 
-/// Names and sizes of the files below `folder` that sort behind `after`, as they are called from `root` on. Unfinished ones are
-/// among them, so that a delete takes what a crash has left.
+/// Collects the names and sizes of the files under `folder` that sort after `after`. Names are relative to `root`.
+/// Unfinished files are included, so that a delete removes those left by a crash.
 fn walk(root: &Path, folder: &Path, after: &str, found: &mut Vec<(String, u64)>) -> io::Result<()> {
     let Some(entries) = if_there(fs::read_dir(folder))? else { return Ok(()) };
     for entry in entries {
@@ -102,7 +104,7 @@ impl Objects for Folder {
     async fn remove(&self, name: &str) -> io::Result<()> {
         self.run(name, |root, path| {
             if_there(fs::remove_file(path))?;
-            // Folders that hold nothing more go, too; those that hold something stay.
+            // Also remove parent folders that are now empty.
             let above = path.ancestors().skip(1).take_while(|above| *above != root);
             let _ = above.into_iter().try_for_each(fs::remove_dir);
             Ok(())

@@ -1,4 +1,4 @@
-//! The seam to a store: a folder, a bucket, or memory.
+//! The interface to an object store, implemented for a folder, an S3 bucket and memory.
 
 mod bucket;
 mod folder;
@@ -13,22 +13,24 @@ use parking_lot::Mutex;
 
 pub(crate) use place::open;
 
-/// A store of objects, which outlives every machine of the cluster. A write that fails may have taken place.
+/// An object store, which survives the loss of every machine in the cluster. A write that returns an error may still
+/// have taken effect.
 #[async_trait]
 pub trait Objects: Send + Sync {
-    /// Stores an object, whole and durably or not at all. What has its name is replaced.
+    /// Stores an object atomically and durably, replacing any object of the same name.
     async fn put(&self, name: &str, bytes: Bytes) -> io::Result<()>;
 
-    /// The same if nothing has its name. `false` does not say who was first: it may be an earlier try of this call, or nobody.
+    /// Stores an object atomically and durably unless its name is taken. Returns whether it was created. `false` does
+    /// not identify the earlier writer: it may be an earlier attempt of this call, or the object may not exist at all.
     async fn create(&self, name: &str, bytes: Bytes) -> io::Result<bool>;
 
-    /// What an object holds; None if there is none.
+    /// Returns the content of an object, or `None` if it does not exist.
     async fn get(&self, name: &str) -> io::Result<Option<Bytes>>;
 
-    /// Names and sizes of the objects below a folder whose names sort behind `after`, in any order.
+    /// Returns the names and sizes of the objects under `folder` whose names sort after `after`, in any order.
     async fn list(&self, folder: &str, after: &str) -> io::Result<Vec<(String, u64)>>;
 
-    /// Removes an object, if it is there.
+    /// Removes an object if it exists.
     async fn remove(&self, name: &str) -> io::Result<()>;
 
     /// Returns whether the store is a file system, which turns into an empty folder when it is unmounted.
@@ -37,7 +39,7 @@ pub trait Objects: Send + Sync {
     }
 }
 
-/// Objects in memory, for tests and the simulator.
+/// An in-memory object store for tests and the simulator.
 #[derive(Default)]
 pub struct Memory(Mutex<BTreeMap<String, Bytes>>);
 

@@ -1,4 +1,4 @@
-//! What a URL means.
+//! Parses and validates the URLs of object stores.
 
 use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
@@ -9,10 +9,10 @@ use super::Objects;
 use super::bucket::Bucket;
 use super::folder::Folder;
 
-/// Bytes of a URL: S3 has names of 1,024.
+/// The maximum length of a URL in bytes. S3 limits object names to 1,024 bytes.
 const URL_BYTES_MAX: usize = 800;
 
-/// The store of a URL, and that in one spelling.
+/// Opens the object store at `url`. Returns its normalized URL and the store.
 pub(crate) fn open(url: &str, below: Option<&Path>) -> Result<(String, Arc<dyn Objects>)> {
     if url.len() > URL_BYTES_MAX {
         return Err(error!(ProgramLimitExceeded, "the URL of a store has at most {URL_BYTES_MAX} bytes"));
@@ -24,7 +24,7 @@ pub(crate) fn open(url: &str, below: Option<&Path>) -> Result<(String, Arc<dyn O
     let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
     let named = !bucket.is_empty() && bucket.chars().all(|of| of.is_ascii_alphanumeric() || "-._".contains(of));
     if !named || prefix.contains('?') {
-        // It is not quoted: there may be a secret in it.
+        // Do not quote the URL, because it may contain a secret.
         return Err(error!(InvalidParameterValue, "the URL is not s3://bucket/prefix").with_hint(
             "Endpoint and credentials come from the environment: AWS_ENDPOINT, AWS_ACCESS_KEY_ID and their kin",
         ));
@@ -34,7 +34,7 @@ pub(crate) fn open(url: &str, below: Option<&Path>) -> Result<(String, Arc<dyn O
     Ok((format!("s3://{rest}"), Arc::new(Bucket::new(bucket, prefix, environment)?)))
 }
 
-/// The folder of a `file://` URL. What stands behind that is the path, letter for letter.
+/// Returns the folder of a `file://` URL. The text after the scheme is the literal path, without percent-decoding.
 fn folder(url: &str, below: Option<&Path>) -> Result<PathBuf> {
     let below = match below {
         Some(below) if below.as_os_str().is_empty() => {

@@ -1,10 +1,11 @@
-//! Who may write into the memtables: a write comes in when there is room for it under the dnode's budget, and waits until then.
+//! Applies backpressure to writes: a write waits until it fits in the dnode's memtable budget.
 //!
-//! What was let in and is not in a memtable yet counts too, so that a thousand sessions at once cannot all pass by the
-//! same free byte.
+//! Writes that were admitted but have not reached a memtable yet also count. Otherwise many concurrent sessions could
+//! all claim the same free space.
 //!
-//! Rows that another dnode leads the vgroup of do not wait for room here: they fill the memtables there. They are counted apart,
-//! so that two dnodes that write to each other do not both wait for room that the other one's answers would give.
+//! Writes to vgroups that another dnode leads fill that dnode's memtables, so they do not wait for space here. They
+//! have a separate limit. This keeps two dnodes that write to each other from deadlocking, each waiting for space that
+//! only the other's responses would free.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -14,22 +15,22 @@ use storage::vnode::MemtableBudget;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::Instant;
 
-/// Between two looks for room.
+/// The interval at which a waiting write checks for memtable space.
 const LOOK_AGAIN: Duration = Duration::from_millis(5);
 
-/// What may be on its way to other dnodes is counted in pieces of so many bytes.
+/// The unit, in bytes, in which writes in flight to other dnodes are counted.
 const PASSING_UNIT: u64 = 1 << 10;
 
-/// Counts what was let in.
+/// Tracks the bytes of admitted writes, both to local memtables and to other dnodes.
 #[derive(Debug)]
 pub(crate) struct Admission {
     under_way: AtomicU64,
-    /// What may still be on its way to other dnodes, and all that may.
+    /// The remaining capacity for writes in flight to other dnodes, followed by the total capacity.
     passing: Semaphore,
     passing_max: u32,
 }
 
-/// A write that was let in, until it is applied or given up.
+/// A reservation of memtable space, held until the write is applied or abandoned.
 #[derive(Debug)]
 pub(crate) struct Admitted<'a> {
     counted: &'a AtomicU64,
@@ -43,18 +44,18 @@ impl Drop for Admitted<'_> {
 }
 
 impl Admission {
-    /// For writes of which up to `passing` bytes may be on their way to other dnodes.
+    /// Creates the tracker. At most `passing` bytes of writes may be in flight to other dnodes.
     pub(crate) fn new(passing: u64) -> Self {
         let passing_max = u32::try_from(passing / PASSING_UNIT).unwrap_or(u32::MAX).max(1);
         Self { under_way: AtomicU64::new(0), passing: Semaphore::new(passing_max as usize), passing_max }
     }
 
-    /// Lets a write of `bytes` in once it fits. One that is larger than everything waits until it is alone and the
-    /// memtables are half empty.
+    /// Waits until a write of `bytes` fits in the memtable budget, and reserves the space. A write that exceeds the
+    /// whole budget waits until no other write is admitted and the memtables are half empty.
     ///
     /// # Errors
     ///
-    /// 53200 at `deadline`.
+    /// 53200 if there is still no space at `deadline`.
     pub(crate) async fn enter(
         &self,
         memtables: &MemtableBudget,
@@ -75,11 +76,12 @@ impl Admission {
         }
     }
 
-    /// Lets a write of `bytes` for other dnodes pass once there is room beside those that do, or it is alone: first come, first
-    /// served. Over slow links that takes its time; what is under way always ends, if only because a dnode has gone.
+    /// Waits until a write of `bytes` fits within the limit on writes in flight to other dnodes. Writes are served in
+    /// arrival order, and one that exceeds the limit runs alone. There is no timeout, although slow links cause long
+    /// waits: every write in flight ends eventually, at the latest when its dnode is gone.
     pub(crate) async fn pass(&self, bytes: u64) -> Option<SemaphorePermit<'_>> {
         let wanted = u32::try_from(bytes.div_ceil(PASSING_UNIT)).unwrap_or(u32::MAX);
-        // It is never closed.
+        // The semaphore is never closed.
         self.passing.acquire_many(wanted.min(self.passing_max)).await.ok()
     }
 
@@ -91,7 +93,7 @@ impl Admission {
             (fits || alone).then_some(under_way + bytes)
         };
         let entered = self.under_way.fetch_update(Ordering::Relaxed, Ordering::Relaxed, enter);
-        // Made only then: one that is dropped gives its bytes back.
+        // Create the reservation only on success, because dropping one releases its bytes.
         entered.is_ok().then(|| Admitted { counted: &self.under_way, bytes })
     }
 }
@@ -118,7 +120,7 @@ mod tests {
         admission.enter(memtables, 1, soon()).await.expect_err("not beside it");
         drop(huge);
         let all = admission.enter(memtables, 100, soon()).await.expect("all of it is free again");
-        // What goes elsewhere needs no room here, and has a bound of its own.
+        // Writes to other dnodes need no local memtable space and have their own limit.
         let mut waits = std::pin::pin!(admission.pass(1));
         let passing = admission.pass(1000 * PASSING_UNIT).await;
         assert!(waits.as_mut().now_or_never().is_none(), "not beside it");

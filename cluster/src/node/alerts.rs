@@ -1,4 +1,5 @@
-//! What is wrong now as far as this dnode sees, until it is over: once in its log, and in SHOW ALERTS as long as it lasts.
+//! Tracks the problems that this dnode currently sees. Each is logged when it starts and when it ends, and SHOW ALERTS
+//! lists it in between.
 
 use std::collections::BTreeMap;
 
@@ -8,15 +9,16 @@ use parking_lot::Mutex;
 
 use super::Node;
 
-/// Something that is wrong with a dnode: which, one word for it, and a sentence.
+/// A problem to alert on: the affected dnode, the kind of alert and the message.
 pub(super) type Wrong = (DnodeId, &'static str, String);
 
-/// What is wrong now.
+/// The alerts that are currently active on this dnode.
 #[derive(Default)]
 pub(crate) struct Alerts(Mutex<BTreeMap<(DnodeId, &'static str), Alert>>);
 
 impl Alerts {
-    /// From now on this and nothing else is wrong.
+    /// Replaces the active alerts with `wrong`, and logs those that start or end. An alert that continues keeps its
+    /// start time.
     pub(super) fn set(&self, now_ms: i64, wrong: Vec<Wrong>) {
         let mut known = self.0.lock();
         let mut before = std::mem::take(&mut *known);
@@ -33,7 +35,7 @@ impl Alerts {
         }
     }
 
-    /// All of it, the oldest first.
+    /// Returns the active alerts, oldest first.
     pub(crate) fn all(&self) -> Vec<Alert> {
         let mut all: Vec<Alert> = self.0.lock().values().cloned().collect();
         all.sort_by_key(|alert| alert.time_ms);
@@ -42,7 +44,7 @@ impl Alerts {
 }
 
 impl Node {
-    /// The dnodes without whose word vgroups do not go on after a loss of power, and what an operator may do.
+    /// Returns an alert for each unreachable dnode that vgroups are waiting for after a power loss.
     pub(super) fn missed(&self) -> Vec<Wrong> {
         let mut missed: BTreeMap<DnodeId, (String, Vec<String>)> = BTreeMap::new();
         for (vgroup, members) in &*self.awaited.lock() {

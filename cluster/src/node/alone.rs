@@ -1,10 +1,11 @@
-//! A dnode goes on with the metadata alone, and nobody has to agree, because nobody else is there.
+//! Forces the mnode group to have this dnode as its only member, without a quorum.
 //!
-//! Either there never was anybody, and it is started under another endpoint: [`take_endpoint`]. Or an operator says that the majority
-//! of the mnode group is gone for good (`restore.rs`).
+//! This is needed in two cases. A dnode that has never had peers is started with a different endpoint
+//! ([`take_endpoint`]), or an operator declares that the quorum of the mnode group is lost for good.
 //!
-//! The group is not open meanwhile. Everything in its log is applied; the catalog is stored with what changes, as a state behind
-//! the end of the log; and the log begins there anew. So whoever follows later gets that state as a snapshot.
+//! The group must not be running. Its whole log is applied, the changed catalog is stored as a state after the end of
+//! the log, and the log restarts from there. Any dnode that follows the group later therefore receives that state as a
+//! snapshot.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -21,14 +22,14 @@ use crate::mnode;
 use crate::raft::log_store::LogStore;
 use crate::raft::types::{LogId, Member, Membership, StoredMembership, log_id, position};
 
-/// The metadata of a dnode whose mnode group is not open.
+/// The log and state machine of the mnode group, opened without starting Raft.
 pub(super) struct Metadata {
     log: LogStore,
     machine: mnode::Machine,
 }
 
 impl Metadata {
-    /// Applies all that is in the log. Writes nothing.
+    /// Loads the catalog and applies all entries in the log to it. Writes nothing.
     pub(super) fn open(files: Arc<dyn LogFiles>, wal: &Wal) -> io::Result<Self> {
         use crate::raft::machine::StateMachine;
         let log = LogStore::open(wal, VgroupId::MNODE, FsyncPolicy::Always)?;
@@ -40,22 +41,23 @@ impl Metadata {
         Ok(Self { log, machine })
     }
 
+    /// Returns the catalog with the whole log applied.
     pub(super) fn catalog(&self) -> Arc<Catalog> {
         self.machine.catalog()
     }
 
-    /// Who was in the group at last.
+    /// Returns the last known membership of the mnode group.
     pub(super) fn members(&self) -> io::Result<StoredMembership> {
         use crate::raft::machine::StateMachine;
         self.machine.applied().map(|(_, members)| members)
     }
 
-    /// Where the log ends.
+    /// Returns the id of the last log entry.
     pub(super) fn end(&self) -> Option<LogId> {
         self.log.end().map(log_id)
     }
 
-    /// Has `own` be the only member, with the catalog as `change` leaves it.
+    /// Makes `own` the only member of the mnode group, and stores the catalog as modified by `change`.
     pub(super) async fn leave_to(self, own: Member, change: impl FnOnce(&mut Catalog)) -> io::Result<()> {
         use crate::raft::machine::StateMachine;
         let (applied, _) = self.machine.applied()?;
@@ -68,9 +70,11 @@ impl Metadata {
     }
 }
 
-/// Has the catalog know this dnode by the endpoint under which it is started, if no other dnode has ever joined it. Else they
-/// know it by the old one, and it has to keep that. `stored` is what the catalog's file says, which is enough to see that there is
-/// nothing to do. If the directory `is_copy`, its replicas of other clusters are stopped too.
+/// Updates this dnode's endpoint in the catalog to the one it was started with, unless another dnode has joined the
+/// cluster. Peers know it by the old endpoint, so it must then keep that.
+///
+/// `stored` is the content of the catalog file, which is enough to detect that nothing has changed. If the data
+/// directory is a copy (`is_copy`), its replication from other clusters is also stopped.
 pub(super) async fn take_endpoint(
     stored: &Catalog,
     files: Arc<dyn LogFiles>,

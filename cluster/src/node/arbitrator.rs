@@ -1,7 +1,10 @@
-//! An arbitrator is a dnode that may carry no vnodes: it holds witnesses, and an mnode if there are few others. It is a dnode
-//! like all in every other way, so it is known again by its data directory, and refused without it.
+//! Adds an arbitrator to the cluster.
 //!
-//! It need not know the cluster: the dnodes do, by their setting `arbitrator`, and whoever leads the mnode group invites it.
+//! An arbitrator is a dnode that hosts no vnodes. It hosts witnesses, and an mnode if there are few other dnodes.
+//! Otherwise it is an ordinary dnode: its data directory identifies it, and it is rejected if that is lost.
+//!
+//! An arbitrator does not need the cluster's address. The other dnodes name it in their `arbitrator` setting, and the
+//! leader of the mnode group invites it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,10 +20,10 @@ use super::Node;
 use crate::peers::{Caller, Reached, Request, Response, Service};
 use crate::{Settings, World};
 
-/// Between two invitations.
+/// The interval between invitations, which is also the timeout of each.
 const INVITE_AGAIN: Duration = Duration::from_secs(1);
 
-/// Answers for an arbitrator that belongs to nobody yet.
+/// Serves peer requests for an arbitrator that has not joined a cluster yet.
 struct Waiting {
     invited: watch::Sender<Option<String>>,
 }
@@ -46,7 +49,7 @@ impl Service for Waiting {
     }
 }
 
-/// Waits until a cluster invites this arbitrator; gives the dnode that it is to join by.
+/// Waits until a cluster invites this arbitrator. Returns the endpoint of the dnode to join through.
 pub(super) async fn invited(world: &World, settings: &Settings) -> String {
     let (invited, mut invitation) = watch::channel(None);
     let waiting: Arc<dyn Service> = Arc::new(Waiting { invited });
@@ -58,7 +61,8 @@ pub(super) async fn invited(world: &World, settings: &Settings) -> String {
 }
 
 impl Node {
-    /// Invites the arbitrator that the settings name, unless it is there. One that has lost its data hears that it is refused.
+    /// Invites the configured arbitrator, unless it has joined and is reachable. An arbitrator that has lost its data
+    /// is invited too, and so learns that it is rejected.
     pub(super) fn invite(&self, catalog: &Catalog, last: &mut Option<Instant>) {
         let endpoint = self.settings.arbitrator.clone();
         let there = |known: &&model::catalog::Dnode| {

@@ -1,6 +1,8 @@
-//! What happens without being asked: memtables that are old, or too many, or keep the log from being reused are
-//! flushed, as are drops and deletes after a while; the log is purged after each flush; what KEEP has left behind is deleted.
-//! Merges are storage's own; it is only told that time passes.
+//! Runs the periodic maintenance of a dnode.
+//!
+//! It flushes memtables that are old, use too much memory, keep WAL segments from being reused, or have held drops or
+//! deletes for a while. It purges the log after each flush, deletes expired rows and reopens halted vnodes. The storage
+//! layer schedules compaction itself and only gets a periodic tick from here.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -13,34 +15,35 @@ use super::Node;
 use super::leftovers::Looked;
 use crate::vgroup::Replica;
 
-/// Segments of the log that a vgroup may keep from being reused before it is flushed.
+/// The number of WAL segments that a vgroup may keep from being reused before it is flushed.
 pub(super) const PINNED_SEGMENTS_MAX: u64 = 16;
 
-/// Entries of the mnode group's log between two files of the catalog.
+/// The number of mnode log entries after which the catalog file is rewritten.
 const CATALOG_ENTRIES: u64 = 128;
 
 /// After a drop or delete a vnode is flushed within this time, so that the space of the rows can be freed.
 const DELETES_AGE: Duration = Duration::from_secs(10);
 
-/// Rounds between two looks for what KEEP has left behind.
+/// The number of maintenance rounds between two checks for expired data.
 const EXPIRY: u32 = 60;
 
-/// Until a vnode that has halted again is opened again: twice as long each time, from the first to the last of these.
+/// The minimum and maximum delay before reopening a vnode that has halted again. The delay doubles each time.
 const REVIVE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
 
-/// A replica that has panicked and had to wait for so long before is not opened again: it would find the same.
+/// A replica that panics after its reopen delay has grown to this value is rebuilt instead of reopened, because it
+/// would panic again.
 const PANICS: Duration = Duration::from_secs(4);
 
-/// When a vnode was last opened again, and how long it has to wait if it halts once more.
+/// For each vnode, the time it was last reopened and the delay that applies if it halts again.
 type Revived = BTreeMap<VgroupId, (Instant, Duration)>;
 
-/// Runs until the shutdown.
+/// Runs periodic maintenance until shutdown.
 pub(super) async fn run(node: Arc<Node>) {
     let mut stop = node.stop.subscribe();
     let mut round = tokio::time::interval(Duration::from_millis(node.settings.background_ms));
     round.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut ages = BTreeMap::new();
-    // The first look is as soon as the time is known.
+    // Check for expired data as soon as the time is trusted.
     let mut rounds = EXPIRY;
     let mut looked = Looked::default();
     let mut revived = Revived::new();
@@ -59,7 +62,7 @@ pub(super) async fn run(node: Arc<Node>) {
         let pinning: BTreeMap<VgroupId, u64> = node.wal.pinning().into_iter().collect();
         flush_some(&node, &replicas, &pinning, &mut ages).await;
         if crowded {
-            // Writers may be waiting for no more than this.
+            // Writers may be waiting for memtable space, so skip the other work.
             continue;
         }
         rounds += 1;
@@ -82,7 +85,8 @@ pub(super) async fn run(node: Arc<Node>) {
         }
         *node.awaited.lock() = awaited;
         let now = (node.catalog().index, node.catalog().level);
-        // An older version refuses a file of a level by name, and entries of the log as damage.
+        // Also write the file when the feature level changes. An older version rejects that file with a clear error,
+        // but would report the log entries as corruption.
         if now.0 > stored.0 + CATALOG_ENTRIES || now.1 != stored.1 {
             stored = now;
             if let Err(error) = node.mnode.flushed().await {
@@ -92,7 +96,8 @@ pub(super) async fn run(node: Arc<Node>) {
     }
 }
 
-/// Each leader sees to its vgroup, and the one of the metadata to the tables that the catalog has.
+/// Enforces KEEP and TTL. Each vgroup leader expires its own rows and child tables, and the mnode leader drops the
+/// expired tables that are in the catalog.
 async fn expire(node: &Arc<Node>, replicas: &[Arc<Replica>], now_ms: i64) {
     let catalog = node.catalog();
     for replica in replicas {
@@ -103,7 +108,7 @@ async fn expire(node: &Arc<Node>, replicas: &[Arc<Replica>], now_ms: i64) {
             report("drop children by their TTL", replica.id(), node.drop_ended_children(&replica, now_ms).await);
         };
         if is_sink {
-            // That waits for another cluster, and flushes must not.
+            // This waits for the partner cluster, so it must not block flushes.
             tokio::spawn(async move {
                 tokio::select! {
                     biased;
@@ -118,7 +123,7 @@ async fn expire(node: &Arc<Node>, replicas: &[Arc<Replica>], now_ms: i64) {
     for &database in catalog.presets.databases.keys() {
         if node.mnode.leading_term().is_some() && !super::expiry::ended(&catalog, database, now_ms).is_empty() {
             let node = Arc::clone(node);
-            // That waits for other groups, and flushes must not.
+            // This waits for other groups, so it must not block flushes.
             tokio::spawn(async move {
                 report("drop tables by their TTL", VgroupId::MNODE, node.drop_ended(database).await)
             });
@@ -126,8 +131,8 @@ async fn expire(node: &Arc<Node>, replicas: &[Arc<Replica>], now_ms: i64) {
     }
 }
 
-/// Opens halted vnodes again: those whose group has stopped, and those that cannot write to disk, of which Raft knows
-/// nothing. Whether the dnode as a whole cannot go on.
+/// Reopens halted vnodes: those whose Raft group has stopped, and those that cannot write to disk, which Raft does not
+/// notice. Returns whether the whole dnode has failed.
 async fn look_after(node: &Arc<Node>, revived: &mut Revived) -> bool {
     let replicas: Vec<Arc<Replica>> = node.replicas.read().values().cloned().collect();
     let stopped = replicas.iter().any(|replica| !replica.group.running()) || !node.mnode.running();
@@ -153,7 +158,7 @@ async fn look_after(node: &Arc<Node>, revived: &mut Revived) -> bool {
         if now.duration_since(last) < wait {
             continue;
         }
-        // One that has long been sound starts anew.
+        // Reset the backoff of a replica that has been healthy for a long time.
         let again = if now.duration_since(last) > REVIVE.1 * 2 { Duration::ZERO } else { wait * 2 };
         revived.insert(replica.id(), (now, again.clamp(REVIVE.0, REVIVE.1)));
         let panics = replica.group.fatal().is_some_and(|(_, panicked)| panicked) && wait >= PANICS;
@@ -163,7 +168,8 @@ async fn look_after(node: &Arc<Node>, revived: &mut Revived) -> bool {
     false
 }
 
-/// Flushes what is old, what pins the log, and the largest ones while all together hold too much.
+/// Flushes vnodes whose memtables are old or pin the WAL, and the largest ones while the memtables together use too
+/// much memory.
 async fn flush_some(
     node: &Arc<Node>,
     replicas: &[Arc<Replica>],
@@ -179,8 +185,8 @@ async fn flush_some(
         let (rows, bytes) = (vnode.memtable_rows(), vnode.memtable_bytes());
         total += bytes;
         sizes.push((bytes, replica));
-        // Without rows there may still be created tables and blank entries that pin the log.
-        // What is kept for readers no flush would free.
+        // Even without rows, created tables and blank entries may pin the WAL. Entries retained for log readers are not
+        // counted, because a flush would not free them.
         let unflushed = replica.group.store.log().backlog(vnode.durable().map_or(0, |durable| durable.index));
         let pins = unflushed.segments > PINNED_SEGMENTS_MAX;
         let since = *ages.entry(replica.id()).or_insert_with(Instant::now);
@@ -213,14 +219,15 @@ async fn flush_some(
 
 fn report(what: &str, vgroup: VgroupId, done: model::Result<()>) {
     match done {
-        // That was said once, and it is tried again.
+        // The full disk has already been reported, and the work will be retried.
         Err(error) if error.state() == SqlState::DiskFull => tracing::debug!(%vgroup, %error, "could not {what}"),
         Err(error) => tracing::error!(%vgroup, %error, "could not {what}"),
         Ok(()) => {}
     }
 }
 
-/// After each flush of a vnode, whoever asked for it, openraft is told, so that it purges the log.
+/// Subscribes to the role changes and flushes of a replica. After every flush, openraft is notified so that it purges
+/// the log.
 pub(super) fn watch_flushes(node: &Arc<Node>, replica: &Arc<Replica>) {
     let (weak, clock) = (Arc::downgrade(replica), node.world.clock.clone());
     replica.group.on_role_change(move || {
@@ -234,7 +241,8 @@ pub(super) fn watch_flushes(node: &Arc<Node>, replica: &Arc<Replica>) {
     tokio::spawn(follow_flushes(Arc::downgrade(replica)));
 }
 
-/// Until the replica is gone. A snapshot puts another vnode in place of the one that is watched.
+/// Notifies the Raft group of each flush until the replica is gone. Subscribes again when a snapshot replaces the
+/// vnode.
 async fn follow_flushes(replica: Weak<Replica>) {
     loop {
         let mut durable = {

@@ -1,9 +1,12 @@
-//! What time it is, as far as that can be believed. KEEP counts from it, and what KEEP has erased does not come back.
+//! Estimates the current time in a way that tolerates wrong clocks. Retention depends on it, and deleted rows cannot be
+//! recovered.
 //!
-//! A machine's clock may be wrong by years: because it was not set yet when the process began, or because somebody has set it.
-//! In a cluster the time has come when a majority of the dnodes says so. A dnode alone goes on with the time that it had when
-//! its clock leaps ahead, while it runs or since the last entry of its log, until the clock has gone evenly for long enough.
-//! And nothing is erased by a clock that has not: neither after a leap nor after a start.
+//! A machine's clock may be wrong by years, because it was not set yet when the process started or because somebody
+//! changed it. In a cluster, a time counts as reached once a majority of the dnodes' clocks have reached it.
+//!
+//! A single dnode ignores a forward jump of its clock, whether that happens while it runs or since its last log entry.
+//! It continues from its previous time until the clock has run steadily for long enough. After a jump or a start,
+//! nothing is deleted automatically until that period has passed.
 
 use std::time::Duration;
 
@@ -15,21 +18,23 @@ use tokio::time::Instant;
 use super::Node;
 use super::alerts::Wrong;
 
-/// Clocks that are no further apart count as right, in milliseconds.
+/// The largest difference between two clocks that counts as agreement, in milliseconds.
 const APART_MAX_MS: i64 = 3_000;
 
-/// A dnode whose last entry is older was away for long, or its clock is wrong.
+/// If the last log entry is older than this at startup, either the dnode was down for a long time or its clock is
+/// wrong.
 const AWAY_MAX_MS: i64 = 24 * 3_600_000;
 
-/// What time it was at an instant, in milliseconds since the epoch.
+/// A clock reading: a monotonic instant, and the wall-clock time at that instant in milliseconds since the epoch.
 pub(super) type Reading = (Instant, i64);
 
-/// What a reading says by now.
+/// Extrapolates a clock reading to `now`.
 fn later((at, ms): Reading, now: Instant) -> i64 {
     ms.saturating_add(i64::try_from(now.saturating_duration_since(at).as_millis()).unwrap_or(i64::MAX))
 }
 
-/// Whether the clocks of other dnodes count. Always: one that is ahead would erase rows on all replicas.
+/// Returns whether the clocks of other dnodes are taken into account. Only a simulation test turns this off, because a
+/// single clock that is ahead would delete rows on all replicas.
 fn is_compared() -> bool {
     #[cfg(test)]
     return !crate::tests::simulation::rules::Rule::ClocksAreCompared.is_broken();
@@ -37,27 +42,30 @@ fn is_compared() -> bool {
     true
 }
 
-/// What one dnode believes.
+/// One dnode's estimate of the cluster's time.
 pub(super) struct Clocks(Mutex<State>);
 
+/// The current time estimate and the history of the local clock.
 struct State {
     believed: Reading,
-    /// A majority says so, or there is nobody else to ask.
+    /// Whether a majority of the dnodes agrees on the estimate. A single dnode agrees with itself unless its clock has
+    /// jumped ahead.
     agreed: bool,
-    /// The machine's own clock, when it was looked at last.
+    /// The last reading of the local clock.
     seen: Reading,
-    /// Since when that has gone evenly.
+    /// The time since which the local clock has run without a jump.
     even: Instant,
 }
 
 impl Clocks {
-    /// Begins with what the machine's clock says.
+    /// Creates an estimate that starts from the local clock.
     pub(super) fn new(now: Instant, own_ms: i64) -> Self {
         let seen = (now, own_ms);
         Self(Mutex::new(State { believed: seen, agreed: false, seen, even: now }))
     }
 
-    /// At a start: the last entry in the log is of `last_ms`.
+    /// Resets the estimate to `last_ms`, the time of the last log entry, if the local clock is far ahead of it at
+    /// startup.
     fn recall(&self, now: Instant, last_ms: i64) {
         let state = &mut *self.0.lock();
         if later(state.believed, now) > last_ms.saturating_add(AWAY_MAX_MS) {
@@ -65,8 +73,8 @@ impl Clocks {
         }
     }
 
-    /// Looks at the machine's clock and at those `others` of all `dnodes` that are known. A clock is believed alone when it
-    /// has gone evenly for `proven`.
+    /// Updates the estimate from the local clock and the known clocks (`others`) in a cluster of `dnodes`. A single
+    /// dnode accepts a forward jump only after its clock has run steadily for `proven`.
     fn look(&self, now: Instant, own_ms: i64, others: &[i64], dnodes: usize, proven: Duration) {
         let (others, dnodes) = if is_compared() { (others, dnodes) } else { (&[][..], 1) };
         let state = &mut *self.0.lock();
@@ -85,18 +93,19 @@ impl Clocks {
         };
     }
 
-    /// What time it is.
+    /// Returns the estimated time, even if it is in doubt.
     pub(super) fn now_ms(&self, now: Instant) -> i64 {
         later(self.0.lock().believed, now)
     }
 
-    /// The same, if there is no doubt: rows may be erased by it when somebody asks for that.
+    /// Returns the estimated time if a majority agrees on it. An explicit request may delete expired rows by this time.
     pub(super) fn agreed_ms(&self, now: Instant) -> Option<i64> {
         let state = self.0.lock();
         state.agreed.then(|| later(state.believed, now))
     }
 
-    /// The same, if rows may be erased by it without being asked.
+    /// Returns the estimated time if a majority agrees on it and the local clock has run steadily for `proven`.
+    /// Automatic retention uses this time.
     pub(super) fn proven_ms(&self, now: Instant, proven: Duration) -> Option<i64> {
         let state = self.0.lock();
         (state.agreed && now.duration_since(state.even) >= proven).then(|| later(state.believed, now))
@@ -104,24 +113,25 @@ impl Clocks {
 }
 
 impl Node {
-    /// Begins with the time of the last entries here.
+    /// Checks the clock at startup against the timestamps of the last log entries on this dnode.
     pub(super) fn recall_time(&self) {
         let replicas = self.replicas.read();
         let last = replicas.values().filter_map(|replica| replica.last_stamp()).max();
-        // The entries that begin a link to another cluster carry no time.
+        // The entries that start a replication link have no timestamp.
         if let Some(last_ms) = last.and_then(|stamp| i64::try_from(stamp >> COUNTER_BITS).ok()).filter(|ms| *ms > 0) {
             self.clocks.recall(Instant::now(), last_ms);
         }
     }
 
-    /// Looks at the clocks of a cluster of so many dnodes.
+    /// Updates the time estimate from the latest clock readings of a cluster of `dnodes`.
     pub(super) fn look_at_clocks(&self, dnodes: usize) {
         let (now, own_ms) = (Instant::now(), self.world.clock.now_ms());
         let others: Vec<i64> = self.clocks_of_others().into_iter().map(|(_, of)| later(of, now)).collect();
         self.clocks.look(now, own_ms, &others, dnodes, self.settings.clock_proven());
     }
 
-    /// The time by which somebody wants rows erased.
+    /// Returns the majority-agreed time, for an explicit request to delete expired data. Fails with 55000 if there is
+    /// no agreement.
     pub(super) async fn agreed_time(&self) -> Result<i64> {
         if self.clocks.agreed_ms(Instant::now()).is_none() {
             self.ask_others().await;
@@ -138,19 +148,19 @@ impl Node {
         self.clocks.agreed_ms(Instant::now()).ok_or_else(doubted)
     }
 
-    /// By how many milliseconds this machine's clock is ahead of the time that can be believed: 0 while it is right.
+    /// Returns how many milliseconds the local clock is ahead of the estimated time, or 0 if it is within tolerance.
     pub(crate) fn ahead_ms(&self) -> i64 {
         let ahead = self.world.clock.now_ms() - self.clocks.now_ms(Instant::now());
         if ahead.abs() > APART_MAX_MS { ahead } else { 0 }
     }
 
-    /// By how many milliseconds the clocks of other dnodes are ahead of this one's.
+    /// Returns how many milliseconds each other dnode's clock is ahead of the local clock.
     pub(super) fn clocks_ahead(&self) -> Vec<(DnodeId, i64)> {
         let (now, own_ms) = (Instant::now(), self.world.clock.now_ms());
         self.clocks_of_others().into_iter().map(|(dnode, of)| (dnode, later(of, now) - own_ms)).collect()
     }
 
-    /// The dnodes whose clocks are wrong, as far as this one can tell.
+    /// Returns an alert for each dnode whose clock differs too much from the estimated time.
     pub(super) fn wrong_clocks(&self) -> Vec<Wrong> {
         let now = Instant::now();
         let (own, others) = ((self.dnode(), (now, self.world.clock.now_ms())), self.clocks_of_others());
@@ -172,7 +182,7 @@ impl Node {
     }
 }
 
-/// A time in the largest unit that tells it well.
+/// Formats a duration in the largest unit of which it has at least two.
 fn told(ms: u64) -> String {
     let units = [("days", 86_400_000), ("hours", 3_600_000), ("minutes", 60_000)];
     let unit = units.into_iter().find(|(_, length)| ms >= 2 * length);
@@ -186,7 +196,7 @@ mod tests {
     const HOUR: Duration = Duration::from_secs(3600);
     const DAY_MS: i64 = 86_400_000;
 
-    /// Looks every minute for so long, at clocks that are ahead by so much.
+    /// Simulates one clock update per minute for `time`, with clocks that are ahead by the given milliseconds.
     fn pass(clocks: &Clocks, from: Reading, time: Duration, ahead: i64, others: &[i64], dnodes: usize) -> Reading {
         let mut at = from;
         for _ in 0..time.as_secs() / 60 {

@@ -1,4 +1,5 @@
-//! COMPACT DATABASE on this dnode: which are under way, how far they are, and how they are ended.
+//! Runs COMPACT DATABASE on this dnode's vnodes, and tracks the running compactions so that they can be listed and
+//! killed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,26 +14,28 @@ use storage::vnode::Compaction;
 use super::Node;
 use crate::peers::Request;
 
-/// Numbers that one dnode gives out before they could be another one's.
+/// The size of the range of COMPACT ids that each dnode assigns from.
 const IDS_PER_DNODE: u64 = 1_000_000;
 
-/// The COMPACTs that this dnode has a part in.
+/// The COMPACT statements that this dnode takes part in, with one entry for each vgroup.
 #[derive(Default)]
 pub(crate) struct Compacts {
     given: AtomicU64,
     running: Mutex<BTreeMap<(u64, VgroupId), Running>>,
 }
 
+/// The state of one COMPACT statement on one vgroup.
 struct Running {
     database: DatabaseId,
     start_ms: i64,
     started: bool,
     compaction: Arc<Compaction>,
-    /// Who wants it to be there.
+    /// The number of guards that keep this entry registered.
     holds: usize,
 }
 
-/// Keeps a part of a COMPACT in the list. Without its last holder it ends: the session that waited has gone.
+/// Keeps the compaction of one vgroup registered. Dropping the last guard stops the compaction, because no session is
+/// waiting for it.
 pub(crate) struct Hold<'a> {
     compacts: &'a Compacts,
     key: (u64, VgroupId),
@@ -52,17 +55,17 @@ impl Drop for Hold<'_> {
 }
 
 impl Compacts {
-    /// The number of the next COMPACT that this dnode is asked for.
+    /// Assigns an id to a COMPACT statement that this dnode coordinates.
     pub(crate) fn next_id(&self, dnode: DnodeId) -> u64 {
         let given = self.given.fetch_add(1, Ordering::Relaxed) % (IDS_PER_DNODE - 1) + 1;
         u64::from(dnode.0).saturating_sub(1) * IDS_PER_DNODE + given
     }
 
-    /// Puts a part of a COMPACT into the list, or holds on to one that is there.
+    /// Registers the compaction of a vgroup under a COMPACT id, or returns another guard if it is already registered.
     ///
     /// # Errors
     ///
-    /// 55006 while another one has the same vgroup.
+    /// 55006 while another COMPACT is running on the same vgroup.
     pub(crate) fn hold(
         &self,
         (id, vgroup): (u64, VgroupId),
@@ -85,17 +88,17 @@ impl Compacts {
         Ok(Hold { compacts: self, key: (id, vgroup), compaction: Arc::clone(&own.compaction) })
     }
 
-    /// Ends this dnode's parts of a COMPACT soon.
+    /// Signals this dnode's compactions for COMPACT `id` to stop.
     pub(crate) fn kill(&self, id: u64) {
         self.stop(|(other, _)| *other == id);
     }
 
-    /// Ends whatever compacts a vgroup.
+    /// Signals any compaction of `vgroup` to stop.
     pub(crate) fn leave(&self, vgroup: VgroupId) {
         self.stop(|(_, of)| *of == vgroup);
     }
 
-    /// Ends all of them soon: the dnode goes down.
+    /// Signals all compactions to stop, for shutdown.
     pub(crate) fn end(&self) {
         self.stop(|_| true);
     }
@@ -105,7 +108,7 @@ impl Compacts {
         running.iter().filter(|(key, _)| which(key)).for_each(|(_, own)| own.compaction.stop());
     }
 
-    /// What SHOW COMPACTS shows of this dnode.
+    /// Returns this dnode's rows for SHOW COMPACTS.
     pub(crate) fn status(&self, dnode: DnodeId) -> Vec<CompactStatus> {
         let running = self.running.lock();
         let status = |((id, vgroup), own): (&(u64, VgroupId), &Running)| {
@@ -127,7 +130,7 @@ impl Compacts {
     }
 }
 
-/// 55006: another COMPACT is under way.
+/// Returns the 55006 error which reports that COMPACT `id` is already running.
 pub(crate) fn busy(id: u64) -> model::Error {
     error!(ObjectInUse, "the database is being compacted already")
         .with_detail(format!("That is compact {id}"))
@@ -135,7 +138,7 @@ pub(crate) fn busy(id: u64) -> model::Error {
 }
 
 impl Node {
-    /// COMPACT of one vnode of this dnode.
+    /// Compacts this dnode's replica of a vgroup as part of COMPACT `id`.
     pub(crate) async fn compact(&self, id: u64, vgroup: VgroupId, range: TimeRange) -> Result<()> {
         let catalog = self.catalog();
         let (Some(replica), Some(own)) = (self.replica(vgroup), catalog.vgroups.get(&vgroup)) else { return Ok(()) };
@@ -152,11 +155,12 @@ impl Node {
         if done.is_err() && compaction.is_stopped() { Err(stopped()) } else { done }
     }
 
-    /// Ends the parts of a COMPACT on these dnodes. One that cannot be asked is an error, and spares none of the others.
+    /// Stops COMPACT `id` on this dnode and on `dnodes`. If one of them is unreachable, returns an error but still
+    /// stops the others.
     pub(crate) async fn kill_compact(&self, id: u64, dnodes: &BTreeSet<DnodeId>) -> Result<()> {
         self.compacts.kill(id);
         let catalog = self.catalog();
-        // The part of one that was dropped has ended with it.
+        // Skip dropped dnodes, whose compactions ended with them.
         let others = dnodes.iter().filter(|dnode| **dnode != self.dnode() && catalog.dnodes.contains_key(dnode));
         let asked = others.map(|dnode| self.maintain_there(&catalog, *dnode, Request::KillCompact(id)));
         join_all(asked).await.into_iter().collect()

@@ -1,4 +1,4 @@
-//! The sessions of all dnodes: SHOW CONNECTIONS, SHOW QUERIES, KILL QUERY and KILL CONNECTION.
+//! Lists and cancels sessions across all dnodes, for SHOW CONNECTIONS, SHOW QUERIES, KILL QUERY and KILL CONNECTION.
 
 use std::sync::Arc;
 
@@ -10,22 +10,25 @@ use super::Node;
 use crate::peers::{Request, Response};
 
 impl Node {
-    /// Tells the node whose sessions the other dnodes may see and end. Once.
+    /// Registers the sessions of this process, so that any dnode can list and cancel them. Only the first call has an
+    /// effect.
     pub fn serves(&self, sessions: Arc<dyn Connections>) {
         let _ = self.sessions.set(sessions);
     }
 
+    /// Returns the client connections of this dnode.
     pub(super) fn own_connections(&self) -> Vec<Connection> {
         let mut own = self.sessions.get().map(|sessions| sessions.connections()).unwrap_or_default();
         own.iter_mut().for_each(|connection| connection.dnode = self.dnode());
         own
     }
 
+    /// Cancels a query or session on this dnode. Returns whether it was found.
     pub(super) fn stop_own(&self, backend: i32, what: Stop) -> bool {
         self.sessions.get().is_some_and(|sessions| sessions.stop(backend, what))
     }
 
-    /// Those of every dnode that answers, by dnode.
+    /// Returns the client connections of all reachable dnodes, ordered by dnode.
     pub(crate) async fn connections(&self) -> Vec<Connection> {
         let catalog = self.catalog();
         let others = catalog.dnodes.values().filter(|peer| peer.id != self.dnode());
@@ -40,11 +43,11 @@ impl Node {
         all
     }
 
-    /// Ends what a session of any dnode does.
+    /// Cancels a query or session on any dnode.
     ///
     /// # Errors
     ///
-    /// `UndefinedObject` if there is nothing of the kind, `CannotConnectNow` if its dnode does not answer.
+    /// `UndefinedObject` if it does not exist, and `CannotConnectNow` if its dnode is unreachable.
     pub(crate) async fn stop(&self, dnode: DnodeId, backend: i32, what: Stop) -> Result<()> {
         let stopped = if dnode == self.dnode() {
             self.stop_own(backend, what)

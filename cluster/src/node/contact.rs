@@ -1,5 +1,7 @@
-//! Whether the metadata have a leader whom a majority follows. A dnode asks now and then, so that `/health` and logins know at
-//! once: a leader that was cut off thinks that it leads, and those who hear it think so too.
+//! Tracks whether the mnode group has a leader with a quorum.
+//!
+//! Each dnode checks periodically, so that `/health` and logins get the answer without waiting. Local Raft state is not
+//! enough: a partitioned leader still believes that it leads, and so do the followers that can reach it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,19 +15,19 @@ use crate::peers::{Request, Response};
 use crate::plane::Plane;
 use crate::raft::group::Lost;
 
-/// Between two questions.
+/// The interval between two health checks.
 const LOOK: Duration = Duration::from_secs(1);
 
-/// How long the leader may take to answer.
+/// The timeout for the leader's response.
 const ANSWER_MAX: Duration = Duration::from_secs(2);
 
-/// So long nobody is told: an election takes a second or two.
+/// How long checks may fail before the problem is reported. An election takes a second or two.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// What was heard of the leader.
+/// The result of the recent health checks of the mnode group.
 pub(super) struct Contact {
     heard: Mutex<Instant>,
-    /// Why there is none, for so long that it matters.
+    /// The reason why there is no leader, once that has lasted longer than the grace period.
     lost: Mutex<Option<Error>>,
 }
 
@@ -35,7 +37,7 @@ impl Default for Contact {
     }
 }
 
-/// Runs until the shutdown.
+/// Checks the health of the mnode group periodically until shutdown.
 pub(super) async fn run(node: Arc<Node>) {
     let mut stop = node.stop.subscribe();
     let plane = Plane { node: node.clone() };
@@ -80,7 +82,8 @@ impl Node {
         }
     }
 
-    /// 57P03 if the metadata have had no leader for some seconds: what is known of them here may be old.
+    /// Returns a 57P03 error if the mnode group has had no leader for several seconds. The local catalog may then be
+    /// stale.
     pub(crate) fn leaderless(&self) -> Option<Error> {
         self.contact.lost.lock().clone()
     }

@@ -1,4 +1,4 @@
-//! Keeps the vnodes of this dnode as the catalog wants them: opens, initializes, and deletes.
+//! Opens, initializes and deletes the vnodes of this dnode so that they match the catalog.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -27,17 +27,17 @@ use crate::suspect::Suspicion;
 use crate::vgroup::{Machine, Replica, Shard};
 use crate::world::blocking;
 
-/// How long scans of a vnode that is closed may go on before somebody is told.
+/// How long scans may keep a closed vnode in use before a warning is logged.
 const SCANS_WAIT: Duration = Duration::from_secs(60);
 
-/// How often the files of a dropped vnode are tried to be removed while they are being closed.
+/// The number of attempts to remove a dropped vnode's directory while its files are still being closed.
 const REMOVALS_MAX: usize = 100;
 
-/// How long a halted vnode waits for another voter to lead its group.
+/// How long a halted vnode waits for a leader transfer to another voter.
 const HAND_OVER_MAX: Duration = Duration::from_secs(1);
 
 impl Node {
-    /// Starts the tasks that run until the shutdown.
+    /// Starts the background tasks, which run until shutdown.
     pub(super) fn run(self: &Arc<Self>) {
         self.space.wait(true);
         let mut tasks = self.tasks.lock();
@@ -53,7 +53,7 @@ impl Node {
         tasks.push(tokio::spawn(super::roster::run(self.clone())));
     }
 
-    /// Compares the catalog with the vnodes that are open here, and makes them agree.
+    /// Opens and deletes vnodes and witnesses until those on this dnode match the catalog.
     pub(super) async fn reconcile(self: &Arc<Self>) {
         let _changing = self.changing.lock().await;
         let catalog = self.catalog();
@@ -66,7 +66,7 @@ impl Node {
                     replica.follow_epoch(vgroup.epoch);
                     self.follow_options(&catalog, vgroup, &replica);
                 }
-                // It goes on alone, as another replica with the same files.
+                // Forced quorum recovery: reopen the same files under a new replica id.
                 None if own.is_some_and(|of| self.outlives(&catalog, of, replica.group.replica)) => {
                     self.revive(replica, None)
                 }
@@ -86,7 +86,7 @@ impl Node {
         self.reconcile_witnesses(&catalog).await;
     }
 
-    /// Removes what is here of vnodes that could not be opened and are no longer wanted.
+    /// Removes the files of vnodes that could not be opened and are no longer assigned to this dnode.
     async fn forget_broken(&self, catalog: &Catalog) {
         let wanted = |id: &VgroupId| match witnessed(*id) {
             Some(vgroup) => self.wanted_witness(catalog, vgroup).is_some(),
@@ -105,30 +105,30 @@ impl Node {
         }
     }
 
-    /// The replica of a vgroup that this dnode has to keep.
+    /// Returns the replica of `vgroup` that the catalog assigns to this dnode, if any.
     pub(super) fn wanted(&self, catalog: &Catalog, vgroup: &Vgroup) -> Option<Place> {
         catalog.replica_at(vgroup, self.dnode())
     }
 
-    /// Whether the replica that this dnode has to keep is a later life of `before`.
+    /// Returns whether the replica assigned to this dnode succeeds replica `before` after a forced quorum recovery.
     fn outlives(&self, catalog: &Catalog, vgroup: &Vgroup, before: u64) -> bool {
         self.wanted(catalog, vgroup).is_some_and(|own| outlives(own.id, before))
     }
 
-    /// Whether this dnode has to keep the files of a vgroup: of one that is there, or is to take the place of another.
+    /// Returns whether this dnode must keep the files of a vgroup, which either exists or is being created by a split.
     pub(super) fn keeps(&self, catalog: &Catalog, id: VgroupId) -> bool {
         let parts = catalog.parts().filter(|part| part.id == id);
         catalog.vgroups.get(&id).into_iter().chain(parts).any(|vgroup| self.wanted(catalog, vgroup).is_some())
     }
 
-    /// Whether an operator has accepted that a vgroup loses rows, since this dnode was started: what was said before the last power
-    /// cut does not count.
+    /// Returns whether an operator has accepted data loss in a vgroup since this dnode started. An acceptance from
+    /// before the last power loss does not count.
     pub(super) fn accepts_loss(&self, vgroup: VgroupId) -> bool {
         let began = self.began.load(Ordering::Acquire);
         self.catalog().work.accepted_losses.get(&vgroup).is_some_and(|said| *said >= began)
     }
 
-    /// Where the replicas of a vgroup are, and those that it is to have.
+    /// Returns the current and the target replicas of a vgroup, with their dnodes.
     pub(crate) fn carriers(&self, vgroup: VgroupId) -> BTreeMap<u64, Member> {
         let catalog = self.catalog();
         let Some(own) = catalog.vgroups.get(&vgroup) else { return BTreeMap::new() };
@@ -136,17 +136,17 @@ impl Node {
         places.filter_map(|place| member(&catalog, place)).collect()
     }
 
-    /// Sees to it that what lies here of a vgroup is of this replica, or nothing. Whether it may make the group's first
-    /// entry.
+    /// Ensures that the local files of a vgroup belong to `replica`, and deletes those of any other replica. Returns
+    /// whether the replica may write the first log entry of its group.
     async fn settle_in(&self, vgroup: &Vgroup, replica: u64) -> io::Result<bool> {
-        // What came of a split has rows that are here already, or come from the others.
+        // A vgroup created by a split has no founders. Its rows are already here or come from the other replicas.
         let founder = vgroup.epoch == 1 && vgroup.replicas.iter().any(|own| own.id == replica);
         match self.occupants.get(vgroup.id) {
             Some(own) if own.replica == replica => return Ok(own.founder),
-            // See `go_on_alone`.
+            // The files are taken over in a forced quorum recovery, when the vnode is opened.
             Some(own) if outlives(replica, own.replica) => return Ok(false),
             Some(_) => self.erase(vgroup.id).await?,
-            // New, or of a version that wrote none of this down and moved nothing.
+            // The vnode is new, or from a version that had no replica manifest and never moved replicas.
             None if founder => {}
             None if storage::vnode::exists(&self.vnode_directory(vgroup.id)) => {
                 let place = self.vnode_directory(vgroup.id);
@@ -158,8 +158,8 @@ impl Node {
         Ok(founder)
     }
 
-    /// Makes what an earlier life of `replica` has left its own: it is the only member of its group from then on. Whether there was
-    /// one.
+    /// Completes a forced quorum recovery: takes over the files of the predecessor of `replica`, and makes `replica`
+    /// the only member of its group. Returns whether there was a predecessor.
     async fn go_on_alone(&self, vgroup: VgroupId, replica: u64, store: &LogStore, shard: &Shard) -> io::Result<bool> {
         if !self.occupants.get(vgroup).is_some_and(|own| outlives(replica, own.replica)) {
             return Ok(false);
@@ -171,7 +171,7 @@ impl Node {
         Ok(true)
     }
 
-    /// ALTER DATABASE may have changed when the log is synced.
+    /// Applies the database's fsync policy to a replica, because ALTER DATABASE may have changed it.
     fn follow_options(&self, catalog: &Catalog, vgroup: &Vgroup, replica: &Replica) {
         if let Some(database) = catalog.database_by_id(vgroup.database) {
             let policy = database.options.fsync_policy();
@@ -187,7 +187,7 @@ impl Node {
             Ok(opened) => {
                 self.broken.lock().remove(&vgroup.id);
                 self.replicas.write().insert(vgroup.id, opened.clone());
-                // The catalog may have gone on since.
+                // The catalog may have changed while the vnode was being opened.
                 if let Some(database) = self.catalog().database_by_id(vgroup.database) {
                     opened.shard.columns().set(column_options(database));
                 }
@@ -236,7 +236,7 @@ impl Node {
             store: store.keeping(shard.floor()),
             machine: Arc::new(Machine::new(shard.clone())),
             network: self.world.network.clone(),
-            // What one lacks that goes on alone is nowhere.
+            // After a forced quorum recovery there is no other replica from which to recover unsynced entries.
             suspicion: Suspicion::load(self.marks.clone(), replica, doubtful && !alone)?,
             inbox: Inbox::new(directory.with_extension("incoming"))?,
         };
@@ -252,7 +252,8 @@ impl Node {
         Ok(replica)
     }
 
-    /// Stops and deletes a vnode that the catalog wants here no more, without waiting for it: scans of it may go on.
+    /// Stops and deletes a vnode that is no longer assigned to this dnode. Does not wait, because scans may still be
+    /// using it.
     fn delete(self: &Arc<Self>, replica: Arc<Replica>) {
         let vgroup = replica.id();
         self.leaving.lock().insert(vgroup);
@@ -262,25 +263,25 @@ impl Node {
         self.spawn(async move {
             let vnode = close(&replica).await;
             drop(replica);
-            // Nobody needs its log, whoever still reads its files: it must not keep segments from being used again.
+            // Drop the log now, even if scans are still reading the files, so that it does not pin WAL segments.
             if let Err(error) = node.drop_log(vgroup).await {
                 tracing::warn!(%vgroup, %error, "the log of a dropped vnode goes at the next start");
             }
             if !node.released(vgroup, &vnode).await {
-                // The dnode stops: its next start finds the files.
+                // The dnode is shutting down. The next start removes the files.
                 return;
             }
             if let Err(error) = node.erase(vgroup).await {
                 tracing::warn!(%vgroup, %error, "the files of a dropped vnode go at the next start");
             }
             node.leaving.lock().remove(&vgroup);
-            // It may be wanted again meanwhile.
+            // The vgroup may have been assigned to this dnode again in the meantime.
             node.left.notify_one();
         });
     }
 
-    /// Closes a replica that has halted and opens it again, as after a start: it recovers from its log. Does not wait. One that is
-    /// `lost` for a reason that stays is left to `renewal.rs`.
+    /// Closes a halted replica and reopens it in the background, so that it recovers from its log as after a restart.
+    /// If `lost` gives a permanent reason, the replica stays closed until it is rebuilt from its peers.
     pub(super) fn revive(self: &Arc<Self>, replica: Arc<Replica>, lost: Option<String>) {
         let vgroup = replica.id();
         if !self.leaving.lock().insert(vgroup) {
@@ -307,7 +308,7 @@ impl Node {
         });
     }
 
-    /// Nobody finds a halted replica any more. Whether it was the one that is here.
+    /// Removes a halted replica from the open replicas. Returns `false` if it was already removed or replaced.
     async fn take_out(&self, replica: &Arc<Replica>) -> bool {
         let _changing = self.changing.lock().await;
         let mut replicas = self.replicas.write();
@@ -320,7 +321,7 @@ impl Node {
         true
     }
 
-    /// Waits until nobody holds a vnode that was closed; `false` if the dnode stops before.
+    /// Waits until the last reference to a closed vnode is dropped. Returns `false` if the dnode shuts down first.
     async fn released(&self, vgroup: VgroupId, vnode: &Weak<Vnode>) -> bool {
         let mut stop = self.stop.subscribe();
         let released = async {
@@ -341,7 +342,7 @@ impl Node {
         }
     }
 
-    /// A task that the shutdown waits for.
+    /// Spawns a task that shutdown waits for.
     fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         let mut tasks = self.tasks.lock();
         tasks.retain(|task| !task.is_finished());
@@ -359,14 +360,15 @@ impl Node {
         self.occupants.remove(vgroup)
     }
 
-    /// Forgets what the log holds of a group that is not open.
+    /// Drops the WAL records of a group that is not open.
     pub(super) async fn drop_log(&self, vgroup: VgroupId) -> io::Result<()> {
         let (done, dropped) = tokio::sync::oneshot::channel();
         self.wal.drop_group(vgroup, Box::new(move |result| drop(done.send(result))));
         Ok(dropped.await.map_err(io::Error::other)??)
     }
 
-    /// Erases what a crash in the middle of a drop has left. Only with a catalog that is up to date.
+    /// Removes orphaned vnode files and logs, such as those left by a crash during a drop. The catalog must be up to
+    /// date.
     pub(super) async fn clear_leftovers(&self) -> Result<(), super::StartError> {
         let catalog = self.catalog();
         let directory = self.settings.data_dir.join("vnode");
@@ -385,8 +387,9 @@ impl Node {
                 Err(_) => {
                     let Some((id, what)) = name.split_once('.') else { continue };
                     let Ok(id) = id.parse::<u32>() else { continue };
-                    // What a snapshot has left: `2.incoming`, `2.outgoing-…`. The state that it was going to replace may be
-                    // the only one there is: it is put back when the vnode is opened. So may be what a new copy is to replace.
+                    // Remove the directories left by snapshots, such as `2.incoming` and `2.outgoing-…`. Keep a state
+                    // that a snapshot was about to replace: it may be the only one, and opening the vnode restores it.
+                    // For the same reason, keep a damaged state that a rebuild is to replace.
                     if ![storage::vnode::REPLACED, DAMAGED].contains(&what) || !wanted(&VgroupId(id)) {
                         std::fs::remove_dir_all(&path).map_err(failed)?;
                     }
@@ -407,19 +410,20 @@ impl Node {
         Ok(())
     }
 
+    /// Returns the directory that holds this dnode's vnode of a vgroup.
     pub(super) fn vnode_directory(&self, vgroup: VgroupId) -> PathBuf {
         self.settings.data_dir.join("vnode").join(vgroup.0.to_string())
     }
 }
 
-/// Stops a replica and closes its vnode, which others may still hold.
+/// Stops a replica and closes its vnode. Returns a weak reference to the vnode, which scans may still be using.
 async fn close(replica: &Replica) -> Weak<Vnode> {
     let vnode = replica.shard.vnode().map_or_else(|_| Weak::new(), |vnode| Arc::downgrade(&vnode));
     replica.stop().await;
     vnode
 }
 
-/// Removes a directory, if it is there. Whoever held its vnode last may still be closing its files.
+/// Removes a directory if it exists. Retries while the last user of its vnode may still be closing files.
 pub(super) fn remove(directory: &Path) -> io::Result<()> {
     for _ in 0..REMOVALS_MAX {
         match std::fs::remove_dir_all(directory) {
@@ -433,10 +437,10 @@ pub(super) fn remove(directory: &Path) -> io::Result<()> {
     std::fs::remove_dir_all(directory)
 }
 
-/// A vgroup, its epoch, and what this dnode has to keep of it: a vnode, a witness.
+/// A vgroup, its epoch, and the vnode and the witness of it that are assigned to this dnode.
 type Wanted = (VgroupId, u64, [Option<Place>; 2]);
 
-/// Follows the catalog until the shutdown.
+/// Reconciles the vnodes whenever the catalog changes, until shutdown.
 async fn follow(node: Arc<Node>) {
     let mut catalog = node.catalog.watch();
     let mut stop = node.stop.subscribe();
@@ -472,7 +476,7 @@ async fn follow(node: Arc<Node>) {
     }
 }
 
-/// Tells the vnodes of databases that have changed how their columns are to be encoded.
+/// Passes the column encoding options of each changed database to its vnodes.
 fn follow_columns(node: &Node, seen: &mut BTreeMap<DatabaseId, Arc<Database>>) {
     let catalog = node.catalog();
     for database in catalog.databases.values() {

@@ -1,4 +1,5 @@
-//! What has had its time goes: rows by KEEP, tables by TTL. The time is that of [`super::clocks`].
+//! Enforces retention: deletes rows that are older than KEEP and drops tables whose TTL has expired. It uses the
+//! majority-agreed time, not the local clock.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,12 +17,13 @@ use crate::raft::group::Lost;
 use crate::vgroup::Replica;
 use crate::vgroup::part::Part;
 
-/// A database in which things end by this cluster's time. A standby gets deletes and drops from its source.
+/// Returns the database if this cluster enforces its retention. A standby does not, because it receives deletes and
+/// drops from its source.
 fn expiring(catalog: &Catalog, id: DatabaseId) -> Option<&Arc<Database>> {
     catalog.database_by_id(id).filter(|_| !catalog.is_standby())
 }
 
-/// The normal and plain tables of a database whose TTL has ended.
+/// Returns the normal and plain tables of a database whose TTL has expired.
 pub(super) fn ended(catalog: &Catalog, id: DatabaseId, now_ms: i64) -> Vec<Suid> {
     let Some(database) = expiring(catalog, id).filter(|_| !catalog.presets.spares(id, now_ms)) else {
         return Vec::new();
@@ -31,7 +33,8 @@ pub(super) fn ended(catalog: &Catalog, id: DatabaseId, now_ms: i64) -> Vec<Suid>
 }
 
 impl Node {
-    /// Returns the oldest key that queries see of each time series from which `part` deletes a range.
+    /// Returns the retention cutoff of each time-series relation from which `part` deletes a range. Queries do not see
+    /// older keys.
     pub(crate) fn keep_floors(&self, part: &Part) -> BTreeMap<Suid, i64> {
         let floors = part.steps.iter().filter_map(|step| {
             let Operation::DeleteRange { suid, .. } = step.operation else { return None };
@@ -43,7 +46,7 @@ impl Node {
         floors.collect()
     }
 
-    /// Deletes the rows that have ended at `now_ms`, if the replica leads its vgroup.
+    /// Deletes the rows that have expired at `now_ms`, if the replica leads its vgroup.
     pub(super) async fn expire(&self, replica: &Replica, now_ms: i64) -> Result<()> {
         let catalog = self.catalog();
         let database = catalog.vgroups.get(&replica.id()).and_then(|own| expiring(&catalog, own.database));
@@ -62,7 +65,8 @@ impl Node {
         Ok(())
     }
 
-    /// Drops the children that have ended at `now_ms`, if the replica leads its vgroup. It may wait for another cluster.
+    /// Drops the child tables whose TTL has expired at `now_ms`, if the replica leads its vgroup. May wait for the
+    /// partner cluster.
     pub(super) async fn drop_ended_children(&self, replica: &Replica, now_ms: i64) -> Result<()> {
         let catalog = self.catalog();
         let database = catalog.vgroups.get(&replica.id()).and_then(|own| expiring(&catalog, own.database));
@@ -73,16 +77,17 @@ impl Node {
         replica.drop_ended(id, &names, now_ms, &|| self.next_seq(), self.deadline()).await
     }
 
-    /// Has the leader of a replica's vgroup expire what has ended by now. 57P03 if that changes meanwhile.
+    /// Runs TRIM on the leader of the replica's vgroup, which deletes all data that has expired by now. Fails with
+    /// 57P03 if the leader changes meanwhile.
     pub(super) async fn trim(&self, replica: &Replica) -> Result<()> {
         if let Some(leader) = replica.group.leader().filter(|leader| leader.dnode != self.dnode()) {
-            // It asks on only if it knows of a later term, so nobody is asked in a circle.
+            // The recipient forwards the request only if it knows a later term, so forwarding cannot loop.
             let request = Request::Maintain { vgroup: replica.id(), work: Maintenance::Trim };
             return self.maintain_there(&self.catalog(), leader.dnode, request).await;
         }
         let term = replica.ready().await.map_err(|lost| replica.changing(&lost))?;
         let now_ms = self.agreed_time().await?;
-        // Only rows on disk are looked at.
+        // Retention considers only flushed rows.
         replica.flush().await?;
         self.expire(replica, now_ms).await?;
         self.drop_ended_children(replica, now_ms).await?;
@@ -92,12 +97,12 @@ impl Node {
         }
     }
 
-    /// Drops what [`ended`] finds.
+    /// Drops the normal and plain tables of a database whose TTL has expired.
     pub(crate) async fn drop_ended(self: &Arc<Self>, database: DatabaseId) -> Result<()> {
         let plane = self.plane();
         let suids = ended(&self.catalog(), database, self.clocks.now_ms(Instant::now()));
         for suid in self.confirm_ended_relations(database, suids).await {
-            // It may have been given more time, of which this dnode has not heard yet.
+            // Check again with a fresh catalog, because the TTL may have been extended through another dnode.
             if ended(&*plane.refresh().await?, database, self.agreed_time().await?).contains(&suid) {
                 tracing::info!(%database, %suid, "dropping a table whose TTL has ended");
                 match plane.define(CatalogChange::DropRelation { suid }).await {

@@ -1,5 +1,5 @@
-//! The database that every cluster is founded with gets three replicas once there are three dnodes: a single one would keep a dead
-//! dnode from being dropped. Whoever changes that later is not contradicted.
+//! Raises the cluster's initial database to three replicas once there are three dnodes. With a single replica, it would
+//! prevent a dead dnode from being dropped. A later change of the replica count by a user is respected.
 
 use model::DatabaseId;
 use model::catalog::{Catalog, CatalogChange, Database};
@@ -10,35 +10,36 @@ use crate::catalog::placement::carriers;
 
 const REPLICAS: u8 = 3;
 
-/// What the leader of the mnode group remembers of it.
+/// The state that the mnode leader keeps to decide whether the initial database should get more replicas.
 #[derive(Default)]
 pub(super) struct FirstDatabase {
-    /// It has one replica because it could not have more. Remembered, since a balance forgets who is new: also a dnode that has
-    /// joined after the last look.
+    /// Whether the database has one replica only because there were too few dnodes. This must be remembered, because a
+    /// rebalance clears the list of new dnodes, including any that joined after the last check.
     cramped: bool,
 }
 
 impl FirstDatabase {
-    /// Takes note of a catalog. The cluster is `upgraded` this moment from the first release, which gave no more replicas, or not.
+    /// Updates the state from `catalog`. `upgraded` is true if the cluster is just now being upgraded from the first
+    /// release, which never added replicas.
     pub(super) fn look(&mut self, catalog: &Catalog, upgraded: bool) {
         let old = carriers(catalog).filter(|dnode| !catalog.work.newcomers.contains(&dnode.id));
         self.cramped = single(catalog).is_some() && (self.cramped || upgraded || old.count() < usize::from(REPLICAS));
     }
 
-    /// The change that gives it more replicas, if these are owed and there are dnodes for them.
+    /// Returns the change that adds replicas to the initial database, if it is due and there are enough dnodes.
     pub(super) fn grown(&self, catalog: &Catalog) -> Option<CatalogChange> {
         let first = single(catalog).filter(|_| self.cramped && carriers(catalog).count() >= usize::from(REPLICAS))?;
         let options = DatabaseOptions { replica: REPLICAS, ..first.options.clone() };
         Some(CatalogChange::AlterDatabase { database: first.id, options })
     }
 
-    /// The change was refused, and is not asked for again.
+    /// Records that the change was rejected, so that it is not proposed again.
     pub(super) fn refused(&mut self) {
         self.cramped = false;
     }
 }
 
-/// The first database, while it has one replica.
+/// Returns the initial database if it has only one replica.
 fn single(catalog: &Catalog) -> Option<&Database> {
     catalog
         .database_by_id(DatabaseId(1))
@@ -69,7 +70,7 @@ mod tests {
         first.look(&catalog, false);
         assert!(first.grown(&catalog).is_none(), "two dnodes are too few");
 
-        // The balance for the second dnode was on its way when the third one joined.
+        // The rebalance for the second dnode was in flight when the third one joined.
         join(&mut catalog, 3);
         change(&mut catalog, &CatalogChange::Balance);
         first.look(&catalog, false);
@@ -77,7 +78,7 @@ mod tests {
         change(&mut grown, &first.grown(&catalog).expect("there are three"));
         assert_eq!(grown.database(FIRST_DATABASE).expect("there").options.replica, 3);
 
-        // Somebody goes back to one replica.
+        // A user goes back to one replica.
         first.look(&grown, false);
         first.look(&catalog, false);
         assert!(first.grown(&catalog).is_none(), "that is not contradicted");

@@ -1,4 +1,4 @@
-//! What `/health` and `/metrics` say of this dnode, without asking another one.
+//! Collects the values that `/health` and `/metrics` report for this dnode, without contacting other dnodes.
 
 use std::collections::BTreeMap;
 
@@ -6,72 +6,72 @@ use super::Node;
 use super::witnesses::named;
 use crate::vgroup::Replica;
 
-/// What a dnode knows of itself at once.
+/// A snapshot of a dnode's health and metrics, taken from local state only.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Gauges {
-    /// Its number.
+    /// The id of the dnode.
     pub dnode: u32,
-    /// Dnodes of the cluster.
+    /// The number of dnodes in the cluster.
     pub dnodes: usize,
-    /// Why the metadata have had no leader for some seconds, if they have none.
+    /// The reason why the mnode group has no leader, if that has lasted several seconds.
     pub leaderless: Option<String>,
-    /// Scans of its sessions that a near replica has answered (`max_staleness`).
+    /// The number of scans by this dnode's sessions that were served as follower reads (`max_staleness`).
     pub near_scans: u64,
-    /// Its vnodes, by vgroup; those that are not open are missing.
+    /// The open vnodes of this dnode, ordered by vgroup.
     pub vnodes: Vec<VnodeGauges>,
-    /// Vnodes that do not serve as they should, and why: they cannot be opened, have stopped, or are made anew from their peers.
+    /// The unhealthy vnodes with the reason: they cannot be opened, have halted, or are being rebuilt from their peers.
     pub broken: BTreeMap<u32, String>,
-    /// By how many milliseconds the clocks of other dnodes are ahead of its own.
+    /// How many milliseconds each other dnode's clock is ahead of the local clock.
     pub clocks_ahead: Vec<(u32, i64)>,
-    /// Restores that make no progress, as far as this dnode sees.
+    /// The number of restores that this dnode sees making no progress.
     pub restores_stalled: usize,
-    /// Backup schedules whose last run has failed.
+    /// The number of backup schedules whose last run failed.
     pub schedules_failing: usize,
     /// Milliseconds since the last backup of each database.
     pub backup_ages: Vec<(String, i64)>,
-    /// Milliseconds that the archive of a database's log is behind.
+    /// The lag of each database's WAL archive, in milliseconds.
     pub archive_lags: Vec<(String, i64)>,
-    /// Whether the archive or remote log of a database fails, lags or lacks a base.
+    /// For each database, whether its WAL archive or remote WAL is failing, lagging or without a base backup.
     pub failing_archives: Vec<(String, bool)>,
-    /// The number of databases without an archive, in a cluster that archives others.
+    /// The number of databases without a WAL archive, in a cluster that archives other databases.
     pub unarchived_databases: usize,
-    /// Milliseconds that each database of a standby is behind its source.
+    /// On a standby, the lag of each database relative to its source, in milliseconds.
     pub standby_lags: Vec<(String, i64)>,
-    /// Whether the cluster is a standby that is stuck or far behind.
+    /// Whether the cluster is a standby that is stuck or lagging badly.
     pub standby_stuck: bool,
-    /// Milliseconds that the vgroups of a database which are led here are behind the cluster that they take changes of.
+    /// The replication lag of each sink database in milliseconds, over the vgroups that this dnode leads.
     pub replica_lags: Vec<(String, i64)>,
-    /// Why this dnode cannot go on until it is started again, as [`Node::failed`] tells.
+    /// The fatal error that requires a restart of this dnode, if one has occurred.
     pub failure: Option<String>,
 }
 
-/// One vnode.
+/// The metrics of one vnode.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct VnodeGauges {
-    /// Its vgroup.
+    /// The id of the vgroup.
     pub vgroup: u32,
-    /// The database of the vgroup.
+    /// The name of the database that the vgroup belongs to.
     pub database: String,
-    /// leader, follower, candidate, learner, unsynced, offline.
+    /// The Raft role: `leader`, `follower`, `candidate`, `learner`, `unsynced` or `offline`.
     pub role: &'static str,
-    /// Raft's term.
+    /// The current Raft term.
     pub term: u64,
-    /// Last log index that is applied.
+    /// The index of the last applied log entry.
     pub applied: u64,
-    /// Entries of the log that are not applied yet.
+    /// The number of log entries that are not applied yet.
     pub queue: u64,
-    /// Of a leader: entries that the slowest other replica lacks.
+    /// On a leader, the number of entries that the slowest other replica lacks. Otherwise 0.
     pub lag: u64,
-    /// Tables.
+    /// The number of tables.
     pub tables: u64,
-    /// Rows in memtables.
+    /// The number of rows in memtables.
     pub memtable_rows: u64,
-    /// Bytes on disk.
+    /// The size on disk in bytes.
     pub disk_bytes: u64,
 }
 
 impl Node {
-    /// What this dnode knows of itself at once.
+    /// Returns the current health and metrics of this dnode, from local state only.
     #[must_use]
     pub fn gauges(&self) -> Gauges {
         Gauges {

@@ -1,4 +1,5 @@
-//! How a data directory becomes a dnode: the one that it was, the founder of a cluster, or a new one of another's.
+//! Establishes the identity of a dnode at startup: loads it from the data directory, founds a new cluster, or joins an
+//! existing one.
 
 use std::io;
 use std::path::Path;
@@ -12,10 +13,10 @@ use crate::identity::{FOUNDER, Identity};
 use crate::peers::{Request, Response};
 use crate::{Settings, World};
 
-/// Between two times that it asks.
+/// The delay between two attempts to join.
 const ASK_AGAIN: Duration = Duration::from_millis(100);
 
-/// Who this dnode is. Joins a cluster if it is to and has not yet.
+/// Returns the identity of this dnode. If it has none yet and does not found a cluster, joins one first.
 pub(super) async fn identity(
     world: &World,
     settings: &Settings,
@@ -49,17 +50,17 @@ pub(super) async fn identity(
     Ok(joined)
 }
 
-/// Whether a new data directory founds a cluster.
+/// Returns whether a dnode with these settings and an empty data directory founds a new cluster.
 pub(super) fn founds(settings: &Settings) -> bool {
     settings.support_vnodes > 0 && (settings.first_ep.is_empty() || settings.first_ep == settings.endpoint)
 }
 
-/// Whether there is metadata of a cluster.
+/// Returns whether the data directory contains the metadata of a cluster.
 pub(super) fn has_metadata(directory: &Path) -> bool {
     directory.join("mnode").exists()
 }
 
-/// Asks `first_ep`, and whoever it names as the leader, until one of them decides.
+/// Sends join requests to `first_ep`, following redirects to the mnode leader, until one is accepted or rejected.
 async fn ask(
     world: &World,
     settings: &Settings,
@@ -80,7 +81,8 @@ async fn ask(
                 waiting.over();
                 return Ok(identity);
             }
-            // Once, and then after a pause: two that take each other for the leader would send it to and fro.
+            // Follow only one redirect before pausing. Two dnodes that each consider the other the leader would cause a
+            // busy loop.
             Ok(Response::NotLeader(Some(leader))) if leader != endpoint && !redirected => {
                 redirected = true;
                 endpoint = leader;
@@ -88,7 +90,7 @@ async fn ask(
             }
             Ok(Response::NotLeader(_)) => "the mnode group has no leader".to_owned(),
             Ok(Response::Failed(refusal)) => {
-                // Joining may be repeated, so an unknown outcome is asked for again.
+                // Joining is idempotent, so retry if the outcome is unknown.
                 let again = refusal.moves_on() || refusal.is_unknown();
                 let error = model::Error::from(refusal);
                 if !again {

@@ -1,4 +1,5 @@
-//! What earlier leaders of a vgroup have left and no statement reaches: the one of today removes it.
+//! Lets the current leader of a vgroup remove orphaned data that earlier leaders left behind and that no statement can
+//! reach.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -15,20 +16,21 @@ use crate::vgroup::Replica;
 use crate::vgroup::part::{PART_BYTES_MAX, Part, Step, cut};
 use crate::world::blocking;
 
-/// What was looked at, for each vgroup that is led here.
+/// The progress of orphan cleanup for each vgroup that this dnode leads.
 #[derive(Default)]
 pub(super) struct Looked {
-    /// The term and the catalog with which its relations were compared.
+    /// The term and catalog index at which each vgroup's relations were last compared with the catalog.
     relations: BTreeMap<VgroupId, (u64, u64)>,
-    /// The term in which its plain tables were searched for torn rows.
+    /// The term in which each vgroup's plain tables were last searched for torn rows.
     rows: BTreeMap<VgroupId, u64>,
 }
 
 impl Looked {
-    /// Looks once in each term, when all that older terms said is applied.
+    /// Cleans up a vgroup that this dnode leads, once the entries of earlier terms are applied. Looks for dropped
+    /// relations once per term and catalog version, and for torn rows once per term.
     pub(super) async fn after(&mut self, node: &Arc<Node>, replica: &Arc<Replica>) {
         let (catalog, id) = (node.catalog(), replica.id());
-        // The tables of a standby change by its source's entries alone.
+        // On a standby, only entries from the source may change tables.
         let Some(term) = replica.group.leading_term().filter(|_| !catalog.is_standby()) else { return };
         let compared = self.relations.get(&id) == Some(&(term, catalog.index));
         let searched = self.rows.get(&id) == Some(&term);
@@ -41,7 +43,7 @@ impl Looked {
         }
         if !searched {
             self.rows.insert(id, term);
-            // It may read much, and flushes must not wait for it.
+            // This may read a lot of data, so it must not block flushes.
             let (node, replica, vgroup) = (Arc::clone(node), Arc::clone(replica), vgroup.clone());
             tokio::spawn(async move {
                 if let Err(error) = delete_torn(&node, &replica, &vgroup).await {
@@ -52,8 +54,8 @@ impl Looked {
     }
 }
 
-/// Drops the tables of relations that the catalog has dropped: a crash may have come between the two. Whether there were
-/// none.
+/// Drops the tables of relations that are no longer in the catalog, which remain if a crash interrupted the drop.
+/// Returns `true` if there were none.
 async fn drop_forgotten(node: &Node, replica: &Replica, vgroup: &Vgroup) -> bool {
     let catalog = node.catalog();
     let Ok(vnode) = replica.shard.vnode() else { return false };
@@ -72,8 +74,9 @@ async fn drop_forgotten(node: &Node, replica: &Replica, vgroup: &Vgroup) -> bool
     false
 }
 
-/// Deletes what an UPDATE wrote to rows that were gone, where that can be told: such rows are NULL in a column that cannot
-/// be, and a table with one cannot be read. Leaders that resolve UPDATEs (`vgroup::removals`) let no new ones come.
+/// Deletes torn rows, which an UPDATE created by writing to a row that was already deleted. They can be detected only
+/// by a NULL in a NOT NULL column, and they make their table unreadable. Leaders that resolve UPDATEs against pending
+/// deletes create no new ones.
 async fn delete_torn(node: &Node, replica: &Replica, vgroup: &Vgroup) -> io::Result<()> {
     let catalog = node.catalog();
     let strict = |relation: &&Arc<Relation>| {

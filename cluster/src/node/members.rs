@@ -1,8 +1,9 @@
-//! The members of the mnode group: whoever leads it has every dnode that has joined follow it, makes it grow, and has
-//! those leave that are dropped.
+//! Manages the membership of the mnode group. Its leader adds every dnode that has joined as a learner, promotes mnodes
+//! to voters, and removes dropped dnodes. It also detects unreachable dnodes and starts rebalancing.
 //!
-//! A dnode follows without a vote, so that it knows the catalog; as many as `num_of_mnodes` have one. Never two: a group of two is
-//! lost with either of them. So of two mnodes one has no vote until there is a third.
+//! Every dnode replicates the catalog, but only up to `num_of_mnodes` of them vote. There are never exactly two voters,
+//! because such a group loses its quorum if either fails. With two mnodes, one therefore has no vote until there is a
+//! third.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,45 +22,46 @@ use crate::identity::GIVEN_UP;
 use crate::raft::group::{Change, Members};
 use crate::raft::types::Member;
 
-/// Between two looks at the members.
+/// The interval between two membership checks.
 const LOOK: Duration = Duration::from_millis(200);
 
-/// Entries that a replica may lack and still count as caught up.
+/// The number of entries that a replica may lack and still count as caught up.
 const LAG_ENTRIES_MAX: u64 = 16;
 
-/// After so long without an answer a dnode counts as silent.
+/// A dnode counts as unreachable after this long without a response.
 const SILENCE: Duration = Duration::from_secs(5);
 
-/// Between two tries to drop a dnode that is silent for too long, after one was refused.
+/// The delay before retrying the automatic drop of an unreachable dnode after it was rejected.
 const DROP_AGAIN: Duration = Duration::from_secs(60);
 
-/// Rounds of background work between two looks at what dnodes hold, and how long these may take to say so.
+/// The number of maintenance rounds between two comparisons of the dnodes' disk usage. The next constant is the timeout
+/// for collecting it.
 const WEIGH: u32 = 30;
 const STATUS_MAX: Duration = Duration::from_secs(2);
 
-/// How long a change of the members may take; it is tried again, and meanwhile somebody looks who answers.
+/// The timeout for one membership change. The change is then retried, after checking again which dnodes are reachable.
 const STEP_MAX: Duration = Duration::from_secs(10);
 
-/// How long a dnode that was dropped still follows, so that it learns of it.
+/// How long a dropped dnode keeps receiving the log, so that it learns that it was dropped.
 const FAREWELL: Duration = Duration::from_secs(2);
 
-/// What the leader of the mnode group remembers, as long as it leads.
+/// The state that the mnode leader keeps for managing membership. It is reset when leadership is lost.
 #[derive(Default)]
 struct Watch {
-    /// When each dnode was last heard, or first missed.
+    /// The time of each dnode's last response, or of the first check if it has not responded.
     heard: BTreeMap<DnodeId, Instant>,
-    /// When dropping a silent one was last refused.
+    /// The time at which the automatic drop of each unreachable dnode was last rejected.
     refused: BTreeMap<DnodeId, Instant>,
-    /// Replicas that are to go, and since when.
+    /// The replicas of dropped dnodes that await removal, with the time they were first noticed.
     farewell: BTreeMap<u64, Instant>,
-    /// When the arbitrator was invited last.
+    /// The time of the last invitation to the arbitrator.
     invited: Option<Instant>,
-    /// When it was looked at last what dnodes hold.
+    /// The time at which the dnodes' disk usage was last compared.
     weighed: Option<Instant>,
     first: FirstDatabase,
 }
 
-/// Runs until the shutdown.
+/// Manages the membership of the mnode group whenever this dnode leads it, until shutdown.
 pub(super) async fn run(node: Arc<Node>) {
     let mut stop = node.stop.subscribe();
     let mut look = tokio::time::interval(LOOK);
@@ -92,12 +94,12 @@ pub(super) async fn run(node: Arc<Node>) {
     }
 }
 
-/// The replica ids of dnodes.
+/// Returns the ids of the given dnodes' replicas in the mnode group.
 fn replicas<'a>(dnodes: impl IntoIterator<Item = &'a DnodeId>) -> BTreeSet<u64> {
     dnodes.into_iter().map(|dnode| mnode_replica(*dnode)).collect()
 }
 
-/// Who is to vote: those with an mnode; of two the one that leads.
+/// Returns the replicas that should vote: all mnodes, or only the leader if there are exactly two.
 fn electorate(catalog: &Catalog, leader: u64) -> BTreeSet<u64> {
     let all = replicas(catalog.mnodes.keys());
     match all.contains(&leader) && all.len() == 2 {
@@ -106,7 +108,8 @@ fn electorate(catalog: &Catalog, leader: u64) -> BTreeSet<u64> {
     }
 }
 
-/// Which dnodes are to get an mnode now, so that their number grows towards `wanted` and stays odd. Two are wanted as three.
+/// Chooses the dnodes that get an mnode now, so that the number of mnodes grows towards `wanted` and stays odd. A
+/// target of two is treated as three.
 fn chosen(catalog: &Catalog, ready: &BTreeSet<u64>, wanted: usize) -> Vec<DnodeId> {
     let wanted = if wanted == 2 { 3 } else { wanted };
     let may = |dnode: &DnodeId| catalog.work.draining(*dnode).is_none() && !catalog.work.without_mnode.contains(dnode);
@@ -117,7 +120,7 @@ fn chosen(catalog: &Catalog, ready: &BTreeSet<u64>, wanted: usize) -> Vec<DnodeI
     let odd = if most.is_multiple_of(2) { most.saturating_sub(1) } else { most };
     let mut all: Vec<DnodeId> = catalog.mnodes.keys().copied().collect();
     while all.len() < odd {
-        // In zones alike a dnode that carries vnodes is the better place.
+        // Prefer zones with fewer mnodes, and then dnodes that are not arbitrators.
         free.sort_by_key(|dnode| {
             (placement::in_zone_of(catalog, *dnode, &all), catalog.dnodes[dnode].is_arbitrator(), *dnode)
         });
@@ -126,7 +129,7 @@ fn chosen(catalog: &Catalog, ready: &BTreeSet<u64>, wanted: usize) -> Vec<DnodeI
     all.split_off(have)
 }
 
-/// The dnodes that are being dropped.
+/// Returns the dnodes that are being dropped.
 fn draining(catalog: &Catalog) -> Vec<DnodeId> {
     let drops = |purpose: &Purpose| match purpose {
         Purpose::DropDnode { dnode, .. } => Some(*dnode),
@@ -141,7 +144,8 @@ fn failed(error: std::io::Error) -> model::Error {
 }
 
 impl Node {
-    /// One step towards the members that the catalog wants, and towards the catalog that the members want.
+    /// Takes one step to align the membership of the mnode group with the catalog, and proposes the catalog changes
+    /// that are due.
     async fn mind(&self, watch: &mut Watch) -> Result<()> {
         let catalog = self.catalog();
         let members = self.mnode.membership();
@@ -161,7 +165,7 @@ impl Node {
             return self.mnode.change(Change::Finish, &members).await.map_err(failed);
         }
         let ready = self.mnode.caught_up(LAG_ENTRIES_MAX);
-        // Somebody else may lead by now: it looks for itself.
+        // If leadership has moved in the meantime, the new leader repeats these checks.
         let risen = self.risen(&catalog).await;
         watch.first.look(&catalog, risen.is_some() && catalog.level == level::FIRST);
         let mut changes: Vec<CatalogChange> = risen.into_iter().collect();
@@ -178,7 +182,8 @@ impl Node {
                     watch.first.refused();
                     tracing::warn!(%error, database = FIRST_DATABASE, "a database gets no more replicas by itself");
                 }
-                // A balance passes over what moves, and would forget a dnode that has said its zone this moment.
+                // Postpone the rebalance. It skips vgroups that are moving, and would overlook a dnode that has only
+                // just reported its zone.
                 Ok(_) if may_fail && !catalog.work.zones.is_empty() => break,
                 Ok((defined, _)) => {
                     defined?;
@@ -188,8 +193,8 @@ impl Node {
         self.mind_voters(&self.catalog(), &ready, watch).await
     }
 
-    /// Says in the catalog who does not answer any more, and who does again. It waits for nothing else: a membership may take long
-    /// to change because of those who are away.
+    /// Records in the catalog which dnodes have become unreachable or reachable again. This is separate from membership
+    /// changes, which unreachable dnodes can delay for a long time.
     async fn call_roll(&self, watch: &mut Watch) -> Result<()> {
         for change in self.roll_call(&self.catalog(), watch) {
             let dropped = match &change {
@@ -210,7 +215,8 @@ impl Node {
         Ok(())
     }
 
-    /// What is to be said in the catalog now.
+    /// Returns the catalog changes that are due now: creating, moving and dropping mnodes, removing drained dnodes, and
+    /// rebalancing.
     fn due(
         &self,
         catalog: &Catalog,
@@ -249,7 +255,8 @@ impl Node {
         changes
     }
 
-    /// The move of a vgroup away from a dnode that holds much more than another, if nothing else moves.
+    /// Returns a change that moves a vgroup off a dnode that stores much more data than another. Returns `None` while
+    /// other moves are in progress.
     async fn lighter(&self, catalog: &Catalog) -> Option<CatalogChange> {
         let work = &catalog.work;
         let rests = work.transactions.is_empty() && work.silent.is_empty() && work.newcomers.is_empty();
@@ -257,7 +264,7 @@ impl Node {
             return None;
         }
         let status = tokio::time::timeout(STATUS_MAX, self.cluster_status()).await.ok()?;
-        // What is not told is not nothing.
+        // A vnode that has not reported its size must not be counted as empty.
         let told = |vgroup: &Vgroup, dnode| {
             let is_it = |of: &VnodeStatus| (of.vgroup, of.dnode) == (vgroup.id, dnode) && of.role != "offline";
             status.vnodes.iter().any(is_it)
@@ -275,7 +282,8 @@ impl Node {
         Some(CatalogChange::Redistribute { vgroup, dnodes })
     }
 
-    /// Who has fallen silent, who is back, and who is silent for so long that it is dropped.
+    /// Returns the catalog changes for dnodes that have become unreachable, are reachable again, or have been
+    /// unreachable for long enough to be dropped.
     fn roll_call(&self, catalog: &Catalog, watch: &mut Watch) -> Vec<CatalogChange> {
         let (now, ages) = (Instant::now(), self.mnode.heard());
         let threshold = Duration::from_secs(self.settings.offline_threshold_s);
@@ -293,7 +301,8 @@ impl Node {
                     changes.push(CatalogChange::DnodeHeard(*dnode));
                 }
                 Some(_) => {
-                    // As long as this dnode leads: by no clock that somebody can set.
+                    // Use the monotonic clock of the current leader, so that changing a system clock cannot cause a
+                    // drop.
                     let over = last.elapsed() > threshold;
                     let again = watch.refused.get(dnode).is_none_or(|at| at.elapsed() > DROP_AGAIN);
                     if over && again && catalog.work.draining(*dnode).is_none() {
@@ -306,14 +315,14 @@ impl Node {
         changes
     }
 
-    /// Has those vote that have an mnode, and nobody else; those that were dropped follow no more.
+    /// Takes one step to make the mnodes the only voters, and removes the replicas of dropped dnodes from the group.
     async fn mind_voters(&self, catalog: &Catalog, ready: &BTreeSet<u64>, watch: &mut Watch) -> Result<()> {
         let members = self.mnode.membership();
         let wanted = electorate(catalog, self.mnode.replica);
         let missing: BTreeSet<u64> = wanted.difference(&members.voters).copied().collect();
         let able: BTreeSet<u64> = missing.intersection(ready).copied().collect();
         let surplus: BTreeSet<u64> = members.voters.difference(&wanted).copied().collect();
-        // Some of them only if that leaves no even number.
+        // Promote only some of the missing voters only if the number of voters ends up odd.
         if !able.is_empty() && (able == missing || (members.voters.len() + able.len()) % 2 == 1 || !surplus.is_empty())
         {
             self.mnode.change(Change::AddVoters(able.clone()), &members).await.map_err(failed)?;

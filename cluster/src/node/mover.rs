@@ -1,11 +1,13 @@
-//! Makes the replicas of a vgroup those that the catalog wants: the leader of the vgroup does it, step by step.
+//! Moves the replicas of a vgroup to the dnodes that the catalog assigns. The leader of the vgroup does this step by
+//! step.
 //!
-//! A step is chosen by what the group's membership is now, so whoever leads next goes on where the last one stopped, and
-//! no step harms when it is repeated: new replicas follow, catch up, are given votes while the old ones lose theirs
-//! (jointly), and then the mnode group is told. A leader that has to go has one that stays lead before.
+//! New replicas join as learners and catch up. One joint consensus change then gives them votes and removes the old
+//! voters, and the result is reported to the mnode group. A leader that is to be removed first transfers leadership to
+//! a replica that stays. Each step depends only on the current membership and is idempotent, so a new leader continues
+//! where the previous one stopped.
 //!
-//! The catalog of this dnode may be old, and so may its view of the membership. So the membership is looked at first, the
-//! catalog is brought up to date then, and the change is made only if the membership is still that one.
+//! This dnode's catalog and its view of the membership may both be stale. A step therefore reads the membership first,
+//! then refreshes the catalog, and makes its change only if the membership is still the same.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -25,19 +27,19 @@ use crate::raft::group::{Change, Members};
 use crate::raft::types::Member;
 use crate::vgroup::Replica;
 
-/// Between two looks at a vgroup.
+/// The interval between two checks of the vgroups.
 const LOOK: Duration = Duration::from_millis(100);
 
-/// Between two looks while nothing moves.
+/// While no move is in progress, the vgroups are checked only once in this many intervals.
 const IDLE_LOOKS: u32 = 10;
 
-/// How long one step may take; it is tried again.
+/// The timeout for one step, after which it is retried.
 const STEP_MAX: Duration = Duration::from_secs(10);
 
-/// Entries that a new replica may lack when it is given its vote.
+/// The number of entries that a new replica may lack when it becomes a voter.
 pub(super) const LAG_ENTRIES_MAX: u64 = 64;
 
-/// Runs until the shutdown.
+/// Drives the moves and splits of this dnode's vgroups until shutdown.
 pub(super) async fn run(node: Arc<Node>) {
     let mut stop = node.stop.subscribe();
     let mut look = tokio::time::interval(LOOK);
@@ -66,7 +68,7 @@ pub(super) async fn run(node: Arc<Node>) {
             continue;
         }
         let catalog = node.catalog();
-        // A split is everybody's work.
+        // Only the leader drives a move, but every replica takes part in a split.
         let works = |own: &&Arc<Replica>| own.group.is_leader() || catalog.split_of(own.id()).is_some();
         let all: Vec<Arc<Replica>> = node.replicas.read().values().filter(works).cloned().collect();
         for replica in all {
@@ -90,33 +92,34 @@ pub(super) async fn run(node: Arc<Node>) {
     steps.shutdown().await;
 }
 
-/// The replica ids of places.
+/// Returns the ids of the given replicas.
 fn ids(places: &[Place]) -> BTreeSet<u64> {
     places.iter().map(|place| place.id).collect()
 }
 
-/// What is to be done next with a group whose members are `members`.
+/// The next step in moving a vgroup to its target replicas.
 #[derive(Debug, PartialEq, Eq)]
 enum Step {
-    /// End the change of voters that somebody has begun.
+    /// Complete a joint consensus change that is in progress.
     Finish,
-    /// Have these follow.
+    /// Add these replicas as learners.
     Follow(BTreeSet<u64>),
-    /// New replicas catch up.
+    /// Wait for replicas to catch up.
     Wait,
-    /// Give these votes too, so that one of them can lead.
+    /// Add these replicas as voters, so that one of them can become the leader.
     Vote(BTreeSet<u64>),
-    /// Have this one lead.
+    /// Transfer leadership to this replica.
     HandOver(u64),
-    /// Let these vote and nobody else.
+    /// Make these replicas the only voters.
     Settle(BTreeSet<u64>),
-    /// These are no longer of the group.
+    /// Remove these learners from the group.
     Forget(BTreeSet<u64>),
-    /// It is done.
+    /// The membership matches the target.
     Done,
 }
 
-/// Chooses the step. `own` leads; `ready` answer and have what it has. A witness counts as a vote, and never as a copy.
+/// Chooses the next step towards the `wanted` replicas. `own` is the leader, and `ready` are the replicas that are
+/// reachable and caught up. A witness counts as a vote, but never as a copy of the data.
 fn choose(members: &Members, wanted: &BTreeSet<u64>, own: u64, ready: &BTreeSet<u64>) -> Step {
     if members.joint {
         return Step::Finish;
@@ -145,7 +148,8 @@ fn choose(members: &Members, wanted: &BTreeSet<u64>, own: u64, ready: &BTreeSet<
     }
 }
 
-/// Who is to carry a vgroup by the catalog as it is, and on behalf of which transaction that changes. None: wait.
+/// Returns the target replicas of a vgroup, and the transaction that is moving it if there is one. Returns `None` if
+/// the vgroup does not exist or its move is still queued.
 fn aim(catalog: &Catalog, vgroup: VgroupId) -> Option<(&[Place], Option<u64>)> {
     let own = catalog.vgroups.get(&vgroup)?;
     match catalog.work.moves.get(&vgroup) {
@@ -155,7 +159,7 @@ fn aim(catalog: &Catalog, vgroup: VgroupId) -> Option<(&[Place], Option<u64>)> {
     }
 }
 
-/// Members of a vgroup whose dnodes are known by other endpoints by now.
+/// Returns the members of a vgroup whose dnodes have changed their endpoints, with the new endpoints.
 fn moved(catalog: &Catalog, replica: &Replica) -> BTreeMap<u64, Member> {
     let now = |(id, known): (u64, Member)| {
         let endpoint = &catalog.dnodes.get(&known.dnode)?.endpoint;
@@ -165,7 +169,7 @@ fn moved(catalog: &Catalog, replica: &Replica) -> BTreeMap<u64, Member> {
 }
 
 impl Node {
-    /// Whether there is nothing to do for a vgroup, as far as is known here: the usual case.
+    /// Returns whether a vgroup needs no step according to local state, which is the usual case.
     fn as_wanted(&self, replica: &Replica) -> bool {
         let catalog = self.catalog();
         let Some((target, transaction)) = aim(&catalog, replica.id()) else { return true };
@@ -175,7 +179,7 @@ impl Node {
         settled && moved(&catalog, replica).is_empty() && self.better_leader(&catalog, replica).is_none()
     }
 
-    /// A replica that can lead a vgroup in the zone where its database wants leaders, if this dnode is in another one.
+    /// Returns a caught-up replica in the database's preferred leader zone, if this dnode is outside that zone.
     fn better_leader(&self, catalog: &Catalog, replica: &Replica) -> Option<u64> {
         let vgroup = catalog.vgroups.get(&replica.id())?;
         let elsewhere = |dnode| catalog.leads_elsewhere(vgroup.database, dnode);
@@ -187,7 +191,8 @@ impl Node {
         vgroup.vnodes().find(able).map(|place| place.id)
     }
 
-    /// Whether the dnode of a replica says that it follows: one that is stopping still hears its group, and would serve nobody.
+    /// Returns whether the dnode of a replica reports it as a follower. A dnode that is shutting down still responds to
+    /// Raft, but could not serve clients as the leader.
     async fn follows(&self, catalog: &Catalog, vgroup: VgroupId, replica: u64) -> bool {
         let place = catalog.vgroups.get(&vgroup).and_then(|own| own.vnodes().find(|place| place.id == replica));
         let Some(peer) = place.and_then(|place| catalog.dnodes.get(&place.dnode)) else { return false };
@@ -197,7 +202,7 @@ impl Node {
         }
     }
 
-    /// One step of one vgroup that is led here.
+    /// Performs the next step of moving or splitting one vgroup.
     async fn step(self: &Arc<Self>, replica: &Arc<Replica>) -> io::Result<()> {
         let group = &replica.group;
         let members = group.membership();
@@ -216,7 +221,7 @@ impl Node {
             tracing::info!(vgroup = %replica.id(), transaction, ?step, "moving");
         }
         if matches!(step, Step::Vote(_) | Step::Settle(_)) {
-            // New replicas have no log from before their snapshots.
+            // Archive the log first, because new replicas lack the entries from before their snapshots.
             self.cut_before_leaving(replica.id(), STEP_MAX * 3 / 4).await;
         }
         match step {
@@ -240,7 +245,8 @@ impl Node {
                         _ => Ok(()),
                     };
                 };
-                // They would be voters for nothing if this one had been deposed meanwhile.
+                // Confirm leadership first. If this leader was deposed, the membership that it sees may not be in
+                // effect.
                 group.barrier().await.map_err(|lost| io::Error::other(format!("{lost:?}")))?;
                 let done = CatalogChange::MoveDone { vgroup: replica.id(), transaction };
                 plane.define(done).await.map(drop).map_err(io::Error::other)
@@ -248,7 +254,7 @@ impl Node {
         }
     }
 
-    /// Has another replica of a vgroup lead, if the one here does and that one has all it needs.
+    /// Transfers leadership of a vgroup to replica `heir`, if this dnode is the leader and `heir` is a caught-up voter.
     pub(crate) async fn hand_over(&self, vgroup: VgroupId, heir: u64) -> model::Result<()> {
         let Some(own) = self.replica(vgroup).filter(|own| own.group.is_leader()) else { return Ok(()) };
         let able = !is_witness(heir)
@@ -263,7 +269,7 @@ impl Node {
         Ok(())
     }
 
-    /// How far the moves are of vgroups that this dnode leads.
+    /// Returns the progress of the moves of the vgroups that this dnode leads.
     pub(crate) fn moving(&self) -> Vec<MoveStatus> {
         let catalog = self.catalog();
         let replicas = catalog.work.moves.keys().filter_map(|vgroup| self.replica(*vgroup));
@@ -306,7 +312,8 @@ mod tests {
         ids.iter().copied().collect()
     }
 
-    /// Steps until the group is as wanted; `own` leads first. Every step is tried twice, as after a lost answer.
+    /// Returns the steps that move a group from the replicas `from` to `to`. The first of `from` is the initial leader.
+    /// Every step is chosen twice, as after a lost response.
     fn walk(from: &[u64], to: &[u64]) -> Vec<String> {
         let mut members = Members { at: None, voters: set(from), all: set(from), joint: false };
         let mut own = from[0];
@@ -350,7 +357,7 @@ mod tests {
         assert_eq!(walk(&[1, 2, 3], &[1, 2, W]), [with("Follow({W})"), with("Settle({1, 2, W})"), "Done".to_owned()]);
         assert_eq!(walk(&[1, 2, W], &[2]), ["HandOver(2)", "Settle({2})", "Done"]);
         assert_eq!(walk(&[1, 2, W], &[1, 2, 3]), ["Follow({3})", "Settle({1, 2, 3})", "Done"]);
-        // Two votes of three, but one copy: whoever holds the other one is not sent away.
+        // Two of three votes are available but only one copy, so the replica with the other copy is not removed.
         let three = Members { at: None, voters: set(&[1, 2, 3]), all: set(&[1, 2, 3, W]), joint: false };
         assert_eq!(choose(&three, &set(&[1, 2, W]), 1, &set(&[3, W])), Step::Wait);
         assert_eq!(choose(&three, &set(&[1, 2, W]), 1, &set(&[2, W])), Step::Settle(set(&[1, 2, W])));
@@ -362,14 +369,15 @@ mod tests {
             |voters: &[u64], all: &[u64], joint| Members { at: None, voters: set(voters), all: set(all), joint };
         let one = members(&[1], &[1, 2], false);
         assert_eq!(choose(&one, &set(&[2]), 1, &set(&[])), Step::Wait);
-        // A dead replica that goes is not waited for; one that comes is.
+        // The move does not wait for a dead replica that is being removed, but it does wait for one that is being
+        // added.
         let three = members(&[1, 2, 3], &[1, 2, 3, 4], false);
         assert_eq!(choose(&three, &set(&[1, 2, 4]), 1, &set(&[2, 4])), Step::Settle(set(&[1, 2, 4])));
         assert_eq!(choose(&three, &set(&[1, 2, 4]), 1, &set(&[2])), Step::Wait);
-        // Nor do voters change to a set without a majority.
+        // The voters never change to a set that has no quorum.
         assert_eq!(choose(&three, &set(&[1, 2, 3, 4, 5]), 1, &set(&[4])), Step::Follow(set(&[5])));
         assert_eq!(choose(&members(&[1, 2, 3], &[1, 2, 3], false), &set(&[1, 2]), 1, &set(&[3])), Step::Wait);
-        // A killed move: who was only following goes.
+        // After a move is killed, its learners are removed.
         assert_eq!(choose(&one, &set(&[1]), 1, &set(&[2])), Step::Forget(set(&[2])));
         assert_eq!(choose(&members(&[1, 2], &[1, 2], true), &set(&[2]), 1, &set(&[2])), Step::Finish);
     }

@@ -1,4 +1,5 @@
-//! What a dnode answers to those who read near replicas (`plane/near.rs`): marks as a leader, names and rows as any replica.
+//! Serves follower reads. The leader of a vgroup provides a read index, and any replica that has applied that index can
+//! serve lookups and scans.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,26 +13,27 @@ use crate::raft::group::Lost;
 use crate::vgroup::Replica;
 use crate::vgroup::replica::NotWritten;
 
-/// Entries that a replica may lack and still keep up: many are on their way to another region at any time.
+/// The number of entries that a replica may lack and still count as keeping up. Many entries are in flight to a remote
+/// region at any time.
 const LAG_ENTRIES_MAX: u64 = 1024;
 
 const NOT_HERE: NotWritten = NotWritten::Lost(Lost::NotLeader(None));
 
 impl Node {
-    /// Where a vgroup that is led here stands.
+    /// Returns the read index of a vgroup that this dnode leads, with the replicas that are keeping up.
     pub(super) async fn mark(&self, vgroup: VgroupId) -> Result<Mark, NotWritten> {
         let replica = self.replica(vgroup).ok_or(NOT_HERE)?;
         let group = &replica.group;
         let index = group.barrier().await.map_err(NotWritten::Lost)?;
-        // Behind a split rows are acknowledged that this log does not have.
+        // Fail after a split, because new writes are then acknowledged in other logs.
         replica.current().await?;
         let up = group.caught_up(LAG_ENTRIES_MAX);
         let keeps_up = |voter: &u64| !is_witness(*voter) && (*voter == group.replica || up.contains(voter));
         Ok(Mark { index, replicas: group.voters().into_iter().filter(keeps_up).collect() })
     }
 
-    /// The replica here, if it may be read: as the leader once it has all, or as any that has `reached` an index. That is waited
-    /// for until the next heartbeat would have told of it.
+    /// Returns the local replica if it may serve a read. Without `reached`, it must be an up-to-date leader. With
+    /// `reached`, it must have applied that index, for which this waits up to one heartbeat interval.
     pub(super) async fn readable(
         &self,
         vgroup: VgroupId,

@@ -1,5 +1,7 @@
-//! Which replica the files of a vnode are of. A vgroup may leave a dnode and come back as another replica: what it left
-//! behind must never answer in its name, since a replica that has forgotten its votes and its log may not use its id again.
+//! The replica manifest, which records the replica that each vnode's files belong to.
+//!
+//! A vgroup may leave a dnode and later return as a different replica. The old files must never be used for the new
+//! replica, and a replica that has lost its votes and its log must not reuse its id.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -10,56 +12,61 @@ use parking_lot::Mutex;
 use storage::Halt;
 use storage::files::{LogFiles, read_twice, summed, unsummed, write_twice};
 
-/// Rewritten as a whole with each change.
+/// The name of the manifest file, which is rewritten in full on every change.
 const NAME: &str = "replicas";
 const TITLE: &str = "marigraph replicas 1";
 
-/// The replica of each vgroup that this dnode has files of.
+/// The replica manifest: maps each vgroup that has files on this dnode to the replica that owns them.
 pub(super) struct Occupants {
     files: Arc<dyn LogFiles>,
     known: Mutex<BTreeMap<VgroupId, Occupant>>,
 }
 
-/// One of them.
+/// The entry of one vgroup in the replica manifest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Occupant {
     pub(super) replica: u64,
-    /// It was there when its vgroup was made, and not made by a move: it may make the first entry of the group's log.
+    /// Whether the replica was created together with its vgroup and not by a move. Only such a replica may write the
+    /// first log entry of the group.
     pub(super) founder: bool,
 }
 
 impl Occupants {
-    /// Reads what is there. A directory of an older version has no such file: see [`Node::settle_in`](super::Node).
+    /// Loads the manifest. It is empty if the file does not exist, as in a data directory of an older version.
     pub(super) fn load(files: Arc<dyn LogFiles>) -> io::Result<Self> {
         let parse = |bytes: &[u8]| parse(bytes).ok_or_else(|| Halt::corrupt(format!("the file {NAME:?}")));
         let (known, summed) = read_twice(files.as_ref(), NAME, parse)?.unwrap_or((BTreeMap::new(), true));
         let own = Self { files, known: Mutex::new(known) };
         if !summed {
-            // A flipped bit here would have sound files removed.
+            // Rewrite the file with a checksum. An undetected bit flip in it would cause healthy vnode files to be
+            // deleted.
             own.store(&own.known.lock())?;
         }
         Ok(own)
     }
 
+    /// Returns the manifest entry of a vgroup, if it has one.
     pub(super) fn get(&self, vgroup: VgroupId) -> Option<Occupant> {
         self.known.lock().get(&vgroup).copied()
     }
 
-    /// All vgroups that there are files of.
+    /// Returns all vgroups that have files on this dnode.
     pub(super) fn all(&self) -> Vec<VgroupId> {
         self.known.lock().keys().copied().collect()
     }
 
-    /// Durable when it returns, like [`Occupants::remove`].
+    /// Sets the manifest entry of a vgroup. The change is durable on return.
     pub(super) fn put(&self, vgroup: VgroupId, occupant: Occupant) -> io::Result<()> {
         self.change(|known| known.insert(vgroup, occupant) != Some(occupant))
     }
 
+    /// Removes the manifest entry of a vgroup. The change is durable on return.
     pub(super) fn remove(&self, vgroup: VgroupId) -> io::Result<()> {
         self.change(|known| known.remove(&vgroup).is_some())
     }
 
-    /// Stores what `change` made, if it says that anything is different. Nothing is known that could not be stored.
+    /// Applies `change` to a copy of the entries and stores it if `change` returns `true`. The cached entries are
+    /// updated only after the write has succeeded.
     fn change(&self, change: impl FnOnce(&mut BTreeMap<VgroupId, Occupant>) -> bool) -> io::Result<()> {
         let mut known = self.known.lock();
         let mut next = known.clone();
@@ -81,7 +88,7 @@ impl Occupants {
     }
 }
 
-/// Who is known, and whether the file has a checksum.
+/// Parses the manifest file. Returns its entries and whether it has a checksum.
 fn parse(bytes: &[u8]) -> Option<(BTreeMap<VgroupId, Occupant>, bool)> {
     let (text, summed) = unsummed(bytes)?;
     let mut lines = text.lines();

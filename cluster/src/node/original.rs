@@ -1,11 +1,12 @@
-//! Tells a data directory from a copy of it: its lock file holds that file's own inode number and time of creation.
+//! Detects whether a data directory is a copy. The lock file of an original directory contains that file's own inode
+//! number and creation time.
 
 use std::fs::File;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 use std::time::UNIX_EPOCH;
 
-/// Returns the text that the lock file must hold, or None if it does.
+/// Returns the text that the lock file should contain, or `None` if it already does.
 fn missing_text(directory: &Path) -> Option<String> {
     let path = directory.join("lock");
     let metadata = std::fs::metadata(&path).ok()?;
@@ -14,12 +15,13 @@ fn missing_text(directory: &Path) -> Option<String> {
     Some(text).filter(|text| std::fs::read_to_string(&path).ok().as_ref() != Some(text))
 }
 
-/// Whether the directory was copied since its last start, or that start was of an older version.
+/// Returns whether the directory was copied since its last start. Also returns `true` if an older version last started
+/// it.
 pub(super) fn is_copy(directory: &Path) -> bool {
     missing_text(directory).is_some()
 }
 
-/// Makes the directory an original. If that fails, as on a full disk, it goes on counting as a copy.
+/// Marks the directory as an original. If that fails, for example on a full disk, it still counts as a copy.
 pub(super) fn mark(directory: &Path, lock: &File) {
     if let Some(Err(error)) = missing_text(directory).map(|text| lock.write_all_at(text.as_bytes(), 0)) {
         tracing::warn!(%error, "the lock file could not be written");

@@ -1,4 +1,4 @@
-//! What the catalog says of one replica: who it is in its group, and how its vnode is set up.
+//! Derives the configuration of a replica from the catalog: its Raft membership entry and its vnode options.
 
 use std::collections::BTreeMap;
 
@@ -9,13 +9,13 @@ use storage::vnode::VnodeOptions;
 
 use crate::raft::types::Member;
 
-/// A replica as the members of its group know it; none if its dnode is gone.
+/// Returns the id and the Raft membership entry of a replica, or `None` if its dnode is no longer in the catalog.
 pub(crate) fn member(catalog: &Catalog, place: &Place) -> Option<(u64, Member)> {
     let endpoint = catalog.dnodes.get(&place.dnode)?.endpoint.clone();
     Some((place.id, Member { dnode: place.dnode, endpoint }))
 }
 
-/// How a vnode is set up: what the database asks for, under what the dnode allows.
+/// Returns the options of a vnode: those of its database, capped by the limits of the dnode.
 pub(super) fn vnode_options(settings: &crate::Settings, database: &Database, vgroup: &Vgroup) -> VnodeOptions {
     let options = &database.options;
     let limit = |value: u64| usize::try_from(value).unwrap_or(usize::MAX);
@@ -33,7 +33,7 @@ pub(super) fn vnode_options(settings: &crate::Settings, database: &Database, vgr
     }
 }
 
-/// `ENCODE`, `COMPRESS` and `LEVEL` of all columns of a database that have any.
+/// Returns the `ENCODE`, `COMPRESS` and `LEVEL` options of all columns in a database that set any of them.
 pub(super) fn column_options(database: &Database) -> BTreeMap<(Suid, ColumnId), Compression> {
     let columns = database.relations.values().flat_map(|of| of.columns.iter().map(|column| (of.suid, column)));
     let asks = columns.filter(|(_, column)| column.compression != Compression::default());

@@ -1,4 +1,4 @@
-//! Exchanges the heartbeats of quiet vgroups (`raft/quiet.rs`): one request to each other dnode in each heartbeat interval.
+//! Exchanges the heartbeats of quiescent vgroups, batched into one request per peer dnode and heartbeat interval.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use crate::peers::{Network, QuietHeartbeat, Request, Response};
 use crate::raft::group::Group;
 use crate::raft::quiet::Quiescence;
 
-/// The quiet heartbeats for one dnode.
+/// The heartbeats of quiescent groups that go to one dnode.
 #[derive(Default)]
 struct HeartbeatBatch {
     heartbeats: Vec<QuietHeartbeat>,
@@ -22,7 +22,8 @@ struct HeartbeatBatch {
 }
 
 impl HeartbeatBatch {
-    /// Sends the batch and passes the answers on. Without an answer the leaders notice the silence when they are polled.
+    /// Sends the batch and passes the responses to the leaders. If there is no response, the leaders notice that when
+    /// they are next polled.
     async fn send(self, network: Arc<dyn Network>, endpoint: String) {
         let (sent, request) = (Instant::now(), Request::QuietHeartbeats(self.heartbeats.clone()));
         let Ok(Response::QuietHeartbeats(answers)) = network.call(&endpoint, request).await else { return };
@@ -36,7 +37,7 @@ impl HeartbeatBatch {
     }
 }
 
-/// Runs until the shutdown.
+/// Sends the heartbeats of quiescent groups until shutdown.
 pub(super) async fn run(node: Arc<Node>) {
     let mut stop = node.stop.subscribe();
     let mut round = tokio::time::interval(Duration::from_millis(node.settings.heartbeat_ms.max(1)));
@@ -56,12 +57,12 @@ pub(super) async fn run(node: Arc<Node>) {
     requests.shutdown().await;
 }
 
-/// Polls every replica of this dnode. Returns the heartbeats of its quiet leaders by endpoint.
+/// Polls every replica of this dnode. Returns the heartbeats of its quiescent leaders, grouped by destination endpoint.
 fn poll_groups(node: &Node) -> BTreeMap<String, HeartbeatBatch> {
     let (now, supported) = (Instant::now(), node.catalog().level >= level::QUIET_GROUPS);
     let mut batches: BTreeMap<String, HeartbeatBatch> = BTreeMap::new();
     let mut poll = |group: &Group| {
-        // The heartbeats of the mnode group tell which dnodes are online.
+        // The mnode group never becomes quiescent, because its heartbeats show which dnodes are online.
         let allowed = supported && group.id != VgroupId::MNODE;
         group.quiescence.poll(now, allowed, |replica, member, last| {
             let batch = batches.entry(member.endpoint.clone()).or_default();
@@ -75,7 +76,7 @@ fn poll_groups(node: &Node) -> BTreeMap<String, HeartbeatBatch> {
     batches
 }
 
-/// Answers the quiet heartbeats of another dnode.
+/// Responds to another dnode's heartbeats for quiescent groups, reporting for each whether it was accepted.
 pub(super) fn answer_heartbeats(node: &Node, heartbeats: &[QuietHeartbeat]) -> Response {
     let answer = |heartbeat: &QuietHeartbeat| {
         let accepts = |group: &Group| {

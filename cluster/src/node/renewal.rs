@@ -1,10 +1,12 @@
-//! A replica whose files are lost or damaged is made anew from the others of its vgroup.
+//! Rebuilds a replica whose files are lost or damaged from the other replicas of its vgroup.
 //!
-//! Nothing of it is touched before another replica leads that has all that this one had acknowledged: else this one may be the only
-//! one that has it, damaged as it is, and a person must look. It stays the replica that it was:
-//! - It keeps its vote ([`Node::restore_vote`]): it must not be given twice in one term.
-//! - It has forgotten entries that it had acknowledged. So it is suspect, and helps nobody to lead before it has all again.
-//! - Its old files are set aside, and go when the new copy has all that the leader had.
+//! The files stay untouched until another replica leads that has every entry this one acknowledged. Otherwise the
+//! damaged files may be the only copy, and an operator must decide. The rebuilt replica keeps its id, which requires
+//! three precautions:
+//! - It keeps its vote, so that it cannot vote twice in one term.
+//! - It has lost entries that it acknowledged. It is therefore marked as unsynced, and grants no votes until it has
+//!   caught up.
+//! - Its old files are moved aside, and are deleted only when the new copy has caught up with the leader.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -27,31 +29,32 @@ use crate::raft::parley::{Heir, heir};
 use crate::suspect::Suspicion;
 use crate::world::blocking;
 
-/// What the name of a vnode's directory ends in while a new copy takes its place.
+/// The extension of a damaged vnode's directory while the replica is being rebuilt.
 pub(super) const DAMAGED: &str = "damaged";
 
-/// Between two looks whether a lost replica can be made anew, or has become whole.
+/// The interval between checks for rebuilds that can start or have finished.
 const LOOK: Duration = Duration::from_secs(1);
 
-/// Between two tries to open a vnode that could not be opened: its disk may have room again, or be repaired.
+/// The interval between attempts to open a vnode that failed to open. Its disk may have been freed or repaired since.
 const OPEN_AGAIN: Duration = Duration::from_secs(30);
 
-/// Why a vnode that should be here does not serve.
+/// The reason why a vnode that is assigned to this dnode is unavailable.
 #[derive(Clone, Debug)]
 pub(crate) struct Fault {
     pub(crate) why: String,
-    /// What is being done about it, or what an operator may do.
+    /// A sentence on the automatic remedy, or on what an operator can do.
     pub(crate) way_out: String,
-    /// Its files will never do: they are damaged or gone.
+    /// Whether the files are damaged or missing, so that reopening cannot succeed.
     pub(super) lost: bool,
 }
 
 impl Fault {
-    /// Something that a next try may not find.
+    /// Creates a transient fault, which a retry may resolve.
     pub(super) fn passing(why: String) -> Self {
         Self { why, way_out: "It is tried again by itself".to_owned(), lost: false }
     }
 
+    /// Creates a permanent fault, which only a rebuild from other replicas can resolve.
     pub(super) fn lost(why: String) -> Self {
         Self { why, way_out: "It is made anew from the other replicas, if there are any".to_owned(), lost: true }
     }
@@ -65,7 +68,7 @@ impl From<&io::Error> for Fault {
     }
 }
 
-/// Runs until the shutdown.
+/// Rebuilds lost replicas and retries opening failed vnodes, until shutdown.
 pub(super) async fn run(node: Arc<Node>) {
     let mut stop = node.stop.subscribe();
     let mut opened = Instant::now();
@@ -97,18 +100,18 @@ pub(super) async fn run(node: Arc<Node>) {
     }
 }
 
-/// The file that keeps the vote of a replica whose log is begun anew.
+/// Returns the name of the file that preserves a replica's vote while its log is reset.
 fn vote_of(replica: u64) -> String {
     format!("vote-{replica}")
 }
 
 impl Node {
-    /// Why the replica of a vgroup on this dnode does not serve.
+    /// Returns the reason why this dnode's replica of a vgroup is unavailable, if it is.
     pub(crate) fn broken(&self, vgroup: VgroupId) -> Option<Fault> {
         self.broken.lock().get(&vgroup).cloned()
     }
 
-    /// Says what is being done about a lost replica.
+    /// Records what the rebuild of a lost replica is waiting for, and logs it if it has changed.
     fn say(&self, vgroup: VgroupId, way_out: String) {
         if let Some(fault) = self.broken.lock().get_mut(&vgroup) {
             if fault.way_out != way_out {
@@ -118,7 +121,8 @@ impl Node {
         }
     }
 
-    /// Begins a lost replica or witness anew, to be opened empty, if others have what it had. Whether they have.
+    /// Resets a lost replica or witness so that it opens empty, provided that another replica has everything it had.
+    /// Returns whether it was reset.
     async fn renew(&self, id: VgroupId) -> io::Result<bool> {
         #[cfg(test)]
         if crate::tests::simulation::rules::Rule::LostReplicasBeginAnew.is_broken() {
@@ -158,7 +162,7 @@ impl Node {
         Ok(true)
     }
 
-    /// Whether a new copy has room beside the damaged files.
+    /// Returns whether the disk has space for a new copy next to the damaged files.
     async fn has_room(&self, heir: &Heir, vgroup: VgroupId) -> io::Result<bool> {
         let needed = match self.world.network.call(&heir.endpoint, Request::Status).await {
             Ok(Response::Status(said)) => {
@@ -179,7 +183,8 @@ impl Node {
         Ok(needed <= free)
     }
 
-    /// A crash anywhere in between leaves a replica that cannot be opened, and this is done again.
+    /// Marks a replica as unsynced, saves its vote, moves its files aside and drops its log. A crash at any point
+    /// leaves a replica that cannot be opened, so the reset is repeated.
     async fn begin_anew(&self, id: VgroupId, replica: u64, heir: &Heir) -> io::Result<()> {
         Suspicion::load(self.marks.clone(), replica, true)?;
         if let Some(vote) = &heir.vote {
@@ -189,14 +194,14 @@ impl Node {
         if let Some(vgroup) = witnessed(id) {
             return self.forget_witness(vgroup).await;
         }
-        // What it begins with is the leader's word, not its own.
+        // The rebuilt replica must get its first entries from the leader, so it is not a founder.
         self.occupants.put(id, Occupant { replica, founder: false })?;
         let directory = self.vnode_directory(id);
         blocking(move || set_aside(&directory)).await.map_err(io::Error::other)??;
         self.drop_log(id).await
     }
 
-    /// Gives a log that was begun anew the vote that its replica gave last.
+    /// Restores the saved vote of a replica into its log after the log was reset.
     pub(super) async fn restore_vote(&self, replica: u64, store: &LogStore) -> io::Result<()> {
         let name = vote_of(replica);
         let Some(bytes) = read_small(self.marks.as_ref(), &name)? else { return Ok(()) };
@@ -209,7 +214,7 @@ impl Node {
         self.marks.remove(&name)
     }
 
-    /// Removes what was set aside of replicas that have all again.
+    /// Finishes the rebuilds of replicas that have caught up, by deleting their damaged files.
     async fn end_renewals(&self) {
         let renewing: Vec<VgroupId> = self.renewing.lock().keys().copied().collect();
         for vgroup in renewing {
@@ -229,7 +234,7 @@ impl Node {
         }
     }
 
-    /// What was set aside by an earlier run is not made up for yet, or nobody has noticed.
+    /// Resumes tracking a rebuild that an earlier run of this dnode started, if its damaged files still exist.
     pub(super) fn remember_renewal(&self, vgroup: VgroupId) {
         let aside = self.vnode_directory(vgroup).with_extension(DAMAGED);
         if aside.exists() {
@@ -238,7 +243,7 @@ impl Node {
         }
     }
 
-    /// All vnodes that do not serve as they should, and why.
+    /// Returns all unhealthy vnodes of this dnode, each with the reason.
     pub(crate) fn faults(&self) -> BTreeMap<VgroupId, String> {
         let anew = |why: &String| format!("it is being made anew from the other replicas: {why}");
         let mut faults: BTreeMap<_, _> = self.renewing.lock().iter().map(|(id, why)| (*id, anew(why))).collect();
@@ -250,7 +255,8 @@ impl Node {
     }
 }
 
-/// Moves the files of a lost replica away. Of a copy that was lost too before it was whole nothing is kept.
+/// Moves the files of a lost replica aside. If older damaged files are already there, deletes the incomplete new copy
+/// instead.
 fn set_aside(directory: &Path) -> io::Result<()> {
     let aside: PathBuf = directory.with_extension(DAMAGED);
     if aside.exists() {

@@ -1,8 +1,10 @@
-//! `marigraph restore`: the metadata go on with what one dnode has, because the majority of the mnode group is gone for good.
+//! Implements `marigraph restore`, which forces metadata recovery from one dnode after the mnode group has lost its
+//! quorum for good.
 //!
-//! An operator names the dnodes that are gone. They must not answer, and all the others must: so nobody is forgotten who has more,
-//! or who would go on beside this one. Whoever was given up is refused from then on, whatever it comes back with. What the vgroups
-//! have lost is another matter (RESTORE VGROUP).
+//! The operator lists the dnodes that are lost. Those must be unreachable, and all others must be reachable. This rules
+//! out overlooking a dnode that has newer metadata or that would continue separately. The lost dnodes are rejected from
+//! then on, whatever data they come back with. Vgroups that lost their quorum are recovered separately, with RESTORE
+//! VGROUP.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -24,15 +26,15 @@ use crate::raft::end_of;
 use crate::raft::types::{LogId, Member};
 use crate::{Settings, World};
 
-/// How long another dnode may take to say what it has.
+/// The timeout for another dnode to report the end of its metadata log.
 const ANSWER_MAX: Duration = Duration::from_secs(3);
 
-/// Has the metadata go on with what the stopped dnode in `settings` has, without the dnodes that are `gone` for good. Says what was
-/// done, and what is next.
+/// Forces metadata recovery from the stopped dnode in `settings`, without the dnodes that are `gone` for good. Returns
+/// a message with the result and the next steps.
 ///
 /// # Errors
 ///
-/// Why not, and what to do instead. Then nothing was changed.
+/// Fails with the reason and advice if the recovery is not safe or not needed. Nothing has been changed in that case.
 pub async fn restore(world: World, settings: &Settings, gone: &[u32]) -> Result<String, StartError> {
     let refused = |why: String| Err(StartError::Setting(why));
     let directory = &settings.data_dir;
@@ -66,7 +68,8 @@ pub async fn restore(world: World, settings: &Settings, gone: &[u32]) -> Result<
     ))
 }
 
-/// Whether the group may be left to this dnode; gives it as a member.
+/// Checks that it is safe and necessary to make this dnode the only member of the mnode group. Returns its membership
+/// entry.
 async fn survey(world: &World, metadata: &Metadata, own: DnodeId, gone: &BTreeSet<DnodeId>) -> Result<Member, String> {
     let members = metadata.members().map_err(|error| error.to_string())?;
     let members = members.membership();
@@ -110,7 +113,7 @@ async fn survey(world: &World, metadata: &Metadata, own: DnodeId, gone: &BTreeSe
     Ok(member.clone())
 }
 
-/// What another dnode says when it is asked where the metadata's log ends.
+/// Another dnode's response to the request for the end of its metadata log.
 enum Said {
     Nothing,
     End(Option<LogId>),
@@ -127,7 +130,8 @@ async fn end(world: &World, replica: u64, member: &Member) -> Said {
     }
 }
 
-/// Those that are gone have no mnode any more, and are refused.
+/// Removes the mnodes of the lost dnodes from the catalog, and marks those dnodes so that they are rejected from now
+/// on.
 fn give_up(catalog: &mut Catalog, own: DnodeId, gone: &BTreeSet<DnodeId>, now_ms: i64) {
     for dnode in gone {
         catalog.joined.insert(*dnode, GIVEN_UP);

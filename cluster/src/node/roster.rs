@@ -1,7 +1,7 @@
-//! What the other dnodes say of themselves every few seconds, and what follows from it: the level of the cluster, and whose
-//! clock is wrong.
+//! Polls the other dnodes every few seconds for their version and clock. The results determine the feature level of the
+//! cluster and reveal wrong clocks.
 //!
-//! Every dnode asks every other one, so that any of them can tell an operator what it sees.
+//! Every dnode polls every other one, so that each can show an operator its own view of the cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,30 +21,31 @@ use crate::catalog::has_joined;
 use crate::identity::GIVEN_UP;
 use crate::peers::{Caller, Hello, Request, Response};
 
-/// Rounds of background work between two questions to a dnode.
+/// The number of maintenance rounds between two polls of a dnode.
 const ROUNDS: u32 = 5;
 
-/// How long an answer may take.
+/// The timeout for one poll.
 const ANSWER_MAX: Duration = Duration::from_secs(2);
 
-/// Questions after which an answer counts no more: the dnode may come back as another version.
+/// The number of missed polls after which a dnode's last response is ignored, because it may come back with another
+/// version.
 const MISSED_MAX: u32 = 3;
 
-/// What each dnode has said last.
+/// The latest poll response of each other dnode.
 #[derive(Default)]
 pub(super) struct Roster(Mutex<BTreeMap<DnodeId, Said>>);
 
-/// What a dnode has said of itself.
+/// The version, feature level and clock that a dnode reported.
 #[derive(Clone)]
 struct Said {
     at: Instant,
     version: String,
     level: u32,
-    /// The first release does not tell.
+    /// `None` for a dnode of the first release, which does not report its clock.
     clock: Option<Reading>,
 }
 
-/// Runs until the shutdown.
+/// Polls the other dnodes periodically until shutdown.
 pub(super) async fn run(node: Arc<Node>) {
     let mut stop = node.stop.subscribe();
     let mut round = tokio::time::interval(node.pause());
@@ -63,12 +64,13 @@ pub(super) async fn run(node: Arc<Node>) {
     }
 }
 
-/// Whether a dnode of the cluster is another one, and has been there.
+/// Returns the dnodes other than `own` that have joined the cluster.
 fn others(catalog: &Catalog, own: DnodeId) -> impl Iterator<Item = &Dnode> {
     catalog.dnodes.values().filter(move |dnode| dnode.id != own && has_joined(catalog, dnode.id))
 }
 
-/// The dnodes that the level has to wait for: those that were given up never speak again.
+/// Returns the dnodes that must support a feature level before it is enabled. Dnodes that were declared lost are
+/// excluded, because they never respond again.
 fn members(catalog: &Catalog) -> impl Iterator<Item = DnodeId> {
     let joined = catalog.dnodes.keys().filter(|dnode| has_joined(catalog, **dnode));
     joined.filter(|dnode| catalog.joined.get(dnode) != Some(&GIVEN_UP)).copied()
@@ -79,12 +81,13 @@ impl Node {
         Duration::from_millis(self.settings.background_ms) * ROUNDS
     }
 
-    /// What this dnode says of itself.
+    /// Returns this dnode's version, feature level and current time, as reported to its peers.
     pub(super) fn hello(&self) -> Hello {
         let version = env!("CARGO_PKG_VERSION").to_owned();
         Hello { version, level: self.world.level, now_ms: self.world.clock.now_ms() }
     }
 
+    /// Polls all other dnodes, then updates the time estimate and the alerts of this dnode.
     pub(super) async fn ask_others(&self) {
         let catalog = self.catalog();
         let asked = others(&catalog, self.dnode()).map(|peer| async { (peer.id, self.hello_of(&peer.endpoint).await) });
@@ -116,7 +119,7 @@ impl Node {
                 let clock = Some((begun + at.duration_since(begun) / 2, now_ms));
                 Some(Said { at, version, level, clock })
             }
-            // One of the first release does not understand the question, but others.
+            // A dnode of the first release does not understand this request, but it does answer a status request.
             Err(unreachable) if !unreachable.sent => match ask(Request::Status).await? {
                 Ok(Response::Status(_)) => {
                     let version = level::version(level::FIRST).unwrap_or_default().to_owned();
@@ -128,12 +131,12 @@ impl Node {
         }
     }
 
-    /// What a dnode has said lately.
+    /// Returns a dnode's last poll response if it is recent.
     fn lately(&self, dnode: DnodeId) -> Option<Said> {
         self.said(dnode, Instant::now().checked_sub(self.pause() * MISSED_MAX + ANSWER_MAX))
     }
 
-    /// What a dnode has said since then.
+    /// Returns a dnode's last poll response if it arrived at or after `since`.
     fn said(&self, dnode: DnodeId, since: Option<Instant>) -> Option<Said> {
         if dnode == self.dnode() {
             let Hello { version, level, now_ms } = self.hello();
@@ -144,23 +147,26 @@ impl Node {
         (Some(said.at) >= since).then_some(said)
     }
 
-    /// The clocks of other dnodes that are known.
+    /// Returns the recent clock readings of the other dnodes.
     pub(super) fn clocks_of_others(&self) -> Vec<(DnodeId, Reading)> {
         let catalog = self.catalog();
         others(&catalog, self.dnode()).filter_map(|peer| Some((peer.id, self.lately(peer.id)?.clock?))).collect()
     }
 
-    /// The level that all dnodes of the cluster know, those that are away too, if it is a higher one than before.
+    /// Returns the change that raises the feature level, if every dnode supports a higher one. An unreachable dnode
+    /// prevents this.
     pub(super) async fn risen(&self, catalog: &Catalog) -> Option<CatalogChange> {
         let mut known = members(catalog).map(|dnode| self.lately(dnode).map_or(level::FIRST, |said| said.level));
         if known.any(|level| level <= catalog.level) {
             return None;
         }
-        // There is no way back from it, and one may have gone back to an older version since.
+        // Poll again first. Raising the level is irreversible, and a dnode may have been downgraded since its last
+        // response.
         self.risen_without(catalog, &BTreeSet::new()).await
     }
 
-    /// The same for those that answer now, without dnodes that are given up.
+    /// Polls all dnodes now, and returns the change that raises the feature level if all except those in `gone` support
+    /// a higher one.
     pub(crate) async fn risen_without(&self, catalog: &Catalog, gone: &BTreeSet<DnodeId>) -> Option<CatalogChange> {
         let begun = Instant::now();
         self.ask_others().await;
@@ -171,7 +177,7 @@ impl Node {
         (level > catalog.level).then_some(CatalogChange::RaiseLevel { level, known_by })
     }
 
-    /// The dnodes that keep the cluster at a lower level than this one knows.
+    /// Returns an alert for each dnode that keeps the cluster below the feature level that this dnode supports.
     fn behind(&self, catalog: &Catalog) -> Vec<Wrong> {
         if catalog.level >= self.world.level {
             return Vec::new();
@@ -194,7 +200,7 @@ impl Node {
         others(catalog, self.dnode()).filter_map(wrong).collect()
     }
 
-    /// What all dnodes run, to the knowledge of this one.
+    /// Returns the versions of this dnode and of all dnodes that have responded recently.
     pub(crate) fn versions(&self) -> Vec<DnodeVersion> {
         let catalog = self.catalog();
         let version = |dnode: &DnodeId| {
@@ -204,21 +210,21 @@ impl Node {
         catalog.dnodes.keys().filter_map(version).collect()
     }
 
-    /// Says to the others who asks them from now on, and what they have to understand.
+    /// Sets the identity and the feature levels that this dnode sends with its requests to peers.
     pub(super) fn introduce(&self) {
         let (identity, knows, speaks) = (self.identity(), self.world.level, self.catalog().level);
         self.world.network.introduce(Caller { identity, knows, speaks });
     }
 
-    /// Refuses a caller whose version does not understand what this cluster says by now. It must be told from here: its
-    /// version is out there, and does not know that there are levels.
+    /// Rejects a caller whose version does not support the cluster's feature level. The receiver must check this,
+    /// because released versions that predate feature levels cannot check it themselves.
     pub(super) fn check_version(&self, caller: &Caller) -> Result<()> {
         let level = self.catalog().level;
         if caller.knows >= level { Ok(()) } else { Err(too_old(caller.knows, level)) }
     }
 }
 
-/// 42501: what a dnode hears whose version is older than the cluster's level.
+/// Returns the 42501 error for a dnode whose version does not support the cluster's feature level.
 fn too_old(knows: u32, level: u32) -> Error {
     let version = |level| level::version(level).unwrap_or("of a newer version");
     error!(

@@ -1,4 +1,4 @@
-//! What this dnode answers to others.
+//! Handles the requests that other dnodes send to this one.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -16,13 +16,13 @@ use crate::raft::group::Lost;
 use crate::vgroup::part::Part;
 use crate::vgroup::replica::{NotWritten, applied};
 
-/// How long the answer to one of several heartbeats may take.
+/// The timeout for handling one heartbeat of a batch.
 const HEARTBEAT_MAX: Duration = Duration::from_millis(50);
 
 #[async_trait]
 impl Service for Node {
     async fn answer(&self, caller: &Caller, request: Request) -> Response {
-        // Its groups go on until they have handed over what they lead.
+        // Raft traffic is still served during shutdown, so that leader transfers can finish.
         let of_groups = matches!(request, Request::Raft { .. } | Request::Heartbeats(_));
         if self.stopping.load(Ordering::Acquire) && !of_groups {
             return Response::Failed(error!(AdminShutdown, "the dnode is shutting down").into());
@@ -73,7 +73,7 @@ impl Service for Node {
                 Ok(report) => Response::Recovery(report),
                 Err(error) => Response::Failed(error.into()),
             },
-            // It belongs to this cluster, or it would not have been admitted.
+            // The inviting dnode passed authorization, so this arbitrator already belongs to its cluster.
             Request::Invite { .. } => Response::Maintained,
             Request::Join { endpoint, support_vnodes, uuid, token } => match self.may_join(&endpoint, &token) {
                 Ok(()) => self.join(endpoint, support_vnodes, uuid).await,
@@ -101,7 +101,7 @@ impl Service for Node {
 }
 
 impl Node {
-    /// Refuses a caller of another cluster, one that was dropped, and one that has lost its data.
+    /// Rejects a caller that belongs to another cluster, was dropped, or has lost its data directory.
     fn admit(&self, caller: &Identity) -> Result<()> {
         let own = self.identity();
         let refused = |why: String| Err(error!(InsufficientPrivilege, "{why}"));
@@ -113,7 +113,7 @@ impl Node {
         }
         let catalog = self.catalog();
         let known = catalog.dnodes.contains_key(&caller.dnode);
-        // One that this dnode has not heard of yet may be new.
+        // An unknown dnode with a higher id may have joined just now, so it is not rejected.
         if !known && caller.dnode < catalog.next.dnode {
             return Err(dropped(caller.dnode));
         }
@@ -152,7 +152,7 @@ impl Node {
         Ok(())
     }
 
-    /// Takes a new dnode into the cluster, if this one leads the mnode group. Asked again, it gives the same answer.
+    /// Adds a new dnode to the cluster, if this dnode leads the mnode group. A repeated request gets the same response.
     async fn join(&self, endpoint: String, support_vnodes: u32, uuid: u128) -> Response {
         let cluster_id = self.identity().cluster_id;
         match self.define(CatalogChange::Join { endpoint, support_vnodes, uuid }).await {
@@ -163,7 +163,8 @@ impl Node {
         }
     }
 
-    /// Answers one of several heartbeats. A group that is busy must not keep back the answers of the others.
+    /// Handles one heartbeat of a batch, with a timeout so that a busy group does not delay the responses of the
+    /// others.
     async fn heartbeat(&self, of: Heartbeat) -> Response {
         let answer = self.raft(of.group, of.replica, RaftCall::Append(of.append));
         match tokio::time::timeout(HEARTBEAT_MAX, answer).await {
@@ -235,7 +236,7 @@ impl Node {
         };
         let answer = replica.group.answer_to(proposed, self.deadline()).await;
         drop(room);
-        // The dnode that asks may not have heard of a DROP DATABASE yet.
+        // The requesting dnode may not have seen a concurrent DROP DATABASE yet.
         if answer.is_ok()
             && let Err(error) = self.confirm_not_dropped(part.database).await
         {
@@ -262,21 +263,21 @@ impl Node {
     }
 }
 
-/// 42501: what a dnode hears that comes back after it was dropped.
+/// Returns the 42501 error for a dnode that reconnects after it was dropped.
 pub(super) fn dropped(dnode: DnodeId) -> Error {
     error!(InsufficientPrivilege, "dnode {} was dropped from the cluster", dnode.0).with_hint(
         "Wipe its data directory, run CREATE DNODE 'host:port' on another dnode, and start it with --first-ep",
     )
 }
 
-/// 42501: what a dnode hears that comes back after the metadata were restored without it.
+/// Returns the 42501 error for a dnode that reconnects after the metadata was forcibly recovered without it.
 pub(super) fn given_up(dnode: DnodeId) -> Error {
     error!(InsufficientPrivilege, "dnode {} was given up when the metadata were restored", dnode.0).with_hint(
         "When DROP DNODE n FORCE is done, wipe its data directory, run CREATE DNODE 'host:port', and start it with --first-ep",
     )
 }
 
-/// Whether two secrets are equal, in a time that does not tell where they differ.
+/// Compares two secrets in constant time, so that timing does not reveal where they differ.
 fn same(a: &[u8], b: &[u8]) -> bool {
     a.len() == b.len() && a.iter().zip(b).fold(0, |differs, (a, b)| differs | (a ^ b)) == 0
 }

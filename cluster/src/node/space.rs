@@ -1,5 +1,5 @@
-//! What a dnode does when its disk has no room: it refuses what would take more, and says so. Reads, deletes and drops go on, see
-//! [`storage::files::Space`].
+//! Handles a full disk. The dnode logs the condition and rejects writes that need more space, while reads, deletes and
+//! drops continue. See [`storage::files::Space`].
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,13 +12,13 @@ use super::Node;
 use crate::vgroup::part::Step;
 use crate::world::blocking;
 
-/// Between two looks at the disk.
+/// The interval between two checks of the free disk space.
 const LOOK: Duration = Duration::from_millis(250);
 
-/// Files that a vnode without rows has open, about.
+/// The approximate number of files that an empty vnode keeps open.
 const FILES_OF_VNODE: u64 = 8;
 
-/// Watches the disk until the shutdown.
+/// Monitors the free disk space until shutdown.
 pub(super) async fn run(node: Arc<Node>) {
     let mut stop = node.stop.subscribe();
     while node.space.free().is_some() {
@@ -40,28 +40,28 @@ pub(super) async fn run(node: Arc<Node>) {
 }
 
 impl Node {
-    /// Refuses rows and tables that the disk has no room for.
+    /// Checks that the disk is not full if `steps` add rows or tables.
     ///
     /// # Errors
     ///
-    /// 53100.
+    /// 53100 if the disk is full.
     pub(crate) fn has_space(&self, steps: &[Step]) -> Result<()> {
         let adds = |step: &Step| matches!(step.operation, Operation::Write(_) | Operation::CreateTables { .. });
         if self.space.is_full() && steps.iter().any(adds) { Err(self.full()) } else { Ok(()) }
     }
 
-    /// Refuses a database whose vnodes would take the last room on the disk, or the last files that may be open.
+    /// Checks that there are enough disk space and file descriptors for the given number of new vnodes.
     ///
     /// # Errors
     ///
-    /// 53100; 53400.
+    /// 53100 if the disk is full, and 53400 if the open file limit is too low.
     pub(crate) fn has_space_for_vnodes(&self, vnodes: u32) -> Result<()> {
         if self.space.is_full() {
             return Err(self.full());
         }
         let needed = u64::from(vnodes) * FILES_OF_VNODE;
         match open_files() {
-            // The rest is for clients, and for runs to come.
+            // Leave an eighth of the limit for clients and for future runs.
             Some((open, most)) if open + needed > most - most / 8 => Err(error!(
                 ConfigurationLimitExceeded,
                 "{open} of the {most} files that the process may have open are, and this database needs about {needed}"

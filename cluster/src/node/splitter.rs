@@ -1,13 +1,13 @@
-//! Splits a vgroup in two, as `catalog/split.rs` wants it, without a row on its way between dnodes.
+//! Splits a vgroup in two, as the catalog directs, without sending any rows between dnodes.
 //!
-//! 1. The leader puts an entry of the next epoch into the vgroup's log. From there on writes are refused, and whoever has one
-//!    waits for the catalog (`plane/write.rs`); reads go on.
-//! 2. Nothing changes any more, so each replica makes its part of both new vgroups when it can, of its own files, and says so.
-//! 3. When enough have, the leader puts one more epoch into the log, from which on nobody reads from the old vgroup, and has the
-//!    catalog put the new ones in its place. Only then are they opened.
+//! 1. The leader appends an entry that starts the next epoch to the vgroup's log. From then on writes are rejected, and
+//!    writers wait for the catalog to change. Reads continue.
+//! 2. The data no longer changes, so each replica builds its vnodes of both new vgroups from its own files and reports
+//!    that it is ready.
+//! 3. When enough replicas are ready, the leader starts one more epoch, which ends reads from the old vgroup. It then
+//!    replaces that vgroup with the new ones in the catalog. Only then are they opened.
 //!
-//! Each step is seen from the log, the files and the catalog, so it goes on whoever dies. Start reading at
-//! [`Node::split_step`].
+//! The current step is derived from the log, the files and the catalog, so a split continues after any dnode fails.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -34,23 +34,23 @@ use crate::raft::types::founding;
 use crate::vgroup::Replica;
 use crate::world::blocking;
 
-/// Where the log of a new vgroup begins: in front of everything that its leaders write.
+/// The position at which the log of a new vgroup starts. It precedes every entry that its leaders write.
 pub(super) const BEGIN: Position = Position { term: 0, node: 0, index: 1 };
 
-/// What the copy of a vnode is called that becomes a new one.
+/// The extension of the temporary copy of a vnode from which a new vnode is built.
 pub(super) const COPY: &str = "copy";
 
-/// Rows in memory that may be written while writers wait.
+/// The number of memtable rows that may be left to flush while writers wait.
 const ROWS_LEFT_MAX: u64 = 10_000;
 
-/// How long writers wait before the vgroup stays whole, in times that they wait for a leader.
+/// A split is aborted after it has blocked writers for this multiple of `leader_wait_ms`.
 const FROZEN_MAX: u32 = 3;
 
-/// How long a split waits for an archive of the log, which has a gap otherwise.
+/// How long a split waits for the WAL archive to catch up. After a timeout, the archive has a gap.
 const ARCHIVE_MAX: Duration = Duration::from_secs(3);
 
 impl Node {
-    /// Does what can be done here for the split of a vgroup, which this dnode carries.
+    /// Performs this dnode's next step in splitting a vgroup of which it has a replica.
     pub(super) async fn split_step(self: &Arc<Self>, replica: &Arc<Replica>, catalog: &Catalog) -> io::Result<()> {
         let Some((transaction, split)) = catalog.split_of(replica.id()) else { return Ok(()) };
         let Some(own) = catalog.vgroups.get(&replica.id()) else { return Ok(()) };
@@ -64,7 +64,7 @@ impl Node {
             return plane.define(CatalogChange::KillTransaction(transaction)).await.map(drop).map_err(io::Error::other);
         }
         if !split.ready.contains(&replica.group.replica) {
-            // It comes to its end, whoever waits for it.
+            // Run in a separate task, so that the work finishes even if this step times out.
             let (node, of, split) = (self.clone(), replica.clone(), split.clone());
             let made = tokio::spawn(async move { node.make_parts(&of, &split).await });
             made.await.map_err(io::Error::other)??;
@@ -83,9 +83,10 @@ impl Node {
         Ok(())
     }
 
-    /// Begins the epoch in which the vgroup takes no rows, if this dnode leads it and no other replica has to be waited for long.
+    /// Starts the epoch in which the vgroup rejects writes, if this dnode leads it and enough replicas are nearly
+    /// caught up.
     async fn refuse_writes(self: &Arc<Self>, replica: &Replica, (catalog, own): (&Catalog, &Vgroup)) -> io::Result<()> {
-        // What is on disk by then need not be written while writers wait.
+        // Flush first, so that less is left to flush while writers wait.
         if replica.shard.vnode()?.memtable_rows() > ROWS_LEFT_MAX {
             let vnode = replica.shard.vnode()?;
             blocking(move || vnode.flush()).await.map_err(io::Error::other)??;
@@ -100,9 +101,9 @@ impl Node {
         Ok(())
     }
 
-    /// Makes the vnodes that this dnode is to have of the new vgroups, if they are still wanted and not there yet.
+    /// Builds this dnode's vnodes of the new vgroups, unless they already exist or the split was cancelled.
     async fn make_parts(&self, whole: &Replica, split: &Split) -> io::Result<()> {
-        // Nobody opens or erases them meanwhile.
+        // Keep the vnodes from being opened or deleted in the meantime.
         let _changing = self.changing.lock().await;
         let catalog = self.catalog();
         if catalog.split_of(split.vgroup).is_none_or(|(_, now)| now.parts != split.parts) {
@@ -121,12 +122,13 @@ impl Node {
             };
             self.make_part((&catalog, database, part), make).await
         });
-        // Both come to an end, whatever becomes of the other one.
+        // Let both finish, even if one of them fails.
         futures::future::join_all(parts).await.into_iter().collect()
     }
 
-    /// Has the replica made that this dnode is to have of a vgroup which begins with rows, unless it is there. `make` gets its
-    /// directory and the first entry of its log, and may block. The caller has `changing`.
+    /// Builds this dnode's replica of a vgroup that starts with existing rows, unless it already exists. `make`
+    /// receives the vnode's directory and the first log entry, and may block. The caller must hold the lock for opening
+    /// and closing vnodes.
     pub(super) async fn make_part(
         &self,
         (catalog, database, part): (&Catalog, &Database, &Vgroup),
@@ -138,9 +140,10 @@ impl Node {
             return Ok(());
         };
         self.has_space_for_vnodes(1).map_err(io::Error::other)?;
-        // What a crash has left.
+        // Remove any files left by a crash.
         self.erase(part.id).await?;
-        // Nobody's, until it is whole: so it is found if it is not wanted any more.
+        // Record the files under replica 0 until they are complete, so that cleanup finds them if the work is
+        // cancelled.
         self.occupants.put(part.id, Occupant { replica: 0, founder: false })?;
         let members: BTreeMap<_, _> = part.replicas.iter().filter_map(|place| member(catalog, place)).collect();
         let directory = self.vnode_directory(part.id);
@@ -151,7 +154,8 @@ impl Node {
         self.occupants.put(part.id, occupant)
     }
 
-    /// Erases parts of vgroups whose splits or restores came to nothing. The caller has `changing`.
+    /// Deletes the vnodes that were built for splits or restores that were aborted. The caller must hold the lock for
+    /// opening and closing vnodes.
     pub(super) async fn erase_parts(&self, catalog: &Catalog) {
         let open = |id: &VgroupId| self.replicas.read().contains_key(id) || self.leaving.lock().contains(id);
         for id in self.occupants.all() {

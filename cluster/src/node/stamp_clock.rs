@@ -1,7 +1,8 @@
-//! The clock by which a leader stamps the entries of its vgroup.
+//! The clock from which a leader takes the timestamps of its vgroup's log entries.
 //!
-//! Stamps never go back. A single entry stamped by a clock that is a month ahead would keep the vgroup's versions ahead for a month,
-//! and interrupt its link to another cluster for as long. So stamps follow the time that KEEP trusts ([`super::clocks`]).
+//! These timestamps never decrease. One entry from a clock that is a month ahead would keep the vgroup's versions ahead
+//! for a month, and would interrupt its replication link for as long. Timestamps therefore follow the same time
+//! estimate that retention uses.
 
 use std::sync::{Arc, Weak};
 
@@ -18,15 +19,17 @@ pub(super) struct StampClock {
 }
 
 impl StampClock {
+    /// Creates the clock for a vgroup of `database`.
     pub(super) fn new(node: &Arc<Node>, database: DatabaseId) -> Self {
         Self { machine: Arc::clone(&node.world.clock), node: Arc::downgrade(node), database }
     }
 
-    /// Returns the milliseconds by which the machine's clock is to be set back.
+    /// Returns the number of milliseconds to subtract from the machine's clock.
     fn correction_ms(&self, node: &Node) -> i64 {
         match node.ahead_ms() {
             0 => 0,
-            // A restore to a time compares stamps with the times of cuts, which are the machine's.
+            // A point-in-time restore compares entry timestamps with the times of archive segments, which come from the
+            // uncorrected clock.
             _ if node.catalog().recovery.archives.contains_key(&self.database) => 0,
             ahead_ms => ahead_ms,
         }

@@ -1,4 +1,4 @@
-//! The start of a dnode.
+//! Starts a dnode: locks and opens its data directory, recovers the WAL, joins the mnode group and opens the vnodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -32,16 +32,16 @@ use crate::suspect::Suspicion;
 use crate::world::{Disk, blocking};
 use crate::{Settings, World, mnode};
 
-/// Between two looks whom the start waits for. An election takes no longer.
+/// The interval at which startup reports the dnodes it is waiting for. An election normally finishes within it.
 const TELL: Duration = Duration::from_secs(2);
 
-/// Between two tries of a step that needs the metadata's leader.
+/// The delay before retrying a startup step that needs the mnode leader.
 const TRY_AGAIN: Duration = Duration::from_millis(100);
 
-/// How long a start waits for one of the others to say whether it belongs to them.
+/// The timeout for asking a peer whether this dnode still belongs to the cluster.
 const ASK_MAX: Duration = Duration::from_millis(500);
 
-/// Who this dnode is, and how the last run of it ended.
+/// The id of this dnode and the on-disk record of how its last run ended.
 pub(super) struct Boot {
     pub(super) dnode: DnodeId,
     marks: Mutex<boot::Boot>,
@@ -56,7 +56,8 @@ impl Boot {
         Ok(Self { dnode, marks: Mutex::new(marks) })
     }
 
-    /// Whether the log of a group may lack what was acknowledged under `policy`. Notes that it is used from now on.
+    /// Returns whether a group's log may have lost entries that were acknowledged under `policy`. Also records that
+    /// `policy` is now in use.
     pub(super) fn doubtful(&self, group: VgroupId, policy: FsyncPolicy, log: &GroupLog) -> Result<bool, Halt> {
         let mut marks = self.marks.lock();
         let moved =
@@ -66,17 +67,18 @@ impl Boot {
         Ok(doubtful)
     }
 
-    /// Notes that a group is going to acknowledge under `policy`.
+    /// Records that a group is about to acknowledge writes under `policy`.
     pub(super) fn note(&self, policy: FsyncPolicy) -> Result<(), Halt> {
         self.marks.lock().note_policy(policy)
     }
 
-    /// Every replica that is suspect is marked as such; `weakest` is the weakest policy of all.
+    /// Records that every replica that may have lost unsynced entries has been marked. `weakest` is the weakest fsync
+    /// policy now in use.
     fn settle(&self, weakest: FsyncPolicy) -> Result<(), Halt> {
         self.marks.lock().settle(weakest)
     }
 
-    /// Everything is synced: leaves the marker that says so.
+    /// Writes the clean-shutdown marker with the last position of each log. Everything must already be synced.
     pub(super) fn leave(&self, lasts: &boot::Lasts) -> io::Result<()> {
         Ok(self.marks.lock().mark_clean(lasts)?)
     }
@@ -95,13 +97,14 @@ impl From<Halt> for StartError {
     }
 }
 
-/// An error of the file system with what was tried.
+/// Returns a function that converts an I/O error into a [`StartError`]. Its message starts with `what`, followed by
+/// `path`.
 pub(super) fn failed(what: &str, path: &Path) -> impl FnOnce(io::Error) -> StartError {
     let what = format!("{what} {}", path.display());
     move |source| StartError::Io { what, source }
 }
 
-/// Takes the data directory for this process.
+/// Creates the data directory if needed, and locks it against other processes.
 pub(super) fn lock(directory: &Path) -> Result<File, StartError> {
     std::fs::create_dir_all(directory).map_err(failed("make", directory))?;
     let path = directory.join("lock");
@@ -128,7 +131,7 @@ fn check(settings: &Settings) -> Result<(), StartError> {
     Ok(())
 }
 
-/// Reads the log and says what was found.
+/// Opens and recovers the WAL, and logs any damage that it finds. Fails if the log of the mnode group is damaged.
 pub(super) fn open_wal(
     disk: &dyn Disk,
     files: Arc<dyn LogFiles>,
@@ -149,7 +152,7 @@ pub(super) fn open_wal(
     Ok((wal, recovery))
 }
 
-/// Starts a dnode: as the one that its data directory says, else as a new one.
+/// Starts the dnode that the data directory belongs to, or a new dnode if the directory is empty.
 pub(super) async fn start(world: World, settings: Settings, waiting: Waiting) -> Result<Arc<Node>, StartError> {
     check(&settings)?;
     let recovery = super::recovery::Recovery::new(&settings).map_err(|error| StartError::Setting(explained(&error)))?;
@@ -221,7 +224,8 @@ pub(super) async fn start(world: World, settings: Settings, waiting: Waiting) ->
     Ok(node)
 }
 
-/// Refuses the data of a cluster whose level this version does not know: it has things in it that nothing here can read.
+/// Fails if the cluster's feature level (`of`) is higher than this version supports, because the data would then be
+/// unreadable.
 pub(super) fn check_level(world: &World, of: u32) -> Result<(), StartError> {
     if of <= world.level {
         return Ok(());
@@ -234,7 +238,7 @@ pub(super) fn check_level(world: &World, of: u32) -> Result<(), StartError> {
     )))
 }
 
-/// An error with what may be done.
+/// Formats an error together with its hint.
 pub(super) fn explained(error: &model::Error) -> String {
     let hint = error.fields().hint.as_deref().map(|hint| format!(". {hint}")).unwrap_or_default();
     format!("{error}{hint}")
@@ -258,7 +262,7 @@ async fn open_mnode(
     let replica = mnode_replica(dnode);
     let store = LogStore::open(wal, VgroupId::MNODE, FsyncPolicy::Always)?;
     let machine = mnode::Machine::open(files, Some(&store.log().state()))?;
-    // The mnode group always runs level 2, period 0: nothing it acknowledged can be lost, so it is never suspect.
+    // The mnode group syncs before every acknowledgement, so it can never lose unsynced entries.
     let suspicion = Suspicion::load(marks.clone(), replica, false).map_err(failed("read", &directory))?;
     let parts = Parts {
         id: VgroupId::MNODE,
@@ -274,7 +278,8 @@ async fn open_mnode(
 }
 
 impl Node {
-    /// Takes its place in the cluster, once all that it is made of is there; and then the store of a `takeover`.
+    /// Brings a fully constructed dnode into service in its cluster. If `takeover` is set, then recovers from the
+    /// remote WAL at that URL.
     async fn begin(self: &Arc<Self>, waiting: &Waiting, takeover: Option<String>) -> Result<(), StartError> {
         let own: Arc<dyn crate::peers::Service> = self.clone();
         self.world.network.serve(&self.settings.endpoint, Arc::downgrade(&own));
@@ -295,27 +300,28 @@ impl Node {
         let Some(url) = takeover else { return Ok(()) };
         let taken = self.take_over(&url, waiting).await;
         if taken.is_err() {
-            // Its tasks run already. The reason is the one above, whatever this comes to.
+            // Stop the background tasks, which are already running. The takeover error is reported even if the shutdown
+            // fails.
             let _ = self.shutdown(Duration::from_millis(self.settings.leader_wait_ms)).await;
         }
         taken
     }
 
-    /// Makes the mnode group, if there is none yet.
+    /// Initializes the mnode group with this dnode as its only member, unless the group already exists.
     async fn initialize(&self) -> Result<(), StartError> {
         let failed = |source| StartError::Io { what: "start the mnode group".to_owned(), source };
         let own = Member { dnode: FOUNDER, endpoint: self.settings.endpoint.clone() };
         self.mnode.initialize(BTreeMap::from([(mnode_replica(FOUNDER), own)])).await.map_err(failed)
     }
 
-    /// Waits for the mnode group, and founds the cluster if there is none.
+    /// Waits for the mnode group to have a leader, and founds the cluster if it does not exist yet.
     async fn found(self: &Arc<Self>, waiting: &Waiting) -> Result<(), StartError> {
         let plane = self.plane();
         let wait = async {
             loop {
                 match plane.refresh().await {
                     Ok(catalog) => return Ok(catalog),
-                    // It may have come upon a change of a newer version.
+                    // The mnode may have halted on a catalog change from a newer version.
                     Err(error) if !self.mnode.running() => {
                         return check_level(&self.world, self.catalog().level)
                             .and(Err(StartError::Damaged(error.to_string())));
@@ -324,7 +330,7 @@ impl Node {
                 }
             }
         };
-        // Whoever was dropped would wait in vain.
+        // A dnode that was dropped would wait forever, so also watch for a rejection.
         let catalog = tokio::select! {
             biased;
             catalog = wait => catalog?,
@@ -345,7 +351,7 @@ impl Node {
         self.remember()
     }
 
-    /// Says whom the start waits for, for as long as it does.
+    /// Periodically reports the dnodes that startup is waiting for. Never returns.
     async fn tell(self: &Arc<Self>, waiting: &Waiting) -> ! {
         let plane = Plane { node: self.clone() };
         loop {
@@ -354,13 +360,13 @@ impl Node {
         }
     }
 
-    /// Returns when one of the others says that this dnode does not belong to them.
+    /// Waits until the catalog or a peer shows that this dnode does not belong to the cluster, and returns the reason.
     async fn refused(&self) -> StartError {
         loop {
             if let Some(why) = self.dropped() {
                 return StartError::NotJoined(why);
             }
-            // By the membership in the log: the catalog may not be applied yet.
+            // Use the membership in the log, because the catalog may not be applied yet.
             for peer in self.mnode.others() {
                 let Some(error) = self.refusal_of(&peer).await else { continue };
                 if error.state() == SqlState::InsufficientPrivilege {
@@ -372,7 +378,7 @@ impl Node {
         }
     }
 
-    /// What another dnode says to this one, if that is a refusal.
+    /// Sends a status request to a peer. Returns the error if the peer rejects it.
     async fn refusal_of(&self, peer: &Member) -> Option<model::Error> {
         let asked = self.world.network.call(&peer.endpoint, Request::Status);
         match tokio::time::timeout(ASK_MAX, asked).await {
@@ -381,11 +387,11 @@ impl Node {
         }
     }
 
-    /// That this dnode was dropped, if one of the others says so.
+    /// Asks the peers whether this dnode was dropped or declared lost. If so, returns the message for the operator.
     pub(super) async fn told_dropped(&self) -> Option<String> {
         let known = [super::service::dropped(self.dnode()), super::service::given_up(self.dnode())];
         for peer in self.mnode.others() {
-            // Whoever belongs to another cluster refuses it too.
+            // A dnode of another cluster also rejects this one, so compare the exact message.
             let refusal = self.refusal_of(&peer).await;
             let is_it =
                 |error: &&model::Error| refusal.as_ref().is_some_and(|said| said.to_string() == error.to_string());
@@ -396,13 +402,13 @@ impl Node {
         None
     }
 
-    /// That this dnode was dropped, if its own catalog says so.
+    /// Returns the message for the operator if the local catalog shows that this dnode was dropped.
     pub(crate) fn dropped(&self) -> Option<String> {
         let catalog = self.catalog();
         catalog.work.dropped.contains_key(&self.dnode()).then(|| explained(&super::service::dropped(self.dnode())))
     }
 
-    /// Writes down who this dnode is, now that its cluster is founded.
+    /// Checks this dnode's identity against the catalog, and stores the cluster id once the cluster is founded.
     fn remember(&self) -> Result<(), StartError> {
         let mut identity = self.identity.write();
         let catalog = self.catalog();
@@ -425,7 +431,8 @@ impl Node {
         identity.store(&self.marks).map_err(failed("write the identity in", &self.settings.data_dir))
     }
 
-    /// All replicas are open, and those that are suspect are marked: the last run is dealt with.
+    /// Records that recovery from the previous run is complete, provided that all replicas are open and any that are
+    /// unsynced have been marked.
     fn settle(&self) -> Result<(), StartError> {
         let policies =
             self.catalog().databases.values().map(|database| database.options.fsync_policy()).collect::<Vec<_>>();
@@ -440,7 +447,7 @@ impl Node {
         Ok(())
     }
 
-    /// A step of DDL that the start cannot do without.
+    /// Applies a catalog change that startup depends on, and converts a failure into a [`StartError`].
     async fn must_define(self: &Arc<Self>, change: CatalogChange) -> Result<Defined, StartError> {
         self.plane().define(change).await.map_err(|error| match error.state() {
             SqlState::CannotConnectNow | SqlState::StatementCompletionUnknown => {
@@ -450,7 +457,7 @@ impl Node {
         })
     }
 
-    /// Tells the cluster in which zone this dnode is, if it knows otherwise.
+    /// Records this dnode's zone in the catalog if it has changed.
     async fn say_zone(self: &Arc<Self>, waiting: &Waiting) -> Result<(), StartError> {
         let (dnode, zone) = (self.dnode(), self.settings.zone.clone());
         let known = self.catalog().work.zones.get(&dnode).cloned().unwrap_or_default();
@@ -460,7 +467,8 @@ impl Node {
         Ok(())
     }
 
-    /// A step of DDL that may be repeated, again and again until it is known to be done: the leader may go at any time.
+    /// Applies an idempotent catalog change. Retries until it is known to have succeeded, because the leader may fail
+    /// at any time.
     async fn define_at_last(self: &Arc<Self>, change: CatalogChange, waiting: &Waiting) -> Result<Defined, StartError> {
         loop {
             match self.must_define(change.clone()).await {
@@ -471,9 +479,9 @@ impl Node {
         }
     }
 
-    /// A number that no earlier run of any dnode has had.
+    /// Obtains a writer id that no earlier run of any dnode has used.
     async fn take_writer(self: &Arc<Self>, waiting: &Waiting) -> Result<(), StartError> {
-        // A number too many does no harm.
+        // A retry may skip an id, which is harmless.
         match self.define_at_last(CatalogChange::TakeWriter, waiting).await? {
             Defined::Writer(writer) => {
                 self.writer.store(writer, std::sync::atomic::Ordering::Release);
@@ -492,7 +500,7 @@ impl Node {
         let options = DatabaseOptions { vgroups: 1, ..DatabaseOptions::default() };
         let create = CatalogChange::CreateDatabase { name: FIRST_DATABASE.to_owned(), options, if_not_exists: true };
         match self.must_define(create).await {
-            // It is in the catalog; its leader comes when it comes.
+            // The database exists in the catalog, so startup need not wait for its vgroup to elect a leader.
             Err(StartError::NoLeader(why)) if self.catalog().database(FIRST_DATABASE).is_some() => {
                 tracing::warn!(why, database = FIRST_DATABASE, "a new database has no leader yet");
                 Ok(())

@@ -1,4 +1,4 @@
-//! What SHOW VNODES, SHOW MNODES and SHOW DNODES show.
+//! Collects the status of the dnodes for SHOW VNODES, SHOW MNODES and SHOW DNODES.
 
 use std::time::Duration;
 
@@ -12,11 +12,11 @@ use crate::peers::{Request, Response};
 use crate::raft::types::Member;
 use crate::vgroup::Replica;
 
-/// How long a dnode may take to answer before a client is told that it does not.
+/// How long a dnode may take to respond before it is reported to a client as unreachable.
 const ANSWER_MAX: Duration = Duration::from_millis(500);
 
 impl Node {
-    /// What this dnode knows of itself.
+    /// Returns the status of this dnode and its replicas.
     pub(crate) fn own_status(&self) -> Status {
         let dnode = self.dnode();
         let mut vnodes: Vec<VnodeStatus> = self.replicas.read().values().map(|own| self.vnode_status(own)).collect();
@@ -58,6 +58,7 @@ impl Node {
         }
     }
 
+    /// Returns the status of one open replica, as SHOW VNODES displays it.
     pub(super) fn vnode_status(&self, replica: &Replica) -> VnodeStatus {
         let vnode = replica.shard.vnode().ok();
         let count = |of: fn(&storage::vnode::Vnode) -> u64| vnode.as_deref().map_or(0, of);
@@ -77,7 +78,8 @@ impl Node {
         }
     }
 
-    /// Which of these dnodes do not answer, and whether one of the others says that it may lack rows of `group`.
+    /// Returns those of `dnodes` that are unreachable, and whether any reachable replica of `group` may have lost
+    /// unsynced entries.
     pub(crate) async fn absent(&self, dnodes: &[Member], group: VgroupId) -> (Vec<Member>, bool) {
         let others: Vec<&Member> = dnodes.iter().filter(|peer| peer.dnode != self.dnode()).collect();
         let asked = others.iter().map(|peer| {
@@ -98,7 +100,7 @@ impl Node {
         (absent, in_doubt)
     }
 
-    /// What all dnodes say of themselves; one that does not answer is offline.
+    /// Collects the status of all dnodes. A dnode that does not respond is reported as offline.
     pub(crate) async fn cluster_status(&self) -> Status {
         let mut status = self.own_status();
         let catalog = self.catalog();
@@ -138,7 +140,8 @@ impl Node {
     }
 }
 
-/// Who led a vgroup when most of its replicas went away still thinks so, but nobody can write there or read.
+/// Reports the leader of a vgroup without a quorum as a candidate. It still believes that it leads, but can serve
+/// neither reads nor writes.
 fn mark_outvoted(vnodes: &mut [VnodeStatus], catalog: &Catalog) {
     for vgroup in catalog.vgroups.values() {
         let there = vnodes.iter().filter(|of| of.vgroup == vgroup.id && of.role != "offline").count();
@@ -149,7 +152,8 @@ fn mark_outvoted(vnodes: &mut [VnodeStatus], catalog: &Catalog) {
     }
 }
 
-/// A vnode that lacks entries that the witness has heard of does not get its vote: it cannot take over yet.
+/// Reports a follower as unsynced if it lacks entries that the witness knows of. The witness would not vote for it, so
+/// it cannot take over yet.
 fn mark_unsynced(vnodes: &mut [VnodeStatus]) {
     let heard: Vec<(VgroupId, u64)> =
         vnodes.iter().filter(|of| of.role == "arb").map(|witness| (witness.vgroup, witness.applied)).collect();

@@ -1,5 +1,6 @@
-//! What a dnode waits for while it starts: told to whoever asks, and to the log now and then. It does not give up: where all dnodes
-//! start at once, in any order, each waits for the others.
+//! Reports what a starting dnode is waiting for, both on request and periodically in the log.
+//!
+//! Startup has no timeout, because dnodes that start together, in any order, must each wait for the others.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,21 +8,21 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// Between two times that the log is told the same.
+/// The minimum interval between two log messages about the wait.
 const SAY_AGAIN: Duration = Duration::from_secs(30);
 
-/// Clones are the same.
+/// The reason why a dnode's startup is currently waiting. Clones share the same state.
 #[derive(Clone, Debug, Default)]
 pub struct Waiting(Arc<Mutex<Option<(String, Instant)>>>);
 
 impl Waiting {
-    /// What for, if the start waits for something.
+    /// Returns what startup is waiting for, or `None` if it is not waiting.
     #[must_use]
     pub fn reason(&self) -> Option<String> {
         self.0.lock().as_ref().map(|(why, _)| why.clone())
     }
 
-    /// The start waits, because of `why`.
+    /// Records that startup is waiting because of `why`, and logs that periodically.
     pub(super) fn because(&self, why: String) {
         let mut known = self.0.lock();
         let said = known.as_ref().map(|(_, said)| *said).filter(|said| said.elapsed() < SAY_AGAIN);
@@ -31,7 +32,7 @@ impl Waiting {
         *known = Some((why, said.unwrap_or_else(Instant::now)));
     }
 
-    /// It goes on.
+    /// Records that startup is no longer waiting.
     pub(super) fn over(&self) {
         if self.0.lock().take().is_some() {
             tracing::info!("the start goes on");

@@ -1,7 +1,7 @@
-//! The witnesses on this dnode: replicas of vgroups that vote and hold no rows. See `raft/gate.rs` for what they are told.
+//! Runs the witnesses on this dnode. A witness is a replica of a vgroup that votes but stores no rows.
 //!
-//! While replicas move, a dnode may have a vnode and the witness of one vgroup. So a witness has a group of its own in the log
-//! and among the marks of this dnode: [`log_of`].
+//! During a move, a dnode may have both a vnode and the witness of the same vgroup. A witness therefore has its own
+//! group id in the WAL and in the replica manifest: see [`log_of`].
 
 use std::collections::BTreeMap;
 use std::io;
@@ -22,30 +22,30 @@ use crate::raft::log_store::LogStore;
 use crate::suspect::Suspicion;
 use crate::vgroup::witness::Machine;
 
-/// Entries that a witness applies between two writes of its file, after which its log is purged.
+/// The number of entries that a witness applies before it writes its state file and purges its log.
 const ENTRIES: u64 = 4096;
 
-/// The bit of a vgroup's id under which the log keeps its witness.
+/// The bit that is set in a vgroup id to form the WAL group id of its witness.
 const BIT: u32 = 1 << 31;
 
-/// One witness.
+/// A running witness: its Raft group and its state machine.
 pub(super) struct Witness {
     pub(super) group: Arc<Group>,
     machine: Machine,
     start_ms: i64,
 }
 
-/// Under which id the log keeps the witness of a vgroup.
+/// Returns the WAL group id of a vgroup's witness.
 fn log_of(vgroup: VgroupId) -> VgroupId {
     VgroupId(vgroup.0 | BIT)
 }
 
-/// The vgroup whose witness the log keeps under `id`.
+/// Returns the vgroup of a witness, or `None` if `id` is not the WAL group id of a witness.
 pub(super) fn witnessed(id: VgroupId) -> Option<VgroupId> {
     (id.0 & BIT != 0).then_some(VgroupId(id.0 & !BIT))
 }
 
-/// The vgroup whose replica or witness the log keeps under `id`.
+/// Returns the vgroup that a WAL group id belongs to, whether the id is that of a vnode or of a witness.
 pub(super) fn named(id: VgroupId) -> VgroupId {
     witnessed(id).unwrap_or(id)
 }
@@ -55,12 +55,12 @@ fn state_of(vgroup: VgroupId) -> String {
 }
 
 impl Node {
-    /// The witness of a vgroup that this dnode has to keep, and which vgroup.
+    /// Returns the witness of `vgroup` that the catalog assigns to this dnode, if any.
     pub(super) fn wanted_witness(&self, catalog: &Catalog, vgroup: VgroupId) -> Option<Place> {
         catalog.vgroups.get(&vgroup).and_then(|of| catalog.witness_at(of, self.dnode()))
     }
 
-    /// Makes the witnesses here those that the catalog wants, and opens those anew that have stopped.
+    /// Opens and deletes witnesses until those on this dnode match the catalog, and reopens any that have stopped.
     pub(super) async fn reconcile_witnesses(&self, catalog: &Catalog) {
         let open: Vec<(VgroupId, Arc<Witness>)> =
             self.witnesses.read().iter().map(|(vgroup, own)| (*vgroup, own.clone())).collect();
@@ -104,7 +104,8 @@ impl Node {
                 self.occupants.put(id, Occupant { replica, founder: false })?;
             }
         }
-        // Whatever the database asks for: a vote rests on what a witness has heard, and it hears little.
+        // Always sync, whatever the database's policy is. A witness's vote depends on its log, and it receives few
+        // entries.
         let policy = FsyncPolicy::Always;
         let store = LogStore::open(&self.wal, id, policy)?;
         self.restore_vote(replica, &store).await?;
@@ -125,13 +126,13 @@ impl Node {
         Ok(Witness { group, machine, start_ms })
     }
 
-    /// Forgets a witness that is not open.
+    /// Deletes a witness that is not open, including its entry in the replica manifest.
     pub(super) async fn erase_witness(&self, vgroup: VgroupId) -> io::Result<()> {
         self.forget_witness(vgroup).await?;
         self.occupants.remove(log_of(vgroup))
     }
 
-    /// Forgets what a witness that is not open has heard.
+    /// Deletes the log and the state file of a witness that is not open.
     pub(super) async fn forget_witness(&self, vgroup: VgroupId) -> io::Result<()> {
         self.drop_log(log_of(vgroup)).await?;
         match self.marks.remove(&state_of(vgroup)) {
@@ -140,19 +141,19 @@ impl Node {
         }
     }
 
-    /// The witness of a vgroup on this dnode.
+    /// Returns this dnode's witness of a vgroup, if it has an open one.
     pub(super) fn witness(&self, vgroup: VgroupId) -> Option<Arc<Witness>> {
         self.witnesses.read().get(&vgroup).cloned()
     }
 
-    /// The last entry that the witness of a vgroup here has heard of.
+    /// Returns the index of the last entry in the log of this dnode's witness of a vgroup.
     #[cfg(test)]
     pub(crate) fn heard_by_witness(&self, vgroup: VgroupId) -> Option<u64> {
         self.witness(vgroup).and_then(|own| own.group.last()).map(|last| last.index)
     }
 
-    /// Has the logs of witnesses purged that are long or keep segments from being reused, and looks after what has
-    /// stopped or is suspect.
+    /// Runs the periodic maintenance of witnesses. Reopens those that have stopped, purges logs that are long or pin
+    /// WAL segments, and recovers witnesses that may have lost unsynced entries.
     pub(super) async fn tend_witnesses(&self, pinning: &BTreeMap<VgroupId, u64>) {
         let all: Vec<Arc<Witness>> = self.witnesses.read().values().cloned().collect();
         if all.iter().any(|own| !own.group.running()) {
@@ -173,7 +174,7 @@ impl Node {
         }
     }
 
-    /// Stops all witnesses; gives the ends of their logs.
+    /// Stops all witnesses and returns the last position of each log.
     pub(super) async fn stop_witnesses(&self) -> storage::files::boot::Lasts {
         let all = std::mem::take(&mut *self.witnesses.write());
         let mut lasts = storage::files::boot::Lasts::new();
@@ -184,7 +185,7 @@ impl Node {
         lasts
     }
 
-    /// What SHOW VNODES tells of witnesses.
+    /// Returns the SHOW VNODES rows of this dnode's witnesses.
     pub(super) fn witness_status(&self) -> Vec<VnodeStatus> {
         let status = |own: &Arc<Witness>| VnodeStatus {
             dnode: self.dnode(),

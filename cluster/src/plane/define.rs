@@ -1,4 +1,4 @@
-//! DDL: a step of the catalog, and what vgroups have to do with it.
+//! Executes DDL: applies a change to the catalog, and then does the related work in the vgroups.
 
 use std::time::Duration;
 
@@ -16,15 +16,16 @@ use crate::raft::group::Lost;
 use crate::raft::types::{Answer, encode};
 
 impl Plane {
-    /// One step, with all that belongs to it: a database has leaders when this returns (or is `NotReady`), a normal or plain table its
-    /// one series, and what is dropped is gone from the vgroups.
+    /// Applies a catalog change together with its effects on the vgroups. On return, a new database has leaders or is
+    /// reported as `NotReady`, a new normal or plain table has its series, and the tables of a dropped relation are
+    /// removed.
     pub(super) async fn define_all(&self, change: CatalogChange) -> Result<Defined> {
         match &change {
             CatalogChange::CreateDatabase { name, options, .. } => {
                 self.node.has_space_for_vnodes(options.vgroups)?;
                 let defined = self.define_one(change.clone()).await?;
                 match self.wait_for_leaders(name).await {
-                    // The database exists: an error would tell the client that the statement had no effect.
+                    // The database exists, and an error would tell the client that the statement had no effect.
                     Err(error) if defined == Defined::Done => Ok(Defined::NotReady(error.to_string())),
                     led => led.map(|()| defined),
                 }
@@ -62,7 +63,7 @@ impl Plane {
         }
     }
 
-    /// Replicates one step and waits until this dnode's catalog has it.
+    /// Commits one catalog change through the mnode leader, and waits until the local catalog has it.
     pub(super) async fn define_one(&self, change: CatalogChange) -> Result<Defined> {
         crate::catalog::presets::check_level(&self.node.catalog(), &change)?;
         let deadline = self.deadline();
@@ -106,12 +107,12 @@ impl Plane {
         }
     }
 
-    /// Refuses a relation or view whose name a child table has: the child would not be found any more.
+    /// Rejects a new relation or view that has the name of a child table, because it would hide that table.
     async fn shadowed(&self, id: DatabaseId, name: &str) -> Result<()> {
         let catalog = self.node.catalog();
         let own = database(&catalog, id)?;
         if own.relations.contains_key(name) || own.views.contains_key(name) {
-            // The mnode says what of it, and knows IF NOT EXISTS.
+            // Leave this case to the mnode group, which also handles IF NOT EXISTS.
             return Ok(());
         }
         match self.look_up(id, &[name.to_owned()], None).await?.pop() {
@@ -120,7 +121,7 @@ impl Plane {
         }
     }
 
-    /// The one series of a new normal or plain table. If its vgroup refuses the name, the relation goes again.
+    /// Creates the single series of a new normal or plain table. If that fails, drops the relation again.
     async fn make_series(&self, database: DatabaseId, suid: Suid, name: &str) -> Result<()> {
         let tables = vec![NewTable { name: name.to_owned(), tags: Vec::new() }];
         let change = Change::CreateTables { suid, tables, if_not_exists: true };
@@ -140,8 +141,8 @@ impl Plane {
         }
     }
 
-    /// Drops all tables of a relation that the catalog has no more. What cannot be reached now is dropped when the
-    /// vgroup's leader next compares itself with the catalog.
+    /// Drops the tables of a relation that is no longer in the catalog. A vgroup that is unreachable now drops them
+    /// later, in its leader's orphan cleanup.
     async fn drop_series(&self, owner: Option<DatabaseId>, suid: Suid) {
         let Some(database) = owner else { return };
         let batch = WriteBatch { database, changes: vec![Change::DropRelation { suid }] };
@@ -154,8 +155,8 @@ impl Plane {
         }
     }
 
-    /// Returns when every vgroup of a database has a leader that can be reached. Each vgroup gets the full wait, because
-    /// a dnode opens its vnodes one after the other.
+    /// Waits until every vgroup of a database has a reachable leader. Each vgroup gets the full timeout, because a
+    /// dnode opens its vnodes one at a time.
     pub(crate) async fn wait_for_leaders(&self, name: &str) -> Result<()> {
         let catalog = self.node.catalog();
         let Some(database) = catalog.database(name) else { return Ok(()) };
@@ -187,12 +188,12 @@ fn unknown(why: &str) -> Error {
         .with_hint("Look at the catalog before trying again")
 }
 
-/// One entry of the mnode group's log.
+/// Encodes a catalog change as an entry for the mnode group's log.
 pub(crate) fn proposal(change: CatalogChange, stamp_ms: i64) -> bytes::Bytes {
     encode(&Proposal { change, stamp_ms })
 }
 
-/// What the mnode group answered.
+/// Extracts the result of a catalog change from the mnode group's response.
 pub(crate) fn defined(answer: Answer) -> Result<Defined> {
     match answer {
         Answer::Defined(defined) => defined.map_err(Error::from),

@@ -1,4 +1,4 @@
-//! Statements that destroy data leave two traces: a line in the server's log, and a restore point in the log of archived DDL.
+//! Records statements that destroy data. Each gets a line in the server log, and a restore point in SHOW ARCHIVED DDL.
 
 use std::time::Duration;
 
@@ -10,24 +10,26 @@ use model::{Catalog, DatabaseId, TimeRange, level};
 
 use super::Plane;
 
-/// The most tables that are named in one statement.
+/// The maximum number of table names that are listed for one statement.
 const NAMES_MAX: usize = 20;
 
-/// Restore points are whole milliseconds. This pause puts earlier writes and the statement into different ones.
+/// A pause that puts the statement into a later millisecond than earlier writes, because restore points are whole
+/// milliseconds.
 const PAUSE: Duration = Duration::from_millis(2);
 
 /// A statement that destroys data.
 pub(super) struct Destructive {
     database: DatabaseId,
     statement: String,
-    /// The catalog does not change, so the archive hears of it only as an erasure.
+    /// Whether the statement leaves the catalog unchanged, so that it must be recorded in the WAL archive separately.
     is_erasure: bool,
-    /// Its time in the other cluster of a pair, if it comes from there.
+    /// The time at which the statement ran in the partner cluster, if it was replicated from there.
     origin_ms: Option<i64>,
 }
 
 impl Destructive {
-    /// Recognizes a step of DDL that drops something, by the catalog before it.
+    /// Returns the destructive statement for a DDL change that drops something. `catalog` must be from before the
+    /// change.
     pub(super) fn of_definition(catalog: &Catalog, change: &CatalogChange) -> Option<Self> {
         let (database, statement) = match change {
             CatalogChange::DropDatabase { database } => (*database, "DROP DATABASE".to_owned()),
@@ -51,7 +53,7 @@ impl Destructive {
         Some(Self { database, statement, is_erasure: false, origin_ms: None })
     }
 
-    /// Recognizes a write that drops child tables, or deletes all rows of tables.
+    /// Returns the destructive statement for a write that drops child tables or deletes all rows of tables.
     pub(super) fn of_write(catalog: &Catalog, database: DatabaseId, change: &Change) -> Option<Self> {
         let (verb, names) = match change {
             Change::DropTables { names, .. } => ("DROP TABLE", names.as_slice()),
@@ -70,7 +72,7 @@ impl Destructive {
 }
 
 impl Plane {
-    /// Leaves the traces of a change that the other cluster of a pair has made at `origin_ms`, if it destroys data.
+    /// Records a change that the partner cluster made at `origin_ms`, if it destroys data.
     pub(crate) async fn announce_arrival(&self, database: DatabaseId, change: &Change, origin_ms: i64) {
         let catalog = self.node.catalog();
         if let Some(destructive) = Destructive::of_write(&catalog, database, change) {
@@ -78,7 +80,8 @@ impl Plane {
         }
     }
 
-    /// Leaves the traces of a statement that is about to run. Never fails: the statement does not depend on them.
+    /// Logs a destructive statement that is about to run, and records its restore point. Never fails, because the
+    /// statement does not depend on this.
     pub(super) async fn announce(&self, catalog: &Catalog, destructive: Destructive) {
         let Destructive { database, statement, is_erasure, origin_ms } = destructive;
         let Some(name) = catalog.database_by_id(database).map(|of| of.name.as_str()) else { return };

@@ -1,5 +1,8 @@
-//! Who leads a vgroup that has no replica on this dnode. Nobody tells it: it remembers whom it asked last, and asks the others
-//! while that one is slow. A dnode that has vanished without a word would else be waited for until it counts as silent.
+//! Finds and caches the leaders of vgroups that have no replica on this dnode.
+//!
+//! No Raft messages tell this dnode about those leaders. It remembers the dnode that it contacted last, and probes the
+//! other replicas while that one is slow. Otherwise a request to a dnode that has vanished would wait until it is
+//! detected as unreachable.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,21 +17,23 @@ use super::{LOOK_AFTER_LEADER, Plane};
 use crate::peers::{Request, Response};
 use crate::raft::types::Member;
 
-/// How long an answer takes before the other replicas are asked whether they lead, and between two such rounds.
+/// How long a response may take before the other replicas are probed for leadership. This is also the interval between
+/// probes.
 const ASK_AROUND: Duration = Duration::from_millis(200);
 
-/// What is known of the leader of one vgroup.
+/// The cached information about the leader of one vgroup.
 #[derive(Default)]
 struct Known {
-    /// Who was asked last: whoever is refused goes on to the next, so in the end the leader.
+    /// The dnode that was contacted last. A rejected request moves on to the next dnode, so this ends up being the
+    /// leader.
     asked: Option<DnodeId>,
-    /// Who has last proved that it leads, and when it was asked to.
+    /// The dnode that last confirmed its leadership, and the time at which it was probed.
     proved: Option<(DnodeId, Instant)>,
-    /// When the last round began: all who wait share one.
+    /// The start of the last round of probes, which all waiting requests share.
     round: Option<Instant>,
 }
 
-/// What is known of the leaders of vgroups.
+/// A cache of the likely leader of each vgroup that has no replica on this dnode.
 #[derive(Default)]
 pub(crate) struct Leaders(Mutex<BTreeMap<VgroupId, Known>>);
 
@@ -42,7 +47,7 @@ impl Plane {
         work(all.entry(vgroup).or_default())
     }
 
-    /// Which of the `dnodes` of a vgroup to ask, after so many were `tried`.
+    /// Chooses which of a vgroup's `dnodes` to contact, after `tried` earlier attempts.
     pub(super) fn guess(&self, vgroup: VgroupId, dnodes: &[DnodeId], tried: usize) -> Option<DnodeId> {
         let in_turn = *dnodes.get(tried % dnodes.len().max(1))?;
         self.known(vgroup, |known| {
@@ -53,7 +58,8 @@ impl Plane {
         })
     }
 
-    /// Returns when another dnode than `asked` has proved since the call that it leads a vgroup which has no replica here.
+    /// Waits until a dnode other than `asked` confirms, after this call, that it leads a vgroup without a local
+    /// replica.
     pub(super) async fn led_by_another(&self, vgroup: VgroupId, asked: &Member) {
         let begun = Instant::now();
         tokio::time::sleep(ASK_AROUND).await;
@@ -79,7 +85,7 @@ impl Plane {
         }
     }
 
-    /// Notes it if `member` leads a vgroup.
+    /// Asks `member` to confirm that it leads a vgroup, and caches a positive result.
     async fn prove(&self, vgroup: VgroupId, member: Member) {
         let asked = Instant::now();
         if let Ok(Response::Index(_)) = self.node.world.network.call(&member.endpoint, Request::Barrier(vgroup)).await {

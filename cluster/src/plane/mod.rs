@@ -1,8 +1,8 @@
-//! The data plane: how sessions of this dnode reach the whole cluster.
+//! The data plane, through which the sessions of this dnode reach the whole cluster.
 //!
-//! `define.rs` is DDL, `restore.rs` gives replicas up, `write.rs` writes (cut by `share.rs`), `read.rs` looks up and scans. Each finds the leader of
-//! the group in question, here or elsewhere, and asks again when the leadership has moved; `leaders.rs` where no replica
-//! here knows it. `near.rs` reads other replicas.
+//! It carries out DDL, writes, name lookups, scans and administrative commands. Each request goes to the leader of the
+//! group concerned, on this dnode or another, and is retried if the leadership has moved. Follower reads may go to
+//! other replicas.
 
 pub(crate) mod define;
 mod destructive;
@@ -38,24 +38,24 @@ use destructive::Destructive;
 pub(crate) use leaders::Leaders;
 pub(crate) use near::Marks;
 
-/// Between two looks for a leader.
+/// The delay between two attempts to find a leader.
 const LOOK_AGAIN: Duration = Duration::from_millis(10);
 
-/// Between two looks whether the dnode that was asked still leads.
+/// The interval at which a pending request checks whether its recipient is still the leader.
 const LOOK_AFTER_LEADER: Duration = Duration::from_millis(50);
 
-/// The data plane of one dnode.
+/// The implementation of [`DataPlane`] for one dnode.
 pub(crate) struct Plane {
     pub(crate) node: Arc<Node>,
 }
 
 impl Plane {
-    /// When to give up waiting for a leader.
+    /// Returns the time at which a request that starts now stops waiting for a leader.
     fn deadline(&self) -> Instant {
         self.node.deadline()
     }
 
-    /// Fails once the dnode is going down.
+    /// Fails if this dnode is shutting down or was dropped from the cluster.
     pub(crate) fn running(&self) -> Result<()> {
         if self.node.stopping.load(Ordering::Acquire) {
             fail!(AdminShutdown, "the server is shutting down");
@@ -66,13 +66,14 @@ impl Plane {
         }
     }
 
-    /// Fails if a vgroup is no longer there: nobody will ever lead it.
+    /// Fails if a vgroup is no longer in the catalog, because it will then never have a leader.
     pub(crate) fn present(&self, vgroup: VgroupId) -> Result<()> {
         let there = vgroup == VgroupId::MNODE || self.node.catalog().vgroups.contains_key(&vgroup);
         if there { Ok(()) } else { Err(gone(vgroup)) }
     }
 
-    /// 57P03, saying who is missing.
+    /// Returns the 57P03 error for a group without a leader. Probes its replicas, so that the message can name the
+    /// unreachable dnodes.
     pub(crate) async fn no_leader(&self, group: VgroupId) -> Error {
         if let Some(fault) = self.node.broken(group) {
             let error = error!(CannotConnectNow, "vgroup {} is not open on this dnode", group.0);
@@ -107,7 +108,8 @@ impl Plane {
         error.with_detail(format!("Its replicas are on {}", list(&dnodes))).with_hint(hint)
     }
 
-    /// Where the leader of a vgroup is: its own replica's word, or a guess among the catalog's replicas elsewhere.
+    /// Returns the leader of a vgroup as the local replica knows it. Otherwise guesses one of the replicas on other
+    /// dnodes, given the number of attempts so far (`tried`).
     fn leader_of(&self, vgroup: VgroupId, tried: usize) -> Option<Member> {
         if let Some(leader) = self.node.replica(vgroup).and_then(|replica| replica.group.leader()) {
             return Some(leader);
@@ -119,8 +121,8 @@ impl Plane {
         (dnode != self.node.dnode()).then_some(Member { dnode, endpoint })
     }
 
-    /// Waits for an answer of `member`, but not longer than it leads the vgroup to the knowledge of the replica here, or of
-    /// the others: a leader that hangs is replaced long before its silence is noticed.
+    /// Awaits a response from `member`, but gives up once another dnode is known to lead the vgroup. A leader that
+    /// hangs is replaced long before it is detected as unreachable.
     async fn while_leading<T>(
         &self,
         vgroup: VgroupId,
@@ -150,8 +152,8 @@ impl Plane {
         }
     }
 
-    /// Asks the leader of a vgroup that is not here, until `deadline`. The answer is never `NotLeader`; an error says
-    /// that nothing was asked of a leader. For requests that may be repeated.
+    /// Sends an idempotent request to the leader of a vgroup on another dnode, and retries until `deadline`. Never
+    /// returns `NotLeader`. Fails if the leader rejects the request or no leader is reached.
     async fn ask(&self, vgroup: VgroupId, request: &Request, deadline: Instant) -> Result<Response> {
         for tried in 0.. {
             if let Some(member) = self.leader_of(vgroup, tried) {
@@ -173,7 +175,8 @@ impl Plane {
         Err(self.no_leader(vgroup).await)
     }
 
-    /// Every replica is asked for the whole work: a follower of the released version does not pass TRIM on to its leader.
+    /// Runs FLUSH or TRIM on every replica of a database. Each is asked directly, because a follower of the released
+    /// version does not forward TRIM to its leader.
     async fn maintain(&self, id: DatabaseId, work: Maintenance) -> Result<Reply> {
         let catalog = self.node.catalog();
         let database = database(&catalog, id)?;
@@ -185,7 +188,7 @@ impl Plane {
         Ok(Reply::Done)
     }
 
-    /// COMPACT DATABASE, one vnode after the other. Dropping the future ends it.
+    /// Runs COMPACT DATABASE, one vnode at a time. Dropping the future stops it.
     async fn compact(&self, id: DatabaseId, range: model::TimeRange) -> Result<Reply> {
         let catalog = self.node.catalog();
         let database = database(&catalog, id)?;
@@ -199,7 +202,7 @@ impl Plane {
         for vgroup in &database.vgroups {
             vnodes.extend(catalog.vgroups[vgroup].vnodes().map(|replica| (*vgroup, replica.dnode)));
         }
-        // In the list at once, though their turn comes later.
+        // Register the local vnodes now, so that SHOW COMPACTS lists them before their turn comes.
         let mut held = Vec::new();
         for (vgroup, _) in vnodes.iter().filter(|(_, dnode)| *dnode == own) {
             held.push(self.node.compacts.hold((number, *vgroup), id, range, now)?);
@@ -225,8 +228,8 @@ impl Plane {
         self.node.kill_compact(id, &dnodes).await.map(|()| Reply::Done)
     }
 
-    /// BALANCE VGROUP LEADER: has those lead that lead least, one vgroup after the other. Of one database, what a dnode leads of
-    /// others does not count.
+    /// Runs BALANCE VGROUP LEADER: transfers the leadership of each vgroup in turn to the dnode that leads the fewest.
+    /// With `only`, considers just the vgroups of that database.
     async fn balance_leaders(&self, only: Option<DatabaseId>) -> Result<Reply> {
         let catalog = self.node.catalog();
         let status = self.node.cluster_status().await;
@@ -277,7 +280,7 @@ impl Plane {
     }
 }
 
-/// The database of this id, or 3D000.
+/// Returns the database with this id. Fails with 3D000 if it does not exist.
 fn database(catalog: &Catalog, id: DatabaseId) -> Result<&Arc<Database>> {
     catalog.database_by_id(id).ok_or_else(|| error!(InvalidCatalogName, "database {id} does not exist"))
 }
@@ -323,11 +326,11 @@ impl DataPlane for Plane {
         }
         for change in &batch.changes {
             if let Some(destructive) = Destructive::of_write(&catalog, database, change) {
-                // In a box: all writes come by here, and few destroy anything.
+                // Box this future, because every write passes through here and few are destructive.
                 Box::pin(self.announce(&catalog, destructive)).await;
             }
         }
-        // An empty write is how a session waits for those before it.
+        // A session sends an empty write to wait for its earlier writes, so that waits too.
         let waits = |Outcome { shares }: &Outcome| shares.is_empty() || shares.iter().any(|share| share.result.is_ok());
         let mut outcome = self.node.once_stored(database, self.write_all(batch), waits).await?;
         if let Some(guard) = &guard {

@@ -1,9 +1,13 @@
-//! Reads that may lack what was acknowledged lately (`max_staleness`): the nearest replica answers them that has all the rest.
+//! Follower reads: queries with `max_staleness` may miss recent writes, and are served by the nearest replica that has
+//! all older ones.
 //!
-//! Now and then the leader of a vgroup is asked for a [`Mark`]: an index that no acknowledged entry was beyond when the question
-//! was sent. A replica that has applied it lacks nothing older than the question. Only this dnode's clock measures how old that is,
-//! and what a replica thinks of itself counts for nothing: cut off or deposed, it is read until the marks are too old.
-//! Start reading at [`Near::nearest`].
+//! The leader of a vgroup is periodically asked for a read index ([`Mark`]), which covers every entry that was
+//! acknowledged when the request was sent. A replica that has applied this index has every write older than the
+//! request.
+//!
+//! Only this dnode's clock measures the age of a read index, and a replica's own view of its role is ignored. A
+//! partitioned or deposed replica is therefore read until the read indexes are too old. Start reading at
+//! [`Near::nearest`].
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -24,13 +28,16 @@ use super::Plane;
 use crate::Node;
 use crate::peers::{FoundTable, Mark, Reached, Request, Response};
 
-/// A mark that is older is renewed beside the next read, however stale that may be: it also tells who keeps up.
+/// A read index older than this is refreshed in the background of the next read, whatever staleness that allows. The
+/// refresh also shows which replicas are keeping up.
 const RENEW_AFTER: Duration = Duration::from_secs(1);
 
-/// Marks that are kept of a vgroup. The oldest that will do is used: a replica has most likely reached it.
+/// The number of read indexes kept per vgroup. The oldest acceptable one is used, because a replica has most likely
+/// applied it.
 const MARKS_MAX: usize = 16;
 
-/// A time by both clocks of this machine: the one stands still while it is suspended, the other can be set back.
+/// A reading of both clocks of this machine. The monotonic clock stops while the machine is suspended, and the wall
+/// clock can be set back.
 #[derive(Clone, Copy, Debug)]
 struct Moment {
     even: Instant,
@@ -48,14 +55,14 @@ impl Moment {
     }
 }
 
-/// What the leaders of one vgroup have said.
+/// The recent read indexes of one vgroup.
 #[derive(Default)]
 struct Said {
-    /// When each index was asked for, the oldest first.
+    /// The read indexes with the time at which each was requested, oldest first.
     indices: VecDeque<(Moment, u64)>,
-    /// Who keeps up by the newest mark, and has failed no read since.
+    /// The replicas that were keeping up at the newest read index and have not failed a read since.
     replicas: Vec<u64>,
-    /// A question is under way that no read waits for.
+    /// Whether a background refresh is in progress.
     renewing: bool,
 }
 
@@ -71,29 +78,29 @@ impl Said {
         self.replicas = mark.replicas;
     }
 
-    /// The least that will do `now`, if any is young enough.
+    /// Returns the lowest read index that is at most `staleness` old at `now`, if there is one.
     fn mark(&self, now: Moment, staleness: Duration) -> Option<Mark> {
         let (_, index) = self.indices.iter().find(|(asked, _)| now.since(*asked) <= staleness)?;
         Some(Mark { index: *index, replicas: self.replicas.clone() })
     }
 
-    /// Whether the caller is to ask for another mark.
+    /// Returns whether the caller should start a background refresh, and if so marks it as in progress.
     fn renews(&mut self, now: Moment, staleness: Duration) -> bool {
         let old = self.indices.back().is_some_and(|(asked, _)| now.since(*asked) > RENEW_AFTER.min(staleness / 2));
         old && !std::mem::replace(&mut self.renewing, true)
     }
 }
 
-/// The marks that the sessions of a dnode share.
+/// The cache of read indexes for follower reads, shared by all sessions of a dnode.
 #[derive(Default)]
 pub(crate) struct Marks {
     said: Mutex<BTreeMap<VgroupId, Said>>,
-    /// Scans that were answered by one.
+    /// The number of scans that were served as follower reads.
     scans: AtomicU64,
 }
 
 impl Marks {
-    /// Scans of this dnode's sessions that a near replica has answered.
+    /// Returns the number of scans by this dnode's sessions that were served as follower reads.
     pub(crate) fn scans(&self) -> u64 {
         self.scans.load(Ordering::Relaxed)
     }
@@ -104,7 +111,7 @@ impl Marks {
 }
 
 impl Plane {
-    /// Asks the leader of a vgroup for a mark, and keeps it.
+    /// Requests a read index from the leader of a vgroup, and caches it.
     async fn new_mark(&self, vgroup: VgroupId) -> Result<Mark> {
         let asked = Moment::now(&self.node);
         let mark = match self.ask(vgroup, &Request::Mark(vgroup), self.deadline()).await? {
@@ -121,7 +128,7 @@ impl Plane {
     }
 }
 
-/// The data plane for queries that put up with some staleness.
+/// A data plane that serves lookups and scans as follower reads, for queries that tolerate some staleness.
 pub(super) struct Near {
     plane: Plane,
     staleness: Duration,
@@ -129,11 +136,13 @@ pub(super) struct Near {
 }
 
 impl Near {
+    /// Creates a data plane whose reads may be up to `staleness` out of date.
     pub(super) fn new(node: Arc<Node>, staleness: Duration) -> Self {
         Self { plane: Plane { node }, staleness, answered: Mutex::default() }
     }
 
-    /// The replicas that may answer, the nearest first, with what they must have applied. Without any the leader is to be asked.
+    /// Returns the replicas that may serve a read, nearest first, each with the index that it must have applied. If
+    /// there are none, the read goes to the leader.
     async fn nearest(&self, vgroup: VgroupId) -> Result<Vec<(Place, Reached)>> {
         let mut places = around(&self.plane.catalog(), vgroup, self.plane.node.dnode());
         if places.is_empty() {
@@ -144,7 +153,8 @@ impl Near {
         Ok(places.into_iter().map(|place| (place, Reached { replica: place.id, index: mark.index })).collect())
     }
 
-    /// A mark that is young enough. One that is asked for now is, however long that takes: the read has begun before.
+    /// Returns a read index that is recent enough. One that is requested now always is, however long that takes,
+    /// because the read started earlier.
     async fn mark(&self, vgroup: VgroupId) -> Result<Mark> {
         let node = &self.plane.node;
         let now = Moment::now(node);
@@ -165,7 +175,7 @@ impl Near {
         Ok(mark)
     }
 
-    /// A replica has failed a read: no other waits for it before the next mark.
+    /// Excludes a replica that failed a read until the next read index, so that other reads do not wait for it.
     fn pass_over(&self, vgroup: VgroupId, place: Place) {
         self.plane.node.read_marks.change(vgroup, |said| said.replicas.retain(|replica| *replica != place.id));
     }
@@ -174,7 +184,7 @@ impl Near {
         Some(self.plane.catalog().dnodes.get(&place.dnode)?.endpoint.clone())
     }
 
-    /// What the nearest replica of a vgroup knows of these names.
+    /// Looks up table names in the nearest replica of a vgroup, and falls back to the leader.
     pub(super) async fn look_up_in(&self, vgroup: VgroupId, names: Vec<String>) -> Result<Vec<Option<FoundTable>>> {
         for (place, reached) in self.nearest(vgroup).await? {
             let Some(endpoint) = self.endpoint(place) else { continue };
@@ -188,7 +198,8 @@ impl Near {
     }
 }
 
-/// The replicas with rows that are on dnode `own` or in its zone, in that order. None of a vgroup that has but one.
+/// Returns the vgroup's vnodes on dnode `own` and in its zone, in that order. Returns none if the vgroup has only one
+/// vnode.
 fn around(catalog: &Catalog, vgroup: VgroupId, own: DnodeId) -> Vec<Place> {
     let several = catalog.vgroups.get(&vgroup).filter(|vgroup| vgroup.vnodes().count() > 1);
     let Some(vgroup) = several.filter(|_| catalog.level >= level::NEAR_READS) else { return Vec::new() };
@@ -205,7 +216,7 @@ impl DataPlane for Near {
     async fn lookup(&self, database: DatabaseId, names: &[String]) -> Result<Vec<Option<Table>>> {
         self.plane.running()?;
         let found = self.plane.look_up(database, names, Some(self)).await?;
-        // That a table does not exist is an error, which the leader alone may cause.
+        // A missing table causes an error, so only the leader may decide that it does not exist.
         if found.iter().all(Option::is_some) { Ok(found) } else { self.plane.lookup(database, names).await }
     }
 
@@ -214,7 +225,7 @@ impl DataPlane for Near {
         let node = &self.plane.node;
         for (place, reached) in self.nearest(vgroup).await? {
             let Some(endpoint) = self.endpoint(place) else { continue };
-            // What is wrong with the request itself the leader says too.
+            // Ignore errors. If the request itself is invalid, the leader reports that too.
             if let Ok(Ok(rows)) = node.world.network.scan(&endpoint, vgroup, Some(reached), request.clone()).await {
                 node.read_marks.scans.fetch_add(1, Ordering::Relaxed);
                 self.answered.lock().insert(vgroup, place.dnode);

@@ -1,4 +1,4 @@
-//! Looking up names and scanning vgroups.
+//! Looks up table names and scans vgroups, on the leader of each vgroup.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use crate::raft::group::Lost;
 use crate::vgroup::replica::NotWritten;
 
 impl Plane {
-    /// Asks the leaders, or the replicas that are `near`.
+    /// Resolves table names in a database. Asks the vgroup leaders, or uses follower reads if `near` is given.
     pub(super) async fn look_up(
         &self,
         id: DatabaseId,
@@ -27,7 +27,7 @@ impl Plane {
         let mut catalog = self.node.catalog();
         loop {
             match self.look_up_by(catalog, id, names, near).await {
-                // Of a vgroup that was split meanwhile.
+                // A vgroup was split during the lookup, so retry with a fresh catalog.
                 Err(error) if error.state() == SqlState::SerializationFailure => catalog = self.catch_up().await?,
                 answer => return answer,
             }
@@ -70,7 +70,7 @@ impl Plane {
         Ok(answer)
     }
 
-    /// What the leader of a vgroup knows of these names.
+    /// Looks up table names on the leader of a vgroup.
     pub(super) async fn look_up_in(&self, vgroup: VgroupId, names: Vec<String>) -> Result<Vec<Option<FoundTable>>> {
         let deadline = self.deadline();
         loop {
@@ -96,8 +96,10 @@ impl Plane {
         }
     }
 
-    /// After a replica here could not answer: waits a little, or gives up. One that has stopped may have moved away, or is
-    /// opened again soon, or others lead; only if nobody else could does its word count.
+    /// Handles a read that the local replica could not serve: waits briefly before a retry, or fails at the deadline.
+    ///
+    /// A stopped replica may have moved, may be reopened soon, or may have been replaced as leader. It causes an
+    /// immediate error only if it is the only replica.
     pub(super) async fn not_here(&self, vgroup: VgroupId, lost: &Lost, deadline: Instant) -> Result<()> {
         if let Lost::Stopped(why) = lost
             && self.node.replica(vgroup).is_some_and(|replica| replica.group.alone())
@@ -117,6 +119,8 @@ impl Plane {
         Ok(())
     }
 
+    /// Scans a vgroup on its leader, which may be on this dnode or another. Retries until a leader responds or the
+    /// deadline passes.
     pub(super) async fn scan_one(&self, vgroup: VgroupId, request: ScanRequest) -> Result<RowStream> {
         let deadline = self.deadline();
         for tried in 0.. {
@@ -153,7 +157,7 @@ impl Plane {
         Err(self.no_leader(vgroup).await)
     }
 
-    /// The catalog as of now: a read barrier of the mnode group.
+    /// Returns an up-to-date catalog, after a read barrier in the mnode group.
     pub(crate) async fn catch_up(&self) -> Result<Arc<Catalog>> {
         let deadline = self.deadline();
         loop {
@@ -189,7 +193,8 @@ fn relation(catalog: &Catalog, database: DatabaseId, suid: Suid) -> Option<&Arc<
     database.relations.get_by_suid(suid)
 }
 
-/// A table that a vgroup knows: a child, or the one series of a relation, which then has been renamed meanwhile.
+/// Converts a vgroup's lookup result into a table. It is a child table, or the single series of a relation that was
+/// renamed in the meantime.
 fn table(parent: &Arc<Relation>, name: &str, vgroup: VgroupId, found: FoundTable) -> Table {
     if parent.kind != model::schema::RelationKind::Super {
         return Table::Relation(parent.clone());

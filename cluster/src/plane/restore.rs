@@ -1,7 +1,7 @@
-//! RESTORE VGROUP … ACCEPT DATA LOSS: a vgroup goes on without replicas that never come back.
+//! Runs RESTORE VGROUP … ACCEPT DATA LOSS, which lets a vgroup continue without replicas that are lost for good.
 //!
-//! If a majority of them is there, they only wait for the others' word on what they may lack (`raft/parley.rs`), and need not any
-//! more. If not, the replica that has most goes on alone (`catalog/outlive.rs`).
+//! If a quorum remains, its replicas are only waiting for the others in a recovery election, and may now stop waiting.
+//! Otherwise the replica with the most recent log becomes the only voter, which is a forced quorum recovery.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -17,15 +17,17 @@ use crate::peers::{RaftCall, Request, Response};
 use crate::raft::end_of;
 use crate::raft::types::{LogId, Member, log_id};
 
-/// How long a dnode may take to say what it has.
+/// The timeout for a dnode to report the state of its replica.
 const ANSWER_MAX: Duration = Duration::from_secs(2);
 
-/// Why a vgroup is not restored, and what may be done.
+/// Returns the 55000 error that explains why a vgroup cannot be restored.
 fn refused(id: VgroupId, why: &str, hint: String) -> model::Error {
     error!(ObjectNotInPrerequisiteState, "vgroup {} is not restored: {why}", id.0).with_hint(hint)
 }
 
 impl Plane {
+    /// Runs RESTORE VGROUP … ACCEPT DATA LOSS. Fails if the vgroup has a working leader, or if a missing dnode is not
+    /// yet recorded as unreachable.
     pub(super) async fn restore(&self, id: VgroupId) -> Result<Defined> {
         let catalog = self.catch_up().await?;
         let Some(own) = catalog.vgroups.get(&id) else { return self.define_one(CatalogChange::AcceptLoss(id)).await };
@@ -39,7 +41,7 @@ impl Plane {
         let Some(absent) = missing(&catalog, own, |dnode| absent.contains(&dnode)) else {
             return self.define_one(CatalogChange::AcceptLoss(id)).await;
         };
-        // Seconds decide nothing here, and a dnode that only hangs may be back by then.
+        // Waiting a few seconds costs nothing here, and a dnode that is only hanging may be back by then.
         if let Some(early) = absent.iter().find(|dnode| !catalog.work.silent.contains_key(dnode)) {
             let why = format!("{} has been silent for a moment only", named(&catalog, *early));
             return Err(refused(
@@ -53,8 +55,8 @@ impl Plane {
         self.define_one(CatalogChange::Outlive { vgroup: id, replica }).await
     }
 
-    /// Has the cluster understand what is to be said next, if all dnodes that answer do. An older one that is given up is refused by name
-    /// when it returns.
+    /// Raises the feature level to the one that forced quorum recovery needs, if all reachable dnodes support it. An
+    /// unreachable dnode with an older version gets an explicit version error if it returns.
     async fn raise_level(&self, catalog: &Catalog) -> Result<()> {
         if catalog.level >= level::OUTLIVE {
             return Ok(());
@@ -68,7 +70,8 @@ impl Plane {
         }
     }
 
-    /// The replica whose log ends last: it has everything that was committed and is left anywhere.
+    /// Returns the reachable replica with the most recent log. It has every committed entry that survives on any
+    /// replica.
     async fn richest(
         &self,
         catalog: &Catalog,
@@ -86,7 +89,7 @@ impl Plane {
                 let hint = "See SHOW VNODES and the log of that dnode; stop it if its replica is to be given up too";
                 return Err(refused(own.id, &format!("{dnode} does not say what it has"), hint.to_owned()));
             };
-            // One that was to be made has nothing yet.
+            // A replica that was still being created has an empty log.
             best = best.max(end.map(|end| (end, replica.id)));
         }
         best.map(|(_, replica)| replica).ok_or_else(|| {
@@ -97,7 +100,7 @@ impl Plane {
         })
     }
 
-    /// Where the log of a replica ends; the outer `None` if it does not say.
+    /// Returns the id of the last entry in a replica's log. The outer `None` means that the replica did not respond.
     async fn end(&self, catalog: &Catalog, group: VgroupId, of: &Replica) -> Option<Option<LogId>> {
         if of.dnode == self.node.dnode() {
             let own = self.node.replica(group).filter(|own| own.group.replica == of.id)?;
@@ -111,7 +114,8 @@ impl Plane {
         }
     }
 
-    /// The dnode that leads a vgroup, if a majority still follows it: one that was cut off thinks that it leads too.
+    /// Returns the dnode that leads a vgroup, if it can confirm a quorum. A partitioned leader still believes that it
+    /// leads.
     async fn proven_leader(&self, catalog: &Catalog, vgroup: VgroupId, replicas: &[Replica]) -> Option<DnodeId> {
         let asked = replicas.iter().filter(|replica| !replica.is_witness()).map(|of| async move {
             if of.dnode == self.node.dnode() {

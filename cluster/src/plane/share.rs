@@ -1,4 +1,5 @@
-//! A write cut by vgroup: the share of each is steps, which [`crate::vgroup::part`] cuts into entries.
+//! Splits a write into one shard batch per vgroup. A shard batch is a list of steps, which [`crate::vgroup::part`] then
+//! splits into log entries.
 
 use model::catalog::{Catalog, Database, Vgroup};
 use model::command::{Chunk, Creation, Operation, Target};
@@ -9,7 +10,7 @@ use std::collections::BTreeMap;
 
 use crate::vgroup::part::{Part, Step};
 
-/// The steps of each vgroup, in the order of the statement.
+/// Splits a write by vgroup. Returns the steps of each vgroup in the order of the statement.
 pub(crate) fn split(catalog: &Catalog, batch: WriteBatch) -> Result<BTreeMap<VgroupId, Vec<Step>>> {
     let Some(database) = catalog.database_by_id(batch.database) else {
         fail!(InvalidCatalogName, "database {} does not exist", batch.database);
@@ -22,7 +23,7 @@ pub(crate) fn split(catalog: &Catalog, batch: WriteBatch) -> Result<BTreeMap<Vgr
     Ok(shares.steps)
 }
 
-/// The same for a part that was meant for the vgroup `old`: steps for those that have its hash range now.
+/// Splits an entry batch that was meant for the vgroup `old` among the vgroups that now cover its hash range.
 pub(crate) fn split_again(catalog: &Catalog, old: &Vgroup, part: &Part) -> Result<BTreeMap<VgroupId, Vec<Step>>> {
     let Some(database) = catalog.database_by_id(part.database) else {
         fail!(InvalidCatalogName, "database {} does not exist", part.database);
@@ -31,7 +32,7 @@ pub(crate) fn split_again(catalog: &Catalog, old: &Vgroup, part: &Part) -> Resul
     let now = database.vgroups.iter().map(|id| &catalog.vgroups[id]).filter(own);
     let ends = now.map(|vgroup| (vgroup.hash_end, vgroup.id)).collect();
     let mut shares = Shares { database, ends, steps: BTreeMap::new() };
-    // What has travelled has its own rows in its columns, and no others.
+    // Encode and decode the batch, so that its columns contain only its own rows.
     let part = Part::decode(&part.encode()).map_err(model::Error::internal)?;
     for step in part.steps {
         shares.add(change(step)?)?;
@@ -43,7 +44,7 @@ fn strings(names: Vec<Name>) -> Vec<String> {
     names.into_iter().map(String::from).collect()
 }
 
-/// What a step was made of.
+/// Converts a step back into the change that it was made from.
 fn change(step: Step) -> Result<Change> {
     let Step { operation, names, picked: _ } = step;
     Ok(match operation {
@@ -84,9 +85,10 @@ fn change(step: Step) -> Result<Change> {
     })
 }
 
+/// Collects the shard batches of one write by routing each change to the vgroups of its tables.
 struct Shares<'a> {
     database: &'a Database,
-    /// The last hash of each vgroup, ascending, as [`Catalog::vgroup_of`] looks it up.
+    /// The last hash of each vgroup in ascending order, for the same lookup as in [`Catalog::vgroup_of`].
     ends: Vec<(u32, VgroupId)>,
     steps: BTreeMap<VgroupId, Vec<Step>>,
 }
@@ -145,7 +147,8 @@ impl Shares<'_> {
         cut
     }
 
-    /// Whether a table of relation `suid` may be created under `name`: relations and views of the mnode come first.
+    /// Checks that a table of relation `suid` may be created as `name`. Relations and views in the catalog take
+    /// precedence.
     fn nameable(&self, suid: Suid, name: &str) -> Result<()> {
         let other = self
             .database
@@ -158,7 +161,7 @@ impl Shares<'_> {
         Ok(())
     }
 
-    /// Whether the relation keeps all its rows in one series, which comes and goes with it.
+    /// Returns whether the relation keeps all its rows in one series, which is created and dropped with it.
     fn single(&self, suid: Suid) -> bool {
         let relation = self.database.relations.get_by_suid(suid);
         relation.is_some_and(|relation| relation.kind != RelationKind::Super)
@@ -253,14 +256,14 @@ impl Shares<'_> {
     }
 }
 
-/// The rows of each vgroup, ascending: `vgroups[i]` is where `rows.tables[i]` lives. All share the columns; which rows of
-/// them are whose comes beside.
+/// Splits rows by vgroup, in ascending order of vgroup. `vgroups[i]` is the vgroup of `rows.tables[i]`. All resulting
+/// batches share the columns, so each comes with the positions of its own rows.
 fn cut_rows(rows: RowBatch, vgroups: &[VgroupId]) -> Result<Vec<(VgroupId, RowBatch, Vec<u32>)>> {
     let count = u32::try_from(rows.rows()).map_err(|_| model::Error::internal("a batch has more than 4 G rows"))?;
     let mut all = vgroups.to_vec();
     all.sort_unstable();
     all.dedup();
-    // Each table goes to one vgroup, its part of `all`, and gets a number there.
+    // Assign each table to the batch of its vgroup, and give it an index there.
     let mut tables: Vec<Vec<TableRef>> = all.iter().map(|_| Vec::with_capacity(rows.tables.len())).collect();
     let mut place_of = Vec::with_capacity(rows.tables.len());
     let RowBatch { suid, version, tables: named, ordinals, keys, columns } = rows;
@@ -297,7 +300,8 @@ mod tests {
     use crate::vgroup::part::cut;
     use crate::vgroup::part::tests::{rows, step};
 
-    /// A batch of these rows, `cut_rows` by the vgroup of each table, and its steps.
+    /// Splitting a batch by vgroup with `cut_rows` preserves its rows, also after splitting into entries and after
+    /// encoding.
     #[test]
     fn rows_that_are_picked_from_shared_columns_are_the_same_rows() {
         let whole = step(900, 7);

@@ -1,5 +1,6 @@
-//! Writing: each vgroup's share is cut into parts, stamped with (writer, seq), and asked of the leader until it is
-//! applied, refused, or nobody can know.
+//! Executes writes. Each vgroup's shard batch is split into entry batches, and each of those is identified by a writer
+//! id and a sequence number. It is sent to the leader until it is applied or rejected, or until its outcome can no
+//! longer be determined.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,16 +22,17 @@ use crate::vgroup::Replica;
 use crate::vgroup::part::{PART_BYTES_MAX, Part, Step, bytes_of, cut};
 use crate::vgroup::replica::{NotWritten, applied};
 
-/// How often a stale part is looked up again: each time a table must have been dropped at the wrong moment.
+/// The number of retries for an entry batch whose table lookup was stale. Each retry takes another concurrent drop of a
+/// table.
 const STALE_MAX: usize = 8;
 
-/// How long a write waits for the vgroup that is being split to come to its end.
+/// How long a write waits for a vgroup split to finish.
 const SPLIT_MAX: Duration = Duration::from_secs(60);
 
-/// What was proposed to a replica here.
+/// The result of proposing an entry batch to a local replica.
 type Proposed = Result<(Arc<Replica>, Pending), NotWritten>;
 
-/// Says that a vgroup takes no rows, until this is dropped.
+/// A guard that marks a vgroup as paused for a split while a write is waiting for it.
 struct Waiting<'a>(&'a Node, VgroupId);
 
 impl<'a> Waiting<'a> {
@@ -46,20 +48,23 @@ impl Drop for Waiting<'_> {
     }
 }
 
-/// What one attempt at a part came to.
+/// The outcome of one attempt to write an entry batch.
 enum Attempt {
     Applied(Applied),
-    /// Certainly not applied by this attempt.
+    /// This attempt was rejected and certainly not applied.
     Refused(Error),
-    /// Not proposed by this attempt, but another one may succeed.
+    /// This attempt did not reach a leader, but a retry may succeed.
     NotLed,
-    /// Perhaps applied.
+    /// This attempt may or may not have been applied.
     Unknown(String),
 }
 
 impl Plane {
+    /// Writes a batch to all vgroups concerned, concurrently and with backpressure. Returns the outcome for each
+    /// vgroup.
     pub(crate) async fn write_all(&self, batch: WriteBatch) -> Result<Outcome> {
-        // Whoever was admitted and waits for a split keeps others out.
+        // Wait for a split before reserving memory. A write that waits while it holds a reservation blocks other
+        // writes.
         let begun = Instant::now();
         while self.node.splitting.lock().values().any(|of| *of == batch.database) && begun.elapsed() < SPLIT_MAX {
             tokio::time::sleep(LOOK_AGAIN).await;
@@ -79,7 +84,8 @@ impl Plane {
             0 => None,
             bytes => Some(self.node.room(bytes, self.deadline()).await?),
         };
-        // Each is held no longer than by its own shares: whoever holds room here must not wait for room elsewhere.
+        // Release each reservation as soon as its own shard batches are done. A write must not hold memtable space here
+        // while it waits for space on another dnode.
         let here = async {
             let shares = self.write_shares(&catalog, database, here).await;
             drop(room);
@@ -120,7 +126,7 @@ impl Plane {
         let parts: Vec<Part> = cut(steps, PART_BYTES_MAX).into_iter().map(part).collect();
         let of = parts.len();
         let mut total = Effect::default();
-        // All parts stand in the log before the first answer is awaited, in order; what fails is repeated alone.
+        // Propose all entry batches in order before awaiting the first response. One that fails is retried on its own.
         let mut proposed = Vec::with_capacity(of);
         for part in parts {
             let first = self.propose_here(vgroup, &part).await;
@@ -143,13 +149,13 @@ impl Plane {
         Ok(total)
     }
 
-    /// The next (writer, seq); the leader adds its time.
+    /// Returns a stamp with the next writer id and sequence number. The leader adds the timestamp.
     fn stamp(&self) -> Stamp {
         let (writer, seq) = self.node.next_seq();
         Stamp { hlc: 0, origin: 0, writer, seq }
     }
 
-    /// Proposes a part to the replica here, if there is one and it leads.
+    /// Proposes an entry batch to the local replica, if there is one and it is the leader.
     async fn propose_here(&self, vgroup: VgroupId, part: &Part) -> Option<Proposed> {
         let replica = self.node.replica(vgroup)?;
         if let Some(error) = replica.broken() {
@@ -162,7 +168,8 @@ impl Plane {
         Some(proposed.map(|pending| (replica, pending)))
     }
 
-    /// Repeats a part until it is known what became of it, or until nobody can know in time.
+    /// Retries an entry batch until its outcome is known or the deadline passes. `first` is an attempt that was already
+    /// proposed.
     async fn finish(&self, own: &Vgroup, mut part: Part, first: Option<Proposed>) -> Result<Effect> {
         let vgroup = own.id;
         let deadline = self.deadline();
@@ -177,7 +184,7 @@ impl Plane {
             match attempt {
                 Attempt::Applied(Applied::Done(effect)) => return Ok(effect),
                 Attempt::Applied(Applied::Rejected(Rejection::Stale)) if stale < STALE_MAX => {
-                    // Rejected for good under its old number: a new number for a new lookup.
+                    // The rejection is final for this sequence number, so the retry needs a new one.
                     stale += 1;
                     part.stamp = self.stamp();
                     doubt = None;
@@ -209,8 +216,8 @@ impl Plane {
         }
     }
 
-    /// Writes a part that `old` has certainly not applied, and never will, because it is being split: to whoever has its hash
-    /// range then.
+    /// Waits for the split of `old` to end, and then writes an entry batch to the vgroups that cover its hash range.
+    /// `old` must have certainly not applied the batch, and never will.
     async fn redirect(&self, old: &Vgroup, part: Part) -> Result<Effect> {
         let waiting = Waiting::new(&self.node, old);
         let catalog = self.split_over(old.id, part.epoch).await?;
@@ -219,7 +226,7 @@ impl Plane {
         Outcome { shares: Box::pin(self.write_shares(&catalog, part.database, shares)).await }.total()
     }
 
-    /// The catalog when a vgroup is whole again after this epoch, or others are in its place.
+    /// Waits until the split of a vgroup in `epoch` has finished or was aborted, and returns the catalog.
     async fn split_over(&self, vgroup: VgroupId, epoch: u64) -> Result<Arc<Catalog>> {
         let deadline = Instant::now() + SPLIT_MAX;
         loop {
@@ -236,20 +243,21 @@ impl Plane {
         }
     }
 
-    /// What became of a part that `old` may have applied before it was split: those that were made of it remember.
+    /// Determines the outcome of an entry batch that `old` may have applied before it was split. The new vgroups
+    /// inherit its record of applied writes.
     async fn recall(&self, old: &Vgroup, part: Part, why: &str) -> Result<Effect> {
         let catalog = self.node.catalog();
         let heir = catalog.vgroups.values().find(|of| of.database == old.database && of.hash_begin == old.hash_begin);
         let Some(heir) = heir else { return Err(unknown(old.id, why)) };
         let nothing = Part { epoch: heir.epoch, steps: Vec::new(), ..part.clone() };
         match Box::pin(self.finish(heir, nothing, None)).await? {
-            // It is new there: nobody has applied it.
+            // The new vgroup has no record of the batch, so it was never applied.
             effect if effect == Effect::default() => self.redirect(old, part).await,
             effect => Ok(effect),
         }
     }
 
-    /// One attempt, here or at the leader elsewhere.
+    /// Makes one attempt to write an entry batch, on the local replica or on a remote leader.
     async fn attempt(&self, vgroup: VgroupId, part: &Part, tried: usize, deadline: Instant) -> Attempt {
         if let Some(proposed) = self.propose_here(vgroup, part).await {
             return pending(proposed, deadline).await;
@@ -264,7 +272,7 @@ impl Plane {
             Ok(Response::Written(Written::Refused(refusal))) => Attempt::Refused(refusal.into()),
             Ok(Response::Written(Written::Unknown(why))) => Attempt::Unknown(why),
             Ok(Response::NotLeader(_)) => Attempt::NotLed,
-            // It is going down, or not up yet: another one will lead.
+            // The dnode is shutting down or still starting, so another one will become the leader.
             Ok(Response::Failed(refusal)) if refusal.moves_on() || refusal.disowns() => Attempt::NotLed,
             Ok(Response::Failed(refusal)) => Attempt::Refused(refusal.into()),
             Ok(other) => Attempt::Unknown(format!("{} answered {other:?}", member.endpoint)),
@@ -274,7 +282,7 @@ impl Plane {
     }
 }
 
-/// Waits for what was proposed here.
+/// Waits for the outcome of a proposal to a local replica.
 async fn pending(proposed: Proposed, deadline: Instant) -> Attempt {
     match proposed {
         Ok((replica, pending)) => match replica.group.answer_to(pending, deadline).await {
@@ -295,7 +303,7 @@ fn add(total: &mut Effect, effect: Effect) {
     total.dropped += effect.dropped;
 }
 
-/// 40003: the client must look.
+/// Returns the 40003 error for a write whose outcome is unknown, which the client must check.
 fn unknown(vgroup: VgroupId, why: &str) -> Error {
     error!(StatementCompletionUnknown, "it is not known whether vgroup {} applied the write", vgroup.0)
         .with_detail(why.to_owned())

@@ -1,7 +1,10 @@
-//! The archive of one database's logs, as the leader of the mnode group directs it. In each round a moment is fixed, replicas store
-//! the entries up to it, a cut names them, the catalog hears of the cut, and then the vgroups, which may purge.
+//! Coordinates the WAL archive of one database from the leader of the mnode group.
 //!
-//! Whoever leads next goes on from the last cut. Where that cannot be done a new timeline begins, with a new base.
+//! Each round chooses a consistent point, lets replicas upload the entries up to it, and writes a segment that refers
+//! to them. It then records the segment in the catalog and notifies the vgroups, which may purge their logs.
+//!
+//! A new leader continues from the last segment. If that is impossible, it starts a new timeline with a new base
+//! backup.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,19 +27,20 @@ use crate::node::Node;
 use crate::node::splitter::BEGIN;
 use crate::peers::recovery::{Reach, Report, Task};
 
-/// Between two bases.
+/// The interval between two base backups, in milliseconds.
 pub(super) const BASE_MS: i64 = 86_400_000;
 
-/// Until a base that has failed is begun again.
+/// The delay before a failed base backup is retried.
 const BASE_AGAIN: Duration = Duration::from_secs(60);
 
-/// How long a statement waits for a base.
+/// How long a statement waits for a base backup.
 const BASE_WAIT: Duration = Duration::from_secs(5);
 
-/// The last cut that this process has seen, and of which timeline. Whoever holds it makes the next.
+/// The last segment that this process has seen, with its timeline. Only the holder of the lock around it writes the
+/// next segment.
 pub(super) type Last = Option<(u64, Cut)>;
 
-/// A base that was begun, and what its timeline had by then.
+/// A base backup that was started, with the state of its timeline at that time.
 pub(super) struct BaseBegun {
     transaction: u64,
     timeline: u64,
@@ -45,7 +49,8 @@ pub(super) struct BaseBegun {
 }
 
 impl BaseBegun {
-    /// Returns why this base has failed, while its archive has no other one and it is too early to try again.
+    /// Returns the error of this base backup if it failed, the archive has no other base backup, and it is too early to
+    /// retry.
     fn failure(&self, catalog: &Catalog, own: &Archiving) -> Option<Error> {
         let is_awaited = self.timeline == own.timeline && own.bases_ms.is_none() && self.at.elapsed() < BASE_AGAIN;
         let error = catalog.recovery.outcome(self.transaction).filter(|_| is_awaited)?.err()?;
@@ -53,22 +58,22 @@ impl BaseBegun {
     }
 }
 
-/// When a round makes a cut.
+/// The condition under which a round writes a segment.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum When {
     Pressed,
-    /// Somebody waits for it, if anything is new.
+    /// A caller is waiting, so write a segment if there are any changes.
     Asked,
     Written,
     Always,
 }
 
-/// Why a round has not come to its end.
+/// The reason why an archiving round did not complete.
 enum Setback {
     Failed(Error),
-    /// The catalog has got on: the next round may do.
+    /// The catalog has changed, so a new round may succeed.
     Again,
-    /// The timeline cannot go on, for this reason.
+    /// The timeline cannot be continued, for the given reason.
     Gap(String),
 }
 
@@ -79,6 +84,7 @@ impl From<Error> for Setback {
 }
 
 impl Node {
+    /// Archives a database periodically and takes its base backups, until archiving is turned off for it.
     pub(super) async fn keep_archiving(self: &Arc<Self>, database: DatabaseId) {
         self.await_own_options(database).await;
         let (mut made, mut based) = (None::<Instant>, None);
@@ -98,8 +104,8 @@ impl Node {
         }
     }
 
-    /// Keeps a database that was created with the cluster's archive out of that store until its CREATE DATABASE has either asked
-    /// for a cut or named another store.
+    /// Delays archiving a new database to the cluster's default object store, until its CREATE DATABASE has requested a
+    /// segment or chosen another object store.
     async fn await_own_options(&self, database: DatabaseId) {
         let is_decided = |catalog: &Catalog| {
             let own = catalog.recovery.archives.get(&database).zip(catalog.database_by_id(database));
@@ -109,11 +115,13 @@ impl Node {
         let _ = timeout(BASE_WAIT, self.catalog_when(is_decided)).await;
     }
 
-    /// Makes a cut that has all which was acknowledged before the call.
+    /// Writes a segment that contains every write acknowledged before the call.
     pub(super) async fn cut_now(self: &Arc<Self>, database: DatabaseId) -> Result<()> {
         self.archive_log(database, When::Always).await
     }
 
+    /// Runs archiving rounds for a database until one completes or fails. `when` decides whether a segment is written.
+    /// If the timeline cannot be continued, records a gap and starts a new one.
     pub(super) async fn archive_log(self: &Arc<Self>, database: DatabaseId, when: When) -> Result<()> {
         let last = Arc::clone(self.recovery.archivers.lock().entry(database).or_default());
         let mut last = last.lock().await;
@@ -125,7 +133,7 @@ impl Node {
             match round.run(&mut last, when).await {
                 Ok(()) => return Ok(()),
                 Err(Setback::Again) => {}
-                // A vgroup was split meanwhile.
+                // A vgroup was split during the round.
                 Err(Setback::Failed(error)) if error.state() == SqlState::SerializationFailure => {}
                 Err(Setback::Gap(reason)) => {
                     self.refuse_older_copy(database, own, &reason).await?;
@@ -140,11 +148,11 @@ impl Node {
         }
     }
 
-    /// Begins a base if one is due. `last` is the one before.
+    /// Starts a base backup if one is due. `last` tracks the previous attempt.
     pub(super) async fn begin_base(self: &Arc<Self>, database: DatabaseId, last: &mut Option<BaseBegun>) {
         let (catalog, now_ms) = (self.catalog(), self.time_ms());
         let Some(own) = catalog.recovery.archives.get(&database) else { return };
-        // Of a remote log there are many more cuts to replay.
+        // A remote WAL has many more segments to replay, so it needs base backups more often.
         let remote = catalog.remote_logs.contains_key(&database);
         let is_long =
             |ms: i64| remote && u64::try_from(ms / 1_000).is_ok_and(|s| s >= self.settings.remote_base_s.max(1));
@@ -155,7 +163,7 @@ impl Node {
             (of.timeline, of.bases_ms) == (own.timeline, own.bases_ms) && of.at.elapsed() < BASE_AGAIN
         });
         let under_way = backups(&catalog).any(|(_, of)| of.options.url == own.url && of.databases.contains(&database));
-        // Most places are left to statements.
+        // Leave most of the backup slots to BACKUP statements.
         if !due || tried || under_way || backups(&catalog).count() >= BACKUPS_MAX / 4 {
             return;
         }
@@ -166,13 +174,13 @@ impl Node {
         }
     }
 
-    /// Waits a moment for the archive of a database to have a base. Whether it lacks none.
+    /// Waits briefly for a database's WAL archive to have a base backup. Returns `false` if it still lacks one.
     pub(super) async fn await_base(&self, database: DatabaseId) -> bool {
         let has = |catalog: &Catalog| catalog.recovery.archives.get(&database).is_none_or(|own| own.bases_ms.is_some());
         timeout(BASE_WAIT, self.catalog_when(has)).await.is_ok()
     }
 
-    /// Has a cut made, from any dnode, if the log of the database is archived.
+    /// Asks the mnode leader to write a segment, if the database is archived. Any dnode may call this.
     pub(super) async fn ask_for_cut(self: &Arc<Self>, database: DatabaseId) -> Result<()> {
         if self.catalog().recovery.archives.contains_key(&database) {
             self.assign_to_leader(VgroupId::MNODE, Task::Cut(database)).await?;
@@ -180,7 +188,7 @@ impl Node {
         Ok(())
     }
 
-    /// Gives the archive a chance to get the log of a vgroup that is about to be split or to move.
+    /// Tries to archive the log of a vgroup that is about to be split or moved. Gives up after the timeout `patience`.
     pub(in crate::node) async fn cut_before_leaving(self: &Arc<Self>, vgroup: VgroupId, patience: Duration) {
         let Some(database) = self.catalog().vgroups.get(&vgroup).map(|own| own.database) else { return };
         let made = async {
@@ -194,17 +202,17 @@ impl Node {
     }
 }
 
-/// One try at the next cut.
+/// One attempt to write the next archive segment.
 struct Round<'a> {
     node: &'a Arc<Node>,
     catalog: &'a Catalog,
     database: DatabaseId,
     own: &'a Archiving,
-    /// The catalog is newer.
+    /// A time from just before `catalog` was read.
     began_ms: i64,
 }
 
-/// Returns the last entry of a vgroup that the timeline has, or why the timeline cannot continue its log.
+/// Returns the position of a vgroup's last archived entry, or the reason why the timeline cannot continue its log.
 pub(super) fn start(last: &Cut, vgroup: &Vgroup) -> Result<Position, String> {
     match last.following(VgroupId::MNODE, vgroup.hash_begin) {
         Some(before) if before.vgroup.id == vgroup.id => Ok(before.end),
@@ -213,7 +221,7 @@ pub(super) fn start(last: &Cut, vgroup: &Vgroup) -> Result<Position, String> {
     }
 }
 
-/// Returns a cut with the metadata of an archived database, and nothing else.
+/// Returns a segment that has only the metadata of an archived database filled in.
 pub(super) fn metadata(archive: &Archive, catalog: &Catalog, database: DatabaseId) -> Cut {
     let own = &catalog.recovery.archives[&database];
     Cut {
@@ -230,7 +238,7 @@ pub(super) fn metadata(archive: &Archive, catalog: &Catalog, database: DatabaseI
     }
 }
 
-/// Returns whether the metadata of an archived database have changed since a cut.
+/// Returns whether the metadata of an archived database has changed since the segment `last`.
 pub(super) fn has_new_metadata(archive: &Archive, catalog: &Catalog, database: DatabaseId, last: &Cut) -> bool {
     let own = &catalog.recovery.archives[&database];
     (last.edited, last.interval_s) != (own.edited, own.interval_s)
@@ -248,7 +256,8 @@ impl Round<'_> {
         self.node.record(RecoveryChange::Archived(self.own.timeline, news)).await.map(drop)
     }
 
-    /// Tells the catalog of a change of health. A failure that differs from the known one only in times and numbers is none.
+    /// Records the archive's health in the catalog if it has changed. Failures that differ only in times and numbers
+    /// count as unchanged.
     async fn report(&self, health: Health) -> Result<()> {
         let known = match (&health, &self.own.health) {
             (Health::Failing(new), Health::Failing(old)) => is_same_failure(new, old),
@@ -284,7 +293,7 @@ impl Round<'_> {
                 }
                 return Ok(());
             }
-            // The first write after a rest does not wait: so the lag is never taken for the length of that rest.
+            // Archive the first write after an idle period at once, so that the idle period is not reported as lag.
             if when == When::Pressed && own.health == Health::Busy {
                 return Ok(());
             }
@@ -300,16 +309,16 @@ impl Round<'_> {
         let cut =
             if crate::tests::simulation::rules::Rule::TheFirstCutCounts.is_broken() { offered.clone() } else { cut };
         self.commit(&cut, author).await?;
-        // One that came first may end before this round began.
+        // A segment that another writer stored first may end before this round began, so run another round.
         let is_own = cut == offered;
         *known = Some((own.timeline, cut));
         if is_own { Ok(()) } else { Err(Setback::Again) }
     }
 
-    /// The last cut that the catalog knows of.
+    /// Returns the last segment that the catalog records, reading it from the object store unless it is cached.
     async fn last<'k>(&self, archive: &Archive, known: &'k mut Last) -> Result<Option<&'k Cut>, Setback> {
         let (timeline, Some(number)) = (self.own.timeline, self.own.cuts.checked_sub(1)) else { return Ok(None) };
-        // After a failure the store may be another one than is remembered.
+        // After a failure, the contents of the object store may differ from the cached segment.
         let doubtful = matches!(self.own.health, Health::Failing(_));
         if doubtful || known.as_ref().is_none_or(|(of, cut)| (*of, cut.number) != (timeline, number)) {
             *known = Some((timeline, archive.resume(timeline, number).await?.map_err(Setback::Gap)?));
@@ -317,7 +326,7 @@ impl Round<'_> {
         Ok(known.as_ref().map(|(_, cut)| cut))
     }
 
-    /// Fixes a moment, and has the entries up to it stored.
+    /// Chooses a consistent point, uploads the entries up to it, and returns the segment that refers to them.
     async fn gather(
         &self,
         archive: &Archive,
@@ -358,7 +367,8 @@ impl Round<'_> {
         })
     }
 
-    /// By any replica that has them: a leader that was made of a snapshot may not.
+    /// Asks the replicas of a vgroup in turn to upload a range of entries. A leader that was built from a snapshot may
+    /// not have them.
     async fn ship(&self, after: Position, reach: Reach) -> Result<(Vec<archive::Piece>, Position), Setback> {
         let Archiving { url, timeline, cuts, .. } = self.own;
         let task = Task::Ship { url: url.clone(), timeline: *timeline, cut: *cuts, after, reach };
@@ -370,7 +380,7 @@ impl Round<'_> {
                 Err(error) if matches!(error.state(), SqlState::SerializationFailure | SqlState::DataCorrupted) => {
                     lacks = Some(Setback::Gap(error.to_string()));
                 }
-                // A gap is better than to wait for a dnode that may never come back.
+                // Accept a gap instead of waiting for a dnode that may never return.
                 Err(error) if is_away(&error) && lacks.is_some() && self.catalog.work.silent.contains_key(&dnode) => {}
                 Err(error) if is_away(&error) => awaited = Some(error.into()),
                 Err(error) => return Err(error.into()),
@@ -379,7 +389,7 @@ impl Round<'_> {
         Err(awaited.or(lacks).unwrap_or_else(|| gone(reach.vgroup).into()))
     }
 
-    /// Tells the catalog of a cut that is in the store, and then the vgroups.
+    /// Records a stored segment in the catalog, and then notifies the vgroups.
     async fn commit(&self, cut: &Cut, author: u64) -> Result<(), Setback> {
         if !self.own.authors.contains(&cut.author) && !self.node.catalog().archival.is_stop_author(cut.author) {
             let catalog = self.node.plane().refresh().await?;
@@ -392,7 +402,7 @@ impl Round<'_> {
         }
         self.say(Archived::Cut { number: cut.number, until_ms: cut.moment.began_ms, edited: cut.edited, author })
             .await?;
-        // One that does not hear keeps more than it must, until the next cut.
+        // A vgroup that misses this only retains more log than necessary until the next segment.
         join_all(cut.stretches.iter().map(|stretch| self.hear(stretch.vgroup.id, stretch.end.index))).await;
         Ok(())
     }

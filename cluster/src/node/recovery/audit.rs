@@ -1,5 +1,7 @@
-//! Checks that the store still has what the catalog says can be restored: an expiry rule or an operator may have removed it.
-//! An archive that has lost its base, or a part of it, gets a gap and with it a new base.
+//! Checks that the object store still holds the data that the catalog considers restorable. An expiry rule or an
+//! operator may have removed it.
+//!
+//! If an archive has lost all or part of its base backup, a gap is recorded and a new base backup is taken.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,26 +13,28 @@ use tokio::time::Instant;
 
 use crate::node::Node;
 
-/// Seconds between two checks that the base is listed: the interval of the archive, within these bounds.
+/// The bounds, in seconds, of the interval between checks that the base backup exists. Within them, the archive
+/// interval is used.
 const LISTED_CHECK_S: (u32, u32) = (5, 60);
 
-/// The time between two checks of every piece and cut.
+/// The interval between checks of every blob and segment.
 const THOROUGH_CHECK: Duration = Duration::from_secs(3_600);
 
-/// The audit of one database's archive.
+/// The periodic check that one database's WAL archive can still be restored.
 pub(super) struct BaseAudit<'a> {
     node: &'a Arc<Node>,
     database: DatabaseId,
-    /// The timeline of the last check, and the id of the base that it found.
+    /// The timeline of the last check, and the id of the base backup that it found.
     found: Option<(u64, String)>,
 }
 
 impl<'a> BaseAudit<'a> {
+    /// Creates the audit of a database's WAL archive.
     pub(super) const fn new(node: &'a Arc<Node>, database: DatabaseId) -> Self {
         Self { node, database, found: None }
     }
 
-    /// Checks periodically, for as long as the database is archived.
+    /// Checks the archive periodically for as long as the database is archived.
     pub(super) async fn run(mut self) {
         let (node, database, mut checked) = (self.node, self.database, Instant::now());
         let archive = || node.catalog().recovery.archives.get(&database).cloned();
@@ -39,15 +43,15 @@ impl<'a> BaseAudit<'a> {
             let working = archive().filter(|own| own.bases_ms.is_some() && !matches!(own.health, Health::Failing(_)));
             let Some(own) = working else { continue };
             let thorough = checked.elapsed() >= THOROUGH_CHECK;
-            // A store that fails is reported by the archiver.
+            // Ignore errors, because the archiver reports a failing object store.
             if self.check(&own, thorough).await.is_ok() && thorough {
                 checked = Instant::now();
             }
         }
     }
 
-    /// Returns why the end of the archive cannot be restored, if it cannot, and then begins a new timeline.
-    /// Unless the check is `thorough` it looks only for the manifest of a base.
+    /// Checks that the end of the archive can be restored. If not, starts a new timeline and returns the reason. Unless
+    /// `thorough` is set, only looks for the manifest of a base backup.
     pub(super) async fn check(&mut self, own: &Archiving, thorough: bool) -> Result<Option<String>> {
         let archive = self.node.archive(&own.url)?;
         if let Some((_, id)) = self.found.as_ref().filter(|(timeline, _)| *timeline == own.timeline && !thorough)
@@ -55,7 +59,7 @@ impl<'a> BaseAudit<'a> {
         {
             return Ok(None);
         }
-        // A store that is unmounted looks empty. That is a failure, and no reason for a new base.
+        // An unmounted object store looks empty. Treat that as an error, not as a reason for a new base backup.
         let last_cut = own.cuts.saturating_sub(1);
         archive.join_timeline(own.timeline, last_cut).await?;
         let base = newest_base(&archive, own.timeline).await?;
@@ -74,7 +78,7 @@ impl<'a> BaseAudit<'a> {
     }
 }
 
-/// Returns the manifest of the newest base of a timeline, without the other databases in it.
+/// Returns the manifest of a timeline's newest base backup, with all other databases removed from it.
 async fn newest_base(archive: &Archive, timeline: u64) -> Result<Option<Manifest>> {
     let (mut bases, mut unreadable) = (Vec::new(), None);
     for manifest in archive.backups(Vec::new()).await?.into_iter().filter_map(|found| found.manifest) {

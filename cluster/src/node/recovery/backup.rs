@@ -1,7 +1,9 @@
-//! A backup, as the leader of the mnode group directs it: one replica of each vgroup sets its files aside, a moment is fixed, each
-//! uploads files and log up to that moment, and a manifest makes it complete.
+//! Coordinates a backup from the leader of the mnode group.
 //!
-//! Whatever fails, all begins again, and finds its pieces in the store.
+//! One replica of each vgroup sets its files aside, and a consistent point is chosen. Each of these replicas uploads
+//! its files and its log up to that point. Writing the manifest completes the backup.
+//!
+//! After any failure the whole backup is retried, and reuses the blobs that are already in the object store.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,19 +23,20 @@ use crate::catalog::split::gone;
 use crate::node::Node;
 use crate::peers::recovery::{Attempt, Report, Task};
 
-/// Between two words to the store that the backup goes on.
+/// The interval at which a running backup renews its lease in the object store.
 const HEARTBEAT: Duration = Duration::from_secs(60);
 
+/// The coordinator of one backup, which assigns the uploads to dnodes and writes the manifest.
 struct Director<'a> {
     node: &'a Arc<Node>,
     transaction: u64,
     backup: &'a Backup,
     archive: Archive,
-    /// How often each dnode was away.
+    /// The number of times that each dnode was unreachable during this backup.
     absences: Mutex<BTreeMap<DnodeId, u32>>,
 }
 
-/// The databases that a backup names, or all.
+/// Returns the databases with the ids in `named`, or all databases if `named` is empty.
 pub(super) fn databases<'a>(catalog: &'a Catalog, named: &[DatabaseId]) -> Result<Vec<&'a Arc<Database>>> {
     let dropped = || error!(InvalidCatalogName, "a database was dropped while it was backed up");
     match named {
@@ -43,6 +46,7 @@ pub(super) fn databases<'a>(catalog: &'a Catalog, named: &[DatabaseId]) -> Resul
 }
 
 impl Node {
+    /// Runs the backup of a transaction to its end, with retries, and records the outcome in the catalog.
     pub(super) async fn back_up(self: &Arc<Self>, transaction: u64) {
         let catalog = self.catalog();
         let Some((_, backup)) = backups(&catalog).find(|(id, _)| *id == transaction) else { return };
@@ -58,14 +62,14 @@ impl Node {
         };
         director.archive.abandon(&backup.id).await;
         match made {
-            // If the catalog does not hear of it, the job begins again and finds the manifest.
+            // If this is not recorded, the job restarts and finds the finished manifest.
             Ok(manifest) => drop(self.record(completed(transaction, &manifest)).await),
             Err(error) => self.give_up(transaction, error).await,
         }
     }
 
-    /// Opens the store of a backup. The dnode that began the backup has just seen its mark, so if this one does not, waiting is
-    /// unlikely to help.
+    /// Opens the object store of a backup, and fails if the cluster's marker is missing. The dnode that started the
+    /// backup has just seen the marker, so retrying is unlikely to help.
     async fn shared_store(&self, url: &str) -> Result<Archive> {
         let archive = self.archive(url)?;
         if archive.lacks_mark().await == Ok(true) {
@@ -91,7 +95,7 @@ impl Director<'_> {
     async fn stay_alive(&self) -> ! {
         loop {
             tokio::time::sleep(HEARTBEAT).await;
-            // If a delete comes in between, the manifest is refused.
+            // Ignore errors. If a delete removes blobs in the meantime, completing the backup fails.
             let _ = self.archive.begin(&self.backup.id, self.node.time_ms()).await;
         }
     }
@@ -133,7 +137,7 @@ impl Director<'_> {
         archive.finish(self.manifest(&fixed, rank, saved, reports)?).await
     }
 
-    /// What the store has got last of each vgroup.
+    /// Returns the most recent backup of each vgroup in the object store.
     fn last_parts(&self, found: Vec<Found>, catalog: &Catalog) -> BTreeMap<VgroupId, Part> {
         let manifests = found.into_iter().filter_map(|found| found.manifest?.ok());
         let own =
@@ -141,7 +145,8 @@ impl Director<'_> {
         own.flat_map(|of| of.databases).flat_map(|saved| saved.parts).map(|part| (part.vgroup, part)).collect()
     }
 
-    /// The dnode that saved a vgroup before, since others have other files for the same rows. Else one that does not lead it.
+    /// Chooses the dnode that uploads a vgroup. Prefers the dnode of the previous backup, because other replicas store
+    /// the same rows in different files. Otherwise prefers a follower.
     fn worker(&self, catalog: &Catalog, vgroup: VgroupId, before: Option<&Part>) -> Result<DnodeId> {
         let absences = self.absences.lock();
         let has_it = |dnode: &DnodeId| catalog.vgroups[&vgroup].vnodes().any(|replica| replica.dnode == *dnode);
@@ -155,7 +160,7 @@ impl Director<'_> {
         self.node.holders(vgroup).into_iter().rev().filter(has_it).min_by_key(rank).ok_or_else(|| gone(vgroup))
     }
 
-    /// Has each dnode do a task for its share.
+    /// Sends each dnode the task for its vgroups, and collects the reports.
     async fn assign<S>(&self, shares: &BTreeMap<DnodeId, S>, task: impl Fn(&S) -> Task) -> Result<Vec<Report>> {
         let tasks: Vec<(DnodeId, Task)> = shares.iter().map(|(dnode, share)| (*dnode, task(share))).collect();
         let assign = |(dnode, task)| async move {
@@ -168,7 +173,8 @@ impl Director<'_> {
         try_join_all(tasks.into_iter().map(assign)).await
     }
 
-    /// A database without its parts, by the catalogs from `before` its files were set aside and from `after` the moment.
+    /// Builds the manifest entry of a database, without its vgroups' files. `before` is the catalog from before the
+    /// files were set aside, and `after` the one from after the consistent point.
     fn describe(&self, id: DatabaseId, before: &Catalog, after: &Catalog) -> Result<Saved> {
         let link = |catalog: &Catalog| {
             let own = catalog.recovery.archives.get(&id).filter(|own| own.url == self.archive.url())?;
@@ -186,12 +192,14 @@ impl Director<'_> {
         Ok(Saved { slice, parts: Vec::new(), link, presets: after.presets.saved(id, self.takes_users()) })
     }
 
-    /// Returns whether the log in the store continues a saved database. It does not if that log is lost, or if it is another history
-    /// than this cluster's: that of a copy, or the one from before an older data directory was put back.
+    /// Returns whether the WAL archive in the object store continues from this backup of a database. It does not if the
+    /// archive is lost or has diverged from this cluster's history. That happens with a copy of the cluster, or after
+    /// an older data directory was put back.
     async fn continues_in_store(&self, archive: &Archive, saved: &Saved) -> Result<bool> {
         let Some(link) = saved.link else { return Ok(false) };
         let last = *archive.behind(link).await?.end();
-        // The catalog is read second, so it knows the author of each listed cut of this cluster that it does not count yet.
+        // Read the catalog after the listing, so that it knows the author of every listed segment that this cluster has
+        // written but not yet recorded.
         let catalog = self.node.plane().refresh().await?;
         let own = catalog.recovery.archives.get(&saved.slice.database.id).filter(|own| own.timeline == link.timeline);
         let Some(own) = own else { return Ok(true) };
@@ -236,7 +244,7 @@ impl Director<'_> {
             cluster: catalog.cluster_id,
             index: catalog.index.max(rank.index),
             order_ms: fixed.moment.ended_ms.max(rank.order_ms),
-            // One may have been created meanwhile.
+            // A database may have been created during the backup.
             whole: self.backup.databases.is_empty() && databases.len() == catalog.databases.len(),
             encrypted,
             moment: fixed.moment,

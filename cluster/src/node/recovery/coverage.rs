@@ -1,5 +1,8 @@
-//! Statements that change which databases are archived, and where: WAL_ARCHIVE of a database and of the cluster.
-//! An archive that ends gets a last cut first, and then a mark that tells standbys of its end.
+//! Implements the WAL_ARCHIVE option of a database and of the cluster, which decides which databases are archived and
+//! where.
+//!
+//! An archive that is turned off first gets a last segment with the remaining writes, and then a closing segment that
+//! tells standbys that it has ended.
 
 use std::sync::Arc;
 
@@ -15,7 +18,7 @@ use crate::catalog::recovery::archival::{in_cluster_archive, unarchived};
 use crate::node::Node;
 
 impl Node {
-    /// ALTER DATABASE … WAL_ARCHIVE. Returns the notices for the client.
+    /// Runs ALTER DATABASE … WAL_ARCHIVE. Returns the notices for the client.
     pub(super) async fn order_archive(
         self: &Arc<Self>,
         database: DatabaseId,
@@ -30,7 +33,7 @@ impl Node {
         Ok(notes)
     }
 
-    /// ALTER CLUSTER WAL_ARCHIVE. Returns the notices for the client.
+    /// Runs ALTER CLUSTER WAL_ARCHIVE. Returns the notices for the client.
     pub(super) async fn order_cluster_archive(
         self: &Arc<Self>,
         url: Option<String>,
@@ -45,7 +48,7 @@ impl Node {
         let mut notes = self.change_archives(&in_cluster_archive(&before), url.as_deref(), change.into()).await?;
         let catalog = self.catalog();
         notes.extend(self.await_bases(&in_cluster_archive(&catalog)).await);
-        // A standby shares the store with its source on purpose.
+        // A standby intentionally shares the object store with its source.
         if !catalog.is_standby() {
             notes.extend(warn_of_other_clusters(self, url.as_deref()).await);
         }
@@ -67,8 +70,9 @@ impl Node {
         }
     }
 
-    /// Makes a cut of each database, and then applies a change that gives them the store `url`, or leaves it if that is `None`.
-    /// Returns a notice for each archive that lacks writes: a failing store must not keep anybody from leaving it.
+    /// Writes a segment for each database, and then applies `change`, which sets their object store to `url` or keeps
+    /// it if `url` is `None`. Returns a notice for each archive that is missing writes. That is not an error, so that a
+    /// failing object store can always be replaced.
     pub(super) async fn change_archives(
         self: &Arc<Self>,
         databases: &[DatabaseId],
@@ -77,7 +81,7 @@ impl Node {
     ) -> Result<Vec<String>> {
         let before = self.plane().refresh().await?;
         let ends = |own: &Archiving| url.is_some_and(|url| url != own.url);
-        // An archive that ends before its first cut leaves nothing in the store.
+        // An archive that ends before its first segment leaves nothing in the object store.
         let wants_cut = |id: &&DatabaseId| before.recovery.archives.get(id).is_some_and(|of| of.cuts > 0 || !ends(of));
         let databases: Vec<DatabaseId> = databases.iter().filter(wants_cut).copied().collect();
         let cuts = join_all(databases.iter().map(|database| self.await_cut(*database))).await;
@@ -98,7 +102,7 @@ impl Node {
         Ok(notes)
     }
 
-    /// Asks for a cut, and gives up on a store that hangs.
+    /// Requests an archive segment and waits for it, with a timeout in case the object store hangs.
     pub(super) async fn await_cut(self: &Arc<Self>, database: DatabaseId) -> Result<()> {
         let limit = self.store_patience();
         timeout(limit, self.ask_for_cut(database))
@@ -106,7 +110,8 @@ impl Node {
             .map_err(|_| error!(IoError, "a cut takes more than {limit:?}"))?
     }
 
-    /// Appends the cut which says that no other follows, because the database was `dropped` or its archive was ended.
+    /// Appends the closing segment of a timeline. It records that the database was `dropped`, or otherwise that
+    /// archiving was turned off.
     pub(super) async fn close_timeline(&self, own: &Archiving, dropped: bool) -> Result<()> {
         let archive = self.archive(&own.url)?;
         let mut last = archive.cut(own.timeline, own.cuts.saturating_sub(1)).await?;
@@ -116,7 +121,8 @@ impl Node {
         Ok(())
     }
 
-    /// Waits briefly for the first base of each archived database. Returns a notice for each that has none by then.
+    /// Waits briefly for the first base backup of each archived database. Returns a notice for each database that still
+    /// has none.
     async fn await_bases(&self, databases: &[DatabaseId]) -> Vec<String> {
         let based = join_all(databases.iter().map(|database| self.await_base(*database))).await;
         let catalog = self.catalog();
@@ -128,7 +134,7 @@ impl Node {
             .collect()
     }
 
-    /// Returns a notice for each of these restored or promoted databases that no archive protects yet.
+    /// Returns a notice for each of these restored or promoted databases that is not yet protected by a WAL archive.
     pub(super) async fn protection_notes(&self, databases: &[DatabaseId]) -> Vec<String> {
         let mut notes = self.await_bases(databases).await;
         let catalog = self.catalog();

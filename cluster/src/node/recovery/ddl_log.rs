@@ -1,4 +1,4 @@
-//! SHOW ARCHIVED DDL, on the dnode that was asked.
+//! Runs SHOW ARCHIVED DDL on the dnode that received the statement.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use model::ddl_log::{ArchivedDdl, DdlFilter};
 
 use crate::node::Node;
 
-/// Lists the DDL in the stores that the filter means, the oldest first.
+/// Lists the archived DDL in the object stores that `filter` selects, oldest first.
 pub(super) async fn list(node: &Arc<Node>, filter: &DdlFilter) -> Result<Vec<ArchivedDdl>> {
     let catalog = node.catalog();
     let canonical = |url: &str| node.archive(url).map(|archive| archive.url().to_owned());
@@ -25,7 +25,8 @@ pub(super) async fn list(node: &Arc<Node>, filter: &DdlFilter) -> Result<Vec<Arc
             folder => urls.extend(folder.ok()),
         }
     }
-    // The mistake may be younger than the last cut. An archive that fails says so itself, and has its older DDL listed.
+    // Write a segment first, because the statement that the user is looking for may be newer than the last one. Ignore
+    // errors: a failing archive is reported elsewhere, and its older DDL is still listed.
     let wanted = catalog.databases.values().filter(|of| filter.database.as_ref().is_none_or(|name| *name == of.name));
     let archived = wanted.map(|of| of.id).filter(|id| archives.get(id).is_some_and(|own| urls.contains(&own.url)));
     let cuts: Vec<_> = archived.map(|database| node.await_cut(database)).collect();

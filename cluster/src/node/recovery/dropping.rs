@@ -1,8 +1,11 @@
-//! DROP DATABASE of an archived database: check that it can be restored, lock its writers out, make a last cut, drop it.
+//! Runs DROP DATABASE for an archived database. It checks that the database can be restored, locks out its writers,
+//! writes a last archive segment, and then drops it.
 //!
-//! The lock is in the catalog. A write that finds it waits before it begins. A write that finds it after it was applied is acknowledged
-//! only if the lock is released with the database still there. The dnode that holds a lock releases it when its statement is over, also
-//! after a restart; the leader of the mnode group releases those of dnodes that have fallen silent.
+//! The lock is in the catalog. A write that sees the lock waits before it starts. A write that sees it only after being
+//! applied is acknowledged only if the lock is released and the database still exists.
+//!
+//! The dnode that holds a lock releases it when its statement ends, or after a restart. The leader of the mnode group
+//! releases the locks of unreachable dnodes.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -24,11 +27,11 @@ use crate::peers::recovery::Task;
 /// How long a follower may take to confirm that it has seen a lock.
 const FOLLOWER_WAIT: Duration = Duration::from_secs(2);
 
-/// The ids of the DROP DATABASE statements that run in this process.
+/// The ids of the DROP DATABASE statements that are running in this process.
 #[derive(Default)]
 pub(super) struct RunningDrops(Mutex<BTreeSet<u64>>);
 
-/// One DROP DATABASE statement. Its lock counts as abandoned once this is dropped.
+/// A running DROP DATABASE statement. Its lock counts as abandoned once this value is dropped.
 struct DatabaseDrop<'a> {
     node: &'a Arc<Node>,
     database: DatabaseId,
@@ -58,7 +61,8 @@ impl<'a> DatabaseDrop<'a> {
         .with_hint("See SHOW WAL ARCHIVE and try again, or do without: ALTER DATABASE … WAL_ARCHIVE ''")
     }
 
-    /// Checks the archive while writers go on, so that a failing store costs them nothing and the last cut is small.
+    /// Verifies the archive and returns its timeline. This runs before writers are locked out, so that a failing object
+    /// store does not block them and the last segment is small.
     async fn check_archive(&self) -> Result<u64> {
         self.node.await_cut(self.database).await?;
         self.node.await_base(self.database).await;
@@ -75,7 +79,7 @@ impl<'a> DatabaseDrop<'a> {
         own.cloned().ok_or_else(|| error!(ObjectNotInPrerequisiteState, "The archive of its log has no base yet."))
     }
 
-    /// Returns the archive once it has every acknowledged write.
+    /// Writes the last segment, and returns the state of the archive once it holds every acknowledged write.
     async fn make_last_cut(&self, timeline: u64) -> Result<Archiving> {
         let cut = async {
             self.announce_lock().await?;
@@ -90,7 +94,8 @@ impl<'a> DatabaseDrop<'a> {
         Ok(own)
     }
 
-    /// Makes sure that the leader of every vgroup has seen the lock. Followers are told too, since they may be elected.
+    /// Ensures that the leader of every vgroup has seen the lock. Followers are notified too, because they may be
+    /// elected.
     async fn announce_lock(&self) -> Result<()> {
         let (node, catalog) = (self.node, self.node.catalog());
         if !catalog.archival.drop_locks.contains_key(&self.database) {
@@ -122,7 +127,8 @@ impl<'a> DatabaseDrop<'a> {
 }
 
 impl Node {
-    /// Runs `dropping` once the archive of the database, if it has one, holds every acknowledged write. Then records the drop there.
+    /// Runs `dropping` once the database's WAL archive, if it has one, holds every acknowledged write. Then records the
+    /// drop in the archive.
     pub(crate) async fn archive_to_end(
         self: &Arc<Self>,
         database: DatabaseId,
@@ -159,7 +165,8 @@ impl Node {
             .with_hint("Try again when DROP DATABASE has ended"))
     }
 
-    /// Decides whether a write that was applied may be acknowledged. 40003 if the last cut before a drop may lack it.
+    /// Checks that an applied write may be acknowledged. Fails with 40003 if the database is being dropped and its last
+    /// archive segment may lack the write.
     pub(in crate::node) async fn confirm_not_dropped(&self, database: DatabaseId) -> Result<()> {
         if self.await_unlocked(database).await.is_ok() && self.catalog().database_by_id(database).is_some() {
             return Ok(());
@@ -174,7 +181,7 @@ impl Node {
         self.own(vgroup)?.group.barrier().await.map(drop).map_err(not_leading)
     }
 
-    /// Returns the lock on a database if this dnode has to release it, because its statement will not.
+    /// Returns the drop lock on a database if its statement can no longer release it and this dnode must do so.
     pub(super) fn abandoned_lock(&self, catalog: &Catalog, database: DatabaseId) -> Option<DropLock> {
         let lock = *catalog.archival.drop_locks.get(&database)?;
         let is_abandoned = if lock.dnode == self.dnode() {
@@ -186,6 +193,7 @@ impl Node {
         is_abandoned.then_some(lock)
     }
 
+    /// Releases the drop lock on a database if its statement has abandoned it.
     pub(super) async fn release_abandoned_lock(self: &Arc<Self>, database: DatabaseId) {
         if let Some(lock) = self.abandoned_lock(&self.catalog(), database) {
             self.unlock(database, lock).await;

@@ -1,7 +1,7 @@
-//! The log of a replica on its way to a store: what is kept for that, and how entries become pieces.
+//! Uploads the log entries of a replica to an object store, and limits how much log is retained for that purpose.
 //!
-//! A piece is entries one behind the other: term, node, index and length as u64, little endian, then the entry as it stands in the
-//! log, padded to 8 bytes. What only Raft understands has length 0.
+//! A log blob is a sequence of entries. Each starts with its term, node, index and length as little-endian u64,
+//! followed by the entry as stored in the log, padded to 8 bytes. Raft's internal entries have length 0.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,14 +20,15 @@ use crate::peers::recovery::{Reach, Report, Seen};
 use crate::raft::log_store::NORMAL;
 use crate::vgroup::{Replica, failed};
 
-/// Entries that a dnode keeps for readers: each takes about 100 bytes of memory.
+/// The maximum number of entries that a dnode retains for log readers. Each takes about 100 bytes of memory.
 const KEPT_ENTRIES_MAX: u64 = 1_000_000;
 
-/// So many entries, or bytes of them, are more than bookkeeping.
+/// New entries beyond this count, or beyond the size in the next constant, are assumed to be more than bookkeeping.
 const QUIET_ENTRIES: u64 = 64;
 const QUIET_BYTES: usize = 16 << 10;
 
-/// What is said of a vgroup whose log is older than its archive.
+/// The end of the error message for a vgroup whose log is older than its WAL archive. The remote WAL matches on this
+/// text.
 pub(super) const LOST: &str = "has lost entries that the store has";
 
 fn pack(records: &[Record]) -> Vec<u8> {
@@ -43,7 +44,7 @@ fn pack(records: &[Record]) -> Vec<u8> {
     piece
 }
 
-/// The entries of a piece; None is one of Raft's own.
+/// Decodes the entries of a log blob. Raft's internal entries are returned as `None`.
 pub(super) fn unpack(mut piece: Bytes) -> impl Iterator<Item = Result<(Position, Option<Entry>), Halt>> {
     let take = |piece: &mut Bytes| {
         let mut number = || piece.try_get_u64_le().ok();
@@ -65,7 +66,7 @@ fn is_within(record: &Record, reach: &Reach) -> bool {
     record.position.index <= reach.least || !late()
 }
 
-/// 40001: this replica cannot continue what a store has.
+/// Returns the 40001 error for a replica whose log does not continue from the archived position `after`.
 fn lacks(replica: &Replica, after: Position) -> Error {
     let vgroup = replica.id().0;
     if replica.group.store.log().state().purged.is_some_and(|purged| purged.index > after.index) {
@@ -75,7 +76,7 @@ fn lacks(replica: &Replica, after: Position) -> Error {
     }
 }
 
-/// Returns whether the entries behind `after` and up to `until` may be more than bookkeeping.
+/// Returns whether the entries after `after` and up to `until` may contain more than bookkeeping.
 pub(super) async fn has_news(replica: &Replica, after: Position, until: Position) -> Result<bool> {
     let (log, new) = (replica.group.store.log().clone(), until.index.saturating_sub(after.index));
     if new > QUIET_ENTRIES || log.position_at(after.index) != Some(after) {
@@ -87,6 +88,8 @@ pub(super) async fn has_news(replica: &Replica, after: Position, until: Position
 }
 
 impl Node {
+    /// Reports the applied position of a vgroup that this dnode leads, and whether its entries after `after` need to be
+    /// archived.
     pub(super) async fn look(&self, vgroup: VgroupId, after: Option<Position>) -> Result<Seen> {
         let replica = self.own(vgroup)?;
         replica.group.barrier().await.map_err(not_leading)?;
@@ -101,6 +104,7 @@ impl Node {
         Ok(Seen { position, epoch, news: has_news(&replica, after, position).await?, pressing })
     }
 
+    /// Uploads a vgroup's entries after `after` and up to `reach`, for the given segment of a timeline.
     pub(super) async fn ship(
         &self,
         url: &str,
@@ -114,7 +118,8 @@ impl Node {
         Ok(Report::Shipped(log, end))
     }
 
-    /// Has the entries behind `after` stored, piece by piece. Gives the pieces, and the last entry in them.
+    /// Waits until the local replica has applied `reach`, then uploads its entries after `after` with `put`, one blob
+    /// at a time. Returns the blobs and the position of their last entry.
     pub(super) async fn store_log<F: Future<Output = Result<Piece>>>(
         &self,
         after: Position,
@@ -132,7 +137,8 @@ impl Node {
         error!(CannotConnectNow, "vgroup {} lags on dnode {}", vgroup.0, self.dnode().0)
     }
 
-    /// Does the same for entries that the replica is known to have applied. Its Raft group may have stopped.
+    /// Uploads entries that the replica has already applied, so that its Raft group need not be running. Returns the
+    /// blobs and the position of their last entry.
     pub(super) async fn store_applied<F: Future<Output = Result<Piece>>>(
         &self,
         replica: &Replica,
@@ -144,7 +150,7 @@ impl Node {
         if store.log().position_at(after.index) != Some(after) {
             return Err(lacks(replica, after));
         }
-        // What a loss of power could take back would end the timeline.
+        // Sync first. Archiving entries that a power loss could still undo would break the timeline.
         if store.log().synced() < Some(reach.most) {
             store.sync().await.map_err(|_| self.lags(reach.vgroup))?;
         }
@@ -165,14 +171,15 @@ impl Node {
         Ok((pieces, after))
     }
 
-    /// Bytes of log that may be kept for readers: never more than are left on the disk.
+    /// Returns the bytes of log that may be retained for log readers. This never exceeds the free disk space.
     fn log_room(&self) -> u64 {
         self.settings.archive_log_bytes.min(self.space.free().unwrap_or(u64::MAX))
     }
 
-    /// Purges what readers have got since the last call, and lets those go that cost too much: no write may fail for their sake.
+    /// Purges the entries that log readers have consumed. Also stops retaining entries for readers that lag too far, so
+    /// that they never cause a write to fail.
     pub(in crate::node) fn trim_logs(&self, replicas: &[Arc<Replica>]) {
-        // A log that fails has halted, and its group says so.
+        // Ignore errors. A log that fails has halted, which its group reports.
         let kept = replicas.iter().filter_map(|replica| Some((replica.group.store.trim().ok()?, replica)));
         let mut kept: Vec<_> = kept.filter(|(entries, _)| *entries > 0).collect();
         kept.sort_by_key(|(entries, _)| *entries);
@@ -187,7 +194,7 @@ impl Node {
         replicas.iter().filter(|replica| replica.group.is_leader()).for_each(|replica| self.forget_archives(replica));
     }
 
-    /// Keeps no more log for archives that have ended.
+    /// Stops retaining log entries for WAL archives that have ended.
     fn forget_archives(&self, replica: &Arc<Replica>) {
         let (catalog, Ok(vnode)) = (self.catalog(), replica.shard.vnode()) else { return };
         let known = &catalog.recovery;
@@ -196,7 +203,7 @@ impl Node {
         for heard in vnode.bookmarks().heard.into_values() {
             if matches!(heard.reader, Reader::Archive(number) if has_ended(number)) {
                 let (replica, deadline) = (Arc::clone(replica), self.deadline());
-                // If it fails, the next round finds the reader again.
+                // If this fails, the next round retries it.
                 tokio::spawn(async move { replica.hear(Heard { index: Heard::ALL, ..heard }, deadline).await });
             }
         }

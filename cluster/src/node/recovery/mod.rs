@@ -1,18 +1,17 @@
-//! Data that outlives its cluster. The catalog says what is to be done (`catalog/recovery/`), so that it goes on whoever dies.
+//! Runs the disaster recovery jobs, which let data survive the loss of its cluster. The catalog records each job, so
+//! that it continues after any dnode fails.
 //!
-//! | | the leader of the mnode group | the dnodes that have the vnodes |
+//! | job | the leader of the mnode group | the dnodes that host the vnodes |
 //! |---|---|---|
-//! | backup | `backup.rs` | `upload.rs` |
-//! | archive of the log | `archiver.rs` | `log.rs` |
-//! | restore | the catalog, `stalled.rs` | `rebuild.rs` |
-//! | backup schedule | `schedule.rs` | as for a backup |
-//! | standby | `standby.rs` | `replay.rs` |
-//! | two active clusters | [`pair`] | [`pair`] |
-//! | remote log | `remote/`, over the archive | as for the archive |
+//! | backup | coordinates it and writes the manifest | upload files and log entries |
+//! | WAL archive | writes the archive segments | upload log entries |
+//! | restore | enforces its deadline | build the vnodes |
+//! | backup schedule | starts the backups | as for a backup |
+//! | standby | follows the source's WAL archive | replay the archived entries |
+//! | replication link | merges the schemas | pull changes from the source |
+//! | remote WAL | as for a WAL archive | as for a WAL archive |
 //!
-//! Statements begin in `orders.rs` and `restore.rs`. `tasks.rs` carries questions between dnodes, `moment.rs` finds one moment in
-//! many logs, `coverage.rs` starts and ends archives, `stop.rs` and `dropping.rs` make their last cuts, `audit.rs` checks their bases,
-//! `successor.rs` finds the cluster that has replaced a standby's source, `progress.rs` tries again and counts, `watch.rs` says what is unprotected. Start reading at [`run`].
+//! Start reading at [`run`].
 
 mod archiver;
 mod audit;
@@ -63,26 +62,27 @@ use crate::world::blocking;
 use crate::{Settings, World};
 pub(crate) use pair::guard::WriteGuard;
 
-/// Stores whose connections are kept.
+/// The maximum number of object stores whose connections are cached.
 const STORES_MAX: usize = 16;
 
-/// What one dnode has in memory for all this.
+/// The in-memory state of the disaster recovery jobs on one dnode.
 pub(super) struct Recovery {
-    /// Once it has started.
+    /// The dnode that runs the jobs. It is set once the dnode has started.
     node: OnceLock<Weak<Node>>,
     key: Option<Arc<Key>>,
     stores: Mutex<BTreeMap<String, Archive>>,
     throttle: Throttle,
-    /// Pieces of log in memory. Apart from the throttle: no backup may make an archive lag.
+    /// Limits the log blobs in memory. It is separate from the throttle, so that a backup cannot make a WAL archive
+    /// lag.
     shipping: Semaphore,
-    /// One vnode is rebuilt at a time.
+    /// Allows only one vnode to be restored at a time.
     rebuilding: Semaphore,
-    /// What this process signs cuts with.
+    /// The author id that this process writes into archive segments.
     author: OnceLock<u64>,
-    /// The id with which this process signs its stop cuts.
+    /// The author id that this process writes into its final segments at shutdown.
     stop_author: OnceLock<u64>,
     drops: dropping::RunningDrops,
-    /// By transaction.
+    /// The progress of each backup and restore, by transaction.
     tallies: Mutex<BTreeMap<u64, Arc<progress::Tally>>>,
     exports: Mutex<BTreeMap<u64, upload::Exports>>,
     archivers: Mutex<BTreeMap<DatabaseId, Arc<tokio::sync::Mutex<archiver::Last>>>>,
@@ -92,7 +92,7 @@ pub(super) struct Recovery {
 }
 
 impl Recovery {
-    /// Fails if the key cannot be read.
+    /// Creates the state and loads the encryption key. Fails if the key file cannot be read.
     pub(super) fn new(settings: &Settings) -> Result<Self> {
         let file = Some(&settings.backup_key_file).filter(|file| !file.as_os_str().is_empty());
         let pieces = (settings.memtable_bytes / 16 / PIECE_BYTES as u64).clamp(1, 4) as usize;
@@ -140,7 +140,7 @@ impl Recovery {
     }
 }
 
-/// Something that this dnode works on. It may be dropped at any point.
+/// A background job that this dnode runs. Its task may be cancelled at any point.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Job {
     Backup(u64),
@@ -156,7 +156,7 @@ enum Job {
     Pair(pair::Job),
 }
 
-/// Keeps the jobs running that the catalog has for this dnode, and no others, until the shutdown.
+/// Starts and cancels jobs until shutdown, so that exactly those that the catalog assigns to this dnode are running.
 pub(super) async fn run(node: Arc<Node>) {
     node.recovery.node.get_or_init(|| Arc::downgrade(&node));
     let (mut stop, mut changes) = (node.stop.subscribe(), node.catalog.watch());
@@ -164,7 +164,7 @@ pub(super) async fn run(node: Arc<Node>) {
     loop {
         let catalog = changes.borrow_and_update().clone();
         let wanted = node.jobs(&catalog);
-        // A backup that was killed ends by itself, and says so in the store.
+        // Do not abort a killed backup. It ends by itself and removes its lease from the object store.
         let tidies = |job: &Job| matches!(job, Job::Backup(id) if !catalog.work.transactions.contains_key(id));
         running.iter().filter(|(job, _)| !wanted.contains(job) && !tidies(job)).for_each(|(_, task)| task.abort());
         running.retain(|_, task| !task.is_finished());
@@ -190,7 +190,7 @@ impl Node {
         let locked = catalog.archival.drop_locks.keys().copied();
         jobs.extend(locked.filter(|database| self.abandoned_lock(catalog, *database).is_some()).map(Job::Unlock));
         jobs.extend(self.must_register(catalog).then_some(Job::RegisterStopAuthor));
-        // A single dnode finds out by its own work.
+        // A single dnode notices an unusable object store through its own jobs.
         let checks_stores = catalog.dnodes.len() > 1 && !stores::stores_in_use(catalog).is_empty();
         jobs.extend((checks_stores || catalog.stores.unusable.contains_key(&self.dnode())).then_some(Job::CheckStores));
         if self.mnode.is_leader() {
@@ -220,12 +220,12 @@ impl Node {
         }
     }
 
-    /// One step of the catalog.
+    /// Applies a recovery change to the catalog.
     async fn record(self: &Arc<Self>, change: RecoveryChange) -> Result<Defined> {
         self.plane().define(change.into()).await
     }
 
-    /// The same of one that begins a transaction, which it gives.
+    /// Applies a recovery change that starts a transaction, and returns the transaction id.
     async fn begin_transaction(self: &Arc<Self>, change: RecoveryChange) -> Result<u64> {
         match self.record(change).await? {
             Defined::Transaction(id) => Ok(id),
@@ -233,24 +233,24 @@ impl Node {
         }
     }
 
-    /// Waits for a catalog of which something holds.
+    /// Waits until the catalog satisfies `holds`, and returns it.
     async fn catalog_when(&self, holds: impl Fn(&Catalog) -> bool) -> Arc<Catalog> {
         let mut changes = self.catalog.watch();
         changes.wait_for(|catalog| holds(catalog)).await.map_or_else(|_| self.catalog(), |catalog| Arc::clone(&catalog))
     }
 
-    /// Between two looks whether there is work.
+    /// Returns the interval at which jobs check for work.
     fn tick(&self) -> Duration {
         Duration::from_millis(self.settings.background_ms)
     }
 
-    /// By the clock that stamps entries and DDL, right or not.
+    /// Returns the time of the uncorrected machine clock, which also timestamps archived entries and DDL.
     fn time_ms(&self) -> i64 {
         self.world.clock.now_ms()
     }
 }
 
-/// Runs what blocks on this dnode's disk.
+/// Runs blocking disk work on a separate thread, and converts its failure into a SQL error.
 async fn on_disk<T: Send + 'static>(work: impl FnOnce() -> Result<T, Halt> + Send + 'static) -> Result<T> {
     blocking(work).await.map_err(Error::internal)?.map_err(failed)
 }

@@ -1,8 +1,9 @@
-//! One moment in the logs of many vgroups, found without an entry and without holding up a writer.
+//! Finds a consistent point across the logs of many vgroups, without writing a log entry or blocking writers.
 //!
-//! All leaders are asked twice how far their logs are. Between the two a time is chosen, and each log counts up to that time, but
-//! no less than the first answer and no more than the second. So all that was acknowledged before is in, whatever clocks say; and
-//! where they agree no write is in without those that were acknowledged before it began.
+//! All leaders are asked twice for their log positions, and a time is chosen between the two requests. Each log is
+//! included up to that time, but at least to the first position and at most to the second. Every write that was
+//! acknowledged earlier is therefore included, whatever the clocks say. If the clocks agree, a write is included only
+//! together with all writes that were acknowledged before it began.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,13 +18,13 @@ use crate::catalog::split::gone;
 use crate::node::Node;
 use crate::peers::recovery::{Reach, Report, Seen, Task};
 
-/// The first answers.
+/// The log positions that the leaders of some vgroups reported in one round of requests.
 pub(super) struct Glance {
     began_ms: i64,
     pub(super) seen: Vec<(VgroupId, Seen)>,
 }
 
-/// A moment, where it lies in each log, and a catalog that knows every relation in them.
+/// A consistent point, its bound in each vgroup's log, and a catalog that contains every relation in those logs.
 pub(super) struct Fixed {
     pub(super) moment: Moment,
     pub(super) reaches: Vec<Reach>,
@@ -31,9 +32,9 @@ pub(super) struct Fixed {
 }
 
 impl Node {
-    /// Asks the leaders of vgroups, each for what it has behind an entry.
+    /// Asks the leader of each vgroup for its log position, and whether it has new entries after the given one.
     pub(super) async fn glance(self: &Arc<Self>, vgroups: Vec<(VgroupId, Option<Position>)>) -> Result<Glance> {
-        // This millisecond is not over.
+        // The current millisecond is not over yet, so later writes may still fall into it.
         let began_ms = self.time_ms() - 1;
         let look = |(vgroup, after)| async move {
             match self.assign_to_leader(vgroup, Task::Look(vgroup, after)).await? {
@@ -44,7 +45,8 @@ impl Node {
         Ok(Glance { began_ms, seen: try_join_all(vgroups.into_iter().map(look)).await? })
     }
 
-    /// Asks again. 40001 if a vgroup has gone since.
+    /// Chooses the consistent point by collecting the log positions a second time. Fails with 40001 if a vgroup no
+    /// longer exists.
     pub(super) async fn fix(self: &Arc<Self>, first: &Glance) -> Result<Fixed> {
         let time_ms = self.time_ms();
         tokio::time::sleep(Duration::from_millis(2)).await;

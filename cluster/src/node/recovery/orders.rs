@@ -1,5 +1,7 @@
-//! Statements, on the dnode that was asked. What cannot work is refused at once; the rest is written into the catalog, and goes on
-//! if the client or this dnode goes away.
+//! Runs backup, restore and archive statements on the dnode that received them.
+//!
+//! A statement that cannot succeed is rejected at once. Any other is recorded in the catalog, and continues even if the
+//! client or this dnode goes away.
 
 use std::sync::Arc;
 
@@ -15,6 +17,7 @@ use crate::catalog::recovery::{restores, standby};
 use crate::node::Node;
 
 impl Node {
+    /// Executes a backup, restore or archive command, and returns the reply for the client.
     pub(crate) async fn carry_out(self: &Arc<Self>, order: Order) -> Result<Reply> {
         let notes = match order {
             Order::List(url) => {
@@ -61,7 +64,7 @@ impl Node {
         self.outcome(begun?).await
     }
 
-    /// Runs a restore, and adds to its notices which of the restored databases are not archived.
+    /// Runs a restore, and adds a notice for each restored database that is not archived.
     async fn noting_protection(&self, restore: impl Future<Output = Result<Vec<String>>>) -> Result<Vec<String>> {
         let first = self.catalog().next.database;
         let mut notes = restore.await?;

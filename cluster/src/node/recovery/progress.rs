@@ -1,4 +1,5 @@
-//! Backups and restores as transactions: tried again while that may help, counted, waited for, and given up.
+//! Manages backups and restores as catalog transactions: retries transient failures, tracks progress, and records or
+//! awaits the outcome.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,31 +16,32 @@ use super::tasks::is_away;
 use crate::node::Node;
 use crate::peers::recovery::{Report, Task};
 
-/// How long a store or a dnode may be away.
+/// How long a job is retried while an object store or a dnode is unreachable.
 pub(super) const PATIENCE: Duration = Duration::from_secs(300);
 
-/// Between two tries: twice as long each time, from the first to the last of these.
+/// The minimum and maximum delay between two attempts. The delay doubles each time.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(5));
 
-/// This dnode's share of a transaction.
+/// The progress of this dnode's part of a backup or restore.
 #[derive(Default)]
 pub(super) struct Tally {
     bytes: AtomicU64,
     pub(super) done: AtomicU64,
-    /// What earlier tries at a backup have stored: it is not read again.
+    /// The runs that earlier attempts of a backup have uploaded. They are not read again.
     pub(super) uploaded: Mutex<Vec<archive::Run>>,
     failures: Mutex<(u32, Option<String>)>,
-    /// The time of the last failure, until a try succeeds.
+    /// The time of the last failure. It is cleared when an attempt succeeds.
     failed_at: Mutex<Option<Instant>>,
 }
 
 impl Tally {
-    /// So many of so many bytes are done.
+    /// Records that `done` of `bytes` bytes have been processed.
     pub(super) fn set(&self, done: u64, bytes: u64) {
         self.done.store(done, Ordering::Relaxed);
         self.bytes.store(bytes, Ordering::Relaxed);
     }
 
+    /// Adds `done` to the number of bytes processed.
     pub(super) fn add(&self, done: u64) {
         self.done.fetch_add(done, Ordering::Relaxed);
     }
@@ -51,16 +53,19 @@ impl Tally {
     }
 }
 
+/// Returns whether an error may be transient, so that a retry could succeed.
 pub(super) fn may_pass(error: &Error) -> bool {
     use SqlState::{IoError, ObjectInUse, SerializationFailure, StatementCompletionUnknown};
     is_away(error) || matches!(error.state(), IoError | ObjectInUse | SerializationFailure | StatementCompletionUnknown)
 }
 
 impl Node {
+    /// Returns this dnode's progress record for a transaction, creating it if needed.
     pub(super) fn tally(&self, transaction: u64) -> Arc<Tally> {
         Arc::clone(self.recovery.tallies.lock().entry(transaction).or_default())
     }
 
+    /// Returns the progress of all backups and restores on this dnode.
     pub(super) fn own_progress(&self) -> Vec<Progress> {
         let progress = |(transaction, tally): (&u64, &Arc<Tally>)| {
             let (bytes, (failures, failure)) = (tally.bytes.load(Ordering::Relaxed), tally.failures.lock().clone());
@@ -75,14 +80,15 @@ impl Node {
         self.recovery.tallies.lock().iter().map(progress).collect()
     }
 
-    /// Returns the reason why this dnode's share of a transaction is being retried. A try that has lasted long is making progress.
+    /// Returns the error for which this dnode's part of a transaction is being retried. Returns `None` if the current
+    /// attempt has run for a long time, because it is then making progress.
     pub(super) fn current_failure(&self, transaction: u64) -> Option<String> {
         let tally = self.recovery.tallies.lock().get(&transaction).cloned()?;
         let is_recent = tally.failed_at.lock().is_some_and(|at| at.elapsed() < PATIENCE / 2);
         tally.failures.lock().1.clone().filter(|_| is_recent)
     }
 
-    /// Of all dnodes that answer.
+    /// Collects the progress of backups and restores from all reachable dnodes.
     pub(super) async fn cluster_progress(self: &Arc<Self>) -> Vec<Progress> {
         let catalog = self.catalog();
         let alive = catalog.dnodes.keys().filter(|dnode| !catalog.work.silent.contains_key(dnode));
@@ -94,7 +100,7 @@ impl Node {
             .collect()
     }
 
-    /// Tries until it works, fails for good, or has failed for too long.
+    /// Retries `attempt` until it succeeds, fails permanently, or has been failing for too long.
     pub(super) async fn persist<T, F: Future<Output = Result<T>>>(
         &self,
         transaction: u64,
@@ -110,7 +116,7 @@ impl Node {
                     return done;
                 }
             };
-            // One that has lasted so long has got on.
+            // An attempt that ran for a long time made progress, so restart the timeout.
             since = since.filter(|_| begun.elapsed() < PATIENCE / 2);
             if since.get_or_insert_with(Instant::now).elapsed() > PATIENCE {
                 return Err(error);
@@ -122,13 +128,14 @@ impl Node {
         }
     }
 
-    /// Ends a transaction with an error. If the catalog does not hear of it, the job begins again.
+    /// Fails a transaction with `error`. If the catalog does not record that, the job starts again.
     pub(super) async fn give_up(self: &Arc<Self>, transaction: u64, error: Error) {
         tracing::error!(transaction, %error, "a backup or restore is given up");
         let _ = self.record(RecoveryChange::Failed(transaction, self.dnode(), error.into())).await;
     }
 
-    /// Waits for the end of a transaction that this dnode knows of.
+    /// Waits for a transaction to end and returns its notices or its error. The transaction must already be in the
+    /// local catalog.
     pub(super) async fn outcome(&self, transaction: u64) -> Result<Vec<String>> {
         let catalog = self.catalog_when(|catalog| !catalog.work.transactions.contains_key(&transaction)).await;
         let forgotten =
@@ -136,7 +143,7 @@ impl Node {
         catalog.recovery.outcome(transaction).unwrap_or_else(forgotten)
     }
 
-    /// Does some work, unless its transaction ends first.
+    /// Runs `work`, but cancels it with 57014 if its transaction ends first.
     pub(super) async fn while_open<T>(&self, transaction: u64, work: impl Future<Output = Result<T>>) -> Result<T> {
         tokio::select! {
             biased;

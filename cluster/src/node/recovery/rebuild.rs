@@ -1,7 +1,9 @@
-//! One dnode's share of a restore. Each replica is made of the files of a base, opened as what it was, and given the archived
-//! entries; where its vgroup was split on the way, it is too. Then it becomes a vnode of the new database.
+//! Performs one dnode's part of a restore.
 //!
-//! Apply is deterministic, so all replicas come out the same without a word to each other.
+//! Each replica is built from the files of a base backup and opened as its original vgroup. The archived entries are
+//! then replayed, including any splits of the vgroup. Finally it becomes a vnode of the new database.
+//!
+//! Applying entries is deterministic, so all replicas end up identical without communicating.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -28,7 +30,7 @@ use crate::node::place::vnode_options;
 use crate::node::splitter::BEGIN;
 
 impl Node {
-    /// The replicas of a restore that this dnode has yet to build.
+    /// Returns the replicas of a restore that this dnode still has to build.
     pub(super) fn unbuilt<'a>(&'a self, restore: &'a Restore) -> impl Iterator<Item = (&'a Vgroup, u64)> {
         restore.slice.vgroups.iter().filter_map(|vgroup| {
             let own = vgroup.vnodes().find(|replica| replica.dnode == self.dnode())?;
@@ -36,6 +38,7 @@ impl Node {
         })
     }
 
+    /// Builds this dnode's replicas for a restore transaction, and fails the transaction if that is not possible.
     pub(super) async fn rebuild(self: &Arc<Self>, transaction: u64) {
         let catalog = self.catalog();
         let Some((_, restore)) = restores(&catalog).find(|(id, _)| *id == transaction) else { return };
@@ -63,7 +66,7 @@ impl Node {
             };
             let built =
                 RecoveryChange::Built { transaction, replica, damaged: self.persist(transaction, build).await? };
-            // The last report ends this job, and may end the statement.
+            // Release the pin first, because the last report ends this job and may end the statement.
             if let Some(pin) = pin.take_if(|_| Some(replica) == last) {
                 pin.release().await;
             }
@@ -74,6 +77,7 @@ impl Node {
     }
 }
 
+/// Builds the vnodes of one restore from its base backup and archived entries.
 pub(super) struct Builder<'a> {
     pub(super) node: &'a Arc<Node>,
     pub(super) restore: &'a Arc<Restore>,
@@ -83,23 +87,24 @@ pub(super) struct Builder<'a> {
 }
 
 impl Builder<'_> {
-    /// Gives what the replica lacks.
+    /// Builds and installs this dnode's replica of a vgroup. Returns a notice for each damaged object that was skipped.
     async fn build(&self, vgroup: &Vgroup) -> Result<Vec<String>> {
         let _turn = self.node.recovery.rebuilding.acquire().await;
         let (draft, damaged) = self.draft(vgroup).await?;
-        // A task of its own, so that it finishes even if the caller is cancelled.
+        // Run in a separate task, so that it finishes even if the caller is cancelled.
         let installed = tokio::spawn(install(Arc::clone(self.node), draft, Arc::clone(self.restore), vgroup.clone()));
         installed.await.map_err(Error::internal)??;
         Ok(damaged)
     }
 
-    /// Builds a vgroup of the old database as of the end of the route. Returns it with the damage that it lacks rows for.
+    /// Builds a vgroup of the original database as of the end of the restore plan. Returns it with a notice for each
+    /// damaged object that was skipped.
     pub(super) async fn draft(&self, vgroup: &Vgroup) -> Result<(Draft, Vec<String>)> {
         let (part, legs) = self.route.legs(vgroup.hash_begin)?;
         let mut damaged = Vec::new();
         let draft = self.fetch(vgroup.id, part, legs[0].vgroup, &mut damaged).await?;
         let mut draft = self.replay(draft, &legs, &mut damaged).await?;
-        // The last split may lie behind the last entry.
+        // The last split may have happened after the last entry.
         if let Some(last) = legs.last().map(|leg| leg.vgroup.clone()) {
             draft = on_disk(move || draft.narrow(&last)).await?;
         }
@@ -110,7 +115,7 @@ impl Builder<'_> {
         Ok((draft, damaged))
     }
 
-    /// Notes what is lost with a damaged piece, if that was allowed.
+    /// Records the data lost with a damaged blob if the restore may skip damage. Otherwise returns the error.
     fn skip(&self, error: Error, lost: String, damaged: &mut Vec<String>) -> Result<()> {
         if error.state() != SqlState::DataCorrupted {
             return Err(error);
@@ -126,7 +131,7 @@ impl Builder<'_> {
     async fn fetch(&self, id: VgroupId, part: &Part, source: &Vgroup, damaged: &mut Vec<String>) -> Result<Draft> {
         let Self { node, archive, tally, .. } = self;
         let (needed, free) = (bytes_of(part.pieces()), node.space.free().unwrap_or(u64::MAX));
-        // Other databases must go on.
+        // Leave an eighth of the free space for the other databases.
         if needed > free - free / 8 {
             let (dnode, free, needed) = (node.dnode().0, free >> 20, needed >> 20);
             return Err(error!(DiskFull, "dnode {dnode} has {free} MiB free, and a restored vgroup takes {needed}"));
@@ -152,7 +157,7 @@ impl Builder<'_> {
         }
         let options =
             VnodeOptions { vgroup: id, database: source.database, ..vnode_options(&node.settings, database, source) };
-        // Nobody flushes it when the memtables of the dnode are crowded.
+        // Use a smaller memtable, because the dnode does not flush this vnode under memory pressure.
         let options = VnodeOptions { flush_bytes_max: options.flush_bytes_max / 2, ..options };
         let (source, env, kept) = (source.id, Arc::clone(&node.env), self.restore.suids.keys().copied().collect());
         on_disk(move || {
@@ -192,20 +197,21 @@ impl Builder<'_> {
     }
 }
 
-/// A vnode of the old database, on its way through the archived log. All that it does blocks.
+/// A temporary vnode of the original database, to which the archived log is replayed. All its methods block.
 pub(super) struct Draft {
     pub(super) vnode: Arc<Vnode>,
-    /// Whose entries it takes.
+    /// The original vgroup whose entries are being replayed.
     source: VgroupId,
     options: VnodeOptions,
     env: Arc<StorageEnv>,
-    /// Relations that the catalog had in the end. It decides, though by its own clock a vgroup may have dropped one before.
+    /// The relations that are in the catalog at the restore point. They are kept even if the vgroup, by its own clock,
+    /// dropped one earlier.
     kept: BTreeSet<Suid>,
     folder: Scratch,
 }
 
 impl Draft {
-    /// Applies the entries of a piece up to a time. Whether that is still to come.
+    /// Applies the entries of a log blob up to `time_ms`. Returns `false` once an entry after that time is reached.
     fn apply(&self, piece: Bytes, time_ms: Option<i64>) -> Result<bool, Halt> {
         #[cfg(test)]
         let time_ms = time_ms.filter(|_| !crate::tests::simulation::rules::Rule::RestoresEndInTime.is_broken());
@@ -238,7 +244,7 @@ impl Draft {
         Ok(true)
     }
 
-    /// Deletes what UPDATEs wrote to rows of a piece that is left out: a table with such a row cannot be read.
+    /// Deletes torn rows, which UPDATEs wrote to rows of a skipped blob. A table with such a row cannot be read.
     fn delete_torn(&self, restore: &Restore) -> Result<(), Halt> {
         let old: BTreeMap<Suid, Suid> = restore.suids.iter().map(|(old, new)| (*new, *old)).collect();
         for relation in restore.slice.database.relations.values().filter(|of| of.kind == RelationKind::Plain) {
@@ -261,7 +267,7 @@ impl Draft {
         Ok(())
     }
 
-    /// Closes the vnode, and gives a checkpoint with all that it has.
+    /// Flushes and closes the vnode, and returns the path of a checkpoint with all its data.
     fn close(&self) -> Result<PathBuf, Halt> {
         let copy = self.vnode.dir().with_extension("copy");
         self.vnode.flush()?;
@@ -270,7 +276,8 @@ impl Draft {
         Ok(copy)
     }
 
-    /// Becomes a vgroup that was split off its own, if it is another one.
+    /// Reduces the vnode to the hash range of `heir`, a vgroup that was split from its own. Does nothing if `heir` is
+    /// its own vgroup.
     fn narrow(mut self, heir: &Vgroup) -> Result<Self, Halt> {
         if heir.id != self.source {
             (self.source, self.options.hash_begin, self.options.hash_end) = (heir.id, heir.hash_begin, heir.hash_end);
@@ -298,7 +305,7 @@ impl Draft {
     }
 }
 
-/// Makes a draft this dnode's replica of a new vgroup, if that is still wanted.
+/// Installs a restored vnode as this dnode's replica of the new vgroup, unless the restore was cancelled.
 async fn install(node: Arc<Node>, draft: Draft, restore: Arc<Restore>, vgroup: Vgroup) -> Result<()> {
     let (copy, draft) = on_disk(move || Ok((draft.close()?, draft))).await?;
     let _changing = node.changing.lock().await;
@@ -308,7 +315,7 @@ async fn install(node: Arc<Node>, draft: Draft, restore: Arc<Restore>, vgroup: V
     }
     let (options, adoption) = (vnode_options(&node.settings, database, &vgroup), draft.adoption(&restore));
     let make = move |directory: &Path, begin| {
-        // All of it: its folder must last until here.
+        // Move the whole value into the closure, so that its scratch folder exists until here.
         let draft = draft;
         Vnode::split_off(&copy, directory, &draft.options, begin, &draft.env)?;
         Vnode::adopt(directory, &options, &adoption, &draft.env)

@@ -1,4 +1,5 @@
-//! ALTER DATABASE … RENAME TO, on the dnode that was asked: the rename, and what stores need to follow it.
+//! Runs ALTER DATABASE … RENAME TO on the dnode that received it, and makes the new name known in the database's WAL
+//! archive.
 
 use std::sync::Arc;
 
@@ -11,7 +12,8 @@ use model::{Catalog, Result, error, level};
 use crate::catalog::recovery::rename::{backup_under_way, check};
 use crate::node::Node;
 
-/// Renames a database, and waits until its archive has a base under the new name. Returns the notices.
+/// Renames a database, and waits until its WAL archive has a base backup under the new name. Returns the notices for
+/// the client.
 pub(super) async fn rename_database(node: &Arc<Node>, rename: DatabaseRename) -> Result<Vec<String>> {
     let (catalog, database, new) = (node.plane().refresh().await?, rename.database, rename.name.clone());
     if catalog.level < level::RESTORES {
@@ -46,7 +48,8 @@ pub(super) async fn rename_database(node: &Arc<Node>, rename: DatabaseRename) ->
     Ok(notes)
 }
 
-/// Names the backup schedules that list the old name. They go on with whichever database has it.
+/// Returns a notice for each backup schedule that lists the old name. Such a schedule applies to whichever database has
+/// that name.
 fn named_elsewhere(catalog: &Catalog, old: &str) -> Vec<String> {
     let naming = catalog.backup_schedules.iter().filter(|(_, of)| of.databases.iter().any(|name| name == old));
     naming.map(|(name, _)| format!("backup schedule \"{name}\" still names \"{old}\", and not this database")).collect()

@@ -1,5 +1,8 @@
-//! A standby's vgroup takes the entries of its source into its own log, so it has as many replicas as it likes. Each keeps its stamp
-//! and its epoch, and so is applied, refused or known for a repetition as it was there.
+//! Replays archived entries on a standby.
+//!
+//! Each vgroup of the standby appends its source's entries to its own log, so it can have any number of replicas. An
+//! entry keeps its timestamp and its epoch, and is therefore applied, rejected or detected as a duplicate exactly as at
+//! the source.
 
 use archive::{PIECE_BYTES, Piece};
 use model::command::{Arrived, Entry, Operation, Reader, Stamp};
@@ -14,7 +17,8 @@ use crate::catalog::split::gone;
 use crate::node::Node;
 use crate::vgroup::{Replica, failed};
 
-/// An entry of `vgroup` as one of `database`, which says where it stood. Of Raft's own ones only that is left.
+/// Converts an entry of the source `vgroup` into one for the standby's `database`, and adds its position in the source
+/// log. For Raft's internal entries, only the position remains.
 fn foreign(entry: Option<Entry>, vgroup: VgroupId, index: u64, database: DatabaseId) -> Entry {
     let mut entry = entry.unwrap_or(Entry { stamp: Stamp::default(), database, epoch: 0, operations: Vec::new() });
     entry.operations.retain(|operation| !operation.is_bookmark());
@@ -23,13 +27,15 @@ fn foreign(entry: Option<Entry>, vgroup: VgroupId, index: u64, database: Databas
     Entry { database, ..entry }
 }
 
-/// The last entry of its source that a replica has applied.
+/// Returns the index of the last entry from `source` that a replica has applied.
 fn arrived(replica: &Replica, source: VgroupId) -> Result<u64> {
     let known = replica.shard.vnode().map_err(failed)?.bookmarks().arrived.remove(&(Reader::Standby, source));
     known.map(|known| known.index).ok_or_else(|| Error::internal(format!("{} does not follow {source}", replica.id())))
 }
 
 impl Node {
+    /// Appends the archived entries of the vgroup `source` to the log of a standby vgroup that this dnode leads. Skips
+    /// entries that are already applied.
     pub(super) async fn replay(&self, vgroup: VgroupId, source: VgroupId, log: &[Piece]) -> Result<()> {
         let replica = self.own(vgroup)?;
         let archive = self.archive(&self.catalog().recovery.standby.as_ref().ok_or_else(standby::none)?.options.url)?;
@@ -37,7 +43,7 @@ impl Node {
         for _ in log {
             replica.group.barrier().await.map_err(not_leading)?;
             let catalog = self.catalog();
-            // It may have been promoted meanwhile.
+            // The standby may have been promoted in the meantime.
             catalog.recovery.standby.as_ref().ok_or_else(standby::none)?;
             let database = catalog.vgroups.get(&vgroup).ok_or_else(|| gone(vgroup))?.database;
             self.has_space_for_vnodes(0)?;
@@ -61,7 +67,7 @@ impl Node {
                 return Err(not_leading("it lost the leadership in between"));
             }
         }
-        // Whatever the WAL level: the catalog is going to say that these entries are here.
+        // Sync regardless of WAL_LEVEL, because the catalog is about to record these entries as stored.
         replica.group.store.sync().await.map_err(not_leading)
     }
 }

@@ -1,5 +1,5 @@
-//! RESTORE, on the dnode that was asked: finds the routes, refuses what would not do, begins a transaction for each database and
-//! waits for them.
+//! Runs RESTORE on the dnode that received it. Plans the restore, rejects it if it cannot succeed, starts one
+//! transaction per database and waits for them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,12 +21,12 @@ use crate::peers::recovery::{Report, Task};
 use crate::plane::Plane;
 use crate::raft::types::encode;
 
-/// Bytes of the definitions of one database: they are one entry of the mnode group's log.
+/// The maximum encoded size of one database's definitions, which must fit in a single entry of the mnode group's log.
 const SLICE_BYTES_MAX: usize = RECORD_PAYLOAD_BYTES_MAX - (1 << 20);
 
 const NO_USERS: &str = "the store has no users, since it is not encrypted: CREATE USER makes them here";
 
-/// Refuses a database that could not be restored.
+/// Rejects a database whose definitions are too large to be restored.
 pub(super) fn check_size(slice: &Slice) -> Result<()> {
     if encode(slice).len() <= SLICE_BYTES_MAX {
         return Ok(());
@@ -36,19 +36,21 @@ pub(super) fn check_size(slice: &Slice) -> Result<()> {
         .with_hint("Child tables do not count: put tables with the same columns under a super table"))
 }
 
-/// Whether a restore of the cluster takes a database along: every cluster has an empty `postgres` of its own.
+/// Returns whether a restore of the cluster includes this database. An unused `postgres` database is skipped, because
+/// every cluster has its own.
 pub(super) fn is_worth(base: &Saved) -> bool {
     base.link.is_some() || !is_untouched(&base.slice.database)
 }
 
-/// The change that begins to restore the end of a route under a name.
+/// Returns the catalog change that starts restoring a plan as the database `name`.
 pub(super) fn proposal(route: &Route, name: &str, options: &RestoreOptions, follow: bool) -> Result<RecoveryChange> {
     let mut slice = route.slice();
     name.clone_into(&mut slice.database.name);
     propose_slice(route, slice, options, follow)
 }
 
-/// Gives a restored database another name, also in its views. Returns a notice for each view that could not be adapted.
+/// Renames a restored database, including the references in its views. Returns a notice for each view that could not be
+/// rewritten.
 fn rename(slice: &mut Slice, new: &str, rewriter: Option<ViewRewriter>) -> Vec<String> {
     let old = std::mem::replace(&mut slice.database.name, new.to_owned());
     let mut notes = Vec::new();
@@ -72,19 +74,21 @@ fn propose_slice(route: &Route, slice: Slice, options: &RestoreOptions, follow: 
     })
 }
 
-/// The KEEP of a restore holds for all rows, those of super tables with one of their own too.
+/// Removes the KEEP of individual super tables from `presets` if the restore sets a KEEP, because that applies to all
+/// rows.
 pub(super) fn wanted(mut presets: DatabasePresets, options: &RestoreOptions) -> DatabasePresets {
     presets.lifetimes.retain(|_, own| options.keep_minutes.is_none() || matches!(own, Lifetime::Ttl(_)));
     presets
 }
 
-/// Refuses changes of which the catalog would refuse one, before any is made.
+/// Applies `changes` to a copy of the catalog, so that an error is found before any of them is made.
 fn rehearse<'a>(catalog: &Catalog, changes: impl IntoIterator<Item = &'a RecoveryChange>) -> Result<()> {
     let apply = |catalog, change: &RecoveryChange| Ok(crate::catalog::apply(&catalog, &change.clone().into(), 0)?.0);
     changes.into_iter().try_fold(catalog.clone(), apply).map(drop)
 }
 
-/// KEEP counts from now on. Refuses what it would take more than a day of rows from at once.
+/// Rejects a restore if KEEP, which counts back from the current time, would immediately delete more than a day of its
+/// rows.
 fn check_keep(route: &Route, now_ms: i64) -> Result<()> {
     const DAY_MS: i64 = 86_400_000;
     let (database, oldest) = (route.slice().database, route.oldest_tick());
@@ -96,7 +100,8 @@ fn check_keep(route: &Route, now_ms: i64) -> Result<()> {
         .with_hint(format!("WITH (KEEP = {days}d) brings back all of them; a shorter one lets the oldest go")))
 }
 
-/// Refuses a route that ends before it should. Gives what the user has agreed to do without.
+/// Rejects a restore plan that ends before the requested time or at a damaged segment. If the user chose to skip
+/// damage, returns a notice about the lost data instead.
 fn check_end(route: &Route, base: &Saved, order: &RestoreOrder) -> Result<Option<String>> {
     let (name, end) = (base.name(), time(route.reached_ms()));
     if let Some(error) = &route.damage {
@@ -120,20 +125,20 @@ fn check_end(route: &Route, base: &Saved, order: &RestoreOrder) -> Result<Option
         .with_hint("SHOW BACKUPS FROM 'url' tells which times it has; without TO TIMESTAMP you get the last"))
 }
 
-/// Says where a restored database or table comes from.
+/// Returns the notice that states the time, backup and cluster that a database or table is restored from.
 fn describe_origin(name: &str, manifest: &Manifest, route: &Route) -> String {
     let Manifest { id, cluster, .. } = manifest;
     format!("database \"{name}\" as of {}, from backup {id} of cluster {cluster:016x}", time(route.reached_ms()))
 }
 
-/// The steps of a RESTORE DATABASE or RESTORE CLUSTER, found before any is taken.
+/// The catalog changes of a RESTORE DATABASE or RESTORE CLUSTER, all computed before any is applied.
 #[derive(Default)]
 struct RestorePlan {
-    /// One for each database.
+    /// One change for each database to restore.
     changes: Vec<RecoveryChange>,
-    /// The names that the databases get.
+    /// The names of the restored databases.
     names: Vec<String>,
-    /// The newest users in the store: their moment, and their settings.
+    /// The most recent users in the object store, with the time they were saved and their settings.
     users: Option<(i64, Vec<User>, BTreeMap<String, Values>)>,
     notes: Vec<String>,
 }
@@ -159,7 +164,7 @@ impl RestorePlan {
             let name = order.database.as_ref().map_or(base.name(), |(_, new)| new.as_str());
             plan.notes.push(describe_origin(name, manifest, &route));
             match check_end(&route, base, order) {
-                // A database with only backups does not keep the others from their time.
+                // A database without a WAL archive must not prevent restoring the others to the requested time.
                 Err(error) if is_cluster && route.is_unarchived() => {
                     plan.notes
                         .push(format!("\"{name}\" is older than the time asked for: its log was not archived then"));
@@ -183,7 +188,7 @@ impl RestorePlan {
         Ok(plan)
     }
 
-    /// Adds the database at the end of a route, under a name.
+    /// Adds the restore of one database, which follows `route` and gets the name `name`.
     fn add(&mut self, route: &Route, (base, name): (&Saved, &str), order: &RestoreOrder, now_ms: i64) -> Result<()> {
         if order.follow && base.link.is_none() {
             self.notes.push(format!("the log of \"{name}\" is not archived there: only newer backups bring it on"));
@@ -201,6 +206,8 @@ impl RestorePlan {
 }
 
 impl Node {
+    /// Runs a RESTORE of a cluster, a database or a table, and returns the notices for the client. The backups are
+    /// pinned while it runs.
     pub(super) async fn restore_databases(self: &Arc<Self>, mut order: RestoreOrder) -> Result<Vec<String>> {
         let archive = self.archive(&order.options.url)?;
         archive.url().clone_into(&mut order.options.url);
@@ -228,7 +235,7 @@ impl Node {
         notes
     }
 
-    /// Restores the databases of a plan, which are those of `cluster`.
+    /// Applies the planned changes and waits for the restores. `cluster` is the id of the cluster that was backed up.
     async fn run_plan(self: &Arc<Self>, plan: RestorePlan, order: &RestoreOrder, cluster: u64) -> Result<Vec<String>> {
         let RestorePlan { changes, names, users, mut notes } = plan;
         let follow = order.follow.then(|| RecoveryChange::Follow(order.options.clone(), cluster));
@@ -240,7 +247,7 @@ impl Node {
                 .map_err(|error| error.with_detail("The cluster is a standby now, and goes on trying."))?;
         } else {
             if let Some((time_ms, users, mut presets)) = users.filter(|_| order.database.is_none()) {
-                // Users who are here already stay as they are.
+                // Existing users are left unchanged.
                 presets.retain(|name, _| !self.catalog().users.contains_key(name));
                 self.record(RecoveryChange::Users(users, time_ms)).await?;
                 if !presets.is_empty() {
@@ -250,7 +257,7 @@ impl Node {
             notes.extend(self.run_restores(changes).await?);
         }
         for name in names {
-            // It is restored, and its leaders come when they come.
+            // The database is restored even if it has no leaders yet, so report that only as a notice.
             let led = Plane { node: Arc::clone(self) }.wait_for_leaders(&name).await;
             notes.extend(led.err().map(|error| error.to_string()));
         }
@@ -275,20 +282,21 @@ impl Node {
             .get(&database)
             .filter(|own| base.link.is_some_and(|of| of.timeline == own.timeline));
         if own.is_some_and(|own| order.time_ms.is_none_or(|asked| asked > own.until_ms)) {
-            // The database may be restored because it has no leaders any more. The user hears how far the route leads.
+            // Ignore errors: the database may be being restored because it has lost its leaders. The user is told which
+            // time the restore reaches.
             let _ = self.ask_for_cut(database).await;
         }
         archive.extend(&mut route).await?;
         Ok(route)
     }
 
-    /// Each database stands for itself: one that fails leaves the others restored.
+    /// Runs the restores concurrently and independently. If one fails, the others still complete.
     async fn run_restores(self: &Arc<Self>, changes: Vec<RecoveryChange>) -> Result<Vec<String>> {
         let run = |change| async move { self.outcome(self.begin_transaction(change).await?).await };
         Ok(join_all(changes.into_iter().map(run)).await.into_iter().collect::<Result<Vec<_>>>()?.concat())
     }
 
-    /// Waits until this standby has all that its store has.
+    /// Waits until this standby has replayed everything in its object store, and returns the refreshed catalog.
     pub(super) async fn catch_up(self: &Arc<Self>) -> Result<Arc<Catalog>> {
         while let Report::Behind = self.assign_to_leader(VgroupId::MNODE, Task::CatchUp).await? {
             tokio::time::sleep(self.tick() / 4).await;

@@ -1,6 +1,7 @@
-//! Backup schedules, as the leader of the mnode group runs them. A run is a backup and then the deletion of old ones.
+//! Runs backup schedules on the leader of the mnode group. Each run takes a backup and then deletes old ones.
 //!
-//! The catalog has the state of the run, so the next leader finishes what this one began, and none runs twice.
+//! The state of a run is kept in the catalog, so a new leader finishes a run that was started, and no run happens
+//! twice.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,10 +15,10 @@ use tokio::time::Instant;
 
 use crate::node::Node;
 
-/// How long retention waits for other backups and deletes in the store.
+/// How long the deletion of old backups waits for other backups and deletes in the object store.
 const BUSY_MAX: Duration = Duration::from_secs(300);
 
-/// Describes each schedule whose last run has failed.
+/// Returns a message for each schedule whose last run failed.
 pub(in crate::node) fn failures(catalog: &Catalog) -> Vec<String> {
     let describe = |(name, schedule): (&String, &Schedule)| {
         Some(format!("backup schedule \"{name}\" fails: {}", schedule.status.failure.as_ref()?))
@@ -33,7 +34,7 @@ pub(super) async fn define(node: &Arc<Node>, mut change: ScheduleChange) -> Resu
     let skipped = match &mut change {
         ScheduleChange::Create { name, schedule, .. } => {
             let (archive, id) = (node.writable_store(&schedule.options.url).await?, node.world.randomness.id());
-            // A store that takes no backup is refused now, and not at night.
+            // Test the object store now, so that a problem is reported by this statement and not by the first run.
             let trial = backup_id(node.time_ms(), id);
             match archive.begin(&trial, node.time_ms()).await {
                 Err(error) if error.state() != SqlState::ObjectInUse => return Err(error),
@@ -49,7 +50,7 @@ pub(super) async fn define(node: &Arc<Node>, mut change: ScheduleChange) -> Resu
     Ok((defined == Defined::Existed).then_some(skipped).into_iter().collect())
 }
 
-/// Runs the schedule of this id until it is dropped.
+/// Runs the backup schedule `id` until it is dropped.
 pub(super) async fn run(node: &Arc<Node>, id: u64) {
     loop {
         let catalog = node.catalog();
@@ -68,7 +69,7 @@ pub(super) async fn run(node: &Arc<Node>, id: u64) {
     }
 }
 
-/// One step of a schedule's run, by one catalog.
+/// The context for one step of a schedule's run, based on one version of the catalog.
 struct ScheduledRun<'a> {
     node: &'a Arc<Node>,
     catalog: &'a Catalog,
@@ -90,7 +91,7 @@ impl ScheduledRun<'_> {
         }
     }
 
-    /// Begins the backup of a run, or records why it cannot begin.
+    /// Starts the backup of a run, or records why it could not be started.
     async fn start(&self, now_ms: i64) -> Result<()> {
         let started = ScheduleStatus { started_ms: Some(now_ms), ..self.schedule.status.clone() };
         let Err(error) = self.begin_backup(started.clone(), now_ms).await else { return Ok(()) };
@@ -106,13 +107,14 @@ impl ScheduledRun<'_> {
         }
         let (archive, id) =
             (self.node.writable_store(&options.url).await?, backup_id(now_ms, self.node.world.randomness.id()));
-        // A store that is away fails the run now, and not after five minutes of retries. The transaction announces itself again.
+        // Probe the object store, so that an unreachable one fails the run now and not after five minutes of retries.
+        // The backup writes its own lease later.
         archive.begin(&id, now_ms).await?;
         archive.abandon(&id).await;
         self.advance(started, Some(Backup { id, databases, options: options.clone() })).await
     }
 
-    /// Reports a backup that is being retried, without waiting until it is given up.
+    /// Records the error of a backup that is being retried, without waiting for it to fail permanently.
     async fn watch(&self, transaction: u64) -> Result<()> {
         let (status, failure) = (&self.schedule.status, self.node.current_failure(transaction));
         if failure.is_none() || status.failure.is_some() {
@@ -121,7 +123,7 @@ impl ScheduledRun<'_> {
         self.advance(ScheduleStatus { failure, ..status.clone() }, None).await
     }
 
-    /// Ends a run whose backup has ended. Old backups are deleted only after a new one was made.
+    /// Finishes a run whose backup has ended. Old backups are deleted only if the new one succeeded.
     async fn finish(&self, transaction: u64) -> Result<()> {
         let mut status = ScheduleStatus { transaction: None, ..self.schedule.status.clone() };
         let mut outcome = self.node.outcome(transaction).await.map(drop);

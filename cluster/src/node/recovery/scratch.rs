@@ -1,4 +1,5 @@
-//! A folder beside the vnodes for the files of a backup or a restore. A start removes what a crash has left of it.
+//! Temporary folders next to the vnodes for the files of a backup or a restore. Startup removes any that a crash left
+//! behind.
 
 use std::path::PathBuf;
 
@@ -9,10 +10,11 @@ use crate::node::{Node, controller};
 use crate::vgroup::failed;
 use crate::world::blocking;
 
-/// The folder goes with this.
+/// A temporary folder that is deleted when this value is dropped.
 pub(super) struct Scratch(pub(super) PathBuf);
 
 impl Node {
+    /// Creates a temporary folder next to a vgroup's vnode directory. `purpose` becomes part of its name.
     pub(super) fn scratch(&self, vgroup: VgroupId, purpose: &str) -> Result<Scratch> {
         let path =
             self.vnode_directory(vgroup).with_extension(format!("{purpose}-{:016x}", self.world.randomness.id()));

@@ -1,4 +1,5 @@
-//! Chooses the backups that a RESTORE starts from, and tells of the others in the store that the user may have meant.
+//! Chooses the base backups for a RESTORE, and points out other backups in the object store that the user may have
+//! meant.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,20 +11,20 @@ use model::{Result, error};
 use crate::catalog::recovery::is_untouched;
 use crate::node::Node;
 
-/// One database of one backup.
+/// A base backup: a manifest and one of the databases in it.
 pub(super) type Base<'a> = (&'a Manifest, &'a Saved);
 
 fn all_bases(found: &[Found]) -> impl Iterator<Item = Base<'_>> {
     found.iter().filter_map(Found::complete).flat_map(|of| of.databases.iter().map(move |saved| (of, saved)))
 }
 
-/// Whether two bases are of the same database, whatever it was called.
+/// Returns whether two base backups are of the same database, regardless of its name.
 fn is_same(one: Base<'_>, other: Base<'_>) -> bool {
     one.0.key_of(one.1) == other.0.key_of(other.1)
 }
 
-/// Returns the newest base of each database that is asked for, all of one cluster: the one that the order names, else this one if
-/// it has any, else the one that made the newest backup.
+/// Returns the newest base backup of each requested database. All come from one cluster: the one that the statement
+/// specifies, or else this cluster if it has matching backups, or else the one that took the newest backup.
 pub(super) fn select<'a>(found: &'a [Found], order: &RestoreOrder, own_cluster: u64) -> Result<Vec<Base<'a>>> {
     let (database, backup) = (order.database.as_ref().map(|(old, _)| old.as_str()), order.backup.as_deref());
     let is_own_candidate = |(manifest, saved): Base<'_>| {
@@ -37,7 +38,7 @@ pub(super) fn select<'a>(found: &'a [Found], order: &RestoreOrder, own_cluster: 
         return Err(error!(UndefinedObject, "the store has no backup of cluster {asked:016x}")
             .with_hint(format!("It has backups of cluster {}", list_clusters(&clusters))));
     }
-    // A standby follows another cluster.
+    // A standby follows another cluster, so it does not prefer its own backups.
     let own = (!order.follow && all_bases(found).any(is_own_candidate)).then_some(own_cluster);
     choose(found, Choice { database, backup, cluster: order.cluster.or(own), time_ms: order.time_ms })
 }
@@ -46,11 +47,11 @@ fn list_clusters(clusters: &BTreeSet<u64>) -> String {
     clusters.iter().map(|cluster| format!("{cluster:016x}")).collect::<Vec<_>>().join(", ")
 }
 
-/// Warns of other clusters in a store that this one begins to archive to.
+/// Returns a warning if the object store that this cluster starts archiving to also has backups of other clusters.
 pub(super) async fn warn_of_other_clusters(node: &Node, url: Option<&str>) -> Option<String> {
     let archive = node.archive(url.filter(|url| !url.is_empty())?).ok()?;
     let own_cluster = node.catalog().cluster_id;
-    // A store that cannot be listed fails the archive, which says so.
+    // Ignore errors. If the object store cannot be listed, the archiver reports that.
     let found = archive.backups(Vec::new()).await.ok()?;
     let others: BTreeSet<u64> = all_bases(&found).map(|(of, _)| of.cluster).filter(|of| *of != own_cluster).collect();
     (!others.is_empty()).then(|| {
@@ -63,7 +64,8 @@ pub(super) async fn warn_of_other_clusters(node: &Node, url: Option<&str>) -> Op
     })
 }
 
-/// Tells of the other databases of a chosen base's name: those of other clusters, and the one that had the name before.
+/// Returns notices about other databases with the same name as the chosen one: those of other clusters, and an earlier
+/// one of the same cluster. Also reports if the chosen database was later renamed.
 pub(super) async fn namesakes(archive: &Archive, found: &[Found], chosen: Base<'_>) -> Vec<String> {
     let (name, cluster) = (chosen.1.name(), chosen.0.cluster);
     let others = || all_bases(found).filter(|base| base.1.name() == name && !is_same(*base, chosen));
@@ -93,7 +95,8 @@ pub(super) async fn namesakes(archive: &Archive, found: &[Found], chosen: Base<'
     notes
 }
 
-/// Names the databases in the store that RESTORE CLUSTER does not bring, each with the statement that does.
+/// Returns a notice for each database in the object store that RESTORE CLUSTER skips, with the statement that restores
+/// it.
 pub(super) fn left_out(found: &[Found], restored: &[Base<'_>], url: &str) -> Vec<String> {
     let is_restored =
         |base: &Base<'_>| restored.iter().any(|own| own.1.name() == base.1.name() || is_same(*own, *base));

@@ -1,4 +1,4 @@
-//! Restores that make no progress: they are reported, and given up if a dnode that they need stays away.
+//! Reports restores that make no progress, and fails those that need a dnode that stays unreachable.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use super::progress::PATIENCE;
 use crate::catalog::recovery::restores;
 use crate::node::Node;
 
-/// Describes each restore that waits for a dnode, or whose share on this dnode is being retried.
+/// Returns a message for each restore that is waiting for a dnode or is being retried on this dnode.
 pub(in crate::node) fn stalled_restores(node: &Node, catalog: &Catalog) -> Vec<String> {
     let mut stalled = Vec::new();
     for (transaction, restore) in restores(catalog) {

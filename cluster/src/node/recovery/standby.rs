@@ -1,7 +1,9 @@
-//! A standby, as the leader of its mnode group directs it: each database is restored once, and then gets cut after cut.
+//! Coordinates a standby from the leader of its mnode group. Each database is restored once, and then replays each new
+//! archive segment.
 //!
-//! Where cuts do not lead on (a gap, a split, log that was deleted or is damaged) the database is restored again, unseen, and takes
-//! the place of the old one when it is whole. After each step the catalog gets the reasons why the standby is stuck or behind, if any.
+//! The segments may not continue a database, because of a gap, a split, or a deleted or damaged log. The database is
+//! then restored again in the background, and replaces the old one when it is complete. After each step, the reasons
+//! why the standby is stuck or lagging are recorded in the catalog.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
@@ -26,25 +28,25 @@ use crate::catalog::recovery::{INTERVAL_S, restores, standby};
 use crate::node::Node;
 use crate::peers::recovery::Task;
 
-/// Cuts that are taken in one step.
+/// The maximum number of segments that are replayed in one step.
 const CUTS_MAX: usize = 64;
 
-/// Until a restore that has failed is begun again.
+/// The delay before a failed restore is started again.
 const RESTORE_AGAIN: Duration = Duration::from_secs(30);
 
-/// What is remembered between steps.
+/// The state that a standby keeps between two steps.
 #[derive(Default)]
 pub(super) struct Follower {
     backups: Vec<Found>,
-    /// The last restore of each database, and when it was last seen under way.
+    /// The transaction of each database's last restore, and the time at which it was last seen running.
     restores: BTreeMap<String, (u64, Instant)>,
-    /// Timelines that end with a DROP.
+    /// The timelines that end with a DROP DATABASE.
     dropped: BTreeSet<u64>,
-    /// The last cut that was taken of each database.
+    /// The last segment that was replayed for each database.
     last_cuts: BTreeMap<DatabaseId, LastCut>,
 }
 
-/// The facts of a cut that tell whether, and when, the next one is due.
+/// The fields of a segment that determine whether and when the next one is due.
 #[derive(Clone, Copy)]
 struct LastCut {
     number: u64,
@@ -60,6 +62,8 @@ impl From<&Cut> for LastCut {
 }
 
 impl Node {
+    /// Makes the standby follow its source, one step at a time, until the job is cancelled. Reports a step that takes
+    /// too long.
     pub(super) async fn keep_following(self: &Arc<Self>) {
         loop {
             let (mut step, patience) = (pin!(self.follow()), self.store_patience());
@@ -72,7 +76,8 @@ impl Node {
         }
     }
 
-    /// Takes one step of every database. Returns whether they have all that the store had at the call.
+    /// Advances every database of the standby by one step. Returns whether they have everything that was in the object
+    /// store at the time of the call.
     pub(super) async fn follow(self: &Arc<Self>) -> Result<bool> {
         let (mut follower, mut troubles) = (self.recovery.follower.lock().await, Vec::new());
         let outcome = self.take_step(&mut follower, &mut troubles).await;
@@ -90,14 +95,15 @@ impl Node {
         let catalog = self.plane().refresh().await?;
         let standby = catalog.recovery.standby.as_ref().ok_or_else(standby::none)?;
         let archive = self.archive(&standby.options.url)?;
-        // In this order: a takeover is complete only when the heir has its bases.
+        // Look for a new owner before listing the backups. A takeover is complete only once the new owner has its base
+        // backups.
         let heir = find_heir(&archive, standby).await;
         *backups = archive.backups(std::mem::take(backups)).await?;
         last_cuts.retain(|id, _| catalog.database_by_id(*id).is_some());
         let mut step = Step { node: self, catalog: &catalog, standby, archive, restores, dropped, last_cuts, troubles };
         match (step.run(backups).await, heir?) {
             (Ok(false), _) => Ok(false),
-            // The standby has all of the old source, or the store no longer has it.
+            // The standby has everything from the old source, or the object store no longer has it.
             (_, Some(heir)) => {
                 check_heir(&self.catalog(), backups, heir)?;
                 tracing::info!("the standby follows cluster {heir:016x}, which has taken over from its source");
@@ -110,12 +116,13 @@ impl Node {
     async fn report_troubles(self: &Arc<Self>, troubles: Vec<String>) {
         let trouble = (!troubles.is_empty()).then(|| troubles.join("; "));
         if self.catalog().recovery.standby.as_ref().is_some_and(|own| own.trouble != trouble) {
-            // If this fails it is said after the next step.
+            // If this fails, it is recorded after the next step.
             let _ = self.record(RecoveryChange::Trouble(trouble)).await;
         }
     }
 }
 
+/// One step of a standby, in which each database is restored or replays its new segments.
 struct Step<'a> {
     node: &'a Arc<Node>,
     catalog: &'a Catalog,
@@ -124,12 +131,13 @@ struct Step<'a> {
     restores: &'a mut BTreeMap<String, (u64, Instant)>,
     dropped: &'a mut BTreeSet<u64>,
     last_cuts: &'a mut BTreeMap<DatabaseId, LastCut>,
-    /// Why databases are stuck or behind. Only failures keep the standby from being promoted.
+    /// The reasons why databases are stuck or lagging. Only errors prevent a promotion.
     troubles: &'a mut Vec<String>,
 }
 
 impl Step<'_> {
-    /// Returns whether every database has all that the source has stored. One that is stuck does not keep the others back.
+    /// Advances all databases, and returns whether each has everything that the source has archived. A stuck database
+    /// does not delay the others.
     async fn run(&mut self, backups: &[Found]) -> Result<bool> {
         let standby = self.standby;
         if backups.is_empty() {
@@ -152,7 +160,7 @@ impl Step<'_> {
         outcomes.into_iter().try_fold(true, |all, (_, current)| Ok(current? && all))
     }
 
-    /// Notes the databases whose archive has ended, and those that lag by much more than their interval.
+    /// Reports the databases whose WAL archive has ended, and those that lag by much more than their archive interval.
     fn note_lags(&mut self) {
         let (catalog, now_ms) = (self.node.catalog(), self.node.time_ms());
         for (name, followed) in catalog.recovery.standby.iter().flat_map(|standby| &standby.databases) {
@@ -168,7 +176,7 @@ impl Step<'_> {
         }
     }
 
-    /// Brings on a database whose bases are gone from the store: its cuts may still arrive.
+    /// Advances a database whose base backups are no longer in the object store. New segments may still arrive for it.
     async fn advance_without_base(&mut self, name: &str, followed: &Followed) -> Result<bool> {
         let catalog = self.node.catalog();
         let Some((own, link)) = catalog.database(name).zip(followed.link) else { return Ok(true) };
@@ -176,7 +184,7 @@ impl Step<'_> {
         current.ok_or_else(|| error!(UndefinedObject, "a vgroup was split, and the store has no base to restore from"))
     }
 
-    /// Takes up the time until which the source has had nothing to add to the last cut.
+    /// Advances a database's replayed time to that of the source's idle note, if the note refers to the last segment.
     async fn take_idle_time(&mut self, database: DatabaseId, followed: &Followed, link: Link) -> Result<()> {
         if self.last_cuts.get(&database).is_none_or(|last| last.number != link.cut) {
             self.last_cuts.insert(database, LastCut::from(&self.archive.cut(link.timeline, link.cut).await?));
@@ -188,7 +196,7 @@ impl Step<'_> {
         Ok(())
     }
 
-    /// Brings on the database whose newest base this is. Whether it has all.
+    /// Restores or advances the database whose newest base backup is `base`. Returns whether it is caught up.
     async fn database(&mut self, manifest: &Manifest, base: &Saved) -> Result<bool> {
         let name = base.name();
         if let Some((id, _)) = restores(self.catalog).find(|(_, restore)| restore.slice.database.name == name) {
@@ -216,7 +224,8 @@ impl Step<'_> {
         self.restore(manifest, base).await
     }
 
-    /// Takes some cuts. Whether these were all; None if a vgroup was split in them.
+    /// Replays the next segments of a database. Returns whether those were all, or `None` if they contain a vgroup
+    /// split.
     async fn advance(&mut self, own: &Database, followed: &Followed, link: Link) -> Result<Option<bool>> {
         let behind = self.archive.behind(link).await?;
         let cuts: Vec<Cut> = self.archive.cuts(link.timeline, behind.clone()).take(CUTS_MAX).try_collect().await?;
@@ -249,12 +258,13 @@ impl Step<'_> {
         Ok(Some(cut == *behind.end()))
     }
 
-    /// Before the entries: whenever the standby is promoted, its catalog must know all that its vnodes do.
+    /// Applies the DDL of the given segments. This must precede their entries, so that the catalog covers all data in
+    /// the vnodes whenever the standby is promoted.
     async fn redefine(&self, own: &Database, cuts: &[Cut]) -> Result<()> {
         let epoch = cuts.iter().flat_map(|cut| &cut.stretches).map(|stretch| stretch.vgroup.epoch).max().unwrap_or(0);
         let numbers = cuts.last().map(|last| last.numbers.clone()).unwrap_or_default();
         let edits: Vec<_> = cuts.iter().flat_map(|cut| cut.edits.clone()).collect();
-        // One at a time, each fits into an entry as it did at the source.
+        // Apply the edits one at a time, so that each fits in a log entry as it did at the source.
         for edit in edits.into_iter().map(Some).chain([None]) {
             self.node
                 .record(RecoveryChange::Redefine { database: own.id, edit, numbers: numbers.clone(), epoch })
@@ -270,7 +280,7 @@ impl Step<'_> {
         let changed: BTreeMap<_, _> =
             changed.map(|name| (name.clone(), presets.users.get(name).cloned().unwrap_or_default())).collect();
         let differ = |users: &&Vec<User>| {
-            // The first time is recorded in any case: from then on the users cannot be changed here.
+            // Always record the first list of users. From then on, users cannot be changed on the standby.
             self.standby.users_ms == 0
                 || !changed.is_empty()
                 || users.iter().filter(other).ne(self.catalog.users.values().filter(other))
@@ -285,7 +295,8 @@ impl Step<'_> {
         Ok(())
     }
 
-    /// Begins a restore up to the last cut. Whether none is needed.
+    /// Starts restoring a database up to its last segment. Returns `true` if no restore is needed because the source
+    /// dropped it.
     async fn restore(&mut self, manifest: &Manifest, base: &Saved) -> Result<bool> {
         let timeline = base.link.map(|link| link.timeline);
         if timeline.is_some_and(|timeline| self.dropped.contains(&timeline)) {
@@ -306,7 +317,8 @@ impl Step<'_> {
         Ok(false)
     }
 
-    /// Drops what a later backup of the whole cluster does not have, and a renamed database once it is here under its new name.
+    /// Drops databases that are missing from a later backup of the whole cluster, and renamed databases once they exist
+    /// under their new name.
     async fn drop_missing(&self, bases: &[(&Manifest, &Saved)]) -> Result<()> {
         let whole_ms = bases.iter().filter(|(of, _)| of.whole).map(|(of, _)| of.moment.began_ms).max();
         for (name, followed) in &self.standby.databases {

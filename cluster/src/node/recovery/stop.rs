@@ -1,8 +1,11 @@
-//! Archives all acknowledged writes when a dnode stops in order.
+//! Archives all acknowledged writes during a clean shutdown of a dnode.
 //!
-//! An ordinary cut needs leaders for the metadata and for every vgroup, which a cluster that is shutting down soon lacks. So each dnode
-//! ends with a *stop cut*, which needs only the store: it adds what the dnode's own replicas have applied, and leaves the other vgroups
-//! as they were. A write is applied on some dnode before it is acknowledged, so the store has it once that dnode has stopped.
+//! An ordinary segment needs leaders for the mnode group and for every vgroup, which a cluster that is shutting down
+//! soon lacks. Each dnode therefore writes a *final segment*, which needs only the object store. It adds the entries
+//! that the dnode's own replicas have applied, and leaves the other vgroups unchanged.
+//!
+//! A write is applied on some dnode before it is acknowledged, so it is in the object store once that dnode has shut
+//! down.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -22,17 +25,17 @@ use crate::peers::recovery::Reach;
 use crate::plane::Plane;
 use crate::vgroup::failed;
 
-/// The longest time for the ordinary cuts at the beginning of a stop.
+/// The timeout for the ordinary segments at the start of a shutdown.
 const ORDINARY_CUTS_MAX: Duration = Duration::from_secs(3);
 
-/// How long a stop waits for an up-to-date catalog.
+/// How long a shutdown waits for an up-to-date catalog.
 const CATALOG_WAIT: Duration = Duration::from_millis(500);
 
-/// How often a failed stop cut is retried, and the pause before each retry.
+/// The number of retries for a failed final segment. The next constant is the delay before each.
 const RETRIES: u32 = 3;
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// Returns the archives that can lack acknowledged writes. A remote log cannot.
+/// Returns the WAL archives that may lack acknowledged writes, which excludes remote WALs.
 fn asynchronous(catalog: &Catalog) -> impl Iterator<Item = (DatabaseId, &Archiving)> {
     let all = catalog.recovery.archives.iter().map(|(id, own)| (*id, own));
     all.filter(|(id, _)| !catalog.remote_logs.contains_key(id))
@@ -43,14 +46,15 @@ impl Node {
         *self.recovery.stop_author.get_or_init(|| self.world.randomness.id())
     }
 
-    /// Returns whether this process may have to write stop cuts, and the catalog does not know its id yet.
+    /// Returns whether this process may have to write final segments but its author id is not in the catalog yet.
     pub(super) fn must_register(&self, catalog: &Catalog) -> bool {
         catalog.level >= level::FINAL_CUTS
             && asynchronous(catalog).next().is_some()
             && !catalog.archival.is_stop_author(self.stop_author())
     }
 
-    /// Registers the id of this process, so that its stop cuts are not taken for those of a copy of the cluster.
+    /// Registers the author id of this process, so that its final segments are not mistaken for those of a copy of the
+    /// cluster.
     pub(super) async fn register_stop_author(self: &Arc<Self>) {
         let change = ArchivalChange::RegisterStopAuthor(self.dnode(), self.stop_author());
         while self.must_register(&self.catalog()) && self.record(change.clone().into()).await.is_err() {
@@ -58,8 +62,9 @@ impl Node {
         }
     }
 
-    /// Asks for ordinary cuts while this dnode still serves, within a third of the time for the `whole` stop. Unlike stop cuts they
-    /// make every moment up to the stop restorable. [`Self::make_stop_cuts`] covers their failures.
+    /// Requests ordinary segments while this dnode is still serving, using at most a third of the `whole` shutdown
+    /// time. Unlike final segments, they make every time up to the shutdown restorable. If they fail, the final
+    /// segments still archive the writes.
     pub(in crate::node) async fn cut_before_stop(&self, whole: Duration) {
         let Some(node) = self.recovery.node.get().and_then(Weak::upgrade) else { return };
         let catalog = node.catalog();
@@ -75,7 +80,8 @@ impl Node {
         let _ = timeout(ORDINARY_CUTS_MAX.min(whole / 3), join_all(cuts.collect::<Vec<_>>())).await;
     }
 
-    /// Stops the Raft groups of archived databases and stores what they have applied. Logs each archive that may be incomplete.
+    /// Stops the Raft groups of the vnodes and writes a final segment for each archived database. Logs each archive
+    /// that may be incomplete.
     pub(in crate::node) async fn make_stop_cuts(&self, deadline: Instant) {
         let Some(node) = self.recovery.node.get().and_then(Weak::upgrade) else { return };
         let catalog = node.catalog();
@@ -85,7 +91,8 @@ impl Node {
         }
         let replicas: Vec<_> = node.replicas.read().values().cloned().collect();
         join_all(replicas.iter().map(|replica| replica.group.stop())).await;
-        // The entries may name tables that this dnode has not heard of. Without a leader there is nobody to ask.
+        // The entries may refer to tables that are not in the local catalog yet. Without an mnode leader this times
+        // out.
         let _ = timeout(CATALOG_WAIT, Plane { node: Arc::clone(&node) }.catch_up()).await;
         let catalog = node.catalog();
         let cuts = asynchronous(&catalog).map(|(database, own)| StopCut { node: &node, database }.make(own, deadline));
@@ -93,7 +100,7 @@ impl Node {
     }
 }
 
-/// The stop cut of one database.
+/// The writer of one database's final archive segment at shutdown.
 struct StopCut<'a> {
     node: &'a Node,
     database: DatabaseId,
@@ -129,7 +136,8 @@ impl StopCut<'_> {
         }
     }
 
-    /// Returns whether the store has everything now, or false if another dnode wrote the next cut first.
+    /// Tries to write the final segment. Returns `true` if everything is archived, or `false` if another dnode wrote
+    /// the next segment first.
     async fn attempt(&self) -> Result<bool> {
         let (catalog, author) = (self.node.catalog(), self.node.stop_author());
         let Some(own) = catalog.recovery.archives.get(&self.database) else { return Ok(true) };
@@ -141,7 +149,7 @@ impl StopCut<'_> {
         let is_newer = catalog.index > last.catalog_index && own.edited >= last.edited;
         let mut next =
             if is_newer { self.continue_with(&archive, &catalog, own, &last)? } else { last.clone().blank() };
-        // One vgroup that fails must not keep the others out of the store.
+        // A failure of one vgroup must not keep the others from being archived.
         let shipped = join_all(next.stretches.iter_mut().map(|of| self.ship(&archive, own, last.number + 1, of))).await;
         let complete = shipped.into_iter().collect::<Result<()>>().map(|()| true);
         let has_entries = next.stretches.iter().any(|stretch| !stretch.log.is_empty());
@@ -151,13 +159,14 @@ impl StopCut<'_> {
         if !catalog.archival.is_stop_author(author) {
             fail!(ObjectNotInPrerequisiteState, "this dnode has only just started, or others run an older version");
         }
-        // Other dnodes may have acknowledged more, so the time up to which the archive is complete does not advance.
+        // Other dnodes may have acknowledged more writes, so do not advance the time up to which the archive is
+        // complete.
         let began_ms = archive.idle_until(own.timeline, last.number).await?.unwrap_or(last.moment.began_ms);
         let offered = Cut { author, moment: Moment { began_ms, ended_ms: self.node.time_ms() }, ..next };
         if archive.offer(own.timeline, offered.clone()).await? == offered { complete } else { Ok(false) }
     }
 
-    /// Returns the cut after `last` with the metadata of `catalog`, and no entries yet.
+    /// Returns the successor of the segment `last`, with the metadata of `catalog` and no entries yet.
     fn continue_with(&self, archive: &Archive, catalog: &Catalog, own: &Archiving, last: &Cut) -> Result<Cut> {
         let mut next = metadata(archive, catalog, self.database);
         next.number = last.number + 1;
@@ -175,7 +184,8 @@ impl StopCut<'_> {
         Ok(next)
     }
 
-    /// Extends a stretch by the entries that the local replica of its vgroup has applied, if there is one.
+    /// Uploads the entries that the local replica of a vgroup has applied, if there is one, and adds them to its log
+    /// range.
     async fn ship(&self, archive: &Archive, own: &Archiving, cut: u64, stretch: &mut Stretch) -> Result<()> {
         let Some(replica) = self.node.replica(stretch.vgroup.id) else { return Ok(()) };
         let applied = replica.shard.vnode().map_err(failed)?.applied();
@@ -189,7 +199,8 @@ impl StopCut<'_> {
     }
 }
 
-/// Returns the last cut in the store, which may be ahead of the catalog. Refuses a timeline that another cluster has continued.
+/// Returns the last segment in the object store, which may be newer than the catalog records. Fails if another cluster
+/// has continued the timeline.
 async fn last_cut(archive: &Archive, catalog: &Catalog, own: &Archiving) -> Result<Cut> {
     let Some(known) = own.cuts.checked_sub(1).filter(|_| own.bases_ms.is_some()) else {
         fail!(ObjectNotInPrerequisiteState, "it has no base yet");

@@ -1,5 +1,7 @@
-//! Opens stores for this cluster. Before its first write to a store, the cluster leaves a mark there and records that in its catalog.
-//! From then on a missing mark or a missing key is a failure, until the operator starts over.
+//! Opens object stores for this cluster.
+//!
+//! Before its first write to an object store, the cluster writes a marker there and records that in its catalog. From
+//! then on a missing marker or a missing key is an error, until the operator starts over.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -12,12 +14,13 @@ use tokio::time::timeout;
 
 use crate::node::Node;
 
-/// The rounds of background work between two checks of the stores: a minute by default, and less after a failure.
+/// The number of maintenance rounds between two checks of the object stores, which is a minute by default. The next
+/// constant applies after a failure.
 const CHECK_ROUNDS: u32 = 60;
 const RECHECK_ROUNDS: u32 = 2;
 
 impl Node {
-    /// Opens the store at `url`. If the cluster has marked it, the result checks the mark.
+    /// Opens the object store at `url`. If the cluster has written its marker there, the returned handle checks for it.
     pub(crate) fn archive(&self, url: &str) -> Result<Archive> {
         let (archive, catalog) = (self.recovery.archive(&self.world, &self.settings, url)?, self.catalog());
         Ok(match catalog.stores.get(archive.url()) {
@@ -26,26 +29,28 @@ impl Node {
         })
     }
 
-    /// Opens a store for writing, and marks it on first use.
+    /// Opens an object store for writing, and writes the cluster's marker on first use.
     pub(super) async fn writable_store(self: &Arc<Self>, url: &str) -> Result<Archive> {
         let (archive, catalog) = (self.archive(url)?, self.catalog());
         match catalog.stores.get(archive.url()) {
             _ if catalog.level < level::STORE_MARKS => return Ok(archive),
             Some(store) if store.key == archive.key_id() => return Ok(archive),
-            // A key may be added to a store that had none.
+            // An unencrypted object store may start using a key.
             Some(_) => archive.check_writable().await?,
             None => check_unmarked(&archive, &catalog).await?,
         }
         self.mark_store(url).await
     }
 
-    /// Opens the store that `WAL_ARCHIVE` or `WAL_REMOTE` names. Starts over there if a failing archive was ended before.
+    /// Opens the object store for a `WAL_ARCHIVE` or `WAL_REMOTE` option. Writes a new marker if a failing archive
+    /// there was turned off earlier.
     pub(super) async fn store_for_archive(self: &Arc<Self>, url: &str) -> Result<Archive> {
         let archive = self.archive(url)?;
         if self.catalog().stores.abandoned.contains(archive.url()) { self.mark_store(url).await } else { Ok(archive) }
     }
 
-    /// Accepts a store as it is now, with this dnode's key, whatever the cluster wrote there before.
+    /// Writes and records the cluster's marker with this dnode's key. This accepts the object store in its current
+    /// state, whatever the cluster wrote there before.
     pub(super) async fn mark_store(self: &Arc<Self>, url: &str) -> Result<Archive> {
         let (archive, catalog) = (self.recovery.archive(&self.world, &self.settings, url)?, self.catalog());
         if catalog.level >= level::STORE_MARKS {
@@ -57,13 +62,13 @@ impl Node {
         self.archive(url)
     }
 
-    /// Keeps `backup delete` away from a backup and its log for as long as the result lives.
+    /// Keeps `backup delete` from removing a backup and its log while the returned lease is held.
     pub(super) async fn pin_backup(&self, archive: &Archive, backup: &str) -> Lease {
         archive.pin(backup, self.world.randomness.id(), self.time_ms()).await
     }
 }
 
-/// Checks a store that has no mark yet against the catalog, since an older version may have written to it.
+/// Checks an object store without a marker against the catalog, because an older version may have written to it.
 async fn check_unmarked(archive: &Archive, catalog: &Catalog) -> Result<()> {
     let mut failure = None;
     for own in catalog.recovery.archives.values().filter(|own| own.url == archive.url() && own.cuts > 0) {
@@ -79,20 +84,21 @@ async fn check_unmarked(archive: &Archive, catalog: &Catalog) -> Result<()> {
     }
 }
 
-/// Whether two messages differ only in words with digits, such as durations and the names of objects.
+/// Returns whether two messages differ only in words that contain digits, such as durations and object names.
 pub(super) fn is_same_failure(one: &str, other: &str) -> bool {
     let is_text = |word: &&str| !word.bytes().any(|byte| byte.is_ascii_digit());
     one.split(' ').filter(is_text).eq(other.split(' ').filter(is_text))
 }
 
-/// Returns the marked stores that the cluster goes on writing to.
+/// Returns the URLs of the marked object stores that WAL archives or backup schedules write to.
 pub(super) fn stores_in_use(catalog: &Catalog) -> BTreeSet<&str> {
     let archives = catalog.recovery.archives.values().map(|own| own.url.as_str());
     let schedules = catalog.backup_schedules.values().map(|own| own.options.url.as_str());
     archives.chain(schedules).filter(|url| catalog.stores.get(url).is_some()).collect()
 }
 
-/// Keeps the catalog informed whether this dnode can use these stores. One that leads nothing would find out only when it is needed.
+/// Periodically checks that this dnode can write to the object stores in use, and records the result in the catalog. A
+/// dnode that leads nothing would otherwise notice a problem only when it takes over.
 pub(super) async fn keep_checking(node: &Arc<Node>) {
     loop {
         let (catalog, mut failure) = (node.catalog(), None);
@@ -104,7 +110,7 @@ pub(super) async fn keep_checking(node: &Arc<Node>) {
         let rounds = if failure.is_some() { RECHECK_ROUNDS } else { CHECK_ROUNDS };
         let known = catalog.stores.unusable.get(&node.dnode());
         if !known.zip(failure.as_ref()).map_or(known == failure.as_ref(), |(old, new)| is_same_failure(old, new)) {
-            // If this fails it is recorded after the next check.
+            // If this fails, it is recorded after the next check.
             let _ = node.record(RecoveryChange::StoreUnusable(node.dnode(), failure)).await;
         }
         tokio::time::sleep(node.tick() * rounds).await;

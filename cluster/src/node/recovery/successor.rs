@@ -1,7 +1,8 @@
-//! Finds out whether another cluster has continued the databases of a standby's source in the same store.
+//! Detects whether another cluster has continued the databases of a standby's source in the same object store.
 //!
-//! An *heir* has taken over the remote log and fenced the source, so the standby follows it. Any other successor, such as a restored
-//! cluster or another promoted standby, may run beside the source: the standby is stuck then, and an operator has to choose.
+//! A cluster that has taken over the remote WAL has fenced the source, so the standby follows that new owner. Any other
+//! successor, such as a restored cluster or another promoted standby, may be running alongside the source. The standby
+//! is then stuck until an operator decides.
 
 use archive::{Archive, Choice, Found, Manifest, choose, time};
 use model::catalog::Database;
@@ -10,14 +11,15 @@ use model::{Catalog, Result, fail, level};
 
 use crate::catalog::recovery::is_untouched;
 
-/// Returns the cluster that has completed a takeover of the remote logs of the standby's source, if there is one.
+/// Returns the cluster that has completed a takeover of the remote WAL of the standby's source, if there is one.
 pub(super) async fn find_heir(archive: &Archive, standby: &Standby) -> Result<Option<u64>> {
     let owners = archive.owners().await?;
     let was_owner = owners.iter().any(|owner| owner.source == standby.cluster);
     Ok(owners.last().map(|last| last.source).filter(|source| was_owner && *source != standby.cluster))
 }
 
-/// Refuses an heir that lacks one of the standby's databases: the ids of tables from two clusters would collide.
+/// Checks that the standby can follow the new owner `heir`. It must have all of the standby's databases, because table
+/// ids from two clusters would collide.
 pub(super) fn check_heir(catalog: &Catalog, backups: &[Found], heir: u64) -> Result<()> {
     let taken_over = format!("cluster {heir:016x} has taken over the remote log of the source");
     if catalog.level < level::FINAL_CUTS {
@@ -34,14 +36,15 @@ pub(super) fn check_heir(catalog: &Catalog, backups: &[Found], heir: u64) -> Res
     Ok(())
 }
 
-/// Fails if another cluster has saved one of the standby's databases later than the source was last heard of.
+/// Fails if another cluster has backed up one of the standby's databases after the last time replayed from the source.
 pub(super) fn check_no_successor(catalog: &Catalog, backups: &[Found]) -> Result<()> {
     let Some(standby) = &catalog.recovery.standby else { return Ok(()) };
-    // The standby's own backups hold nothing that it lacks.
+    // Ignore the standby's own backups, which hold nothing that it lacks.
     let is_other = |manifest: &&Manifest| ![standby.cluster, catalog.cluster_id].contains(&manifest.cluster);
     let others = || backups.iter().filter_map(Found::complete).filter(is_other);
     for (name, followed) in &standby.databases {
-        // A restore keeps the time of creation, which tells a copy from an unrelated database of the same name.
+        // A restore preserves the creation time, which distinguishes a copy from an unrelated database of the same
+        // name.
         let created_ms = catalog.database(name).map(|own| own.created_ms);
         let continues = |other: &&Manifest| {
             let mut databases = other.databases.iter().map(|saved| &saved.slice.database);

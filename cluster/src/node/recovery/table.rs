@@ -1,7 +1,9 @@
-//! RESTORE TABLE, on the dnode that was asked. Each vgroup that has rows of the table is rebuilt in a scratch folder, one at a time,
-//! and its rows are written to the new table like any others. So replicas, archives and pairs get them in the usual way.
+//! Runs RESTORE TABLE on the dnode that received it.
 //!
-//! A restore that fails or is cancelled drops the table again. Start reading at [`restore_table`].
+//! Each vgroup that has rows of the table is restored in a scratch folder, one at a time. Its rows are then written to
+//! the new table as ordinary writes, so they reach replicas, WAL archives and replication links in the usual way.
+//!
+//! A restore that fails or is cancelled drops the new table. Start reading at [`restore_table`].
 
 use std::sync::Arc;
 
@@ -24,16 +26,16 @@ use super::rebuild::Builder;
 use crate::catalog::check_table_name;
 use crate::node::Node;
 
-/// The beginning of the name of a super table until it is whole.
+/// The name prefix of a super table while it is being restored.
 const UNFINISHED: &str = "restoring_";
 
-/// Rows are gathered into writes of about this size.
+/// Rows are batched into writes of about this size.
 const WRITE_BYTES: usize = 4 << 20;
 
-/// The id of the vnodes in the scratch folder. No other vnode has it, so none shares their metrics.
+/// The vgroup id of the vnodes in the scratch folder. No real vnode has this id, so their metrics stay separate.
 const SCRATCH: VgroupId = VgroupId::MNODE;
 
-/// Restores one table at the end of a route into the database `into`. Returns the notices.
+/// Restores one table, as of the end of a restore plan, into the database `into`. Returns the notices for the client.
 pub(super) async fn restore_table(
     node: &Arc<Node>,
     (archive, route): (Archive, Route),
@@ -59,7 +61,7 @@ pub(super) async fn restore_table(
     }
 }
 
-/// Checks the new table's name and database before anything is downloaded. Returns its database.
+/// Checks the name and the database of the new table before anything is downloaded. Returns the database.
 async fn check_destination(
     plane: &dyn DataPlane,
     source: &Database,
@@ -90,41 +92,41 @@ async fn write(plane: &dyn DataPlane, database: DatabaseId, changes: Vec<Change>
     plane.write(WriteBatch { database, changes }).await?.total().map(drop)
 }
 
-/// Reads the next batch of a scan, which blocks.
+/// Reads the next batch of a scan on a blocking thread.
 async fn next_batch(mut batches: Batches) -> Result<Option<(RecordBatch, Batches)>> {
     on_disk(move || Ok(batches.next().transpose()?.map(|batch| (batch, batches)))).await
 }
 
-/// The relation in the store, the one that gets its rows, and how the two correspond.
+/// The mapping from a relation in the backup to the relation that receives its rows.
 struct Mapping {
     source: Arc<Relation>,
     target: Arc<Relation>,
     /// The tables of `source` that are restored.
     series: Series,
-    /// The ids in `source` of the columns of `target`, without the key.
+    /// The non-key columns of `target`, each with the id of the matching column in `source`.
     columns: Vec<(ColumnId, Column)>,
-    /// The same of tags.
+    /// The tags of `target`, each with the id of the matching tag in `source`.
     tags: Vec<(ColumnId, Column)>,
-    /// Put in front of the names of child tables, when a whole super table is restored.
+    /// The prefix for the names of child tables, if a whole super table is restored.
     child_prefix: Option<String>,
 }
 
-/// One RESTORE TABLE under way.
+/// The state of a running RESTORE TABLE.
 struct TableCopy<'a> {
     node: &'a Arc<Node>,
     plane: Arc<dyn DataPlane>,
     slice: &'a Slice,
     reached_ms: i64,
     table: &'a TableRestore,
-    /// The database that gets the table.
+    /// The database that receives the table.
     database: Arc<Database>,
     notes: Vec<String>,
-    /// Drops what has been created so far.
+    /// A future that drops the tables created so far.
     undo: Option<BoxFuture<'static, Result<()>>>,
 }
 
 impl Drop for TableCopy<'_> {
-    /// The statement was cancelled.
+    /// Drops the incomplete table in the background if the statement was cancelled.
     fn drop(&mut self) {
         if let Some((undo, runtime)) = self.undo.take().zip(tokio::runtime::Handle::try_current().ok()) {
             runtime.spawn(async move {
@@ -149,7 +151,7 @@ impl TableCopy<'_> {
             let _turn = builder.node.recovery.rebuilding.acquire().await;
             let (draft, damaged) = builder.draft(&Vgroup { id: SCRATCH, ..vgroup.clone() }).await?;
             self.notes.extend(damaged);
-            // Its memtable counts against the dnode's budget, which the writes below need.
+            // Flush first, because its memtable counts against the dnode's budget, which the writes below need.
             let draft = on_disk(move || draft.vnode.flush().map(|_| draft)).await?;
             let mapping = match known.take() {
                 Some(mapping) => mapping,
@@ -175,7 +177,8 @@ impl TableCopy<'_> {
         Ok(())
     }
 
-    /// Finds the table in the store, and creates the relation that gets its rows unless that is an existing super table.
+    /// Finds the table in the backup and creates the relation that receives its rows, unless that is an existing super
+    /// table.
     async fn prepare(&mut self, vnode: &Vnode) -> Result<Mapping> {
         let TableRestore { name, new_name, child_prefix } = self.table;
         let relations = &self.slice.database.relations;
@@ -197,13 +200,14 @@ impl TableCopy<'_> {
                 self.create_relation(&source, &source.name).await?
             }
             original if source.kind == RelationKind::Super => {
-                // The names of child tables are unique in a database, so those beside the original need others.
+                // Child table names are unique within a database, so they need a prefix if the original super table
+                // still exists.
                 let default = || original.map(|_| format!("{new_name}_")).unwrap_or_default();
                 let chosen = prefix.insert(child_prefix.clone().unwrap_or_else(default));
                 if !chosen.is_empty() {
                     self.notes.push(format!("the names of its child tables begin with \"{chosen}\""));
                 }
-                // It gets its name when it is whole.
+                // The super table gets its final name only when it is complete.
                 let temporary = format!("{UNFINISHED}{:016x}", self.node.world.randomness.id());
                 self.create_relation(&source, &temporary).await?
             }
@@ -216,7 +220,7 @@ impl TableCopy<'_> {
         Ok(Mapping { source, target, series, columns, tags, child_prefix: prefix })
     }
 
-    /// Creates a relation like `source`, whose SERIAL columns go on where those of `source` stood.
+    /// Creates a relation with the definition of `source`. Its SERIAL columns continue from the values in the backup.
     async fn create_relation(&mut self, source: &Relation, name: &str) -> Result<Arc<Relation>> {
         let position = |id: &ColumnId| u16::try_from(source.columns.iter().position(|column| column.id == *id)?).ok();
         let change = CatalogChange::CreateRelation {
@@ -246,14 +250,15 @@ impl TableCopy<'_> {
         Ok(target)
     }
 
-    /// Pairs columns or tags with those that take their values. A super table may have been altered since the backup.
+    /// Matches the columns or tags in the backup with those that receive their values. An existing super table may have
+    /// been altered since the backup.
     fn match_columns(
         &mut self,
         (source, old): (&Relation, &[Column]),
         (target, new): (&Relation, &[Column]),
     ) -> Result<Vec<(ColumnId, Column)>> {
         let (precision, mut matched) = (self.database.options.precision, Vec::new());
-        // Within the life of one relation, a column keeps its id when it is renamed.
+        // If this is still the same relation, match by id, because a column keeps its id when it is renamed.
         let by_id = source.created_ms == target.created_ms;
         for column in old {
             let is_it = |now: &&Column| if by_id { now.id == column.id } else { now.name == column.name };
@@ -275,7 +280,7 @@ impl TableCopy<'_> {
         mapping.child_prefix.as_ref().map_or_else(|| self.table.new_name.clone(), |prefix| format!("{prefix}{old}"))
     }
 
-    /// Creates the child tables of a vnode with their tags and comments, also those without rows.
+    /// Creates the child tables of a vnode with their tags and comments, including those without rows.
     async fn copy_children(&mut self, mapping: &Mapping, vnode: &Arc<Vnode>) -> Result<()> {
         let (database, suid) = (self.database.id, mapping.target.suid);
         let (relation, precision) = (Arc::clone(&mapping.source), self.database.options.precision);
@@ -321,11 +326,12 @@ impl TableCopy<'_> {
         Ok(())
     }
 
-    /// Writes the rows of a vnode. Returns their number, and the number of those that are older than KEEP allows now.
+    /// Copies the table's rows from a restored vnode. Returns the number of rows, and how many of them are now older
+    /// than KEEP.
     async fn copy_rows(&mut self, mapping: &Mapping, vnode: &Arc<Vnode>) -> Result<(usize, usize)> {
         let (source, database) = (&mapping.source, self.database.id);
         let columns = mapping.columns.iter().map(|(id, _)| Output::Column(*id));
-        // Rows that had expired by then may still be in the files.
+        // Skip rows that had already expired at the restore time. They may still be in the files.
         let min = self.slice.database.options.keep_floor(self.reached_ms);
         let request = RowsRequest {
             relation: Arc::clone(source),
@@ -366,7 +372,8 @@ impl TableCopy<'_> {
         Ok((count, expired))
     }
 
-    /// Turns a scanned batch of table name, key and columns, ordered by table, into a write.
+    /// Converts a scanned batch into rows to write. The batch holds the table name, the key and the columns, ordered by
+    /// table.
     fn row_batch(&self, mapping: &Mapping, batch: &RecordBatch) -> Result<RowBatch> {
         let (mut tables, mut ordinals, mut last) = (Vec::new(), Vec::with_capacity(batch.num_rows()), None);
         for name in batch.column(0).as_string::<i32>().iter().flatten() {

@@ -1,4 +1,5 @@
-//! Has a [`Task`] done by some dnode, which may be this one.
+//! Sends a disaster recovery [`Task`] to the dnode that must perform it, which may be this one, and performs the tasks
+//! that arrive.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -14,24 +15,27 @@ use crate::peers::{Request, Response};
 use crate::plane::Plane;
 use crate::vgroup::Replica;
 
-/// Between two looks for a leader.
+/// The delay between two attempts to find a leader.
 const LOOK_AGAIN: Duration = Duration::from_millis(50);
 
-/// Whether an error is about the dnode that was asked: another one may do.
+/// Returns whether an error means that the contacted dnode is unavailable, so that another dnode may succeed.
 pub(super) fn is_away(error: &Error) -> bool {
     matches!(error.state(), SqlState::CannotConnectNow | SqlState::AdminShutdown)
 }
 
+/// Returns the 57P03 error for a task that was sent to a dnode that is not the leader. Ignores its argument, so that it
+/// can be passed to `map_err`.
 pub(super) fn not_leading<T>(_why: T) -> Error {
     error!(CannotConnectNow, "this dnode does not lead")
 }
 
+/// Returns the internal error for a report of the wrong kind.
 pub(super) fn unexpected(report: &Report) -> Error {
     Error::internal(format!("a dnode answered {report:?}"))
 }
 
 impl Recovery {
-    /// Does what another dnode asks for, unless this one stops first.
+    /// Performs a task for another dnode. Fails if this dnode is still starting or shuts down first.
     pub(in crate::node) async fn answer(&self, task: Task) -> Result<Report> {
         let node =
             self.node.get().and_then(Weak::upgrade).ok_or_else(|| error!(CannotConnectNow, "the dnode is starting"))?;
@@ -45,7 +49,7 @@ impl Recovery {
 }
 
 impl Node {
-    /// In a box, since tasks ask for tasks.
+    /// Performs a task on this dnode. The future is boxed because tasks can start other tasks recursively.
     fn perform(self: &Arc<Self>, task: Task) -> BoxFuture<'_, Result<Report>> {
         let done = |()| Report::Done;
         Box::pin(async move {
@@ -77,12 +81,13 @@ impl Node {
         })
     }
 
-    /// The replica here, or 57P03.
+    /// Returns this dnode's replica of a vgroup. Fails with 57P03 if it has no open one.
     pub(super) fn own(&self, vgroup: VgroupId) -> Result<Arc<Replica>> {
         self.replica(vgroup)
             .ok_or_else(|| error!(CannotConnectNow, "vgroup {} is not open on dnode {}", vgroup.0, self.dnode().0))
     }
 
+    /// Runs a task on `dnode`, locally or through a peer request, and returns its report.
     pub(super) async fn assign(self: &Arc<Self>, dnode: DnodeId, task: Task) -> Result<Report> {
         if dnode == self.dnode() {
             return self.perform(task).await;
@@ -101,7 +106,8 @@ impl Node {
         }
     }
 
-    /// The dnodes that have or get the rows of a vgroup: the leader first if it is known here, silent ones last.
+    /// Returns the dnodes that store or are about to store the rows of a vgroup. The leader comes first if it is known,
+    /// and unreachable dnodes come last.
     pub(super) fn holders(&self, vgroup: VgroupId) -> Vec<DnodeId> {
         let (catalog, leader) = (self.catalog(), self.replica(vgroup).and_then(|own| own.group.leader()));
         let carriers = self.carriers(vgroup).into_iter().filter(|(replica, _)| !model::catalog::is_witness(*replica));
@@ -112,9 +118,11 @@ impl Node {
         dnodes
     }
 
+    /// Runs a task on the leader of a group. Tries each possible leader in turn, and retries until `leader_wait_ms` has
+    /// passed.
     pub(super) async fn assign_to_leader(self: &Arc<Self>, group: VgroupId, task: Task) -> Result<Report> {
         let (plane, deadline) = (Plane { node: Arc::clone(self) }, self.deadline());
-        // The mnode's leader may have waited for another group's.
+        // Keep the last error, because the mnode leader may have failed while waiting for another group's leader.
         let mut said = None;
         while Instant::now() < deadline {
             let dnodes = match group {

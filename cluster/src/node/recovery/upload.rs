@@ -1,4 +1,5 @@
-//! One dnode's share of a backup: the files of its vnodes are linked into a folder, and go to the store from there.
+//! Performs one dnode's part of a backup. The files of its vnodes are linked into a scratch folder and uploaded from
+//! there.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,15 +15,16 @@ use crate::node::Node;
 use crate::peers::recovery::{Attempt, Reach, Report};
 use crate::vgroup::failed;
 
-/// What is set aside for one attempt.
+/// The vnode files that this dnode has set aside for one attempt of a backup.
 pub(super) struct Exports {
     attempt: Attempt,
     vnodes: BTreeMap<VgroupId, (Export, Scratch)>,
-    /// Keep the logs behind them.
+    /// Guards that keep the log entries after the exported files from being purged.
     holds: Vec<Arc<()>>,
 }
 
 impl Node {
+    /// Sets the files of the given vgroups aside for a backup attempt, and retains their logs until they are uploaded.
     pub(super) async fn export(self: &Arc<Self>, attempt: Attempt, vgroups: Vec<VgroupId>) -> Result<()> {
         self.plane().refresh().await?;
         let (mut exports, mut bytes) = (Exports { attempt, vnodes: BTreeMap::new(), holds: Vec::new() }, 0);
@@ -40,6 +42,8 @@ impl Node {
         Ok(())
     }
 
+    /// Uploads the exported files of a backup attempt, and each vgroup's log up to its bound in `reaches`. Runs that
+    /// are listed in `before` and still stored are not read again.
     pub(super) async fn upload(&self, attempt: Attempt, reaches: Vec<Reach>, mut before: Vec<Run>) -> Result<Report> {
         let lost = || error!(CannotConnectNow, "dnode {} has set nothing aside for this backup", self.dnode().0);
         let exports = self.recovery.exports.lock().remove(&attempt.transaction);
@@ -49,7 +53,7 @@ impl Node {
         let archive = self.archive(&backup.options.url)?;
         archive.join(&backup.id).await?;
         let known = if backup.options.full { Known::default() } else { archive.known().await? };
-        // The logs first: they are kept meanwhile, and files may take hours.
+        // Upload the logs first. They cannot be purged until then, and the files may take hours.
         let mut pending = Vec::with_capacity(reaches.len());
         for reach in reaches {
             let (export, folder) = vnodes.remove(&reach.vgroup).ok_or_else(lost)?;
@@ -78,7 +82,8 @@ impl Node {
                 let run = Run { pieces, origin: file.origin, rows, times };
                 tally.uploaded.lock().extend(is_new.then(|| run.clone()));
                 runs.push(run);
-                // What a merge has replaced meanwhile keeps its place on the disk no longer than it must.
+                // Remove the link now, so that a run that compaction has replaced frees its disk space as early as
+                // possible.
                 on_disk(move || Ok(std::fs::remove_file(file.path).ok())).await?;
             }
             let meta = archive.put_file(&export.meta, Chunking::ContentDefined, &known, throttle, &tally.done).await?;

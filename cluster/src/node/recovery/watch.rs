@@ -1,4 +1,5 @@
-//! What a disaster would cost now, for alerts and metrics. It is all in the catalog, so every dnode can tell.
+//! Reports how well the databases are protected against a disaster, for alerts and metrics. The inputs are in the
+//! catalog, so every dnode can report them.
 
 use model::Catalog;
 use model::recovery::{Archiving, Health};
@@ -9,7 +10,7 @@ use crate::catalog::recovery::is_untouched;
 use crate::node::Node;
 use crate::node::alerts::Wrong;
 
-/// How long a cut may take beyond its interval.
+/// How far beyond its interval an archive may lag before it counts as late, in milliseconds.
 pub(super) const LATE_MS: i64 = 60_000;
 
 fn archived(catalog: &Catalog) -> impl Iterator<Item = (&String, &Archiving)> {
@@ -34,7 +35,7 @@ fn trouble(own: &Archiving, now_ms: i64) -> Option<String> {
 }
 
 impl Node {
-    /// Milliseconds since each database was backed up, or else created.
+    /// Returns the milliseconds since each database's last backup, or since its creation if it has none.
     pub(in crate::node) fn backup_ages(&self) -> Vec<(String, i64)> {
         let (catalog, now_ms) = (self.catalog(), self.time_ms());
         let own = catalog.databases.values().filter(|database| !is_untouched(database) && !catalog.is_standby());
@@ -42,7 +43,7 @@ impl Node {
             .collect()
     }
 
-    /// Milliseconds that each archive of a log is behind.
+    /// Returns the lag of each database's WAL archive in milliseconds.
     pub(in crate::node) fn archive_lags(&self) -> Vec<(String, i64)> {
         let catalog = self.catalog();
         let lag_ms = |name, own: &Archiving| if is_remote(&catalog, name) { 0 } else { own.lag_ms(self.time_ms()) };
@@ -54,31 +55,33 @@ impl Node {
         archived(&self.catalog()).map(|(name, own)| (name.clone(), self.archive_trouble(own).is_some())).collect()
     }
 
-    /// Returns the milliseconds that each database of a standby is behind its source.
+    /// Returns how many milliseconds each database of a standby lags its source.
     pub(in crate::node) fn standby_lags(&self) -> Vec<(String, i64)> {
         let (catalog, now_ms) = (self.catalog(), self.time_ms());
         let followed = catalog.recovery.standby.iter().flat_map(|standby| &standby.databases);
         followed.map(|(name, own)| (name.clone(), own.lag_ms(now_ms))).collect()
     }
 
-    /// Returns why this cluster, if it is a standby, is stuck or behind.
+    /// Returns the reason why this cluster is stuck or lagging, if it is a standby.
     pub(in crate::node) fn standby_trouble(&self) -> Option<String> {
         let known = self.catalog().recovery.standby.as_ref()?.trouble.clone();
         self.leaderless().map(|why| why.to_string()).or(known)
     }
 
-    /// Returns the databases without an archive, in a cluster that archives others.
+    /// Returns the databases without a WAL archive, if the cluster archives any other database.
     pub(in crate::node) fn unarchived_databases(&self) -> Vec<String> {
         let catalog = self.catalog();
         let archives = catalog.archival.cluster.is_some() || !catalog.recovery.archives.is_empty();
         unarchived(&catalog).filter(|_| archives).map(|database| database.name.clone()).collect()
     }
 
-    /// Without a leader of the metadata no cut is made, and the catalog cannot say so.
+    /// Returns the problem of a WAL archive, if it has one. A missing mnode leader counts, because it stops archiving
+    /// and cannot be recorded in the catalog.
     fn archive_trouble(&self, own: &Archiving) -> Option<String> {
         self.leaderless().map(|why| format!("fails: {why}")).or_else(|| trouble(own, self.time_ms()))
     }
 
+    /// Returns the alerts about object stores, backups, WAL archives, the standby, restores and backup schedules.
     pub(in crate::node) fn unprotected(&self, catalog: &Catalog) -> Vec<Wrong> {
         let most = self.settings.backup_age_max_s;
         let old = self

@@ -1,7 +1,8 @@
-//! Bounds the deletes and drops that a vgroup keeps in memory for another cluster.
+//! Bounds the deletes and drops that a vgroup keeps in memory for the partner cluster.
 //!
-//! Without them the link could not make both sides equal. So a link that holds back too many and makes no progress is abandoned, as
-//! PostgreSQL invalidates a replication slot, and both clusters say so. A large delete over a working link is no reason for that.
+//! A replication link needs them to make both sides equal. A link that retains too many and makes no progress is
+//! therefore abandoned, as PostgreSQL invalidates a replication slot, and both clusters report that. A large delete on
+//! a working link does not cause this.
 
 use std::sync::Arc;
 
@@ -16,26 +17,26 @@ use crate::catalog::split::gone;
 use crate::node::Node;
 use crate::vgroup::{Replica, failed};
 
-/// The rounds of background work, a minute by default, for which a link must stand still before it is abandoned.
+/// The number of maintenance rounds without progress after which a link is abandoned. This is a minute by default.
 const PATIENCE_ROUNDS: u32 = 60;
 
-/// The position of a link that holds back a vnode's horizon.
+/// The position of a replication link that keeps a vnode's horizon from advancing.
 #[derive(PartialEq)]
 struct Position {
     link: u64,
     reached: u64,
-    /// The place in a long round that the sink has asked for last.
+    /// The cursor that the sink last requested in a round of several pages.
     cursor: Option<Cursor>,
 }
 
 impl Node {
-    /// Whether a vgroup keeps more for the other cluster than it may.
+    /// Returns whether a vgroup retains more deletes for the partner cluster than `replica_deletes_max` allows.
     pub(super) fn is_backlogged(&self, catalog: &Catalog, replica: &Replica) -> bool {
         let limit = usize::try_from(self.settings.replica_deletes_max).unwrap_or(usize::MAX);
         catalog.level >= level::PAIR_CHECKS && replica.shard.vnode().is_ok_and(|vnode| vnode.backlog_exceeds(limit))
     }
 
-    /// Abandons the links of a backlogged vgroup that make no progress within the patience.
+    /// Waits for a while, and then abandons those links of a backlogged vgroup that made no progress.
     pub(super) async fn limit_backlog(self: &Arc<Self>, vgroup: VgroupId) -> Result<()> {
         let before = self.lagging_links(vgroup)?;
         tokio::time::sleep(self.tick() * PATIENCE_ROUNDS).await;
@@ -62,7 +63,7 @@ impl Node {
     }
 }
 
-/// Returns the alerts for the subscribers that were abandoned.
+/// Returns an alert message for each outbound replication link that was abandoned.
 pub(super) fn abandoned_subscribers(catalog: &Catalog) -> impl Iterator<Item = String> {
     catalog.databases.values().filter_map(|database| {
         let error = abandoned::check(catalog, catalog.outbound(database.id)?.link).err()?;

@@ -1,6 +1,7 @@
-//! Compares a sink with its source after a link in one direction has begun again: see [`ContentCheck`].
+//! Compares a sink with its source after a one-way replication link was restarted. See [`ContentCheck`].
 //!
-//! Nothing is repaired here. Rows that only the sink has may be its own clients', so an operator decides about them.
+//! Differences are not repaired automatically. Rows that only the sink has may come from its own clients, so an
+//! operator must decide.
 
 use std::sync::Arc;
 
@@ -14,18 +15,19 @@ use super::inquiry::Party;
 use crate::catalog::pairs::{ended, links};
 use crate::node::Node;
 
-/// A comparison that has failed is repeated after a pause that is this many times as long as it took.
+/// A failed comparison is retried after this multiple of the time that it took.
 const RETRY_PAUSE: u32 = 10;
 
+/// Returns whether a database still has to be compared with its source.
 pub(super) fn is_check_pending(catalog: &Catalog, database: DatabaseId) -> bool {
     catalog.partner(database).is_some_and(|partner| matches!(partner.check, ContentCheck::Pending(_)))
 }
 
-/// Compares the two sides once the first copy is whole, and again until that has an outcome.
+/// Compares the two sides once the initial copy is complete, and retries until the comparison has a result.
 pub(super) async fn run(node: &Arc<Node>, database: DatabaseId) {
     while is_check_pending(&node.catalog(), database) {
         let mut pause = AGAIN;
-        // The status of the link says why a copy fails.
+        // Ignore errors, because the status of the link shows why a copy fails.
         if let Ok(Some(name)) = await_copy(node, database).await {
             let (began, request) =
                 (Instant::now(), Verification { replica: None, databases: vec![name], repair: false });
@@ -38,7 +40,8 @@ pub(super) async fn run(node: &Arc<Node>, database: DatabaseId) {
     }
 }
 
-/// Waits for the first copy. Returns the name of the database, unless plain tables are still to be replaced.
+/// Waits for the initial copy. Returns the name of the database, or `None` while plain tables still have to be
+/// replaced.
 async fn await_copy(node: &Arc<Node>, database: DatabaseId) -> Result<Option<String>> {
     let [own, source] = Party::both(node, database).await?;
     Box::pin(own.catch_up(&source, true)).await?;
@@ -47,7 +50,8 @@ async fn await_copy(node: &Arc<Node>, database: DatabaseId) -> Result<Option<Str
     Ok((!super::watch::holds_table_back(&catalog, database)).then_some(name))
 }
 
-/// Records the outcome of any VERIFY REPLICA of a database, if a check is open. `before` is the catalog from before the comparison.
+/// Records the result of a VERIFY REPLICA for a database whose content check is not done yet. `before` is the catalog
+/// from before the comparison.
 pub(super) async fn record(
     node: &Arc<Node>,
     before: &Catalog,

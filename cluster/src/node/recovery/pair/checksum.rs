@@ -1,7 +1,9 @@
-//! Computes checksums of what one cluster has in a database: of definitions, of tags, and of rows by table and range of keys.
+//! Computes checksums of a database in one cluster: of its definitions, of its tags, and of its rows by table and key
+//! range.
 //!
-//! Checksums depend on names and values only, never on ids, versions or the order of columns, which differ between the clusters.
-//! Both clusters must compute them alike, so the hash function is part of the protocol. Start reading at [`Contents::scan`].
+//! Checksums depend only on names and values. They never depend on ids, versions or column order, which differ between
+//! the clusters. Both clusters must compute them in the same way, so the hash function is part of the protocol. Start
+//! reading at [`Contents::scan`].
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,13 +22,13 @@ use crate::catalog::pairs::ended;
 use crate::node::Node;
 use crate::plane::Plane;
 
-/// The bytes of cells after which a scan of rows answers, so that no answer takes long.
+/// A scan of rows stops and responds after this many bytes of cells, so that no request takes long.
 const SCAN_BYTES_MAX: usize = 32 << 20;
 
-/// The columns of a scan of tags that precede the tags; the second is the name.
+/// The number of columns before the tags in a tag scan. The second of them is the table name.
 const TAGS_START: usize = 4;
 
-/// The checksum of some rows. That of a union is the sum of its parts'.
+/// The count and checksum of a set of rows. The checksum of a union is the sum of the checksums of its parts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Checksum {
     pub(super) rows: u64,
@@ -38,18 +40,20 @@ impl Checksum {
         Self { rows: 1, sum: hash }
     }
 
+    /// Adds the checksum of another set of rows to this one.
     pub(super) const fn add(&mut self, other: Self) {
         (self.rows, self.sum) = (self.rows + other.rows, self.sum.wrapping_add(other.sum));
     }
 }
 
-/// A name, and for rows the number of a range of keys: the key divided by [`RowProbe::width`].
+/// The key of one checksum: a name and, for rows, the number of a key range. That number is the row key divided by
+/// [`RowProbe::width`].
 pub(super) type Bucket = (String, i64);
 
-/// The checksums of the buckets that are not empty.
+/// The checksums of all non-empty buckets.
 pub(super) type Checksums = BTreeMap<Bucket, Checksum>;
 
-/// A relation, with the checksum that its definition must have.
+/// The name of a relation, with the checksum that its definition is expected to have.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct RelationShape {
     pub(super) name: String,
@@ -59,11 +63,11 @@ pub(super) struct RelationShape {
 /// A request for checksums.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum Probe {
-    /// One for the definition of each relation and view.
+    /// Requests one checksum for the definition of each relation and view.
     Definitions,
-    /// One for the tags and the TTL of each child with these hashes.
+    /// Requests one checksum for the tags and TTL of each child table in this hash range.
     Children(RelationShape, Hashes),
-    /// One for each bucket of rows.
+    /// Requests one checksum for each bucket of rows.
     Rows(RowProbe),
 }
 
@@ -73,19 +77,20 @@ pub(super) struct RowProbe {
     pub(super) relation: RelationShape,
     pub(super) tables: Vec<String>,
     pub(super) range: TimeRange,
-    /// The keys in each bucket; 1 gives a checksum for each row.
+    /// The number of keys in each bucket. A width of 1 yields a checksum for each row.
     pub(super) width: i64,
 }
 
-/// The answer to a [`Probe`].
+/// The checksums that answer a [`Probe`].
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Scanned {
     pub(super) checksums: Checksums,
-    /// The last row that was read, if the scan has stopped early. The other tables with checksums are complete.
+    /// The table and key of the last row read, if the scan stopped early. All other tables that have checksums were
+    /// read completely.
     pub(super) stopped_at: Option<(String, i64)>,
 }
 
-/// One database of this cluster, as of one catalog.
+/// A reader that computes checksums of one local database, using one version of the catalog.
 pub(super) struct Contents {
     pub(super) plane: Plane,
     pub(super) catalog: Arc<Catalog>,
@@ -93,18 +98,20 @@ pub(super) struct Contents {
 }
 
 impl Contents {
+    /// Creates a reader for a database with the current catalog. Fails if the database was dropped.
     pub(super) fn new(node: &Arc<Node>, id: DatabaseId) -> Result<Self> {
         let catalog = node.catalog();
         let database = Arc::clone(catalog.database_by_id(id).ok_or_else(ended)?);
         Ok(Self { plane: Plane { node: Arc::clone(node) }, catalog, database })
     }
 
-    /// Finds a relation, unless it was changed since its shape was taken.
+    /// Returns the relation that `shape` describes. Fails with 40001 if it has been altered or dropped.
     pub(super) fn relation(&self, shape: &RelationShape) -> Result<&Arc<Relation>> {
         let found = self.database.relations.get(&shape.name).filter(|own| hash_definition(own) == shape.definition);
         found.ok_or_else(|| error!(SerializationFailure, "table \"{}\" was altered or dropped meanwhile", shape.name))
     }
 
+    /// Returns the retention cutoff of a relation at `now_ms`, or `i64::MIN` if it is not a time series.
     pub(super) fn keep_floor(&self, shape: &RelationShape, now_ms: i64) -> Result<i64> {
         let relation = self.relation(shape)?;
         Ok(if relation.is_time_series() {
@@ -114,6 +121,7 @@ impl Contents {
         })
     }
 
+    /// Computes the checksums that `probe` requests. A scan of rows may stop early.
     pub(super) async fn scan(&self, probe: &Probe) -> Result<Scanned> {
         let checksums = match probe {
             Probe::Definitions => self.scan_definitions(),
@@ -150,7 +158,8 @@ impl Contents {
         Ok(checksums)
     }
 
-    /// Returns the scans that read some tables, by table and key: the name, the key, and then [`value_columns`].
+    /// Returns one scan per vgroup that reads the given tables in table and key order. Each outputs the table name, the
+    /// key and then the [`value_columns`].
     pub(super) fn row_scans(
         &self,
         relation: &Arc<Relation>,
@@ -208,7 +217,7 @@ pub(super) fn value_columns(relation: &Relation) -> impl Iterator<Item = &Column
     relation.columns.iter().filter(|column| column.id != ColumnId::KEY)
 }
 
-/// Returns the table and the key of each row that one of [`Contents::row_scans`] has read.
+/// Returns the table name and key of each row in a batch from one of the [`Contents::row_scans`].
 pub(super) fn row_keys(batch: &RecordBatch) -> impl Iterator<Item = (&str, i64)> {
     let keys = batch.column(1).to_data().buffer::<i64>(0)[..batch.num_rows()].to_vec();
     batch.column(0).as_string::<i32>().iter().flatten().zip(keys)
@@ -222,7 +231,7 @@ fn hash_definition(relation: &Relation) -> u64 {
     columns.chain(relation.tags.iter().map(|tag| hash(2, tag))).fold(relation.kind as u64, u64::wrapping_add)
 }
 
-/// Hashes each row of a batch, from a column on.
+/// Hashes each row of a batch, starting at `first_column`.
 fn hash_rows(batch: &RecordBatch, first_column: usize) -> Vec<u64> {
     let mut sums = vec![0; batch.num_rows()];
     for (field, values) in batch.schema().fields().iter().zip(batch.columns()).skip(first_column) {
@@ -255,7 +264,7 @@ fn hash_bytes(seed: u64, bytes: &[u8]) -> u64 {
     mix(hash ^ rest.iter().fold(0, |word, byte| word << 8 | u64::from(*byte)))
 }
 
-/// One step of SplitMix64: every bit of the input changes half of the output.
+/// One step of SplitMix64, in which each input bit affects about half of the output bits.
 const fn mix(value: u64) -> u64 {
     let value = value.wrapping_add(0x9e37_79b9_7f4a_7c15);
     let value = (value ^ value >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);

@@ -1,7 +1,8 @@
-//! Finds where two clusters differ, while clients write to both.
+//! Finds the differences between two clusters while clients write to both.
 //!
-//! Checksums of days narrow the search down to single rows. A row or table that differs is only a *suspect*: its change may be on
-//! its way. It counts as different when it has stayed the same on both sides while the links caught up, twice in a row.
+//! Checksums of whole days are refined down to single rows. A row or table that differs is at first only a *candidate*,
+//! because its change may still be in flight. It counts as different once it has stayed unchanged on both sides while
+//! the links caught up, twice in a row.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -12,40 +13,42 @@ use model::{Result, TimeRange};
 use super::checksum::{Bucket, Checksum, Checksums, Probe, RowProbe, Scanned};
 use super::inquiry::{Inquiry, Party};
 
-/// The most rows whose checksums are compared one by one at a time, about.
+/// The approximate maximum number of rows whose individual checksums are compared at once.
 const ROWS_MAX: u64 = 50_000;
 
-/// The number of narrower buckets that a bucket with more rows is divided into.
+/// The number of narrower buckets into which a bucket with too many rows is divided.
 const FAN_OUT: i64 = 64;
 
-/// How often a suspect must be found unchanged, and how often it is read at most.
+/// The number of times that a candidate difference must be found unchanged. The next constant limits how often it is
+/// read.
 const CONFIRMATIONS: usize = 2;
 const ATTEMPTS: usize = 5;
 
-/// The time that a change of the schema is given to arrive, for each confirmation.
+/// The time allowed for a schema change to replicate before each confirmation.
 const SCHEMA_WAIT: Duration = Duration::from_millis(2_500);
 
-/// The buckets that differ, with their checksums here and at the source; None where a cluster has nothing.
+/// The buckets that differ, each with its local checksum and that of the source. `None` means that the cluster has no
+/// data in the bucket.
 pub(super) type Differences = BTreeMap<Bucket, [Option<Checksum>; 2]>;
 
-/// The suspects that did not turn out to be lag.
+/// The candidate differences that were not explained by replication lag.
 #[derive(Default)]
 pub(super) struct Confirmed {
     pub(super) different: Differences,
-    /// Those that were written to between all attempts.
+    /// The buckets that kept being written to, so that they could not be confirmed.
     pub(super) changing: Differences,
 }
 
-/// This cluster and its source.
+/// A comparison between this cluster and its source, in that order.
 pub(super) struct Comparison<'a>(pub(super) [Party<'a>; 2]);
 
 impl Comparison<'_> {
-    /// Returns the checksums here and at the source.
+    /// Returns the checksums of this cluster and of the source for one probe.
     pub(super) async fn read(&self, probe: &Probe) -> Result<[Checksums; 2]> {
         Ok(try_join(read_all(&self.0[0], probe), read_all(&self.0[1], probe)).await?.into())
     }
 
-    /// Returns the suspects that still differ after both links have caught up.
+    /// Waits for both links to catch up, and returns the candidates that still differ.
     pub(super) async fn recheck(&self, probe: &Probe, suspects: &Differences) -> Result<Differences> {
         let ([here, source], is_schema) = (&self.0, matches!(probe, Probe::Definitions));
         here.catch_up(source, is_schema).await?;
@@ -58,7 +61,7 @@ impl Comparison<'_> {
         Ok(now)
     }
 
-    /// Tells lag from differences.
+    /// Rechecks candidate differences repeatedly to separate real differences from replication lag.
     pub(super) async fn confirm(&self, probe: &Probe, mut suspects: Differences) -> Result<Confirmed> {
         let mut unchanged: BTreeMap<Bucket, usize> = suspects.keys().map(|bucket| (bucket.clone(), 0)).collect();
         for _ in 0..ATTEMPTS {
@@ -77,7 +80,7 @@ impl Comparison<'_> {
     }
 }
 
-/// Asks one cluster until it has scanned all that a probe means.
+/// Collects all checksums of a probe from one cluster, with further requests whenever a scan stops early.
 async fn read_all(party: &Party<'_>, probe: &Probe) -> Result<Checksums> {
     let (mut all, mut pending) = (Checksums::new(), vec![probe.clone()]);
     while let Some(probe) = pending.pop() {
@@ -109,15 +112,15 @@ fn tables_of(differences: &Differences) -> Vec<String> {
     tables.into_iter().cloned().collect()
 }
 
-/// Returns a probe that reads little more than some suspects. Those of rows are single rows.
+/// Returns a probe that reads little more than the given candidates. For rows, each candidate must be a single row.
 fn narrow_to(probe: &Probe, suspects: &Differences) -> Probe {
     let Probe::Rows(rows) = probe else { return probe.clone() };
     let range = TimeRange::of(suspects.keys().map(|(_, key)| *key));
     Probe::Rows(RowProbe { relation: rows.relation.clone(), tables: tables_of(suspects), range, width: 1 })
 }
 
-/// Returns the probes that look closer at the buckets which differ, in the order of their keys. Neighbouring buckets with few rows
-/// share one probe of single rows.
+/// Returns narrower probes for the buckets that differ, in key order. Adjacent buckets with few rows share one probe of
+/// single rows.
 pub(super) fn refine(probe: &RowProbe, checksums: &[Checksums; 2]) -> Vec<RowProbe> {
     let differing = differences(checksums);
     let (tables, numbers): (_, BTreeSet<i64>) = (tables_of(&differing), differing.keys().map(|of| of.1).collect());

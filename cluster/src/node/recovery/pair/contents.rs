@@ -1,7 +1,7 @@
-//! Reads the rows of a plain table, to compare them with the other cluster's or to replace those.
+//! Reads the rows of a plain table, in order to compare them with the partner cluster's rows or to replace those.
 //!
-//! Rows are compared by the names and values of their cells, since row ids and column ids differ. Versions that hash differently only
-//! make equal rows look different, and then nothing is replaced.
+//! Rows are compared by the names and values of their cells, because row ids and column ids differ between clusters. If
+//! two versions of the program hash differently, equal rows only look different, and nothing is replaced.
 
 use std::collections::HashMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -25,22 +25,22 @@ use super::talk::Talk;
 use crate::catalog::pairs::ended;
 use crate::node::Node;
 
-/// The number of hashes after which an answer ends.
+/// A response ends once it has this many hashes.
 const HASHES_MAX: usize = 100_000;
 
-/// The limits of a page of rows. A single row may be larger.
+/// The maximum number of rows in a page, followed by its maximum size. A single row may exceed that size.
 const PAGE_ROWS: usize = 16_384;
 const PAGE_BYTES: usize = 2 << 20;
 
-/// The hashes of some rows.
+/// One page of row hashes of a plain table.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct RowHashes {
     hashes: Vec<u64>,
-    /// The row id at which the table goes on.
+    /// The row id at which the next page starts, or `None` after the last page.
     next: Option<i64>,
 }
 
-/// A plain table of this cluster.
+/// A reader for the rows of one plain table in this cluster.
 pub(super) struct Contents<'a> {
     node: &'a Arc<Node>,
     database: Arc<Database>,
@@ -48,6 +48,7 @@ pub(super) struct Contents<'a> {
 }
 
 impl<'a> Contents<'a> {
+    /// Creates a reader for the plain table with id `suid`.
     pub(super) fn of(node: &'a Arc<Node>, suid: Suid) -> Result<Self> {
         let catalog = node.catalog();
         let (database, relation) =
@@ -55,6 +56,7 @@ impl<'a> Contents<'a> {
         Ok(Self { node, database: Arc::clone(database), relation: Arc::clone(relation) })
     }
 
+    /// Creates a reader for the plain table `name` in a database.
     pub(super) fn named(node: &'a Arc<Node>, database: DatabaseId, name: &str) -> Result<Self> {
         let database = node.catalog().database_by_id(database).cloned().ok_or_else(ended)?;
         let relation = database.relations.get(name).filter(|relation| !relation.is_time_series()).cloned();
@@ -62,7 +64,7 @@ impl<'a> Contents<'a> {
         Ok(Self { node, database, relation })
     }
 
-    /// Reads the row ids and all columns, from a row id on.
+    /// Scans the row ids and all columns, starting at row id `from`.
     async fn scan(&self, from: i64, limit: Option<usize>) -> Result<RowStream> {
         let columns = [ColumnId::KEY].into_iter().chain(self.relation.columns.iter().map(|column| column.id));
         let request = RowsRequest {
@@ -88,7 +90,7 @@ impl<'a> Contents<'a> {
         Ok(Box::pin(batches.try_filter(|batch| std::future::ready(batch.num_rows() > 0))))
     }
 
-    /// Returns the hashes of the next rows.
+    /// Returns one page of row hashes, starting at row id `from`.
     pub(super) async fn hashes(&self, from: i64) -> Result<RowHashes> {
         let (mut batches, mut hashes) = (self.scan(from, None).await?, Vec::new());
         while let Some(batch) = batches.try_next().await? {
@@ -115,10 +117,11 @@ impl<'a> Contents<'a> {
         Ok(sum)
     }
 
-    /// Whether the table can be replaced by its namesake in the `source` database without losing a change.
+    /// Returns whether the table can be replaced by the table of the same name in the `source` database without losing
+    /// a change.
     ///
-    /// If the source has `inherited` it by a takeover, it must be as it was then, or equal to the source's. Otherwise it is enough that
-    /// the source has each of its rows.
+    /// If the source took the table over, `inherited` is its checksum at that time. The table must then be unchanged
+    /// since, or equal to the source's. Otherwise it is enough that the source has each of its rows.
     pub(super) async fn is_replaceable(&self, talk: &Talk, source: DatabaseId, inherited: Option<u64>) -> Result<bool> {
         if inherited.is_some() && inherited == Some(self.checksum().await?) {
             return Ok(true);
@@ -142,7 +145,8 @@ impl<'a> Contents<'a> {
         Ok(unmatched.is_empty())
     }
 
-    /// Returns the next rows as a log entry. Only the original gives them.
+    /// Returns one page of rows, starting at row id `from`, encoded as a log entry. Fails unless this cluster owns the
+    /// table.
     pub(super) async fn page(&self, from: i64) -> Result<Vec<u8>> {
         if self.node.catalog().check_writable(self.database.id, self.relation.suid).is_err() {
             return Err(error!(
@@ -188,7 +192,7 @@ fn hash(value: impl Hash) -> u64 {
     hasher.finish()
 }
 
-/// Hashes each row. Neither the order of the columns counts, nor a column that is NULL.
+/// Hashes each row. The hash ignores the order of the columns and any cell that is NULL.
 fn hash_rows(relation: &Relation, batch: &RecordBatch) -> Result<Vec<u64>> {
     let mut sums = vec![0_u64; batch.num_rows()];
     for (column, values) in relation.columns.iter().zip(&batch.columns()[1..]) {

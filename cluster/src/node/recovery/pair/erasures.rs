@@ -1,4 +1,5 @@
-//! Finds the other cluster's drops of children and truncations in a page, so that the log of archived DDL has them here too.
+//! Extracts the partner cluster's drops of child tables and truncations from a replicated page, so that SHOW ARCHIVED
+//! DDL lists them in this cluster too.
 
 use std::collections::BTreeMap;
 
@@ -8,13 +9,15 @@ use model::write::{Change, Tables};
 use model::{Name, Suid, TimeRange};
 use storage::vnode::{Pairing, Vnode};
 
+/// The kind of destructive statement that a replicated change came from.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum Verb {
     Drop,
     Truncate,
 }
 
-/// Returns one write for each relation and verb, with the millisecond in which the source did the first part of it.
+/// Returns the drops and truncations in `page` as one change per relation and kind. Each comes with the time, in
+/// milliseconds, at which the source started it.
 pub(super) fn erasures(vnode: &Vnode, page: &Page, own: &Pairing) -> Vec<(Change, i64)> {
     let mut groups: BTreeMap<(Suid, Verb), (Vec<String>, u64)> = BTreeMap::new();
     let mut add = |key, name: Option<&String>, version: u64| {

@@ -1,4 +1,4 @@
-//! Puts the differences of one database into words, for the result of VERIFY REPLICA.
+//! Describes the differences found in one database as result rows of VERIFY REPLICA.
 
 use std::collections::BTreeMap;
 
@@ -8,30 +8,30 @@ use model::verification::{Finding, FindingStatus};
 use super::checksum::Checksum;
 use super::compare::Differences;
 
-/// The most findings of one status that are listed for a database. The others are counted.
+/// The maximum number of findings listed per database and status. Further ones are only counted.
 const LISTED_MAX: u64 = 1_000;
 
-/// The kind of the things that were compared.
+/// The kind of object that was compared.
 #[derive(Clone, Copy)]
 pub(super) enum Subject {
     Definitions,
     Children,
-    /// Rows whose keys are ticks of so many nanoseconds, or row ids.
+    /// Rows. The value is the length of a key's tick in nanoseconds, or `None` if the keys are row ids.
     Rows(Option<i64>),
 }
 
-/// The findings of one database.
+/// Collects the VERIFY REPLICA findings of one database.
 pub(super) struct Findings {
     database: String,
     listed: Vec<Finding>,
     counts: BTreeMap<FindingStatus, u64>,
-    /// The tables that were compared.
+    /// The number of tables compared.
     pub(super) tables: u64,
-    /// The rows that these have here.
+    /// The number of rows that those tables have in this cluster.
     pub(super) rows: u64,
 }
 
-/// The ways in which two clusters differ, as [`difference_kind`] numbers them.
+/// The descriptions of the ways in which two clusters can differ, indexed by [`difference_kind`].
 const ROW_KINDS: [&str; 3] = ["only here", "only at the source", "with other values"];
 
 fn difference_kind(checksums: &[Option<Checksum>; 2]) -> usize {
@@ -52,6 +52,7 @@ fn key_text(key: i64, tick_ns: Option<i64>) -> String {
 }
 
 impl Findings {
+    /// Creates an empty list of findings for a database.
     pub(super) fn new(database: &str) -> Self {
         Self { database: database.to_owned(), listed: Vec::new(), counts: BTreeMap::new(), tables: 0, rows: 0 }
     }
@@ -60,6 +61,7 @@ impl Findings {
         Finding { database: self.database.clone(), table: table.map(str::to_owned), status, detail }
     }
 
+    /// Adds a finding. Beyond the limit for its status, it is only counted.
     pub(super) fn add(&mut self, table: Option<&str>, status: FindingStatus, detail: String) {
         let count = self.counts.entry(status).or_default();
         *count += 1;
@@ -68,7 +70,7 @@ impl Findings {
         }
     }
 
-    /// Adds one finding for each table among some differences.
+    /// Adds one finding for each table that appears in `differences`.
     pub(super) fn add_all(&mut self, subject: Subject, status: FindingStatus, differences: &Differences) {
         let all: Vec<(&str, i64, usize)> =
             differences.iter().map(|((table, key), both)| (table.as_str(), *key, difference_kind(both))).collect();
@@ -90,7 +92,7 @@ impl Findings {
         }
     }
 
-    /// Returns the rows of the result. The last one sums the database up.
+    /// Returns the result rows. The last one summarizes the database.
     pub(super) fn finish(mut self) -> Vec<Finding> {
         for (status, count) in self.counts.iter().filter(|(_, count)| **count > LISTED_MAX) {
             self.listed.push(self.finding(None, *status, format!("{} more are not listed", count - LISTED_MAX)));

@@ -1,4 +1,4 @@
-//! Keeps clients from writing a plain table that the other cluster writes, also while it changes hands.
+//! Keeps clients from writing to a plain table that the partner cluster owns, including while its ownership changes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,15 +12,15 @@ use super::takeover::PlainTables;
 use crate::catalog::pairs::ownership::is_disputed;
 use crate::node::Node;
 
-/// A write to a database that is or was paired.
+/// The ownership checks before and after one write to a database that has, or once had, a replication link.
 pub(crate) struct WriteGuard {
     database: DatabaseId,
-    /// Its relations, each with whether rows are only deleted.
+    /// The relations that the write touches, each with whether it only deletes rows there.
     relations: BTreeMap<Suid, bool>,
 }
 
 impl WriteGuard {
-    /// Returns None for a database that was never paired.
+    /// Creates the guard for a write. Returns `None` if the database has never had a replication link.
     pub(crate) fn new(catalog: &Catalog, batch: &WriteBatch) -> Option<Self> {
         let (database, mut relations) = (batch.database, BTreeMap::new());
         if catalog.partner(database).is_none() && catalog.inbound(database).is_none() {
@@ -33,7 +33,8 @@ impl WriteGuard {
         Some(Self { database, relations })
     }
 
-    /// Refuses a write to a copy. A copy whose replica was removed becomes the original instead.
+    /// Rejects a write to a plain table that the partner cluster owns. If the replication link was removed, takes
+    /// ownership of the table instead.
     pub(crate) async fn admit(&self, node: &Arc<Node>) -> Result<()> {
         let catalog = node.catalog();
         for (suid, only_deletes) in &self.relations {
@@ -42,7 +43,7 @@ impl WriteGuard {
                 _ if catalog.inbound(self.database).is_none() => {
                     drop(Box::pin(PlainTables::new(node, self.database).claim(*suid)).await?)
                 }
-                // That is how an operator gives its rows up.
+                // Deletes are allowed, because they are how an operator discards the diverged rows.
                 Role::Unchecked | Role::Diverged if *only_deletes => {}
                 _ => catalog.check_writable(self.database, *suid)?,
             }
@@ -50,8 +51,11 @@ impl WriteGuard {
         Ok(())
     }
 
-    /// Fails with 40003 if a table has gone to the other cluster during the write, and has the table replaced by that one's.
-    /// So it does in `sync` mode if the sink discards the changes of a table: the sink's position would pass over the write.
+    /// Checks that an applied write may be acknowledged.
+    ///
+    /// Fails with 40003 if the partner cluster took over a table during the write, and marks that table to be replaced
+    /// by the partner's. In `sync` mode it also fails if the sink discards a table's changes, because the sink's
+    /// position would skip the write.
     pub(crate) async fn confirm(&self, node: &Arc<Node>) -> Result<()> {
         let (catalog, mut outcome) = (node.catalog(), Ok(()));
         for (suid, only_deletes) in &self.relations {
@@ -63,7 +67,8 @@ impl WriteGuard {
                 }
             }
             if from.role == Role::Diverged && from.inherited.is_some() && *only_deletes {
-                // The operator has seen the divergence. From now on only rows that the original lacks keep the table.
+                // The operator has seen the divergence. From now on, only rows that the owner lacks prevent replacing
+                // the table.
                 let to = Ownership { inherited: None, ..from };
                 outcome = outcome.and(Box::pin(PlainTables::new(node, self.database).transfer(*suid, from, to)).await);
             }

@@ -1,4 +1,5 @@
-//! Requests that either cluster of a pair answers about one database, in the same way. A [`Party`] hides which cluster is asked.
+//! Requests about one replicated database that both clusters answer in the same way. A [`Party`] hides whether the
+//! local or the partner cluster is asked.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,57 +22,59 @@ use crate::peers::recovery::{Report, Task};
 use crate::raft::types::{decode, encode};
 use crate::vgroup::failed;
 
-/// Between two looks whether a link has caught up.
+/// The interval between checks of whether a link has caught up.
 pub(super) const POLL: Duration = Duration::from_millis(50);
 
-/// A request, and the type of its answer. Each may be repeated.
+/// An idempotent request about one replicated database. Each variant documents the type of its response.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum Inquiry {
-    /// The state of the links: [`LinkState`].
+    /// Requests the state of the replication links: [`LinkState`].
     Links,
-    /// Moves the clocks of all vgroups to this version: `()`.
+    /// Advances the clocks of all vgroups to this version: `()`.
     AcceptLead(u64),
-    /// The lifetimes of relations: `Vec<DatedLifetime>`.
+    /// Requests the TTL and KEEP of the relations: `Vec<DatedLifetime>`.
     Lifetimes,
-    /// Whether each of these names is a child with a TTL: `Vec<bool>`.
+    /// Asks whether each of these names is a child table with a TTL: `Vec<bool>`.
     HasTtl(Vec<String>),
-    /// The oldest key that KEEP leaves of a relation: `i64`.
+    /// Requests the retention cutoff of a relation: `i64`.
     KeepFloor(RelationShape),
-    /// Checksums: [`Scanned`](super::checksum::Scanned).
+    /// Requests checksums: [`Scanned`](super::checksum::Scanned).
     Checksums(Probe),
-    /// A write that removes differences: `()`.
+    /// Applies a write that repairs differences: `()`.
     Repair(RelationShape, Repair),
 }
 
-/// The links of a database in one cluster.
+/// The state of a database's replication links in one cluster.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct LinkState {
     pub(super) vgroups: Vec<VgroupState>,
-    /// Whether it takes the other cluster's changes.
+    /// Whether the database pulls changes from the partner cluster.
     pub(super) is_sink: bool,
-    /// Whether an operator has stopped that.
+    /// Whether an operator has stopped the inbound link.
     stopped: bool,
-    /// Why that fails.
+    /// The reason why the inbound link is failing, if it is.
     note: Option<String>,
 }
 
-/// The links of one vgroup.
+/// The replication state of one vgroup.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct VgroupState {
     pub(super) hashes: Hashes,
     pub(super) pairing: Option<Pairing>,
-    /// The version of its last entry.
+    /// The version of the vgroup's last entry.
     pub(super) clock: u64,
 }
 
 impl VgroupState {
+    /// Returns the state of the vgroup's link in the given direction, if it has one.
     pub(super) fn flow(&self, direction: Direction) -> Option<&Flow> {
         self.pairing.as_ref()?.flow(direction)
     }
 }
 
 impl LinkState {
-    /// Returns the version at which the last vgroup was paired. Fails if one has not begun the link yet.
+    /// Returns the version at which the last vgroup started replicating. Fails if a vgroup has not started the link
+    /// yet.
     pub(super) fn latest_start(&self, direction: Direction, link: u64) -> Result<u64> {
         self.vgroups.iter().try_fold(0, |latest, vgroup| match (&vgroup.pairing, vgroup.flow(direction)) {
             (Some(pairing), Some(flow)) if flow.link == link => Ok(pairing.born.max(latest)),
@@ -79,7 +82,7 @@ impl LinkState {
         })
     }
 
-    /// Whether this sink has all that the clients of its source had written in that state.
+    /// Returns whether this sink has every client write that its source had in the state `source`.
     fn has_all_of(&self, source: &Self) -> bool {
         let has_all = |own: &VgroupState, theirs: &VgroupState| {
             let Some(hashes) = own.hashes.intersect(theirs.hashes) else { return true };
@@ -89,7 +92,7 @@ impl LinkState {
         self.vgroups.iter().all(|own| source.vgroups.iter().all(|theirs| has_all(own, theirs)))
     }
 
-    /// Returns a value that changes whenever this sink takes something.
+    /// Returns a value that changes whenever this sink applies changes.
     fn progress(&self) -> Vec<Option<&Flow>> {
         self.vgroups.iter().map(|own| own.flow(Direction::In)).collect()
     }
@@ -100,27 +103,28 @@ impl LinkState {
     }
 }
 
-/// One of the two clusters of a paired database.
+/// A handle for sending requests to one of the two clusters of a replicated database.
 pub(super) struct Party<'a> {
     node: &'a Arc<Node>,
     database: DatabaseId,
-    /// The connection and the link, if it is the source.
+    /// The connection to the source and the id of the link. `None` for the local cluster.
     source: Option<(Talk, u64)>,
 }
 
 impl<'a> Party<'a> {
-    /// Returns this cluster.
+    /// Returns the handle for the local cluster.
     pub(super) const fn local(node: &'a Arc<Node>, database: DatabaseId) -> Self {
         Self { node, database, source: None }
     }
 
-    /// Returns this cluster and, connected, the source of the database.
+    /// Connects to the source of the database, and returns the handles for the local cluster and the source.
     pub(super) async fn both(node: &'a Arc<Node>, database: DatabaseId) -> Result<[Self; 2]> {
         let link = node.catalog().inbound(database).ok_or_else(ended)?.link;
         let source = Some((node.talk_about(database).await?, link));
         Ok([Self::local(node, database), Self { node, database, source }])
     }
 
+    /// Sends a request to this cluster and decodes its response.
     pub(super) async fn ask<T: DeserializeOwned>(&self, inquiry: Inquiry) -> Result<T> {
         match &self.source {
             Some((talk, link)) => talk.ask(Question::Inquire(*link, inquiry)).await,
@@ -128,8 +132,11 @@ impl<'a> Party<'a> {
         }
     }
 
-    /// Waits until this cluster has all that was written to the other one before the call, if it takes that at all. Schemas have no
-    /// marks, so `with_schema` also waits until the link works. Fails if it stands still for `leader_wait_ms`.
+    /// Waits until this cluster has every write that `other` accepted before the call. Returns at once if it is not a
+    /// sink.
+    ///
+    /// Schemas have no replication position, so with `with_schema` this also waits until the link is healthy. Fails if
+    /// the link makes no progress for `leader_wait_ms`.
     pub(super) async fn catch_up(&self, other: &Self, with_schema: bool) -> Result<()> {
         let target: LinkState = other.ask(Inquiry::Links).await?;
         let (mut state, mut deadline): (LinkState, _) = (self.ask(Inquiry::Links).await?, self.node.deadline());
@@ -152,7 +159,7 @@ impl<'a> Party<'a> {
 }
 
 impl Talk {
-    /// Asks the source of a link. Returns None if it runs a version without inquiries.
+    /// Sends a database request to the source of a link. Returns `None` if the source's version does not support it.
     pub(super) async fn try_inquire<T: DeserializeOwned>(&self, link: u64, inquiry: Inquiry) -> Result<Option<T>> {
         match self.ask(Question::Inquire(link, inquiry)).await {
             Err(error) if error.state() == SqlState::FeatureNotSupported => Ok(None),
@@ -162,7 +169,7 @@ impl Talk {
 }
 
 impl Node {
-    /// Returns the encoded answer.
+    /// Handles a request about a local replicated database, and returns the encoded response.
     pub(super) async fn answer_inquiry(self: &Arc<Self>, id: DatabaseId, inquiry: Inquiry) -> Result<bytes::Bytes> {
         if self.catalog().level < level::PAIR_CHECKS {
             return Err(error!(
@@ -211,7 +218,7 @@ impl Node {
         }
     }
 
-    /// Reports the links of a vgroup that is led here.
+    /// Reports the replication state of a vgroup that this dnode leads.
     pub(in crate::node::recovery) async fn report_pairing(self: &Arc<Self>, vgroup: VgroupId) -> Result<Report> {
         let vnode = self.aligned(vgroup).await?.shard.vnode().map_err(failed)?;
         Ok(Report::Pairing { pairing: vnode.pairing().map(Box::new), clock: vnode.clock() })

@@ -1,4 +1,5 @@
-//! Guards a cluster against the other one's wrong clock, and lets an operator accept the lead that such a clock has left behind.
+//! Protects a cluster from a partner whose clock is ahead, and lets an operator accept the future versions that such a
+//! clock has left behind.
 
 use std::sync::Arc;
 
@@ -12,7 +13,8 @@ use super::inquiry::{Inquiry, LinkState, Party};
 use crate::catalog::pairs::links;
 use crate::node::Node;
 
-/// How far the other cluster's clock may be ahead of this one's. What it writes wins over all that is written here for that long.
+/// How far the partner cluster's clock may be ahead of the local one. For that long, its writes win over all local
+/// writes.
 const AHEAD_MAX_MS: i64 = 60_000;
 
 const fn version_ms(version: u64) -> i64 {
@@ -20,8 +22,8 @@ const fn version_ms(version: u64) -> i64 {
 }
 
 impl Node {
-    /// Refuses a version of the other cluster, which is the `role` of the link, that lies in the future. A vnode whose own versions
-    /// are in the future goes by these.
+    /// Rejects a version from the partner cluster that is too far in the future. `role` is the partner's role in the
+    /// link, for the message. If the vnode's own versions are already in the future, the limit counts from those.
     pub(super) fn check_clock(&self, version: u64, own: &Pairing, role: &str) -> Result<()> {
         let (now_ms, own_ms) = (self.time_ms() - self.ahead_ms().min(0), version_ms(own.latest));
         let limit_ms = if own_ms > now_ms + AHEAD_MAX_MS { own_ms } else { now_ms } + AHEAD_MAX_MS;
@@ -38,7 +40,8 @@ impl Node {
         ))
     }
 
-    /// Runs ALTER REPLICA … ACCEPT CLOCK LEAD: all vgroups of both clusters continue above the greatest version that any of them has.
+    /// Runs ALTER REPLICA … ACCEPT CLOCK LEAD, after which all vgroups of both clusters continue above the highest
+    /// version that any of them has. Returns the notices for the client.
     pub(super) async fn accept_clock_lead(self: &Arc<Self>, replica: &str) -> Result<Vec<String>> {
         let (catalog, mut notes) = (self.catalog(), Vec::new());
         let databases: Vec<_> = links(&catalog, replica).filter_map(|(id, _)| catalog.database_by_id(id)).collect();
@@ -61,7 +64,7 @@ impl Node {
         Ok(notes)
     }
 
-    /// Moves the clock of a vgroup that is led here.
+    /// Advances the clock of a vgroup that this dnode leads to `version`.
     pub(in crate::node::recovery) async fn accept_lead(self: &Arc<Self>, vgroup: VgroupId, version: u64) -> Result<()> {
         let replica = self.aligned(vgroup).await?;
         self.write_pair(&replica, &[Item::Other(&Operation::Pair(Pair::AcceptLead(version)))], version).await

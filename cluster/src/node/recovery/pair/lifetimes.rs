@@ -1,7 +1,8 @@
-//! Takes the source's lifetimes, and decides which tables of a paired database may be dropped by their TTL.
+//! Replicates the TTL and KEEP of relations, and decides which expired tables of a replicated database may be dropped.
 //!
-//! The other cluster may have extended a TTL. So a sink drops a table only right after it has taken all of its source's changes; the drop
-//! then travels like any other. A sink whose drops do not travel leaves the source's tables to the source.
+//! The partner cluster may have extended a TTL. A sink therefore drops a table only right after it has pulled all
+//! changes from its source, and the drop then replicates like any other. If replication is one-way, the sink leaves it
+//! to the source to drop the source's tables.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -19,7 +20,7 @@ use crate::catalog::split::gone;
 use crate::node::Node;
 use crate::vgroup::Replica;
 
-/// Returns the link of a sink, unless an operator has stopped it.
+/// Returns the id of a database's inbound link. Fails if an operator has stopped it.
 fn running_link(catalog: &Catalog, database: DatabaseId) -> Result<u64> {
     let inbound = catalog.inbound(database).ok_or_else(ended)?;
     if inbound.stopped {
@@ -28,7 +29,8 @@ fn running_link(catalog: &Catalog, database: DatabaseId) -> Result<u64> {
     Ok(inbound.link)
 }
 
-/// Returns the tables that the source has confirmed, and none if it could not be asked: the replica's status says why.
+/// Returns the tables whose expiry the source has confirmed, or none if the check failed. The status of the replica
+/// shows the reason.
 fn or_postponed<T>(vgroup: VgroupId, confirmed: Result<Vec<T>>) -> Vec<T> {
     confirmed.unwrap_or_else(|error| {
         tracing::info!(%vgroup, %error, "tables whose TTL has ended stay until the other cluster confirms that");
@@ -37,7 +39,8 @@ fn or_postponed<T>(vgroup: VgroupId, confirmed: Result<Vec<T>>) -> Vec<T> {
 }
 
 impl Node {
-    /// Takes the lifetimes that the source has set later than this cluster. Returns all of the source's, with the suids here.
+    /// Applies the source's TTL and KEEP settings that are newer than the local ones. Returns all of the source's
+    /// settings, with local suids.
     pub(super) async fn take_lifetimes(
         self: &Arc<Self>,
         talk: &Talk,
@@ -62,7 +65,8 @@ impl Node {
         Ok(theirs)
     }
 
-    /// Returns those of some normal and plain tables that may be dropped, if their TTL has still ended after this call.
+    /// Syncs the TTLs with the source, and returns those of the given normal and plain tables that this cluster may
+    /// drop. The caller must check again that they have expired.
     pub(in crate::node) async fn confirm_ended_relations(
         self: &Arc<Self>,
         id: DatabaseId,
@@ -83,7 +87,8 @@ impl Node {
         or_postponed(VgroupId::MNODE, confirm.await)
     }
 
-    /// Returns those of some children that may be dropped, if their TTL has still ended after this call.
+    /// Catches up with the source, and returns those of the given child tables that this cluster may drop. The caller
+    /// must check again that they have expired.
     pub(in crate::node) async fn confirm_ended_children(
         &self,
         replica: &Replica,
@@ -96,7 +101,8 @@ impl Node {
         or_postponed(replica.id(), self.await_source(replica, id, names).await)
     }
 
-    /// Waits until a vgroup has all that its source has now. Returns the children that are not the source's to drop.
+    /// Waits until a vgroup has all current changes of its source. Returns the child tables whose drop is not left to
+    /// the source.
     async fn await_source(&self, replica: &Replica, id: DatabaseId, mut names: Vec<String>) -> Result<Vec<String>> {
         let catalog = self.catalog();
         let (link, deadline) = (running_link(&catalog, id)?, self.deadline());

@@ -1,7 +1,9 @@
-//! Begins the links of a database. A rehearsal refuses what cannot work; then the source changes its catalog, and then the sink.
+//! Starts the replication links of a database. A dry run first rejects a link that cannot work. The source then updates
+//! its catalog, followed by the sink.
 //!
-//! Both directions begin in one step where both are wanted, so that no change falls between them. If a link existed before, both
-//! directions *restart*: each side sends all its rows again, and so gets back what it alone has deleted in between.
+//! If both directions are wanted, they start in one step, so that no change is missed between them. If a link existed
+//! before, both directions *restart*. Each side then sends all its rows again, and so gets back the rows that only it
+//! deleted in the meantime.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,54 +23,57 @@ use crate::catalog::pairs::join::{self, Schema, conflict, differences};
 use crate::catalog::pairs::{ended, merge, no_replica};
 use crate::node::Node;
 
-/// A sink's request for a link.
+/// A sink's request to start a replication link.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct LinkRequest {
     source: Other,
     sink: Other,
     outbound: Outbound,
-    /// The name of the source's replica that is to take the database back, if the two were created together.
+    /// The name of the source's replica for the opposite direction, if both were created together.
     opposite: Option<String>,
     restarts: bool,
     source_loss: bool,
     sink_loss: bool,
 }
 
-/// One step of creating the replica of the opposite direction.
+/// One step in creating the replica for the opposite direction at the source.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum OppositeStep {
-    /// Creates it stopped, as the opposite of the sink's replica of this `name`. It gets none of the names that are `in_use` there.
+    /// Creates the replica, stopped, as the opposite of the sink's replica `name`. Its own name avoids those that are
+    /// `in_use` at the sink.
     Create { replica: Replica, name: String, in_use: Vec<String> },
-    /// Starts the one of this name.
+    /// Starts the replica with this name.
     Start(String),
-    /// Drops it, since the statement has failed.
+    /// Drops the replica with this name, because the statement failed.
     Drop(String),
 }
 
-/// The result of a rehearsal.
+/// The result of the dry run for a new replication link.
 pub(super) struct Rehearsal {
     pub(super) schema: Schema,
-    /// None if either cluster runs an older version.
+    /// `None` if either cluster runs an older version.
     history: Option<History>,
 }
 
-/// The past of two databases, as far as it concerns a new link.
+/// The earlier replication history of two databases, as far as it affects a new link.
 #[derive(Default)]
 struct History {
     restarts: bool,
     own_loss: bool,
     partner_loss: bool,
-    /// The plain tables that the sink gives up.
+    /// The plain tables whose ownership the sink gives up.
     transfers: Vec<Transfer>,
 }
 
-/// Names the first link between two databases. Two clusters that begin it at the same time thereby begin the same one.
+/// Derives the id of the first link between two databases. If both clusters start the link at the same time, they get
+/// the same id.
 fn first_link(source: Other, sink: Other) -> u64 {
     let parts = [source.cluster, source.database.0.into(), sink.cluster, sink.database.0.into()];
     parts.into_iter().fold(0_u64, |link, part| (link ^ part).wrapping_mul(0x9E37_79B9_7F4A_7C15).rotate_left(29))
 }
 
-/// Returns a copy of the catalog in which a database has an inbound link named 0, and the changes that this would join.
+/// Returns a copy of the catalog in which the database has a trial inbound link with id 0, and the schema changes that
+/// this link would apply.
 fn try_link(catalog: &Catalog, own: &Database, schema: &Schema) -> Result<(Catalog, Vec<Joined>)> {
     let name = &own.name;
     if own.options.precision != schema.database.options.precision {
@@ -90,7 +95,8 @@ fn try_link(catalog: &Catalog, own: &Database, schema: &Schema) -> Result<(Catal
     Ok((trial, joined))
 }
 
-/// Rehearses a link of which either side runs an older version. That cannot replace a plain table which exists already.
+/// Performs the dry run for a link where either side runs an older version. Such a link cannot replace an existing
+/// plain table.
 fn rehearse_older(catalog: &Catalog, own: &Database, schema: &Schema) -> Result<()> {
     let (mut trial, joined) = try_link(catalog, own, schema)?;
     let is_former_copy = |own: &&Arc<model::schema::Relation>| {
@@ -103,7 +109,8 @@ fn rehearse_older(catalog: &Catalog, own: &Database, schema: &Schema) -> Result<
 }
 
 impl Node {
-    /// Refuses a database of the source that cannot be joined with the one of its name here.
+    /// Performs a dry run of replicating the source's database `name`. Fails if it cannot be merged with the local
+    /// database of that name.
     pub(super) async fn rehearse(self: &Arc<Self>, talk: &Talk, name: &str) -> Result<Rehearsal> {
         let before = self.catalog();
         let database = before.database(name).map(|own| own.id).unwrap_or_default();
@@ -141,7 +148,8 @@ impl Node {
         })
     }
 
-    /// Gives up a plain table that both clusters write, or refuses the link if rows would be lost by that.
+    /// Returns the transfer that gives up a plain table which both clusters write, if one is needed. Rejects the link
+    /// if that would lose rows.
     async fn yield_table(
         self: &Arc<Self>,
         talk: &Talk,
@@ -158,7 +166,7 @@ impl Node {
             return Ok(None);
         }
         let contents = Contents::of(self, suid)?;
-        // An empty table is one that the operator has given up, as the refusal advises.
+        // An empty table means that the operator has given it up, as the hint below advises.
         let is_empty = contents.checksum().await? == 0;
         let theirs = Ownership { inherited: theirs.inherited.filter(|_| !is_empty), ..theirs };
         if !contents.is_replaceable(talk, source.database, theirs.inherited).await? {
@@ -167,12 +175,13 @@ impl Node {
                  CREATE TABLE … AS and TRUNCATE the table",
             ));
         }
-        // Clients may write until the link begins, so it is compared again then.
+        // Clients may still write until the link starts, so the table is compared again then.
         let to = Ownership { term: from.term.max(theirs.term) + 1, role: Role::Unchecked, dispute: None, ..theirs };
         Ok(Some(Transfer { suid, from, to }))
     }
 
-    /// Begins the link by which a replica takes a database. Returns it, and what the user should know.
+    /// Starts the link over which a replica pulls a database. Returns the id of the link and an optional notice for the
+    /// client.
     pub(super) async fn begin_link(
         self: &Arc<Self>,
         talk: &Talk,
@@ -191,7 +200,8 @@ impl Node {
             return Ok((link, None));
         };
         if restarts && catalog.outbound(own.id).is_some() {
-            // Deletes that are still on their way would be undone. If the link does not work, they are.
+            // Let pending deletes reach the partner first, because the restart would undo them. If the link is not
+            // working, they are undone.
             self.has_subscriber_caught_up(own).await;
         }
         let opposite = catalog.partners.opposites.get(name).cloned();
@@ -221,7 +231,8 @@ impl Node {
         Ok((link, restarts.then(|| format!("database \"{}\" was replicated before: {fate}", own.name))))
     }
 
-    /// Begins a link as its source, and the opposite one if a replica here wants it. Returns that one.
+    /// Starts a link as its source, together with the opposite link if a local replica wants the database. Returns the
+    /// opposite link, if any.
     pub(super) async fn accept_link(
         self: &Arc<Self>,
         catalog: &Catalog,
@@ -266,19 +277,20 @@ impl Node {
         Ok(back)
     }
 
-    /// Changes the catalog, and waits until the vgroups keep their changes for the new links.
+    /// Records the new links in the catalog, and waits until the vgroups retain their changes for them.
     async fn begin_links(self: &Arc<Self>, beginning: Beginning) -> Result<()> {
         let id: DatabaseId = beginning.database;
         self.plane().define(PartnerChange::Begin(beginning).into()).await?;
         self.refresh_dnodes().await;
         let catalog = self.catalog();
         let vgroups = catalog.vgroups.values().filter(|vgroup| vgroup.database == id);
-        // A vgroup without a leader takes no writes either, and begins its links when it has one.
+        // Ignore errors. A vgroup without a leader accepts no writes, and starts its links once it has one.
         futures::future::join_all(vgroups.map(|vgroup| self.ask_head(vgroup))).await;
         Ok(())
     }
 
-    /// Has the source create the replica of the opposite direction, which reaches this cluster by `url`. Returns its name.
+    /// Asks the source to create the replica for the opposite direction, which connects to this cluster at `url`.
+    /// Returns its name.
     pub(super) async fn create_opposite(
         self: &Arc<Self>,
         talk: &Talk,
@@ -296,13 +308,16 @@ impl Node {
         Ok(opposite)
     }
 
+    /// Asks the source to create, start or drop the replica for the opposite direction. Returns the name of that
+    /// replica.
     pub(super) async fn ask_opposite(&self, talk: &Talk, step: OppositeStep) -> Result<String> {
         self.ask_partner(talk, PartnerQuestion::Opposite(step))
             .await?
             .ok_or_else(|| needs_upgrade("start both directions at once"))
     }
 
-    /// Takes such a step, as the source.
+    /// Creates, starts or drops the replica for the opposite direction, at the request of a sink. Returns the name of
+    /// that replica.
     pub(super) async fn change_opposite(self: &Arc<Self>, catalog: &Catalog, step: OppositeStep) -> Result<String> {
         match step {
             OppositeStep::Create { replica, name: opposite, in_use } => {
@@ -326,7 +341,7 @@ impl Node {
     }
 }
 
-/// Describes a link of a replica as its source is to list it.
+/// Builds the record that the source keeps for a link of a replica.
 fn describe(link: u64, name: &str, replica: &Replica) -> Outbound {
     Outbound {
         link,

@@ -1,16 +1,17 @@
-//! Two active clusters: each takes the changes of the other's clients, by asking for them over the PostgreSQL port
-//! ([why so](../../../../../docs/decisions/0009-pairs-compare-versions.md)).
+//! Replicates databases between two active clusters. Each cluster pulls the changes made by the other's clients through
+//! that cluster's PostgreSQL port ([design](../../../../../docs/decisions/0009-pairs-compare-versions.md)).
 //!
-//! | | the sink | the source (`source.rs`) |
+//! A replication link runs in one direction, from a source to a sink. Two opposite links form an active-active pair.
+//!
+//! | work | on the sink | on the source |
 //! |---|---|---|
-//! | statements | `orders.rs` with `linking.rs` | the dnode that is asked |
-//! | schema, users, new databases | `schema.rs`, on the leader of the mnode group | the same |
-//! | tables and rows | `sink.rs` with `translate.rs`, on the leader of each vgroup | the leader of each vgroup |
-//! | owners of plain tables | `takeover.rs`, `refill.rs`; `guard.rs` checks writes | `contents.rs`, on the dnode that is asked |
+//! | statements | the dnode that received the statement | the dnode that is contacted |
+//! | schema, users, new databases | the leader of the mnode group | the dnode that is contacted |
+//! | tables and rows | the leader of each vgroup | the leader of each vgroup |
+//! | ownership of plain tables | checked on every write | the dnode that is contacted |
 //!
-//! `talk.rs` and `partner.rs` have what they say to each other, `watch.rs` what people are told. `backlog.rs` bounds what is kept for the other
-//! cluster, `lead.rs` guards against its clock, `lifetimes.rs` carries TTL and KEEP, and `verify.rs` compares the contents of both,
-//! also for `check.rs`; these ask by `inquiry.rs`. Start reading at [`Node::pair_jobs`].
+//! This module also bounds the deletes that are retained for the partner cluster, guards against its clock running
+//! ahead, and compares the contents of both clusters. Start reading at [`Job`].
 
 mod backlog;
 mod check;
@@ -60,23 +61,24 @@ use crate::catalog::split::gone;
 use crate::node::Node;
 use crate::vgroup::{Replica, failed};
 
-/// Until what has failed is tried again.
+/// The delay before a failed replication step is retried.
 const AGAIN: Duration = Duration::from_millis(500);
 
-/// Pages that a dnode reads at a time; and as many that it takes of rounds with more than one.
+/// The number of pages that a dnode exports concurrently. The same limit applies to the pages that it pulls in rounds
+/// of several pages.
 const PAGES_MAX: usize = 4;
 
-/// What one dnode has in memory for all this.
+/// The in-memory replication state of one dnode, as both a source and a sink.
 pub(super) struct Pairs {
     giving: Semaphore,
     taking: Semaphore,
-    /// When the subscribers of the vgroups that are led here have asked last.
+    /// The time of the last pull request for each vgroup that this dnode leads.
     asked: Mutex<BTreeMap<VgroupId, Instant>>,
-    /// The places in long rounds that they have asked for last.
+    /// For each such vgroup, the cursor that its sink last requested in a round of several pages.
     cursors: Mutex<BTreeMap<VgroupId, Cursor>>,
-    /// Those of them that writers do not wait for until they have caught up.
+    /// The vgroups whose writers do not wait for the sink until it has caught up.
     unawaited: Mutex<BTreeSet<VgroupId>>,
-    /// Of the vgroups that take changes here: they have all that was acknowledged before this millisecond.
+    /// For each sink vgroup and hash range, the time before which it has every write that the source acknowledged.
     taken_ms: Mutex<BTreeMap<(VgroupId, Hashes), i64>>,
 }
 
@@ -94,26 +96,26 @@ impl Default for Pairs {
     }
 }
 
-/// Something that this dnode works on. It may be dropped at any point.
+/// A replication job that this dnode runs. Its task may be cancelled at any point.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Job {
-    /// Has a vgroup begin and end its links as the catalog says.
+    /// Starts and ends the links of a vgroup so that they match the catalog.
     Align(VgroupId),
-    /// Takes its changes, over this link.
+    /// Pulls the changes for a vgroup over the given link.
     Take(VgroupId, u64),
-    /// Abandons its links if they stand still: it keeps too many deletes for them.
+    /// Abandons the links of a vgroup that retains too many deletes for them, if they make no progress.
     LimitBacklog(VgroupId),
-    /// Takes the schema of a database, over this link.
+    /// Pulls the schema of a database over the given link.
     Schema(DatabaseId, u64),
-    /// Compares a database with its source, over this link.
+    /// Compares a database with its source over the given link.
     Check(DatabaseId, u64),
-    /// Takes users and new databases of the cluster with this id.
+    /// Pulls users and new databases from the cluster with this id.
     Replicas(u64),
 }
 
-/// What makes the links of a vnode those of the catalog.
+/// Returns the operations that make the replication links of a vnode match the catalog.
 fn alignment(catalog: &Catalog, replica: &Replica) -> Vec<Pair> {
-    // A standby's log is its source's, links and all.
+    // A standby replays the log of its source, including the entries for links.
     let Some(vgroup) = catalog.vgroups.get(&replica.id()).filter(|_| !catalog.is_standby()) else { return Vec::new() };
     let (id, Ok(vnode)) = (vgroup.database, replica.shard.vnode()) else { return Vec::new() };
     let (pairing, mut ends, mut begins) = (vnode.pairing(), Vec::new(), Vec::new());
@@ -129,21 +131,21 @@ fn alignment(catalog: &Catalog, replica: &Replica) -> Vec<Pair> {
     [ends, begins].concat()
 }
 
-/// Where a vnode stands that has this link.
+/// Returns the replication state of a vnode and that of the given link. Fails if the vnode does not have the link.
 fn pairing(replica: &Replica, direction: Direction, link: u64) -> Result<(Pairing, storage::vnode::Flow)> {
     let pairing = replica.shard.vnode().map_err(failed)?.pairing().ok_or_else(ended)?;
     let flow = pairing.flow(direction).filter(|flow| flow.link == link).cloned().ok_or_else(ended)?;
     Ok((pairing, flow))
 }
 
-/// An error with all that it says, in one line.
+/// Formats an error with its detail and hint on one line.
 fn note_of(error: &Error) -> String {
     let more = error.fields().detail.iter().chain(&error.fields().hint);
     more.fold(error.to_string(), |note, more| format!("{}. {more}", note.trim_end_matches('.')))
 }
 
 impl Node {
-    /// What the catalog has for this dnode.
+    /// Returns the replication jobs that the catalog assigns to this dnode.
     pub(super) fn pair_jobs(&self, catalog: &Catalog) -> Vec<Job> {
         let mut jobs = Vec::new();
         let running = |id: DatabaseId| catalog.inbound(id).filter(|inbound| !inbound.stopped).map(|of| of.link);
@@ -163,6 +165,7 @@ impl Node {
         jobs
     }
 
+    /// Runs one replication job until it finishes or is cancelled.
     pub(super) async fn work_on_pair(self: &Arc<Self>, job: Job) {
         match job {
             Job::Align(vgroup) => {
@@ -182,12 +185,13 @@ impl Node {
         }
     }
 
-    /// The replica of a vgroup here, if it leads: with all that was acknowledged, and with the links of the catalog.
+    /// Returns this dnode's replica of a vgroup that it leads, once the replica has applied all acknowledged writes and
+    /// its links match the catalog.
     async fn aligned(self: &Arc<Self>, vgroup: VgroupId) -> Result<Arc<Replica>> {
         let replica = self.own(vgroup)?;
         replica.current().await.map_err(not_leading)?;
         if !alignment(&self.catalog(), &replica).is_empty() {
-            // A link that is ended cannot go on: this dnode's catalog must not be merely old.
+            // Refresh the catalog first. An ended link cannot be resumed, so a stale catalog must not end one.
             let catalog = self.plane().refresh().await?;
             let operations: Vec<Operation> = alignment(&catalog, &replica).into_iter().map(Operation::Pair).collect();
             self.write_pair(&replica, &operations.iter().map(Item::Other).collect::<Vec<_>>(), 0).await?;
@@ -195,20 +199,21 @@ impl Node {
         Ok(replica)
     }
 
-    /// Puts an entry into the log of a vgroup that is led here, and waits until it is applied. `latest` is the other cluster's
-    /// version that it follows, or 0.
+    /// Appends a replication entry to the log of a vgroup that this dnode leads, and waits until it is applied.
+    /// `latest` is the partner cluster's version that the entry must follow, or 0.
     async fn write_pair(&self, replica: &Replica, items: &[Item<'_>], latest: u64) -> Result<()> {
         let catalog = self.catalog();
         let vgroup = catalog.vgroups.get(&replica.id()).ok_or_else(|| gone(replica.id()))?;
         replica.say_for_pair(vgroup, items, latest, self.deadline()).await
     }
 
-    /// One step of the catalog.
+    /// Applies a replication change to the catalog.
     async fn change_pairs(self: &Arc<Self>, change: ReplicationChange) -> Result<Defined> {
         self.plane().define(change.into()).await
     }
 
-    /// Says why a vgroup of a link does not get on, or that it does again, unless the catalog knows.
+    /// Records in the catalog why a vgroup of a link is stuck, or that it no longer is. Does nothing if that is already
+    /// recorded.
     async fn note(self: &Arc<Self>, database: DatabaseId, link: u64, vgroup: VgroupId, error: Option<&Error>) {
         let note = error.map(note_of);
         if self
@@ -216,7 +221,7 @@ impl Node {
             .inbound(database)
             .is_some_and(|own| own.link == link && own.notes.get(&vgroup) != note.as_ref())
         {
-            // If this fails it is said after the next try.
+            // If this fails, it is recorded after the next attempt.
             let _ = self.change_pairs(ReplicationChange::Note(link, vgroup, note)).await;
         }
     }

@@ -1,4 +1,5 @@
-//! Statements about replicas, on the dnode of the sink that was asked. What cannot work is refused before anything is changed.
+//! Runs the replication statements, such as CREATE REPLICA, on the dnode that received them. A statement that cannot
+//! succeed is rejected before anything is changed.
 
 use std::sync::Arc;
 
@@ -17,18 +18,19 @@ use crate::catalog::pairs::{STOPPED_IN_COPY, alter, ended, links, no_replica};
 use crate::catalog::recovery::standby;
 use crate::node::Node;
 
-/// Between two looks for new databases, where none was named.
+/// The interval in seconds between checks for new databases, if CREATE REPLICA lists none.
 const NEW_DATABASES_S: u32 = 1_800;
 
-/// The databases in which a site keeps its own monitoring data. They are replicated only if they are named.
+/// The databases in which a site keeps its own monitoring data. They are replicated only if listed explicitly.
 const LOCAL_DATABASES: [&str; 2] = ["audit", "log"];
 
-/// Whether a replica that looks for new databases takes the one of this name.
+/// Returns whether a replica that discovers new databases should replicate `database`.
 pub(super) fn is_wanted(replica: &Replica, database: &str) -> bool {
     !replica.unwanted.contains(database) && !LOCAL_DATABASES.contains(&database)
 }
 
-/// The databases of a replica with these names, or all if none is named; each with its link.
+/// Returns the databases of a replica that are in `names`, or all of them if `names` is empty, each with the id of its
+/// link.
 fn chosen(catalog: &Catalog, replica: &str, names: &[String]) -> Vec<(Arc<Database>, u64)> {
     let all = links(catalog, replica)
         .filter_map(|(id, inbound)| Some((Arc::clone(catalog.database_by_id(id)?), inbound.link)));
@@ -41,14 +43,15 @@ pub(super) fn replica_names(catalog: &Catalog) -> Vec<String> {
     catalog.replication.replicas.keys().chain(subscribers).cloned().collect()
 }
 
-/// Returns the first letter that is none of these names, and is not `in_use` in the other cluster.
+/// Returns the first default replica name, normally a letter, that is not used in this cluster and not `in_use` in the
+/// partner cluster.
 pub(super) fn free_name(catalog: &Catalog, in_use: &[String]) -> String {
     let own = replica_names(catalog);
     let mut letters = ('a'..='z').map(String::from).chain((27..).map(|number: u32| format!("r{number}")));
     letters.find(|name| !own.contains(name) && !in_use.contains(name)).unwrap_or_default()
 }
 
-/// 42704, which names the sink if the replica is that of a subscriber.
+/// Returns the 42704 error for an unknown replica. If the name is that of a subscriber, the hint points to its sink.
 fn unknown_replica(catalog: &Catalog, name: &str) -> Error {
     let mut subscribers = catalog.replication.pairs.values().filter_map(|paired| paired.outbound.as_ref());
     match subscribers.find(|outbound| outbound.replica == name) {
@@ -59,7 +62,7 @@ fn unknown_replica(catalog: &Catalog, name: &str) -> Error {
     }
 }
 
-/// A replica without options.
+/// Returns a replica definition with default options.
 pub(super) fn unnamed(url: Url, cluster: u64) -> Replica {
     let (source, sink, unwanted) = Default::default();
     Replica {
@@ -77,7 +80,7 @@ pub(super) fn unnamed(url: Url, cluster: u64) -> Replica {
 }
 
 impl Node {
-    /// Gives what the user should know.
+    /// Executes a replication statement, and returns the notices for the client.
     pub(crate) async fn replicate(self: &Arc<Self>, order: Order) -> Result<Vec<String>> {
         self.may_pair()?;
         let catalog = self.plane().refresh().await?;
@@ -119,7 +122,8 @@ impl Node {
         }
     }
 
-    /// Refuses to be a source or a sink while this cluster cannot.
+    /// Checks that this cluster can be a source or a sink. Its feature level must support replication, and it must not
+    /// be a standby.
     pub(super) fn may_pair(&self) -> Result<()> {
         let catalog = self.catalog();
         if catalog.level < level::PAIRS {
@@ -156,7 +160,7 @@ impl Node {
             self.rehearse(&talk, database).await?;
         }
         let name = name.unwrap_or_else(|| free_name(&catalog, &in_use));
-        // Stopped until it has its databases, or they would be found as new ones.
+        // Create it stopped until its databases are linked. Otherwise they would be discovered as new databases.
         self.change_pairs(ReplicationChange::Create(name.clone(), Replica { stopped: true, ..replica.clone() }))
             .await?;
         let started = async {
@@ -169,7 +173,7 @@ impl Node {
         };
         let started = started.await;
         if started.is_err() {
-            // If this fails too, SHOW REPLICAS has what is left.
+            // If the cleanup fails too, SHOW REPLICAS shows what remains.
             if let Some(opposite) = self.catalog().partners.opposites.get(&name) {
                 let _ = self.ask_opposite(&talk, OppositeStep::Drop(opposite.clone())).await;
             }
@@ -178,7 +182,7 @@ impl Node {
         started
     }
 
-    /// Gives a new replica its databases and users, and lets it run together with its opposite one.
+    /// Links the databases and users of a new replica, and then starts it together with its opposite replica.
     async fn start_replica(
         self: &Arc<Self>,
         talk: &Talk,
@@ -214,7 +218,8 @@ impl Node {
         Ok(notes)
     }
 
-    /// Begins the link of a database, at the source and then here. Gives what differs between the two.
+    /// Starts the link of a database, first at the source and then locally. Returns notices about differences between
+    /// the two databases.
     pub(super) async fn link_database(
         self: &Arc<Self>,
         talk: &Talk,
@@ -237,7 +242,8 @@ impl Node {
                 here.replica, there.replica
             ));
         }
-        // Whoever goes on finds the tables. What fails here is tried again, and SHOW REPLICAS tells.
+        // Pull the schema now, so that the next statement finds the tables. Failures are retried in the background and
+        // shown in SHOW REPLICAS.
         let joined = async {
             self.join_schema(talk, own.id, link, 0).await?;
             PlainTables::new(self, own.id).settle(talk, false).await
@@ -247,7 +253,8 @@ impl Node {
         Ok(notes)
     }
 
-    /// The database of this name, which is created if it is not there: with one replica if there is no room for more.
+    /// Returns the local database with the name of the source's, and creates it if needed. Falls back to one replica if
+    /// the cluster cannot host more.
     async fn database_like(self: &Arc<Self>, theirs: &Database) -> Result<Arc<Database>> {
         let create = |replica| {
             let options = DatabaseOptions { replica, ..theirs.options.clone() };
@@ -286,7 +293,7 @@ impl Node {
             Action::Set(options) => {
                 let mut notes = Vec::new();
                 if options.contains(&Alteration::Users(true)) && !replica.users {
-                    // If the source is away, its users come when it is back.
+                    // If the source is unreachable, its users are pulled when it is back.
                     let greeted = async {
                         self.greet(&self.talk(&replica.url).await?, &Replica { users: true, ..replica.clone() }).await
                     };
@@ -311,7 +318,7 @@ impl Node {
         }
     }
 
-    /// An option as the catalog wants it: another URL must lead to the same cluster.
+    /// Validates an option and completes it for the catalog. A new URL must lead to the same cluster.
     async fn checked(&self, replica: &Replica, option: &Alteration) -> Result<Alteration> {
         let Alteration::Source(url, _) = option else { return Ok(option.clone()) };
         let source = self.sources()?.hosts(url)?;
@@ -324,7 +331,7 @@ impl Node {
         self.talk_about(database).await?.ask::<Option<Schema>>(question).await.map(drop)
     }
 
-    /// Ends the links that are stopped, or all by `force`, and with the last one the replica.
+    /// Ends the stopped links of a replica, or all its links with `force`. Drops the replica itself if no link remains.
     pub(super) async fn drop_replica(
         self: &Arc<Self>,
         name: &str,
@@ -352,7 +359,7 @@ impl Node {
         Ok(notes)
     }
 
-    /// Ends links here, and at the source if that answers: it may be lost.
+    /// Ends links in this cluster, and also at the source if it is reachable. The source may be lost for good.
     async fn unlink(
         self: &Arc<Self>,
         name: &str,

@@ -1,6 +1,7 @@
-//! The questions that two clusters ask each other from [`level::PARTNERS`] on, and the source's answers.
+//! The requests between two clusters that were added with [`level::PARTNERS`], and their handling at the source.
 //!
-//! An older source refuses them with 0A000. The sink then asks the older question, or says that the source must be upgraded.
+//! An older source rejects them with 0A000. The sink then falls back to the older request, or reports that the source
+//! must be upgraded.
 
 use std::sync::Arc;
 
@@ -23,35 +24,38 @@ use crate::catalog::pairs::users;
 use crate::node::Node;
 use crate::raft::types::encode;
 
-/// A question, with the type of its answer. Ids are the source's.
+/// A request from a sink to its source. Each variant documents the type of its response. All ids are those of the
+/// source.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum PartnerQuestion {
-    /// Asks who the source is: [`Greeting`].
+    /// Requests the identity of the source: [`Greeting`].
     Greet { users: bool },
-    /// Asks for a database, on behalf of one of the sink that may not exist yet: [`Definitions`].
+    /// Requests the definitions of a database, for a sink database that may not exist yet: [`Definitions`].
     Describe(String, Other),
-    /// Asks for the database of a link, if the catalog is beyond the `known` index or gets there soon: `Option<Definitions>`.
+    /// Requests the definitions of a link's database, if the catalog is past the `known` index or gets there soon:
+    /// `Option<Definitions>`.
     Definitions { link: u64, known: u64, mode: Mode },
-    /// Asks for the history of the source's catalog, over this link: [`Lineage`].
+    /// Requests the history of the source's catalog for this link: [`Lineage`].
     Lineage(u64),
-    /// Begins a link, and perhaps the opposite one, which is then the answer: `Option<Outbound>`.
+    /// Starts a link, and possibly the opposite link, which is then returned: `Option<Outbound>`.
     Link(LinkRequest),
-    /// Changes the replica of the opposite direction, and asks for its name: `String`.
+    /// Changes the replica for the opposite direction, and returns its name: `String`.
     Opposite(OppositeStep),
-    /// Has the source give up these plain tables of a link: `()`.
+    /// Asks the source to give up ownership of these plain tables of a link: `()`.
     HandOver(u64, Vec<Suid>),
-    /// Asks for hashes of a plain table's rows, from a row id on: [`RowHashes`](super::contents::RowHashes).
+    /// Requests the hashes of a plain table's rows, starting at a row id: [`RowHashes`](super::contents::RowHashes).
     RowHashes { database: DatabaseId, table: String, from: i64 },
-    /// Asks for the rows themselves: a log entry, as `Vec<u8>`, that has no operation at the end of the table.
+    /// Requests the rows of a plain table as an encoded log entry, which has no operation at the end of the table:
+    /// `Vec<u8>`.
     Rows { database: DatabaseId, table: String, from: i64 },
 }
 
-/// A source's account of itself.
+/// A source's description of itself: its identity, databases, replicas and users.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Greeting {
-    /// It has users only if the source is of an older version.
+    /// The identity and databases of the source. It contains users only if the source runs an older version.
     pub(super) hello: Hello,
-    /// The names of its replicas and subscribers.
+    /// The names of the source's replicas and subscribers.
     pub(super) replicas: Vec<String>,
     pub(super) users: Vec<UserRecord>,
 }
@@ -68,14 +72,15 @@ impl Greeting {
     }
 }
 
-/// The refusal of something that needs the newer version in both clusters.
+/// Returns the 0A000 error for an operation that needs a newer version in both clusters. `what` describes the
+/// operation.
 pub(super) fn needs_upgrade(what: &str) -> Error {
     error!(FeatureNotSupported, "one of the two clusters runs an older version, which cannot {what}")
         .with_hint("SHOW VERSIONS names the dnodes: upgrade them first")
 }
 
 impl Node {
-    /// Asks the source. Returns None if either cluster is too old for the question.
+    /// Sends a request to the source. Returns `None` if either cluster is too old to support it.
     pub(super) async fn ask_partner<T: DeserializeOwned>(
         &self,
         talk: &Talk,
@@ -90,7 +95,7 @@ impl Node {
         }
     }
 
-    /// Asks a source of any version who it is.
+    /// Requests the description of a source, falling back to the older request if necessary.
     pub(super) async fn greeting(&self, talk: &Talk, users: bool) -> Result<Greeting> {
         match self.ask_partner(talk, PartnerQuestion::Greet { users }).await? {
             Some(greeting) => Ok(greeting),
@@ -102,7 +107,7 @@ impl Node {
         }
     }
 
-    /// Answers a sink, with a catalog that is up to date.
+    /// Handles a request from a sink and returns the encoded response. `catalog` must be up to date.
     pub(super) async fn answer_partner(
         self: &Arc<Self>,
         catalog: &Catalog,

@@ -1,7 +1,8 @@
-//! Cuts a page that is too long for one log entry into several: first its tables, then its rows, and last its deletes and its mark.
+//! Splits a replicated page that is too large for one log entry into several entries: first its tables, then its rows,
+//! and finally its deletes and its replication position.
 //!
-//! A crash in between leaves the mark where it was, and the page comes again. The parts of a row that is cut by columns have the same
-//! version, and are merged like partial updates.
+//! A crash in between leaves the position unchanged, so the page is pulled again. The parts of a row that is split by
+//! columns have the same version, and are merged like partial updates.
 
 use std::collections::BTreeSet;
 
@@ -11,20 +12,21 @@ use model::scan::column_bytes;
 use model::write::{Keys, WriteColumn};
 use storage::wal::RECORD_PAYLOAD_BYTES_MAX;
 
-/// The most bytes of rows in one entry, unless a single row is longer.
+/// The maximum bytes of rows in one entry, unless a single row is larger.
 const ROW_BYTES_MAX: usize = RECORD_PAYLOAD_BYTES_MAX / 4;
 
-/// The most bytes of a single row in one entry. Only partial updates make a longer one, so rows of plain tables are never cut.
+/// The maximum size of a single row in one entry. Only partial updates produce a larger row, so rows of plain tables
+/// are never split.
 const SINGLE_ROW_BYTES_MAX: usize = RECORD_PAYLOAD_BYTES_MAX - 1024;
 
-/// Returns the entries that a page becomes: nearly always one.
+/// Splits a page and its rows into log entries. Nearly always there is only one.
 pub(super) fn cut_page(mut page: Page, rows: Vec<Chunk>) -> Vec<(Page, Vec<Chunk>)> {
     if rows.iter().map(chunk_bytes).sum::<usize>() <= ROW_BYTES_MAX {
         return vec![(page, rows)];
     }
     let (tables, deletes, end) = (std::mem::take(&mut page.tables), std::mem::take(&mut page.deletes), page.end.take());
     let plain = std::mem::take(&mut page.plain);
-    // Rows and deletes need the last DROP of their tables beside them.
+    // Each entry with rows or deletes must also carry the last DROP of their tables.
     let drops = tables.iter().filter(|table| table.dropped > 0);
     let drops: Vec<TableState> = drops.map(|table| TableState { living: None, ..table.clone() }).collect();
     let mut entries = vec![(Page { tables, ..page.clone() }, Vec::new())];
@@ -51,7 +53,7 @@ fn chunk_bytes(chunk: &Chunk) -> usize {
     cells + names + chunk.keys.len() * 12
 }
 
-/// Groups chunks, in their order, into as few entries as they fit.
+/// Groups chunks into as few entries as possible, keeping their order.
 fn group_chunks(chunks: impl Iterator<Item = Chunk>) -> Vec<Vec<Chunk>> {
     let (mut groups, mut bytes): (Vec<Vec<Chunk>>, usize) = (Vec::new(), 0);
     for chunk in chunks {
@@ -70,7 +72,7 @@ fn group_chunks(chunks: impl Iterator<Item = Chunk>) -> Vec<Vec<Chunk>> {
     groups
 }
 
-/// Halves a chunk until each part fits.
+/// Halves a chunk repeatedly until each part fits in an entry.
 fn cut_chunk(chunk: Chunk) -> Vec<Chunk> {
     match &chunk.keys {
         Keys::Given(keys) if chunk_bytes(&chunk) > ROW_BYTES_MAX => match keys.len() {
@@ -103,7 +105,7 @@ fn slice_chunk(chunk: &Chunk, keys: &[i64], rows: std::ops::Range<usize>) -> Chu
     }
 }
 
-/// Cuts a single row by columns.
+/// Splits a chunk of a single row by columns.
 fn cut_row(chunk: &Chunk) -> Vec<Chunk> {
     let (versions, columns): (Vec<_>, Vec<_>) = chunk.columns.iter().cloned().partition(|of| of.id == VERSIONS);
     let (mut parts, mut bytes): (Vec<Chunk>, usize) = (Vec::new(), 0);

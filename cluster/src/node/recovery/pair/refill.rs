@@ -1,8 +1,9 @@
-//! Replaces the rows of a stale plain table by those of the source's original, while the rest of the link goes on.
+//! Replaces the rows of a stale plain table with those of the source, which owns it, while the rest of the link keeps
+//! running.
 //!
-//! The link discards the changes of a stale table. Between two rounds, at a mark that lies above every version written here, the table is
-//! read at the source and stored with the version just above that mark. The next round brings all that has changed since the mark, so it
-//! does not matter that the pages were read at different times.
+//! The link discards the changes of a stale table. The table is copied between two rounds, at a replication position
+//! above every version written locally, and its rows get the version just above that position. The next round brings
+//! all changes since that position, so it does not matter that the pages were read at different times.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,18 +27,20 @@ use crate::catalog::pairs::ended;
 use crate::node::Node;
 use crate::vgroup::Replica;
 
-/// The stale tables among some hashes of a vgroup that is led here.
+/// Replaces the stale plain tables in one hash range of a vgroup that this dnode leads.
 pub(super) struct Refill<'a> {
     node: &'a Arc<Node>,
     replica: &'a Replica,
     database: DatabaseId,
     link: u64,
     hashes: Hashes,
-    /// Each with the record of this attempt, and the version that the mark must reach.
+    /// The tables to replace, each with this attempt's ownership record and the version that the replication position
+    /// must reach first.
     pending: BTreeMap<Suid, (Ownership, u64)>,
 }
 
 impl<'a> Refill<'a> {
+    /// Creates the state for one hash range of a link, with no tables pending.
     pub(super) const fn new(
         node: &'a Arc<Node>,
         replica: &'a Replica,
@@ -48,7 +51,8 @@ impl<'a> Refill<'a> {
         Self { node, replica, database, link, hashes, pending: BTreeMap::new() }
     }
 
-    /// Makes the stale tables this attempt's, before a page is taken. An earlier leader can then no longer declare them replaced.
+    /// Claims the stale tables for this attempt. Call it before pulling a page. An earlier leader can then no longer
+    /// mark them as replaced.
     pub(super) async fn prepare(&mut self) -> Result<()> {
         let catalog = self.node.catalog();
         self.pending.retain(|suid, (record, _)| catalog.ownership(self.database, *suid) == *record);
@@ -65,7 +69,7 @@ impl<'a> Refill<'a> {
         Ok(())
     }
 
-    /// Replaces the tables for which the link is far enough. No round may be under way.
+    /// Replaces the pending tables for which the link has advanced far enough. No round may be in progress.
     pub(super) async fn run(&mut self, talk: &Talk) -> Result<()> {
         for (suid, (from, version)) in self.pending.clone() {
             let mark = pairing(self.replica, Direction::In, self.link)?.1.mark(self.hashes);
@@ -82,7 +86,8 @@ impl<'a> Refill<'a> {
         Ok(())
     }
 
-    /// Each page deletes the old rows up to its last one, so readers never find the table empty.
+    /// Copies a table from the source page by page. Each page deletes the old rows only up to its last row id, so
+    /// readers never see an empty table.
     async fn replace(&self, talk: &Talk, relation: &Relation, mark: Mark) -> Result<()> {
         let source = self.node.catalog().partner(self.database).ok_or_else(ended)?.other.database;
         let mut from = TimeRange::ALL.min;
@@ -128,7 +133,7 @@ impl<'a> Refill<'a> {
             link: self.link,
             hashes: self.hashes,
             after: Some(mark),
-            // No earlier DROP of this name concerns the page.
+            // No earlier DROP of this name applies to the page.
             seen: u64::MAX,
             tables: vec![TableState { name: name.clone(), dropped: 0, living: Some(living) }],
             deletes: vec![Delete { suid, table: Some(name), range, version: mark.version + 1 }],
@@ -137,7 +142,7 @@ impl<'a> Refill<'a> {
         }
     }
 
-    /// Returns the rows of the source's answer with the ids of this cluster, and with their version.
+    /// Decodes the rows in the source's response, maps them to local ids and gives them `version`.
     fn translate(&self, entry: Vec<u8>, relation: &Relation, version: u64) -> Result<Option<Chunk>> {
         let entry = storage::entry::decode(entry.into())
             .map_err(|why| error!(ProtocolViolation, "the source's rows cannot be read: {why}"))?;

@@ -1,6 +1,7 @@
-//! The writes by which VERIFY REPLICA … REPAIR makes two clusters equal.
+//! The writes with which VERIFY REPLICA … REPAIR makes two clusters equal.
 //!
-//! No row is sent from here. The cluster whose content is to stay writes it again, as a client would, and the link carries it over.
+//! This module sends no rows between clusters. The cluster whose data is to be kept writes it again, as a client would,
+//! and the replication link carries it over.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,20 +17,22 @@ use serde::{Deserialize, Serialize};
 
 use super::checksum::{Contents, RelationShape, row_keys, value_columns};
 
-/// One write to a relation. Rows are given by table and key.
+/// One repair write to a relation. Rows are identified by table name and key.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum Repair {
-    /// Sets all tags, the TTL and the comment of these children to the values that they have. Drops those that cannot be named any more.
+    /// Rewrites the tags, TTL and comment of these child tables with their current values. Drops those whose name now
+    /// belongs to a relation or a view.
     RewriteChildren(Vec<String>),
-    /// Writes these rows again, whole.
+    /// Rewrites these rows with all their columns.
     RewriteRows(Vec<(String, i64)>),
-    /// Drops these children.
+    /// Drops these child tables.
     DropChildren(Vec<String>),
-    /// Deletes these rows, also in the copy of a plain table.
+    /// Deletes these rows, even in a read-only copy of a plain table.
     DeleteRows(Vec<(String, i64)>),
 }
 
 impl Repair {
+    /// Applies the repair to the local relation that `shape` describes.
     pub(super) async fn apply(self, contents: &Contents, shape: &RelationShape) -> Result<()> {
         let relation = contents.relation(shape)?;
         let (suid, database) = (relation.suid, contents.database.id);
@@ -40,7 +43,8 @@ impl Repair {
                     Table::Child(child) if child.parent.suid == suid => Some(set_all_tags(child)),
                     _ => None,
                 };
-                // A child whose name a view or a relation has taken is the remainder of a DROP that did not arrive.
+                // A child table whose name now belongs to a view or a relation is left over from a DROP that was not
+                // replicated.
                 let Database { relations, views, .. } = &*contents.database;
                 let hidden = names.into_iter().filter(|name| relations.contains_key(name) || views.contains_key(name));
                 let drops = hidden.map(|name| Change::DropTables { suid, names: vec![name] });
@@ -78,7 +82,7 @@ fn set_all_tags(child: ChildTable) -> Change {
     Change::SetTags { suid: child.parent.suid, name: child.name, values }
 }
 
-/// Returns the distinct tables of some rows, the index of each row's table among them, and the keys.
+/// Returns the distinct table names of the given rows, the index of each row's table among them, and the keys.
 fn index_tables<'a>(rows: impl Iterator<Item = (&'a str, i64)>) -> (Vec<String>, Vec<u32>, Vec<i64>) {
     let (mut names, mut known) = (Vec::new(), BTreeMap::new());
     let index = |(table, key): (&'a str, i64)| {
@@ -110,7 +114,7 @@ async fn rewrite_rows(contents: &Contents, shape: &RelationShape, rows: &[(Strin
     Ok(())
 }
 
-/// Turns rows that were read into a write of all their columns.
+/// Converts scanned rows into a write of all their columns.
 fn row_batch(relation: &Relation, batch: &RecordBatch) -> RowBatch {
     let (names, ordinals, keys) = index_tables(row_keys(batch));
     let column = |(at, column): (usize, &Column)| WriteColumn {

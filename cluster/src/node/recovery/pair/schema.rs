@@ -1,4 +1,5 @@
-//! What the leader of a sink's mnode group takes: the schema of each database, new databases, and users.
+//! Pulls the schema of each replicated database, new databases and users from the source. Runs on the leader of the
+//! sink's mnode group.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -22,21 +23,23 @@ use crate::catalog::pairs::lineage::Lineage;
 use crate::catalog::pairs::{ended, merge};
 use crate::node::Node;
 
-/// Between two looks at the users of a source.
+/// The interval between two polls of a source for users and new databases.
 const LOOK_AGAIN: Duration = Duration::from_secs(1);
 
-/// Diverged plain tables are compared again after a pause that is this many times as long as the last comparison.
+/// Diverged plain tables are compared again after this multiple of the time that the last comparison took.
 const RECHECK_PAUSE: u32 = 10;
 
-/// What is remembered of a replica between two looks.
+/// The state that is kept for a replica between two polls of its source.
 #[derive(Default)]
 struct Looking {
     talk: Option<Talk>,
-    /// When new databases were last looked for, with success.
+    /// The time of the last successful check for new databases.
     looked: Option<Instant>,
 }
 
 impl Node {
+    /// Pulls the schema of a database continuously, until the job is cancelled. Records repeated failures in the
+    /// catalog.
     pub(super) async fn keep_joining(self: &Arc<Self>, database: DatabaseId, link: u64) {
         let mut failed = false;
         loop {
@@ -63,8 +66,8 @@ impl Node {
         }
     }
 
-    /// Takes the source's schema, unless its catalog stays at the index that is `known`; gives the index. Vgroups do so too when rows name
-    /// something new.
+    /// Pulls and merges the source's schema, unless its catalog stays at the `known` index. Returns the index reached.
+    /// Vgroups also call this when rows refer to an unknown relation or column.
     pub(super) async fn join_schema(
         self: &Arc<Self>,
         talk: &Talk,
@@ -84,7 +87,8 @@ impl Node {
         }
     }
 
-    /// Returns the first conflict, which has not kept the rest back. `before` is the catalog from before the source was asked.
+    /// Merges the source's definitions into the catalog. A conflict does not block the other changes, and the first one
+    /// is returned. `before` is the catalog from before the request to the source.
     async fn join_definitions(
         self: &Arc<Self>,
         before: &Catalog,
@@ -105,7 +109,7 @@ impl Node {
                 continue;
             }
             for step in definitions.steps(own, &inbound.twins, joined) {
-                // A step that has nothing but conflicts stays out of the log.
+                // Do not log a step that has only conflicts.
                 let mut trial = Catalog::clone(&catalog);
                 conflicts.extend(merge::apply(&mut trial, link, &step, 0)?);
                 if trial.inbound(id).is_some_and(|joined| joined.twins != inbound.twins) {
@@ -131,7 +135,7 @@ impl Node {
         Ok(())
     }
 
-    /// Connects to the source of a link, and refuses to go on if either cluster has lost changes.
+    /// Connects to the source of a link. Fails if either cluster has lost changes that the other has seen.
     pub(super) async fn checked_talk(self: &Arc<Self>, database: DatabaseId, link: u64) -> Result<Talk> {
         let (before, talk) = (self.catalog(), self.talk_about(database).await?);
         if let Some(lineage) = self.ask_partner::<Lineage>(&talk, PartnerQuestion::Lineage(link)).await? {
@@ -148,7 +152,7 @@ impl Node {
         Ok(talk)
     }
 
-    /// Takes the schema one relation at a time, since one of the clusters runs an older version.
+    /// Pulls the schema one relation at a time, because one of the clusters runs an older version.
     async fn join_older_schema(
         self: &Arc<Self>,
         talk: &Talk,
@@ -165,7 +169,7 @@ impl Node {
         in_order(schema.index, inbound)?;
         let (drops, joined) = differences(own, &inbound.twins, &schema);
         self.drop_twins(drops).await?;
-        // One relation that the clusters disagree about does not keep the others back.
+        // A conflict in one relation does not block the others.
         for joined in joined {
             match self.change_pairs(ReplicationChange::Join(link, schema.index, joined)).await {
                 Err(error) if error.state() == SqlState::DatatypeMismatch => failure = failure.or(Some(error)),
@@ -176,7 +180,7 @@ impl Node {
         failure.map_or(Ok(schema.index), Err)
     }
 
-    /// Takes users and new databases for the replicas of one source.
+    /// Polls one source cluster for users and new databases on behalf of its replicas, until the job is cancelled.
     pub(super) async fn keep_looking(self: &Arc<Self>, cluster: u64) {
         let mut all: BTreeMap<String, Looking> = BTreeMap::new();
         loop {
@@ -187,7 +191,7 @@ impl Node {
                 let note = self.look_at(name, replica, all.entry(name.clone()).or_default()).await.err();
                 let note = note.as_ref().map(note_of);
                 if note != replica.note {
-                    // If this fails it is said after the next look.
+                    // If this fails, it is recorded after the next poll.
                     let _ = self.change_pairs(ReplicationChange::Alter(name.clone(), Alteration::Note(note))).await;
                 }
             }
@@ -206,7 +210,7 @@ impl Node {
             None => self.talk(&replica.url).await?,
         };
         let greeting = self.greet(&talk, replica).await?;
-        // It may have been stopped or lost a database meanwhile.
+        // The replica may have been stopped, or a database removed from it, in the meantime.
         let catalog = self.catalog();
         let Some(replica) = catalog.replication.replicas.get(name).filter(|now| !now.stopped) else { return Ok(()) };
         let databases = greeting.hello.databases.clone();
@@ -219,7 +223,7 @@ impl Node {
             let mut failure = None;
             for database in databases.iter().filter(|name| is_wanted(replica, name)) {
                 if !is_taken(database) {
-                    // The source may begin the same link meanwhile, together with its own.
+                    // The source may start the same link concurrently, together with its own.
                     let linked = self.link_database(&talk, name, replica, database).await;
                     failure = failure.or(linked.err().filter(|_| !is_taken(database)));
                 }
@@ -231,7 +235,7 @@ impl Node {
         Ok(())
     }
 
-    /// What the source of a replica says of itself, if it is that one.
+    /// Requests the description of a replica's source. Fails if a different cluster responds.
     pub(super) async fn greet(&self, talk: &Talk, replica: &Replica) -> Result<Greeting> {
         let greeting = self.greeting(talk, replica.users).await?;
         if greeting.hello.cluster != replica.cluster {

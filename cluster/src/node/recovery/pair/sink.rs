@@ -1,7 +1,9 @@
-//! The leader of a sink's vgroup takes the changes of its tables: from each vgroup of the source that has some of them, page by page.
+//! Pulls the changes for a sink's vgroup on its leader, page by page, from each source vgroup that has some of its
+//! tables.
 //!
-//! A page is one entry of its log, unless it is too long (`pieces.rs`), and the last of a round has the new mark. So no crash parts rows from their position, and a round that
-//! is begun again brings nothing twice that counts. Start reading at [`Taking::keep_taking`].
+//! A page becomes one log entry unless it is too large, and the last page of a round carries the new replication
+//! position. A crash therefore never separates rows from their position, and repeating a round is harmless. Start
+//! reading at [`Taking::keep_taking`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -36,26 +38,27 @@ use crate::peers::recovery::{Pull, Pulled};
 use crate::plane::Plane;
 use crate::vgroup::{Replica, failed};
 
-/// Between two rounds that no writer waits for: each costs both clusters a sync of their logs.
+/// The delay between two rounds that no writer waits for. Each round costs both clusters a sync of their logs.
 const REST: Duration = Duration::from_millis(100);
 
-/// One vgroup at work.
+/// The task that pulls changes from the source for one sink vgroup.
 struct Taking<'a> {
     node: &'a Arc<Node>,
     vgroup: VgroupId,
     database: DatabaseId,
     link: u64,
-    /// The rounds under way, each with the mark that it began at: one goes on after a failure.
+    /// The start position and cursor of each round in progress, so that it can resume after a failure.
     rounds: Mutex<BTreeMap<Hashes, (Option<Mark>, Cursor)>>,
-    /// The tables of which no page was taken since the last failure.
+    /// The hash ranges for which no page has been pulled since the last failure.
     doubtful: Mutex<BTreeSet<Hashes>>,
-    /// Whether there was one, and not all has gone well since.
+    /// Whether there was a failure from which not all hash ranges have recovered yet.
     failing: AtomicBool,
-    /// What rows name, and the source's schema no longer has.
+    /// The relations and columns that pulled rows refer to, but that are no longer in the source's schema.
     dropped: Mutex<BTreeSet<Stranger>>,
 }
 
 impl Node {
+    /// Pulls the changes for a vgroup over `link` until the job is cancelled. Records repeated failures in the catalog.
     pub(super) async fn keep_taking(self: &Arc<Self>, vgroup: VgroupId, link: u64) {
         let Some(database) = self.catalog().vgroups.get(&vgroup).map(|own| own.database) else { return };
         let (rounds, doubtful, failing, dropped) = Default::default();
@@ -63,10 +66,11 @@ impl Node {
         loop {
             let Err(error) = taking.take_all().await;
             if error.state() == SqlState::SnapshotTooOld {
-                // The source does not remember that for long. If this fails it is recorded after the next try.
+                // Record the loss, because the source can detect it only briefly. If this fails, it is recorded after
+                // the next attempt.
                 let _ = self.plane().define(PartnerChange::LostRows(link).into()).await;
             }
-            // A change of leaders or a split fails one try, and is nobody's concern.
+            // Report only the second failure in a row. A single one is normal after a leader change or a split.
             if taking.failing.swap(true, Ordering::Relaxed) {
                 self.note(database, link, vgroup, Some(&error)).await;
             }
@@ -90,10 +94,11 @@ impl Taking<'_> {
         Err(Error::internal("the source has no vgroup for these tables"))
     }
 
-    /// Raises the floor of a new link to the version at which the last vgroup of either cluster was paired.
+    /// Raises the floor of a new link to the version at which the last vgroup of either cluster started replicating.
     ///
-    /// All vgroups must agree on where the link begins. A delete above one side's floor and below the other's would not be sent, and yet
-    /// it would hide the other side's copy of the row. A common floor also marks all rows of the first copy as copied, so they are not sent back.
+    /// All vgroups must agree on where the link starts. A delete above one side's floor and below the other's would not
+    /// be sent, but would still hide the other side's copy of the row. A common floor also marks all rows of the
+    /// initial copy as copied, so that they are not sent back.
     async fn raise_floor(&self, replica: &Replica, talk: Talk) -> Result<()> {
         let (pairing, flow) = pairing(replica, Direction::In, self.link)?;
         if self.node.catalog().level < level::PAIR_CHECKS || !pairing.may_raise_floor() {
@@ -111,7 +116,7 @@ impl Taking<'_> {
         self.node.write_pair(replica, &[Item::Other(&raise)], floor).await
     }
 
-    /// Takes the changes of the tables with these hashes until something fails.
+    /// Pulls the changes of the tables in one hash range until an error occurs.
     async fn keep_taking(&self, replica: &Arc<Replica>, hashes: Hashes) -> Result<Infallible> {
         let (node, talk) = (self.node, self.node.talk_about(self.database).await?);
         let (mut durable, mut began_ms) = (None, None);
@@ -120,7 +125,7 @@ impl Taking<'_> {
             refill.prepare().await?;
             let (pairing, flow) = pairing(replica, Direction::In, self.link)?;
             let after = flow.mark(hashes);
-            // Whatever the WAL level: the source forgets what it hears is here.
+            // Sync regardless of WAL_LEVEL, because the source discards the changes that the sink confirms.
             if durable.replace(after) != Some(after) {
                 replica.group.store.sync().await.map_err(not_leading)?;
             }
@@ -133,7 +138,7 @@ impl Taking<'_> {
             let has_moved =
                 || self::pairing(replica, Direction::In, self.link).is_ok_and(|now| now.0.horizon > pairing.horizon);
             let cursor = match self.take_page(replica, &talk, &pairing, wish).await {
-                // The vnode refuses a page if its horizon has moved far since the page was read.
+                // The vnode rejects a page if its horizon has advanced far since the page was read. Pull it again.
                 Err(error) if error.state() == SqlState::SerializationFailure && has_moved() => continue,
                 taken => taken?,
             };
@@ -162,7 +167,8 @@ impl Taking<'_> {
         }
     }
 
-    /// Gives where the round goes on, unless it has ended. `own` is from before the call.
+    /// Pulls and applies one page. Returns the cursor at which the round continues, or `None` if it has ended. `own` is
+    /// the vnode's replication state from before the call.
     async fn take_page(
         &self,
         replica: &Arc<Replica>,
@@ -192,7 +198,7 @@ impl Taking<'_> {
             Box::pin(Plane { node: Arc::clone(node) }.announce_arrival(self.database, &change, origin_ms)).await;
         }
         let _room = node.room(bytes, node.deadline()).await?;
-        // The source has all below the horizon and the floor, or will never get it.
+        // The source already has everything below the horizon and the floor, or will never receive it.
         page.seen = page.seen.max(own.horizon).max(pull.wish.floor);
         for (page, rows) in cut_page(page, rows) {
             let (take, vnode) = (Operation::Pair(self.take_operation(&vnode, page, &rows)?), Arc::clone(&vnode));
@@ -207,7 +213,8 @@ impl Taking<'_> {
         Ok(cursor)
     }
 
-    /// Returns the operation that applies a translated page. The DROP of a child is nothing to a normal or plain table of its name.
+    /// Returns the operation that applies a translated page. The DROP of a child table must not affect a normal or
+    /// plain table of the same name.
     fn take_operation(&self, vnode: &Vnode, mut page: Page, rows: &[Chunk]) -> Result<Pair> {
         let catalog = self.node.catalog();
         let translation = Translation::new(&catalog, self.database)?;
@@ -228,7 +235,8 @@ impl Taking<'_> {
         Ok(Pair::TakeChecked { page: page.into(), standalone })
     }
 
-    /// A page with the ids of this cluster. What the schema lacks that was taken after the page, the source has dropped.
+    /// Maps a page and its rows to local ids, and pulls the schema first if they contain unknown ids. Ids that are
+    /// still unknown then were dropped at the source.
     async fn translated(&self, talk: &Talk, (page, rows): (Page, Vec<Chunk>)) -> Result<(Page, Vec<Chunk>)> {
         let strangers =
             || Ok::<_, Error>(Translation::new(&self.node.catalog(), self.database)?.strangers(&page, &rows));
@@ -245,7 +253,7 @@ impl Taking<'_> {
     }
 }
 
-/// Whether rows go to tables that are neither here nor in their page.
+/// Returns whether any rows belong to tables that neither exist locally nor are described in their page.
 fn lacks_tables(vnode: &Vnode, page: &Page, rows: &[Chunk]) -> bool {
     let told: BTreeSet<&str> = page.tables.iter().filter(|of| of.living.is_some()).map(|of| of.name.as_str()).collect();
     rows.iter().any(|chunk| {
@@ -258,7 +266,8 @@ fn lacks_tables(vnode: &Vnode, page: &Page, rows: &[Chunk]) -> bool {
     })
 }
 
-/// Without the rows of a first copy that lose against rows here; and where the others stand in the columns, if there were any.
+/// Removes the rows of an initial copy that lose against local rows. If any were removed, also returns the positions of
+/// the remaining rows in the columns.
 fn sifted(vnode: &Vnode, mut chunk: Chunk) -> Result<(Chunk, Option<Vec<u32>>), storage::Halt> {
     let picked = vnode.sift(&chunk)?;
     if let (Some(picked), Keys::Given(keys)) = (&picked, &mut chunk.keys) {

@@ -1,4 +1,5 @@
-//! The source of a link: it answers the sink, and has its own writers wait for that where the mode says so.
+//! The source side of a replication link. It handles the sink's requests, and makes local writers wait for the sink in
+//! the synchronous modes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,13 +27,14 @@ use crate::peers::recovery::{Pull, Pulled, Report, Task};
 use crate::raft::types::encode;
 use crate::vgroup::{Replica, failed};
 
-/// How long a question waits for news before it is answered without.
+/// How long a request waits for new changes before it gets an empty response.
 const NEWS_WAIT: Duration = Duration::from_secs(1);
 
-/// A subscriber that writers have stopped waiting for has caught up when it is no further behind than this.
+/// The largest lag, in versions, at which a subscriber counts as caught up, so that writers wait for it again. This
+/// equals one second.
 const CAUGHT_UP: u64 = 1_000 << COUNTER_BITS;
 
-/// The database that a subscriber's link is of.
+/// Returns the database of an outbound link. Fails if the link is unknown or was abandoned.
 pub(super) fn subscribed(catalog: &Catalog, link: u64) -> Result<&Arc<Database>> {
     abandoned::check(catalog, link)?;
     linked(catalog, link).and_then(|id| catalog.database_by_id(id)).ok_or_else(|| {
@@ -44,7 +46,8 @@ pub(super) fn subscribed(catalog: &Catalog, link: u64) -> Result<&Arc<Database>>
     })
 }
 
-/// Waits until something holds of a replica, which only an entry can bring about, but not beyond the deadline. Whether it does.
+/// Waits until `holds` is true, checking after each entry that the replica applies. Returns `false` if the deadline
+/// passes first.
 async fn until(replica: &Replica, deadline: Instant, holds: impl Fn() -> Result<bool>) -> Result<bool> {
     loop {
         let applied = replica.shard.vnode().map_err(failed)?.applied().map_or(0, |applied| applied.index);
@@ -58,7 +61,7 @@ async fn until(replica: &Replica, deadline: Instant, holds: impl Fn() -> Result<
 }
 
 impl Node {
-    /// SUBSCRIBE.
+    /// Handles SUBSCRIBE: decodes a request from a sink and returns the encoded response.
     pub(crate) async fn answer_sink(self: &Arc<Self>, question: &[u8]) -> Result<Vec<u8>> {
         let question = Question::decode(question)?;
         self.may_pair()?;
@@ -108,6 +111,8 @@ impl Node {
         Ok(answer.into())
     }
 
+    /// Returns the schema of a link's database once the catalog is past the `known` index, or `None` after a short
+    /// wait. Also records the sink's `mode`.
     pub(super) async fn tell_schema(self: &Arc<Self>, link: u64, known: u64, mode: Mode) -> Result<Option<Schema>> {
         let catalog = self.catalog();
         if catalog.outbound(subscribed(&catalog, link)?.id).is_some_and(|outbound| outbound.mode != mode) {
@@ -121,6 +126,7 @@ impl Node {
         Ok(Some(Schema::of(&catalog, database, catalog.replication.pairs[&database.id].other)))
     }
 
+    /// Asks the leader of a vgroup for its last log index and the version of its last client write.
     pub(super) async fn ask_head(self: &Arc<Self>, vgroup: &model::catalog::Vgroup) -> Result<Head> {
         match self.assign_to_leader(vgroup.id, Task::Head(vgroup.id)).await? {
             Report::Head { index, written } => Ok(Head { vgroup: vgroup.id, hashes: vgroup.hashes(), index, written }),
@@ -128,13 +134,14 @@ impl Node {
         }
     }
 
+    /// Reports the last log index and the version of the last client write of a vgroup that this dnode leads.
     pub(in crate::node::recovery) async fn head(self: &Arc<Self>, vgroup: VgroupId) -> Result<Report> {
         let vnode = self.aligned(vgroup).await?.shard.vnode().map_err(failed)?;
         let written = vnode.pairing().map_or(0, |pairing| pairing.written);
         Ok(Report::Head { index: vnode.applied().map_or(0, |applied| applied.index), written })
     }
 
-    /// The next page for the sink, as the leader of a vgroup.
+    /// Exports the next page of changes to the sink from a vgroup that this dnode leads.
     pub(in crate::node::recovery) async fn give(self: &Arc<Self>, vgroup: VgroupId, pull: Pull) -> Result<Pulled> {
         let (Pull { wish, above }, link) = (&pull, pull.wish.link);
         if linked(&self.catalog(), link).is_none() {
@@ -160,12 +167,14 @@ impl Node {
         let slot = self.recovery.pairs.giving.acquire().await;
         let given = on_disk(move || Ok(vnode.give(&wish, &database)?.map(packed))).await?.ok_or_else(ended)?;
         drop(slot);
-        // Whatever the WAL level: what a loss of power took back here, the sink would keep for ever.
+        // Sync regardless of WAL_LEVEL. Otherwise the sink could permanently keep changes that a power loss undoes
+        // here.
         replica.group.store.sync().await.map_err(not_leading)?;
         Ok(Pulled { latest: pairing(&replica, Direction::Out, link)?.0.latest, ..given })
     }
 
-    /// Has all replicas hear how far the sink is, and go on `above` its versions.
+    /// Logs the sink's confirmed position so that all replicas know it, and advances the vgroup's versions past
+    /// `above`.
     async fn confirm(&self, replica: &Replica, wish: &Wish, above: u64) -> Result<()> {
         let Wish { link, hashes, after: mark, .. } = *wish;
         let (pairing, flow) = pairing(replica, Direction::Out, link)?;
@@ -189,7 +198,8 @@ impl Node {
         Ok(())
     }
 
-    /// Holds back the outcome of a write that was cut by the catalog `before` until the sink has it, if the mode says so.
+    /// Waits until the sink has a write, if the link is in a synchronous mode. In `sync` mode, unconfirmed parts of
+    /// `outcome` become errors. `before` is the catalog by which the write was routed.
     pub(crate) async fn await_sink(self: &Arc<Self>, before: &Catalog, database: DatabaseId, outcome: &mut Outcome) {
         #[cfg(test)]
         if crate::tests::simulation::rules::Rule::SyncWritesAwaitTheSink.is_broken() {
@@ -200,7 +210,7 @@ impl Node {
         let Some(outbound) = outbound.filter(|outbound| outbound.mode != Mode::Async) else { return };
         let applied = outcome.shares.iter_mut().filter(|share| share.result.is_ok());
         let awaited = applied.map(|share| async {
-            // It may have been split meanwhile.
+            // The vgroup may have been split in the meantime.
             let hashes = before.vgroups.get(&share.vgroup).map(model::catalog::Vgroup::hashes);
             let heirs = catalog.vgroups.values().filter(|vgroup| {
                 vgroup.database == database && hashes.is_none_or(|hashes| hashes.covers(vgroup.hashes()))
@@ -219,7 +229,7 @@ impl Node {
         }
     }
 
-    /// Returns when the sink has all that a vgroup which is led here has acknowledged.
+    /// Waits until the sink has every write that a vgroup led by this dnode has acknowledged.
     pub(in crate::node::recovery) async fn await_mark(self: &Arc<Self>, id: VgroupId) -> Result<()> {
         let (replica, mut catalog) = (self.aligned(id).await?, self.catalog());
         if catalog.vgroups.get(&id).is_none_or(|vgroup| catalog.outbound(vgroup.database).is_none()) {
@@ -245,7 +255,7 @@ impl Node {
     }
 }
 
-/// A page as it travels: as an entry of a log.
+/// Encodes a page for transfer to the sink, in the format of a log entry.
 fn packed(Given { page, rows, cursor }: Given) -> Pulled {
     let operations =
         [Operation::Pair(Pair::Take(page.into()))].into_iter().chain(rows.into_iter().map(Operation::Write));
@@ -254,7 +264,7 @@ fn packed(Given { page, rows, cursor }: Given) -> Pulled {
     Pulled { entry: storage::entry::encode(&entry).into(), cursor, latest: 0 }
 }
 
-/// 40003: the write is here, and perhaps not there.
+/// Returns the 40003 error for a write that was applied locally but may not have reached the sink.
 fn unconfirmed(sink: &str, why: &Error) -> Error {
     error!(StatementCompletionUnknown, "the write is in this cluster, and it is not known whether in {sink}")
         .with_detail(note_of(why))

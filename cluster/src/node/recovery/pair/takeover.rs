@@ -1,4 +1,5 @@
-//! Moves plain tables from one cluster to the other: TAKE OVER, and the steps of `catalog/pairs/ownership.rs` that need rows.
+//! Transfers the ownership of plain tables between two clusters. Implements TAKE OVER and those ownership transitions
+//! that must read rows.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,7 +22,8 @@ use crate::peers::recovery::Task;
 /// How long a subscriber may take to confirm all writes, and still count as caught up.
 const CAUGHT_UP_WAIT: Duration = Duration::from_secs(1);
 
-/// Returns the paired databases with these names, or all if none is named and they have the same partner cluster.
+/// Returns the replicated databases in `names`. If `names` is empty, returns all of them, provided that they have the
+/// same partner cluster.
 fn chosen(catalog: &Catalog, names: &[String]) -> Result<Vec<Arc<Database>>> {
     let pairs = &catalog.replication.pairs;
     let paired = |name: &String| {
@@ -49,7 +51,7 @@ fn copies(catalog: &Catalog, database: DatabaseId) -> Vec<(Suid, Ownership)> {
     catalog.ownerships(database).filter(|(_, record)| record.role != Role::Original).collect()
 }
 
-/// Runs TAKE OVER, and returns what the user should know.
+/// Runs TAKE OVER, and returns the notices for the client.
 pub(super) async fn take_over(
     node: &Arc<Node>,
     catalog: &Catalog,
@@ -76,7 +78,7 @@ pub(super) async fn take_over(
     Ok(notes)
 }
 
-/// The plain tables of a database that is or was paired.
+/// Manages the ownership of the plain tables in a database that has, or once had, a replication link.
 #[derive(Clone, Copy)]
 pub(super) struct PlainTables<'a> {
     node: &'a Arc<Node>,
@@ -84,6 +86,7 @@ pub(super) struct PlainTables<'a> {
 }
 
 impl<'a> PlainTables<'a> {
+    /// Creates the manager for the plain tables of `database`.
     pub(super) const fn new(node: &'a Arc<Node>, database: DatabaseId) -> Self {
         Self { node, database }
     }
@@ -98,7 +101,8 @@ impl<'a> PlainTables<'a> {
         self.node.plane().define(change.into()).await.map(drop)
     }
 
-    /// Takes all tables without asking, and has writers stop waiting for the subscriber. Returns how many changed hands.
+    /// Takes ownership of all tables without contacting the partner cluster, and stops writers from waiting for the
+    /// subscriber. Returns the number of tables that changed owner.
     async fn seize(self, notes: &mut Vec<String>) -> Result<usize> {
         if self.node.catalog().outbound(self.database).is_some() {
             self.node.plane().define(PartnerChange::SuspendSync(self.database, true).into()).await?;
@@ -115,7 +119,7 @@ impl<'a> PlainTables<'a> {
         Ok(copies.len())
     }
 
-    /// Makes a table the original as it is, and returns its name.
+    /// Takes ownership of a table with its current rows, and returns its name.
     pub(super) async fn claim(self, suid: Suid) -> Result<String> {
         let contents = Contents::of(self.node, suid)?;
         let checksum = contents.checksum().await?;
@@ -123,7 +127,7 @@ impl<'a> PlainTables<'a> {
         let from = catalog.ownership(self.database, suid);
         if from.role != Role::Original {
             let claimed = self.transfer(suid, from, claim(catalog.cluster_id, from, checksum)).await;
-            // Another statement may have been quicker.
+            // Another statement may have taken ownership first.
             if claimed.is_err()
                 && self.node.plane().refresh().await?.ownership(self.database, suid).role != Role::Original
             {
@@ -133,7 +137,8 @@ impl<'a> PlainTables<'a> {
         Ok(contents.relation.name.clone())
     }
 
-    /// Has the source give up its tables, and takes them with all their rows. Returns how many changed hands.
+    /// Asks the source to give up its tables, and takes ownership once all their rows have arrived. Returns the number
+    /// of tables that changed owner.
     async fn request_handover(self, name: &str) -> Result<usize> {
         let (node, id, catalog) = (self.node, self.database, self.node.catalog());
         let Some(link) = catalog.inbound(id).filter(|_| catalog.outbound(id).is_some()).map(|inbound| inbound.link)
@@ -145,9 +150,9 @@ impl<'a> PlainTables<'a> {
             .with_hint("Start the opposite direction first. If the other cluster is lost, say TAKE OVER FORCE"));
         };
         let talk = node.talk_about(id).await?;
-        // The job that follows the schema does the same, and either may lose against the other.
+        // The schema sync job does the same work concurrently, so ignore a conflict with it.
         self.follow_source(&talk, link, true).await.or_else(unless_overtaken)?;
-        // Nobody can write the tables from the handover until this cluster has caught up, so it does most of that before.
+        // Catch up first. From the handover until this cluster has caught up, neither cluster can write the tables.
         self.catch_up().await?;
         let wanted = self.await_copies().await?;
         let twins = node.catalog().inbound(id).ok_or_else(ended)?.twins.clone();
@@ -178,7 +183,7 @@ impl<'a> PlainTables<'a> {
         self.settle(talk, recheck).await
     }
 
-    /// Waits until all copies follow their originals, and returns them.
+    /// Waits until all copies of plain tables are replicating from their owner, and returns them.
     async fn await_copies(self) -> Result<Vec<Suid>> {
         let database = self.database;
         let is_ready = |catalog: &Catalog| {
@@ -197,9 +202,10 @@ impl<'a> PlainTables<'a> {
         }
     }
 
-    /// Gives up tables, as the source.
+    /// Gives up ownership of the given tables, at the request of the sink.
     pub(super) async fn hand_over(self, tables: &[Suid]) -> Result<()> {
-        // The sink may have changed these tables when they were last its own. That must arrive while it is still discarded.
+        // The sink may have changed these tables when it last owned them. Those changes must arrive while they are
+        // still being discarded.
         self.catch_up().await?;
         let catalog = self.node.catalog();
         let writer = catalog.partner(self.database).ok_or_else(ended)?.other.cluster;
@@ -214,7 +220,8 @@ impl<'a> PlainTables<'a> {
         Ok(())
     }
 
-    /// Accepts the tables that were handed over, and compares those that were overruled. Diverged ones only on a `recheck`.
+    /// Takes ownership of the tables that were handed over, and compares those that the partner cluster has claimed.
+    /// Diverged tables are compared only with `recheck`.
     pub(super) async fn settle(self, talk: &Talk, recheck: bool) -> Result<()> {
         let catalog = self.node.catalog();
         let (Some(partner), copies) = (catalog.partner(self.database), copies(&catalog, self.database)) else {
@@ -240,9 +247,9 @@ impl<'a> PlainTables<'a> {
         Ok(())
     }
 
-    /// Waits until this cluster has all that the other one has acknowledged by now.
+    /// Waits until this cluster has every write that the partner cluster has acknowledged so far.
     fn catch_up(self) -> BoxFuture<'a, Result<()>> {
-        // Boxed, since the compiler cannot follow futures that are nested any deeper.
+        // Boxed because deeper nesting of futures would exceed the compiler's limit.
         Box::pin(async move {
             let [own, source] = Party::both(self.node, self.database).await?;
             own.catch_up(&source, false).await
@@ -255,14 +262,14 @@ fn unless_overtaken(error: Error) -> Result<()> {
 }
 
 impl Node {
-    /// Whether the subscriber of a database confirms all that was written so far within a moment.
+    /// Returns whether the subscriber of a database confirms all writes so far within a short timeout.
     pub(super) async fn has_subscriber_caught_up(self: &Arc<Self>, database: &Database) -> bool {
         let waits = database.vgroups.iter().map(|vgroup| self.assign_to_leader(*vgroup, Task::Await(*vgroup)));
         matches!(timeout(CAUGHT_UP_WAIT, try_join_all(waits)).await, Ok(Ok(_)))
     }
 
-    /// Has writers wait for a subscriber again that has come back after a forced takeover, once it has caught up.
-    /// It has not while it discards the changes of a plain table.
+    /// Makes writers wait for the subscriber again after a forced takeover, once it has caught up. A subscriber that
+    /// discards the changes of a plain table is not caught up.
     pub(super) async fn resume_sync(self: &Arc<Self>, database: &Database) -> Result<()> {
         let catalog = self.catalog();
         if catalog.is_sync_suspended(database.id)
@@ -274,7 +281,7 @@ impl Node {
         Ok(())
     }
 
-    /// Has all dnodes that answer bring their catalogs up to date: each checks the writes of its own clients.
+    /// Asks all reachable dnodes to refresh their catalogs, because each one checks the writes of its own clients.
     pub(super) async fn refresh_dnodes(self: &Arc<Self>) {
         let (catalog, deadline) = (self.catalog(), self.deadline());
         let heard = catalog.dnodes.keys().filter(|dnode| !catalog.work.silent.contains_key(dnode));

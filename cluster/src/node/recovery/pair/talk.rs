@@ -1,6 +1,8 @@
-//! What a sink asks of its source, and hears: `SUBSCRIBE $1` takes a question as bytea, and gives the answer so.
+//! The protocol between a sink and its source. `SUBSCRIBE $1` takes a request as bytea and returns the response as
+//! bytea.
 //!
-//! A question is [`PROTOCOL`] and postcard, an answer postcard. Every question may be repeated.
+//! A request is the [`PROTOCOL`] byte followed by postcard, and a response is only postcard. Every request is
+//! idempotent.
 
 use model::pair::Hashes;
 use model::replication::{Mode, Other, Outbound, Url, UserState};
@@ -13,32 +15,34 @@ use crate::peers::recovery::Pull;
 use crate::raft::types::{decode, encode};
 use crate::world::{Source, Sources};
 
-/// The two clusters are upgraded apart.
+/// The protocol version, which is needed because the two clusters are upgraded independently.
 const PROTOCOL: u8 = 1;
 
-/// What is asked, and what the answer is.
+/// A request from a sink to its source. Each variant documents the type of its response.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum Question {
-    /// Who it is, and perhaps its users: [`Hello`].
+    /// Requests the identity of the source, and optionally its users: [`Hello`].
     Hello { users: bool },
-    /// A database, for one of the sink that may not be there yet: [`Schema`](crate::catalog::pairs::join::Schema).
+    /// Requests the schema of a database, for a sink database that may not exist yet:
+    /// [`Schema`](crate::catalog::pairs::join::Schema).
     Describe(String, Other),
-    /// Begin a link from the source's database to the sink's: `()`.
+    /// Starts a link from the source's database to the sink's: `()`.
     Subscribe { source: Other, sink: Other, outbound: Outbound },
-    /// End it: `()`.
+    /// Ends a link: `()`.
     Unsubscribe(u64),
-    /// The schema of a link, if the catalog is beyond the index that is `known`, or gets there soon: `Option<Schema>`.
+    /// Requests the schema of a link, if the catalog is past the `known` index or gets there soon: `Option<Schema>`.
     Schema { link: u64, known: u64, mode: Mode },
-    /// The vgroups of a link: `Vec<Head>`.
+    /// Requests the log positions of the vgroups of a link: `Vec<Head>`.
     Heads(u64),
-    /// A page: [`Pulled`](crate::peers::recovery::Pulled).
+    /// Requests a page of changes: [`Pulled`](crate::peers::recovery::Pulled).
     Pull(Pull),
-    /// A request about the database of a link, which names its answer.
+    /// A request about the database of a link. The inner request determines the response.
     Inquire(u64, super::inquiry::Inquiry),
-    /// One of the questions that came with [`model::level::PARTNERS`].
+    /// One of the requests that were added with [`model::level::PARTNERS`].
     Partner(Box<super::partner::PartnerQuestion>),
 }
 
+/// The cluster id, database names and, if requested, users of a source.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Hello {
     pub(super) cluster: u64,
@@ -46,18 +50,19 @@ pub(super) struct Hello {
     pub(super) users: Vec<UserState>,
 }
 
-/// How far one vgroup of the source is.
+/// The current log position of one vgroup of the source.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(super) struct Head {
     pub(super) vgroup: VgroupId,
     pub(super) hashes: Hashes,
-    /// The last entry of its log.
+    /// The index of the last applied log entry.
     pub(super) index: u64,
-    /// The version of its clients' last change.
+    /// The version of the last change made by a client.
     pub(super) written: u64,
 }
 
 impl Question {
+    /// Decodes a request from a sink. Fails with 0A000 if the protocol version or the request is unknown.
     pub(super) fn decode(bytes: &[u8]) -> Result<Self> {
         let refused = || {
             error!(
@@ -70,10 +75,11 @@ impl Question {
     }
 }
 
-/// One connection to a source.
+/// A sink's connection to its source cluster.
 pub(super) struct Talk(Box<dyn Source>);
 
 impl Talk {
+    /// Sends a request to the source and decodes its response.
     pub(super) async fn ask<T: DeserializeOwned>(&self, question: Question) -> Result<T> {
         let answer = self.0.ask([&[PROTOCOL], &encode(&question)[..]].concat()).await?;
         decode(&answer).map_err(|why| error!(ProtocolViolation, "the source's answer cannot be read: {why}"))
@@ -81,20 +87,22 @@ impl Talk {
 }
 
 impl Node {
+    /// Returns the connector for reaching source clusters. Fails if this dnode has none.
     pub(super) fn sources(&self) -> Result<&dyn Sources> {
         self.world.sources.as_deref().ok_or_else(|| Error::internal("this dnode has no way to other clusters"))
     }
 
+    /// Connects to the source cluster at `url`.
     pub(super) async fn talk(&self, url: &Url) -> Result<Talk> {
         self.sources()?.connect(url).await.map(Talk)
     }
 
-    /// A connection to the source of a database.
+    /// Connects to the source of a replicated database.
     pub(super) async fn talk_about(&self, database: model::DatabaseId) -> Result<Talk> {
         self.talk(&self.replica_of(database)?.url).await
     }
 
-    /// The replica that takes a database.
+    /// Returns the definition of the replica that pulls a database from its source.
     pub(super) fn replica_of(&self, database: model::DatabaseId) -> Result<model::replication::Replica> {
         let catalog = self.catalog();
         let replica = catalog.inbound(database).and_then(|inbound| catalog.replication.replicas.get(&inbound.replica));

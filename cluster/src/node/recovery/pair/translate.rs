@@ -1,4 +1,5 @@
-//! A page of the source with the ids that its relations, columns and tags have here. What has no twin here was dropped, and is left out.
+//! Maps the ids of relations, columns and tags in a page from the source to local ids. Anything without a mapping was
+//! dropped, and is left out.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,10 +14,10 @@ use model::{Catalog, ColumnId, DatabaseId, Result, Suid, error, fail};
 use crate::catalog::pairs::ended;
 use crate::hlc::Uids;
 
-/// A relation of the source, or a column or tag of one, of which nothing is known here.
+/// A relation of the source, or one of its columns or tags, that has no local mapping.
 pub(super) type Stranger = (Suid, Option<ColumnId>);
 
-/// A page and its rows, of the bytes that have travelled.
+/// Decodes a page and its rows from the bytes that the source sent.
 pub(super) fn unpacked(entry: Vec<u8>) -> Result<(Page, Vec<Chunk>)> {
     let damaged = |why: &dyn std::fmt::Display| error!(ProtocolViolation, "the source's page cannot be read: {why}");
     let mut operations = storage::entry::decode(entry.into()).map_err(|why| damaged(&why))?.operations.into_iter();
@@ -27,24 +28,25 @@ pub(super) fn unpacked(entry: Vec<u8>) -> Result<(Page, Vec<Chunk>)> {
     Ok((*page, operations.map(rows).collect::<Result<_>>()?))
 }
 
-/// The twins of one database, as of one catalog.
+/// The mapping from the source's ids to local ids for one database, at one version of the catalog.
 pub(super) struct Translation<'a> {
     database: &'a Database,
     twins: &'a BTreeMap<Suid, Twin>,
 }
 
 impl<'a> Translation<'a> {
+    /// Returns the id mapping of a database. Fails if it has no inbound link.
     pub(super) fn new(catalog: &'a Catalog, id: DatabaseId) -> Result<Self> {
         let (database, inbound) = catalog.database_by_id(id).zip(catalog.inbound(id)).ok_or_else(ended)?;
         Ok(Self { database, twins: &inbound.twins })
     }
 
-    /// Whether a relation of this cluster is a normal or a plain table.
+    /// Returns whether a local relation is a normal or a plain table.
     pub(super) fn is_standalone(&self, suid: Suid) -> bool {
         self.database.relations.get_by_suid(suid).is_some_and(|relation| relation.kind != RelationKind::Super)
     }
 
-    /// What a page names that has no twin.
+    /// Returns the relations, columns and tags in a page that have no local mapping.
     pub(super) fn strangers(&self, page: &Page, rows: &[Chunk]) -> BTreeSet<Stranger> {
         let tables = page.tables.iter().flat_map(|table| &table.living).flat_map(|table| {
             let tags = table.tags.iter().map(|(id, _)| *id).chain(table.set.iter().map(|(id, _)| *id));
@@ -59,13 +61,16 @@ impl<'a> Translation<'a> {
         tables.chain(columns).chain(page.deletes.iter().map(|delete| (delete.suid, None))).filter(is_strange).collect()
     }
 
-    /// The relation here that takes the changes of one of the source. A plain table takes none of its own copy.
+    /// Returns the local relation that receives the changes of a source relation. A plain table that this cluster owns
+    /// receives none.
     fn relation(&self, suid: Suid) -> Option<(&'a Twin, &'a Relation)> {
         let twin = self.twins.get(&suid)?;
         let own = self.database.relations.get_by_suid(twin.own)?;
         (twin.copy || own.is_time_series()).then_some((twin, &**own))
     }
 
+    /// Maps a chunk of rows to local ids. Returns `None` if its relation receives no changes, and fails if a column's
+    /// type differs.
     pub(super) fn rows(&self, chunk: Chunk) -> Result<Option<Chunk>> {
         let Some((twin, relation)) = self.relation(chunk.suid) else { return Ok(None) };
         let (mut columns, precision) = (Vec::new(), self.database.options.precision);
@@ -88,7 +93,7 @@ impl<'a> Translation<'a> {
         Ok(Some(Chunk { suid: relation.suid, version: relation.version, columns, ..chunk }))
     }
 
-    /// All but the rows, which are translated.
+    /// Maps the tables and deletes of a page to local ids. `rows` must already be mapped.
     pub(super) fn page(&self, page: Page, rows: &[Chunk], uids: &Uids) -> Result<Page> {
         let tables = page.tables.into_iter().map(|table| self.table(table, uids)).collect::<Result<_>>()?;
         let delete = |delete: Delete| Some(Delete { suid: self.relation(delete.suid)?.1.suid, ..delete });
@@ -120,7 +125,7 @@ impl<'a> Translation<'a> {
     }
 }
 
-/// What a column or tag of the source is among these.
+/// Returns the local column or tag among `columns` that corresponds to the source's `id`.
 fn own<'a>(twin: &Twin, columns: &'a [Column], id: ColumnId) -> Option<&'a Column> {
     let id = twin.columns.get(&id)?;
     columns.iter().find(|column| column.id == *id)

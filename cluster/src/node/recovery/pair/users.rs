@@ -1,4 +1,4 @@
-//! Takes the users of a source, and names those that a start overwrites.
+//! Merges the users of a source into this cluster, and reports those that are overwritten when user replication starts.
 
 use std::sync::Arc;
 
@@ -11,7 +11,8 @@ use super::partner::Greeting;
 use crate::catalog::pairs::users::{differ, is_later, is_later_record, record};
 use crate::node::Node;
 
-/// Says what becomes of a user that both clusters know, if it changes here or, with `both_ways`, at the source.
+/// Returns a notice for a user that both clusters have, if merging changes it at the sink or, with `both_ways`, at the
+/// source.
 fn describe_change(catalog: &Catalog, theirs: &UserRecord, site: Site, both_ways: bool) -> Option<String> {
     let (name, own) = (&theirs.state.name, record(catalog, &theirs.state.name));
     let (loser, winner, place, other) = match is_later_record(catalog, theirs, site) {
@@ -29,7 +30,7 @@ fn describe_change(catalog: &Catalog, theirs: &UserRecord, site: Site, both_ways
 }
 
 impl Node {
-    /// Takes the users of a source that were changed later than here.
+    /// Applies those users of a source that were changed more recently than the local ones.
     pub(super) async fn merge_users(self: &Arc<Self>, greeting: Greeting) -> Result<()> {
         let catalog = self.catalog();
         let site = Site::of(catalog.cluster_id, greeting.hello.cluster);
@@ -44,11 +45,12 @@ impl Node {
         Ok(())
     }
 
-    /// The same for the first time. Returns a notice for each user that changes.
+    /// Merges the users of a source for the first time. Returns a notice for each user that changes.
     pub(super) async fn start_users(self: &Arc<Self>, mut greeting: Greeting, both_ways: bool) -> Result<Vec<String>> {
         let catalog = self.catalog();
         for theirs in &mut greeting.users {
-            // If an older version has made the last change on both sides, nobody knows which is later. The first source wins.
+            // If an older version made the last change on both sides, it is unknown which is newer. The first source
+            // wins.
             let own = record(&catalog, &theirs.state.name);
             if !theirs.is_dated && !own.is_dated && differ(theirs, &own) {
                 theirs.state.time_ms = theirs.state.time_ms.max(own.state.time_ms + 1);

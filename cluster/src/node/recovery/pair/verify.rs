@@ -1,6 +1,6 @@
-//! VERIFY REPLICA, on the dnode of the sink that was asked: compares definitions, then children, then rows, and repairs them if asked to.
+//! Runs VERIFY REPLICA on the sink's dnode that received it. Compares definitions, then child tables, then rows, and
+//! repairs the differences if requested.
 //!
-//! `checksum.rs` reads one cluster, `compare.rs` tells differences from lag, `repair.rs` writes, and `findings.rs` words the result.
 //! Start reading at [`Verifier::verify_database`].
 
 use std::collections::BTreeSet;
@@ -21,10 +21,11 @@ use super::repair::Repair;
 use crate::catalog::pairs::{ended, no_replica};
 use crate::node::Node;
 
-/// The tables whose rows are compared together.
+/// The number of tables whose rows are compared together.
 const TABLES_AT_ONCE: usize = 256;
 
-/// The width of the widest buckets: a day of a time series, and so many row ids of a plain table.
+/// The width of the widest buckets for a time series, in seconds. The next constant is the width for a plain table, in
+/// row ids.
 const DAY_S: i64 = 86_400;
 const ROW_IDS: i64 = 1 << 14;
 
@@ -32,7 +33,7 @@ const ROW_IDS: i64 = 1 << 14;
 const HERE: usize = 0;
 const SOURCE: usize = 1;
 
-/// Returns the databases that a statement means.
+/// Returns the databases that a VERIFY REPLICA statement selects.
 fn chosen_databases(catalog: &Catalog, request: &Verification) -> Result<Vec<Arc<Database>>> {
     if let Some(name) = request.replica.as_ref().filter(|name| !catalog.replication.replicas.contains_key(*name)) {
         return Err(no_replica(name));
@@ -52,6 +53,7 @@ fn chosen_databases(catalog: &Catalog, request: &Verification) -> Result<Vec<Arc
 }
 
 impl Node {
+    /// Runs VERIFY REPLICA and returns its result rows. An error in one database is reported as a finding.
     pub(crate) async fn verify_replica(self: &Arc<Self>, request: Verification) -> Result<Vec<Finding>> {
         self.may_pair()?;
         let (catalog, mut result) = (self.plane().refresh().await?, Vec::new());
@@ -76,12 +78,12 @@ impl Node {
     }
 }
 
-/// The verification of one database.
+/// Compares one database with its source, and optionally repairs it.
 struct Verifier<'a> {
     node: &'a Arc<Node>,
     database: &'a Database,
     comparison: Comparison<'a>,
-    /// Whether the source takes this cluster's changes too.
+    /// Whether the source also replicates this cluster's changes.
     two_way: bool,
     repair: bool,
     findings: &'a mut Findings,
@@ -121,7 +123,7 @@ impl Verifier<'_> {
             let children = self.comparison.read(&probe).await?;
             let confirmed = self.comparison.confirm(&probe, differences(&children)).await?;
             let left = self.conclude(&probe, Subject::Children, confirmed).await?;
-            // The rows of a table that one side lacks need no finding of their own.
+            // The rows of a table that exists on only one side need no separate finding.
             let is_on_both = |child: &Bucket| left.get(child).is_none_or(|both| both.iter().all(Option::is_some));
             let [here, source] = children;
             let names: BTreeSet<Bucket> = here.into_keys().chain(source.into_keys()).filter(is_on_both).collect();
@@ -133,7 +135,7 @@ impl Verifier<'_> {
         Ok(())
     }
 
-    /// Returns the oldest key that KEEP leaves on both sides.
+    /// Returns the later of the two clusters' retention cutoffs for a relation.
     async fn keep_floor(&self, shape: &RelationShape) -> Result<i64> {
         let [here, source] = &self.comparison.0;
         let own: i64 = here.ask(Inquiry::KeepFloor(shape.clone())).await?;
@@ -159,7 +161,7 @@ impl Verifier<'_> {
             }
             let mut confirmed = self.comparison.confirm(&probe, differences(&checksums)).await?;
             if !confirmed.different.is_empty() {
-                // KEEP has moved on since the range was chosen.
+                // The retention cutoff may have advanced since the range was chosen.
                 let floor = self.keep_floor(shape).await?;
                 confirmed.different.retain(|(_, key), _| *key >= floor);
             }
@@ -168,7 +170,7 @@ impl Verifier<'_> {
         Ok(())
     }
 
-    /// Repairs differences if that was asked for, and reports them. Returns those that are left.
+    /// Repairs the differences if requested, and adds them to the findings. Returns those that remain.
     async fn conclude(&mut self, probe: &Probe, subject: Subject, confirmed: Confirmed) -> Result<Differences> {
         let Confirmed { mut different, changing } = confirmed;
         self.findings.add_all(subject, FindingStatus::Changing, &changing);
@@ -187,7 +189,7 @@ impl Verifier<'_> {
         failure.map(|()| different)
     }
 
-    /// Returns the differences that are left after the repair has travelled.
+    /// Repairs the given differences, and returns those that remain after the repair has replicated.
     async fn repair_differences(&self, probe: &Probe, different: &Differences) -> Result<Differences> {
         match probe {
             Probe::Definitions => self.take_definitions_again(different).await?,
@@ -201,8 +203,8 @@ impl Verifier<'_> {
         Ok(self.comparison.confirm(probe, left).await?.different)
     }
 
-    /// Decides which cluster writes what. The source wins, or the owner of a plain table. What only the other cluster has is copied
-    /// to the winner if its changes can get there, and removed if they cannot.
+    /// Decides which cluster performs which repair. The source wins, except that the owner wins for a plain table. Data
+    /// that only the loser has is copied to the winner if replication runs in that direction, and deleted otherwise.
     fn plan_repairs(
         &self,
         shape: &RelationShape,
@@ -232,8 +234,8 @@ impl Verifier<'_> {
         Ok(steps.into_iter().filter(|step| !step.1.is_empty()).map(repair).collect())
     }
 
-    /// Brings back the tables, views and columns of the source that were dropped at a sink whose changes do not travel. Between two
-    /// active clusters definitions become equal by themselves, or the link says why not.
+    /// Restores the source's tables, views and columns that were dropped at a one-way sink. In an active-active pair,
+    /// definitions converge on their own or the link reports why not.
     async fn take_definitions_again(&self, different: &Differences) -> Result<()> {
         if self.two_way {
             return Ok(());

@@ -1,4 +1,4 @@
-//! How far replicas are, and what is wrong with them: for `marigraph replica diff`, alerts and metrics.
+//! Reports the progress and the problems of replication links, for `marigraph replica diff`, alerts and metrics.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,19 +21,20 @@ use crate::node::recovery::tasks::unexpected;
 use crate::peers::recovery::{Report, Taken, Task};
 use crate::vgroup::{Replica, failed};
 
-/// How long a subscriber may be silent without an alert.
+/// How long a subscriber may go without pulling before an alert is raised.
 const SILENT_MAX: Duration = Duration::from_secs(60);
 
-/// How long a question for the progress waits for the source.
+/// How long a progress query waits for the source.
 const SOURCE_WAIT: Duration = Duration::from_secs(3);
 
-/// Whether this sink discards its source's changes of a plain table. Its marks then do not tell what it lacks.
+/// Returns whether this sink is discarding the source's changes to a plain table. Its replication positions then do not
+/// show what it lacks.
 pub(super) fn holds_table_back(catalog: &Catalog, database: DatabaseId) -> bool {
     catalog.ownerships(database).any(|(_, record)| record.role != Role::Original && !record.follows())
 }
 
 impl Node {
-    /// One row for each vgroup here and vgroup of the source that have tables in common.
+    /// Returns the replication progress, with one row for each local vgroup and source vgroup that share tables.
     pub(crate) async fn replication_progress(self: &Arc<Self>) -> Result<Vec<Progress>> {
         let catalog = self.catalog();
         let taken = catalog.replication.pairs.keys().filter_map(|id| Some((*id, catalog.inbound(*id)?.link)));
@@ -66,11 +67,12 @@ impl Node {
             Report::Taken(taken) => taken,
             other => return Err(unexpected(&other)),
         };
-        // What stands behind the last change in the source's log is of no concern here.
+        // Entries after the last client write in the source's log do not count as lag.
         let level = head.filter(|head| mark.is_some_and(|mark| mark.version >= head.written));
-        // A vgroup that was split has begun its log anew.
+        // The log of a source vgroup starts over after a split.
         let reached = mark.map(|mark| if head.is_some_and(|head| head.index <= mark.index) { 0 } else { mark.index });
-        // A plain table that is held back counts like a first copy, and so does the comparison that follows one.
+        // Report a plain table whose changes are discarded like an unfinished initial copy. Do the same for the
+        // comparison after a copy.
         let catalog = self.catalog();
         let is_complete = !holds_table_back(&catalog, own.database);
         let is_whole = is_complete && !is_check_pending(&catalog, own.database);
@@ -85,7 +87,7 @@ impl Node {
         })
     }
 
-    /// How far a vgroup that is led here has some tables.
+    /// Returns the replication position and lag for a hash range of a vgroup that this dnode leads.
     pub(in crate::node::recovery) async fn taken(self: &Arc<Self>, vgroup: VgroupId, hashes: Hashes) -> Result<Taken> {
         self.taken_by(&*self.aligned(vgroup).await?, hashes)
     }
@@ -104,7 +106,7 @@ impl Node {
         Ok(Taken { mark: flow.mark(hashes), lag_ms, rows: flow.rows })
     }
 
-    /// The paired vgroups that are led here, with the names of their databases.
+    /// Returns the replicated vgroups that this dnode leads, with the names of their databases.
     fn led_pairs<'a>(&self, catalog: &'a Catalog) -> Vec<(&'a str, &'a Vgroup, Arc<Replica>)> {
         let paired = catalog.databases.values().filter(|database| catalog.replication.pairs.contains_key(&database.id));
         let all = paired
@@ -113,7 +115,8 @@ impl Node {
             .collect()
     }
 
-    /// Milliseconds that the vgroups which are led here are behind their source, the most of each database.
+    /// Returns the replication lag of each database in milliseconds, as the maximum over the vgroups that this dnode
+    /// leads.
     pub(in crate::node) fn replica_lags(&self) -> Vec<(String, i64)> {
         let (catalog, mut lags) = (self.catalog(), BTreeMap::new());
         for (name, vgroup, replica) in self.led_pairs(&catalog) {
@@ -126,6 +129,7 @@ impl Node {
         lags.into_iter().collect()
     }
 
+    /// Returns the alerts for interrupted replicas and for subscribers that are lagging or absent.
     pub(in crate::node) fn unreplicated(&self, catalog: &Catalog) -> Vec<Wrong> {
         let stuck = catalog.databases.values().filter_map(|database| {
             let inbound = catalog.inbound(database.id)?;

@@ -1,4 +1,5 @@
-//! What a statement waits for, on the dnode that was asked. It holds no room in the memtables meanwhile.
+//! Delays the response to a statement until the remote WAL has its changes. This runs on the dnode that received the
+//! statement, which holds no memtable space while it waits.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,15 +15,16 @@ use crate::catalog::recovery::remote::Concern;
 use crate::node::Node;
 use crate::peers::recovery::Task;
 
-/// What stays of why a store has not got something.
+/// Adds the reason why the remote WAL failed to `error`, as its detail and hint.
 fn because(error: Error, why: &Error) -> Error {
     let hint = why.fields().hint.clone().unwrap_or_else(|| "See SHOW WAL ARCHIVE".into());
     error.with_detail(why.to_string()).with_hint(hint)
 }
 
 impl Node {
-    /// Does work in a database, and answers when its remote log, if it has one, has what was done. If it is archived, the work
-    /// also waits for a DROP DATABASE under way. `waits` is false of work that has failed as a whole.
+    /// Runs `work` on a database, and returns once its remote WAL, if it has one, holds the changes. For an archived
+    /// database, also waits for a running DROP DATABASE. `waits` returns `false` for a result in which nothing was
+    /// changed.
     pub(crate) async fn once_stored<T>(
         self: &Arc<Self>,
         database: DatabaseId,
@@ -31,7 +33,7 @@ impl Node {
     ) -> Result<T> {
         let is_archived = || self.catalog().recovery.archives.contains_key(&database);
         let was_archived = is_archived();
-        // In boxes: all writes come by here, and few wait.
+        // Box these futures, because every write passes through here and few of them wait.
         if was_archived {
             Box::pin(self.await_unlocked(database)).await?;
         }
@@ -48,7 +50,7 @@ impl Node {
         Ok(done)
     }
 
-    /// The same of a step of DDL.
+    /// Runs a DDL change, and returns once the remote WALs that it affects hold it.
     pub(crate) async fn once_defined(
         self: &Arc<Self>,
         concern: Concern,
@@ -56,7 +58,7 @@ impl Node {
     ) -> Result<Defined> {
         match concern {
             Concern::Database(database) => self.once_stored(database, work, |_| true).await,
-            // Never refused: a user must be locked out whatever a store does.
+            // Never reject this up front. Locking a user out must work even if an object store is failing.
             Concern::Users if self.recovery.key.is_some() => {
                 let defined = work.await?;
                 let stored = |database| async move {
@@ -70,11 +72,13 @@ impl Node {
         }
     }
 
+    /// Returns whether a database has a remote WAL.
     pub(super) fn is_remote(&self, database: DatabaseId) -> bool {
         self.catalog().remote_logs.contains_key(&database)
     }
 
-    /// While a remote log fails nothing is added to what it lacks. It is tried once more, so the first write after that goes through.
+    /// Rejects a write while the remote WAL is failing, so that the unstored changes do not grow. Tries one more round
+    /// first, so that the first write after a recovery succeeds.
     async fn refuse_if_failing(self: &Arc<Self>, database: DatabaseId) -> Result<()> {
         let catalog = self.catalog();
         let own = catalog.recovery.archives.get(&database);
@@ -88,7 +92,8 @@ impl Node {
         })
     }
 
-    /// Waits until the store has all that was applied before the call. 40003 if it does not in time: it may still get it.
+    /// Waits until the remote WAL has every change that was applied before the call. Fails with 40003 on a timeout,
+    /// because the changes may still be stored later.
     pub(super) async fn stored(self: &Arc<Self>, database: DatabaseId) -> Result<()> {
         #[cfg(test)]
         if crate::tests::simulation::rules::Rule::RemoteWritesAwaitTheStore.is_broken() {
@@ -101,7 +106,7 @@ impl Node {
             if !is_final {
                 tokio::time::sleep(PAUSE).await;
             }
-            // Ending the remote log does not make up for a round that has failed.
+            // If the remote WAL was turned off in the meantime, the failed round still counts as a failure.
             if is_final || !self.is_remote(database) {
                 let unknown = "it is not known whether the change lasts: it was made, and the remote log may lack it";
                 return Err(because(Error::new(SqlState::StatementCompletionUnknown, unknown), &why));

@@ -1,7 +1,7 @@
-//! A remote log: an archive of the log whose cuts are made when writers ask for them, and which these wait for.
+//! The remote WAL: a WAL archive whose segments are written on demand, and which writers wait for.
 //!
-//! A write is applied as ever. `gate.rs` keeps its answer back until `rounds.rs` says that the store has it, and that this cluster still
-//! owns the store. `orders.rs` is WAL_REMOTE, `takeover.rs` is `recover_from`. Start reading at [`Node::once_stored`].
+//! A write is applied as usual. Its response is then delayed until a commit round confirms that the object store has it
+//! and that this cluster still owns the store. This module also implements the WAL_REMOTE option and `recover_from`.
 
 mod gate;
 mod orders;
@@ -16,22 +16,23 @@ use model::{Error, Result, error};
 use crate::node::Node;
 pub(super) use rounds::Rounds;
 
-/// Between two tries with a store that fails.
+/// The delay between two attempts on a failing object store.
 const PAUSE: Duration = Duration::from_millis(250);
 
-/// 55006.
+/// Returns the 55006 error which reports that another cluster has taken over the remote WAL.
 fn deposed(archive: &Archive, heir: Owner) -> Error {
     error!(ObjectInUse, "cluster {:016x} has taken over the remote log in {}", heir.cluster, archive.url())
         .with_hint("Connect to that one, and stop this one")
 }
 
-/// 3D000: no round can store anything for a database that is gone.
+/// Returns the 3D000 error for a dropped database, for which no round can store anything.
 fn dropped() -> Error {
     error!(InvalidCatalogName, "the database was dropped")
 }
 
 impl Node {
-    /// The claim by which this cluster owns a store.
+    /// Returns this cluster's owner record in an object store. Fails if another cluster owns the store or it has no
+    /// owner.
     pub(super) async fn ownership(&self, archive: &Archive) -> Result<Owner> {
         match archive.owners().await?.pop() {
             Some(last) if last.cluster == self.catalog().cluster_id => Ok(last),
@@ -41,7 +42,7 @@ impl Node {
         }
     }
 
-    /// How long a store may say nothing: a piece has 30 s.
+    /// Returns the timeout for an unresponsive object store. By default it allows 30 s for one blob.
     pub(super) fn store_patience(&self) -> Duration {
         Duration::from_millis(self.settings.leader_wait_ms) * 3
     }

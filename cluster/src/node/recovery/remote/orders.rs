@@ -1,5 +1,7 @@
-//! WAL_REMOTE and LINGER, on the dnode that was asked. A remote log begins as an archive, and is waited for once that has a base: so
-//! writers go on while a large database is uploaded.
+//! Applies the WAL_REMOTE and LINGER options on the dnode that received the statement.
+//!
+//! A remote WAL starts as a WAL archive, and writers wait for it only once it has a base backup. Writes therefore
+//! continue while a large database is being uploaded.
 
 use std::sync::Arc;
 
@@ -14,11 +16,12 @@ use crate::catalog::recovery::{backups, standby};
 use crate::node::Node;
 use crate::peers::recovery::Task;
 
-/// LINGER where none is said.
+/// The default LINGER, in milliseconds.
 const LINGER_MS: u32 = 250;
 
 impl Node {
-    /// Refuses a store that cannot keep a remote log of this cluster. Gives it, and whether it has an owner.
+    /// Checks that the object store at `url` can hold a remote WAL of this cluster. Returns the store and whether it
+    /// already has an owner.
     pub(in crate::node::recovery) async fn probe_remote(self: &Arc<Self>, url: &str) -> Result<(Archive, bool)> {
         let catalog = self.catalog();
         if catalog.level < level::REMOTE_LOG {
@@ -38,6 +41,7 @@ impl Node {
         }
     }
 
+    /// Starts, changes or, for an empty `url`, ends the remote WAL of a database. Returns the notices for the client.
     pub(in crate::node::recovery) async fn order_remote(
         self: &Arc<Self>,
         database: DatabaseId,
@@ -58,7 +62,8 @@ impl Node {
         self.stored(database).await.map(|()| notes)
     }
 
-    /// Has the log of a database archived in a store of this cluster, and waits for its base.
+    /// Claims the object store for this cluster, starts archiving a database to it, and waits for the first base
+    /// backup.
     async fn archive_with_base(self: &Arc<Self>, database: DatabaseId, url: &str) -> Result<()> {
         let (archive, is_owned) = self.probe_remote(url).await?;
         let (catalog, url) = (self.catalog(), archive.url());
@@ -74,7 +79,7 @@ impl Node {
         }
         let timeline = self.world.randomness.id();
         let change = RecoveryChange::Archive { database, url: Some(url.to_owned()), interval_s: None, timeline };
-        // A store that fails is reported below, or by the first round.
+        // A failing object store is reported below, or by the first round.
         self.change_archives(&[database], Some(url), change).await?;
         let mut deadline = Instant::now() + self.store_patience();
         while !self.await_base(database).await {
@@ -94,7 +99,8 @@ impl Node {
         Ok(())
     }
 
-    /// Every dnode answers for the writes of its own clients. Names those that may not know yet.
+    /// Asks all dnodes to refresh their catalogs, because each one delays the writes of its own clients. Returns a
+    /// notice for each dnode that did not confirm.
     async fn tell_all(self: &Arc<Self>) -> Vec<String> {
         let (catalog, deadline) = (self.catalog(), self.deadline());
         let tell = |dnode| async move {
@@ -105,7 +111,8 @@ impl Node {
         join_all(catalog.dnodes.keys().copied().map(tell)).await.into_iter().flatten().collect()
     }
 
-    /// Ends a remote log whatever the store does: this is the way out when it is gone. The cluster's archive takes its place.
+    /// Turns off a remote WAL even if its object store is failing, which is the remedy for a lost store. The cluster's
+    /// WAL archive, if any, replaces it.
     async fn end_remote(self: &Arc<Self>, database: DatabaseId) -> Result<Vec<String>> {
         self.record(RecoveryChange::Remote { database, linger_ms: None }).await?;
         let (url, interval_s) = self.catalog().archival.cluster.clone().map(|of| (of.url, of.interval_s)).unzip();

@@ -1,4 +1,5 @@
-//! The cuts of a remote log, as the leader of the mnode group makes them: one at a time, for all who have asked by its beginning.
+//! Group commit for the remote WAL. The leader of the mnode group writes one segment at a time, and each covers all
+//! writers that were waiting when its round began.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -17,13 +18,13 @@ use crate::node::recovery::archiver::When;
 use crate::node::recovery::log::LOST;
 use crate::node::recovery::tasks::not_leading;
 
-/// Those of one database, in this process.
+/// The state of the commit rounds of one database in this process.
 pub(in crate::node::recovery) struct Rounds {
-    /// How many have begun.
+    /// The number of rounds that have started.
     begun: AtomicU64,
-    /// Somebody waits for one that has not.
+    /// Notified when a writer waits for a round that has not started yet.
     wanted: Notify,
-    /// The last one that has ended, and how.
+    /// The number and the result of the last finished round.
     ended: watch::Sender<(u64, Result<()>)>,
 }
 
@@ -33,7 +34,7 @@ impl Node {
         Arc::clone(self.recovery.rounds.lock().entry(database).or_insert_with(|| Arc::new(new())))
     }
 
-    /// What a round comes to that begins after the call.
+    /// Waits for a commit round that starts after this call, and returns its result.
     pub(in crate::node::recovery) async fn await_round(self: &Arc<Self>, database: DatabaseId) -> Result<()> {
         let (rounds, asked) = (self.rounds(database), Instant::now());
         let (next, mut ended) = (rounds.begun.load(Ordering::Acquire) + 1, rounds.ended.subscribe());
@@ -48,22 +49,24 @@ impl Node {
             if !self.is_remote(database) && !self.plane().refresh().await?.remote_logs.contains_key(&database) {
                 return self.check_exists(database);
             }
-            // Whoever has asked is gone by now.
+            // The requester has timed out by now.
             if asked.elapsed() > self.store_patience() + Duration::from_millis(LINGER_MS_MAX.into()) {
                 return Err(error!(IoError, "the store does not answer"));
             }
         }
     }
 
-    /// Fails if a database is gone. A round finds nothing to do then, which does not mean that the store has everything.
+    /// Fails if the database was dropped. A round then has nothing to do, which does not mean that the remote WAL has
+    /// everything.
     pub(super) fn check_exists(&self, database: DatabaseId) -> Result<()> {
         self.catalog().database_by_id(database).map(drop).ok_or_else(dropped)
     }
 
-    /// Makes rounds for as long as the log of a database is remote.
+    /// Runs commit rounds for as long as a database has a remote WAL.
     pub(in crate::node::recovery) async fn keep_remote(self: &Arc<Self>, database: DatabaseId) {
         let (rounds, mut owner, mut based) = (self.rounds(database), None, None);
-        // Unasked, a round stores what no client has written, or says that nothing was.
+        // Periodic rounds also run without a waiting writer. They store changes that no client made, or write an idle
+        // note.
         let mut due = Instant::now();
         while self.is_remote(database) {
             let asked = timeout_at(due, rounds.wanted.notified()).await.is_ok();
@@ -85,7 +88,8 @@ impl Node {
         }
     }
 
-    /// Makes a cut, and sees that this cluster has not been deposed. `known` is its claim, unless the round before has failed.
+    /// Writes a segment and checks that this cluster still owns the object store. `known` caches its owner record, and
+    /// is cleared by a failed round.
     async fn remote_round(
         self: &Arc<Self>,
         database: DatabaseId,
@@ -99,12 +103,12 @@ impl Node {
             None => self.ownership(&archive).await?,
         };
         let (is_last, cut) = tokio::join!(archive.is_last(owner), self.archive_log(database, when));
-        // An heir comes before its fence, and is the better reason.
+        // A new owner writes its record before it fences the timeline, so check for one and prefer that error.
         let owner = if is_last? && cut.is_ok() { owner } else { self.ownership(&archive).await? };
         cut.map(|()| *known = Some(owner))
     }
 
-    /// Refuses a round unless a base that was there `before` leads to its cut.
+    /// Fails unless the round's segment can be restored from a base backup that already existed `before` the round.
     fn leads_on(&self, database: DatabaseId, before: &Archiving) -> Result<()> {
         let catalog = self.catalog();
         let now = catalog.recovery.archives.get(&database);
@@ -115,7 +119,8 @@ impl Node {
             .with_hint("SHOW TRANSACTIONS tells how far that is"))
     }
 
-    /// Refuses a gap in a remote log if the store is ahead of this cluster: a new base would lack rows that were acknowledged.
+    /// Refuses to start a new timeline for a remote WAL if the object store is ahead of this cluster. A new base backup
+    /// would lack acknowledged rows.
     pub(in crate::node::recovery) async fn refuse_older_copy(
         &self,
         database: DatabaseId,
@@ -125,7 +130,8 @@ impl Node {
         if !self.is_remote(database) {
             return Ok(());
         }
-        // The next cut may be its own, and the first one names entries that were not synced.
+        // One unrecorded segment may be this cluster's own, and the first segment may refer to entries that were never
+        // synced.
         let next = Link { timeline: own.timeline, cut: own.cuts, edited: 0 };
         if self.archive(&own.url)?.behind(next).await?.is_empty() && !(gap.ends_with(LOST) && own.cuts > 1) {
             return Ok(());
@@ -134,7 +140,8 @@ impl Node {
             .with_hint("`marigraph serve --recover-from` brings all of it to an empty directory"))
     }
 
-    /// Tells the catalog if a round fails or hangs. One that is slow is not ended: the next would have more to do.
+    /// Runs an archiving round, and records in the catalog if it fails or hangs. A slow round is not cancelled, because
+    /// the next one would have even more to do.
     pub(in crate::node::recovery) async fn watched(
         self: &Arc<Self>,
         own: &Archiving,
@@ -154,12 +161,13 @@ impl Node {
         made
     }
 
-    /// Of the failures of a store the first is kept; that another cluster has it comes before all.
+    /// Records in the catalog that an archive is failing. The first error is kept, unless a later one reports that
+    /// another cluster uses the object store.
     pub(in crate::node::recovery) async fn say_failing(self: &Arc<Self>, own: &Archiving, error: &Error) {
         let health = Health::Failing(error.to_string());
         let replaces = error.state() == SqlState::ObjectInUse && own.health != health;
         if replaces || !matches!(own.health, Health::Failing(_)) {
-            // If this fails it is said after the next round.
+            // If this fails, it is recorded after the next round.
             let _ = self.record(RecoveryChange::Archived(own.timeline, Archived::Health(health))).await;
         }
     }

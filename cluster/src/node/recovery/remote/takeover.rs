@@ -1,7 +1,9 @@
-//! `recover_from`: a new cluster claims a store, fences its timelines, restores the databases whose logs are remote, and makes these
-//! its own. Only then do its bases count, and clients get in.
+//! Implements `recover_from`, with which a new cluster takes over a remote WAL.
 //!
-//! Each step may be repeated. A file in the data directory has every start do so until all are done.
+//! The cluster claims the object store, fences its timelines, restores the databases that have a remote WAL, and starts
+//! its own remote WAL for them. Only then do its base backups become authoritative, and clients are admitted.
+//!
+//! Every step is idempotent. A marker file in the data directory makes each start repeat them until all are done.
 
 use std::sync::Arc;
 
@@ -24,10 +26,11 @@ use crate::node::start::{explained, failed};
 use crate::node::{Node, StartError, Waiting, join};
 use crate::{Settings, World};
 
-/// The file, with the URL in it.
+/// The name of the marker file of an unfinished recovery. The file contains the URL of the object store.
 const UNDER_WAY: &str = "recovering";
 
-/// The store that this start has to take over. What is refused here leaves the directory as new as it was, and the store untouched.
+/// Returns the URL of the object store that this start must recover from, if any. If the recovery is rejected here, the
+/// data directory is still usable as a new one and the object store is unchanged.
 pub(in crate::node) async fn due(
     (world, settings, recovery): (&World, &Settings, &Recovery),
     marks: &Arc<dyn LogFiles>,
@@ -55,14 +58,15 @@ pub(in crate::node) async fn due(
     Ok(Some(archive.url().to_owned()))
 }
 
-/// The last owner of a store, and those before it. A store without any is most likely another one than was meant.
+/// Returns the current owner of an object store and the earlier ones. Fails if there is none, because the URL is then
+/// most likely wrong.
 async fn owners(archive: &Archive) -> Result<(Owner, Vec<Owner>)> {
     let mut all = archive.owners().await?;
     let none = || error!(UndefinedObject, "{} has no remote log", archive.url());
     Ok((all.pop().ok_or_else(|| none().with_hint("RESTORE CLUSTER brings backups and archives back"))?, all))
 }
 
-/// A database that comes back.
+/// A database to recover from the remote WAL, with its restore plan.
 struct Found {
     name: String,
     route: Route,
@@ -70,7 +74,8 @@ struct Found {
 }
 
 impl Node {
-    /// Waits for a store that fails meanwhile, as a start waits for all else.
+    /// Recovers this cluster from the remote WAL at `url`. Retries transient failures without a timeout, like all other
+    /// startup steps.
     pub(in crate::node) async fn take_over(self: &Arc<Self>, url: &str, waiting: &Waiting) -> Result<(), StartError> {
         waiting.because(format!("recovering from {url}"));
         while let Err(error) = self.try_to_take_over(url).await {
@@ -91,7 +96,7 @@ impl Node {
         let (archive, cluster) = (self.archive(url)?, self.catalog().cluster_id);
         let (mut owner, earlier) = owners(&archive).await?;
         if owner.cluster != cluster {
-            // What this directory has by now may be older than what that one has acknowledged.
+            // This cluster was an owner before, so its data may be older than what the current owner has acknowledged.
             if earlier.iter().any(|of| of.cluster == cluster) {
                 return Err(deposed(&archive, owner));
             }
@@ -107,7 +112,8 @@ impl Node {
         archive.claim(Owner { number: owner.number + 1, cluster, source: cluster }).await
     }
 
-    /// Also root's password, unlike a restore: this is the same server to its clients.
+    /// Recovers the users. Unlike a restore, this includes root's password, because to its clients this is the same
+    /// server.
     async fn take_users(self: &Arc<Self>, found: &[Found]) -> Result<()> {
         let known = found.iter().filter_map(|of| Some((&of.route, of.route.users()?)));
         let Some((route, users)) = known.max_by_key(|(route, _)| route.reached_ms()) else {
@@ -140,7 +146,8 @@ impl Node {
     }
 }
 
-/// Fences all timelines of an owner's source, since any may be about to become a remote log. Gives those that are one.
+/// Fences all timelines of the cluster being recovered, because any of them may be about to become a remote WAL.
+/// Returns the databases that have one.
 async fn fence(archive: &Archive, owner: Owner) -> Result<Vec<Found>> {
     let backups = archive.backups(Vec::new()).await?;
     let bases = choose(&backups, Choice { cluster: Some(owner.source), ..Choice::default() })?;
