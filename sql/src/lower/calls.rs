@@ -70,6 +70,9 @@ pub(super) fn lowered(function: &Function, name: &str, expr: &Expr, scope: &Scop
     Err(placed(error, expr))
 }
 
+/// Lowers a call of one of TDengine's aggregates to plain SQL.
+///
+/// `irate` also receives a value of the time column, whose type determines the length of a tick.
 fn aggregate(function: &Function, name: &str, args: &[Expr], expr: &Expr, scope: &Scope) -> Result<Option<Expr>> {
     let call = |name: &str, args| with_args(function, name, args);
     let of_value = |name| call(name, vec![args[0].clone()]);
@@ -94,7 +97,6 @@ fn aggregate(function: &Function, name: &str, args: &[Expr], expr: &Expr, scope:
         "std" => of_value("stddev_pop"),
         "irate" => {
             let errors = call("__irate_points", vec![build::call("__rounding_error", args.to_vec()), time()?]);
-            // The type of the time column determines the length of a tick.
             build::call("__irate", vec![by_time("__irate_points")?, errors, call("__at_last", vec![time()?; 3])])
         }
         "leastsquares" => build::call("__leastsquares", [&[by_time("__leastsquares_points")?], &args[1..]].concat()),

@@ -5,7 +5,7 @@
 //! fraction given by [`SMALL`], it becomes large and needs one of a few slots. Every slot has the same fixed quota, so
 //! that no query depends on what others have reserved.
 //!
-//! A query that finds no free slot releases all its memory, waits and restarts ([`crate::plan::running`]). Small
+//! A query that finds no free slot releases all its memory, waits and restarts ([`crate::plan::runtime::running`]). Small
 //! queries therefore never wait for large ones. Start reading at [`QueryPool::try_grow`].
 
 use std::fmt;

@@ -419,7 +419,7 @@ impl Session {
         Ok(Outcome::CopyIn(Box::new(copy)))
     }
 
-    /// Finishes a COPY FROM: writes its rows (see [`super::staged`]) and returns the command tag.
+    /// Finishes a COPY FROM: writes its rows (see [`super::dml::staged`]) and returns the command tag.
     ///
     /// # Errors
     ///

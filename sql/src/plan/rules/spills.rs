@@ -4,7 +4,7 @@
 //! sort, which can spill ([`LargeLimits`]).
 //!
 //! A hash join cannot spill either. If a query with a hash join runs out of memory before its first row, it is run
-//! again with sort-merge joins ([`super::Planner::execute`]).
+//! again with sort-merge joins ([`crate::plan::Planner::execute`]).
 
 use std::sync::Arc;
 

@@ -212,6 +212,8 @@ impl Level {
 /// Rejects a statement whose syntax tree would be too deep to traverse, in one pass over the tokens. Returns the length
 /// of the longest chain of AND, OR or set operations. The parser builds a tree of that depth; see [`super::chains`].
 ///
+/// Set operations span all list items of their level, so they are counted for the whole statement.
+///
 /// # Errors
 ///
 /// 54001, positioned at the token that exceeds a limit.
@@ -221,12 +223,10 @@ pub(crate) fn check_depth(tokens: &[TokenWithSpan]) -> Result<usize> {
             .with_hint("split the expression, or use IN (…) or a join with a VALUES list instead of long chains")
             .at(token.span.start.column as u32))
     };
-    // Set operations span all list items of their level, so they are counted for the whole statement.
     let (mut levels, mut run) = (vec![Level::default()], 0);
     let (mut set_operations, mut set_depth, mut kind) = (0, 0, None);
     let mut longest = 0;
-    // Until a query starts, the parenthesized groups of INSERT and CREATE (rows, tags, child tables) are siblings and
-    // do not nest.
+    // Until a query starts, the parenthesized rows, tags and child tables of INSERT and CREATE do not nest.
     let mut beside = tokens.first().is_some_and(|first| ["INSERT", "CREATE"].iter().any(|word| is_word(first, word)));
     for (at, token) in tokens.iter().enumerate() {
         beside = beside && stands_beside(token, &mut levels);
