@@ -34,9 +34,9 @@ async fn psql_connects_as_it_is_told_to() {
     cert(top, "ca --out ca").expect("made");
     cert(top, "ca --out other").expect("made");
     let told = cert(top, "dnode --ca ca --host localhost --out one").expect("made");
-    assert!(told.contains("one/tls.crt and tls.key are for localhost"), "{told}");
+    assert!(told.contains("one/tls.crt and tls.key are valid for localhost"), "{told}");
     let again = cert(top, "dnode --ca ca --host localhost --out one").unwrap_err();
-    assert!(again.contains("one/tls.key is there already: --renew replaces it"), "{again}");
+    assert!(again.contains("one/tls.key already exists: use --renew to replace it"), "{again}");
 
     let file = |name: &str| top.join(name).display().to_string();
     let shown = [format!("pg_tls_cert={}", file("one/tls.crt")), format!("pg_tls_key={}", file("one/tls.key"))];

@@ -364,7 +364,7 @@ async fn what_cannot_be_joined_is_refused_or_named() {
     two.both("restart");
     until(
         sink,
-        "SELECT count(*) FROM information_schema.ins_replicas WHERE note LIKE '%\"w\" is INT there and BOOL here%'",
+        "SELECT count(*) FROM information_schema.ins_replicas WHERE note LIKE '%\"w\" has type INT on the source and BOOL on this%'",
         1,
     )
     .await;

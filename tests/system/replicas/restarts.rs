@@ -25,7 +25,7 @@ async fn rows_that_the_source_deleted_while_the_link_was_removed_are_reported() 
     run(sink, REMOVE).await;
     run(source, "DELETE FROM c WHERE ts < 2; DROP TABLE gone").await;
     run(sink, ADD).await;
-    until_note(sink, "interrupted", "differs from the source%gone").await;
+    until_note(sink, "interrupted", "has differed from the source%gone").await;
     run(source, "INSERT INTO c VALUES (3, 3)").await;
     until(sink, "SELECT max(v) FROM c", 3).await;
     two.says(1, "verify --repair");
@@ -73,7 +73,7 @@ async fn a_snapshot_of_a_running_source_is_noticed_when_it_lacks_only_rows() {
     until_note(&both[1], "interrupted", "deleted rows here that never reached").await;
     assert_eq!(column(&both[1], "SELECT count(*) FROM devices").await, ["2"]);
     run(&both[1], "TRUNCATE devices").await;
-    until_note(&both[1], "interrupted", "differs from the source%1 only here").await;
+    until_note(&both[1], "interrupted", "has differed from the source%1 only here").await;
     two.link(0, "d");
     assert_eq!(agreed(&both, &format!("{COUNTS}; {NAMES}")).await, ["c|4", "gone|1", "one"]);
     until(&both[1], STATUS, "running").await;

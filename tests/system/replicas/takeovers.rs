@@ -15,7 +15,7 @@ async fn deletes_that_a_takeover_has_missed_are_reported_for_all_tables_at_once(
     run(&both[0], "DELETE FROM devices WHERE id = 2; TRUNCATE sites").await;
     run(&both[1], "TAKE OVER FORCE").await;
     two.both("restart");
-    until_note(&both[0], "interrupted", "\"devices\", \"sites\" has rows here%or deletes").await;
+    until_note(&both[0], "interrupted", "\"devices\", \"sites\" has inserted or deleted rows here").await;
     assert_eq!(column(&both[0], NAMES).await, ["one"]);
     let behind = "SELECT count(diff) + count(lag_seconds) FROM information_schema.ins_replica_vgroups";
     assert_eq!(column(&both[0], behind).await, ["0"], "neither is known");
