@@ -107,7 +107,7 @@ pub enum StartError {
 /// The interval at which a dnode without an mnode leader asks its peers whether it still belongs to the cluster.
 const ASK_AGAIN: Duration = Duration::from_secs(5);
 
-/// How long a shutdown waits for leader transfers to other dnodes.
+/// The timeout for leader transfers to other dnodes at shutdown.
 const HAND_OVER_MAX: Duration = Duration::from_secs(1);
 
 /// A running dnode.

@@ -26,7 +26,7 @@ use probe::ProbeError;
 
 /// How long one host may take for a login, unless `connect_timeout` is given.
 const LOGIN_MAX: Duration = Duration::from_secs(10);
-/// How long a source cluster may take to respond to a request. A page has about 2 MiB.
+/// The maximum time that a source cluster may take to respond to a request. A page has about 2 MiB.
 const ANSWER_MAX: Duration = Duration::from_secs(60);
 /// How long a host may take to answer a probe before the next one is tried.
 const SILENT_MAX: Duration = Duration::from_secs(4);

@@ -100,7 +100,7 @@ const QUERY_THREAD_BYTES: u64 = 16 << 20;
 /// The maximum number of blocking threads that read data for queries. The limit is safe because these tasks never wait
 /// for each other.
 const READING_THREADS_MAX: usize = 128;
-/// How long an idle blocking thread is kept. The time is short because each thread retains memory.
+/// The time for which an idle blocking thread is kept. The time is short because each thread retains memory.
 const BLOCKING_KEEP_ALIVE: Duration = Duration::from_secs(1);
 /// The nice value of query threads, which gives priority to writes, Raft and the planning of other queries.
 const QUERY_NICE: i32 = 10;

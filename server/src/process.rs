@@ -34,7 +34,7 @@ const FLUSH_MIN: Duration = Duration::from_secs(2);
 const BACKLOG: u32 = 1024;
 /// The minimum and the maximum number of rows in a query's batches.
 const BATCH_ROWS: (usize, usize) = (256, 8192);
-/// How long connections get to report to their clients that their statements were cancelled at shutdown.
+/// The time that connections get to report to their clients that their statements were cancelled at shutdown.
 const STOPPING: Duration = Duration::from_secs(1);
 
 /// The reason why a server could not start or had to stop. It is printed for the operator, and the exit code is 2.

@@ -21,7 +21,7 @@ const LOOK: Duration = Duration::from_secs(1);
 /// The timeout for the leader's response.
 const ANSWER_MAX: Duration = Duration::from_secs(2);
 
-/// How long checks may fail before the problem is reported. An election takes a second or two.
+/// The time for which checks may fail before the problem is reported. An election takes a second or two.
 const PATIENCE: Duration = Duration::from_secs(5);
 
 /// The result of the recent health checks of the mnode group.

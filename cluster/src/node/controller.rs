@@ -27,13 +27,13 @@ use crate::suspect::Suspicion;
 use crate::vgroup::{Machine, Replica, Shard};
 use crate::world::blocking;
 
-/// How long scans may keep a closed vnode in use before a warning is logged.
+/// The time for which scans may keep a closed vnode in use before a warning is logged.
 const SCANS_WAIT: Duration = Duration::from_secs(60);
 
 /// The number of attempts to remove a dropped vnode's directory while its files are still being closed.
 const REMOVALS_MAX: usize = 100;
 
-/// How long a halted vnode waits for a leader transfer to another voter.
+/// The timeout for a halted vnode's leader transfer to another voter.
 const HAND_OVER_MAX: Duration = Duration::from_secs(1);
 
 impl Node {

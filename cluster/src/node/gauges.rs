@@ -21,7 +21,7 @@ pub struct Gauges {
     pub vnodes: Vec<VnodeGauges>,
     /// The unhealthy vnodes with the reason: they cannot be opened, have halted, or are being rebuilt from their peers.
     pub broken: BTreeMap<u32, String>,
-    /// How many milliseconds each other dnode's clock is ahead of the local clock.
+    /// The lead of each other dnode's clock over the local clock, in milliseconds.
     pub clocks_ahead: Vec<(u32, i64)>,
     /// The number of restores that this dnode sees making no progress.
     pub restores_stalled: usize,

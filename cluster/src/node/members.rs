@@ -42,7 +42,7 @@ const STATUS_MAX: Duration = Duration::from_secs(2);
 /// The timeout for one membership change. The change is then retried, after checking again which dnodes are reachable.
 const STEP_MAX: Duration = Duration::from_secs(10);
 
-/// How long a dropped dnode keeps receiving the log, so that it learns that it was dropped.
+/// The time for which a dropped dnode keeps receiving the log, so that it learns that it was dropped.
 const FAREWELL: Duration = Duration::from_secs(2);
 
 /// The state that the mnode leader keeps for managing membership. It is reset when leadership is lost.

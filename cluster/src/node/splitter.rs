@@ -46,7 +46,7 @@ const ROWS_LEFT_MAX: u64 = 10_000;
 /// A split is aborted after it has blocked writers for this multiple of `leader_wait_ms`.
 const FROZEN_MAX: u32 = 3;
 
-/// How long a split waits for the WAL archive to catch up. After a timeout, the archive has a gap.
+/// The maximum time that a split waits for the WAL archive to catch up. After a timeout, the archive has a gap.
 const ARCHIVE_MAX: Duration = Duration::from_secs(3);
 
 impl Node {

@@ -12,7 +12,7 @@ use crate::peers::{Request, Response};
 use crate::raft::types::Member;
 use crate::vgroup::Replica;
 
-/// How long a dnode may take to respond before it is reported to a client as unreachable.
+/// The maximum time that a dnode may take to respond before it is reported to a client as unreachable.
 const ANSWER_MAX: Duration = Duration::from_millis(500);
 
 impl Node {

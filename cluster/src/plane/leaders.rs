@@ -17,8 +17,8 @@ use super::{LOOK_AFTER_LEADER, Plane};
 use crate::peers::{Request, Response};
 use crate::raft::types::Member;
 
-/// How long a response may take before the other replicas are probed for leadership. This is also the interval between
-/// probes.
+/// The maximum time that a response may take before the other replicas are probed for leadership. This is also the
+/// interval between probes.
 const ASK_AROUND: Duration = Duration::from_millis(200);
 
 /// The cached information about the leader of one vgroup.

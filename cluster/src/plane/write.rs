@@ -26,7 +26,7 @@ use crate::vgroup::replica::{NotWritten, applied};
 /// table.
 const STALE_MAX: usize = 8;
 
-/// How long a write waits for a vgroup split to finish.
+/// The maximum time that a write waits for a vgroup split to finish.
 const SPLIT_MAX: Duration = Duration::from_secs(60);
 
 /// The result of proposing an entry batch to a local replica.

@@ -18,7 +18,7 @@ pub(super) struct Host {
     pub(super) address: Address,
     pub(super) tls: Tls,
     pub(super) site: Site,
-    /// How long the server may take to respond to a probe.
+    /// The maximum time that the server may take to respond to a probe.
     pub(super) timeout: Duration,
     health: watch::Sender<Health>,
 }

@@ -20,8 +20,8 @@ use super::guard::Stop;
 
 /// The maximum number of slots. A low open file limit reduces it.
 const PLACES_MAX: usize = 256;
-/// How long a connection is protected from eviction. Its first bytes may have arrived while the thread that reads them
-/// is busy.
+/// The time for which a connection is protected from eviction. Its first bytes may have arrived while the thread that
+/// reads them is busy.
 const GRACE: Duration = Duration::from_millis(250);
 /// The advice for running out of file descriptors.
 const RAISE: &str = "raise the open file limit (ulimit -n, LimitNOFILE) and restart the server";

@@ -13,8 +13,8 @@ use super::Planner;
 use crate::catalogs::ViewColumns;
 use crate::tables::{PlanContext, names};
 
-/// How long a catalog query waits for a vgroup that has no leader. After that, views over its tables are listed without
-/// columns.
+/// The maximum time that a catalog query waits for a vgroup that has no leader. After that, views over its tables are
+/// listed without columns.
 const PATIENCE: Duration = Duration::from_secs(1);
 
 /// A cache of the most recently planned view columns, which later catalog queries of the same client usually need

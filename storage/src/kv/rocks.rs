@@ -37,7 +37,7 @@ const OPEN_FILES_MIN: u64 = 256;
 /// With a high limit, a vnode may keep this fraction of it open, so that reads of old buckets need not reopen their files.
 const OPEN_FILES_DIVISOR: u64 = 256;
 
-/// How long opening a store waits for its previous instance to finish closing.
+/// The maximum time that opening a store waits for its previous instance to finish closing.
 const CLOSING_WAIT: Duration = Duration::from_secs(10);
 
 /// The block cache, write buffer budget and background threads shared by all RocksDB instances of a dnode.

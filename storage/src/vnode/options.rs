@@ -43,7 +43,7 @@ pub struct VnodeOptions {
     pub merge_trigger: usize,
     /// The maximum number of outcomes that are kept to answer retries.
     pub retries_max: usize,
-    /// How long an outcome is kept to answer retries, in milliseconds as measured by the stamps of entries.
+    /// The time for which an outcome is kept to answer retries, in milliseconds as measured by the stamps of entries.
     pub retry_window_ms: i64,
     /// The database's COMP option: 0 disables compression, 1 uses lightweight encodings, and 2 adds general-purpose
     /// compression for cold buckets.

@@ -33,7 +33,7 @@ pub(super) const BASE_MS: i64 = 86_400_000;
 /// The delay before a failed base backup is retried.
 const BASE_AGAIN: Duration = Duration::from_secs(60);
 
-/// How long a statement waits for a base backup.
+/// The maximum time that a statement waits for a base backup.
 const BASE_WAIT: Duration = Duration::from_secs(5);
 
 /// The last segment that this process has seen, with its timeline. Only the holder of the lock around it writes the

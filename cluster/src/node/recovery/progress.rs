@@ -16,7 +16,7 @@ use super::tasks::is_away;
 use crate::node::Node;
 use crate::peers::recovery::{Report, Task};
 
-/// How long a job is retried while an object store or a dnode is unreachable.
+/// The time for which a job is retried while an object store or a dnode is unreachable.
 pub(super) const PATIENCE: Duration = Duration::from_secs(300);
 
 /// The minimum and maximum delay between two attempts. The delay doubles each time.

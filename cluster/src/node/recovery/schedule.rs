@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use crate::node::Node;
 
-/// How long the deletion of old backups waits for other backups and deletes in the object store.
+/// The maximum time that the deletion of old backups waits for other backups and deletes in the object store.
 const BUSY_MAX: Duration = Duration::from_secs(300);
 
 /// Returns a message for each schedule whose last run failed.

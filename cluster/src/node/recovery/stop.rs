@@ -28,7 +28,7 @@ use crate::vgroup::failed;
 /// The timeout for the ordinary segments at the start of a shutdown.
 const ORDINARY_CUTS_MAX: Duration = Duration::from_secs(3);
 
-/// How long a shutdown waits for an up-to-date catalog.
+/// The maximum time that a shutdown waits for an up-to-date catalog.
 const CATALOG_WAIT: Duration = Duration::from_millis(500);
 
 /// The number of retries for a failed final segment. The next constant is the delay before each.

@@ -10,7 +10,7 @@ use crate::catalog::recovery::is_untouched;
 use crate::node::Node;
 use crate::node::alerts::Wrong;
 
-/// How far beyond its interval an archive may lag before it counts as late, in milliseconds.
+/// The lag beyond its interval that an archive may have before it counts as late, in milliseconds.
 pub(super) const LATE_MS: i64 = 60_000;
 
 fn archived(catalog: &Catalog) -> impl Iterator<Item = (&String, &Archiving)> {

@@ -27,9 +27,9 @@ const BATCHES_AHEAD: usize = 2;
 const ALONE_BYTES: usize = 2 << 20;
 /// A queued batch larger than this, in bytes, is accounted. It counts twice, because it is also encoded into a message.
 const COUNTED_BYTES: usize = 64 << 10;
-/// How long a memory-intensive query waits for its reader before it releases its slot to another query.
+/// The maximum time that a memory-intensive query waits for its reader before it releases its slot to another query.
 const READER_MAX: Duration = Duration::from_secs(1);
-/// How long a batch waits for memory that is held for the readers of other queries.
+/// The maximum time that a batch waits for memory that is held for the readers of other queries.
 const ROOM_MAX: Duration = Duration::from_secs(10);
 /// The interval between attempts to reserve that memory.
 const ROOM_STEP: Duration = Duration::from_millis(20);

@@ -13,8 +13,8 @@ use serde::{Deserialize, Serialize};
 use crate::vnode::state::State;
 use crate::vnode::write::registry::Series;
 
-/// How long a history is kept after the horizon has passed it (one minute). A page that the partner read before it
-/// received a DROP may still be in flight.
+/// The time for which a history is kept after the horizon has passed it (one minute). A page that the partner read
+/// before it received a DROP may still be in flight.
 pub(super) const MARGIN: u64 = 60_000 << COUNTER_BITS;
 
 /// The versions of the recent changes to one table name.

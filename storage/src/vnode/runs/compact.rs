@@ -30,7 +30,7 @@ use crate::vnode::{Inner, Vnode, VnodeOptions};
 /// The maximum number of tombstones that a relation keeps in memory. Beyond that, the runs that they apply to are
 /// compacted.
 const TOMBSTONES_MAX: usize = 1024;
-/// How often a rate-limited compaction checks whether it should stop or speed up.
+/// The interval at which a rate-limited compaction checks whether it should stop or speed up.
 const PAUSE: Duration = Duration::from_millis(20);
 
 /// The reason for a compaction.

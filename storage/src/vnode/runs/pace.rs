@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-/// How far a compaction may run ahead of the rate limit without waiting.
+/// The amount by which a compaction may run ahead of the rate limit without waiting.
 const BURST: Duration = Duration::from_millis(50);
 
 /// The current activity of the dnode, which determines the compaction rate.

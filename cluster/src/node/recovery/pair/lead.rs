@@ -13,7 +13,7 @@ use super::inquiry::{Inquiry, LinkState, Party};
 use crate::catalog::pairs::links;
 use crate::node::Node;
 
-/// How far the partner cluster's clock may be ahead of the local one. For that long, its writes win over all local
+/// The maximum lead of the partner cluster's clock over the local one. For that long, its writes win over all local
 /// writes.
 const AHEAD_MAX_MS: i64 = 60_000;
 

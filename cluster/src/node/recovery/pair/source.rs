@@ -27,7 +27,7 @@ use crate::peers::recovery::{Pull, Pulled, Report, Task};
 use crate::raft::types::encode;
 use crate::vgroup::{Replica, failed};
 
-/// How long a request waits for new changes before it gets an empty response.
+/// The maximum time that a request waits for new changes before it gets an empty response.
 const NEWS_WAIT: Duration = Duration::from_secs(1);
 
 /// The largest lag, in versions, at which a subscriber counts as caught up, so that writers wait for it again. This

@@ -21,10 +21,10 @@ use crate::node::recovery::tasks::unexpected;
 use crate::peers::recovery::{Report, Taken, Task};
 use crate::vgroup::{Replica, failed};
 
-/// How long a subscriber may go without pulling before an alert is raised.
+/// The time for which a subscriber may go without pulling before an alert is raised.
 const SILENT_MAX: Duration = Duration::from_secs(60);
 
-/// How long a progress query waits for the source.
+/// The maximum time that a progress query waits for the source.
 const SOURCE_WAIT: Duration = Duration::from_secs(3);
 
 /// Returns whether this sink is discarding the source's changes to a plain table. Its replication positions then do not
