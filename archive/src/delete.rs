@@ -126,7 +126,7 @@ impl Archive {
         cancelled: impl Future<Output = ()>,
     ) -> Result<(Vec<String>, u64)> {
         if self.is_alive(DELETING, now_ms).await? {
-            return Err(busy("another delete"));
+            return Err(busy("another deletion of old backups"));
         }
         let mut lease = Lease::start(self, DELETING, now_ms);
         let deletion = async {
@@ -136,7 +136,8 @@ impl Archive {
         };
         let outcome = tokio::select! {
             biased;
-            () = cancelled => Err(error!(QueryCanceled, "the delete was cancelled").with_hint("Run it again to finish it")),
+            () = cancelled => Err(error!(QueryCanceled, "the deletion of old backups was cancelled")
+                .with_hint("Run the command again to finish deleting")),
             error = lease.lost() => Err(error),
             outcome = deletion => outcome,
         };
@@ -240,7 +241,7 @@ impl Archive {
     /// Returns all complete backups, and the names of the leases that backups have left behind.
     async fn complete_backups(&self, now_ms: i64) -> Result<(Vec<Manifest>, Vec<String>)> {
         let (mut complete, mut leftovers) = (Vec::new(), Vec::new());
-        let unknown = "It is not known what that backup needs. If it is of no use any more, remove its manifest.";
+        let unknown = "The blobs that this backup uses are unknown. If you no longer need it, remove its manifest.";
         for Found { id, manifest } in self.backups(Vec::new()).await? {
             if manifest.is_none() && self.is_alive(&begun(&id), now_ms).await? {
                 return Err(busy(&format!("backup {id}")));
@@ -262,8 +263,8 @@ impl Archive {
         let read: BTreeSet<String> = backups.iter().map(|backup| manifest(&backup.id)).collect();
         let names = self.list("backup", "").await?;
         match names.iter().find(|(name, _)| name.ends_with("/manifest") && !read.contains(name)) {
-            Some((name, _)) => Err(error!(ObjectInUse, "{}/{name} has appeared while the store was read", self.url)
-                .with_hint("Nothing was deleted: try again")),
+            Some((name, _)) => Err(error!(ObjectInUse, "{}/{name} appeared while backups were being listed", self.url)
+                .with_hint("Nothing was deleted. Retry the command")),
             None => Ok(()),
         }
     }
@@ -296,6 +297,6 @@ fn unlink(mut backup: Manifest, first_cuts: &BTreeMap<u64, Option<u64>>) -> Opti
 }
 
 fn busy(what: &str) -> model::Error {
-    error!(ObjectInUse, "{what} is under way in the store")
-        .with_hint(format!("Try again when it is done, or {} minutes after it was cut off", EXPIRY.as_secs() / 60))
+    error!(ObjectInUse, "{what} is in progress in the object store")
+        .with_hint(format!("Retry when it has finished, or {} minutes after it was interrupted", EXPIRY.as_secs() / 60))
 }

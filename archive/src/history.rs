@@ -106,7 +106,7 @@ impl TimelineHistory<'_> {
                     }
                 }
                 Err(error) if error.state() == SqlState::DataCorrupted => {
-                    self.add(until_ms + 1, false, format!("-- unknown from here to the next backup: {error}"));
+                    self.add(until_ms + 1, false, format!("-- DDL is unknown until the next backup: {error}"));
                     return Ok(Some(number));
                 }
                 Err(error) => return Err(error),

@@ -8,7 +8,7 @@
 //! cluster/<id>                            marker: this cluster has written here, so an empty store is an error for it
 //! piece/<2 hex>/<hash>                    a blob with up to 8 MiB of a file; backups share blobs of equal content
 //! backup/<id>/begun                       lease of a backup that is in progress or was interrupted
-//! backup/<id>/manifest                    lists the blobs of a backup; written last, so it marks the backup as complete
+//! backup/<id>/manifest                    lists the blobs of a backup; written last, which marks the backup complete
 //! log/<timeline>/cut/<number>             an archive segment: changes since the previous one; never overwritten
 //! log/<timeline>/entries/<number>/<hash>  a blob with log entries of that segment
 //! log/<timeline>/idle                     the time until which nothing was written after the last segment
@@ -116,8 +116,9 @@ impl Archive {
                 ErrorKind::Unsupported => SqlState::FeatureNotSupported,
                 _ => SqlState::IoError,
             };
-            Error::new(state, format!("cannot {what} {}: {fault}", self.url))
-                .with_hint("See that the store is there, has room, and lets this process in")
+            Error::new(state, format!("cannot {what} {}: {fault}", self.url)).with_hint(
+                "Check that the object store is reachable, has free space, and grants access to this process",
+            )
         }
     }
 
@@ -126,7 +127,7 @@ impl Archive {
     }
 
     async fn list(&self, folder: &str, after: &str) -> Result<Vec<(String, u64)>> {
-        let mut all = self.objects.list(folder, after).await.map_err(self.failed("look into"))?;
+        let mut all = self.objects.list(folder, after).await.map_err(self.failed("list objects in"))?;
         if all.is_empty() {
             self.check_present().await?;
         }
@@ -135,7 +136,7 @@ impl Archive {
     }
 
     async fn remove(&self, name: &str) -> Result<()> {
-        self.objects.remove(name).await.map_err(self.failed("delete in"))
+        self.objects.remove(name).await.map_err(self.failed("delete from"))
     }
 
     async fn get(&self, name: &str) -> Result<Option<Bytes>> {
@@ -148,7 +149,7 @@ impl Archive {
 
     /// Encodes `value` as the object `name`. The content is JSON, so that people can read it without this program.
     fn document(&self, name: &str, value: &impl Serialize) -> Bytes {
-        self.seal(name, &serde_json::to_vec(value).expect("its maps have names as keys"))
+        self.seal(name, &serde_json::to_vec(value).expect("all maps have string keys"))
     }
 
     async fn write(&self, name: &str, value: &(impl Serialize + Sync)) -> Result<()> {
@@ -162,13 +163,18 @@ impl Archive {
         if self.write_checked(self.objects.create(name, self.document(name, &value))).await? {
             return Ok(value);
         }
-        self.read(name).await?.ok_or_else(|| error!(IoError, "{} has neither taken {name} nor got it", self.url))
+        self.read(name).await?.ok_or_else(|| {
+            error!(
+                IoError,
+                "cannot create {}/{name}: the object store reports a conflict, but has no such object", self.url
+            )
+        })
     }
 
     async fn read<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>> {
         let Some(sealed) = self.get(name).await? else { return Ok(None) };
         let read = serde_json::from_slice(&self.unseal(name, sealed)?);
-        read.map(Some).map_err(|fault| self.damaged(name, &format!("cannot be read: {fault}")))
+        read.map(Some).map_err(|fault| self.damaged(name, &format!("cannot be parsed: {fault}")))
     }
 
     /// Checks that this dnode sees the object `name`, which another dnode wrote, and that both use the same encryption
@@ -176,10 +182,13 @@ impl Archive {
     async fn shares(&self, name: &str) -> Result<()> {
         match self.get(name).await? {
             Some(sealed) if self.has_own_key(&sealed) => Ok(()),
-            Some(_) => Err(error!(ObjectNotInPrerequisiteState, "{}/{name} has another key than this dnode", self.url)
-                .with_hint("All dnodes need the same backup_key_file, or none")),
-            None => Err(error!(ObjectNotInPrerequisiteState, "{}/{name} is not there for this dnode", self.url)
-                .with_hint("All dnodes must see the same store: a backup_dir has to be a shared folder")),
+            Some(_) => Err(error!(
+                ObjectNotInPrerequisiteState,
+                "{}/{name} was written with a different backup_key_file than this dnode uses", self.url
+            )
+            .with_hint("Set backup_key_file to the same key on every dnode, or leave it unset on all of them")),
+            None => Err(error!(ObjectNotInPrerequisiteState, "{}/{name} is not visible to this dnode", self.url)
+                .with_hint("All dnodes must use the same object store. Make sure that backup_dir is a shared folder")),
         }
     }
 }

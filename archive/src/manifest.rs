@@ -226,8 +226,8 @@ impl Archive {
         // other.
         if self.is_alive(DELETING, now_ms).await? {
             self.abandon(id).await;
-            return Err(error!(ObjectInUse, "backups are being deleted in {}", self.url)
-                .with_hint("Try again when that is done"));
+            return Err(error!(ObjectInUse, "cannot back up to {}: old backups are being deleted", self.url)
+                .with_hint("Retry when the deletion has finished"));
         }
         Ok(())
     }
@@ -248,7 +248,7 @@ impl Archive {
     pub async fn finish(&self, whole: Manifest) -> Result<Manifest> {
         let known = self.known().await?;
         if let Some(piece) = whole.pieces().find(|piece| !known.has(piece)) {
-            fail!(IoError, "{}/{} has gone while the backup was made", self.url, piece.name);
+            fail!(IoError, "blob {}/{} disappeared while the backup was running", self.url, piece.name);
         }
         let name = manifest(&whole.id);
         match self.write_once(&name, whole.clone()).await {

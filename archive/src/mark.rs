@@ -11,7 +11,7 @@ use model::{Error, Result, SqlState, error};
 use crate::Archive;
 
 const START_OVER: &str =
-    "To start over, set WAL_ARCHIVE or WAL_REMOTE to '' and back, or use BACKUP … WITH (NEW_STORE)";
+    "To start over, set WAL_ARCHIVE or WAL_REMOTE to '' and then to the URL again, or use BACKUP … WITH (NEW_STORE)";
 
 /// Identifies the marker that an object store must contain, and the encryption key that writers must use.
 #[derive(Clone, Copy, Debug)]
@@ -57,16 +57,16 @@ impl Archive {
     /// cluster's marker.
     pub async fn check_writable(&self) -> Result<()> {
         self.check_key()?;
-        if self.lacks_mark().await? { Err(self.lost("the mark of this cluster")) } else { Ok(()) }
+        if self.lacks_mark().await? { Err(self.lost("this cluster's marker")) } else { Ok(()) }
     }
 
     /// Checks, after an object was not found, that the object store as a whole is still present. A missing marker alone
     /// is not an error, because backups must stay readable without it.
     pub(crate) async fn check_present(&self) -> Result<()> {
         if self.lacks_mark().await?
-            && self.objects.list("backup", "").await.map_err(self.failed("look into"))?.is_empty()
+            && self.objects.list("backup", "").await.map_err(self.failed("list objects in"))?.is_empty()
         {
-            return Err(self.lost("the mark of this cluster"));
+            return Err(self.lost("this cluster's marker"));
         }
         Ok(())
     }
@@ -107,15 +107,15 @@ impl Archive {
 
     /// Returns the 55000 error for an object store whose encryption key this process does not have.
     pub(crate) fn key_missing(&self) -> Error {
-        let fault = if self.is_encrypted() { "has another key" } else { "is not set" };
+        let fault = if self.is_encrypted() { "holds a different key" } else { "is not set" };
         error!(ObjectNotInPrerequisiteState, "{} is encrypted, but backup_key_file {fault}", self.url)
-            .with_hint(format!("Start every dnode with the key of that store. {START_OVER}"))
+            .with_hint(format!("Set backup_key_file to this object store's key on every dnode. {START_OVER}"))
     }
 
     /// Returns the 58030 error for an object store that has lost its contents. `object` describes the object that was
     /// not found.
     pub(crate) fn lost(&self, object: &str) -> Error {
-        error!(IoError, "{} is missing or was emptied: {object} is not there", self.url)
-            .with_hint(format!("Check that the store is mounted on every dnode. {START_OVER}"))
+        error!(IoError, "object store {} is missing or was emptied: {object} was not found", self.url)
+            .with_hint(format!("Check that the object store is mounted on every dnode. {START_OVER}"))
     }
 }

@@ -51,7 +51,10 @@ impl Archive {
     pub async fn claim(&self, owner: Owner) -> Result<()> {
         match self.write_once(&name(owner.number), owner).await? {
             first if first == owner => Ok(()),
-            first => Err(error!(ObjectInUse, "cluster {:016x} has just taken {}", first.cluster, self.url)),
+            first => Err(error!(
+                ObjectInUse,
+                "cluster {:016x} has just taken over the remote WAL in {}", first.cluster, self.url
+            )),
         }
     }
 

@@ -98,7 +98,7 @@ pub(crate) fn local(path: &Path) -> impl Fn(std::io::Error) -> Error + use<> {
     let path = path.display().to_string();
     move |fault| {
         let state = if fault.kind() == ErrorKind::StorageFull { SqlState::DiskFull } else { SqlState::IoError };
-        Error::new(state, format!("the disk failed at {path}: {fault}"))
+        Error::new(state, format!("I/O error on local file {path}: {fault}"))
     }
 }
 

@@ -48,7 +48,7 @@ impl ReadAhead<'_> {
             self.requested_bytes += piece.bytes;
             self.requests.push_back(async move { (piece.bytes, archive.piece(piece).await) }.boxed());
         }
-        let (bytes, content) = self.requests.next().await.expect("the caller reads no more pieces than it has listed");
+        let (bytes, content) = self.requests.next().await.expect("the caller reads no more blobs than it has listed");
         self.requested_bytes -= bytes;
         content
     }

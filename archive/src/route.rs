@@ -58,9 +58,9 @@ pub fn choose<'a>(all: &'a [Found], choice: Choice<'_>) -> Result<Vec<(&'a Manif
     }
     let oldest = chosen.values().map(|(manifest, _)| &manifest.id).min();
     if let Some(error) = named().filter(|of| Some(&of.id) > oldest).find_map(Found::fault) {
-        return Err(error
-            .clone()
-            .with_detail("It may be the backup that is meant. WITH (BACKUP = 'id') takes another one."));
+        return Err(error.clone().with_detail(
+            "This unreadable backup may be the newest match. Use WITH (BACKUP = 'id') to choose another.",
+        ));
     }
     if chosen.is_empty() {
         let id = choice.backup.map(|id| format!(" {id}")).unwrap_or_default();
@@ -70,9 +70,9 @@ pub fn choose<'a>(all: &'a [Found], choice: Choice<'_>) -> Result<Vec<(&'a Manif
             manifest.databases.iter().any(|saved| wanted(&saved) && seen.contains(&manifest.key_of(saved)))
         };
         let was_renamed = named().filter_map(Found::complete).filter(early).any(is_former_name);
-        let why = if was_renamed { ": the database that once had this name was renamed by then" } else { "" };
-        return Err(error!(UndefinedObject, "the store has no complete backup{id}{of}{before}{why}")
-            .with_hint("SHOW BACKUPS FROM 'url' lists what is there"));
+        let why = if was_renamed { ": the database with this name was renamed before that time" } else { "" };
+        return Err(error!(UndefinedObject, "the object store has no complete backup{id}{of}{before}{why}")
+            .with_hint("Run SHOW BACKUPS FROM 'url' to list the available backups"));
     }
     Ok(chosen.into_values().collect())
 }
@@ -217,7 +217,8 @@ impl Route {
     pub fn legs(&self, hash: u32) -> Result<(&Part, Vec<Leg<'_>>)> {
         let mut parts = self.base.slice.vgroups.iter().zip(&self.base.parts);
         let found = parts.find(|(vgroup, _)| hash <= vgroup.hash_end);
-        let (vgroup, part) = found.ok_or_else(|| error!(DataCorrupted, "backup {} lacks a vgroup", self.backup))?;
+        let (vgroup, part) =
+            found.ok_or_else(|| error!(DataCorrupted, "a vgroup is missing from backup {}", self.backup))?;
         let mut since_ms = self.moment.began_ms;
         let mut legs = vec![Leg { vgroup, log: &part.log, time_ms: None, since_ms }];
         for cut in &self.cuts {
@@ -260,7 +261,7 @@ impl Archive {
         let base = manifest.databases.iter().find(|saved| saved.name() == point.database).ok_or_else(gone)?;
         let mut route = Route::new(&manifest, base, point.time_ms);
         if let Some(last) = point.cut {
-            let deleted = || error!(DataCorrupted, "the log behind backup {} has been deleted", point.backup);
+            let deleted = || error!(DataCorrupted, "the WAL archived after backup {} has been deleted", point.backup);
             let link = base.link.ok_or_else(deleted)?;
             route.cuts = self.cuts(link.timeline, link.cut + 1..=last).try_collect().await?;
         }

@@ -45,13 +45,13 @@ impl Key {
     pub fn read(path: &Path) -> Result<Self> {
         let wrong = |why: String| {
             error!(ConfigFileError, "the key file {} {why}", path.display())
-                .with_hint("`openssl rand -hex 32` makes a key; keep a copy of it away from the cluster")
+                .with_hint("Generate a key with `openssl rand -hex 32`, and keep a copy outside the cluster")
         };
         let mut bytes = Vec::new();
         let read = std::fs::File::open(path).and_then(|file| file.take(4096).read_to_end(&mut bytes));
         read.map_err(|fault| wrong(format!("cannot be read: {fault}")))?;
         let secret = <[u8; KEY_BYTES]>::try_from(&bytes[..]).ok().or_else(|| from_hex(&bytes));
-        let neither = || wrong("has neither 32 bytes nor 64 hexadecimal digits in ASCII or UTF-8".to_owned());
+        let neither = || wrong("must contain 32 bytes, or 64 hexadecimal digits in ASCII or UTF-8".to_owned());
         Ok(Self::new(&secret.ok_or_else(neither)?))
     }
 
@@ -59,13 +59,14 @@ impl Key {
     #[must_use]
     pub fn new(secret: &[u8; KEY_BYTES]) -> Self {
         let master = hkdf::Salt::new(hkdf::HKDF_SHA256, b"marigraph backup").extract(secret);
-        let derived = |what: &[u8]| hmac::Key::from(master.expand(&[what], hmac::HMAC_SHA256).expect("it is short"));
-        let id = *hmac::sign(&derived(b"id"), &[]).as_ref().first_chunk().expect("a hash is longer");
+        let derived =
+            |what: &[u8]| hmac::Key::from(master.expand(&[what], hmac::HMAC_SHA256).expect("HKDF can derive 32 bytes"));
+        let id = *hmac::sign(&derived(b"id"), &[]).as_ref().first_chunk().expect("an HMAC is longer than a key id");
         Self { names: derived(b"names"), id, master }
     }
 
     fn cipher(&self, salt: &[u8]) -> (LessSafeKey, Nonce) {
-        let key = self.master.expand(&[b"object", salt], &AES_256_GCM).expect("it is short").into();
+        let key = self.master.expand(&[b"object", salt], &AES_256_GCM).expect("HKDF can derive 32 bytes").into();
         (LessSafeKey::new(key), Nonce::assume_unique_for_key([0; 12]))
     }
 }
@@ -118,7 +119,7 @@ impl Archive {
             sealed.extend_from_slice(content);
             let (cipher, nonce) = key.cipher(&salt);
             let tag = cipher.seal_in_place_separate_tag(nonce, Aad::from(name), &mut sealed[HEADER + SALT..]);
-            sealed.extend_from_slice(tag.expect("no object has 64 GiB").as_ref());
+            sealed.extend_from_slice(tag.expect("objects are smaller than 64 GiB").as_ref());
         } else {
             sealed.extend_from_slice(content);
         }
@@ -140,20 +141,23 @@ impl Archive {
         }
         let (format, id, url) = (u16::from_le_bytes([header[8], header[9]]), &header[10..], &self.url);
         if format > FORMAT {
-            return Err(error!(FeatureNotSupported, "{url}/{name} has format {format}, this program reads {FORMAT}")
-                .with_hint("Use a newer marigraph"));
+            return Err(error!(
+                FeatureNotSupported,
+                "{url}/{name} has format version {format}, but this program supports only up to version {FORMAT}"
+            )
+            .with_hint("Use a newer version of Marigraph"));
         }
         if id == NO_KEY {
             return Ok(sealed.slice(HEADER..));
         }
         let Some(key) = self.key.as_ref().filter(|key| key.id == id) else {
-            let given = if self.is_encrypted() { "another one" } else { "none" };
+            let given = if self.is_encrypted() { "a different key" } else { "no key" };
             let id = hex(id);
             return Err(error!(
                 ObjectNotInPrerequisiteState,
-                "{url}/{name} is encrypted with key {id}, and {given} was given"
+                "{url}/{name} is encrypted with key {id}, but {given} was given"
             )
-            .with_hint("A server takes the key from backup_key_file, the command line from --key-file"));
+            .with_hint("Provide the key with backup_key_file on a server, or with --key-file on the command line"));
         };
         let mut bytes = Vec::from(sealed);
         let (salt, body) = bytes[HEADER..].split_at_mut_checked(SALT).ok_or_else(damaged)?;

@@ -129,11 +129,12 @@ impl Archive {
         let _ = self.remove(&name).await;
         let refusal = match twice.map_err(self.failed("write to")) {
             Ok(false) => return Ok(()),
-            Ok(true) => error!(FeatureNotSupported, "{} overwrites what it is asked to create", self.url),
+            Ok(true) => error!(FeatureNotSupported, "object store {} does not support conditional writes", self.url),
             Err(error) if error.state() == SqlState::FeatureNotSupported => error,
             Err(error) => return Err(error),
         };
-        Err(refusal.with_hint("An archive of the log needs a store that honours If-None-Match; BACKUP does not"))
+        Err(refusal
+            .with_hint("Use an object store that supports If-None-Match to archive the WAL. BACKUP works without it"))
     }
 
     /// Checks that this is the object store to which another dnode wrote the given segment. Fails with 55000 otherwise.
@@ -168,7 +169,7 @@ impl Archive {
     pub async fn resume(&self, timeline: u64, number: u64) -> Result<Result<Cut, String>> {
         let name = name(timeline, "cut", number);
         match self.get(&name).await? {
-            None if self.list(&folder(timeline), "").await?.is_empty() => return Err(self.lost("the archived log")),
+            None if self.list(&folder(timeline), "").await?.is_empty() => return Err(self.lost("the WAL archive")),
             Some(sealed) if !self.has_own_key(&sealed) => match self.unseal(&name, sealed) {
                 Ok(_) => return Ok(Err("backup_key_file has changed".to_owned())),
                 Err(error) if error.state() == SqlState::ObjectNotInPrerequisiteState => return Err(self.key_missing()),

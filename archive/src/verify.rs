@@ -41,18 +41,21 @@ impl Archive {
         }
         let (mut known, mut remote) = (self.known().await?, false);
         for (link, name) in links.into_values() {
-            let numbers = unless_damaged(self.behind_base(link).await, &format!("the log of \"{name}\""), &mut wrong)?;
+            let numbers =
+                unless_damaged(self.behind_base(link).await, &format!("the WAL archive of \"{name}\""), &mut wrong)?;
             let Some(numbers) = numbers else { continue };
             let mut cuts = self.cuts(link.timeline, numbers);
             while let Some(cut) = cuts.next().await {
-                let Some(cut) = unless_damaged(cut, &format!("a cut of \"{name}\""), &mut wrong)? else { continue };
+                let Some(cut) = unless_damaged(cut, &format!("an archive segment of \"{name}\""), &mut wrong)? else {
+                    continue;
+                };
                 remote |= cut.linger_ms.is_some();
                 let what = format!("writes to \"{name}\" before {}", time(cut.moment.ended_ms));
                 cut.stretches.iter().for_each(|stretch| need(&mut needed, &stretch.log, &what));
             }
             known.sizes.extend(self.list(&timeline::folder(link.timeline), "").await?);
         }
-        let what = "who owns the remote log";
+        let what = "the owner record of the remote WAL";
         if unless_damaged(self.owners().await, what, &mut wrong)?.is_some_and(|all| all.is_empty() && remote) {
             wrong.push(format!("{}: {what}", self.damaged("owner", "is missing")));
         }

@@ -51,7 +51,7 @@ pub(super) struct Bucket {
 impl Bucket {
     /// Opens a bucket using the `AWS_` variables in `environment`. Sends no request.
     pub(super) fn new(bucket: &str, prefix: &str, environment: impl Iterator<Item = (String, String)>) -> Result<Self> {
-        let wrong = |why: String| error!(InvalidParameterValue, "s3://{bucket}/{prefix} cannot be used: {why}");
+        let wrong = |why: String| error!(InvalidParameterValue, "cannot open s3://{bucket}/{prefix}: {why}");
         let prefix = Path::parse(prefix).map_err(|fault| wrong(fault.to_string()))?;
         let (mut builder, mut client_options) = (AmazonS3Builder::new(), ClientOptions::new());
         for (name, value) in environment.filter(|(name, _)| name.starts_with("AWS_")) {
@@ -66,7 +66,7 @@ impl Bucket {
         match endpoint.as_deref().map(|endpoint| endpoint.split("://").next()) {
             None | Some(Some("https")) => {}
             Some(Some("http")) => client_options = client_options.with_config(ClientConfigKey::AllowHttp, "true"),
-            Some(_) => return Err(wrong("AWS_ENDPOINT begins with neither https:// nor http://".to_owned())),
+            Some(_) => return Err(wrong("AWS_ENDPOINT must start with https:// or http://".to_owned())),
         }
         let retry = RetryConfig {
             max_retries: RETRIES as usize,
@@ -130,7 +130,7 @@ impl Bucket {
                 401 | 403 => ErrorKind::PermissionDenied,
                 _ => ErrorKind::Other,
             };
-            return Err(io::Error::new(kind, format!("DELETE of {path} was answered by {status}: {body}")));
+            return Err(io::Error::new(kind, format!("DELETE of {path} failed with status {status}: {body}")));
         }
     }
 }
@@ -147,7 +147,7 @@ fn check_credentials(is_set: impl Fn(&Setting) -> bool) -> Result<()> {
     let why = incomplete.map(|(set, unset)| format!(": {} is set, but {} is not", variable(set), variable(unset)));
     Err(error!(ObjectNotInPrerequisiteState, "this process has no credentials for S3{}", why.unwrap_or_default())
         .with_hint(
-            "Start it with AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_REGION, and AWS_ENDPOINT for another store",
+            "Set AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_REGION, and AWS_ENDPOINT unless you use Amazon S3",
         ))
 }
 
@@ -193,7 +193,7 @@ impl Objects for Bucket {
                 if matches!(error, Error::NotImplemented { .. })
                     || mentions(&error, &["501 Not Implemented", "NotImplemented"]) =>
             {
-                Err(io::Error::new(ErrorKind::Unsupported, "it does not implement If-None-Match"))
+                Err(io::Error::new(ErrorKind::Unsupported, "conditional writes (If-None-Match) are not supported"))
             }
             Err(error) => Err(failed(error)),
         }

@@ -29,7 +29,10 @@ impl Folder {
     ) -> io::Result<T> {
         // Names come from manifests, which are untrusted input.
         if !Path::new(name).components().all(|part| matches!(part, Component::Normal(_))) {
-            return Err(io::Error::new(ErrorKind::PermissionDenied, format!("{name} lies outside")));
+            return Err(io::Error::new(
+                ErrorKind::PermissionDenied,
+                format!("object name {name} points outside the object store"),
+            ));
         }
         let (root, path) = (self.0.clone(), self.0.join(name));
         tokio::task::spawn_blocking(move || work(&root, &path)).await.map_err(io::Error::other)?

@@ -15,7 +15,7 @@ const URL_BYTES_MAX: usize = 800;
 /// Opens the object store at `url`. Returns its normalized URL and the store.
 pub(crate) fn open(url: &str, below: Option<&Path>) -> Result<(String, Arc<dyn Objects>)> {
     if url.len() > URL_BYTES_MAX {
-        return Err(error!(ProgramLimitExceeded, "the URL of a store has at most {URL_BYTES_MAX} bytes"));
+        return Err(error!(ProgramLimitExceeded, "object store URL is longer than {URL_BYTES_MAX} bytes"));
     }
     let Some(rest) = url.strip_prefix("s3://").map(|rest| rest.trim_end_matches('/')) else {
         let folder: PathBuf = folder(url, below)?.components().collect();
@@ -25,8 +25,8 @@ pub(crate) fn open(url: &str, below: Option<&Path>) -> Result<(String, Arc<dyn O
     let named = !bucket.is_empty() && bucket.chars().all(|of| of.is_ascii_alphanumeric() || "-._".contains(of));
     if !named || prefix.contains('?') {
         // Do not quote the URL, because it may contain a secret.
-        return Err(error!(InvalidParameterValue, "the URL is not s3://bucket/prefix").with_hint(
-            "Endpoint and credentials come from the environment: AWS_ENDPOINT, AWS_ACCESS_KEY_ID and their kin",
+        return Err(error!(InvalidParameterValue, "invalid S3 URL: expected s3://bucket/prefix").with_hint(
+            "Set the endpoint and credentials in environment variables such as AWS_ENDPOINT and AWS_ACCESS_KEY_ID",
         ));
     }
     let environment =
@@ -38,8 +38,8 @@ pub(crate) fn open(url: &str, below: Option<&Path>) -> Result<(String, Arc<dyn O
 fn folder(url: &str, below: Option<&Path>) -> Result<PathBuf> {
     let below = match below {
         Some(below) if below.as_os_str().is_empty() => {
-            return Err(error!(ObjectNotInPrerequisiteState, "this server has no folder for backups").with_hint(
-                "Start every dnode with backup_dir set to one folder that all of them see, or name s3://bucket/prefix",
+            return Err(error!(ObjectNotInPrerequisiteState, "backup_dir is not set on this server").with_hint(
+                "Start every dnode with backup_dir set to the same shared folder, or use s3://bucket/prefix",
             ));
         }
         below => below,
@@ -48,19 +48,22 @@ fn folder(url: &str, below: Option<&Path>) -> Result<PathBuf> {
         return Ok(below.to_owned());
     }
     let Some(path) = url.strip_prefix("file://") else {
-        return Err(error!(FeatureNotSupported, "\"{url}\" is no store for backups")
-            .with_hint("Write file:///folder or s3://bucket/prefix"));
+        return Err(error!(FeatureNotSupported, "unsupported object store URL \"{url}\"")
+            .with_hint("Use file:///folder or s3://bucket/prefix"));
     };
     let path = Path::new(path);
     let plain = path.components().all(|part| !matches!(part, Component::ParentDir | Component::CurDir));
     if !path.is_absolute() || !plain {
-        return Err(error!(InvalidParameterValue, "\"{url}\" does not name a folder from the root on")
-            .with_hint("Write file:///srv/backups, with three slashes and without `..`"));
+        return Err(error!(
+            InvalidParameterValue,
+            "object store URL \"{url}\" must have an absolute path without `..`"
+        )
+        .with_hint("Use three slashes, as in file:///srv/backups"));
     }
     match below {
         Some(below) if !path.starts_with(below) => {
-            Err(error!(InsufficientPrivilege, "\"{url}\" does not lie in the place for backups")
-                .with_hint(format!("That is file://{}: the setting backup_dir", below.display())))
+            Err(error!(InsufficientPrivilege, "object store \"{url}\" is outside backup_dir")
+                .with_hint(format!("Use a folder in file://{}, or change the setting backup_dir", below.display())))
         }
         _ => Ok(path.to_owned()),
     }
