@@ -117,18 +117,18 @@ fn dependencies(manifest: &toml_edit::DocumentMut, tests_too: bool) -> Vec<Strin
 
 #[test]
 fn arrows_point_down() {
-    let rooms: Vec<&str> = ARROWS.iter().map(|(room, _)| *room).collect();
-    for (room, manifest) in manifests() {
+    let members: Vec<&str> = ARROWS.iter().map(|(member, _)| *member).collect();
+    for (member, manifest) in manifests() {
         let (_, allowed) = ARROWS
             .iter()
-            .find(|(known, _)| *known == room)
-            .unwrap_or_else(|| panic!("{room} is a new crate: list its allowed dependencies in tests/tidy.rs"));
+            .find(|(known, _)| *known == member)
+            .unwrap_or_else(|| panic!("{member} is a new crate: list its allowed dependencies in tests/tidy.rs"));
         let of_product = dependencies(&manifest, false);
         for dependency in dependencies(&manifest, true) {
             // The tests of any crate may use the helpers in `tests`.
             let is_test_helper = dependency == "tests" && !of_product.contains(&dependency);
-            if rooms.contains(&dependency.as_str()) && !is_test_helper {
-                assert!(allowed.contains(&dependency.as_str()), "{room} must not depend on {dependency}");
+            if members.contains(&dependency.as_str()) && !is_test_helper {
+                assert!(allowed.contains(&dependency.as_str()), "{member} must not depend on {dependency}");
             }
         }
     }
@@ -144,23 +144,24 @@ fn named_rooms(text: &str) -> Vec<&str> {
 #[test]
 fn floors_of_the_language_stand_on_each_other() {
     let mut wrong = Vec::new();
-    for (top, floors) in FLOORS {
+    for (top, layers) in FLOORS {
         let top = root().join(top);
-        let floor = |room: &str| floors.iter().position(|known| *known == room);
+        let layer_of = |module: &str| layers.iter().position(|known| *known == module);
         for path in sources_of(&top) {
-            let place = path.strip_prefix(&top).expect("it lies in there").with_extension("");
-            let parts: Vec<&str> = place.iter().filter_map(|part| part.to_str()).collect();
+            let relative = path.strip_prefix(&top).expect("it lies in there").with_extension("");
+            let parts: Vec<&str> = relative.iter().filter_map(|part| part.to_str()).collect();
             let is_test = parts.iter().any(|part| part.contains("test"));
             if is_test || parts == ["lib"] {
                 continue;
             }
-            let own = floor(parts[0])
+            let own = layer_of(parts[0])
                 .unwrap_or_else(|| panic!("{} is a new module: assign it a layer in tests/tidy.rs", parts[0]));
             let text = read(&path);
             let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
-            let above = named_rooms(code).into_iter().filter(|room| floor(room).is_some_and(|floor| floor > own));
-            wrong.extend(above.map(|room| {
-                format!("{}: {} must not depend on {room}, which is in a higher layer", path.display(), parts[0])
+            let above =
+                named_rooms(code).into_iter().filter(|module| layer_of(module).is_some_and(|layer| layer > own));
+            wrong.extend(above.map(|module| {
+                format!("{}: {} must not depend on {module}, which is in a higher layer", path.display(), parts[0])
             }));
         }
     }
@@ -177,12 +178,12 @@ fn the_check_for_floors_bites() {
 
 #[test]
 fn foreign_libraries_stay_at_home() {
-    for (room, manifest) in manifests() {
+    for (member, manifest) in manifests() {
         for dependency in dependencies(&manifest, false) {
-            if let Some((_, home)) = HOMES.iter().find(|(library, _)| *library == dependency) {
+            if let Some((_, owners)) = HOMES.iter().find(|(library, _)| *library == dependency) {
                 assert!(
-                    home.contains(&room.as_str()),
-                    "{room} depends on {dependency}, but only its owning crates may: {home:?}"
+                    owners.contains(&member.as_str()),
+                    "{member} depends on {dependency}, but only its owning crates may: {owners:?}"
                 );
             }
         }

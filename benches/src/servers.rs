@@ -136,7 +136,8 @@ pub(crate) struct Subject {
 }
 
 impl Subject {
-    /// Returns the report's column headings for this peer: two rates, and the ratio of ours to its.
+    /// Returns the report's column headings for this peer: its two ingest rates, and Marigraph's rate relative to the
+    /// peer's.
     pub(crate) fn head(&self) -> [String; 3] {
         [format!("{} /s", self.name), format!("{} /CPU s", self.name), "ratio of CPU".to_owned()]
     }

@@ -426,8 +426,8 @@ async fn a_copy_of_a_cluster_is_kept_out_of_its_archive() {
     assert_eq!(state(&server.connect("f").await).await, state(&client).await);
 }
 
-/// Manifests and archive segments contain the catalog's own types. Any change to those types must keep this object
-/// store readable.
+/// Restores a checked-in object store of format 1. Manifests and archive segments contain serialized catalog types, so
+/// any change to those types must keep this store readable.
 #[tokio::test]
 async fn a_store_of_the_first_format_is_restored() {
     let site = Site::new();

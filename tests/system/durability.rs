@@ -209,8 +209,8 @@ async fn a_clean_stop_and_start_keeps_everything() {
     assert_eq!(column(&client, "SELECT n FROM writers WHERE id = 7 ORDER BY ts").await, ["1", "2"]);
 }
 
-/// Regression test. The keys of such a block fill a whole chunk and the versions are in the next one, which was once
-/// misread as corruption.
+/// Regression test for a block whose keys do not compress. The keys fill a whole chunk and the row versions are in the
+/// next chunk, which was once misread as corruption.
 #[tokio::test]
 async fn blocks_whose_keys_do_not_pack_are_read_back() {
     let folder = tempfile::tempdir().expect("a temporary folder can be made");

@@ -110,8 +110,8 @@ async fn dnodes_that_stop_together_archive_every_row() {
     restore_elsewhere(&site, &mut writers).await;
 }
 
-/// Each vgroup has one replica, so no regular archive segment is possible after the first stop. After the second, the
-/// mnode group has no leader.
+/// Stops three dnodes one after another during writes. Each vgroup has one replica, so no regular archive segment can
+/// be written once the first dnode has stopped. Once the second has stopped, the mnode group has no leader.
 #[tokio::test]
 async fn dnodes_that_stop_one_after_another_archive_what_the_others_still_take() {
     let (site, mut writers) = (Site::new(), Writers::default());

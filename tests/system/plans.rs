@@ -105,8 +105,8 @@ fn with(query: &str, [a, z, n, s, k]: [&str; 5]) -> String {
     query.replace("{a}", a).replace("{z}", z).replace("{n}", n).replace("{s}", s).replace("{k}", k)
 }
 
-/// Returns the events between the runs: a name, the statements of another session, and the statements of the compared
-/// sessions.
+/// Returns the events that happen between rounds of queries. Each has a name, the SQL that a third session runs, and
+/// the SQL that the sessions with and without the plan cache run.
 fn history() -> Vec<(&'static str, &'static str, &'static str)> {
     vec![
         ("as it was made", "", ""),
@@ -226,7 +226,7 @@ fn executed(raw: &mut Raw, round: usize) -> Vec<String> {
     answers
 }
 
-/// Runs the same statements with a new Parse each time, and with SQL's EXECUTE.
+/// Runs the statements of [`prepared`] in two other ways: with a new Parse each time, and with SQL's EXECUTE.
 fn unnamed(raw: &mut Raw, round: usize) -> Vec<String> {
     let mut answers = Vec::new();
     for (name, types, text) in PREPARED {

@@ -35,7 +35,7 @@ async fn count(client: &Client, table: &str) -> String {
     column(client, &format!("SELECT count(*) FROM {table}")).await.remove(0)
 }
 
-/// Returns `restore_to` of the archived statement with this text.
+/// Returns the time to restore to in order to undo an archived DDL statement: its `restore_to` column.
 async fn moment_before(client: &Client, statement: &str) -> String {
     let rows = lines(client, "SHOW ARCHIVED DDL").await;
     let found: Vec<&String> = rows.iter().filter(|row| row.contains(&format!("|{statement}|"))).collect();

@@ -39,7 +39,7 @@ async fn values(client: &Client, sql: &str) -> Result<Vec<String>, tokio_postgre
     Ok(rows.iter().filter_map(value).collect())
 }
 
-/// Returns the `v` of all rows, in the order of their texts.
+/// Returns the values of column `v` in the order that sorting by column `pad` must produce.
 fn sorted() -> Vec<u64> {
     let mut order: Vec<u64> = (0..ROWS).collect();
     order.sort_unstable_by_key(|n| format!("{:016x}", mixed(*n)));

@@ -27,7 +27,8 @@ use crate::suites::{Extent, Question, questions};
 
 /// The number of rows that are written at once.
 const BATCH: usize = 1_000;
-/// The phrase in a setting's description that marks it as a comparison setting.
+/// The phrase in a setting's description that marks it as a comparison setting: a switch for an optimization that must
+/// not change results.
 const TO_COMPARE: &str = "off to compare";
 
 /// One change to the data.
@@ -178,7 +179,7 @@ async fn check(state: &str, expected: &[Expected], subject: &Subject, table: &mu
     differences
 }
 
-/// Returns the names of the comparison settings.
+/// Returns the names of the settings that switch off an optimization, as marked by [`TO_COMPARE`].
 async fn settings(subject: &Subject) -> Vec<String> {
     let messages = subject.client().simple_query("SHOW ALL").await.expect("settings are shown");
     let rows = messages.iter().filter_map(|message| match message {

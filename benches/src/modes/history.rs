@@ -16,7 +16,7 @@ const ROWS_PER_DAY: i64 = 144;
 /// The servers take this many turns with each query.
 const TURNS: usize = 5;
 
-/// Returns false if a server does not count the rows that it was sent.
+/// Runs the mode. Returns false if a server's row count differs from the number of rows that were loaded.
 pub(crate) async fn run(arguments: &Arguments, report: &mut Report) -> bool {
     let options = format!("DURATION 1d {}", arguments.database());
     let (mut stores, mut servers, mut subjects, mut watches) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());

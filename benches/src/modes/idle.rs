@@ -36,7 +36,7 @@ pub(crate) async fn run(arguments: &Arguments, report: &mut Report) {
         .table(&["build", "replicas", "idle CPU", "first write, ms", "next write, ms", "kill -9 to write, ms"], &rows);
 }
 
-/// Returns one row of the table.
+/// Measures an idle cluster with this number of replicas, and returns its row of the report table.
 async fn measure(arguments: &Arguments, replicas: usize, binary: Option<&Path>) -> Vec<String> {
     let options = || Options { binary: binary.map(Path::to_owned), ..Options::default() };
     let mut cluster = Cluster::start(arguments, replicas, options).await;

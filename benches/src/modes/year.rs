@@ -132,7 +132,8 @@ const fn extent(arguments: &Arguments) -> Extent {
     Extent { series: arguments.hosts, hours: arguments.days as i64 * 24 }
 }
 
-/// DuckDB reads most of the table for two of the queries, so those are timed only once.
+/// Returns how many instances of a query to run. DuckDB reads most of the table for two of the queries, so these two
+/// are timed only once.
 fn count_instances(question: &Question, arguments: &Arguments) -> usize {
     if matches!(question.name, "lastpoint" | "groupby-orderby-limit") { 1 } else { arguments.instances }
 }

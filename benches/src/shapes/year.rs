@@ -1,6 +1,7 @@
 //! Months of TSBS' cpu rows, cheap enough to generate while a billion of them are sent.
 //!
-//! One day of random walks is generated once. On each later day a host takes the values of another host, so no series repeats itself.
+//! One day of random walks is generated once. On each later day a host takes the values of another host, so no series
+//! repeats itself.
 
 use std::ops::Range;
 use std::path::Path;
@@ -14,7 +15,7 @@ const TICK_MS: i64 = 24 * HOUR_MS / TICKS_PER_DAY as i64;
 /// The values shift by this many hosts each day. It is a prime, so that they visit every host.
 const DAILY_SHIFT: usize = 997;
 
-/// Generates the rows of any tick.
+/// A generator of cpu rows for any range of days. It reuses one day of values, rotated among the hosts.
 pub(crate) struct RotatingDay {
     pub(crate) hosts: Hosts,
     day: Rows,

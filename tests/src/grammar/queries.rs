@@ -131,7 +131,8 @@ impl Grammar {
         self.statement(&columns, &from)
     }
 
-    /// Generates conversions of numerics to doubles. The prefix turns them into text, so that every digit is compared.
+    /// Generates conversions of numerics to doubles. Each result is returned as text with a prefix, so that the
+    /// comparison does not round it.
     fn doubles(&mut self) -> String {
         let (table, name) = self.table();
         let (factor, divisor) = (1 + self.below(9999), self.one(&["1.0", "10.0", "100.0", "1000.0", "0.8"]));

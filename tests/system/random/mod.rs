@@ -18,7 +18,8 @@ use report::Report;
 
 const ZONES: [&str; 3] = ["UTC", "Asia/Kolkata", "America/New_York"];
 
-/// The name and the options of each database, and whether it is flushed after the first and after the second half of its rows.
+/// The name and the options of each database, and whether it is flushed after the first and after the second half of
+/// its rows.
 const DATABASES: [(&str, &str, [bool; 2]); 3] = [
     ("in_memory", "VGROUPS 2", [false, false]),
     ("on_disk", "VGROUPS 3", [false, true]),
@@ -33,7 +34,7 @@ struct Checker {
     optimized: Client,
     unoptimized: Client,
     postgres: Option<Client>,
-    /// Whether a query that was checked against PostgreSQL is also checked against the other oracle.
+    /// Whether a query that was checked against PostgreSQL is also checked against `optimizer = off`.
     asks_both: bool,
     /// The statements that gave our sessions their present database and settings.
     setup: String,
