@@ -135,8 +135,8 @@ pub struct Node {
     broken: Mutex<BTreeMap<VgroupId, renewal::Fault>>,
     /// Vnodes that are being rebuilt from their peers, with the reason.
     renewing: Mutex<BTreeMap<VgroupId, String>>,
-    /// The incarnation number of this process. With the sequence number, it identifies a write so that retries are
-    /// applied exactly once.
+    /// The writer id of this process, which no other run of any dnode has used. With the sequence number, it identifies
+    /// a write so that retries are applied exactly once.
     writer: AtomicU64,
     seq: AtomicU64,
     admission: admission::Admission,
@@ -210,7 +210,7 @@ impl Node {
     pub async fn failed(&self) -> String {
         let mut failure = self.failure.subscribe();
         let known = failure.wait_for(Option::is_some).await.map(|why| why.clone());
-        known.ok().flatten().unwrap_or_else(|| "the dnode is gone".to_owned())
+        known.ok().flatten().unwrap_or_else(|| "the dnode has stopped".to_owned())
     }
 
     /// Waits until this dnode is dropped from its cluster, which makes its data useless. Returns a message with advice
@@ -262,7 +262,7 @@ impl Node {
         for task in tasks {
             // Each task ends when it next checks the stop signal, after finishing any flush in progress.
             if tokio::time::timeout_at(deadline, task).await.is_err() {
-                tracing::warn!("background work goes on while the dnode stops");
+                tracing::warn!("a background task did not finish before the shutdown deadline");
             }
         }
         let replicas: Vec<Arc<Replica>> = self.replicas.read().values().cloned().collect();
@@ -272,13 +272,13 @@ impl Node {
         match &clean {
             Ok(flushed) => {
                 for error in flushed.iter().filter_map(|result| result.as_ref().err()) {
-                    tracing::warn!(%error, "a vnode was not flushed; its log is replayed at the next start");
+                    tracing::warn!(%error, "could not flush a vnode; its WAL will be replayed at the next start");
                 }
             }
-            Err(_) => tracing::warn!("not every vnode was flushed in time; the log is replayed at the next start"),
+            Err(_) => tracing::warn!("timed out flushing the vnodes; the WAL will be replayed at the next start"),
         }
         if let Err(error) = self.mnode.flushed().await {
-            tracing::warn!(%error, "the catalog was not written; its log is replayed at the next start");
+            tracing::warn!(%error, "could not write the catalog; its WAL will be replayed at the next start");
         }
         for replica in &replicas {
             replica.stop().await;
@@ -300,7 +300,7 @@ impl Node {
         self.stop.send_replace(true);
         let tasks: Vec<JoinHandle<()>> = std::mem::take(&mut *self.tasks.lock());
         for task in tasks {
-            task.await.expect("ends");
+            task.await.expect("the background task does not panic");
         }
         let replicas: Vec<Arc<Replica>> = self.replicas.read().values().cloned().collect();
         for replica in replicas {
@@ -397,7 +397,7 @@ impl Node {
         match self.world.network.call(&peer.endpoint, request).await {
             Ok(Response::Maintained) => Ok(()),
             Ok(Response::Failed(refusal)) => Err(refusal.into()),
-            Ok(other) => Err(Error::internal(format!("{} answered {other:?}", peer.endpoint))),
+            Ok(other) => Err(Error::internal(format!("unexpected response from {}: {other:?}", peer.endpoint))),
             Err(unreachable) => Err(error!(CannotConnectNow, "dnode {}: {unreachable}", dnode.0)),
         }
     }

@@ -135,7 +135,7 @@ async fn two_replicas_and_an_arbitrator_outlive_each_of_them() {
     assert_eq!(refused.code().expect("said").code(), "57P03", "{refused:?}");
     let message = refused.as_db_error().expect("said").message();
     println!("the vnode with newer rows fails before sync: after {:?} \"{message}\"", asked.elapsed());
-    assert!(message.contains("does not answer"), "{refused:?}");
+    assert!(message.contains("is unreachable"), "{refused:?}");
     trio.dnodes[1] = trio.run(1).await;
     println!("it returns: the next INSERT took {:?}", trio.insert(0).await);
     trio.whole(0).await;

@@ -157,7 +157,7 @@ async fn a_split_without_room_loses_nothing_and_can_be_asked_for_again() {
     let split = format!("SPLIT VGROUP {}", column(&client, vgroups).await[0]);
     let ballast = disk.fill(0);
     client.batch_execute(&split).await.expect("the log has room for what is to be done");
-    logged(&server, "is given up").await;
+    logged(&server, "aborting a vgroup split").await;
     std::fs::remove_file(ballast).expect("there is room again");
     let began = Instant::now();
     while client.batch_execute("INSERT INTO t0 VALUES (now + 1h, 1)").await.is_err() {

@@ -25,8 +25,9 @@ const PASSING_UNIT: u64 = 1 << 10;
 #[derive(Debug)]
 pub(crate) struct Admission {
     under_way: AtomicU64,
-    /// The remaining capacity for writes in flight to other dnodes, followed by the total capacity.
+    /// The remaining capacity for writes in flight to other dnodes, with one permit per [`PASSING_UNIT`].
     passing: Semaphore,
+    /// The total capacity for writes in flight to other dnodes, in permits.
     passing_max: u32,
 }
 
@@ -70,7 +71,7 @@ impl Admission {
             if Instant::now() > deadline {
                 return Err(error!(OutOfMemory, "the memtables of this dnode are full")
                     .with_detail("Rows arrive faster than they can be written to disk")
-                    .with_hint("Write more slowly, or give the server more memory (setting memory)"));
+                    .with_hint("Reduce the write rate, or increase the server's memory setting"));
             }
             tokio::time::sleep(LOOK_AGAIN).await;
         }
@@ -116,14 +117,15 @@ mod tests {
         assert_eq!(refused.state(), model::SqlState::OutOfMemory);
         let second = admission.enter(memtables, 40, soon()).await.expect("it fits");
         drop((first, second));
-        let huge = admission.enter(memtables, 1000, soon()).await.expect("alone");
-        admission.enter(memtables, 1, soon()).await.expect_err("not beside it");
+        let huge =
+            admission.enter(memtables, 1000, soon()).await.expect("an oversized write is admitted when no other is");
+        admission.enter(memtables, 1, soon()).await.expect_err("an oversized write runs alone");
         drop(huge);
         let all = admission.enter(memtables, 100, soon()).await.expect("all of it is free again");
         // Writes to other dnodes need no local memtable space and have their own limit.
         let mut waits = std::pin::pin!(admission.pass(1));
         let passing = admission.pass(1000 * PASSING_UNIT).await;
-        assert!(waits.as_mut().now_or_never().is_none(), "not beside it");
+        assert!(waits.as_mut().now_or_never().is_none(), "an oversized write runs alone");
         drop((all, passing));
         let passing = waits.await;
         let beside = admission.pass(49 * PASSING_UNIT).await;

@@ -31,7 +31,7 @@ impl Alerts {
             known.insert((dnode, name), alert);
         }
         for alert in before.into_values() {
-            tracing::info!(dnode = alert.dnode.0, "no longer: {}", alert.message);
+            tracing::info!(dnode = alert.dnode.0, "alert resolved: {}", alert.message);
         }
     }
 
@@ -56,8 +56,9 @@ impl Node {
         let wrong = |(dnode, (name, vgroups)): (DnodeId, (String, Vec<String>))| {
             let vgroups = vgroups.join(", ");
             let message = format!(
-                "after a loss of power vgroup {vgroups} waits for all its replicas, and {name} does not answer: start it. If it never \
-                 comes back, RESTORE VGROUP {vgroups} ACCEPT DATA LOSS lets the others go on"
+                "vgroup {vgroups} is waiting for all its replicas after a power failure, but {name} is \
+                 unreachable. Start that dnode. If it is permanently lost, run RESTORE VGROUP {vgroups} ACCEPT \
+                 DATA LOSS to continue without it"
             );
             (dnode, "unsynced", message)
         };

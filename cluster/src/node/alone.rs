@@ -97,7 +97,7 @@ pub(super) async fn take_endpoint(
     tracing::warn!(
         from = known.endpoint,
         to = own.endpoint,
-        "this dnode is alone: the cluster knows it by its new endpoint"
+        "updating the endpoint of the cluster's only dnode in the catalog"
     );
     let (dnode, endpoint) = (own.dnode, own.endpoint.clone());
     let change = move |catalog: &mut Catalog| {

@@ -35,7 +35,7 @@ impl Service for Waiting {
             self.invited.send_replace(Some(first_ep));
             return Response::Maintained;
         }
-        Response::Failed(error!(CannotConnectNow, "this arbitrator belongs to no cluster yet").into())
+        Response::Failed(error!(CannotConnectNow, "this arbitrator has not joined a cluster yet").into())
     }
 
     async fn scan(
@@ -45,7 +45,7 @@ impl Service for Waiting {
         _reached: Option<Reached>,
         _request: ScanRequest,
     ) -> Result<RowStream> {
-        Err(error!(CannotConnectNow, "an arbitrator holds no rows"))
+        Err(error!(CannotConnectNow, "cannot scan an arbitrator: it stores no rows"))
     }
 }
 
@@ -54,7 +54,7 @@ pub(super) async fn invited(world: &World, settings: &Settings) -> String {
     let (invited, mut invitation) = watch::channel(None);
     let waiting: Arc<dyn Service> = Arc::new(Waiting { invited });
     world.network.serve(&settings.endpoint, Arc::downgrade(&waiting));
-    tracing::info!(endpoint = settings.endpoint, "waiting for a cluster that names this arbitrator");
+    tracing::info!(endpoint = settings.endpoint, "waiting for a cluster to invite this arbitrator");
     let first_ep = invitation.wait_for(Option::is_some).await.map(|named| named.clone());
     // The sender lives as long as `waiting`.
     first_ep.ok().flatten().unwrap_or_default()
@@ -79,7 +79,7 @@ impl Node {
         tokio::spawn(async move {
             let asked = network.call(&endpoint, Request::Invite { first_ep });
             if let Ok(Ok(Response::Failed(refusal))) = tokio::time::timeout(INVITE_AGAIN, asked).await {
-                tracing::warn!(endpoint, why = %model::Error::from(refusal), "the arbitrator does not come");
+                tracing::warn!(endpoint, why = %model::Error::from(refusal), "the arbitrator rejected the invitation");
             }
         });
     }

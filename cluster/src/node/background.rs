@@ -21,7 +21,7 @@ pub(super) const PINNED_SEGMENTS_MAX: u64 = 16;
 /// The number of mnode log entries after which the catalog file is rewritten.
 const CATALOG_ENTRIES: u64 = 128;
 
-/// After a drop or delete a vnode is flushed within this time, so that the space of the rows can be freed.
+/// The maximum delay before a vnode is flushed after a drop or delete. The flush lets the rows' disk space be freed.
 const DELETES_AGE: Duration = Duration::from_secs(10);
 
 /// The number of maintenance rounds between two checks for expired data.
@@ -30,8 +30,8 @@ const EXPIRY: u32 = 60;
 /// The minimum and maximum delay before reopening a vnode that has halted again. The delay doubles each time.
 const REVIVE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
 
-/// A replica that panics after its reopen delay has grown to this value is rebuilt instead of reopened, because it
-/// would panic again.
+/// The reopen backoff at which a replica that keeps panicking is rebuilt from its peers. Reopening it once more would
+/// only repeat the panic.
 const PANICS: Duration = Duration::from_secs(4);
 
 /// For each vnode, the time it was last reopened and the delay that applies if it halts again.
@@ -90,7 +90,7 @@ pub(super) async fn run(node: Arc<Node>) {
         if now.0 > stored.0 + CATALOG_ENTRIES || now.1 != stored.1 {
             stored = now;
             if let Err(error) = node.mnode.flushed().await {
-                tracing::warn!(%error, "the catalog was not written");
+                tracing::warn!(%error, "could not write the catalog file");
             }
         }
     }
@@ -101,11 +101,11 @@ pub(super) async fn run(node: Arc<Node>) {
 async fn expire(node: &Arc<Node>, replicas: &[Arc<Replica>], now_ms: i64) {
     let catalog = node.catalog();
     for replica in replicas {
-        report("delete what KEEP has left behind", replica.id(), node.expire(replica, now_ms).await);
+        report("delete rows older than KEEP", replica.id(), node.expire(replica, now_ms).await);
         let is_sink = catalog.vgroups.get(&replica.id()).is_some_and(|own| catalog.inbound(own.database).is_some());
         let (mut stop, node, replica) = (node.stop.subscribe(), Arc::clone(node), Arc::clone(replica));
         let drop_children = async move {
-            report("drop children by their TTL", replica.id(), node.drop_ended_children(&replica, now_ms).await);
+            report("drop expired child tables", replica.id(), node.drop_ended_children(&replica, now_ms).await);
         };
         if is_sink {
             // This waits for the partner cluster, so it must not block flushes.
@@ -124,9 +124,9 @@ async fn expire(node: &Arc<Node>, replicas: &[Arc<Replica>], now_ms: i64) {
         if node.mnode.leading_term().is_some() && !super::expiry::ended(&catalog, database, now_ms).is_empty() {
             let node = Arc::clone(node);
             // This waits for other groups, so it must not block flushes.
-            tokio::spawn(async move {
-                report("drop tables by their TTL", VgroupId::MNODE, node.drop_ended(database).await)
-            });
+            tokio::spawn(
+                async move { report("drop expired tables", VgroupId::MNODE, node.drop_ended(database).await) },
+            );
         }
     }
 }
@@ -139,14 +139,14 @@ async fn look_after(node: &Arc<Node>, revived: &mut Revived) -> bool {
     let failure = match stopped {
         false => None,
         true => match node.wal.sync().await {
-            Err(halt) => Some(format!("the log has failed: {halt}")),
+            Err(halt) => Some(format!("the WAL has failed: {halt}")),
             Ok(()) if !node.mnode.running() => Some("the replica of the mnode group has halted".to_owned()),
             Ok(()) => None,
         },
     };
     if let Some(why) = failure {
         if node.failure.borrow().is_none() {
-            tracing::error!(why, "this dnode cannot go on; start it again");
+            tracing::error!(why, "this dnode has failed and must be restarted");
             node.failure.send_replace(Some(why));
         }
         return true;
@@ -210,7 +210,7 @@ async fn flush_some(
     if pinning.get(&VgroupId::MNODE).is_some_and(|segments| *segments > PINNED_SEGMENTS_MAX)
         && let Err(error) = node.mnode.flushed().await
     {
-        tracing::warn!(%error, "the catalog was not written");
+        tracing::warn!(%error, "could not write the catalog file");
     }
     for replica in due {
         report("flush", replica.id(), replica.flush().await);

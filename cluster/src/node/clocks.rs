@@ -21,8 +21,8 @@ use super::alerts::Wrong;
 /// The largest difference between two clocks that counts as agreement, in milliseconds.
 const APART_MAX_MS: i64 = 3_000;
 
-/// If the last log entry is older than this at startup, either the dnode was down for a long time or its clock is
-/// wrong.
+/// The maximum age of the last log entry at startup for which the local clock is trusted. A greater age means that the
+/// dnode was down for a long time or that its clock is wrong.
 const AWAY_MAX_MS: i64 = 24 * 3_600_000;
 
 /// A clock reading: a monotonic instant, and the wall-clock time at that instant in milliseconds since the epoch.
@@ -93,7 +93,7 @@ impl Clocks {
         };
     }
 
-    /// Returns the estimated time, even if it is in doubt.
+    /// Returns the estimated time, even if no majority of the dnodes agrees on it.
     pub(super) fn now_ms(&self, now: Instant) -> i64 {
         later(self.0.lock().believed, now)
     }
@@ -139,11 +139,11 @@ impl Node {
         let doubted = || {
             error!(
                 ObjectNotInPrerequisiteState,
-                "dnode {} cannot tell what time it is: nothing is deleted",
+                "cannot delete expired data: dnode {} cannot verify the current time",
                 self.dnode().0
             )
-            .with_detail("Its clock has leapt ahead, or most other dnodes do not tell theirs")
-            .with_hint("See SHOW ALERTS, and set the clocks right")
+            .with_detail("The dnode's clock has jumped forward, or no majority of dnodes has reported its time")
+            .with_hint("Check SHOW ALERTS and correct the system clocks")
         };
         self.clocks.agreed_ms(Instant::now()).ok_or_else(doubted)
     }
@@ -167,10 +167,10 @@ impl Node {
         let (believed, proven) = (self.clocks.now_ms(now), self.settings.clock_proven_s * 1000);
         let advice = match others.is_empty() {
             true => format!(
-                "the time that it had: if it is wrong, set it right within {}, before KEEP deletes by it",
+                "the expected time: if the clock is wrong, correct it within {}, before KEEP uses it to delete rows",
                 told(proven)
             ),
-            false => "the others: set it right".to_owned(),
+            false => "the other dnodes: correct its system time".to_owned(),
         };
         let wrong = |(dnode, of): (DnodeId, Reading)| {
             let ahead = later(of, now) - believed;

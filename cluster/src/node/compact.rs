@@ -132,9 +132,9 @@ impl Compacts {
 
 /// Returns the 55006 error which reports that COMPACT `id` is already running.
 pub(crate) fn busy(id: u64) -> model::Error {
-    error!(ObjectInUse, "the database is being compacted already")
-        .with_detail(format!("That is compact {id}"))
-        .with_hint(format!("SHOW COMPACTS tells how far it is; KILL COMPACT {id} ends it"))
+    error!(ObjectInUse, "the database is already being compacted")
+        .with_detail(format!("The running compaction has id {id}"))
+        .with_hint(format!("Check its progress with SHOW COMPACTS, or cancel it with KILL COMPACT {id}"))
 }
 
 impl Node {
@@ -147,7 +147,7 @@ impl Node {
             running.started = true;
         }
         let compaction = Arc::clone(&hold.compaction);
-        let stopped = || error!(QueryCanceled, "compact {id} was ended").with_detail("What is merged stays merged");
+        let stopped = || error!(QueryCanceled, "compaction {id} was canceled").with_detail("Completed work is kept");
         if compaction.is_stopped() {
             return Err(stopped());
         }

@@ -53,12 +53,16 @@ impl Node {
             self.stop_own(backend, what)
         } else {
             let catalog = self.catalog();
-            let peer =
-                catalog.dnodes.get(&dnode).ok_or_else(|| error!(UndefinedObject, "there is no dnode {}", dnode.0))?;
+            let peer = catalog
+                .dnodes
+                .get(&dnode)
+                .ok_or_else(|| error!(UndefinedObject, "dnode {} does not exist", dnode.0))?;
             match self.world.network.call(&peer.endpoint, Request::Stop { backend, what }).await {
                 Ok(Response::Stopped(stopped)) => stopped,
                 Ok(Response::Failed(refusal)) => return Err(refusal.into()),
-                Ok(other) => return Err(Error::internal(format!("{} answered {other:?}", peer.endpoint))),
+                Ok(other) => {
+                    return Err(Error::internal(format!("unexpected response from {}: {other:?}", peer.endpoint)));
+                }
                 Err(unreachable) => return Err(error!(CannotConnectNow, "dnode {}: {unreachable}", dnode.0)),
             }
         };
@@ -68,7 +72,8 @@ impl Node {
         Err(match what {
             Stop::Session => error!(UndefinedObject, "the connection does not exist").with_hint("See SHOW CONNECTIONS"),
             Stop::Running | Stop::Statement(_) => {
-                error!(UndefinedObject, "the query has ended, or never ran").with_hint("See SHOW QUERIES")
+                error!(UndefinedObject, "the query does not exist or has already finished")
+                    .with_hint("See SHOW QUERIES")
             }
         })
     }

@@ -60,12 +60,12 @@ async fn look(plane: &Plane) {
     if matches!(tokio::time::timeout(ANSWER_MAX, plane.node.is_led()).await, Ok(true)) {
         *contact.heard.lock() = Instant::now();
         if contact.lost.lock().take().is_some() {
-            tracing::info!("the metadata have a leader again");
+            tracing::info!("the mnode group has a leader again");
         }
     } else if contact.heard.lock().elapsed() > PATIENCE {
         let why = plane.no_leader(VgroupId::MNODE).await;
         if contact.lost.lock().replace(why.clone()).is_none() {
-            tracing::error!(%why, "nothing can be defined, and only superusers can log in");
+            tracing::error!(%why, "the mnode group has no leader: DDL fails and only superusers can log in");
         }
     }
 }

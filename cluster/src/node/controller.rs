@@ -100,7 +100,9 @@ impl Node {
             };
             match erased {
                 Ok(()) => drop(self.broken.lock().remove(&vgroup)),
-                Err(error) => tracing::warn!(%vgroup, %error, "the files of a dropped vnode go at the next start"),
+                Err(error) => {
+                    tracing::warn!(%vgroup, %error, "could not delete a dropped vnode; will retry at startup")
+                }
             }
         }
     }
@@ -150,7 +152,7 @@ impl Node {
             None if founder => {}
             None if storage::vnode::exists(&self.vnode_directory(vgroup.id)) => {
                 let place = self.vnode_directory(vgroup.id);
-                return Err(Halt::corrupt(format!("{}: nothing says which replica it is", place.display())).into());
+                return Err(Halt::corrupt(format!("{}: not listed in the replica manifest", place.display())).into());
             }
             None => self.erase(vgroup.id).await?,
         }
@@ -167,7 +169,7 @@ impl Node {
         let own = Member { dnode: self.dnode(), endpoint: self.settings.endpoint.clone() };
         store.leave_to(replica, own, shard.vnode()?.applied()).await?;
         self.occupants.put(vgroup, Occupant { replica, founder: false })?;
-        tracing::warn!(%vgroup, "this replica goes on alone: the others were given up");
+        tracing::warn!(%vgroup, "forced quorum recovery: this replica is now the only voter");
         Ok(true)
     }
 
@@ -177,7 +179,7 @@ impl Node {
             let policy = database.options.fsync_policy();
             match self.boot.note(policy) {
                 Ok(()) => replica.group.store.set_policy(policy),
-                Err(error) => tracing::error!(vgroup = %vgroup.id, %error, "the WAL level stays as it was"),
+                Err(error) => tracing::error!(vgroup = %vgroup.id, %error, "could not apply the new WAL_LEVEL"),
             }
         }
     }
@@ -197,7 +199,7 @@ impl Node {
                 let fault = Fault::from(&error);
                 let known = self.broken.lock().insert(vgroup.id, fault.clone());
                 if known.is_none_or(|known| known.why != fault.why) {
-                    tracing::error!(vgroup = %vgroup.id, database = database.name, %error, "a vnode cannot be opened");
+                    tracing::error!(vgroup = %vgroup.id, database = database.name, %error, "could not open a vnode");
                 }
             }
         }
@@ -218,7 +220,7 @@ impl Node {
         if let Some(purged) = store.log().state().purged
             && !storage::vnode::exists(&directory)
         {
-            let place = format!("{} is gone, and the log up to {purged} is not kept", directory.display());
+            let place = format!("{} is missing, and its WAL was purged up to {purged}", directory.display());
             return Err(Halt::corrupt(place).into());
         }
         self.restore_vote(replica, &store).await?;
@@ -265,14 +267,14 @@ impl Node {
             drop(replica);
             // Drop the log now, even if scans are still reading the files, so that it does not pin WAL segments.
             if let Err(error) = node.drop_log(vgroup).await {
-                tracing::warn!(%vgroup, %error, "the log of a dropped vnode goes at the next start");
+                tracing::warn!(%vgroup, %error, "could not delete the WAL of a dropped vnode; will retry at startup");
             }
             if !node.released(vgroup, &vnode).await {
                 // The dnode is shutting down. The next start removes the files.
                 return;
             }
             if let Err(error) = node.erase(vgroup).await {
-                tracing::warn!(%vgroup, %error, "the files of a dropped vnode go at the next start");
+                tracing::warn!(%vgroup, %error, "could not delete a dropped vnode; will retry at startup");
             }
             node.leaving.lock().remove(&vgroup);
             // The vgroup may have been assigned to this dnode again in the meantime.
@@ -289,7 +291,7 @@ impl Node {
         }
         let node = self.clone();
         self.spawn(async move {
-            tracing::warn!(%vgroup, "a vnode is closed and opened again");
+            tracing::warn!(%vgroup, "closing and reopening a vnode");
             replica.group.hand_over(HAND_OVER_MAX).await;
             if node.take_out(&replica).await {
                 let vnode = close(&replica).await;
@@ -317,7 +319,7 @@ impl Node {
             return false;
         }
         replicas.remove(&vgroup);
-        self.broken.lock().insert(vgroup, Fault::passing("it halted and is being opened again".to_owned()));
+        self.broken.lock().insert(vgroup, Fault::passing("the vnode halted and is reopening".to_owned()));
         true
     }
 
@@ -331,7 +333,7 @@ impl Node {
                 tokio::time::sleep(Duration::from_millis(5)).await;
                 if !told && begun.elapsed() > SCANS_WAIT {
                     told = true;
-                    tracing::warn!(%vgroup, "scans of a vnode that is closed do not end");
+                    tracing::warn!(%vgroup, "still waiting for the scans of a closed vnode to finish");
                 }
             }
         };
@@ -372,7 +374,8 @@ impl Node {
     pub(super) async fn clear_leftovers(&self) -> Result<(), super::StartError> {
         let catalog = self.catalog();
         let directory = self.settings.data_dir.join("vnode");
-        let failed = |source| super::StartError::Io { what: format!("clear {}", directory.display()), source };
+        let failed =
+            |source| super::StartError::Io { what: format!("could not clean up {}", directory.display()), source };
         std::fs::create_dir_all(&directory).map_err(failed)?;
         let wanted = |id: &VgroupId| match witnessed(*id) {
             Some(vgroup) => self.wanted_witness(&catalog, vgroup).is_some(),
@@ -400,7 +403,7 @@ impl Node {
         gone.sort_unstable();
         gone.dedup();
         for vgroup in gone {
-            tracing::info!(%vgroup, "erasing what is left of a dropped vnode");
+            tracing::info!(%vgroup, "deleting the orphaned files of a dropped vnode");
             let erased = match witnessed(vgroup) {
                 Some(vgroup) => self.erase_witness(vgroup).await,
                 None => self.erase(vgroup).await,
@@ -437,7 +440,7 @@ pub(super) fn remove(directory: &Path) -> io::Result<()> {
     std::fs::remove_dir_all(directory)
 }
 
-/// A vgroup, its epoch, and the vnode and the witness of it that are assigned to this dnode.
+/// This dnode's assignment for one vgroup: the vgroup id, its epoch, and the vnode and the witness to host, if any.
 type Wanted = (VgroupId, u64, [Option<Place>; 2]);
 
 /// Reconciles the vnodes whenever the catalog changes, until shutdown.
@@ -464,7 +467,7 @@ async fn follow(node: Arc<Node>) {
         }
         follow_columns(&node, &mut seen);
         if let Some(why) = node.dropped() {
-            tracing::error!(why, "this dnode stops");
+            tracing::error!(why, "stopping this dnode");
             node.failure.send_replace(Some(why));
         }
         tokio::select! {

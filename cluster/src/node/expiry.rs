@@ -104,7 +104,7 @@ impl Node {
         for suid in self.confirm_ended_relations(database, suids).await {
             // Check again with a fresh catalog, because the TTL may have been extended through another dnode.
             if ended(&*plane.refresh().await?, database, self.agreed_time().await?).contains(&suid) {
-                tracing::info!(%database, %suid, "dropping a table whose TTL has ended");
+                tracing::info!(%database, %suid, "dropping a table whose TTL has expired");
                 match plane.define(CatalogChange::DropRelation { suid }).await {
                     Err(error) if error.state() != SqlState::UndefinedTable => return Err(error),
                     _ => {}

@@ -33,7 +33,7 @@ impl FirstDatabase {
         Some(CatalogChange::AlterDatabase { database: first.id, options })
     }
 
-    /// Records that the change was rejected, so that it is not proposed again.
+    /// Records that adding replicas to the initial database was rejected, so that it is not proposed again.
     pub(super) fn refused(&mut self) {
         self.cramped = false;
     }
@@ -81,8 +81,8 @@ mod tests {
         // A user goes back to one replica.
         first.look(&grown, false);
         first.look(&catalog, false);
-        assert!(first.grown(&catalog).is_none(), "that is not contradicted");
+        assert!(first.grown(&catalog).is_none(), "the user's choice is respected");
         first.look(&catalog, true);
-        assert!(first.grown(&catalog).is_some(), "but for the first release, where it was nobody's wish");
+        assert!(first.grown(&catalog).is_some(), "an upgrade from the first release adds replicas");
     }
 }

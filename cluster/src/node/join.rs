@@ -24,7 +24,7 @@ pub(super) async fn identity(
     waiting: &Waiting,
 ) -> Result<Identity, StartError> {
     let failed = |source: io::Error| StartError::Io {
-        what: format!("read or write the identity in {}", settings.data_dir.display()),
+        what: format!("could not read or write the dnode identity in {}", settings.data_dir.display()),
         source,
     };
     if let Some(known) = Identity::load(marks).map_err(failed)? {
@@ -32,7 +32,8 @@ pub(super) async fn identity(
     }
     let founds = founds(settings);
     if !founds && has_metadata(&settings.data_dir) {
-        let why = format!("{} has metadata but no identity: which dnode it was is lost", settings.data_dir.display());
+        let why =
+            format!("{} has cluster metadata, but its dnode identity file is missing", settings.data_dir.display());
         return Err(StartError::Damaged(why));
     }
     if founds {
@@ -46,7 +47,7 @@ pub(super) async fn identity(
     };
     let joined = ask(world, settings, &first_ep, (uuid, waiting)).await?;
     joined.store(marks).map_err(failed)?;
-    tracing::info!(dnode = joined.dnode.0, cluster = format!("{:016x}", joined.cluster_id), "joined");
+    tracing::info!(dnode = joined.dnode.0, cluster = format!("{:016x}", joined.cluster_id), "joined the cluster");
     Ok(joined)
 }
 
@@ -96,12 +97,12 @@ async fn ask(
                 if !again {
                     let hint = error.fields().hint.as_deref().map(|hint| format!(". {hint}")).unwrap_or_default();
                     return Err(StartError::NotJoined(format!(
-                        "{endpoint} does not let this dnode join: {error}{hint}"
+                        "{endpoint} rejected the request to join the cluster: {error}{hint}"
                     )));
                 }
                 error.to_string()
             }
-            Ok(other) => format!("{endpoint} answered {other:?}"),
+            Ok(other) => format!("unexpected response from {endpoint}: {other:?}"),
             Err(unreachable) => unreachable.to_string(),
         };
         waiting.because(format!("waiting to join through first_ep {first_ep}: {why}"));

@@ -21,13 +21,14 @@ use crate::world::blocking;
 pub(super) struct Looked {
     /// The term and catalog index at which each vgroup's relations were last compared with the catalog.
     relations: BTreeMap<VgroupId, (u64, u64)>,
-    /// The term in which each vgroup's plain tables were last searched for torn rows.
+    /// The term in which each vgroup's plain tables were last searched for incomplete rows. See [`delete_torn`].
     rows: BTreeMap<VgroupId, u64>,
 }
 
 impl Looked {
-    /// Cleans up a vgroup that this dnode leads, once the entries of earlier terms are applied. Looks for dropped
-    /// relations once per term and catalog version, and for torn rows once per term.
+    /// Deletes orphaned data from a vgroup that this dnode leads, once the entries of earlier terms are applied. Looks
+    /// for dropped relations once per term and catalog version, and for incomplete rows ([`delete_torn`]) once per
+    /// term.
     pub(super) async fn after(&mut self, node: &Arc<Node>, replica: &Arc<Replica>) {
         let (catalog, id) = (node.catalog(), replica.id());
         // On a standby, only entries from the source may change tables.
@@ -47,7 +48,7 @@ impl Looked {
             let (node, replica, vgroup) = (Arc::clone(node), Arc::clone(replica), vgroup.clone());
             tokio::spawn(async move {
                 if let Err(error) = delete_torn(&node, &replica, &vgroup).await {
-                    tracing::warn!(vgroup = %vgroup.id, %error, "torn rows of plain tables may still be there");
+                    tracing::warn!(vgroup = %vgroup.id, %error, "could not delete incomplete rows of plain tables");
                 }
             });
         }
@@ -65,11 +66,11 @@ async fn drop_forgotten(node: &Node, replica: &Replica, vgroup: &Vgroup) -> bool
     if suids.is_empty() {
         return true;
     }
-    tracing::info!(vgroup = %replica.id(), ?suids, "dropping what is left of dropped tables");
+    tracing::info!(vgroup = %replica.id(), ?suids, "deleting the orphaned data of dropped tables");
     let operations = suids.into_iter().map(|suid| Operation::DropRelation { suid });
     let steps = operations.map(|operation| Step::new(operation, Vec::new())).collect();
     if let Err(error) = write(node, replica, vgroup, steps).await {
-        tracing::warn!(vgroup = %replica.id(), %error, "dropped tables are still there");
+        tracing::warn!(vgroup = %replica.id(), %error, "could not delete the data of dropped tables");
     }
     false
 }
@@ -90,7 +91,11 @@ async fn delete_torn(node: &Node, replica: &Replica, vgroup: &Vgroup) -> io::Res
         if keys.is_empty() {
             continue;
         }
-        tracing::warn!(table = relation.name, rows = keys.len(), "deleting what UPDATEs wrote to deleted rows");
+        tracing::warn!(
+            table = relation.name,
+            rows = keys.len(),
+            "deleting incomplete rows left by UPDATEs of deleted rows"
+        );
         let operation = Operation::DeleteKeys { suid: relation.suid, sids: vec![Sid(0); keys.len()], keys, counted: 0 };
         steps.push(Step::new(operation, vec![relation.name.as_str().into()]));
     }

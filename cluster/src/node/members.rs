@@ -28,15 +28,15 @@ const LOOK: Duration = Duration::from_millis(200);
 /// The number of entries that a replica may lack and still count as caught up.
 const LAG_ENTRIES_MAX: u64 = 16;
 
-/// A dnode counts as unreachable after this long without a response.
+/// The time without a response after which a dnode counts as unreachable.
 const SILENCE: Duration = Duration::from_secs(5);
 
 /// The delay before retrying the automatic drop of an unreachable dnode after it was rejected.
 const DROP_AGAIN: Duration = Duration::from_secs(60);
 
-/// The number of maintenance rounds between two comparisons of the dnodes' disk usage. The next constant is the timeout
-/// for collecting it.
+/// The number of maintenance rounds between two comparisons of the dnodes' disk usage.
 const WEIGH: u32 = 30;
+/// The timeout for collecting the dnodes' disk usage.
 const STATUS_MAX: Duration = Duration::from_secs(2);
 
 /// The timeout for one membership change. The change is then retried, after checking again which dnodes are reachable.
@@ -81,13 +81,13 @@ pub(super) async fn run(node: Arc<Node>) {
             node.call_roll(&mut watch).await?;
             match tokio::time::timeout(STEP_MAX, node.mind(&mut watch)).await {
                 Ok(minded) => minded,
-                Err(_) => Err(model::Error::internal("a change takes long and is tried again")),
+                Err(_) => Err(model::Error::internal("the membership change timed out")),
             }
         };
         tokio::select! {
             biased;
             minded = minding => if let Err(error) = minded {
-                tracing::warn!(%error, "the members of the mnode group are not as they should be yet");
+                tracing::warn!(%error, "could not update the membership of the mnode group; will retry");
             },
             _ = stop.wait_for(|stop| *stop) => return,
         }
@@ -157,7 +157,7 @@ impl Node {
                 let member = Member { dnode: dnode.id, endpoint: dnode.endpoint.clone() };
                 let follow = Change::Follow(BTreeMap::from([(replica, member)]));
                 self.mnode.change(follow, &members).await.map_err(failed)?;
-                tracing::info!(dnode = dnode.id.0, "follows the mnode group");
+                tracing::info!(dnode = dnode.id.0, "added a dnode to the mnode group as a learner");
                 return Ok(());
             }
         }
@@ -180,7 +180,7 @@ impl Node {
                 Err(_) => return Ok(()),
                 Ok((Err(error), _)) if may_fail => {
                     watch.first.refused();
-                    tracing::warn!(%error, database = FIRST_DATABASE, "a database gets no more replicas by itself");
+                    tracing::warn!(%error, database = FIRST_DATABASE, "could not add replicas to the initial database");
                 }
                 // Postpone the rebalance. It skips vgroups that are moving, and would overlook a dnode that has only
                 // just reported its zone.
@@ -205,7 +205,7 @@ impl Node {
                 (Err(_), _) => return Ok(()),
                 (Ok((Err(error), _)), Some(dnode)) => {
                     watch.refused.insert(dnode, Instant::now());
-                    tracing::warn!(dnode = dnode.0, %error, "a dnode that is silent for too long is not dropped");
+                    tracing::warn!(dnode = dnode.0, %error, "could not drop a dnode that has been offline too long");
                 }
                 (Ok((defined, _)), _) => {
                     defined?;
@@ -278,7 +278,7 @@ impl Node {
             *size = vnode.disk_bytes.max(*size);
         }
         let (vgroup, dnodes) = placement::lighten(catalog, &sizes, self.settings.balance_bytes)?;
-        tracing::info!(%vgroup, ?dnodes, "moves, so that dnodes hold more alike");
+        tracing::info!(%vgroup, ?dnodes, "moving a vgroup to balance disk usage");
         Some(CatalogChange::Redistribute { vgroup, dnodes })
     }
 
@@ -326,7 +326,7 @@ impl Node {
         if !able.is_empty() && (able == missing || (members.voters.len() + able.len()) % 2 == 1 || !surplus.is_empty())
         {
             self.mnode.change(Change::AddVoters(able.clone()), &members).await.map_err(failed)?;
-            tracing::info!(?able, "the mnode group has grown");
+            tracing::info!(replicas = ?able, "added voters to the mnode group");
             return Ok(());
         }
         if !surplus.is_empty() && missing.is_empty() {
@@ -335,7 +335,7 @@ impl Node {
                 return self.mnode.lead_instead(*heir).await.map_err(failed);
             }
             self.mnode.change(Change::FollowersOnly(surplus.clone()), &members).await.map_err(failed)?;
-            tracing::info!(?surplus, "the mnode group has shrunk");
+            tracing::info!(replicas = ?surplus, "removed voters from the mnode group");
             return Ok(());
         }
         let known = replicas(catalog.dnodes.keys());

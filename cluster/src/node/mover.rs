@@ -30,10 +30,10 @@ use crate::vgroup::Replica;
 /// The interval between two checks of the vgroups.
 const LOOK: Duration = Duration::from_millis(100);
 
-/// While no move is in progress, the vgroups are checked only once in this many intervals.
+/// The number of [`LOOK`] intervals between two checks of the vgroups while no move is in progress.
 const IDLE_LOOKS: u32 = 10;
 
-/// The timeout for one step, after which it is retried.
+/// The timeout for one step of a vgroup move or split, after which the step is retried.
 const STEP_MAX: Duration = Duration::from_secs(10);
 
 /// The number of entries that a new replica may lack when it becomes a voter.
@@ -55,7 +55,7 @@ pub(super) async fn run(node: Arc<Node>) {
                 match done {
                     Ok(vgroup) => drop(at_work.remove(&vgroup)),
                     Err(error) => {
-                        tracing::error!(%error, "a step of a move has failed");
+                        tracing::error!(%error, "a vgroup move or split task failed");
                         at_work.clear();
                     }
                 }
@@ -81,9 +81,9 @@ pub(super) async fn run(node: Arc<Node>) {
                 match tokio::time::timeout(STEP_MAX, node.step(&replica)).await {
                     Ok(Ok(())) => {}
                     Ok(Err(error)) => {
-                        tracing::debug!(vgroup = %replica.id(), %error, "a step of a move is tried again")
+                        tracing::debug!(vgroup = %replica.id(), %error, "move or split step failed; will retry")
                     }
-                    Err(_) => tracing::warn!(vgroup = %replica.id(), "a step of a move takes long and is tried again"),
+                    Err(_) => tracing::warn!(vgroup = %replica.id(), "move or split step timed out; will retry"),
                 }
                 replica.id()
             });
@@ -169,7 +169,8 @@ fn moved(catalog: &Catalog, replica: &Replica) -> BTreeMap<u64, Member> {
 }
 
 impl Node {
-    /// Returns whether a vgroup needs no step according to local state, which is the usual case.
+    /// Returns whether a vgroup's members, their endpoints and its leader's zone need no change, which is the usual
+    /// case. Uses only local state.
     fn as_wanted(&self, replica: &Replica) -> bool {
         let catalog = self.catalog();
         let Some((target, transaction)) = aim(&catalog, replica.id()) else { return true };
@@ -218,7 +219,7 @@ impl Node {
         }
         let step = choose(&members, &ids(target), group.replica, &group.caught_up(LAG_ENTRIES_MAX));
         if !matches!(step, Step::Wait) {
-            tracing::info!(vgroup = %replica.id(), transaction, ?step, "moving");
+            tracing::info!(vgroup = %replica.id(), transaction, ?step, "running the next step of a vgroup move");
         }
         if matches!(step, Step::Vote(_) | Step::Settle(_)) {
             // Archive the log first, because new replicas lack the entries from before their snapshots.
@@ -262,8 +263,8 @@ impl Node {
             && own.group.caught_up(LAG_ENTRIES_MAX).contains(&heir);
         if heir != own.group.replica && able {
             own.group.lead_instead(heir).await.map_err(|why| {
-                error!(CannotConnectNow, "vgroup {} keeps its leader: {why}", vgroup.0)
-                    .with_hint("See SHOW DNODES for a dnode that is offline, and try again")
+                error!(CannotConnectNow, "could not transfer the leadership of vgroup {}: {why}", vgroup.0)
+                    .with_hint("Check SHOW DNODES for offline dnodes, then retry")
             })?;
         }
         Ok(())

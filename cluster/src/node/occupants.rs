@@ -158,6 +158,6 @@ mod tests {
         let occupants = Occupants::load(Arc::new(files.clone())).expect("reads");
         files.fail_write_after(0);
         occupants.put(VgroupId(2), Occupant { replica: 5, founder: true }).expect_err("the disk fails");
-        assert_eq!(occupants.get(VgroupId(2)), None, "or the next try would store nothing and say that it had");
+        assert_eq!(occupants.get(VgroupId(2)), None, "otherwise a retry would skip the write");
     }
 }

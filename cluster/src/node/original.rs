@@ -6,7 +6,8 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 use std::time::UNIX_EPOCH;
 
-/// Returns the text that the lock file should contain, or `None` if it already does.
+/// Returns the lock file's inode number and creation time as the text to store in that file. Returns `None` if the file
+/// already contains this text or cannot be accessed.
 fn missing_text(directory: &Path) -> Option<String> {
     let path = directory.join("lock");
     let metadata = std::fs::metadata(&path).ok()?;
@@ -21,9 +22,10 @@ pub(super) fn is_copy(directory: &Path) -> bool {
     missing_text(directory).is_some()
 }
 
-/// Marks the directory as an original. If that fails, for example on a full disk, it still counts as a copy.
+/// Writes the lock file's inode number and creation time into it, so that [`is_copy`] returns `false` for this
+/// directory. If the write fails, for example on a full disk, the directory still counts as a copy.
 pub(super) fn mark(directory: &Path, lock: &File) {
     if let Some(Err(error)) = missing_text(directory).map(|text| lock.write_all_at(text.as_bytes(), 0)) {
-        tracing::warn!(%error, "the lock file could not be written");
+        tracing::warn!(%error, "could not write the lock file");
     }
 }

@@ -42,7 +42,7 @@ const OPEN_AGAIN: Duration = Duration::from_secs(30);
 #[derive(Clone, Debug)]
 pub(crate) struct Fault {
     pub(crate) why: String,
-    /// A sentence on the automatic remedy, or on what an operator can do.
+    /// A hint for the operator: how the dnode will recover automatically, or what to do.
     pub(crate) way_out: String,
     /// Whether the files are damaged or missing, so that reopening cannot succeed.
     pub(super) lost: bool,
@@ -51,12 +51,16 @@ pub(crate) struct Fault {
 impl Fault {
     /// Creates a transient fault, which a retry may resolve.
     pub(super) fn passing(why: String) -> Self {
-        Self { why, way_out: "It is tried again by itself".to_owned(), lost: false }
+        Self { why, way_out: "The dnode retries automatically".to_owned(), lost: false }
     }
 
     /// Creates a permanent fault, which only a rebuild from other replicas can resolve.
     pub(super) fn lost(why: String) -> Self {
-        Self { why, way_out: "It is made anew from the other replicas, if there are any".to_owned(), lost: true }
+        Self {
+            why,
+            way_out: "The replica will be rebuilt from the other replicas, if there are any".to_owned(),
+            lost: true,
+        }
     }
 }
 
@@ -83,7 +87,7 @@ pub(super) async fn run(node: Arc<Node>) {
             for vgroup in lost {
                 match node.renew(vgroup).await {
                     Ok(begun) => renewed |= begun,
-                    Err(error) => tracing::warn!(%vgroup, %error, "a lost replica cannot be made anew yet"),
+                    Err(error) => tracing::warn!(%vgroup, %error, "could not start rebuilding a lost replica"),
                 }
             }
             if renewed || (opened.elapsed() > OPEN_AGAIN && !node.broken.lock().is_empty()) {
@@ -115,7 +119,7 @@ impl Node {
     fn say(&self, vgroup: VgroupId, way_out: String) {
         if let Some(fault) = self.broken.lock().get_mut(&vgroup) {
             if fault.way_out != way_out {
-                tracing::info!(%vgroup, way_out, "a lost replica waits");
+                tracing::info!(%vgroup, hint = way_out, "a lost replica cannot be rebuilt yet");
             }
             fault.way_out = way_out;
         }
@@ -136,16 +140,20 @@ impl Node {
         others.remove(&own.id);
         if others.keys().all(|replica| is_witness(*replica)) {
             let directory = self.vnode_directory(vgroup);
-            self.say(id, format!(
-                "No other replica has its rows. All its files are kept: put back a copy of the data directory that was made while the server \
-                 was stopped, or drop the database. `marigraph inspect vnode {}` shows what can still be read",
-                directory.display()
-            ));
+            self.say(
+                id,
+                format!(
+                    "No other replica has this vgroup's rows, so its files are left in place. Restore a copy of the \
+                     data directory that was made while the server was stopped, or drop the database. `marigraph \
+                     inspect vnode {}` shows what can still be read",
+                    directory.display()
+                ),
+            );
             return Ok(false);
         }
         let log = self.wal.group(id).ok().map(|log| log.state());
         let Some(heir) = heir(&self.world.network, vgroup, (own.id, log), &others).await? else {
-            self.say(id, "It is made anew as soon as another replica leads that has all its rows".to_owned());
+            self.say(id, "The replica will be rebuilt once the vgroup has a leader with all its rows".to_owned());
             return Ok(false);
         };
         if !is_witness(own.id) && !self.has_room(&heir, vgroup).await? {
@@ -154,7 +162,7 @@ impl Node {
         let _changing = self.changing.lock().await;
         let still = self.broken(id).filter(|fault| fault.lost);
         let Some(fault) = still.filter(|_| !self.leaving.lock().contains(&id)) else { return Ok(false) };
-        tracing::warn!(%vgroup, leader = heir.endpoint, why = fault.why, "a lost replica is made anew");
+        tracing::warn!(%vgroup, leader = heir.endpoint, why = fault.why, "rebuilding a lost replica");
         self.begin_anew(id, own.id, &heir).await?;
         if !is_witness(own.id) {
             self.renewing.lock().insert(id, fault.why);
@@ -174,11 +182,14 @@ impl Node {
         let free = self.world.disk.free_bytes(&self.settings.data_dir)?;
         if needed > free {
             let (needed, free, directory) = (needed >> 20, free >> 20, self.vnode_directory(vgroup));
-            self.say(vgroup, format!(
-                "It is made anew when there is room for {needed} MiB beside its damaged files, and {free} MiB are free: free some, or \
-                 remove {}",
-                directory.display()
-            ));
+            self.say(
+                vgroup,
+                format!(
+                    "Rebuilding the replica needs {needed} MiB of disk space, but only {free} MiB are free. Free some \
+                     space, or remove the damaged files in {}",
+                    directory.display()
+                ),
+            );
         }
         Ok(needed <= free)
     }
@@ -227,9 +238,9 @@ impl Node {
             match removed.map_err(io::Error::other).flatten() {
                 Ok(()) => {
                     self.renewing.lock().remove(&vgroup);
-                    tracing::info!(%vgroup, replica = replica.group.replica, "a replica that was made anew is whole");
+                    tracing::info!(%vgroup, replica = replica.group.replica, "finished rebuilding a replica");
                 }
-                Err(error) => tracing::warn!(%vgroup, %error, "the damaged files of a replica are still there"),
+                Err(error) => tracing::warn!(%vgroup, %error, "could not delete a rebuilt replica's damaged files"),
             }
         }
     }
@@ -238,14 +249,14 @@ impl Node {
     pub(super) fn remember_renewal(&self, vgroup: VgroupId) {
         let aside = self.vnode_directory(vgroup).with_extension(DAMAGED);
         if aside.exists() {
-            let why = format!("its files were damaged, and are in {}", aside.display());
+            let why = format!("its damaged files were moved to {}", aside.display());
             self.renewing.lock().entry(vgroup).or_insert(why);
         }
     }
 
     /// Returns all unhealthy vnodes of this dnode, each with the reason.
     pub(crate) fn faults(&self) -> BTreeMap<VgroupId, String> {
-        let anew = |why: &String| format!("it is being made anew from the other replicas: {why}");
+        let anew = |why: &String| format!("the replica is being rebuilt from the other replicas: {why}");
         let mut faults: BTreeMap<_, _> = self.renewing.lock().iter().map(|(id, why)| (*id, anew(why))).collect();
         let stopped = |own: &Arc<crate::vgroup::Replica>| Some((own.id(), own.stopped()?));
         faults.extend(self.replicas.read().values().filter_map(stopped));

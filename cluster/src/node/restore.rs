@@ -61,9 +61,9 @@ pub async fn restore(world: World, settings: &Settings, gone: &[u32]) -> Result<
     done.map_err(failed("write the metadata in", directory))?;
     wal.close().await?;
     Ok(format!(
-        "The metadata go on with what dnode {} has. Start it, and then:\n\
-         1. SHOW VNODES: where a vgroup has no leader, RESTORE VGROUP n ACCEPT DATA LOSS\n\
-         2. DROP DNODE n FORCE for each dnode that is gone",
+        "The metadata was recovered from dnode {}. Start that dnode, and then:\n\
+         1. Check SHOW VNODES. For each vgroup without a leader, run RESTORE VGROUP n ACCEPT DATA LOSS\n\
+         2. Run DROP DNODE n FORCE for each lost dnode",
         own.dnode.0
     ))
 }
@@ -75,10 +75,10 @@ async fn survey(world: &World, metadata: &Metadata, own: DnodeId, gone: &BTreeSe
     let members = members.membership();
     let all: Vec<(u64, Member)> = members.nodes().map(|(id, member)| (*id, member.clone())).collect();
     let Some((_, member)) = all.iter().find(|(_, member)| member.dnode == own) else {
-        return Err(format!("dnode {} has not heard yet that it belongs to the cluster: take another one", own.0));
+        return Err(format!("dnode {} has not finished joining the cluster: restore from another dnode", own.0));
     };
     if let Some(unknown) = gone.iter().find(|dnode| **dnode == own || all.iter().all(|of| of.1.dnode != **dnode)) {
-        return Err(format!("dnode {} is none of the others of the cluster", unknown.0));
+        return Err(format!("--gone names dnode {}, which is not another member of the cluster", unknown.0));
     }
     let lost = members.voter_ids().filter(|voter| gone.iter().any(|dnode| mnode_replica(*dnode) == *voter)).count();
     let voters = members.voter_ids().count();
@@ -87,7 +87,8 @@ async fn survey(world: &World, metadata: &Metadata, own: DnodeId, gone: &BTreeSe
         let voting = all.iter().filter(|(id, _)| members.voter_ids().any(|voter| voter == *id));
         let voting: Vec<&Member> = voting.map(|(_, member)| member).collect();
         return Err(format!(
-            "the metadata are on {}, and a majority of them is not gone: start them, and nothing is lost",
+            "forced recovery is not needed: a majority of the mnodes ({}) is not listed in --gone. Start those \
+             dnodes to recover without data loss",
             names(&voting)
         ));
     }
@@ -97,13 +98,17 @@ async fn survey(world: &World, metadata: &Metadata, own: DnodeId, gone: &BTreeSe
     for ((_, other), end) in others.into_iter().zip(ends) {
         match (end, gone.contains(&other.dnode)) {
             (Said::Nothing, true) => {}
-            (_, true) => return Err(format!("{other} answers: it is not gone. Stop it first if it is to be given up")),
-            (Said::Nothing, false) => {
+            (_, true) => {
                 return Err(format!(
-                    "{other} does not answer: start it, or name it with --gone if it never comes back"
+                    "{other} is listed in --gone but is still running: stop it first, or remove it from the list"
                 ));
             }
-            (Said::Other(why), false) => return Err(format!("{other} does not say what it has: {why}")),
+            (Said::Nothing, false) => {
+                return Err(format!(
+                    "{other} is unreachable: start it, or list it in --gone if it is permanently lost"
+                ));
+            }
+            (Said::Other(why), false) => return Err(format!("{other} did not report its log position: {why}")),
             (Said::End(end), false) if end > own_end => {
                 return Err(format!("{other} has newer metadata: start this dnode, stop that one, and restore there"));
             }
@@ -139,6 +144,7 @@ fn give_up(catalog: &mut Catalog, own: DnodeId, gone: &BTreeSet<DnodeId>, now_ms
     }
     catalog.mnodes.entry(own).or_insert(Mnode { replica: mnode_replica(own), created_ms: now_ms });
     let list: Vec<String> = gone.iter().map(|dnode| dnode.0.to_string()).collect();
-    let message = format!("the metadata go on with what dnode {} has, without dnodes {}", own.0, list.join(", "));
+    let message =
+        format!("the metadata was recovered from dnode {}, without the lost dnodes {}", own.0, list.join(", "));
     alert(catalog, own, "restored", message, now_ms);
 }

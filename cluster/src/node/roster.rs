@@ -185,11 +185,12 @@ impl Node {
         let why = |peer: &Dnode| match self.lately(peer.id) {
             Some(said) if said.level >= self.world.level => None,
             Some(said) => Some(format!("runs marigraph {}", said.version)),
-            None => Some("does not answer".to_owned()),
+            None => Some("is unreachable".to_owned()),
         };
         let wrong = |peer: &Dnode| {
             let message = format!(
-                "dnode {} at {} {}: the cluster stays at level {}, and can use what is new when all dnodes know it",
+                "dnode {} at {} {}: the cluster stays at feature level {} until all dnodes report support for a \
+                 higher one",
                 peer.id.0,
                 peer.endpoint,
                 why(peer)?,
@@ -226,11 +227,12 @@ impl Node {
 
 /// Returns the 42501 error for a dnode whose version does not support the cluster's feature level.
 fn too_old(knows: u32, level: u32) -> Error {
-    let version = |level| level::version(level).unwrap_or("of a newer version");
+    let version = |level| level::version(level).unwrap_or("(unknown version)");
     error!(
         InsufficientPrivilege,
-        "this dnode runs marigraph {}, which is too old: it knows level {knows}, and the cluster is at level {level}",
+        "this dnode runs marigraph {}, which is too old: it supports feature level {knows}, but the cluster is at \
+         level {level}",
         version(knows)
     )
-    .with_hint(format!("Install marigraph {} or newer on it", version(level)))
+    .with_hint(format!("Install marigraph {} or newer on this dnode", version(level)))
 }

@@ -91,7 +91,7 @@ impl Service for Node {
     ) -> Result<RowStream> {
         self.check_version(caller)?;
         self.admit(&caller.identity)?;
-        let not_here = || error!(CannotConnectNow, "this dnode does not lead vgroup {}", vgroup.0);
+        let not_here = || error!(CannotConnectNow, "this dnode is not the leader of vgroup {}", vgroup.0);
         let rows = async { self.readable(vgroup, reached).await?.scan_applied(request).await };
         rows.await.map_err(|error| match error {
             NotWritten::Refused(error) => error,
@@ -106,7 +106,7 @@ impl Node {
         let own = self.identity();
         let refused = |why: String| Err(error!(InsufficientPrivilege, "{why}"));
         if own.cluster_id == 0 {
-            return refused("this dnode belongs to no cluster yet".to_owned());
+            return refused("this dnode has not joined a cluster yet".to_owned());
         }
         if caller.cluster_id != own.cluster_id {
             return refused(format!("this dnode does not belong to cluster {:016x}", caller.cluster_id));
@@ -120,7 +120,7 @@ impl Node {
         match catalog.joined.get(&caller.dnode) {
             Some(&GIVEN_UP) => Err(given_up(caller.dnode)),
             Some(uuid) if *uuid != caller.uuid => {
-                refused(format!("dnode {} has come back with another data directory", caller.dnode.0))
+                refused(format!("dnode {} was restarted with a different data directory", caller.dnode.0))
             }
             _ => Ok(()),
         }
@@ -128,26 +128,26 @@ impl Node {
 
     fn may_join(&self, endpoint: &str, token: &str) -> Result<()> {
         if !same(token.as_bytes(), self.settings.join_token.as_bytes()) {
-            return Err(error!(InvalidAuthorizationSpecification, "the join token is not the one of this cluster")
-                .with_hint("Start the new dnode with the join_token that the others have"));
+            return Err(error!(InvalidAuthorizationSpecification, "the join token does not match this cluster's")
+                .with_hint("Start the new dnode with the same join_token as the other dnodes"));
         }
         if self.identity().cluster_id == 0 {
-            return Err(error!(CannotConnectNow, "this dnode belongs to no cluster yet"));
+            return Err(error!(CannotConnectNow, "this dnode has not joined a cluster yet"));
         }
         let catalog = self.catalog();
         if let Some(known) = catalog.dnodes.get(&self.dnode()).filter(|known| known.endpoint != self.settings.endpoint)
         {
             return Err(error!(
                 ObjectNotInPrerequisiteState,
-                "the cluster knows its first dnode as {}", known.endpoint
+                "the first dnode is not running at its registered endpoint {}", known.endpoint
             )
-            .with_hint(format!("Start that dnode with rpc_listen or endpoint {} again", known.endpoint)));
+            .with_hint(format!("Restart that dnode with rpc_listen or endpoint set to {}", known.endpoint)));
         }
         let authorised = catalog.dnodes.values().any(|dnode| dnode.endpoint == endpoint);
         let open = self.settings.self_join || !self.settings.join_token.is_empty();
         if !authorised && !open {
-            return Err(error!(InsufficientPrivilege, "dnode \"{endpoint}\" is not authorised")
-                .with_hint(format!("Run CREATE DNODE '{endpoint}', or give all dnodes one join_token")));
+            return Err(error!(InsufficientPrivilege, "dnode \"{endpoint}\" is not authorised to join the cluster")
+                .with_hint(format!("Run CREATE DNODE '{endpoint}', or set the same join_token on all dnodes")));
         }
         Ok(())
     }
@@ -157,7 +157,9 @@ impl Node {
         let cluster_id = self.identity().cluster_id;
         match self.define(CatalogChange::Join { endpoint, support_vnodes, uuid }).await {
             Ok((Ok(Defined::Dnode(dnode)), _)) => Response::Joined(Identity { cluster_id, dnode, uuid }),
-            Ok((Ok(other), _)) => Response::Failed(Error::internal(format!("joining gave {other:?}")).into()),
+            Ok((Ok(other), _)) => {
+                Response::Failed(Error::internal(format!("unexpected join result: {other:?}")).into())
+            }
             Ok((Err(error), _)) => Response::Failed(error.into()),
             Err(lost) => self.lost(lost),
         }
@@ -177,14 +179,14 @@ impl Node {
         let refused = |why: String| Response::Failed(Error::internal(why).into());
         let answered = if group == VgroupId::MNODE {
             if self.mnode.replica != replica {
-                return refused(format!("the mnode here is replica {}, not {replica}", self.mnode.replica));
+                return refused(format!("the mnode on this dnode is replica {}, not {replica}", self.mnode.replica));
             }
             self.mnode.answer(call).await
         } else {
             match (self.replica(group), self.witness(group)) {
                 (Some(own), _) if own.group.replica == replica => own.group.answer(call).await,
                 (_, Some(own)) if own.group.replica == replica => own.group.answer(call).await,
-                _ => return refused(format!("replica {replica} of {group} is not here")),
+                _ => return refused(format!("replica {replica} of {group} is not open on this dnode")),
             }
         };
         match answered {
@@ -256,7 +258,7 @@ impl Node {
         match lost {
             Lost::NotLeader(leader) => Response::NotLeader(leader.map(|leader| leader.endpoint)),
             Lost::Unknown(why) => {
-                Response::Failed(error!(StatementCompletionUnknown, "the outcome is not known: {why}").into())
+                Response::Failed(error!(StatementCompletionUnknown, "the request's outcome is unknown: {why}").into())
             }
             Lost::Stopped(why) => Response::Failed(error!(CannotConnectNow, "the replica has stopped: {why}").into()),
         }
@@ -273,7 +275,8 @@ pub(super) fn dropped(dnode: DnodeId) -> Error {
 /// Returns the 42501 error for a dnode that reconnects after the metadata was forcibly recovered without it.
 pub(super) fn given_up(dnode: DnodeId) -> Error {
     error!(InsufficientPrivilege, "dnode {} was given up when the metadata were restored", dnode.0).with_hint(
-        "When DROP DNODE n FORCE is done, wipe its data directory, run CREATE DNODE 'host:port', and start it with --first-ep",
+        "When DROP DNODE n FORCE is done, wipe its data directory, run CREATE DNODE 'host:port', and start it with \
+         --first-ep",
     )
 }
 

@@ -32,9 +32,9 @@ pub(super) async fn run(node: Arc<Node>) {
             continue;
         }
         if node.space.is_full() {
-            tracing::error!(why = %node.full(), "the disk is full: rows are refused until there is room");
+            tracing::error!(why = %node.full(), "the disk is full: rejecting writes until space is freed");
         } else {
-            tracing::warn!("there is room on the disk again: rows are welcome");
+            tracing::warn!("disk space is available again: accepting writes");
         }
     }
 }
@@ -64,17 +64,18 @@ impl Node {
             // Leave an eighth of the limit for clients and for future runs.
             Some((open, most)) if open + needed > most - most / 8 => Err(error!(
                 ConfigurationLimitExceeded,
-                "{open} of the {most} files that the process may have open are, and this database needs about {needed}"
+                "open file limit too low for this database: {open} of {most} in use, about {needed} more needed"
             )
-            .with_hint("Raise the limit (ulimit -n, LimitNOFILE) and start the server again, or drop a database.")),
+            .with_hint("Raise the limit (ulimit -n, LimitNOFILE) and restart the server, or drop a database.")),
             _ => Ok(()),
         }
     }
 
     fn full(&self) -> Error {
         let (dnode, free) = (self.dnode().0, self.space.free().unwrap_or(0) >> 20);
-        error!(DiskFull, "the disk of dnode {dnode} is full: {free} MiB are free, which deletes and drops need").with_hint(
-            "DROP or DELETE what is not needed, shorten KEEP, or remove other files: writes go on by themselves then.",
-        )
+        error!(DiskFull, "the disk of dnode {dnode} is full: the last {free} MiB are reserved for deletes and drops")
+            .with_hint(
+                "DROP or DELETE unneeded data, shorten KEEP, or remove other files. Writes resume automatically.",
+            )
     }
 }

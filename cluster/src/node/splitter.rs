@@ -40,10 +40,10 @@ pub(super) const BEGIN: Position = Position { term: 0, node: 0, index: 1 };
 /// The extension of the temporary copy of a vnode from which a new vnode is built.
 pub(super) const COPY: &str = "copy";
 
-/// The number of memtable rows that may be left to flush while writers wait.
+/// The number of memtable rows above which a vnode is flushed before a split pauses writes. This keeps the pause short.
 const ROWS_LEFT_MAX: u64 = 10_000;
 
-/// A split is aborted after it has blocked writers for this multiple of `leader_wait_ms`.
+/// The maximum time that a split may block writers before it is aborted, as a multiple of `leader_wait_ms`.
 const FROZEN_MAX: u32 = 3;
 
 /// The maximum time that a split waits for the WAL archive to catch up. After a timeout, the archive has a gap.
@@ -60,7 +60,7 @@ impl Node {
         }
         let patience = Duration::from_millis(self.settings.leader_wait_ms);
         if replica.group.is_leader() && replica.waited_for(transaction) > patience * FROZEN_MAX {
-            tracing::warn!(%vgroup, transaction, ready = ?split.ready, "a split takes too long and is given up");
+            tracing::warn!(%vgroup, transaction, ready = ?split.ready, "aborting a vgroup split that timed out");
             return plane.define(CatalogChange::KillTransaction(transaction)).await.map(drop).map_err(io::Error::other);
         }
         if !split.ready.contains(&replica.group.replica) {
@@ -77,7 +77,7 @@ impl Node {
         if done && replica.group.is_leader() {
             self.cut_before_leaving(vgroup, ARCHIVE_MAX).await;
             replica.begin_epoch(own, own.epoch + EPOCHS, self.deadline()).await?;
-            tracing::info!(%vgroup, transaction, "split");
+            tracing::info!(%vgroup, transaction, "completing a vgroup split");
             plane.define(CatalogChange::MoveDone { vgroup, transaction }).await.map_err(io::Error::other)?;
         }
         Ok(())
@@ -95,7 +95,7 @@ impl Node {
         near.insert(replica.group.replica);
         if replica.group.is_leader() && are_ready(catalog, own.id, &near) {
             self.cut_before_leaving(own.id, ARCHIVE_MAX).await;
-            tracing::info!(vgroup = %own.id, "splitting: writes wait");
+            tracing::info!(vgroup = %own.id, "pausing writes to split a vgroup");
             replica.begin_epoch(own, own.epoch + 1, self.deadline()).await?;
         }
         Ok(())
@@ -164,7 +164,7 @@ impl Node {
                 && !open(&id)
                 && let Err(error) = self.erase(id).await
             {
-                tracing::warn!(vgroup = %id, %error, "what is left of a split goes at the next start");
+                tracing::warn!(vgroup = %id, %error, "could not delete an unused vnode; will retry at startup");
             }
         }
     }

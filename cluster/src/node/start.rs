@@ -51,7 +51,7 @@ impl Boot {
     fn enter(files: &Arc<dyn LogFiles>, boot_id: &str, dnode: DnodeId) -> Result<Self, StartError> {
         let marks = boot::Boot::open(files.clone(), boot_id)?;
         if !marks.clean {
-            tracing::info!(same_machine_boot = marks.same_machine_boot, "the last run did not end in order");
+            tracing::info!(same_machine_boot = marks.same_machine_boot, "the dnode was not shut down cleanly");
         }
         Ok(Self { dnode, marks: Mutex::new(marks) })
     }
@@ -90,23 +90,22 @@ impl From<Halt> for StartError {
             Halt::Newer { .. } => Self::NewerFormat(halt.to_string()),
             Halt::Corrupt { .. } => Self::Damaged(halt.to_string()),
             Halt::Disk { place, error } => {
-                Self::Io { what: format!("the disk failed at {place}"), source: io::Error::new(error.kind(), error) }
+                Self::Io { what: format!("disk I/O failed at {place}"), source: io::Error::new(error.kind(), error) }
             }
-            Halt::Closed => Self::Io { what: "open the data directory".to_owned(), source: halt.into() },
+            Halt::Closed => Self::Io { what: "could not open the data directory".to_owned(), source: halt.into() },
         }
     }
 }
 
-/// Returns a function that converts an I/O error into a [`StartError`]. Its message starts with `what`, followed by
-/// `path`.
+/// Returns a function that converts an I/O error into a [`StartError`] with the message "could not `what` `path`".
 pub(super) fn failed(what: &str, path: &Path) -> impl FnOnce(io::Error) -> StartError {
-    let what = format!("{what} {}", path.display());
+    let what = format!("could not {what} {}", path.display());
     move |source| StartError::Io { what, source }
 }
 
 /// Creates the data directory if needed, and locks it against other processes.
 pub(super) fn lock(directory: &Path) -> Result<File, StartError> {
-    std::fs::create_dir_all(directory).map_err(failed("make", directory))?;
+    std::fs::create_dir_all(directory).map_err(failed("create", directory))?;
     let path = directory.join("lock");
     let options = File::options().create(true).truncate(false).write(true).open(&path);
     let file = options.map_err(failed("open", &path))?;
@@ -120,7 +119,7 @@ pub(super) fn lock(directory: &Path) -> Result<File, StartError> {
 fn check(settings: &Settings) -> Result<(), StartError> {
     let wrong = |what: &str| Err(StartError::Setting(what.to_owned()));
     if settings.heartbeat_ms == 0 || settings.heartbeat_ms * 2 > settings.election_min_ms {
-        return wrong("election_min_ms must be at least twice heartbeat_ms, and heartbeat_ms not 0");
+        return wrong("election_min_ms must be at least twice heartbeat_ms, and heartbeat_ms must not be 0");
     }
     if settings.election_min_ms >= settings.election_max_ms {
         return wrong("election_max_ms must be greater than election_min_ms");
@@ -139,13 +138,13 @@ pub(super) fn open_wal(
 ) -> Result<(Wal, Recovery), StartError> {
     let (wal, recovery) = disk.log(files, settings)?;
     if let Some((segment, range)) = &recovery.torn {
-        tracing::info!(segment, ?range, "cut an unsynced, torn end off the log");
+        tracing::info!(segment, ?range, "truncated an incomplete, unsynced write at the end of the WAL");
     }
     for (group, found) in &recovery.groups {
         if let GroupRecovery::Damaged { place } = found {
-            tracing::error!(%group, place, "the log of this group is damaged");
+            tracing::error!(%group, place, "the WAL of a Raft group is damaged");
             if *group == VgroupId::MNODE {
-                return Err(StartError::Damaged(format!("the log of the metadata is damaged: {place}")));
+                return Err(StartError::Damaged(format!("the WAL of the mnode group is damaged: {place}")));
             }
         }
     }
@@ -159,14 +158,14 @@ pub(super) async fn start(world: World, settings: Settings, waiting: Waiting) ->
     let directory = settings.data_dir.clone();
     let lock = lock(&directory)?;
     let space = world.disk.space(&directory);
-    let marks = world.disk.files(&directory.join("boot")).map_err(failed("make", &directory.join("boot")))?;
+    let marks = world.disk.files(&directory.join("boot")).map_err(failed("create", &directory.join("boot")))?;
     let takeover = super::recovery::remote::takeover::due((&world, &settings, &recovery), &marks).await?;
     let caller = Caller { knows: world.level, ..Caller::default() };
     world.network.introduce(caller);
     let identity = super::join::identity(&world, &settings, &marks, &waiting).await?;
     world.network.introduce(Caller { identity, ..caller });
     let boot = Boot::enter(&marks, &world.disk.boot_id()?, identity.dnode)?;
-    let wal_files = world.disk.files(&directory.join("wal")).map_err(failed("make", &directory.join("wal")))?;
+    let wal_files = world.disk.files(&directory.join("wal")).map_err(failed("create", &directory.join("wal")))?;
     let wal_files = Arc::new(Patient::new(wal_files, Arc::clone(&space)));
     let same_boot = boot.marks.lock().same_machine_boot;
     let (disk, log) = (world.disk.clone(), WalSettings { same_boot, ..WalSettings::within(settings.log_bytes) });
@@ -231,10 +230,11 @@ pub(super) fn check_level(world: &World, of: u32) -> Result<(), StartError> {
         return Ok(());
     }
     Err(StartError::NewerFormat(format!(
-        "the data is of a cluster at level {}, this version of marigraph knows up to {}: install {} or newer",
+        "the cluster's data is at feature level {}, but this version of marigraph supports only up to level {}: \
+         install {} or newer",
         of,
         world.level,
-        level::version(of).unwrap_or("the one that the other dnodes run")
+        level::version(of).unwrap_or("the version that the other dnodes run")
     )))
 }
 
@@ -252,13 +252,13 @@ async fn open_mnode(
     dnode: DnodeId,
 ) -> Result<(Arc<Group>, mnode::Machine), StartError> {
     let directory = settings.data_dir.join("mnode");
-    let files = world.disk.files(&directory).map_err(failed("make", &directory))?;
+    let files = world.disk.files(&directory).map_err(failed("create", &directory))?;
     let own = Member { dnode, endpoint: settings.endpoint.clone() };
     let stored = mnode::Machine::open(files.clone(), None)?.catalog();
     let is_copy = super::original::is_copy(&settings.data_dir);
     super::alone::take_endpoint(&stored, files.clone(), wal, own, is_copy)
         .await
-        .map_err(failed("change", &directory))?;
+        .map_err(failed("update the endpoint in", &directory))?;
     let replica = mnode_replica(dnode);
     let store = LogStore::open(wal, VgroupId::MNODE, FsyncPolicy::Always)?;
     let machine = mnode::Machine::open(files, Some(&store.log().state()))?;
@@ -309,7 +309,7 @@ impl Node {
 
     /// Initializes the mnode group with this dnode as its only member, unless the group already exists.
     async fn initialize(&self) -> Result<(), StartError> {
-        let failed = |source| StartError::Io { what: "start the mnode group".to_owned(), source };
+        let failed = |source| StartError::Io { what: "could not start the mnode group".to_owned(), source };
         let own = Member { dnode: FOUNDER, endpoint: self.settings.endpoint.clone() };
         self.mnode.initialize(BTreeMap::from([(mnode_replica(FOUNDER), own)])).await.map_err(failed)
     }
@@ -370,7 +370,7 @@ impl Node {
             for peer in self.mnode.others() {
                 let Some(error) = self.refusal_of(&peer).await else { continue };
                 if error.state() == SqlState::InsufficientPrivilege {
-                    let why = format!("{} refuses this dnode: {}", peer.endpoint, explained(&error));
+                    let why = format!("{} rejected this dnode: {}", peer.endpoint, explained(&error));
                     return StartError::NotJoined(why);
                 }
             }
@@ -415,7 +415,8 @@ impl Node {
         let own = catalog.dnodes.get(&identity.dnode).filter(|own| own.endpoint != self.settings.endpoint);
         if let Some(own) = own.filter(|_| catalog.dnodes.len() > 1) {
             return Err(StartError::Setting(format!(
-                "the other dnodes know this one as {}, and it was started as {}: set endpoint or rpc_listen as before",
+                "this dnode is registered in the cluster as {}, but was started as {}: set endpoint or rpc_listen \
+                 to the previous value",
                 own.endpoint, self.settings.endpoint
             )));
         }
@@ -424,7 +425,10 @@ impl Node {
             return Ok(());
         }
         if identity.cluster_id != 0 {
-            let why = format!("the data is of cluster {cluster_id:016x}, the identity of {:016x}", identity.cluster_id);
+            let why = format!(
+                "the data belongs to cluster {cluster_id:016x}, but the identity file names cluster {:016x}",
+                identity.cluster_id
+            );
             return Err(StartError::Damaged(why));
         }
         identity.cluster_id = cluster_id;
@@ -488,7 +492,7 @@ impl Node {
                 *self.uids.write() = Arc::new(Uids::new(writer));
                 Ok(())
             }
-            other => Err(StartError::Damaged(format!("the catalog gave {other:?} for a writer"))),
+            other => Err(StartError::Damaged(format!("unexpected result of allocating a writer id: {other:?}"))),
         }
     }
 

@@ -35,7 +35,7 @@ impl Waiting {
     /// Records that startup is no longer waiting.
     pub(super) fn over(&self) {
         if self.0.lock().take().is_some() {
-            tracing::info!("the start goes on");
+            tracing::info!("continuing startup");
         }
     }
 }

@@ -72,7 +72,7 @@ impl Node {
             self.witnesses.write().remove(&vgroup);
             own.group.stop().await;
             if !wanted && let Err(error) = self.erase_witness(vgroup).await {
-                tracing::warn!(%vgroup, %error, "what is left of a witness goes at the next start");
+                tracing::warn!(%vgroup, %error, "could not delete a removed witness; will retry at startup");
             }
         }
         let wanted = catalog.vgroups.keys().filter_map(|id| Some((*id, self.wanted_witness(catalog, *id)?)));
@@ -88,7 +88,7 @@ impl Node {
                 Err(error) => {
                     let known = self.broken.lock().insert(log_of(vgroup), Fault::from(&error));
                     if known.is_none() {
-                        tracing::error!(%vgroup, %error, "a witness cannot be opened");
+                        tracing::error!(%vgroup, %error, "could not open a witness");
                     }
                 }
             }
@@ -167,7 +167,7 @@ impl Node {
             if (unstored >= ENTRIES || (unstored > 0 && pins))
                 && let Err(error) = own.group.flushed().await
             {
-                tracing::warn!(%vgroup, %error, "the log of a witness is not purged");
+                tracing::warn!(%vgroup, %error, "could not purge the WAL of a witness");
             }
             let accepted = self.accepts_loss(vgroup);
             own.group.end_doubt(&self.world.network, || self.carriers(vgroup), accepted).await;

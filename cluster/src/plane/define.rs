@@ -84,7 +84,7 @@ impl Plane {
                         Ok(Response::Defined(Ok((defined, index)))) => {
                             let left = deadline.saturating_duration_since(Instant::now());
                             if !self.node.mnode().applied(index, left).await {
-                                return Err(unknown("This dnode does not follow the mnode group"));
+                                return Err(unknown("This dnode timed out waiting for the updated catalog"));
                             }
                             return Ok(defined);
                         }
@@ -92,7 +92,9 @@ impl Plane {
                         Ok(Response::Failed(refusal)) if refusal.moves_on() || refusal.disowns() => {}
                         Ok(Response::Failed(refusal)) => return Err(refusal.into()),
                         Ok(Response::NotLeader(_)) => {}
-                        Ok(other) => return Err(unknown(&format!("{} answered {other:?}", leader.endpoint))),
+                        Ok(other) => {
+                            return Err(unknown(&format!("unexpected response from {}: {other:?}", leader.endpoint)));
+                        }
                         Err(unreachable) if unreachable.sent => return Err(unknown(&unreachable.to_string())),
                         Err(_) => {}
                     }
@@ -133,8 +135,8 @@ impl Plane {
             Ok(_) => Ok(()),
             Err(error) => {
                 if let Err(kept) = self.define_one(CatalogChange::DropRelation { suid }).await {
-                    tracing::warn!(table = name, %kept, "a table that could not be made could not be undone");
-                    return Err(unknown(&format!("{error}; removing the table again failed too: {kept}")));
+                    tracing::warn!(table = name, error = %kept, "could not roll back a failed CREATE TABLE");
+                    return Err(unknown(&format!("{error}; dropping the incomplete table also failed: {kept}")));
                 }
                 Err(error)
             }
@@ -151,7 +153,7 @@ impl Plane {
             Err(error) => Err(error),
         };
         if let Err(error) = dropped {
-            tracing::warn!(%suid, %error, "the rows of a dropped table are still there");
+            tracing::warn!(%suid, %error, "could not delete the rows of a dropped table yet");
         }
     }
 
@@ -183,9 +185,9 @@ impl Plane {
 }
 
 fn unknown(why: &str) -> Error {
-    error!(StatementCompletionUnknown, "it is not known whether the definition took place")
+    error!(StatementCompletionUnknown, "it is not known whether the catalog change was applied")
         .with_detail(why.to_owned())
-        .with_hint("Look at the catalog before trying again")
+        .with_hint("Check whether the statement took effect before retrying it")
 }
 
 /// Encodes a catalog change as an entry for the mnode group's log.
@@ -197,6 +199,6 @@ pub(crate) fn proposal(change: CatalogChange, stamp_ms: i64) -> bytes::Bytes {
 pub(crate) fn defined(answer: Answer) -> Result<Defined> {
     match answer {
         Answer::Defined(defined) => defined.map_err(Error::from),
-        other => Err(Error::internal(format!("the mnode group answered {other:?}"))),
+        other => Err(Error::internal(format!("unexpected response from the mnode group: {other:?}"))),
     }
 }

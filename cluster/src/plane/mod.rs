@@ -86,22 +86,25 @@ impl Plane {
         let what = if group == VgroupId::MNODE { "the mnode group".to_owned() } else { format!("vgroup {}", group.0) };
         let list = |dnodes: &[Member]| dnodes.iter().map(Member::to_string).collect::<Vec<_>>().join(", ");
         let (absent, in_doubt) = self.node.absent(&dnodes, group).await;
-        let verb = if absent.len() == 1 { "does" } else { "do" };
+        let verb = if absent.len() == 1 { "is" } else { "are" };
         let why = match absent.is_empty() {
             true => String::new(),
-            false => format!(": {} {verb} not answer", list(&absent)),
+            false => format!(": {} {verb} unreachable", list(&absent)),
         };
         let error = match in_doubt && !absent.is_empty() {
-            true => error!(CannotConnectNow, "after a loss of power {what} waits for all its replicas{why}"),
+            true => error!(CannotConnectNow, "{what} is waiting for all its replicas after a power failure{why}"),
             false => error!(CannotConnectNow, "{what} has no leader right now{why}"),
         };
         let hint = match group {
             _ if !in_doubt && absent.len() * 2 < dnodes.len() => {
-                "Try again; if it stays, see SHOW DNODES for a dnode that is offline".to_owned()
+                "Retry. If the error persists, check SHOW DNODES for offline dnodes".to_owned()
             }
-            VgroupId::MNODE => "Start them; if they never come back, see `marigraph restore --help`".to_owned(),
+            VgroupId::MNODE => {
+                "Start the unreachable dnodes. If they are permanently lost, see `marigraph restore --help`".to_owned()
+            }
             _ => format!(
-                "Start them; if they never come back, RESTORE VGROUP {} ACCEPT DATA LOSS goes on with what is left",
+                "Start the unreachable dnodes. If they are permanently lost, run RESTORE VGROUP {} ACCEPT DATA \
+                 LOSS to continue without them",
                 group.0
             ),
         };
@@ -146,7 +149,7 @@ impl Plane {
             biased;
             answer = asked => answer,
             () = replaced => {
-                let why = "another dnode leads now".to_owned();
+                let why = "another dnode has become the leader".to_owned();
                 Err(Unreachable { endpoint: member.endpoint.clone(), why, sent: true })
             }
         }
@@ -222,8 +225,8 @@ impl Plane {
         let dnodes: std::collections::BTreeSet<_> =
             running.iter().filter(|part| part.id == id).map(|part| part.dnode).collect();
         if dnodes.is_empty() {
-            return Err(error!(UndefinedObject, "compact {id} does not exist")
-                .with_hint("SHOW COMPACTS lists those that are under way"));
+            return Err(error!(UndefinedObject, "compaction {id} does not exist")
+                .with_hint("SHOW COMPACTS lists the running compactions"));
         }
         self.node.kill_compact(id, &dnodes).await.map(|()| Reply::Done)
     }

@@ -28,8 +28,8 @@ use super::Plane;
 use crate::Node;
 use crate::peers::{FoundTable, Mark, Reached, Request, Response};
 
-/// A read index older than this is refreshed in the background of the next read, whatever staleness that allows. The
-/// refresh also shows which replicas are keeping up.
+/// The age at which a cached read index is refreshed in the background by the next read, even if that read allows more
+/// staleness. The refresh also shows which replicas are keeping up.
 const RENEW_AFTER: Duration = Duration::from_secs(1);
 
 /// The number of read indexes kept per vgroup. The oldest acceptable one is used, because a replica has most likely
@@ -116,7 +116,7 @@ impl Plane {
         let asked = Moment::now(&self.node);
         let mark = match self.ask(vgroup, &Request::Mark(vgroup), self.deadline()).await? {
             Response::Mark(mark) => mark,
-            other => return Err(Error::internal(format!("a question for a mark was answered {other:?}"))),
+            other => return Err(Error::internal(format!("unexpected response to a read index request: {other:?}"))),
         };
         let catalog = self.node.catalog();
         let mut said = self.node.read_marks.said.lock();
@@ -153,8 +153,8 @@ impl Near {
         Ok(places.into_iter().map(|place| (place, Reached { replica: place.id, index: mark.index })).collect())
     }
 
-    /// Returns a read index that is recent enough. One that is requested now always is, however long that takes,
-    /// because the read started earlier.
+    /// Returns a cached read index within the staleness limit, or requests one from the leader. A requested index is
+    /// valid however long the response takes, because it covers all writes from before this read.
     async fn mark(&self, vgroup: VgroupId) -> Result<Mark> {
         let node = &self.plane.node;
         let now = Moment::now(node);
@@ -167,7 +167,7 @@ impl Near {
             let plane = Plane { node: node.clone() };
             tokio::spawn(async move {
                 if let Err(error) = plane.new_mark(vgroup).await {
-                    tracing::debug!(%vgroup, %error, "near replicas are read until the last mark is too old");
+                    tracing::debug!(%vgroup, %error, "could not refresh the read index for follower reads");
                 }
                 plane.node.read_marks.change(vgroup, |said| said.renewing = false);
             });
@@ -283,7 +283,7 @@ mod tests {
             said.add(at(second, second as i64), Mark { index, replicas: vec![index] });
         }
         let index = |now| said.mark(now, Duration::from_secs(5)).map(|mark| (mark.index, mark.replicas));
-        assert_eq!(index(at(5, 5)), Some((10, vec![13])), "the oldest index, and the newest word of who keeps up");
+        assert_eq!(index(at(5, 5)), Some((10, vec![13])), "the oldest index with the newest list of replicas");
         assert_eq!(index(at(6, 6)), Some((13, vec![13])));
         assert_eq!(index(at(9, 9)), None);
         assert_eq!(index(at(4, 3600)), None, "the machine was suspended");

@@ -91,7 +91,7 @@ impl Plane {
             let request = Request::Lookup { vgroup, names: names.clone() };
             return match self.ask(vgroup, &request, deadline).await? {
                 Response::Found(found) => Ok(found),
-                other => Err(Error::internal(format!("a lookup was answered {other:?}"))),
+                other => Err(Error::internal(format!("unexpected response to a table lookup: {other:?}"))),
             };
         }
     }

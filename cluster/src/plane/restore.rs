@@ -22,7 +22,7 @@ const ANSWER_MAX: Duration = Duration::from_secs(2);
 
 /// Returns the 55000 error that explains why a vgroup cannot be restored.
 fn refused(id: VgroupId, why: &str, hint: String) -> model::Error {
-    error!(ObjectNotInPrerequisiteState, "vgroup {} is not restored: {why}", id.0).with_hint(hint)
+    error!(ObjectNotInPrerequisiteState, "cannot restore vgroup {}: {why}", id.0).with_hint(hint)
 }
 
 impl Plane {
@@ -33,8 +33,8 @@ impl Plane {
         let Some(own) = catalog.vgroups.get(&id) else { return self.define_one(CatalogChange::AcceptLoss(id)).await };
         let replicas = all(&catalog, own);
         if let Some(leader) = self.proven_leader(&catalog, id, &replicas).await {
-            let why = format!("{} leads it, and a majority follows", named(&catalog, leader));
-            return Err(refused(id, &why, "Nothing is missing that could be given up".to_owned()));
+            let why = format!("it has a quorum and a leader, {}", named(&catalog, leader));
+            return Err(refused(id, &why, "The vgroup is available and needs no recovery".to_owned()));
         }
         let dnodes: Vec<Member> = replicas.iter().filter_map(|place| member(&catalog, place)).map(|of| of.1).collect();
         let absent: BTreeSet<DnodeId> = self.node.absent(&dnodes, id).await.0.into_iter().map(|of| of.dnode).collect();
@@ -43,12 +43,8 @@ impl Plane {
         };
         // Waiting a few seconds costs nothing here, and a dnode that is only hanging may be back by then.
         if let Some(early) = absent.iter().find(|dnode| !catalog.work.silent.contains_key(dnode)) {
-            let why = format!("{} has been silent for a moment only", named(&catalog, *early));
-            return Err(refused(
-                id,
-                &why,
-                "Run the statement again when SHOW ALERTS says that it is offline".to_owned(),
-            ));
+            let why = format!("{} has only just become unreachable", named(&catalog, *early));
+            return Err(refused(id, &why, "Retry when SHOW ALERTS reports the dnode as offline".to_owned()));
         }
         let replica = self.richest(&catalog, own, &replicas, &absent).await?;
         self.raise_level(&catalog).await?;
@@ -86,16 +82,17 @@ impl Plane {
         for (replica, end) in left.iter().zip(ends) {
             let Some(end) = end else {
                 let dnode = named(catalog, replica.dnode);
-                let hint = "See SHOW VNODES and the log of that dnode; stop it if its replica is to be given up too";
-                return Err(refused(own.id, &format!("{dnode} does not say what it has"), hint.to_owned()));
+                let hint = "Check SHOW VNODES and that dnode's log. To continue without its replica, stop the dnode";
+                return Err(refused(own.id, &format!("{dnode} did not report its log position"), hint.to_owned()));
             };
             // A replica that was still being created has an empty log.
             best = best.max(end.map(|end| (end, replica.id)));
         }
         best.map(|(_, replica)| replica).ok_or_else(|| {
             let database = catalog.database_by_id(own.database).map_or("", |database| database.name.as_str());
-            let why = format!("no replica is left: {} had all", all_named(catalog, absent.iter().copied()));
-            let hint = format!("If they never come back, only DROP DATABASE \"{database}\" gives the vgroup up");
+            let why = format!("no replica is reachable: all were on {}", all_named(catalog, absent.iter().copied()));
+            let hint =
+                format!("If those dnodes are permanently lost, remove the vgroup with DROP DATABASE \"{database}\"");
             refused(own.id, &why, hint)
         })
     }

@@ -80,7 +80,7 @@ fn change(step: Step) -> Result<Change> {
             keys,
         },
         Operation::Heard(_) | Operation::Arrived(_) | Operation::Pair(_) => {
-            fail!(InternalError, "no session writes {operation:?}")
+            fail!(InternalError, "unexpected operation in a client write: {operation:?}")
         }
     })
 }
@@ -187,7 +187,7 @@ impl Shares<'_> {
         let covered =
             if rows.ordinals.is_empty() { rows.tables.len() == 1 } else { rows.ordinals.len() == rows.rows() };
         if !covered {
-            return Err(model::Error::internal("a batch of rows does not say which table each row goes to"));
+            return Err(model::Error::internal("a row batch does not specify a table for every row"));
         }
         let single = self.single(rows.suid);
         let mut vgroups = Vec::with_capacity(rows.tables.len());
@@ -233,14 +233,14 @@ impl Shares<'_> {
 
     fn delete_keys(&mut self, suid: Suid, ordinals: &[u32], names: &[String], keys: &[i64]) -> Result<()> {
         if ordinals.len() != keys.len() {
-            return Err(model::Error::internal("a delete does not say which table each row is in"));
+            return Err(model::Error::internal("a delete does not specify a table for every row"));
         }
         let mut cut: BTreeMap<VgroupId, (Vec<Sid>, Vec<i64>)> = BTreeMap::new();
         let vgroups: Vec<VgroupId> = names.iter().map(|name| self.vgroup(name)).collect();
         for (ordinal, key) in ordinals.iter().zip(keys) {
             let vgroup = vgroups.get(*ordinal as usize).copied();
             let vgroup =
-                vgroup.ok_or_else(|| model::Error::internal("a delete names a table that it does not list"))?;
+                vgroup.ok_or_else(|| model::Error::internal("a delete has a table index that is out of range"))?;
             let (sids, own) = cut.entry(vgroup).or_default();
             sids.push(Sid(*ordinal));
             own.push(*key);
@@ -259,7 +259,7 @@ impl Shares<'_> {
 /// Splits rows by vgroup, in ascending order of vgroup. `vgroups[i]` is the vgroup of `rows.tables[i]`. All resulting
 /// batches share the columns, so each comes with the positions of its own rows.
 fn cut_rows(rows: RowBatch, vgroups: &[VgroupId]) -> Result<Vec<(VgroupId, RowBatch, Vec<u32>)>> {
-    let count = u32::try_from(rows.rows()).map_err(|_| model::Error::internal("a batch has more than 4 G rows"))?;
+    let count = u32::try_from(rows.rows()).map_err(|_| model::Error::internal("a batch has 2^32 or more rows"))?;
     let mut all = vgroups.to_vec();
     all.sort_unstable();
     all.dedup();
@@ -332,9 +332,9 @@ mod tests {
         let mut all = Vec::new();
         for (vgroup, steps) in shares.steps {
             let here = rows(&cut(steps.clone(), 1 << 20));
-            assert_eq!(rows(&cut(steps.clone(), 700)), here, "in parts");
+            assert_eq!(rows(&cut(steps.clone(), 700)), here, "split into entries");
             let part = Part { stamp: Stamp::default(), database: model::DatabaseId(3), epoch: 4, steps };
-            assert_eq!(rows(&[Part::decode(&part.encode()).expect("decodes").steps]), here, "on its way");
+            assert_eq!(rows(&[Part::decode(&part.encode()).expect("decodes").steps]), here, "after encoding");
             assert!(here.iter().all(|(name, ..)| vgroups[name[1..].parse::<usize>().expect("t…")] == vgroup));
             all.extend(here);
         }

@@ -22,8 +22,8 @@ use crate::vgroup::Replica;
 use crate::vgroup::part::{PART_BYTES_MAX, Part, Step, bytes_of, cut};
 use crate::vgroup::replica::{NotWritten, applied};
 
-/// The number of retries for an entry batch whose table lookup was stale. Each retry takes another concurrent drop of a
-/// table.
+/// The maximum number of retries for an entry batch whose table lookup was stale. A retry fails again only if another
+/// table is dropped concurrently.
 const STALE_MAX: usize = 8;
 
 /// The maximum time that a write waits for a vgroup split to finish.
@@ -138,8 +138,8 @@ impl Plane {
                 Err(error) if done == 0 && of == 1 => return Err(error),
                 Err(error) => {
                     let message = format!(
-                        "The write was larger than one log entry: \
-                         {done} of {of} parts were applied ({} rows) before this",
+                        "The write was larger than one log entry: {done} of {of} parts were applied ({} rows) \
+                         before this error",
                         total.written
                     );
                     return Err(if error.fields().detail.is_some() { error } else { error.with_detail(message) });
@@ -149,7 +149,7 @@ impl Plane {
         Ok(total)
     }
 
-    /// Returns a stamp with the next writer id and sequence number. The leader adds the timestamp.
+    /// Returns a stamp with this process's writer id and its next sequence number. The leader adds the timestamp.
     fn stamp(&self) -> Stamp {
         let (writer, seq) = self.node.next_seq();
         Stamp { hlc: 0, origin: 0, writer, seq }
@@ -199,7 +199,7 @@ impl Plane {
             if self.present(vgroup).is_err() {
                 return match doubt {
                     None if !part.steps.is_empty() => self.redirect(own, part).await,
-                    why => self.recall(own, part, why.as_deref().unwrap_or("it was split")).await,
+                    why => self.recall(own, part, why.as_deref().unwrap_or("The vgroup was split")).await,
                 };
             }
             if Instant::now() > deadline || self.running().is_err() {
@@ -236,8 +236,8 @@ impl Plane {
             }
             self.running()?;
             if Instant::now() > deadline {
-                return Err(error!(CannotConnectNow, "vgroup {} is being split and takes no rows", vgroup.0)
-                    .with_hint("SHOW TRANSACTIONS tells how far that is; KILL TRANSACTION undoes it"));
+                return Err(error!(CannotConnectNow, "timed out writing to vgroup {}, which is being split", vgroup.0)
+                    .with_hint("Check the split with SHOW TRANSACTIONS, or cancel it with KILL TRANSACTION"));
             }
             tokio::time::sleep(LOOK_AGAIN).await;
         }
@@ -275,7 +275,7 @@ impl Plane {
             // The dnode is shutting down or still starting, so another one will become the leader.
             Ok(Response::Failed(refusal)) if refusal.moves_on() || refusal.disowns() => Attempt::NotLed,
             Ok(Response::Failed(refusal)) => Attempt::Refused(refusal.into()),
-            Ok(other) => Attempt::Unknown(format!("{} answered {other:?}", member.endpoint)),
+            Ok(other) => Attempt::Unknown(format!("unexpected response from {}: {other:?}", member.endpoint)),
             Err(unreachable) if unreachable.sent => Attempt::Unknown(unreachable.to_string()),
             Err(_) => Attempt::NotLed,
         }
@@ -307,16 +307,16 @@ fn add(total: &mut Effect, effect: Effect) {
 fn unknown(vgroup: VgroupId, why: &str) -> Error {
     error!(StatementCompletionUnknown, "it is not known whether vgroup {} applied the write", vgroup.0)
         .with_detail(why.to_owned())
-        .with_hint("Read back what was written, or write it again: rows with the same key replace each other")
+        .with_hint("Check whether the rows were written, or retry the write: rows with the same key replace each other")
 }
 
 fn rejected(vgroup: VgroupId, rejection: Rejection) -> Error {
     match rejection {
-        Rejection::Stale => error!(UndefinedTable, "a table of the write was dropped while it was under way"),
+        Rejection::Stale => error!(UndefinedTable, "a target table was dropped during the write"),
         Rejection::WrongVgroup => gone(vgroup),
         Rejection::TableExists(name) => error!(DuplicateTable, "table \"{name}\" already exists"),
         Rejection::OtherRelation(name) => error!(DuplicateTable, "table \"{name}\" exists in another super table"),
         Rejection::NoTable(name) => error!(UndefinedTable, "table \"{name}\" does not exist"),
-        Rejection::Forgotten => unknown(vgroup, "The write is so old that its outcome was forgotten"),
+        Rejection::Forgotten => unknown(vgroup, "The write is too old: its outcome is no longer recorded"),
     }
 }

@@ -90,7 +90,7 @@ async fn a_start_with_the_clock_ahead_erases_nothing() {
     assert_eq!(read(&*node.plane(), &meters).await.len(), 100);
     until("an alert is raised", async || !node.alerts.all().is_empty()).await;
     let message = node.alerts.all().remove(0).message;
-    assert!(message.starts_with("the clock of dnode 1 is 30 days ahead of the time that it had"), "{message}");
+    assert!(message.starts_with("the clock of dnode 1 is 30 days ahead of the expected time"), "{message}");
     stop(node).await;
 
     // The clock has now run without jumps for long enough.

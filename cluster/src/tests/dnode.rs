@@ -416,7 +416,7 @@ async fn a_write_that_nobody_knows_of_is_40003_and_the_next_ones_are_refused() {
     assert_eq!(lost.state(), SqlState::StatementCompletionUnknown);
     let refused = write(&*plane, database, rows(&meters, &["a"], 6, 3)).await.expect_err("the replica has stopped");
     assert_eq!(refused.state(), SqlState::CannotConnectNow);
-    assert!(node.failed().await.starts_with("the log has failed"));
+    assert!(node.failed().await.starts_with("the WAL has failed"));
     drop(plane);
     node.abandon().await;
     drop(node);

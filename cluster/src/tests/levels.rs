@@ -69,7 +69,7 @@ async fn the_level_rises_when_the_last_dnode_is_new_and_older_ones_are_refused_t
         loop {
             match &one.alerts.all()[..] {
                 // The other dnode's version is unknown until it has been polled.
-                [alert] if !alert.message.contains("does not answer") => return alert.message.clone(),
+                [alert] if !alert.message.contains("is unreachable") => return alert.message.clone(),
                 _ => tokio::time::sleep(Duration::from_millis(5)).await,
             }
         }

@@ -87,7 +87,7 @@ async fn a_vgroup_that_has_lost_its_majority_goes_on_with_what_is_left_when_told
     let way_out = format!("RESTORE VGROUP {} ACCEPT DATA LOSS", vgroup.0);
     assert!(refused.fields().hint.as_ref().is_some_and(|hint| hint.contains(&way_out)), "{refused:?}");
     let unread = cluster.plane(1).lookup(database, &["a".to_owned()]).await.expect_err("nobody leads");
-    assert!(unread.to_string().contains("dnode 3 (d3:6030), dnode 4 (d4:6030) do not answer"), "{unread}");
+    assert!(unread.to_string().contains("dnode 3 (d3:6030), dnode 4 (d4:6030) are unreachable"), "{unread}");
     assert!(unread.fields().hint.as_ref().is_some_and(|hint| hint.contains(&way_out)), "{unread:?}");
 
     assert_eq!(cluster.define(1, accept()).await.expect("accepted"), Defined::Done);
@@ -98,7 +98,7 @@ async fn a_vgroup_that_has_lost_its_majority_goes_on_with_what_is_left_when_told
     // The other surviving dnode gets a new replica.
     cluster.comes(0, "two copies", |catalog| catalog.vgroups[&vgroup].vnodes().count() == 2).await;
     let twice = cluster.define(1, accept()).await.expect_err("it is led");
-    assert!(twice.to_string().contains("leads it"), "{twice}");
+    assert!(twice.to_string().contains("has a quorum and a leader"), "{twice}");
 
     // One dnode returns. Its old replica is ignored and then removed.
     network.heal(&away[0]);
@@ -146,7 +146,7 @@ async fn metadata_that_have_lost_their_majority_go_on_with_what_is_left_when_tol
         }
     };
     let why = timeout(PATIENCE, noticed).await.expect("noticed");
-    assert!(why.contains("dnode 1 (d1:6030), dnode 2 (d2:6030) do not answer"), "{why}");
+    assert!(why.contains("dnode 1 (d1:6030), dnode 2 (d2:6030) are unreachable"), "{why}");
 
     let settings = cluster.settings[2].clone();
     let left = network.world(&settings);
@@ -156,14 +156,14 @@ async fn metadata_that_have_lost_their_majority_go_on_with_what_is_left_when_tol
         let refused = restore(left.clone(), &settings, gone).await.expect_err(why).to_string();
         assert!(refused.contains(why), "{refused}");
     };
-    refused(&[1], "a majority of them is not gone").await;
-    refused(&[1, 3], "dnode 3 is none of the others").await;
+    refused(&[1], "forced recovery is not needed").await;
+    refused(&[1, 3], "dnode 3, which is not another member").await;
     // The recovery is rejected if a supposedly lost dnode responds.
     let (first, waiting) = (cluster.settings[0].clone(), Waiting::default());
     let (one, told) = (network.world(&first), waiting.clone());
     let alive = tokio::spawn(async move { Node::start_telling(one, first, told).await.map(drop) });
     until("it waits for the others", async || waiting.reason().is_some()).await;
-    refused(&[1, 2], "dnode 1 (d1:6030) answers: it is not gone").await;
+    refused(&[1, 2], "dnode 1 (d1:6030) is listed in --gone but is still running").await;
     alive.abort();
     let _ = alive.await;
     let next = restore(left, &settings, &[1, 2]).await.expect("restored");
@@ -215,7 +215,7 @@ async fn a_lone_dnode_takes_its_new_endpoint_and_others_can_join_it() {
     cluster.halt(0).await;
     cluster.settings[0].endpoint = "fourth:6030".to_owned();
     let Err(StartError::Setting(why)) = cluster.run(0).await else { panic!("nobody would find it") };
-    assert!(why.contains("know this one as third:6030"), "{why}");
+    assert!(why.contains("registered in the cluster as third:6030"), "{why}");
     cluster.settings[0].endpoint = "third:6030".to_owned();
     cluster.run(0).await.expect("starts");
     cluster.end().await;
@@ -238,7 +238,7 @@ async fn a_dnode_waits_for_the_others_and_says_for_whom() {
     };
     timeout(PATIENCE, told).await.expect("it says why");
     let why = waiting.reason().expect("said");
-    assert!(why.contains("dnode 2 (d2:6030), dnode 3 (d3:6030) do not answer"), "{why}");
+    assert!(why.contains("dnode 2 (d2:6030), dnode 3 (d3:6030) are unreachable"), "{why}");
     cluster.run(1).await.expect("starts");
     let node = timeout(PATIENCE, starting).await.expect("in time").expect("no panic").expect("starts");
     assert_eq!(waiting.reason(), None);
